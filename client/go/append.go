@@ -1,12 +1,11 @@
 package flexlog
 
-// #include <flexlog.h>
+// #include "bridge.h"
 import "C"
 
 import (
 	"context"
 	"runtime"
-	"sync"
 	"unsafe"
 )
 
@@ -14,21 +13,20 @@ import (
 func newBatch(records []Record, conditions []Condition) *C.flexlog_batch {
 	batch := C.flexlog_batch_new()
 	for _, record := range records {
-		C.flexlog_batch_add(batch, unsafe.Pointer(unsafe.SliceData(record.Data)), C.size_t(len(record.Data)))
+		C.batch_add(batch, bytesData(record.Data), C.size_t(len(record.Data)))
 		for _, tag := range record.Tags {
-			C.flexlog_batch_tag(batch, tagData(tag), C.size_t(len(tag)))
+			C.batch_tag(batch, tagData(tag), C.size_t(len(tag)))
 		}
 		for _, header := range record.Headers {
 			name := (*C.char)(unsafe.Pointer(unsafe.StringData(header.Name)))
-			// This is nil only for a nil slice.
-			value := unsafe.Pointer(unsafe.SliceData(header.Value))
-			C.flexlog_batch_header(batch, name, C.size_t(len(header.Name)), value, C.size_t(len(header.Value)))
+			value := bytesData(header.Value)
+			C.batch_header(batch, name, C.size_t(len(header.Name)), value, C.size_t(len(header.Value)))
 		}
 	}
 	for _, condition := range conditions {
 		number := C.uint64_t(condition.number)
 		if condition.hasTag {
-			C.flexlog_batch_if_last(batch, tagData(condition.tag), C.size_t(len(condition.tag)), number)
+			C.batch_if_last(batch, tagData(condition.tag), C.size_t(len(condition.tag)), number)
 		} else {
 			C.flexlog_batch_if_tail(batch, number)
 		}
@@ -50,51 +48,6 @@ func (l *Log) AppendBatch(ctx context.Context, records []Record, conditions ...C
 		return C.flexlog_append_batch(log, batch)
 	})
 	return appended.record.Number, err
-}
-
-// Submit is like [Log.AppendBatch] with at most one condition, but waits only under backpressure. A color on one shard
-// stores the batches in the order in which Submit returned. After an error, this batch was not sent.
-func (l *Log) Submit(ctx context.Context, records []Record, conditions ...Condition) (*Pending, error) {
-	batch := newBatch(records, conditions)
-	defer C.flexlog_batch_free(batch)
-	call, err := l.color.start(ctx, l.color.appending, reads, func(log *C.flexlog_log) *C.flexlog_call {
-		return C.flexlog_submit(log, batch)
-	})
-	if err != nil {
-		return nil, err
-	}
-	if _, err := call.next(ctx); err != nil {
-		call.free()
-		return nil, err
-	}
-	call.effect = writes
-	pending := &Pending{call: call}
-	runtime.SetFinalizer(pending, func(pending *Pending) { pending.call.free() })
-	return pending, nil
-}
-
-// Pending is an append in flight. Wait for each: until a failure is seen, later appends to its color may fail too.
-type Pending struct {
-	call *call
-	// once stores the outcome, before the call is freed.
-	once   sync.Once
-	number SeqNum
-	err    error
-}
-
-// Wait returns the append's first number. If the context ends first, the append continues, and Wait may be called
-// again.
-func (p *Pending) Wait(ctx context.Context) (SeqNum, error) {
-	appended, err := p.call.next(ctx)
-	if appended.status == C.FLEXLOG_PENDING {
-		return 0, err
-	}
-	p.once.Do(func() {
-		p.number, p.err = appended.record.Number, err
-		p.call.free()
-		runtime.SetFinalizer(p, nil)
-	})
-	return p.number, p.err
 }
 
 // A Part is what an atomic append adds to one color.

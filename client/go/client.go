@@ -99,27 +99,56 @@ func Connect(ctx context.Context, addresses string, options *Options) (*Client, 
 // Close waits until the appends in flight have finished or timed out, and disconnects. Appends that still wait under
 // backpressure are not sent. They fail with [ErrClosed], as do subscriptions and later requests. It always returns nil.
 func (c *Client) Close() error {
+	return c.Shutdown(context.Background())
+}
+
+// Shutdown is like [Client.Close], but stops waiting when the context ends. If appends are still in flight then, it
+// returns the context's error, and they fail with [ErrClosed] and OutcomeUnknown. The client is closed either way.
+func (c *Client) Shutdown(ctx context.Context) error {
 	c.mutex.Lock()
 	handle, logs := c.handle, c.logs
 	c.handle, c.logs = nil, nil
 	c.mutex.Unlock()
+	aborted := make(chan struct{})
+	cancelAbort := context.AfterFunc(ctx, func() {
+		C.flexlog_shutdown(handle, 0)
+		close(aborted)
+	})
+	isComplete := bool(C.flexlog_shutdown(handle, C.FLEXLOG_FOREVER))
+	if !cancelAbort() {
+		<-aborted
+	}
 	C.flexlog_close(handle)
 	for log := range logs {
 		C.flexlog_log_free(log)
+	}
+	if cause := ctx.Err(); cause != nil && !isComplete {
+		err := newError(cause, "the client was closed with appends in flight, so check before repeating them: %v", cause)
+		err.OutcomeUnknown = true
+		return err
+	}
+	return nil
+}
+
+// hold locks the mutex for reading, unless the context has ended or the client is closed.
+func (c *Client) hold(ctx context.Context, what string) error {
+	if err := ctx.Err(); err != nil {
+		return interrupted(what, err, reads)
+	}
+	c.mutex.RLock()
+	if c.handle == nil {
+		c.mutex.RUnlock()
+		return newError(ErrClosed, "cannot %s, as the client is closed: connect again", what)
 	}
 	return nil
 }
 
 // start makes a request, unless the context has ended or the client is closed.
 func (c *Client) start(ctx context.Context, what string, effect effect, request func() *C.flexlog_call) (*call, error) {
-	if err := ctx.Err(); err != nil {
-		return nil, interrupted(what, err, reads)
+	if err := c.hold(ctx, what); err != nil {
+		return nil, err
 	}
-	c.mutex.RLock()
 	defer c.mutex.RUnlock()
-	if c.handle == nil {
-		return nil, newError(ErrClosed, "cannot %s, as the client is closed: connect again", what)
-	}
 	return newCall(request(), what, effect), nil
 }
 

@@ -117,6 +117,24 @@ func TestCloseFinishesAppendsAndEndsEverythingElse(t *testing.T) {
 	fails(t, flexlog.ErrClosed, errorOf(log.Subscribe(0)))
 }
 
+func TestShutdownEndsWithItsContext(t *testing.T) {
+	node := testnode.New(t).Start()
+	client, log := node.Connect(&flexlog.Options{AppendTimeout: time.Hour})
+	idle, _ := node.Connect(nil)
+	never := flexlog.IfLast("never", 0)
+	must(log.AppendBatch(ctx, records("first"), never, never))
+	node.Freeze()
+	pending := must(log.Submit(ctx, records("sent")))
+	waits, guarded := make(chan struct{}), make(chan error)
+	waiting := started{ctx, sync.OnceFunc(func() { close(waits) })}
+	go func() { guarded <- errorOf(log.AppendBatch(waiting, records("sent"), never, never)) }()
+	<-waits
+	equal(t, fails(t, context.DeadlineExceeded, client.Shutdown(briefly(t))).OutcomeUnknown, true)
+	equal(t, fails(t, flexlog.ErrClosed, errorOf(pending.Wait(ctx))).OutcomeUnknown, true)
+	equal(t, fails(t, flexlog.ErrClosed, <-guarded).OutcomeUnknown, true)
+	check(idle.Shutdown(briefly(t)))
+}
+
 // started is a context that reports when its request first waits.
 type started struct {
 	context.Context

@@ -1,6 +1,6 @@
 package flexlog
 
-// #include <flexlog.h>
+// #include "bridge.h"
 import "C"
 
 import (
@@ -43,15 +43,20 @@ func (c *color) read(ctx context.Context, request func(*C.flexlog_log) *C.flexlo
 	return c.recordOf(c.do(ctx, c.reading, reads, request))
 }
 
+// bytesData is nil only for a nil slice.
+func bytesData(data []byte) *C.char {
+	return (*C.char)(unsafe.Pointer(unsafe.SliceData(data)))
+}
+
 // tagData is never nil, which would select the whole color.
-func tagData(tag string) unsafe.Pointer {
+func tagData(tag string) *C.char {
 	if tag == "" {
 		tag = "\x00"
 	}
-	return unsafe.Pointer(unsafe.StringData(tag))
+	return (*C.char)(unsafe.Pointer(unsafe.StringData(tag)))
 }
 
-func (s Stream) selector() (unsafe.Pointer, C.size_t) {
+func (s Stream) selector() (*C.char, C.size_t) {
 	if !s.hasTag {
 		return nil, 0
 	}
@@ -77,7 +82,7 @@ func (l *Log) Read(ctx context.Context, number SeqNum) (Record, error) {
 func (s Stream) ReadNext(ctx context.Context, from SeqNum) (Record, error) {
 	tag, size := s.selector()
 	return s.color.read(ctx, func(log *C.flexlog_log) *C.flexlog_call {
-		return C.flexlog_read_next(log, tag, size, C.uint64_t(from))
+		return C.read_next(log, tag, size, C.uint64_t(from))
 	})
 }
 
@@ -86,7 +91,7 @@ func (s Stream) ReadNext(ctx context.Context, from SeqNum) (Record, error) {
 func (s Stream) ReadPrev(ctx context.Context, upto SeqNum) (Record, error) {
 	tag, size := s.selector()
 	return s.color.read(ctx, func(log *C.flexlog_log) *C.flexlog_call {
-		return C.flexlog_read_prev(log, tag, size, C.uint64_t(upto))
+		return C.read_prev(log, tag, size, C.uint64_t(upto))
 	})
 }
 
@@ -117,7 +122,7 @@ func (l *Log) ForgetTag(ctx context.Context, tag string, upto SeqNum) error {
 
 func (l *Log) trimTag(ctx context.Context, tag string, upto SeqNum, forget C.bool) error {
 	_, err := l.color.do(ctx, l.color.changing, writes, func(log *C.flexlog_log) *C.flexlog_call {
-		return C.flexlog_trim_tag(log, tagData(tag), C.size_t(len(tag)), C.uint64_t(upto), forget)
+		return C.trim_tag(log, tagData(tag), C.size_t(len(tag)), C.uint64_t(upto), forget)
 	})
 	return err
 }
@@ -136,7 +141,7 @@ func (l *Log) Aux(ctx context.Context, number SeqNum) ([]byte, error) {
 // SetAux sets a record's auxiliary value. One node caches it in memory, and may evict it.
 func (l *Log) SetAux(ctx context.Context, number SeqNum, value []byte) error {
 	_, err := l.color.do(ctx, l.color.changing, writes, func(log *C.flexlog_log) *C.flexlog_call {
-		return C.flexlog_set_aux(log, C.uint64_t(number), unsafe.Pointer(unsafe.SliceData(value)), C.size_t(len(value)))
+		return C.set_aux(log, C.uint64_t(number), bytesData(value), C.size_t(len(value)))
 	})
 	return err
 }

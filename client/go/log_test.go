@@ -6,10 +6,12 @@ import (
 	"errors"
 	"fmt"
 	"reflect"
+	"runtime"
 	"strconv"
 	"strings"
 	"testing"
 	"time"
+	"unsafe"
 
 	"flexlog"
 	"flexlog/internal/testnode"
@@ -242,4 +244,39 @@ func TestInvalidInputAppendsNothing(t *testing.T) {
 	}
 	fails(t, flexlog.ErrNoSuchColor, errorOf(client.ExistingColor(ctx, "missing")))
 	equal(t, must(log.Tail(ctx)), tail)
+}
+
+func TestBytesMayBePartOfAStructWithPointers(t *testing.T) {
+	_, log := start(t)
+	order := &struct {
+		ID    [16]byte
+		Items []string
+	}{[16]byte{1, 2, 3}, strings.Fields("tea milk")}
+	id, tag := order.ID[:], unsafe.String(&order.ID[0], len(order.ID))
+	batch := []flexlog.Record{{Data: id, Tags: []string{tag}, Headers: []flexlog.Header{{Name: tag, Value: id}}}}
+	number := must(log.AppendBatch(ctx, batch, flexlog.IfLast(tag, 0)))
+	equal(t, must(must(log.Submit(ctx, []flexlog.Record{{Data: id}})).Wait(ctx)), number+1)
+	check(log.SetAux(ctx, number, id))
+	equal(t, must(log.Tag(tag).ReadNext(ctx, 0)).Data, id)
+	equal(t, must(log.Tag(tag).ReadPrev(ctx, number)).Header(tag), id)
+	equal(t, must(must(log.Tag(tag).Subscribe(0)).Next(ctx)).Number, number)
+	check(log.TrimTag(ctx, tag, number))
+}
+
+func TestAPipelinedAppendCallsCTwice(t *testing.T) {
+	_, log := start(t)
+	for _, count := range []int{200, 2000} {
+		before := runtime.NumCgoCall()
+		window := make([]*flexlog.Pending, count)
+		for i := range window {
+			window[i] = must(log.Submit(ctx, records("tea")))
+		}
+		first := must(window[count-1].Wait(ctx)) - flexlog.SeqNum(count-1)
+		for i, pending := range append(window, window...) {
+			equal(t, must(pending.Wait(ctx)), first+flexlog.SeqNum(i%count))
+		}
+		if calls := int(runtime.NumCgoCall() - before); calls >= 3*count {
+			t.Fatalf("%d appends made %d calls", count, calls)
+		}
+	}
 }

@@ -1,6 +1,6 @@
 package flexlog
 
-// #include <flexlog.h>
+// #include "bridge.h"
 import "C"
 
 import (
@@ -22,7 +22,7 @@ type Subscription struct {
 func (s Stream) Subscribe(from SeqNum) (*Subscription, error) {
 	tag, size := s.selector()
 	call, err := s.color.start(context.Background(), s.color.reading, reads, func(log *C.flexlog_log) *C.flexlog_call {
-		return C.flexlog_subscribe(log, tag, size, C.uint64_t(from))
+		return C.subscribe(log, tag, size, C.uint64_t(from))
 	})
 	if err != nil {
 		return nil, err

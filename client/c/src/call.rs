@@ -1,13 +1,14 @@
 //! [`Call`]: a request's future, polled on the caller's thread.
 
 use std::ffi::c_void;
+use std::pin::Pin;
 use std::ptr;
-use std::sync::Arc;
+use std::sync::{Arc, Condvar, PoisonError};
 use std::task::{Context, Poll, Wake, Waker};
 use std::time::{Duration, Instant};
 
-use flexlog_client::SeqNum;
-use parking_lot::{Condvar, Mutex};
+use flexlog_client::fork::Mutex;
+use flexlog_client::{Pending, SeqNum};
 
 use crate::error::Error;
 use crate::outcome::{Content, Outcome, Step};
@@ -19,13 +20,18 @@ use crate::runtime::Runtime;
 pub struct Call {
     state: State,
     published: Published,
-    signal: Arc<Signal>,
+    /// `None` until the caller first has to wait, which it never does for most pipelined appends.
+    signal: Option<Arc<Signal>>,
     /// Last, so that the future is dropped while the runtime runs.
     runtime: Option<Arc<Runtime>>,
 }
 
 enum State {
     Running(Step),
+    /// A pipelined append, before the caller has seen its first result.
+    Submitted(Pending),
+    /// The same append after that.
+    Appending(Pending),
     /// A result that the caller has not seen.
     Ready(Result<Outcome, Error>),
     /// The last result is published.
@@ -61,13 +67,9 @@ impl Signal {
 
     /// Returns whether there was a wake between the reset and the deadline.
     fn wait(&self, deadline: Option<Instant>) -> bool {
-        let mut state = self.state.lock();
-        let is_asleep = |state: &mut SignalState| !state.is_woken;
-        match deadline {
-            Some(deadline) => _ = self.woken.wait_while_until(&mut state, is_asleep, deadline),
-            None => self.woken.wait_while(&mut state, is_asleep),
-        }
-        state.is_woken
+        let timeout = deadline.map_or(Duration::MAX, |deadline| deadline.saturating_duration_since(Instant::now()));
+        let waited = self.woken.wait_timeout_while(self.state.lock(), timeout, |state| !state.is_woken);
+        waited.unwrap_or_else(PoisonError::into_inner).0.is_woken
     }
 
     fn notify(&self) {
@@ -76,6 +78,7 @@ impl Signal {
         if let Some(callback) = state.callback.take() {
             // Under the lock, so that the caller may free the context as soon as the call is freed.
             (callback.function)(ptr::with_exposed_provenance_mut(callback.context));
+            return;
         }
         drop(state);
         self.woken.notify_one();
@@ -94,10 +97,19 @@ impl Wake for Signal {
 
 impl Call {
     fn new(state: State, runtime: Option<Arc<Runtime>>) -> Self {
-        Self { state, published: Published::new(), signal: Arc::default(), runtime }
+        Self { state, published: Published::new(), signal: None, runtime }
     }
 
-    /// Starts a request. An error of `request`, a panic or a fork becomes the call's result.
+    /// A pipelined append that has its place in the window.
+    pub(crate) fn submitted(runtime: &Arc<Runtime>, pending: Pending) -> Self {
+        Self::new(State::Submitted(pending), Some(Arc::clone(runtime)))
+    }
+
+    pub(crate) fn is_inherited(&self) -> bool {
+        self.runtime.as_deref().is_some_and(Runtime::is_inherited)
+    }
+
+    /// Starts a request. An error of `request` or a panic becomes the call's result.
     pub(crate) fn start(request: impl FnOnce() -> Result<Self, Error>) -> Box<Self> {
         Box::new(guarded(request).flatten().unwrap_or_else(|error| Self::new(State::Ready(Err(error)), None)))
     }
@@ -106,7 +118,7 @@ impl Call {
     /// subscriptions a switch of threads. `work` must not touch a socket.
     pub(crate) fn inline(runtime: &Arc<Runtime>, work: Step) -> Self {
         let mut call = Self::new(State::Running(work), Some(Arc::clone(runtime)));
-        call.advance();
+        call.advance(Waker::noop());
         call
     }
 
@@ -120,14 +132,7 @@ impl Call {
 
     /// Returns the next result if it is ready. Otherwise `callback` runs once it may be.
     pub(crate) fn poll(&mut self, callback: Option<Callback>) -> &ResultView {
-        let polled = guarded(|| {
-            self.signal.reset(callback);
-            self.advance();
-            self.publish();
-            if callback.is_some() && self.published.view().status != Status::Pending {
-                self.signal.reset(None);
-            }
-        });
+        let polled = if self.is_inherited() { Err(Error::forked()) } else { guarded(|| self.step(callback)) };
         if let Err(error) = polled {
             // After a fork or a panic, the future's destructor could block or panic.
             std::mem::forget(std::mem::replace(&mut self.state, State::Finished));
@@ -138,24 +143,58 @@ impl Call {
 
     /// Waits for the next result, without a limit if there is no timeout.
     pub(crate) fn wait(&mut self, timeout: Option<Duration>) -> &ResultView {
-        let deadline = timeout.and_then(|timeout| Instant::now().checked_add(timeout));
-        while self.poll(None).status == Status::Pending && self.signal.wait(deadline) {}
+        if self.poll(None).status == Status::Pending {
+            let deadline = timeout.and_then(|timeout| Instant::now().checked_add(timeout));
+            let signal = Arc::clone(self.signal.get_or_insert_default());
+            while signal.wait(deadline) && self.poll(None).status == Status::Pending {}
+        }
         self.published.view()
     }
 
-    fn advance(&mut self) {
-        let State::Running(step) = &mut self.state else { return };
-        let _entered = self.runtime.as_deref().map(Runtime::enter);
-        let waker = Waker::from(Arc::clone(&self.signal));
-        if let Poll::Ready(result) = step.as_mut().poll(&mut Context::from_waker(&waker)) {
+    fn step(&mut self, callback: Option<Callback>) {
+        if self.signal.is_none() {
+            self.advance(Waker::noop());
+        }
+        if matches!(self.state, State::Running(_) | State::Appending(_)) {
+            let signal = Arc::clone(self.signal.get_or_insert_default());
+            signal.reset(callback);
+            self.advance(&Waker::from(signal));
+        }
+        self.publish();
+        if callback.is_some() && self.published.view().status != Status::Pending {
+            self.remove_callback();
+        }
+    }
+
+    fn remove_callback(&self) {
+        if let Some(signal) = &self.signal {
+            signal.reset(None);
+        }
+    }
+
+    fn advance(&mut self, waker: &Waker) {
+        let context = &mut Context::from_waker(waker);
+        let polled = match &mut self.state {
+            State::Running(step) => {
+                let _entered = self.runtime.as_deref().map(Runtime::enter);
+                step.as_mut().poll(context)
+            }
+            State::Appending(pending) => Pin::new(pending).poll(context).map(|number| Ok(Outcome::number(number?))),
+            State::Submitted(_) | State::Ready(_) | State::Finished => return,
+        };
+        if let Poll::Ready(result) = polled {
             self.state = State::Ready(result);
         }
     }
 
     fn publish(&mut self) {
         match std::mem::replace(&mut self.state, State::Finished) {
-            State::Running(step) => {
-                self.state = State::Running(step);
+            State::Submitted(pending) => {
+                self.state = State::Appending(pending);
+                self.published.set(Status::Submitted, SeqNum::MIN, Content::Nothing);
+            }
+            waiting @ (State::Running(_) | State::Appending(_)) => {
+                self.state = waiting;
                 self.runtime.iter().for_each(|runtime| runtime.end_burst());
                 self.published.set(Status::Pending, SeqNum::MIN, Content::Nothing);
             }
@@ -171,7 +210,7 @@ impl Call {
 
 impl Drop for Call {
     fn drop(&mut self) {
-        self.signal.reset(None);
+        self.remove_callback();
     }
 }
 

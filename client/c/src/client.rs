@@ -1,6 +1,8 @@
 //! [`Client`], and the requests that do not belong to one color.
 
+use std::future::poll_fn;
 use std::sync::Arc;
+use std::time::Duration;
 
 use flexlog_client::ColorSpec;
 
@@ -11,6 +13,7 @@ use crate::error::Error;
 use crate::log::Log;
 use crate::options::{self, Setting};
 use crate::outcome::{Content, Outcome};
+use crate::process::ForkGuard;
 use crate::result::Status;
 use crate::runtime::Runtime;
 
@@ -24,12 +27,16 @@ pub struct Client {
 impl Client {
     pub(crate) fn connect(addresses: &str, settings: &[Setting<'_>]) -> Result<Call, Error> {
         options::check_addresses(addresses)?;
-        let connecting = options::client_builder(settings)?.connect(addresses.to_owned());
+        let _guard = ForkGuard::new();
+        let mut connecting = Box::pin(options::client_builder(settings)?.connect(addresses.to_owned()));
         let runtime = Runtime::start().map_err(|error| {
             let message = format!("cannot start the client's thread: {error}: raise the limits on threads and files");
             Error::new(Status::Failed, message)
         })?;
-        let connected = runtime.spawn(async { Ok(connecting.await?) });
+        let connected = runtime.spawn(poll_fn(move |context| {
+            let _guard = ForkGuard::new();
+            connecting.as_mut().poll(context).map_err(Error::from)
+        }));
         let shared = Arc::clone(&runtime);
         let work = async {
             let client = Self { inner: connected.await?, closing: Closing::default(), runtime: shared };
@@ -38,18 +45,30 @@ impl Client {
         Ok(Call::inline(&runtime, Box::pin(work)))
     }
 
-    /// Blocks until the appends in flight have finished or timed out.
-    pub(crate) fn close(self) {
+    pub(crate) fn is_inherited(&self) -> bool {
+        self.runtime.is_inherited()
+    }
+
+    /// Blocks until the appends in flight have ended, or for `timeout`. Returns whether they have ended.
+    pub(crate) fn shut_down(&self, timeout: Duration) -> bool {
         self.closing.begin();
-        let inner = self.inner;
-        let closing = async {
-            inner.close().await;
-            Ok(Outcome::bare(Status::Ok))
+        let client = self.inner.clone();
+        let closing = self.closing.clone();
+        let work = async move {
+            if tokio::time::timeout(timeout, client.clone().close()).await.is_err() {
+                closing.time_out();
+            }
+            if client.close_within(Duration::ZERO).await {
+                Ok(Outcome::bare(Status::Ok))
+            } else {
+                Err(Error::closed(true))
+            }
         };
-        Call::spawned(&self.runtime, closing).wait(None);
+        Call::spawned(&self.runtime, work).wait(None).status == Status::Ok
     }
 
     pub(crate) fn color(&self, name: &str, settings: &[Setting<'_>]) -> Result<Call, Error> {
+        self.runtime.check_process()?;
         let labels = options::new_color_labels(settings)?;
         let client = self.inner.clone();
         let name = name.to_owned();
@@ -68,9 +87,14 @@ impl Client {
     }
 
     pub(crate) fn append_atomic(&self, parts: &[(&Log, &Batch)]) -> Result<Call, Error> {
+        self.runtime.check_process()?;
+        self.closing.check_open()?;
         let mut logs = Vec::new();
         let mut records = Vec::new();
         for (log, batch) in parts {
+            if log.is_inherited() {
+                return Err(Error::forked());
+            }
             records.push(batch.records()?);
             logs.push(log.inner().clone());
             if !batch.conditions().is_empty() {

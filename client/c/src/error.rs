@@ -58,8 +58,7 @@ impl Error {
     }
 
     pub(crate) fn forked() -> Self {
-        let message = "libflexlog cannot run in the child of a process that had a client: connect only after the fork, \
-                       or close and free every handle before it";
+        let message = "the handle belongs to a client from before the fork: call flexlog_connect in this process";
         Self::new(Status::Forked, message)
     }
 

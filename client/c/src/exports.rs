@@ -6,7 +6,6 @@
 #![allow(unsafe_code, reason = "exports symbols, and passes the caller's pointers on")]
 
 use std::ffi::{CStr, c_char, c_void};
-use std::mem::ManuallyDrop;
 use std::time::Duration;
 
 use flexlog_client::{Record, SeqNum};
@@ -43,11 +42,14 @@ fn on_batch(batch: Option<&mut Batch>, change: impl FnOnce(&mut Batch) -> Result
     }
 }
 
-/// A forked child leaks the handle, since its destructor would wait for threads that the child lacks.
-fn release<T>(handle: Option<Box<T>>, destroy: impl FnOnce(T)) {
-    let handle = ManuallyDrop::new(handle);
-    // A destructor has no result. A panic was printed, and the handle is gone either way.
-    let _ = guarded(|| ManuallyDrop::into_inner(handle).map(|handle| destroy(*handle)));
+/// Leaks a handle that was inherited through a fork, since its destructor would wait for threads that the child lacks.
+fn release<T>(handle: Option<Box<T>>, is_inherited: impl FnOnce(&T) -> bool) {
+    if handle.as_deref().is_some_and(is_inherited) {
+        std::mem::forget(handle);
+    } else {
+        // A destructor has no result. A panic was printed, and the handle is gone either way.
+        let _ = guarded(|| drop(handle));
+    }
 }
 
 /// Returns the library's version, such as "1.2.3".
@@ -83,7 +85,7 @@ pub extern "C" fn flexlog_poll(
 /// Frees a call and its result, and ends a subscription. An unfinished append or trim may still take effect.
 #[unsafe(no_mangle)]
 pub extern "C" fn flexlog_call_free(call: Option<Box<Call>>) {
-    release(call, drop);
+    release(call, Call::is_inherited);
 }
 
 /// Connects to a cluster. `addresses` is a comma-separated list of its nodes, each "HOST:PORT" or "HOST". The result
@@ -109,7 +111,19 @@ pub unsafe extern "C" fn flexlog_connect(addresses: *const c_char, options: *con
 /// The client's logs and calls must still be freed. Its thread ends with the last of these handles.
 #[unsafe(no_mangle)]
 pub extern "C" fn flexlog_close(client: Option<Box<Client>>) {
-    release(client, Client::close);
+    flexlog_shutdown(client.as_deref(), -1);
+    release(client, Client::is_inherited);
+}
+
+/// Like `flexlog_close`, but waits for at most `timeout_ms` unless that is negative, and does not free the client: call
+/// `flexlog_close` next, which then does not wait. If several threads call this, the earliest deadline holds.
+///
+/// Returns false if appends were still in flight at the deadline. They fail with `FLEXLOG_CLOSED` and
+/// `outcome_unknown`.
+#[unsafe(no_mangle)]
+pub extern "C" fn flexlog_shutdown(client: Option<&Client>, timeout_ms: i64) -> bool {
+    let timeout = u64::try_from(timeout_ms).map_or(Duration::MAX, Duration::from_millis);
+    client.is_none_or(|client| client.is_inherited() || guarded(|| client.shut_down(timeout)).unwrap_or(false))
 }
 
 /// Looks up the color `name`. The result has `log`. `options` has the form of those of `flexlog_connect`:
@@ -154,7 +168,7 @@ pub unsafe extern "C" fn flexlog_replace_labels(
 /// Frees a log. Its calls continue.
 #[unsafe(no_mangle)]
 pub extern "C" fn flexlog_log_free(log: Option<Box<Log>>) {
-    release(log, drop);
+    release(log, Log::is_inherited);
 }
 
 /// Returns an empty batch. The functions that fill it return nothing: an append of the batch reports their first error.
@@ -223,7 +237,7 @@ pub extern "C" fn flexlog_batch_if_tail(batch: Option<&mut Batch>, tail: u64) {
 /// Frees a batch.
 #[unsafe(no_mangle)]
 pub extern "C" fn flexlog_batch_free(batch: Option<Box<Batch>>) {
-    release(batch, drop);
+    release(batch, |_| false);
 }
 
 /// Appends one record without tags. The result has its `number`, once it is on all replicas.
@@ -249,7 +263,18 @@ pub extern "C" fn flexlog_append_batch(log: Option<&Log>, batch: Option<&Batch>)
 /// batch: a color on one shard then stores the batches in order. The second has the first `number`.
 #[unsafe(no_mangle)]
 pub extern "C" fn flexlog_submit(log: Option<&Log>, batch: Option<&Batch>) -> Box<Call> {
-    on_log(log, |log| log.submit(required("batch", batch)?))
+    on_log(log, |log| {
+        let batch = required("batch", batch)?;
+        log.submit(|| batch.records(), batch.conditions())
+    })
+}
+
+/// Like `flexlog_submit`, for one record without tags. It saves the cost of a batch.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn flexlog_submit_data(log: Option<&Log>, data: *const c_void, size: usize) -> Box<Call> {
+    // SAFETY: the header's contract.
+    let records = || Ok(vec![Record::new(unsafe { pointers::bytes("data", data, size) }?)?]);
+    on_log(log, |log| log.submit(records, &[]))
 }
 
 /// Appends `batches[i]` to `logs[i]` for each `i` below `count`: all or nothing. Each color must be on one shard, and

@@ -1,10 +1,11 @@
 //! [`Log`], and the requests of one color.
 
+use std::pin::pin;
 use std::sync::Arc;
+use std::task::{Context, Poll, Waker};
 
 use flexlog_client::{Bytes, Condition, Event, LabelOutcome, Labels, Pending, Record, SeqNum, Subscription, Tag};
 
-use crate::batch::Batch;
 use crate::call::Call;
 use crate::closing::Closing;
 use crate::error::Error;
@@ -24,7 +25,12 @@ impl Log {
         Self { inner, closing, runtime }
     }
 
+    pub(crate) fn is_inherited(&self) -> bool {
+        self.runtime.is_inherited()
+    }
+
     pub(crate) fn check_open(&self) -> Result<(), Error> {
+        self.runtime.check_process()?;
         self.closing.check_open()
     }
 
@@ -49,18 +55,35 @@ impl Log {
                 Ok(Outcome::number(appended.map_err(|error| closing.append_error(error))?.start))
             });
         }
-        let submitted = submit(self.inner.clone(), records, conditions.first().cloned());
-        Call::inline(&self.runtime, Box::pin(async { Ok(Outcome::number(submitted.await?.await?)) }))
+        let log = self.inner.clone();
+        let condition = conditions.first().cloned();
+        let work = async move { Ok(Outcome::number(submit(&log, records, condition).await?.await?)) };
+        Call::inline(&self.runtime, Box::pin(work))
     }
 
-    pub(crate) fn submit(&self, batch: &Batch) -> Result<Call, Error> {
-        if batch.conditions().len() > 1 {
+    /// `records` is called again if the append has to wait for space in the window.
+    pub(crate) fn submit(
+        &self,
+        records: impl Fn() -> Result<Vec<Record>, Error>,
+        conditions: &[Condition],
+    ) -> Result<Call, Error> {
+        if conditions.len() > 1 {
             return Err(Error::invalid("a pipelined append has several conditions: give it one, or append the batch"));
         }
-        let submitted = submit(self.inner.clone(), batch.records()?, batch.conditions().first().cloned());
+        let condition = conditions.first().cloned();
         self.runtime.extend_burst();
-        let work = async {
-            let pending = submitted.await?;
+        // Most appends find space, and need no future on the heap. An attempt that has to wait has appended nothing.
+        {
+            let _entered = self.runtime.enter();
+            let attempt = pin!(submit(&self.inner, records()?, condition.clone()));
+            if let Poll::Ready(pending) = attempt.poll(&mut Context::from_waker(Waker::noop())) {
+                return Ok(Call::submitted(&self.runtime, pending?));
+            }
+        }
+        let log = self.inner.clone();
+        let records = records()?;
+        let work = async move {
+            let pending = submit(&log, records, condition).await?;
             Ok(Outcome::bare(Status::Submitted).followed_by(Box::pin(async { Ok(Outcome::number(pending.await?)) })))
         };
         Ok(Call::inline(&self.runtime, Box::pin(work)))
@@ -152,7 +175,7 @@ impl Log {
 
 /// Waits for space in the window. After an error nothing was sent.
 async fn submit(
-    log: flexlog_client::Log,
+    log: &flexlog_client::Log,
     records: Vec<Record>,
     condition: Option<Condition>,
 ) -> Result<Pending, Error> {

@@ -2,48 +2,73 @@
 
 #![allow(unsafe_code, reason = "the standard library has neither fork handlers nor signal masks")]
 
-use std::io;
 use std::mem::MaybeUninit;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::ptr;
-use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::thread;
+use std::time::{Duration, Instant};
 
 use crate::error::Error;
 
-static LIVE_RUNTIMES: AtomicUsize = AtomicUsize::new(0);
-static IS_FORKED: AtomicBool = AtomicBool::new(false);
+/// Only a name lookup takes this long, and it holds no lock while it waits for its server.
+const MAX_FORK_DELAY: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_micros(100);
 
-/// While one exists, a forked child cannot use the library: it lacks the threads, and inherits the locks they held.
+static GUARDS: AtomicUsize = AtomicUsize::new(0);
+static FORKS_IN_PROGRESS: AtomicUsize = AtomicUsize::new(0);
+
+/// Delays forks while a thread may hold a process-wide lock, which a child would inherit and wait for forever. Such
+/// locks protect the resolver, and the one-time initializations of tokio and TLS.
 pub(crate) struct ForkGuard(());
 
 impl ForkGuard {
-    pub(crate) fn new() -> io::Result<Self> {
-        extern "C" fn in_child() {
-            IS_FORKED.fetch_or(LIVE_RUNTIMES.load(Ordering::SeqCst) > 0, Ordering::Relaxed);
+    pub(crate) fn new() -> Self {
+        register_fork_handlers();
+        loop {
+            GUARDS.fetch_add(1, Ordering::SeqCst);
+            let guard = Self(());
+            if FORKS_IN_PROGRESS.load(Ordering::SeqCst) == 0 {
+                return guard;
+            }
+            drop(guard);
+            thread::sleep(POLL_INTERVAL);
         }
-        static REGISTERED: OnceLock<i32> = OnceLock::new();
-        // SAFETY: the handler uses only atomics, which are async-signal-safe.
-        let code = *REGISTERED.get_or_init(|| unsafe { libc::pthread_atfork(None, None, Some(in_child)) });
-        if code != 0 {
-            return Err(io::Error::from_raw_os_error(code));
-        }
-        LIVE_RUNTIMES.fetch_add(1, Ordering::SeqCst);
-        Ok(Self(()))
     }
 }
 
 impl Drop for ForkGuard {
     fn drop(&mut self) {
-        LIVE_RUNTIMES.fetch_sub(1, Ordering::SeqCst);
+        GUARDS.fetch_sub(1, Ordering::SeqCst);
     }
 }
 
-/// Runs the body of an exported function, unless this is a forked child. A panic becomes an error.
-pub(crate) fn guarded<T>(body: impl FnOnce() -> T) -> Result<T, Error> {
-    if IS_FORKED.load(Ordering::Relaxed) {
-        return Err(Error::forked());
+fn register_fork_handlers() {
+    extern "C" fn prepare() {
+        FORKS_IN_PROGRESS.fetch_add(1, Ordering::SeqCst);
+        let start = Instant::now();
+        while GUARDS.load(Ordering::SeqCst) > 0 && start.elapsed() < MAX_FORK_DELAY {
+            thread::sleep(POLL_INTERVAL);
+        }
     }
+    extern "C" fn in_parent() {
+        FORKS_IN_PROGRESS.fetch_sub(1, Ordering::SeqCst);
+    }
+    extern "C" fn in_child() {
+        FORKS_IN_PROGRESS.store(0, Ordering::SeqCst);
+        GUARDS.store(0, Ordering::SeqCst);
+    }
+    // Not a `Once`, which is such a lock itself. Registering twice is harmless.
+    static IS_REGISTERED: AtomicBool = AtomicBool::new(false);
+    if !IS_REGISTERED.load(Ordering::Acquire) {
+        // SAFETY: the handlers use only atomics, the clock and `nanosleep`, which are async-signal-safe.
+        let code = unsafe { libc::pthread_atfork(Some(prepare), Some(in_parent), Some(in_child)) };
+        IS_REGISTERED.fetch_or(code == 0, Ordering::Release);
+    }
+}
+
+/// Runs the body of an exported function. A panic becomes an error.
+pub(crate) fn guarded<T>(body: impl FnOnce() -> T) -> Result<T, Error> {
     catch_unwind(AssertUnwindSafe(body)).map_err(|_| Error::panicked())
 }
 

@@ -49,7 +49,7 @@ pub enum Status {
     Unavailable = -9,
     /// The client was closed.
     Closed = -10,
-    /// The process was forked from one that had a client.
+    /// The handle was inherited through a fork. The child needs a client of its own.
     Forked = -11,
     /// A bug in the library.
     Internal = -12,

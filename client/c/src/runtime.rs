@@ -1,11 +1,13 @@
 //! The thread that does all I/O of one client.
 
+use std::cell::Cell;
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
+use flexlog_client::fork::Process;
 use tokio::runtime::{Builder, EnterGuard, Handle};
 use tokio::sync::{Notify, oneshot};
 use tokio::task::AbortHandle;
@@ -17,6 +19,11 @@ const THREAD_NAME: &str = "flexlog";
 /// How long the thread waits at its end for name lookups, which cannot be interrupted.
 const LOOKUP_GRACE: Duration = Duration::from_millis(100);
 
+thread_local! {
+    /// Held by a thread that resolves a host name.
+    static LOOKUP_GUARD: Cell<Option<ForkGuard>> = const { Cell::new(None) };
+}
+
 /// A tokio runtime on its own thread, shared by a client and its logs and calls. Dropping it joins the thread, so its
 /// own tasks must not hold it.
 pub(crate) struct Runtime {
@@ -25,12 +32,11 @@ pub(crate) struct Runtime {
     /// The appends that were submitted since the thread last yielded, or a caller had to wait.
     burst: Arc<AtomicU32>,
     thread: Option<JoinHandle<()>>,
-    _fork_guard: ForkGuard,
+    process: Process,
 }
 
 impl Runtime {
     pub(crate) fn start() -> io::Result<Arc<Self>> {
-        let fork_guard = ForkGuard::new()?;
         let stop = Arc::new(Notify::new());
         let stopped = Arc::clone(&stop);
         let burst = Arc::new(AtomicU32::new(0));
@@ -39,7 +45,16 @@ impl Runtime {
         let builder = thread::Builder::new().name(THREAD_NAME.to_owned());
         let thread = with_signals_blocked(|| builder.spawn(move || run(report, &stopped, observed)))?;
         let handle = started.blocking_recv().map_err(io::Error::other)??;
-        Ok(Arc::new(Self { handle, stop, burst, thread: Some(thread), _fork_guard: fork_guard }))
+        Ok(Arc::new(Self { handle, stop, burst, thread: Some(thread), process: Process::current() }))
+    }
+
+    /// Whether the thread is in a process from which this one was forked. Nothing that uses it may then be touched.
+    pub(crate) fn is_inherited(&self) -> bool {
+        self.process.is_ancestor()
+    }
+
+    pub(crate) fn check_process(&self) -> Result<(), Error> {
+        if self.is_inherited() { Err(Error::forked()) } else { Ok(()) }
     }
 
     /// Lets the calling thread poll futures that use the runtime's timers.
@@ -82,8 +97,17 @@ fn run(report: oneshot::Sender<io::Result<Handle>>, stop: &Notify, burst: Arc<At
             burst.store(0, Ordering::Relaxed);
         }
     };
+    let built = Builder::new_current_thread()
+        .enable_all()
+        .thread_name(THREAD_NAME)
+        .on_thread_unpark(yield_to_burst)
+        // Further threads only resolve host names, and end with their lookups.
+        .thread_keep_alive(Duration::ZERO)
+        .on_thread_start(|| LOOKUP_GUARD.set(Some(ForkGuard::new())))
+        .on_thread_stop(|| LOOKUP_GUARD.set(None))
+        .build();
     // `Runtime::start` waits for the report, so it cannot be lost.
-    match Builder::new_current_thread().enable_all().thread_name(THREAD_NAME).on_thread_unpark(yield_to_burst).build() {
+    match built {
         Ok(runtime) => {
             let _ = report.send(Ok(runtime.handle().clone()));
             runtime.block_on(stop.notified());

@@ -4,8 +4,10 @@
 #define _POSIX_C_SOURCE 200809L
 
 #include <flexlog.h>
+#include <pthread.h>
 #include <semaphore.h>
 #include <signal.h>
+#include <stdatomic.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -226,7 +228,7 @@ static void join_child(pid_t child) {
     CHECK(waitpid(child, &status, 0) == child && status == 0);
 }
 
-static void a_child_cannot_use_the_library_while_its_parent_does(void) {
+static void a_child_cannot_use_its_parents_handles(void) {
     flexlog_client *client = connect_client();
     flexlog_log *log = color(client, "forked");
     flexlog_call *append = flexlog_append(log, "parent", 6);
@@ -234,7 +236,8 @@ static void a_child_cannot_use_the_library_while_its_parent_does(void) {
     if (child == 0) {
         REFUSED(FLEXLOG_FORKED, "fork", append);
         REFUSED(FLEXLOG_FORKED, "fork", flexlog_append(log, "child", 5));
-        REFUSED(FLEXLOG_FORKED, "fork", flexlog_connect(address, NULL));
+        REFUSED(FLEXLOG_FORKED, "fork", flexlog_color(client, "forked", NULL));
+        CHECK(flexlog_shutdown(client, FLEXLOG_FOREVER));
         flexlog_log_free(log);
         flexlog_close(client);
     }
@@ -252,6 +255,51 @@ static void a_child_cannot_use_the_library_while_its_parent_does(void) {
     join_child(child);
 }
 
+static atomic_bool has_forked_all;
+
+// Uses the resolver too.
+static flexlog_client *connect_by_name(void) {
+    char name[32];
+    snprintf(name, sizeof name, "localhost%s", strrchr(address, ':'));
+    return EXPECT(FLEXLOG_OK, flexlog_connect(name, NULL)).client;
+}
+
+static void *connect_and_append(void *log) {
+    while (!has_forked_all) {
+        flexlog_close(connect_by_name());
+        EXPECT(FLEXLOG_OK, flexlog_append(log, "parent", 6));
+    }
+    return NULL;
+}
+
+static void a_child_connects_whatever_its_parents_threads_do(void) {
+    flexlog_client *client = connect_client();
+    flexlog_log *log = color(client, "busy");
+    pthread_t threads[3];
+    for (int i = 0; i < 3; i++) {
+        CHECK(pthread_create(&threads[i], NULL, connect_and_append, log) == 0);
+    }
+    for (uint32_t i = 0; i < 20; i++) {
+        pid_t child = fork();
+        if (child == 0) {
+            alarm(60);
+            flexlog_close(client);
+            client = connect_by_name();
+            flexlog_call *append = flexlog_submit_data(color(client, "children"), "child", 5);
+            CHECK(flexlog_wait(append, FLEXLOG_FOREVER)->status == FLEXLOG_SUBMITTED);
+            CHECK(flexlog_shutdown(client, 60000));
+            CHECK(FLEXLOG_COUNTER(EXPECT(FLEXLOG_OK, append).number) == i);
+        }
+        join_child(child);
+    }
+    has_forked_all = true;
+    for (int i = 0; i < 3; i++) {
+        CHECK(pthread_join(threads[i], NULL) == 0);
+    }
+    flexlog_log_free(log);
+    flexlog_close(client);
+}
+
 int main(int argc, char **argv) {
     CHECK(argc == 2);
     address = argv[1];
@@ -262,7 +310,8 @@ int main(int argc, char **argv) {
     a_call_outlasts_a_timeout_and_wakes_its_poller();
     handles_are_freed_in_any_order();
     signals_go_to_the_programs_threads();
-    a_child_cannot_use_the_library_while_its_parent_does();
+    a_child_cannot_use_its_parents_handles();
+    a_child_connects_whatever_its_parents_threads_do();
     puts(flexlog_version());
     return 0;
 }
