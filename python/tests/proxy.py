@@ -28,6 +28,8 @@ class Proxy(socketserver.ThreadingTCPServer):
         self.url = f"http://127.0.0.1:{self.server_address[1]}"
         self.faults: deque[Fault] = deque()
         """Each is used up by the first answer that has its marker."""
+        self.known: set[socket.socket] = set()
+        """As at a NAT gateway, a connection that is removed from here breaks when its client next sends."""
         self._relayed = b""
         self._has_relayed = threading.Condition()
 
@@ -59,8 +61,9 @@ class _Handler(socketserver.BaseRequestHandler):
                 self.server.record(data)
 
     def _forward(self, node: socket.socket) -> None:
+        self.server.known.add(node)
         with suppress(OSError):
-            while data := self.request.recv(1 << 16):
+            while (data := self.request.recv(1 << 16)) and node in self.server.known:
                 node.sendall(data)
         with suppress(OSError):
             node.shutdown(socket.SHUT_RDWR)

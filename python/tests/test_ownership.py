@@ -19,6 +19,7 @@ import flexlog
 from flexlog import AsyncClient, Client, Log, SeqNum
 from mocks import APPENDED, Script, response, serve
 from nodes import Node
+from proxy import proxy_to
 
 SILENT_STREAM = b"HTTP/1.1 200 OK\r\n\r\n"
 
@@ -81,6 +82,28 @@ def test_a_fork_while_another_thread_loads_certificates(monkeypatch: pytest.Monk
                 os._exit(1)
         forked.set()
         assert os.waitpid(child, 0)[1] == 0
+
+
+@pytest.mark.filterwarnings("ignore:.*fork:DeprecationWarning")
+@pytest.mark.parametrize("clock", ["monotonic", "time"])
+def test_a_thawed_child_appends_once_behind_a_gateway_that_forgets(node: Node, log: Log, clock: str) -> None:
+    with proxy_to(node) as gateway:
+        if not (child := os.fork()):
+            try:
+                own = Client(gateway.url).color(log.name)
+                own.append("before")
+                signal.raise_signal(signal.SIGSTOP)
+                now = getattr(time, clock)
+                setattr(time, clock, lambda: now() + 1200)
+                own.append("after")
+                os._exit(0)
+            finally:
+                os._exit(1)
+        assert os.WIFSTOPPED(os.waitpid(child, os.WUNTRACED)[1])
+        gateway.known.clear()
+        os.kill(child, signal.SIGCONT)
+        assert os.waitpid(child, 0)[1] == 0
+    assert [(record.text, len(record.tags)) for record in log.records()] == [("before", 0), ("after", 0)]
 
 
 def test_threads_share_a_client(log: Log) -> None:

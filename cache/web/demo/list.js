@@ -39,7 +39,7 @@ const showError = (error) => notify(error instanceof Error ? error.message : Str
 
 /** @param {string} path */
 async function get(path) {
-  const response = await fetch(path);
+  const response = await fetch(path, { cache: "no-store" });
   if (!response.ok) throw new Error(`${path} returned status ${response.status}: check that the demo is running`);
   return response;
 }

@@ -40,6 +40,25 @@ export function savesOf(saves) {
  * @param {Uint8Array[] | undefined} saves `undefined` without a disk.
  */
 export function startCore({ sites, capacity }, saves) {
+  return new Core(sites.length, capacity, saves !== undefined, randomSeed(), savesOf(saves ?? []));
+}
+
+/** Clones of a memory snapshot share the state of `crypto`, so the clocks and the kernel contribute too. */
+function randomSeed() {
+  const sources = [new Uint8Array(Float64Array.of(Date.now(), performance.now()).buffer)];
+  try {
+    // Deno would prompt its user for a permission.
+    const fs = "Deno" in globalThis ? undefined : globalThis.process?.getBuiltinModule("node:fs");
+    if (fs) {
+      const device = fs.openSync("/dev/urandom", "r");
+      const fresh = new Uint8Array(16);
+      fs.readSync(device, fresh);
+      fs.closeSync(device);
+      sources.push(fresh);
+    }
+  } catch {
+    // Windows and sandboxes lack the device.
+  }
   const seed = crypto.getRandomValues(new Uint8Array(16));
-  return new Core(sites.length, capacity, saves !== undefined, seed, savesOf(saves ?? []));
+  return seed.map((byte, at) => sources.reduce((mixed, source) => mixed ^ (source[at] ?? 0), byte));
 }

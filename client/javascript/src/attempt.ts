@@ -49,13 +49,16 @@ function answerOf(url: string, request: ApiRequest, { status, headers, text, str
 /** Throws a `FlexLogError` unless the request succeeds. */
 export async function runAttempt(attempt: Attempt): Promise<Answer> {
   const { request, signal } = attempt;
-  const { method, body, isStream } = request;
+  const { method, body, isStream, isUnsafeToRepeat: isSentOnce } = request;
   const headers = headersOf(attempt);
   const target = request.path + encodeQuery(request);
   let { address } = attempt;
   for (let redirects = 0; ; redirects++) {
     const { url } = address;
-    const reply = await exchange({ url: url + target, method, headers, body, signal, isStream }, attempt.fetch);
+    const reply = await exchange(
+      { server: url, target, method, headers, body, signal, isStream, isSentOnce },
+      attempt.fetch,
+    );
     if (reply instanceof NoResponse) throw unanswered(url, request, reply);
     if (reply.status >= 200 && reply.status < 300) return answerOf(url, request, reply);
     const next = redirect(address, request, reply, "authorization" in headers);

@@ -9,7 +9,7 @@ import type { Json } from "./json.js";
 import { Log } from "./log.js";
 import { type Batch, decodeNumbers, encodeBatch } from "./records.js";
 import { type ApiRequest, ClusterCheck } from "./request.js";
-import { IS_BROWSER } from "./runtime.js";
+import { IS_BROWSER } from "./shared/runtime.js";
 import type { SeqNum } from "./seq-num.js";
 import type { Fetch } from "./shared/http.js";
 import { type TokenSource, tokenSource } from "./token.js";

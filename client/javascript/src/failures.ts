@@ -2,7 +2,7 @@
 
 import { FlexLogError, type Problem, errorOf, failure } from "./errors.js";
 import type { ApiRequest } from "./request.js";
-import { IS_BROWSER } from "./runtime.js";
+import { IS_BROWSER } from "./shared/runtime.js";
 import { messageOf } from "./shared/causes.js";
 import type { NoResponse, Reply } from "./shared/http.js";
 

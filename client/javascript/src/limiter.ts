@@ -2,7 +2,7 @@
 
 import { waitFor } from "./cancellation.js";
 import { failure } from "./errors.js";
-import { IS_WORKERD } from "./runtime.js";
+import { IS_WORKERD } from "./shared/runtime.js";
 
 /** workerd drops the promises of a cancelled request, which would never return their permits. */
 const MAX_IN_FLIGHT = IS_WORKERD ? Infinity : 64;

@@ -10,6 +10,7 @@ import type { NewHeaders } from "./headers.js";
 import { type RequestOptions, checkKey, checkMembers, checkText, checkTraceparent, entriesOf } from "./input.js";
 import type { Json } from "./json.js";
 import { Pager, type RecordsOptions, decodePage } from "./pages.js";
+import { randomKey } from "./random.js";
 import { READ_OPTIONS, type Source } from "./reading.js";
 import { type Batch, LogRecord, decodeNumbers, encodeBatch } from "./records.js";
 import type { ApiRequest } from "./request.js";
@@ -58,11 +59,6 @@ function tagConditions(ifLast: LastNumbers = {}): Record<string, Bytes[]> {
     else conditions.if_last.push(new Uint8Array([...bytes, ...toBytes(`=${toSeqNum(last)}`, "a number")]));
   }
   return conditions;
-}
-
-/** Pages that are not served by HTTPS lack `crypto.randomUUID`. */
-function randomKey(): string {
-  return Array.from(crypto.getRandomValues(new Uint8Array(16)), (byte) => byte.toString(16).padStart(2, "0")).join("");
 }
 
 /** A color: a totally ordered log. `Client.color` returns one. */

@@ -68,25 +68,35 @@ test("Node.js", { skip: skipWithoutNode }, async (t) => {
   await runCases(t, "Node.js", runCase);
 });
 
-test("workerd", { skip: skipWithoutNode || skipWithout(WORKERD) }, async (t) => {
+/** Returns a function that sends the worker a request. */
+async function startWorker(t: TestContext, flags: string[]) {
   const entry = join(import.meta.dirname, "support/worker.js");
-  const args = await prepareWorker(folder(), { entry, flags: [], variables: [], networks: ["127.0.0.1/32"] });
+  const args = await prepareWorker(folder(), { entry, flags, variables: [], networks: ["127.0.0.1/32"] });
   // It logs every broken connection.
   const child = spawn(WORKERD, args, { stdio: ["ignore", "pipe", "ignore"] });
   t.after(killOnExit(child));
   const [line] = await once(createInterface(child.stdout), "line");
-  const post = async (path: string, body: string) => {
+  return async (path: string, body: string) => {
     const response = await fetch(workerAddress(line) + path, { method: "POST", body });
     const text = await response.text();
     assert(response.ok, text);
     return text;
   };
+}
+
+test("workerd", { skip: skipWithoutNode || skipWithout(WORKERD) }, async (t) => {
+  const post = await startWorker(t, []);
   const url = await runCases(t, "workerd", async (setup) => void (await post("/case", JSON.stringify(setup))));
 
   await t.test("requests share a client", async () => {
     const first = await post("/shared", url);
     const others = await Promise.all(Array.from({ length: 100 }, () => post("/shared", url)));
     assert.equal(new Set([first, ...others]).size, 101);
+  });
+
+  await t.test("an old compatibility date, without the option `cache` and without `navigator`", async (subtest) => {
+    const postToOld = await startWorker(subtest, ["cache_option_disabled", "no_global_navigator"]);
+    assert.notEqual(await postToOld("/shared", url), await postToOld("/shared", url));
   });
 });
 

@@ -169,9 +169,16 @@ export class Client {
 
   async #request({ method, path, headers, body, signal }: WorkerRequest): Promise<unknown> {
     const isRepeatable = method === "GET" || headers?.["idempotency-key"] !== undefined;
-    const request = { url: this.#url + path, method, body, signal, headers: { ...this.#headers, ...headers } };
+    const request = {
+      server: this.#url,
+      target: path,
+      method,
+      body,
+      signal,
+      headers: { ...this.#headers, ...headers },
+    };
     for (;;) {
-      const reply = await exchange(request);
+      const reply = await exchange({ ...request, isSentOnce: true });
       if (!(reply instanceof NoResponse)) return decodeResponse(reply.status, reply.text, this.#url);
       signal?.throwIfAborted();
       if (reply.kind === "slow" && isRepeatable) continue;

@@ -79,7 +79,8 @@ class ClusterCheck:
 def backoff(retries: int) -> float:
     """Seconds to wait after so many retries: exponential, with jitter so that clients do not return all at once."""
     longest = min(0.05 * 2 ** min(retries, 10), 2)
-    return random.uniform(longest / 2, longest)
+    # Clones of a memory snapshot share the state of the default generator.
+    return random.SystemRandom().uniform(longest / 2, longest)
 
 
 class Connection:

@@ -35,6 +35,10 @@ class Io(ABC):
             with suppress(RuntimeError):
                 wake()
 
+    def drop_inherited(self) -> None:
+        """In a forked child, forgets the parent's sleepers: waking one would write to the parent's event loop."""
+        self._wakers = []
+
     @abstractmethod
     def scope(self) -> Hashable:
         """Callers with the same scope may reuse one another's idle sockets."""
@@ -123,12 +127,13 @@ class AsyncIo(Io):
         def wake() -> None:
             loop.call_soon_threadsafe(woken.cancel)
 
-        self._wakers.append(wake)
+        wakers = self._wakers
+        wakers.append(wake)
         try:
             if not self.is_closed:
                 await asyncio.wait([woken], timeout=seconds)
         finally:
-            self._wakers.remove(wake)
+            wakers.remove(wake)
 
 
 class BlockingIo(Io):
@@ -161,12 +166,13 @@ class BlockingIo(Io):
         # Unlike an `Event`, a plain lock is safe to release from a signal handler.
         asleep = threading.Lock()
         asleep.acquire()
-        self._wakers.append(asleep.release)
+        wakers = self._wakers
+        wakers.append(asleep.release)
         try:
             if not self.is_closed:
                 asleep.acquire(timeout=seconds)
         finally:
-            self._wakers.remove(asleep.release)
+            wakers.remove(asleep.release)
 
 
 def interrupt(sock: socket.socket) -> None:

@@ -16,9 +16,6 @@ from ._io import MAX_REQUESTS, Io, interrupt
 from ._route import Route
 from ._stream import Stream
 
-# Below the idle timeouts of usual servers, so that none closes a connection just as a request is sent.
-_IDLE_SECONDS = 4
-
 
 class ClosedError(RuntimeError):
     def __init__(self, message: str = "the client has been closed: create a new one") -> None:
@@ -33,8 +30,8 @@ class Pool:
         self._lock = threading.RLock()
         # Every open connection, with the origin and scope that it serves.
         self._open: dict[Stream, Hashable] = {}
-        # The idle ones with their expiry times, oldest first.
-        self._idle: dict[Stream, float] = {}
+        # The idle ones as an ordered set, oldest first.
+        self._idle: dict[Stream, bool] = {}
         _pools.add(self)
 
     async def acquire(self, route: Route, timeout: float) -> Stream:
@@ -43,7 +40,7 @@ class Pool:
         key = route.url.origin, self._io.scope()
         while stream := self._take_idle(key):
             if stream.is_quiet():
-                stream.is_reused = True
+                stream.reuse()
                 return stream
             self.release(stream, reuse=False)
         self.check_open()
@@ -78,11 +75,11 @@ class Pool:
             raise
 
     def _take_idle(self, key: Hashable) -> Stream | None:
-        now = time.monotonic()
+        now = time.monotonic(), time.time()
         found = None
         with self._lock:
-            for stream, expiry in self._idle.copy().items():
-                if expiry < now:
+            for stream in self._idle.copy():
+                if stream.is_stale(*now):
                     self._discard(stream)
                 elif self._open.get(stream) == key:
                     found = stream
@@ -94,7 +91,7 @@ class Pool:
             if not reuse or self._io.is_closed or stream not in self._open:
                 self._discard(stream)
                 return
-            self._idle[stream] = time.monotonic() + _IDLE_SECONDS
+            self._idle[stream] = True
             if len(self._idle) > MAX_REQUESTS:
                 self._discard(next(iter(self._idle)))
 
@@ -131,6 +128,7 @@ class Pool:
                 self._lock = threading.RLock()
                 for stream in self._open.copy():
                     self._discard(stream)
+                self._io.drop_inherited()
                 self._pid = pid
 
 

@@ -4,6 +4,7 @@ import os
 import select
 import socket
 import ssl
+import time
 from collections.abc import Awaitable, Callable
 from typing import TypeVar
 
@@ -14,6 +15,8 @@ T = TypeVar("T")
 _MAX_LINE_BYTES = 128 << 10
 # The timeout applies to each part of this size, so that a large body can pass a slow link.
 _SEND_BYTES = 64 << 10
+# Below the idle timeouts of usual servers and gateways, so that no request is sent into a dead connection.
+_IDLE_SECONDS = 2
 
 
 class Stream:
@@ -24,6 +27,16 @@ class Stream:
         self.is_reused = False
         self._top: _Tcp | _Tls = self.tcp
         self._buffer = b""
+        # The start of the last request, since a process can be frozen before it reads the response.
+        self._used_at = time.monotonic(), time.time()
+
+    def reuse(self) -> None:
+        self.is_reused = True
+        self._used_at = time.monotonic(), time.time()
+
+    def is_stale(self, monotonic: float, wall: float) -> bool:
+        """Whether it is too old to reuse. Depending on the platform, either clock may stand still during a freeze."""
+        return monotonic - self._used_at[0] > _IDLE_SECONDS or abs(wall - self._used_at[1]) > _IDLE_SECONDS
 
     async def start_tls(self, context: ssl.SSLContext, host: str) -> None:
         if self._buffer:
