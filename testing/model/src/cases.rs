@@ -6,6 +6,8 @@ use self::Color::{Narrow, Wide};
 use self::Shape::{Deep, Flat};
 use crate::explore::{Report, Until, explore};
 use crate::fault::Fault;
+use crate::sessions::Snapshot::{Appending, Opening, Quiet};
+use crate::sessions::{self, Sessions, Snapshot};
 use crate::shard::{self, Shard};
 use crate::tree::{self, Tree};
 
@@ -21,6 +23,7 @@ pub struct Case {
 enum Bounds {
     Shard(shard::Bounds),
     Tree(tree::Bounds),
+    Sessions(sessions::Bounds),
 }
 
 impl Case {
@@ -30,6 +33,7 @@ impl Case {
         match self.bounds {
             Bounds::Shard(bounds) => explore(self, Shard { bounds, fault: self.fault }, threads, until),
             Bounds::Tree(bounds) => explore(self, Tree { bounds, fault: self.fault }, threads, until),
+            Bounds::Sessions(bounds) => explore(self, Sessions { bounds, fault: self.fault }, threads, until),
         }
     }
 
@@ -45,6 +49,7 @@ impl Case {
         match self.bounds {
             Bounds::Shard(bounds) => ("shard", bounds.to_string()),
             Bounds::Tree(bounds) => (bounds.name(), bounds.to_string()),
+            Bounds::Sessions(bounds) => ("sessions", bounds.to_string()),
         }
     }
 }
@@ -111,6 +116,30 @@ fn skipping(mut case: Case) -> Case {
     case
 }
 
+/// Appends of each clone; lost connections, restarts, failovers.
+fn sessions(snapshot: Snapshot, appends: [usize; 2], limits: [u8; 3]) -> Case {
+    let [disconnects, restarts, failovers] = limits;
+    let bounds =
+        sessions::Bounds { snapshot, appends, disconnects, restarts, failovers, expires: false, low_marks: true };
+    Case { bounds: Bounds::Sessions(bounds), fault: None }
+}
+
+/// The same with a session that may be closed as idle, and then evicted.
+fn expiring(mut case: Case) -> Case {
+    if let Bounds::Sessions(bounds) = &mut case.bounds {
+        bounds.expires = true;
+    }
+    case
+}
+
+/// The same with members that forget no token of an open session.
+fn without_low_marks(mut case: Case) -> Case {
+    if let Bounds::Sessions(bounds) = &mut case.bounds {
+        bounds.low_marks = false;
+    }
+    case
+}
+
 /// What is explored in full: some minutes, and some gigabytes of memory.
 #[must_use]
 pub fn full() -> Vec<Case> {
@@ -133,6 +162,10 @@ pub fn full() -> Vec<Case> {
         tree(Deep, Wide, [1, 1], [2, 2, 2, 1], 0),
         tree(Deep, Wide, [1, 1], [2, 1, 2, 1], 1),
         skipping(tree(Deep, Narrow, [2, 0], [2, 1, 2, 1], 0)),
+        expiring(sessions(Opening, [1, 1], [1, 1, 1])),
+        sessions(Quiet, [2, 1], [0, 0, 0]),
+        sessions(Appending, [1, 1], [0, 1, 1]),
+        without_low_marks(sessions(Quiet, [2, 1], [0, 0, 1])),
     ]
 }
 
@@ -149,6 +182,9 @@ pub fn quick() -> Vec<Case> {
         durable(shard([2, 2, 1], [2, 1, 1, 0, 0])),
         skipping(tree(Flat, Narrow, [2, 0], [2, 1, 2, 1], 0)),
         fast(shard([2, 2, 1], [2, 1, 1, 1, 0])),
+        expiring(sessions(Opening, [1, 1], [0, 0, 1])),
+        sessions(Quiet, [1, 1], [0, 1, 0]),
+        sessions(Appending, [1, 1], [1, 0, 0]),
     ]
 }
 
@@ -186,5 +222,24 @@ fn bounds_for(fault: Fault) -> Case {
         Fault::SealNotPassed | Fault::InnerAnswersEarly => tree(Deep, Wide, [2, 0], [2, 1, 1, 1], 0),
         Fault::GrantForLater => tree(Flat, Wide, [2, 1], [1, 1, 1, 1], 0),
         Fault::OldParentTaken | Fault::OldChildTaken => tree(Flat, Wide, [1, 1], [2, 1, 2, 1], 0),
+        Fault::IdentityIgnored
+        | Fault::NumberToAnyConnection
+        | Fault::SenderOfReplacedCopy
+        | Fault::DigestIgnored
+        | Fault::SharedTakenForNotStored
+        | Fault::NumberedAfterClosing
+        | Fault::AnyLowMarkTrusted
+        | Fault::ForgottenBeforeNumbered
+        | Fault::ExpiredByOne
+        | Fault::ExpiredAfterResend => sessions(Quiet, [1, 1], [0, 0, 0]),
+        Fault::LostIdentityMatches | Fault::LostIdentityDiffers | Fault::EvictedTakenForNotStored => {
+            sessions(Quiet, [1, 1], [0, 1, 0])
+        }
+        Fault::UncheckedCopyKept | Fault::ClosedBeforeCommit | Fault::LateOpeningTakenForLost => {
+            sessions(Opening, [1, 1], [0, 0, 1])
+        }
+        Fault::RenewedEarly | Fault::MovedBehindCommitted | Fault::MovedBehindUnknown => {
+            without_low_marks(sessions(Quiet, [2, 1], [0, 0, 0]))
+        }
     }
 }

@@ -68,4 +68,44 @@ pub enum Fault {
     OldChildTaken,
     /// A position goes on without the shard that has the color.
     ColorsShardSkipped,
+
+    // ---- sessions ----
+    /// Any append under a known token counts as a retry.
+    IdentityIgnored,
+    /// A number is sent to a connection that has not sent the append.
+    NumberToAnyConnection,
+    /// A member replaces its copy, and still answers the sender of the old one.
+    SenderOfReplacedCopy,
+    /// A member accepts an entry whose digest differs from its copy's.
+    DigestIgnored,
+    /// A client uses a new token after `SessionShared`, without waiting for the closing.
+    SharedTakenForNotStored,
+    /// The leader numbers a token after the closing entry.
+    NumberedAfterClosing,
+    /// A token is `NotStored` although another connection's low mark has passed it.
+    AnyLowMarkTrusted,
+    /// A token is `NotStored` although it was numbered after its sender's low mark had passed it.
+    ForgottenBeforeNumbered,
+    /// A client uses a new token when one member answers `SessionExpired`.
+    ExpiredByOne,
+    /// A client uses a new token when all members refuse an append that one may have accepted earlier.
+    ExpiredAfterResend,
+    /// An identity that a restart has lost matches any append.
+    LostIdentityMatches,
+    /// In a closed session, an identity that a restart has lost counts as another one.
+    LostIdentityDiffers,
+    /// A member answers `NotStored` for a closed session that it no longer keeps.
+    EvictedTakenForNotStored,
+    /// A member accepts an earlier leader's entry with its own copy.
+    UncheckedCopyKept,
+    /// A member gives final outcomes before the closing has committed.
+    ClosedBeforeCommit,
+    /// A member answers `NotStored` for a session whose opening has not reached it yet.
+    LateOpeningTakenForLost,
+    /// A clone moves an append to its own session while a later one is open in the shared session.
+    RenewedEarly,
+    /// A clone moves an append to its own session although a later one has committed.
+    MovedBehindCommitted,
+    /// A clone moves an append to its own session although a later one's outcome is unknown.
+    MovedBehindUnknown,
 }

@@ -4,7 +4,7 @@ use std::io::{self, Write};
 use std::process::ExitCode;
 
 use clap::Parser;
-use flexlog_model::{Until, full, planted, quick};
+use flexlog_model::{Case, Until, full, planted, quick};
 
 /// Looks at every state of the protocol's models, within bounds. Ends with 1 and the way there if a property is broken.
 #[derive(Parser)]
@@ -19,9 +19,21 @@ struct Arguments {
     /// With --faults: prints the steps to each counterexample.
     #[arg(long)]
     paths: bool,
+    /// Only the model of sessions.
+    #[arg(long)]
+    sessions: bool,
     /// How many threads.
     #[arg(long, default_value_t = 2)]
     threads: usize,
+}
+
+impl Arguments {
+    fn select(&self, mut cases: Vec<Case>) -> Vec<Case> {
+        if self.sessions {
+            cases.retain(|case| case.describe().0 == "sessions");
+        }
+        cases
+    }
 }
 
 fn main() -> ExitCode {
@@ -36,7 +48,7 @@ fn main() -> ExitCode {
 
 /// How many of the models break a property.
 fn models(arguments: &Arguments, out: &mut impl Write) -> io::Result<usize> {
-    let cases = if arguments.quick { quick() } else { full() };
+    let cases = arguments.select(if arguments.quick { quick() } else { full() });
     let (mut states, mut seconds, mut failed) = (0, 0.0, 0);
     for case in &cases {
         let report = case.explore(arguments.threads, Until::AllStates);
@@ -52,7 +64,7 @@ fn models(arguments: &Arguments, out: &mut impl Write) -> io::Result<usize> {
 
 /// How many of the faults are not found. One thread, so that the way to each is the same every time.
 fn faults(arguments: &Arguments, out: &mut impl Write) -> io::Result<usize> {
-    let cases = planted();
+    let cases = arguments.select(planted());
     let mut missed = 0;
     for case in &cases {
         let report = case.explore(1, Until::Counterexample);

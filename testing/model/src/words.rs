@@ -1,4 +1,4 @@
-//! Types that both models use.
+//! Types that the models share.
 
 use std::fmt;
 
