@@ -118,8 +118,7 @@ impl CacheBuilder {
         if dialer.sites.is_empty() {
             return Err(OpenError::NoSite);
         }
-        let config =
-            Config { sites: dialer.sites.len(), capacity, has_disk: disk.is_some(), seed: Secret(rand::random()) };
+        let config = Config { sites: dialer.sites.len(), capacity, has_disk: disk.is_some(), seed: fresh_seed() };
         let path = disk.clone().unwrap_or_default();
         let (disk, saves) = match disk {
             Some(path) => Disk::open(path).await.map(|(disk, saves)| (Some(disk), saves))?,
@@ -129,4 +128,13 @@ impl CacheBuilder {
         let shared = Shared::start(core, dialer, disk);
         Ok(Cache { _owner: Arc::new(Owner(shared.clone())), shared })
     }
+}
+
+/// Asks the system, since forked children and clones of a memory snapshot share the thread's generator.
+fn fresh_seed() -> Secret {
+    let mut seed = [0; 16];
+    if rand::TryRng::try_fill_bytes(&mut rand::rngs::SysRng, &mut seed).is_err() {
+        seed = rand::random();
+    }
+    Secret(seed)
 }

@@ -46,6 +46,8 @@ impl Host for System {
     }
 
     fn random(&self) -> u128 {
-        rand::random()
+        // Clones of a memory snapshot share the thread's generator, and would give different calls the same id.
+        let drawn = ring::rand::generate::<[u8; 16]>(&ring::rand::SystemRandom::new());
+        drawn.map_or_else(|_| rand::random(), |bytes| u128::from_le_bytes(bytes.expose()))
     }
 }

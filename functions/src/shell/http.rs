@@ -8,6 +8,7 @@ use axum::body::Body;
 use axum::extract::rejection::PathRejection;
 use axum::extract::{Path, Request, State};
 use axum::http::{Method, StatusCode, Uri, header};
+use axum::middleware::map_response;
 use axum::response::{IntoResponse, Response};
 use axum::routing::{MethodRouter, any, get, post};
 use axum::{Json, Router};
@@ -270,6 +271,7 @@ impl Functions {
             .route("/openapi.json", call_route("openapi.json").get(describe))
             .method_not_allowed_fallback(not_allowed)
             .fallback(not_found)
+            .layer(map_response(async |response: Response| ([(header::CACHE_CONTROL, "no-store")], response)))
             .with_state(self.clone())
     }
 }
