@@ -24,7 +24,6 @@ use std::time::Duration;
 
 use clap::builder::RangedU64ValueParser;
 use clap::{Args, ValueEnum};
-use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use serde::Serialize;
 use serde_json::json;
 
@@ -133,8 +132,7 @@ impl CacheArgs {
 
 pub(crate) fn run(args: &CacheArgs) -> Outcome<()> {
     // A cache takes five files: its proxy's listener, and both ends of two connections.
-    let most = getrlimit(Resource::Nofile).maximum;
-    setrlimit(Resource::Nofile, Rlimit { current: most, maximum: most })?;
+    crate::servers::raise_open_files()?;
     let chosen = if args.workloads.is_empty() { Workload::value_variants() } else { &args.workloads };
     let sections = chosen.iter().map(|workload| measure(args, *workload)).collect::<Outcome<Vec<_>>>()?;
     args.output.tell(&json!({ "settings": args, "workloads": sections }), || sections.iter().for_each(Section::print))

@@ -14,7 +14,6 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Args, ValueEnum};
-use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use serde_json::json;
 
 use self::rig::Rig;
@@ -70,8 +69,7 @@ impl EdgeArgs {
 }
 
 pub(crate) fn run(args: &EdgeArgs) -> Outcome<()> {
-    let most = getrlimit(Resource::Nofile).maximum;
-    setrlimit(Resource::Nofile, Rlimit { current: most, maximum: most })?;
+    crate::servers::raise_open_files()?;
     let (runtime, rig) = (runtime()?, Rig::start(args)?);
     let has = |part| args.only.is_empty() || args.only.contains(&part);
     let (mut applications, mut contention, mut peer) = Default::default();

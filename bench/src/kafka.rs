@@ -1,5 +1,7 @@
 //! `kafka`: librdkafka's `rdkafka_performance` against the Kafka port, beside the native client against the same node.
 
+pub(crate) mod wire;
+
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};

@@ -21,10 +21,12 @@ mod echo;
 mod edge;
 mod failover;
 mod functions;
+mod instances;
 mod kafka;
 mod lines;
 mod measure;
 mod memory;
+mod nats;
 mod nodes;
 mod ordering;
 mod plot;
@@ -120,6 +122,11 @@ enum What {
     Size(size::SizeArgs),
     /// What reads, trims, a start and a refill cost as three nodes grow tenfold twice, beside dd, cat and cp.
     Age(age::AgeArgs),
+    /// Thousands of connected writers, clients that vanish, cold starts, tags and Kafka producers, beside NATS JetStream.
+    Instances(instances::InstancesArgs),
+    /// Holds the writers of `instances`.
+    #[command(hide = true)]
+    InstancesWorker,
     /// Where the tree stops scaling: a simulation of up to 1000 leaves, with costs that are measured here.
     Scale(ordering::scale::ScaleArgs),
     /// How fast a replica that was away comes back while others write, beside how fast they wrote what it lacks.
@@ -211,6 +218,8 @@ fn main() -> ExitCode {
         What::Failover(args) => failover::run(&args),
         What::Size(args) => size::run(&args),
         What::Age(args) => age::run(&args),
+        What::Instances(args) => instances::run(&args),
+        What::InstancesWorker => instances::writers::serve(),
         What::Scale(args) => ordering::scale::run(&args),
         What::Changes(args) => changes::run(&args),
         What::Voters(args) => voters::run(&args),

@@ -12,6 +12,7 @@ use flexlog_protocol::net::tcp;
 use flexlog_testkit::group::Group;
 use flexlog_testkit::wait::poll;
 use flexlog_testkit::{Endpoint, free_addresses};
+use serde_json::Value;
 use tempfile::TempDir;
 
 use crate::Outcome;
@@ -163,6 +164,13 @@ impl Operator {
     /// Waits until all nodes serve and all replicas are in their views.
     pub(crate) fn wait_until_whole(&self) -> Outcome<()> {
         self.retry(&["status", "--check", "--interval", "0"], |_| true)
+    }
+
+    /// Waits until placement has nothing left to move, and the cluster is whole.
+    pub(crate) fn wait_until_settled(&self) -> Outcome<()> {
+        let is_settled = |list: &str| serde_json::from_str(list).is_ok_and(|list: Value| list["settled"] == true);
+        self.retry(&["node", "ls", "--json"], is_settled)?;
+        self.wait_until_whole()
     }
 
     /// Repeats a command until it succeeds and `is_done` accepts its output, for at most a minute.

@@ -1,18 +1,23 @@
 //! Processes that are measured, most of them this program again as a server, and the processors that they run on.
 
 use std::io::Write;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::sync::OnceLock;
 use std::time::Duration;
 
 use flexlog_testkit::process::Process;
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use rustix::thread::{CpuSet, Pid, sched_getaffinity, sched_setaffinity};
+use tokio::time::{sleep, timeout};
 
 use crate::Outcome;
+use crate::measure::during;
 
 /// How long a process may take to serve, and a worker to answer.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
+/// How long one attempt to reach it may take.
+const ATTEMPT: Duration = Duration::from_secs(3);
 /// How long it may take to end.
 pub(crate) const ENDING: Duration = Duration::from_secs(15);
 
@@ -78,6 +83,25 @@ pub(crate) fn anonymous_bytes(process: u32) -> Outcome<u64> {
     Ok(kib << 10)
 }
 
+/// The number of files that a process has open.
+pub(crate) fn descriptors(process: u32) -> Outcome<u64> {
+    Ok(std::fs::read_dir(format!("/proc/{process}/fd"))?.count() as u64)
+}
+
+/// Raises the limit on open files as far as allowed, also for the processes that are started later.
+pub(crate) fn raise_open_files() -> Outcome<()> {
+    let most = getrlimit(Resource::Nofile).maximum;
+    Ok(setrlimit(Resource::Nofile, Rlimit { current: most, maximum: most })?)
+}
+
+/// A counter of `/proc/PID/io`.
+pub(crate) fn io_counter(process: u32, name: &str) -> Outcome<u64> {
+    let path = format!("/proc/{process}/io");
+    let counters = std::fs::read_to_string(&path)?;
+    let value = counters.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(": "));
+    Ok(value.ok_or_else(|| format!("{path} has no {name}"))?.parse()?)
+}
+
 /// Seconds of processor time that these have used.
 pub(crate) fn cpu_s(processes: impl IntoIterator<Item = Pid>) -> Outcome<f64> {
     let mut ticks = 0;
@@ -108,6 +132,13 @@ pub(crate) fn again(args: &[&str]) -> Outcome<Command> {
     Ok(command)
 }
 
+pub(crate) fn find_program(name: &str) -> Option<PathBuf> {
+    // Debian puts nats-server where only root's PATH looks.
+    let path = std::env::var_os("PATH").unwrap_or_default();
+    let folders = std::env::split_paths(&path).chain([PathBuf::from("/usr/sbin")]);
+    folders.map(|folder| folder.join(name)).find(|file| file.is_file())
+}
+
 /// Starts a process where the calling thread may run, without waiting for it.
 pub(crate) fn spawn(command: &mut Command) -> std::io::Result<Process> {
     Process::try_launch(command.stdout(Stdio::piped()))
@@ -117,6 +148,20 @@ pub(crate) fn spawn(command: &mut Command) -> std::io::Result<Process> {
 pub(crate) fn when_ready(mut process: Process) -> Outcome<Process> {
     process.announcement = process.next_line("ready ", PATIENCE)?;
     Ok(process)
+}
+
+/// Tries until a system that was just started, or was disturbed, serves.
+pub(crate) async fn once_it_serves<T>(name: &str, attempt: impl AsyncFn() -> Outcome<T>) -> Outcome<T> {
+    let mut why = String::new();
+    for () in during(PATIENCE) {
+        match timeout(ATTEMPT, attempt()).await {
+            Ok(Ok(found)) => return Ok(found),
+            Ok(Err(error)) => why = error.to_string(),
+            Err(_) => "no answer".clone_into(&mut why),
+        }
+        sleep(Duration::from_millis(100)).await;
+    }
+    Err(format!("{name} does not serve within {} s: {why}", PATIENCE.as_secs()).into())
 }
 
 /// Starts this program with `args` as a server, and waits until it serves.

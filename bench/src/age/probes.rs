@@ -2,10 +2,7 @@
 
 use std::time::{Instant, SystemTime};
 
-use bytes::{Buf as _, BufMut as _};
 use flexlog_client::{Log, NextOutcome};
-use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
-use tokio::net::TcpStream;
 
 use super::MB;
 use super::costs::{Cost, Stage};
@@ -13,9 +10,8 @@ use super::disk::SAMPLE_BYTES;
 use super::rig::{Rig, until};
 use super::workload::{self, LARGE, Ledger, Workload};
 use crate::Outcome;
-
-/// The timestamp by which Kafka's clients ask for the first offset.
-const EARLIEST: i64 = -2;
+use crate::kafka::wire::{EARLIEST, list_offset};
+use crate::servers::descriptors;
 
 pub(super) async fn measure(rig: &Rig, workload: &Workload<'_>, stage: &mut Stage) -> Outcome<()> {
     let (large, small) = (&workload.large, &workload.small[0]);
@@ -48,8 +44,7 @@ pub(super) async fn measure(rig: &Rig, workload: &Workload<'_>, stage: &mut Stag
     stage.insert(Cost::KafkaSeekMb, kafka_seek(rig, &log, large).await? / MB);
 
     catch_up(rig, &open(1, LARGE).await?, large, stage).await?;
-    let descriptors = rig.largest(|process| Ok(std::fs::read_dir(format!("/proc/{process}/fd"))?.count() as u64))?;
-    stage.insert(Cost::Descriptors, descriptors as f64);
+    stage.insert(Cost::Descriptors, rig.largest(descriptors)? as f64);
     Ok(())
 }
 
@@ -71,7 +66,7 @@ fn unix_millis(time: SystemTime) -> Outcome<i64> {
 
 /// Returns the bytes read for a seek. The offset must be that of the first record at or after the time.
 async fn kafka_seek(rig: &Rig, log: &Log, ledger: &Ledger<'_>) -> Outcome<f64> {
-    let ask = async |time| until("an offset", async || list_offset(&rig.kafka[0], time).await).await;
+    let ask = async |time| until("an offset", async || list_offset(&rig.kafka[0], LARGE, time).await).await;
     let wanted = unix_millis(ledger.batch_at(30).submitted)?;
     let (offset, read) = rig.reading(ask(wanted)).await?;
     let index = offset - ask(EARLIEST).await?;
@@ -84,34 +79,6 @@ async fn kafka_seek(rig: &Rig, log: &Log, ledger: &Ledger<'_>) -> Outcome<f64> {
         return Err(wrong().into());
     }
     Ok(read)
-}
-
-/// Sends version 1 of Kafka's `ListOffsets` for the large color.
-async fn list_offset(address: &str, timestamp: i64) -> Outcome<i64> {
-    let mut request = Vec::new();
-    request.put_i16(2); // API key
-    request.put_i16(1); // version
-    request.put_i32(0); // correlation id
-    request.put_i16(0); // empty client id
-    request.put_i32(-1); // no replica
-    request.put_i32(1); // topics
-    request.put_i16(LARGE.len() as i16);
-    request.put_slice(LARGE.as_bytes());
-    request.put_i32(1); // partitions
-    request.put_i32(0);
-    request.put_i64(timestamp);
-    let mut stream = TcpStream::connect(address).await?;
-    stream.write_u32(request.len() as u32).await?;
-    stream.write_all(&request).await?;
-
-    let mut response = vec![0; stream.read_u32().await? as usize];
-    stream.read_exact(&mut response).await?;
-    // It ends with the error code, the timestamp and the offset.
-    let mut end = &response.last_chunk::<18>().ok_or("the response to ListOffsets is too short")?[..];
-    match (end.get_i16(), end.get_i64(), end.get_i64()) {
-        (0, _, offset) => Ok(offset),
-        (code, ..) => Err(format!("ListOffsets has failed with Kafka's error {code}").into()),
-    }
 }
 
 async fn catch_up(rig: &Rig, log: &Log, ledger: &Ledger<'_>, stage: &mut Stage) -> Outcome<()> {

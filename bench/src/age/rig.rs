@@ -16,7 +16,7 @@ use super::workload::LARGE;
 use crate::Outcome;
 use crate::measure::during;
 use crate::nodes::Nodes;
-use crate::servers::PATIENCE;
+use crate::servers::{PATIENCE, io_counter};
 
 pub(super) const NODES: usize = 3;
 /// The node that is wiped. Its segments are never below 8 MiB, since each piece of a refill must fit in one. So reads
@@ -160,10 +160,7 @@ impl Rig {
 
     /// A counter of a node's `/proc/PID/io`.
     pub(super) fn io_of(&self, node: usize, name: &str) -> Outcome<u64> {
-        let path = format!("/proc/{}/io", self.nodes.group.process(node).id());
-        let counters = fs::read_to_string(&path)?;
-        let value = counters.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(": "));
-        Ok(value.ok_or_else(|| format!("{path} has no {name}"))?.parse()?)
+        io_counter(self.nodes.group.process(node).id(), name)
     }
 
     fn io(&self, name: &str) -> Outcome<u64> {

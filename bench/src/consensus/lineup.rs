@@ -11,6 +11,7 @@ use super::network::Network;
 use super::systems::{Etcd, FlexLog, Nats, Peer, System};
 use crate::Outcome;
 use crate::cluster::Transport;
+use crate::servers::find_program;
 
 /// The first version of nats-server with `sync_interval`.
 const NATS_WITH_SYNC: [u32; 2] = [2, 10];
@@ -135,13 +136,6 @@ impl Lineup {
     async fn start_nats(&self, kind: Kind, parent: &str, network: &Network) -> Outcome<Nats> {
         Nats::start(self.nats_server.as_deref().ok_or("there is no nats-server")?, kind, parent, network).await
     }
-}
-
-fn find_program(name: &str) -> Option<PathBuf> {
-    // Debian puts nats-server where only root's PATH looks.
-    let path = std::env::var_os("PATH").unwrap_or_default();
-    let folders = std::env::split_paths(&path).chain([PathBuf::from("/usr/sbin")]);
-    folders.map(|folder| folder.join(name)).find(|file| file.is_file())
 }
 
 fn nats_version(program: &Path) -> Option<[u32; 2]> {

@@ -5,23 +5,17 @@ mod etcd;
 mod flexlog;
 mod nats;
 
-use std::time::Duration;
-
 use async_trait::async_trait;
 use bytes::Bytes;
 use rustix::process::Pid;
-use tokio::time::{sleep, timeout};
 
 pub(super) use self::etcd::Etcd;
 pub(super) use self::flexlog::{Configuration, FlexLog};
 pub(super) use self::nats::{Nats, STREAM};
 use crate::Outcome;
-use crate::measure::during;
+use crate::servers::once_it_serves;
 
 pub(super) const REPLICAS: usize = 3;
-/// How long a system may take to elect its leader, and one attempt to find it.
-const PATIENCE: Duration = Duration::from_secs(60);
-const ATTEMPT: Duration = Duration::from_secs(3);
 
 /// A replicated log.
 #[async_trait(?Send)]
@@ -77,18 +71,4 @@ pub(super) enum Gateway {
     Nats(String),
     /// Every member's URL for clients.
     Etcd(Vec<String>),
-}
-
-/// Tries until a system that was just started, or was disturbed, serves.
-async fn once_it_serves<T>(name: &str, attempt: impl AsyncFn() -> Outcome<T>) -> Outcome<T> {
-    let mut why = String::new();
-    for () in during(PATIENCE) {
-        match timeout(ATTEMPT, attempt()).await {
-            Ok(Ok(found)) => return Ok(found),
-            Ok(Err(error)) => why = error.to_string(),
-            Err(_) => "no answer".clone_into(&mut why),
-        }
-        sleep(Duration::from_millis(100)).await;
-    }
-    Err(format!("{name} does not serve within {} s: {why}", PATIENCE.as_secs()).into())
 }

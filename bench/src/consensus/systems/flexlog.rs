@@ -8,7 +8,6 @@ use flexlog_client::{Client, Epoch, Event, Log, Record, SeqNum, Subscription, Vi
 use flexlog_protocol::address::split;
 use flexlog_protocol::api::PositionInfo;
 use rustix::process::Pid;
-use serde_json::Value;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
@@ -69,9 +68,7 @@ impl Servers {
         let init = move || {
             operator.init()?;
             // A new cluster spreads the leaders of its shards over the nodes, which must not fall into a turn.
-            let is_settled = |list: &str| serde_json::from_str(list).is_ok_and(|list: Value| list["settled"] == true);
-            operator.retry(&["node", "ls", "--json"], is_settled)?;
-            operator.wait_until_whole()
+            operator.wait_until_settled()
         };
         tokio::task::spawn_blocking(move || init().map_err(|error| error.to_string())).await??;
         Ok(Self::Nodes(nodes))

@@ -1,25 +1,21 @@
 //! NATS JetStream: a stream in files, with a replica on each of three servers. Servers are named by their index.
 
-use std::fmt::Write as _;
 use std::path::Path;
-use std::process::{Command, Stdio};
 
 use async_nats::jetstream::consumer::{AckPolicy, DeliverPolicy, push};
 use async_nats::jetstream::stream::{self, ClusterInfo, StorageType, Stream};
 use async_nats::jetstream::{self, Context};
 use async_trait::async_trait;
 use bytes::Bytes;
-use flexlog_testkit::group::Group;
-use flexlog_testkit::{Endpoint, free_addresses};
+use flexlog_testkit::Endpoint;
 use futures::StreamExt as _;
 use rustix::process::Pid;
-use tempfile::TempDir;
 
 use super::{Gateway, Peer, REPLICAS, Subscriber, System, once_it_serves};
 use crate::Outcome;
 use crate::consensus::lineup::Kind;
 use crate::consensus::network::Network;
-use crate::measure::folder_in;
+use crate::nats::NatsServers;
 
 /// The name of the stream, and its subject.
 pub(crate) const STREAM: &str = "bench";
@@ -28,12 +24,9 @@ pub(crate) const STREAM: &str = "bench";
 pub(crate) struct Nats {
     kind: Kind,
     connections: Connections,
-    servers: Group,
+    servers: NatsServers,
     /// Of each server.
     for_clients: Vec<Endpoint>,
-    /// Of each server.
-    websockets: Vec<String>,
-    _folder: TempDir,
 }
 
 struct Connections {
@@ -50,36 +43,11 @@ impl Nats {
         parent: &str,
         network: &Network,
     ) -> Outcome<Self> {
-        let folder = folder_in(parent)?;
         let for_clients = network.endpoints(REPLICAS)?;
         let for_routes = network.endpoints(REPLICAS)?;
-        let websockets = free_addresses(REPLICAS);
-        let routes: Vec<_> = for_routes.iter().map(|route| format!("nats://{}", route.advertised)).collect();
-        let servers = Group::default();
-        for (nth, (Endpoint { listen, advertised }, route)) in for_clients.iter().zip(&for_routes).enumerate() {
-            let (host, port) = listen.split_once(':').ok_or("an address has a port")?;
-            let mut text = format!("websocket {{ listen: \"{}\", no_tls: true }}\n", websockets[nth]);
-            if kind == Kind::NatsSync {
-                writeln!(text, "jetstream {{ sync_interval: always }}")?;
-            }
-            let config = folder.path().join(format!("{nth}.conf"));
-            std::fs::write(&config, text)?;
-            let mut other_routes = routes.clone();
-            other_routes.remove(nth);
-            let mut command = Command::new(program);
-            command.arg("--config").arg(config);
-            command
-                .args(["--name", &nth.to_string(), "--addr", host, "--port", port, "--client_advertise", advertised])
-                .args(["--jetstream", "--store_dir"])
-                .arg(folder.path().join(nth.to_string()))
-                .args(["--cluster_name", "bench", "--cluster", &format!("nats://{}", route.listen)])
-                .args(["--cluster_advertise", &route.advertised, "--routes", &other_routes.join(",")]);
-            servers
-                .spawn(servers.add_slot(listen), command.stderr(Stdio::null()))
-                .map_err(|error| format!("{} cannot be started: {error}", program.display()))?;
-        }
+        let servers = NatsServers::launch(program, parent, &for_clients, &for_routes, kind == Kind::NatsSync)?;
         let connections = once_it_serves(kind.name(), async || connect(&for_clients).await).await?;
-        Ok(Self { kind, connections, servers, for_clients, websockets, _folder: folder })
+        Ok(Self { kind, connections, servers, for_clients })
     }
 }
 
@@ -116,7 +84,7 @@ impl System for Nats {
     }
 
     fn servers(&self) -> Vec<Pid> {
-        self.servers.pids()
+        self.servers.group.pids()
     }
 
     async fn append(&self, payload: &Bytes) -> Outcome<u64> {
@@ -155,7 +123,7 @@ impl System for Nats {
     }
 
     fn gateway(&self) -> Option<Gateway> {
-        Some(Gateway::Nats(format!("ws://{}", self.websockets[self.leader()])))
+        Some(Gateway::Nats(format!("ws://{}", self.servers.websockets[self.leader()])))
     }
 }
 
