@@ -6,6 +6,7 @@ mod commands;
 mod convert;
 mod growth;
 mod healing;
+mod instances;
 mod released;
 mod retention;
 mod speed;

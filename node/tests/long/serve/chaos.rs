@@ -8,12 +8,16 @@
 //! A test injects each of its faults once, in an order that follows from `FLEXLOG_CHAOS_SEED`, and then goes on until
 //! `FLEXLOG_CHAOS_SECONDS` have passed.
 
+mod instances;
+
 use std::path::{Path, PathBuf};
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use flexlog_testkit::nodes::{Nodes, Plan, Workload, name};
 use flexlog_testkit::{On, Seeded, binary, chaos_duration, chaos_seed, exclusive_turn, folder, release};
+
+use self::instances::Instances;
 
 /// The number of members between which a cluster without zones grows and shrinks.
 const FEWEST_NODES: usize = 3;
@@ -55,15 +59,18 @@ const OUTAGES: [Outage; 4] = [Outage::Kill, Outage::Terminate, Outage::Freeze, O
 struct Chaos<'a> {
     nodes: &'a Nodes,
     workload: Workload,
+    instances: Instances,
     random: Seeded,
     start: Instant,
 }
 
 impl<'a> Chaos<'a> {
-    fn start(nodes: &'a Nodes, release: Option<&Path>) -> Self {
+    fn start(nodes: &'a Nodes, release: Option<&Path>, max_clones: u64) -> Self {
         let seed = chaos_seed();
         eprintln!("FLEXLOG_CHAOS_SEED={seed}");
-        Self { nodes, workload: Workload::mixed(nodes, release), random: Seeded::new(seed), start: Instant::now() }
+        let workload = Workload::mixed(nodes, release);
+        let instances = Instances::start(nodes, seed, max_clones);
+        Self { nodes, workload, instances, random: Seeded::new(seed), start: Instant::now() }
     }
 
     fn log(&self, event: &str, nodes: &[usize]) {
@@ -136,6 +143,7 @@ impl<'a> Chaos<'a> {
             }
         }
         self.workload.grow(1);
+        self.instances.grow(self.nodes);
         self.nodes.assert_running();
     }
 
@@ -280,6 +288,7 @@ impl<'a> Chaos<'a> {
         self.nodes.wait_until_balanced();
         self.log("balanced", &[]);
         eprintln!("{:?}", self.workload.finish());
+        self.instances.finish(self.nodes);
         self.nodes.stop_and_compare_stores();
     }
 }
@@ -291,7 +300,7 @@ fn nodes_fail_join_and_leave() {
     let release = release::flexlog("776c075", programs.path());
     // Some outages outlast `--replace-after`, so nodes also return in the middle of their replacement.
     let nodes = Plan::new(FEWEST_NODES).partitionable().start(&["--shards", "2", "--replace-after", "2s"]);
-    let mut chaos = Chaos::start(&nodes, release.as_deref());
+    let mut chaos = Chaos::start(&nodes, release.as_deref(), 3);
     chaos.run(&[
         Fault::Outage(Outage::Kill),
         Fault::Outage(Outage::Freeze),
@@ -320,7 +329,8 @@ fn zones_are_lost_after_an_update() {
         let leaf = positions.iter().find(|position| position["name"] == shard["leaf"]).unwrap();
         assert!(leaf["parent"].as_str().is_some_and(|parent| parent.starts_with("zone-")), "{status}");
     }
-    let mut chaos = Chaos::start(&nodes, release.as_deref());
+    // Released nodes cannot tell clones apart.
+    let mut chaos = Chaos::start(&nodes, release.as_deref(), 0);
     chaos.update();
     chaos.run(&[Fault::ZoneOutage, Fault::ZoneWipe, Fault::Outage(Outage::Terminate)]);
     chaos.finish();
