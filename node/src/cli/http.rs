@@ -11,6 +11,7 @@ use flexlog_server::access::exposure::HttpEndpoint;
 use flexlog_server::error::not_listening;
 use flexlog_server::http::{ClusterStatus, Entrance, Gateway, Port};
 use flexlog_service::http::options::parse_origin;
+use flexlog_service::http::tls::server_config;
 use rustls::ServerConfig;
 use tokio::sync::SetOnce;
 
@@ -48,8 +49,8 @@ pub(super) struct HttpArgs {
     /// Let web pages of this origin use the API (CORS), such as `https://app.example.com`. May be repeated.
     #[arg(long = "http-origin", value_name = "ORIGIN", value_parser = parse_origin)]
     origins: Vec<String>,
-    /// Serve HTTPS with this certificate: DIR/NAME.pem of `flexlog cert issue NAME --dir DIR`, or DIR/tls.crt beside
-    /// tls.key and ca.crt. It is read again when it changes.
+    /// Serve HTTPS with this certificate chain in PEM, such as NAME.pem or NAME.crt. Its key is beside it as NAME.key,
+    /// NAME-key.pem, privkey.pem or key.pem, or in the same file. Both are read again when they change.
     #[arg(long = "http-cert", env = "FLEXLOG_HTTP_CERT", value_name = "FILE")]
     certificate: Option<PathBuf>,
 }
@@ -152,33 +153,23 @@ pub(super) async fn close_after(port: Option<Port>, stopped: impl Future<Output 
 }
 
 /// The TLS settings for the certificate that `option` names, with these application protocols.
-#[cfg(feature = "quic")]
 pub(super) fn tls(file: &Path, option: &str, protocols: &[&[u8]]) -> Result<Arc<ServerConfig>, Stop> {
-    use flexlog_client::Credentials;
-
     let file = super::absolute(file);
-    let name = file.file_name().and_then(|name| name.to_str()?.strip_suffix(".pem"));
-    let credentials = match file.parent().zip(name) {
-        Some((folder, name)) => Credentials::load(folder, name)?,
-        None if file.extension().is_some_and(|extension| extension == "crt") => {
-            Credentials::from_files(&file, &file.with_extension("key"), &file.with_file_name("ca.crt"))?
+    let name = file.file_stem().unwrap_or_default().display();
+    let names = [&format!("{name}.key"), &format!("{name}-key.pem"), "privkey.pem", "key.pem"];
+    let beside = names.iter().map(|name| file.with_file_name(name)).filter(|key| key.exists());
+    let mut errors = Vec::new();
+    for key in beside.chain([file.clone()]) {
+        match server_config(&file, &key) {
+            Ok(mut config) => {
+                Arc::make_mut(&mut config).alpn_protocols = protocols.iter().map(|name| name.to_vec()).collect();
+                return Ok(config);
+            }
+            Err(error) => errors.push(error),
         }
-        None => {
-            return Err(Stop::Usage(format!(
-                "{option} is {}: name the file NAME.pem that `flexlog cert issue` made, or a file NAME.crt that has \
-                 NAME.key and ca.crt beside it",
-                file.display()
-            )));
-        }
-    };
-    let mut config = credentials.tls_server_config()?;
-    config.alpn_protocols = protocols.iter().map(|name| name.to_vec()).collect();
-    Ok(Arc::new(config))
-}
-
-#[cfg(not(feature = "quic"))]
-pub(super) fn tls(_: &Path, _: &str, _: &[&[u8]]) -> Result<Arc<ServerConfig>, Stop> {
-    Err(Stop::Usage("this program was built without certificates: build it with the feature quic".to_owned()))
+    }
+    let names = names.join(", ");
+    Err(Stop::Failed(format!("{option}: {}. The key is in the same file, or beside it in one of {names}", errors[0])))
 }
 
 fn listen(address: &str) -> Result<TcpListener, Stop> {

@@ -6,7 +6,7 @@ use std::path::Path;
 use std::process::Command;
 
 use flexlog_protocol::net::quic::Credentials;
-use flexlog_testkit::{binary, json_lines, run, text};
+use flexlog_testkit::{Server, binary, free_addresses, json_lines, memory_folder, run, text};
 
 /// Runs `flexlog cert` with these words and `--dir folder`; gives how it ended and what it said.
 fn cert(folder: &Path, words: &[&str]) -> (Option<i32>, String, String) {
@@ -181,5 +181,38 @@ fn certificates_and_keys_are_read_as_editors_save_them() {
         flexlog_service::http::tls::server_config(&certs.join("a.pem"), &certs.join("a.key")).unwrap();
         works(certs, &["issue", "a", "--renew"]);
         Credentials::load(certs, "a").unwrap();
+    }
+}
+
+#[test]
+fn the_ports_take_a_web_certificate() {
+    let key = rcgen::KeyPair::generate().unwrap();
+    let mut params = rcgen::CertificateParams::new(["localhost".to_owned()]).unwrap();
+    params.extended_key_usages = vec![rcgen::ExtendedKeyUsagePurpose::ServerAuth];
+    let certificate = params.self_signed(&key).unwrap();
+    let mut roots = rustls::RootCertStore::empty();
+    roots.add(certificate.der().clone()).unwrap();
+    let trust = rustls::ClientConfig::builder().with_root_certificates(roots).with_no_client_auth();
+    for (file, key_file) in [("tls.crt", "tls.key"), ("fullchain.pem", "privkey.pem"), ("both.pem", "both.pem")] {
+        let folder = memory_folder();
+        let ports = free_addresses(2);
+        let up = || {
+            let mut command = Command::new(binary());
+            command.args("up --dir data --shards 1 --replicas 1 --segment 8MiB --listen 127.0.0.1:0".split(' '));
+            command.args(["--http", &ports[0], "--kafka", &ports[1], "--http-cert", file, "--kafka-cert", file]);
+            command.current_dir(folder.path());
+            Server::spawn(command)
+        };
+        fs::write(folder.path().join(file), certificate.pem()).unwrap();
+        let (_, error) = up().err().unwrap();
+        assert!(error.contains("no private key") && error.contains("privkey.pem"), "{error}");
+        let chain = if file == key_file { certificate.pem() } else { String::new() };
+        fs::write(folder.path().join(key_file), chain + &key.serialize_pem()).unwrap();
+        let _server = up().unwrap();
+        for port in &ports {
+            let mut tls = rustls::ClientConnection::new(trust.clone().into(), "localhost".try_into().unwrap()).unwrap();
+            tls.complete_io(&mut std::net::TcpStream::connect(port).unwrap()).unwrap();
+            assert!(!tls.is_handshaking());
+        }
     }
 }

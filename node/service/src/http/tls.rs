@@ -2,8 +2,8 @@
 //!
 //! The files are checked during a handshake, at most once a second. If they are unusable, as when the certificate has
 //! been replaced and the key not yet, the previous certificate stays in use and a warning is logged. Open connections
-//! are not affected. Certificates of a cluster's own CA are reloaded by `flexlog_client::Credentials` instead, which
-//! also verifies them against that CA.
+//! are not affected. The certificates between nodes are reloaded by `flexlog_client::Credentials` instead, which also
+//! verifies them against the cluster's CA.
 
 use std::fmt::Display;
 use std::io;
