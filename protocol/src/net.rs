@@ -10,6 +10,7 @@
 //! the messages that a cancelled [`Sender::send`] had taken, and a cancelled [`Receiver::recv`] loses nothing.
 
 mod accepted;
+mod buffer;
 mod frame;
 pub mod in_process;
 #[doc(hidden)]

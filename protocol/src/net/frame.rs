@@ -1,49 +1,19 @@
 //! Frames over a stream of bytes.
 
+use std::future::poll_fn;
 use std::io;
+use std::pin::pin;
+use std::task::{Context, Poll};
 
 use bytes::{Buf, Bytes, BytesMut};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
-use tokio::sync::{Semaphore, SemaphorePermit};
 
+use super::buffer::{Buffer, Pool};
 use crate::limits::MAX_FRAME_BYTES;
 use crate::wire::{self, HEADER_BYTES, Message, WireError};
 
 /// The default read size. It is below the size from which allocators map pages directly.
 const READ_BYTES: usize = 64 << 10;
-/// A write buffer that has grown beyond this capacity is freed.
-const MAX_RETAINED_BYTES: usize = 1 << 20;
-/// A buffer that has held more than this is large.
-const LARGE_BYTES: usize = 128 << 10;
-/// Permits for the large buffers that a process keeps for reuse. Without a limit, every idle connection would keep its
-/// largest batch.
-static LARGE_BUFFERS: Semaphore = Semaphore::const_new(32);
-
-/// Decides whether an empty buffer is kept. Its capacity does not tell, since that excludes the consumed bytes.
-#[derive(Debug, Default)]
-struct Reuse {
-    is_large: bool,
-    permit: Option<SemaphorePermit<'static>>,
-}
-
-// With tokio's feature `parking_lot`, the permit would take these traits from the public reader and writer.
-impl std::panic::UnwindSafe for Reuse {}
-impl std::panic::RefUnwindSafe for Reuse {}
-
-impl Reuse {
-    fn on_filled(&mut self, buffer: &BytesMut) {
-        self.is_large |= buffer.len() > LARGE_BYTES;
-    }
-
-    fn on_emptied(&mut self, buffer: &mut BytesMut) {
-        if std::mem::take(&mut self.is_large) && self.permit.is_none() {
-            self.permit = LARGE_BUFFERS.try_acquire().ok();
-            if self.permit.is_none() {
-                *buffer = BytesMut::new();
-            }
-        }
-    }
-}
 
 /// A framing error, without the peer's address.
 #[derive(Debug, thiserror::Error)]
@@ -60,8 +30,7 @@ pub enum FrameError {
 #[derive(Debug)]
 pub struct FrameReader<R> {
     stream: R,
-    buffer: BytesMut,
-    reuse: Reuse,
+    buffer: Buffer,
     limit: usize,
     received: u64,
 }
@@ -69,7 +38,7 @@ pub struct FrameReader<R> {
 impl<R: AsyncRead + Unpin> FrameReader<R> {
     /// Reads from `stream`, whose frames have up to `limit` bytes.
     pub fn new(stream: R, limit: usize) -> Self {
-        Self { stream, buffer: BytesMut::new(), reuse: Reuse::default(), limit, received: 0 }
+        Self { stream, buffer: Buffer::new(Pool::Frames), limit, received: 0 }
     }
 
     /// Raises the frame size limit to the protocol's maximum, after the handshake.
@@ -97,7 +66,9 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
     /// # Errors
     /// `FrameTooLarge`.
     pub fn ready(&mut self) -> Result<Option<Bytes>, WireError> {
-        wire::split_frame(&mut self.buffer, self.limit)
+        let frame = wire::split_frame(&mut self.buffer, self.limit);
+        self.buffer.release_if_empty();
+        frame
     }
 
     /// Copies the next frame without consuming it. Returns `None` if no frame of at most `limit` bytes arrives; the
@@ -117,24 +88,17 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
 
     /// Returns the stream, and a function that rebuilds the reader around another handle to it.
     pub(super) fn detach(self) -> (R, impl FnOnce(R) -> Self) {
-        let Self { stream, buffer, reuse, limit, received } = self;
-        (stream, move |stream| Self { stream, buffer, reuse, limit, received })
+        let Self { stream, buffer, limit, received } = self;
+        (stream, move |stream| Self { stream, buffer, limit, received })
     }
 
     /// Reads once. Returns `false` at the end of the stream.
     async fn fill(&mut self) -> Result<bool, FrameError> {
-        if self.buffer.is_empty() {
-            self.reuse.on_emptied(&mut self.buffer);
-        }
         let want = HEADER_BYTES + wire::announced(&self.buffer).unwrap_or(0);
         let missing = want.saturating_sub(self.buffer.len());
         // Do not trust the header's length: the buffer grows by at most the bytes already received.
         let space = missing.min(self.buffer.len().max(READ_BYTES));
-        if self.buffer.capacity() - self.buffer.len() < space.max(READ_BYTES / 4) {
-            self.buffer.reserve(space.max(READ_BYTES));
-        }
-        let read_bytes = self.stream.read_buf(&mut self.buffer).await?;
-        self.reuse.on_filled(&self.buffer);
+        let read_bytes = poll_fn(|cx| self.poll_read(cx, space)).await?;
         self.received += read_bytes as u64;
         if read_bytes > 0 {
             return Ok(true);
@@ -143,6 +107,18 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
             return Ok(false);
         }
         Err(WireError::Truncated { got: self.buffer.len(), want }.into())
+    }
+
+    /// Reads into at least `space` free bytes.
+    fn poll_read(&mut self, cx: &mut Context<'_>, space: usize) -> Poll<io::Result<usize>> {
+        let buffer = self.buffer.acquire();
+        if buffer.capacity() - buffer.len() < space.max(READ_BYTES / 4) {
+            buffer.reserve(space.max(READ_BYTES));
+        }
+        let read = pin!(self.stream.read_buf(buffer)).poll(cx);
+        self.buffer.on_filled();
+        self.buffer.release_if_empty();
+        read
     }
 
     /// The number of bytes received so far.
@@ -160,8 +136,7 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
     pub async fn discard(&mut self) {
         loop {
             self.buffer.clear();
-            self.buffer.reserve(READ_BYTES);
-            match self.stream.read_buf(&mut self.buffer).await {
+            match poll_fn(|cx| self.poll_read(cx, 0)).await {
                 Ok(0) | Err(_) => return,
                 Ok(_) => {}
             }
@@ -173,14 +148,13 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
 #[derive(Debug)]
 pub struct FrameWriter<W> {
     stream: W,
-    buffer: BytesMut,
-    reuse: Reuse,
+    buffer: Buffer,
 }
 
 impl<W: AsyncWrite + Unpin> FrameWriter<W> {
     /// Writes to `stream`.
     pub fn new(stream: W) -> Self {
-        Self { stream, buffer: BytesMut::with_capacity(4096), reuse: Reuse::default() }
+        Self { stream, buffer: Buffer::new(Pool::Scratch) }
     }
 
     /// Returns the stream. The buffer must have been flushed.
@@ -190,7 +164,7 @@ impl<W: AsyncWrite + Unpin> FrameWriter<W> {
 
     /// The buffer of unwritten bytes, into which the handshake is encoded.
     pub fn buffer(&mut self) -> &mut BytesMut {
-        &mut self.buffer
+        self.buffer.acquire()
     }
 
     /// Encodes and writes all of `batch`, and leaves it empty. After a cancellation, the next call writes the remainder
@@ -199,7 +173,7 @@ impl<W: AsyncWrite + Unpin> FrameWriter<W> {
     /// # Errors
     /// I/O errors of the stream, and `MessageTooLarge`.
     pub async fn send<M: Message>(&mut self, batch: &mut Vec<M>) -> Result<(), FrameError> {
-        M::encode(batch, &mut self.buffer)?;
+        M::encode(batch, self.buffer())?;
         batch.clear();
         self.flush().await
     }
@@ -209,19 +183,13 @@ impl<W: AsyncWrite + Unpin> FrameWriter<W> {
     /// # Errors
     /// I/O errors of the stream.
     pub async fn flush(&mut self) -> Result<(), FrameError> {
-        self.reuse.on_filled(&self.buffer);
+        self.buffer.on_filled();
         while self.buffer.has_remaining() {
-            if self.stream.write_buf(&mut self.buffer).await? == 0 {
+            if self.stream.write_buf(&mut *self.buffer).await? == 0 {
                 return Err(io::Error::from(io::ErrorKind::WriteZero).into());
             }
         }
-        self.reuse.on_emptied(&mut self.buffer);
-        if self.buffer.capacity() > MAX_RETAINED_BYTES {
-            self.buffer = BytesMut::with_capacity(4096);
-        } else {
-            // Keep the allocation for the next batch.
-            self.buffer.clear();
-        }
+        self.buffer.release_if_empty();
         // TLS holds back its last records until now.
         Ok(self.stream.flush().await?)
     }
@@ -241,14 +209,17 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn few_idle_connections_keep_a_large_buffer() {
-        let mut writers: Vec<_> = (0..40).map(|_| FrameWriter::new(tokio::io::sink())).collect();
-        let mut kept = 0;
-        for writer in &mut writers {
-            writer.buffer().resize(2 * LARGE_BYTES, 0);
+    async fn an_idle_connection_has_no_buffer() {
+        for bytes in [10, 1 << 20] {
+            let (near, far) = tokio::io::duplex(2 << 20);
+            let mut writer = FrameWriter::new(near);
+            writer.buffer().extend_from_slice(&(bytes as u32).to_le_bytes());
+            writer.buffer().resize(HEADER_BYTES + bytes, 7);
             writer.flush().await.unwrap();
-            kept += usize::from(writer.buffer().try_reclaim(LARGE_BYTES));
+            let mut reader = FrameReader::new(far, MAX_FRAME_BYTES);
+            assert_eq!(reader.next().await.unwrap().unwrap(), vec![7; bytes]);
+            assert!(poll_fn(|cx| Poll::Ready(pin!(reader.next()).poll(cx).is_pending())).await);
+            assert!(!reader.buffer.try_reclaim(1) && !writer.buffer.try_reclaim(1));
         }
-        assert!(kept <= 32, "{kept}");
     }
 }

@@ -3,19 +3,22 @@
 //! A machine that vanishes does not close its connections. On an idle connection, TCP keepalive detects that
 //! ([`enable_keepalive`]). With data in flight, the kernel retransmits for about 15 minutes instead. `TCP_USER_TIMEOUT`
 //! does not help, since it also ends connections to live machines whose process does not read. So [`Monitored`] polls
-//! `TCP_INFO` for acknowledgements while a task waits to read or write.
+//! `TCP_INFO` for acknowledgements while a task waits to read or write. It stops once all that was written is
+//! acknowledged, so an idle connection has no timer.
 
 use std::io;
 use std::mem;
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd};
 use std::pin::Pin;
-use std::task::{Context, Poll, ready};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::task::{Context, Poll, Waker, ready};
 use std::time::Duration;
 
 use rustix::net::sockopt;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
-use tokio::time::{Instant, Sleep, sleep};
+use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
+use tokio::time::{Sleep, sleep};
 
 /// The idle time before the first keepalive probe, followed by the interval and the number of probes.
 const KEEPALIVE_IDLE: Duration = Duration::from_secs(4);
@@ -80,51 +83,90 @@ impl TcpInfo {
     }
 }
 
+/// Whether the peer has acknowledged all that was written to `socket`.
+#[allow(unsafe_code, reason = "no safe crate has TIOCOUTQ")]
+fn is_acknowledged(socket: BorrowedFd<'_>) -> bool {
+    let mut queued: libc::c_int = 0;
+    // SAFETY: the descriptor is open as long as it is borrowed, and this request writes one `int`.
+    let done = unsafe { libc::ioctl(socket.as_raw_fd(), libc::TIOCOUTQ, &raw mut queued) };
+    done == 0 && queued == 0
+}
+
+/// Splits a socket into its two directions.
+pub(super) fn monitor(stream: TcpStream) -> (Monitored<OwnedReadHalf>, Monitored<OwnedWriteHalf>) {
+    let (read, write) = stream.into_split();
+    let idle_reader = Arc::default();
+    let read = Monitored { half: read, timer: None, idle_reader: Arc::clone(&idle_reader) };
+    (read, Monitored { half: write, timer: None, idle_reader })
+}
+
 /// One direction of a connection, which fails when the peer's machine is dead.
 #[derive(Debug)]
 pub(super) struct Monitored<H> {
     half: H,
     timer: Option<Pin<Box<Sleep>>>,
+    /// Set while the reader has stopped its timer. The next write wakes it.
+    idle_reader: Arc<Mutex<Option<Waker>>>,
 }
 
 impl<H: AsRef<TcpStream>> Monitored<H> {
-    pub(super) fn new(half: H) -> Self {
-        Self { half, timer: None }
-    }
-
     pub(super) fn into_half(self) -> H {
         self.half
     }
 
-    /// Resolves to an error once the peer's machine is considered dead.
-    fn poll_dead(&mut self, cx: &mut Context<'_>) -> Poll<io::Error> {
-        loop {
-            let timer = self.timer.get_or_insert_with(|| Box::pin(sleep(POLL_INTERVAL)));
-            ready!(timer.as_mut().poll(cx));
-            timer.as_mut().reset(Instant::now() + POLL_INTERVAL);
-            if TcpInfo::of(self.half.as_ref().as_fd()).is_ok_and(TcpInfo::is_dead) {
-                let reason = format!("the peer's machine has not responded for {} s", DEAD_PEER_TIMEOUT.as_secs());
-                return Poll::Ready(io::Error::new(io::ErrorKind::TimedOut, reason));
-            }
+    fn idle_reader(&self) -> MutexGuard<'_, Option<Waker>> {
+        self.idle_reader.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Waits for the next check, which fails if the peer's machine is considered dead.
+    fn poll_check(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        ready!(self.timer.get_or_insert_with(|| Box::pin(sleep(POLL_INTERVAL))).as_mut().poll(cx));
+        self.timer = None;
+        if TcpInfo::of(self.half.as_ref().as_fd()).is_ok_and(TcpInfo::is_dead) {
+            let reason = format!("the peer's machine has not responded for {} s", DEAD_PEER_TIMEOUT.as_secs());
+            return Poll::Ready(Err(io::Error::new(io::ErrorKind::TimedOut, reason)));
         }
+        Poll::Ready(Ok(()))
     }
 }
 
 impl<H: AsyncRead + AsRef<TcpStream> + Unpin> AsyncRead for Monitored<H> {
     fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, into: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
-        match Pin::new(&mut self.half).poll_read(cx, into) {
-            Poll::Pending => self.poll_dead(cx).map(Err),
-            done => done,
+        let read = Pin::new(&mut self.half).poll_read(cx, into);
+        if read.is_ready() {
+            return read;
+        }
+        if self.timer.is_none()
+            && let Some(waker) = &mut *self.idle_reader()
+        {
+            waker.clone_from(cx.waker());
+            return Poll::Pending;
+        }
+        loop {
+            ready!(self.poll_check(cx))?;
+            // Locked first, so that a concurrent write is either seen here or finds the waker.
+            let mut idle_reader = self.idle_reader();
+            if is_acknowledged(self.half.as_ref().as_fd()) {
+                *idle_reader = Some(cx.waker().clone());
+                return Poll::Pending;
+            }
         }
     }
 }
 
 impl<H: AsyncWrite + AsRef<TcpStream> + Unpin> AsyncWrite for Monitored<H> {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
-        match Pin::new(&mut self.half).poll_write(cx, bytes) {
-            Poll::Pending => self.poll_dead(cx).map(Err),
-            done => done,
+        let written = Pin::new(&mut self.half).poll_write(cx, bytes);
+        if written.is_pending() {
+            loop {
+                ready!(self.poll_check(cx))?;
+            }
         }
+        let idle_reader = self.idle_reader().take();
+        if let Some(reader) = idle_reader {
+            reader.wake();
+        }
+        written
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
@@ -151,6 +193,26 @@ mod tests {
         assert!(TcpInfo { unacked: 9, retransmits: 5, ..silent }.is_dead());
         assert!(!TcpInfo { unacked: 9, retransmits: 5, silent: DEAD_PEER_TIMEOUT / 2, ..silent }.is_dead());
         assert!(!TcpInfo { retransmits: 5, ..silent }.is_dead(), "all has been answered since");
+    }
+
+    #[tokio::test]
+    async fn a_reader_has_a_timer_only_while_written_bytes_are_unacknowledged() {
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let (mut read, mut write) = monitor(TcpStream::connect(listener.local_addr().unwrap()).await.unwrap());
+        let cx = &mut Context::from_waker(Waker::noop());
+        for is_written in [false, true] {
+            write.half.writable().await.unwrap();
+            // The peer reads nothing.
+            while is_written && Pin::new(&mut write).poll_write(cx, &vec![0; 1 << 20]).is_ready() {}
+            assert!(Pin::new(&mut read).poll_read(cx, &mut ReadBuf::new(&mut [0])).is_pending());
+            let timer = read.timer.as_mut().unwrap();
+            timer.as_mut().reset(tokio::time::Instant::now());
+            timer.await;
+            for _ in 0..2 {
+                assert!(Pin::new(&mut read).poll_read(cx, &mut ReadBuf::new(&mut [0])).is_pending());
+                assert_eq!(read.timer.is_some(), is_written);
+            }
+        }
     }
 
     #[tokio::test]

@@ -10,7 +10,7 @@ use tokio::net::TcpStream;
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 
 use super::accepted::Stream;
-use super::presence::{Monitored, enable_keepalive};
+use super::presence::{Monitored, enable_keepalive, monitor};
 use super::stream::{Halves, with_timeout};
 use super::{
     Accepted, ClientConnection, Connect, ConnectError, Connection, NetError, NodeConnection, Shown, address, shm,
@@ -157,6 +157,14 @@ pub async fn accept_client(
     Ok(accept_if(stream, hello, patience, wire::not_a_client).await?.into_connection())
 }
 
+/// Lets as many connections wait to be accepted as the system allows (`net.core.somaxconn`). Beyond the default of 128,
+/// a client of a burst would wait a second for its retransmission.
+#[doc(hidden)]
+pub fn raise_backlog(listener: &tokio::net::TcpListener) {
+    // A failure only adds latency.
+    let _ = rustix::net::listen(listener, i32::MAX);
+}
+
 pub(super) type ReadHalf = Monitored<OwnedReadHalf>;
 pub(super) type WriteHalf = Monitored<OwnedWriteHalf>;
 /// Both directions of a socket.
@@ -171,8 +179,7 @@ pub(super) fn peer_of(stream: &TcpStream) -> String {
 pub(super) fn split(stream: TcpStream) -> io::Result<(ReadHalf, WriteHalf)> {
     stream.set_nodelay(true)?;
     enable_keepalive(&stream)?;
-    let (read, write) = stream.into_split();
-    Ok((Monitored::new(read), Monitored::new(write)))
+    Ok(monitor(stream))
 }
 
 fn halves(stream: TcpStream, peer: &str) -> Result<TcpHalves, NetError> {
@@ -197,6 +204,5 @@ pub(super) fn register_here(halves: TcpHalves) -> Result<TcpHalves, NetError> {
 /// Registers a socket with the calling thread's runtime.
 pub(super) fn move_socket(read: ReadHalf, write: WriteHalf) -> io::Result<(ReadHalf, WriteHalf)> {
     let stream = read.into_half().reunite(write.into_half()).map_err(io::Error::other)?;
-    let (read, write) = TcpStream::from_std(stream.into_std()?)?.into_split();
-    Ok((Monitored::new(read), Monitored::new(write)))
+    Ok(monitor(TcpStream::from_std(stream.into_std()?)?))
 }

@@ -9,7 +9,7 @@ use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
-use bytes::{Buf as _, BytesMut};
+use bytes::{Buf as _, BufMut as _, BytesMut};
 use parking_lot::Mutex;
 use rustls::Connection;
 use rustls::pki_types::CertificateDer;
@@ -17,11 +17,12 @@ use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, Re
 use tokio::time::timeout;
 
 use crate::net::CLOSING_TIME;
+use crate::net::buffer::{Buffer, Pool};
 use crate::net::tcp::{self, ReadHalf, WriteHalf};
 
 /// The most ciphertext that one system call reads.
 const READ_BYTES: usize = 64 << 10;
-/// The most plaintext that one system call writes: seven full records. It bounds the buffer of an idle connection.
+/// The most plaintext that one system call writes: seven full records.
 const WRITE_BYTES: usize = 7 * (16 << 10);
 
 /// The TLS state that both halves share. It is never locked across a system call on the socket.
@@ -42,8 +43,8 @@ pub(super) async fn handshake(
     connection.set_buffer_limit(None);
     let is_server = matches!(connection, Connection::Server(_));
     let session = Session(Arc::new(Mutex::new(connection)));
-    let mut reader = Reader { socket: read, session: session.clone(), received: BytesMut::new() };
-    let mut writer = Writer { socket: write, session, unsent: Vec::new(), sent_bytes: 0 };
+    let mut reader = Reader { socket: read, session: session.clone(), received: Buffer::new(Pool::Scratch) };
+    let mut writer = Writer { socket: write, session, unsent: Buffer::new(Pool::Scratch) };
     loop {
         writer.take_records()?;
         writer.flush().await?;
@@ -88,6 +89,15 @@ pub(super) fn register_here(reader: Reader, writer: Writer) -> io::Result<(Reade
     Ok((Reader { socket: read, ..reader }, Writer { socket: write, ..writer }))
 }
 
+/// A source that has no bytes yet.
+struct NoInput;
+
+impl io::Read for NoInput {
+    fn read(&mut self, _: &mut [u8]) -> io::Result<usize> {
+        Err(io::ErrorKind::WouldBlock.into())
+    }
+}
+
 /// The decrypting half.
 ///
 /// The end of the TCP stream counts as the end of the data even without TLS's closing alert, which a killed process
@@ -96,7 +106,7 @@ pub(in crate::net) struct Reader {
     socket: ReadHalf,
     session: Session,
     /// Ciphertext that rustls has not taken yet.
-    received: BytesMut,
+    received: Buffer,
 }
 
 impl Reader {
@@ -107,8 +117,15 @@ impl Reader {
 
     /// Reads the socket once. Returns `false` at the end of the stream.
     fn poll_receive(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<bool>> {
-        self.received.reserve(READ_BYTES);
-        pin!(self.socket.read_buf(&mut self.received)).poll(cx).map_ok(|bytes| bytes > 0)
+        let received = self.received.acquire();
+        received.reserve(READ_BYTES);
+        let read = pin!(self.socket.read_buf(received)).poll(cx);
+        self.received.release_if_empty();
+        if read.is_pending() {
+            // rustls shrinks its own buffer only when it begins a read.
+            let _ = self.session.0.lock().read_tls(&mut NoInput);
+        }
+        read.map_ok(|bytes| bytes > 0)
     }
 
     /// Decrypts as many received records as fit into `into`. Returns `false` once the peer has closed the session.
@@ -128,6 +145,7 @@ impl Reader {
                 Err(_) => process(&mut connection, &mut self.received)?,
             }
         }
+        self.received.release_if_empty();
         Ok(true)
     }
 }
@@ -149,9 +167,8 @@ impl AsyncRead for Reader {
 pub(in crate::net) struct Writer {
     socket: WriteHalf,
     session: Session,
-    /// Ciphertext, of which the socket has taken the first `sent_bytes`.
-    unsent: Vec<u8>,
-    sent_bytes: usize,
+    /// Ciphertext that the socket has not taken yet.
+    unsent: Buffer,
 }
 
 impl Writer {
@@ -159,20 +176,19 @@ impl Writer {
     fn take_records(&mut self) -> io::Result<()> {
         let mut connection = self.session.0.lock();
         while connection.wants_write() {
-            connection.write_tls(&mut self.unsent)?;
+            connection.write_tls(&mut self.unsent.acquire().writer())?;
         }
         Ok(())
     }
 
     fn poll_send(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        while self.sent_bytes < self.unsent.len() {
-            match ready!(Pin::new(&mut self.socket).poll_write(cx, &self.unsent[self.sent_bytes..]))? {
+        while !self.unsent.is_empty() {
+            match ready!(Pin::new(&mut self.socket).poll_write(cx, &self.unsent))? {
                 0 => return Poll::Ready(Err(io::ErrorKind::WriteZero.into())),
-                bytes => self.sent_bytes += bytes,
+                bytes => self.unsent.advance(bytes),
             }
         }
-        self.unsent.clear();
-        self.sent_bytes = 0;
+        self.unsent.release_if_empty();
         Poll::Ready(Ok(()))
     }
 }
