@@ -16,6 +16,8 @@ x-node: &node
   restart: unless-stopped
   # Longer than the 20 seconds that a node may take to hand over its work.
   stop_grace_period: 30s
+  # The limit on connections follows this one.
+  ulimits: {nofile: 65536}
 
 # For `init`, and for commands by `docker compose exec`.
 x-admin-variables: &admin-variables

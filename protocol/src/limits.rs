@@ -54,7 +54,7 @@ pub const MAX_STAGED_TOKENS: usize = 65_536;
 pub const MAX_SUBSCRIPTIONS_PER_CONNECTION: usize = 256;
 /// The most reads of one connection that wait for a number to settle.
 pub const MAX_WAITING_READS_PER_CONNECTION: usize = 4096;
-/// The most connections that a node serves at once.
+/// The fixed limit on connections of earlier releases. A node's limit now follows its limit on open files.
 pub const MAX_CONNECTIONS: usize = 1024;
 /// The most bytes queued for one client: 4 MiB. At half of that, the node stops reading its requests and stops reading
 /// the store for it.

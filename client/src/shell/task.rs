@@ -9,6 +9,7 @@ use std::time::Duration;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until};
 
+use flexlog_protocol::access::AccessRefusal;
 use flexlog_protocol::api::{self, Failure};
 use flexlog_protocol::internal::{Answer, Request};
 use flexlog_protocol::net::internal::{recv, send};
@@ -22,6 +23,8 @@ use crate::position::other_cluster;
 
 /// The first and the longest wait between two attempts to connect.
 const RECONNECT: (Duration, Duration) = (Duration::from_millis(5), Duration::from_secs(2));
+/// The capacity for requests, and for answers, that a connection keeps after a burst.
+const KEPT_MESSAGES: usize = 64;
 
 /// Runs until the client has shut down. `first` is an already established connection.
 pub(super) async fn manage(shared: Arc<Shared>, mut first: Option<(NodeId, ClientConnection)>) {
@@ -71,8 +74,10 @@ async fn keep_connected(shared: Arc<Shared>, link: Arc<Link>, mut first: Option<
             state.connect_errors.remove(&node);
             state.core.connected(node);
         });
-        let lost =
-            serve(&shared, &link, connection, token).await.inspect_err(|why| tracing::info!(%why, "connection lost"));
+        let mut is_full = false;
+        let lost = serve(&shared, &link, connection, token, &mut is_full)
+            .await
+            .inspect_err(|why| tracing::info!(%why, "connection lost"));
         shared.update(Some(node), |state| {
             state.connect_errors.extend(lost.clone().err().map(|why| (node, why)));
             state.core.disconnected(node);
@@ -80,7 +85,8 @@ async fn keep_connected(shared: Arc<Shared>, link: Arc<Link>, mut first: Option<
         if lost.is_ok() {
             return node;
         }
-        wait = RECONNECT.0;
+        // A full node accepts connections, so only this backs off from it.
+        wait = if is_full { (wait * 4).clamp(RECONNECT.0, RECONNECT.1) } else { RECONNECT.0 };
     }
 }
 
@@ -96,16 +102,19 @@ async fn serve(
     link: &Link,
     connection: ClientConnection,
     mut token: Option<&Secret>,
+    is_full: &mut bool,
 ) -> Result<(), String> {
     let Connection { mut sender, receiver, peer, .. } = connection;
     let heard = (Instant::now(), receiver.received_bytes());
-    let mut reader = Reader { shared, link, receiver, peer, inbox: Vec::new(), heard };
+    let mut reader = Reader { shared, link, receiver, peer, inbox: Vec::new(), heard, is_full };
     let mut outbox = Vec::new();
     let agreed = sender.as_internal().map_or(Capabilities::NONE, |sender| sender.capabilities());
     while !shared.take_requests(link, &mut outbox) {
         reader.refuse_unsupported(&mut outbox, agreed);
         token.take().inspect(|token| token.precede(&mut outbox));
         if outbox.is_empty() {
+            outbox.shrink_to(KEPT_MESSAGES);
+            reader.inbox.shrink_to(KEPT_MESSAGES);
             reader.step().await?;
             continue;
         }
@@ -133,6 +142,8 @@ struct Reader<'a> {
     inbox: Vec<Answer>,
     /// When data last arrived from the node, and the total bytes received by then.
     heard: (Instant, u64),
+    /// Set if the node closes the connection because it has too many.
+    is_full: &'a mut bool,
 }
 
 impl Reader<'_> {
@@ -163,6 +174,7 @@ impl Reader<'_> {
             self.shared.update(Some(node), |state| {
                 for answer in self.inbox.drain(..) {
                     if let Answer::Closing { reason } = &answer {
+                        *self.is_full = AccessRefusal::of_text(reason) == Some(AccessRefusal::OverLimit);
                         outcome = Err(format!("{} closed the connection: {reason}", self.peer));
                     }
                     state.notices.take_in(&answer);

@@ -17,6 +17,8 @@ use crate::{Engine, Mark};
 pub const FULL_BYTES: usize = MAX_OUTBOUND_BYTES / 2;
 /// Approximate size of an answer without its payload, in bytes.
 const ANSWER_BYTES: usize = 64;
+/// The capacity for clients that is kept after a burst. Taking the answers costs time for each.
+const KEPT_CLIENTS: usize = 512;
 
 /// Answers buffered for one client.
 #[derive(Default)]
@@ -96,7 +98,11 @@ impl<S: LogStore> Engine<S> {
     /// [`Self::take_answers`] with internal messages.
     #[doc(hidden)]
     pub fn take_answers_internal(&mut self) -> impl Iterator<Item = (ConnId, Vec<Answer>)> + use<'_, S> {
-        self.answers.pending.drain().map(|(to, pending)| (to, pending.into_answers()))
+        let pending = &mut self.answers.pending;
+        if !pending.is_empty() {
+            pending.shrink_to(KEPT_CLIENTS.max(4 * pending.len()));
+        }
+        pending.drain().map(|(to, pending)| (to, pending.into_answers()))
     }
 
     /// Sets whether a client's outbound buffer is full. No records are read for a full client. Call [`Engine::run`]

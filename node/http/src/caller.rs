@@ -15,8 +15,10 @@ use crate::problem::{Code, Problem};
 use crate::share::{Pool, Share};
 use crate::{Limits, Node};
 
-/// The number of cached callers. Each uses at most two of the node's 1024 connections.
+/// The number of cached callers. Each has at most two clients of the log.
 const MAX_CALLERS: usize = 128;
+/// The most requests in progress, which bounds the memory of small bodies and appends.
+const MAX_REQUESTS: usize = 1024;
 /// The number of name lookups that a client caches.
 const MAX_COLORS: usize = 1024;
 /// A caller's concurrent reads of many records or colors.
@@ -74,7 +76,7 @@ impl Callers {
             known: Cache::new(MAX_CALLERS),
             shares: Mutex::default(),
             openings: Arc::new(Semaphore::new(MAX_OPENINGS)),
-            requests: Pool::new("requests", limits.connections),
+            requests: Pool::new("requests", limits.connections.min(MAX_REQUESTS)),
             followers: Pool::new("followers", limits.followers),
             follower_bytes: Pool::new("bytes of followers' backlogs", limits.buffered_bytes / 2),
             large_windows: Pool::new("bytes of followers' windows", limits.buffered_bytes / 8),

@@ -46,7 +46,7 @@ async fn serve_until(listener: TcpListener, config: Config, stopped: impl Future
         let front = Arc::clone(&shared);
         async move { front.answer(request.map(Body::new), &connection).await }
     });
-    let mut serving = pin!(server::serve(listener, settings, handler, stopped));
+    let mut serving = pin!(server::serve_port(listener, settings, handler, stopped));
     let mut sweep = interval(limits.idle / 2);
     sweep.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {

@@ -6,6 +6,7 @@ use std::rc::{Rc, Weak};
 use std::sync::Arc;
 
 use flexlog_client::{Client, Log};
+use flexlog_protocol::open_files;
 use flexlog_service::share::{Pool, Reservation, Share};
 use tokio::sync::{Mutex, OnceCell};
 
@@ -13,9 +14,8 @@ use crate::Node;
 use crate::error::{Error, Result};
 use crate::partition::Partition;
 
-/// The most connections of a gateway. One principal gets half of this and of each limit below.
-pub(crate) const MAX_CONNECTIONS: usize = 2048;
-/// The most partitions that are being fetched, each counted once for each connection.
+/// The most partitions that are being fetched, each counted once for each connection. One principal gets half of
+/// this and of each limit below.
 const MAX_READERS: usize = 8192;
 /// The memory for each of: large requests, decoded batches, large responses, and large windows of readers.
 const BUFFERED_BYTES: usize = 256 << 20;
@@ -47,7 +47,8 @@ pub(crate) struct Callers {
 impl Callers {
     pub fn new(node: Arc<dyn Node>) -> Self {
         let pools = [
-            Pool::new("Kafka connections", MAX_CONNECTIONS),
+            // The port's share of the open files. A small one is not halved again for each principal.
+            Pool::new("Kafka connections", (open_files::slots() / 2).max(2048)),
             Pool::new("partitions being fetched", MAX_READERS),
             Pool::new("bytes of requests", BUFFERED_BYTES),
             Pool::new("bytes of batches", BUFFERED_BYTES),

@@ -6,6 +6,8 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use flexlog_client::Client;
+use flexlog_protocol::net::tcp::raise_backlog;
+use flexlog_protocol::open_files::Slot;
 use futures::future::LocalBoxFuture;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::{JoinSet, LocalSet};
@@ -13,7 +15,7 @@ use tokio::time::{sleep, timeout};
 use tokio_rustls::TlsAcceptor;
 
 use crate::brokers::{Broker, Brokers, View};
-use crate::callers::{Callers, MAX_CONNECTIONS};
+use crate::callers::Callers;
 use crate::connection::{self, LOGIN_TIMEOUT};
 use crate::group::coordinator::Coordinator;
 use crate::session::Session;
@@ -98,10 +100,12 @@ impl Gateway {
                 accepted = listener.accept() => accepted,
             };
             match accepted {
-                Ok(_) if connections.len() >= MAX_CONNECTIONS => {
-                    tracing::warn!("a Kafka connection is refused, as the node has {MAX_CONNECTIONS}: close some");
-                }
-                Ok((stream, peer)) => _ = connections.spawn_local(Rc::clone(self).connect(stream, peer)),
+                Ok((stream, peer)) => match Slot::take_for_port(connections.len()) {
+                    Some(slot) => _ = connections.spawn_local(Rc::clone(self).connect(stream, peer, slot)),
+                    None => tracing::warn!(
+                        "a Kafka connection is refused: close some, or raise the node's limit on open files"
+                    ),
+                },
                 Err(error) => {
                     // Usually a lack of file descriptors, which passes as other connections close.
                     tracing::warn!(%error, "cannot accept a Kafka connection");
@@ -111,7 +115,7 @@ impl Gateway {
         }
     }
 
-    async fn connect(self: Rc<Self>, stream: TcpStream, peer: SocketAddr) {
+    async fn connect(self: Rc<Self>, stream: TcpStream, peer: SocketAddr, _slot: Slot) {
         let Ok(local) = stream.set_nodelay(true).and_then(|()| stream.local_addr()) else { return };
         let tls = self.config.tls.clone();
         let session = Session::new(self, peer, local);
@@ -146,6 +150,7 @@ async fn serve_until(listener: TcpListener, config: Config, mut stop: LocalBoxFu
             }
         }
     };
+    raise_backlog(&listener);
     metrics::enable();
     let client = tokio::select! {
         client = connect => client,

@@ -7,6 +7,7 @@ pub mod audit;
 pub mod command;
 pub mod exposure;
 pub mod secret;
+pub(crate) mod tally;
 
 use std::convert::Infallible;
 use std::path::PathBuf;
@@ -54,6 +55,8 @@ pub struct Access {
     started: Instant,
     pub(crate) key: NodeKey,
     pub(crate) audit: Audit,
+    /// The connections from clients in other processes, at all servers.
+    pub(crate) sockets: tally::Tally,
     mode: Option<AccessMode>,
     option: exposure::ModeOption,
     /// Non-loopback addresses that only rights protect.
@@ -96,6 +99,7 @@ impl Access {
             started: Instant::now(),
             key: setup.key.clone(),
             audit,
+            sockets: tally::Tally::default(),
             mode: setup.mode,
             option: setup.option.clone(),
             exposed: Mutex::default(),

@@ -168,6 +168,8 @@ pub struct Port {
 impl Port {
     pub fn start(listener: TcpListener, mut config: Config) -> Result<Self, StartError> {
         config.routes = crate::metrics::router().merge(flexlog_http::page::router());
+        // Only the port's share of the open files limits it.
+        config.limits.connections = usize::MAX;
         Self::spawn("HTTP", listener, async move |listener, context| {
             config.routes = config.routes.merge(crate::metrics::recent::router());
             flexlog_http::serve(listener, config, context.stopped()).await;

@@ -20,6 +20,7 @@
 
 #[doc(hidden)]
 pub mod access;
+mod admission;
 #[doc(hidden)]
 pub mod archive;
 mod auxiliary;

@@ -100,6 +100,7 @@ use self::status::StatusReporter;
 use self::versions::Versions;
 use crate::access::Access;
 use crate::access::caller::Credential;
+use crate::admission::Ticket;
 use crate::auxiliary::Auxiliary;
 use crate::engine::Engine;
 use crate::error::StartError;
@@ -193,7 +194,7 @@ impl Server {
             let lifecycle = Rc::new(Lifecycle::new(if candidacy.is_some() { State::Starting } else { State::Ready }));
             let catalog = Rc::new(Catalog::new(Arc::clone(&metadata), tree, mode.shard()));
             let driver = Rc::new(Driver::new(engine, Self::run_callback(server.clone())));
-            let connections = Rc::<Connections>::default();
+            let connections = Rc::new(Connections::new(driver.engine().members().len()));
 
             // The position, and changes of colors and of the cluster.
             let rebalancer = Rc::<Rebalancer>::default();
@@ -300,7 +301,7 @@ impl Server {
     fn serve_callback(server: Weak<Self>) -> impl Fn(NodeConnection, Origin) {
         move |connection, origin| {
             if let Some(server) = server.upgrade() {
-                spawn_local(server.serve(connection, Vec::new(), origin));
+                server.spawn_client(connection, Vec::new(), origin, Ticket::exempt());
             }
         }
     }

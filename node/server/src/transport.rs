@@ -147,16 +147,15 @@ impl Transport {
 
     pub(crate) async fn listen(&self, address: &str) -> Result<Listener, StartError> {
         let listen_error = |source| StartError::Listen { address: address.to_owned(), source };
+        let bind = async { TcpListener::bind(address).await.inspect(tcp::raise_backlog).map_err(listen_error) };
         match self {
             Self::Tcp => {
-                let listener = TcpListener::bind(address).await.map_err(listen_error)?;
+                let listener = bind.await?;
                 let shared = shared_memory_beside(&listener);
                 Ok(Listener::Tcp(listener, shared))
             }
             #[cfg(feature = "quic")]
-            Self::Tls(credentials) => {
-                Ok(Listener::Tls(TcpListener::bind(address).await.map_err(listen_error)?, credentials.clone()))
-            }
+            Self::Tls(credentials) => Ok(Listener::Tls(bind.await?, credentials.clone())),
             #[cfg(feature = "quic")]
             Self::Quic(credentials) => {
                 Ok(Listener::Quic(quic::Listener::bind(address, credentials.clone()).await.map_err(listen_error)?))

@@ -151,7 +151,7 @@ pub(crate) struct Bounds {
     /// Bytes appended a second, such as 10MiB.
     #[arg(long, value_name = "SIZE", value_parser = |text: &str| positive(amount::bytes(text)))]
     bytes: Option<NonZeroU64>,
-    /// Connections of a principal at once [default: 512].
+    /// Connections of a principal at once [default: half of those that the others leave at a node].
     #[arg(long, value_name = "N", value_parser = |text: &str| positive(amount::count(text)))]
     connections: Option<NonZeroU64>,
     /// Sessions of a principal at a shard; a client that appends has one [default: 512].

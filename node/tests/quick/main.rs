@@ -8,6 +8,7 @@ mod bad_input;
 mod cert;
 mod colors;
 mod config;
+mod connections;
 mod embedded;
 mod headers;
 mod input;

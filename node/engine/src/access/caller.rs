@@ -218,9 +218,15 @@ impl Caller {
         Refusal::new(AccessRefusal::Denied, reason)
     }
 
-    /// Its connection limit for one thread; by default half of the total.
+    /// Its connection limit for one thread, if the policy sets one.
+    #[doc(hidden)]
+    pub fn connection_limit(&self) -> Option<usize> {
+        self.limit.connections.map(|limit| limit.get() as usize)
+    }
+
+    /// Its connection limit for one thread of a server that has a fixed total; by default half of that.
     pub fn max_connections(&self) -> usize {
-        self.limit.connections.map_or(MAX_CONNECTIONS / 2, |limit| limit.get() as usize)
+        self.connection_limit().unwrap_or(MAX_CONNECTIONS / 2)
     }
 
     /// Its session limit at one shard; by default half of the total.

@@ -5,7 +5,6 @@
 
 use std::cell::Cell;
 use std::rc::Rc;
-use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -13,10 +12,8 @@ use flexlog_admin::node::NodeOperation;
 use flexlog_protocol::access::{AccessRefusal, AccessRequest};
 use flexlog_protocol::api::{Failure, Hello, Role, Status};
 use flexlog_protocol::internal::{Answer, AuxRequest, Request};
-use flexlog_protocol::limits::MAX_CONNECTIONS;
 use flexlog_protocol::net::internal::NodeConnection;
 use flexlog_protocol::net::{self, NetError, Shown};
-use tokio::sync::Semaphore;
 use tokio::task::spawn_local;
 use tokio::time::sleep;
 
@@ -30,16 +27,14 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Accepts connections for the life of the node.
 pub(super) async fn accept(node: Rc<LocalNode>, listener: Rc<Listener>) {
-    let places = Arc::new(Semaphore::new(MAX_CONNECTIONS));
     loop {
-        let incoming = next_connection(&listener).await;
+        let (incoming, ticket) = next_connection(&listener).await;
         if let Some(gateway) = node.gateway() {
-            spawn_local(Rc::clone(gateway).handshake(incoming));
-        } else if let Ok(place) = Arc::clone(&places).try_acquire_owned() {
+            spawn_local(Rc::clone(gateway).handshake(incoming, ticket));
+        } else {
             let node = Rc::clone(&node);
             spawn_local(async move {
-                admit(&node, incoming).await;
-                drop(place);
+                ticket.until_evicted(Box::pin(admit(&node, incoming))).await;
             });
         }
     }

@@ -20,11 +20,11 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use flexlog_protocol::Color;
 use flexlog_protocol::access::{AccessRefusal, AccessRequest};
 use flexlog_protocol::api::Failure;
 use flexlog_protocol::internal::{Answer, AuxRequest, Request};
 use flexlog_protocol::net::Shown;
+use flexlog_protocol::{Color, open_files};
 use flexlog_tree_config::access::{ANYONE, Policy, composed};
 use flexlog_tree_config::{Metadata, operations};
 use quick_cache::unsync::Cache;
@@ -44,6 +44,7 @@ use crate::access::audit::{AuditKey, Outcome, Requester};
 use crate::access::buckets::Cost;
 use crate::access::caller::{Action, Caller, Credential};
 use crate::access::refusal::Refusal;
+use crate::access::tally::{Counted, Tally};
 use crate::access::{Access, secret, unix_now};
 
 /// Interval between checks of connections for expired tokens.
@@ -105,6 +106,10 @@ pub(super) struct ClientAuth {
     is_changing_policy: Cell<bool>,
     /// The reason why the connection must be closed.
     close_reason: RefCell<Option<CloseReason>>,
+    /// The connection counts towards its principal's share of the process's slots.
+    pub(super) needs_slot: Cell<bool>,
+    /// Its entries in the counts of its principal's connections.
+    counted: RefCell<Vec<Counted>>,
     pub(super) delayed: DelayedRequests,
 }
 
@@ -128,6 +133,8 @@ impl ClientAuth {
             is_past_token: Cell::new(false),
             is_changing_policy: Cell::new(false),
             close_reason: RefCell::default(),
+            needs_slot: Cell::new(false),
+            counted: RefCell::default(),
             delayed: DelayedRequests::default(),
         }
     }
@@ -145,11 +152,10 @@ impl ClientAuth {
         self.close_reason.borrow().clone().filter(|_| !self.is_changing_policy.get())
     }
 
-    /// Whether this connection counts towards the principal's connection limit.
-    fn counts_for(&self, principal: &str) -> bool {
-        let is_of_principal =
-            |(_, caller): &(u64, Rc<Caller>)| *caller.principal == *principal && !caller.roles.is_empty();
-        self.close_reason.borrow().is_none() && self.caller.borrow().as_ref().is_some_and(is_of_principal)
+    /// Releases what the connection holds. A task may keep the client for longer.
+    pub(super) fn on_closed(&self) {
+        self.delayed.cancel();
+        self.counted.take();
     }
 
     fn requester(&self, caller: &Caller) -> Requester {
@@ -160,6 +166,7 @@ impl ClientAuth {
 
 fn close_connection(client: &Client, reason: CloseReason) {
     client.auth.close_reason.borrow_mut().get_or_insert(reason);
+    client.auth.counted.take();
     // The connection's task already waits for this signal. A separate one would be polled with every request.
     client.outbox.emptied.notify_waiters();
 }
@@ -178,6 +185,8 @@ pub(super) struct Rights {
     names: RefCell<Cache<Color, Arc<str>>>,
     sessions: Sessions,
     tags: TagQuota,
+    /// The connections at this server.
+    tally: Tally,
     /// A link was accepted from a process that did not authenticate as a node.
     has_unproven_links: Cell<bool>,
     name: String,
@@ -201,6 +210,7 @@ impl Rights {
             names: RefCell::new(Cache::new(MAX_NAMES)),
             sessions: Sessions::default(),
             tags: TagQuota::default(),
+            tally: Tally::default(),
             has_unproven_links: Cell::new(false),
             name: name.to_owned(),
             access: Arc::clone(access),
@@ -304,6 +314,8 @@ impl Rights {
             return;
         };
         client.auth.caller.take();
+        client.auth.counted.take();
+        self.connections.review_later(client.conn);
         client.auth.origin.borrow_mut().credential = match &secret[..] {
             [] => Credential::Nothing,
             secret if self.access.key.is(secret) => Credential::Node,
@@ -346,20 +358,41 @@ impl Rights {
         }
         let caller = Rc::new(Caller::new(&policy, &auth.origin.borrow().credential, unix_now(), secret::fingerprint));
         let principal = &*caller.principal;
-        let limit = caller.max_connections();
         if before.is_some_and(|(_, before)| caller.has_lost(&before)) {
             close_connection(client, CloseReason::LostRole);
-        } else if !caller.is_node()
-            && !caller.roles.is_empty()
-            && !auth.counts_for(principal)
-            && self.connections.all().iter().filter(|other| other.auth.counts_for(principal)).count() >= limit
-        {
+        } else if let Err(held) = self.count_connection(auth, &caller) {
             self.audit(client, &caller, "connect", None, Outcome::OverLimit, None);
-            let why = format!("'{principal}' has {limit} connections here: close some, or see `flexlog limit set`");
+            let why = format!("'{principal}' has {held} connections here: close some, or see `flexlog limit set`");
             close_connection(client, CloseReason::Refused(Refusal::new(AccessRefusal::OverLimit, why)));
         }
         auth.caller.replace(Some((policy.version, Rc::clone(&caller))));
         caller
+    }
+
+    /// Counts a connection for its principal, once. The error is the number that the principal has, if that is its limit.
+    fn count_connection(&self, auth: &ClientAuth, caller: &Caller) -> Result<(), usize> {
+        let principal = &caller.principal;
+        let is_counted = auth.counted.borrow().first().is_some_and(|counted| counted.principal == *principal);
+        if is_counted || caller.is_node() || caller.roles.is_empty() || auth.close_reason.borrow().is_some() {
+            return Ok(());
+        }
+        let limit = caller.connection_limit();
+        let mut counted = vec![self.tally.add_if(principal, |held| limit.is_none_or(|limit| held < limit))?];
+        if auth.needs_slot.get() {
+            let admits = |held| limit.is_some() || caller.is_admin() || open_files::is_within_share(held);
+            counted.push(self.access.sockets.add_if(principal, admits)?);
+        }
+        auth.counted.replace(counted);
+        Ok(())
+    }
+
+    /// Whether rights are on, and the client has authenticated as an admin of all colors.
+    pub(super) fn is_admin(&self, client: &Client) -> bool {
+        if !self.access.is_on() || !client.auth.is_past_token.get() {
+            return false;
+        }
+        let caller = self.caller(client);
+        caller.is_admin() && &*caller.principal != ANYONE
     }
 
     /// Whether a client may learn the members of shards, which a status shows to every principal with a role.
@@ -385,6 +418,7 @@ impl Rights {
     async fn review_connections(self: Rc<Self>) {
         let mut changes = self.access.changes();
         let mut due = ticks(REVIEW_EVERY);
+        let mut reviewed = None;
         loop {
             tokio::select! {
                 _ = changes.changed() => {}
@@ -397,8 +431,18 @@ impl Rights {
             {
                 links.close_incoming();
             }
+            // A connection that has a role is affected only by a new policy, or by the expiry of a token.
+            let now = unix_now();
+            let expired = policy.tokens.values().filter(|token| token.expires.is_some_and(|at| at <= now)).count();
+            let state = (policy.version, expired);
+            let mut clients = self.connections.take_unreviewed();
+            if reviewed.replace(state) != Some(state) {
+                clients = self.connections.all();
+            }
             if policy.version > 0 {
-                self.connections.all().iter().for_each(|client| self.review(client, &policy));
+                for client in &clients {
+                    self.review(client, &policy);
+                }
             }
         }
     }
@@ -413,7 +457,11 @@ impl Rights {
             let caller = self.caller(client);
             if caller.roles.is_empty() && age >= MAX_UNAUTHORIZED_AGE {
                 close_connection(client, CloseReason::Refused(caller.refusal_everywhere(Action::Describe)));
+            } else if caller.roles.is_empty() {
+                self.connections.review_later(client.conn);
             }
+        } else if policy.is_on {
+            self.connections.review_later(client.conn);
         }
     }
 }

@@ -11,11 +11,11 @@ use flexlog_engine::OWN;
 use flexlog_protocol::ShardId;
 use flexlog_protocol::api::{Hello, Role};
 use flexlog_protocol::internal::{Answer, Request};
-use flexlog_protocol::limits::MAX_CONNECTIONS;
 use flexlog_protocol::net::internal::NodeConnection;
 use flexlog_protocol::net::{self, Accepted, Shown, in_process};
+use flexlog_protocol::open_files::Reserved;
 use flexlog_replica::ConnId;
-use rustc_hash::FxHashMap;
+use rustc_hash::{FxHashMap, FxHashSet};
 use tokio::sync::mpsc;
 use tokio::task::spawn_local;
 use tokio::time::timeout;
@@ -24,12 +24,13 @@ use super::Server;
 use super::access::Origin;
 use super::handover::Handoff;
 use super::mode::Mode;
-use super::outbox::Outbox;
+use super::outbox::{KEPT_MESSAGES, Outbox};
 use super::relay::Relays;
 use super::requests::Client;
 use super::siblings::Siblings;
 use super::throttle::Throttle;
 use crate::access::caller::Credential;
+use crate::admission::{self, Ticket};
 use crate::engine::Engine;
 use crate::logging;
 use crate::transport::{Incoming, Listener};
@@ -39,27 +40,67 @@ pub(crate) const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long to wait for a connection's first request before it stays on the accepting thread. A client binds at once or
 /// not at all.
 const BIND_TIMEOUT: Duration = Duration::from_secs(1);
+/// The open files of a server's thread, and of each of its stores.
+const THREAD_FILES: usize = 8;
+const STORE_FILES: usize = 24;
 
 /// The connected clients.
-#[derive(Default)]
 pub(super) struct Connections {
     next: Cell<u64>,
     clients: RefCell<FxHashMap<ConnId, Rc<Client>>>,
+    /// Those that have sent only heartbeats.
+    standbys: RefCell<FxHashSet<ConnId>>,
+    /// Those whose rights must be checked even if the policy stays the same.
+    unreviewed: RefCell<FxHashSet<ConnId>>,
     refusals: Throttle,
+    endings: Throttle,
+    _files: Reserved,
 }
 
 impl Connections {
-    /// Registers a client; `None` if the connection limit is reached.
-    fn add(&self, origin: Origin) -> Option<Rc<Client>> {
-        let mut clients = self.clients.borrow_mut();
-        (clients.len() < MAX_CONNECTIONS).then(|| {
-            let conn = ConnId(self.next.replace(self.next.get() + 1));
-            Rc::clone(clients.entry(conn).or_insert(Rc::new(Client::new(conn, origin))))
-        })
+    /// For a server with this number of stores.
+    pub(super) fn new(stores: usize) -> Self {
+        Self {
+            next: Cell::default(),
+            clients: RefCell::default(),
+            standbys: RefCell::default(),
+            unreviewed: RefCell::default(),
+            refusals: Throttle::default(),
+            endings: Throttle::default(),
+            _files: Reserved::new(THREAD_FILES + stores * STORE_FILES),
+        }
+    }
+
+    fn add(&self, origin: Origin) -> Rc<Client> {
+        let conn = ConnId(self.next.replace(self.next.get() + 1));
+        let client = Rc::new(Client::new(conn, origin));
+        self.clients.borrow_mut().insert(conn, Rc::clone(&client));
+        self.review_later(conn);
+        client
     }
 
     fn remove(&self, conn: ConnId) {
         self.clients.borrow_mut().remove(&conn);
+        self.standbys.borrow_mut().remove(&conn);
+    }
+
+    /// Records whether the client's requests so far are those of a standby.
+    fn classify(&self, client: &Client) {
+        let mut standbys = self.standbys.borrow_mut();
+        if client.is_standby() {
+            standbys.insert(client.conn);
+        } else {
+            standbys.remove(&client.conn);
+        }
+    }
+
+    pub(super) fn review_later(&self, conn: ConnId) {
+        self.unreviewed.borrow_mut().insert(conn);
+    }
+
+    pub(super) fn take_unreviewed(&self) -> Vec<Rc<Client>> {
+        let clients = self.clients.borrow();
+        self.unreviewed.take().iter().filter_map(|conn| clients.get(conn).cloned()).collect()
     }
 
     pub(super) fn all(&self) -> Vec<Rc<Client>> {
@@ -68,7 +109,7 @@ impl Connections {
 
     /// The number of clients, excluding standbys.
     pub(super) fn count(&self) -> usize {
-        self.clients.borrow().values().filter(|client| !client.is_standby()).count()
+        self.clients.borrow().len() - self.standbys.borrow().len()
     }
 
     /// Writes the engine's answers to their clients. `own` receives the answers to the server's internal requests.
@@ -96,11 +137,15 @@ impl Connections {
     }
 }
 
-/// Waits for a connection, and logs failures to accept one. Cancel safe.
-pub(crate) async fn next_connection(listener: &Listener) -> Incoming {
+/// Waits for a connection, and logs failures to accept one.
+pub(crate) async fn next_connection(listener: &Listener) -> (Incoming, Ticket) {
     loop {
         match listener.accept().await {
-            Ok(incoming) => return incoming,
+            Ok(incoming) => {
+                if let Some(ticket) = Ticket::issue(&incoming).await {
+                    return (incoming, ticket);
+                }
+            }
             Err(error) => {
                 // Usually a lack of file descriptors, which may pass as other connections close.
                 let advice = flexlog_protocol::open_files::advice(&error).unwrap_or_default();
@@ -119,8 +164,8 @@ impl Server {
         if self.mode.is_single_process() && self.serves().await.is_err() {
             return;
         }
-        while let Some(incoming) = self.lifecycle.until_stopped(next_connection(&listener)).await {
-            spawn_local(Rc::clone(&self).handshake(incoming));
+        while let Some((incoming, ticket)) = self.lifecycle.until_stopped(next_connection(&listener)).await {
+            spawn_local(Rc::clone(&self).handshake(incoming, ticket));
         }
     }
 
@@ -132,7 +177,7 @@ impl Server {
     }
 
     /// Authenticates a peer, and serves it here or on the thread of the server that it names.
-    pub(crate) async fn handshake(self: Rc<Self>, incoming: Incoming) {
+    pub(crate) async fn handshake(self: Rc<Self>, incoming: Incoming, mut ticket: Ticket) {
         // A node accepts until its last server has stopped. Clients that keep reconnecting would delay that.
         if self.lifecycle.is_stopping() {
             return;
@@ -140,6 +185,7 @@ impl Server {
         let policy = self.access().policy();
         let credential = Cell::default();
         let is_absent = Cell::new(false);
+        let is_exempt = Cell::new(false);
         let always_needs_proof = matches!(*self.mode, Mode::Gateway { needs_proof: true, .. });
         let needs_proof = || self.access().is_on() || always_needs_proof;
         let refusal = |theirs: &Hello, shown: Shown<'_>| {
@@ -153,6 +199,8 @@ impl Server {
             let proven = self.rights.credential(shown);
             let is_node = proven == Credential::Node;
             credential.set(proven);
+            let claims_node = theirs.role != Role::Client || shown.node_key.is_some();
+            is_exempt.set(is_node || claims_node && !needs_proof());
             let has_wrong_secret = !is_node && shown.node_key.is_some_and(|key| !key.is_empty());
             match theirs.role {
                 // A node asks for the cluster as a client, and must learn then why it could not join.
@@ -168,7 +216,10 @@ impl Server {
             }
         };
         let admits_anonymous = if self.mode.is_gateway() { self.access().admits_anonymous() } else { policy.is_on };
-        let accepted = match incoming.handshake(&self.hello(), HANDSHAKE_TIMEOUT, admits_anonymous, &refusal).await {
+        let hello = self.hello();
+        let handshake = Box::pin(incoming.handshake(&hello, HANDSHAKE_TIMEOUT, admits_anonymous, &refusal));
+        let Some(outcome) = ticket.until_evicted(handshake).await else { return };
+        let accepted = match outcome {
             Ok(accepted) => accepted,
             Err(_) if is_absent.get() => return,
             // A health probe, or a client that tries several transports at once.
@@ -178,18 +229,21 @@ impl Server {
             }
             Err(_) => return,
         };
+        if is_exempt.get() {
+            ticket = Ticket::exempt();
+        }
         let mut origin = Origin::new(&policy, credential.take(), accepted.peer());
         origin.needs_relay = self.mode.is_gateway() && accepted.server().is_none();
         match (&*self.mode, accepted.server().filter(|name| !name.is_empty()).map(str::to_owned)) {
             (Mode::Gateway { directory, .. }, Some(name)) => {
-                directory.send(&name, Handoff::Socket(Box::new(accepted), origin)).await;
+                directory.send(&name, Handoff::Socket(Box::new(accepted), origin, ticket)).await;
             }
-            _ => self.admit(accepted, origin).await,
+            _ => self.admit(accepted, origin, ticket).await,
         }
     }
 
     /// Serves an authenticated peer in the role of its handshake.
-    async fn admit(self: Rc<Self>, accepted: Accepted, origin: Origin) {
+    async fn admit(self: Rc<Self>, accepted: Accepted, origin: Origin, ticket: Ticket) {
         let is_unproven = origin.credential != Credential::Node;
         match (accepted.hello().role, self.mode.links(), self.mode.host()) {
             // Rights were turned on during the handshake.
@@ -210,7 +264,7 @@ impl Server {
                     logging::info!(peer, %error, "a metadata connection closed");
                 }
             }
-            (Role::Client, ..) => self.route_client(accepted, origin).await,
+            (Role::Client, ..) => self.route_client(accepted, origin, ticket).await,
             // A hosted server has no copy of the metadata.
             (Role::Node | Role::Metadata, ..) => {}
         }
@@ -225,15 +279,17 @@ impl Server {
 
     async fn accept_handoff(self: Rc<Self>, handoff: Handoff) {
         match handoff {
-            Handoff::Socket(accepted, origin) => match accepted.register_here() {
-                Ok(accepted) => self.admit(accepted, origin).await,
+            Handoff::Socket(accepted, origin, ticket) => match accepted.register_here() {
+                Ok(accepted) => self.admit(accepted, origin, ticket).await,
                 Err(error) => {
                     // Operators' log filters name this target.
                     const TARGET: &str = "flexlog_node::server::siblings";
                     tracing::warn!(target: TARGET, %error, "cannot move a connection to its server's thread");
                 }
             },
-            Handoff::Client(connection, requests, origin) => self.serve(connection, requests, origin).await,
+            Handoff::Client(connection, requests, origin) => {
+                self.spawn_client(connection, requests, origin, Ticket::exempt())
+            }
             Handoff::Link(connection) => {
                 if let Some(links) = self.mode.links() {
                     links.incoming(connection);
@@ -245,11 +301,12 @@ impl Server {
     }
 
     /// Serves a client on the thread that its first request selects.
-    async fn route_client(self: Rc<Self>, mut accepted: Accepted, origin: Origin) {
-        if let Some((siblings, shard)) = self.bound_elsewhere(accepted.peek()).await {
-            siblings.hand_over(shard, Handoff::Socket(Box::new(accepted), origin)).await;
+    async fn route_client(self: Rc<Self>, mut accepted: Accepted, origin: Origin, ticket: Ticket) {
+        let Some(bound) = ticket.until_evicted(self.bound_elsewhere(accepted.peek())).await else { return };
+        if let Some((siblings, shard)) = bound {
+            siblings.hand_over(shard, Handoff::Socket(Box::new(accepted), origin, ticket)).await;
         } else {
-            self.serve(accepted.into_connection(), Vec::new(), origin).await;
+            self.spawn_client(accepted.into_connection(), Vec::new(), origin, ticket);
         }
     }
 
@@ -264,7 +321,7 @@ impl Server {
         if let Some((siblings, shard)) = self.bound_elsewhere(first).await {
             siblings.hand_over(shard, Handoff::Client(connection, requests, origin)).await;
         } else {
-            self.serve(connection, requests, origin).await;
+            self.spawn_client(connection, requests, origin, Ticket::exempt());
         }
     }
 
@@ -276,42 +333,47 @@ impl Server {
         siblings.has(shard).then_some((siblings, shard))
     }
 
-    /// Serves a client until it disconnects. `requests` were already received from it.
-    pub(super) async fn serve(self: Rc<Self>, connection: NodeConnection, mut requests: Vec<Request>, origin: Origin) {
-        let NodeConnection { mut sender, mut receiver, peer, .. } = super::older_clients::adapt(connection);
-        let Some(client) = self.connections.add(origin) else {
-            let reason =
-                format!("the node has {MAX_CONNECTIONS} connections, its limit: close some, or try again later");
-            return net::internal::close(&mut *sender, &mut *receiver, reason).await;
-        };
+    /// Serves a client in a new task, which is much smaller than that of a handshake. `requests` were already received.
+    pub(super) fn spawn_client(
+        self: Rc<Self>,
+        connection: NodeConnection,
+        requests: Vec<Request>,
+        origin: Origin,
+        ticket: Ticket,
+    ) {
+        let client = self.connections.add(origin);
+        client.auth.needs_slot.set(!ticket.is_exempt());
+        spawn_local(self.serve(client, connection, requests, ticket));
+    }
+
+    /// Serves a client until it disconnects.
+    async fn serve(
+        self: Rc<Self>,
+        client: Rc<Client>,
+        connection: NodeConnection,
+        mut requests: Vec<Request>,
+        mut ticket: Ticket,
+    ) {
+        let NodeConnection { mut receiver, sender, peer, .. } = super::older_clients::adapt(connection);
         let conn = client.conn;
         let outbox = &client.outbox;
         outbox.writer.open(sender);
         outbox.report_to(self.monitor.report());
         logging::debug!(peer, "a client has connected");
 
+        let evicted = ticket.evicted();
         let read = async {
             let mut relays = Relays::of(&self.identity, &self.catalog, &self.mode, &self.rights, &client);
             while !requests.is_empty() || receiver.recv(&mut requests).await? {
-                let handled = async {
-                    self.rights.authenticate(&client, &mut requests);
-                    if let Some(relays) = &mut relays {
-                        relays.forward(&mut requests).await?;
+                // Boxed, so that an idle connection does not keep the space.
+                Box::pin(async {
+                    tokio::select! {
+                        biased;
+                        handled = self.handle(&client, &mut ticket, &mut relays, &mut requests) => handled,
+                        never = outbox.keep_alive() => match never {},
                     }
-                    if self.access().is_on() || client.auth.delayed.is_active() {
-                        // Boxed, so that it does not enlarge the future of a connection without rights.
-                        Box::pin(self.filter.handle_checked(&client, &mut requests)).await;
-                    } else {
-                        self.dispatcher.handle(&client, &mut requests).await;
-                    }
-                    outbox.wait_for_space().await;
-                    Ok::<(), net::NetError>(())
-                };
-                tokio::select! {
-                    biased;
-                    handled = handled => handled?,
-                    never = outbox.keep_alive() => match never {},
-                }
+                })
+                .await?;
             }
             Ok::<(), net::NetError>(())
         };
@@ -330,15 +392,55 @@ impl Server {
             error = outbox.write_backlog() => Some(error.to_string()),
             reason = resume_reads => Some(reason),
             () = self.lifecycle.stopping() => Some("the node stops".to_owned()),
+            () = evicted => {
+                // Its file is needed now, so nothing waits for the client to read this.
+                outbox.send([Answer::Closing { reason: admission::refusal().to_string() }]);
+                None
+            }
         };
-        client.auth.delayed.cancel();
+        client.auth.on_closed();
         self.driver.step(|engine| engine.disconnected(conn));
-        if let Some(reason) = reason
-            && let Some(mut sender) = outbox.writer.take()
+        if let Some(mut sender) = outbox.writer.take()
+            && let Some(reason) = reason
         {
-            logging::info!(peer, reason, "a connection ends");
-            net::internal::close(&mut *sender, &mut *receiver, reason).await;
+            // Clients may vanish by the hundred each second.
+            if self.connections.endings.admits(&reason) {
+                logging::info!(peer, reason, "a connection ends");
+            } else {
+                logging::debug!(peer, reason, "a connection ends");
+            }
+            ticket.until_evicted(net::internal::close(&mut *sender, &mut *receiver, reason)).await;
         }
         self.connections.remove(conn);
+    }
+
+    /// Handles the requests from one read of a connection, and waits until it may be read again.
+    async fn handle(
+        &self,
+        client: &Rc<Client>,
+        ticket: &mut Ticket,
+        relays: &mut Option<Relays<'_>>,
+        requests: &mut Vec<Request>,
+    ) -> Result<(), net::NetError> {
+        self.rights.authenticate(client, requests);
+        let refusals = ticket.screen(requests, || self.rights.is_admin(client));
+        if !refusals.is_empty() {
+            client.outbox.send(refusals);
+        }
+        if let Some(relays) = relays {
+            relays.forward(requests).await?;
+        }
+        if self.access().is_on() || client.auth.delayed.is_active() {
+            // Boxed, so that it does not enlarge the future of a connection without rights.
+            Box::pin(self.filter.handle_checked(client, requests)).await;
+        } else {
+            self.dispatcher.handle(client, requests).await;
+        }
+        self.connections.classify(client);
+        if requests.capacity() > KEPT_MESSAGES {
+            *requests = Vec::new();
+        }
+        client.outbox.wait_for_space().await;
+        Ok(())
     }
 }

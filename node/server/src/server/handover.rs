@@ -16,6 +16,7 @@ use tokio::sync::{mpsc, oneshot};
 
 use super::access::Origin;
 use super::connections::HANDSHAKE_TIMEOUT;
+use crate::admission::Ticket;
 use crate::links::LinkConnection;
 
 /// The capacity of a thread's queue; further senders wait.
@@ -24,7 +25,7 @@ const BACKLOG: usize = 64;
 /// An item that one thread hands to another.
 pub(super) enum Handoff {
     /// A socket whose peer is authenticated.
-    Socket(Box<Accepted>, Origin),
+    Socket(Box<Accepted>, Origin, Ticket),
     /// An in-process client or a relay, with the requests already received from it.
     Client(NodeConnection, Vec<Request>, Origin),
     Link(LinkConnection),

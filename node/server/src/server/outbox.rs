@@ -20,6 +20,8 @@ use crate::writer::Writer;
 
 /// Interval between keep-alives while the server is not reading from a client.
 const KEEP_ALIVE_EVERY: Duration = Duration::from_secs(1);
+/// The capacity for requests, and for answers, that a connection keeps after a burst.
+pub(super) const KEPT_MESSAGES: usize = 8;
 
 /// The answers queued for one client.
 #[derive(Default)]
@@ -93,6 +95,9 @@ impl Outbox {
     fn next(&self, batch: &mut Vec<Answer>) {
         let was_full = self.is_full();
         let remaining = self.bytes.get().saturating_sub(self.writing.get());
+        if batch.capacity() > KEPT_MESSAGES {
+            *batch = Vec::new();
+        }
         mem::swap(batch, &mut *self.answers.borrow_mut());
         // All remaining bytes are in this batch.
         self.bytes.set(remaining);

@@ -91,6 +91,9 @@ impl StatusReporter {
             _ => own,
         };
         status.warnings.extend(self.rights.access().exposure_warning());
+        if !self.mode.is_hosted() {
+            status.warnings.extend(crate::admission::warning());
+        }
         status
     }
 

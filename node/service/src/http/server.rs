@@ -10,6 +10,7 @@ mod linger;
 #[cfg(test)]
 mod tests;
 
+use std::cmp::Reverse;
 use std::collections::HashMap;
 use std::convert::Infallible;
 use std::io;
@@ -19,6 +20,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
+use flexlog_protocol::net::tcp::raise_backlog;
+use flexlog_protocol::open_files::Slot;
 use hyper::body::Incoming;
 use hyper::header::{self, HeaderValue};
 use hyper::server::conn::http1;
@@ -160,7 +163,8 @@ impl Server {
     pub fn spawn_with(listener: TcpListener, config: Config, handler: Handler, closing: Closing) -> io::Result<Self> {
         let address = listener.local_addr()?;
         let (stop, stopped) = oneshot::channel();
-        let task = tokio::spawn(serve_with(listener, config, handler, closing, async { _ = stopped.await }));
+        let task =
+            tokio::spawn(serve_with(listener, config, handler, closing, |_| Some(()), async { _ = stopped.await }));
         Ok(Self { address, stop: Some(stop), task })
     }
 
@@ -187,36 +191,49 @@ impl Drop for Server {
 /// Serves until `stopped` completes. Then it closes the listener and gives open requests [`SHUTDOWN_TIMEOUT`] to
 /// finish. Dropping the future closes all connections at once.
 pub async fn serve(listener: TcpListener, config: Config, handler: Handler, stopped: impl Future<Output = ()>) {
-    serve_with(listener, config, handler, Closing::default(), stopped).await;
+    serve_with(listener, config, handler, Closing::default(), |_| Some(()), stopped).await;
 }
 
-async fn serve_with(
+/// As [`serve`], for a node's port: each connection also needs a [`Slot`] of the process.
+#[doc(hidden)]
+pub async fn serve_port(listener: TcpListener, config: Config, handler: Handler, stopped: impl Future<Output = ()>) {
+    serve_with(listener, config, handler, Closing::default(), Slot::take_for_port, stopped).await;
+}
+
+/// `take_slot` gets the number of open connections, and returns what a new one holds while it is open.
+async fn serve_with<S>(
     listener: TcpListener,
     config: Config,
     handler: Handler,
     closing: Closing,
+    take_slot: fn(usize) -> Option<S>,
     stopped: impl Future<Output = ()>,
 ) {
     let shared = Arc::new(Shared { config, handler, closing, is_full: AtomicBool::new(false) });
     let config = &shared.config;
     let shutdown = watch::Sender::new(());
     let mut stopped = pin!(stopped);
-    let mut connections = Connections::default();
+    raise_backlog(&listener);
+    let take_slot = |open| if open < config.connections { take_slot(open) } else { None };
+    let mut connections = Connections { tasks: JoinSet::new(), open: HashMap::new(), idle: Vec::new() };
     let mut waiting = None;
     let mut last_warning = None;
     let mut sweep = interval(config.idle_timeout / 8);
     sweep.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
-        if waiting.is_some() && connections.open.len() >= config.connections {
+        let mut slot = if waiting.is_some() { take_slot(connections.open.len()) } else { None };
+        if waiting.is_some() && slot.is_none() {
             if is_warning_due(&mut last_warning) {
-                warn_of_limit(config);
+                warn_of_limit(config, connections.open.len());
             }
-            connections.evict_one(config.evict_after);
+            slot = connections.evict_one(config.evict_after);
         }
-        if let Some((stream, peer)) = waiting.take_if(|_| connections.open.len() < config.connections) {
+        if let Some(slot) = slot
+            && let Some((stream, peer)) = waiting.take()
+        {
             let connection = Connection::new(peer, shutdown.subscribe());
             let task = connections.tasks.spawn(Arc::clone(&shared).run(stream, Arc::clone(&connection)));
-            connections.open.insert(task.id(), (connection, task));
+            connections.open.insert(task.id(), (connection, task, slot));
         } else if config.when_full == WhenFull::Close {
             waiting = None;
         }
@@ -248,33 +265,34 @@ fn is_warning_due(last_warning: &mut Option<Instant>) -> bool {
     is_due
 }
 
-fn warn_of_limit(config: &Config) {
+fn warn_of_limit(config: &Config, limit: usize) {
     let fate = if config.when_full == WhenFull::Wait { "wait" } else { "are closed" };
     tracing::warn!(
         target: TARGET,
-        limit = config.connections,
+        limit,
         "HTTP is at its limit of connections: idle ones are closed, or else new ones {fate}. Spread the clients over \
          more servers"
     );
 }
 
 /// The open connections and their tasks.
-#[derive(Default)]
-struct Connections {
+struct Connections<S> {
     tasks: JoinSet<()>,
-    open: HashMap<task::Id, (Arc<Connection>, AbortHandle)>,
+    open: HashMap<task::Id, (Arc<Connection>, AbortHandle, S)>,
+    /// The connections that were idle at the last search, the oldest last. One search serves many evictions.
+    idle: Vec<(Instant, task::Id)>,
 }
 
-impl Connections {
+impl<S> Connections<S> {
     fn remove_finished(&mut self, task: Result<(task::Id, ()), JoinError>) {
         self.open.remove(&task.map_or_else(|error| error.id(), |(id, ())| id));
     }
 
-    fn close(&mut self, id: task::Id, why: &str) {
-        if let Some((_, task)) = self.open.remove(&id) {
-            tracing::debug!(target: TARGET, why, "closing an HTTP connection");
-            task.abort();
-        }
+    fn close(&mut self, id: task::Id, why: &str) -> Option<S> {
+        let (_, task, slot) = self.open.remove(&id)?;
+        tracing::debug!(target: TARGET, why, "closing an HTTP connection");
+        task.abort();
+        Some(slot)
     }
 
     fn close_idle(&mut self, idle_timeout: Duration) {
@@ -282,23 +300,25 @@ impl Connections {
             State::Idle(since) | State::Streaming(since) => since.elapsed() >= idle_timeout,
             State::Busy => false,
         };
-        let expired = self.open.iter().filter(|(_, (connection, _))| has_expired(connection));
+        let expired = self.open.iter().filter(|(_, (connection, ..))| has_expired(connection));
         for id in expired.map(|(id, _)| *id).collect::<Vec<_>>() {
             self.close(id, "idle timeout");
         }
     }
 
-    /// Closes the connection that has been idle longest, if that is at least `min_idle`.
-    fn evict_one(&mut self, min_idle: Duration) {
-        let idle = self.open.iter().filter_map(|(id, (connection, _))| match connection.state() {
-            State::Idle(since) => Some((since, *id)),
+    /// Closes the connection that has been idle longest, if that is at least `min_idle`. Returns its slot.
+    fn evict_one(&mut self, min_idle: Duration) -> Option<S> {
+        let idle_since = |id: &task::Id| match self.open.get(id)?.0.state() {
+            State::Idle(since) => Some(since),
             State::Busy | State::Streaming(_) => None,
-        });
-        if let Some((since, id)) = idle.min_by_key(|(since, _)| *since)
-            && since.elapsed() >= min_idle
-        {
-            self.close(id, "a new connection needs its slot");
+        };
+        while self.idle.pop_if(|(since, id)| idle_since(id) != Some(*since)).is_some() {}
+        if self.idle.is_empty() {
+            self.idle.extend(self.open.keys().filter_map(|id| Some((idle_since(id)?, *id))));
+            self.idle.sort_unstable_by_key(|(since, _)| Reverse(*since));
         }
+        let (_, id) = self.idle.pop_if(|(since, _)| since.elapsed() >= min_idle)?;
+        self.close(id, "a new connection needs its slot")
     }
 }
 

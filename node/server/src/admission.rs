@@ -1,0 +1,225 @@
+//! Decides which connections a process keeps, within its [budget of open files](open_files).
+//!
+//! A handshake does not tell an operator from any other client. So a connection that finds no free slot is accepted
+//! too, as a *guest*: it may do anything but append and read, and takes a slot once one is free. Guests make way for
+//! newer ones, so that the listener never stops accepting. Nodes need no slot, and are not guests.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, LazyLock};
+use std::time::Duration;
+
+use flexlog_protocol::access::{AccessRefusal, AppendNotice};
+use flexlog_protocol::api::AppendRefusal;
+use flexlog_protocol::internal::{Answer, Request};
+use flexlog_protocol::open_files::{self, Slot};
+use parking_lot::Mutex;
+use tokio::sync::{Notify, Semaphore, SemaphorePermit};
+
+use crate::access::caller::Action;
+use crate::access::refusal::Refusal;
+use crate::access::requirement::Requirement;
+use crate::transport::Incoming;
+
+/// Guests are evicted this many at a time, with a pause. Evicted clients reconnect at once, and would otherwise push
+/// out a new guest before its first request.
+const EVICTION_BATCH: usize = 4;
+const EVICTION_PAUSE: Duration = Duration::from_millis(1);
+const ADVICE: &str = "close idle clients, or raise the node's limit on open files (`ulimit -n`, LimitNOFILE)";
+
+static GUESTS: Mutex<Guests> = Mutex::new(Guests::new());
+/// Permits for clients' connections by shared memory, each of which has two rings and a second file.
+static RINGS: LazyLock<Semaphore> = LazyLock::new(|| Semaphore::new((open_files::limit() / 64).min(256)));
+
+/// A guest's position in [`Guests`].
+#[derive(Clone, Copy)]
+struct GuestKey {
+    is_operator: bool,
+    serial: u64,
+}
+
+/// The eviction signals of ordinary guests and of operators, the least recently used first.
+struct Guests {
+    queues: [BTreeMap<u64, Arc<Notify>>; 2],
+    last_serial: u64,
+}
+
+impl Guests {
+    const fn new() -> Self {
+        Self { queues: [BTreeMap::new(), BTreeMap::new()], last_serial: 0 }
+    }
+
+    fn insert(&mut self, is_operator: bool, eviction: Arc<Notify>) -> GuestKey {
+        self.last_serial += 1;
+        self.queues[usize::from(is_operator)].insert(self.last_serial, eviction);
+        GuestKey { is_operator, serial: self.last_serial }
+    }
+
+    fn remove(&mut self, key: GuestKey) -> Option<Arc<Notify>> {
+        self.queues[usize::from(key.is_operator)].remove(&key.serial)
+    }
+
+    /// Evicts from the longer queue, so that neither kind can push out the other. Returns whether it had to.
+    fn make_space(&mut self, limit: usize) -> bool {
+        let [ordinary, operators] = &mut self.queues;
+        if ordinary.len() + operators.len() < limit {
+            return false;
+        }
+        let longer = if operators.len() > ordinary.len() { operators } else { ordinary };
+        for (_, eviction) in std::iter::from_fn(|| longer.pop_first()).take(EVICTION_BATCH) {
+            eviction.notify_one();
+        }
+        true
+    }
+}
+
+struct Guest {
+    key: GuestKey,
+    eviction: Arc<Notify>,
+}
+
+impl Drop for Guest {
+    fn drop(&mut self) {
+        GUESTS.lock().remove(self.key);
+    }
+}
+
+enum Standing {
+    Exempt,
+    Client { _slot: Slot },
+    Guest(Guest),
+}
+
+/// What a connection holds while it is open.
+pub(crate) struct Ticket {
+    standing: Standing,
+    _rings: Option<SemaphorePermit<'static>>,
+}
+
+impl Ticket {
+    /// For a node, or a client in this process.
+    pub(crate) fn exempt() -> Self {
+        Self { standing: Standing::Exempt, _rings: None }
+    }
+
+    /// Admits a new connection. Returns `None` if it asks for shared memory and none is left; its peer then uses TCP.
+    pub(crate) async fn issue(incoming: &Incoming) -> Option<Self> {
+        let rings = if let Incoming::SharedMemory(_) = incoming { Some(RINGS.try_acquire().ok()?) } else { None };
+        if let Some(slot) = Slot::take() {
+            return Some(Self { standing: Standing::Client { _slot: slot }, _rings: rings });
+        }
+        let has_evicted = GUESTS.lock().make_space(open_files::guest_limit());
+        if has_evicted {
+            tokio::time::sleep(EVICTION_PAUSE).await;
+        }
+        let eviction = Arc::default();
+        let key = GUESTS.lock().insert(false, Arc::clone(&eviction));
+        Some(Self { standing: Standing::Guest(Guest { key, eviction }), _rings: rings })
+    }
+
+    pub(crate) fn is_exempt(&self) -> bool {
+        matches!(self.standing, Standing::Exempt)
+    }
+
+    /// Completes when the connection must close at once.
+    pub(crate) fn evicted(&self) -> impl Future<Output = ()> + use<> {
+        let eviction =
+            if let Standing::Guest(guest) = &self.standing { Some(Arc::clone(&guest.eviction)) } else { None };
+        async move {
+            match eviction {
+                Some(eviction) => eviction.notified().await,
+                None => std::future::pending().await,
+            }
+        }
+    }
+
+    /// Runs `work`; returns `None` if the connection is evicted first.
+    pub(crate) async fn until_evicted<T>(&self, work: impl Future<Output = T>) -> Option<T> {
+        tokio::select! {
+            done = work => Some(done),
+            () = self.evicted() => None,
+        }
+    }
+
+    /// Removes the requests that need a slot if there is none, and returns their refusals. An admin needs none.
+    pub(crate) fn screen(&mut self, requests: &mut Vec<Request>, is_admin: impl FnOnce() -> bool) -> Vec<Answer> {
+        let mut answers = Vec::new();
+        let Standing::Guest(guest) = &mut self.standing else { return answers };
+        if let Some(slot) = Slot::take() {
+            self.standing = Standing::Client { _slot: slot };
+            return answers;
+        }
+        let is_admin = is_admin();
+        for request in requests.extract_if(.., |request| !is_admin && needs_slot(request)) {
+            refuse(&request, &mut answers);
+        }
+        let is_operator =
+            answers.is_empty() && (is_admin || guest.key.is_operator || requests.iter().any(is_operation));
+        let mut guests = GUESTS.lock();
+        if let Some(eviction) = guests.remove(guest.key) {
+            guest.key = guests.insert(is_operator, eviction);
+        }
+        answers
+    }
+}
+
+fn needs_slot(request: &Request) -> bool {
+    match request {
+        Request::Append(_) => true,
+        // Statistics, and what accompanies an append or a read.
+        Request::Aux { .. } => false,
+        _ => matches!(
+            Requirement::of(request),
+            Requirement::AnyColor(Action::Append, _) | Requirement::ById(Action::Read, _)
+        ),
+    }
+}
+
+/// Whether a request is more than every client sends before its first append or read.
+fn is_operation(request: &Request) -> bool {
+    matches!(request, Request::Status { .. } | Request::Colors { .. } | Request::Trim { .. } | Request::Aux { .. })
+}
+
+fn refuse(request: &Request, answers: &mut Vec<Answer>) {
+    let Request::Append(request) = request else {
+        return answers.extend(request.awaited().map(|id| Answer::failed(id, refusal().into())));
+    };
+    for run in request.appends.chunk_by(|one, next| one.color() == next.color()) {
+        answers.push(Answer::AppendNotice(AppendNotice { color: run[0].color(), why: refusal().to_string() }));
+        // Other members may have stored them, so the client must retry.
+        let why = AppendRefusal::Busy;
+        for token in run.iter().map(|append| append.token()) {
+            answers.extend(request.members.iter().map(|&member| Answer::AppendRefused { token, member, why }));
+        }
+    }
+}
+
+/// Why a guest is refused or evicted.
+pub(crate) fn refusal() -> Refusal {
+    let slots = open_files::slots();
+    Refusal::new(AccessRefusal::OverLimit, format!("the node has {slots} connections, its limit: {ADVICE}"))
+}
+
+/// A warning for the status, if few slots are free.
+pub(crate) fn warning() -> Option<String> {
+    let slots = open_files::slots();
+    (open_files::free_slots() < slots / 10).then(|| format!("over 90% of {slots} connections are in use: {ADVICE}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn neither_kind_of_guest_pushes_out_the_other() {
+        for is_operator in [false, true] {
+            let mut guests = Guests::new();
+            let lone = guests.insert(is_operator, Arc::default());
+            for _ in 0..160 {
+                guests.make_space(16);
+                guests.insert(!is_operator, Arc::default());
+                assert!(guests.queues.iter().flatten().count() <= 16);
+            }
+            assert!(guests.remove(lone).is_some());
+        }
+    }
+}
