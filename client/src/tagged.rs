@@ -123,7 +123,7 @@ impl Tagged {
     /// Like [`Tagged::trim`], and also forgets the tag's last number, unless the tag has a record above `upto`. The
     /// next [`Tagged::append_after`] must then pass `None`.
     ///
-    /// For conditions, a shard remembers the last numbers of at most 1,048,576 tags. A client that uses a tag per call
+    /// For conditions, a shard remembers the last numbers of only so many tags. A client that uses a tag per call
     /// or per order should forget each when it is finished. The space is freed once the color is trimmed that far too.
     ///
     /// # Errors

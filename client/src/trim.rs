@@ -50,7 +50,7 @@ impl Log {
         spent.map_err(|error| self.read_error(error, "the tags without records"))
     }
 
-    /// The number of occupied tag slots at the color's shard, out of 1,048,576, over all colors of that shard.
+    /// The number of occupied tag slots at the color's shard, over all colors of that shard.
     ///
     /// # Errors
     /// [`ReadError`].

@@ -541,11 +541,11 @@ pub enum AppendRefusal {
     /// There is no such color.
     #[error("the color does not exist")]
     NoSuchColor,
-    /// The append has a new tag, and the shard's [`crate::limits::MAX_TAG_TAILS`] tag slots, or the principal's share
-    /// of them, are used up.
+    /// The append has a new tag, and the shard's tag slots, or the principal's share of them, are used up.
     #[error(
-        "the shard's limit of {} tags, or this principal's share of it, is reached: trim colors and forget their tags \
-         (`flexlog forget COLOR`), or put colors on other shards",
+        "the shard's limit of tags, or this principal's share of it, is reached: trim colors and forget their tags \
+         (`flexlog forget COLOR`), put colors on other shards, or raise `--tag-memory` (beyond {} tags, that needs SSD \
+         files and `flexlog cluster finalize`)",
         crate::limits::MAX_TAG_TAILS
     )]
     TagsFull,

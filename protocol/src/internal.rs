@@ -5,12 +5,14 @@
 
 mod answer;
 mod extend;
+mod journal;
 mod peer;
 mod refill;
 mod request;
 
 pub use answer::Answer;
 pub use extend::{Extends, with_released};
+pub use journal::{JOURNAL_CHUNK_BYTES, JournalStore, JournalWrite, TAG_MEMORY_BYTES, TAG_SLOT_BYTES};
 pub use peer::{NodeMessage, PeerMessage, ToLeader, ToMember};
 pub use refill::{Chunks, CopyRange, REFILL_WINDOW, RefillMessage, RefillStore};
 pub use request::{AuxKind, AuxRequest, Request};

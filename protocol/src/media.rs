@@ -8,7 +8,7 @@ use bytes::Bytes;
 
 use crate::entry::Entry;
 use crate::ids::{Color, Epoch, Incarnation, Lsn, SeqNum, StoreId, Time, Token};
-use crate::internal::RefillStore;
+use crate::internal::{JournalStore, RefillStore};
 use crate::peer::Staged;
 use crate::record::{Append, Marks, Record, Tag};
 use crate::summary::{Summarizing, SummaryQuery};
@@ -437,6 +437,12 @@ pub trait LogStore {
     /// The operations of a refill, if the store supports them.
     #[doc(hidden)]
     fn refill(&mut self) -> Option<&mut dyn RefillStore> {
+        None
+    }
+
+    /// The tag journal, if the store supports one.
+    #[doc(hidden)]
+    fn journal(&mut self) -> Option<&mut dyn JournalStore> {
         None
     }
 

@@ -21,6 +21,10 @@ pub struct TagMap<V> {
     free: Vec<TagId>,
     /// A hash table with linear probing, whose length is a power of two. Each entry is an id plus 1, or 0 if empty.
     table: Vec<u32>,
+    /// The table before it last grew. It is not updated, and finds the ids below `unmoved` until they are in `table`.
+    /// Moving all at once would stall the caller.
+    old_table: Vec<u32>,
+    unmoved: TagId,
     bytes: Chunks<u8>,
     /// The offsets of free ranges in `bytes`, by length.
     spare: BTreeMap<u8, Vec<u64>>,
@@ -34,11 +38,21 @@ struct Slot<V> {
 }
 
 const FREE: u64 = u64::MAX;
+/// The number of ids that each insertion moves to a grown table.
+const MOVES_PER_INSERT: TagId = 4;
 
 impl<V> Default for TagMap<V> {
     fn default() -> Self {
         let (slots, bytes) = (Chunks::default(), Chunks::default());
-        Self { slots, free: Vec::new(), table: Vec::new(), bytes, spare: BTreeMap::new() }
+        Self {
+            slots,
+            free: Vec::new(),
+            table: Vec::new(),
+            old_table: Vec::new(),
+            unmoved: 0,
+            bytes,
+            spare: BTreeMap::new(),
+        }
     }
 }
 
@@ -124,11 +138,11 @@ impl<V: Default> TagMap<V> {
     }
 
     /// Returns the table index at which a tag is or would be, and its id if it is present.
-    fn seek(&self, tag: &[u8]) -> (usize, Option<TagId>) {
-        let mask = self.table.len() - 1;
+    fn seek(&self, table: &[u32], tag: &[u8]) -> (usize, Option<TagId>) {
+        let Some(mask) = table.len().checked_sub(1) else { return (0, None) };
         let mut at = hash(tag) & mask;
-        while let Some(id) = self.table[at].checked_sub(1) {
-            if self.bytes_of(id) == tag {
+        while let Some(id) = table[at].checked_sub(1) {
+            if self.bytes_of(id) == tag && self.slot(id).is_some() {
                 return (at, Some(id));
             }
             at = (at + 1) & mask;
@@ -139,7 +153,7 @@ impl<V: Default> TagMap<V> {
     /// Returns the id of `tag`, if it is present.
     #[must_use]
     pub fn find(&self, tag: &Tag) -> Option<TagId> {
-        if self.table.is_empty() { None } else { self.seek(tag.as_bytes()).1 }
+        self.seek(&self.table, tag.as_bytes()).1.or_else(|| self.seek(&self.old_table, tag.as_bytes()).1)
     }
 
     /// Returns the value of the tag with this id.
@@ -164,7 +178,9 @@ impl<V: Default> TagMap<V> {
         if (self.len() + 1) * 4 > self.table.len() * 3 {
             self.grow();
         }
-        let (at, found) = self.seek(tag.as_bytes());
+        self.move_some();
+        let (at, found) = self.seek(&self.table, tag.as_bytes());
+        let found = found.or_else(|| self.seek(&self.old_table, tag.as_bytes()).1);
         let id = found.unwrap_or_else(|| {
             let place = self.store(tag.as_bytes());
             let id = match self.free.pop() {
@@ -202,21 +218,27 @@ impl<V: Default> TagMap<V> {
 
     fn grow(&mut self) {
         let len = (self.table.len() * 2).max(4);
-        self.table = vec![0; len];
-        for id in 0..self.slots_len() as TagId {
-            if self.get(id).is_some() {
-                let mut at = hash(self.bytes_of(id)) & (len - 1);
-                while self.table[at] != 0 {
-                    at = (at + 1) & (len - 1);
-                }
-                self.table[at] = id + 1;
+        debug_assert_eq!(self.unmoved, 0);
+        self.old_table = std::mem::replace(&mut self.table, vec![0; len]);
+        self.unmoved = self.slots_len() as TagId;
+    }
+
+    fn move_some(&mut self) {
+        for _ in 0..self.unmoved.min(MOVES_PER_INSERT) {
+            self.unmoved -= 1;
+            if self.slot(self.unmoved).is_some() {
+                let (at, _) = self.seek(&self.table, self.bytes_of(self.unmoved));
+                self.table[at] = self.unmoved + 1;
             }
+        }
+        if self.unmoved == 0 {
+            self.old_table = Vec::new();
         }
     }
 
     /// Removes the tag with this id, and returns its value.
     pub fn remove(&mut self, id: TagId) -> Option<V> {
-        let (mut hole, _) = self.get(id).map(|_| self.seek(self.bytes_of(id)))?;
+        let (mut hole, _) = self.get(id).map(|_| self.seek(&self.table, self.bytes_of(id)))?;
         let mask = self.table.len() - 1;
         self.table[hole] = 0;
         // Shift the following entries back, so that probing still finds them.
@@ -261,7 +283,7 @@ impl<V: Default> TagMap<V> {
     #[must_use]
     pub fn memory(&self) -> usize {
         let spare: usize = self.spare.values().map(|places| places.capacity() * size_of::<u64>()).sum();
-        let ids = (self.free.capacity() + self.table.capacity()) * size_of::<u32>();
+        let ids = (self.free.capacity() + self.table.capacity() + self.old_table.capacity()) * size_of::<u32>();
         self.slots.memory() + self.bytes.memory() + ids + spare
     }
 }
@@ -289,6 +311,18 @@ mod tests {
             assert_eq!(map.remove(id), Some(at));
         }
         assert_eq!((map.len(), map.memory()), (0, 0));
+    }
+
+    #[test]
+    fn an_insertion_moves_few_tags_to_a_grown_table() {
+        for count in [3 << 8, 3 << 12] {
+            let mut map = TagMap::default();
+            for at in 0..=count {
+                map.insert(&tag(&at.to_string()), ());
+            }
+            assert_eq!(map.table.iter().filter(|id| **id != 0).count(), 1 + MOVES_PER_INSERT as usize);
+            assert!((0..=count).all(|at| map.find(&tag(&at.to_string())) == Some(at)));
+        }
     }
 
     proptest! {

@@ -11,6 +11,7 @@
 pub(crate) mod donor;
 pub(crate) mod learner;
 pub(crate) mod pull;
+pub(crate) mod snapshots;
 pub(crate) mod verify;
 
 /// The maximum number of records, and of bytes, in one message of a copy.

@@ -3,8 +3,10 @@
 //! Uncommitted changes are omitted: they are in the following entries, and may be truncated. Staged records are omitted
 //! too, since the store recovers them itself.
 
+mod journal;
+mod stream;
+
 use bytes::Bytes;
-use flexlog_protocol::limits::MAX_TAG_BYTES;
 use flexlog_protocol::media::LogEnd;
 use flexlog_protocol::transfer::Command;
 use flexlog_protocol::{
@@ -22,10 +24,15 @@ use crate::session::{LatestAppend, Marked, Session, Slot, SlotState};
 use crate::session_table::SessionTable;
 use crate::state::State;
 use crate::tags::{Outcome, Tags};
+pub(crate) use journal::Journal;
+pub(crate) use stream::{Decoder, Encoder};
 
 /// The version of this format.
 const VERSION: u32 = 4;
+/// The version of a checkpoint whose tags are in the store's journal.
+const JOURNALED_VERSION: u32 = 5;
 
+/// The fields 7, 8 and 20 to 23 are those of [`crate::tags::codec`].
 #[derive(Clone, PartialEq, Message)]
 struct StateBytes {
     #[prost(uint32, tag = "1")]
@@ -41,12 +48,6 @@ struct StateBytes {
     /// The last lsn of each remembered leader epoch, as flattened pairs of epoch and lsn.
     #[prost(uint64, repeated, tag = "6")]
     runs: Vec<u64>,
-    /// The tags that have a last number, in any order. [`put_tag`] writes this field and the next.
-    #[prost(message, repeated, tag = "7")]
-    tags: Vec<TagBytes>,
-    /// The trim points of tags.
-    #[prost(message, repeated, tag = "8")]
-    tag_trims: Vec<TagBytes>,
     #[prost(message, repeated, tag = "9")]
     waiting: Vec<PendingRangeBytes>,
     #[prost(message, repeated, tag = "10")]
@@ -75,16 +76,6 @@ struct DecisionBytes {
     decision: Vec<u8>,
     #[prost(bool, tag = "2")]
     commit: bool,
-}
-
-#[derive(Clone, PartialEq, Message)]
-struct TagBytes {
-    #[prost(uint64, tag = "1")]
-    color: u64,
-    #[prost(bytes = "bytes", tag = "2")]
-    tag: Bytes,
-    #[prost(fixed64, tag = "3")]
-    last: u64,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -183,48 +174,6 @@ struct ColorBytes {
     own_counts: Vec<u32>,
 }
 
-/// Encodes checkpoints. It reuses the last one's memory, since page faults cost more than the encoding of many tags.
-#[derive(Debug, Default)]
-pub(crate) struct Encoder {
-    last: Bytes,
-}
-
-impl Encoder {
-    /// Encodes the state as of the log's commit.
-    pub(crate) fn encode(&mut self, state: &State) -> Bytes {
-        let mut bytes = std::mem::take(&mut self.last).try_into_mut().map(Vec::from).unwrap_or_default();
-        bytes.clear();
-        bytes.extend_from_slice(&without_tags(state).encode_to_vec());
-        state.tags.for_each_committed(None, |color, tag, last| put_tag(&mut bytes, 7, color, tag, last));
-        state.tags.for_each_trim_point(|color, tag, point| put_tag(&mut bytes, 8, color, tag, point));
-        bytes.shrink_to_fit();
-        self.last = bytes.into();
-        self.last.clone()
-    }
-}
-
-/// Appends a [`TagBytes`] as an element of a `field` of [`StateBytes`], without allocating.
-///
-/// ```text
-/// field << 3 | 2, length | 0x08, color (varint) | 0x12, length, tag | 0x19, number (8 bytes)
-/// ```
-#[inline]
-fn put_tag(into: &mut Vec<u8>, field: u8, color: Color, tag: &[u8], number: SeqNum) {
-    const { assert!(11 + 2 + MAX_TAG_BYTES + 9 < 0x80, "each length is one byte") };
-    let start = into.len();
-    into.extend_from_slice(&[field << 3 | 2, 0, 0x08]);
-    let mut rest = color.0;
-    while rest >= 0x80 {
-        into.push(rest as u8 | 0x80);
-        rest >>= 7;
-    }
-    into.extend_from_slice(&[rest as u8, 0x12, tag.len() as u8]);
-    into.extend_from_slice(tag);
-    into.push(0x19);
-    into.extend_from_slice(&number.to_raw().to_le_bytes());
-    into[start + 1] = (into.len() - start - 2) as u8;
-}
-
 fn without_tags(state: &State) -> StateBytes {
     let State { log, sessions, colors, tags: _, undecided, decisions, phases } = state;
     let commit = log.commit();
@@ -251,8 +200,6 @@ fn without_tags(state: &State) -> StateBytes {
         sessions,
         colors,
         runs,
-        tags: Vec::new(),
-        tag_trims: Vec::new(),
         waiting: undecided.list().map(pending).collect(),
         decisions: decisions.list().map(decided).collect(),
         phases: phases.list().into_iter().map(|change| Command::Enter(change).to_vec()).collect(),
@@ -360,12 +307,8 @@ fn decode_color(bytes: ColorBytes) -> Result<ColorState, RestoreError> {
     Ok(ColorState::Narrow(Narrow { spans: spans.collect(), settled }))
 }
 
-/// Decodes the checkpoint that was written at `upto`.
-pub(crate) fn decode(upto: Lsn, bytes: &Bytes) -> Result<State, RestoreError> {
-    let state = StateBytes::decode(bytes.clone()).map_err(|error| RestoreError(error.to_string()))?;
-    if state.version != VERSION {
-        return Err(RestoreError(format!("its checkpoint has version {}, this is version {VERSION}", state.version)));
-    }
+/// The state of the checkpoint that was written at `upto`.
+fn from_parts(upto: Lsn, state: StateBytes, tags: Tags) -> Result<State, RestoreError> {
     let mut sessions = SessionTable::default();
     for bytes in state.sessions {
         let nonce = Uuid::from_slice(&bytes.nonce).map_err(|error| RestoreError(error.to_string()))?;
@@ -397,13 +340,6 @@ pub(crate) fn decode(upto: Lsn, bytes: &Bytes) -> Result<State, RestoreError> {
         number: ViewNumber(view.number),
         members: view.members.into_iter().map(ReplicaId).collect(),
     });
-    // `Tags` copies the bytes, so these may be slices of the checkpoint.
-    let tag = |bytes: TagBytes| {
-        let tag = Tag::new(bytes.tag).map_err(|error| RestoreError(error.to_string()))?;
-        Ok((Color(bytes.color), tag, SeqNum::from_raw(bytes.last)))
-    };
-    let tag_list = |list: Vec<TagBytes>| list.into_iter().map(tag).collect::<Result<Vec<_>, RestoreError>>();
-    let tags = Tags::restore(tag_list(state.tags)?, tag_list(state.tag_trims)?);
     let decision =
         |bytes: &[u8]| Token::from_bytes(bytes).ok_or(RestoreError("the token of a decision is invalid".into()));
     let pending = |pending: PendingRangeBytes| {
@@ -458,38 +394,5 @@ mod tests {
         assert_eq!(found.ends.iter().collect::<Vec<_>>(), [(&n(1, 12), &Epoch(3))]);
         let incomplete = ColorBytes { nexts: vec![], ..encode_color(color, &state) };
         assert!(decode_color(incomplete).is_err());
-    }
-
-    #[test]
-    fn tags_are_encoded_as_the_released_message() {
-        for color in [0, 1, 127, 128, 1 << 40, u64::MAX] {
-            for len in [0, 1, MAX_TAG_BYTES] {
-                let tag = Bytes::from(vec![0xff; len]);
-                let of = |number| [(Color(color), Tag::new(tag.clone()).unwrap(), SeqNum::from_raw(number))];
-                let state = State { tags: Tags::restore(of(u64::MAX - 1), of(0)), ..State::default() };
-                let message = |last| vec![TagBytes { color, tag: tag.clone(), last }];
-                let expected =
-                    StateBytes { tags: message(u64::MAX - 1), tag_trims: message(0), ..without_tags(&state) };
-                assert_eq!(StateBytes::decode(Encoder::default().encode(&state)), Ok(expected));
-            }
-        }
-    }
-
-    #[test]
-    fn many_tags_are_encoded_unsorted_into_the_same_memory() {
-        for count in [1000, 10_000] {
-            let all =
-                (0..count).rev().map(|at| (Color(1), Tag::new(format!("{at:05}")).unwrap(), SeqNum::from_raw(at)));
-            let state = State { tags: Tags::restore(all.clone(), all), ..State::default() };
-            let mut encoder = Encoder::default();
-            let in_use = encoder.encode(&state);
-            let address = encoder.encode(&state).as_ptr();
-            let bytes = encoder.encode(&state);
-            assert_eq!((bytes.as_ptr(), &bytes), (address, &in_use));
-            let restored = decode(Lsn(0), &bytes).unwrap();
-            assert_eq!(restored.tags.committed_of(Color(1)), state.tags.committed_of(Color(1)));
-            let StateBytes { tags, tag_trims, .. } = StateBytes::decode(bytes).unwrap();
-            assert!(tags == tag_trims && tags.iter().map(|tag| tag.last).eq((0..count).rev()));
-        }
     }
 }

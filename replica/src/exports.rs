@@ -4,10 +4,11 @@
 //! Readers use the replicated state, so they still see the trims. A restart loses the snapshots and sends all trims to
 //! the store again.
 
+mod image;
+
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
 
-use bytes::Bytes;
 use flexlog_protocol::api::Failure;
 use flexlog_protocol::internal::{Answer, ToLeader};
 use flexlog_protocol::peer::{self};
@@ -19,6 +20,7 @@ use crate::internal::Output;
 use crate::io::{Caller, Io, Limit};
 use crate::message::{ConnId, Damage, FetchId, Records};
 use crate::state::State;
+use image::ImageReader;
 
 /// The maximum number of snapshots, of waiting commands, and of snapshot reads in progress on a member.
 const MAX_SNAPSHOTS: usize = 8;
@@ -26,8 +28,6 @@ const MAX_COMMANDS: usize = 1024;
 const MAX_READS: usize = 16;
 /// The number of hold ids that are remembered.
 const RECENT_HOLDS: usize = 256;
-/// The maximum number of image bytes in one answer.
-const IMAGE_CHUNK_BYTES: usize = 512 << 10;
 const READ_LIMIT: Limit = (4096, 256 << 10);
 /// How long a command may take, in microseconds.
 const COMMAND_TIMEOUT_MICROS: u64 = 10_000_000;
@@ -35,7 +35,7 @@ const COMMAND_TIMEOUT_MICROS: u64 = 10_000_000;
 #[derive(Debug)]
 struct Snapshot {
     scope: Scope,
-    image: Bytes,
+    image: ImageReader,
     expires: Time,
 }
 
@@ -73,11 +73,10 @@ impl Exports {
         let Some(snapshot) = self.snapshots.get_mut(&(conn, id)) else { return io.fail(caller, snapshot_expired(io)) };
         snapshot.expires = io.now.after(SNAPSHOT_IDLE_MICROS);
         match ask {
-            Ask::Image { offset, .. } => {
-                let rest = snapshot.image.slice(snapshot.image.len().min(offset as usize)..);
-                let value = Some(rest.slice(..rest.len().min(IMAGE_CHUNK_BYTES)));
-                io.answer(conn, Answer::Aux { id: request, value });
-            }
+            Ask::Image { offset, .. } => match snapshot.image.read(offset) {
+                None => io.fail(caller, snapshot_expired(io)),
+                value => io.answer(conn, Answer::Aux { id: request, value }),
+            },
             Ask::Records { color, from, upto, .. } if snapshot.covers(color) => {
                 self.read(caller, id, color, from..upto, io)
             }
@@ -159,7 +158,7 @@ impl Exports {
             if let (&Command::Snapshot { id, scope, .. }, Some(state)) = (command, state) {
                 // A duplicate must not replace a partly read image.
                 let expires = io.now.after(SNAPSHOT_IDLE_MICROS);
-                let new = || Snapshot { scope, image: image(state, scope).to_bytes(), expires };
+                let new = || Snapshot { scope, image: image(state, scope), expires };
                 self.snapshots.entry((conn, id)).or_insert_with(new);
             }
             io.answer(conn, Answer::Noted { id: request, commit: state.is_some() });
@@ -225,7 +224,7 @@ impl Snapshot {
 }
 
 /// Builds the image of `scope` as of the commit.
-fn image(state: &State, scope: Scope) -> Image {
+fn image(state: &State, scope: Scope) -> ImageReader {
     let image_of = |(color, known): (Color, &ColorState)| {
         let end = known.end().map_or(SeqNum::MIN, |(end, _)| end);
         let stable = known.stable();
@@ -239,7 +238,6 @@ fn image(state: &State, scope: Scope) -> Image {
         ColorImage {
             epochs: spans.map(|span| SeqNum::new(span.epoch, span.end)).collect(),
             holes: known.settled().holes.iter().map(|(&first, &count)| peer::Range { first, count }).collect(),
-            tags: state.tags.committed_of(color),
             undecided: state.undecided.of(color).collect(),
             ..ends
         }
@@ -250,5 +248,9 @@ fn image(state: &State, scope: Scope) -> Image {
     };
     colors.sort_unstable_by_key(|image| image.color);
     let commits = state.decisions.list().filter(|(_, commit)| *commit && scope != Scope::Ends);
-    Image { colors, commits: commits.map(|(decision, _)| decision).collect() }
+    let image = Image { colors, commits: commits.map(|(decision, _)| decision).collect() };
+    ImageReader::new(image, |image| match state.tags.committed().colors.get(&image.color) {
+        Some(tags) if scope != Scope::Ends => tags.clone(),
+        _ => Default::default(),
+    })
 }

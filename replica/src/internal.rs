@@ -3,7 +3,9 @@
 use std::sync::Arc;
 
 use flexlog_protocol::api::{AppendRequest, StagedReport};
-use flexlog_protocol::internal::{Answer, CopyRange, PeerMessage, RefillMessage, Request, ToLeader, ToMember};
+use flexlog_protocol::internal::{
+    Answer, CopyRange, JournalWrite, PeerMessage, RefillMessage, Request, ToLeader, ToMember,
+};
 use flexlog_protocol::media::Room;
 use flexlog_protocol::peer::LeaderEnvelope;
 use flexlog_protocol::summary::{Summary, SummaryQuery};
@@ -40,6 +42,8 @@ extend_enum! {
         Tick,
     }
     added {
+        /// The store can take another chunk of a rewrite of its tag journal.
+        JournalReady { is_damaged: bool },
         /// The store has written more of a refill.
         RefillAdvanced,
         /// A refill has ended. Its ranges are durable, except for `missing`.
@@ -48,6 +52,7 @@ extend_enum! {
         Summarized { fetch: FetchId, query: Box<SummaryQuery>, summary: Box<Summary> },
     }
     into_released {
+        Self::JournalReady { .. } => None,
         Self::RefillAdvanced | Self::Refilled { .. } | Self::Summarized { .. } => None,
     }
 }
@@ -72,6 +77,8 @@ extend_enum! {
         Stopped(why: String),
     }
     added {
+        /// Changes the store's tag journal.
+        Journal(JournalWrite),
         /// Gets as much as possible of `ranges` from the donor's files, and answers with [`Input::Refilled`].
         StartRefill { donor: ReplicaId, copy: u64, upto: Lsn, ranges: Vec<CopyRange> },
         /// A peer's message that the engine should act on.
@@ -81,6 +88,6 @@ extend_enum! {
     }
     into_released {
         Self::Summarize { fallback, .. } => Some(Released::Fetch(*fallback)),
-        Self::StartRefill { .. } | Self::Refill { .. } => None,
+        Self::StartRefill { .. } | Self::Refill { .. } | Self::Journal(_) => None,
     }
 }

@@ -49,6 +49,9 @@ pub use machine::Replica;
 pub use message::{ConnId, CopyPurpose, Damage, Fetch, FetchId, Input, Output, Persist, RestoreError, Summary};
 pub use refusing::Refusing;
 
+/// The pause between two steps of long work, in which the engine serves others, in microseconds.
+const STEP_PAUSE_MICROS: u64 = 500;
+
 /// The result of a `validate`: the error names the violated invariant.
 type Validity = Result<(), &'static str>;
 

@@ -10,6 +10,7 @@ mod commit;
 mod following;
 mod learning;
 mod role;
+mod tag_journal;
 mod tag_slots;
 
 use std::sync::Arc;
@@ -21,19 +22,21 @@ use flexlog_protocol::transfer::{Ask, Command, Phase};
 use flexlog_protocol::{Color, Epoch, Lsn, ReplicaId, SeqNum, ShardId, Time, View, limits};
 
 use crate::appenders::Appenders;
-use crate::catch_up::donor::{CopyRequest, Donor, PeerFetch, SnapshotRequest};
+use crate::catch_up::donor::{CopyRequest, Donor, PeerFetch};
 use crate::catch_up::learner::Learner;
 use crate::catch_up::pull::{Puller, Unavailable};
+use crate::catch_up::snapshots::SnapshotRequest;
+use crate::checkpoint::Journal;
 use crate::durability::{self, StagedQueries};
+use crate::ensure;
 use crate::exports::Exports;
 use crate::follower::Follower;
 use crate::internal::{Input, Output};
 use crate::io::{Io, Seal};
-use crate::message::{ConnId, CopyPurpose, Damage, FetchId, Persist, Records, RestoreError, Summary};
+use crate::message::{ConnId, CopyPurpose, Damage, FetchId, Records, RestoreError, Summary};
 use crate::readers::{Count, Goal, QueryKind, ReadHandler, Readers};
 use crate::repair::{Read, RepairHandler, Repairs};
 use crate::state::{Origin, State, runs_of};
-use crate::{checkpoint, ensure};
 use role::Role;
 
 /// Each opening of a store has 2^`ID_BITS` request ids, more than it can use.
@@ -52,7 +55,9 @@ pub struct Replica {
     puller: Puller,
     donor: Donor,
     repairs: Repairs,
-    checkpoints: checkpoint::Encoder,
+    journal: Journal,
+    /// When more memory of dropped tags is freed.
+    cleanup_at: Option<Time>,
     io: Io,
 }
 
@@ -65,10 +70,12 @@ impl Replica {
         recovered: Recovered,
     ) -> Result<(Self, Vec<Output>), RestoreError> {
         let Recovered { fence, checkpoint, entries, committed, staged, mut marks } = recovered;
-        let state = checkpoint.map(|(upto, bytes)| checkpoint::decode(upto, &bytes)).transpose()?;
+        let (journal, mut state) =
+            checkpoint.map(|(upto, bytes)| Journal::recover(upto, &bytes)).transpose()?.unwrap_or_default();
+        state.tags.budget.has_journal = journal.is_enabled();
         let mut replica = Self {
             role: Role::Member,
-            state: state.unwrap_or_default(),
+            state,
             follower: Follower::new(fence),
             appenders: Appenders::new(),
             staged_queries: StagedQueries::default(),
@@ -77,7 +84,8 @@ impl Replica {
             puller: Puller::default(),
             donor: Donor::default(),
             repairs: Repairs::default(),
-            checkpoints: checkpoint::Encoder::default(),
+            journal,
+            cleanup_at: None,
             io: Io::new(id, shard, fence),
         };
         let Self { state, io, .. } = &mut replica;
@@ -139,6 +147,7 @@ impl Replica {
         if self.state.undecided.has_new() {
             self.tick_decisions();
         }
+        self.maintain_tags();
         self.puller.update_timer(&self.io);
         self.exports.defer_trims(&mut self.io.out, start);
         std::mem::swap(&mut self.io.out, out);
@@ -188,7 +197,7 @@ impl Replica {
             Input::Peer { from, message } => self.on_peer(from, message),
             Input::PeerReplaced(peer) => {
                 self.role.end_copy_if(|learner| learner.donor() == peer && learner.checkpoint().is_none());
-                self.donor.cancel_snapshot(peer);
+                self.donor.snapshots.cancel(peer);
                 self.puller.on_peer_replaced(peer, &self.state, &mut self.io);
                 self.repair().tick(Some(peer));
             }
@@ -208,9 +217,9 @@ impl Replica {
                     .into(),
             ),
             Input::CheckpointWanted if self.may_write_checkpoint() => {
-                let state = self.checkpoints.encode(&self.state);
-self.io.persist(Persist::Checkpoint { upto: self.commit(), state });
-            }
+let checkpoint = self.journal.checkpoint(&mut self.state, &mut self.io);
+self.io.persist(checkpoint); }
+Input::JournalReady { is_damaged } => self.on_journal_ready(is_damaged),
             Input::CheckpointRefused | Input::CheckpointWanted => {}
             Input::StoreFailed(why) => self.io.stop(why),
             Input::LeftOut => self.leave_view(),
@@ -387,7 +396,7 @@ self.io.persist(Persist::Checkpoint { upto: self.commit(), state });
             }
             PeerMessage::NotHere { token } => puller.on_not_here(peer, token, &state.sessions, io),
             PeerMessage::CopyFrom { copy, behind, runs } => {
-                donor.request_snapshot(SnapshotRequest { peer, copy, min_commit: behind, runs });
+                donor.snapshots.request(SnapshotRequest { peer, copy, min_commit: behind, runs });
                 self.send_snapshots();
             }
             PeerMessage::CopyRead { copy, color, from, upto } => {
@@ -396,11 +405,15 @@ self.io.persist(Persist::Checkpoint { upto: self.commit(), state });
             PeerMessage::CopyState { copy, same, upto, piece, whole } => {
                 if let Role::Learner(learner) = role
                     && learner.expects(peer, copy)
-                    && let Some(bytes) = learner.on_snapshot_chunk(&piece, whole)
                 {
-                    self.on_snapshot(peer, same, upto, bytes);
+                    match learner.on_snapshot_chunk(upto, &piece, whole, io) {
+                        Ok(Some(state)) => self.on_snapshot(peer, same, upto, state),
+                        Ok(None) => {}
+                        Err(error) => io.stop(format!("the state of replica {peer}: {error}")),
+                    }
                 }
             }
+            PeerMessage::NextState { copy } => donor.snapshots.on_next_state(peer, copy, io.now),
             PeerMessage::Copied { copy, color, records, covered, condition } => match CopyPurpose::of(copy) {
                 CopyPurpose::Pull => match puller.on_copied((color, covered), records, condition, state, io) {
                     Ok(None) => {}
@@ -471,6 +484,7 @@ self.io.persist(Persist::Checkpoint { upto: self.commit(), state });
         self.repair().tick(None);
         self.reads().expire();
         self.exports.expire(&mut self.io);
+        self.donor.snapshots.tick(self.journal.chunk_bytes(), &mut self.io);
         self.puller.tick(&mut self.state, &mut self.io);
         self.step_learner(Learner::tick);
         self.tick_decisions();
@@ -491,6 +505,8 @@ self.io.persist(Persist::Checkpoint { upto: self.commit(), state });
             self.io.writes.next_deadline(),
             self.readers.next_deadline(),
             self.exports.next_deadline(),
+            self.donor.snapshots.next_deadline(),
+            self.cleanup_at,
             self.puller.next_deadline(),
             self.role.learner().and_then(Learner::next_deadline),
             self.repairs.next_deadline(),

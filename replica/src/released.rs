@@ -12,7 +12,9 @@ impl Replica {
     /// # Errors
     /// When the store's contents are not a replica's.
     pub fn restore(id: ReplicaId, shard: ShardId, recovered: Recovered) -> Result<(Self, Vec<Output>), RestoreError> {
-        let (replica, outputs) = Self::restore_internal(id, shard, recovered)?;
+        let (mut replica, outputs) = Self::restore_internal(id, shard, recovered)?;
+        // The journal's writes have no released form.
+        replica.disable_tag_journal();
         Ok((replica, outputs.into_iter().filter_map(Extends::<Output>::into_released).collect()))
     }
 

@@ -2,24 +2,31 @@
 //!
 //! A condition is evaluated when the entry that numbers its append is appended to the log, in log order, so all members
 //! reach the same outcome (I7). That is before the commit, since the client is answered then. An entry's changes are
-//! therefore kept in an undo log until it commits, and are undone if it is truncated. A checkpoint holds only committed
-//! state.
+//! therefore kept apart from the committed state until it commits, and are undone if it is truncated. A checkpoint
+//! holds only committed state.
 //!
 //! Void records do not change a last number, and a trim does not remove one. Wide colors have no last numbers, since no
 //! member knows all of their records.
 
-mod trim_points;
+pub(crate) mod codec;
+mod committed;
+mod table;
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, HashMap, VecDeque};
 
+use bytes::Bytes;
+use flexlog_protocol::internal::{TAG_MEMORY_BYTES, TAG_SLOT_BYTES};
 use flexlog_protocol::quota::{INDEXED_DIGEST_PREFIX, INLINE_DIGEST_PREFIX, KEY_PREFIX};
-use flexlog_protocol::tag_map::{TagId, TagMap};
-use flexlog_protocol::transfer::TagState;
+use flexlog_protocol::tag_map::TagId;
 use flexlog_protocol::{Assign, Color, Condition, Extended, Guard, Lsn, Marks, Record, SeqNum, Tag, Token, limits};
-use rustc_hash::{FxHashMap, FxHashSet};
+use rustc_hash::FxHashMap;
 
 use crate::{Validity, ensure};
-use trim_points::TrimPoints;
+use codec::Changes;
+use committed::Change;
+pub(crate) use committed::{ColorTags, Committed};
+#[cfg(test)]
+pub(crate) use table::VISITED;
 
 /// The actual value that a failed condition found: the tag's last number or the color's next; `None` if there is none.
 pub(crate) type ActualValue = Option<SeqNum>;
@@ -68,82 +75,142 @@ const MAX_RECENT_CONDITIONS: usize = 4096;
 /// The maximum number of tags in one listing.
 const MAX_LISTED_TAGS: usize = 4096;
 
-/// An undo record: a tag's last number before an entry.
+/// The slots' worth of memory that a trim point takes, in the replica and in its store.
+const SLOTS_PER_TRIM_POINT: usize = 2;
+
+/// A tag's last number before and after an uncommitted entry.
 #[derive(Clone, Debug)]
 struct UndoRecord {
     lsn: Lsn,
     color: Color,
     tag: Tag,
-    last: Option<SeqNum>,
+    before: Option<SeqNum>,
+    after: Option<SeqNum>,
+}
+
+/// The tags of one color that uncommitted entries have changed.
+#[derive(Debug, Default)]
+struct Uncommitted {
+    /// Each tag's last number, and its number of undo records.
+    lasts: HashMap<Bytes, (Option<SeqNum>, usize)>,
+    added_slots: isize,
+}
+
+/// The local limits on new tags. They affect only which appends this member admits.
+#[derive(Debug)]
+pub(crate) struct Budget {
+    pub(crate) memory: u64,
+    /// Without a journal every checkpoint has all tags, which limits them to [`limits::MAX_TAG_TAILS`].
+    pub(crate) has_journal: bool,
+}
+
+impl Default for Budget {
+    fn default() -> Self {
+        Self { memory: TAG_MEMORY_BYTES, has_journal: false }
+    }
 }
 
 /// The last sequence number of each tag, and the appends that are void because their condition failed.
 #[derive(Debug, Default)]
 pub(crate) struct Tags {
-    lasts: FxHashMap<Color, TagMap<SeqNum>>,
-    count: usize,
-    /// The colors that have had an idempotency key since they last had no tags.
-    keyed: FxHashSet<Color>,
+    committed: Committed,
+    /// The committed changes that the journal lacks, if there is one.
+    pub(crate) changes: Option<Changes>,
+    pub(crate) budget: Budget,
+    uncommitted: FxHashMap<Color, Uncommitted>,
+    /// The sum over `uncommitted`.
+    added_slots: isize,
     /// The undo log of uncommitted entries, in log order.
     undo_log: VecDeque<UndoRecord>,
     /// The conditional appends of uncommitted entries.
     conditional_appends: BTreeMap<Lsn, Vec<ConditionalAppend>>,
     /// The conditions of recently committed appends, the newest last.
     recent_conditions: VecDeque<(Start, Guard)>,
-    trims: FxHashMap<Color, TrimPoints>,
-    trim_count: usize,
+}
+
+impl From<Committed> for Tags {
+    fn from(committed: Committed) -> Self {
+        Self { committed, ..Self::default() }
+    }
 }
 
 impl Tags {
-    pub(crate) fn restore(
-        lasts: impl IntoIterator<Item = (Color, Tag, SeqNum)>,
-        trims: impl IntoIterator<Item = (Color, Tag, SeqNum)>,
-    ) -> Self {
-        let mut tags = Self::default();
-        for (color, tag, last) in lasts {
-            tags.put(color, &tag, Some(last));
+    pub(crate) fn committed(&self) -> &Committed {
+        &self.committed
+    }
+
+    fn of(&self, color: Color) -> Option<&ColorTags> {
+        self.committed.colors.get(&color)
+    }
+
+    /// Takes the place of `old`, with its budget.
+    pub(crate) fn succeed(&mut self, old: Self) {
+        self.budget = old.budget;
+        for tags in old.committed.colors.into_values() {
+            self.committed.discard(tags);
         }
-        for (color, tag, upto) in trims {
-            tags.put_trim(color, &tag, upto);
-        }
-        tags
+    }
+
+    /// Frees a bounded amount of the memory of dropped tags.
+    pub(crate) fn clean_up(&mut self) {
+        self.committed.clean_up();
     }
 
     /// The tag's last number in `color`.
     pub(crate) fn last(&self, color: Color, tag: &Tag) -> Option<SeqNum> {
-        let lasts = self.lasts.get(&color)?;
-        lasts.get(lasts.find(tag)?).copied()
+        let changed = self.uncommitted.get(&color).and_then(|it| it.lasts.get(tag.as_bytes()));
+        changed.map_or_else(|| self.committed_last(color, tag), |(last, _)| *last)
     }
 
-    /// The number of occupied slots, out of [`limits::MAX_TAG_TAILS`].
+    pub(crate) fn committed_last(&self, color: Color, tag: &Tag) -> Option<SeqNum> {
+        self.of(color)?.lasts.get(tag.as_bytes())
+    }
+
+    /// The number of occupied slots, out of [`Tags::max_slots`].
     pub(crate) fn occupied_slots(&self) -> usize {
         // A tag whose last number was forgotten stays with its trim point until its color is trimmed.
-        self.count.max(self.trim_count)
+        self.committed.last_count.saturating_add_signed(self.added_slots).max(self.committed.trim_count)
+    }
+
+    pub(crate) fn max_slots(&self) -> usize {
+        let slots = usize::try_from(self.budget.memory / TAG_SLOT_BYTES).unwrap_or(usize::MAX);
+        let slots = slots.saturating_sub(SLOTS_PER_TRIM_POINT * self.committed.trim_count);
+        if self.budget.has_journal { slots } else { slots.min(limits::MAX_TAG_TAILS) }
+    }
+
+    /// The tags of `color` from `from` on whose last numbers are committed and at most `upto`, ascending.
+    pub(crate) fn slots<'a>(
+        &'a self,
+        color: Color,
+        from: &[u8],
+        upto: SeqNum,
+    ) -> impl Iterator<Item = (&'a [u8], SeqNum)> + use<'a> {
+        let changed = self.uncommitted.get(&color);
+        let committed = self.of(color).map(|tags| tags.lasts.scan(from, upto)).into_iter().flatten();
+        committed.filter(move |(tag, _)| changed.is_none_or(|it| !it.lasts.contains_key(*tag)))
     }
 
     /// Some tags of `color` that have no number above `point`.
     pub(crate) fn spent(&self, color: Color, point: SeqNum) -> Vec<Tag> {
-        let Some(lasts) = self.lasts.get(&color) else { return Vec::new() };
-        let spent = lasts.iter().filter(|(id, _)| is_spent(lasts, *id, point));
-        spent.take(MAX_LISTED_TAGS).filter_map(|(id, _)| lasts.tag(id)).collect()
+        let spent = self.slots(color, &[], point).filter(|(tag, last)| is_spent(tag, *last, point));
+        spent.take(MAX_LISTED_TAGS).filter_map(|(tag, _)| to_tag(tag)).collect()
     }
 
     /// The number of slots that `color` occupies.
     pub(crate) fn occupied_slots_of(&self, color: Color) -> usize {
-        let lasts = self.lasts.get(&color).map_or(0, TagMap::len);
-        lasts.max(self.trimmed_count(color))
+        let added = self.uncommitted.get(&color).map_or(0, |it| it.added_slots);
+        let lasts = self.of(color).map_or(0, |tags| tags.lasts.len());
+        lasts.saturating_add_signed(added).max(self.trimmed_count(color))
     }
 
     pub(crate) fn keyed_colors(&self) -> impl Iterator<Item = Color> {
-        self.keyed.iter().copied()
+        self.committed.keyed.iter().copied()
     }
 
     /// One item for each slot of `color` from `from` on: its tag, if that is a key with no record above `point`.
     pub(crate) fn spent_keys(&self, color: Color, point: SeqNum, from: TagId) -> impl Iterator<Item = Option<Tag>> {
-        self.lasts.get(&color).into_iter().flat_map(move |lasts| {
-            (from..lasts.ids().end).map(move |id| {
-                if is_spent(lasts, id, point) && lasts.starts_with(id, KEY_PREFIX) { lasts.tag(id) } else { None }
-            })
+        self.slots(color, &[], SeqNum::MAX).skip(from as usize).map(move |(tag, last)| {
+            if is_spent(tag, last, point) && tag.starts_with(KEY_PREFIX.as_bytes()) { to_tag(tag) } else { None }
         })
     }
 
@@ -154,31 +221,34 @@ impl Tags {
 
     /// Whether there are free slots for the tags of an append that are new to `color`.
     pub(crate) fn has_slots_for(&self, color: Color, marks: &Marks) -> bool {
-        self.occupied_slots() + marks.tags.len() <= limits::MAX_TAG_TAILS
+        self.occupied_slots() + marks.tags.len() <= self.max_slots()
             || marks.tags.iter().all(|(_, tag)| !self.is_new(color, tag))
     }
 
-    /// Sets or removes a tag's last number, and returns the previous one.
-    fn put(&mut self, color: Color, tag: &Tag, last: Option<SeqNum>) -> Option<SeqNum> {
-        let of_color = self.lasts.entry(color).or_default();
-        let before = of_color.len();
-        let previous = match (last, of_color.find(tag)) {
-            (Some(last), Some(id)) => of_color.get_mut(id).map(|slot| std::mem::replace(slot, last)),
-            (Some(last), None) => {
-                of_color.insert(tag, last);
-                if tag.as_bytes().starts_with(KEY_PREFIX.as_bytes()) {
-                    self.keyed.insert(color);
-                }
-                None
-            }
-            (None, id) => id.and_then(|id| of_color.remove(id)),
-        };
-        self.count = self.count + of_color.len() - before;
-        if of_color.is_empty() {
-            self.lasts.remove(&color);
-            self.keyed.remove(&color);
+    /// Makes a committed change.
+    fn apply(&mut self, color: Color, change: Change<'_>) {
+        self.committed.apply(color, change);
+        if let Some(changes) = &mut self.changes {
+            changes.push(color, change);
         }
-        previous
+    }
+
+    /// Accounts for a record that has left the undo log.
+    fn retire(&mut self, undo: &UndoRecord, is_undone: bool) {
+        let Some(changed) = self.uncommitted.get_mut(&undo.color) else { return };
+        let Some((last, records)) = changed.lasts.get_mut(undo.tag.as_bytes()) else { return };
+        changed.added_slots -= added_slots(undo.before, undo.after);
+        self.added_slots -= added_slots(undo.before, undo.after);
+        if is_undone {
+            *last = undo.before;
+        }
+        *records -= 1;
+        if *records == 0 {
+            changed.lasts.remove(undo.tag.as_bytes());
+        }
+        if changed.lasts.is_empty() {
+            self.uncommitted.remove(&undo.color);
+        }
     }
 
     /// Evaluates an append that the entry at `lsn` numbers from `first` on, and updates its tags unless it is void.
@@ -211,11 +281,7 @@ impl Tags {
         }
         for (at, tag) in marks.tags.iter().filter(|(_, tag)| occupies_slot(color, tag)) {
             let Some(number) = first.plus(*at) else { continue };
-            let last = self.put(color, tag, Some(number));
-            // An entry is truncated as a whole.
-            if self.undo_log.back().is_none_or(|undo| (undo.lsn, undo.color, &undo.tag) != (lsn, color, tag)) {
-                self.undo_log.push_back(UndoRecord { lsn, color, tag: tag.clone(), last });
-            }
+            self.set_last(lsn, color, tag, Some(number));
         }
         outcome
     }
@@ -238,7 +304,13 @@ impl Tags {
 
     /// Commits the entry at `lsn`. Returns its void and pending appends.
     pub(crate) fn commit(&mut self, lsn: Lsn) -> BTreeMap<Start, Hidden> {
-        while self.undo_log.pop_front_if(|undo| undo.lsn <= lsn).is_some() {}
+        while let Some(undo) = self.undo_log.pop_front_if(|undo| undo.lsn <= lsn) {
+            self.retire(&undo, false);
+            self.committed.apply(undo.color, Change::Last(undo.tag.as_bytes(), undo.after));
+            if let Some(changes) = &mut self.changes {
+                changes.push_last(undo.color, &undo.tag, undo.after);
+            }
+        }
         let mut hidden_appends = BTreeMap::new();
         for ConditionalAppend { at, condition, hidden } in self.conditional_appends.remove(&lsn).unwrap_or_default() {
             hidden_appends.extend(hidden.map(|hidden| (at, hidden)));
@@ -266,42 +338,51 @@ impl Tags {
 
     /// Sets the tag's last number for the entry at `lsn`.
     pub(crate) fn set_last(&mut self, lsn: Lsn, color: Color, tag: &Tag, last: Option<SeqNum>) {
-        let last = self.put(color, tag, last);
-        self.undo_log.push_back(UndoRecord { lsn, color, tag: tag.clone(), last });
+        let changed = self.uncommitted.entry(color).or_default();
+        let committed = || self.committed.colors.get(&color)?.lasts.get(tag.as_bytes());
+        let (current, records) = changed.lasts.entry(tag.as_bytes().clone()).or_insert_with(|| (committed(), 0));
+        let before = std::mem::replace(current, last);
+        changed.added_slots += added_slots(before, last);
+        self.added_slots += added_slots(before, last);
+        match self.undo_log.back_mut() {
+            // An entry is truncated as a whole.
+            Some(undo) if (undo.lsn, undo.color, &undo.tag) == (lsn, color, tag) => undo.after = last,
+            _ => {
+                *records += 1;
+                self.undo_log.push_back(UndoRecord { lsn, color, tag: tag.clone(), before, after: last });
+            }
+        }
+    }
+
+    /// Tags of `color` that have no slot may have records up to this number.
+    pub(crate) fn released_upto(&self, color: Color) -> Option<SeqNum> {
+        self.of(color)?.released
+    }
+
+    pub(crate) fn raise_released(&mut self, color: Color, upto: SeqNum) {
+        if self.released_upto(color) < Some(upto) {
+            self.apply(color, Change::Released(upto));
+        }
     }
 
     /// Like [`Tags::trim`], even if the tag has no known records.
     pub(crate) fn raise_trim(&mut self, color: Color, tag: &Tag, upto: SeqNum) -> bool {
         let has_moved = self.trim_point(color, tag) < Some(upto);
         if has_moved {
-            self.put_trim(color, tag, upto);
+            self.apply(color, Change::TrimPoint(tag.as_bytes(), upto));
         }
         has_moved
     }
 
     /// Forgets all tags of a color.
     pub(crate) fn drop_color(&mut self, color: Color) {
-        self.count -= self.lasts.remove(&color).map_or(0, |lasts| lasts.len());
-        self.keyed.remove(&color);
-        self.on_color_trimmed(color, SeqNum::MAX);
-    }
-
-    /// The committed state of a color's tags, sorted.
-    pub(crate) fn committed_of(&self, color: Color) -> Vec<TagState> {
-        let mut all = Vec::new();
-        self.for_each_committed(Some(color), |_, tag, last| all.push((tag, Some(last), None)));
-        if let Some(trims) = self.trims.get(&color) {
-            all.extend(trims.iter().map(|(tag, point)| (tag, None, Some(point))));
+        if let Some(changed) = self.uncommitted.remove(&color) {
+            self.added_slots -= changed.added_slots;
+            self.undo_log.retain(|undo| undo.color != color);
         }
-        all.sort_unstable_by_key(|(tag, ..)| *tag);
-        let states = all.chunk_by(|a, b| a.0 == b.0).filter_map(|of_tag| {
-            Some(TagState {
-                tag: Tag::new(of_tag.first()?.0.to_vec()).ok()?,
-                last: of_tag.iter().find_map(|(_, last, _)| *last),
-                trim: of_tag.iter().find_map(|(.., trim)| *trim),
-            })
-        });
-        states.collect()
+        if self.of(color).is_some() {
+            self.apply(color, Change::ColorDropped);
+        }
     }
 
     /// Trims a tag up to `upto`, in a color whose trim point is `point`. Returns whether the tag's trim point moved. A
@@ -310,78 +391,60 @@ impl Tags {
         let has_moved = Some(upto) > point
             && match self.trim_point(color, tag) {
                 Some(before) => before < upto,
-                None => self.committed_last(color, tag) > point,
+                None => self.committed_last(color, tag).or(self.released_upto(color)) > point,
             };
         if has_moved {
-            self.put_trim(color, tag, upto);
+            self.apply(color, Change::TrimPoint(tag.as_bytes(), upto));
         }
         has_moved
     }
 
     /// Drops the tag trim points that a trim of `color` up to `upto` has made redundant.
     pub(crate) fn on_color_trimmed(&mut self, color: Color, upto: SeqNum) {
-        let Some(trims) = self.trims.get_mut(&color) else { return };
-        self.trim_count -= trims.drop_upto(upto);
-        if trims.highest().is_none() {
-            self.trims.remove(&color);
+        if self.may_lack_upto(color).or(self.released_upto(color)).is_some() {
+            self.apply(color, Change::ColorTrimmed(upto));
         }
-    }
-
-    fn put_trim(&mut self, color: Color, tag: &Tag, upto: SeqNum) {
-        self.trim_count += usize::from(self.trims.entry(color).or_default().set(tag, upto));
     }
 
     /// Up to this number, a record that the store lacks may have been trimmed under all of its tags. Members discard
     /// such records at any time, and their tags are then unknown.
     pub(crate) fn may_lack_upto(&self, color: Color) -> Option<SeqNum> {
-        self.trims.get(&color)?.highest()
+        self.of(color)?.highest_trim
     }
 
     /// The inclusive trim point of a tag.
     pub(crate) fn trim_point(&self, color: Color, tag: &Tag) -> Option<SeqNum> {
-        self.trims.get(&color)?.get(tag)
+        self.of(color)?.trim_point(tag.as_bytes())
     }
 
     /// The number of a color's tags that have a trim point.
     pub(crate) fn trimmed_count(&self, color: Color) -> usize {
-        self.trims.get(&color).map_or(0, TrimPoints::len)
+        self.of(color).map_or(0, |tags| tags.trims.len())
     }
 
     /// The trim points of a color's tags, the highest first.
     pub(crate) fn highest_trim_points(&self, color: Color) -> impl Iterator<Item = (Tag, SeqNum)> {
-        self.trims.get(&color).into_iter().flat_map(TrimPoints::descending)
+        let points = self.of(color).into_iter().flat_map(ColorTags::trim_points);
+        points.filter_map(|(tag, point)| Some((to_tag(tag)?, point)))
     }
 
     /// Whether a record has tags, and is trimmed under all of them.
     pub(crate) fn is_removed(&self, color: Color, number: SeqNum, record: &Record) -> bool {
-        let Some(trims) = self.trims.get(&color) else { return false };
-        let is_trimmed = |tag| trims.get(tag).is_some_and(|point| number <= point);
+        let is_trimmed = |tag| self.trim_point(color, tag).is_some_and(|point| number <= point);
         !record.tags().is_empty() && record.tags().iter().all(is_trimmed)
     }
 
     /// The trim points of tags, in no particular order.
     pub(crate) fn trim_points(&self) -> Vec<(Color, Tag, SeqNum)> {
-        let mut list = Vec::with_capacity(self.trim_count);
-        self.for_each_trim_point(|color, tag, point| {
-            list.extend(Tag::new(tag.to_vec()).map(|tag| (color, tag, point)))
-        });
-        list
-    }
-
-    /// Like [`Tags::trim_points`], without copies.
-    pub(crate) fn for_each_trim_point(&self, mut visit: impl FnMut(Color, &[u8], SeqNum)) {
-        for (color, trims) in &self.trims {
-            for (tag, point) in trims.iter() {
-                visit(*color, tag, point);
-            }
-        }
+        let of_color = |&color: &Color| self.highest_trim_points(color).map(move |(tag, point)| (color, tag, point));
+        self.committed.colors.keys().flat_map(of_color).collect()
     }
 
     /// Undoes the entries above `upto`.
     pub(crate) fn truncate(&mut self, upto: Lsn) {
         self.conditional_appends.split_off(&upto.next());
-        while let Some(UndoRecord { color, tag, last, .. }) = self.undo_log.pop_back_if(|undo| undo.lsn > upto) {
-            self.put(color, &tag, last);
+        while let Some(undo) = self.undo_log.pop_back_if(|undo| undo.lsn > upto) {
+            self.retire(&undo, true);
         }
     }
 
@@ -393,49 +456,14 @@ impl Tags {
             .flatten();
         ensure(ends.all(|lsn| commit < *lsn && *lsn <= last), "only entries above commit can be undone")
     }
+}
 
-    /// The tag's committed last number.
-    fn committed_last(&self, color: Color, tag: &Tag) -> Option<SeqNum> {
-        let changed = self.undo_log.iter().find(|undo| undo.color == color && undo.tag == *tag);
-        changed.map_or_else(|| self.last(color, tag), |undo| undo.last)
-    }
+fn added_slots(before: Option<SeqNum>, after: Option<SeqNum>) -> isize {
+    isize::from(after.is_some()) - isize::from(before.is_some())
+}
 
-    /// Visits the committed last numbers of one color or of all, in no particular order. The engine waits for this, so
-    /// only the tags of uncommitted entries are hashed or compared.
-    pub(crate) fn for_each_committed<'a>(
-        &'a self,
-        only: Option<Color>,
-        mut visit: impl FnMut(Color, &'a [u8], SeqNum),
-    ) {
-        // The committed value is the one before the first change.
-        let mut changed = FxHashSet::default();
-        let mut changed_ids: FxHashMap<Color, Vec<TagId>> = FxHashMap::default();
-        for UndoRecord { color, tag, last, .. } in &self.undo_log {
-            if only.is_some_and(|only| only != *color) || !changed.insert((color, tag)) {
-                continue;
-            }
-            changed_ids.entry(*color).or_default().extend(self.lasts.get(color).and_then(|lasts| lasts.find(tag)));
-            if let Some(last) = last {
-                visit(*color, tag.as_bytes(), *last);
-            }
-        }
-        let visit_unchanged = |(color, lasts): (&Color, &'a TagMap<SeqNum>)| {
-            let mut skipped = changed_ids.remove(color).unwrap_or_default();
-            skipped.sort_unstable();
-            let mut skipped = skipped.into_iter().peekable();
-            for id in lasts.ids() {
-                if skipped.next_if_eq(&id).is_none()
-                    && let Some(last) = lasts.get(id)
-                {
-                    visit(*color, lasts.bytes_of(id), *last);
-                }
-            }
-        };
-        match only {
-            Some(color) => self.lasts.get_key_value(&color).into_iter().for_each(visit_unchanged),
-            None => self.lasts.iter().for_each(visit_unchanged),
-        }
-    }
+fn to_tag(bytes: &[u8]) -> Option<Tag> {
+    Tag::new(bytes.to_vec()).ok()
 }
 
 /// Whether the shard keeps the last number of this tag, which occupies a slot.
@@ -444,8 +472,8 @@ fn occupies_slot(color: Color, tag: &Tag) -> bool {
 }
 
 /// Whether a tag applies to no record above `point`. An indexed digest also applies to the record after its own.
-fn is_spent(lasts: &TagMap<SeqNum>, id: TagId, point: SeqNum) -> bool {
-    lasts.get(id).is_some_and(|last| *last < point || *last == point && !lasts.starts_with(id, INDEXED_DIGEST_PREFIX))
+fn is_spent(tag: &[u8], last: SeqNum, point: SeqNum) -> bool {
+    last < point || last == point && !tag.starts_with(INDEXED_DIGEST_PREFIX.as_bytes())
 }
 
 /// Splits a run at void and pending appends. Each part has its first number, length and status.
@@ -469,10 +497,25 @@ mod tests {
     const COLOR: Color = Color(7);
 
     impl Tags {
-        fn committed(&self) -> Vec<(Color, Tag, SeqNum)> {
+        pub(crate) fn restore(
+            lasts: impl IntoIterator<Item = (Color, Tag, SeqNum)>,
+            trims: impl IntoIterator<Item = (Color, Tag, SeqNum)>,
+        ) -> Self {
+            let mut tags = Self::default();
+            for (color, tag, last) in lasts {
+                tags.apply(color, Change::Last(tag.as_bytes(), Some(last)));
+            }
+            for (color, tag, upto) in trims {
+                tags.raise_trim(color, &tag, upto);
+            }
+            tags
+        }
+
+        fn lasts(&self) -> Vec<(Color, Tag, SeqNum)> {
             let mut list = Vec::new();
-            self.for_each_committed(None, |color, tag, last| list.push((color, Tag::new(tag.to_vec()).unwrap(), last)));
-            list.sort_unstable();
+            for (color, tags) in &self.committed.colors {
+                list.extend(tags.lasts.scan(&[], SeqNum::MAX).map(|(tag, last)| (*color, to_tag(tag).unwrap(), last)));
+            }
             list
         }
     }
@@ -547,21 +590,27 @@ mod tests {
         tags.number(Lsn(2), COLOR, n(1), &marks(&["a", "b"], None), GuardCheck::After(None));
         tags.number(Lsn(3), COLOR, n(3), &marks(&["a"], if_last("a", None)), GuardCheck::After(None));
         tags.number(Lsn(3), COLOR, n(4), &marks(&["a"], None), GuardCheck::After(None));
-        assert_eq!(tags.committed(), [(COLOR, tag("a"), n(0))]);
+        assert_eq!(tags.lasts(), [(COLOR, tag("a"), n(0))]);
         tags.commit(Lsn(2));
-        assert_eq!(tags.committed(), [(COLOR, tag("a"), n(1)), (COLOR, tag("b"), n(2))]);
+        assert_eq!(tags.lasts(), [(COLOR, tag("a"), n(1)), (COLOR, tag("b"), n(2))]);
         tags.truncate(Lsn(2));
-        assert_eq!((tags.last(COLOR, &tag("a")), tags.count), (Some(n(1)), 2));
+        assert_eq!((tags.last(COLOR, &tag("a")), tags.occupied_slots()), (Some(n(1)), 2));
         assert!(tags.commit(Lsn(3)).is_empty(), "the truncated entry has no void appends");
-        let restored = Tags::restore(tags.committed(), []);
-        assert_eq!((restored.last(COLOR, &tag("b")), restored.count), (Some(n(2)), 2));
+        let restored = Tags::restore(tags.lasts(), []);
+        assert_eq!((restored.last(COLOR, &tag("b")), restored.occupied_slots()), (Some(n(2)), 2));
     }
 
     #[test]
     fn a_new_tag_needs_a_free_slot() {
-        let tags = Tags { count: limits::MAX_TAG_TAILS, ..Tags::restore([(COLOR, tag("a"), n(0))], []) };
+        let mut tags = Tags::restore([(COLOR, tag("a"), n(0))], []);
+        assert_eq!(tags.max_slots(), limits::MAX_TAG_TAILS);
+        tags.budget.has_journal = true;
+        assert!(tags.max_slots() / 4 * 3 > 10_000_000, "the share of one principal");
+        tags.budget.memory = TAG_SLOT_BYTES;
         assert!(tags.has_slots_for(COLOR, &marks(&["a"], None)) && tags.has_slots_for(COLOR, &marks(&[], None)));
         assert!(!tags.has_slots_for(COLOR, &marks(&["a", "b"], None)));
+        tags.number(Lsn(1), COLOR, n(1), &marks(&["b"], None), GuardCheck::After(None));
+        assert_eq!(tags.last(COLOR, &tag("b")), Some(n(1)), "another member has admitted it");
     }
 
     #[test]
@@ -569,7 +618,7 @@ mod tests {
         let wide = Color::new(Position(1), true, 7).unwrap();
         let mut tags = Tags::default();
         tags.number(Lsn(1), wide, n(0), &marks(&["a"], None), GuardCheck::After(None));
-        assert_eq!((tags.last(wide, &tag("a")), tags.committed()), (None, vec![]));
+        assert_eq!((tags.last(wide, &tag("a")), tags.lasts()), (None, vec![]));
     }
 
     #[test]
@@ -625,37 +674,21 @@ mod tests {
             tags.number(Lsn(3), COLOR, n(2), &marks(&["a"], if_last("a", None)), GuardCheck::After(None)),
             Outcome::Passed
         );
-        assert_eq!(tags.committed(), [(COLOR, tag("a"), n(0)), (COLOR, tag("b"), n(1))], "the entry may be truncated");
+        assert_eq!(tags.lasts(), [(COLOR, tag("a"), n(0)), (COLOR, tag("b"), n(1))], "the entry may be truncated");
         tags.truncate(Lsn(1));
-        assert_eq!((tags.last(COLOR, &tag("a")), tags.count), (Some(n(0)), 2));
+        assert_eq!((tags.last(COLOR, &tag("a")), tags.occupied_slots()), (Some(n(0)), 2));
 
         tags.forget(Lsn(2), COLOR, &tag("a"), n(0));
         assert!(tags.trim(COLOR, None, &tag("a"), n(0)), "its records are hidden until they are discarded");
         tags.commit(Lsn(2));
         assert!(!tags.trim(COLOR, None, &tag("c"), n(0)), "a tag without records occupies no slot");
-        assert_eq!((tags.committed(), tags.trim_count), (vec![(COLOR, tag("b"), n(1))], 1));
+        assert_eq!((tags.lasts(), tags.committed.trim_count), (vec![(COLOR, tag("b"), n(1))], 1));
         tags.on_color_trimmed(COLOR, n(0));
-        assert_eq!((tags.trim_points(), tags.trim_count, tags.may_lack_upto(COLOR)), (vec![], 0, None));
+        assert_eq!((tags.trim_points(), tags.committed.trim_count, tags.may_lack_upto(COLOR)), (vec![], 0, None));
 
         // A request based on an older last number forgets nothing.
         tags.number(Lsn(3), COLOR, n(7), &marks(&["b"], None), GuardCheck::After(None));
         tags.forget(Lsn(4), COLOR, &tag("b"), n(1));
         assert_eq!(tags.last(COLOR, &tag("b")), Some(n(7)));
-    }
-
-    #[test]
-    fn the_committed_state_of_a_color_is_sorted() {
-        let lasts = [(COLOR, tag("c"), n(3)), (COLOR, tag("a"), n(1)), (Color(8), tag("x"), n(1))];
-        let mut tags = Tags::restore(lasts, [(COLOR, tag("c"), n(2)), (COLOR, tag("b"), n(0))]);
-        tags.number(Lsn(1), COLOR, n(4), &marks(&["d", "c"], None), GuardCheck::After(None));
-        tags.forget(Lsn(2), Color(8), &tag("x"), n(1));
-        let state = |name, last: Option<u32>, trim: Option<u32>| TagState {
-            tag: tag(name),
-            last: last.map(n),
-            trim: trim.map(n),
-        };
-        let expected = [state("a", Some(1), None), state("b", None, Some(0)), state("c", Some(3), Some(2))];
-        assert_eq!(tags.committed_of(COLOR), expected);
-        assert_eq!(tags.committed_of(Color(8)), [state("x", Some(1), None)]);
     }
 }

@@ -45,9 +45,11 @@
 //! committed                      lsn 8: the highest that is known to be committed
 //! continue                       slot u32, generation of the segment before u32 (0 none), its end u32, zero u32
 //! part of a checkpoint           address of its first part u64, index u32, number of parts u32, bytes
-//! checkpoint                     upto 8, number of segments u32, of staged u32, has fence u32, of trims u32, fence 24,
+//! checkpoint                     upto 8, number of segments u32, of staged u32, flags u32, of trims u32, fence 24,
 //!                                of truncates u64; each segment: generation u32, end u32; each staged: address u64;
-//!                                each trim: color 8, upto 8; each truncate: address u64, upto 8; the replica's state
+//!                                each trim: color 8, upto 8; each truncate: address u64, upto 8; the tag journal, if
+//!                                any; the replica's state. Flags: 1 has a fence, 2 has a journal (version 11)
+//! tag journal                    number of files u64; each: id u64, bytes u64, CRC32C u32; bytes of the tail u64, tail
 //! ```
 
 use std::ops::Range;
@@ -712,6 +714,47 @@ impl Truncation {
     }
 }
 
+/// A file of the tag journal.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) struct JournalFile {
+    pub(crate) id: u64,
+    pub(crate) len: u64,
+    pub(crate) crc: u32,
+}
+
+/// The tag journal in a checkpoint: its files in order, and the bytes after them.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub(crate) struct SavedJournal {
+    pub(crate) files: Vec<JournalFile>,
+    pub(crate) tail: Vec<u8>,
+}
+
+impl SavedJournal {
+    pub(crate) fn encoded_len(&self) -> usize {
+        16 + 20 * self.files.len() + self.tail.len()
+    }
+
+    fn put(&self, into: &mut Vec<u8>) {
+        into.extend_from_slice(&(self.files.len() as u64).to_le_bytes());
+        for file in &self.files {
+            into.extend_from_slice(&file.id.to_le_bytes());
+            into.extend_from_slice(&file.len.to_le_bytes());
+            into.extend_from_slice(&file.crc.to_le_bytes());
+        }
+        into.extend_from_slice(&(self.tail.len() as u64).to_le_bytes());
+        into.extend_from_slice(&self.tail);
+    }
+
+    fn decode(cursor: &mut Cursor<'_>) -> Option<Self> {
+        let mut files = Vec::new();
+        for _ in 0..cursor.u64()? {
+            files.push(JournalFile { id: cursor.u64()?, len: cursor.u64()?, crc: cursor.u32()? });
+        }
+        let len = usize::try_from(cursor.u64()?).ok()?;
+        Some(Self { files, tail: cursor.take(len)?.to_vec() })
+    }
+}
+
 /// The decoded contents of a checkpoint.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Checkpoint {
@@ -727,6 +770,7 @@ pub(crate) struct Checkpoint {
     pub(crate) trims: Vec<(Color, SeqNum)>,
     /// The truncations that affect live segments, in log order.
     pub(crate) truncates: Vec<Truncation>,
+    pub(crate) journal: Option<SavedJournal>,
     /// The replica's state, which is opaque to the store.
     pub(crate) state: Bytes,
 }
@@ -737,7 +781,7 @@ impl Checkpoint {
         let counts = [
             self.live.len() as u32,
             self.staged.len() as u32,
-            u32::from(self.fence.is_some()),
+            u32::from(self.fence.is_some()) | u32::from(self.journal.is_some()) << 1,
             self.trims.len() as u32,
         ];
         counts.iter().for_each(|word| into.extend_from_slice(&word.to_le_bytes()));
@@ -759,6 +803,9 @@ impl Checkpoint {
             into.extend_from_slice(&address.to_raw().to_le_bytes());
             into.extend_from_slice(&upto.0.to_le_bytes());
         }
+        if let Some(journal) = &self.journal {
+            journal.put(into);
+        }
         into.extend_from_slice(&self.state);
     }
 
@@ -767,13 +814,13 @@ impl Checkpoint {
         let upto = Lsn(cursor.u64()?);
         let live = cursor.u32()? as usize;
         let staged = cursor.u32()? as usize;
-        let has_fence = cursor.u32()?;
+        let flags = cursor.u32()?;
         let trims = cursor.u32()? as usize;
         let fence = decode_fence(cursor.take(FENCE)?)?;
         let truncates = usize::try_from(cursor.u64()?).ok()?;
         let pairs = trims.checked_add(truncates)?.checked_mul(16)?;
         let lists = live.checked_mul(8)?.checked_add(staged.checked_mul(8)?)?.checked_add(pairs)?;
-        if has_fence > 1 || lists > cursor.0.len() {
+        if flags > 3 || lists > cursor.0.len() {
             return None;
         }
         let live: Vec<LogAddress> =
@@ -784,17 +831,19 @@ impl Checkpoint {
             Some(Truncation { address: LogAddress::from_raw(cursor.u64()?), upto: Lsn(cursor.u64()?) })
         };
         let truncates: Vec<_> = (0..truncates).map(|_| truncation(&mut cursor)).collect::<Option<_>>()?;
+        let journal = if flags & 2 != 0 { Some(SavedJournal::decode(&mut cursor)?) } else { None };
         let state = bytes.slice(bytes.len() - cursor.0.len()..);
         let is_valid = live.is_sorted_by(|a, b| a.generation < b.generation)
             && trims.is_sorted_by(|a, b| a.0 < b.0)
             && truncates.is_sorted_by(|a, b| a.address < b.address);
         is_valid.then_some(Self {
             upto,
-            fence: (has_fence == 1).then_some(fence),
+            fence: (flags & 1 != 0).then_some(fence),
             live,
             staged,
             trims,
             truncates,
+            journal,
             state,
         })
     }

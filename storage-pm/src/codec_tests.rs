@@ -243,6 +243,7 @@ fn a_checkpoint_has_these_bytes() {
         staged: vec![LogAddress::new(4, 6)],
         trims: vec![(Color(7), SeqNum::new(Epoch(8), 9))],
         truncates: vec![Truncation { address: LogAddress::new(10, 11), upto: Lsn(12) }],
+        journal: None,
         state: "state".into(),
     };
     let mut bytes = Vec::new();
@@ -262,8 +263,11 @@ fn a_checkpoint_has_these_bytes() {
         assert_eq!(Checkpoint::decode(bytes[..len].to_vec().into()), None);
     }
     checkpoint.fence = None;
+    checkpoint.journal = Some(SavedJournal { files: vec![JournalFile { id: 2, len: 3, crc: 4 }], tail: vec![5] });
     bytes.clear();
     checkpoint.put(&mut bytes);
+    let end = "010000000000000002000000000000000300000000000000040000000100000000000000057374617465";
+    assert!(bytes[16] == 2 && hex(&bytes).ends_with(end));
     assert_eq!(Checkpoint::decode(bytes.into()), Some(checkpoint));
 }
 

@@ -6,6 +6,8 @@
 //! them is tried; otherwise a sample that includes torn lines. Some images crash again during recovery, and some after
 //! another append.
 
+mod journal;
+
 use std::io::Write as _;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};

@@ -6,7 +6,7 @@
 
 pub(crate) mod zones;
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 
 use flexlog_protocol::{Color, SeqNum, Tag};
 use rustc_hash::{FxHashMap, FxHashSet};
@@ -14,6 +14,8 @@ use rustc_hash::{FxHashMap, FxHashSet};
 use crate::index::zones::{AppendSums, Zone, Zones};
 use crate::tag_index::TagIndex;
 
+/// The most tags of records that are forgotten at once, while the engine waits.
+pub(crate) const TAGS_PER_STEP: usize = 8192;
 /// The maximum number of entries in a run.
 const MAX_RUN_LEN: usize = 1 << 16;
 /// A gap in the numbers up to this long is filled with [`NONE`]; a longer one begins a new run.
@@ -104,6 +106,8 @@ pub(crate) struct Index {
     /// The color that was looked up last.
     last: Option<(Color, usize)>,
     records: u64,
+    /// The colors whose tag indexes still have trimmed numbers.
+    with_trimmed_tags: BTreeSet<Color>,
 }
 
 impl Index {
@@ -246,18 +250,33 @@ impl Index {
             }
             index.runs.pop_front();
         }
-        index.untag(|tagged| tagged.trim(upto));
+        if index.untag(|tagged| tagged.trim(upto)) {
+            self.with_trimmed_tags.insert(color);
+        }
         self.records -= removed as u64;
         true
     }
 
-    /// Forgets a number, if it still points at `loc`.
-    pub(crate) fn forget(&mut self, color: Color, number: SeqNum, loc: Loc) {
+    pub(crate) fn has_trimmed_tags(&self) -> bool {
+        !self.with_trimmed_tags.is_empty()
+    }
+
+    /// Continues to free the tags of a large trim.
+    pub(crate) fn forget_trimmed_tags(&mut self) {
+        if let Some(color) = self.with_trimmed_tags.pop_first()
+            && self.color(color).untag(TagIndex::forget_trimmed)
+        {
+            self.with_trimmed_tags.insert(color);
+        }
+    }
+
+    /// Forgets a number, if it still points at `loc`. Returns how many tags it had.
+    pub(crate) fn forget(&mut self, color: Color, number: SeqNum, loc: Loc) -> usize {
         let index = self.color(color);
-        let Some((nth, offset)) = index.locate(number) else { return };
+        let Some((nth, offset)) = index.locate(number) else { return 0 };
         let run = &mut index.runs[nth];
         if !run.locs[offset].is_same_record(loc) {
-            return;
+            return 0;
         }
         run.locs[offset] = NONE;
         index.zones.discard(number..=number);
@@ -267,8 +286,9 @@ impl Index {
         if run.skipped == run.locs.len() {
             index.runs.remove(nth);
         }
-        index.untag(|tagged| tagged.forget(number));
+        let tags = index.untag(|tagged| tagged.forget(number));
         self.records -= 1;
+        tags
     }
 
     /// The location of a record.

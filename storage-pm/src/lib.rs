@@ -21,6 +21,7 @@ pub mod device;
 mod fuzz;
 mod index;
 pub mod inspect;
+mod journal;
 mod layout;
 mod log;
 mod offload;

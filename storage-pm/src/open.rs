@@ -22,9 +22,10 @@ use rustix::fs::{FlockOperation, flock};
 use uuid::Uuid;
 
 use crate::device::{AREA, AnyDevice, DeviceKind, FileDevice, Mapping, MmapDevice, device_for, open_pmem2};
+use crate::journal::Journal;
 use crate::layout::{HEAD_BYTES, is_zero};
 use crate::log::{FIRST_ENTRY, GENERATION_STEP, Log, Resume, is_full};
-use crate::recover::{Reader, RecoveryError};
+use crate::recover::{Reader, RecoveredLog, RecoveryError};
 use crate::replay::Replayed;
 use crate::ssd::{Archiving, Folder, MANIFEST, Manifest, Refusal, SsdError, Tier};
 use crate::store::ReplicaStore;
@@ -554,6 +555,7 @@ impl<D: Device> Advanced<D> {
     /// # Errors
     /// `Corrupt`, `Io`, and those of the store's first writes.
     pub fn finish(mut self) -> Result<(ReplicaStore<D>, Recovered), OpenError> {
+        let folder = self.closed.ssd.clone();
         let tier = self.closed.open_tier()?;
         // Write the second copy too, so that damage to one is harmless.
         self.closed.superblock.sequence += 1;
@@ -587,14 +589,28 @@ impl<D: Device> Advanced<D> {
                 "records here are damaged: they are to be repaired from another replica"
             );
         }
+        let journal = folder.map(|folder| open_journal(folder, &mut found)).transpose()?;
         let (head, end) = found.end();
         // A segment may have moved before the next one was durable. Records added to it would be treated as moved too.
         let head = head.filter(|_| found.clean && !replayed.has_moved(end.generation));
         let resume = Resume { end, head, fenced: found.fenced, next_generation: self.generation };
         let segments = std::mem::take(&mut replayed.segments);
         let log = Log::resume(device, segments, what, superblock, options.limit_bytes, resume)?;
-        Ok(ReplicaStore::resume(log, found, replayed, tier, &options, lock)?)
+        Ok(ReplicaStore::resume(log, found, replayed, tier, journal, &options, lock)?)
     }
+}
+
+/// Opens the tag journal, and puts its bytes in front of the checkpoint's state.
+fn open_journal(folder: Arc<dyn Folder>, found: &mut RecoveredLog) -> Result<Journal, SsdError> {
+    let saved = found.checkpoint.as_ref().and_then(|(_, checkpoint)| checkpoint.journal.clone());
+    let (journal, mut bytes) = Journal::open(folder, saved.unwrap_or_default())?;
+    if let Some((_, checkpoint)) = &mut found.checkpoint
+        && !bytes.is_empty()
+    {
+        bytes.extend_from_slice(&checkpoint.state);
+        checkpoint.state = bytes.into();
+    }
+    Ok(journal)
 }
 
 fn fence_now<D: Device>(device: &mut D) -> io::Result<()> {

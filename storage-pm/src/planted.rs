@@ -26,6 +26,10 @@ pub enum Bug {
     RewriteTakesReserve,
     /// A tag file lacks the tags of a file that it covers.
     TagFileOmitsInput,
+    /// A checkpoint lists a file of the tag journal whose name is not durable.
+    JournalNameNotSynced,
+    /// Files of the tag journal are removed before the checkpoint that omits them is durable.
+    JournalRemovedBeforeCheckpoint,
 }
 
 /// [`Bug::ChecksumWithoutLength`]: leaves out the length and all but 16 bytes of the body.

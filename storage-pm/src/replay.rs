@@ -237,7 +237,9 @@ impl Replayed {
         }
         if self.has_moved(stored.address.generation) {
             // The repaired copy is in an SSD file.
-            before.into_iter().for_each(|before| self.index.forget(color, number, before));
+            if let Some(before) = before {
+                self.index.forget(color, number, before);
+            }
         } else {
             self.index.replace(color, number, Loc::new(stored.at, 0));
         }

@@ -23,7 +23,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use flexlog_protocol::internal::RefillStore;
+use flexlog_protocol::internal::{JournalStore, RefillStore};
 use flexlog_protocol::media::{
     Background, Device, FenceId, LaterScrub, LogStore, Query, ReadError, Reading, Recovered, Room, StoreError, Usage,
 };
@@ -33,9 +33,12 @@ use flexlog_protocol::{
 };
 use rustc_hash::FxHashMap;
 
-use crate::codec::{self, CHECKPOINT_META, COMMITTED, Checkpoint, ONE_ASSIGN_ENTRY, PART_META, PartMeta, Truncation};
+use crate::codec::{
+    self, CHECKPOINT_META, COMMITTED, Checkpoint, ONE_ASSIGN_ENTRY, PART_META, PartMeta, SavedJournal, Truncation,
+};
 use crate::index::Index;
 use crate::index::zones::AppendSums;
+use crate::journal::Journal;
 use crate::layout::{ENTRY_HEADER, HEAD_BYTES, Kind, LogAddress, padded};
 use crate::log::Log;
 use crate::offload::{Cache, Offload};
@@ -44,8 +47,9 @@ use crate::recover::RecoveredLog;
 use crate::replay::Replayed;
 use crate::segments::Span;
 use crate::ssd::{Removal, Tier};
-use crate::superblock::{WITH_ATTRIBUTES, WITH_EXTENSIONS};
+use crate::superblock::{WITH_ATTRIBUTES, WITH_EXTENSIONS, WITH_JOURNAL};
 use blockers::Blocker;
+use moving::FinishedMove;
 use overflow::Overflow;
 use refill::Refill;
 pub(crate) use staged::StagedAt;
@@ -109,6 +113,10 @@ pub struct ReplicaStore<D> {
     /// The caller reports commits through `background`, not only through checkpoints.
     knows_commits: bool,
     offload: Option<Offload>,
+    finished_move: Option<FinishedMove>,
+    /// When the index next forgets tags of moved or trimmed records.
+    forget_at: Option<Time>,
+    journal: Option<Journal>,
     refill: Refill,
     overflow: Overflow,
     /// Percent of the area above which records move to SSD files.
@@ -129,6 +137,7 @@ impl<D: Device> ReplicaStore<D> {
         found: RecoveredLog,
         replayed: Replayed,
         tier: Option<Tier>,
+        journal: Option<Journal>,
         options: &Options,
         lock: Option<FolderLock>,
     ) -> Result<(Self, Recovered), StoreError> {
@@ -140,6 +149,7 @@ impl<D: Device> ReplicaStore<D> {
         let checkpoint = checkpoint.map(|(_, checkpoint)| (checkpoint.upto, checkpoint.state));
         let mut staged: Vec<_> = staged.into_values().collect();
         staged.sort_unstable_by_key(|(.., staged)| staged.token);
+        let in_files = journal.as_ref().map_or(0, Journal::file_bytes) as usize;
         let mut store = Self {
             staged: staged.iter().map(|(_, at, staged)| (staged.token, *at)).collect(),
             marked: staged_marks.iter().map(|(token, marks)| (*token, marks.tags.clone())).collect(),
@@ -154,13 +164,16 @@ impl<D: Device> ReplicaStore<D> {
             wants_checkpoint: false,
             wants_checkpoint_later: false,
             is_checkpoint_need_current: false,
-            checkpoint_bytes: checkpoint.as_ref().map_or(0, |(_, state)| state.len()),
+            checkpoint_bytes: checkpoint.as_ref().map_or(0, |(_, state)| state.len() - in_files),
             committed: checkpoint.as_ref().map_or(Lsn(0), |(upto, _)| *upto),
             deferred_reserve: 0,
             committing: None,
             knows_commits: false,
             refill: Refill::default(),
             offload: tier.map(|tier| Offload::new(tier, log.segment_bytes(), index.trims().collect())),
+            finished_move: None,
+            forget_at: None,
+            journal,
             overflow: Overflow::default(),
             high_mark: options.high_mark,
             move_above: u64::MAX,
@@ -212,6 +225,13 @@ impl<D: Device> ReplicaStore<D> {
     #[must_use]
     pub fn segment_bytes(&self) -> u64 {
         self.log.segment_bytes()
+    }
+
+    /// The length of the tag journal.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn journal_bytes(&self) -> u64 {
+        self.journal.as_ref().map_or(0, Journal::bytes)
     }
 
     /// The device under the store.
@@ -394,11 +414,16 @@ impl<D: Device> ReplicaStore<D> {
         Ok(())
     }
 
-    fn write_checkpoint(&mut self, upto: Lsn, state: &[u8]) -> Result<(), StoreError> {
+    fn write_checkpoint(&mut self, upto: Lsn, journal: Option<SavedJournal>, state: &[u8]) -> Result<(), StoreError> {
+        let has_journal = journal.is_some();
+        if has_journal {
+            self.log.require_version(WITH_JOURNAL)?;
+        }
         self.drop_final_trims();
         let mut trims: Vec<(Color, SeqNum)> = self.index.trims().collect();
         trims.sort_unstable();
         let lists = 8 * (self.log.segments.len() + self.staged.len()) + 16 * (trims.len() + self.truncations.len());
+        let lists = lists + journal.as_ref().map_or(0, SavedJournal::encoded_len);
         let max_bytes = CHECKPOINT_META + lists + state.len();
         let (segments, piece) = self.split_checkpoint(max_bytes);
         let first = ENTRY_HEADER + PART_META + piece.min(max_bytes);
@@ -427,7 +452,8 @@ impl<D: Device> ReplicaStore<D> {
         let truncates = truncations.clone();
         let mut bytes = Vec::with_capacity(CHECKPOINT_META + lists);
         // The replica's state follows. It may be large, so copy only what completes a part.
-        Checkpoint { upto, fence: self.fence, live, staged, trims, truncates, state: Bytes::new() }.put(&mut bytes);
+        Checkpoint { upto, fence: self.fence, live, staged, trims, truncates, journal, state: Bytes::new() }
+            .put(&mut bytes);
         let total = bytes.len() + state.len();
         let (start, rest) = state.split_at(bytes.len().next_multiple_of(piece).min(total) - bytes.len());
         bytes.extend_from_slice(start);
@@ -441,6 +467,9 @@ impl<D: Device> ReplicaStore<D> {
         }
         pending_free.iter().for_each(|slot| self.forget_removed(&self.records_in(*slot)));
         self.log.segments.schedule_free(&pending_free, self.log.next());
+        if let Some(journal) = &mut self.journal {
+            journal.on_checkpoint(has_journal, self.log.next());
+        }
         self.truncations = truncations;
         self.shadowed.retain(|_, (lsn, _)| *lsn > upto);
         self.checkpoint_bytes = total;
@@ -505,6 +534,10 @@ impl<D: Device> LogStore for ReplicaStore<D> {
         if self.offload.is_some() { Some(self) } else { None }
     }
 
+    fn journal(&mut self) -> Option<&mut dyn JournalStore> {
+        Some(self.journal.as_mut()?)
+    }
+
     fn repair(&mut self, color: Color, number: SeqNum, record: &Record) -> Result<bool, StoreError> {
         self.put_repaired(color, number, record)
     }
@@ -514,13 +547,14 @@ impl<D: Device> LogStore for ReplicaStore<D> {
     }
 
     fn checkpoint(&mut self, upto: Lsn, state: &[u8]) -> Result<(), StoreError> {
+        let journal = self.journal.as_mut().and_then(Journal::take_attached);
         self.log.check()?;
         self.apply_removals();
         self.relocate_staged(upto)?;
         // The last free segment is reserved for the next opening, except from a checkpoint that frees others. Otherwise
         // a completely full area could not benefit from a trim.
         self.log.min_free = usize::from(!self.would_free(upto));
-        let result = self.write_checkpoint(upto, state);
+        let result = self.write_checkpoint(upto, journal, state);
         self.log.min_free = 1;
         if let Some(offload) = self.offload.as_mut().filter(|_| result.is_ok()) {
             offload.defer_trims_to(self.log.next());
@@ -533,7 +567,12 @@ impl<D: Device> LogStore for ReplicaStore<D> {
     }
 
     fn checkpoint_wanted(&self) -> bool {
-        self.wants_checkpoint
+        match &self.journal {
+            Some(journal) if !self.is_short_of_space() => {
+                (self.wants_checkpoint || journal.has_replaced_files()) && !journal.is_behind()
+            }
+            _ => self.wants_checkpoint,
+        }
     }
 
     fn trim(&mut self, color: Color, upto: SeqNum) {
@@ -584,6 +623,7 @@ impl<D: Device> LogStore for ReplicaStore<D> {
             self.apply_outcome(batch, outcome)?;
         }
         self.log.check()?;
+        self.forget_some(now);
         self.apply_removals();
         self.release_blockers();
         self.knows_commits = true;
@@ -618,7 +658,13 @@ impl<D: Device> LogStore for ReplicaStore<D> {
     }
 
     fn background_at(&self) -> Option<Time> {
-        self.offload.as_ref().and_then(Offload::next_deadline).into_iter().chain(self.overflow.due).min()
+        // No other job starts before a move is applied.
+        if self.forget_at.is_some() {
+            return self.forget_at;
+        }
+        let offload = self.offload.as_ref().and_then(Offload::next_deadline);
+        let journal = self.journal.as_ref().and_then(Journal::next_deadline);
+        [offload, journal, self.overflow.due].into_iter().flatten().min()
     }
 
     fn room(&self) -> Room {

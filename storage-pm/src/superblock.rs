@@ -12,7 +12,7 @@
 //!   magic             0..8     "FLEXLOGS"
 //!   version           8..12    5; 6 after an append with an extended guard; 7 after a record with attributes;
 //!                              8 after a command; 9 after a record with headers or more than 8 tags;
-//!                              10 once SSD files may have format 2
+//!                              10 once SSD files may have format 2; 11 after a checkpoint with a tag journal
 //!   zero             12..16
 //!   sequence         16..24    writes of the superblock; even ones go to copy 0
 //!   cluster          24..40
@@ -40,13 +40,15 @@ pub(crate) const BYTES: usize = 128;
 /// Bytes from one copy to the next.
 pub(crate) const STRIDE: u64 = 4096;
 /// The store versions that this code reads. A store has the oldest one that can hold its contents.
-pub(crate) const VERSIONS: Versions = Versions::new(5, WITH_COMPRESSION);
+pub(crate) const VERSIONS: Versions = Versions::new(5, WITH_JOURNAL);
 /// The first version in which records may have attributes.
 pub(crate) const WITH_ATTRIBUTES: u32 = 7;
 /// The first version in which records may have headers, and more than eight tags.
 pub(crate) const WITH_EXTENSIONS: u32 = 9;
 /// The first version in which SSD files may have format 2. A store that has it writes no other.
 pub(crate) const WITH_COMPRESSION: u32 = 10;
+/// The first version in which a checkpoint may have a tag journal.
+pub(crate) const WITH_JOURNAL: u32 = 11;
 const MAGIC: [u8; 8] = *b"FLEXLOGS";
 const CRC_AT: usize = BYTES - 4;
 

@@ -8,6 +8,8 @@ use std::collections::{BTreeSet, VecDeque};
 use flexlog_protocol::tag_map::{TagId, TagMap};
 use flexlog_protocol::{SeqNum, Tag};
 
+use crate::index::TAGS_PER_STEP;
+
 /// Memory per B-tree entry, including its share of partly filled nodes.
 const POSTING_BYTES: usize = 24;
 
@@ -81,6 +83,8 @@ pub(crate) struct TagIndex {
     tags: TagMap<Numbers>,
     /// Each number with each of its tags.
     postings: BTreeSet<(SeqNum, TagId)>,
+    /// Numbers up to here are hidden until they are forgotten.
+    trimmed: Option<SeqNum>,
 }
 
 impl TagIndex {
@@ -118,25 +122,37 @@ impl TagIndex {
         self.ids_of(number).filter_map(|id| self.tags.tag(id))
     }
 
-    /// Forgets a number.
-    pub(crate) fn forget(&mut self, number: SeqNum) {
+    /// Forgets a number. Returns how many tags it had.
+    pub(crate) fn forget(&mut self, number: SeqNum) -> usize {
         // A move forgets the oldest numbers in order, and most have no tag.
         if self.postings.first().is_none_or(|(first, _)| number < *first) {
-            return;
+            return 0;
         }
         let ids: Vec<TagId> = self.ids_of(number).collect();
-        for id in ids {
+        for &id in &ids {
             self.postings.remove(&(number, id));
             self.unlist(number, id);
         }
+        ids.len()
     }
 
-    /// Forgets the numbers up to and including `upto`.
-    pub(crate) fn trim(&mut self, upto: SeqNum) {
-        while let Some((number, id)) = self.postings.first().copied().filter(|(number, _)| *number <= upto) {
+    /// Hides the numbers up to and including `upto`, and calls [`TagIndex::forget_trimmed`].
+    pub(crate) fn trim(&mut self, upto: SeqNum) -> bool {
+        self.trimmed = Some(upto);
+        self.forget_trimmed()
+    }
+
+    /// Forgets some of the trimmed numbers. Returns whether more may be left.
+    pub(crate) fn forget_trimmed(&mut self) -> bool {
+        for _ in 0..TAGS_PER_STEP {
+            let Some(&(number, id)) = self.postings.first().filter(|(number, _)| Some(*number) <= self.trimmed) else {
+                self.trimmed = None;
+                return false;
+            };
             self.postings.pop_first();
             self.unlist(number, id);
         }
+        true
     }
 
     /// Forgets the numbers up to and including `upto` under this tag. Returns those that have no other tag.
@@ -157,6 +173,7 @@ impl TagIndex {
     /// The numbers of a tag from `from` on, up to but not including `upto`, ascending.
     pub(crate) fn range(&self, tag: &Tag, from: SeqNum, upto: SeqNum) -> impl Iterator<Item = SeqNum> {
         let numbers = self.tags.find(tag).and_then(|id| self.tags.get(id));
+        let from = self.trimmed.map_or(from, |trimmed| from.max(trimmed.above()));
         let start = numbers.map_or(0, |numbers| numbers.below(from));
         (start..).map_while(move |at| numbers?.at(at)).take_while(move |n| *n < upto)
     }
@@ -165,7 +182,7 @@ impl TagIndex {
     pub(crate) fn prev(&self, tag: &Tag, upto: SeqNum) -> Option<SeqNum> {
         let numbers = self.tags.get(self.tags.find(tag)?)?;
         let after = if upto == SeqNum::MAX { numbers.len() } else { numbers.below(upto.above()) };
-        numbers.at(after.checked_sub(1)?)
+        numbers.at(after.checked_sub(1)?).filter(|number| Some(*number) > self.trimmed)
     }
 
     /// Approximate memory usage in bytes.
@@ -213,6 +230,22 @@ mod tests {
         }
         tagged.trim(n(999));
         assert!(tagged.is_empty() && tagged.bytes() == 0);
+    }
+
+    #[test]
+    fn a_large_trim_hides_at_once_and_forgets_in_steps() {
+        for count in [10_000, 100_000] {
+            let mut tagged = TagIndex::default();
+            for number in 0..=count {
+                tagged.insert(n(number), &tag(0));
+            }
+            assert!(tagged.trim(n(count - 1)));
+            assert_eq!(tagged.postings.len(), count as usize + 1 - TAGS_PER_STEP);
+            assert!(tagged.range(&tag(0), n(0), SeqNum::MAX).eq([n(count)]));
+            assert_eq!(tagged.prev(&tag(0), n(count - 1)), None);
+            while tagged.forget_trimmed() {}
+            assert_eq!(tagged.postings.len(), 1);
+        }
     }
 
     proptest! {

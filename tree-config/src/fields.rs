@@ -128,6 +128,9 @@ fields! {
         /// In the root's record: whether the cluster compresses its SSD files, and cannot be rolled back.
         #[doc(hidden)]
         is_finalized, with_finalized: bool;
+        /// In the root's record: the level of the newest program that has finalized the cluster; 0 before level 2.
+        #[doc(hidden)]
+        finalized_level, with_finalized_level: u32;
         /// The nodes that may hold it, if it leads no shard.
         hosts, with_hosts: Vec<String>;
         /// The zone in which its holder, and those of the positions below it, should run.

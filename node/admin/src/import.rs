@@ -147,8 +147,9 @@ impl Import {
         if source.color.is_wide() {
             return Ok(());
         }
-        let own = Snapshot::take(&self.cluster, &[shard], Scope::Color(color), false).await?.color(color);
-        let changes = difference(&own.map(|image| image.tags).unwrap_or_default(), &source.tags);
+        let own = Snapshot::take(&self.cluster, &[shard], Scope::Color(color), false).await?;
+        let changes = difference(own.parts(color).next().map_or(&[], |(_, image)| &image.tags), &source.tags);
+        drop(own);
         for some in changes.chunks(Command::MAX_TAGS * TAG_COMMANDS) {
             let commands =
                 some.chunks(Command::MAX_TAGS).map(|tags| Command::SetTags { color, attempt, tags: tags.to_vec() });
@@ -205,12 +206,20 @@ impl Import {
 /// The changes that turn `own` into `wanted`; both are sorted. A trim that only `own` has is below the color's trim
 /// point.
 fn difference(own: &[TagState], wanted: &[TagState]) -> Vec<TagState> {
-    let find = |among: &[TagState], state: &TagState| among.binary_search_by(|other| other.tag.cmp(&state.tag)).ok();
-    let differs =
-        |state: &&TagState| find(own, state).is_none_or(|at| own[at].last != state.last || own[at].trim < state.trim);
-    let forgotten = own.iter().filter(|state| state.last.is_some() && find(wanted, state).is_none());
-    let forgotten = forgotten.map(|state| TagState { tag: state.tag.clone(), last: None, trim: None });
-    wanted.iter().filter(differs).cloned().chain(forgotten).collect()
+    let mut own = own.iter().peekable();
+    let forgotten = |state: &TagState| state.last.map(|_| TagState { tag: state.tag.clone(), last: None, trim: None });
+    let (mut changes, mut removals) = (Vec::new(), Vec::new());
+    for state in wanted {
+        while let Some(other) = own.next_if(|other| other.tag < state.tag) {
+            removals.extend(forgotten(other));
+        }
+        let same = own.next_if(|other| other.tag == state.tag);
+        if same.is_none_or(|same| same.last != state.last || same.trim < state.trim) {
+            changes.push(state.clone());
+        }
+    }
+    changes.extend(removals.into_iter().chain(own.filter_map(forgotten)));
+    changes
 }
 
 #[cfg(test)]

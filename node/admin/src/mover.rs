@@ -20,8 +20,9 @@ use crate::{Cluster, Error, lost};
 
 /// The color is closed after a pass that took no longer than this, or that was not much shorter than the one before.
 const SHORT_PASS: Duration = Duration::from_millis(10);
-/// The longest that the color stays closed for an attempt.
+/// The longest that the color stays closed for an attempt, and the additional time for comparing each of its tags.
 const MAX_CLOSED: Duration = Duration::from_secs(20);
+const CLOSED_PER_TAG: Duration = Duration::from_micros(5);
 /// How long the client of an atomic append has to decide it once the color is closed.
 const DECIDE_WITHIN: Duration = Duration::from_millis(50);
 /// How long attempts may fail without progress, and the delay after each.
@@ -170,7 +171,7 @@ impl Attempt<'_> {
         }
         let mut from = import.next_number();
         let mut last_pass = Duration::MAX;
-        loop {
+        let tags = loop {
             let begun = Instant::now();
             let (snapshot, image) = self.snapshot(&source).await?;
             import.check_width(&image)?;
@@ -190,13 +191,13 @@ impl Attempt<'_> {
             let pass = begun.elapsed();
             from = from.max(upto);
             if self.has_closed || pass <= SHORT_PASS || pass > std::mem::replace(&mut last_pass, pass) / 4 * 3 {
-                break;
+                break image.tags.len() as u32;
             }
-        }
+        };
         self.has_closed = true;
         let closed = Instant::now();
         let late = |_| Error::Late("its last records were not copied in time".to_owned());
-        timeout(MAX_CLOSED, self.switch(&source, import, from)).await.map_err(late)??;
+        timeout(MAX_CLOSED + CLOSED_PER_TAG * tags, self.switch(&source, import, from)).await.map_err(late)??;
         // Clients wait for the drop. If it fails, the replicas drop the color when they see its tombstone.
         let dropped = cluster.enter(&source, *attempt, Phase::Dropped).await;
         tracing::info!(color = %name, closed = ?closed.elapsed(), is_dropped = dropped.is_ok(), "moved");

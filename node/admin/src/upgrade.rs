@@ -10,18 +10,33 @@ use crate::{Cluster, Error};
 pub enum UpgradeOperation {
     /// Replies whether the cluster is finalized, as far as the process knows. Like the status, it needs only some role.
     IsFinalized,
+    /// Likewise, for the release with the tag journal. Older programs do not know it.
+    IsFullyFinalized,
     /// Finalizes the cluster, unless a process runs an older program. Replies with the processes that did not answer.
     Finalize,
 }
 
 impl Cluster {
-    /// Whether the cluster is finalized; `None` if the connected process runs an older program.
+    /// Whether the cluster is finalized for the program of the connected process; `None` if that cannot finalize.
     ///
     /// # Errors
     /// Those of the operation.
     #[doc(hidden)]
     pub async fn is_finalized(&self) -> Result<Option<bool>, Error> {
-        self.send_if_supported(&UpgradeOperation::IsFinalized).await
+        match self.is_fully_finalized().await {
+            Ok(Some(is_finalized)) => Ok(Some(is_finalized)),
+            // An older program denies an unknown operation to all but admins.
+            _ => self.send_if_supported(&UpgradeOperation::IsFinalized).await,
+        }
+    }
+
+    /// Whether the cluster is finalized for this release; `None` if the connected process runs an older program.
+    ///
+    /// # Errors
+    /// Those of the operation.
+    #[doc(hidden)]
+    pub async fn is_fully_finalized(&self) -> Result<Option<bool>, Error> {
+        self.send_if_supported(&UpgradeOperation::IsFullyFinalized).await
     }
 
     /// Finalizes the cluster. Returns the processes whose programs could not be checked.

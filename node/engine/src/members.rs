@@ -231,6 +231,15 @@ impl<S: LogStore> Member<S> {
         self
     }
 
+    /// Lets the replica keep its tags in a journal, if the store has SSD files. Older programs may then refuse it.
+    #[doc(hidden)]
+    pub fn enable_tag_journal(&mut self, chunk_bytes: usize) {
+        if let Some(journal) = self.store.journal() {
+            journal.set_chunk_bytes(chunk_bytes);
+            self.replica.enable_tag_journal(chunk_bytes);
+        }
+    }
+
     /// Notes a repair, and returns whether it is the first of a range with the same outcome.
     fn begins_repairs(&mut self, color: Color, number: SeqNum, is_written: bool) -> bool {
         self.next_repair.replace((color, number.above(), is_written)) != Some((color, number, is_written))
@@ -645,6 +654,15 @@ impl<S: LogStore> Engine<S> {
 
     pub(crate) fn request_checkpoints(&mut self) {
         for (index, member) in self.members.iter_mut().enumerate() {
+            if member.failed.is_none()
+                && let Some(journal) = member.store.journal()
+                && journal.is_ready_for_rewrite()
+            {
+                let is_damaged = journal.is_damaged();
+                if member.replica.wants_journal_rewrite(is_damaged) {
+                    self.queue.push_back(Message::Member(index, Input::JournalReady { is_damaged }));
+                }
+            }
             // Wait until the previous checkpoint is durable: only then does the store know whether it needs another.
             let idle = member.fence.is_none() && !member.checkpoint_blocked && member.failed.is_none();
             // A replica without a leader learns of no new commits, so a checkpoint gains nothing, unless the replica is

@@ -106,6 +106,13 @@ impl<S: LogStore> Engine<S> {
         for output in outputs.drain(..) {
             match output {
                 Output::Persist(write) => self.write(index, write),
+                Output::Journal(write) => match self.members[index].store.journal() {
+                    Some(journal) => journal.write_journal(write),
+                    None => self.fail(
+                        index,
+                        "its tags are in a journal, which this store cannot write: give it its SSD folder",
+                    ),
+                },
                 Output::Fetch(fetch) => self.fetch(index, fetch),
                 Output::Summarize { query, fallback } => self.summarize(index, query, *fallback),
                 Output::FetchStaged { token, to } => {

@@ -38,7 +38,7 @@ use crate::access::caller::Credential;
 pub use crate::error::StartError;
 use crate::logging;
 use crate::options::FIRST_SHARD;
-pub use crate::options::{MIN_SEGMENT_BYTES, Options, SsdPlace};
+pub use crate::options::{MIN_SEGMENT_BYTES, Options, SsdPlace, set_tag_memory};
 pub use crate::retention::file::ReadError as AgesError;
 use crate::rollback::Rollback;
 use crate::server::{self, Candidacy, Mode, Opened, Server, Siblings, bounds_of};

@@ -2,8 +2,10 @@
 //! otherwise.
 
 use std::path::PathBuf;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use flexlog_protocol::internal::TAG_MEMORY_BYTES;
 use flexlog_protocol::{SeqNum, ShardId, limits};
 use flexlog_storage_pm::device::DeviceKind;
 
@@ -18,6 +20,17 @@ pub(crate) const FIRST_SHARD: ShardId = ShardId(1);
 
 /// The file that marks the folder of a `flexlog serve` node.
 pub(crate) const NODE_IDENTITY_FILE: &str = "node.json";
+
+static TAG_MEMORY: AtomicU64 = AtomicU64::new(TAG_MEMORY_BYTES);
+
+/// Sets the memory budget for the tags of each replica that this process opens from now on; 2 GiB by default.
+pub fn set_tag_memory(bytes: u64) {
+    TAG_MEMORY.store(bytes, Ordering::Relaxed);
+}
+
+pub(crate) fn tag_memory() -> u64 {
+    TAG_MEMORY.load(Ordering::Relaxed)
+}
 
 /// The location of the SSD files, to which older records move when a replica's area fills.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]

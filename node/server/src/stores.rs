@@ -198,7 +198,7 @@ pub(crate) async fn open(
             store.move_above(DISK_HIGH_MARK_BYTES);
         }
         store.archiver().map_or(Ok(()), |archiver| archive::start(replica, archiver))?;
-        let core = core.opened(opened);
+        let core = core.opened(opened).with_tag_memory(crate::options::tag_memory());
         let damage = store.damaged().into_iter().map(Damage::from).collect();
         let member = Member::new(replica, core, store, path.display().to_string(), opened).with_damage(damage);
         let member = member.with_free_bytes(|folder| free_bytes(Path::new(folder)));

@@ -59,6 +59,8 @@ pub(crate) struct ReplicaArgs {
     #[arg(long)]
     rebuild_metadata: bool,
     #[command(flatten)]
+    tags: super::storage::TagMemoryArg,
+    #[command(flatten)]
     file: FileArgs,
     #[command(flatten)]
     http: HttpArgs,
@@ -96,6 +98,7 @@ pub(crate) async fn run_replica(args: ReplicaArgs) -> Result<(), Stop> {
             Ok(writeln!(std::io::stdout(), "replica {new} is in the place of replica {old} in shard {shard}")?)
         }
         None => {
+            args.tags.apply();
             let roles = args.ids.into_iter().map(|id| ProcessRole::Replica(ReplicaId(id)));
             run(roles.collect(), args.file, &args.http, args.rebuild_metadata).await
         }

@@ -4,11 +4,26 @@ use std::path::Path;
 
 use clap::{Args, ValueEnum};
 use flexlog_objects::Location;
+use flexlog_protocol::internal::TAG_MEMORY_BYTES;
 use flexlog_protocol::limits::{AREA_LIMIT_BYTES, AUX_CACHE_BYTES, CACHE_BYTES, SCRUB_MIB_S, SEGMENT_BYTES};
-use flexlog_server::options::{Options, SSD_LIMIT_BYTES, SsdPlace};
+use flexlog_server::options::{Options, SSD_LIMIT_BYTES, SsdPlace, set_tag_memory};
 use flexlog_storage_pm::device::DeviceKind;
 
 use super::{absolute, amount};
+
+/// The memory budget for tags, which holds for the whole process.
+#[derive(Args)]
+pub(super) struct TagMemoryArg {
+    /// The most memory for each replica's tags and idempotency keys, at 128 bytes each. It is used only as needed.
+    #[arg(long, value_name = "SIZE", default_value = amount::of_bytes(TAG_MEMORY_BYTES), value_parser = amount::memory)]
+    tag_memory: u64,
+}
+
+impl TagMemoryArg {
+    pub(super) fn apply(&self) {
+        set_tag_memory(self.tag_memory);
+    }
+}
 
 /// The settings of each replica's store.
 #[derive(Args)]
@@ -42,6 +57,8 @@ pub(super) struct StorageArgs {
     /// Memory for what clients keep beside records; 0 for none. `up` divides it among its shards.
     #[arg(long, value_name = "SIZE", default_value = amount::of_bytes(AUX_CACHE_BYTES), value_parser = amount::memory)]
     aux: u64,
+    #[command(flatten)]
+    tags: TagMemoryArg,
     /// MiB a second that are read of each replica's records to find what is damaged; 0 for none.
     #[arg(long, value_name = "N", default_value_t = SCRUB_MIB_S,
           value_parser = amount::within::<u32>(0, u32::MAX.into()))]
@@ -53,8 +70,9 @@ pub(super) struct StorageArgs {
 }
 
 impl StorageArgs {
-    /// The settings of a process whose data is in `folder`.
+    /// The settings of a process whose data is in `folder`. Also sets its memory budget for tags.
     pub(super) fn options(&self, folder: &Path) -> Options {
+        self.tags.apply();
         let defaults = Options::new(absolute(folder));
         Options {
             area_limit: self.area_limit,

@@ -6,6 +6,7 @@ mod finalize;
 mod limits;
 mod raw;
 mod roles;
+mod tag_memory;
 #[cfg(feature = "quic")]
 mod tls;
 

@@ -81,9 +81,11 @@ extend_enum! {
     }
     added {
         Refill { copy: u64, message: RefillMessage },
+        /// Asks for the next `CopyState`. Before `CopyFrom`, it announces that the learner will ask for each.
+        NextState { copy: u64 },
     }
     into_released {
-        Self::Refill { .. } => None,
+        Self::Refill { .. } | Self::NextState { .. } => None,
     }
 }
 
@@ -120,6 +122,7 @@ impl NodeMessage {
                 Capabilities::FAST_PATH_MESSAGES
             }
             Self::Peer { message: PeerMessage::Refill { .. }, .. } => Capabilities::REFILL,
+            Self::Peer { message: PeerMessage::NextState { .. }, .. } => Capabilities::PACED_STATE,
             _ => Capabilities::NONE,
         }
     }

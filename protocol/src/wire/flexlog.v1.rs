@@ -1690,7 +1690,7 @@ pub struct MemberToMember {
     pub from: u32,
     #[prost(uint32, tag = "3")]
     pub to: u32,
-    #[prost(oneof = "member_to_member::Kind", tags = "4, 5, 6, 7, 8, 9, 10, 11, 12")]
+    #[prost(oneof = "member_to_member::Kind", tags = "4, 5, 6, 7, 8, 9, 10, 11, 12, 16")]
     pub kind: ::core::option::Option<member_to_member::Kind>,
 }
 /// Nested message and enum types in `MemberToMember`.
@@ -1715,6 +1715,8 @@ pub mod member_to_member {
         CannotCopy(super::CannotCopy),
         #[prost(message, tag = "12")]
         Refill(super::Refill),
+        #[prost(uint64, tag = "16")]
+        NextState(u64),
     }
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

@@ -224,6 +224,7 @@ wire! {
         split records into (numbers, records);
     Self::CannotCopy { copy, why, damaged } <=> Proto::CannotCopy(proto::CannotCopy { copy, why, damaged });
     Self::Refill { copy, message } <=> Proto::Refill(proto::Refill { copy, kind: message });
+    Self::NextState { copy } <=> Proto::NextState(copy);
 }
 
 wire! {

@@ -93,6 +93,15 @@ wire! {
 wire! { ColorImage { color, phase, end, stable, trim, epochs, holes, tags, undecided } }
 wire! { Image { colors, commits } }
 
+impl ColorImage {
+    /// Returns the encoding that it has within an [`Image`].
+    #[doc(hidden)]
+    #[must_use]
+    pub fn to_vec(&self) -> Vec<u8> {
+        Wire::<proto::ColorImage>::to_wire(self).encode_to_vec()
+    }
+}
+
 impl Image {
     /// Returns the image's encoding.
     #[must_use]

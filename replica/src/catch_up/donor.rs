@@ -1,33 +1,21 @@
-//! The donor's side of catch-up: serves snapshots to learners, records by number, and appends by token.
+//! The donor's side of catch-up: serves records by number, and appends by token.
 
 use std::sync::Arc;
 
-use flexlog_protocol::internal::{PeerMessage, RefillMessage};
-use flexlog_protocol::media::LogEnd;
-use flexlog_protocol::{Append, Color, Condition, Guard, Lsn, ReplicaId, SeqNum, Token};
+use flexlog_protocol::internal::PeerMessage;
+use flexlog_protocol::{Append, Color, Condition, Guard, ReplicaId, SeqNum, Token};
 use rustc_hash::{FxHashMap, FxHashSet};
 
 use super::COPY_LIMIT;
-use crate::checkpoint;
+use super::snapshots::Snapshots;
 use crate::internal::Output;
 use crate::io::{Io, Limit};
 use crate::message::{CopyPurpose, FetchId, Records};
 use crate::session::{Slot, SlotState};
 use crate::state::State;
 
-/// The maximum number of snapshot bytes in one message.
-const SNAPSHOT_CHUNK_BYTES: usize = 1 << 20;
 /// No byte limit, because a pulled append is only useful if it is complete.
 const APPEND_LIMIT: Limit = (COPY_LIMIT.0, usize::MAX);
-
-/// A learner's request for a snapshot at or above `min_commit`. `runs` has the last lsn of each epoch in its log.
-#[derive(Debug)]
-pub(crate) struct SnapshotRequest {
-    pub(crate) peer: ReplicaId,
-    pub(crate) copy: u64,
-    pub(crate) min_commit: Lsn,
-    pub(crate) runs: Vec<LogEnd>,
-}
 
 /// A peer's request for the records in `from..upto`.
 #[derive(Clone, Copy, Debug)]
@@ -59,8 +47,7 @@ pub(crate) enum PeerFetch {
 /// Serves snapshots, records and staged appends to other replicas.
 #[derive(Debug, Default)]
 pub(crate) struct Donor {
-    /// Requests that wait for the local commit to reach their `min_commit`.
-    snapshot_requests: Vec<SnapshotRequest>,
+    pub(crate) snapshots: Snapshots,
     fetches: FxHashMap<FetchId, PeerFetch>,
     /// Records read so far of appends that need several fetches, by the fetch that reads the rest.
     partial_appends: FxHashMap<FetchId, Records>,
@@ -70,32 +57,6 @@ pub(crate) struct Donor {
 }
 
 impl Donor {
-    pub(crate) fn request_snapshot(&mut self, request: SnapshotRequest) {
-        self.cancel_snapshot(request.peer);
-        self.snapshot_requests.push(request);
-    }
-
-    pub(crate) fn cancel_snapshot(&mut self, peer: ReplicaId) {
-        self.snapshot_requests.retain(|request| request.peer != peer);
-    }
-
-    /// Answers the snapshot requests that the commit has reached.
-    pub(crate) fn send_snapshots(&mut self, state: &State, encoder: &mut checkpoint::Encoder, io: &mut Io) {
-        let upto = state.log.commit();
-        for SnapshotRequest { peer, copy, runs, .. } in
-            self.snapshot_requests.extract_if(.., |it| it.min_commit <= upto)
-        {
-            let same = state.log.common_prefix_end(&runs);
-            io.send_peer(peer, PeerMessage::Refill { copy, message: RefillMessage::Offer });
-            let mut rest = encoder.encode(state);
-            // The encoding is never empty, since it includes the version.
-            while !rest.is_empty() {
-                let piece = rest.split_to(rest.len().min(SNAPSHOT_CHUNK_BYTES));
-                io.send_peer(peer, PeerMessage::CopyState { copy, same, upto, piece, whole: rest.is_empty() });
-            }
-        }
-    }
-
     pub(crate) fn on_copy_read(&mut self, request: CopyRequest, is_member: bool, state: &State, io: &mut Io) {
         let CopyRequest { color, from, upto, .. } = request;
         if !request.can_be_served(is_member, state) {

@@ -5,16 +5,17 @@
 
 use std::collections::VecDeque;
 
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use flexlog_protocol::internal::{CopyRange, PeerMessage, ToLeader};
 use flexlog_protocol::{Color, Lsn, Record, ReplicaId, SeqNum, Time, limits};
 
 use super::COPY_LIMIT;
+use crate::checkpoint::{Decoder, Journal};
 use crate::color::{ColorState, Colors};
 use crate::internal::Output;
 use crate::io::Io;
 use crate::log::ShardLog;
-use crate::message::{CopyPurpose, FetchId, Persist, Records};
+use crate::message::{CopyPurpose, FetchId, Persist, Records, RestoreError};
 use crate::state::State;
 use crate::writes::Write;
 
@@ -37,18 +38,20 @@ pub(crate) struct Learner {
 #[derive(Debug)]
 enum Step {
     /// Receiving the snapshot's chunks.
-    Snapshot(BytesMut),
+    Snapshot(Box<Decoder>),
     /// The engine gets what it can from the donor's files.
     Refill(Box<Snapshot>),
     Records(Box<Transfer>),
+    /// The snapshot's tags are written to a new journal.
+    Saving(Box<Snapshot>),
     /// All records are written. The copy is durable once the checkpoint at this lsn is.
     Written(Lsn),
 }
 
-/// A donor's state as of a committed entry, as it was sent and decoded.
+/// A donor's state as of a committed entry, and the journal that it has here.
 #[derive(Debug, Default)]
 pub(crate) struct Snapshot {
-    pub(crate) bytes: Bytes,
+    pub(crate) journal: Journal,
     pub(crate) state: State,
 }
 
@@ -78,8 +81,9 @@ impl Learner {
     /// Asks `donor` for a snapshot at or above `min_commit`.
     pub(crate) fn start(donor: ReplicaId, min_commit: Lsn, log: &ShardLog, io: &mut Io) -> Self {
         let copy = io.next_copy(CopyPurpose::CatchUp);
+        io.send_peer(donor, PeerMessage::NextState { copy });
         io.send_peer(donor, PeerMessage::CopyFrom { copy, behind: min_commit, runs: log.runs().to_vec() });
-        Self { donor, copy, step: Step::Snapshot(BytesMut::new()), may_refill: false, retry_at: None }
+        Self { donor, copy, step: Step::Snapshot(Box::default()), may_refill: false, retry_at: None }
     }
 
     pub(crate) fn donor(&self) -> ReplicaId {
@@ -104,11 +108,43 @@ impl Learner {
         if let Step::Records(transfer) = &mut self.step { Some(transfer) } else { None }
     }
 
-    /// Adds a chunk of the snapshot. Returns the whole snapshot after the last chunk.
-    pub(crate) fn on_snapshot_chunk(&mut self, chunk: &[u8], is_last: bool) -> Option<Bytes> {
-        let Step::Snapshot(bytes) = &mut self.step else { return None };
-        bytes.extend_from_slice(chunk);
-        is_last.then(|| std::mem::take(bytes).freeze())
+    /// Adds a chunk of the snapshot at `upto`. Returns the state after the last chunk.
+    pub(crate) fn on_snapshot_chunk(
+        &mut self,
+        upto: Lsn,
+        chunk: &Bytes,
+        is_last: bool,
+        io: &mut Io,
+    ) -> Result<Option<State>, RestoreError> {
+        let Step::Snapshot(decoder) = &mut self.step else { return Ok(None) };
+        decoder.add(chunk)?;
+        if is_last {
+            return Ok(Some(std::mem::take(decoder).finish(upto)?.0));
+        }
+        io.send_peer(self.donor, PeerMessage::NextState { copy: self.copy });
+        io.send_leader(ToLeader::Learning);
+        Ok(None)
+    }
+
+    /// Delays the end of the copy until the snapshot's tags are in its journal.
+    pub(crate) fn start_saving(&mut self, snapshot: Snapshot) {
+        self.step = Step::Saving(Box::new(snapshot));
+    }
+
+    pub(crate) fn is_saving(&self) -> bool {
+        matches!(self.step, Step::Saving(_))
+    }
+
+    /// Writes a chunk of the snapshot's tags.
+    pub(crate) fn save(&mut self, io: &mut Io) -> Option<Snapshot> {
+        let Step::Saving(snapshot) = &mut self.step else { return None };
+        io.send_leader(ToLeader::Learning);
+        if !snapshot.journal.advance_rewrite(&mut snapshot.state.tags, io) {
+            return None;
+        }
+        let snapshot = std::mem::take(&mut **snapshot);
+        self.step = Step::Written(snapshot.state.log.commit());
+        Some(snapshot)
     }
 
     /// Starts copying the records that the snapshot covers and that may be missing locally. `own` is the local state of

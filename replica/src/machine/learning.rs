@@ -2,7 +2,6 @@
 
 use std::collections::BTreeSet;
 
-use bytes::Bytes;
 use flexlog_protocol::api::AppendRefusal;
 use flexlog_protocol::internal::{PeerMessage, RefillMessage, ToLeader};
 use flexlog_protocol::{Color, Lsn, ReplicaId};
@@ -10,10 +9,10 @@ use flexlog_protocol::{Color, Lsn, ReplicaId};
 use super::Replica;
 use super::role::Role;
 use crate::catch_up::learner::{Learner, Snapshot};
-use crate::checkpoint;
+use crate::checkpoint::Journal;
 use crate::internal::Output;
 use crate::io::Io;
-use crate::message::Persist;
+use crate::state::State;
 
 impl Replica {
     /// Handles the leader's instruction to catch up from `donor`.
@@ -39,7 +38,7 @@ impl Replica {
     }
 
     /// Handles the donor's snapshot as of `upto`. The two logs are identical up to `common_end`.
-    pub(super) fn on_snapshot(&mut self, donor: ReplicaId, common_end: Lsn, upto: Lsn, bytes: Bytes) {
+    pub(super) fn on_snapshot(&mut self, donor: ReplicaId, common_end: Lsn, upto: Lsn, state: State) {
         let common_end = common_end.min(upto).min(self.state.log.persisted());
         let commit = self.commit();
         if common_end < commit {
@@ -48,10 +47,7 @@ impl Replica {
                  {common_end}: its store has a different history; replace the replica"
             ));
         }
-        let snapshot = match checkpoint::decode(upto, &bytes) {
-            Ok(state) => Snapshot { bytes, state },
-            Err(error) => return self.io.stop(format!("the state of replica {donor}: {error}")),
-        };
+        let snapshot = Snapshot { state, journal: Journal::default() };
         if !self.state.truncate(common_end, &mut self.io) {
             // Later appends would be numbered before the dropped ones (I13).
             self.drop_staged(|_| true);
@@ -61,7 +57,7 @@ impl Replica {
         if let Role::Learner(learner) = &mut self.role
             && let Some(snapshot) = learner.copy_records(snapshot, &self.state.colors, &mut self.io)
         {
-            self.install(snapshot);
+            self.on_records_copied(snapshot);
         }
     }
 
@@ -94,7 +90,7 @@ impl Replica {
         if let Role::Learner(learner) = &mut self.role
             && let Some(snapshot) = step(learner, &mut self.io)
         {
-            self.install(snapshot);
+            self.on_records_copied(snapshot);
         }
     }
 
@@ -114,8 +110,26 @@ impl Replica {
         }
     }
 
+    fn on_records_copied(&mut self, mut snapshot: Snapshot) {
+        snapshot.journal = self.journal.successor();
+        match &mut self.role {
+            Role::Learner(learner) if snapshot.journal.wants_rewrite(&snapshot.state.tags) => {
+                learner.start_saving(snapshot)
+            }
+            _ => self.install(snapshot),
+        }
+    }
+
+    pub(super) fn save_snapshot_tags(&mut self) {
+        if let Role::Learner(learner) = &mut self.role
+            && let Some(snapshot) = learner.save(&mut self.io)
+        {
+            self.install(snapshot);
+        }
+    }
+
     /// Makes the snapshot this replica's state. All records that it covers are durable here.
-    fn install(&mut self, Snapshot { bytes, state }: Snapshot) {
+    fn install(&mut self, Snapshot { mut state, journal }: Snapshot) {
         let upto = state.log.commit();
         // The clients of closed sessions still wait for this replica's answers to their staged appends.
         let closed = self.state.sessions.open.keys().filter(|id| !state.sessions.open.contains_key(id));
@@ -125,8 +139,11 @@ impl Replica {
             // appends.
             self.drop_staged(|color| state.colors.get(color).is_none());
         }
+        self.journal = journal;
+        let checkpoint = self.journal.checkpoint(&mut state, &mut self.io);
+        state.tags.succeed(std::mem::take(&mut self.state.tags));
         self.state.install(state, &mut self.io);
-        self.io.persist(Persist::Checkpoint { upto, state: bytes });
+        self.io.persist(checkpoint);
         self.io.watched.clear();
         self.follower.await_commit(upto);
         self.puller.cancel(None);

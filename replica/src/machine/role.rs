@@ -79,7 +79,7 @@ impl Replica {
     /// have the only complete copy.
     pub(super) fn send_snapshots(&mut self) {
         if !self.is_learning() {
-            self.donor.send_snapshots(&self.state, &mut self.checkpoints, &mut self.io);
+            self.donor.snapshots.start(&self.state, self.journal.chunk_bytes(), &mut self.io);
         }
     }
 }

@@ -72,6 +72,8 @@ struct StagedAppend {
 /// The state collected from the log's entries.
 #[derive(Debug, Default)]
 pub(super) struct Log {
+    /// The files of the checkpoint's tag journal.
+    pub(super) journal: Vec<codec::JournalFile>,
     unnumbered: FxHashMap<Token, StagedAppend>,
     /// Numbers with a record in the area that did not move.
     assigned: RunSet,
@@ -178,6 +180,10 @@ impl<D: Device> Walk<'_, D> {
         self.report.truncations.clone_from(&self.found.truncations);
         if let Some((name, checkpoint)) = &self.found.checkpoint {
             self.log.fence = checkpoint.fence;
+            let journal = checkpoint.journal.clone().unwrap_or_default();
+            let journal_bytes =
+                journal.files.iter().map(|file| file.len).fold(journal.tail.len() as u64, u64::saturating_add);
+            self.log.journal = journal.files;
             self.log.last = checkpoint.upto;
             self.log.trims = checkpoint.trims.iter().copied().collect();
             let slot =
@@ -185,7 +191,7 @@ impl<D: Device> Walk<'_, D> {
             self.report.checkpoint = Some(Checkpoint {
                 offset: slot.map_or(0, |slot| self.reader.area_offset(slot, name.offset)),
                 upto: checkpoint.upto,
-                state_bytes: checkpoint.state.len() as u64,
+                state_bytes: journal_bytes.saturating_add(checkpoint.state.len() as u64),
                 staged: checkpoint.staged.len(),
                 trims: checkpoint.trims.len(),
                 live: checkpoint.live.iter().map(|address| address.generation).collect(),

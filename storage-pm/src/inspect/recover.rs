@@ -10,8 +10,8 @@ use crate::recover::{Reader, RecoveryError};
 use crate::replay::Replayed;
 use crate::superblock::Found;
 
-/// Reads the log in a replica's folder as an opening does, but writes nothing. The result has no records, so no SSD
-/// file is needed.
+/// Reads the log in a replica's folder as an opening does, but writes nothing. The result has no records, and no
+/// tags that are in a journal, so no SSD file is needed.
 ///
 /// # Errors
 /// See [`InspectError`]; damage is `Io`.

@@ -12,6 +12,7 @@ use super::area::Log;
 use super::duplicates::Checksums;
 use super::report::{Numbers, Report, SsdFileReport, SsdReport};
 use super::run_set::{Run, RunSet};
+use crate::journal;
 use crate::replay::moved_from;
 use crate::ssd::{
     Fault, FileIndex, FileMeta, Folder, MANIFEST, Manifest, Refusal, Remote, SsdError, SsdFile, file_id, local_name,
@@ -85,6 +86,13 @@ impl Tier {
         report: &mut Report,
     ) {
         let Some(folder) = folder else { return };
+        if depth == Depth::Everything {
+            for file in &log.journal {
+                if let Err(refusal) = journal::read_file(folder, *file, &mut Vec::new()) {
+                    report_refusal(report, &refusal);
+                }
+            }
+        }
         let mut orphans = match folder.list() {
             Ok(names) => names,
             Err(error) => return report.fault(self.path.clone(), None, error.to_string()),

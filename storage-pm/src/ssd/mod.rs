@@ -43,6 +43,7 @@ pub use archive::Archive;
 pub(crate) use archive::{Remote, stub_id};
 pub(crate) use dead::Removal;
 pub use error::{Refusal, SsdError};
+pub(crate) use error::{lacks_descriptor, write_error};
 pub(crate) use file::local_name;
 pub use file::{Fault, FileIndex, SsdFile};
 pub use folder::{DirFolder, Folder, Reading, Writing};

@@ -14,10 +14,7 @@ impl<D: Device> ReplicaStore<D> {
         let finals = self.index.trims().filter(|(_, upto)| *upto == SeqNum::MAX);
         let mut unused: FxHashSet<_> = finals.map(|(color, _)| color).collect();
         // Records that are moving are listed neither in their segment nor in a file.
-        if unused.is_empty()
-            || self.offload.as_ref().is_some_and(|offload| offload.is_moving())
-            || self.refill.is_running
-        {
+        if unused.is_empty() || self.is_moving() || self.index.has_trimmed_tags() || self.refill.is_running {
             return;
         }
         for color in self.log.segments.colors() {

@@ -9,10 +9,24 @@ use flexlog_protocol::{SeqNum, Time};
 use tracing::warn;
 
 use super::{Overflow, ReplicaStore};
+use crate::index::TAGS_PER_STEP;
 use crate::offload::{Batch, MAX_SEGMENTS_PER_MOVE, MovingRecord, Offload, Outcome, Source};
 use crate::segments::{Span, Spans};
 use crate::ssd::Archiver;
 use crate::superblock::WITH_COMPRESSION;
+
+/// The pause between two steps in which the index forgets tags, in microseconds.
+const FORGET_PAUSE_MICROS: u64 = 1000;
+
+/// A move whose records are in a file, and leave the index in steps.
+#[derive(Debug)]
+pub(super) struct FinishedMove {
+    batch: Batch,
+    /// The segments whose records stayed in the area.
+    skipped_slots: Vec<usize>,
+    /// The number of records that have left the index.
+    forgotten: usize,
+}
 
 impl<D: Device> ReplicaStore<D> {
     /// The worker that moves SSD files to the archive, if one is configured. One thread should run it for the lifetime
@@ -72,14 +86,28 @@ impl<D: Device> ReplicaStore<D> {
         self.is_short_of_space() || self.uses_more_than(self.high_segments() + 4 * MAX_SEGMENTS_PER_MOVE)
     }
 
-    /// Starts the next background job. A due move waits for at most one step of maintenance, and that for one move.
+    /// Starts the next background job. Those of the tag journal and those on records take turns.
     pub(super) fn next_job(&mut self, now: Time) -> Result<Option<Background>, StoreError> {
-        let Some(offload) = &mut self.offload else { return Ok(None) };
-        offload.apply_durable_trims(self.log.durable());
-        if offload.is_busy() {
+        let Some(journal) = &mut self.journal else { return Ok(None) };
+        let has_just_run = journal.finish_job(now).map_err(|error| self.log.fail(&error))?;
+        if journal.is_busy() || self.offload.as_ref().is_some_and(Offload::is_busy) {
             return Ok(None);
         }
         self.refill.is_running = false;
+        let durable = self.log.durable();
+        if !has_just_run && let Some(job) = journal.start_job(now, durable) {
+            return Ok(Some(job));
+        }
+        Ok(self.next_record_job(now)?.or_else(|| self.journal.as_mut()?.start_job(now, durable)))
+    }
+
+    /// A due move waits for at most one step of maintenance, and that for one move.
+    fn next_record_job(&mut self, now: Time) -> Result<Option<Background>, StoreError> {
+        let Some(offload) = &mut self.offload else { return Ok(None) };
+        offload.apply_durable_trims(self.log.durable());
+        if self.finished_move.is_some() {
+            return Ok(None);
+        }
         let is_maintenance_due = offload.is_maintenance_due(now);
         let yields = is_maintenance_due && offload.has_just_moved();
         let wants_move = offload.may_move(now) && (self.is_above_high_mark() || self.is_short_of_space());
@@ -102,10 +130,14 @@ impl<D: Device> ReplicaStore<D> {
         self.offload.as_ref().is_some_and(|offload| offload.move_error().is_none())
     }
 
+    pub(super) fn is_moving(&self) -> bool {
+        self.finished_move.is_some() || self.offload.as_ref().is_some_and(Offload::is_moving)
+    }
+
     /// Whether a move is running, or will start once the entries that number its records are committed and durable.
     pub(super) fn will_move(&self) -> bool {
         let has_records = || self.log.segments.closed(self.log.head()).any(|segment| !segment.stored.is_empty());
-        self.may_move() && (self.offload.as_ref().is_some_and(Offload::is_moving) || has_records())
+        self.may_move() && (self.is_moving() || has_records())
     }
 
     /// The records that the index has in a segment.
@@ -164,7 +196,7 @@ impl<D: Device> ReplicaStore<D> {
     /// Applies the outcome of finished background work.
     pub(super) fn apply_outcome(&mut self, batch: Batch, outcome: Outcome) -> Result<(), StoreError> {
         if let Outcome::Moved { skipped_slots } = outcome {
-            self.apply_move(batch, &skipped_slots);
+            self.finished_move = Some(FinishedMove { batch, skipped_slots, forgotten: 0 });
             return Ok(());
         }
         batch.source_spans.into_iter().for_each(|(slot, spans)| self.cancel_move(slot, spans));
@@ -186,12 +218,28 @@ impl<D: Device> ReplicaStore<D> {
         spans.iter().for_each(|(color, span)| segment.stored.add(color, span));
     }
 
-    /// Applies a successful move. The records of the segments in `skipped_slots` stayed in the area.
-    fn apply_move(&mut self, batch: Batch, skipped_slots: &[usize]) {
-        for moved in batch.records.iter().filter(|moved| !skipped_slots.contains(&self.log.slot_of(moved.loc.entry())))
-        {
-            self.index.forget(moved.color, moved.number, moved.loc);
+    /// Removes a bounded number of tags from the index, of records that have moved or are trimmed.
+    pub(super) fn forget_some(&mut self, now: Time) {
+        self.index.forget_trimmed_tags();
+        if let Some(FinishedMove { batch, skipped_slots, forgotten }) = &mut self.finished_move {
+            let mut tags = 0;
+            while tags < TAGS_PER_STEP
+                && let Some(moved) = batch.records.get(*forgotten)
+            {
+                if !skipped_slots.contains(&self.log.slot_of(moved.loc.entry())) {
+                    tags += self.index.forget(moved.color, moved.number, moved.loc);
+                }
+                *forgotten += 1;
+            }
         }
+        if let Some(finished) = self.finished_move.take_if(|it| it.forgotten == it.batch.records.len()) {
+            self.end_move(finished);
+        }
+        let has_more = self.finished_move.is_some() || self.index.has_trimmed_tags();
+        self.forget_at = has_more.then(|| now.after(FORGET_PAUSE_MICROS));
+    }
+
+    fn end_move(&mut self, FinishedMove { batch, skipped_slots, .. }: FinishedMove) {
         for (slot, spans) in batch.source_spans {
             if skipped_slots.contains(&slot) {
                 self.cancel_move(slot, spans);

@@ -91,6 +91,8 @@ pub enum Bug {
     CheckpointLosesLasts,
     /// What a learner is sent has none.
     LearnerLosesLasts,
+    /// The tag journal gets no last numbers after its rewrite.
+    JournalLosesLasts,
     /// A learner's last numbers of tags are those of entries that it has taken back.
     LastsNotTakenBack,
     /// Members that have everything are left out when a leader begins, as long as one lacks the end of its log.

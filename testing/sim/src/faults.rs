@@ -153,7 +153,12 @@ impl Kind {
         }
         // Some planted bugs show only with conditions, with atomic appends, or with the production client's core.
         let is_any = |bugs: &[Bug]| config.bug.is_some_and(|bug| bugs.contains(&bug));
-        let of_lasts = is_any(&[Bug::CheckpointLosesLasts, Bug::LastsNotTakenBack, Bug::LearnerLosesLasts]);
+        let of_lasts = is_any(&[
+            Bug::CheckpointLosesLasts,
+            Bug::JournalLosesLasts,
+            Bug::LastsNotTakenBack,
+            Bug::LearnerLosesLasts,
+        ]);
         let of_conditions = of_lasts || is_any(&[Bug::VoidShownByTag, Bug::VoidToldAsCounting]);
         let of_decisions = is_any(&[Bug::DecidedAsWished, Bug::PassesWhatWaits]);
         let of_durable = is_any(&[Bug::DurableByOne, Bug::DurableDiesWithItsClient]);

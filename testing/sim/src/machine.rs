@@ -173,7 +173,7 @@ pub(crate) struct Machine {
     pub(crate) staged_limit: u64,
     /// Whether its process is of a version with the fast path.
     pub(crate) has_fast_path: bool,
-    /// Whether its store compresses from the next opening on.
+    /// Whether its store compresses, and may have a tag journal, from the next opening on.
     pub(crate) compresses: bool,
 }
 
@@ -367,7 +367,7 @@ impl Machine {
         bug: Option<Bug>,
     ) -> Result<(), String> {
         let (id, sealing) = (replica_id(self.member), recovered.fence);
-        let mut store = Observed::new(store, bug);
+        let mut store = Observed::new(store, &recovered, bug);
         let replica =
             flexlog_engine::restore(id, self.shard, &mut store, recovered).map_err(|error| error.to_string())?;
         let mut replica = replica.opened(self.opened).with_staged_limit(self.staged_limit);
@@ -375,7 +375,10 @@ impl Machine {
             replica = replica.with_fast_path(self.options.segment_bytes);
         }
         let damage = store.store.damaged().into_iter().map(Damage::from).collect();
-        let member = flexlog_engine::Member::new(id, replica, store, format!("store {}", self.member), self.opened);
+        let mut member = flexlog_engine::Member::new(id, replica, store, format!("store {}", self.member), self.opened);
+        if self.compresses {
+            member.enable_tag_journal(crate::store::JOURNAL_CHUNK_BYTES);
+        }
         let engine = Engine::new(vec![member.with_damage(damage)], position);
         self.process = Process::Up(Box::new(Member {
             engine: if self.has_fast_path { engine.with_fast_path() } else { engine },

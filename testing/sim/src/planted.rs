@@ -112,7 +112,7 @@ impl World {
                     records.iter_mut().for_each(|(_, record)| *record = other.clone());
                 }
             }
-            (Some(Bug::LearnerLosesLasts), PeerMessage::CopyState { piece, whole: true, .. }) => {
+            (Some(Bug::LearnerLosesLasts), PeerMessage::CopyState { piece, .. }) => {
                 *piece = forged::without_lasts(piece);
             }
             (Some(Bug::LastsNotTakenBack), PeerMessage::CopyState { same, piece, whole: true, .. }) => {

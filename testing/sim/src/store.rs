@@ -6,9 +6,9 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use flexlog_protocol::internal::{Chunks, CopyRange, RefillStore};
+use flexlog_protocol::internal::{Chunks, CopyRange, JournalStore, JournalWrite, RefillStore};
 use flexlog_protocol::media::{
-    Background, FenceId, LaterScrub, LogStore, Query, ReadError, Reading, Room, StoreError, Usage,
+    Background, FenceId, LaterScrub, LogStore, Query, ReadError, Reading, Recovered, Room, StoreError, Usage,
 };
 use flexlog_protocol::summary::{Summarizing, SummaryQuery};
 use flexlog_protocol::{Append, Color, Entry, Incarnation, Lsn, Record, SeqNum, Tag, Time, Token};
@@ -20,6 +20,8 @@ use crate::ledger::Write;
 
 /// Bytes of records that are copied at once: segments are far smaller here than what a node lets one copy have.
 const COPIED_BYTES: usize = 2048;
+/// Two tags fill a chunk of the journal, or of a snapshot.
+pub(crate) const JOURNAL_CHUNK_BYTES: usize = 24;
 
 /// The engine of a process.
 pub(crate) type Engine = flexlog_engine::Engine<Observed>;
@@ -59,12 +61,35 @@ pub(crate) struct Observed {
     pub(crate) wants_checkpoint: Option<bool>,
     /// A scrub has read since this was taken last.
     pub(crate) scrubbed: Cell<bool>,
+    /// A model of the tag journal and its replacement.
+    journal: Vec<u8>,
+    rewrite: Vec<u8>,
+    is_attached: bool,
+    /// The state of the real journal when it was last borrowed.
+    is_ready_for_rewrite: bool,
+    is_journal_damaged: bool,
 }
 
 impl Observed {
-    pub(crate) fn new(store: SimStore, bug: Option<Bug>) -> Self {
+    pub(crate) fn new(store: SimStore, recovered: &Recovered, bug: Option<Bug>) -> Self {
+        let state = recovered.checkpoint.as_ref().map_or(&[][..], |(_, state)| state);
+        let journal = state[..store.journal_bytes() as usize].to_vec();
         let (calls, scrubbed) = (Vec::new(), Cell::new(false));
-        Self { store, bug, calls, written: 0, covered: 0, fence: None, wants_checkpoint: None, scrubbed }
+        Self {
+            store,
+            bug,
+            calls,
+            written: 0,
+            covered: 0,
+            fence: None,
+            wants_checkpoint: None,
+            scrubbed,
+            journal,
+            rewrite: Vec::new(),
+            is_attached: false,
+            is_ready_for_rewrite: false,
+            is_journal_damaged: false,
+        }
     }
 
     /// Makes a write, unless `lost_by` is planted. Where the medium failed a part of it may be there.
@@ -135,6 +160,13 @@ impl LogStore for Observed {
         Some(self)
     }
 
+    fn journal(&mut self) -> Option<&mut dyn JournalStore> {
+        let journal = self.store.journal()?;
+        self.is_ready_for_rewrite = journal.is_ready_for_rewrite();
+        self.is_journal_damaged = journal.is_damaged();
+        Some(self)
+    }
+
     fn repair(&mut self, color: Color, number: SeqNum, record: &Record) -> Result<bool, StoreError> {
         let is_lost = self.bug == Some(Bug::LosesRepairs);
         let result = if is_lost { Ok(false) } else { self.store.repair(color, number, record) };
@@ -156,7 +188,11 @@ impl LogStore for Observed {
             state = forged::without_lasts(&state);
         }
         self.wants_checkpoint = None;
-        self.write(Write::Checkpoint(upto, state.clone()), None, |store| store.checkpoint(upto, &state))
+        if !std::mem::take(&mut self.is_attached) {
+            self.journal.clear();
+        }
+        let whole = [&self.journal[..], &state].concat().into();
+        self.write(Write::Checkpoint(upto, whole), None, |store| store.checkpoint(upto, &state))
     }
 
     fn commit(&mut self, upto: Lsn) -> Result<(), StoreError> {
@@ -264,6 +300,33 @@ impl LogStore for Observed {
 
     fn usage(&self) -> Usage {
         self.store.usage()
+    }
+}
+
+impl JournalStore for Observed {
+    fn set_chunk_bytes(&mut self, bytes: usize) {
+        if let Some(journal) = self.store.journal() {
+            journal.set_chunk_bytes(bytes);
+        }
+    }
+
+    fn write_journal(&mut self, mut write: JournalWrite) {
+        if let (Some(Bug::JournalLosesLasts), JournalWrite::Append(bytes)) = (self.bug, &mut write) {
+            *bytes = forged::without_lasts(bytes);
+        }
+        write.apply_to(&mut self.journal, &mut self.rewrite);
+        self.is_attached |= write == JournalWrite::Attach;
+        if let Some(journal) = self.store.journal() {
+            journal.write_journal(write);
+        }
+    }
+
+    fn is_ready_for_rewrite(&self) -> bool {
+        self.is_ready_for_rewrite
+    }
+
+    fn is_damaged(&self) -> bool {
+        self.is_journal_damaged
     }
 }
 

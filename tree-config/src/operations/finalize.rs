@@ -9,7 +9,17 @@ use crate::metadata::Metadata;
 use crate::nodes::ROOT;
 use crate::record::PositionRecord;
 
+/// Rises with each release whose data or messages the one before cannot handle. Level 2 has the tag journal.
+const LEVEL: u32 = 2;
+
 impl Tree {
+    /// Whether the cluster was finalized by this release or a later one, so that no older program runs in it.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_fully_finalized(&self) -> bool {
+        self.position(ROOT).is_some_and(|root| root.finalized_level() >= LEVEL)
+    }
+
     /// Whether the cluster was finalized, so that its replicas compress their SSD files.
     #[doc(hidden)]
     #[must_use]
@@ -26,5 +36,9 @@ impl Tree {
 pub async fn finalize(store: &dyn Metadata) -> Result<PositionRecord, OperationError> {
     // The first release must meet a newer format before a field that it cannot parse.
     prepare(store).await?;
-    update(store, Key::Position(ROOT), |root: PositionRecord| Ok(root.with_finalized(true))).await
+    let mark = |root: PositionRecord| {
+        let level = root.finalized_level().max(LEVEL);
+        Ok(root.with_finalized(true).with_finalized_level(level))
+    };
+    update(store, Key::Position(ROOT), mark).await
 }

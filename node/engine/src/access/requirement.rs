@@ -9,8 +9,9 @@ use super::caller::Action;
 
 /// The operation that lists the nodes, as JSON. It is part of the status, so it needs no more than that.
 const LIST_NODES: &[u8] = br#""list""#;
-/// Likewise, the operation that asks whether the cluster is finalized.
+/// Likewise, the operations that ask whether the cluster is finalized.
 const IS_FINALIZED: &[u8] = br#""is-finalized""#;
+const IS_FULLY_FINALIZED: &[u8] = br#""is-fully-finalized""#;
 
 /// The right that a request needs.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -72,7 +73,7 @@ impl<'a> Requirement<'a> {
             }
             AuxRequest::DeleteColor | AuxRequest::Malformed(AuxKind::DeleteColor) => Self::ById(Action::Delete, color),
             AuxRequest::Locate => Self::ById(Action::Describe, color),
-            AuxRequest::Operation(json) if json == LIST_NODES || json == IS_FINALIZED => {
+            AuxRequest::Operation(json) if json == LIST_NODES || json == IS_FINALIZED || json == IS_FULLY_FINALIZED => {
                 Self::AnyColor(Action::Describe, "status")
             }
             AuxRequest::Shard(_)

@@ -11,7 +11,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use flexlog_protocol::Color;
-use flexlog_protocol::limits::MAX_TAG_TAILS;
 use flexlog_replica::Replica;
 use flexlog_tree_config::access::{ANYONE, Policy, Role};
 
@@ -31,7 +30,7 @@ pub trait TagSlots {
 
 impl TagSlots for Replica {
     fn free(&self) -> usize {
-        MAX_TAG_TAILS.saturating_sub(self.tag_slots())
+        self.max_tag_slots().saturating_sub(self.tag_slots())
     }
 
     fn occupied(&self) -> usize {

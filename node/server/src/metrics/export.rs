@@ -6,7 +6,6 @@ use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
 
 use flexlog_protocol::api::ReplicaStatus;
-use flexlog_protocol::limits::MAX_TAG_TAILS;
 use prometheus::Histogram;
 use prometheus::core::Metric as _;
 use prometheus::proto::{Counter, Gauge, LabelPair, Metric, MetricFamily, MetricType};
@@ -140,7 +139,7 @@ fn shard(families: &mut Families, state: &ShardState) {
     out.counter("flexlog_view_changes_total", "Changes of the view that this process made.", state.view_changes);
     if !state.members.is_empty() {
         out.gauge("flexlog_shard_tags", "Tags whose last numbers the shard keeps.", status.tags);
-        out.gauge("flexlog_shard_tags_limit", "The most tags that it can keep.", MAX_TAG_TAILS as u64);
+        out.gauge("flexlog_shard_tags_limit", "The most tags that it can keep.", state.max_tags);
     }
     let Some(lags) = &state.lags else { return };
     out.gauge("flexlog_shard_view", "The number of the view.", u64::from(status.view));

@@ -202,6 +202,8 @@ pub(crate) struct PositionState {
 #[derive(Clone)]
 pub(crate) struct ShardState {
     pub(crate) status: ShardStatus,
+    /// The tag slots of the members here.
+    pub(crate) max_tags: u64,
     /// The position that leads it.
     pub(crate) leaf: Peer,
     pub(crate) view: Vec<ReplicaId>,

@@ -1,4 +1,4 @@
-//! Finalizes an upgraded cluster on request, and has this server's stores compress once it is finalized.
+//! Finalizes an upgraded cluster on request, and has this server's stores use the new formats once it is finalized.
 
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -7,6 +7,7 @@ use std::time::Duration;
 use flexlog_admin::Cluster;
 use flexlog_client::Client;
 use flexlog_protocol::api::Failure;
+use flexlog_protocol::internal::JOURNAL_CHUNK_BYTES;
 use flexlog_tree_config::nodes;
 use flexlog_tree_config::operations::{self, OperationError};
 use flexlog_tree_config::topology::Topology;
@@ -34,11 +35,14 @@ impl Finalizer {
         Self { driver: Rc::clone(driver), catalog: Rc::clone(catalog), mode: Rc::clone(mode) }
     }
 
-    /// Waits until the cluster is finalized, and then enables compression.
+    /// Waits until the cluster is finalized, and then enables compression and the tag journal.
     pub(super) async fn follow(self: Rc<Self>) {
         let mut changes = self.catalog.applied();
         if changes.wait_for(|_| self.catalog.tree().is_finalized()).await.is_ok() {
             self.enable_compression();
+        }
+        if changes.wait_for(|_| self.catalog.tree().is_fully_finalized()).await.is_ok() {
+            self.enable_tag_journal();
         }
     }
 
@@ -68,6 +72,7 @@ impl Finalizer {
             self.catalog.update_tree(|tree| tree.take(&root.into()));
         }
         self.enable_compression();
+        self.enable_tag_journal();
         Ok(unchecked)
     }
 
@@ -78,6 +83,12 @@ impl Finalizer {
             {
                 logging::error!(replica = %member.id(), %error, "cannot enable compression; restart this process");
             }
+        }
+    }
+
+    fn enable_tag_journal(&self) {
+        for member in self.driver.engine_mut().members_mut() {
+            member.enable_tag_journal(JOURNAL_CHUNK_BYTES);
         }
     }
 
@@ -104,12 +115,12 @@ impl Finalizer {
         Ok(processes)
     }
 
-    /// Whether the process at `address` can compress; `None` if it does not answer.
+    /// Whether the process at `address` runs this release or a later one; `None` if it does not answer.
     async fn is_upgraded(&self, address: &str) -> Option<bool> {
         let builder = Client::builder().dialer(self.mode.dialer()?.for_client());
         let ask = async {
             let client = builder.clone().connect(address).await.ok()?;
-            Some(Cluster::new(client, builder).is_finalized().await.ok()?.is_some())
+            Some(Cluster::new(client, builder).is_fully_finalized().await.ok()?.is_some())
         };
         timeout(PROBE_TIMEOUT, ask).await.ok()?
     }

@@ -109,6 +109,7 @@ impl Monitor {
             Some((replica.replica, lasts?))
         };
         Some(ShardState {
+            max_tags: engine.replicas().map(|member| member.max_tag_slots() as u64).min().unwrap_or(0),
             slow: engine.slow_member(status.shard, now),
             full_in: status.replicas.iter().filter(|it| it.is_ok() && !it.full).filter_map(lasts).collect(),
             leaf: Peer::Position(record.leaf),

@@ -118,6 +118,7 @@ impl Operations {
         }
         match serde_json::from_slice(json) {
             Ok(UpgradeOperation::IsFinalized) => return reply(self.catalog.tree().is_finalized()),
+            Ok(UpgradeOperation::IsFullyFinalized) => return reply(self.catalog.tree().is_fully_finalized()),
             Ok(UpgradeOperation::Finalize) => return reply(self.finalizer.finalize().await?),
             Err(_) => {}
         }

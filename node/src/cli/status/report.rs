@@ -90,7 +90,7 @@ impl Report {
     pub(super) fn upgrade_advice(&self) -> Option<&'static str> {
         (self.is_finalized == Some(false)).then_some(
             "not finalized: once every node or process is upgraded, `flexlog cluster finalize` starts compressing SSD \
-             files, and rules out a rollback to an earlier release",
+             files, allows more tags, and rules out a rollback to an earlier release",
         )
     }
 

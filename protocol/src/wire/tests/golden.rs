@@ -423,6 +423,19 @@ fn answers_keep_their_bytes() {
 }
 
 #[test]
+fn a_request_for_more_state_keeps_its_bytes_and_is_omitted_without_its_capability() {
+    let message = internal::PeerMessage::NextState { copy: 4 };
+    let run = [internal::NodeMessage::Peer { shard: ShardId(1), from: ReplicaId(2), to: ReplicaId(3), message }];
+    let mut out = BytesMut::new();
+    assert_eq!((encode_run(&run, Capabilities::REFILL, &mut out), out.len()), (1, 0));
+    encode_run(&run, Capabilities::PACED_STATE, &mut out);
+    assert!(out.windows(3).any(|field| field == [0x80, 0x01, 4]), "{out:?}");
+    let mut decoded = Vec::new();
+    decode_runs(&out.freeze(), Capabilities::PACED_STATE, &mut decoded).unwrap();
+    assert_eq!(decoded, run);
+}
+
+#[test]
 fn refills_keep_their_bytes_and_are_omitted_without_their_capability() {
     use internal::RefillMessage::{Chunk, End, Next, Offer, Start};
     let start = Start { upto: Lsn(5), ranges: vec![(Color(6), SeqNum::from_raw(7), SeqNum::from_raw(8))] };

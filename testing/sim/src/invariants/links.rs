@@ -1,6 +1,6 @@
 //! A link delivers every message once, in order and as it was sent; or it tells its sender of a loss, and that only
-//! where the receiver is another process or has forgotten the stream. A refill's messages, which have no legacy
-//! encoding, must arrive if both ends have their capability, and must not otherwise.
+//! where the receiver is another process or has forgotten the stream. Messages that have no legacy
+//! encoding must arrive if both ends have their capability, and must not otherwise.
 
 use std::collections::VecDeque;
 use std::fmt::Display;
@@ -18,18 +18,19 @@ pub(crate) struct Sent {
     under_way: VecDeque<NodeMessage>,
     /// The process that knows the stream.
     receiver: Option<Uuid>,
-    omits_refills: bool,
+    agreed: Option<Capabilities>,
 }
 
 impl Sent {
     pub(crate) fn sends(&mut self, message: NodeMessage) {
-        if !self.omits_refills || message.needs() != Capabilities::REFILL {
+        let needs = message.needs();
+        if needs == Capabilities::FAST_PATH_MESSAGES || self.agreed.is_none_or(|agreed| agreed.has(needs)) {
             self.under_way.push_back(message);
         }
     }
 
     pub(crate) fn agrees_on(&mut self, agreed: Capabilities) {
-        self.omits_refills = !agreed.has(Capabilities::REFILL);
+        self.agreed = Some(agreed);
         for message in std::mem::take(&mut self.under_way) {
             self.sends(message);
         }

@@ -76,7 +76,7 @@ fn broken_by(bug: Bug) -> &'static [Invariant] {
         // Its client passes on what it is told.
         Bug::VoidToldAsCounting => &[I::ConditionsAlike, I::AllOrNone, I::ClientTellsTheTruth],
         // And what it takes for void its store gives up. A trim of a tag without a last number it takes for nothing.
-        Bug::CheckpointLosesLasts | Bug::LearnerLosesLasts | Bug::LastsNotTakenBack => {
+        Bug::CheckpointLosesLasts | Bug::JournalLosesLasts | Bug::LearnerLosesLasts | Bug::LastsNotTakenBack => {
             &[I::ConditionsAlike, I::Mended, I::AlikeBelowStable, I::StaysReadable, I::ClientTellsTheTruth]
         }
         // It gives numbers again, or members pass by what it says.

@@ -1,0 +1,76 @@
+//! The tag journal and the memory budget, which together set the number of tag slots.
+
+use super::Replica;
+use crate::STEP_PAUSE_MICROS;
+use crate::catch_up::learner::Learner;
+use crate::checkpoint::Journal;
+
+impl Replica {
+    /// Refuses appends with new tags once the tags take `bytes` of memory. The tags of appends that other members have
+    /// accepted are always kept, so members with different budgets agree.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_tag_memory(mut self, bytes: u64) -> Self {
+        self.state.tags.budget.memory = bytes;
+        self
+    }
+
+    /// The number of tag slots that this member admits appends for.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn max_tag_slots(&self) -> usize {
+        self.state.tags.max_slots()
+    }
+
+    /// The occupied share of [`Replica::max_tag_slots`], up to 100.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn tag_fill_percent(&self) -> usize {
+        (self.tag_slots() * 100 / self.max_tag_slots().max(1)).min(100)
+    }
+
+    /// Keeps tags in the store's journal once they exceed `chunk_bytes`.
+    #[doc(hidden)]
+    pub fn enable_tag_journal(&mut self, chunk_bytes: usize) {
+        self.journal.enable(chunk_bytes);
+        self.state.tags.budget.has_journal = true;
+    }
+
+    /// Puts all tags into each checkpoint again.
+    pub(crate) fn disable_tag_journal(&mut self) {
+        self.journal = Journal::default();
+        self.state.tags.changes = None;
+        self.state.tags.budget.has_journal = false;
+    }
+
+    /// Whether [`Input::JournalReady`](crate::internal::Input::JournalReady) would write a chunk.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn wants_journal_rewrite(&self, is_damaged: bool) -> bool {
+        let is_due = || is_damaged && self.journal.is_enabled() || self.journal.wants_rewrite(&self.state.tags);
+        !self.io.is_stopped() && self.role.learner().map_or_else(is_due, Learner::is_saving)
+    }
+
+    pub(super) fn on_journal_ready(&mut self, is_damaged: bool) {
+        if !self.wants_journal_rewrite(is_damaged) {
+            return;
+        }
+        if self.is_learning() {
+            self.save_snapshot_tags();
+        } else {
+            self.journal.advance_rewrite(&mut self.state.tags, &mut self.io);
+        }
+    }
+
+    /// Does a bounded amount of the tags' upkeep at the end of a step.
+    pub(super) fn maintain_tags(&mut self) {
+        let Self { state, journal, cleanup_at, io, .. } = self;
+        journal.flush_if_full(&mut state.tags, io);
+        if cleanup_at.take_if(|at| *at <= io.now).is_some() {
+            state.tags.clean_up();
+        }
+        if state.tags.committed().needs_cleanup() {
+            cleanup_at.get_or_insert(io.now.after(STEP_PAUSE_MICROS));
+        }
+    }
+}

@@ -1,0 +1,207 @@
+//! The encoding of tags: a sequence of changes, which are applied in order. Each is one protobuf field of a checkpoint.
+//!
+//! ```text
+//! key of the field, length | 0x08, color (varint) | 0x12, length, tag | 0x19, number (8 bytes)
+//! ```
+//!
+//! A whole state needs only the first three fields below. The others occur only in a journal.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use flexlog_protocol::limits::MAX_TAG_BYTES;
+use flexlog_protocol::tag_map::TagMap;
+use flexlog_protocol::{Color, SeqNum, Tag};
+use prost::Message;
+use prost::encoding::{WireType, encode_key, encode_varint, encoded_len_varint};
+
+use super::committed::{Change, ColorTags, Committed};
+use super::table::Table;
+use crate::message::RestoreError;
+
+const LAST: u32 = 7;
+const TRIM_POINT: u32 = 8;
+const RELEASED: u32 = 20;
+const FORGOTTEN: u32 = 21;
+const COLOR_TRIMMED: u32 = 22;
+const COLOR_DROPPED: u32 = 23;
+
+#[derive(Clone, PartialEq, Message)]
+struct ChangeBytes {
+    #[prost(uint64, tag = "1")]
+    color: u64,
+    #[prost(bytes = "bytes", tag = "2")]
+    tag: Bytes,
+    #[prost(fixed64, tag = "3")]
+    number: u64,
+}
+
+/// The bytes of a last number or trim point besides its tag.
+fn overhead(color: Color) -> usize {
+    14 + encoded_len_varint(color.0)
+}
+
+pub(super) fn encoded_len(color: Color, tags: &ColorTags) -> usize {
+    let overhead = overhead(color);
+    tags.lasts.bytes(overhead) + tags.trims.bytes(overhead) + tags.released.map_or(0, |_| overhead + 1)
+}
+
+fn put(into: &mut Vec<u8>, color: Color, change: Change<'_>) {
+    const { assert!(11 + 2 + MAX_TAG_BYTES + 9 < 0x80, "each length is one byte") };
+    let (field, tag, number): (_, &[u8], _) = match change {
+        Change::Last(tag, Some(last)) => (LAST, tag, last),
+        Change::Last(tag, None) => (FORGOTTEN, tag, SeqNum::MIN),
+        Change::TrimPoint(tag, point) => (TRIM_POINT, tag, point),
+        Change::Released(upto) => (RELEASED, &[], upto),
+        Change::ColorTrimmed(upto) => (COLOR_TRIMMED, &[], upto),
+        Change::ColorDropped => (COLOR_DROPPED, &[], SeqNum::MIN),
+    };
+    encode_key(field, WireType::LengthDelimited, into);
+    into.extend_from_slice(&[(overhead(color) - 2 + tag.len()) as u8, 0x08]);
+    encode_varint(color.0, into);
+    into.extend_from_slice(&[0x12, tag.len() as u8]);
+    into.extend_from_slice(tag);
+    into.push(0x19);
+    into.extend_from_slice(&number.to_raw().to_le_bytes());
+}
+
+pub(crate) fn is_change(field: u32) -> bool {
+    matches!(field, LAST | TRIM_POINT | RELEASED..=COLOR_DROPPED)
+}
+
+/// Applies a field that [is a change](is_change). `value` starts at its length.
+pub(crate) fn apply(field: u32, value: Bytes, to: &mut Committed) -> Result<(), RestoreError> {
+    let ChangeBytes { color, tag, number } =
+        ChangeBytes::decode_length_delimited(value).map_err(|error| RestoreError(error.to_string()))?;
+    if tag.len() > MAX_TAG_BYTES {
+        return Err(RestoreError(format!("its checkpoint has a tag of {} bytes", tag.len())));
+    }
+    let number = SeqNum::from_raw(number);
+    let change = match field {
+        LAST => Change::Last(&tag, Some(number)),
+        FORGOTTEN => Change::Last(&tag, None),
+        TRIM_POINT => Change::TrimPoint(&tag, number),
+        RELEASED => Change::Released(number),
+        COLOR_TRIMMED => Change::ColorTrimmed(number),
+        _ => Change::ColorDropped,
+    };
+    to.apply(Color(color), change);
+    Ok(())
+}
+
+/// The place of a pass that encodes all tags in steps. The tags may change between steps.
+#[derive(Debug, Default)]
+pub(crate) struct Cursor {
+    color: Color,
+    /// The color's last numbers are done.
+    is_in_trims: bool,
+    tag: Vec<u8>,
+    /// The entries before `tag` that were passed since [`Cursor::drop_passed`].
+    passed: usize,
+}
+
+impl Cursor {
+    /// Appends tags until `into` has `limit` bytes. Returns whether the pass is complete.
+    pub(crate) fn encode(&mut self, colors: &BTreeMap<Color, ColorTags>, limit: usize, into: &mut Vec<u8>) -> bool {
+        for (&color, tags) in colors.range(self.color..) {
+            if color != self.color {
+                *self = Self { color, ..Self::default() };
+            }
+            if !self.is_in_trims {
+                if !self.encode_table(&tags.lasts, None, limit, into) {
+                    return false;
+                }
+                *self = Self { color, is_in_trims: true, ..Self::default() };
+            }
+            if !self.encode_table(&tags.trims, tags.redundant_upto, limit, into) {
+                return false;
+            }
+            if let Some(upto) = tags.released {
+                put(into, color, Change::Released(upto));
+            }
+        }
+        true
+    }
+
+    fn encode_table(&mut self, table: &Table, above: Option<SeqNum>, limit: usize, into: &mut Vec<u8>) -> bool {
+        // Skipped entries count too, to bound the time.
+        let mut skipped = 0;
+        for (tag, number) in table.scan(&self.tag, SeqNum::MAX) {
+            if into.len() + skipped >= limit {
+                self.tag = tag.to_vec();
+                return false;
+            }
+            self.passed += 1;
+            if Some(number) <= above {
+                skipped += overhead(self.color);
+            } else if self.is_in_trims {
+                put(into, self.color, Change::TrimPoint(tag, number));
+            } else {
+                put(into, self.color, Change::Last(tag, Some(number)));
+            }
+        }
+        true
+    }
+
+    /// Frees the passed tags of a clone that only this cursor reads.
+    pub(crate) fn drop_passed(&mut self, colors: &mut BTreeMap<Color, ColorTags>) {
+        *colors = colors.split_off(&self.color);
+        if let Some(tags) = colors.get_mut(&self.color) {
+            let table = if self.is_in_trims { &mut tags.trims } else { &mut tags.lasts };
+            table.drop_first(std::mem::take(&mut self.passed));
+        }
+    }
+}
+
+/// Encoded changes that are not in the journal yet. A tag's last number is among them once, however often it changed.
+#[derive(Debug, Default)]
+pub(crate) struct Changes {
+    pub(crate) bytes: Vec<u8>,
+    /// The offset in `bytes` of each last number that no later change affects.
+    offsets: BTreeMap<Color, TagMap<usize>>,
+}
+
+impl Changes {
+    pub(super) fn push(&mut self, color: Color, change: Change<'_>) {
+        if change == Change::ColorDropped {
+            self.offsets.remove(&color);
+        }
+        put(&mut self.bytes, color, change);
+    }
+
+    pub(super) fn push_last(&mut self, color: Color, tag: &Tag, last: Option<SeqNum>) {
+        let offsets = self.offsets.entry(color).or_default();
+        let id = offsets.find(tag);
+        if let (Some(last), Some(&at)) = (last, id.and_then(|id| offsets.get(id))) {
+            return self.bytes[at..at + 8].copy_from_slice(&last.to_raw().to_le_bytes());
+        }
+        put(&mut self.bytes, color, Change::Last(tag.as_bytes(), last));
+        if last.is_some() {
+            offsets.insert(tag, self.bytes.len() - 8);
+        } else if let Some(id) = id {
+            offsets.remove(id);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn changes_keep_their_bytes() {
+        let number = SeqNum::from_raw(5);
+        for (change, head) in [
+            (Change::Last(b"a", Some(number)), &b"\x3a\x0f\x08\xac\x02\x12\x01a\x19\x05"[..]),
+            (Change::TrimPoint(b"a", number), b"\x42\x0f\x08\xac\x02\x12\x01a\x19\x05"),
+            (Change::Released(number), b"\xa2\x01\x0e\x08\xac\x02\x12\0\x19\x05"),
+            (Change::Last(b"a", None), b"\xaa\x01\x0f\x08\xac\x02\x12\x01a\x19\0"),
+            (Change::ColorTrimmed(number), b"\xb2\x01\x0e\x08\xac\x02\x12\0\x19\x05"),
+            (Change::ColorDropped, b"\xba\x01\x0e\x08\xac\x02\x12\0\x19\0"),
+        ] {
+            let mut bytes = Vec::new();
+            put(&mut bytes, Color(300), change);
+            assert_eq!(bytes, [head, &[0; 7]].concat());
+        }
+    }
+}
