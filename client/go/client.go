@@ -76,6 +76,9 @@ type Client struct {
 	handle *C.flexlog_client
 	// logs has the handles that Close must free.
 	logs map[*C.flexlog_log]struct{}
+	// closing is the handle while calls of Shutdown use it, and closers is their number. The last one frees it.
+	closing *C.flexlog_client
+	closers int
 }
 
 // Connect connects to a cluster. The addresses are a comma-separated list of its nodes, each HOST:PORT or HOST. The
@@ -104,11 +107,16 @@ func (c *Client) Close() error {
 
 // Shutdown is like [Client.Close], but stops waiting when the context ends. If appends are still in flight then, it
 // returns the context's error, and they fail with [ErrClosed] and OutcomeUnknown. The client is closed either way.
+// Concurrent calls, also of Close, wait together until the first context ends.
 func (c *Client) Shutdown(ctx context.Context) error {
 	c.mutex.Lock()
-	handle, logs := c.handle, c.logs
-	c.handle, c.logs = nil, nil
+	if c.handle != nil {
+		c.closing, c.handle = c.handle, nil
+	}
+	handle := c.closing
+	c.closers++
 	c.mutex.Unlock()
+	defer c.endShutdown()
 	aborted := make(chan struct{})
 	cancelAbort := context.AfterFunc(ctx, func() {
 		C.flexlog_shutdown(handle, 0)
@@ -118,16 +126,26 @@ func (c *Client) Shutdown(ctx context.Context) error {
 	if !cancelAbort() {
 		<-aborted
 	}
-	C.flexlog_close(handle)
-	for log := range logs {
-		C.flexlog_log_free(log)
-	}
 	if cause := ctx.Err(); cause != nil && !isComplete {
 		err := newError(cause, "the client was closed with appends in flight, so check before repeating them: %v", cause)
 		err.OutcomeUnknown = true
 		return err
 	}
 	return nil
+}
+
+// endShutdown frees the handles, unless another call of Shutdown still uses them.
+func (c *Client) endShutdown() {
+	c.mutex.Lock()
+	defer c.mutex.Unlock()
+	if c.closers--; c.closers > 0 {
+		return
+	}
+	C.flexlog_close(c.closing)
+	for log := range c.logs {
+		C.flexlog_log_free(log)
+	}
+	c.closing, c.logs = nil, nil
 }
 
 // hold locks the mutex for reading, unless the context has ended or the client is closed.

@@ -52,6 +52,9 @@ pub(crate) async fn follow(call: Call) -> Result<Response, Problem> {
     let tag = query.tag()?;
     // A follower that has seen records of the color must learn that it was deleted.
     let may_wait = query.flag("wait")? && last_id.is_none_or(|id| id.epoch() == SeqNum::MIN.epoch());
+    if call.connection.is_spare() {
+        return Err(Problem::unavailable("the node has no free connection for another follower"));
+    }
     let slot = call.caller.shares.followers.take(1)?;
     let follower = match open(&call, start, tag.as_ref()).await {
         Err(problem) if may_wait && problem.is(Code::NO_SUCH_COLOR) => None,

@@ -9,7 +9,7 @@ use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
 use flexlog_protocol::access::{AccessRefusal, AppendNotice};
-use flexlog_protocol::api::AppendRefusal;
+use flexlog_protocol::api::{AppendRefusal, Failure};
 use flexlog_protocol::internal::{Answer, Request};
 use flexlog_protocol::open_files::{self, Slot};
 use parking_lot::Mutex;
@@ -30,42 +30,51 @@ static GUESTS: Mutex<Guests> = Mutex::new(Guests::new());
 /// Permits for clients' connections by shared memory, each of which has two rings and a second file.
 static RINGS: LazyLock<Semaphore> = LazyLock::new(|| Semaphore::new((open_files::limit() / 64).min(256)));
 
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Kind {
+    Refused,
+    Ordinary,
+    Operator,
+}
+
 /// A guest's position in [`Guests`].
 #[derive(Clone, Copy)]
 struct GuestKey {
-    is_operator: bool,
+    kind: Kind,
     serial: u64,
 }
 
-/// The eviction signals of ordinary guests and of operators, the least recently used first.
+/// The eviction signals of each [`Kind`] of guest, the least recently used first.
 struct Guests {
-    queues: [BTreeMap<u64, Arc<Notify>>; 2],
+    queues: [BTreeMap<u64, Arc<Notify>>; 3],
     last_serial: u64,
 }
 
 impl Guests {
     const fn new() -> Self {
-        Self { queues: [BTreeMap::new(), BTreeMap::new()], last_serial: 0 }
+        Self { queues: [BTreeMap::new(), BTreeMap::new(), BTreeMap::new()], last_serial: 0 }
     }
 
-    fn insert(&mut self, is_operator: bool, eviction: Arc<Notify>) -> GuestKey {
+    fn insert(&mut self, kind: Kind, eviction: Arc<Notify>) -> GuestKey {
         self.last_serial += 1;
-        self.queues[usize::from(is_operator)].insert(self.last_serial, eviction);
-        GuestKey { is_operator, serial: self.last_serial }
+        self.queues[kind as usize].insert(self.last_serial, eviction);
+        GuestKey { kind, serial: self.last_serial }
     }
 
     fn remove(&mut self, key: GuestKey) -> Option<Arc<Notify>> {
-        self.queues[usize::from(key.is_operator)].remove(&key.serial)
+        self.queues[key.kind as usize].remove(&key.serial)
     }
 
-    /// Evicts from the longer queue, so that neither kind can push out the other. Returns whether it had to.
+    /// Evicts refused guests, which have had their answer. Without any, it evicts from the longer queue, so that neither
+    /// kind can push out the other. Returns whether it had to.
     fn make_space(&mut self, limit: usize) -> bool {
-        let [ordinary, operators] = &mut self.queues;
-        if ordinary.len() + operators.len() < limit {
+        let [refused, ordinary, operators] = &mut self.queues;
+        if refused.len() + ordinary.len() + operators.len() < limit {
             return false;
         }
         let longer = if operators.len() > ordinary.len() { operators } else { ordinary };
-        for (_, eviction) in std::iter::from_fn(|| longer.pop_first()).take(EVICTION_BATCH) {
+        let queue = if refused.is_empty() { longer } else { refused };
+        for (_, eviction) in std::iter::from_fn(|| queue.pop_first()).take(EVICTION_BATCH) {
             eviction.notify_one();
         }
         true
@@ -112,7 +121,7 @@ impl Ticket {
             tokio::time::sleep(EVICTION_PAUSE).await;
         }
         let eviction = Arc::default();
-        let key = GUESTS.lock().insert(false, Arc::clone(&eviction));
+        let key = GUESTS.lock().insert(Kind::Ordinary, Arc::clone(&eviction));
         Some(Self { standing: Standing::Guest(Guest { key, eviction }), _rings: rings })
     }
 
@@ -152,11 +161,16 @@ impl Ticket {
         for request in requests.extract_if(.., |request| !is_admin && needs_slot(request)) {
             refuse(&request, &mut answers);
         }
-        let is_operator =
-            answers.is_empty() && (is_admin || guest.key.is_operator || requests.iter().any(is_operation));
+        let kind = if !answers.is_empty() {
+            Kind::Refused
+        } else if is_admin || requests.iter().any(is_operation) {
+            Kind::Operator
+        } else {
+            guest.key.kind
+        };
         let mut guests = GUESTS.lock();
         if let Some(eviction) = guests.remove(guest.key) {
-            guest.key = guests.insert(is_operator, eviction);
+            guest.key = guests.insert(kind, eviction);
         }
         answers
     }
@@ -181,7 +195,10 @@ fn is_operation(request: &Request) -> bool {
 
 fn refuse(request: &Request, answers: &mut Vec<Answer>) {
     let Request::Append(request) = request else {
-        return answers.extend(request.awaited().map(|id| Answer::failed(id, refusal().into())));
+        // Any replica can serve a reader, which tries the next one. A writer needs them all.
+        let is_read = matches!(Requirement::of(request), Requirement::ById(Action::Read, _));
+        let why = if is_read { Failure::NotReady(refusal().to_string()) } else { refusal().into() };
+        return answers.extend(request.awaited().map(|id| Answer::failed(id, why)));
     };
     for run in request.appends.chunk_by(|one, next| one.color() == next.color()) {
         answers.push(Answer::AppendNotice(AppendNotice { color: run[0].color(), why: refusal().to_string() }));
@@ -207,16 +224,27 @@ pub(crate) fn warning() -> Option<String> {
 
 #[cfg(test)]
 mod tests {
+    use flexlog_protocol::{Color, SeqNum};
+
     use super::*;
 
     #[test]
-    fn neither_kind_of_guest_pushes_out_the_other() {
-        for is_operator in [false, true] {
+    fn a_reader_is_sent_to_another_node() {
+        let mut answers = Vec::new();
+        refuse(&Request::Read { id: 1, color: Color(1), number: SeqNum::MIN, wait_micros: 0 }, &mut answers);
+        assert!(matches!(&answers[..], [Answer::Failed { why: Failure::NotReady(why), .. }] if why.contains(ADVICE)));
+    }
+
+    #[test]
+    fn a_waiting_guest_is_not_pushed_out_by_another_kind() {
+        for (kind, other) in
+            [(Kind::Ordinary, Kind::Operator), (Kind::Operator, Kind::Ordinary), (Kind::Ordinary, Kind::Refused)]
+        {
             let mut guests = Guests::new();
-            let lone = guests.insert(is_operator, Arc::default());
+            let lone = guests.insert(kind, Arc::default());
             for _ in 0..160 {
                 guests.make_space(16);
-                guests.insert(!is_operator, Arc::default());
+                guests.insert(other, Arc::default());
                 assert!(guests.queues.iter().flatten().count() <= 16);
             }
             assert!(guests.remove(lone).is_some());

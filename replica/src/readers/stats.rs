@@ -8,8 +8,8 @@
 //! A store must read a block to tell whether it has the void records of a hole, and it rarely has. So it is first asked
 //! without the holes, and the number of records in its answer shows whether any of them was void.
 //!
-//! A trim of a tag outdates the sums before it, and a count starts over. After a few such restarts it keeps the sums that
-//! later trims outdate, or it would never end while tags are trimmed steadily.
+//! A trim of a tag outdates the sums before it, and a count starts over. After a few such restarts it is *frozen*: it
+//! continues on a copy that later trims of tags leave alone, or it would never end while tags are trimmed steadily.
 //!
 //! A search by time looks into the first range whose highest time is high enough.
 
@@ -54,6 +54,8 @@ pub(crate) struct Count {
     pub(crate) upto: SeqNum,
     pub(crate) goal: Goal,
     restarts: u8,
+    /// The value of [`Tallies::discards`] at its last step.
+    discards: Option<u64>,
     /// The value of [`Tallies::tag_trims`] that its result must reflect, and that at its last question to the store.
     as_of: u64,
     asked_at: u64,
@@ -61,7 +63,7 @@ pub(crate) struct Count {
 
 impl Count {
     pub(crate) fn new(upto: SeqNum, goal: Goal) -> Self {
-        Self { upto, goal, restarts: 0, as_of: 0, asked_at: 0 }
+        Self { upto, goal, restarts: 0, discards: None, as_of: 0, asked_at: 0 }
     }
 }
 
@@ -76,6 +78,10 @@ pub(crate) enum Goal {
 }
 
 impl Query {
+    fn frozen_at(&self) -> Option<u64> {
+        if let QueryKind::Stats(count) = self.kind { count.frozen_at() } else { None }
+    }
+
     fn sought_time(&self) -> Option<UnixNanos> {
         if let QueryKind::Stats(Count { goal: Goal::FirstAt(time), .. }) = self.kind { Some(time) } else { None }
     }
@@ -93,7 +99,7 @@ impl ReadHandler<'_> {
         self.readers.tallies.refresh(color, &mut count);
         query.kind = QueryKind::Stats(count);
         let no_chunks = Chunks::default();
-        let chunks = self.readers.tallies.colors.get(&color).unwrap_or(&no_chunks);
+        let chunks = self.readers.tallies.chunks(color, &count).unwrap_or(&no_chunks);
         // Another query may have counted further. The total includes its chunks, so no gap may remain below them.
         let upto = upto.max(chunks.end());
         let searched_upto = if query.sought_time().is_some() { query.searched_upto } else { SeqNum::MIN };
@@ -213,8 +219,9 @@ impl ReadHandler<'_> {
                 QueryKind::Stats(count) if !lists_nothing && totals.is_tagged && is_incomplete() => count.asked_at,
                 _ => u64::MAX,
             };
-            let chunks = self.readers.tallies.colors.entry(color).or_default();
-            chunks.insert(start.max(untrimmed)..to_read.start, totals, valid_upto);
+            for chunks in self.readers.tallies.targets(color, query.frozen_at()) {
+                chunks.insert(start.max(untrimmed)..to_read.start, totals, valid_upto);
+            }
             if query.sought_time().is_some_and(|time| totals.max_time >= Some(time)) {
                 to_read = start..start;
             }
@@ -237,7 +244,9 @@ impl ReadHandler<'_> {
         let end = records.last().map_or(upto, |(last, _)| upto.min(last.above()));
         let numbers = query.searched_upto.max(self.first_untrimmed(color))..end;
         let records = self.state.visible(color, None, records);
-        self.readers.tallies.colors.entry(color).or_default().add(numbers.clone(), &records);
+        for chunks in self.readers.tallies.targets(color, query.frozen_at()) {
+            chunks.add(numbers.clone(), &records);
+        }
         let mut records = records.into_iter().filter(|(number, _)| numbers.contains(number));
         match query.sought_time().and_then(|time| records.find(|(_, record)| record.attributes().time >= Some(time))) {
             Some((number, record)) => self.io.answer(conn, Answer::Record { id, number, record }),

@@ -111,7 +111,7 @@ export async function exchange(request: HttpRequest, send: Fetch = fetch): Promi
     await untilAborted(refreshing, signal);
     if (signal?.aborted) return new NoResponse(signal.reason, "unreachable");
   }
-  return pool.use(() => fetchUncached(request, send), request.isStream);
+  return pool.use(() => fetchUncached(request, send), request.isStream ? signal : undefined);
 }
 
 /** Any outcome will do. The credentials are for a proxy, which may count requests without them as failed logins. */

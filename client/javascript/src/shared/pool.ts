@@ -24,14 +24,16 @@ export class Pool {
   #isStale = false;
   #probing: Promise<void> | undefined;
 
-  /** Counts a request. A stream keeps its connection, so later requests need another. */
-  async use<T>(request: () => Promise<T>, isStream = false): Promise<T> {
+  /** Counts a request. A stream keeps its connection until `streamEnd` aborts. */
+  async use<T>(request: () => Promise<T>, streamEnd?: AbortSignal): Promise<T> {
     this.#noteUse();
-    this.#size = Math.max(this.#size, ++this.#inFlight) + Number(isStream);
+    this.#size = Math.max(this.#size, ++this.#inFlight);
+    const release = () => afterTurn(() => this.#inFlight--);
     try {
       return await request();
     } finally {
-      afterTurn(() => this.#inFlight--);
+      if (streamEnd === undefined || streamEnd.aborted) release();
+      else streamEnd.addEventListener("abort", release, { once: true });
     }
   }
 

@@ -40,6 +40,8 @@ pub(crate) const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long to wait for a connection's first request before it stays on the accepting thread. A client binds at once or
 /// not at all.
 const BIND_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long a silent connection keeps the capacity of a burst of requests.
+const SHRINK_AFTER: Duration = Duration::from_secs(1);
 /// The open files of a server's thread, and of each of its stores.
 const THREAD_FILES: usize = 8;
 const STORE_FILES: usize = 24;
@@ -154,6 +156,21 @@ pub(crate) async fn next_connection(listener: &Listener) -> (Incoming, Ticket) {
             }
         }
     }
+}
+
+/// Receives into the empty `requests`, and frees a large vector if the client falls silent.
+async fn receive(
+    receiver: &mut dyn net::Receiver<Request>,
+    requests: &mut Vec<Request>,
+) -> Result<bool, net::NetError> {
+    if requests.capacity() > KEPT_MESSAGES {
+        // Boxed, so that an idle connection has no timer.
+        if let Ok(received) = Box::pin(timeout(SHRINK_AFTER, receiver.recv(requests))).await {
+            return received;
+        }
+        requests.shrink_to_fit();
+    }
+    receiver.recv(requests).await
 }
 
 impl Server {
@@ -364,7 +381,7 @@ impl Server {
         let evicted = ticket.evicted();
         let read = async {
             let mut relays = Relays::of(&self.identity, &self.catalog, &self.mode, &self.rights, &client);
-            while !requests.is_empty() || receiver.recv(&mut requests).await? {
+            while !requests.is_empty() || receive(&mut *receiver, &mut requests).await? {
                 // Boxed, so that an idle connection does not keep the space.
                 Box::pin(async {
                     tokio::select! {
@@ -437,9 +454,6 @@ impl Server {
             self.dispatcher.handle(client, requests).await;
         }
         self.connections.classify(client);
-        if requests.capacity() > KEPT_MESSAGES {
-            *requests = Vec::new();
-        }
         client.outbox.wait_for_space().await;
         Ok(())
     }

@@ -23,6 +23,11 @@ const KEEP_ALIVE_EVERY: Duration = Duration::from_secs(1);
 /// The capacity for requests, and for answers, that a connection keeps after a burst.
 pub(super) const KEPT_MESSAGES: usize = 8;
 
+thread_local! {
+    /// An empty vector that has outgrown [`KEPT_MESSAGES`], for the next batch of any connection.
+    static SPARE: Cell<Vec<Answer>> = const { Cell::new(Vec::new()) };
+}
+
 /// The answers queued for one client.
 #[derive(Default)]
 pub(super) struct Outbox {
@@ -57,7 +62,11 @@ impl Outbox {
     pub(super) fn forward(&self, answers: impl IntoIterator<Item = Answer>) {
         for answer in answers {
             self.bytes.set(self.bytes.get() + cost(&answer));
-            self.answers.borrow_mut().push(answer);
+            let mut queued = self.answers.borrow_mut();
+            if queued.capacity() == 0 {
+                *queued = SPARE.take();
+            }
+            queued.push(answer);
         }
         self.writer.write_now(|batch| self.next(batch));
     }
@@ -96,7 +105,8 @@ impl Outbox {
         let was_full = self.is_full();
         let remaining = self.bytes.get().saturating_sub(self.writing.get());
         if batch.capacity() > KEPT_MESSAGES {
-            *batch = Vec::new();
+            batch.clear();
+            SPARE.set(mem::take(batch));
         }
         mem::swap(batch, &mut *self.answers.borrow_mut());
         // All remaining bytes are in this batch.

@@ -32,7 +32,7 @@ use parking_lot::Mutex;
 use rustix::process::{Resource, getrlimit};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::{oneshot, watch};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot, watch};
 use tokio::task::{self, AbortHandle, JoinError, JoinHandle, JoinSet};
 use tokio::time::{MissedTickBehavior, interval, sleep, timeout};
 use tokio_rustls::TlsAcceptor;
@@ -49,6 +49,8 @@ use super::response;
 pub const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(2);
 /// How often a waiting connection looks for a slot, and the pause after a failed `accept`.
 const RETRY_INTERVAL: Duration = Duration::from_millis(20);
+/// The number of [spare](Connection::is_spare) connections of a port.
+const SPARE_CONNECTIONS: usize = 2;
 /// The target of this module's events, which users name in log filters.
 const TARGET: &str = "flexlog_http::server";
 
@@ -200,6 +202,12 @@ pub async fn serve_port(listener: TcpListener, config: Config, handler: Handler,
     serve_with(listener, config, handler, Closing::default(), Slot::take_for_port, stopped).await;
 }
 
+/// What an open connection holds.
+enum Permit<S> {
+    Slot { _slot: S },
+    Spare { _permit: OwnedSemaphorePermit },
+}
+
 /// `take_slot` gets the number of open connections, and returns what a new one holds while it is open.
 async fn serve_with<S>(
     listener: TcpListener,
@@ -214,7 +222,9 @@ async fn serve_with<S>(
     let shutdown = watch::Sender::new(());
     let mut stopped = pin!(stopped);
     raise_backlog(&listener);
-    let take_slot = |open| if open < config.connections { take_slot(open) } else { None };
+    let take_slot =
+        |open| if open < config.connections { take_slot(open).map(|slot| Permit::Slot { _slot: slot }) } else { None };
+    let spares = Arc::new(Semaphore::new(SPARE_CONNECTIONS));
     let mut connections = Connections { tasks: JoinSet::new(), open: HashMap::new(), idle: Vec::new() };
     let mut waiting = None;
     let mut last_warning = None;
@@ -227,11 +237,14 @@ async fn serve_with<S>(
                 warn_of_limit(config, connections.open.len());
             }
             slot = connections.evict_one(config.evict_after);
+            if slot.is_none() && connections.open.len() < config.connections {
+                slot = Arc::clone(&spares).try_acquire_owned().ok().map(|permit| Permit::Spare { _permit: permit });
+            }
         }
         if let Some(slot) = slot
             && let Some((stream, peer)) = waiting.take()
         {
-            let connection = Connection::new(peer, shutdown.subscribe());
+            let connection = Connection::new(peer, matches!(slot, Permit::Spare { .. }), shutdown.subscribe());
             let task = connections.tasks.spawn(Arc::clone(&shared).run(stream, Arc::clone(&connection)));
             connections.open.insert(task.id(), (connection, task, slot));
         } else if config.when_full == WhenFull::Close {
@@ -383,7 +396,8 @@ impl Shared {
             Ok(()) => self.handler.call(Request::from_parts(head, body), Arc::clone(connection)).await,
             Err(refusal) => forbidden(&refusal),
         };
-        if self.is_full.load(Ordering::Relaxed) && response.status() != StatusCode::SWITCHING_PROTOCOLS {
+        let is_last = connection.is_spare() || self.is_full.load(Ordering::Relaxed);
+        if is_last && response.status() != StatusCode::SWITCHING_PROTOCOLS {
             response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
         }
         response

@@ -19,6 +19,15 @@ const MERGE_COST: u64 = 1 << 20;
 const MAX_RESTARTS: u8 = 3;
 /// The maximum number of counts that are remembered between their requests.
 const MAX_PAUSED: usize = 256;
+/// The maximum number of copies for frozen counts.
+const MAX_FROZEN: usize = 64;
+
+impl Count {
+    /// The number of trims of tags that it reflects, if it no longer starts over.
+    pub(super) fn frozen_at(&self) -> Option<u64> {
+        (self.restarts >= MAX_RESTARTS && self.goal == Goal::Tally).then_some(self.as_of)
+    }
+}
 
 /// The sum over the visible records in a range of numbers.
 #[derive(Clone, Debug)]
@@ -30,7 +39,7 @@ struct Chunk {
 }
 
 /// The chunks of one color, ascending and disjoint.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(super) struct Chunks(Vec<Chunk>);
 
 impl Chunks {
@@ -128,10 +137,14 @@ impl Chunks {
 /// The cached sums of each color that has been queried.
 #[derive(Debug, Default)]
 pub(crate) struct Tallies {
-    pub(super) colors: FxHashMap<Color, Chunks>,
+    colors: FxHashMap<Color, Chunks>,
     /// The number of trims of tags so far.
     pub(super) tag_trims: u64,
-    /// Counts that have started over, until their clients continue them.
+    /// How often any query has discarded outdated sums.
+    discards: u64,
+    /// The sums of frozen counts by [`Count::frozen_at`], the most recently used first.
+    frozen: VecDeque<((Color, u64), Chunks)>,
+    /// Unfinished counts, until their clients continue them.
     paused: VecDeque<(ConnId, Color, Count)>,
 }
 
@@ -143,9 +156,13 @@ impl Tallies {
 
     /// Discards the sums affected by a trim up to and including `upto`.
     pub(crate) fn trim(&mut self, color: Color, upto: SeqNum) {
-        self.discard(color, |chunk| {
+        let is_cut = |chunk: &Chunk| {
             chunk.numbers.end <= upto.above() || chunk.totals.tally.first.is_some_and(|(first, _)| first <= upto)
-        });
+        };
+        for (_, chunks) in self.frozen.iter_mut().filter(|(key, _)| key.0 == color) {
+            chunks.0.retain(|chunk| !is_cut(chunk));
+        }
+        self.discard(color, is_cut);
     }
 
     /// Outdates the sums affected by moving a tag's inclusive trim point from `before` to `upto`.
@@ -159,21 +176,44 @@ impl Tallies {
         self.tag_trims += 1;
     }
 
-    /// Discards the sums that are too old for a count.
+    /// Discards the sums that are too old for a count, and copies the rest once it is frozen.
     pub(super) fn refresh(&mut self, color: Color, count: &mut Count) {
-        if count.restarts < MAX_RESTARTS || count.goal != Goal::Tally {
+        if count.frozen_at().is_none() {
             count.as_of = self.tag_trims;
         }
+        let seen = count.discards.unwrap_or(self.discards);
         if self.discard(color, |chunk| chunk.valid_upto < count.as_of) {
-            count.restarts = count.restarts.saturating_add(1);
+            self.discards += 1;
+        }
+        count.restarts = count.restarts.saturating_add(u8::from(seen != self.discards));
+        count.discards = Some(self.discards);
+        if let Some(as_of) = count.frozen_at() {
+            let kept = self.copy_index(color, Some(as_of)).and_then(|at| self.frozen.remove(at));
+            let copy = kept.unwrap_or_else(|| ((color, as_of), self.colors.get(&color).cloned().unwrap_or_default()));
+            self.frozen.push_front(copy);
+            self.frozen.truncate(MAX_FROZEN);
         }
     }
 
+    fn copy_index(&self, color: Color, frozen_at: Option<u64>) -> Option<usize> {
+        let wanted = (color, frozen_at?);
+        self.frozen.iter().position(|(key, _)| *key == wanted)
+    }
+
+    /// The sums that a refreshed count reads.
+    pub(super) fn chunks(&self, color: Color, count: &Count) -> Option<&Chunks> {
+        self.copy_index(color, count.frozen_at()).map(|at| &self.frozen[at].1).or_else(|| self.colors.get(&color))
+    }
+
+    /// The sums that a count adds to: the shared ones, and its copy.
+    pub(super) fn targets(&mut self, color: Color, frozen_at: Option<u64>) -> impl Iterator<Item = &mut Chunks> {
+        let copy = self.copy_index(color, frozen_at).and_then(|at| self.frozen.get_mut(at));
+        std::iter::once(self.colors.entry(color).or_default()).chain(copy.map(|(_, chunks)| chunks))
+    }
+
     pub(super) fn pause(&mut self, conn: ConnId, color: Color, count: Count) {
-        if count.restarts > 0 {
-            self.paused.push_front((conn, color, count));
-            self.paused.truncate(MAX_PAUSED);
-        }
+        self.paused.push_front((conn, color, count));
+        self.paused.truncate(MAX_PAUSED);
     }
 
     /// The count that a request continues, if any.
@@ -247,6 +287,28 @@ mod tests {
             count(&mut tallies, 0..10, &record);
             tallies.trim_tag(COLOR, Some(n(3)), n(6));
             assert_eq!(count(&mut tallies, 0..10, &record), reads);
+        }
+    }
+
+    #[test]
+    fn a_count_ends_while_tags_are_trimmed_and_other_queries_discard_sums() {
+        let record = Record::with_tags(bytes::Bytes::from_static(b"x"), vec![Tag::new("t").unwrap()]).unwrap();
+        for records in [10, 100] {
+            let mut tallies = Tallies::default();
+            let mut long = Count::new(SeqNum::MAX, Goal::Tally);
+            for _ in 0..records + u64::from(MAX_RESTARTS) {
+                tallies.refresh(COLOR, &mut long);
+                let next = tallies.chunks(COLOR, &long).map_or(n(0), Chunks::end);
+                for chunks in tallies.targets(COLOR, long.frozen_at()) {
+                    chunks.add(next..next.above(), &vec![(next, record.clone())]);
+                }
+                tallies.trim_tag(COLOR, None, n(records));
+                tallies.refresh(COLOR, &mut Count::new(SeqNum::MAX, Goal::Latest));
+                assert!(tallies.colors.is_empty(), "a new query sees no outdated sum");
+            }
+            assert_eq!(tallies.chunks(COLOR, &long).unwrap().total().tally.records, records);
+            tallies.trim(COLOR, n(records));
+            assert_eq!(tallies.chunks(COLOR, &long).unwrap().total().tally.records, 0);
         }
     }
 

@@ -20,6 +20,7 @@ pub(super) enum State {
 /// A client's connection.
 pub struct Connection {
     peer: SocketAddr,
+    is_spare: bool,
     state: Mutex<State>,
     shutdown: watch::Receiver<()>,
 }
@@ -35,14 +36,21 @@ impl Drop for Busy {
 }
 
 impl Connection {
-    pub(super) fn new(peer: SocketAddr, shutdown: watch::Receiver<()>) -> Arc<Self> {
-        Arc::new(Self { peer, state: Mutex::new(State::Idle(Instant::now())), shutdown })
+    pub(super) fn new(peer: SocketAddr, is_spare: bool, shutdown: watch::Receiver<()>) -> Arc<Self> {
+        Arc::new(Self { peer, is_spare, state: Mutex::new(State::Idle(Instant::now())), shutdown })
     }
 
     /// The address of the client, or of its proxy.
     #[must_use]
     pub fn peer(&self) -> SocketAddr {
         self.peer
+    }
+
+    /// Whether it is beyond its port's share. It then serves one request, such as a probe, and must not stream.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_spare(&self) -> bool {
+        self.is_spare
     }
 
     pub(super) fn state(&self) -> State {
