@@ -121,7 +121,7 @@ pub type AppendOutcomes<A> = Vec<(A, Result<SeqNum, AppendFailure>)>;
 
 /// [`Outcomes`] with internal answers.
 #[doc(hidden)]
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct Completed<A, C, S> {
     /// Appends.
     pub appends: AppendOutcomes<A>,
@@ -153,10 +153,12 @@ const PING: RequestId = 0;
 pub(crate) const NEVER: Time = Time(u64::MAX);
 
 /// Allocates request ids and session nonces.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 struct Ids {
     last_request: RequestId,
     last_nonce: u128,
+    /// The source of the values that clones must not share.
+    entropy: Option<fn() -> Uuid>,
 }
 
 impl Ids {
@@ -165,15 +167,15 @@ impl Ids {
         self.last_request
     }
 
-    /// Nonces count up from the seed, whose 122 random bits prevent collisions between clients.
+    /// Without a source of entropy, nonces count up from the seed, whose 122 random bits prevent collisions.
     fn nonce(&mut self) -> Uuid {
         self.last_nonce = self.last_nonce.wrapping_add(1);
-        Uuid::from_u128(self.last_nonce)
+        self.entropy.map_or(Uuid::from_u128(self.last_nonce), |draw| draw())
     }
 }
 
 /// The originator of a call.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 enum Caller<C> {
     User(C),
     /// An internal lookup of this shard's location, which routing also learns from any other response.
@@ -189,11 +191,13 @@ enum Caller<C> {
 }
 
 /// The protocol state of one client.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct Core<A, C, S> {
     /// The caller's random seed for nonces and jitter.
     seed: Uuid,
     ids: Ids,
+    /// See [`Core::set_wall_time`].
+    wall_time: Time,
     routing: Routing,
     sessions: Sessions<A>,
     /// Whether a session was newly found to wait for a rate limit.
@@ -219,7 +223,8 @@ impl<A, C, S: Clone> Core<A, C, S> {
     pub fn new(seed: Uuid, seed_nodes: &[String]) -> Self {
         Self {
             seed,
-            ids: Ids { last_request: PING, last_nonce: seed.as_u128() },
+            ids: Ids { last_request: PING, last_nonce: seed.as_u128(), entropy: None },
+            wall_time: Time::default(),
             routing: Routing::new(seed, seed_nodes),
             sessions: Sessions::new(),
             has_new_delay: false,
@@ -240,6 +245,25 @@ impl<A, C, S: Clone> Core<A, C, S> {
     pub fn with_shard_connections(mut self) -> Self {
         self.routing.splits_shards = true;
         self
+    }
+
+    /// Draws each nonce and each decision's name from `entropy`, which must not repeat in a clone of the process.
+    pub(crate) fn with_entropy(mut self, entropy: fn() -> Uuid) -> Self {
+        self.ids.entropy = Some(entropy);
+        self
+    }
+
+    /// Makes the later nonces of a clone its own.
+    #[doc(hidden)]
+    pub fn reseed(&mut self, seed: Uuid) {
+        self.ids.last_nonce = seed.as_u128();
+    }
+
+    /// Sets the time of the next submissions, by a clock that also runs while the process is frozen. A session that was
+    /// not used for long is then replaced.
+    #[doc(hidden)]
+    pub fn set_wall_time(&mut self, time: Time) {
+        self.wall_time = time;
     }
 
     /// Records the locations of a color's shards, as reported by `node`. Appends and reads need them. [`Core::answer`]
@@ -336,6 +360,7 @@ impl<A, C, S: Clone> Core<A, C, S> {
     fn enqueue(&mut self, key: SessionKey, queued: Queued<A>) {
         let create = || Some(ShardSession::new(key.shard, self.routing.location(key.shard)?, self.seed));
         if let Some(session) = self.sessions.get_or_create(key, create) {
+            session.renew_if_idle(self.wall_time);
             session.submit(queued);
         }
     }
@@ -362,13 +387,21 @@ impl<A, C, S: Clone> Core<A, C, S> {
     /// Allocates a decision token in this shard's session. Returns `None` if no session is open: see
     /// [`Core::open_session`].
     pub fn decision(&mut self, shard: ShardId) -> Option<Token> {
-        self.sessions.get_mut(SessionKey::first(shard))?.decision()
+        self.decision_in(SessionKey::first(shard))
+    }
+
+    fn decision_in(&mut self, key: SessionKey) -> Option<Token> {
+        let session = self.sessions.get_mut(key)?;
+        session.renew_if_idle(self.wall_time);
+        let token = session.decision()?;
+        // Clones share the session's counter. A seq is from 1 to 2^63 - 1.
+        Some(self.ids.entropy.map_or(token, |draw| Token { seq: draw().as_u64_pair().1 >> 1, ..token }))
     }
 
     /// Like [`Core::decision`], for an atomic append whose first part goes to `color`.
     pub(crate) fn decision_for(&mut self, shard: ShardId, color: Color) -> Option<Token> {
         let key = self.sessions.for_decision(shard, color);
-        self.sessions.get_mut(key)?.decision().or_else(|| self.decision(shard))
+        self.decision_in(key).or_else(|| self.decision(shard))
     }
 
     /// Opens a session at this shard if there is none. It completes like an append, but its number is meaningless. As
@@ -505,7 +538,7 @@ impl<A, C, S: Clone> Core<A, C, S> {
                 for run in &appended.runs {
                     if let Some(session) = self.sessions.of_token(run.token) {
                         session.appended(now, &appended, run);
-                        session.wake(&mut self.routing);
+                        session.advance(&mut self.ids, &mut self.routing);
                     }
                 }
                 if let Some(run) = appended.runs.first() {
@@ -519,6 +552,18 @@ impl<A, C, S: Clone> Core<A, C, S> {
                 self.screen_refusal(now, token, why);
                 if let Some(session) = self.sessions.of_token(token) {
                     session.refused(now, token, member, why);
+                    session.advance(&mut self.ids, &mut self.routing);
+                }
+            }
+            Answer::SessionShared { token, member, .. } => {
+                if let Some(session) = self.sessions.of_token(token) {
+                    session.on_shared(now, token, member);
+                    session.advance(&mut self.ids, &mut self.routing);
+                }
+            }
+            Answer::NotStored { token, member } => {
+                if let Some(session) = self.sessions.of_token(token) {
+                    session.on_not_stored(now, token, member);
                     session.advance(&mut self.ids, &mut self.routing);
                 }
             }
@@ -725,6 +770,8 @@ fn id_of(answer: &Answer) -> Option<RequestId> {
     match answer {
         Answer::Appended(_)
         | Answer::AppendRefused { .. }
+        | Answer::SessionShared { .. }
+        | Answer::NotStored { .. }
         | Answer::Closing { .. }
         | Answer::Staged(_)
         | Answer::AppendNotice(_) => None,

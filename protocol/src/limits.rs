@@ -45,7 +45,7 @@ pub const MAX_FRAME_BYTES: usize = 8 << 20;
 /// The token window (W): the most tokens that a session may have open at once.
 pub const TOKEN_WINDOW: u64 = 4096;
 /// The most sessions of a shard.
-pub const MAX_SESSIONS: usize = 1024;
+pub const MAX_SESSIONS: usize = 65_536;
 /// The most bytes of records that a replica holds staged: 64 MiB.
 pub const MAX_STAGED_BYTES: u64 = 64 << 20;
 /// The most tokens that a replica holds staged.
@@ -63,7 +63,7 @@ pub const MAX_OUTBOUND_BYTES: usize = 4 << 20;
 pub const MAX_CREDIT_BYTES: u64 = 4 << 20;
 /// Idle time after which the leader closes a session, in microseconds: 15 minutes.
 pub const SESSION_IDLE_MICROS: u64 = 15 * 60 * 1_000_000;
-/// Idle time after which the leader may close a session to make room for another, in microseconds: 1 minute.
+/// Idle time after which the leader closes a session of a shard that has many, in microseconds: 1 minute.
 pub const SESSION_SPARE_MICROS: u64 = 60 * 1_000_000;
 /// How long the leader waits for the last members to report a token before it tells them to pull it, in microseconds:
 /// 50 ms.

@@ -168,6 +168,12 @@ pub trait Sender<M>: Send {
     /// Every error is final for the connection, as for [`Sender::send`].
     async fn finish(&mut self) -> Result<(), NetError>;
 
+    /// Whether the kernel delivers what was sent even if this process exits.
+    #[doc(hidden)]
+    fn is_kernel_buffered(&self) -> bool {
+        false
+    }
+
     /// The capabilities that both sides have.
     #[doc(hidden)]
     fn capabilities(&self) -> Capabilities {

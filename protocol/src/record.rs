@@ -542,6 +542,14 @@ impl Append {
         self.digest
     }
 
+    /// A hash of the records' times, or 0 if none has one. It distinguishes clones that append equal records.
+    #[doc(hidden)]
+    #[must_use]
+    #[inline]
+    pub fn stamp(&self) -> u64 {
+        self.records.iter().fold(0, |hash, record| mix_word(hash, UnixNanos::to_raw(record.attributes().time)))
+    }
+
     /// The encoded size of all records, in bytes.
     #[must_use]
     #[inline]

@@ -1,33 +1,39 @@
 //! Appending clients: opens their sessions, stages their appends and acknowledges them with their numbers.
 
+mod acknowledgements;
+mod connections;
+mod openings;
+mod retries;
+
 use std::sync::Arc;
 
-use flexlog_protocol::api::{AppendRefusal, AppendRequest, Appended, Failure};
-use flexlog_protocol::entry::push_assign;
-use flexlog_protocol::internal::{Answer, ToLeader};
+use flexlog_protocol::api::{AppendRefusal, AppendRequest};
+use flexlog_protocol::internal::Answer;
 use flexlog_protocol::media::Room;
 use flexlog_protocol::transfer::{Phase, Placement};
-use flexlog_protocol::{Append, Assign, Guard, Lsn, SessionId, Token, View, limits};
+use flexlog_protocol::{Append, Guard, SessionId, Token, limits};
 use rustc_hash::FxHashMap;
-use uuid::Uuid;
 
 use crate::forgotten::Forgotten;
-use crate::io::{Caller, Io};
+use crate::io::Io;
 use crate::message::{ConnId, Persist};
 use crate::phases::Phases;
-use crate::session::{Lookup, Marked, Refusals, Session, Slot, SlotState};
+use crate::session::{Lookup, Refusals, Session, Slot};
 use crate::session_table::{SessionTable, Usage, is_overtaken};
-use crate::state::{State, runs_of};
-use crate::tags::{Outcome, Tags};
+use crate::state::State;
+use crate::tags::Tags;
 use crate::writes::Write;
+pub(crate) use acknowledgements::Acknowledgements;
+use connections::Connections;
+use openings::Openings;
+use retries::{Retries, Unverified};
 
 /// The connections of appending clients: opens their sessions, stages their appends and acknowledges them.
 #[derive(Debug, Default)]
 pub(crate) struct Appenders {
-    /// The connection that receives each session's answers.
-    connections: FxHashMap<SessionId, ConnId>,
-    /// Clients that wait for a session.
-    opening: FxHashMap<Uuid, Vec<Caller>>,
+    connections: Connections,
+    pub(crate) openings: Openings,
+    unverified: Unverified,
     /// Appends that were refused while their session was not known here.
     early_refusals: FxHashMap<SessionId, Refusals>,
     pub(crate) forgotten: Forgotten,
@@ -36,130 +42,45 @@ pub(crate) struct Appenders {
     pub(crate) max_staged_bytes: u64,
 }
 
-/// The retried appends of a request, which already have numbers.
-#[derive(Default)]
-pub(crate) struct Retries {
-    settled: Vec<Assign>,
-    /// Uncommitted runs, each with the lsn of its entry, which is persisted here.
-    unsettled: Vec<(Lsn, Assign)>,
-}
-
-impl Retries {
-    pub(crate) fn answer(self, to: ConnId, state: &State, io: &mut Io) {
-        if let Some(view) = state.log.view().filter(|_| !self.settled.is_empty()) {
-            send_appended(to, view.clone(), true, self.settled, &state.sessions, io);
-        }
-        for (lsn, run) in self.unsettled {
-            if let Some(view) = state.log.view_at(lsn) {
-                send_appended(to, view.clone(), false, vec![run], &state.sessions, io);
-            }
-        }
-    }
-}
-
-/// The numbers assigned by entries that became durable together, batched into one answer per client and view.
-#[derive(Default)]
-pub(crate) struct Acknowledgements(Vec<(ConnId, View, Vec<Assign>)>);
-
-impl Acknowledgements {
-    /// Adds the entry at `lsn`, which is persisted here with its records.
-    pub(crate) fn add(&mut self, lsn: Lsn, appenders: &Appenders, state: &State) {
-        let runs = state.log.uncommitted_at(lsn).map(|entry| runs_of(entry)).unwrap_or_default();
-        let Some(view) = runs.first().and_then(|_| state.log.view_at(lsn)) else { return };
-        for run in runs {
-            let Some(to) = appenders.connections.get(&run.token.session) else { continue };
-            match self.0.iter_mut().rfind(|(conn, of, _)| conn == to && of == view) {
-                Some((.., runs)) => push_assign(runs, *run),
-                None => self.0.push((*to, view.clone(), vec![*run])),
-            }
-        }
-    }
-
-    pub(crate) fn send(self, sessions: &SessionTable, io: &mut Io) {
-        for (to, view, runs) in self.0 {
-            send_appended(to, view, false, runs, sessions, io);
-        }
-    }
-}
-
-/// Tells a client the numbers of its appends, and which of them are void.
-fn send_appended(to: ConnId, view: View, settled: bool, runs: Vec<Assign>, sessions: &SessionTable, io: &mut Io) {
-    let mut voids = Vec::new();
-    for run in &runs {
-        let Some(session) = sessions.open.get(&run.token.session).filter(|it| it.has_marks()) else { continue };
-        for (token, _) in run.each() {
-            if let Some(Marked { outcome: Some(Outcome::Void(actual)), .. }) = session.marked(token.seq) {
-                voids.push((token, *actual));
-            }
-        }
-    }
-    voids.sort_unstable();
-    voids.dedup();
-    io.answer(to, Answer::Appended(Appended { members: vec![io.id], view, settled, runs, voids }));
-}
-
 impl Appenders {
     pub(crate) fn new() -> Self {
         Self { max_staged_bytes: limits::MAX_STAGED_BYTES, ..Self::default() }
     }
 
-    pub(crate) fn open_session(&mut self, caller: Caller, nonce: Uuid, state: &State, io: &mut Io) {
-        if let Some(session) = state.sessions.by_nonce(nonce).filter(|session| session.lsn <= state.log.commit()) {
-            return io.answer(caller.0, Answer::SessionOpened { id: caller.1, session });
-        }
-        if self.opening.values().map(Vec::len).sum::<usize>() >= limits::MAX_SESSIONS {
-            return io.fail(caller, Failure::TooManySessions);
-        }
-        let waiting = self.opening.entry(nonce).or_default();
-        if waiting.is_empty() {
-            io.send_leader(ToLeader::OpenSession { nonce });
-        }
-        if !waiting.contains(&caller) {
-            waiting.push(caller);
-        }
-    }
-
-    /// Resends the requests for the sessions that an earlier leader did not open.
-    pub(crate) fn resend(&self, io: &mut Io) {
-        for nonce in self.opening.keys() {
-            io.send_leader(ToLeader::OpenSession { nonce: *nonce });
-        }
-    }
-
-    /// Answers the clients that wait for a session of this nonce.
-    pub(crate) fn finish_opening(&mut self, nonce: Uuid, result: &Result<SessionId, Failure>, io: &mut Io) {
-        for (to, id) in self.opening.remove(&nonce).unwrap_or_default() {
-            match result.clone() {
-                Ok(session) => io.answer(to, Answer::SessionOpened { id, session }),
-                Err(why) => io.fail((to, id), why),
-            }
-        }
-    }
-
-    /// Forgets all clients that wait for a session, and returns them in order.
-    pub(crate) fn take_opening(&mut self) -> Vec<Caller> {
-        let mut callers: Vec<_> = self.opening.drain().flat_map(|(_, waiting)| waiting).collect();
-        callers.sort_unstable();
-        callers
+    /// The connection that waits for this append, if it is still open.
+    fn sender_of(&self, token: Token, slot: Slot) -> Option<ConnId> {
+        self.connections.of(token.session).find(|conn| slot.sender == Some(*conn))
     }
 
     /// Handles a closed session. Its `dropped` appends raced with the closing entry, and would wait until their
-    /// deadline unless they are refused.
-    pub(crate) fn on_session_closed(&mut self, id: SessionId, dropped: &[Token], io: &mut Io) {
-        dropped.iter().for_each(|token| self.refuse(*token, AppendRefusal::SessionExpired, io));
-        self.connections.remove(&id);
+    /// deadline unless they are refused. Without `is_final`, entries that this log lacks may have numbered them.
+    pub(crate) fn on_session_closed(&mut self, id: SessionId, dropped: &[(Token, Slot)], is_final: bool, io: &mut Io) {
+        for &(token, slot) in dropped {
+            match self.sender_of(token, slot) {
+                Some(to) if is_final => io.answer(to, Answer::NotStored { token, member: io.id }),
+                Some(to) => io.refuse(to, token, AppendRefusal::SessionExpired),
+                None => {}
+            }
+        }
+        self.connections.remove_session(id);
+        self.early_refusals.remove(&id);
+    }
+
+    /// Handles an append that was dropped because an entry numbers a clone's under its token.
+    pub(crate) fn on_replaced(&self, token: Token, slot: Slot, sessions: &mut SessionTable, io: &mut Io) {
+        sessions.request_close(token.session, io);
+        if let Some(to) = self.sender_of(token, slot) {
+            io.answer(to, Answer::SessionShared { token, member: io.id, why: AppendRefusal::Conflict });
+        }
     }
 
     pub(crate) fn disconnect(&mut self, conn: ConnId) {
-        self.connections.retain(|_, other| *other != conn);
-        self.opening.retain(|_, waiting| {
-            waiting.retain(|(other, _)| *other != conn);
-            !waiting.is_empty()
-        });
+        self.connections.disconnect(conn);
+        self.openings.disconnect(conn);
     }
 
     /// Stages the new appends of a request, and refuses those that cannot be staged. Returns `None` if its session is
-    /// not open here.
+    /// not known here.
     pub(crate) fn append(
         &mut self,
         from: ConnId,
@@ -167,20 +88,20 @@ impl Appenders {
         state: &mut State,
         io: &mut Io,
     ) -> Option<Retries> {
+        if request.shard != io.shard {
+            return None;
+        }
         let State { log, sessions: SessionTable { open, usage, .. }, colors, tags, phases, .. } = state;
         let is_conditional = request.appends.iter().any(|append| append.guard().is_some());
         let holes_fit = !is_conditional || colors.has_space_for_holes();
-        let session = open.get_mut(&request.session).filter(|_| request.shard == io.shard)?;
+        let Some(session) = open.get_mut(&request.session) else { return self.on_closed(from, request, state, io) };
         if let Some(refusals) = self.early_refusals.remove(&request.session) {
             session.adopt_refusals(refusals);
         }
-        // A request on the client's old connection may arrive after one on its new connection.
-        let newest = self.connections.entry(request.session).or_insert(from);
-        *newest = from.max(*newest);
-        session.forget_below(request.low);
-        let mut retries = Retries::default();
+        self.connections.insert(request.session, from);
+        session.forget_below(request.low, Some(from));
+        let mut retries = Retries::new(from, false);
         let mut admitted = Vec::new();
-        let is_stopped = io.is_stopped();
         // Computed at most once, and only if an append arrives out of order.
         let mut numbered = None;
         for append in &request.appends {
@@ -192,37 +113,36 @@ impl Appenders {
                 && is_overtaken(numbered.get_or_insert_with(|| session.numbered()), append.color(), token.seq);
             let is_dropped =
                 phases.committed(append.color()) == Phase::Dropped || self.forgotten.contains(append.color());
-            let mut refuse = |why| io.refuse(from, token, why);
+            // A clone's append must not be numbered before its earlier ones, which will move to another session.
+            let may_be_clone =
+                session.is_closing || Some(request.low) <= session.last_too_old || self.unverified.has(token.session);
             match lookup {
                 // The append has no number, and will never get one.
-                Lookup::Free | Lookup::Known(_) if !is_numbered && is_dropped => refuse(AppendRefusal::NoSuchColor),
-                _ if is_late => refuse(AppendRefusal::TooOld),
-                Lookup::TooOld => refuse(AppendRefusal::TooOld),
-                Lookup::WindowFull => refuse(AppendRefusal::WindowFull),
-                // The digest of an append that was numbered before a restart is unknown (0).
-                Lookup::Known(slot) if slot.digest != 0 && slot.digest != append.digest() => {
-                    refuse(AppendRefusal::Conflict);
+                Lookup::Free | Lookup::Known(_) if !is_numbered && is_dropped => {
+                    io.refuse(from, token, AppendRefusal::NoSuchColor)
                 }
-                Lookup::Known(Slot { state: SlotState::Assigned(first, lsn), color, records, .. }) => {
-                    let run = Assign::one(token, color, first, records);
-                    if lsn <= log.commit() {
-                        push_assign(&mut retries.settled, run);
-                    } else if lsn <= log.persisted() {
-                        retries.unsettled.push((lsn, run));
-                    }
+                Lookup::TooOld => {
+                    session.last_too_old = session.last_too_old.max(Some(token.seq));
+                    io.answer(from, Answer::SessionShared { token, member: io.id, why: AppendRefusal::TooOld });
                 }
-                // A write that was in flight when the store failed will never become durable.
-                Lookup::Free | Lookup::Known(Slot { state: SlotState::Staging | SlotState::Buffered, .. })
-                    if is_stopped =>
-                {
-                    refuse(AppendRefusal::StorageFailed);
+                _ if is_late => {
+                    io.answer(from, Answer::SessionShared { token, member: io.id, why: AppendRefusal::TooOld })
                 }
-                Lookup::Known(_) => {}
-                Lookup::Free => match self.admit(append, session, usage, tags, phases, holes_fit) {
+                Lookup::WindowFull => io.refuse(from, token, AppendRefusal::WindowFull),
+                Lookup::Known(_) => self.on_known(append, session, &mut retries, log, io),
+                Lookup::Free if io.is_stopped() => io.refuse(from, token, AppendRefusal::StorageFailed),
+                Lookup::Free if may_be_clone => {
+                    io.refuse(from, token, session.refuse(append.color(), token.seq, AppendRefusal::NotReady))
+                }
+                Lookup::Free => match self.admit((from, append), session, usage, tags, phases, holes_fit) {
                     Ok(()) => admitted.push(append),
-                    Err(why) => refuse(why),
+                    Err(why) => io.refuse(from, token, why),
                 },
             }
+        }
+        // The leader that was asked before may be gone.
+        if session.is_closing {
+            state.sessions.request_close(request.session, io);
         }
         for append in admitted {
             io.watch(colors, append.color());
@@ -234,7 +154,7 @@ impl Appenders {
     /// Adds a new append to its session, if the limits allow it.
     fn admit(
         &self,
-        append: &Append,
+        (from, append): (ConnId, &Append),
         session: &mut Session,
         usage: &mut Usage,
         tags: &Tags,
@@ -258,7 +178,7 @@ impl Appenders {
             }
         }
         let marks = append.marks();
-        let slot = Slot::staging(append);
+        let slot = Slot { sender: Some(from), ..Slot::staging(append) };
         if !tags.has_slots_for(color, &marks) {
             return Err(AppendRefusal::TagsFull);
         }
@@ -298,9 +218,9 @@ impl Appenders {
     }
 
     /// Refuses an append that had been admitted, if its client is connected.
-    pub(crate) fn refuse(&self, token: Token, why: AppendRefusal, io: &mut Io) {
-        if let Some(to) = self.connections.get(&token.session) {
-            io.refuse(*to, token, why);
+    pub(crate) fn refuse(&self, token: Token, slot: Slot, why: AppendRefusal, io: &mut Io) {
+        if let Some(to) = self.sender_of(token, slot) {
+            io.refuse(to, token, why);
         }
     }
 
@@ -309,30 +229,8 @@ impl Appenders {
         io.writes.ignore_last(Write::Stage(token));
         // The session's later appends are refused for the same reason.
         let why = self.space_refusal().unwrap_or(AppendRefusal::Full);
-        sessions.unstage(token, why);
-        self.refuse(token, why, io);
-    }
-
-    /// Tells a client that the numbers of one append are committed.
-    pub(crate) fn acknowledge_settled(&self, run: Assign, view: &View, sessions: &SessionTable, io: &mut Io) {
-        if let Some(to) = self.connections.get(&run.token.session) {
-            send_appended(*to, view.clone(), true, vec![run], sessions, io);
-        }
-    }
-
-    /// Resends all settled numbers that clients may still wait for, once a new view has committed. Appends of older
-    /// views are settled now, and a member of such a view may have left without answering.
-    pub(crate) fn acknowledge_all_settled(&self, view: &View, state: &State, io: &mut Io) {
-        for (id, to) in &self.connections {
-            let Some(session) = state.sessions.open.get(id) else { continue };
-            let mut runs = Vec::new();
-            for (seq, first, _, slot) in session.settled(state.log.commit()) {
-                let token = Token { shard: io.shard, session: *id, seq };
-                push_assign(&mut runs, Assign::one(token, slot.color, first, slot.records));
-            }
-            if !runs.is_empty() {
-                send_appended(*to, view.clone(), true, runs, &state.sessions, io);
-            }
+        if let Some(slot) = sessions.unstage(token, why) {
+            self.refuse(token, slot, why, io);
         }
     }
 }

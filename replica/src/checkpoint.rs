@@ -20,7 +20,7 @@ use crate::decisions::{Decisions, Undecided};
 use crate::log::ShardLog;
 use crate::message::RestoreError;
 use crate::phases::Phases;
-use crate::session::{LatestAppend, Marked, Session, Slot, SlotState};
+use crate::session::{Identity, LatestAppend, Marked, Session, Slot, SlotState};
 use crate::session_table::SessionTable;
 use crate::state::State;
 use crate::tags::{Outcome, Tags};
@@ -122,6 +122,12 @@ struct SessionBytes {
     /// The seq, color and last number of the most recently numbered append, if any.
     #[prost(uint64, repeated, tag = "6")]
     latest: Vec<u64>,
+    /// `base` minus [`Session::unknown_below`].
+    #[prost(uint64, tag = "7")]
+    known: u64,
+    /// See [`Session::recovered_promises`].
+    #[prost(uint64, repeated, tag = "8")]
+    promised: Vec<u64>,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -140,6 +146,8 @@ struct AnswerBytes {
     lsn: u64,
     #[prost(message, optional, tag = "7")]
     condition: Option<ConditionBytes>,
+    #[prost(fixed64, tag = "8")]
+    stamp: u64,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -211,16 +219,20 @@ fn encode_session(id: SessionId, session: &Session, commit: Lsn) -> SessionBytes
         seq,
         color: slot.color.0,
         records: slot.records,
-        digest: slot.digest,
+        digest: slot.identity.digest,
+        stamp: slot.identity.stamp,
         first: first.to_raw(),
         lsn: lsn.0,
         condition: session.marked(seq).and_then(encode_condition),
     });
+    let abandoned = session.slots().take_while(|(seq, _)| *seq < session.base());
     SessionBytes {
         epoch: id.epoch.0,
         lsn: id.lsn.0,
         nonce: session.nonce.as_bytes().to_vec(),
         base: session.base(),
+        promised: abandoned.filter(|(_, slot)| slot.is_promised).map(|(seq, _)| seq).collect(),
+        known: session.base().saturating_sub(session.unknown_below),
         answers: answers.collect(),
         latest: session.latest(commit).map_or_else(Vec::new, |it| vec![it.seq, it.color.0, it.last.to_raw()]),
     }
@@ -313,7 +325,9 @@ fn from_parts(upto: Lsn, state: StateBytes, tags: Tags) -> Result<State, Restore
     for bytes in state.sessions {
         let nonce = Uuid::from_slice(&bytes.nonce).map_err(|error| RestoreError(error.to_string()))?;
         let mut session = Session::new(nonce);
-        session.forget_below(bytes.base);
+        session.forget_below(bytes.base, None);
+        session.recovered_promises = bytes.promised.into();
+        session.unknown_below = bytes.base.saturating_sub(bytes.known);
         if let [seq, color, last] = bytes.latest[..] {
             session.set_latest(upto, LatestAppend { seq, color: Color(color), last: SeqNum::from_raw(last) }, upto);
         }
@@ -321,8 +335,8 @@ fn from_parts(upto: Lsn, state: StateBytes, tags: Tags) -> Result<State, Restore
             let state = SlotState::Assigned(SeqNum::from_raw(answer.first), Lsn(answer.lsn));
             let color = Color(answer.color);
             let records = answer.records;
-            let digest = answer.digest;
-            session.put(answer.seq, Slot { color, records, digest, bytes: 0, merged: 0, state });
+            let identity = Identity { digest: answer.digest, stamp: answer.stamp };
+            session.put(answer.seq, Slot::recovered(color, records, identity, state));
             if let Some((condition, outcome)) = answer.condition.map(decode_condition).transpose()? {
                 session.mark(answer.seq, Marks { condition: Some(condition), tags: Vec::new() });
                 session.set_outcome(answer.seq, Some(outcome));

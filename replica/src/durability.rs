@@ -2,20 +2,18 @@
 //!
 //! A report only states this member's state; the client draws the conclusion once all members have reported (I14).
 //! Reports are optional, since the number supersedes them, so one that cannot be sent at once is dropped. None is sent
-//! once its color is closing: the leader may have learned of the append too late to number it.
+//! once its color or session is closing: the leader may have learned of the append too late to number it.
 
 use std::collections::BTreeSet;
 
 use flexlog_protocol::api::{StagedQuery, StagedReport};
-use flexlog_protocol::peer::Staged;
 use flexlog_protocol::{SessionId, Token, View};
 use rustc_hash::FxHashMap;
 
 use crate::internal::Output;
 use crate::io::Io;
 use crate::message::ConnId;
-use crate::phases::Phases;
-use crate::session::{Lookup, Slot, SlotState};
+use crate::session::{Lookup, Session, Slot, SlotState};
 use crate::state::State;
 
 /// Queried appends that are not staged yet, by session: the newest connection that asked, and at most a window of seqs.
@@ -42,7 +40,7 @@ impl StagedQueries {
         let mut staged = Vec::new();
         for seq in query.seqs {
             match session.lookup(seq) {
-                Lookup::Known(slot) if !state.phases.is_open(slot.color) => {}
+                Lookup::Known(slot) if !may_report(from, session, slot, state) => {}
                 Lookup::Known(Slot { state: SlotState::Staged, .. }) => staged.push(seq),
                 Lookup::Known(Slot { state: SlotState::Buffered, .. }) => {
                     awaited.insert(seq);
@@ -59,12 +57,14 @@ impl StagedQueries {
     }
 
     /// Reports those of the newly staged appends that a client has queried.
-    pub(crate) fn on_staged(&mut self, staged: &[Staged], phases: &Phases, view: Option<&View>, io: &mut Io) {
-        for of_session in staged.chunk_by(|one, next| one.token.session == next.token.session) {
-            let session = of_session[0].token.session;
-            let Some((to, awaited)) = self.0.get_mut(&session) else { continue };
-            let asked = of_session.iter().filter(|staged| awaited.remove(&staged.token.seq));
-            let seqs = asked.filter(|staged| phases.is_open(staged.color)).map(|staged| staged.token.seq);
+    pub(crate) fn on_staged(&mut self, staged: &[Token], state: &State, view: Option<&View>, io: &mut Io) {
+        for of_session in staged.chunk_by(|one, next| one.session == next.session) {
+            let session = of_session[0].session;
+            let Some(((to, awaited), open)) = self.0.get_mut(&session).zip(state.sessions.open.get(&session)) else {
+                continue;
+            };
+            let asked = of_session.iter().map(|token| token.seq).filter(|seq| awaited.remove(seq));
+            let seqs = asked.filter(|seq| open.get(*seq).is_some_and(|slot| may_report(*to, open, slot, state)));
             report(*to, session, seqs.collect(), view, io);
             if awaited.is_empty() {
                 self.0.remove(&session);
@@ -79,6 +79,10 @@ impl StagedQueries {
     pub(crate) fn disconnect(&mut self, conn: ConnId) {
         self.0.retain(|_, (other, _)| *other != conn);
     }
+}
+
+fn may_report(to: ConnId, session: &Session, slot: Slot, state: &State) -> bool {
+    slot.sender == Some(to) && !session.is_closing && state.phases.is_open(slot.color)
 }
 
 /// Tells a client that these appends are staged here. Sends nothing if `view` is `None`.

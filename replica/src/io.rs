@@ -66,6 +66,9 @@ pub(crate) struct Io {
     pub(crate) budget: Option<Budget>,
     /// `None` until the current leader has shown that it supports the fast path. Appends are then synced at once.
     pub(crate) reporting: Option<Reporting>,
+    /// The newest leader that has asked for digests with times, and whether the leader of the seal has.
+    pub(crate) leader_with_times: Option<Incarnation>,
+    pub(crate) compares_times: bool,
     /// The reason why writes have stopped. The replica keeps its role and leader, and still serves settled records.
     stopped: Option<String>,
     last_fetch: u64,
@@ -116,6 +119,12 @@ impl Io {
     }
 
     pub(crate) fn persist(&mut self, what: Persist) {
+        let is_urgent = !matches!(what, Persist::Stage(_));
+        self.persist_with(what, is_urgent);
+    }
+
+    /// On the fast path, a write that is not urgent shares the sync of a later one.
+    pub(crate) fn persist_with(&mut self, what: Persist, is_urgent: bool) {
         let write = match &what {
             Persist::Stage(append) => Write::Stage(append.token()),
             Persist::Entry(entry) => Write::Entry(entry.lsn),
@@ -124,7 +133,7 @@ impl Io {
             Persist::Truncate { .. } | Persist::Repair { .. } | Persist::Commit(_) => Write::Other,
             Persist::Checkpoint { upto, .. } => Write::Checkpoint(*upto),
         };
-        if self.reporting.is_some() && matches!(write, Write::Stage(_)) {
+        if self.reporting.is_some() && !is_urgent {
             self.writes.push_deferred(self.now, write);
         } else {
             self.writes.push_urgent(write);

@@ -76,6 +76,12 @@ impl ShardLog {
         theirs.iter().filter_map(common).max().unwrap_or_default()
     }
 
+    /// Whether the committed log proves that it never had the entry at `lsn` of this epoch.
+    pub(crate) fn excludes(&self, epoch: Epoch, lsn: Lsn) -> bool {
+        let run = self.runs.iter().rfind(|(of, _)| *of <= epoch);
+        epoch < self.commit_epoch && run.is_some_and(|(of, last)| *of < epoch || *last < lsn)
+    }
+
     /// Removes the entries above `upto`, which is not below commit, and returns them.
     pub(crate) fn truncate(&mut self, upto: Lsn) -> Vec<Arc<Entry>> {
         let kept_count = self.uncommitted.partition_point(|entry| entry.lsn <= upto);

@@ -19,10 +19,10 @@ use flexlog_protocol::api::{AppendRefusal, AppendRequest, Failure, RequestId, Sp
 use flexlog_protocol::internal::{AuxRequest, PeerMessage, Request, ToLeader};
 use flexlog_protocol::media::Recovered;
 use flexlog_protocol::transfer::{Ask, Command, Phase};
-use flexlog_protocol::{Color, Epoch, Lsn, ReplicaId, SeqNum, ShardId, Time, View, limits};
+use flexlog_protocol::{Color, Epoch, Lsn, ReplicaId, SeqNum, ShardId, Time, Token, View, limits};
 
 use crate::appenders::Appenders;
-use crate::catch_up::donor::{CopyRequest, Donor, PeerFetch};
+use crate::catch_up::donor::{CopyRequest, Donor, PeerFetch, PullRequest};
 use crate::catch_up::learner::Learner;
 use crate::catch_up::pull::{Puller, Unavailable};
 use crate::catch_up::snapshots::SnapshotRequest;
@@ -111,7 +111,7 @@ impl Replica {
     /// many again, until no member had space for those of the others.
     #[doc(hidden)]
     pub fn count_recovered(&mut self, append: &flexlog_protocol::Append) {
-        self.state.sessions.set_staged_bytes(append.token(), append.encoded_len() as u32);
+        self.state.sessions.describe_staged(append);
     }
 
     /// Limits the bytes of staged client appends to `bytes`, or to [`limits::MAX_STAGED_BYTES`] if that is less.
@@ -262,12 +262,12 @@ Input::JournalReady { is_damaged } => self.on_journal_ready(is_damaged),
             Request::OpenSession { id, shard, .. } if shard != self.io.shard => {
                 self.io.fail((from, id), Failure::NoSuchShard(shard));
             }
-            Request::OpenSession { id, nonce, .. } => {
-                self.appenders.open_session((from, id), nonce, &self.state, &mut self.io);
+            Request::OpenSession { id, nonce, early, .. } => {
+                self.appenders.openings.request((from, id), nonce, early, &self.state, &mut self.io);
             }
             Request::CloseSession { shard, session } => {
-                if shard == self.io.shard && self.state.sessions.open.contains_key(&session) {
-                    self.io.send_leader(ToLeader::CloseSession { session });
+                if shard == self.io.shard {
+                    self.state.sessions.request_close(session, &mut self.io);
                 }
             }
             Request::Read { id, color, number, wait_micros } => {
@@ -344,7 +344,7 @@ Input::JournalReady { is_damaged } => self.on_journal_ready(is_damaged),
     fn on_append(&mut self, from: ConnId, request: &AppendRequest) {
         let is_learning = self.is_learning();
         let may_lack_session = self.may_lack_session(request);
-        let Self { appenders, puller, state, io, .. } = self;
+        let Self { appenders, puller, donor, state, io, .. } = self;
         // A learner's sessions are out of date. The client retries until this replica is a member.
         if is_learning {
             return appenders.refuse_early(from, request, io);
@@ -355,8 +355,9 @@ Input::JournalReady { is_damaged } => self.on_journal_ready(is_damaged),
                 if state.sessions.usage.tokens > staged_before {
                     puller.on_sent_by_client(request.session);
                 }
+                retries.to_read.iter().for_each(|token| donor.read_numbered(io.id, *token, state, io));
                 puller.unblock(state, io);
-                retries.answer(from, state, io);
+                retries.answer(state, io);
             }
             None if may_lack_session => appenders.refuse_early(from, request, io),
             None => request.appends.iter().for_each(|it| io.refuse(from, it.token(), AppendRefusal::SessionExpired)),
@@ -374,6 +375,7 @@ Input::JournalReady { is_damaged } => self.on_journal_ready(is_damaged),
         if query.shard == self.io.shard {
             let session = query.session;
             let is_current = self.is_current_member();
+            query.seqs.iter().for_each(|&seq| self.state.sessions.promise(Token { shard: query.shard, session, seq }));
             let staged = self.staged_queries.on_query(from, query, &self.state, &mut self.io);
             durability::report(from, session, staged, self.state.log.view().filter(|_| is_current), &mut self.io);
         }
@@ -417,7 +419,7 @@ Input::JournalReady { is_damaged } => self.on_journal_ready(is_damaged),
             PeerMessage::Copied { copy, color, records, covered, condition } => match CopyPurpose::of(copy) {
                 CopyPurpose::Pull => match puller.on_copied((color, covered), records, condition, state, io) {
                     Ok(None) => {}
-                    Ok(Some(replaced)) => self.appenders.refuse(replaced, AppendRefusal::Conflict, io),
+                    Ok(Some((token, slot))) => self.appenders.on_replaced(token, slot, &mut state.sessions, io),
                     Err(Unavailable) => self.on_pull_unavailable(peer),
                 },
                 CopyPurpose::CatchUp => self.step_learner(|learner, io| {
@@ -449,9 +451,9 @@ Input::JournalReady { is_damaged } => self.on_journal_ready(is_damaged),
         };
         match (self.donor.finish_fetch(fetch), result) {
             (Some(PeerFetch::Copy(request)), result) => self.repair().on_fetched(fetch, Read::Peer(request), result),
-            (Some(PeerFetch::Pull(request)), Ok(records)) => request.answer(Some(records), &mut self.io),
+            (Some(PeerFetch::Pull(request)), Ok(records)) => self.on_append_read(request, Some(records)),
             (Some(PeerFetch::Pull(request)), Err(damage)) => {
-                request.answer(None, &mut self.io);
+                self.on_append_read(request, None);
                 self.repair().on_read_damaged(damage, None);
             }
             // An unreadable record is treated as missing and is written. If the store has its number, it keeps the old
@@ -459,6 +461,14 @@ Input::JournalReady { is_damaged } => self.on_journal_ready(is_damaged),
             (None, result) => {
                 self.step_learner(|learner, io| learner.on_fetched(fetch, &result.unwrap_or_default(), io))
             }
+        }
+    }
+
+    fn on_append_read(&mut self, request: PullRequest, records: Option<Records>) {
+        if request.peer == self.io.id {
+            self.appenders.on_read_back(&request, records, &mut self.state, &mut self.io);
+        } else {
+            request.answer(records, &mut self.io);
         }
     }
 
@@ -474,7 +484,7 @@ Input::JournalReady { is_damaged } => self.on_journal_ready(is_damaged),
         }
         match self.donor.finish_fetch(fetch) {
             Some(PeerFetch::Copy(request)) => request.refuse(why, false, &mut self.io),
-            Some(PeerFetch::Pull(request)) => request.answer(None, &mut self.io),
+            Some(PeerFetch::Pull(request)) => self.on_append_read(request, None),
             None => self.step_learner(|learner, io| learner.on_fetched(fetch, &Records::new(), io)),
         }
     }
@@ -659,6 +669,27 @@ Input::JournalReady { is_damaged } => self.on_journal_ready(is_damaged),
     #[must_use]
     pub fn nonce_of(&self, session: flexlog_protocol::SessionId) -> Option<uuid::Uuid> {
         self.state.sessions.open.get(&session).map(|session| session.nonce)
+    }
+
+    /// Like [`Self::nonce_of`], also for a closed session that still answers retries.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn nonce_of_known(&self, session: flexlog_protocol::SessionId) -> Option<uuid::Uuid> {
+        self.state.sessions.get(session).map(|session| session.nonce)
+    }
+
+    /// Whether this nonce names an open session.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn has_nonce(&self, nonce: uuid::Uuid) -> bool {
+        self.state.sessions.by_nonce(nonce).is_some()
+    }
+
+    /// The number of open sessions whose nonces begin with these 64 bits.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn sessions_with_prefix(&self, prefix: u64) -> usize {
+        self.state.sessions.count_with_prefix(prefix)
     }
 
     /// The nonces of all open sessions.

@@ -16,6 +16,7 @@ use flexlog_protocol::{Append, Color, Lsn, Marks, SeqNum, Token};
 use rustc_hash::FxHashMap;
 use uuid::Uuid;
 
+use crate::message::ConnId;
 use crate::tags::Outcome;
 
 /// The maximum number of remembered refusals. A correct client has at most half as many open appends.
@@ -37,12 +38,44 @@ impl Refusals {
     }
 }
 
+/// Tells a retry from another append under the same token.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub(crate) struct Identity {
+    /// See [`Append::digest`]. It is 0 if a restart has lost it.
+    pub(crate) digest: u64,
+    /// See [`Append::stamp`]. An earlier release may have dropped the times, so 0 matches any.
+    pub(crate) stamp: u64,
+}
+
+impl Identity {
+    pub(crate) fn of(append: &Append) -> Self {
+        Self { digest: append.digest(), stamp: append.stamp() }
+    }
+
+    pub(crate) fn is_known(self) -> bool {
+        self.digest != 0
+    }
+
+    pub(crate) fn matches(self, other: Self) -> bool {
+        self.digest == other.digest && (self.stamp == other.stamp || self.stamp == 0 || other.stamp == 0)
+    }
+
+    /// The digest that the leader compares.
+    pub(crate) fn for_leader(self, compares_times: bool) -> u64 {
+        if compares_times { self.digest ^ self.stamp } else { self.digest }
+    }
+}
+
 /// The state of one append in a session.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Slot {
     pub(crate) color: Color,
     pub(crate) records: u32,
-    pub(crate) digest: u64,
+    pub(crate) identity: Identity,
+    /// The newest connection that has sent this very append. No other is told its number.
+    pub(crate) sender: Option<ConnId>,
+    /// Whether a client may have been told that it is durable.
+    pub(crate) is_promised: bool,
     pub(crate) bytes: u32,
     /// See [`Append::merged`].
     pub(crate) merged: u32,
@@ -53,9 +86,23 @@ impl Slot {
     pub(crate) fn staging(append: &Append) -> Self {
         let color = append.color();
         let records = append.count();
-        let digest = append.digest();
+        let identity = Identity::of(append);
         let bytes = append.encoded_len() as u32;
-        Self { color, records, digest, bytes, merged: append.merged(), state: SlotState::Staging }
+        Self {
+            color,
+            records,
+            identity,
+            sender: None,
+            is_promised: false,
+            bytes,
+            merged: append.merged(),
+            state: SlotState::Staging,
+        }
+    }
+
+    /// The slot of an append from before a restart. Its size is unknown.
+    pub(crate) fn recovered(color: Color, records: u32, identity: Identity, state: SlotState) -> Self {
+        Self { color, records, identity, sender: None, is_promised: false, bytes: 0, merged: 0, state }
     }
 
     pub(crate) fn is_numbered(self) -> bool {
@@ -68,8 +115,8 @@ impl Slot {
     }
 
     /// The append's report for the leader.
-    pub(crate) fn report(self, token: Token) -> Staged {
-        Staged { token, color: self.color, records: self.records, digest: self.digest }
+    pub(crate) fn report(self, token: Token, compares_times: bool) -> Staged {
+        Staged { token, color: self.color, records: self.records, digest: self.identity.for_leader(compares_times) }
     }
 }
 
@@ -122,6 +169,14 @@ pub(crate) struct Session {
     pub(crate) nonce: Uuid,
     /// The smallest seq that is still answered; the ring starts here.
     base: u64,
+    /// Below this seq, a forgotten append may have a number that its client does not know.
+    pub(crate) unknown_below: u64,
+    /// The highest seq that arrived below the low mark. A request that still has it open is late, or a clone's.
+    pub(crate) last_too_old: Option<u64>,
+    /// Whether this member has asked for the closing or has its entry, and so accepts no new append.
+    pub(crate) is_closing: bool,
+    /// The promised appends below the low mark, as of the checkpoint that the session was read from. Ascending.
+    pub(crate) recovered_promises: Box<[u64]>,
     ring: VecDeque<Option<Slot>>,
     /// Unnumbered appends whose seq is below `base`.
     below_ring: BTreeMap<u64, Slot>,
@@ -134,7 +189,7 @@ pub(crate) struct Session {
 
 impl Session {
     pub(crate) fn new(nonce: Uuid) -> Self {
-        Self { nonce, base: 1, ..Self::default() }
+        Self { nonce, base: 1, unknown_below: 1, ..Self::default() }
     }
 
     /// Its latest append as of the entry at `lsn`, which is at or above commit.
@@ -158,9 +213,9 @@ impl Session {
         self.base
     }
 
-    /// Raises the low mark to `low`.
-    pub(crate) fn forget_below(&mut self, low: u64) {
-        self.drop_below(low);
+    /// Raises the low mark to `low`, on the word of the connection `by`.
+    pub(crate) fn forget_below(&mut self, low: u64, by: Option<ConnId>) {
+        self.drop_below(low, by);
         // An append that is staged below the ring comes first in `marked`, and keeps the later marks alive.
         let is_forgotten = |seq: &u64| *seq < self.base && !self.below_ring.contains_key(seq);
         while let Some(first) = self.marked.first_entry().filter(|first| is_forgotten(first.key())) {
@@ -168,7 +223,7 @@ impl Session {
         }
     }
 
-    fn drop_below(&mut self, low: u64) {
+    fn drop_below(&mut self, low: u64, by: Option<ConnId>) {
         while self.base < low {
             match self.ring.pop_front() {
                 None => {
@@ -176,6 +231,7 @@ impl Session {
                     return;
                 }
                 Some(Some(slot)) if !slot.is_numbered() => _ = self.below_ring.insert(self.base, slot),
+                Some(Some(slot)) if by.is_none() || slot.sender != by => self.unknown_below = self.base + 1,
                 Some(_) => {}
             }
             self.base += 1;
@@ -252,10 +308,11 @@ impl Session {
             self.refused.0.remove(&(slot.color, seq));
         }
         if let Some(low) = (seq + 1).checked_sub(TOKEN_WINDOW) {
-            self.forget_below(low);
+            self.forget_below(low, None);
         }
         if seq < self.base {
             if slot.is_numbered() {
+                self.unknown_below = self.unknown_below.max(seq + 1);
                 self.below_ring.remove(&seq);
                 self.marked.remove(&seq);
             } else {
@@ -265,6 +322,8 @@ impl Session {
         }
         let at = (seq - self.base) as usize;
         if self.ring.len() <= at {
+            // Most sessions of short-lived clients have one append.
+            self.ring.reserve_exact(usize::from(self.ring.capacity() == 0));
             self.ring.resize(at + 1, None);
         }
         self.ring[at] = Some(slot);
@@ -312,6 +371,19 @@ impl Session {
         !self.marked.is_empty()
     }
 
+    /// The slots that it has allocated.
+    pub(crate) fn capacity(&self) -> usize {
+        self.ring.capacity()
+    }
+
+    /// Drops the unnumbered appends and all else that a closed session does not need.
+    pub(crate) fn compact(&mut self) {
+        self.unnumbered().collect::<Vec<_>>().into_iter().for_each(|(seq, _)| self.clear(seq));
+        self.refused = Refusals::default();
+        self.latest = VecDeque::new();
+        self.ring.shrink_to_fit();
+    }
+
     /// Every known append, in order of seq.
     pub(crate) fn slots(&self) -> impl Iterator<Item = (u64, Slot)> {
         let ring = self.ring.iter().enumerate().filter_map(|(at, slot)| Some((self.base + at as u64, (*slot)?)));
@@ -341,7 +413,7 @@ mod tests {
     use flexlog_protocol::Epoch;
 
     fn slot(state: SlotState) -> Slot {
-        Slot { color: Color(1), records: 1, digest: 7, bytes: 10, merged: 0, state }
+        Slot::recovered(Color(1), 1, Identity { digest: 7, stamp: 0 }, state)
     }
 
     fn assigned() -> Slot {
@@ -354,7 +426,7 @@ mod tests {
         session.put(1, assigned());
         session.put(2, slot(SlotState::Staged));
         assert_eq!(session.lookup(1), Lookup::Known(assigned()));
-        session.forget_below(3);
+        session.forget_below(3, None);
         assert_eq!((session.lookup(1), session.lookup(2)), (Lookup::TooOld, Lookup::TooOld));
         assert_eq!(session.get(1), None);
         assert_eq!(session.get(2), Some(slot(SlotState::Staged)), "a staged append stays known until it is numbered");
@@ -367,7 +439,7 @@ mod tests {
         let mut session = Session::new(Uuid::nil());
         assert_eq!(session.lookup(TOKEN_WINDOW), Lookup::Free);
         assert_eq!(session.lookup(TOKEN_WINDOW + 1), Lookup::WindowFull);
-        session.forget_below(2);
+        session.forget_below(2, None);
         assert_eq!(session.lookup(TOKEN_WINDOW + 1), Lookup::Free);
     }
 
@@ -386,9 +458,9 @@ mod tests {
     fn low_marks_may_jump() {
         let mut session = Session::new(Uuid::nil());
         session.put(1, assigned());
-        session.forget_below(1_000_000);
+        session.forget_below(1_000_000, None);
         assert_eq!((session.base(), session.lookup(1_000_000)), (1_000_000, Lookup::Free));
-        session.forget_below(5);
+        session.forget_below(5, None);
         assert_eq!(session.base(), 1_000_000, "a late message does not lower the low mark");
     }
 }

@@ -1,14 +1,20 @@
-//! The table of all open client sessions, and the total of the appends staged in them. One session is a [`Session`].
+//! The open and the recently closed sessions, and the total of the staged appends. One session is a [`Session`].
+
+use std::collections::VecDeque;
 
 use flexlog_protocol::api::AppendRefusal;
+use flexlog_protocol::internal::ToLeader;
 use flexlog_protocol::peer::Staged;
-use flexlog_protocol::{Color, Lsn, SessionId, ShardId, Token};
+use flexlog_protocol::{Append, Color, Lsn, SessionId, ShardId, Token};
 use rustc_hash::FxHashMap;
 use uuid::Uuid;
 
 use crate::io::Io;
-use crate::session::{Session, Slot, SlotState};
+use crate::session::{Identity, Session, Slot, SlotState};
 use crate::writes::Write;
+
+/// The most closed sessions that are kept, together with their appends.
+const MAX_CLOSED: usize = 32_768;
 
 /// The count and total size of unnumbered appends.
 #[derive(Debug, Default)]
@@ -29,15 +35,69 @@ impl Usage {
     }
 }
 
+/// The latest sessions whose closing has committed. They give retries their final outcomes, and are in no checkpoint.
+#[derive(Debug, Default)]
+struct Closed {
+    sessions: FxHashMap<SessionId, Box<Session>>,
+    /// Oldest first, each with its share of [`MAX_CLOSED`].
+    order: VecDeque<(SessionId, usize)>,
+    weight: usize,
+}
+
+impl Closed {
+    fn insert(&mut self, id: SessionId, mut session: Box<Session>) {
+        session.compact();
+        let weight = 1 + session.capacity();
+        self.sessions.insert(id, session);
+        self.order.push_back((id, weight));
+        self.weight += weight;
+        while let Some((oldest, weight)) = self.order.pop_front_if(|_| self.weight > MAX_CLOSED) {
+            self.sessions.remove(&oldest);
+            self.weight -= weight;
+        }
+    }
+}
+
 /// The sessions as of the last entry of the log, committed or not.
 #[derive(Debug, Default)]
 pub(crate) struct SessionTable {
-    pub(crate) open: FxHashMap<SessionId, Session>,
+    pub(crate) open: FxHashMap<SessionId, Box<Session>>,
+    closed: Closed,
     pub(crate) usage: Usage,
     nonces: FxHashMap<Uuid, SessionId>,
+    /// The number of nonces by their first half, which names a principal while rights are on.
+    by_prefix: FxHashMap<u64, usize>,
 }
 
 impl SessionTable {
+    /// An open or recently closed session.
+    pub(crate) fn get(&self, id: SessionId) -> Option<&Session> {
+        self.open.get(&id).or_else(|| self.closed.sessions.get(&id)).map(Box::as_ref)
+    }
+
+    pub(crate) fn get_mut(&mut self, id: SessionId) -> Option<&mut Session> {
+        self.open.get_mut(&id).or_else(|| self.closed.sessions.get_mut(&id)).map(Box::as_mut)
+    }
+
+    pub(crate) fn count_with_prefix(&self, prefix: u64) -> usize {
+        self.by_prefix.get(&prefix).copied().unwrap_or_default()
+    }
+
+    fn insert_nonce(&mut self, nonce: Uuid, id: SessionId) {
+        if self.nonces.insert(nonce, id).is_none() {
+            *self.by_prefix.entry(nonce.as_u64_pair().0).or_default() += 1;
+        }
+    }
+
+    /// Asks the leader to close a session, and accepts no new append in it. Without that, an append could be reported
+    /// as durable and then dropped (I14).
+    pub(crate) fn request_close(&mut self, id: SessionId, io: &mut Io) {
+        if let Some(session) = self.open.get_mut(&id) {
+            session.is_closing = true;
+            io.send_leader(ToLeader::CloseSession { session: id });
+        }
+    }
+
     pub(crate) fn slot(&self, token: Token) -> Option<Slot> {
         self.open.get(&token.session)?.get(token.seq)
     }
@@ -51,37 +111,56 @@ impl SessionTable {
     }
 
     pub(crate) fn insert(&mut self, id: SessionId, session: Session) {
-        self.nonces.insert(session.nonce, id);
-        self.open.insert(id, session);
+        self.insert_nonce(session.nonce, id);
+        self.open.insert(id, Box::new(session));
     }
 
-    /// Frees the nonce of a session when its closing entry is appended. The session is removed when that entry commits.
-    pub(crate) fn release_nonce(&mut self, id: SessionId) {
+    /// Handles the entry that closes a session. The session is removed when that entry commits.
+    pub(crate) fn on_closing(&mut self, id: SessionId) {
+        self.open.entry(id).and_modify(|session| session.is_closing = true);
+        self.release_nonce(id);
+    }
+
+    fn release_nonce(&mut self, id: SessionId) {
         if let Some(session) = self.open.get(&id).filter(|session| self.by_nonce(session.nonce) == Some(id)) {
             self.nonces.remove(&session.nonce);
+            let (prefix, _) = session.nonce.as_u64_pair();
+            match self.by_prefix.get_mut(&prefix) {
+                Some(count) if *count > 1 => *count -= 1,
+                _ => _ = self.by_prefix.remove(&prefix),
+            }
         }
     }
 
     /// Undoes [`Self::release_nonce`] when the closing entry is truncated.
     pub(crate) fn reclaim_nonce(&mut self, id: SessionId) {
-        if let Some(session) = self.open.get(&id) {
-            self.nonces.entry(session.nonce).or_insert(id);
+        if let Some(session) = self.open.get(&id).filter(|session| self.by_nonce(session.nonce).is_none()) {
+            self.insert_nonce(session.nonce, id);
         }
     }
 
-    /// Removes a session. Returns its appends without a number, which will not get one.
-    pub(crate) fn remove(&mut self, shard: ShardId, id: SessionId) -> Option<Vec<Token>> {
+    /// Removes a session, and returns its appends that have no number here. `is_final` says that this log has all of
+    /// the session's entries; only then is it kept for retries.
+    pub(crate) fn remove(&mut self, shard: ShardId, id: SessionId, is_final: bool) -> Option<Vec<(Token, Slot)>> {
         self.release_nonce(id);
         let session = self.open.remove(&id)?;
         let dropped = session.unnumbered().inspect(|(_, slot)| self.usage.remove(*slot));
-        Some(dropped.map(|(seq, _)| Token { shard, session: id, seq }).collect())
+        let dropped = dropped.map(|(seq, slot)| (Token { shard, session: id, seq }, slot)).collect();
+        if is_final {
+            self.closed.insert(id, session);
+        }
+        Some(dropped)
     }
 
     /// The appends that the store has and no entry numbers. Sorted, so that the same history gives the same report.
-    pub(crate) fn staged(&self, shard: ShardId) -> Vec<Staged> {
+    pub(crate) fn staged(&self, io: &Io) -> Vec<Staged> {
         let mut staged = Vec::new();
         for (id, session) in &self.open {
-            staged.extend(session.staged().map(|(seq, slot)| slot.report(Token { shard, session: *id, seq })));
+            staged.extend(
+                session
+                    .staged()
+                    .map(|(seq, slot)| slot.report(Token { shard: io.shard, session: *id, seq }, io.compares_times)),
+            );
         }
         staged.sort_unstable_by_key(|staged| staged.token);
         staged
@@ -90,9 +169,15 @@ impl SessionTable {
     /// The sessions that were opened at or below `commit`, sorted.
     pub(crate) fn committed(&self, commit: Lsn) -> Vec<(SessionId, &Session)> {
         let committed = self.open.iter().filter(|(id, _)| id.lsn <= commit);
-        let mut sessions: Vec<_> = committed.map(|(id, session)| (*id, session)).collect();
+        let mut sessions: Vec<_> = committed.map(|(id, session)| (*id, &**session)).collect();
         sessions.sort_unstable_by_key(|(id, _)| *id);
         sessions
+    }
+
+    pub(crate) fn promise(&mut self, token: Token) {
+        if let Some(slot) = self.slot_mut(token) {
+            slot.is_promised = true;
+        }
     }
 
     pub(crate) fn on_buffered(&mut self, token: Token) {
@@ -126,13 +211,15 @@ impl SessionTable {
     /// Drops staged appends that a numbered append of their session and color has overtaken: leaders number in order,
     /// and this leader has no report of them from here. If a client has abandoned an append, its successors may be
     /// forgotten here. Such an append is dropped for a new leader, but kept for a leader that has its report and relies
-    /// on it.
+    /// on it. A promised append is kept too, since a clone of its client may be the one that has abandoned it.
     pub(crate) fn drop_overtaken(&mut self, is_new_leader: bool, io: &mut Io) {
         let mut dropped = Vec::new();
         for (id, session) in self.open.iter_mut().filter(|(_, session)| session.staged().next().is_some()) {
             let numbered = session.numbered();
             for (seq, slot) in session.staged().collect::<Vec<_>>() {
-                if is_new_leader && seq < session.base() || is_overtaken(&numbered, slot.color, seq) {
+                if is_new_leader && seq < session.base() && !slot.is_promised
+                    || is_overtaken(&numbered, slot.color, seq)
+                {
                     session.clear(seq);
                     self.usage.remove(slot);
                     dropped.push(Token { shard: io.shard, session: *id, seq });
@@ -145,7 +232,7 @@ impl SessionTable {
 
     /// Drops the unnumbered appends of some colors as if they had been refused, so that no later one overtakes them,
     /// and returns them.
-    pub(crate) fn drop_staged(&mut self, is_dropped: impl Fn(Color) -> bool, io: &mut Io) -> Vec<Token> {
+    pub(crate) fn drop_staged(&mut self, is_dropped: impl Fn(Color) -> bool, io: &mut Io) -> Vec<(Token, Slot)> {
         let mut tokens = Vec::new();
         for (id, session) in &self.open {
             let dropped = session.unnumbered().filter(|(_, slot)| is_dropped(slot.color));
@@ -154,20 +241,18 @@ impl SessionTable {
         tokens.sort_unstable();
         // Writes in flight for them must not be reported.
         io.writes.ignore(|write| matches!(write, Write::Stage(token) if tokens.binary_search(&token).is_ok()));
-        tokens.iter().for_each(|token| self.unstage(*token, AppendRefusal::NotReady));
         io.drop_staged(tokens.clone());
-        tokens
+        tokens.into_iter().filter_map(|token| Some((token, self.unstage(token, AppendRefusal::NotReady)?))).collect()
     }
 
     /// Removes an admitted append, and records it as refused.
-    pub(crate) fn unstage(&mut self, token: Token, why: AppendRefusal) {
-        if let Some(session) = self.open.get_mut(&token.session)
-            && let Some(slot) = session.get(token.seq)
-        {
-            session.clear(token.seq);
-            session.refuse(slot.color, token.seq, why);
-            self.usage.remove(slot);
-        }
+    pub(crate) fn unstage(&mut self, token: Token, why: AppendRefusal) -> Option<Slot> {
+        let session = self.open.get_mut(&token.session)?;
+        let slot = session.get(token.seq)?;
+        session.clear(token.seq);
+        session.refuse(slot.color, token.seq, why);
+        self.usage.remove(slot);
+        Some(slot)
     }
 
     /// Undoes the numbering of an append whose entry is truncated. Returns whether the append is staged again.
@@ -176,7 +261,7 @@ impl SessionTable {
     /// unknown. Both are dropped, and pulled from a member if they are numbered again.
     pub(crate) fn unassign(&mut self, token: Token, records: u32, io: &Io) -> bool {
         let Some(session) = self.open.get_mut(&token.session) else { return false };
-        let Some(slot) = session.get(token.seq).filter(|slot| slot.digest != 0) else {
+        let Some(slot) = session.get(token.seq).filter(|slot| slot.identity.is_known()) else {
             session.clear(token.seq);
             return false;
         };
@@ -188,11 +273,12 @@ impl SessionTable {
         true
     }
 
-    /// Sets the size of an append, if it is staged.
-    pub(crate) fn set_staged_bytes(&mut self, token: Token, bytes: u32) {
+    /// Sets the size and the identity of a recovered append, if it is staged.
+    pub(crate) fn describe_staged(&mut self, append: &Append) {
+        let token = append.token();
         let Some(session) = self.open.get_mut(&token.session) else { return };
         let Some(old) = session.get(token.seq).filter(|slot| !slot.is_numbered()) else { return };
-        let new = Slot { bytes, ..old };
+        let new = Slot { bytes: append.encoded_len() as u32, identity: Identity::of(append), ..old };
         session.put(token.seq, new);
         self.usage.remove(old);
         self.usage.add(new);
@@ -202,10 +288,17 @@ impl SessionTable {
     /// All sessions of `old` must be in this table.
     pub(crate) fn keep_staged_of(&mut self, old: Self, io: &mut Io) {
         let mut dropped = Vec::new();
+        self.closed = old.closed;
         for (id, mut old) in old.open {
             let token = |seq| Token { shard: io.shard, session: id, seq };
             let Some(session) = self.open.get_mut(&id) else { continue };
             session.adopt_refusals(std::mem::take(&mut old.refused));
+            session.is_closing = old.is_closing;
+            for (seq, slot) in old.slots() {
+                if let Some(same) = session.get_mut(seq).filter(|it| it.identity.matches(slot.identity)) {
+                    same.sender = slot.sender;
+                }
+            }
             let numbered = session.numbered();
             for (seq, slot) in old.unnumbered() {
                 if session.get(seq).is_none() && seq >= session.base() && !is_overtaken(&numbered, slot.color, seq) {

@@ -19,7 +19,7 @@ use crate::io::Io;
 use crate::log::{ShardLog, tag_key};
 use crate::message::{Persist, Records};
 use crate::phases::Phases;
-use crate::session::{LatestAppend, Session, Slot, SlotState};
+use crate::session::{Identity, LatestAppend, Session, Slot, SlotState};
 use crate::session_table::SessionTable;
 use crate::tags::{self, GuardCheck, Hidden, Tags};
 use crate::writes::Write;
@@ -111,7 +111,7 @@ impl State {
             // A repeated nonce names the first session.
             Body::OpenSession { nonce } if self.sessions.by_nonce(*nonce).is_some() => {}
             Body::OpenSession { nonce } => self.sessions.insert(session_of(entry), Session::new(*nonce)),
-            Body::CloseSession(id) => self.sessions.release_nonce(*id),
+            Body::CloseSession(id) => self.sessions.on_closing(*id),
             Body::Note(Note::TrimTag { color, tag, upto, forget: true }) => {
                 self.tags.forget(entry.lsn, *color, tag, *upto);
             }
@@ -158,8 +158,9 @@ impl State {
                 let guard_check = if is_imported { GuardCheck::Placed } else { GuardCheck::After(previous_last) };
                 self.tags.number(lsn, color, first, &it.marks, guard_check)
             });
-            let (digest, bytes, merged) = staged.map_or((0, 0, 0), |slot| (slot.digest, slot.bytes, slot.merged));
-            session.put(seq, Slot { color, records, digest, bytes, merged, state: SlotState::Assigned(first, lsn) });
+            let state = SlotState::Assigned(first, lsn);
+            let recovered = Slot::recovered(color, records, Identity::default(), state);
+            session.put(seq, Slot { state, ..staged.unwrap_or(recovered) });
             if outcome.is_some() {
                 session.set_outcome(seq, outcome);
             }
@@ -173,15 +174,25 @@ impl State {
         Ok(())
     }
 
+    /// Whether a client may wait for this appended entry to commit. Otherwise it is synced with the next append.
+    pub(crate) fn is_urgent(&self, entry: &Entry) -> bool {
+        match &entry.body {
+            Body::OpenSession { nonce } => self.sessions.by_nonce(*nonce) != Some(session_of(entry)),
+            Body::CloseSession(_) => false,
+            _ => true,
+        }
+    }
+
     /// Registers an append that the store has recovered as staged. Returns false for an orphan: its number was copied
     /// from another member, and the crash came before it was dropped.
     pub(crate) fn recover_staged(&mut self, staged: Staged, marks: &mut RecoveredMarks) -> bool {
         let Staged { token, color, records, digest } = staged;
         let session = self.sessions.open.get_mut(&token.session);
         let Some(session) = session.filter(|session| session.get(token.seq).is_none()) else { return false };
-        // Its size is unknown until `Replica::count_recovered` is called.
-        let slot = Slot { color, records, digest, bytes: 0, merged: 0, state: SlotState::Staged };
-        session.stage(token.seq, slot, take_marks(marks, token));
+        // Its size and its stamp are unknown until `Replica::count_recovered` is called.
+        let slot = Slot::recovered(color, records, Identity { digest, stamp: 0 }, SlotState::Staged);
+        let is_promised = token.seq >= session.base() || session.recovered_promises.binary_search(&token.seq).is_ok();
+        session.stage(token.seq, Slot { is_promised, ..slot }, take_marks(marks, token));
         self.sessions.usage.add(slot);
         true
     }
@@ -206,7 +217,8 @@ impl State {
             match &entry.body {
                 // Its numbered appends are handled with their own entries.
                 Body::OpenSession { .. } => {
-                    dropped.extend(self.sessions.remove(io.shard, session_of(entry)).unwrap_or_default());
+                    let staged = self.sessions.remove(io.shard, session_of(entry), false);
+                    dropped.extend(staged.into_iter().flatten().map(|(token, _)| token));
                 }
                 Body::CloseSession(id) => self.sessions.reclaim_nonce(*id),
                 _ => {}

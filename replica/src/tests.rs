@@ -19,6 +19,7 @@ use crate::{ConnId, Damage, Fetch, Input, Output, Persist, Replica};
 
 mod arbitrary;
 mod backpressure;
+mod clones;
 mod conditions;
 mod decisions;
 mod durability;
@@ -468,10 +469,12 @@ fn a_retry_is_answered_with_the_number_it_has() {
 fn reusing_a_token_for_different_records_is_a_conflict() {
     let (mut harness, session) = Harness::serving();
     harness.append(session, 1, "a");
-    assert_eq!(harness.append(session, 1, "b"), [refused(session, 1, AppendRefusal::Conflict)]);
+    let close = LeaderEnvelope { leader: leader(1), message: ToLeader::CloseSession { session } };
+    let expected = [refused(session, 1, AppendRefusal::Conflict), Output::ToLeader(close)];
+    assert_eq!(harness.append(session, 1, "b"), expected);
     harness.sync();
     harness.commit(assign(session, 1, n(1, 0)));
-    assert_eq!(harness.append(session, 1, "b"), [refused(session, 1, AppendRefusal::Conflict)]);
+    assert_eq!(harness.append(session, 1, "b"), expected);
 }
 
 #[test]

@@ -1,7 +1,8 @@
 //! The writes that are not durable yet, and when they must be synced.
 //!
 //! Writes are counted from the start of the process. On the fast path a staged append waits for the entry that numbers
-//! it, so that one sync covers both. Every other write is urgent, and a sync covers all writes before it.
+//! it, so that one sync covers both. So do the entries that open and close sessions. Every other write is urgent, and a
+//! sync covers all writes before it.
 
 use std::collections::VecDeque;
 

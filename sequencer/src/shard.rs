@@ -173,6 +173,14 @@ impl ShardLeader {
         may_drop
     }
 
+    /// Has members tell appends apart by the times of their records too. Every replica must support that.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn comparing_times(mut self, is_on: bool) -> Self {
+        self.cx.compares_times = is_on;
+        self
+    }
+
     /// Lowers the time after which members that make no progress are dropped to `timeout_micros`, if it is longer.
     pub fn drop_after(&mut self, timeout_micros: u64) {
         self.cx.detector.timeout = self.cx.detector.timeout.min(timeout_micros);
@@ -281,8 +289,8 @@ impl ShardLeader {
 
     /// Whether a new client is refused, because all sessions are in use and none may be evicted.
     #[must_use]
-    pub fn lacks_sessions(&self, now: Time) -> bool {
-        matches!(&self.role, Role::Leading(leading) if leading.lacks_sessions(now))
+    pub fn lacks_sessions(&self, _now: Time) -> bool {
+        matches!(&self.role, Role::Leading(leading) if leading.lacks_sessions())
     }
 
     /// Takes the faults found in members' logs since the last call. The shard continues without such a member, or first

@@ -14,14 +14,14 @@ const MIN_DELIVERIES: u32 = 8;
 /// The least time between two searches in a shard, in microseconds.
 const SEARCH_MICROS: u64 = 10_000_000;
 
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 struct Search {
     deliveries: u32,
     next_at: Time,
     anchor: Option<NodeId>,
 }
 
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(super) struct Anchors {
     searches: FxHashMap<ShardId, Search>,
     /// The nodes that are yet to be pinged, each once.

@@ -32,7 +32,7 @@ pub enum CallFailure {
     Deadline(Option<String>),
 }
 
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 struct Call<C> {
     request: Request,
     to: To,
@@ -109,7 +109,7 @@ fn is_unknown_to_node(request: &Request, code: FailureCode) -> bool {
 }
 
 /// The open calls.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct Calls<C> {
     open: FxHashMap<RequestId, Call<C>>,
     to_send: FxHashMap<NodeId, Vec<RequestId>>,

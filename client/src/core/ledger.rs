@@ -8,7 +8,7 @@ use flexlog_protocol::{Color, SeqNum};
 use super::{AppendFailure, AppendOutcomes};
 
 /// A failed append that makes later appends to its color fail too.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct Stop {
     /// Its index among the appends submitted to the shard.
     pub index: u64,
@@ -21,7 +21,7 @@ pub(super) struct Stop {
 /// The first failed append of each color.
 pub(super) type Stops = FxHashMap<Color, Stop>;
 
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct Ledger<A> {
     /// Bytes of the records that are queued or in a window.
     pub bytes: u64,

@@ -12,7 +12,7 @@ use flexlog_protocol::{Record, SeqNum};
 
 use super::streams::Delivery;
 
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 struct Part {
     waiting: VecDeque<(SeqNum, Record)>,
     /// Exclusive: all of this part's records below it have arrived.
@@ -20,7 +20,7 @@ struct Part {
 }
 
 /// The parts of one color.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct Merge {
     parts: Vec<Part>,
     /// Exclusive: everything below it was delivered.
@@ -30,7 +30,7 @@ pub(super) struct Merge {
 }
 
 /// The output of one step.
-#[derive(Debug, Default, PartialEq)]
+#[derive(Clone, Debug, Default, PartialEq)]
 pub(super) struct Merged {
     pub deliveries: Vec<Delivery>,
     /// The part and cost of each delivered record, in order.

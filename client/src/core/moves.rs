@@ -23,7 +23,7 @@ pub(crate) const NOTICE_MICROS: u64 = 3_000_000;
 pub(crate) const MAX_NOTICES: usize = 4096;
 
 /// The location of a color: its id there, and its shards (at least one).
-#[derive(Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct ColorLocation {
     pub color: Color,
     pub shards: Vec<ShardId>,
@@ -36,7 +36,7 @@ impl ColorLocation {
     }
 }
 
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 struct Move {
     to: Arc<ColorLocation>,
     /// Appends go there directly. The first never does, since it may be chained to one at the old location.
@@ -44,7 +44,7 @@ struct Move {
 }
 
 /// What a client knows of moves.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(crate) struct Moves {
     pub(super) are_followed: bool,
     /// By the old id.

@@ -50,7 +50,7 @@ enum Link {
     Unreachable,
 }
 
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 struct Node {
     address: String,
     link: Link,
@@ -68,7 +68,7 @@ struct Node {
 }
 
 /// The nodes that are known.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct Nodes {
     list: Vec<Node>,
     by_address: FxHashMap<String, NodeId>,
@@ -225,7 +225,7 @@ pub(super) struct Lane {
 }
 
 /// A shard's view and the nodes of its members.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct Location {
     pub view: View,
     /// One for each node.
@@ -260,7 +260,7 @@ impl Location {
 }
 
 /// The nodes, and the routes to them.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct Routing {
     pub nodes: Nodes,
     /// Whether the shards of one process are nodes of their own.

@@ -6,13 +6,14 @@
 //!
 //! An append gets a token when it enters the window, and keeps it. A temporary refusal is retried after a backoff. When
 //! the session expires, an append moves to the next session only if no member can hold it under the old token: it was
-//! never sent, or was sent once and refused by every member.
+//! never sent, was sent once and refused by every member, or is known to be not stored.
 //!
 //! Appends to one color are numbered in submission order: members accept them in that order, retries preserve it, and
 //! none enters the next session before all of its color in the previous session have ended. If one fails because the
 //! shard accepts no appends, rather than for its content, the later ones fail too.
 
 mod leaving;
+mod renewal;
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -54,7 +55,7 @@ pub(super) fn may_merge(records: &[Record]) -> bool {
     !records.is_empty() && records.iter().all(|record| record.tags().is_empty() && record.trace_context().is_none())
 }
 
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 enum State<A> {
     Closed,
     /// `asked`: the node whose current connection carries the request, and when to try the next node.
@@ -79,7 +80,7 @@ impl<A> State<A> {
 }
 
 /// A client's appends to one shard.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct ShardSession<A> {
     pub shard: ShardId,
     /// The members of all lanes.
@@ -88,6 +89,10 @@ pub(super) struct ShardSession<A> {
     state: State<A>,
     /// The rest of the expired session: appends that were sent once, and that some member has not answered.
     old: Option<Window<A>>,
+    /// An idle session that is being replaced. It is closed once the next one is open, or resumed if that is refused.
+    previous: Option<Window<A>>,
+    /// The wall time of the last submission.
+    last_used: Time,
     /// Appends without a token, in the order of submission.
     queued: VecDeque<Queued<A>>,
     /// Moved colors, whose appends stay in the queue until they are handed over.
@@ -124,6 +129,8 @@ impl<A> ShardSession<A> {
             lanes: location.lanes.clone(),
             state: State::Closed,
             old: None,
+            previous: None,
+            last_used: Time::default(),
             queued: VecDeque::new(),
             parked: FxHashSet::default(),
             submitted: 0,
@@ -331,7 +338,7 @@ impl<A> ShardSession<A> {
 
     /// Issues a decision token in the open session.
     pub(super) fn decision(&mut self) -> Option<Token> {
-        let window = self.state.window()?;
+        let window = self.state.window().filter(|window| !window.is_ending())?;
         self.decisions += 1;
         Some(window.token(self.decisions))
     }
@@ -341,6 +348,7 @@ impl<A> ShardSession<A> {
         if routing.is_removed(self.shard) {
             return;
         }
+        self.leave_if_ended();
         if matches!(self.state, State::Closed) && !self.queued.is_empty() && self.retry_at.is_none() {
             self.state = State::Opening { id: ids.request(), nonce: ids.nonce(), asked: None, since: None };
         }
@@ -348,9 +356,11 @@ impl<A> ShardSession<A> {
     }
 
     /// Wakes the nodes with pending requests.
-    pub(super) fn wake(&self, routing: &mut Routing) {
+    fn wake(&self, routing: &mut Routing) {
         if matches!(self.state, State::Opening { asked: None, .. }) && self.retry_at.is_none() {
             routing.pick(To::Shard(self.shard));
+            // The first append will need these connections.
+            self.lanes.iter().for_each(|lane| routing.nodes.wake(lane.node));
         }
         let window = self.state.window();
         let fresh = !self.queued.is_empty() && window.is_some_and(Window::has_room);
@@ -405,11 +415,7 @@ impl<A> ShardSession<A> {
         match answer {
             Answer::SessionOpened { session, .. } => {
                 let asked = if let State::Opening { since: Some(since), .. } = self.state { since } else { now };
-                self.state = State::Open(Window::new(self.shard, session, self.lanes.len(), asked));
-                self.backoff.reset();
-                for opener in self.take_queued(|queued| queued.job.records.is_empty()) {
-                    self.ledger.finish(0, opener.job.waiter, Ok(SeqNum::MIN));
-                }
+                self.enter(Window::new(self.shard, session, self.lanes.len(), asked));
             }
             Answer::Failed { why: Failure::NotReady(_), .. } => {
                 // Keep the nonce, so that the retry finds the session if it was opened after all.
@@ -422,11 +428,23 @@ impl<A> ShardSession<A> {
                 }
             }
             Answer::Failed { why, .. } => {
+                if let Some(mut previous) = self.previous.take() {
+                    previous.lanes_changed(&vec![None; self.lanes.len()]);
+                    return self.enter(previous);
+                }
                 self.state = State::Closed;
                 self.fail_queued(&AppendFailure::NoSession(why), |_| true);
                 self.apply_stops();
             }
             _ => {}
+        }
+    }
+
+    fn enter(&mut self, window: Window<A>) {
+        self.state = State::Open(window);
+        self.backoff.reset();
+        for opener in self.take_queued(|queued| queued.job.records.is_empty()) {
+            self.ledger.finish(0, opener.job.waiter, Ok(SeqNum::MIN));
         }
     }
 
@@ -447,8 +465,13 @@ impl<A> ShardSession<A> {
     }
 
     pub(super) fn refused(&mut self, now: Time, token: Token, member: ReplicaId, why: AppendRefusal) {
-        let is_current = self.state.window().is_some_and(|window| window.session == token.session);
-        if is_current && why == AppendRefusal::SessionExpired {
+        if let Some(window) = self.state.window_mut().filter(|window| window.session == token.session)
+            && why == AppendRefusal::SessionExpired
+        {
+            if window.is_ending() || self.lanes.len() > 1 && window.has_resent() {
+                window.on_unknown_to(token.seq, member, &self.members, &mut self.ledger);
+                return self.apply_stops();
+            }
             self.session_expired();
         }
         self.probe_at = now.after(PROBE_MICROS);
@@ -543,17 +566,20 @@ impl<A> ShardSession<A> {
         {
             *asked = Some((node, if self.lanes.len() > 1 { now.after(OPENING_MICROS) } else { NEVER }));
             since.get_or_insert(now);
-            into.push(Request::OpenSession { id: *id, shard, nonce: *nonce });
+            into.push(Request::OpenSession { id: *id, shard, nonce: *nonce, early: true });
         }
         let Some(lane) = self.lane_of(node) else { return };
         self.assign_tokens(now);
         let (members, mut more) = (&self.lanes[lane].members, false);
         if self.retry_due.get_mut(lane).is_some_and(std::mem::take) {
+            let shared = self.state.window().filter(|window| window.is_ending());
+            into.extend(shared.map(|window| Request::CloseSession { shard, session: window.session }));
             for window in self.old.iter_mut().chain(self.state.window_mut()) {
                 more |= window.take_retries(members, into);
             }
         }
         let Some(window) = self.state.window_mut() else { return };
+        into.extend(self.previous.take().map(|previous| Request::CloseSession { shard, session: previous.session }));
         if more {
             self.retry_at.get_or_insert_with(|| self.backoff.next(now));
         }

@@ -26,7 +26,7 @@ impl SessionKey {
     }
 }
 
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct Sessions<A>(FxHashMap<ShardId, Vec<ShardSession<A>>>);
 
 impl<A> Sessions<A> {

@@ -33,7 +33,7 @@ struct Liveness {
     to_ping: bool,
 }
 
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(super) struct FailureDetector {
     nodes: FxHashMap<NodeId, Liveness>,
     /// When the next check is due, if any request waits then.

@@ -68,7 +68,7 @@ pub enum Delivery {
     Failed(Failure),
 }
 
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 struct Stream {
     subscription: RequestId,
     /// `from` is the first number not yet received.
@@ -114,7 +114,7 @@ impl Stream {
 }
 
 /// The streams of all subscriptions of a client.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct Streams {
     open: FxHashMap<RequestId, Stream>,
     /// Those that may have something to send.

@@ -22,7 +22,7 @@ use super::streams::{Delivery, Streams, Wanted};
 /// a large record.
 pub const MIN_PART_WINDOW: u64 = 2 * MAX_RECORD_BYTES as u64;
 
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 struct Subscription<S> {
     handle: S,
     /// The ids of its streams; the first is also its own.
@@ -34,7 +34,7 @@ struct Subscription<S> {
 }
 
 /// The subscriptions of a client.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct Subscriptions<S> {
     open: FxHashMap<RequestId, Subscription<S>>,
     pub streams: Streams,

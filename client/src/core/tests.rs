@@ -15,6 +15,7 @@ mod limits;
 mod lookups;
 mod moves;
 mod order;
+mod renewal;
 mod settling;
 mod silence;
 mod spread;

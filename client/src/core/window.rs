@@ -10,6 +10,7 @@
 //! more than [`TOKEN_WINDOW`] seqs, `base` (the low mark) only increases, and each waiter is returned exactly once.
 
 mod durable;
+mod ending;
 mod leaving;
 
 use std::collections::VecDeque;
@@ -38,7 +39,7 @@ const MAX_VOTES: usize = 4;
 const MAX_RETRY_BYTES: usize = 4 << 20;
 
 /// Records that are to be appended under one token, and their waiter.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct Job<A> {
     /// The color to append to.
     pub color: Color,
@@ -53,7 +54,7 @@ pub struct Job<A> {
 }
 
 /// An append without a token.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct Queued<A> {
     /// Its rank among the appends submitted to this shard.
     pub index: u64,
@@ -85,7 +86,7 @@ struct Vote {
 type Met = Option<SeqNum>;
 
 /// An append with a token and without an outcome.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 struct Open<A> {
     append: Arc<Append>,
     index: u64,
@@ -106,14 +107,20 @@ struct Open<A> {
     stopped: Option<AppendFailure>,
     /// A member does not have its color, which may have been moved.
     is_held: bool,
+    /// Its session is closed, and it has no number.
+    is_not_stored: bool,
 }
 
 /// The open tokens of a session.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct Window<A> {
     shard: ShardId,
     pub session: SessionId,
     is_expired: bool,
+    /// The session is closed or must be. It takes no new append, and resends the open ones for their outcomes.
+    is_ending: bool,
+    /// For each color, the last seq that was numbered while an earlier one was open.
+    overtaking: FxHashMap<Color, u64>,
     /// The seq of the front slot; no smaller one is open.
     base: u64,
     /// `None`: finished.
@@ -144,7 +151,7 @@ pub(super) struct Window<A> {
 }
 
 /// What the session has to do after a refusal.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(super) enum Refused<A> {
     /// Ask this member again, under the same token.
     Retry,
@@ -159,6 +166,8 @@ impl<A> Window<A> {
             shard,
             session,
             is_expired: false,
+            is_ending: false,
+            overtaking: FxHashMap::default(),
             base: 1,
             slots: VecDeque::new(),
             open: 0,
@@ -212,7 +221,7 @@ impl<A> Window<A> {
     }
 
     pub(super) fn has_room(&self) -> bool {
-        self.span() < TOKEN_WINDOW
+        !self.is_ending && self.span() < TOKEN_WINDOW
     }
 
     pub(super) fn next_deadline(&self) -> Option<Time> {
@@ -231,6 +240,10 @@ impl<A> Window<A> {
     /// Whether an append to this color has left the window, but may still commit.
     pub(super) fn is_in_doubt(&self, color: Color) -> bool {
         self.in_doubt.contains_key(&color)
+    }
+
+    pub(super) fn has_doubts(&self) -> bool {
+        !self.in_doubt.is_empty()
     }
 
     /// Gives an append the next token.
@@ -259,6 +272,7 @@ impl<A> Window<A> {
             refused: Vec::new(),
             stopped: None,
             is_held: false,
+            is_not_stored: false,
         })));
         self.index_offset = index.wrapping_sub(seq);
         if wants_durable {
@@ -268,8 +282,9 @@ impl<A> Window<A> {
 
     /// The first open append, to resend over the same connections. `None` if it was not sent, or is stopped.
     pub(super) fn take_probe(&mut self) -> Option<Arc<Append>> {
-        let is_sent = self.reach() > self.base;
-        let open = self.slots.front_mut()?.as_mut().filter(|open| is_sent && open.stopped.is_none())?;
+        let reach = self.reach();
+        let first = self.slots.iter_mut().flatten().find(|open| !open.is_not_stored);
+        let open = first.filter(|open| open.append.token().seq < reach && open.stopped.is_none())?;
         open.sent_earlier = true;
         Some(Arc::clone(&open.append))
     }
@@ -406,6 +421,7 @@ impl<A> Window<A> {
         // A run may be of any length: only its part in the window is walked.
         let from = run.token.seq.max(self.base);
         let upto = run.token.seq.saturating_add(u64::from(run.tokens)).min(self.next_seq());
+        let mut last = 0;
         for seq in from..upto {
             let slot = (seq - self.base) as usize;
             let Some(Some(open)) = self.slots.get_mut(slot) else { continue };
@@ -422,9 +438,16 @@ impl<A> Window<A> {
             let void = void.map(|met| if is_on_tail { first.plus(run.records) } else { met });
             if let Some(void) = if enough { Some(void) } else { open.vote(answer, first, void) } {
                 self.finish(slot, void.map_or(Ok(first), |met| Err(AppendFailure::ConditionFailed(met))), ledger);
+                last = seq;
             }
         }
         self.raise_low_mark();
+        if !self.has_color(run.color) {
+            self.overtaking.remove(&run.color);
+        } else if last > self.base {
+            let known = self.overtaking.entry(run.color).or_default();
+            *known = last.max(*known);
+        }
     }
 
     /// One of `members` refuses a token.
@@ -437,7 +460,8 @@ impl<A> Window<A> {
         ledger: &mut Ledger<A>,
     ) -> Option<Refused<A>> {
         let slot = seq.checked_sub(self.base)? as usize;
-        let open = self.slots.get_mut(slot)?.as_mut().filter(|_| members.contains(&member))?;
+        let open =
+            self.slots.get_mut(slot)?.as_mut().filter(|open| !open.is_not_stored && members.contains(&member))?;
         open.refuse(member, why);
         if !open.is_refused_by(members) {
             return (why.is_retryable() && open.stopped.is_none()).then_some(Refused::Retry);
@@ -478,7 +502,7 @@ impl<A> Window<A> {
             }
             let is_refused = !open.sent_earlier && open.is_refused_by(members);
             let outcome = match open.refused.last() {
-                _ if !open.sent_earlier && seq >= reach => AppendFailure::NotSent,
+                _ if open.is_not_stored || !open.sent_earlier && seq >= reach => AppendFailure::NotSent,
                 _ if is_expired => AppendFailure::SessionExpired,
                 _ if open.is_durable() => AppendFailure::Deadline,
                 Some((_, why)) if is_refused => AppendFailure::NotTaken(*why),

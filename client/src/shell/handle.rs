@@ -327,6 +327,7 @@ impl Handle {
                 return Some(true);
             }
             let waiter = AppendWaiter::new(user, session.shard, color);
+            state.core.set_wall_time(wall_time(now));
             ticket =
                 state.core.submit_in(session, Job { color, records, condition: None, deadline, waiter }, guard, merged);
             self.shared.notify(state, None);
@@ -360,6 +361,7 @@ impl Handle {
         loop {
             let (user, opened) = oneshot::channel();
             let decision = self.begin(|state| {
+                state.core.set_wall_time(wall_time(SystemTime::now().into()));
                 let decision = state.core.decision_for(shard, color);
                 if decision.is_none() {
                     let waiter = AppendWaiter::new(user, shard, Color::default());
@@ -455,6 +457,10 @@ impl Handle {
     pub(crate) fn unsubscribe(&self, subscription: RequestId) {
         self.input(|state| state.core.unsubscribe(subscription));
     }
+}
+
+fn wall_time(now: UnixNanos) -> Time {
+    Time(now.0.get() / 1000)
 }
 
 /// Awaits calls that are already in flight, and returns their outcomes in order.

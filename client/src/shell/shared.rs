@@ -180,7 +180,10 @@ impl Shared {
     /// Must be called on a tokio runtime. The seed nodes before `first` could not be reached.
     pub(super) fn new(config: Config, first: NodeId) -> Self {
         let addresses: Vec<_> = config.seed_nodes.iter().map(|node| node.address()).collect();
-        let mut core = Core::new(uuid::Uuid::new_v4(), &addresses).with_shard_connections().following_moves();
+        let mut core = Core::new(uuid::Uuid::new_v4(), &addresses)
+            .with_shard_connections()
+            .following_moves()
+            .with_entropy(uuid::Uuid::new_v4);
         (0..first.0).map(NodeId).for_each(|node| core.unreachable(node));
         let state = State {
             core,
@@ -275,6 +278,10 @@ impl Shared {
     pub(super) fn update(&self, busy: Option<NodeId>, input: impl FnOnce(&mut State)) {
         let mut outcomes = Completed::default();
         let mut state = self.state.lock();
+        // A close with a deadline does not wait for the connection tasks.
+        if state.stopped {
+            return;
+        }
         input(&mut state);
         if !state.core.moves().is_empty() {
             self.has_moves.store(true, Ordering::Release);

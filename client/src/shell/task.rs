@@ -203,8 +203,8 @@ impl Reader<'_> {
     }
 }
 
-/// Sends the last requests, which close the sessions, and waits briefly for the node to read them. Best effort:
-/// otherwise the sessions expire.
+/// Sends the last requests, which close the sessions, and waits briefly until they no longer depend on this
+/// process. Best effort: otherwise the sessions expire.
 async fn leave(
     mut sender: Box<dyn Sender<api::Request>>,
     mut receiver: Box<dyn Receiver<api::Answer>>,
@@ -212,7 +212,13 @@ async fn leave(
 ) {
     let goodbye = async {
         if send(&mut *sender, &mut last).await.is_ok() && sender.finish().await.is_ok() {
-            receiver.discard().await;
+            // Closing with unread answers would reset the connection.
+            let drain = async move { receiver.discard().await };
+            if sender.is_kernel_buffered() {
+                tokio::spawn(tokio::time::timeout(CLOSING_TIME, drain));
+            } else {
+                drain.await;
+            }
         }
     };
     let _ = tokio::time::timeout(CLOSING_TIME, goodbye).await;
@@ -223,7 +229,7 @@ async fn connect(shared: &Shared, link: &Link, mut wait: Duration) -> ClientConn
     loop {
         // Jitter, so that clients that lost the same node do not all reconnect at once.
         let jitter = rand::random_range(0.5..1.0);
-        if tokio::time::timeout(wait.mul_f64(jitter), link.redial.notified()).await.is_ok() {
+        if !wait.is_zero() && tokio::time::timeout(wait.mul_f64(jitter), link.redial.notified()).await.is_ok() {
             wait = Duration::ZERO;
         }
         wait = (wait * 2).clamp(RECONNECT.0, RECONNECT.1);

@@ -203,6 +203,14 @@ impl<S: LogStore> Engine<S> {
         self.with_anchors(anchors)
     }
 
+    /// From the next claim on, has members tell appends apart by their times too. Every replica must support that.
+    #[doc(hidden)]
+    pub fn set_compares_times(&mut self, is_on: bool) {
+        if let Some(cores) = &mut self.cores {
+            cores.compares_times = is_on;
+        }
+    }
+
     /// Like [`Engine::with_fast_path`], with any replicas as anchors. That is safe, but only a local one is faster.
     #[doc(hidden)]
     #[must_use]

@@ -41,6 +41,10 @@ extend_enum! {
     added {
         /// The request failed. `why` has the text, in the variant that has the same consequence for a released client.
         Failed { id: RequestId, code: FailureCode, why: Failure },
+        /// Refuses an append because a clone of the client uses its session. `why` is `Conflict` or `TooOld`.
+        SessionShared { token: Token, member: ReplicaId, why: AppendRefusal },
+        /// The session has ended, and no copy of this append has a number under this token or will get one.
+        NotStored { token: Token, member: ReplicaId },
         Staged(StagedReport),
         AppendNotice(AppendNotice),
         Stats { id: RequestId, report: StatsReport },
@@ -51,6 +55,10 @@ extend_enum! {
     }
     into_released {
         Self::Failed { id, why, .. } => Some(Released::Failed { id, why }),
+        Self::SessionShared { token, member, why } => Some(Released::AppendRefused { token, member, why }),
+        Self::NotStored { token, member } => {
+            Some(Released::AppendRefused { token, member, why: AppendRefusal::SessionExpired })
+        }
         Self::Staged(report) => Some(report.to_answer()),
         Self::AppendNotice(notice) => Some(notice.to_answer()),
         Self::Stats { id, report } => Some(report.to_answer(id)),

@@ -59,9 +59,12 @@ extend_enum! {
     }
     added {
         Notice(Notice),
+        /// Precedes a seal. All digests that are exchanged with this leader include [`Append::stamp`].
+        CompareTimes,
     }
     into_released {
         Self::Notice(notice) => Some(notice.into()),
+        Self::CompareTimes => None,
     }
     decode { |message| Notice::of(message).map(Self::Notice) }
 }
@@ -120,6 +123,9 @@ impl NodeMessage {
             Self::ToLeader { message: LeaderEnvelope { message: ToLeader::Offer(_), .. }, .. }
             | Self::ToMember { message: LeaderEnvelope { message: ToMember::Notice(_), .. }, .. } => {
                 Capabilities::FAST_PATH_MESSAGES
+            }
+            Self::ToMember { message: LeaderEnvelope { message: ToMember::CompareTimes, .. }, .. } => {
+                Capabilities::COMPARE_TIMES
             }
             Self::Peer { message: PeerMessage::Refill { .. }, .. } => Capabilities::REFILL,
             Self::Peer { message: PeerMessage::NextState { .. }, .. } => Capabilities::PACED_STATE,

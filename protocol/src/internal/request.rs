@@ -22,7 +22,6 @@ extend_enum! {
         Colors { id: RequestId, after: Option<String> },
         Status { id: RequestId },
         Ping { id: RequestId },
-        OpenSession { id: RequestId, shard: ShardId, nonce: Uuid },
         CloseSession { shard: ShardId, session: SessionId },
         Append(request: Arc<AppendRequest>),
         Read { id: RequestId, color: Color, number: SeqNum, wait_micros: u64 },
@@ -37,6 +36,8 @@ extend_enum! {
         Unsubscribe { id: RequestId },
     }
     added {
+        /// With `early`, the answer does not wait for the commit. The client must understand `Answer::NotStored`.
+        OpenSession { id: RequestId, shard: ShardId, nonce: Uuid, early: bool },
         /// See [`api::Request::bind`].
         Bind { shard: ShardId },
         /// `color` is 0 in a request about no single color.
@@ -47,12 +48,14 @@ extend_enum! {
         SeekTime { id: RequestId, color: Color, time: Option<UnixNanos>, upto: SeqNum },
     }
     into_released {
+        Self::OpenSession { id, shard, nonce, .. } => Some(Released::OpenSession { id, shard, nonce }),
         Self::Bind { shard } => Some(Released::bind(shard)),
         Self::Aux { id, color, request } => Some(request.encode(id, color)),
         Self::SeekTime { .. } => None,
     }
     decode { |request| request.bound_shard().map(|shard| Self::Bind { shard }) }
     from_released {
+        Released::OpenSession { id, shard, nonce } => Self::OpenSession { id, shard, nonce, early: false },
         Released::Aux { id, color, number, set } => legacy::requests::aux(id, color, number, set),
     }
 }

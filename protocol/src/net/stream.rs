@@ -61,6 +61,7 @@ pub(super) struct Halves<R, W> {
     reader: FrameReader<R>,
     writer: FrameWriter<W>,
     agreed: Capabilities,
+    is_tcp: bool,
     context: ErrorContext,
 }
 
@@ -77,8 +78,13 @@ impl<R: AsyncRead + Unpin + Send + 'static, W: AsyncWrite + Unpin + Send + 'stat
             reader: FrameReader::new(read, MAX_HANDSHAKE_BYTES),
             writer: FrameWriter::new(write),
             agreed: Capabilities::NONE,
+            is_tcp: false,
             context,
         }
+    }
+
+    pub(super) fn over_tcp(self) -> Self {
+        Self { is_tcp: true, ..self }
     }
 
     /// The other side's address, human-readable.
@@ -178,7 +184,13 @@ impl<R: AsyncRead + Unpin + Send + 'static, W: AsyncWrite + Unpin + Send + 'stat
     pub(super) fn replace_handles(self, renew: impl FnOnce(R, W) -> io::Result<(R, W)>) -> Result<Self, NetError> {
         let (read, reader) = self.reader.detach();
         let (read, write) = renew(read, self.writer.into_stream()).map_err(|error| self.context.net_error(error))?;
-        Ok(Self { reader: reader(read), writer: FrameWriter::new(write), agreed: self.agreed, context: self.context })
+        Ok(Self {
+            reader: reader(read),
+            writer: FrameWriter::new(write),
+            agreed: self.agreed,
+            is_tcp: self.is_tcp,
+            context: self.context,
+        })
     }
 
     /// Builds the connection after the handshake. `hello` is the peer's.
@@ -186,7 +198,12 @@ impl<R: AsyncRead + Unpin + Send + 'static, W: AsyncWrite + Unpin + Send + 'stat
         self.reader.lift_limit();
         let peer = self.peer().to_owned();
         Connection {
-            sender: Box::new(StreamSender { writer: self.writer, agreed: self.agreed, context: self.context.clone() }),
+            sender: Box::new(StreamSender {
+                writer: self.writer,
+                agreed: self.agreed,
+                is_tcp: self.is_tcp,
+                context: self.context.clone(),
+            }),
             receiver: Box::new(StreamReceiver { reader: self.reader, context: self.context }),
             hello,
             peer,
@@ -197,6 +214,7 @@ impl<R: AsyncRead + Unpin + Send + 'static, W: AsyncWrite + Unpin + Send + 'stat
 struct StreamSender<W> {
     writer: FrameWriter<W>,
     agreed: Capabilities,
+    is_tcp: bool,
     context: ErrorContext,
 }
 
@@ -210,6 +228,10 @@ impl<M: Message, W: AsyncWrite + Unpin + Send> Sender<M> for StreamSender<W> {
 
     async fn finish(&mut self) -> Result<(), NetError> {
         self.writer.finish().await.map_err(|error| self.context.net_error(error))
+    }
+
+    fn is_kernel_buffered(&self) -> bool {
+        self.is_tcp
     }
 
     fn capabilities(&self) -> Capabilities {

@@ -184,7 +184,7 @@ pub(super) fn split(stream: TcpStream) -> io::Result<(ReadHalf, WriteHalf)> {
 
 fn halves(stream: TcpStream, peer: &str) -> Result<TcpHalves, NetError> {
     let (read, write) = split(stream).map_err(|source| NetError::Io { peer: peer.to_owned(), source })?;
-    Ok(Halves::new(read, write, peer, map_io_error))
+    Ok(Halves::new(read, write, peer, map_io_error).over_tcp())
 }
 
 /// Converts an I/O error on the stream to `peer` into a connection error.

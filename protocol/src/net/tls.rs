@@ -106,7 +106,7 @@ async fn dial(address: &str, via: &str, side: &Side) -> Result<TlsHalves, DialFa
         records::handshake(client.into(), read, write).await
     };
     match handshake.await {
-        Ok((reader, writer)) => Ok(Halves::new(reader, writer, address, tcp::map_io_error)),
+        Ok((reader, writer)) => Ok(Halves::new(reader, writer, address, tcp::map_io_error).over_tcp()),
         Err(error) if matches!(tls_error(&error), Some(rustls::Error::InvalidMessage(_))) => Err(DialFailure::NotTls),
         Err(error) => Err(DialFailure::Other(explain(tcp::map_io_error(address.to_owned(), error).into(), side))),
     }

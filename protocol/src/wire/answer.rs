@@ -61,10 +61,12 @@ impl Message for Answer {
     }
 }
 
-/// The code of an answer that reports a failure. A refused append has its own, the [`AppendRefusal`].
+/// The code of an answer that reports a failure. For most refused appends, the [`AppendRefusal`] is enough.
 fn code_of(answer: &internal::Answer) -> Option<FailureCode> {
     match answer {
         internal::Answer::Failed { code, .. } => Some(*code),
+        internal::Answer::SessionShared { .. } => Some(FailureCode::SessionShared),
+        internal::Answer::NotStored { .. } => Some(FailureCode::NotStored),
         internal::Answer::Closing { reason } => Some(code_of_reason(reason)),
         internal::Answer::AppendNotice(notice) => notice.refusal().map(FailureCode::from),
         _ => None,
@@ -83,7 +85,15 @@ fn decode(frame: &Bytes, message: &[u8]) -> Result<internal::Answer, WireError> 
         Kind::Failed(why) if code != FailureCode::Unspecified => {
             internal::Answer::Failed { id, code, why: Wire::from_wire(why.kind)? }
         }
-        released => Answer::from_wire((id, released))?.into(),
+        released => match (Answer::from_wire((id, released))?, code) {
+            (Answer::AppendRefused { token, member, why }, FailureCode::SessionShared) => {
+                internal::Answer::SessionShared { token, member, why }
+            }
+            (Answer::AppendRefused { token, member, .. }, FailureCode::NotStored) => {
+                internal::Answer::NotStored { token, member }
+            }
+            (answer, _) => answer.into(),
+        },
     })
 }
 

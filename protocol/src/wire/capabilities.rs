@@ -15,11 +15,13 @@ impl Capabilities {
     pub const SEEK_TIME: Self = Self(1 << 2);
     /// A learner can get its donor's SSD files in file order.
     pub const REFILL: Self = Self(1 << 3);
+    /// A member can include the times of records in its digests.
+    pub const COMPARE_TIMES: Self = Self(1 << 4);
     /// A learner asks for its donor's state chunk by chunk.
     pub const PACED_STATE: Self = Self(1 << 7);
     /// Those of this program.
     pub const ALL: Self = Self(
-        Self::FAST_PATH_MESSAGES.0 | Self::FAILURE_CODES.0 | Self::SEEK_TIME.0 | Self::REFILL.0 | Self::PACED_STATE.0,
+        Self::FAST_PATH_MESSAGES.0 | Self::FAILURE_CODES.0 | Self::SEEK_TIME.0 | Self::REFILL.0 | Self::COMPARE_TIMES.0 | Self::PACED_STATE.0,
     );
 
     /// The capabilities among a peer's `bits` that this program has too.

@@ -301,6 +301,9 @@ pub struct OpenSession {
     pub shard: u32,
     #[prost(bytes = "bytes", tag = "2")]
     pub nonce: ::prost::bytes::Bytes,
+    /// answer before the session is committed; the client understands FAILURE_CODE_NOT_STORED
+    #[prost(bool, tag = "3")]
+    pub early: bool,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Read {
@@ -1086,6 +1089,10 @@ pub enum FailureCode {
     OtherCluster = 19,
     /// a connection is refused or closed for any other reason
     Connection = 20,
+    /// an append is refused because a clone uses its session: close it, and resend
+    SessionShared = 21,
+    /// an append of an ended session has no number, and never will
+    NotStored = 22,
 }
 impl FailureCode {
     /// String value of the enum field names used in the ProtoBuf definition.
@@ -1115,6 +1122,8 @@ impl FailureCode {
             Self::UnknownPosition => "FAILURE_CODE_UNKNOWN_POSITION",
             Self::OtherCluster => "FAILURE_CODE_OTHER_CLUSTER",
             Self::Connection => "FAILURE_CODE_CONNECTION",
+            Self::SessionShared => "FAILURE_CODE_SESSION_SHARED",
+            Self::NotStored => "FAILURE_CODE_NOT_STORED",
         }
     }
     /// Creates an enum from field names used in the ProtoBuf definition.
@@ -1141,6 +1150,8 @@ impl FailureCode {
             "FAILURE_CODE_UNKNOWN_POSITION" => Some(Self::UnknownPosition),
             "FAILURE_CODE_OTHER_CLUSTER" => Some(Self::OtherCluster),
             "FAILURE_CODE_CONNECTION" => Some(Self::Connection),
+            "FAILURE_CODE_SESSION_SHARED" => Some(Self::SessionShared),
+            "FAILURE_CODE_NOT_STORED" => Some(Self::NotStored),
             _ => None,
         }
     }
@@ -1439,7 +1450,7 @@ pub struct LeaderToMember {
     pub leader: ::core::option::Option<Incarnation>,
     #[prost(
         oneof = "leader_to_member::Kind",
-        tags = "4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14"
+        tags = "4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15"
     )]
     pub kind: ::core::option::Option<leader_to_member::Kind>,
 }
@@ -1470,6 +1481,9 @@ pub mod leader_to_member {
         /// only with the capability for offers and notices
         #[prost(message, tag = "14")]
         Notice(super::Notice),
+        /// before a seal: digests include the times of records
+        #[prost(message, tag = "15")]
+        CompareTimes(super::Nothing),
     }
 }
 /// The fast path: to a member that has sent an Offer.

@@ -130,6 +130,7 @@ wire! {
     Self::Learn { from, behind } <=> Proto::Learn(proto::Learn { from, behind });
     Self::Refused(command) <=> Proto::Refused(command);
     Self::Notice(notice) <=> Proto::Notice(proto::Notice { kind: notice });
+    Self::CompareTimes <=> Proto::CompareTimes(proto::Nothing {});
 }
 
 wire! {

@@ -26,6 +26,10 @@ impl Message for internal::Request {
                 let seek = proto::SeekTime { color: color.0, unix_nanos: UnixNanos::to_raw(time), upto: upto.to_raw() };
                 return frames.put(&proto::Request { id, kind: Some(Kind::SeekTime(seek)) });
             }
+            if let Self::OpenSession { id, shard, nonce, early } = *request {
+                let open = proto::OpenSession { shard: shard.to_wire(), nonce: nonce.to_wire(), early };
+                return frames.put(&proto::Request { id, kind: Some(Kind::OpenSession(open)) });
+            }
             let released = request.clone().into_released();
             put(frames, &released.ok_or(WireError::Malformed(UNKNOWN))?)
         })
@@ -36,6 +40,9 @@ impl Message for internal::Request {
             (id, Kind::SeekTime(proto::SeekTime { color, unix_nanos, upto })) => {
                 let time = UnixNanos::from_raw(unix_nanos);
                 Ok(Self::SeekTime { id, color: Color(color), time, upto: SeqNum::from_raw(upto) })
+            }
+            (id, Kind::OpenSession(proto::OpenSession { shard, nonce, early })) => {
+                Ok(Self::OpenSession { id, shard: Wire::from_wire(shard)?, nonce: Wire::from_wire(nonce)?, early })
             }
             released => Request::from_wire(released).map(Self::from),
         })
@@ -112,7 +119,8 @@ wire! {
     Self::Colors { id, after } <=> (id, Kind::Colors(proto::Colors { after }));
     Self::Status { id } <=> (id, Kind::Status(proto::StatusAsk {}));
     Self::Ping { id } <=> (id, Kind::Ping(proto::Ping {}));
-    Self::OpenSession { id, shard, nonce } <=> (id, Kind::OpenSession(proto::OpenSession { shard, nonce }));
+    Self::OpenSession { id, shard, nonce }
+        <=> (id, Kind::OpenSession(proto::OpenSession { shard, nonce, early })), with early = false;
     Self::CloseSession { shard, session }
         <=> (id, Kind::CloseSession(proto::CloseSession { shard, session })), with id = 0;
     Self::Read { id, color, number, wait_micros } <=> (id, Kind::Read(proto::Read { color, number, wait_micros }));

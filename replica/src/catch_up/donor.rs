@@ -27,12 +27,12 @@ pub(crate) struct CopyRequest {
     pub(crate) upto: SeqNum,
 }
 
-/// A peer's request for an append that is numbered here.
+/// A request for an append that is numbered here. `peer` is this replica if it verifies a retry.
 #[derive(Debug)]
 pub(crate) struct PullRequest {
-    peer: ReplicaId,
-    token: Token,
-    slot: Slot,
+    pub(crate) peer: ReplicaId,
+    pub(crate) token: Token,
+    pub(crate) slot: Slot,
     /// Kept here since the session may forget it before the records are read.
     condition: Option<Guard>,
 }
@@ -80,18 +80,24 @@ impl Donor {
                 self.pulled.insert(token);
                 io.out.push(Output::FetchStaged { token, to: peer });
             }
-            Some(slot @ Slot { state: SlotState::Assigned(first, lsn), .. }) => {
+            Some(Slot { state: SlotState::Assigned(_, lsn), .. }) => {
                 if lsn > state.log.commit() {
                     self.pulled.insert(token);
                 }
-                let marked = state.sessions.open.get(&token.session).and_then(|session| session.marked(token.seq));
-                let condition = marked.and_then(|marked| marked.marks.condition.clone());
-                let upto = first.plus(slot.records).unwrap_or(SeqNum::MAX);
-                let fetch = io.fetch(slot.color, None, first..upto, (slot.records as usize, usize::MAX));
-                self.fetches.insert(fetch, PeerFetch::Pull(PullRequest { peer, token, slot, condition }));
+                self.read_numbered(peer, token, state, io);
             }
             _ => io.send_peer(peer, PeerMessage::NotHere { token }),
         }
+    }
+
+    /// Starts to read the records of a numbered append.
+    pub(crate) fn read_numbered(&mut self, peer: ReplicaId, token: Token, state: &State, io: &mut Io) {
+        let Some(session) = state.sessions.get(token.session) else { return };
+        let Some(slot @ Slot { state: SlotState::Assigned(first, _), .. }) = session.get(token.seq) else { return };
+        let condition = session.marked(token.seq).and_then(|marked| marked.marks.condition.clone());
+        let upto = first.plus(slot.records).unwrap_or(SeqNum::MAX);
+        let fetch = io.fetch(slot.color, None, first..upto, (slot.records as usize, usize::MAX));
+        self.fetches.insert(fetch, PeerFetch::Pull(PullRequest { peer, token, slot, condition }));
     }
 
     /// Returns all records of a fetch, or `None` if another read was started for the rest. A read stops at the end of
@@ -177,12 +183,16 @@ impl CopyRequest {
 }
 
 impl PullRequest {
+    /// The append, unless some of its records are gone.
+    pub(crate) fn append(&self, records: Records) -> Option<Append> {
+        let records = records.into_iter().map(|(_, record)| record).collect();
+        let append = Append::guarded(self.token, self.slot.color, self.condition.clone(), records).ok()?;
+        (append.count() == self.slot.records).then_some(append)
+    }
+
     /// `records` is `None` if they cannot be read.
     pub(crate) fn answer(self, records: Option<Records>, io: &mut Io) {
-        let Self { peer, token, slot, condition } = self;
-        let append = records.filter(|records| records.len() == slot.records as usize).and_then(|records| {
-            Append::guarded(token, slot.color, condition, records.into_iter().map(|(_, it)| it).collect()).ok()
-        });
-        io.send_peer(peer, append.map(Arc::new).map_or(PeerMessage::NotHere { token }, PeerMessage::Pulled));
+        let append = records.and_then(|records| self.append(records)).map(Arc::new);
+        io.send_peer(self.peer, append.map_or(PeerMessage::NotHere { token: self.token }, PeerMessage::Pulled));
     }
 }

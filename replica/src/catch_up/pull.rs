@@ -87,7 +87,10 @@ impl Puller {
     /// Cancels the pulls of one session, or of all sessions if it is `None`.
     pub(crate) fn cancel(&mut self, session: Option<SessionId>) {
         self.requested.retain(|token, _| session.is_some_and(|id| id != token.session));
-        self.lagging.retain(|other| session.is_some_and(|id| id != *other));
+        match session {
+            Some(id) => _ = self.lagging.remove(&id),
+            None => self.lagging.clear(),
+        }
     }
 
     pub(crate) fn on_color_forgotten(&mut self) {
@@ -169,7 +172,7 @@ impl Puller {
     fn append(&mut self, entry: &Arc<Entry>, state: &mut State, io: &mut Io) {
         let staged_bytes = state.sessions.usage.bytes;
         match state.append(entry, Origin::Leader) {
-            Ok(true) => io.persist(Persist::Entry(Arc::clone(entry))),
+            Ok(true) => io.persist_with(Persist::Entry(Arc::clone(entry)), state.is_urgent(entry)),
             Ok(false) => return,
             Err(why) => return io.stop(why),
         }
@@ -279,7 +282,6 @@ impl Puller {
         let Some((_, round)) = self.retry.filter(|(at, _)| *at <= io.now) else { return };
         self.retry = Some((io.now.after(RETRY_MICROS), round + 1));
         self.pull_each(self.all_missing(state).take(MAX_RETRIED).collect(), round, state, io);
-        self.verifier.note_retry();
         self.blocked.front().into_iter().for_each(|entry| self.read_unconfirmed(entry, state, io));
         self.unblock(state, io);
     }

@@ -1,8 +1,9 @@
 //! Checks that the appends staged here are those that an entry numbers (I1).
 //!
-//! On the fast path the leader has not compared this member's copy with the others, and a client may have sent
+//! On the fast path the leader has not compared this member's copy with the others, and clones may have sent
 //! different records under one token. So the leader sends each entry's digest. If it differs, or the entry is an
-//! earlier leader's and has none, the appends are read by number from a member that has the entry.
+//! earlier leader's and has none, the appends are read by number from a member that has the entry. If none
+//! answers, the entry stays blocked until the next leader recovers without it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,10 +13,6 @@ use flexlog_protocol::{Assign, Entry, Lsn, Token};
 use crate::io::Io;
 use crate::session::Slot;
 use crate::state::{State, runs_of};
-
-/// The retries after which an entry without a digest is accepted unchecked. Its only holder may have failed, and the
-/// local copy is right unless a client has reused the token.
-const MAX_RETRIES: usize = 3;
 
 /// Whether an entry may be appended.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -38,7 +35,6 @@ pub(crate) struct Verifier {
 struct Check {
     lsn: Lsn,
     unconfirmed: BTreeSet<Token>,
-    retries: usize,
 }
 
 impl Verifier {
@@ -52,12 +48,11 @@ impl Verifier {
         let appends = || runs_of(entry).iter().flat_map(|run| local_copies(run, state));
         let matches = match self.check.as_ref().filter(|check| check.lsn == entry.lsn) {
             Some(check) if check.unconfirmed.is_empty() => true,
-            Some(check) if expected.is_none() && check.retries >= MAX_RETRIES && appends().all(|it| it.is_some()) => {
-                true
-            }
             Some(_) => return Verdict::Checking,
-            None if expected.is_some() => entry_digest(appends().map(|slot| Some(slot?.digest))) == expected,
-            None => runs_of(entry).is_empty() || !may_be_unchecked(entry, state, io),
+            None if expected.is_some() => {
+                entry_digest(appends().map(|slot| Some(slot?.identity.for_leader(io.compares_times)))) == expected
+            }
+            None => runs_of(entry).is_empty() || !may_be_unchecked(entry, io),
         };
         if matches {
             self.check = None;
@@ -65,7 +60,7 @@ impl Verifier {
             return Verdict::Matches;
         }
         let unconfirmed = runs_of(entry).iter().flat_map(Assign::each).map(|(token, _)| token).collect();
-        self.check = Some(Check { lsn: entry.lsn, unconfirmed, retries: 0 });
+        self.check = Some(Check { lsn: entry.lsn, unconfirmed });
         Verdict::StartCheck
     }
 
@@ -81,17 +76,11 @@ impl Verifier {
     pub(crate) fn restart(&mut self) {
         self.check = None;
     }
-
-    pub(super) fn note_retry(&mut self) {
-        self.check.iter_mut().for_each(|check| check.retries += 1);
-    }
 }
 
 /// Whether an earlier leader may have numbered this entry's appends without this member's report.
-fn may_be_unchecked(entry: &Entry, state: &State, io: &Io) -> bool {
-    io.budget.is_some()
-        && io.seal.leader().is_some_and(|leader| entry.epoch < leader.epoch)
-        && state.log.newest_view().is_some_and(|view| view.members.contains(&io.id))
+fn may_be_unchecked(entry: &Entry, io: &Io) -> bool {
+    io.budget.is_some() && io.seal.leader().is_some_and(|leader| entry.epoch < leader.epoch)
 }
 
 /// The slot of each append of a run, if it has the run's color and count of records.

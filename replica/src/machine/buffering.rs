@@ -96,7 +96,10 @@ impl Replica {
     /// Reports all buffered appends that have no number and were not reported yet, in the order of their arrival (I13).
     pub(super) fn report_buffered(&mut self) {
         let sessions = &self.state.sessions;
-        let report = |token| Some(sessions.slot(token).filter(|it| it.state == SlotState::Buffered)?.report(token));
+        let compares_times = self.io.compares_times;
+        let report = |token| {
+            Some(sessions.slot(token).filter(|it| it.state == SlotState::Buffered)?.report(token, compares_times))
+        };
         let staged = self.io.writes.mark_reported().filter_map(report).collect();
         self.state.report_staged(staged, &mut self.io);
     }

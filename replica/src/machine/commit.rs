@@ -109,10 +109,10 @@ impl Replica {
                             "the session was closed as idle before its opening was acknowledged: try again".into(),
                         )
                     };
-                    self.appenders.finish_opening(*nonce, &session.ok_or_else(closed), io);
+                    self.appenders.openings.finish(*nonce, &session.ok_or_else(closed), io);
                 }
             }
-            Body::CloseSession(id) => self.close_session(*id),
+            Body::CloseSession(id) => self.close_session(*id, true),
             Body::Command(command) => self.apply_command(entry.lsn, command),
         }
         Ok(())
@@ -127,8 +127,9 @@ impl Replica {
             Some(change) if change.is_forget() => self.forget_color(change.color),
             Some(PhaseChange { color, phase: Phase::Dropped, .. }) => {
                 self.reads().fail_all(color, &Failure::deleted(color));
-                for staged in self.state.sessions.staged(self.io.shard).iter().filter(|it| it.color == color) {
-                    self.appenders.refuse(staged.token, AppendRefusal::NoSuchColor, &mut self.io);
+                for staged in self.state.sessions.staged(&self.io).iter().filter(|it| it.color == color) {
+                    let Some(slot) = self.state.sessions.slot(staged.token) else { continue };
+                    self.appenders.refuse(staged.token, slot, AppendRefusal::NoSuchColor, &mut self.io);
                 }
             }
             // The leader has ignored trims of the color.
@@ -146,10 +147,10 @@ impl Replica {
         self.io.out.push(Output::Trim { color, upto: SeqNum::MAX });
         self.appenders.forgotten.insert(color);
         self.puller.on_color_forgotten();
-        for token in self.state.sessions.drop_staged(|other| other == color, &mut self.io) {
+        for (token, slot) in self.state.sessions.drop_staged(|other| other == color, &mut self.io) {
             self.puller.cancel_if_outdated(token);
             self.donor.pulled.remove(&token);
-            self.appenders.refuse(token, AppendRefusal::NoSuchColor, &mut self.io);
+            self.appenders.refuse(token, slot, AppendRefusal::NoSuchColor, &mut self.io);
         }
     }
 
@@ -164,14 +165,15 @@ impl Replica {
         }
     }
 
-    pub(super) fn close_session(&mut self, id: SessionId) {
-        let Some(dropped) = self.state.sessions.remove(self.io.shard, id) else { return };
+    /// `is_final` says that this log has all of the session's entries.
+    pub(super) fn close_session(&mut self, id: SessionId, is_final: bool) {
+        let Some(dropped) = self.state.sessions.remove(self.io.shard, id, is_final) else { return };
         self.state.decisions.close(id);
         self.puller.cancel(Some(id));
         self.donor.pulled.retain(|token| token.session != id);
-        self.appenders.on_session_closed(id, &dropped, &mut self.io);
+        self.appenders.on_session_closed(id, &dropped, is_final, &mut self.io);
         self.staged_queries.on_session_closed(id);
-        self.io.drop_staged(dropped);
+        self.io.drop_staged(dropped.into_iter().map(|(token, _)| token).collect());
     }
 
     /// Applies the leader's stable marks, once the commit announced with them is reached here.

@@ -3,10 +3,10 @@
 
 use std::sync::Arc;
 
-use flexlog_protocol::api::{AppendRefusal, Failure};
+use flexlog_protocol::api::Failure;
 use flexlog_protocol::internal::{ToLeader, ToMember};
 use flexlog_protocol::peer::{LeaderEnvelope, SealReport};
-use flexlog_protocol::{Color, Entry, Epoch, Incarnation, Lsn, Position, ReplicaId, Token};
+use flexlog_protocol::{Body, Color, Entry, Epoch, Incarnation, Lsn, Position, ReplicaId, Token};
 
 use super::Replica;
 use crate::appenders::Acknowledgements;
@@ -22,6 +22,11 @@ impl Replica {
     pub(super) fn on_leader(&mut self, leader: Incarnation, message: ToMember) {
         match message {
             ToMember::Seal => self.on_seal(leader),
+            ToMember::CompareTimes => {
+                if self.io.leader_with_times.is_none_or(|known| known.epoch < leader.epoch) {
+                    self.io.leader_with_times = Some(leader);
+                }
+            }
             // Messages from an old incarnation are ignored (I9), and a new one must seal first.
             _ if self.io.seal != Seal::Following(leader) => {}
             // These were sent before `Learn`. The leader will send the entries that follow the copy.
@@ -45,7 +50,7 @@ impl Replica {
                     self.tick();
                 }
             }
-            ToMember::Conflict { token } => self.appenders.refuse(token, AppendRefusal::Conflict, &mut self.io),
+            ToMember::Conflict { token } => self.state.sessions.request_close(token.session, &mut self.io),
             ToMember::Notice(notice) => self.on_notice(notice),
             ToMember::Stable { upto, commit } => {
                 self.follower.on_commit(commit);
@@ -55,7 +60,7 @@ impl Replica {
             ToMember::Refused(command) => self.exports.on_outcome(&command, None, &mut self.io),
             ToMember::Learn { from, behind } => self.on_learn(from, behind),
             ToMember::SessionRefused { nonce } => {
-                self.appenders.finish_opening(nonce, &Err(Failure::TooManySessions), &mut self.io);
+                self.appenders.openings.finish(nonce, &Err(Failure::TooManySessions), &mut self.io);
             }
         }
     }
@@ -72,6 +77,9 @@ impl Replica {
                 return;
             }
             self.puller.on_entry(entry, &mut self.state, &mut self.io);
+            if let Body::OpenSession { nonce } = entry.body {
+                self.appenders.openings.on_entry(nonce, &self.state, &mut self.io);
+            }
         }
         self.follower.on_commit(commit);
         self.commit_upto(commit);
@@ -108,7 +116,7 @@ impl Replica {
             }
             Some(slot) if slot.is_staged() => {
                 self.report_buffered();
-                self.state.report_staged(vec![slot.report(token)], &mut self.io);
+                self.state.report_staged(vec![slot.report(token, self.io.compares_times)], &mut self.io);
             }
             Some(_) => {}
         }
@@ -146,6 +154,7 @@ impl Replica {
                 self.io.seal = Seal::Sealing(leader);
                 self.follower.rejected = None;
                 self.role.end_copy_if(|_| true);
+                self.io.compares_times = self.io.leader_with_times.is_some_and(|it| it.epoch >= leader.epoch);
                 self.io.reporting = None;
                 self.puller.on_new_leader();
                 self.io.persist(Persist::Fence(leader));
@@ -202,7 +211,7 @@ impl Replica {
             commit: state.log.commit(),
             view: state.log.view().cloned(),
             entries: state.log.uncommitted().take_while(|entry| entry.lsn <= last.1).cloned().collect(),
-            staged: state.sessions.staged(io.shard),
+            staged: state.sessions.staged(io),
             colors: state.colors.ends(),
             sessions: state.sessions.committed(state.log.commit()).into_iter().map(|(id, _)| id).collect(),
             phases: state.phases.list(),
@@ -220,7 +229,7 @@ impl Replica {
         // Resend all requests that an earlier leader left unanswered.
         io.watched.clear();
         in_use.into_iter().for_each(|color| io.watch(&state.colors, color));
-        self.appenders.resend(io);
+        self.appenders.openings.resend(io);
         self.exports.resend(io);
         self.reads().resend();
     }
@@ -239,10 +248,11 @@ impl Replica {
                     self.puller.on_staged(token);
                     let Some(before) = self.state.sessions.on_staged(token) else { continue };
                     if before.state == SlotState::Staging || before.state == SlotState::Buffered && !is_reported {
-                        staged.push(before.report(token));
+                        staged.push(before.report(token, self.io.compares_times));
                     }
-                    if !self.staged_queries.is_empty() {
-                        durable.push(before.report(token));
+                    if self.staged_queries.awaits(token) {
+                        self.state.sessions.promise(token);
+                        durable.push(token);
                     }
                 }
                 Write::Entry(lsn) => {
@@ -266,7 +276,7 @@ impl Replica {
         }
         if !self.staged_queries.is_empty() {
             let view = self.state.log.view().filter(|_| self.is_current_member());
-            self.staged_queries.on_staged(&durable, &self.state.phases, view, &mut self.io);
+            self.staged_queries.on_staged(&durable, &self.state, view, &mut self.io);
         }
         self.state.report_staged(staged, &mut self.io);
         if let Some(lsn) = acked {

@@ -105,8 +105,8 @@ impl Replica {
 
     /// Drops and refuses the staged appends of some colors. The leader relies on none of a learner's staged appends.
     fn drop_staged(&mut self, is_dropped: impl Fn(Color) -> bool) {
-        for token in self.state.sessions.drop_staged(is_dropped, &mut self.io) {
-            self.appenders.refuse(token, AppendRefusal::NotReady, &mut self.io);
+        for (token, slot) in self.state.sessions.drop_staged(is_dropped, &mut self.io) {
+            self.appenders.refuse(token, slot, AppendRefusal::NotReady, &mut self.io);
         }
     }
 
@@ -133,7 +133,7 @@ impl Replica {
         let upto = state.log.commit();
         // The clients of closed sessions still wait for this replica's answers to their staged appends.
         let closed = self.state.sessions.open.keys().filter(|id| !state.sessions.open.contains_key(id));
-        closed.copied().collect::<BTreeSet<_>>().into_iter().for_each(|id| self.close_session(id));
+        closed.copied().collect::<BTreeSet<_>>().into_iter().for_each(|id| self.close_session(id, false));
         if upto > self.commit() {
             // The shard may have forgotten these colors meanwhile. If they are new instead, their clients resend the
             // appends.

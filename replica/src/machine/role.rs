@@ -53,7 +53,7 @@ impl Replica {
             (Role::Outside, true) => {
                 self.role = Role::Member;
                 // No committed entry numbers these appends, so the leader must learn of them now.
-                self.state.report_staged(self.state.sessions.staged(self.io.shard), &mut self.io);
+                self.state.report_staged(self.state.sessions.staged(&self.io), &mut self.io);
             }
             (Role::Member, false) => self.leave_view(),
             // The views that a learner commits are outdated.
@@ -69,7 +69,7 @@ impl Replica {
         }
         self.repair().abort_all();
         // A session that is being opened commits without this replica, which is never notified.
-        let callers = [self.readers.take_all(), self.appenders.take_opening(), self.exports.take_all()];
+        let callers = [self.readers.take_all(), self.appenders.openings.take_all(), self.exports.take_all()];
         for caller in callers.concat() {
             self.io.fail(caller, self.io.catching_up());
         }

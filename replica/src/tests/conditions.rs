@@ -112,8 +112,12 @@ fn outcomes_survive_a_crash_with_and_without_a_checkpoint() {
         harness.commit_all();
         let mut harness = crash_and_recover(harness, with_checkpoint);
         let voids = vec![(token(session, 2), Some(n(1, 0)))];
-        let retry = send(&mut harness, &conflicting_appends(session)[1]);
-        assert_eq!(retry, [acknowledgement(run(session, 2, 1, n(1, 1)), true, voids)], "checkpoint: {with_checkpoint}");
+        let retry = [send(&mut harness, &conflicting_appends(session)[1]), harness.fetch()].into_iter().flatten();
+        assert_eq!(
+            retry.collect::<Vec<_>>(),
+            [acknowledgement(run(session, 2, 1, n(1, 1)), true, voids)],
+            "checkpoint: {with_checkpoint}"
+        );
         assert_eq!(harness.read(n(1, 1)), [answer(Answer::Hole { id: 9 })]);
         // The tag's last number is still known.
         send(&mut harness, &tagged(session, 4, if_last("a", Some(n(1, 2))), &["a"]));
@@ -276,7 +280,8 @@ fn a_pulled_append_includes_its_condition() {
     other.step(peer(copied));
     other.sync();
     let voids = vec![(token(session, 2), Some(n(1, 0)))];
-    let emitted = other.sync();
+    other.sync();
+    let emitted = send(&mut other, &conflicting_appends(session)[1]);
     let void =
         |output: &Output| matches!(output, Output::Answer { answer: Answer::Appended(it), .. } if it.voids == voids);
     assert!(emitted.iter().any(void), "{emitted:?}");

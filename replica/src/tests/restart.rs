@@ -25,7 +25,8 @@ fn a_restart_recovers_the_durable_state() {
         assert_eq!(report.last, (Epoch(1), Lsn(lsn)));
         assert_eq!(report.staged, [staged_of(&new_append(session, 4, &["d"]))]);
         harness.commit(Body::NewView(view(2)));
-        let retry = harness.append(session, 3, "c");
+        assert_eq!(harness.append(session, 3, "c"), [], "its records are read back");
+        let retry = harness.fetch();
         let run = Assign::one(Token { shard: SHARD, session, seq: 3 }, COLOR, n(1, 2), 1);
         let answer_3 = Appended { members: vec![ME], view: view(2), settled: true, runs: vec![run], voids: vec![] };
         assert_eq!(retry, [answer(Answer::Appended(answer_3))]);

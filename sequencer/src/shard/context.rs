@@ -20,6 +20,8 @@ pub(super) struct Context {
     pub(super) views: Views,
     pub(super) detector: Detector,
     pub(super) fast_path: FastPath,
+    /// Whether members include the times of records in their digests.
+    pub(super) compares_times: bool,
     /// Seals from above that are answered once the leader serves.
     pub(super) pending_seals: Vec<Incarnation>,
     /// Faults in members' logs that the caller has not taken yet.
@@ -38,6 +40,7 @@ impl Context {
             views: Views::new(view),
             detector: Detector::new(),
             fast_path: FastPath::default(),
+            compares_times: false,
             pending_seals: Vec::new(),
             faults: Vec::new(),
             ignored: Ignored::default(),
@@ -48,6 +51,9 @@ impl Context {
     pub(super) fn send(&mut self, slot: usize, message: ToMember) {
         if matches!(message, ToMember::Seal) {
             self.fast_path.on_seal(slot);
+            if self.compares_times {
+                self.send(slot, ToMember::CompareTimes);
+            }
         }
         self.out.push(Output::Member { to: self.views.id(slot), message: LeaderEnvelope { leader: self.me, message } });
     }

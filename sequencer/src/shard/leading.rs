@@ -8,7 +8,7 @@ mod changes;
 mod commands;
 
 use std::borrow::Cow;
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use flexlog_protocol::fast_path::Notice;
@@ -34,6 +34,8 @@ use crate::rounds::Query;
 
 /// The most notes that wait for their entry. More are dropped: their senders wait for the entry, and retry.
 const MAX_NOTES: usize = 4096;
+/// How long the closing of a session waits for other entries, in microseconds.
+const CLOSING_DELAY_MICROS: u64 = 1_000_000;
 
 #[derive(Debug)]
 pub(super) struct Leading {
@@ -44,6 +46,8 @@ pub(super) struct Leading {
     tails: Tails,
     /// Notes that have no entry yet.
     notes: BTreeSet<Note>,
+    /// Requests for sessions that wait for space in the log, each with its member's slot.
+    openings: VecDeque<(usize, Uuid)>,
     commands: Commands,
     /// Whether [`Output::ClaimAgain`] was sent.
     reclaim_requested: bool,
@@ -85,7 +89,17 @@ impl Leading {
         let tails = Tails::default();
         let notes = BTreeSet::new();
         let commands = Commands::new(phases);
-        let mut leading = Self { stage, log, tokens, numbering, tails, notes, commands, reclaim_requested: false };
+        let mut leading = Self {
+            stage,
+            log,
+            tokens,
+            numbering,
+            tails,
+            notes,
+            openings: VecDeque::new(),
+            commands,
+            reclaim_requested: false,
+        };
 
         // Each member's staged appends form one report: an append's predecessors must be known before it is released.
         for (slot, mut staged) in slots.into_iter().zip(staged) {
@@ -113,7 +127,7 @@ impl Leading {
     /// Completes `status` with this role's fields.
     pub(super) fn status(&self, status: Status) -> Status {
         let phase = if self.serves() { LeaderPhase::Serving } else { LeaderPhase::Recovering };
-        let sessions = self.tokens.sessions();
+        let sessions = self.tokens.sessions() - self.tokens.closing();
         let pending = self.tokens.pending();
         Status { phase, last: self.log.last(), commit: self.log.commit(), sessions, pending, ..status }
     }
@@ -122,8 +136,8 @@ impl Leading {
         self.tokens.first_blocked(cx.views.writes_paused() || cx.views.is_changing())
     }
 
-    pub(super) fn lacks_sessions(&self, now: Time) -> bool {
-        self.tokens.sessions() >= MAX_SESSIONS && self.tokens.evictable(now).is_none()
+    pub(super) fn lacks_sessions(&self) -> bool {
+        self.tokens.sessions() >= MAX_SESSIONS
     }
 
     pub(super) fn last_lsn(&self) -> Lsn {
@@ -160,6 +174,7 @@ impl Leading {
 
     pub(super) fn flush(&mut self, cx: &mut Context) {
         if !cx.views.writes_paused() {
+            self.write_sessions(cx);
             self.write_trims_and_notes();
             self.write_commands(cx);
             // A snapshot's hold, which defers these writes, may have ended.
@@ -197,7 +212,10 @@ impl Leading {
     fn send_entries(&self, cx: &mut Context, to: MemberSet, entries: &[Arc<Entry>]) {
         let capable = to & cx.fast_path.capable;
         let own = entries.iter().filter(|entry| !capable.is_empty() && entry.epoch == cx.me.epoch);
-        let digests: Vec<_> = own.filter_map(|entry| Some((entry.lsn, self.tokens.digest(runs(entry))?))).collect();
+        let digest = |entry: &Entry| {
+            self.log.retained_digests.get(&entry.lsn).copied().or_else(|| self.tokens.digest(runs(entry)))
+        };
+        let digests: Vec<_> = own.filter_map(|entry| Some((entry.lsn, digest(entry)?))).collect();
         for slot in to.iter() {
             if capable.contains(slot) && !digests.is_empty() {
                 cx.send(slot, ToMember::Notice(Notice::Digests(digests.clone())));
@@ -232,10 +250,9 @@ impl Leading {
             let from = cx.views.id(source);
             late.lacking.iter().for_each(|slot| cx.send(slot, ToMember::Complete { token: late.token, from }));
         }
-        if !cx.views.writes_paused() {
-            for session in self.tokens.close_idle(cx.now) {
-                self.log.append(Body::CloseSession(session));
-            }
+        let room = if cx.views.writes_paused() { 0 } else { self.log.room_for_sessions() };
+        for session in self.tokens.close_idle(cx.now, room) {
+            self.log.append(Body::CloseSession(session));
         }
     }
 
@@ -262,8 +279,13 @@ impl Leading {
                 }
                 None => cx.ignored.out_of_turn += 1,
             },
-            ToLeader::OpenSession { nonce } => self.open_session(cx, slot, nonce),
-            ToLeader::CloseSession { session } => self.close_session(session),
+            ToLeader::OpenSession { nonce } if self.openings.len() >= MAX_SESSIONS => {
+                cx.send(slot, ToMember::SessionRefused { nonce })
+            }
+            ToLeader::OpenSession { nonce } => self.openings.push_back((slot, nonce)),
+            ToLeader::CloseSession { session } => {
+                self.tokens.close(session, cx.fast_path.is_enabled.then(|| cx.now.after(CLOSING_DELAY_MICROS)))
+            }
             // A learner may know a color that the shard has forgotten, which these messages would recreate. It fails
             // the corresponding client requests when it begins to copy.
             ToLeader::Trim { color, .. } | ToLeader::Note(Note::TrimTag { color, .. })
@@ -317,6 +339,10 @@ impl Leading {
     }
 
     fn on_commit(&mut self, cx: &mut Context, committed: &[Arc<Entry>]) {
+        if self.log.is_retaining() {
+            let digest = |entry: &Arc<Entry>| Some((entry.lsn, self.tokens.digest(runs(entry))?));
+            self.log.retained_digests.extend(committed.iter().filter_map(digest));
+        }
         committed.iter().flat_map(|entry| runs(entry)).for_each(|run| self.tokens.forget(run));
         if matches!(self.stage, Stage::Recovering(new_view) if self.log.commit() >= new_view) {
             self.stage = Stage::Recovered;
@@ -325,28 +351,28 @@ impl Leading {
         }
     }
 
+    fn write_sessions(&mut self, cx: &mut Context) {
+        if self.tokens.defers_closing() && self.log.is_sent() && self.openings.is_empty() {
+            return;
+        }
+        for session in self.tokens.take_closed(self.log.room_for_sessions()) {
+            self.log.append(Body::CloseSession(session));
+        }
+        for _ in 0..self.log.room_for_sessions() {
+            let Some((slot, nonce)) = self.openings.pop_front() else { break };
+            self.open_session(cx, slot, nonce);
+        }
+    }
+
     /// Writes an entry that opens a session. A known nonce gets another entry, which members map to the first session.
-    /// At [`MAX_SESSIONS`], an idle session is evicted.
     fn open_session(&mut self, cx: &mut Context, slot: usize, nonce: Uuid) {
         let is_new = !self.tokens.knows(nonce);
-        let is_at_limit = |tokens: &Tokens| is_new && tokens.sessions() >= MAX_SESSIONS;
-        if is_at_limit(&self.tokens)
-            && let Some(idle) = self.tokens.evictable(cx.now)
-        {
-            self.close_session(idle);
-        }
-        if self.log.is_full() || is_at_limit(&self.tokens) {
+        if is_new && self.lacks_sessions() {
             return cx.send(slot, ToMember::SessionRefused { nonce });
         }
         let lsn = self.log.append(Body::OpenSession { nonce });
         if is_new {
             self.tokens.open(cx.now, SessionId { epoch: cx.me.epoch, lsn }, Some(nonce));
-        }
-    }
-
-    fn close_session(&mut self, session: SessionId) {
-        if !self.log.is_full() && self.tokens.close(session) {
-            self.log.append(Body::CloseSession(session));
         }
     }
 

@@ -5,7 +5,7 @@
 //! share one `Assign` entry, which closes at the flush or before an entry of another kind, so the log keeps the order
 //! of decisions.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use flexlog_protocol::entry::push_assign;
@@ -35,6 +35,8 @@ pub(super) struct ShardLog {
     needed: MemberSet,
     /// The committed entries after this LSN, for a learner that copies up to it.
     retained: Option<(Lsn, Vec<Arc<Entry>>)>,
+    /// Their digests. The learner may have staged a clone's append under one of their tokens.
+    pub(super) retained_digests: BTreeMap<Lsn, u64>,
     /// The `Assign` entry that is still growing; it has no LSN yet.
     runs: Vec<Assign>,
     /// Entries written since the last flush.
@@ -84,6 +86,11 @@ impl ShardLog {
     /// Whether so many entries are uncommitted that only essential ones are written.
     pub(super) fn is_full(&self) -> bool {
         self.uncommitted.len() >= MAX_UNCOMMITTED_ENTRIES
+    }
+
+    /// How many entries may open or close sessions now. They leave half of the remaining space to appends.
+    pub(super) fn room_for_sessions(&self) -> usize {
+        MAX_UNCOMMITTED_ENTRIES.saturating_sub(self.uncommitted.len()) / 2
     }
 
     pub(super) fn is_sent(&self) -> bool {
@@ -193,11 +200,17 @@ impl ShardLog {
     /// Retains the entries after the current commit, which it returns.
     pub(super) fn start_retaining(&mut self) -> Lsn {
         self.retained = Some((self.commit, Vec::new()));
+        self.retained_digests.clear();
         self.commit
     }
 
     pub(super) fn stop_retaining(&mut self) {
         self.retained = None;
+        self.retained_digests.clear();
+    }
+
+    pub(super) fn is_retaining(&self) -> bool {
+        self.retained.is_some()
     }
 
     /// Every entry after `lsn` that was sent to the members; `None` if some are no longer in memory.

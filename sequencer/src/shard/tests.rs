@@ -396,38 +396,20 @@ fn a_client_closes_its_session_once_its_numbers_are_committed() {
 }
 
 #[test]
-fn the_longest_idle_session_is_evicted_for_a_new_one() {
+fn clients_that_vanish_leave_a_level_number_of_sessions() {
     let mut rig = Rig::serving();
-    for i in 2..=MAX_SESSIONS as u128 {
-        rig.receive(A, ToLeader::OpenSession { nonce: Uuid::from_u128(i) });
-        rig.flush();
-        let last = rig.leader.status().last.0;
-        rig.ack_all(last);
-        rig.now = rig.now.after(1);
+    let mut nonces = (1..).map(Uuid::from_u128);
+    let mut most = 0;
+    // 500 a second, for three times as long as an idle session lasts.
+    for _ in 0..3 * SESSION_SPARE_MICROS / 100_000 {
+        rig.now = rig.now.after(100_000);
+        rig.input(Input::Tick);
+        nonces.by_ref().take(50).for_each(|nonce| _ = rig.receive(A, ToLeader::OpenSession { nonce }));
+        assert_eq!(rig.flush().len(), 3, "entries for each member, and no refusal");
+        rig.ack_all(rig.leader.status().last.0);
+        most = most.max(rig.leader.status().sessions);
     }
-    let first = rig.leader.status().last.0 - (MAX_SESSIONS as u64 - 2);
-    let used = Staged {
-        token: Token { session: SessionId { epoch: Epoch(3), lsn: Lsn(first) }, ..token(1) },
-        ..staged(RED, 1, 1)
-    };
-    rig.receive(A, ToLeader::Persisted(vec![used]));
-    rig.flush();
-    let nonce = Uuid::from_u128(u128::MAX);
-    rig.now = Time(START.0 + SESSION_SPARE_MICROS - 1);
-    let refused = [to(B, ToMember::SessionRefused { nonce })];
-    assert_eq!(rig.receive(B, ToLeader::OpenSession { nonce }), refused, "no session is idle for long enough");
-    rig.now = rig.now.after(3);
-    let last = rig.leader.status().last.0;
-    assert_eq!(rig.receive(B, ToLeader::OpenSession { nonce }), []);
-    let bodies = vec![Body::CloseSession(SESSION), Body::OpenSession { nonce }];
-    assert_eq!(rig.flush(), entries(last + 1, bodies, last));
-    // The next oldest session has a pending token, so the one after it is evicted.
-    let nonce = Uuid::from_u128(u128::MAX - 1);
-    rig.receive(B, ToLeader::OpenSession { nonce });
-    let bodies =
-        vec![Body::CloseSession(SessionId { epoch: Epoch(3), lsn: Lsn(first + 1) }), Body::OpenSession { nonce }];
-    assert_eq!(rig.flush(), entries(last + 3, bodies, last));
-    assert_eq!(rig.leader.status().sessions, MAX_SESSIONS);
+    assert_eq!((most, rig.leader.status().sessions), (30_000, 30_000));
 }
 
 #[test]
@@ -437,7 +419,7 @@ fn a_member_with_a_different_append_gets_a_conflict() {
     let other = Staged { digest: 99, ..staged(RED, 1, 1) };
     assert_eq!(rig.receive(B, ToLeader::Persisted(vec![other])), [to(B, ToMember::Conflict { token: token(1) })]);
     assert_eq!(rig.receive(C, ToLeader::Persisted(vec![staged(RED, 1, 1)])), []);
-    assert_eq!(rig.flush(), []);
+    assert_eq!(rig.flush(), entries(12, vec![Body::CloseSession(SESSION)], 11));
 }
 
 #[test]
@@ -467,13 +449,14 @@ fn a_nonce_names_one_session_and_sessions_are_bounded() {
     assert_eq!(rig.leader.status().sessions, 2);
     for i in 3..=MAX_SESSIONS as u128 {
         assert_eq!(rig.receive(A, ToLeader::OpenSession { nonce: nonce(i) }), []);
-        rig.flush();
+    }
+    while rig.leader.status().sessions < MAX_SESSIONS {
+        assert_eq!(rig.flush().len(), 3, "a burst waits for space in the log");
         let last = rig.leader.status().last.0;
         rig.ack_all(last);
     }
-    let refused = [to(C, ToMember::SessionRefused { nonce: nonce(0) })];
-    assert_eq!(rig.receive(C, ToLeader::OpenSession { nonce: nonce(0) }), refused);
-    rig.flush();
+    rig.receive(C, ToLeader::OpenSession { nonce: nonce(0) });
+    assert_eq!(rig.flush()[0], to(C, ToMember::SessionRefused { nonce: nonce(0) }));
     assert_eq!(rig.receive(C, ToLeader::OpenSession { nonce: nonce(1) }), [], "this nonce's session is already open");
     assert_eq!(rig.flush()[0], entries(rig.leader.status().last.0, vec![open], rig.leader.status().commit.0)[0]);
 }
@@ -548,10 +531,12 @@ fn requests_wait_while_too_many_entries_are_uncommitted() {
     rig.receive(A, ToLeader::Trim { color: RED, upto: n(2, 5000) });
     assert_eq!(rig.flush(), []);
     let nonce = Uuid::from_u128(1);
-    assert_eq!(rig.receive(A, ToLeader::OpenSession { nonce }), [to(A, ToMember::SessionRefused { nonce })]);
-    rig.ack_all(13);
+    assert_eq!(rig.receive(A, ToLeader::OpenSession { nonce }), []);
+    assert_eq!(rig.flush(), []);
+    rig.ack_all(14);
     let last = rig.leader.status().last.0;
-    let mut expected = entries(last + 1, vec![Body::Trim { color: RED, upto: n(2, 5000) }], 13);
+    let mut expected =
+        entries(last + 1, vec![Body::OpenSession { nonce }, Body::Trim { color: RED, upto: n(2, 5000) }], 14);
     expected.push(order(1, RED, 1));
     assert_eq!(rig.flush(), expected);
 }

@@ -9,15 +9,20 @@
 //! (I13): a complete token waits for earlier ones that some member has, and a token reported after a later one was
 //! released is never released. That loses nothing, since members accept a session's appends to a color in order.
 //!
+//! If members report different appends under one token, clones share the session. That token and the later ones are
+//! dropped unless they are released, and the session is closed.
+//!
 //! This is the leader's hot path, with three reports for each token. It looks up the session and the color once for
 //! each run of tokens, and the seq once for each token.
 
-use std::collections::VecDeque;
+mod sessions;
+
 use std::collections::hash_map::Entry;
+use std::collections::{BTreeSet, VecDeque};
 use std::ops::Range;
 
 use flexlog_protocol::fast_path::entry_digest;
-use flexlog_protocol::limits::{COMPLETION_DELAY_MICROS, SESSION_IDLE_MICROS, SESSION_SPARE_MICROS, TOKEN_WINDOW};
+use flexlog_protocol::limits::{COMPLETION_DELAY_MICROS, TOKEN_WINDOW};
 use flexlog_protocol::peer::Staged;
 use flexlog_protocol::{Assign, Color, SessionId, ShardId, Time, Token};
 use rustc_hash::{FxHashMap, FxHashSet};
@@ -52,14 +57,24 @@ pub(super) struct Tokens {
     nonces: FxHashSet<Uuid>,
     /// Tokens in the order of their first report, each with the time at which it is late.
     incomplete: VecDeque<(Time, Token)>,
-    /// No session expires before this time.
-    next_expiry: Option<Time>,
+    /// The sessions that may have pending tokens. Most sessions of a busy shard are idle.
+    active: FxHashSet<SessionId>,
+    /// All sessions, by a lower bound on their last use.
+    by_use: BTreeSet<(Time, SessionId)>,
+    /// Idle sessions are not closed before this time.
+    next_sweep: Time,
+    /// The sessions that are closed once their pending tokens have committed. They get no new ones.
+    closing: BTreeSet<SessionId>,
+    /// Until then, they wait to share a sync with other entries.
+    defer_closing: Option<Time>,
 }
 
 #[derive(Debug, Default)]
 struct Session {
     nonce: Option<Uuid>,
     last_used: Time,
+    /// Its key in [`Tokens::by_use`].
+    indexed_at: Time,
     /// Pending tokens by seq, bounded by the members' limit on staged appends.
     pending: FxHashMap<u64, Pending>,
     queues: Queues,
@@ -113,8 +128,6 @@ struct Pending {
     digest: u64,
     /// The members that have staged the append.
     holders: MemberSet,
-    /// The members that have a different append under this token, and were sent `Conflict`.
-    conflicting: MemberSet,
     /// Whether every needed member, or the anchor, has reported the token.
     complete: bool,
     /// Whether an entry numbers it.
@@ -123,14 +136,14 @@ struct Pending {
 }
 
 impl Pending {
-    /// The members whose report is awaited; none once the token is complete or all others have reported a conflict.
+    /// The members whose report is awaited; none once the token is complete.
     fn lacking(&self, needed: MemberSet) -> MemberSet {
-        if self.complete { MemberSet::default() } else { needed - self.holders - self.conflicting }
+        if self.complete { MemberSet::default() } else { needed - self.holders }
     }
 
-    /// Whether the token can complete without its client: a member has it, and none has a conflicting append.
+    /// Whether the token can complete without its client, because a member has it.
     fn may_complete(&self, needed: MemberSet) -> bool {
-        (self.conflicting & needed).is_empty() && !(self.holders & needed).is_empty()
+        !(self.holders & needed).is_empty()
     }
 }
 
@@ -156,6 +169,14 @@ impl Queue {
         self.waiting.insert(at, seq);
     }
 
+    /// Drops the waiting tokens from `first` on.
+    fn drop_from(&mut self, first: u64, pending: &mut FxHashMap<u64, Pending>) {
+        while let Some(seq) = self.waiting.pop_back_if(|seq| *seq >= first) {
+            let was_complete = pending.remove(&seq).is_some_and(|token| token.complete);
+            self.complete = self.complete.saturating_sub(was_complete.into());
+        }
+    }
+
     /// Records that a token is complete. Returns whether it is released at once and alone, which needs no further
     /// lookup.
     fn mark_complete(&mut self, seq: u64) -> bool {
@@ -169,8 +190,8 @@ impl Queue {
         alone
     }
 
-    /// Releases complete tokens up to the first that waits for a member. Skips tokens that no member has any more or
-    /// that members disagree on. `session_token` is any token of the session.
+    /// Releases complete tokens up to the first that waits for a member. Skips tokens that no member has any more.
+    /// `session_token` is any token of the session.
     fn release(
         &mut self,
         needed: MemberSet,
@@ -213,12 +234,22 @@ impl Tokens {
     }
 
     pub(super) fn pending(&self) -> usize {
-        self.sessions.values().map(|session| session.pending.len()).sum()
+        self.active().map(|(_, session)| session.pending.len()).sum()
+    }
+
+    fn active(&self) -> impl Iterator<Item = (&SessionId, &Session)> {
+        self.active.iter().filter_map(|id| self.sessions.get_key_value(id))
     }
 
     /// The earliest time at which [`Tokens::take_late`] or [`Tokens::close_idle`] may have work.
     pub(super) fn next_deadline(&self) -> Option<Time> {
-        self.incomplete.front().map(|(deadline, _)| *deadline).into_iter().chain(self.next_expiry).min()
+        self.incomplete
+            .front()
+            .map(|(deadline, _)| *deadline)
+            .into_iter()
+            .chain(self.next_expiry())
+            .chain(self.defer_closing)
+            .min()
     }
 
     /// Records a member's reports. Returns the released tokens, and the conflicts to send to the member.
@@ -240,7 +271,9 @@ impl Tokens {
                 continue;
             };
             *last_used = now;
-            let mut conflicting_colors = Vec::new();
+            self.active.insert(first.session);
+            let mut is_closing = self.closing.contains(&first.session);
+            let mut first_conflict = u64::MAX;
             for color_reports in session_reports.chunk_by(|one, next| one.color == next.color) {
                 let queue = queues.queue_mut(color_reports[0].color);
                 for staged in color_reports {
@@ -251,8 +284,9 @@ impl Tokens {
                     }
                     let known = match pending.entry(token.seq) {
                         _ if self.numbered.contains(&token) => continue,
+                        Entry::Occupied(known) if token.seq > first_conflict && !known.get().complete => continue,
                         Entry::Occupied(known) => known.into_mut(),
-                        Entry::Vacant(_) if token.seq <= queue.watermark => continue,
+                        Entry::Vacant(_) if is_closing || token.seq <= queue.watermark => continue,
                         Entry::Vacant(free) => {
                             self.incomplete.push_back((now.after(COMPLETION_DELAY_MICROS), token));
                             queue.insert(token.seq);
@@ -260,14 +294,12 @@ impl Tokens {
                         }
                     };
                     if (known.color, known.records, known.digest) != (color, records, digest) {
-                        if known.conflicting.insert(slot) {
-                            conflicts.push(token);
-                            conflicting_colors.push(known.color);
-                        }
+                        known.holders.remove(slot);
+                        first_conflict = first_conflict.min(token.seq);
+                        is_closing = true;
                     } else if known.holders.insert(slot)
                         && !known.complete
-                        && (is_anchor && gaps.follows_on(token.seq) && known.conflicting.is_empty()
-                            || needed.is_subset(known.holders))
+                        && (is_anchor && gaps.follows_on(token.seq) || needed.is_subset(known.holders))
                     {
                         known.complete = true;
                         gaps.complete = gaps.complete.max(token.seq);
@@ -279,9 +311,12 @@ impl Tokens {
                     }
                 }
             }
-            conflicting_colors
-                .into_iter()
-                .for_each(|color| queues.queue_mut(color).release(needed, pending, first, &mut released));
+            self.defer_closing.take_if(|_| is_closing);
+            if first_conflict < u64::MAX {
+                queues.by_color.values_mut().for_each(|queue| queue.drop_from(first_conflict, pending));
+                self.closing.insert(first.session);
+                conflicts.push(Token { seq: first_conflict, ..first });
+            }
         }
         (released, conflicts)
     }
@@ -316,6 +351,9 @@ impl Tokens {
         }
         if let Some(session) = self.sessions.get_mut(&run.token.session) {
             (0..u64::from(run.tokens)).for_each(|i| _ = session.pending.remove(&(run.token.seq + i)));
+            if session.pending.is_empty() {
+                self.active.remove(&run.token.session);
+            }
         }
     }
 
@@ -335,7 +373,7 @@ impl Tokens {
 
     /// Whether a token of this color may yet be numbered, or its number is not committed.
     pub(super) fn has(&self, color: Color) -> bool {
-        let mut pending = self.sessions.values().flat_map(|session| session.pending.values());
+        let mut pending = self.active().flat_map(|(_, session)| session.pending.values());
         pending.any(|pending| pending.color == color && (pending.complete || pending.may_complete(self.needed)))
     }
 
@@ -367,7 +405,7 @@ impl Tokens {
             lost.for_each(|(_, known)| known.holders.remove(slot));
             for queue in queues.by_color.values_mut() {
                 queue.waiting.retain(|seq| {
-                    let is_lost = pending.get(seq).is_some_and(|it| (it.holders | it.conflicting).is_empty());
+                    let is_lost = pending.get(seq).is_some_and(|it| it.holders.is_empty());
                     !(is_lost && pending.remove(seq).is_some())
                 });
             }
@@ -413,7 +451,7 @@ impl Tokens {
 
     /// Whether one of these members has reported each token that was complete and is not settled, other than `except`.
     pub(super) fn all_held_by(&self, members: MemberSet, except: &FxHashSet<Token>) -> bool {
-        self.sessions.iter().all(|(id, session)| {
+        self.active().all(|(id, session)| {
             let lacking = session.pending.iter().filter(|(_, it)| it.complete && (it.holders & members).is_empty());
             lacking.map(|(&seq, _)| Token { shard: self.shard, session: *id, seq }).all(|it| except.contains(&it))
         })
@@ -423,7 +461,6 @@ impl Tokens {
     pub(super) fn forget_member(&mut self, slot: usize) {
         for pending in self.sessions.values_mut().flat_map(|session| session.pending.values_mut()) {
             pending.holders.remove(slot);
-            pending.conflicting.remove(slot);
         }
     }
 
@@ -441,7 +478,7 @@ impl Tokens {
             let seq = session.pending.iter().filter(|(_, pending)| is_blocked(pending)).map(|(seq, _)| *seq).min()?;
             Some(Token { shard: self.shard, session: *id, seq })
         };
-        self.sessions.iter().filter_map(first_of).min()
+        self.active().filter_map(first_of).min()
     }
 
     /// The members that lack a token which they can pull from a member that is not `stalled`.
@@ -476,7 +513,7 @@ impl Tokens {
         let to_late = |(&seq, it): (&u64, &Pending)| LateToken {
             token: Token { seq, ..late.token },
             holders: it.holders & late.holders,
-            lacking: late.lacking - it.holders - it.conflicting,
+            lacking: late.lacking - it.holders,
         };
         let mut earlier: Vec<_> = waiting.map(to_late).filter(|it| !it.lacking.is_empty()).collect();
         earlier.sort_unstable_by_key(|it| it.token.seq);
@@ -512,78 +549,6 @@ impl Tokens {
             }
         }
         list
-    }
-
-    // ---- sessions ----
-
-    /// Adds a session. A recovered one has no nonce.
-    pub(super) fn open(&mut self, now: Time, id: SessionId, nonce: Option<Uuid>) {
-        self.sessions.insert(id, Session { nonce, last_used: now, ..Session::default() });
-        self.nonces.extend(nonce);
-        self.next_expiry.get_or_insert(now.after(SESSION_IDLE_MICROS));
-    }
-
-    pub(super) fn knows(&self, nonce: Uuid) -> bool {
-        self.nonces.contains(&nonce)
-    }
-
-    pub(super) fn sessions(&self) -> usize {
-        self.sessions.len()
-    }
-
-    pub(super) fn is_open(&self, session: SessionId) -> bool {
-        self.sessions.contains_key(&session)
-    }
-
-    /// Records a use of the session other than an append.
-    pub(super) fn touch(&mut self, now: Time, id: SessionId) {
-        if let Some(session) = self.sessions.get_mut(&id) {
-            session.last_used = now;
-        }
-    }
-
-    /// Closes a session that its client is done with, and returns whether it did. One with pending tokens stays open
-    /// until it is idle.
-    pub(super) fn close(&mut self, id: SessionId) -> bool {
-        let is_done = self.sessions.get(&id).is_some_and(|session| session.pending.is_empty());
-        if is_done {
-            self.remove(id);
-        }
-        is_done
-    }
-
-    /// Closes the idle sessions and returns them. A session with a token that waits for a report or a number is not
-    /// idle: its client may have been told that it is durable (I14). Conflicting tokens are dropped with their session.
-    pub(super) fn close_idle(&mut self, now: Time) -> Vec<SessionId> {
-        let mut idle = Vec::new();
-        if self.next_expiry.is_some_and(|at| at <= now) {
-            let expiry = |session: &Session| session.last_used.after(SESSION_IDLE_MICROS);
-            for (id, session) in self.sessions.iter_mut().filter(|(_, session)| expiry(session) <= now) {
-                session.last_used = now;
-                if session.pending.values().all(|pending| !pending.complete && pending.lacking(self.needed).is_empty())
-                {
-                    idle.push(*id);
-                }
-            }
-            idle.iter().for_each(|id| self.remove(*id));
-            self.next_expiry = self.sessions.values().map(expiry).min();
-        }
-        idle.sort_unstable();
-        idle
-    }
-
-    fn remove(&mut self, id: SessionId) {
-        match self.sessions.remove(&id).and_then(|session| session.nonce) {
-            Some(nonce) => _ = self.nonces.remove(&nonce),
-            None => self.nonces.clear(), // Any nonce may have named this session.
-        }
-    }
-
-    /// The least recently used session with nothing pending, if it is unused for a minute at least.
-    pub(super) fn evictable(&self, now: Time) -> Option<SessionId> {
-        let is_unused = |s: &Session| s.pending.is_empty() && s.last_used.after(SESSION_SPARE_MICROS) <= now;
-        let unused = self.sessions.iter().filter(|(_, session)| is_unused(session));
-        unused.map(|(id, session)| (session.last_used, *id)).min().map(|(_, id)| id)
     }
 }
 

@@ -79,7 +79,15 @@ impl<A> ShardSession<A> {
     pub(in crate::core) fn take_color(&mut self, color: Color) -> VecDeque<Queued<A>> {
         self.parked.remove(&color);
         self.fail_queued(&NOT_HERE, |queued| queued.job.color == color && is_pinned(queued.guard.as_ref()));
-        // The new location does not know this session's last append.
+        self.restart_chain(color);
+        self.apply_stops();
+        let taken = self.take_queued(|queued| queued.job.color == color);
+        self.ledger.bytes -= taken.iter().map(|queued| open_cost(&queued.job.records)).sum::<u64>();
+        taken
+    }
+
+    /// Makes the first queued append of a chain name its predecessor's number, which another session does not know.
+    pub(super) fn restart_chain(&mut self, color: Color) {
         if let Some(first) = self.queued.iter_mut().find(|queued| queued.job.color == color)
             && let Some(Guard::Extended(Extended::Chained(tag))) = &first.guard
         {
@@ -91,10 +99,6 @@ impl<A> ShardSession<A> {
                 None => self.fail_queued(&AppendFailure::NotSent, |queued| queued.index == index),
             }
         }
-        self.apply_stops();
-        let taken = self.take_queued(|queued| queued.job.color == color);
-        self.ledger.bytes -= taken.iter().map(|queued| open_cost(&queued.job.records)).sum::<u64>();
-        taken
     }
 
     /// Handles the removal of the shard, and with it of its members' deduplication state. Returns the colors of the

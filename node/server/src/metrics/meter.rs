@@ -178,7 +178,10 @@ impl Meter {
         let notice = self.notice.take();
         match answer {
             Answer::Appended(appended) => self.appended(appended),
-            Answer::AppendRefused { token, member, why } => {
+            &Answer::NotStored { token, member } => {
+                self.on_answer(&Answer::AppendRefused { token, member, why: AppendRefusal::SessionExpired });
+            }
+            Answer::AppendRefused { token, member, why } | Answer::SessionShared { token, member, why } => {
                 self.notice = notice.filter(|_| *why == AppendRefusal::NoSuchColor);
                 let reason = self.notice.map_or(refusal_label(*why), access_label);
                 logging::debug!(%token, replica = %member, reason, "an append is refused");

@@ -241,6 +241,10 @@ impl Dispatcher {
         if self.rights.access().is_on() {
             let Some(checked) = self.rights.check_session(client, request) else { return };
             request = checked;
+            // A repeated request is not deferred, so the session stops counting towards its principal's limit.
+            if let Request::CloseSession { .. } = request {
+                self.driver.engine_mut().decoded_request(client.conn, request.clone());
+            }
         }
         let mut engine = self.driver.engine_mut();
         let answer = match request {

@@ -517,6 +517,39 @@ fn failure_codes_keep_their_bytes_and_override_the_text() {
 }
 
 #[test]
+fn the_messages_for_clones_keep_their_bytes() {
+    let (shard, member) = (ShardId(1), ReplicaId(4));
+    let request = internal::Request::OpenSession { id: 1, shard, nonce: Uuid::nil(), early: true };
+    check_frames(include_str!("golden/early_session.hex"), &[request]);
+
+    let token = Token { shard, session: SESSION, seq: 3 };
+    let shared = internal::Answer::SessionShared { token, member, why: AppendRefusal::Conflict };
+    let encode = |answer: &internal::Answer, out: &mut BytesMut| {
+        Message::encode_for(std::slice::from_ref(answer), Capabilities::FAILURE_CODES, out).unwrap();
+    };
+    check(
+        include_str!("golden/clones.hex"),
+        &[shared, internal::Answer::NotStored { token, member }],
+        encode,
+        only_message,
+    );
+
+    let message = LeaderEnvelope { leader: incarnation(1), message: internal::ToMember::CompareTimes };
+    let agreed = Capabilities::COMPARE_TIMES;
+    let encode = |message: &_, out: &mut _| assert_eq!(encode_run(std::slice::from_ref(message), agreed, out), 1);
+    check(
+        include_str!("golden/compare_times.hex"),
+        &[internal::NodeMessage::ToMember { shard, to: member, message }],
+        encode,
+        |bytes| {
+            let mut run = Vec::new();
+            decode_runs(&bytes.freeze(), agreed, &mut run).unwrap();
+            run.remove(0)
+        },
+    );
+}
+
+#[test]
 fn internal_requests_have_the_released_bytes() {
     let requests: Vec<_> = requests().into_iter().map(internal::Request::from).collect();
     check_frames(include_str!("golden/requests.hex"), &requests);

@@ -9,7 +9,7 @@ use flexlog_protocol::{Append, Assign, Color, Guard, ReplicaId, SeqNum, Token};
 use super::{Puller, Unavailable};
 use crate::io::Io;
 use crate::message::{CopyPurpose, Persist, Records};
-use crate::session::Slot;
+use crate::session::{Identity, Slot};
 use crate::session_table::SessionTable;
 use crate::state::{State, runs_of};
 
@@ -83,7 +83,7 @@ impl Puller {
     }
 
     /// Stages the copied records of the append whose numbers end at `covered`, or compares them with the local copy.
-    /// Returns the token if they replace that.
+    /// Returns that copy if they replace it.
     pub(crate) fn on_copied(
         &mut self,
         (color, covered): (Color, SeqNum),
@@ -91,7 +91,7 @@ impl Puller {
         condition: Option<Guard>,
         state: &mut State,
         io: &mut Io,
-    ) -> Result<Option<Token>, Unavailable> {
+    ) -> Result<Option<(Token, Slot)>, Unavailable> {
         let nth = |run: &Assign| {
             let offset = covered.to_raw().checked_sub(run.first.above().to_raw()).filter(|_| run.color == color)?;
             offset.checked_div(run.records.into())
@@ -104,14 +104,14 @@ impl Puller {
             return if local.is_some() { Ok(None) } else { Err(Unavailable) };
         };
         self.verifier.confirm(token);
-        if local.is_some_and(|slot| slot.digest == append.digest()) {
+        if local.is_some_and(|slot| slot.identity.matches(Identity::of(&append))) {
             self.unblock(state, io);
             return Ok(None);
         }
         state.sessions.drop_conflicting(token, io);
         self.requested.insert(token, None);
         self.stage(Arc::new(append), &mut state.sessions, io);
-        Ok(local.map(|_| token))
+        Ok(local.map(|slot| (token, slot)))
     }
 
     /// Finds a missing or unconfirmed append of a blocked entry, and returns its token, color, first number and

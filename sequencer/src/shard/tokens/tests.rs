@@ -1,6 +1,7 @@
 //! The order in which tokens are released and pulled, and the lifetime of sessions.
 
 use super::*;
+use flexlog_protocol::limits::SESSION_IDLE_MICROS;
 use flexlog_protocol::{Epoch, Lsn, SeqNum};
 
 const START: Time = Time(1_000);
@@ -43,9 +44,9 @@ fn a_session_is_not_idle_while_a_number_is_awaited() {
     (0..3).for_each(|member| _ = report(&mut t, START, member, &[staged(1)]));
     t.requeue(staged(1).token);
     assert_eq!(t.set_needed(START, MemberSet::first(3)), [staged(1)]);
-    assert_eq!(t.close_idle(START.after(SESSION_IDLE_MICROS)), []);
+    assert_eq!(t.close_idle(START.after(SESSION_IDLE_MICROS), 9), []);
     t.forget(&Assign::one(staged(1).token, Color(1), SeqNum::MIN, 2));
-    assert_eq!(t.close_idle(START.after(2 * SESSION_IDLE_MICROS)), [SESSION]);
+    assert_eq!(t.close_idle(START.after(2 * SESSION_IDLE_MICROS), 9), [SESSION]);
     t.requeue(staged(1).token);
     assert_eq!(t.set_needed(START, MemberSet::first(3)), []);
 }
@@ -114,8 +115,8 @@ fn many_late_tokens_are_retried_less_often() {
 fn a_touched_session_is_not_idle() {
     let mut t = tokens();
     t.touch(START.after(1), SESSION);
-    assert_eq!(t.close_idle(START.after(SESSION_IDLE_MICROS)), []);
-    assert_eq!(t.close_idle(START.after(SESSION_IDLE_MICROS).after(1)), [SESSION]);
+    assert_eq!(t.close_idle(START.after(SESSION_IDLE_MICROS), 9), []);
+    assert_eq!(t.close_idle(START.after(SESSION_IDLE_MICROS).after(1), 9), [SESSION]);
 }
 
 #[test]
@@ -126,40 +127,50 @@ fn idle_sessions_are_closed() {
     (0..3).for_each(|member| _ = report(&mut t, used, member, &[staged(1)]));
     assert_eq!(t.take_late(used.after(COMPLETION_DELAY_MICROS)), []);
     t.forget(&Assign::one(staged(1).token, Color(1), SeqNum::MIN, 2));
-    assert_eq!(t.close_idle(START.after(SESSION_IDLE_MICROS)), [], "it was used since");
+    assert_eq!(t.close_idle(START.after(SESSION_IDLE_MICROS), 9), [], "it was used since");
     let idle = used.after(SESSION_IDLE_MICROS);
     assert_eq!(t.next_deadline(), Some(idle));
-    assert_eq!(t.close_idle(idle), [SESSION]);
+    assert_eq!(t.close_idle(idle, 9), [SESSION]);
     assert_eq!((t.sessions(), t.pending(), t.next_deadline()), (0, 0, None));
     assert!(!t.is_open(SESSION) && !t.knows(Uuid::from_u128(5)));
 }
 
 #[test]
-fn a_client_closes_its_session_unless_a_token_is_pending() {
+fn a_session_closes_once_its_known_tokens_have_committed() {
     let mut t = tokens();
-    assert!(!t.close(SessionId { lsn: Lsn(3), ..SESSION }), "the session is not open");
-    let closes = |t: &mut Tokens| (t.close(SESSION), t.is_open(SESSION));
     report(&mut t, START, 0, &[staged(1)]);
-    assert_eq!(closes(&mut t), (false, true), "members are awaited");
-    (1..3).for_each(|member| _ = report(&mut t, START, member, &[staged(1)]));
-    assert_eq!(closes(&mut t), (false, true), "complete, and its number not committed");
+    t.close(SessionId { lsn: Lsn(3), ..SESSION }, None);
+    t.close(SESSION, None);
+    assert_eq!(t.take_closed(9), [], "members are awaited");
+    let released: Vec<_> = (0..3).flat_map(|member| report(&mut t, START, member, &[staged(1), staged(2)]).0).collect();
+    assert_eq!((released, t.take_closed(9)), (vec![staged(1)], vec![]));
     t.forget(&Assign::one(staged(1).token, Color(1), SeqNum::MIN, 2));
-    assert_eq!(closes(&mut t), (true, false));
-    assert_eq!((t.close(SESSION), t.knows(Uuid::from_u128(5))), (false, false));
+    assert_eq!((t.take_closed(9), t.knows(Uuid::from_u128(5))), (vec![SESSION], false));
 }
 
 #[test]
-fn the_longest_idle_session_is_evicted() {
-    let session = |lsn| SessionId { lsn: Lsn(lsn), ..SESSION };
+fn a_closing_is_deferred_until_somebody_waits_for_it() {
+    let until = START.after(10);
+    let ends: [&dyn Fn(&mut Tokens); 3] =
+        [&|t| t.close(SESSION, Some(until)), &|t| _ = report(t, START, 0, &[staged(1)]), &|t| {
+            _ = t.close_idle(until, 9)
+        }];
+    for end in ends {
+        let mut t = tokens();
+        t.close(SESSION, Some(until));
+        assert_eq!((t.defers_closing(), t.next_deadline()), (true, Some(until)));
+        end(&mut t);
+        assert!(!t.defers_closing());
+    }
+}
+
+#[test]
+fn no_token_after_a_conflict_is_released() {
     let mut t = tokens();
-    t.open(START.after(2), session(3), None);
-    t.open(START.after(1), session(4), None);
-    report(&mut t, START, 0, &[staged(1)]);
-    let spare = START.after(1 + SESSION_SPARE_MICROS);
-    assert_eq!(t.evictable(Time(spare.0 - 1)), None, "the oldest has something pending");
-    assert_eq!((t.evictable(spare), t.evictable(spare.after(1))), (Some(session(4)), Some(session(4))));
-    assert!(t.close(session(4)));
-    assert_eq!((t.evictable(spare), t.evictable(spare.after(1))), (None, Some(session(3))));
+    (0..2).for_each(|member| _ = report(&mut t, START, member, &[staged(1), staged(2), staged(3)]));
+    let other = Staged { digest: 1, ..staged(2) };
+    assert_eq!(report(&mut t, START, 2, &[staged(1), other, staged(3)]), (vec![staged(1)], vec![other.token], 0));
+    assert_eq!((t.set_needed(START, MemberSet::first(2)), t.pending()), (vec![], 1));
 }
 
 #[test]
@@ -169,7 +180,7 @@ fn a_nonce_counts_again_once_the_session_that_it_may_name_is_closed() {
         let mut t = Tokens::new(ShardId(4), MemberSet::first(3));
         t.open(START, other, nonce);
         t.open(START.after(1), SESSION, Some(known));
-        assert_eq!(t.close_idle(START.after(SESSION_IDLE_MICROS)), [other]);
+        assert_eq!(t.close_idle(START.after(SESSION_IDLE_MICROS), 9), [other]);
         assert_eq!(t.knows(known), still_known);
     }
 }
@@ -178,9 +189,9 @@ fn a_nonce_counts_again_once_the_session_that_it_may_name_is_closed() {
 fn a_session_is_not_idle_while_a_member_is_awaited() {
     let mut t = tokens();
     report(&mut t, START, 0, &[staged(1)]);
-    assert_eq!(t.close_idle(START.after(SESSION_IDLE_MICROS)), []);
+    assert_eq!(t.close_idle(START.after(SESSION_IDLE_MICROS), 9), []);
     (1..3).for_each(|member| _ = report(&mut t, START, member, &[Staged { digest: 1, ..staged(1) }]));
-    assert_eq!(t.close_idle(START.after(3 * SESSION_IDLE_MICROS)), [SESSION], "a conflict is not waited for");
+    assert_eq!(t.close_idle(START.after(3 * SESSION_IDLE_MICROS), 9), [SESSION], "a conflict is not waited for");
 }
 
 #[test]
@@ -219,10 +230,10 @@ fn a_token_that_comes_too_late_is_never_released() {
 
 #[test]
 fn a_token_that_cannot_complete_is_not_waited_for() {
-    // Two members disagree on token 1, and only the member that is dropped has token 2.
+    // Only the member that is dropped has token 2.
     let mut t = tokens();
-    report(&mut t, START, 0, &[staged(1), staged(2), staged(3)]);
-    report(&mut t, START, 1, &[Staged { digest: 1, ..staged(1) }, staged(3)]);
+    report(&mut t, START, 0, &[staged(2), staged(3)]);
+    report(&mut t, START, 1, &[staged(3)]);
     assert_eq!(report(&mut t, START, 2, &[staged(3)]), (vec![], vec![], 0));
     let others = MemberSet::from_iter([1, 2]);
     assert_eq!(t.set_needed(START, others), [staged(3)]);

@@ -2,7 +2,7 @@
 //! owner is encoded in their nonces ([`Caller::nonce`]).
 
 use std::cell::RefCell;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -97,9 +97,8 @@ impl Sessions {
             return false;
         }
         let mut adopted = self.adopted.borrow_mut();
-        if !adopted.contains_key(&nonce) {
-            let open: BTreeSet<Uuid> = engine.replicas().flat_map(|replica| replica.nonces()).collect();
-            adopted.retain(|nonce, _| open.contains(nonce));
+        if adopted.len().is_power_of_two() && !adopted.contains_key(&nonce) {
+            adopted.retain(|nonce, _| is_open(engine, *nonce));
         }
         *adopted.entry(nonce).or_insert_with(|| Arc::clone(&caller.principal)) == caller.principal
     }
@@ -107,14 +106,18 @@ impl Sessions {
     /// Counts a session towards its principal's limit, or fails if the limit is reached.
     fn count_session(&self, engine: &Engine, caller: &Caller, nonce: Uuid) -> Result<(), Failure> {
         let mut opening = self.opening.borrow_mut();
-        opening.retain(|_, since| since.elapsed() < OPENING_TIME);
-        let open = engine.replicas().filter(|replica| !replica.is_outside()).flat_map(|replica| replica.nonces());
-        let mut others: Vec<Uuid> = open.chain(opening.keys().copied()).filter(|it| caller.owns(*it)).collect();
-        others.sort_unstable();
-        others.dedup();
+        let (prefix, _) = nonce.as_u64_pair();
+        let members = engine.replicas().filter(|replica| !replica.is_outside());
+        let open = members.map(|replica| replica.sessions_with_prefix(prefix)).max().unwrap_or_default();
         let principal = &caller.principal;
         let limit = caller.max_sessions();
-        if others.len() >= limit && !others.contains(&nonce) {
+        // Far from the limit, a burst of requests must not visit all earlier ones each time.
+        let may_be_at_limit = open + opening.len() >= limit;
+        if may_be_at_limit || opening.len().is_power_of_two() {
+            opening.retain(|nonce, since| since.elapsed() < OPENING_TIME && !is_open(engine, *nonce));
+        }
+        let is_at_limit = may_be_at_limit && open + opening.keys().filter(|it| caller.owns(**it)).count() >= limit;
+        if is_at_limit && !opening.contains_key(&nonce) && !is_open(engine, nonce) {
             return Err(AccessRefusal::OverLimit.failure(format!(
                 "'{principal}' has {limit} sessions at this shard: close clients, wait until idle ones expire, or see \
                  `flexlog limit set`"
@@ -125,7 +128,11 @@ impl Sessions {
     }
 }
 
+fn is_open(engine: &Engine, nonce: Uuid) -> bool {
+    engine.replicas().any(|replica| replica.has_nonce(nonce))
+}
+
 /// A session's nonce. No shard is needed, because all members of an engine belong to one.
 fn nonce_of(engine: &Engine, session: SessionId) -> Option<Uuid> {
-    engine.replicas().find_map(|replica| replica.nonce_of(session))
+    engine.replicas().find_map(|replica| replica.nonce_of_known(session))
 }
