@@ -2,17 +2,21 @@
 //! with a timeout of its own, and follow a color. Of some appends they ask when they are durable, and may die on
 //! hearing it. What the core tells them is held against what is settled.
 
+mod instances;
+
 use std::collections::BTreeMap;
 
 use flexlog_client::core::{AppendFailure, Core, Delivery, Job, NodeId, Outcomes, SILENCE_MICROS, Wanted, open_cost};
-use flexlog_protocol::api::{Answer, ColorInfo, Failure, Request, RequestId, ShardInfo, StagedReport, delivered_cost};
+use flexlog_protocol::api::{Answer, AppendRefusal, ColorInfo, Failure, Request, RequestId, ShardInfo, delivered_cost};
+use flexlog_protocol::internal::{self, Extends};
 use flexlog_protocol::transfer::Locate;
 use flexlog_protocol::{Color, Condition, Record, SeqNum, Time, Token};
 use flexlog_replica::ConnId;
 
+pub(crate) use self::instances::Snapshot;
 use crate::bug::Bug;
 use crate::client::{draw_condition, draw_records};
-use crate::history::History;
+use crate::history::{History, Identity, identity};
 use crate::invariants::{Checked, i14_durable_gets_its_number as i14, liveness, outcomes};
 use crate::machine::member_of;
 use crate::net::{Packet, Stream};
@@ -35,18 +39,49 @@ const WINDOW: u64 = 1500;
 const GATEWAY: &str = "gateway";
 
 /// An append that an application wants, under whatever tokens the core sends it.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct Submitted {
+    /// The application that submitted it, and its index there.
+    pub(crate) origin: (usize, usize),
+    /// The application that gets the outcome: a clone, if that has inherited it in flight.
+    pub(crate) instance: usize,
+    /// It was in flight when a snapshot was taken.
+    pub(crate) is_in_snapshot: bool,
     pub(crate) color: Color,
     pub(crate) shard: usize,
-    /// The first begins with what tells it from all others.
-    records: Vec<Record>,
+    /// The first begins with what tells it from the application's other appends.
+    pub(crate) records: Vec<Record>,
     condition: Option<Condition>,
     pub(crate) tokens: Vec<Token>,
+    /// Those of them that a member has answered with `NotStored`.
+    pub(crate) not_stored: Vec<Token>,
+    /// As it was sent last.
+    sent_as: Option<(Token, Identity)>,
     pub(crate) outcome: Option<Result<SeqNum, AppendFailure>>,
 }
 
+/// What becomes of the writes to a connection.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Socket {
+    Open,
+    /// The peer does not know it. The next write is lost, and causes a reset.
+    Inherited,
+    Reset,
+    /// All writes are lost.
+    Silent,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum State {
+    Running,
+    /// Since this time.
+    Frozen(Time),
+    Vanished,
+}
+
+#[derive(Clone)]
 struct Connection {
+    socket: Socket,
     conn: ConnId,
     member: usize,
     /// When something came over it last.
@@ -54,7 +89,18 @@ struct Connection {
 }
 
 /// See the module.
+#[derive(Clone)]
 pub(crate) struct Application {
+    state: State,
+    /// It uses the internal messages and the wall clock. Otherwise it stands for a client of an earlier release.
+    pub(crate) is_current: bool,
+    /// The application that it descends from, or itself once it has a snapshot.
+    family: Option<usize>,
+    /// How far its monotonic clock and its wall clock are behind, in microseconds.
+    lag: u64,
+    wall_lag: u64,
+    /// Answers that arrived while it was frozen.
+    unread: Vec<(ConnId, internal::Answer)>,
     core: Core<usize, (), ()>,
     connections: BTreeMap<NodeId, Connection>,
     /// One for all of its appends, as with a client.
@@ -65,6 +111,19 @@ pub(crate) struct Application {
 }
 
 impl Application {
+    fn clock(&self, now: Time) -> Time {
+        Time(now.0 - self.lag)
+    }
+
+    /// Nobody waits for its appends or its subscription any more.
+    fn abandon(&mut self, history: &mut History) {
+        self.follows = None;
+        for one in self.submitted.iter_mut().filter(|one| one.outcome.is_none()) {
+            one.tokens.iter().for_each(|token| history.gives_up(*token));
+            one.outcome = Some(Err(AppendFailure::Deadline));
+        }
+    }
+
     fn open(&self) -> impl Iterator<Item = &Submitted> {
         self.submitted.iter().filter(|one| one.outcome.is_none())
     }
@@ -78,7 +137,11 @@ impl Application {
         }
     }
 
-    fn submit(&mut self, nth: usize, deadline: Time) {
+    fn submit(&mut self, nth: usize, now: Time, micros: u64) {
+        if self.is_current {
+            self.core.set_wall_time(Time(now.0 - self.wall_lag));
+        }
+        let deadline = self.clock(now).after(micros);
         let Submitted { color, shard, records, condition, .. } = &self.submitted[nth];
         let job = Job { color: *color, records: records.clone(), condition: condition.clone(), deadline, waiter: nth };
         self.core.submit(shard_id(*shard), job);
@@ -90,15 +153,19 @@ impl Application {
         }
     }
 
-    fn sends(&mut self, request: &Request, history: &mut History) {
-        let Request::Append(request) = request else { return };
+    fn sends(&mut self, request: &internal::Request, history: &mut History) {
+        let internal::Request::Append(request) = request else { return };
         for append in &request.appends {
             history.sends(append);
             let of = self.submitted.iter_mut().rfind(|one| one.records[0] == append.records()[0]);
             if let Some(one) = of.filter(|one| !one.tokens.contains(&append.token())) {
                 // The one before is of a session that is over.
                 one.tokens.iter().for_each(|token| history.gives_up(*token));
-                history.sent.entry(append.token()).and_modify(|sent| sent.is_resent = !one.tokens.is_empty());
+                history.sent.entry(append.token()).and_modify(|sent| {
+                    sent.is_resent |= !one.tokens.is_empty() || self.family.is_some();
+                    sent.instances.insert(one.instance);
+                });
+                one.sent_as = Some((append.token(), identity(append)));
                 one.tokens.push(append.token());
             }
         }
@@ -136,6 +203,12 @@ impl World {
     pub(crate) fn add_application(&mut self) {
         let core = self.new_core();
         self.applications.push(Application {
+            state: State::Running,
+            is_current: self.kind.current_clients && !self.chooser.fork().one_in(5),
+            family: None,
+            lag: 0,
+            wall_lag: 0,
+            unread: Vec::new(),
             core,
             connections: BTreeMap::new(),
             timeout: self.chooser.pick(&TIMEOUTS),
@@ -147,7 +220,8 @@ impl World {
     /// Every application looks up a new color.
     pub(crate) fn applications_learn(&mut self, color: Color) {
         let info = self.color_info(color);
-        self.applications.iter_mut().for_each(|application| application.core.learn(NodeId::HOME, &info));
+        let saved = self.snapshots.iter_mut().map(|snapshot| &mut snapshot.application);
+        self.applications.iter_mut().chain(saved).for_each(|application| application.core.learn(NodeId::HOME, &info));
     }
 
     /// Where a color is. A replica's address is its index.
@@ -181,6 +255,12 @@ impl World {
 
     /// An application does one thing of its choice.
     pub(crate) fn application_acts(&mut self, at: usize) -> Checked {
+        if self.kind.clones {
+            self.runtime_acts(at)?;
+        }
+        if self.applications[at].state != State::Running {
+            return Ok(());
+        }
         let (color, member) = self.outside().color_and_replica();
         if self.applications[at].follows.is_none() && self.chooser.one_in(8) {
             let shards: Vec<_> = self.color_info(color).shards.iter().map(|info| info.shard).collect();
@@ -203,11 +283,26 @@ impl World {
         };
         let mut records: Vec<Record> = [first].into_iter().chain(more.into_iter().skip(1)).collect();
         let condition = draw_condition(color, &mut records, &mut self.outside());
+        let mut submitted = Submitted {
+            origin: (at, nth),
+            instance: at,
+            is_in_snapshot: false,
+            color,
+            shard,
+            records,
+            condition,
+            tokens: Vec::new(),
+            not_stored: Vec::new(),
+            sent_as: None,
+            outcome: None,
+        };
+        if self.kind.clones {
+            self.vary_among_twins(&mut submitted);
+        }
         let application = &mut self.applications[at];
-        if application.core.has_room(shard_id(shard), open_cost(&records)) {
-            let submitted = Submitted { color, shard, records, condition, tokens: Vec::new(), outcome: None };
+        if application.core.has_room(shard_id(shard), open_cost(&submitted.records)) {
             application.submitted.push(submitted);
-            application.submit(nth, self.now.after(micros));
+            application.submit(nth, self.now, micros);
             if self.kind.wants_durable && nth % 3 != 2 {
                 application.want_durable(shard);
             }
@@ -217,9 +312,13 @@ impl World {
     /// Does for a core what the client's shell does: tells it the time, drops silent connections, and makes those that
     /// it wants.
     fn application_waits(&mut self, at: usize) -> Checked {
+        if self.applications[at].state != State::Running {
+            return Ok(());
+        }
         let gateway = (0..self.machines.len()).find(|member| self.member(*member).is_some());
         let resolve = |address: &str| if address == GATEWAY { gateway } else { address.parse().ok() };
-        let (now, application) = (self.now, &mut self.applications[at]);
+        let application = &mut self.applications[at];
+        let now = application.clock(self.now);
         if application.core.next_deadline().is_some_and(|due| due <= now) {
             application.core.tick(now);
         }
@@ -227,7 +326,9 @@ impl World {
         let wanted = application.core.wanted_nodes().filter_map(|(node, address)| Some((node, resolve(address)?)));
         let wanted: BTreeMap<NodeId, usize> = wanted.collect();
         let is_over = |(node, connection): &(&NodeId, &Connection)| {
-            !wanted.contains_key(node) || silent.contains(node) && connection.heard.after(SILENCE_MICROS) <= now
+            connection.socket == Socket::Reset
+                || !wanted.contains_key(node)
+                || silent.contains(node) && connection.heard.after(SILENCE_MICROS) <= now
         };
         let over: Vec<ConnId> = application.connections.iter().filter(is_over).map(|(_, over)| over.conn).collect();
         over.into_iter().for_each(|conn| self.disconnect(conn));
@@ -237,7 +338,9 @@ impl World {
             }
             if self.member(member).is_some() {
                 let conn = self.connect(Owner::Application(at));
-                self.applications[at].connections.insert(node, Connection { conn, member, heard: now });
+                self.applications[at]
+                    .connections
+                    .insert(node, Connection { socket: Socket::Open, conn, member, heard: now });
                 self.applications[at].core.connected(node);
             } else {
                 self.applications[at].core.unreachable(node);
@@ -246,23 +349,46 @@ impl World {
         self.application_goes_on(at)
     }
 
-    pub(crate) fn application_hears(&mut self, at: usize, conn: ConnId, mut answer: Answer) -> Checked {
-        if let Answer::Appended(appended) = &mut answer {
-            appended.settled |= self.is_bug(Bug::OneAnswerIsEnough);
+    /// Applies the planted bugs that misread an answer.
+    fn misread(&self, answer: &mut internal::Answer) {
+        use internal::Answer::{AppendRefused, Appended, NotStored, Staged};
+        match (self.config.bug, &mut *answer) {
+            (Some(Bug::OneAnswerIsEnough), Appended(appended)) => appended.settled = true,
+            (Some(Bug::DurableByOne), Staged(report)) => report.members.clone_from(&report.view.members),
+            (
+                Some(Bug::ExpiredTakenForNotStored),
+                &mut AppendRefused { token, member, why: AppendRefusal::SessionExpired },
+            ) => *answer = NotStored { token, member },
+            _ => {}
         }
-        if let Some(report) = StagedReport::of(&answer).filter(|_| self.is_bug(Bug::DurableByOne)) {
-            answer = StagedReport { members: report.view.members.clone(), ..report }.to_answer();
-        }
+    }
+
+    pub(crate) fn application_hears(&mut self, at: usize, conn: ConnId, mut answer: internal::Answer) -> Checked {
+        self.misread(&mut answer);
         let application = &mut self.applications[at];
-        if let Some((node, connection)) = application.connections.iter_mut().find(|(_, of)| of.conn == conn) {
-            connection.heard = self.now;
-            application.core.answer(self.now, *node, answer);
+        match application.state {
+            State::Running => {}
+            State::Frozen(_) => {
+                application.unread.push((conn, answer));
+                return Ok(());
+            }
+            State::Vanished => return Ok(()),
         }
-        let mut durable = Vec::new();
-        application.core.take_durable(|nth| durable.extend(application.submitted[*nth].tokens.last().copied()));
+        if let internal::Answer::NotStored { token, .. } = &answer {
+            let open = application.submitted.iter_mut().filter(|one| one.outcome.is_none());
+            open.filter(|one| one.tokens.contains(token)).for_each(|one| one.not_stored.push(*token));
+        }
+        let now = application.clock(self.now);
+        if let Some((node, connection)) = application.connections.iter_mut().find(|(_, of)| of.conn == conn) {
+            connection.heard = now;
+            application.core.answer_internal(now, *node, answer);
+        }
+        let mut durable: Vec<(Token, Identity)> = Vec::new();
+        application.core.take_durable(|nth| durable.extend(application.submitted[*nth].sent_as));
         self.counts.durable += durable.len() as u64;
-        durable.iter().try_for_each(|token| i14::promised(&mut self.history, *token))?;
-        if let Some(token) = durable.first().filter(|_| self.config.faults && self.chooser.one_in(DEATHS)) {
+        let is_cloned = application.family.is_some();
+        durable.iter().try_for_each(|append| i14::promised(&mut self.history, *append, is_cloned))?;
+        if let Some((token, _)) = durable.first().filter(|_| self.config.faults && self.chooser.one_in(DEATHS)) {
             self.application_dies(at);
             if self.chooser.one_in(2) {
                 let place = self.shape.shards[shard_of(token.shard)].place;
@@ -281,11 +407,8 @@ impl World {
         self.disconnect_all(|owner| owner == Owner::Application(at));
         let core = self.new_core();
         let application = &mut self.applications[at];
-        (application.core, application.follows) = (core, None);
-        for one in application.submitted.iter_mut().filter(|one| one.outcome.is_none()) {
-            one.tokens.iter().for_each(|token| self.history.gives_up(*token));
-            one.outcome = Some(Err(AppendFailure::Deadline));
-        }
+        application.core = core;
+        application.abandon(&mut self.history);
     }
 
     /// Sends what the core has to send, and looks at what it has finished.
@@ -294,11 +417,24 @@ impl World {
         let (mut woken, mut requests, mut done) = (Vec::new(), Vec::new(), Outcomes::default());
         application.core.take_woken(&mut woken);
         for node in woken {
-            let Some(&Connection { conn, member, .. }) = application.connections.get(&node) else { continue };
-            application.core.take_requests(self.now, node, &mut requests);
+            let now = application.clock(self.now);
+            let Some(connection) = application.connections.get_mut(&node) else { continue };
+            application.core.take_requests_internal(now, node, &mut requests);
+            if connection.socket == Socket::Inherited && !requests.is_empty() {
+                connection.socket = Socket::Reset;
+            }
+            let Connection { socket, conn, member, .. } = *connection;
             for request in requests.drain(..) {
                 application.sends(&request, history);
-                self.net.push(Stream::Request { conn, member }, Packet::Request(request));
+                // Only an opening loses something in its released form.
+                let packet = if application.is_current && matches!(request, internal::Request::OpenSession { .. }) {
+                    Some(Packet::InternalRequest(request))
+                } else {
+                    Extends::<Request>::into_released(request).map(Packet::Request)
+                };
+                if let Some(packet) = packet.filter(|_| socket == Socket::Open) {
+                    self.net.push(Stream::Request { conn, member }, packet);
+                }
             }
         }
         application.core.take_stopped(&mut Vec::new());
@@ -309,10 +445,11 @@ impl World {
                 application.submitted[nth].tokens.iter().for_each(|token| history.gives_up(*token));
             }
             if is_unknown && self.config.bug == Some(Bug::RepeatsWhatIsUnknown) {
-                application.submit(nth, self.now.after(TIMEOUTS[2]));
+                application.submit(nth, self.now, TIMEOUTS[2]);
                 continue;
             }
             self.counts.outcomes += 1;
+            self.counts.resent += u64::from(outcome.is_ok() && !application.submitted[nth].not_stored.is_empty());
             application.submitted[nth].outcome = Some(outcome);
             outcomes::told(history, &application.submitted[nth])?;
         }
@@ -332,18 +469,31 @@ impl World {
         if self.applications.is_empty() {
             return Ok(());
         }
+        if self.kind.clones {
+            self.separate_instances()?;
+        }
         self.until_applications_are_done()?;
-        let before: Vec<usize> = self.applications.iter().map(|application| application.submitted.len()).collect();
-        for at in 0..self.applications.len() {
+        let living: Vec<usize> = self.living_applications().collect();
+        self.serve_applications(&living, 1)?;
+        (0..self.machines.len()).for_each(|member| self.reset_connections(member));
+        Ok(())
+    }
+
+    /// These applications pipeline `count` appends to every color, and all must succeed.
+    fn serve_applications(&mut self, these: &[usize], count: usize) -> Checked {
+        let before: Vec<usize> = these.iter().map(|at| self.applications[*at].submitted.len()).collect();
+        for &at in these {
             for (color, shards) in self.shape.colors.clone() {
-                shards.into_iter().for_each(|shard| self.application_appends(at, color, shard, TIMEOUTS[2]));
+                shards
+                    .repeat(count)
+                    .into_iter()
+                    .for_each(|shard| self.application_appends(at, color, shard, TIMEOUTS[2]));
             }
         }
         self.until_applications_are_done()?;
-        for (application, before) in self.applications.iter().zip(before) {
-            application.submitted[before..].iter().try_for_each(outcomes::is_served)?;
+        for (at, before) in these.iter().zip(before) {
+            self.applications[*at].submitted[before..].iter().try_for_each(outcomes::is_served)?;
         }
-        (0..self.machines.len()).for_each(|member| self.reset_connections(member));
         Ok(())
     }
 
@@ -375,6 +525,7 @@ impl World {
 
     /// At the very end: all that applications were told is still so.
     pub(crate) fn judge_applications(&self) -> Checked {
+        outcomes::once_per_instance(&self.history, self.applications.iter().flat_map(|it| &it.submitted))?;
         self.applications.iter().try_for_each(|application| outcomes::hold(&self.history, &application.submitted))
     }
 }

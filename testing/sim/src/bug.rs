@@ -183,9 +183,28 @@ pub enum Bug {
     RewriteDropsFirstLiveRecord,
     /// A rewrite drops damaged records that are not repaired.
     RewriteHidesDamage,
+    /// A member takes any append under a token that it knows for a retry.
+    RetryMatchedByToken,
+    /// An acknowledgement goes to all clones that share the session.
+    AcknowledgedToTwin,
+    /// The client takes `SessionExpired` for `NotStored`.
+    ExpiredTakenForNotStored,
+    /// Members are not told to include the records' times in their digests.
+    CompareTimesDropped,
 }
 
 impl Bug {
+    /// Whether its runs need cloned applications.
+    pub(crate) fn needs_clones(self) -> bool {
+        matches!(
+            self,
+            Self::RetryMatchedByToken
+                | Self::AcknowledgedToTwin
+                | Self::ExpiredTakenForNotStored
+                | Self::CompareTimesDropped
+        )
+    }
+
     /// Its switch in the store, if it is planted there.
     pub(crate) fn in_store(self) -> Option<StoreBug> {
         match self {

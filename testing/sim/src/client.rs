@@ -20,7 +20,7 @@ use crate::invariants::i07_conditions_alike::{self as i07, Told};
 use crate::invariants::{
     Checked, i01_one_number_one_record as i01, i03_settled_before_shown as i03, i12_bounds, i13_in_their_order as i13,
 };
-use crate::machine::replica_id;
+use crate::machine::{member_of, replica_id};
 use crate::model::Outcome;
 use crate::net::{Net, Packet, Stream};
 use crate::schedule::Chooser;
@@ -398,7 +398,7 @@ impl Client {
                 }
             }
             Answer::Appended(appended) => self.appended(&appended, history)?,
-            Answer::AppendRefused { token, why, .. } => self.refused(token, why, history)?,
+            Answer::AppendRefused { token, member, why } => self.refused(token, member_of(member), why, history)?,
             Answer::Failed { why: Failure::TooManySessions | Failure::NotReady(_), .. } => {}
             other => {
                 return Err(i12_bounds::wrong_refusal(format!("a client that only appends is answered {other:?}")));
@@ -440,7 +440,7 @@ impl Client {
         Ok(())
     }
 
-    fn refused(&mut self, token: Token, why: AppendRefusal, history: &History) -> Checked {
+    fn refused(&mut self, token: Token, member: usize, why: AppendRefusal, history: &History) -> Checked {
         if !self.is_at(token) {
             return Ok(());
         }
@@ -451,6 +451,13 @@ impl Client {
             AppendRefusal::Busy | AppendRefusal::NotReady => self.refusals += 1,
             // Checked against its member's store when it was sent.
             AppendRefusal::StorageFailed => {}
+            // The outcome stays unknown.
+            AppendRefusal::TooOld | AppendRefusal::SessionExpired
+                if history.is_unverifiable(member, token)
+                    && (why == AppendRefusal::TooOld || !history.is_closed(token)) =>
+            {
+                self.open.remove(&token.seq);
+            }
             AppendRefusal::TooOld | AppendRefusal::Conflict => match self.open.get(&token.seq) {
                 // Members do not agree on it, and pass over it.
                 Some(open) if open.lie => _ = self.open.remove(&token.seq),

@@ -57,6 +57,10 @@ impl World {
                 self.at_member(member, |engine| engine.disconnected(conn))
             }
             (Stream::Answer { conn, .. }, Packet::Answer(answer)) => self.deliver_answer(conn, answer),
+            (Stream::Answer { conn, .. }, Packet::InternalAnswer(answer)) => match self.conns.get(&conn) {
+                Some(&Owner::Application(at)) => self.application_hears(at, conn, answer),
+                _ => Ok(()),
+            },
             _ => Ok(()),
         }
     }
@@ -100,7 +104,7 @@ impl World {
 
     fn deliver_answer(&mut self, conn: ConnId, mut answer: Answer) -> Checked {
         if let Some(Owner::Application(at)) = self.conns.get(&conn) {
-            return self.application_hears(*at, conn, answer);
+            return self.application_hears(*at, conn, answer.into());
         }
         // The others ask another member then, as they do where one is not ready.
         if let Answer::Failed { why: why @ Failure::StorageFailed(_), .. } = &mut answer {

@@ -63,8 +63,8 @@ pub(crate) struct Kind {
     /// The mean number of events between faults.
     pub(crate) fault_every: u64,
     pub(crate) faults: Vec<(Fault, u64)>,
-    /// Whether views never change. Only then do some clients send different records under one token: a joining replica
-    /// may have staged another variant than the numbered one, and an entry does not identify the variant.
+    /// Whether views never change. Only then do unruly clients send different records under one token: a joining
+    /// replica may have staged another variant than the numbered one, and an entry does not identify the variant.
     pub(crate) fixed: bool,
     /// Each position has a standby.
     pub(crate) standbys: bool,
@@ -81,6 +81,12 @@ pub(crate) struct Kind {
     pub(crate) applications: u64,
     /// They ask when some of their appends are durable.
     pub(crate) wants_durable: bool,
+    /// Most of them use the internal messages.
+    pub(crate) current_clients: bool,
+    /// They are cloned and frozen, and vanish.
+    pub(crate) clones: bool,
+    /// Leaders have their members compare the records' times, as in a finalized cluster.
+    pub(crate) compares_times: bool,
     /// Colors are moved, and cuts taken.
     pub(crate) transfers: bool,
     /// Areas have three or four segments and unlimited SSDs, and clients append in bulk.
@@ -187,8 +193,15 @@ impl Kind {
             (_, true) => [600, 1000, 1200],
             _ => [64, 200, 600],
         };
+        let versions = Versions::draw(chooser, config);
+        let of_clones = config.bug.is_some_and(Bug::needs_clones);
+        let is_new = is_plain && versions == Versions::New;
+        let mut of_instances = chooser.fork().fork();
         let kind = Self {
-            versions: Versions::draw(chooser, config),
+            versions,
+            current_clients: of_clones || is_plain,
+            clones: of_clones || is_new && of_instances.one_in(3),
+            compares_times: of_clones || is_new && !of_instances.one_in(4),
             fixed,
             standbys: config.views && chooser.one_in(3),
             outside: if fixed { 0 } else { chooser.pick(&[0, 0, 1, 1, 2]) },
@@ -201,7 +214,7 @@ impl Kind {
             payload: chooser.pick(&payloads),
             conditions: if of_conditions { 3 } else { chooser.pick(&[0, 3, 6]) },
             initiators: if of_decisions { 2 } else { chooser.pick(&[0, 0, 1, 2]) },
-            applications: if of_client { 2 } else { chooser.pick(&[0, 1, 1, 2]) },
+            applications: if of_client || of_clones { 2 } else { chooser.pick(&[0, 1, 1, 2]) },
             wants_durable: of_durable || is_plain,
             transfers,
             small_areas,

@@ -48,6 +48,11 @@ impl World {
         self.finish_applications()?;
         self.resolve()?;
         self.keep_promises()?;
+        // Only now, because sessions expire there, which would end their promises.
+        if self.kind.clones {
+            self.finish_instances()?;
+            self.resolve()?;
+        }
         self.look(rots)?;
         if faults && self.config.views && !self.config.nodes && self.chooser.one_in(3) {
             self.lose_in_turns()?;

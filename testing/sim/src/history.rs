@@ -13,6 +13,7 @@ use flexlog_protocol::transfer::{Command, Phase, Placement};
 use flexlog_protocol::{
     Append, Body, Color, Entry, Epoch, Marks, Note, Record, SeqNum, SessionId, ShardId, Tag, Time, Token,
 };
+use flexlog_replica::ConnId;
 use uuid::Uuid;
 
 use crate::invariants::i14_durable_gets_its_number::{self as i14, Reported};
@@ -21,19 +22,29 @@ use crate::ledger::{Ledger, Write, assigned, numbers};
 use crate::model::{Model, Outcome};
 use crate::shape::{Shape, Shard, shard_of};
 
+/// What distinguishes the appends under one token: the digest, and the stamp of the times.
+pub(crate) type Identity = (u64, u64);
+
+pub(crate) fn identity(append: &Append) -> Identity {
+    (append.digest(), append.stamp())
+}
+
 /// An append that some client sent.
 #[derive(Debug, Default)]
 pub(crate) struct Sent {
-    /// What was sent under this token: more than one only where the client breaks the rules.
+    /// What was sent under this token: more than one only where the client is cloned or breaks the rules.
     pub(crate) variants: Vec<Arc<Append>>,
+    /// The applications that have sent the token, or inherited it in flight.
+    pub(crate) instances: BTreeSet<usize>,
     /// Its number is at least this: everything below was given away when it was sent (I4).
-    pub(crate) floor: SeqNum,
+    /// Clones may use one token for several colors.
+    pub(crate) floors: BTreeMap<Color, SeqNum>,
     /// When it was sent first.
     pub(crate) event: u64,
     pub(crate) acknowledged_at: Option<u64>,
     /// Its client does not wait for it any more.
     pub(crate) is_given_up: bool,
-    /// Its records were sent under another token too: one of a session that is over, or of a mover.
+    /// Its records may be sent under another token too: one of a session that is over, of a clone, or of a mover.
     pub(crate) is_resent: bool,
     /// It is a mover's.
     pub(crate) is_import: bool,
@@ -149,7 +160,11 @@ pub(crate) struct History {
     pub(crate) now: Time,
     pub(crate) sent: BTreeMap<Token, Sent>,
     /// Appends that members have told their clients are staged.
-    pub(crate) reported: BTreeMap<Token, Reported>,
+    pub(crate) reported: BTreeMap<(Token, Identity), Reported>,
+    /// Which member has received which append on which connection.
+    pub(crate) received: BTreeSet<(Token, Identity, usize, ConnId)>,
+    /// The event at which each replica last started.
+    pub(crate) started: BTreeMap<usize, u64>,
     /// One for each replica, and the shard that it is of.
     pub(crate) ledgers: Vec<Ledger>,
     homes: Vec<usize>,
@@ -158,8 +173,8 @@ pub(crate) struct History {
     pub(crate) colors: BTreeMap<Color, ColorTruth>,
     /// The last append of each session to each color that has a number.
     pub(crate) last_of_session: BTreeMap<(ShardId, SessionId, Color), u64>,
-    /// Staged durably on some replica and not settled.
-    pub(crate) open: BTreeMap<Token, (Color, u32)>,
+    /// Staged durably on some replica and not settled: the most records of any variant, by color.
+    pub(crate) open: BTreeMap<Token, BTreeMap<Color, u32>>,
     /// What settled tokens name.
     pub(crate) appends: BTreeMap<Token, Arc<Append>>,
     /// What conditions, decisions and trims of tags come to.
@@ -286,9 +301,11 @@ impl History {
 
     /// A client sends this; for the first time, or again.
     pub(crate) fn sends(&mut self, append: &Arc<Append>) {
-        let first = Sent { floor: self.floor(append.color()), event: self.event, ..Sent::default() };
+        let floor = self.floor(append.color());
+        let first = Sent { event: self.event, ..Sent::default() };
         let sent = self.sent.entry(append.token()).or_insert(first);
-        if sent.variants.iter().all(|variant| variant.digest() != append.digest()) {
+        sent.floors.entry(append.color()).or_insert(floor);
+        if sent.variants.iter().all(|variant| identity(variant) != identity(append)) {
             sent.variants.push(Arc::clone(append));
         }
     }
@@ -327,9 +344,23 @@ impl History {
         self.sent.entry(token).and_modify(|sent| sent.is_given_up = true);
     }
 
+    /// What members have reported of each variant of a token.
+    pub(crate) fn reports_of(&self, token: Token) -> impl Iterator<Item = &Reported> {
+        self.reported.range((token, (0, 0))..=(token, (u64::MAX, u64::MAX))).map(|(_, reported)| reported)
+    }
+
+    /// Whether a member may be unable to verify a retry: it has restarted, and some of the numbered records are gone.
+    pub(crate) fn is_unverifiable(&self, member: usize, token: Token) -> bool {
+        let Some((first, append)) = self.tokens.get(&token).zip(self.appends.get(&token)) else { return false };
+        let (shard, color) = (shard_of(token.shard), append.color());
+        let is_gone = |number| self.is_dropped(shard, color) || self.may_lack(shard, color, number);
+        self.sent.get(&token).is_some_and(|sent| self.started.get(&member) > Some(&sent.event))
+            && numbers(*first, append.count()).any(is_gone)
+    }
+
     /// Whether a client has given up an append after it was told that it is durable.
     pub(crate) fn is_orphan(&self, token: Token) -> bool {
-        self.reported.get(&token).is_some_and(|reported| reported.promised.is_some())
+        self.reports_of(token).any(|reported| reported.promised.is_some())
             && self.sent.get(&token).is_some_and(|sent| sent.is_given_up)
     }
 
@@ -472,7 +503,7 @@ impl History {
             && let Some(written) = self.ledgers[member].staged.get(&token)
         {
             // A client that breaks the rules sends several variants, and any of them may be numbered.
-            let (_, records) = self.open.entry(token).or_insert((written.append.color(), 0));
+            let records = self.open.entry(token).or_default().entry(written.append.color()).or_default();
             *records = written.append.count().max(*records);
         }
     }

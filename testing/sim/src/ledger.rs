@@ -260,10 +260,10 @@ impl Ledger {
     }
 
     /// The store was opened, and found this staged: perhaps what was dropped, and not what came in its place.
-    pub(crate) fn found_staged(&mut self, token: Token, digest: u64) {
+    pub(crate) fn found_staged(&mut self, token: Token, is_found: &impl Fn(&Append) -> bool) {
         let may_be_lost = self.short == Some(Short::Unread);
-        let is_other = |written: &Written| (may_be_lost || !written.durable) && written.append.digest() != digest;
-        let replaced = self.replaced.remove(&token).filter(|before| before.append.digest() == digest);
+        let is_other = |written: &Written| (may_be_lost || !written.durable) && !is_found(&written.append);
+        let replaced = self.replaced.remove(&token).filter(|before| is_found(&before.append));
         if let (Some(before), true) = (replaced, self.staged.get(&token).is_some_and(is_other)) {
             self.staged.insert(token, before);
         }

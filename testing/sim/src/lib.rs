@@ -189,6 +189,14 @@ pub struct Counts {
     pub outcomes: u64,
     /// Appends that it reported as durable before that.
     pub durable: u64,
+    /// Applications that were started from snapshots.
+    pub clones: u64,
+    /// How often an application was frozen.
+    pub frozen: u64,
+    /// Applications that vanished without closing their connections.
+    pub vanished: u64,
+    /// Appends that succeeded after a member had answered `NotStored`.
+    pub resent: u64,
     /// Colors that were moved.
     pub switched: u64,
     /// Those of them before the faults ended.
@@ -242,6 +250,10 @@ impl std::ops::AddAssign for Counts {
         self.refusals += other.refusals;
         self.outcomes += other.outcomes;
         self.durable += other.durable;
+        self.clones += other.clones;
+        self.frozen += other.frozen;
+        self.vanished += other.vanished;
+        self.resent += other.resent;
         self.switched += other.switched;
         self.switched_early += other.switched_early;
         self.cancelled += other.cancelled;

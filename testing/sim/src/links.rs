@@ -79,7 +79,7 @@ impl World {
     pub(crate) fn start_links(&mut self, endpoint: Endpoint, places: impl IntoIterator<Item = usize>) -> Uuid {
         let process = self.chooser.uuid();
         let located = places.into_iter().map(|place| (place, self.metadata.addresses[place])).collect();
-        let capabilities = self.kind.versions.capabilities(process);
+        let capabilities = self.kind.versions.capabilities(process, self.kind.compares_times);
         let links =
             Links { process, capabilities, incoming: Incoming::new(process), outgoing: BTreeMap::new(), located };
         self.links.insert(endpoint, links);

@@ -211,6 +211,8 @@ fn series(arguments: &Arguments, out: &mut impl Write) -> io::Result<u64> {
         f64::from(u32::try_from(done).unwrap_or(u32::MAX)) / seconds,
         events as f64 / seconds,
     )?;
+    let Counts { clones, frozen, vanished, resent, .. } = counts;
+    writeln!(out, "clients: {clones} clones, {frozen} frozen, {vanished} vanished, {resent} appends resent")?;
     if arguments.nodes {
         summarize_nodes(&counts, out)?;
     }

@@ -5,17 +5,18 @@ use std::mem;
 use flexlog_engine::internal::Message;
 use flexlog_protocol::api::{Answer, AppendRefusal, Failure, StagedReport};
 use flexlog_protocol::fast_path::Notice;
-use flexlog_protocol::internal::{NodeMessage, ToLeader, ToMember};
+use flexlog_protocol::internal::{self, Extends, NodeMessage, ToLeader, ToMember};
 use flexlog_protocol::peer::{LeaderEnvelope, SealReport};
 use flexlog_protocol::{Body, Incarnation};
 use flexlog_replica::ConnId;
 use flexlog_replica::internal::Input;
 
 use crate::bug::Bug;
+use crate::history::identity;
 use crate::invariants::{
     Checked, i02_on_every_member as i02, i03_settled_before_shown as i03, i05_stays_readable as i05,
     i09_old_incarnations as i09, i12_bounds, i14_durable_gets_its_number as i14, i18_space_is_reclaimed as i18,
-    liveness, outside,
+    liveness, outside, own_appends,
 };
 use crate::ledger::Write;
 use crate::machine::replica_id;
@@ -30,7 +31,18 @@ struct Said {
     messages: Vec<NodeMessage>,
     /// Copies of the messages between its member and its own leader, which stay in its queue.
     local: Vec<NodeMessage>,
-    answers: Vec<(ConnId, Answer)>,
+    answers: Vec<(ConnId, internal::Answer)>,
+}
+
+impl Said {
+    fn released_answers(&self) -> Vec<(ConnId, Answer)> {
+        self.answers.iter().filter_map(|(conn, answer)| Some((*conn, released(answer)?))).collect()
+    }
+}
+
+/// The form in which the invariants and most clients see an answer.
+fn released(answer: &internal::Answer) -> Option<Answer> {
+    Extends::<Answer>::into_released(answer.clone())
 }
 
 impl World {
@@ -89,6 +101,9 @@ impl World {
     fn handle_input(&mut self, at: usize, input: Input) -> Checked {
         if matches!(&input, Input::Damaged { damage, .. } if !self.is_news(at, damage)) {
             return Ok(());
+        }
+        if let Input::Append { from, request } = &input {
+            self.history.received.extend(request.appends.iter().map(|it| (it.token(), identity(it), at, *from)));
         }
         match self.told_wrongly(at, input) {
             Some(Input::Leader(message)) => self.hears_leader(at, message),
@@ -153,14 +168,14 @@ impl World {
         let mut said = self.step_member(at, input)?;
         if let Some(request) = request {
             if self.is_bug(Bug::SilentRefusal) {
-                said.answers.retain(|(_, answer)| !matches!(answer, Answer::AppendRefused { .. }));
+                said.answers.retain(|(_, answer)| !matches!(released(answer), Some(Answer::AppendRefused { .. })));
             }
             // A replica outside the view does not know the sessions.
             if let Some(member) = self.member(at).filter(|member| !member.has_failed() && member.outside.is_none()) {
-                i12_bounds::told(&self.history, at, &request, &said.answers, &member.engine)?;
+                i12_bounds::told(&self.history, at, &request, &said.released_answers(), &member.engine)?;
             }
             if self.is_bug(Bug::TakesBehindRefused) {
-                self.takes_behind_refused(at, &request, &said.answers);
+                self.takes_behind_refused(at, &request, &said.released_answers());
                 let more = self.collect(at)?;
                 said.answers.extend(more.answers);
             }
@@ -249,7 +264,8 @@ impl World {
         let engine = &mut member.engine;
         let messages: Vec<_> =
             engine.remote_messages_internal().flat_map(|(_, messages)| mem::take(messages)).collect();
-        let answers = engine.take_answers().flat_map(|(to, answers)| answers.into_iter().map(move |one| (to, one)));
+        let answers =
+            engine.take_answers_internal().flat_map(|(to, answers)| answers.into_iter().map(move |one| (to, one)));
         let said = Said { messages, local, answers: answers.collect() };
         member.reads.extend(engine.take_reads());
         if let Some(job) = engine.take_work().pop() {
@@ -340,17 +356,25 @@ impl World {
                 _ => {}
             }
         }
-        for (conn, mut answer) in said.answers {
+        for (conn, original) in said.answers {
+            let Some(mut answer) = released(&original) else { continue };
             self.check_answer(at, &answer)?;
+            own_appends::answers(&self.history, at, conn, &answer)?;
+            if self.is_bug(Bug::AcknowledgedToTwin) {
+                self.forward_to_twins(at, conn, &answer);
+            }
             if let Answer::Appended(appended) = &mut answer
                 && self.is_bug(Bug::VoidToldAsCounting)
                 && at == 0
             {
                 appended.voids.clear();
             }
-            if self.conns.contains_key(&conn) {
-                self.push(Stream::Answer { member: at, conn }, Packet::Answer(answer));
-            }
+            let packet = match self.conns.get(&conn) {
+                Some(Owner::Application(to)) if self.applications[*to].is_current => Packet::InternalAnswer(original),
+                Some(_) => Packet::Answer(answer),
+                None => continue,
+            };
+            self.push(Stream::Answer { member: at, conn }, packet);
         }
         Ok(())
     }
@@ -391,7 +415,7 @@ impl World {
             && shard_of(token.shard) == self.history.home(at)
         {
             let closed = self.history.of(at).sessions.get(&token.session) != Some(&true);
-            return outside::denies(at, *token, closed);
+            return outside::denies(at, *token, closed || self.history.is_unverifiable(at, *token));
         }
         Ok(())
     }
@@ -404,11 +428,12 @@ impl World {
             sealing != Some(of.leader) && report.last.0 >= of.leader.epoch
         };
         let may_buffer = self.member(at).is_some_and(|member| member.buffers_for == Some(of.leader));
+        let stamped = self.kind.compares_times && !self.is_bug(Bug::CompareTimesDropped);
         match &of.message {
             ToLeader::Sealed(report) if says_so(report) => {}
             ToLeader::Sealed(report) => {
                 i09::seals(&self.history, at, of.leader, report)?;
-                i02::reports_staged(&mut self.history, at, &report.staged, may_buffer)?;
+                i02::reports_staged(&mut self.history, at, &report.staged, may_buffer, stamped)?;
                 if let Some(member) = self.machines[at].up_mut() {
                     // If it has stopped learning, what it copied under the earlier leader is now its own log.
                     if !member.replica().is_learning() {
@@ -417,7 +442,7 @@ impl World {
                     member.follows = Some(of.leader);
                 }
             }
-            ToLeader::Persisted(list) => i02::reports_staged(&mut self.history, at, list, may_buffer)?,
+            ToLeader::Persisted(list) => i02::reports_staged(&mut self.history, at, list, may_buffer, stamped)?,
             ToLeader::Acked(lsn) => i02::acknowledges(&self.history, at, *lsn)?,
             ToLeader::Learned { upto } => {
                 i02::has_all(&self.history, at, *upto)?;
@@ -455,6 +480,7 @@ impl World {
     /// A replica's process has started. Requests that were sent while it was down are lost, and their clients know
     /// that. So are the remaining requests of broken connections.
     pub(crate) fn comes_up(&mut self, member: usize) {
+        self.history.started.insert(member, self.history.event);
         self.start_links(Endpoint::Replica(member), [self.shape.shards[self.history.home(member)].place]);
         let conns = &self.conns;
         let is_client = |conn: &ConnId| matches!(conns.get(conn), Some(Owner::Client(_)) | None);

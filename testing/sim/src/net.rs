@@ -73,6 +73,8 @@ pub(crate) enum Packet {
     /// The client has consumed its answers.
     Taken,
     Answer(Answer),
+    /// An answer to a client of this release.
+    InternalAnswer(flexlog_protocol::internal::Answer),
     /// A request to change a view from the first to the second; the next variant is its outcome.
     ChangeView(Incarnation, View, View),
     View(Incarnation, ViewOutcome),

@@ -40,6 +40,15 @@ impl World {
                 missing.retain(|(color, ..)| member.store().missing(&whole(*color)) == whole(*color));
                 Some(Input::Refilled { copy, missing })
             }
+            (Bug::RetryMatchedByToken, Input::Append { from, mut request }) => {
+                for append in &mut Arc::make_mut(&mut request).appends {
+                    if let Some(written) = self.history.ledgers[at].written(append.token()) {
+                        *append = Arc::clone(&written.append);
+                    }
+                }
+                Some(Input::Append { from, request })
+            }
+            (Bug::CompareTimesDropped, Input::Leader(LeaderEnvelope { message: ToMember::CompareTimes, .. })) => None,
             (Bug::RotNotLookedFor, Input::Damaged { .. }) => None,
             (Bug::EarlyDamageForgotten, Input::Damaged { .. }) if !member.replica().is_led() => None,
             (_, input) => Some(input),

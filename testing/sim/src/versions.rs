@@ -27,15 +27,18 @@ impl Versions {
             // Scripts hold back single reports and syncs, of which the fast path has fewer.
             _ if config.scenario.is_some() => Self::Old,
             Some(Bug::DigestsDropped) => Self::New,
+            Some(bug) if bug.needs_clones() => Self::New,
             _ => [Self::Old, Self::Mixed, Self::New, Self::New, Self::New][chooser.fork().below(5) as usize],
         }
     }
 
     /// The capabilities of a process. They follow from its random id, so each restart may add or remove some.
-    pub(crate) fn capabilities(self, process: Uuid) -> Capabilities {
+    pub(crate) fn capabilities(self, process: Uuid, compares_times: bool) -> Capabilities {
+        let is_required = |bit: &u64| compares_times && Capabilities::from_bits(*bit).has(Capabilities::COMPARE_TIMES);
+        let required = (0..u64::BITS).map(|shift| 1_u64 << shift).find(is_required).unwrap_or_default();
         let (high, low) = process.as_u64_pair();
         // Three in four processes have each capability, and so about half of the links.
-        if self == Self::Old { Capabilities::NONE } else { Capabilities::from_bits(high | low) }
+        if self == Self::Old { Capabilities::NONE } else { Capabilities::from_bits(high | low | required) }
     }
 }
 
@@ -47,7 +50,8 @@ impl World {
 
     /// The engine of a position's own process. Its anchors are remote and fail on their own, which a server's cannot.
     pub(crate) fn position_engine(&mut self, place: usize) -> (Engine, Vec<ReplicaId>) {
-        let engine = Engine::new(Vec::new(), Some(self.position_config(place)));
+        let mut engine = Engine::new(Vec::new(), Some(self.position_config(place)));
+        engine.set_compares_times(self.kind.compares_times);
         if !self.starts_new_version() {
             return (engine, Vec::new());
         }

@@ -12,7 +12,7 @@ use flexlog_replica::ConnId;
 use flexlog_storage_pm::Options;
 use flexlog_tree_config::StoreState;
 
-use crate::application::Application;
+use crate::application::{Application, Snapshot};
 use crate::bug::Bug;
 use crate::catalog::Catalog;
 use crate::client::{Client, Outside, Wish};
@@ -118,6 +118,7 @@ pub(crate) struct World {
     pub(crate) readers: Vec<Reader>,
     pub(crate) initiators: Vec<Initiator>,
     pub(crate) applications: Vec<Application>,
+    pub(crate) snapshots: Vec<Snapshot>,
     pub(crate) transfers: Transfers,
     pub(crate) conns: BTreeMap<ConnId, Owner>,
     next_conn: u64,
@@ -214,6 +215,7 @@ impl World {
             readers,
             initiators: Vec::new(),
             applications: Vec::new(),
+            snapshots: Vec::new(),
             transfers: Transfers::default(),
             conns: BTreeMap::new(),
             next_conn: 0,
@@ -293,7 +295,7 @@ impl World {
         options.push((Action::PassTime, 3));
         let acts = |at: &usize| self.clients[*at].alive && !self.clients[*at].is_led;
         options.extend((0..self.clients.len()).filter(acts).map(|at| (Action::Client(at), 3)));
-        options.extend((0..self.applications.len()).map(|at| (Action::Application(at), 4)));
+        options.extend(self.living_applications().map(|at| (Action::Application(at), 4)));
         options.extend((0..self.initiators.len()).map(|at| (Action::Initiator(at), 4)));
         options
             .extend((0..self.readers.len()).filter(|at| !self.readers[*at].auditor).map(|at| (Action::Reader(at), 3)));
@@ -505,6 +507,7 @@ impl World {
                 started.map_err(|why| i10_recovery::opening(at, &why))?;
                 self.note_calls(at)?;
                 if let Some(member) = self.machines[at].up_mut() {
+                    member.engine.set_compares_times(self.kind.compares_times);
                     member.damage.read = self.history.event;
                     i10_recovery::reads_back(&self.history, at, member.store())?;
                 }

@@ -21,6 +21,9 @@ pub(crate) fn settles(history: &History, token: Token, color: Color, first: SeqN
     let due = Staged { token, color, records, digest };
     let same = all.iter().all(|written| written.is_some_and(|written| written.durable && written.staged() == due));
     check(same, I1, || format!("{token} settles at {color}/{first}, and members have different records under it"))?;
+    let mut stamps = all.iter().flatten().map(|written| written.append.stamp());
+    let same_times = stamps.next().is_none_or(|stamp| stamps.all(|other| other == stamp));
+    check(same_times, I1, || format!("{token} settles at {color}/{first}, and members have different times for it"))?;
     is_no_record(history, color, first, records)
 }
 

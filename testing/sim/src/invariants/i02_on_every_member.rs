@@ -33,12 +33,21 @@ fn is_complete(history: &History, members: &[usize], anchor: Option<usize>, toke
     members.iter().all(|member| had(history, *member, token)) || anchor.is_some_and(|it| had(history, it, token))
 }
 
-/// A member says that it has these staged: durably, unless it `may_buffer`.
-pub(crate) fn reports_staged(history: &mut History, member: usize, list: &[Staged], may_buffer: bool) -> Checked {
+/// A member says that it has these staged: durably, unless it `may_buffer`. The digests may be `stamped`.
+pub(crate) fn reports_staged(
+    history: &mut History,
+    member: usize,
+    list: &[Staged],
+    may_buffer: bool,
+    stamped: bool,
+) -> Checked {
     for staged in list {
         // A learner may take a state that numbers it in the same step.
         let written = history.ledgers[member].written(staged.token);
-        let right = written.is_some_and(|written| (written.durable || may_buffer) && written.staged() == *staged);
+        let right = written.is_some_and(|written| {
+            let digest = written.append.digest() ^ if stamped { written.append.stamp() } else { 0 };
+            (written.durable || may_buffer) && *staged == Staged { digest, ..written.staged() }
+        });
         check(right, I2, || format!("member {member} reports {} staged, its medium does not have it", staged.token))?;
         history.ledgers[member].reported_early.extend(may_buffer.then_some(staged.token));
     }
@@ -64,10 +73,10 @@ pub(crate) fn asks(
     numbered: &BTreeSet<Token>,
 ) -> Checked {
     let records = |at: &[usize]| {
-        let open = history.open.iter();
-        let open = open.filter(|(token, (of, _))| *of == color && token.shard == shard && !numbered.contains(token));
-        let complete = open.filter(|(token, _)| is_complete(history, at, anchor, **token));
-        complete.map(|(_, (_, records))| u64::from(*records)).sum::<u64>()
+        let open = history.open.iter().filter(|(token, _)| token.shard == shard && !numbered.contains(token));
+        let open = open.filter_map(|(token, colors)| Some((*token, *colors.get(&color)?)));
+        let complete = open.filter(|(token, _)| is_complete(history, at, anchor, *token));
+        complete.map(|(_, records)| u64::from(records)).sum::<u64>()
     };
     let (now, before) = (records(members), records(since));
     check(u64::from(count) <= now && outstanding <= before, I2, || {

@@ -8,8 +8,8 @@ use crate::history::History;
 
 /// An append gets its number.
 pub(crate) fn numbered(history: &History, token: Token, color: Color, first: SeqNum) -> Checked {
-    let Some(sent) = history.sent.get(&token) else { return Ok(()) };
-    check(first >= sent.floor, Invariant::AcknowledgedBeforeSent, || {
-        format!("{token} gets {color}/{first}, and all below {} were given away before it was sent", sent.floor)
+    let Some(&floor) = history.sent.get(&token).and_then(|sent| sent.floors.get(&color)) else { return Ok(()) };
+    check(first >= floor, Invariant::AcknowledgedBeforeSent, || {
+        format!("{token} gets {color}/{first}, and all below {floor} were given away before it was sent")
     })
 }

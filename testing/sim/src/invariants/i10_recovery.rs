@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use flexlog_protocol::media::{LogStore, Recovered};
-use flexlog_protocol::{Color, Entry, Lsn, Marks, SeqNum, Token};
+use flexlog_protocol::{Append, Color, Entry, Lsn, Marks, SeqNum, Token};
 
 use super::{Checked, Invariant, Violation, check};
 use crate::history::History;
@@ -68,7 +68,8 @@ fn recovered_whole(history: &mut History, member: usize, found: &Recovered, stor
     }
 
     for staged in &found.staged {
-        ledger.found_staged(staged.token, staged.digest);
+        let is_found = matcher(store, staged.token, staged.digest);
+        ledger.found_staged(staged.token, &is_found);
         let over = ledger.over.get(&staged.token);
         let given = over.or(ledger.staged.get(&staged.token));
         let right = given.is_some_and(|given| given.append.digest() == staged.digest)
@@ -106,19 +107,26 @@ fn recovered_whole(history: &mut History, member: usize, found: &Recovered, stor
     })
 }
 
+/// Recognizes the variant that a store has recovered under `token`. Its digest does not cover the times.
+fn matcher(store: &SimStore, token: Token, digest: u64) -> impl Fn(&Append) -> bool + use<> {
+    let stamp = store.read_staged(token).ok().flatten().map(|append| append.stamp());
+    move |append: &Append| append.digest() == digest && stamp.is_none_or(|stamp| stamp == append.stamp())
+}
+
 /// The same of a store whose log lost its end: nothing is due, and nothing is invented.
 fn recovered_short(history: &mut History, member: usize, found: &Recovered, store: &SimStore) -> Checked {
     let from = found.checkpoint.as_ref().map_or(Lsn(0), |(upto, _)| *upto);
     let committed = history.of(member).committed.clone();
     let ledger = &mut history.ledgers[member];
     for staged in &found.staged {
-        ledger.found_staged(staged.token, staged.digest);
+        let is_found = matcher(store, staged.token, staged.digest);
+        ledger.found_staged(staged.token, &is_found);
         let given = ledger.written(staged.token);
         let right = given.is_none_or(|given| given.append.digest() == staged.digest);
         check(right, I10, || format!("member {member} recovers {staged:?} as staged, and was given {given:?}"))?;
         // What it forgot when it was short before may be back, as the area was.
         let sent = history.sent.get(&staged.token).filter(|_| given.is_none());
-        let append = sent.and_then(|sent| sent.variants.iter().find(|append| append.digest() == staged.digest));
+        let append = sent.and_then(|sent| sent.variants.iter().find(|append| is_found(append)));
         if let Some(append) = append {
             ledger.staged.insert(staged.token, Written { append: Arc::clone(append), durable: true });
         }

@@ -12,7 +12,7 @@ use flexlog_protocol::limits::SESSION_SPARE_MICROS;
 use flexlog_protocol::{ReplicaId, SessionId, Time, Token, ViewNumber};
 
 use super::{Checked, Invariant, Violation, check};
-use crate::history::History;
+use crate::history::{History, Identity, identity};
 use crate::machine::replica_id;
 use crate::shape::shard_of;
 
@@ -33,10 +33,11 @@ pub(crate) struct Reported {
 pub(crate) fn reports(history: &mut History, member: usize, report: &StagedReport) -> Checked {
     let is_holder = history.members(history.home(member)).any(|(other, _)| other == member);
     for token in report.seqs.iter().map(|&seq| Token { shard: report.shard, session: report.session, seq }) {
-        check(history.ledgers[member].written(token).is_some_and(|written| written.durable), I14, || {
-            format!("member {member} tells a client that it has {token}, its medium does not have it")
-        })?;
-        let reported = history.reported.entry(token).or_default();
+        let Some(written) = history.ledgers[member].written(token).filter(|written| written.durable) else {
+            let what = format!("member {member} tells a client that it has {token}, its medium does not have it");
+            return Err(Violation { invariant: I14, what });
+        };
+        let reported = history.reported.entry((token, identity(&written.append))).or_default();
         let members = || report.view.members.iter().copied().collect();
         reported.lacking.entry(report.view.number).or_insert_with(members).remove(&replica_id(member));
         reported.holders.extend(is_holder.then_some(member));
@@ -50,20 +51,28 @@ pub(crate) fn drops_out(history: &mut History, member: usize) {
 }
 
 /// An application is told that an append is durable.
-pub(crate) fn promised(history: &mut History, token: Token) -> Checked {
-    check(!history.is_closed(token), I14, || format!("{token} is called durable, and its session is closed"))?;
-    let reported = history.reported.entry(token).or_default();
+pub(crate) fn promised(history: &mut History, append: (Token, Identity), is_cloned: bool) -> Checked {
+    let (token, _) = append;
+    let (is_closed, is_kept) = (history.is_closed(token), is_numbered(history, append));
+    let reported = history.reported.entry(append).or_default();
+    // The session may close while the reports are in flight: its client is frozen, or has a twin.
+    let has_ended = is_kept || is_cloned && reported.holders.is_empty();
+    check(!is_closed || has_ended, I14, || format!("{token} is called durable, and its session is closed"))?;
     reported.promised = Some(history.now);
     check(reported.lacking.values().any(BTreeSet::is_empty), I14, || {
         format!("{token} is called durable, and of no view all members have said so: {reported:?}")
     })
 }
 
+fn is_numbered(history: &History, (token, own): (Token, Identity)) -> bool {
+    history.appends.get(&token).is_some_and(|numbered| identity(numbered) == own)
+}
+
 /// The promises that hold, and are not kept yet.
 fn open(history: &History) -> impl Iterator<Item = (Token, Time)> {
-    let held = history.reported.iter().filter(|(_, reported)| !reported.holders.is_empty());
-    let promised = held.filter_map(|(token, reported)| Some((*token, reported.promised?)));
-    promised.filter(|(token, _)| !history.tokens.contains_key(token) && !history.is_closed(*token))
+    let held = history.reported.iter().filter(|(append, it)| !it.holders.is_empty() && !is_numbered(history, **append));
+    let promised = held.filter_map(|((token, _), reported)| Some((*token, reported.promised?)));
+    promised.filter(|(token, _)| !history.is_closed(*token))
 }
 
 /// The entry commits that closes a session.
@@ -79,6 +88,7 @@ pub(crate) fn closes(history: &History, shard: usize, session: SessionId) -> Che
 /// A promise that is still to be kept, if there is one.
 pub(crate) fn unkept(history: &History) -> Option<Violation> {
     let (token, _) = open(history).next()?;
-    let what = format!("{token} was called durable, and gets no number: {:?}", history.reported.get(&token));
+    let reports: Vec<_> = history.reports_of(token).collect();
+    let what = format!("{token} was called durable, and gets no number: {reports:?}");
     Some(Violation { invariant: I14, what })
 }

@@ -32,6 +32,7 @@ pub(crate) mod liveness;
 pub(crate) mod mended;
 pub(crate) mod outcomes;
 pub(crate) mod outside;
+pub(crate) mod own_appends;
 
 use std::fmt;
 

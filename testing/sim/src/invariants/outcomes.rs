@@ -1,12 +1,12 @@
 //! What the client's core tells an application is so: an append that is done has that number, one that failed for sure
 //! never counts, none counts twice, they keep their order, and a subscription leaves nothing out.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 use flexlog_client::core::AppendFailure;
 use flexlog_protocol::api::AppendRefusal;
-use flexlog_protocol::{Color, SeqNum, Token};
+use flexlog_protocol::{Color, Record, SeqNum, Token};
 
 use super::{Checked, Invariant, check, liveness};
 use crate::application::Submitted;
@@ -15,14 +15,46 @@ use crate::model::Outcome;
 
 const TRUE: Invariant = Invariant::ClientTellsTheTruth;
 
-/// The tokens under which an append is settled and counts, with their numbers.
-fn counting(history: &History, one: &Submitted) -> Vec<(Token, SeqNum)> {
-    let settled = one.tokens.iter().filter_map(|token| Some((*token, *history.tokens.get(token)?)));
+/// The tokens under which an append's own records, with their times, are settled and count; and their numbers.
+fn stored(history: &History, one: &Submitted) -> Vec<(Token, SeqNum)> {
+    let is_own = |records: &[Record]| {
+        records == one.records.as_slice() && records.iter().map(Record::time).eq(one.records.iter().map(Record::time))
+    };
+    let own = one.tokens.iter().filter(|token| history.appends.get(*token).is_some_and(|it| is_own(it.records())));
+    let settled = own.filter_map(|token| Some((*token, *history.tokens.get(token)?)));
     settled.filter(|(token, _)| history.model.outcome(*token) == Outcome::Counts).collect()
+}
+
+/// Whether another instance may have this very append in flight under `token`.
+fn is_shared(history: &History, one: &Submitted, token: Token) -> bool {
+    one.is_in_snapshot && history.sent.get(&token).is_some_and(|sent| sent.instances.len() > 1)
+}
+
+/// The copies that count for this instance. A shared one does only if the instance was told its number.
+fn counting(history: &History, one: &Submitted) -> Vec<(Token, SeqNum)> {
+    let mut copies = stored(history, one);
+    copies.retain(|(token, first)| {
+        !is_shared(history, one, *token) || matches!(one.outcome, Some(Ok(told)) if told == *first)
+    });
+    copies
+}
+
+/// An append that was in flight during a snapshot counts at most once for each instance that had it in flight.
+pub(crate) fn once_per_instance<'a>(history: &History, all: impl Iterator<Item = &'a Submitted>) -> Checked {
+    let mut appends: BTreeMap<_, (BTreeSet<usize>, BTreeSet<Token>)> = BTreeMap::new();
+    for one in all.filter(|one| one.is_in_snapshot) {
+        let (instances, copies) = appends.entry(one.origin).or_default();
+        instances.insert(one.instance);
+        copies.extend(stored(history, one).into_iter().map(|(token, _)| token));
+    }
+    let excess = appends.iter().find(|(_, (instances, copies))| copies.len() > instances.len());
+    check(excess.is_none(), TRUE, || format!("an append has more copies than instances: {excess:?}"))
 }
 
 fn is_so(history: &History, one: &Submitted) -> Checked {
     let counting = counting(history, one);
+    let denied = counting.iter().find(|(token, _)| one.not_stored.contains(token) && !is_shared(history, one, *token));
+    check(denied.is_none(), TRUE, || format!("{denied:?} counts, and a member has called it not stored: {one:?}"))?;
     let right = match &one.outcome {
         Some(Ok(first)) => matches!(counting[..], [(_, number)] if number == *first),
         Some(Err(failure)) if !failure.is_outcome_unknown() => counting.is_empty(),

@@ -56,6 +56,7 @@ fn whole_log_survives_lost_lines() {
         often(partitions, 1000) && often(lost_streams, 1500) && often(views, 500) && often(added, 300),
         "{counts:?}"
     );
+    assert!(often(counts.clones, 200) && often(counts.resent, 200) && often(counts.frozen, 60), "{counts:?}");
     assert!(often(copies, 1000) && often(truncations, 8), "{counts:?}");
     assert!(often(rotten, 300) && often(mended, 300), "{counts:?}");
 }

@@ -101,7 +101,8 @@ fn broken_by(bug: Bug) -> &'static [Invariant] {
         Bug::CutWithoutHold => &[I::CutsAreConsistent],
         // A mover reads from snapshots too, but what it misses is trimmed by the end.
         Bug::TrimsNotDeferred => &[I::CutsAreConsistent],
-        Bug::DigestsDropped => &[I::OneNumberOneRecord],
+        Bug::DigestsDropped | Bug::CompareTimesDropped => &[I::OneNumberOneRecord],
+        Bug::RetryMatchedByToken | Bug::AcknowledgedToTwin | Bug::ExpiredTakenForNotStored => &[I::ClientTellsTheTruth],
         Bug::TakesBehindRefused => &[I::InTheirOrder],
         // What was committed is written over, or the members pass by what the new leader writes in its place, or see
         // what is missing in their log, and stop.
@@ -133,6 +134,14 @@ fn an_incomplete_refill_is_caught() {
 #[test]
 fn reused_positions_are_caught() {
     assert_eq!([Bug::RecreatedFromZero, Bug::RecreatedInOlderEpoch].map(finds), [None, None]);
+}
+
+#[test]
+fn confused_clones_are_caught() {
+    assert_eq!(
+        [Bug::RetryMatchedByToken, Bug::AcknowledgedToTwin, Bug::CompareTimesDropped].map(finds),
+        [None, None, None]
+    );
 }
 
 #[test]
