@@ -154,7 +154,7 @@ pub(crate) struct Bounds {
     /// Connections of a principal at once [default: half of those that the others leave at a node].
     #[arg(long, value_name = "N", value_parser = |text: &str| positive(amount::count(text)))]
     connections: Option<NonZeroU64>,
-    /// Sessions of a principal at a shard; a client that appends has one [default: 512].
+    /// Sessions of a principal at a shard; a client that appends has one [default: 32768].
     #[arg(long, value_name = "N", value_parser = |text: &str| positive(amount::count(text)))]
     sessions: Option<NonZeroU64>,
 }
