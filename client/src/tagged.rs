@@ -132,6 +132,16 @@ impl Tagged {
         self.log.trim_tags([self.tag.clone()], upto, true).await
     }
 
+    /// Frees the tag's slot, unless the tag has a record above `upto`, which must be below the color's tail. Its
+    /// records stay readable, also by tag. Conditions treat it as unused, so the next [`Tagged::append_after`] must
+    /// pass `None`.
+    ///
+    /// # Errors
+    /// As [`Tagged::trim`]; `Unsupported` until the cluster is finalized.
+    pub async fn release(&self, upto: SeqNum) -> Result<(), TrimError> {
+        self.log.release_tags([self.tag.clone()], upto).await
+    }
+
     /// Like [`Log::subscribe`], for the sub-stream. While no record arrives, progress is reported only occasionally.
     #[must_use]
     pub fn subscribe(&self, from: SeqNum) -> Subscription {

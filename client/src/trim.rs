@@ -1,5 +1,7 @@
 //! Trims colors and tags, and frees tag slots. A trim completes when all shards of the color have applied it.
 
+mod release;
+
 use std::sync::Arc;
 
 use flexlog_protocol::api::{Failure, SpentTags};

@@ -1,9 +1,10 @@
 //! Labels: a small map of texts on a color, and the requests for them.
 
 use std::collections::BTreeMap;
+use std::num::NonZeroU64;
 
 use crate::Color;
-use crate::api::{Failure, Placement};
+use crate::api::{BoundChange, Failure, Placement};
 use crate::limits::{MAX_LABEL_BYTES, MAX_LABELS};
 
 /// The labels of a color: values by name.
@@ -16,6 +17,32 @@ pub const TRANSIENT: &str = "flexlog.transient";
 pub const KAFKA_PARTITIONS: &str = "kafka.partitions";
 /// The most partitions of a Kafka topic.
 pub const MAX_KAFKA_PARTITIONS: u32 = 1024;
+
+/// The label with the seconds after which a color's idempotency keys are released.
+pub const KEY_LIFETIME: &str = "flexlog.key-lifetime-secs";
+
+/// The lifetime of a color's idempotency keys, in seconds.
+#[must_use]
+pub fn key_lifetime(labels: &Labels) -> Option<NonZeroU64> {
+    labels.get(KEY_LIFETIME)?.parse().ok()
+}
+
+/// Applies a change of the [`key_lifetime`].
+pub fn change_key_lifetime(labels: &mut Labels, change: BoundChange) {
+    match change {
+        BoundChange::Keep => {}
+        BoundChange::Remove => _ = labels.remove(KEY_LIFETIME),
+        BoundChange::Set(seconds) => _ = labels.insert(KEY_LIFETIME.to_owned(), seconds.to_string()),
+    }
+}
+
+/// Whether `change` would leave the [`key_lifetime`] as it is.
+#[must_use]
+pub fn has_key_lifetime(labels: &Labels, change: BoundChange) -> bool {
+    let mut changed = labels.clone();
+    change_key_lifetime(&mut changed, change);
+    key_lifetime(&changed) == key_lifetime(labels)
+}
 
 /// Checks labels against their limits.
 ///

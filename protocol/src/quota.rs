@@ -1,9 +1,9 @@
 //! The messages and tag prefixes for rate limits and tag slots, shared by clients, servers and replicas.
 
-use crate::Token;
 pub use crate::wire::legacy::text::{
     limited_prefix, over_limit_text, prefix_subject_text, retry_after_secs, retry_after_text,
 };
+use crate::{Color, Lsn, Tag, Token};
 
 /// The prefix of all tags that belong to idempotency keys. Nodes forget them when their records are trimmed.
 pub const KEY_PREFIX: &str = "idempotency-key:";
@@ -11,6 +11,23 @@ pub const KEY_PREFIX: &str = "idempotency-key:";
 pub const INLINE_DIGEST_PREFIX: &str = "idempotency-key:=";
 /// The prefix of a batch's digest on its second to last record. It keeps its slot until the next record is trimmed.
 pub const INDEXED_DIGEST_PREFIX: &str = "idempotency-key:+";
+/// The prefix of the tags of idempotent Kafka producers.
+pub const PRODUCER_PREFIX: &str = "idempotency-key:kafka:";
+
+/// The most tags in one request for a release.
+pub const MAX_RELEASED_TAGS: usize = 1024;
+
+/// A member's request for entries that free the slots of tags.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Release {
+    /// The id that the leader's answer repeats.
+    pub ask: u64,
+    pub color: Color,
+    pub tags: Vec<Tag>,
+    /// The entry, of this leader, as of which the member has checked the tags. If a later one numbers records of the
+    /// color, nothing is written.
+    pub checked_at: Lsn,
+}
 
 /// Set in the `seq` of the decision of an atomic append's second attempt. The rest is the first attempt's decision.
 const SECOND_ATTEMPT: u64 = 1 << 62;

@@ -129,7 +129,8 @@ pub enum Scope {
 pub enum Command {
     /// A color enters a phase. Only a leader writes [`Phase::Closing`], on the way to [`Phase::Closed`].
     Enter(PhaseChange),
-    /// Sets the state of tags in a color that is being imported, regardless of its records.
+    /// Sets the state of tags, regardless of their records. A tool may request it only for a color that is being
+    /// imported. The leader also writes it to release tags.
     SetTags {
         /// The color.
         color: Color,

@@ -36,6 +36,7 @@ mod phases;
 mod readers;
 mod refusing;
 mod released;
+mod releases;
 mod repair;
 mod session;
 mod session_table;

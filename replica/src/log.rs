@@ -5,6 +5,7 @@ use std::hash::BuildHasher;
 use std::sync::Arc;
 
 use flexlog_protocol::media::LogEnd;
+use flexlog_protocol::transfer::Command;
 use flexlog_protocol::{Body, Color, Entry, Epoch, Lsn, Note, SeqNum, Tag, View};
 use rustc_hash::FxBuildHasher;
 
@@ -147,6 +148,12 @@ impl ShardLog {
         })
     }
 
+    /// Whether an entry above commit may release tags of `color`.
+    pub(crate) fn has_uncommitted_release(&self, color: Color) -> bool {
+        let releases = |body: &Body| matches!(body, Body::Command(Command::SetTags { color: of, .. }) if *of == color);
+        self.uncommitted_trims > 0 && self.uncommitted.iter().any(|entry| releases(&entry.body))
+    }
+
     fn max_uncommitted_trim(&self, upto: impl Fn(&Body) -> Option<SeqNum>) -> Option<SeqNum> {
         if self.uncommitted_trims == 0 {
             None
@@ -227,8 +234,9 @@ pub(crate) fn view_of(entry: &Entry) -> Option<&View> {
     if let Body::NewView(view) = &entry.body { Some(view) } else { None }
 }
 
+/// Whether an entry may remove records or tags.
 fn is_trim(body: &Body) -> bool {
-    matches!(body, Body::Trim { .. } | Body::Note(Note::TrimTag { .. }))
+    matches!(body, Body::Trim { .. } | Body::Note(Note::TrimTag { .. }) | Body::Command(Command::SetTags { .. }))
 }
 
 /// The runs of a log that ends at `upto`.

@@ -16,7 +16,7 @@ mod tag_slots;
 use std::sync::Arc;
 
 use flexlog_protocol::api::{AppendRefusal, AppendRequest, Failure, RequestId, SpentTags, StagedQuery};
-use flexlog_protocol::internal::{AuxRequest, PeerMessage, Request, ToLeader};
+use flexlog_protocol::internal::{Answer, AuxRequest, PeerMessage, Request, ToLeader};
 use flexlog_protocol::media::Recovered;
 use flexlog_protocol::transfer::{Ask, Command, Phase};
 use flexlog_protocol::{Color, Epoch, Lsn, ReplicaId, SeqNum, ShardId, Time, Token, View, limits};
@@ -35,6 +35,7 @@ use crate::internal::{Input, Output};
 use crate::io::{Io, Seal};
 use crate::message::{ConnId, CopyPurpose, Damage, FetchId, Records, RestoreError, Summary};
 use crate::readers::{Count, Goal, QueryKind, ReadHandler, Readers};
+use crate::releases::Releases;
 use crate::repair::{Read, RepairHandler, Repairs};
 use crate::state::{Origin, State, runs_of};
 use role::Role;
@@ -52,6 +53,7 @@ pub struct Replica {
     staged_queries: StagedQueries,
     readers: Readers,
     exports: Exports,
+    releases: Releases,
     puller: Puller,
     donor: Donor,
     repairs: Repairs,
@@ -81,6 +83,7 @@ impl Replica {
             staged_queries: StagedQueries::default(),
             readers: Readers::default(),
             exports: Exports::default(),
+            releases: Releases::default(),
             puller: Puller::default(),
             donor: Donor::default(),
             repairs: Repairs::default(),
@@ -129,6 +132,7 @@ impl Replica {
     #[must_use]
     pub fn opened(mut self, opened: u64) -> Self {
         self.readers.queries.start_ids_after(opened << ID_BITS);
+        self.releases.start_ids_after(opened << ID_BITS);
         self.io.start_ids_after(opened << ID_BITS);
         self
     }
@@ -148,6 +152,7 @@ impl Replica {
             self.tick_decisions();
         }
         self.maintain_tags();
+        self.releases.advance(&self.state, &mut self.io);
         self.puller.update_timer(&self.io);
         self.exports.defer_trims(&mut self.io.out, start);
         std::mem::swap(&mut self.io.out, out);
@@ -186,6 +191,7 @@ impl Replica {
                 self.staged_queries.disconnect(conn);
                 self.readers.disconnect(conn);
                 self.exports.disconnect(conn);
+self.releases.disconnect(conn);
             }
             Input::Full(conn) => self.readers.backpressure.set_full(conn, true),
             Input::Taken(conn) => {
@@ -282,6 +288,15 @@ Input::JournalReady { is_damaged } => self.on_journal_ready(is_damaged),
             Request::SeekTime { id, color, time, upto } => {
                 let goal = time.map_or(Goal::Latest, Goal::FirstAt);
                 self.reads().query((from, id), color, QueryKind::Stats(Count::new(upto, goal)), None, 0);
+            }
+            Request::ReleaseTags { id, color, tags, upto } => {
+                self.releases.request((from, id), color, tags, upto, &mut self.io)
+            }
+            Request::TagSlot { id, color, .. } if self.phase(color) == Phase::Dropped => {
+                self.io.fail((from, id), Failure::deleted(color))
+            }
+            Request::TagSlot { id, color, tag } => {
+                self.io.answer(from, Answer::Noted { id, commit: self.state.tags.last(color, &tag).is_some() });
             }
             Request::Tail { id, color } => self.reads().query((from, id), color, QueryKind::Tail, None, 0),
             Request::Trim { id, color, upto } => self.reads().query((from, id), color, QueryKind::Trim(upto), None, 0),
@@ -517,6 +532,7 @@ Input::JournalReady { is_damaged } => self.on_journal_ready(is_damaged),
             self.exports.next_deadline(),
             self.donor.snapshots.next_deadline(),
             self.cleanup_at,
+            self.releases.next_deadline(),
             self.puller.next_deadline(),
             self.role.learner().and_then(Learner::next_deadline),
             self.repairs.next_deadline(),

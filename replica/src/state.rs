@@ -63,14 +63,18 @@ impl State {
         !color.is_wide() && tag.and_then(|tag| self.tags.last(color, tag)).is_some_and(|last| last < from)
     }
 
-    /// A number above all visible records that have `tag`, committed or not, if the tag's last number is kept.
+    /// A number above all visible records that have `tag`, committed or not, if one is known.
     pub(crate) fn tag_end(&self, color: Color, tag: &Tag) -> Option<SeqNum> {
         let is_digest = tag.as_bytes().starts_with(INLINE_DIGEST_PREFIX.as_bytes());
         if color.is_wide() || is_digest || self.phases.committed(color) == Phase::Importing {
             return None;
         }
-        // The records of a forgotten tag stay visible until that entry commits.
-        let last = self.tags.last(color, tag).or_else(|| self.log.uncommitted_tag_trim(color));
+        let last = match self.tags.last(color, tag) {
+            None if self.log.has_uncommitted_release(color) => return None,
+            // A released tag keeps its records, and those of a forgotten one stay visible until that entry commits.
+            None => self.tags.released_upto(color).max(self.log.uncommitted_tag_trim(color)),
+            last => last,
+        };
         Some(last.map_or(SeqNum::MIN, SeqNum::above))
     }
 
@@ -307,6 +311,9 @@ impl State {
 
     /// Applies a committed command.
     pub(crate) fn commit_command(&mut self, lsn: Lsn, command: &Command, io: &mut Io) {
+        if let Command::SetTags { color, tags, .. } = command {
+            self.note_released(*color, tags);
+        }
         self.tags.commit(lsn);
         self.phases.commit(lsn);
         if let Command::SetTags { color, tags, .. } = command {
@@ -323,6 +330,23 @@ impl State {
         if phase == Phase::Dropped {
             self.tags.drop_color(color);
         }
+    }
+
+    /// Records how far the visible records of tags reach that lose their slots. Call it before the entry commits.
+    fn note_released(&mut self, color: Color, tags: &[TagState]) {
+        for TagState { tag, trim, .. } in tags.iter().filter(|state| state.last.is_none()) {
+            let trimmed = self.colors.trim_point(color).max(self.tags.trim_point(color, tag)).max(*trim);
+            if let Some(last) = self.tags.committed_last(color, tag).filter(|last| Some(*last) > trimmed) {
+                self.tags.raise_released(color, last);
+            }
+        }
+    }
+
+    /// Whether a trim of a tag that may have been released needs a slot for its trim point, and none is free.
+    pub(crate) fn lacks_slot_to_trim(&self, color: Color, tag: &Tag, upto: SeqNum) -> bool {
+        self.tags.released_upto(color).min(Some(upto)) > self.colors.trim_point(color)
+            && self.tags.trim_point(color, tag).is_none()
+            && !self.tags.has_slots_for(color, &Marks { condition: None, tags: vec![(0, tag.clone())] })
     }
 
     /// The message that reports a staged append's placement to the leader, if its color is being imported.

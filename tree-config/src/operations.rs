@@ -411,6 +411,16 @@ pub async fn retentions(store: &dyn Metadata) -> Result<Vec<ColorRecord>, Operat
     list(store, Kind::Color, |record: &ColorRecord| !record.retention.is_unlimited()).await
 }
 
+/// The colors whose idempotency keys have a lifetime.
+///
+/// # Errors
+/// Read errors.
+#[doc(hidden)]
+pub async fn with_key_lifetimes(store: &dyn Metadata) -> Result<Vec<ColorRecord>, OperationError> {
+    let has_lifetime = |record: &ColorRecord| flexlog_protocol::labels::key_lifetime(&record.labels()).is_some();
+    list(store, Kind::Color, |record: &ColorRecord| !record.is_tombstone() && has_lifetime(record)).await
+}
+
 /// Step 2 of opening a replica's store (see [`crate::identity`]): the store has made `intent(n, nonce)` durable.
 ///
 /// Once this is done the store makes `n + 1` durable, keeping the nonce. Safe to repeat, with the same nonce, after a

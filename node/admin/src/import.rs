@@ -3,12 +3,13 @@
 //! Each append names the end of its predecessor, so a shard's share has no gaps, whatever fails. After an error, a new
 //! import resumes at each shard's end.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 
 use flexlog_client::{ColorInfo, Pending};
 use flexlog_protocol::limits::{MAX_RECORDS_PER_TOKEN, MAX_TOKEN_BYTES};
+use flexlog_protocol::quota::INLINE_DIGEST_PREFIX;
 use flexlog_protocol::transfer::{ColorImage, Command, Finish, Phase, PhaseChange, Placement, Scope, TagState};
-use flexlog_protocol::{Epoch, Position, SeqNum, ShardId};
+use flexlog_protocol::{Epoch, Position, SeqNum, ShardId, Tag};
 use futures::future::try_join_all;
 
 use crate::cluster::shards_of;
@@ -37,6 +38,10 @@ pub struct Import {
     /// The appends in flight, with their sizes in bytes.
     pending: VecDeque<(Pending, usize)>,
     pending_bytes: usize,
+    /// Pushed tags that the source has released, and that still have a slot here.
+    released: BTreeSet<Tag>,
+    /// Whether the cluster is known to support released tags.
+    may_release: bool,
 }
 
 #[derive(Debug)]
@@ -69,7 +74,16 @@ impl Import {
             let image = image.filter(|image| has_entered || image.phase == Phase::Open).ok_or_else(given_up)?;
             parts.push(Part { shard, end: image.end, is_finished: image.phase == Phase::Open });
         }
-        Ok(Self { cluster: cluster.clone(), info, attempt, parts, pending: VecDeque::new(), pending_bytes: 0 })
+        Ok(Self {
+            cluster: cluster.clone(),
+            info,
+            attempt,
+            parts,
+            pending: VecDeque::new(),
+            pending_bytes: 0,
+            released: BTreeSet::new(),
+            may_release: false,
+        })
     }
 
     /// The new color.
@@ -116,6 +130,32 @@ impl Import {
         Ok(())
     }
 
+    /// Like [`Import::push`], and frees the slots of the tags that `source` has released: its records may have more
+    /// tags than a shard has slots.
+    pub(crate) async fn push_from(&mut self, source: &ColorImage, records: Records) -> Result<(), Error> {
+        let [Part { shard, is_finished: false, .. }] = self.parts[..] else { return self.push(records).await };
+        for (number, record) in &records {
+            self.released.extend(record.tags().iter().filter(|tag| is_released(source, tag, *number)).cloned());
+        }
+        if !self.released.is_empty() && !self.may_release {
+            if !self.cluster.is_fully_finalized().await?.unwrap_or(false) {
+                return Err(Error::Impossible(format!(
+                    "'{}' has released tags: run `flexlog cluster finalize` first",
+                    self.info.name
+                )));
+            }
+            self.may_release = true;
+        }
+        self.push(records).await?;
+        if self.released.len() >= Command::MAX_TAGS * TAG_COMMANDS {
+            self.flush().await?;
+            let released = std::mem::take(&mut self.released).into_iter();
+            let changes: Vec<_> = released.map(|tag| TagState { tag, last: None, trim: None }).collect();
+            self.set_tags(shard, &changes).await?;
+        }
+        Ok(())
+    }
+
     /// Waits until all pushed records are acknowledged.
     ///
     /// # Errors
@@ -142,7 +182,6 @@ impl Import {
     pub async fn copy_tags(&mut self, source: &ColorImage) -> Result<(), Error> {
         self.flush().await?;
         let color = self.info.color;
-        let attempt = self.attempt;
         let [Part { shard, is_finished: false, .. }] = self.parts[..] else { return self.check_width(source) };
         if source.color.is_wide() {
             return Ok(());
@@ -150,6 +189,13 @@ impl Import {
         let own = Snapshot::take(&self.cluster, &[shard], Scope::Color(color), false).await?;
         let changes = difference(own.parts(color).next().map_or(&[], |(_, image)| &image.tags), &source.tags);
         drop(own);
+        self.released.clear();
+        self.set_tags(shard, &changes).await
+    }
+
+    async fn set_tags(&mut self, shard: ShardId, changes: &[TagState]) -> Result<(), Error> {
+        let color = self.info.color;
+        let attempt = self.attempt;
         for some in changes.chunks(Command::MAX_TAGS * TAG_COMMANDS) {
             let commands =
                 some.chunks(Command::MAX_TAGS).map(|tags| Command::SetTags { color, attempt, tags: tags.to_vec() });
@@ -203,6 +249,13 @@ impl Import {
     }
 }
 
+/// Whether the record at `number` is visible under `tag`, although the tag has given up its slot.
+fn is_released(image: &ColorImage, tag: &Tag, number: SeqNum) -> bool {
+    let state = image.tags.binary_search_by(|state| state.tag.cmp(tag)).ok().map(|at| &image.tags[at]);
+    let had_slot = !image.color.is_wide() && !tag.as_bytes().starts_with(INLINE_DIGEST_PREFIX.as_bytes());
+    had_slot && Some(number) > image.trim && state.is_none_or(|state| state.last.is_none() && Some(number) > state.trim)
+}
+
 /// The changes that turn `own` into `wanted`; both are sorted. A trim that only `own` has is below the color's trim
 /// point.
 fn difference(own: &[TagState], wanted: &[TagState]) -> Vec<TagState> {
@@ -225,7 +278,6 @@ fn difference(own: &[TagState], wanted: &[TagState]) -> Vec<TagState> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use flexlog_protocol::Tag;
 
     #[test]
     fn only_tags_that_differ_are_set() {

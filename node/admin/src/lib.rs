@@ -27,6 +27,8 @@ pub mod snapshot;
 mod space;
 pub mod steward;
 #[doc(hidden)]
+pub mod tag_slots;
+#[doc(hidden)]
 pub mod upgrade;
 
 pub use cluster::Cluster;

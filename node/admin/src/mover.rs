@@ -184,7 +184,7 @@ impl Attempt<'_> {
             // Records after the first undecided one, or above stable, are not final yet.
             let settled = if source.color.is_wide() { image.stable } else { image.end };
             let upto = image.undecided.first().map_or(settled, |(numbers, _)| numbers.first);
-            self.copy(&snapshot, &source, &mut import, from..upto).await?;
+            self.copy(&snapshot, &image, &mut import, from..upto).await?;
             if !image.tags.is_empty() {
                 import.copy_tags(&image).await?;
             }
@@ -214,7 +214,7 @@ impl Attempt<'_> {
     async fn copy(
         &mut self,
         snapshot: &Snapshot,
-        source: &ColorInfo,
+        source: &ColorImage,
         import: &mut Import,
         numbers: std::ops::Range<SeqNum>,
     ) -> Result<(), Error> {
@@ -222,7 +222,7 @@ impl Attempt<'_> {
         while let Some(records) = reader.next().await? {
             let bytes = records.iter().map(|(_, record)| record.encoded_len() as u64 + RECORD_OVERHEAD).sum();
             self.reserve(import, bytes).await?;
-            import.push(records).await?;
+            import.push_from(source, records).await?;
             self.copied = self.copied.max(import.next_number());
         }
         import.flush().await
@@ -258,7 +258,7 @@ impl Attempt<'_> {
         if image.phase != Phase::Closed {
             return Err(Error::Impossible("it was opened or deleted meanwhile".to_owned()));
         }
-        self.copy(&snapshot, source, &mut import, from..SeqNum::MAX).await?;
+        self.copy(&snapshot, &image, &mut import, from..SeqNum::MAX).await?;
         import.finish(&image, Some(source.color.owner())).await
     }
 }

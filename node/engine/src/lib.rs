@@ -470,7 +470,10 @@ impl<S: LogStore> Engine<S> {
                     self.answer(from, Answer::failed(id, Failure::no_replica()));
                 }
             }
-            Request::OpenSession { id, .. } | Request::Trim { id, .. } | Request::Note { id, .. }
+            Request::OpenSession { id, .. }
+            | Request::Trim { id, .. }
+            | Request::Note { id, .. }
+            | Request::ReleaseTags { id, .. }
                 if self.is_stuck() =>
             {
                 // Entries commit on all members or on none, so the client would wait without ever learning why.

@@ -35,6 +35,9 @@ fn color_json(info: &ColorInfo, labels: &Labels) -> Value {
         "max_age_secs": info.retention.max_age_secs,
         "max_bytes": info.retention.max_bytes,
     });
+    if let Some(seconds) = labels::key_lifetime(labels) {
+        color["key_lifetime_secs"] = json!(seconds);
+    }
     if !labels.is_empty() {
         color["labels"] = json!(labels);
     }
@@ -130,6 +133,8 @@ struct Settings {
     max_age_secs: BoundChange,
     #[serde(default, deserialize_with = "bound")]
     max_bytes: BoundChange,
+    #[serde(default, deserialize_with = "bound")]
+    key_lifetime_secs: BoundChange,
     labels: Option<Labels>,
 }
 
@@ -146,6 +151,7 @@ impl Settings {
         self.owner.as_ref().is_none_or(|owner| *owner == info.owner)
             && self.width.is_none_or(|width| width.get() as usize == info.shards.len())
             && self.retention().apply(info.retention) == info.retention
+            && labels::has_key_lifetime(labels, self.key_lifetime_secs)
             && self.labels.iter().flatten().all(|(name, value)| labels.get(name) == Some(value))
     }
 }
@@ -169,6 +175,7 @@ pub(crate) async fn create(call: Call) -> Result<Response, Problem> {
             let mut spec = ColorSpec::new(call.color()).width(settings.width).retention(settings.retention());
             spec.owner.clone_from(&settings.owner);
             spec.labels = settings.labels.clone().unwrap_or_default();
+            labels::change_key_lifetime(&mut spec.labels, settings.key_lifetime_secs);
             (StatusCode::CREATED, client.ensure_color(spec).await?)
         }
         found => (StatusCode::OK, found?),
@@ -193,6 +200,7 @@ pub(crate) async fn set_retention(call: Call) -> Result<Response, Problem> {
     }
     let client = &call.caller.reader.client;
     let info = client.set_retention(call.color(), settings.retention()).await?;
+    client.log(&info)?.change_key_lifetime(settings.key_lifetime_secs).await?;
     call.answer(&with_labels(client, &info).await?)
 }
 

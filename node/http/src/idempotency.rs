@@ -11,6 +11,8 @@
 //! | any other batch | *indexed*: replaces the key on the second to last record, and outlives it in a tag slot |
 //!
 //! With an indexed digest, the key is the first tag of the last record. That distinguishes it from a single record.
+//!
+//! A key that has outlived its lifetime has no slot. Its records keep the tag, but no longer make a request a retry.
 
 use flexlog_client::{AppendError, Color, Condition, Log, PrevOutcome, ReadOutcome, Record, SeqNum, SpentTags, Tag};
 use flexlog_protocol::limits::{BASE_TAGS, MAX_TAG_BYTES, MAX_TOKEN_BYTES};
@@ -69,6 +71,7 @@ pub(crate) async fn append(caller: &Caller, append: &Append, key: &Tag, log: &Lo
     let recent = (log.color(), key.clone());
     // Nothing has shown yet that the caller may append, so this reads with the caller's own rights.
     if caller.keys.0.contains_key(&recent)
+        && log.has_tag_slot(key.clone()).await != Some(false)
         && let Ok(PrevOutcome::Record { number, record }) = keyed.last_stored(log).await
     {
         return keyed.replay(&verifier(caller, log).await?, number, record).await;
@@ -93,6 +96,10 @@ pub(crate) async fn append(caller: &Caller, append: &Append, key: &Tag, log: &Lo
         };
         let verifier = verifier(caller, log).await?;
         match keyed.last_stored(&verifier).await? {
+            // Another condition has failed, and the record is from before the key was released.
+            PrevOutcome::Record { number, .. } if append.conditions.len() > 1 && met != Some(number) => {
+                return Err(failed.into());
+            }
             PrevOutcome::Record { number, record } => return keyed.replay(&verifier, number, record).await,
             // The key may have expired with its records, and not be freed yet.
             PrevOutcome::Trimmed { point } if is_first_attempt && met.is_some_and(|met| met <= point) => {
@@ -184,6 +191,10 @@ impl Keyed<'_> {
             // An append's numbers are consecutive, and within one epoch.
             let Some(previous) = number.below().filter(|_| number.counter() > 0) else { return Ok(ours.len() == 0) };
             match log.read(previous).await? {
+                // An earlier use of a released key. A batch without a digest has one time for all its records.
+                ReadOutcome::Record(record) if ours.len() == 0 && !is_indexed && record.time() != stored.time() => {
+                    return Ok(true);
+                }
                 ReadOutcome::Record(record) if record.has_tag(self.key) => stored = record,
                 ReadOutcome::Record(record) if has_tag_with(&record, INDEXED_DIGEST_PREFIX) => {
                     return Ok(record.has_tag(&self.digest(INDEXED_DIGEST_PREFIX)?));

@@ -3,6 +3,8 @@
 //! Such a producer is a tag of the partition's color. The last record of each of its appends has the tag, and a header
 //! with the producer's state. Each append is conditional on the tag's last number, so of two gateways that have the
 //! same batch only one stores it. A gateway's copy of the state is only a cache.
+//!
+//! The shard may release the slot of an idle producer's tag. The state stays in its last record, so nothing is lost.
 
 use std::cell::RefCell;
 use std::collections::HashMap;
@@ -11,7 +13,7 @@ use std::rc::Rc;
 
 use flexlog_client::{AppendError, Condition, PrevOutcome, ReadOutcome, Record, SeqNum, Tag};
 use flexlog_protocol::limits::{MAX_RECORDS_PER_TOKEN, MAX_TOKEN_BYTES};
-use flexlog_protocol::quota::KEY_PREFIX;
+use flexlog_protocol::quota::PRODUCER_PREFIX;
 use tokio::sync::Mutex;
 
 use crate::callers::Appender;
@@ -49,7 +51,7 @@ impl Sequence {
 
     /// Nodes forget a tag with this prefix once its records are trimmed.
     fn tag(self) -> Result<Tag> {
-        Ok(Tag::new(format!("{KEY_PREFIX}kafka:{}", self.producer))?)
+        Ok(Tag::new(format!("{PRODUCER_PREFIX}{}", self.producer))?)
     }
 }
 
@@ -198,6 +200,8 @@ impl IdempotentAppend<'_> {
         };
         let mut turn = None;
         let mut conflicts = 0;
+        // The tag's last number for conditions. A released tag has none.
+        let mut expected = state.last;
         loop {
             let from = match judged(&state) {
                 Verdict::Append(from) => from as usize,
@@ -215,16 +219,17 @@ impl IdempotentAppend<'_> {
                 Some(held) => held,
                 None => self.appender.turn.lock().await,
             };
-            let condition = Condition::Tag { tag: self.batch.tag()?, last: state.last };
+            let condition = Condition::Tag { tag: self.batch.tag()?, last: expected };
             let pending = self.appender.log.submit_if(records, condition).await?;
             turn = (mark.stored < self.batch.count).then_some(held);
             state = match pending.await {
-                Ok(first) => State {
-                    last: first.plus(count - 1),
-                    mark: Some(Mark { first: mark.first.or(Some(first)), ..mark }),
-                },
+                Ok(first) => {
+                    expected = first.plus(count - 1);
+                    State { last: expected, mark: Some(Mark { first: mark.first.or(Some(first)), ..mark }) }
+                }
                 Err(AppendError::ConditionFailed { last, .. }) if conflicts < MAX_CONFLICTS => {
                     conflicts += 1;
+                    expected = last;
                     self.state_at(last).await?
                 }
                 Err(error) => return Err(error.into()),
@@ -255,7 +260,8 @@ impl IdempotentAppend<'_> {
 
     /// The state at the number that a false condition has met.
     async fn state_at(&self, last: Option<SeqNum>) -> Result<State> {
-        let Some(number) = last else { return Ok(State::default()) };
+        // The tag may have been released after another gateway appended to it.
+        let Some(number) = last else { return self.last_upto(SeqNum::MAX).await };
         Ok(match self.partition.log.read(number).await? {
             ReadOutcome::Record(record) => State { last, mark: Mark::of(number, &record) },
             ReadOutcome::Hole | ReadOutcome::Trimmed { .. } => State { last, mark: None },

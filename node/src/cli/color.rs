@@ -12,6 +12,7 @@ use std::num::NonZeroU32;
 use clap::{Args, Subcommand};
 use flexlog_client::{ColorError, ColorSpec};
 use flexlog_protocol::api::{BoundChange, ColorInfo, Retention, RetentionChange};
+use flexlog_protocol::labels::{change_key_lifetime, has_key_lifetime, key_lifetime};
 use flexlog_protocol::{Labels, SeqNum, Tag};
 use serde_json::{Value, json};
 
@@ -43,7 +44,7 @@ pub(crate) struct TrimArgs {
 pub(crate) enum ColorCommand {
     /// Create a color, and say where it goes and how long its records are kept.
     Create(CreateArgs),
-    /// Change how long a color's records are kept.
+    /// Change how long a color's records and idempotency keys are kept.
     Set(SetArgs),
     /// Show or change a color's labels.
     Labels(labels::LabelsArgs),
@@ -64,6 +65,10 @@ struct Bounds {
     /// Keep the newest records with so many bytes, and forget older ones: 64MiB, 10GiB, 10G, or none.
     #[arg(long, value_name = "SIZE", value_parser = amount::size)]
     max_bytes: Option<BoundChange>,
+    /// Release idempotency keys that are older, and keep their records: 15m, 24h, 7d, or none. With none, a key lasts
+    /// until its records are trimmed.
+    #[arg(long, value_name = "AGE", value_parser = amount::age)]
+    key_lifetime: Option<BoundChange>,
 }
 
 impl Bounds {
@@ -106,7 +111,7 @@ pub(crate) struct CreateArgs {
 
 /// Arguments of `flexlog color set`.
 #[derive(Args)]
-#[command(group(clap::ArgGroup::new("bounds").args(["max_age", "max_bytes"]).required(true).multiple(true)))]
+#[command(group(clap::ArgGroup::new("bounds").args(["max_age", "max_bytes", "key_lifetime"]).required(true).multiple(true)))]
 pub(crate) struct SetArgs {
     /// The color.
     color: String,
@@ -150,12 +155,14 @@ async fn create(args: CreateArgs) -> Result<(), Stop> {
     args.bounds.say_minutes(&args.color);
     let client = args.common.connect().await?;
     let change = args.bounds.change();
+    let lifetime = args.bounds.key_lifetime.unwrap_or_default();
     // An existing color that is as asked is fine, so that a script may run twice; any other must not lose records by mistake.
     let info = match client.color_info(&args.color).await {
         Err(error) if error.is_no_such_color() => {
             let mut spec = ColorSpec::new(&args.color).width(args.width.and_then(NonZeroU32::new)).retention(change);
             spec.owner.clone_from(&args.owner);
             spec.labels = args.labels.iter().cloned().collect();
+            change_key_lifetime(&mut spec.labels, lifetime);
             labels::check(&args.color, &spec.labels)?;
             let created = client.ensure_color(spec).await?;
             return print(&args.common, &created, &client.labels_of(&created.name, created.color).await?);
@@ -167,6 +174,8 @@ async fn create(args: CreateArgs) -> Result<(), Stop> {
         format!("{}: to change that, use `flexlog color move`", place(&info))
     } else if change.apply(info.retention) != info.retention {
         format!("{}: to change that, use `flexlog color set`", in_words(&info.retention))
+    } else if !has_key_lifetime(&labels, lifetime) {
+        "with another key lifetime: to change that, use `flexlog color set`".to_owned()
     } else if let Some((name, value)) = args.labels.iter().find(|(name, value)| labels.get(name) != Some(value)) {
         format!("without the label {name}={value}: to change that, use `flexlog color labels`")
     } else {
@@ -192,16 +201,26 @@ async fn set(args: SetArgs) -> Result<(), Stop> {
     args.bounds.say_minutes(&args.color);
     let client = args.common.connect().await?;
     let info = client.set_retention(&args.color, args.bounds.change()).await?;
+    client.log(&info)?.change_key_lifetime(args.bounds.key_lifetime.unwrap_or_default()).await?;
     print(&args.common, &info, &client.labels_of(&info.name, info.color).await?)
 }
 
 fn print(common: &Common, info: &ColorInfo, labels: &Labels) -> Result<(), Stop> {
-    let line = format!("{}  ({}, {})", info.name, place(info), in_words(&info.retention));
+    let line = format!("{}  ({}, {})", info.name, place(info), with_key_lifetime(info, labels));
     common.output().result(&with_labels(info, labels), [line])
+}
+
+/// A color's retention and any key lifetime, in words.
+fn with_key_lifetime(info: &ColorInfo, labels: &Labels) -> String {
+    let keys = key_lifetime(labels).map(|seconds| format!(", idempotency keys {}", amount::of_seconds(seconds)));
+    in_words(&info.retention) + &keys.unwrap_or_default()
 }
 
 fn with_labels(info: &ColorInfo, labels: &Labels) -> Value {
     let mut object = as_json(info);
+    if let Some(seconds) = key_lifetime(labels) {
+        object["key_lifetime_secs"] = json!(seconds);
+    }
     if !labels.is_empty() {
         object["labels"] = json!(labels);
     }

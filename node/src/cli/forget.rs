@@ -31,6 +31,9 @@ pub(crate) struct ForgetArgs {
     /// Forget the tags that are named also if they have records, and these under them.
     #[arg(long)]
     records: bool,
+    /// Only release the slots of the named tags. Their records stay readable, and conditions treat the tags as unused.
+    #[arg(long, conflicts_with = "records")]
+    keep_records: bool,
     #[command(flatten)]
     common: Common,
 }
@@ -45,6 +48,10 @@ pub(crate) async fn run(args: ForgetArgs) -> Result<(), Stop> {
         }
     }
     let forgotten = match named.is_empty() && args.file.is_none() {
+        true if args.keep_records => {
+            return Err(Stop::Usage("--keep-records needs tags: name them, or pass --file".to_owned()));
+        }
+        false if args.keep_records => release(&log, named).await?,
         true => spent(&log).await?,
         false => named_tags(&log, named, args.records).await?,
     };
@@ -70,6 +77,17 @@ pub(super) async fn spent(log: &Log) -> Result<usize, Stop> {
             return Ok(forgotten.len());
         }
     }
+}
+
+async fn release(log: &Log, named: Vec<Tag>) -> Result<usize, Stop> {
+    let Some(upto) = log.tail().await?.below() else { return Ok(0) };
+    let mut found = Vec::new();
+    for tag in named {
+        found.push(tags::of(Some(log), tag).await?);
+    }
+    let count = found.len();
+    log.release_tags(found, upto).await?;
+    Ok(count)
 }
 
 async fn named_tags(log: &Log, named: Vec<Tag>, with_records: bool) -> Result<usize, Stop> {

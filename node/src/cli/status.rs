@@ -89,6 +89,14 @@ async fn is_finalized(client: &Client, asked: &Status) -> Option<bool> {
     Cluster::new(client.clone(), Client::builder()).is_finalized().await.ok()?
 }
 
+/// The tag slots of a process that has tags; `None` if it runs an older program or does not answer.
+async fn tag_limit(client: &Client, status: &Status) -> Option<u64> {
+    if status.shards.iter().all(|shard| shard.tags == 0) {
+        return None;
+    }
+    Cluster::new(client.clone(), Client::builder()).tag_limit().await.ok()?
+}
+
 /// What a node without a cluster waits for; `None` for any other process.
 pub(super) fn waiting(status: &Status) -> Option<String> {
     (status.cluster == ClusterId::default()).then(|| status.warnings.join("; "))
@@ -117,13 +125,15 @@ async fn sample(
         let builder = builder.clone();
         async move {
             match away {
-                Some(why) => (Process { name, address, answer: Err(why), later: None }, None),
+                Some(why) => (Process { name, address, answer: Err(why), later: None, tag_limit: None }, None),
                 None => ask(builder, name, address).await,
             }
         }
     });
     let questions = Vec::from_iter(questions);
-    let first = Process { name: asked.process.clone(), address: client.address(), answer: Ok(asked), later: None };
+    let tag_limit = tag_limit(&client, &asked).await;
+    let first =
+        Process { name: asked.process.clone(), address: client.address(), answer: Ok(asked), later: None, tag_limit };
     let mut sampled = vec![(first, Some(client))];
     sampled.extend(concurrently(questions.into_iter()).await?);
     Ok((sampled, nodes))
@@ -166,7 +176,11 @@ async fn ask(builder: ClientBuilder, name: String, address: String) -> Sampled {
         true => Ok(status),
         false => Err(format!("'{}' is at {address}", status.process)),
     });
-    (Process { name, address, answer, later: None }, client)
+    let tag_limit = match (&client, &answer) {
+        (Some(client), Ok(status)) => tag_limit(client, status).await,
+        _ => None,
+    };
+    (Process { name, address, answer, later: None, tag_limit }, client)
 }
 
 /// The cause of a failed connection, without the address that its line already shows.

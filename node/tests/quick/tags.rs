@@ -1,6 +1,8 @@
 //! Sub-streams, conditions and times from the command line: records are read by tag, one of several clients that go on
 //! from the same record succeeds, and the others are told the number that they met.
 
+mod release;
+
 use std::io::{BufRead, BufReader};
 use std::process::Stdio;
 

@@ -9,6 +9,7 @@ use super::{Extends, RefillMessage};
 use crate::fast_path::{Notice, Offer};
 use crate::media::LogEnd;
 use crate::peer::{self, FromParent, LeaderEnvelope, Peer, PositionEnvelope, SealReport, Staged, ToParent};
+use crate::quota::Release;
 use crate::transfer::{Command, Placement};
 use crate::wire::Capabilities;
 use crate::{
@@ -35,9 +36,11 @@ extend_enum! {
     }
     added {
         Offer(Offer),
+        Release(Release),
     }
     into_released {
         Self::Offer(offer) => Some(offer.into()),
+        Self::Release(_) => None,
     }
     decode { |message| Offer::of(message).map(Self::Offer) }
 }
@@ -61,10 +64,12 @@ extend_enum! {
         Notice(Notice),
         /// Precedes a seal. All digests that are exchanged with this leader include [`Append::stamp`].
         CompareTimes,
+        /// Answers a [`Release`]. `last` is the leader's last entry.
+        ReleaseOutcome { ask: u64, is_written: bool, last: Lsn },
     }
     into_released {
         Self::Notice(notice) => Some(notice.into()),
-        Self::CompareTimes => None,
+        Self::CompareTimes | Self::ReleaseOutcome { .. } => None,
     }
     decode { |message| Notice::of(message).map(Self::Notice) }
 }
@@ -129,6 +134,10 @@ impl NodeMessage {
             }
             Self::Peer { message: PeerMessage::Refill { .. }, .. } => Capabilities::REFILL,
             Self::Peer { message: PeerMessage::NextState { .. }, .. } => Capabilities::PACED_STATE,
+            Self::ToLeader { message: LeaderEnvelope { message: ToLeader::Release(_), .. }, .. }
+            | Self::ToMember { message: LeaderEnvelope { message: ToMember::ReleaseOutcome { .. }, .. }, .. } => {
+                Capabilities::TAG_RELEASE
+            }
             _ => Capabilities::NONE,
         }
     }

@@ -46,12 +46,16 @@ extend_enum! {
         /// from `upto` on need not be considered. Answered by `Record`, by `NothingBefore` if none matches, or by
         /// `NotYet` if the request must be repeated with that tail as `upto`.
         SeekTime { id: RequestId, color: Color, time: Option<UnixNanos>, upto: SeqNum },
+        /// Frees the slots of those tags that have no number above `upto`. Their records stay. Answered by `Noted`.
+        ReleaseTags { id: RequestId, color: Color, tags: Vec<Tag>, upto: SeqNum },
+        /// Answered by `Noted`, with whether the tag has a slot as of the member's last entry.
+        TagSlot { id: RequestId, color: Color, tag: Tag },
     }
     into_released {
         Self::OpenSession { id, shard, nonce, .. } => Some(Released::OpenSession { id, shard, nonce }),
         Self::Bind { shard } => Some(Released::bind(shard)),
         Self::Aux { id, color, request } => Some(request.encode(id, color)),
-        Self::SeekTime { .. } => None,
+        Self::SeekTime { .. } | Self::ReleaseTags { .. } | Self::TagSlot { .. } => None,
     }
     decode { |request| request.bound_shard().map(|shard| Self::Bind { shard }) }
     from_released {
@@ -65,7 +69,11 @@ impl Request {
     #[must_use]
     #[inline]
     pub fn needs(&self) -> Capabilities {
-        if let Self::SeekTime { .. } = self { Capabilities::SEEK_TIME } else { Capabilities::NONE }
+        match self {
+            Self::SeekTime { .. } => Capabilities::SEEK_TIME,
+            Self::ReleaseTags { .. } | Self::TagSlot { .. } => Capabilities::TAG_RELEASE,
+            _ => Capabilities::NONE,
+        }
     }
 
     /// The shard of a [`Request::Bind`].

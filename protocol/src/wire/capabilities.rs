@@ -19,9 +19,17 @@ impl Capabilities {
     pub const COMPARE_TIMES: Self = Self(1 << 4);
     /// A learner asks for its donor's state chunk by chunk.
     pub const PACED_STATE: Self = Self(1 << 7);
+    /// A tag's slot can be released while its records stay.
+    pub const TAG_RELEASE: Self = Self(1 << 6);
     /// Those of this program.
     pub const ALL: Self = Self(
-        Self::FAST_PATH_MESSAGES.0 | Self::FAILURE_CODES.0 | Self::SEEK_TIME.0 | Self::REFILL.0 | Self::COMPARE_TIMES.0 | Self::PACED_STATE.0,
+        Self::FAST_PATH_MESSAGES.0
+            | Self::FAILURE_CODES.0
+            | Self::SEEK_TIME.0
+            | Self::REFILL.0
+            | Self::COMPARE_TIMES.0
+            | Self::TAG_RELEASE.0
+            | Self::PACED_STATE.0,
     );
 
     /// The capabilities among a peer's `bits` that this program has too.

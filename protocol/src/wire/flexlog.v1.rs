@@ -58,7 +58,7 @@ pub struct Request {
     pub id: u64,
     #[prost(
         oneof = "request::Kind",
-        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20"
+        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 24, 25"
     )]
     pub kind: ::core::option::Option<request::Kind>,
 }
@@ -104,6 +104,10 @@ pub mod request {
         Since(super::Since),
         #[prost(message, tag = "20")]
         SeekTime(super::SeekTime),
+        #[prost(message, tag = "24")]
+        ReleaseTags(super::ReleaseTags),
+        #[prost(message, tag = "25")]
+        TagSlot(super::TagSlot),
     }
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -223,6 +227,25 @@ pub struct SeekTime {
     /// records from here on need not be considered
     #[prost(fixed64, tag = "3")]
     pub upto: u64,
+}
+/// Needs the capability 64. Frees the slots of those tags that have no number above `upto`. Answered by `noted`.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ReleaseTags {
+    #[prost(uint64, tag = "1")]
+    pub color: u64,
+    /// at most 1024
+    #[prost(bytes = "bytes", repeated, tag = "2")]
+    pub tags: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
+    #[prost(fixed64, tag = "3")]
+    pub upto: u64,
+}
+/// Needs the capability 64. Answered by `noted`, with whether the tag has a slot.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct TagSlot {
+    #[prost(uint64, tag = "1")]
+    pub color: u64,
+    #[prost(bytes = "bytes", tag = "2")]
+    pub tag: ::prost::bytes::Bytes,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct NoteAsk {
@@ -1450,7 +1473,7 @@ pub struct LeaderToMember {
     pub leader: ::core::option::Option<Incarnation>,
     #[prost(
         oneof = "leader_to_member::Kind",
-        tags = "4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15"
+        tags = "4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 20"
     )]
     pub kind: ::core::option::Option<leader_to_member::Kind>,
 }
@@ -1484,6 +1507,9 @@ pub mod leader_to_member {
         /// before a seal: digests include the times of records
         #[prost(message, tag = "15")]
         CompareTimes(super::Nothing),
+        /// only with the capability 64
+        #[prost(message, tag = "20")]
+        ReleaseOutcome(super::ReleaseOutcome),
     }
 }
 /// The fast path: to a member that has sent an Offer.
@@ -1608,7 +1634,7 @@ pub struct MemberToLeader {
     pub leader: ::core::option::Option<Incarnation>,
     #[prost(
         oneof = "member_to_leader::Kind",
-        tags = "4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17"
+        tags = "4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 24"
     )]
     pub kind: ::core::option::Option<member_to_leader::Kind>,
 }
@@ -1646,6 +1672,9 @@ pub mod member_to_leader {
         /// only with the capability for offers and notices
         #[prost(message, tag = "17")]
         Offer(super::Offer),
+        /// only with the capability 64
+        #[prost(message, tag = "24")]
+        Release(super::Release),
     }
 }
 /// The fast path: whether the member has space for appends that are numbered before it has them.
@@ -1653,6 +1682,28 @@ pub mod member_to_leader {
 pub struct Offer {
     #[prost(bool, tag = "1")]
     pub open: bool,
+}
+/// Asks for entries that free these tags' slots, unless an entry above `checked_at` numbers records of the color.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Release {
+    #[prost(uint64, tag = "1")]
+    pub ask: u64,
+    #[prost(uint64, tag = "2")]
+    pub color: u64,
+    #[prost(bytes = "bytes", repeated, tag = "3")]
+    pub tags: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
+    #[prost(uint64, tag = "4")]
+    pub checked_at: u64,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ReleaseOutcome {
+    #[prost(uint64, tag = "1")]
+    pub ask: u64,
+    #[prost(bool, tag = "2")]
+    pub is_written: bool,
+    /// the leader's last entry
+    #[prost(uint64, tag = "3")]
+    pub last: u64,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Placed {

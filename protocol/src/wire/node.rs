@@ -27,6 +27,7 @@ use crate::fast_path::{Notice, Offer, Reporting};
 use crate::ids::{Incarnation, Lsn, SeqNum, SessionId, Token};
 use crate::internal::{NodeMessage, PeerMessage, RefillMessage, ToLeader, ToMember, with_released};
 use crate::peer::{self, FromParent, LeaderEnvelope, PositionEnvelope, Range, SealReport, ToParent};
+use crate::quota::Release;
 use crate::record::{Append, Record};
 use crate::transfer::Placement;
 
@@ -131,6 +132,8 @@ wire! {
     Self::Refused(command) <=> Proto::Refused(command);
     Self::Notice(notice) <=> Proto::Notice(proto::Notice { kind: notice });
     Self::CompareTimes <=> Proto::CompareTimes(proto::Nothing {});
+    Self::ReleaseOutcome { ask, is_written, last }
+        <=> Proto::ReleaseOutcome(proto::ReleaseOutcome { ask, is_written, last });
 }
 
 wire! {
@@ -162,6 +165,8 @@ wire! {
     Self::Placed { token, color, placement: Placement { after, first } }
         <=> Proto::Placed(proto::Placed { token, color, after, first });
     Self::Offer(offer) <=> Proto::Offer(offer);
+    Self::Release(Release { ask, color, tags, checked_at })
+        <=> Proto::Release(proto::Release { ask, color, tags, checked_at });
 }
 
 wire! {

@@ -14,6 +14,7 @@ use super::{
 use crate::api::{BoundChange, Placement, Request, RetentionChange};
 use crate::internal::{self, Extends};
 use crate::limits::MAX_AUX_BYTES;
+use crate::quota::MAX_RELEASED_TAGS;
 use crate::{Color, SeqNum, UnixNanos};
 
 const UNKNOWN: &str = "unknown request type";
@@ -22,16 +23,25 @@ impl Message for internal::Request {
     /// Large appends are split.
     fn encode(requests: &[Self], out: &mut BytesMut) -> Result<(), WireError> {
         put_all(requests, out, |frames, request| {
-            if let Self::SeekTime { id, color, time, upto } = *request {
-                let seek = proto::SeekTime { color: color.0, unix_nanos: UnixNanos::to_raw(time), upto: upto.to_raw() };
-                return frames.put(&proto::Request { id, kind: Some(Kind::SeekTime(seek)) });
-            }
-            if let Self::OpenSession { id, shard, nonce, early } = *request {
-                let open = proto::OpenSession { shard: shard.to_wire(), nonce: nonce.to_wire(), early };
-                return frames.put(&proto::Request { id, kind: Some(Kind::OpenSession(open)) });
-            }
-            let released = request.clone().into_released();
-            put(frames, &released.ok_or(WireError::Malformed(UNKNOWN))?)
+            let (id, kind) = match *request {
+                Self::SeekTime { id, color, time, upto } => {
+                    let unix_nanos = UnixNanos::to_raw(time);
+                    (id, Kind::SeekTime(proto::SeekTime { color: color.0, unix_nanos, upto: upto.to_raw() }))
+                }
+                Self::ReleaseTags { id, color, ref tags, upto } => {
+                    let release = proto::ReleaseTags { color: color.0, tags: tags.to_wire(), upto: upto.to_raw() };
+                    (id, Kind::ReleaseTags(release))
+                }
+                Self::TagSlot { id, color, ref tag } => {
+                    (id, Kind::TagSlot(proto::TagSlot { color: color.0, tag: tag.to_wire() }))
+                }
+                Self::OpenSession { id, shard, nonce, early } => {
+                    let open = proto::OpenSession { shard: shard.to_wire(), nonce: nonce.to_wire(), early };
+                    (id, Kind::OpenSession(open))
+                }
+                _ => return put(frames, &request.clone().into_released().ok_or(WireError::Malformed(UNKNOWN))?),
+            };
+            frames.put(&proto::Request { id, kind: Some(kind) })
         })
     }
 
@@ -43,6 +53,14 @@ impl Message for internal::Request {
             }
             (id, Kind::OpenSession(proto::OpenSession { shard, nonce, early })) => {
                 Ok(Self::OpenSession { id, shard: Wire::from_wire(shard)?, nonce: Wire::from_wire(nonce)?, early })
+            }
+            (id, Kind::ReleaseTags(proto::ReleaseTags { color, tags, upto })) => {
+                ensure(tags.len() <= MAX_RELEASED_TAGS, "a release must have at most 1024 tags")?;
+                let tags = Wire::from_wire(tags)?;
+                Ok(Self::ReleaseTags { id, color: Color(color), tags, upto: SeqNum::from_raw(upto) })
+            }
+            (id, Kind::TagSlot(proto::TagSlot { color, tag })) => {
+                Ok(Self::TagSlot { id, color: Color(color), tag: Wire::from_wire(tag)? })
             }
             released => Request::from_wire(released).map(Self::from),
         })
@@ -113,7 +131,7 @@ wire! {
     Request as (u64, Kind), check: check_request,
     // The module `append` encodes and decodes appends. One reaches this table only if it followed another kind's field.
     write: Self::Append(_) => (0, Kind::Append(proto::Append::default())),
-    refuse: (_, kind @ (Kind::Append(_) | Kind::SeekTime(_)))
+    refuse: (_, kind @ (Kind::Append(_) | Kind::SeekTime(_) | Kind::ReleaseTags(_) | Kind::TagSlot(_)))
         => if matches!(kind, Kind::Append(_)) { "a request has two types" } else { UNKNOWN };
     Self::Lookup { id, name, create, retention } <=> (id, Kind::Lookup(proto::Lookup { name, create, retention }));
     Self::Colors { id, after } <=> (id, Kind::Colors(proto::Colors { after }));

@@ -58,6 +58,7 @@ impl Replica {
                 self.settle_wide_colors();
             }
             ToMember::Refused(command) => self.exports.on_outcome(&command, None, &mut self.io),
+            ToMember::ReleaseOutcome { ask, is_written, last } => self.releases.on_outcome(ask, is_written, last),
             ToMember::Learn { from, behind } => self.on_learn(from, behind),
             ToMember::SessionRefused { nonce } => {
                 self.appenders.openings.finish(nonce, &Err(Failure::TooManySessions), &mut self.io);
@@ -231,6 +232,7 @@ impl Replica {
         in_use.into_iter().for_each(|color| io.watch(&state.colors, color));
         self.appenders.openings.resend(io);
         self.exports.resend(io);
+        self.releases.restart();
         self.reads().resend();
     }
 

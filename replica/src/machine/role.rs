@@ -69,7 +69,12 @@ impl Replica {
         }
         self.repair().abort_all();
         // A session that is being opened commits without this replica, which is never notified.
-        let callers = [self.readers.take_all(), self.appenders.openings.take_all(), self.exports.take_all()];
+        let callers = [
+            self.readers.take_all(),
+            self.appenders.openings.take_all(),
+            self.exports.take_all(),
+            self.releases.take_all(),
+        ];
         for caller in callers.concat() {
             self.io.fail(caller, self.io.catching_up());
         }

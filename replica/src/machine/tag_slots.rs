@@ -1,7 +1,7 @@
 //! Read-only access to the shard's tag slots, for the server's quotas and its sweep of idempotency keys.
 
 use flexlog_protocol::tag_map::TagId;
-use flexlog_protocol::{Color, Tag, Token};
+use flexlog_protocol::{Color, SeqNum, Tag, Token};
 
 use super::Replica;
 
@@ -33,6 +33,12 @@ impl Replica {
     /// The colors that have idempotency keys, in no particular order.
     pub fn keyed_colors(&self) -> impl Iterator<Item = Color> {
         self.state.tags.keyed_colors()
+    }
+
+    /// The tags of `color` that have a slot and no number above `upto`, ascending from `from`, with their last numbers.
+    #[doc(hidden)]
+    pub fn idle_tags(&self, color: Color, from: &[u8], upto: SeqNum) -> impl Iterator<Item = (&[u8], SeqNum)> {
+        self.state.tags.slots(color, from, upto)
     }
 
     /// Scans a color's slots from `from` on. Each slot yields its tag if that is an idempotency key whose records are

@@ -56,6 +56,10 @@ impl ReadHandler<'_> {
                 let what = "tags and decisions in a color that is on several shards: create it with width 1";
                 self.io.fail(caller, Failure::Unsupported(what.into()));
             }
+            Note::TrimTag { color, tag, upto, .. } if self.state.lacks_slot_to_trim(color, &tag, upto) => {
+                self.io
+                    .fail(caller, Failure::TooMany("tags to trim one that has no slot: trim the color first".into()));
+            }
             // The trim must end below the tail, and an acknowledged append may not be settled here yet.
             Note::TrimTag { color, tag, upto, forget } => {
                 self.query(caller, color, QueryKind::TrimTag { upto, forget }, Some(tag), 0);

@@ -6,6 +6,7 @@
 
 mod changes;
 mod commands;
+mod releases;
 
 use std::borrow::Cow;
 use std::collections::{BTreeSet, VecDeque};
@@ -20,6 +21,7 @@ use flexlog_protocol::{Body, Entry, Incarnation, Lsn, Note, SessionId, Time, Tok
 use uuid::Uuid;
 
 use self::commands::Commands;
+use self::releases::Releases;
 use super::context::Context;
 use super::log::{Acked, ShardLog, runs};
 use super::members::MemberSet;
@@ -49,6 +51,7 @@ pub(super) struct Leading {
     /// Requests for sessions that wait for space in the log, each with its member's slot.
     openings: VecDeque<(usize, Uuid)>,
     commands: Commands,
+    releases: Releases,
     /// Whether [`Output::ClaimAgain`] was sent.
     reclaim_requested: bool,
 }
@@ -98,6 +101,7 @@ impl Leading {
             notes,
             openings: VecDeque::new(),
             commands,
+            releases: Releases::default(),
             reclaim_requested: false,
         };
 
@@ -149,7 +153,8 @@ impl Leading {
     }
 
     pub(super) fn next_deadline(&self) -> Option<Time> {
-        self.tokens.next_deadline().into_iter().chain(self.commands.next_deadline()).chain(self.tails.retry_at).min()
+        let deadlines = [self.tokens.next_deadline(), self.commands.next_deadline(), self.releases.next_deadline()];
+        deadlines.into_iter().flatten().chain(self.tails.retry_at).min()
     }
 
     pub(super) fn validate(&self, cx: &Context) -> Result<(), &'static str> {
@@ -179,6 +184,7 @@ impl Leading {
             self.write_commands(cx);
             // A snapshot's hold, which defers these writes, may have ended.
             self.write_trims_and_notes();
+            self.write_releases(cx);
         }
         cx.send_reporting();
         if let Some((entries, _)) = self.log.take_unsent() {
@@ -240,6 +246,7 @@ impl Leading {
 
     pub(super) fn on_tick(&mut self, cx: &mut Context) {
         self.commands.on_tick(cx.now);
+        self.end_overdue_delays(cx.now);
         self.tails.on_tick(cx.now);
         if cx.detector.take_due_check(cx.now) {
             self.check_progress(cx);
@@ -306,6 +313,7 @@ impl Leading {
                 }
             }
             ToLeader::Command(command) => self.commands.push(slot, command),
+            ToLeader::Release(release) => self.releases.push(slot, release),
             ToLeader::Placed { token, color, placement } => self.commands.place(token, color, placement),
             // The owner must not learn of a color that is being imported or was dropped.
             ToLeader::TailAsk { color, .. }

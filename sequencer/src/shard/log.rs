@@ -119,6 +119,13 @@ impl ShardLog {
         }
     }
 
+    /// Whether an entry above `lsn` may number records of `color`. Closes the open `Assign` entry.
+    pub(super) fn may_number_after(&mut self, lsn: Lsn, color: Color) -> bool {
+        self.close_runs();
+        let later = self.uncommitted.iter().rev().take_while(|entry| entry.lsn > lsn);
+        lsn < self.commit || later.flat_map(|entry| runs(entry)).any(|run| run.color == color)
+    }
+
     fn close_runs(&mut self) {
         if !self.runs.is_empty() {
             let runs = std::mem::take(&mut self.runs);

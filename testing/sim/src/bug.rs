@@ -177,6 +177,8 @@ pub enum Bug {
     ProcessIdChanges,
     /// A member gets no digests, and takes its own copy of an append for the numbered one.
     DigestsDropped,
+    /// The leader releases tags although their color has got numbers since the member checked them.
+    StaleRelease,
     /// A learner takes a color for complete once a refill has brought some of its records.
     RefillCompletesColor,
     /// A rewrite of SSD files drops the record after a trim point.

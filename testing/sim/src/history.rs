@@ -554,6 +554,11 @@ impl History {
                 self.shards[shard].sessions.entry(*id).and_modify(|is_open| *is_open = false);
             }
             Body::Note(note) => self.notes(shard, note)?,
+            Body::Command(Command::SetTags { color, tags, .. }) if self.phase(shard, *color) != Phase::Importing => {
+                for state in tags {
+                    invariants::i07_conditions_alike::releases(self, *color, &state.tag)?;
+                }
+            }
             Body::Command(Command::SetTags { color, tags, .. }) => {
                 tags.iter().for_each(|state| self.model.set(*color, state));
             }

@@ -36,6 +36,7 @@ mod planted;
 mod positions;
 mod readers;
 mod refill;
+mod releases;
 mod rot;
 mod scenario;
 mod schedule;

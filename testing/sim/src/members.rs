@@ -221,6 +221,9 @@ impl World {
             let acked = LeaderEnvelope { leader, message: ToLeader::Acked(last.lsn) };
             self.send_to_leader(at, acked)?;
         }
+        if let Some(request) = self.racing_release(&of.message) {
+            self.hears(at, request)?;
+        }
         self.hears(at, Input::Leader(of))
     }
 
@@ -456,6 +459,7 @@ impl World {
             | ToLeader::Note(_)
             | ToLeader::TailAsk { .. }
             | ToLeader::Offer(_)
+            | ToLeader::Release(_)
             | ToLeader::Confirmed { .. }
             | ToLeader::Learning => {}
         }
@@ -468,6 +472,11 @@ impl World {
             && self.is_bug(Bug::DurableDiesWithItsClient)
         {
             report.staged.retain(|staged| !self.history.is_orphan(staged.token));
+        }
+        if let ToLeader::Release(release) = &mut of.message
+            && self.is_bug(Bug::StaleRelease)
+        {
+            release.checked_at.0 = u32::MAX.into();
         }
         self.send_to_leader(at, of)
     }

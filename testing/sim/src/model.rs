@@ -27,6 +27,8 @@ pub(crate) struct Model {
     lasts: BTreeMap<(Color, Tag), SeqNum>,
     /// Up to here records are gone under a tag.
     trims: BTreeMap<(Color, Tag), SeqNum>,
+    /// The highest bound with which the release of a tag was requested.
+    releasable: BTreeMap<(Color, Tag), SeqNum>,
     /// What became of appends that have a condition.
     outcomes: BTreeMap<Token, Outcome>,
     /// What was noted first of decisions that nobody has said to forget.
@@ -91,6 +93,20 @@ impl Model {
         self.lasts.remove(&(color, tag.clone()));
         self.lasts.extend(last.map(|last| ((color, tag.clone()), last)));
         trim.iter().for_each(|upto| self.trim(color, tag, *upto, false));
+    }
+
+    /// A client has requested the release of a tag that has no number above `upto`.
+    pub(crate) fn allow_release(&mut self, color: Color, tag: &Tag, upto: SeqNum) {
+        let bound = self.releasable.entry((color, tag.clone())).or_insert(upto);
+        *bound = upto.max(*bound);
+    }
+
+    /// Releases a tag. Returns whether a request allows that.
+    pub(crate) fn release(&mut self, color: Color, tag: &Tag) -> bool {
+        let key = (color, tag.clone());
+        let Some(last) = self.lasts.remove(&key) else { return true };
+        *self.forgotten.entry(key.clone()).or_default() += 1;
+        Some(&last) <= self.releasable.get(&key)
     }
 
     /// How many appends had a condition.

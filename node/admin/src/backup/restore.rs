@@ -301,7 +301,7 @@ impl Run<'_> {
         while let Some(records) = chunks.try_next().await? {
             count.set(count.get() + records.iter().filter(|(number, _)| *number >= sent.get()).count() as u64);
             sent.set(records.last().map_or(SeqNum::MIN, |(last, _)| last.above()).max(sent.get()));
-            import.push(records).await?;
+            import.push_from(&entry.image, records).await?;
         }
         let info = import.info().clone();
         if !entry.labels.is_empty() {

@@ -89,7 +89,7 @@ impl Demand {
     /// For any request other than an append.
     pub fn of_request(principal: Arc<str>, color: Option<Arc<str>>, request: &Request) -> Self {
         let kind = match request {
-            Request::Note { note: Note::TrimTag { .. }, .. } => Kind::Write,
+            Request::Note { note: Note::TrimTag { .. }, .. } | Request::ReleaseTags { .. } => Kind::Write,
             Request::Note { .. } | Request::OpenSession { .. } => Kind::Step,
             _ => Kind::Request,
         };

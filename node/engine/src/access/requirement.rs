@@ -12,6 +12,8 @@ const LIST_NODES: &[u8] = br#""list""#;
 /// Likewise, the operations that ask whether the cluster is finalized.
 const IS_FINALIZED: &[u8] = br#""is-finalized""#;
 const IS_FULLY_FINALIZED: &[u8] = br#""is-fully-finalized""#;
+/// Likewise, the operation that asks for the number of tag slots.
+const TAG_LIMIT: &[u8] = br#""tag-limit""#;
 
 /// The right that a request needs.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -49,8 +51,10 @@ impl<'a> Requirement<'a> {
             | Request::ReadNext { color, .. }
             | Request::ReadPrev { color, .. }
             | Request::SeekTime { color, .. }
+            | Request::TagSlot { color, .. }
             | Request::Subscribe { color, .. } => Self::ById(Action::Read, color),
             Request::Trim { color, .. } => Self::ById(Action::Trim, color),
+            Request::ReleaseTags { color, .. } => Self::ById(Action::TrimTag, color),
             Request::Note { ref note, .. } => match *note {
                 Note::Decide { .. } | Note::Forget { .. } => Self::AnyColor(Action::Resolve, "decide"),
                 Note::TrimTag { color, .. } => Self::ById(Action::TrimTag, color),
@@ -73,7 +77,9 @@ impl<'a> Requirement<'a> {
             }
             AuxRequest::DeleteColor | AuxRequest::Malformed(AuxKind::DeleteColor) => Self::ById(Action::Delete, color),
             AuxRequest::Locate => Self::ById(Action::Describe, color),
-            AuxRequest::Operation(json) if json == LIST_NODES || json == IS_FINALIZED || json == IS_FULLY_FINALIZED => {
+            AuxRequest::Operation(json)
+                if [LIST_NODES, IS_FINALIZED, IS_FULLY_FINALIZED, TAG_LIMIT].contains(&&json[..]) =>
+            {
                 Self::AnyColor(Action::Describe, "status")
             }
             AuxRequest::Shard(_)
@@ -150,6 +156,8 @@ mod tests {
             (Request::ReadNext { id, color, tag: None, from: number, wait_micros: 1 }, ById(Read, color)),
             (Request::ReadPrev { id, color, tag: None, upto: number, wait_micros: 1 }, ById(Read, color)),
             (Request::Tail { id, color }, ById(Describe, color)),
+            (Request::ReleaseTags { id, color, tags: Vec::new(), upto: number }, ById(TrimTag, color)),
+            (Request::TagSlot { id, color, tag: tag.clone() }, ById(Read, color)),
             (Request::Trim { id, color, upto: number }, ById(Trim, color)),
             (note(Note::Decide { decision, commit: true }), AnyColor(Resolve, "decide")),
             (note(Note::Forget { decision }), AnyColor(Resolve, "decide")),

@@ -304,6 +304,25 @@ impl Enforcer {
         self.moved.len() > 0
     }
 
+    /// Frees the next batch of tag slots.
+    pub(crate) fn sweep(&mut self, engine: &mut Engine) {
+        // A newer reading may include a step of the clock for which the index is not corrected yet.
+        let now = self.last_reading.wall;
+        let is_held = self.is_held();
+        let mut aging = Vec::new();
+        self.sweeper.sweep(engine, |color, age| {
+            aging.push(color);
+            if is_held { None } else { self.times.before(color, now.saturating_sub(age), now)?.below() }
+        });
+        // The index lacks records that were copied, or appended just before a crash. They age from now on.
+        for color in aging {
+            let stable = engine.stable(color);
+            if self.times.before(color, u64::MAX, u64::MAX) < Some(stable) {
+                engine.growth_mut().has_moved(color, stable);
+            }
+        }
+    }
+
     /// A lower bound on the numbers of a color's untrimmed records that were appended after `time`, in seconds since
     /// 1970.
     pub(crate) fn since(&self, engine: &Engine, color: Color, time: u64) -> SeqNum {

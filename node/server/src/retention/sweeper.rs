@@ -1,17 +1,24 @@
-//! Frees the tag slots of idempotency keys whose records are trimmed, as a client would.
+//! Frees the tag slots of idempotency keys and Kafka producers, as a client would.
+//!
+//! | tag | is | once |
+//! |---|---|---|
+//! | either | forgotten | its records are trimmed |
+//! | a key | released | it is older than its color's key lifetime |
+//! | a producer | released | it has been idle for a day, while slots are short |
 //!
 //! It has no persistent state: after a restart it scans each color with keys once, and then whenever its trim point has
-//! moved. Colors take turns.
+//! moved or its tags may have expired. Colors take turns. Ages come from the time index, which errs towards keeping.
 
 use std::collections::VecDeque;
 use std::mem;
+use std::num::NonZeroU64;
 
 use flexlog_engine::OWN;
 use flexlog_protocol::api::RequestId;
 use flexlog_protocol::internal::{Answer, Request};
-use flexlog_protocol::tag_map::TagId;
+use flexlog_protocol::quota::{INDEXED_DIGEST_PREFIX, KEY_PREFIX, MAX_RELEASED_TAGS, PRODUCER_PREFIX};
 use flexlog_protocol::transfer::Phase;
-use flexlog_protocol::{Color, Lsn, Note, SeqNum};
+use flexlog_protocol::{Color, Lsn, Note, SeqNum, Tag};
 use flexlog_replica::Replica;
 use rustc_hash::{FxHashMap, FxHashSet};
 
@@ -20,9 +27,50 @@ use crate::logging;
 
 /// The id of the sweeper's requests. The enforcer uses color ids, which never get this high.
 const ID: RequestId = RequestId::MAX;
-/// The most keys forgotten, and the most slots scanned, in one batch.
-const MAX_KEYS: usize = 1024;
-const MAX_SLOTS: usize = 32_768;
+/// The most tags, colors and requests for a release in one batch.
+const MAX_TAGS: usize = MAX_RELEASED_TAGS;
+const MAX_COLORS: usize = 256;
+const MAX_RELEASES: usize = 16;
+/// Slots are short from this use on. It is below the level at which `status` warns and shares apply.
+const SHORT_PERCENT: usize = 25;
+/// The default of Kafka's `producer.id.expiration.ms`, in seconds.
+const PRODUCER_IDLE_SECS: u64 = 86_400;
+/// The lowest tag above those of all producers.
+const AFTER_PRODUCERS: &str = "idempotency-key:kafka;";
+
+/// The reason why a tag loses its slot.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Reason {
+    Trimmed,
+    ExpiredKey,
+    IdleProducer,
+}
+
+impl Reason {
+    /// Up to `limit` tags that it applies to. `idle` lists the tags without a number above `upto`, from a given one on.
+    fn select<'a, I>(self, idle: impl Fn(&'static str) -> I, upto: SeqNum, limit: usize) -> Vec<Tag>
+    where
+        I: Iterator<Item = (&'a [u8], SeqNum)>,
+    {
+        let under =
+            |from, prefix: &'static str| idle(from).take_while(move |(tag, _)| tag.starts_with(prefix.as_bytes()));
+        let keys = under(KEY_PREFIX, KEY_PREFIX);
+        let found: Vec<_> = match self {
+            Self::Trimmed => {
+                // An indexed digest also applies to the record after its own.
+                let spent =
+                    keys.filter(|(tag, last)| *last < upto || !tag.starts_with(INDEXED_DIGEST_PREFIX.as_bytes()));
+                spent.take(limit).collect()
+            }
+            Self::ExpiredKey => {
+                let before = keys.take_while(|(tag, _)| *tag < PRODUCER_PREFIX.as_bytes());
+                before.chain(under(AFTER_PRODUCERS, KEY_PREFIX)).take(limit).collect()
+            }
+            Self::IdleProducer => under(PRODUCER_PREFIX, PRODUCER_PREFIX).take(limit).collect(),
+        };
+        found.into_iter().flat_map(|(tag, _)| Tag::new(tag.to_vec())).collect()
+    }
+}
 
 /// The progress of the scans for spent keys.
 #[derive(Debug, Default)]
@@ -31,8 +79,13 @@ pub(crate) struct Sweeper {
     planned: FxHashMap<Color, SeqNum>,
     /// The commit index of the last plan, unless that may have left a color out.
     planned_at: Option<Lsn>,
-    /// Unfinished scans, each with its next slot.
-    scans: VecDeque<(Color, TagId)>,
+    /// The colors that may have tags to free.
+    scans: VecDeque<Color>,
+    /// The colors' key lifetimes, in seconds.
+    pub(crate) lifetimes: FxHashMap<Color, NonZeroU64>,
+    /// Whether the cluster is finalized, and whether slots are short, as of the last plan.
+    may_release: bool,
+    is_short: bool,
     unanswered: usize,
 }
 
@@ -41,14 +94,33 @@ impl Sweeper {
         self.scans.is_empty()
     }
 
-    /// Plans a scan of each color that was trimmed since its last one. `member` is `None` if another server sweeps.
-    pub(crate) fn plan(&mut self, member: Option<&Replica>) {
+    pub(crate) fn set_lifetime(&mut self, color: Color, lifetime: Option<NonZeroU64>) {
+        match lifetime {
+            Some(seconds) => self.lifetimes.insert(color, seconds),
+            None => self.lifetimes.remove(&color),
+        };
+    }
+
+    /// Plans a scan of each color that was trimmed since its last one, or whose tags expire. `member` is `None` if
+    /// another server sweeps.
+    pub(crate) fn plan(&mut self, member: Option<&Replica>, may_release: bool) {
         let Some(member) = member else {
-            *self = Self { unanswered: self.unanswered, ..Self::default() };
+            *self = Self { unanswered: self.unanswered, lifetimes: mem::take(&mut self.lifetimes), ..Self::default() };
             return;
         };
         let open = member.keyed_colors().filter(|color| member.phase(*color) == Phase::Open);
         self.plan_at(member.commit(), open.map(|color| (color, member.trim_point(color))));
+
+        self.may_release = may_release;
+        self.is_short = member.tag_fill_percent() >= SHORT_PERCENT;
+        if may_release {
+            let mut expiring: FxHashSet<Color> =
+                if self.is_short { member.keyed_colors().collect() } else { self.lifetimes.keys().copied().collect() };
+            for color in &self.scans {
+                expiring.remove(color);
+            }
+            self.scans.extend(expiring.into_iter().filter(|color| member.tag_slots_of(*color) > 0));
+        }
     }
 
     fn plan_at(&mut self, commit: Lsn, trim_points: impl Iterator<Item = (Color, Option<SeqNum>)>) {
@@ -58,36 +130,69 @@ impl Sweeper {
         }
         self.planned_at = self.is_idle().then_some(commit);
         let before = mem::take(&mut self.planned);
-        let scanning: FxHashSet<Color> = self.scans.iter().map(|(color, _)| *color).collect();
+        let scanning: FxHashSet<Color> = self.scans.iter().copied().collect();
         for (color, trim_point) in trim_points {
             let mut planned = before.get(&color).copied();
             if planned != trim_point && !scanning.contains(&color) {
                 planned = trim_point;
-                self.scans.push_back((color, 0));
+                self.scans.push_back(color);
             }
             self.planned.extend(planned.map(|point| (color, point)));
         }
     }
 
-    /// Forgets the next batch of keys, once the previous batch is answered.
-    pub(crate) fn sweep(&mut self, engine: &mut Engine) {
+    /// The age in seconds at which tags of `color` are released for this reason, if they are.
+    fn max_age(&self, color: Color, reason: Reason) -> Option<u64> {
+        match reason {
+            Reason::ExpiredKey if self.may_release => self.lifetimes.get(&color).map(|seconds| seconds.get()),
+            Reason::IdleProducer if self.may_release && self.is_short => Some(PRODUCER_IDLE_SECS),
+            _ => None,
+        }
+    }
+
+    /// Frees the next batch of tags, once the previous batch is answered. `older_than` gives a number up to which a
+    /// color's records have at least an age in seconds.
+    pub(super) fn sweep(&mut self, engine: &mut Engine, mut older_than: impl FnMut(Color, u64) -> Option<SeqNum>) {
         let Some(member) = engine.current_member().filter(|_| self.unanswered == 0) else { return };
         let shard = member.shard();
-        let mut notes = Vec::new();
-        let mut scanned = 0;
-        'batch: while let Some((color, from)) = self.scans.pop_front() {
-            let Some(upto) = member.trim_point(color) else { continue };
-            for (slot, key) in (from..).zip(member.spent_keys(color, from)) {
-                if notes.len() == MAX_KEYS || scanned == MAX_SLOTS {
-                    self.scans.push_back((color, slot));
-                    break 'batch;
+        let mut requests = Vec::new();
+        let mut selected = 0;
+        let mut releases = 0;
+        for _ in 0..self.scans.len().min(MAX_COLORS) {
+            let Some(color) = self.scans.pop_front().filter(|color| member.phase(*color) == Phase::Open) else {
+                continue;
+            };
+            for reason in [Reason::Trimmed, Reason::ExpiredKey, Reason::IdleProducer] {
+                let upto = match reason {
+                    Reason::Trimmed => member.trim_point(color),
+                    _ => self.max_age(color, reason).and_then(|age| older_than(color, age)),
+                };
+                let Some(upto) = upto else { continue };
+                let tags =
+                    reason.select(|from| member.idle_tags(color, from.as_bytes(), upto), upto, MAX_TAGS - selected);
+                if tags.is_empty() {
+                    continue;
                 }
-                scanned += 1;
-                notes.extend(key.map(|tag| Note::TrimTag { color, tag, upto, forget: true }));
+                selected += tags.len();
+                if reason == Reason::Trimmed {
+                    let notes = tags.into_iter().map(|tag| Note::TrimTag { color, tag, upto, forget: true });
+                    requests.extend(notes.map(|note| Request::Note { id: ID, shard, note }));
+                } else {
+                    requests.push(Request::ReleaseTags { id: ID, color, tags, upto });
+                    releases += 1;
+                }
+                // A scan ends when it finds nothing.
+                self.scans.push_back(color);
+                break;
+            }
+            if selected == MAX_TAGS || releases == MAX_RELEASES {
+                break;
             }
         }
-        self.unanswered = notes.len();
-        notes.into_iter().for_each(|note| engine.decoded_request(OWN, Request::Note { id: ID, shard, note }));
+        self.unanswered = requests.len();
+        for request in requests {
+            engine.decoded_request(OWN, request);
+        }
     }
 
     /// Consumes an answer to one of the sweeper's requests, and returns any other.
@@ -115,6 +220,42 @@ mod tests {
         let mut points = (0..count).map(|color| (Color(color as u64), Some(SeqNum::from_raw(commit))));
         sweeper.plan_at(Lsn(commit), &mut points);
         count - points.len()
+    }
+
+    #[test]
+    fn each_reason_selects_its_own_tags_without_visiting_the_others() {
+        for producers in [100, 1000] {
+            let keys = ["+digest", "0", "z"].map(|name| format!("{KEY_PREFIX}{name}"));
+            let mut all = Vec::from_iter((0..producers).map(|id| format!("{PRODUCER_PREFIX}{id:04}")));
+            let first_producers = all[..4].to_vec();
+            all.extend(keys.iter().cloned().chain(["a".to_owned(), "z".to_owned()]));
+            all.sort();
+            let visited = std::cell::Cell::new(0);
+            let idle = |from: &'static str| {
+                let rest = all.iter().skip_while(move |tag| tag.as_str() < from);
+                rest.map(|tag| (tag.as_bytes(), SeqNum::MIN)).inspect(|_| visited.set(visited.get() + 1))
+            };
+            let select = |reason: Reason| {
+                let tags = reason.select(idle, SeqNum::MIN, 4);
+                Vec::from_iter(tags.iter().map(|tag| String::from_utf8_lossy(tag.as_bytes()).into_owned()))
+            };
+            assert_eq!(select(Reason::ExpiredKey), keys);
+            assert_eq!(select(Reason::IdleProducer), first_producers);
+            assert_eq!(select(Reason::Trimmed), [&keys[1..2], &first_producers[..3]].concat());
+            assert_eq!(visited.get(), 14);
+        }
+    }
+
+    #[test]
+    fn producers_expire_only_while_slots_are_short_and_nothing_before_the_cluster_is_fully_finalized() {
+        let ages = |may_release, is_short, lifetime| {
+            let mut sweeper = Sweeper { may_release, is_short, ..Sweeper::default() };
+            sweeper.set_lifetime(Color(1), NonZeroU64::new(lifetime));
+            [Reason::ExpiredKey, Reason::IdleProducer].map(|reason| sweeper.max_age(Color(1), reason))
+        };
+        assert_eq!(ages(true, false, 5), [Some(5), None]);
+        assert_eq!(ages(true, true, 0), [None, Some(86_400)]);
+        assert_eq!(ages(false, true, 5), [None, None]);
     }
 
     #[test]

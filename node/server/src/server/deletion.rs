@@ -50,6 +50,7 @@ impl Deleter {
         if self.note_deleted(tombstone) {
             self.retention.change_bounds(|enforcer, engine| {
                 engine.color_deleted(color);
+                enforcer.sweeper.set_lifetime(color, None);
                 if !enforcer.bounds(color).is_unlimited() {
                     enforcer.set(engine, color, Retention::default());
                 }

@@ -10,6 +10,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use flexlog_engine::standby::Input;
+use flexlog_protocol::labels::key_lifetime;
 use flexlog_protocol::{Position, ReplicaId, ShardId};
 use flexlog_tree_config::fields::Stage;
 use flexlog_tree_config::operations::{self, OperationError, Tree};
@@ -53,6 +54,8 @@ pub(super) struct Follower {
     warned: bool,
     /// The retention limits that this server enforces must be reloaded.
     stale_bounds: bool,
+    /// Whether the key lifetimes must be read.
+    stale_lifetimes: bool,
     driver: Rc<Driver>,
     catalog: Rc<Catalog>,
     mode: Rc<Mode>,
@@ -76,6 +79,7 @@ impl Follower {
             after: mode.peers().map(Peers::revision).unwrap_or_default(),
             warned: false,
             stale_bounds: false,
+            stale_lifetimes: true,
             driver: Rc::clone(driver),
             catalog: Rc::clone(catalog),
             mode: Rc::clone(mode),
@@ -89,7 +93,13 @@ impl Follower {
     /// Watches the metadata for the lifetime of the server, unless that is the cluster's only one.
     pub(super) async fn run(mut self) {
         let mode = Rc::clone(&self.mode);
-        let Some(links) = mode.links() else { return };
+        let Some(links) = mode.links() else {
+            while let Err(error) = self.retention.load_key_lifetimes().await {
+                logging::warn!(%error, "cannot read the lifetimes of idempotency keys; retrying");
+                tokio::time::sleep(RETRY_AFTER).await;
+            }
+            return;
+        };
         let reasons = Throttle::default();
         loop {
             let Err(error) = self.watch(links).await;
@@ -115,6 +125,10 @@ impl Follower {
                 let bounds = bounds_of(metadata, self.mode.shard()).await?;
                 self.retention.change_bounds(|enforcer, engine| enforcer.set_all(engine, bounds));
                 self.stale_bounds = false;
+            }
+            if self.stale_lifetimes {
+                self.retention.load_key_lifetimes().await?;
+                self.stale_lifetimes = false;
             }
             let Ok(event) = timeout(CHECK_EVERY, watch.next()).await else {
                 // These reads fail if the metadata has lost something that was seen before.
@@ -145,6 +159,7 @@ impl Follower {
                     self.deleter.replace_tombstones(&operations::tombstones(metadata).await?);
                     // There are many colors, so only those with a retention are reloaded.
                     self.stale_bounds = self.mode.shard().is_some();
+                    self.stale_lifetimes = true;
                     self.after = revision;
                 }
             }
@@ -175,6 +190,9 @@ impl Follower {
             Value::Color(record) if record.is_tombstone() => self.deleter.color_deleted(&record),
             Value::Color(record) => {
                 let is_sampled = self.mode.shard().is_some_and(|shard| record.shards.contains(&shard));
+                if is_sampled {
+                    self.retention.enforcer().sweeper.set_lifetime(record.color, key_lifetime(&record.labels()));
+                }
                 if is_sampled && self.retention.enforcer().bounds(record.color) != record.retention {
                     self.retention
                         .change_bounds(|enforcer, engine| enforcer.set(engine, record.color, record.retention));

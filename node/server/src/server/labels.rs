@@ -1,7 +1,7 @@
 //! Answers requests about the labels of colors.
 
 use flexlog_protocol::api::Failure;
-use flexlog_protocol::labels::{LabelReply, LabelRequest};
+use flexlog_protocol::labels::{KEY_LIFETIME, LabelReply, LabelRequest, Labels, key_lifetime};
 use flexlog_tree_config::operations::{self, OperationError};
 use flexlog_tree_config::{ColorRecord, Metadata};
 
@@ -31,6 +31,9 @@ pub(super) async fn answer_labels(
             Ok(record.as_ref().map(reply).unwrap_or_default())
         }
         LabelRequest::Replace { color, change, expected, labels } => {
+            if labels.get(KEY_LIFETIME) != expected.get(KEY_LIFETIME) {
+                check_key_lifetime(&labels)?;
+            }
             prepare_for_labels(versions).await?;
             match operations::replace_labels(metadata, color, change, &expected, &labels).await {
                 Err(OperationError::Missing(_)) => Ok(LabelReply::default()),
@@ -39,6 +42,7 @@ pub(super) async fn answer_labels(
             }
         }
         LabelRequest::Create { name, placement, labels } => {
+            check_key_lifetime(&labels)?;
             prepare_for_labels(versions).await?;
             Ok(reply(&creator.find_or_create(&name, Some(placement), &labels).await?))
         }
@@ -60,6 +64,15 @@ pub(super) async fn answer_labels(
                 tokio::task::yield_now().await;
             }
         }
+    }
+}
+
+fn check_key_lifetime(labels: &Labels) -> Result<(), Failure> {
+    match labels.get(KEY_LIFETIME) {
+        Some(value) if key_lifetime(labels).is_none() => {
+            Err(Failure::Unsupported(format!("the label {KEY_LIFETIME}={value}: give a number of seconds, at least 1")))
+        }
+        _ => Ok(()),
     }
 }
 

@@ -199,6 +199,8 @@ impl<'a> Relays<'a> {
             | Request::Trim { color, .. }
             | Request::Since { color, .. }
             | Request::SeekTime { color, .. }
+            | Request::ReleaseTags { color, .. }
+            | Request::TagSlot { color, .. }
             | Request::Subscribe { color, .. } => *color,
             Request::Aux { color, request, .. } => match request {
                 AuxRequest::StagedQuery(query) => return Ok(Some(query.shard)),

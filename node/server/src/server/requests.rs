@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use flexlog_admin::node::NodeOperation;
+use flexlog_admin::tag_slots::TagOperation;
 use flexlog_protocol::api::{AppendRefusal, AppendRequest, Failure, Placement, RequestId, RetentionChange, Status};
 use flexlog_protocol::internal::{Answer, AuxKind, AuxRequest, Request};
 use flexlog_protocol::labels::{LabelReply, LabelRequest};
@@ -158,6 +159,8 @@ impl Dispatcher {
                 | Request::Note { .. }
                 | Request::Since { .. }
                 | Request::SeekTime { .. }
+                | Request::ReleaseTags { .. }
+                | Request::TagSlot { .. }
                 | Request::Subscribe { .. }
                 | Request::Credit { .. }
                 | Request::Unsubscribe { .. } => {
@@ -178,6 +181,11 @@ impl Dispatcher {
             AuxRequest::Locate => self.spawn_metadata_request(client, id, MetadataRequest::Locate(color)).await,
             AuxRequest::DeleteColor => {
                 self.spawn_metadata_request(client, id, MetadataRequest::DeleteColor(color)).await;
+            }
+            AuxRequest::Operation(json) if matches!(serde_json::from_slice(&json), Ok(TagOperation::TagLimit)) => {
+                let limit = self.driver.engine().replicas().map(flexlog_replica::Replica::max_tag_slots).min();
+                let value = Some(serde_json::Value::from(limit).to_string().into());
+                client.outbox.send([Answer::Aux { id, value }]);
             }
             AuxRequest::Operation(json) => {
                 self.spawn_metadata_request(client, id, MetadataRequest::Operation(json)).await;
@@ -265,6 +273,11 @@ impl Dispatcher {
             Request::Aux { id, color, request: AuxRequest::SpentTags } if engine.has_members() => engine
                 .spent_tags(color)
                 .map_or(Answer::Aux { id, value: None }, |spent| Answer::SpentTags { id, spent }),
+            // An older member would take a released tag for one without records.
+            Request::ReleaseTags { id, .. } if !self.catalog.tree().is_fully_finalized() => {
+                let what = "releasing tags before the upgrade is finalized: run `flexlog cluster finalize`";
+                Answer::failed(id, Failure::Unsupported(what.to_owned()))
+            }
             Request::Since { id, color, unix_secs } if engine.has_members() => {
                 Answer::Since { id, number: self.retention.enforcer().since(&engine, color, unix_secs) }
             }
@@ -414,6 +427,9 @@ impl MetadataRequests {
         request: LabelRequest,
         is_visible: impl Fn(&str) -> bool,
     ) -> Result<LabelReply, Failure> {
-        answer_labels(self.catalog.metadata(), &self.creator, &self.versions, request, is_visible).await
+        let reply = answer_labels(self.catalog.metadata(), &self.creator, &self.versions, request, is_visible).await?;
+        // With several servers, each learns of a change from its metadata watch.
+        self.retention.on_labels(&reply.colors);
+        Ok(reply)
     }
 }

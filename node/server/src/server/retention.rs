@@ -5,7 +5,8 @@ use std::rc::Rc;
 use std::time::{Duration, Instant};
 
 use flexlog_protocol::api::{Failure, Retention, RetentionChange};
-use flexlog_protocol::{Color, ReplicaId, ShardId};
+use flexlog_protocol::labels::key_lifetime;
+use flexlog_protocol::{Color, Labels, ReplicaId, ShardId};
 use flexlog_replica::Replica;
 use flexlog_tree_config::operations::{self, OperationError, Tree};
 use flexlog_tree_config::{ColorRecord, Metadata};
@@ -119,9 +120,10 @@ impl RetentionTask {
                 () = self.bounds_changed.notified() => {}
                 _ = checks.tick() => self.enforce(|enforcer, engine| {
                     enforcer.check_active(engine);
-                    enforcer.sweeper.plan(first_member(engine, &self.mode, &self.catalog.tree()));
+                    let tree = self.catalog.tree();
+                    enforcer.sweeper.plan(first_member(engine, &self.mode, &tree), tree.is_fully_finalized());
                 }),
-                _ = sweeps.tick(), if !is_swept => self.enforce(|enforcer, engine| enforcer.sweeper.sweep(engine)),
+                _ = sweeps.tick(), if !is_swept => self.enforce(Enforcer::sweep),
                 _ = reaps.tick(), if !is_reaped => self.enforce(|enforcer, engine| enforcer.reaper.reap(engine)),
                 _ = samples.tick() => while self.enforce(Enforcer::sample) {
                     tokio::task::yield_now().await;
@@ -147,6 +149,25 @@ impl RetentionTask {
     pub(super) fn change_bounds(&self, change: impl FnOnce(&mut Enforcer, &mut Engine)) {
         self.enforce(change);
         self.bounds_changed.notify_one();
+    }
+
+    /// Reads the key lifetimes of all colors, if this server has records.
+    pub(super) async fn load_key_lifetimes(&self) -> Result<(), OperationError> {
+        if self.mode.is_only_server() || self.mode.shard().is_some() {
+            let records = operations::with_key_lifetimes(self.catalog.metadata()).await?;
+            let lifetimes = records.iter().filter_map(|record| Some((record.color, key_lifetime(&record.labels())?)));
+            self.enforcer().sweeper.lifetimes = lifetimes.collect();
+        }
+        Ok(())
+    }
+
+    /// Adopts the key lifetimes in a reply about labels, if this is the only server.
+    pub(super) fn on_labels(&self, colors: &[(Color, Labels)]) {
+        if self.mode.is_only_server() {
+            for (color, labels) in colors {
+                self.enforcer().sweeper.set_lifetime(*color, key_lifetime(labels));
+            }
+        }
     }
 
     /// Changes a color's retention in the metadata. If the outcome is in doubt, the old one is enforced until the

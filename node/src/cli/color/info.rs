@@ -8,7 +8,7 @@ use flexlog_protocol::quota::QuotaRequest;
 use indicatif::BinaryBytes;
 use serde_json::json;
 
-use super::{in_words, place, with_labels};
+use super::{place, with_key_lifetime, with_labels};
 use crate::cli::terminal::{DIM, PLAIN};
 use crate::cli::{Common, Stop, moment};
 
@@ -55,7 +55,7 @@ pub(crate) async fn run(args: InfoArgs) -> Result<(), Stop> {
         ("first", record(stats.first, stats.first_time)),
         ("last", record(stats.last, stats.last_time)),
         ("next", tail.to_string()),
-        ("retention", in_words(&info.retention)),
+        ("retention", with_key_lifetime(&info, &labels)),
         ("place", place(&info)),
         ("tags", tags.map_or_else(|| "not known".to_owned(), |tags| tags.to_string())),
     ] {

@@ -22,6 +22,8 @@ pub(super) struct Process {
     pub(super) answer: Result<Status, String>,
     /// The second sample.
     pub(super) later: Option<Status>,
+    /// The tag slots of each of its replicas, if it has said so.
+    pub(super) tag_limit: Option<u64>,
 }
 
 impl Process {
@@ -265,14 +267,24 @@ impl Report {
         self.shards().filter(|of| of.shard == shard).map(|of| of.tags).max().unwrap_or(0)
     }
 
+    /// The number of tag slots of a shard: the least among its replicas.
+    fn tag_limit(&self, shard: ShardId) -> u64 {
+        let has_shard = |process: &&Process| {
+            process.status().is_some_and(|status| status.shards.iter().any(|of| of.shard == shard))
+        };
+        let limits = self.processes.iter().filter(has_shard).filter_map(|process| process.tag_limit);
+        limits.min().unwrap_or(MAX_TAG_TAILS as u64)
+    }
+
     /// Whether a shard has free slots for the tags of any one append.
     fn has_tag_slots(&self, shard: ShardId) -> bool {
-        self.tags(shard) <= (MAX_TAG_TAILS - MAX_RECORDS_PER_TOKEN * BASE_TAGS) as u64
+        let limit = self.tag_limit(shard);
+        self.tags(shard) <= limit - ((MAX_RECORDS_PER_TOKEN * BASE_TAGS) as u64).min(limit / 4)
     }
 
     /// Advice for a shard that has used half of its tag slots.
     pub(super) fn tags_low(&self, shard: ShardId) -> Option<String> {
-        let (tags, most) = (self.tags(shard), MAX_TAG_TAILS as u64);
+        let (tags, most) = (self.tags(shard), self.tag_limit(shard));
         (tags >= most / 2).then(|| {
             format!("{tags} of {most} tags: have those forgotten that are over, before new ones are refused (`flexlog forget`)")
         })

@@ -73,3 +73,23 @@ fn a_producer_continues_after_its_records_are_trimmed() {
     let offset = kafka.produce("t", batch((9, 0, 2), [2])).unwrap();
     assert_eq!((offset, kafka.read_all("t")), (2, dense(2, [2])));
 }
+
+#[test]
+fn a_released_producer_continues_without_a_loss_or_a_duplicate() {
+    let mut up = Up::start();
+    assert_eq!(up.with_topic().produce("t", batch((9, 0, 0), [0])), Ok(0));
+    let mut stored = dense(0, [0]);
+    // With the gateway's cached state, and without.
+    for (next, is_restarted) in [(1, false), (2, true)] {
+        up.server.run(&["forget", "t", "idempotency-key:kafka:9", "--keep-records"]);
+        if is_restarted {
+            up = up.restart();
+        }
+        let mut kafka = up.connect();
+        assert_eq!(kafka.produce("t", batch((9, 0, next + 1), [9])), Err(OUT_OF_ORDER_SEQUENCE_NUMBER));
+        assert_eq!(kafka.produce("t", batch((9, 0, next - 1), [next - 1])), Ok(stored.last().unwrap().0));
+        let offset = kafka.produce("t", batch((9, 0, next), [next])).unwrap();
+        stored.extend(dense(offset, [next]));
+        assert_eq!(kafka.read_all("t"), stored);
+    }
+}

@@ -496,6 +496,33 @@ fn a_search_by_time_keeps_its_bytes() {
 }
 
 #[test]
+fn releases_keep_their_bytes_and_need_their_capability() {
+    let requests = [
+        internal::Request::ReleaseTags { id: 1, color: COLOR, tags: vec![tag()], upto: LOW },
+        internal::Request::TagSlot { id: 2, color: COLOR, tag: tag() },
+    ];
+    let (shard, member, leader) = (SHARD, ReplicaId(4), incarnation(1));
+    let release = crate::quota::Release { ask: 5, color: COLOR, tags: vec![tag()], checked_at: Lsn(6) };
+    let release = LeaderEnvelope { leader, message: internal::ToLeader::Release(release) };
+    let outcome = internal::ToMember::ReleaseOutcome { ask: 5, is_written: true, last: Lsn(7) };
+    let messages = [
+        internal::NodeMessage::ToLeader { shard, from: member, message: release },
+        internal::NodeMessage::ToMember { shard, to: member, message: LeaderEnvelope { leader, message: outcome } },
+    ];
+    let encode = |message: &_, out: &mut BytesMut| {
+        encode_run(std::slice::from_ref(message), Capabilities::NONE, out);
+        assert!(out.is_empty());
+        encode_run(std::slice::from_ref(message), Capabilities::TAG_RELEASE, out);
+    };
+    check(include_str!("golden/release.hex"), &messages, encode, |bytes| {
+        let mut run = Vec::new();
+        decode_runs(&bytes.freeze(), Capabilities::TAG_RELEASE, &mut run).unwrap();
+        run.remove(0)
+    });
+    check_frames(include_str!("golden/release_requests.hex"), &requests);
+}
+
+#[test]
 fn failure_codes_keep_their_bytes_and_override_the_text() {
     let why = Failure::NotReady("a".into());
     let failed = |code| internal::Answer::Failed { id: 1, code, why: why.clone() };

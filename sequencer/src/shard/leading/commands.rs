@@ -29,7 +29,7 @@ pub(super) struct Commands {
     waiting: Vec<(usize, Command)>,
     /// Complete appends to colors that are being imported, in the order of their release.
     imports: Vec<Staged>,
-    /// Complete appends to closed colors, which may reopen.
+    /// Complete appends to closed colors, which may reopen, and to colors that a release delays.
     parked: Vec<Staged>,
     placements: FxHashMap<Token, (Color, Placement)>,
     /// The id of the snapshot that the shard is held for, and the hold's deadline.
@@ -50,6 +50,10 @@ impl Commands {
 
     pub(super) fn phase(&self, color: Color) -> Phase {
         self.phases.get(&color).map_or(Phase::Open, |(change, _)| change.phase)
+    }
+
+    pub(super) fn attempt(&self, color: Color) -> u64 {
+        self.phases.get(&color).map_or(0, |(change, _)| change.attempt)
     }
 
     pub(super) fn is_forgotten(&self, color: Color) -> bool {
@@ -100,6 +104,7 @@ impl Leading {
     pub(super) fn enqueue(&mut self, complete: &[Staged]) {
         for run in complete.chunk_by(|one, next| one.color == next.color) {
             match self.commands.phase(run[0].color) {
+                Phase::Open if self.releases.delays(run[0].color) => self.commands.parked.extend(run),
                 Phase::Open | Phase::Closing => self.numbering.enqueue(run),
                 Phase::Importing => self.commands.imports.extend(run),
                 // Appends to a closed color can only come from a replica that was outside the view.
@@ -107,6 +112,11 @@ impl Leading {
                 Phase::Dropped => run.iter().for_each(|staged| self.tokens.abandon(staged.token)),
             }
         }
+    }
+
+    pub(super) fn enqueue_parked(&mut self) {
+        let parked = std::mem::take(&mut self.commands.parked);
+        self.enqueue(&parked);
     }
 
     /// Writes the waiting imports and commands. Call it only while writes are not paused, and after trims and notes.
@@ -223,8 +233,7 @@ impl Leading {
             if change.phase != Phase::Importing {
                 self.commands.placements.retain(|_, (color, _)| *color != change.color);
             }
-            let parked = std::mem::take(&mut self.commands.parked);
-            self.enqueue(&parked);
+            self.enqueue_parked();
             // The trim follows the phase change, so that no reader sees moved records as trimmed.
             if let Some(upto) = self.numbering.end(change.color).below().filter(|_| change.phase == Phase::Dropped) {
                 self.log.append(Body::Trim { color: change.color, upto });

@@ -218,3 +218,32 @@ fn appends_to_a_forgotten_color_are_neither_awaited_nor_numbered() {
         assert_eq!(rig.flush(), [order(1, BLUE, 1)]);
     }
 }
+
+#[test]
+fn a_stale_release_delays_its_color_until_the_next_check_or_a_deadline() {
+    let release = |checked_at| {
+        let tags = vec![flexlog_protocol::Tag::new("a").unwrap(); Command::MAX_TAGS + 1];
+        ToLeader::Release(flexlog_protocol::quota::Release { ask: 1, color: RED, tags, checked_at })
+    };
+    let outcome = |is_written, last| to(A, ToMember::ReleaseOutcome { ask: 1, is_written, last });
+    for is_checked_again in [true, false] {
+        let mut rig = Rig::with(RED, Open, n(3, 0));
+        let before = rig.leader.status().last;
+        rig.stage_on_all(&[staged(RED, 1, 1)]);
+        rig.flush();
+        rig.input(grant(1, RED, n(3, 0), 1, None));
+        rig.receive(A, release(before));
+        assert!(rig.flush().contains(&outcome(false, before.next())));
+        rig.stage_on_all(&[staged(RED, 2, 1)]);
+        assert!(!rig.flush().contains(&order(2, RED, 1)));
+        if is_checked_again {
+            rig.receive(A, release(before.next()));
+        } else {
+            rig.now = rig.now.after(50_000);
+            rig.input(Input::Tick);
+        }
+        let outputs = rig.flush();
+        assert!(outputs.contains(&order(2, RED, 1)));
+        assert_eq!(outputs.contains(&outcome(true, Lsn(before.0 + 3))), is_checked_again);
+    }
+}

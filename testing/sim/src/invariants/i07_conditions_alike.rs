@@ -67,3 +67,9 @@ pub(crate) fn level<T: PartialEq + std::fmt::Debug>(color: Color, all: &[T]) -> 
         format!("members differ in what color {color} has under tags: {all:?}")
     })
 }
+
+/// An entry releases a tag, which must have no number above the bound of a request.
+pub(crate) fn releases(history: &mut History, color: Color, tag: &Tag) -> Checked {
+    let last = history.model.last(color, tag);
+    check(history.model.release(color, tag), I7, || format!("{tag:?} of {color} is released while in use at {last:?}"))
+}

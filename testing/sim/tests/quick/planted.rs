@@ -103,6 +103,7 @@ fn broken_by(bug: Bug) -> &'static [Invariant] {
         Bug::TrimsNotDeferred => &[I::CutsAreConsistent],
         Bug::DigestsDropped | Bug::CompareTimesDropped => &[I::OneNumberOneRecord],
         Bug::RetryMatchedByToken | Bug::AcknowledgedToTwin | Bug::ExpiredTakenForNotStored => &[I::ClientTellsTheTruth],
+        Bug::StaleRelease => &[I::ConditionsAlike],
         Bug::TakesBehindRefused => &[I::InTheirOrder],
         // What was committed is written over, or the members pass by what the new leader writes in its place, or see
         // what is missing in their log, and stop.

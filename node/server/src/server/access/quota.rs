@@ -7,7 +7,6 @@ use std::time::Duration;
 
 use flexlog_protocol::api::{Failure, RequestId};
 use flexlog_protocol::internal::Answer;
-use flexlog_protocol::limits::MAX_TAG_TAILS;
 use flexlog_protocol::quota::QuotaRequest;
 use flexlog_protocol::{Append, Color, Record};
 use flexlog_replica::Replica;
@@ -36,7 +35,7 @@ fn member_of(engine: &Engine) -> Option<&Replica> {
 
 /// Whether half of the slots are occupied. No share is exhausted before that.
 fn is_crowded(member: &Replica) -> bool {
-    member.tag_slots() >= MAX_TAG_TAILS / 2
+    member.tag_slots() >= member.max_tag_slots() / 2
 }
 
 /// Up to `count` colors with their slots, the largest first.
@@ -103,10 +102,10 @@ impl Rights {
 
     /// Names the colors with the most tags, once half of the shard's slots are occupied.
     pub(in crate::server) async fn tag_warning(&self) -> Option<String> {
-        let (shard, occupied, colors) = {
+        let (shard, occupied, limit, colors) = {
             let engine = self.driver.engine();
             let member = first_member(&engine, &self.mode, &self.catalog.tree()).filter(|member| is_crowded(member))?;
-            (member.shard(), member.tag_slots(), largest_colors(member, MAX_NAMED))
+            (member.shard(), member.tag_slots(), member.max_tag_slots(), largest_colors(member, MAX_NAMED))
         };
         let deadline = Instant::now() + NAMES_TIMEOUT;
         let mut largest = Vec::new();
@@ -117,8 +116,9 @@ impl Rights {
             });
         }
         Some(format!(
-            "shard {shard} has {occupied} of at most {MAX_TAG_TAILS} tags: {}. Trim the color and run `flexlog forget \
-             COLOR`, or move it to another shard",
+            "shard {shard} has {occupied} of at most {limit} tags: {}. Trim the color and run `flexlog forget \
+             COLOR`, give its idempotency keys a lifetime with `flexlog color set COLOR --key-lifetime AGE`, or move it \
+             to another shard",
             largest.join(", ")
         ))
     }
