@@ -74,10 +74,20 @@ impl Tagged {
     /// Appends one record if the sub-stream's last number is still `last`; pass `None` if it never had a record.
     /// Trimming does not change the last number.
     ///
+    /// After a [release](Tagged::release), both `None` and the number of [`Tagged::last`] are accepted. The latter costs
+    /// a read and a second append, and misses a record that is both appended and released between those two.
+    ///
     /// # Errors
     /// As [`Log::append_if`].
     pub async fn append_after(&self, last: Option<SeqNum>, payload: impl IntoPayload) -> Result<SeqNum, AppendError> {
-        self.log.append_if(self.record(payload)?, Condition::Tag { tag: self.tag.clone(), last }).await
+        let record = self.record(payload)?;
+        let after = |last| Condition::Tag { tag: self.tag.clone(), last };
+        let outcome = self.log.append_if(record.clone(), after(last)).await;
+        let has_no_slot = last.is_some() && matches!(outcome, Err(AppendError::ConditionFailed { last: None, .. }));
+        if has_no_slot && self.last().await.is_ok_and(|found| found.map(|(number, _)| number) == last) {
+            return self.log.append_if(record, after(None)).await;
+        }
+        outcome
     }
 
     /// The first record of the sub-stream at or after `from`.
@@ -133,8 +143,8 @@ impl Tagged {
     }
 
     /// Frees the tag's slot, unless the tag has a record above `upto`, which must be below the color's tail. Its
-    /// records stay readable, also by tag. Conditions treat it as unused, so the next [`Tagged::append_after`] must
-    /// pass `None`.
+    /// records stay readable, also by tag. Conditions treat it as unused, so release only tags that no writer is
+    /// using. [`Tagged::append_after`] still accepts the number of its last record.
     ///
     /// # Errors
     /// As [`Tagged::trim`]; `Unsupported` until the cluster is finalized.

@@ -315,11 +315,28 @@ impl JournalStore for Journal {
     }
 
     fn is_ready_for_rewrite(&self) -> bool {
-        // A rewrite keeps pace with the changes, which it gets too. So it ends even if no file can be written.
-        self.rewrite.tail_bytes < (MAX_TAIL_CHUNKS * self.chunk_bytes).max(2 * self.current.tail_bytes)
+        // A rewrite keeps pace with the changes, which it gets too. On a full disk it ends in memory.
+        self.pause_until.is_some()
+            || self.rewrite.tail_bytes < (MAX_TAIL_CHUNKS * self.chunk_bytes).max(2 * self.current.tail_bytes)
     }
 
     fn is_damaged(&self) -> bool {
         self.is_damaged
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::ssd::SimFolder;
+
+    #[test]
+    fn a_rewrite_waits_for_a_slow_disk_but_not_for_a_full_one() {
+        let (mut journal, _) = Journal::open(Arc::new(SimFolder::new()), SavedJournal::default()).unwrap();
+        journal.set_chunk_bytes(1);
+        journal.write_journal(JournalWrite::AppendToRewrite(vec![0; MAX_TAIL_CHUNKS].into()));
+        assert!(!journal.is_ready_for_rewrite());
+        journal.pause_until = Some(Time::default());
+        assert!(journal.is_ready_for_rewrite());
     }
 }

@@ -12,7 +12,7 @@
 //!   magic             0..8     "FLEXLOGS"
 //!   version           8..12    5; 6 after an append with an extended guard; 7 after a record with attributes;
 //!                              8 after a command; 9 after a record with headers or more than 8 tags;
-//!                              10 once SSD files may have format 2; 11 after a checkpoint with a tag journal
+//!                              10 once SSD files may have format 2; 11 once tags may be released or in a journal
 //!   zero             12..16
 //!   sequence         16..24    writes of the superblock; even ones go to copy 0
 //!   cluster          24..40
@@ -47,7 +47,7 @@ pub(crate) const WITH_ATTRIBUTES: u32 = 7;
 pub(crate) const WITH_EXTENSIONS: u32 = 9;
 /// The first version in which SSD files may have format 2. A store that has it writes no other.
 pub(crate) const WITH_COMPRESSION: u32 = 10;
-/// The first version in which a checkpoint may have a tag journal.
+/// The first version in which a checkpoint may have a tag journal, and tags may be released.
 pub(crate) const WITH_JOURNAL: u32 = 11;
 const MAGIC: [u8; 8] = *b"FLEXLOGS";
 const CRC_AT: usize = BYTES - 4;

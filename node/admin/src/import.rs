@@ -137,14 +137,8 @@ impl Import {
         for (number, record) in &records {
             self.released.extend(record.tags().iter().filter(|tag| is_released(source, tag, *number)).cloned());
         }
-        if !self.released.is_empty() && !self.may_release {
-            if !self.cluster.is_fully_finalized().await?.unwrap_or(false) {
-                return Err(Error::Impossible(format!(
-                    "'{}' has released tags: run `flexlog cluster finalize` first",
-                    self.info.name
-                )));
-            }
-            self.may_release = true;
+        if !self.released.is_empty() {
+            self.require_finalized().await?;
         }
         self.push(records).await?;
         if self.released.len() >= Command::MAX_TAGS * TAG_COMMANDS {
@@ -152,6 +146,20 @@ impl Import {
             let released = std::mem::take(&mut self.released).into_iter();
             let changes: Vec<_> = released.map(|tag| TagState { tag, last: None, trim: None }).collect();
             self.set_tags(shard, &changes).await?;
+        }
+        Ok(())
+    }
+
+    /// Fails unless the cluster supports released tags.
+    async fn require_finalized(&mut self) -> Result<(), Error> {
+        if !self.may_release {
+            if !self.cluster.is_fully_finalized().await?.unwrap_or(false) {
+                return Err(Error::Impossible(format!(
+                    "'{}' has released tags: run `flexlog cluster finalize` first",
+                    self.info.name
+                )));
+            }
+            self.may_release = true;
         }
         Ok(())
     }
@@ -178,7 +186,8 @@ impl Import {
     /// or forgotten tags.
     ///
     /// # Errors
-    /// A request failed; [`Error::Impossible`] if the new color is wide and `source` has trimmed tags.
+    /// A request failed; [`Error::Impossible`] if the new color is wide and `source` has trimmed tags, or if it has
+    /// released tags and the cluster is not finalized.
     pub async fn copy_tags(&mut self, source: &ColorImage) -> Result<(), Error> {
         self.flush().await?;
         let color = self.info.color;
@@ -187,8 +196,13 @@ impl Import {
             return Ok(());
         }
         let own = Snapshot::take(&self.cluster, &[shard], Scope::Color(color), false).await?;
-        let changes = difference(own.parts(color).next().map_or(&[], |(_, image)| &image.tags), &source.tags);
+        let tags = own.parts(color).next().map(|(_, image)| image.tags.as_slice()).unwrap_or_default();
+        let changes = difference(tags, &source.tags);
+        let has_released = last_released(source, tags).is_some();
         drop(own);
+        if has_released {
+            self.require_finalized().await?;
+        }
         self.released.clear();
         self.set_tags(shard, &changes).await
     }
@@ -250,10 +264,15 @@ impl Import {
 }
 
 /// Whether the record at `number` is visible under `tag`, although the tag has given up its slot.
-fn is_released(image: &ColorImage, tag: &Tag, number: SeqNum) -> bool {
+pub(crate) fn is_released(image: &ColorImage, tag: &Tag, number: SeqNum) -> bool {
     let state = image.tags.binary_search_by(|state| state.tag.cmp(tag)).ok().map(|at| &image.tags[at]);
     let had_slot = !image.color.is_wide() && !tag.as_bytes().starts_with(INLINE_DIGEST_PREFIX.as_bytes());
     had_slot && Some(number) > image.trim && state.is_none_or(|state| state.last.is_none() && Some(number) > state.trim)
+}
+
+/// The highest last number among those of `tags` that `image` has released.
+pub(crate) fn last_released(image: &ColorImage, tags: &[TagState]) -> Option<SeqNum> {
+    tags.iter().filter_map(|state| state.last.filter(|last| is_released(image, &state.tag, *last))).max()
 }
 
 /// The changes that turn `own` into `wanted`; both are sorted. A trim that only `own` has is below the color's trim

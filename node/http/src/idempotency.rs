@@ -97,7 +97,10 @@ pub(crate) async fn append(caller: &Caller, append: &Append, key: &Tag, log: &Lo
         let verifier = verifier(caller, log).await?;
         match keyed.last_stored(&verifier).await? {
             // Another condition has failed, and the record is from before the key was released.
-            PrevOutcome::Record { number, .. } if append.conditions.len() > 1 && met != Some(number) => {
+            PrevOutcome::Record { number, .. }
+                if append.conditions.len() > 1
+                    && (met != Some(number) || verifier.has_tag_slot(key.clone()).await == Some(false)) =>
+            {
                 return Err(failed.into());
             }
             PrevOutcome::Record { number, record } => return keyed.replay(&verifier, number, record).await,

@@ -176,7 +176,7 @@ impl Server {
             .with_fast_path()
             .with_unopened(stores.damaged.iter().map(Damaged::status).collect())
             .with_linger(candidacy.as_ref().map_or(0, |candidacy| candidacy.linger_micros));
-        engine.set_compares_times(tree.is_finalized());
+        engine.set_compares_times(tree.is_fully_finalized());
         engine.set_tracer(mode.peers().and_then(|_| Trace::wanted(&name)));
         // The shards of one process share its folder and its memory.
         let (file_shard, aux_bytes) = match &mode {

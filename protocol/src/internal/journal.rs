@@ -45,7 +45,7 @@ pub trait JournalStore {
 
     fn write_journal(&mut self, write: JournalWrite);
 
-    /// Whether so little of the replacement waits in memory that it may get another chunk.
+    /// Whether the replacement may get another chunk: little of it waits in memory, or the disk is full.
     fn is_ready_for_rewrite(&self) -> bool;
 
     /// Whether a file was found damaged since the last rewrite.

@@ -13,7 +13,7 @@ use crate::index::TAGS_PER_STEP;
 use crate::offload::{Batch, MAX_SEGMENTS_PER_MOVE, MovingRecord, Offload, Outcome, Source};
 use crate::segments::{Span, Spans};
 use crate::ssd::Archiver;
-use crate::superblock::WITH_COMPRESSION;
+use crate::superblock::{WITH_COMPRESSION, WITH_JOURNAL};
 
 /// The pause between two steps in which the index forgets tags, in microseconds.
 const FORGET_PAUSE_MICROS: u64 = 1000;
@@ -46,6 +46,15 @@ impl<D: Device> ReplicaStore<D> {
             offload.enable_compression();
         }
         Ok(())
+    }
+
+    /// Raises the store's version, so that programs refuse it that would hide the records of released tags.
+    ///
+    /// # Errors
+    /// `Failed`, which is final.
+    #[doc(hidden)]
+    pub fn allow_released_tags(&mut self) -> Result<(), StoreError> {
+        self.log.require_version(WITH_JOURNAL)
     }
 
     /// Whether [`ReplicaStore::enable_compression`] was ever called.

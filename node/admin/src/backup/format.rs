@@ -8,6 +8,7 @@
 //! ```
 //!
 //! An object has format 2 if it has or refers to labels, headers or more than eight tags, and otherwise format 1.
+//! A manifest whose records have released tags has format 3.
 
 use bytes::{Buf, Bytes};
 use flexlog_protocol::checksum::crc32c;
@@ -18,7 +19,9 @@ use super::Error;
 use crate::snapshot::Records;
 
 const MAGIC: &[u8; 8] = b"FLEXBKUP";
-const FORMATS: Versions = Versions::new(1, 2);
+const FORMATS: Versions = Versions::new(1, WITH_RELEASED_TAGS);
+const EXTENDED: u32 = 2;
+const WITH_RELEASED_TAGS: u32 = 3;
 /// The sizes of an object's header and trailer.
 pub(super) const HEAD: usize = MAGIC.len() + 4;
 pub(super) const TAIL: usize = 4;
@@ -30,7 +33,12 @@ pub(super) fn begin() -> Vec<u8> {
 
 /// Raises the format of an object that was begun, so that an older release refuses it.
 pub(super) fn mark_extended(object: &mut [u8]) {
-    object[MAGIC.len()..HEAD].copy_from_slice(&FORMATS.newest.to_le_bytes());
+    object[MAGIC.len()..HEAD].copy_from_slice(&EXTENDED.to_le_bytes());
+}
+
+/// Like [`mark_extended`], for a manifest with released tags. An older release would hide their records.
+pub(super) fn mark_released_tags(object: &mut [u8]) {
+    object[MAGIC.len()..HEAD].copy_from_slice(&WITH_RELEASED_TAGS.to_le_bytes());
 }
 
 pub(super) fn seal(mut object: Vec<u8>) -> Vec<u8> {

@@ -77,6 +77,9 @@ pub(super) struct Entry {
     pub settled: SeqNum,
     /// Ascending. They may contain records that the image marks as trimmed or void.
     pub chunks: Vec<Chunk>,
+    /// The highest raw number that was found with a released tag, until it is trimmed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub released_upto: Option<u64>,
     #[serde(skip)]
     pub image: ColorImage,
 }
@@ -139,7 +142,13 @@ impl Manifest {
         let json = serde_json::to_vec(&(header, &self.entries)).map_err(|_| too_large())?;
         let colors = self.entries.iter().map(|entry| entry.image.clone()).collect();
         let mut object = format::begin();
-        if self.entries.iter().any(|entry| !entry.labels.is_empty() || entry.chunks.iter().any(|it| it.is_extended)) {
+        if self.entries.iter().any(|entry| entry.released_upto.is_some()) {
+            format::mark_released_tags(&mut object);
+        } else if self
+            .entries
+            .iter()
+            .any(|entry| !entry.labels.is_empty() || entry.chunks.iter().any(|it| it.is_extended))
+        {
             format::mark_extended(&mut object);
         }
         object.extend(u32::try_from(json.len()).map_err(|_| too_large())?.to_le_bytes());

@@ -23,6 +23,8 @@ pub(super) struct Piece {
     pub last: SeqNum,
     pub last_crc: u32,
     pub is_extended: bool,
+    /// The raw number of its last record with a released tag.
+    pub released_upto: Option<u64>,
 }
 
 pub(super) struct Packer<'a> {
@@ -54,7 +56,7 @@ impl<'a> Packer<'a> {
 
     /// `entries` has all chunks that were returned before.
     pub async fn add(&mut self, piece: &Piece, entries: &BTreeMap<String, Entry>) -> Result<Chunk, Error> {
-        let &Piece { ref bytes, records, last, last_crc, is_extended } = piece;
+        let &Piece { ref bytes, records, last, last_crc, is_extended, .. } = piece;
         if self.object.len() + bytes.len() + format::TAIL >= PACK_BYTES {
             self.send(entries).await?;
         }

@@ -20,6 +20,7 @@ use super::{Error, GIVE_UP_AFTER, RETRY_AFTER, Remarks, Repository, format};
 use crate::Cluster;
 use crate::cluster::shards_of;
 use crate::cut::{Cut, CutColor, Gaps};
+use crate::import::{is_released, last_released};
 use crate::snapshot::Snapshot;
 
 /// The size at which a chunk is closed.
@@ -146,6 +147,7 @@ struct Run<'a> {
 struct Wanted<'a> {
     name: &'a str,
     color: Color,
+    image: &'a ColorImage,
     settled: Range<SeqNum>,
 }
 
@@ -211,11 +213,16 @@ impl Run<'_> {
         let mut wanted = Vec::new();
         for ((CutColor { info, image }, is_continued), labels) in cut.colors.iter().zip(continued).zip(labels) {
             let known = self.entries.remove(&info.name).filter(|_| is_continued);
+            // Reused chunks are not read again, so the two images must show which of their tags were released.
+            let released_upto = known.as_ref().and_then(|entry| {
+                let earlier = entry.released_upto.map(SeqNum::from_raw).filter(|upto| Some(*upto) > image.trim);
+                earlier.max(last_released(image, &entry.image.tags)).map(SeqNum::to_raw)
+            });
             let (from, mut chunks) = known.map(|entry| (entry.settled, entry.chunks)).unwrap_or_default();
             chunks.retain(|chunk| chunk.last < from && Some(chunk.last) > image.trim);
             self.goals.entry(info.name.clone()).or_insert(image.end);
             let settled = from..from.max(settled(&cut.snapshot, image));
-            wanted.push(Wanted { name: &info.name, color: info.color, settled });
+            wanted.push(Wanted { name: &info.name, color: info.color, image, settled });
             let entry = Entry {
                 name: info.name.clone(),
                 owner: info.owner.clone(),
@@ -225,13 +232,14 @@ impl Run<'_> {
                 labels,
                 settled: from,
                 chunks,
+                released_upto,
                 image: image.clone(),
             };
             self.entries.insert(info.name.clone(), entry);
         }
         let mut pieces = stream::iter(&wanted)
             .map(|wanted| {
-                let read = |numbers| pieces(&cut.snapshot, wanted.color, numbers);
+                let read = |numbers| pieces(&cut.snapshot, wanted.color, wanted.image, numbers);
                 let both = read(wanted.settled.clone()).chain(read(wanted.settled.end..SeqNum::MAX));
                 Box::pin(both.map_ok(move |piece| (wanted, piece)))
             })
@@ -240,6 +248,7 @@ impl Run<'_> {
             let chunk = self.packer.add(&piece, &self.entries).await?;
             if let Some(entry) = self.entries.get_mut(wanted.name) {
                 entry.chunks.push(chunk);
+                entry.released_upto = entry.released_upto.max(piece.released_upto);
                 let before = std::mem::replace(&mut entry.settled, wanted.settled.end.min(chunk.last.above()));
                 self.steps += u64::from(before < entry.settled && Some(&before) < self.goals.get(wanted.name));
             }
@@ -285,8 +294,13 @@ fn settled(snapshot: &Snapshot, image: &ColorImage) -> SeqNum {
     undecided.fold(end, |settled, (numbers, _)| settled.min(numbers.first))
 }
 
-fn pieces(snapshot: &Snapshot, color: Color, numbers: Range<SeqNum>) -> impl Stream<Item = Result<Piece, Error>> {
-    stream::try_unfold(snapshot.read(color, numbers.start, numbers.end), |mut reader| async {
+fn pieces(
+    snapshot: &Snapshot,
+    color: Color,
+    image: &ColorImage,
+    numbers: Range<SeqNum>,
+) -> impl Stream<Item = Result<Piece, Error>> {
+    stream::try_unfold(snapshot.read(color, numbers.start, numbers.end), move |mut reader| async move {
         let mut piece = Piece::default();
         while piece.bytes.len() < CHUNK_BYTES
             && let Some(records) = reader.next().await?
@@ -297,6 +311,9 @@ fn pieces(snapshot: &Snapshot, color: Color, numbers: Range<SeqNum>) -> impl Str
                 piece.last = number;
                 piece.is_extended |= record.is_extended();
                 piece.last_crc = record.full_crc();
+                if record.tags().iter().any(|tag| is_released(image, tag, number)) {
+                    piece.released_upto = Some(number.to_raw());
+                }
             }
         }
         Ok((piece.records > 0).then_some((piece, reader)))

@@ -35,14 +35,14 @@ impl Finalizer {
         Self { driver: Rc::clone(driver), catalog: Rc::clone(catalog), mode: Rc::clone(mode) }
     }
 
-    /// Waits until the cluster is finalized, and then enables compression and the tag journal.
+    /// Waits until the cluster is finalized, and then enables what older programs lack.
     pub(super) async fn follow(self: Rc<Self>) {
         let mut changes = self.catalog.applied();
         if changes.wait_for(|_| self.catalog.tree().is_finalized()).await.is_ok() {
             self.enable_compression();
         }
         if changes.wait_for(|_| self.catalog.tree().is_fully_finalized()).await.is_ok() {
-            self.enable_tag_journal();
+            self.enable_second_level();
         }
     }
 
@@ -72,7 +72,7 @@ impl Finalizer {
             self.catalog.update_tree(|tree| tree.take(&root.into()));
         }
         self.enable_compression();
-        self.enable_tag_journal();
+        self.enable_second_level();
         Ok(unchecked)
     }
 
@@ -86,8 +86,14 @@ impl Finalizer {
         }
     }
 
-    fn enable_tag_journal(&self) {
+    fn enable_second_level(&self) {
+        self.driver.engine_mut().set_compares_times(true);
         for member in self.driver.engine_mut().members_mut() {
+            if member.failure().is_none()
+                && let Err(error) = member.store_mut().allow_released_tags()
+            {
+                logging::error!(replica = %member.id(), %error, "cannot raise the store's version; restart this process");
+            }
             member.enable_tag_journal(JOURNAL_CHUNK_BYTES);
         }
     }

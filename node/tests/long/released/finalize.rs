@@ -33,7 +33,7 @@ fn assert_refused(command: Command, folder: &Path, why: &str) {
 fn is_compressing(store: &Path) -> bool {
     let mut inspect = Command::new(binary());
     inspect.args(["inspect", "--json"]).arg(store);
-    outcome(inspect, "").is_ok_and(|report| report.contains(r#""version":10"#))
+    outcome(inspect, "").is_ok_and(|report| report.contains(r#""version":11"#))
 }
 
 #[test]
@@ -65,7 +65,7 @@ fn a_released_folder_goes_back_until_it_is_finalized() {
     }
     assert_whole(&server.address, "up.expected.tsv");
     server.terminate();
-    assert_refused(up(&old), &data, "format 10");
+    assert_refused(up(&old), &data, "format 11");
     assert_whole(&start(new).address, "up.expected.tsv");
 }
 

@@ -27,11 +27,18 @@ async fn released_tags_keep_their_records_across_a_restart_and_a_restore() {
     let all = tags("t", 3000);
     let upto = append_tagged(&log, &all).await;
     append_tagged(&log, &all[..1]).await;
+    let backups = folder.path().join("backups").display().to_string();
+    server.run(&["backup", &backups]);
     assert!(log.release_tags(all.clone(), SeqNum::MAX).await.is_err());
     log.release_tags(all, upto).await.unwrap();
 
-    let backups = folder.path().join("backups").display().to_string();
+    // These reuse the first backup's records.
     server.run(&["backup", &backups]);
+    server.run(&["backup", &backups]);
+    let manifests = std::fs::read_dir(format!("{backups}/backups")).unwrap();
+    let mut formats: Vec<_> = manifests.map(|file| std::fs::read(file.unwrap().path()).unwrap()[8]).collect();
+    formats.sort_unstable();
+    assert_eq!(formats, [1, 3, 3]);
     server.terminate();
     for name in ["first", "restored"] {
         let server = Server::start(&folder.path().join(name));
@@ -43,6 +50,13 @@ async fn released_tags_keep_their_records_across_a_restart_and_a_restore() {
         server.run(&["trim", "orders", &upto.to_string(), "--tag", "t2"]);
         let read = |tag| server.run(&["read", "orders", "--tag", tag]);
         assert_eq!(["t1", "t2", "t2999"].map(read), ["x\nagain\n", "", "x\n"], "{name}");
+
+        let log = Client::connect(&server.address).await.unwrap().color("orders").await.unwrap();
+        let tagged = log.tag(Tag::new("t3").unwrap());
+        let last = tagged.last().await.unwrap().map(|(number, _)| number);
+        tagged.append_after(Some(upto), "wrong").await.unwrap_err();
+        tagged.append_after(last, "next").await.unwrap();
+        tagged.append_after(last, "stale").await.unwrap_err();
     }
 }
 
@@ -90,6 +104,12 @@ fn a_released_key_can_be_used_and_retried_again() {
         server.run(&["forget", "a", "idempotency-key:5cbcb0cee824b91866cd67f57a6643dd", "--keep-records"]);
     }
     assert_eq!(server.run(&["read", "a"]), "same\nsame\nother\n");
+
+    let post = || send("POST /v1/colors/a/records?tag=t&if_none=t", "idempotency-key: k\r\n", "once");
+    let first = post();
+    assert_eq!(post(), first);
+    server.run(&["forget", "a", "idempotency-key:5cbcb0cee824b91866cd67f57a6643dd", "--keep-records"]);
+    assert_eq!(post()["code"], "condition_failed");
 }
 
 #[tokio::test]
