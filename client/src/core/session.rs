@@ -56,6 +56,7 @@ pub(super) fn may_merge(records: &[Record]) -> bool {
 }
 
 #[derive(Clone, Debug)]
+#[expect(clippy::large_enum_variant, reason = "a session is usually open")]
 enum State<A> {
     Closed,
     /// `asked`: the node whose current connection carries the request, and when to try the next node.

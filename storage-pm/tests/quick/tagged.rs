@@ -1,13 +1,14 @@
 //! Reads by tag, the conditions that recovery reports, and the space that tag trims and voids free.
 
-use crate::common::{World, options, read_all, read_all_tagged, token};
+use crate::common::{World, open_tiered, options, read_all, read_all_tagged, token};
 use crate::each_device::{assign, entry, fence_and_wait, n, with_each_device};
 use crate::ssd_common::{Model, add, open, record};
 use flexlog_protocol::media::{LogStore, Query, ReadError, Reading};
-use flexlog_protocol::{Append, Assign, Body, Color, Condition, Epoch, Lsn, Marks, Note, Record, SeqNum, Tag};
+use flexlog_protocol::{Append, Assign, Body, Color, Condition, Epoch, Lsn, Marks, Note, Record, SeqNum, Tag, Time};
 use flexlog_storage_pm::Options;
-use flexlog_storage_pm::device::SplitMix;
+use flexlog_storage_pm::device::{SimMedia, SplitMix};
 use flexlog_storage_pm::inspect::{Depth, examine};
+use flexlog_storage_pm::ssd::SimFolder;
 use proptest::prelude::*;
 
 const COLOR: Color = Color(1);
@@ -27,6 +28,40 @@ fn numbers(found: &[(SeqNum, Record)]) -> Vec<u32> {
 fn last(store: &dyn LogStore, name: &str, upto: u32) -> Option<u32> {
     let found = crate::common::prev(store, COLOR, Some(&tag(name)), n(upto)).unwrap();
     found.map(|(number, _)| number.counter())
+}
+
+#[test]
+fn moved_records_leave_the_index_in_bounded_steps_and_stay_readable() {
+    for (count, segment_bytes) in [(300, 256 << 10), (3000, 2560 << 10)] {
+        let options = Options { high_mark: 1, ..options(segment_bytes, 8) };
+        let (mut store, _) = open_tiered(&SimMedia::new(32 << 20), &SimFolder::new(), options).unwrap();
+        let tagged = Record::with_tags(vec![0; 500], (0..64).map(|nth| tag(&nth.to_string())).collect()).unwrap();
+        for counter in 0..count {
+            store.copy(COLOR, n(counter), std::slice::from_ref(&tagged)).unwrap();
+        }
+        fence_and_wait(&mut store);
+        store.background(Time(0), Lsn(0)).unwrap().unwrap()();
+        let staying = u64::from(count) - store.usage().ssd_records;
+        assert!(staying < u64::from(count) / 2);
+        let mut now = Time(0);
+        while store.usage().records > staying {
+            let before = store.usage().records;
+            if let Some(job) = store.background(now, Lsn(0)).unwrap() {
+                job();
+            }
+            let left = store.usage().records;
+            assert_eq!(left, before.saturating_sub(8192 / 64).max(staying));
+            let edge = count - left as u32;
+            let mut found = Vec::new();
+            store
+                .read_through(Query::new(COLOR, n(edge - 1)..n(edge + 1)).with_tag(Some(&tag("7"))), &mut found)
+                .unwrap();
+            assert_eq!(numbers(&found), [edge - 1, edge]);
+            if left > staying {
+                now = store.background_at().unwrap();
+            }
+        }
+    }
 }
 
 #[test]
@@ -218,7 +253,7 @@ proptest! {
         max_bytes in 1usize..4000,
     ) {
         let mut draw = SplitMix(seed);
-        let folder = flexlog_storage_pm::ssd::SimFolder::new();
+        let folder = SimFolder::new();
         let mut tier = open(&folder).unwrap();
         let mut all = Model::new();
         for file in 0..files as u64 {
@@ -264,7 +299,7 @@ proptest! {
 /// A damaged tag index falls back to a scan, and damage to a record without the tag does not matter.
 #[test]
 fn damage_in_a_file_affects_only_reads_of_its_tags() {
-    let folder = flexlog_storage_pm::ssd::SimFolder::new();
+    let folder = SimFolder::new();
     let tier = open(&folder).unwrap();
     let records: Model = (0..40)
         .map(|at| {
@@ -294,7 +329,7 @@ fn damage_in_a_file_affects_only_reads_of_its_tags() {
 /// A damaged record fails only reads of its own tags.
 #[test]
 fn a_damaged_record_in_the_area_is_reported_only_under_its_tags() {
-    let media = flexlog_storage_pm::device::SimMedia::new(1 << 20);
+    let media = SimMedia::new(1 << 20);
     let (mut store, _) = crate::common::open(&media, options(65536, 8)).unwrap();
     for i in 0..4_u32 {
         let name: &[u8] = if i == 2 { b"b" } else { b"a" };

@@ -91,8 +91,6 @@ pub enum Bug {
     CheckpointLosesLasts,
     /// What a learner is sent has none.
     LearnerLosesLasts,
-    /// The tag journal gets no last numbers after its rewrite.
-    JournalLosesLasts,
     /// A learner's last numbers of tags are those of entries that it has taken back.
     LastsNotTakenBack,
     /// Members that have everything are left out when a leader begins, as long as one lacks the end of its log.
@@ -193,6 +191,8 @@ pub enum Bug {
     ExpiredTakenForNotStored,
     /// Members are not told to include the records' times in their digests.
     CompareTimesDropped,
+    /// The tag journal gets no last numbers after its rewrite.
+    JournalLosesLasts,
 }
 
 impl Bug {

@@ -219,7 +219,13 @@ impl Kind {
             transfers,
             small_areas,
             many_files,
-            compression: if is_plain || many_files { of_files.draw() } else { 0 },
+            compression: if is_plain || many_files {
+                of_files.draw()
+            } else if is_any(&[Bug::JournalLosesLasts]) {
+                u64::MAX
+            } else {
+                0
+            },
             events: config.events.saturating_mul(stretch),
             // A longer run has the same number of faults, so that it makes more progress between them.
             fault_every: chooser.pick(&[25, 60, 150, 400]) * stretch * (config.events / 3000).max(1),

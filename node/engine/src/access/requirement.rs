@@ -156,8 +156,6 @@ mod tests {
             (Request::ReadNext { id, color, tag: None, from: number, wait_micros: 1 }, ById(Read, color)),
             (Request::ReadPrev { id, color, tag: None, upto: number, wait_micros: 1 }, ById(Read, color)),
             (Request::Tail { id, color }, ById(Describe, color)),
-            (Request::ReleaseTags { id, color, tags: Vec::new(), upto: number }, ById(TrimTag, color)),
-            (Request::TagSlot { id, color, tag: tag.clone() }, ById(Read, color)),
             (Request::Trim { id, color, upto: number }, ById(Trim, color)),
             (note(Note::Decide { decision, commit: true }), AnyColor(Resolve, "decide")),
             (note(Note::Forget { decision }), AnyColor(Resolve, "decide")),
@@ -194,6 +192,14 @@ mod tests {
             (aux(id, color, 200, None), ById(Manage, color)),
             (aux(id, color, 4, None), ById(Delete, color)),
         ]
+    }
+
+    #[test]
+    fn requests_about_tag_slots_need_their_rights() {
+        let release = internal::Request::ReleaseTags { id: 1, color: COLOR, tags: Vec::new(), upto: SeqNum::MIN };
+        assert_eq!(Requirement::of(&release), ById(TrimTag, COLOR));
+        let slot = internal::Request::TagSlot { id: 1, color: COLOR, tag: Tag::new("t").unwrap() };
+        assert_eq!(Requirement::of(&slot), ById(Read, COLOR));
     }
 
     #[test]

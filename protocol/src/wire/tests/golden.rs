@@ -502,7 +502,7 @@ fn releases_keep_their_bytes_and_need_their_capability() {
         internal::Request::TagSlot { id: 2, color: COLOR, tag: tag() },
     ];
     let (shard, member, leader) = (SHARD, ReplicaId(4), incarnation(1));
-    let release = crate::quota::Release { ask: 5, color: COLOR, tags: vec![tag()], checked_at: Lsn(6) };
+    let release = quota::Release { ask: 5, color: COLOR, tags: vec![tag()], checked_at: Lsn(6) };
     let release = LeaderEnvelope { leader, message: internal::ToLeader::Release(release) };
     let outcome = internal::ToMember::ReleaseOutcome { ask: 5, is_written: true, last: Lsn(7) };
     let messages = [
