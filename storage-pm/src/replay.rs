@@ -189,6 +189,11 @@ impl Replayed {
         if let Some(Err(error)) = tier.map(|tier| tier.read(query, &mut moved))
             && !matches!(error, SsdError::Unavailable { .. })
         {
+            // A damaged record must not hide that its neighbour is missing.
+            if records > 1 {
+                let each = (0..records).filter_map(|nth| Some((nth, first.plus(nth)?)));
+                return each.filter(|(_, number)| !self.missing(tier, color, *number, 1).is_empty()).collect();
+            }
             // Readers of these records will get the file's error.
             tracing::warn!(%error, %color, %first, "records cannot be read");
             return Vec::new();

@@ -461,6 +461,31 @@ fn a_record_whose_repair_is_lost_after_its_neighbours_moved_is_damaged_again() {
 }
 
 #[test]
+fn a_lost_repair_is_found_beside_a_record_that_is_damaged_in_its_file() {
+    let mut world = World::new(1);
+    let color = Color(7);
+    let records = ["damaged in its file", "damaged in the area"].map(|text| Record::new(text).unwrap());
+    let find = |bytes: &[u8], nth: usize| bytes.windows(19).position(|window| window == records[nth].payload());
+    world.store.copy(color, n(0), &records).unwrap();
+    for _ in 0..30 {
+        world.append();
+    }
+    crate::each_device::fence_and_wait(&mut world.store);
+    let at = find(&world.media.bytes(), 1).unwrap();
+    world.media.damage(at as u64, b"X");
+    let short = world.media.copy();
+    assert!(world.store.repair(color, n(1), &records[1]).unwrap());
+    world.work();
+    let in_file = |name: String| Some((find(&world.folder.contents(&name).unwrap(), 0)?, name));
+    let (at, name) = world.files().into_iter().find_map(in_file).unwrap();
+    world.folder.damage(&name, at, b"X");
+
+    let (store, _) = open_tiered(&short, &world.folder, small()).unwrap();
+    let read = store.read_through(Query::new(color, n(1)..n(2)), &mut Vec::new());
+    assert!(matches!(read, Err(ReadError::Damaged { .. })), "{read:?}");
+}
+
+#[test]
 fn a_tag_trim_does_not_bring_back_the_damage_that_a_repair_hides() {
     let mut world = World::new(1);
     let (color, tag) = (Color(7), Tag::new("tag").unwrap());
