@@ -394,8 +394,8 @@ impl<A, C, S: Clone> Core<A, C, S> {
         let session = self.sessions.get_mut(key)?;
         session.renew_if_idle(self.wall_time);
         let token = session.decision()?;
-        // Clones share the session's counter. A seq is from 1 to 2^63 - 1.
-        Some(self.ids.entropy.map_or(token, |draw| Token { seq: draw().as_u64_pair().1 >> 1, ..token }))
+        // Clones share the session's counter. Bit 62 marks a second attempt.
+        Some(self.ids.entropy.map_or(token, |draw| Token { seq: draw().as_u64_pair().1 >> 2, ..token }))
     }
 
     /// Like [`Core::decision`], for an atomic append whose first part goes to `color`.

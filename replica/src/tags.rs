@@ -12,7 +12,7 @@ pub(crate) mod codec;
 mod committed;
 mod table;
 
-use std::collections::{BTreeMap, HashMap, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
 use flexlog_protocol::internal::{TAG_MEMORY_BYTES, TAG_SLOT_BYTES};
@@ -92,7 +92,7 @@ struct UndoRecord {
 #[derive(Debug, Default)]
 struct Uncommitted {
     /// Each tag's last number, and its number of undo records.
-    lasts: HashMap<Bytes, (Option<SeqNum>, usize)>,
+    lasts: BTreeMap<Bytes, (Option<SeqNum>, usize)>,
     added_slots: isize,
 }
 

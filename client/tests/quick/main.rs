@@ -348,7 +348,7 @@ async fn a_client_that_leaves_closes_its_sessions<F: Future<Output = Client>>(
     node.tell(|state| state.hold = false);
     closing.await;
     assert_eq!(open.await, Ok(number(0)));
-    assert_eq!(node.state.lock().closed.len(), 1);
+    node.until(|state| state.closed.len() == 1).await;
     assert!(matches!(log.append("later").await, Err(AppendError::Stopped { .. })));
 }
 

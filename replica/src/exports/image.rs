@@ -15,7 +15,7 @@ use prost::encoding::encode_varint;
 use crate::tags::ColorTags;
 
 /// The approximate number of bytes in one answer.
-const CHUNK_BYTES: usize = if cfg!(test) { 4 << 10 } else { 512 << 10 };
+const CHUNK_BYTES: usize = 512 << 10;
 /// The encoded bytes before a tag, and of each of its numbers.
 const TAG_HEAD: usize = 4;
 const NUMBER: usize = 9;
@@ -115,9 +115,9 @@ mod tests {
 
     #[test]
     fn an_image_is_encoded_in_bounded_steps() {
-        for count in [1000, 10_000] {
+        for count in [3000, 30_000] {
             let state = |at: u64| TagState {
-                tag: Tag::new(format!("{at:05}")).unwrap(),
+                tag: Tag::new(format!("{at:060}")).unwrap(),
                 last: (at % 3 != 1).then_some(SeqNum::from_raw(at)),
                 trim: (at % 3 != 2).then_some(SeqNum::from_raw(at / 2)),
             };
@@ -130,7 +130,7 @@ mod tests {
             let mut reader = ImageReader::new(image.clone(), |_| tags.committed().colors[&Color(1)].clone());
             let mut bytes = Vec::new();
             while let Some(chunk) = reader.read(bytes.len() as u64).filter(|chunk| !chunk.is_empty()) {
-                assert!(VISITED.replace(0) < 400);
+                assert!(VISITED.replace(0) < 15_000);
                 assert_eq!(reader.read(u64::MAX), Some(Bytes::new()));
                 assert_eq!(reader.read(bytes.len() as u64).as_ref(), Some(&chunk));
                 bytes.extend_from_slice(&chunk);

@@ -91,8 +91,9 @@ fn overtaken_appends_are_not_reported_to_a_new_leader() {
 fn a_late_request_on_an_older_connection_does_not_redirect_answers() {
     let (mut harness, session) = Harness::serving();
     harness.append(session, 1, "a");
+    harness.append(session, 2, "b");
     let older = ConnId(CLIENT.0 - 1);
-    let appends = vec![blue(session, 2, "b")];
+    let appends = vec![Arc::new(new_append(session, 2, &["b"]))];
     let request = AppendRequest { shard: SHARD, session, low: 1, members: vec![ME], appends };
     harness.step(Input::Append { from: older, request: Arc::new(request) });
     harness.step(Input::Disconnected(older));
