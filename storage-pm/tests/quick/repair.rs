@@ -467,10 +467,7 @@ fn a_lost_repair_is_found_beside_a_record_that_is_damaged_in_its_file() {
     let records = ["damaged in its file", "damaged in the area"].map(|text| Record::new(text).unwrap());
     let find = |bytes: &[u8], nth: usize| bytes.windows(19).position(|window| window == records[nth].payload());
     world.store.copy(color, n(0), &records).unwrap();
-    for _ in 0..30 {
-        world.append();
-    }
-    crate::each_device::fence_and_wait(&mut world.store);
+    fill(&mut world, 30);
     let at = find(&world.media.bytes(), 1).unwrap();
     world.media.damage(at as u64, b"X");
     let short = world.media.copy();
