@@ -182,10 +182,21 @@ impl Log {
         upto: SeqNum,
     ) -> Result<PrevOutcome, CallError> {
         let (color, deadline) = (location.color, self.handle().deadline());
-        let wait_micros = self.wait_micros(deadline);
-        let request = |id| Request::ReadPrev { id, color, tag: tag.cloned(), upto, wait_micros };
+        let answers = loop {
+            let wait_micros = self.wait_micros(deadline);
+            let request = |id| Request::ReadPrev { id, color, tag: tag.cloned(), upto, wait_micros };
+            let answers = self.ask_all(&location, deadline, request).await;
+            // A member stops waiting for numbers to settle before the deadline.
+            if !answers.iter().any(|answer| matches!(answer, Ok(Answer::NotYet { .. }))) {
+                break answers;
+            }
+            if wait_micros == 0 {
+                let handle = self.handle();
+                return Err(CallError::NoAnswer(handle.no_answer(handle.settings().request_timeout, None)));
+            }
+        };
         let mut said = Vec::new();
-        for answer in self.ask_all(&location, deadline, request).await {
+        for answer in answers {
             said.push(match answer? {
                 Answer::Record { number, record, .. } => Some(Nearest::Record(number, record)),
                 Answer::Trimmed { point, .. } => Some(Nearest::Trimmed(point)),

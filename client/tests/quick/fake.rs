@@ -158,6 +158,8 @@ pub struct State {
     listeners: usize,
     /// All members refuse appends.
     pub refuse: Option<AppendRefusal>,
+    /// How many backward reads time out before one is answered.
+    pub unsettled: usize,
     pub connections: usize,
     pub unsubscribed: usize,
     /// Sessions that clients closed.
@@ -399,6 +401,10 @@ impl State {
                     Some((number, record)) => Answer::Record { id, number: *number, record: record.clone() },
                     None => Answer::NotYet { id, tail: number(log.next) },
                 }
+            }
+            Request::ReadPrev { id, .. } if self.unsettled > 0 => {
+                self.unsettled -= 1;
+                Answer::NotYet { id, tail: SeqNum::MAX }
             }
             Request::ReadPrev { id, color, tag, upto, .. } => {
                 let log = &self.logs[&color.0];

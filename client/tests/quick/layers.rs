@@ -47,6 +47,14 @@ async fn of_two_appends_with_the_same_condition_one_commits() {
 }
 
 #[tokio::test]
+async fn a_backward_read_asks_again_until_the_numbers_have_settled() {
+    let (node, client) = client().await;
+    let log = client.color("c").await.unwrap();
+    node.tell(|state| state.unsettled = 2);
+    assert_eq!(log.read_prev(SeqNum::MAX).await, Ok(PrevOutcome::Nothing));
+}
+
+#[tokio::test]
 async fn a_color_is_seen_through_one_tag() {
     let (_, client) = client().await;
     let log = client.color("c").await.unwrap();
