@@ -75,9 +75,6 @@ const MAX_RECENT_CONDITIONS: usize = 4096;
 /// The maximum number of tags in one listing.
 const MAX_LISTED_TAGS: usize = 4096;
 
-/// The slots' worth of memory that a trim point takes, in the replica and in its store.
-const SLOTS_PER_TRIM_POINT: usize = 2;
-
 /// A tag's last number before and after an uncommitted entry.
 #[derive(Clone, Debug)]
 struct UndoRecord {
@@ -174,7 +171,6 @@ impl Tags {
 
     pub(crate) fn max_slots(&self) -> usize {
         let slots = usize::try_from(self.budget.memory / TAG_SLOT_BYTES).unwrap_or(usize::MAX);
-        let slots = slots.saturating_sub(SLOTS_PER_TRIM_POINT * self.committed.trim_count);
         if self.budget.has_journal { slots } else { slots.min(limits::MAX_TAG_TAILS) }
     }
 
@@ -611,6 +607,17 @@ mod tests {
         assert!(!tags.has_slots_for(COLOR, &marks(&["a", "b"], None)));
         tags.number(Lsn(1), COLOR, n(1), &marks(&["b"], None), GuardCheck::After(None));
         assert_eq!(tags.last(COLOR, &tag("b")), Some(n(1)), "another member has admitted it");
+    }
+
+    #[test]
+    fn forgetting_a_tag_with_its_records_frees_a_slot() {
+        let mut tags = Tags::restore([(COLOR, tag("a"), n(0)), (COLOR, tag("b"), n(1))], []);
+        tags.budget.memory = 2 * TAG_SLOT_BYTES;
+        assert!(!tags.has_slots_for(COLOR, &marks(&["c"], None)));
+        tags.forget(Lsn(1), COLOR, &tag("a"), n(1));
+        assert!(tags.trim(COLOR, None, &tag("a"), n(1)));
+        tags.commit(Lsn(1));
+        assert!(tags.has_slots_for(COLOR, &marks(&["c"], None)));
     }
 
     #[test]

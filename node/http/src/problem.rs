@@ -242,7 +242,8 @@ impl From<AppendError> for Problem {
                 AppendRefusal::NoSuchColor => of(Code::NO_SUCH_COLOR),
                 AppendRefusal::Unsupported => of(Code::UNSUPPORTED),
                 AppendRefusal::TagsFull | AppendRefusal::HolesFull => of(Code::FULL).next_step(
-                    "Trim the colors that have many tags, keys or conditions, then run `flexlog forget COLOR`.",
+                    "Trim the colors that have many tags, keys or conditions, then run `flexlog forget COLOR`. To \
+                     let idempotency keys expire, run `flexlog color set COLOR --key-lifetime AGE`.",
                 ),
                 _ if error.is_retryable() => of(Code::UNAVAILABLE),
                 _ => of(Code::FAILED),

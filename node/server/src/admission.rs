@@ -2,11 +2,11 @@
 //!
 //! A handshake does not tell an operator from any other client. So a connection that finds no free slot is accepted
 //! too, as a *guest*: it may do anything but append and read, and takes a slot once one is free. Guests make way for
-//! newer ones, so that the listener never stops accepting. Nodes need no slot, and are not guests.
+//! newer ones, so that the listener waits only briefly. Nodes need no slot, and are not guests.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, LazyLock};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use flexlog_protocol::access::{AccessRefusal, AppendNotice};
 use flexlog_protocol::api::{AppendRefusal, Failure};
@@ -20,10 +20,12 @@ use crate::access::refusal::Refusal;
 use crate::access::requirement::Requirement;
 use crate::transport::Incoming;
 
-/// Guests are evicted this many at a time, with a pause. Evicted clients reconnect at once, and would otherwise push
-/// out a new guest before its first request.
+/// Guests are evicted this many at a time, with a pause in which they close.
 const EVICTION_BATCH: usize = 4;
 const EVICTION_PAUSE: Duration = Duration::from_millis(1);
+/// A guest that was not refused stays this long, while new connections wait in the listener's backlog. Evicted clients
+/// reconnect at once, and would otherwise push it out before its first request.
+const MIN_GUEST_AGE: Duration = Duration::from_millis(50);
 const ADVICE: &str = "close idle clients, or raise the node's limit on open files (`ulimit -n`, LimitNOFILE)";
 
 static GUESTS: Mutex<Guests> = Mutex::new(Guests::new());
@@ -44,9 +46,21 @@ struct GuestKey {
     serial: u64,
 }
 
+struct Eviction {
+    signal: Arc<Notify>,
+    /// Requests do not postpone this, so busy guests cannot block the listener.
+    not_before: Instant,
+}
+
+impl Eviction {
+    fn new(now: Instant) -> Self {
+        Self { signal: Arc::default(), not_before: now + MIN_GUEST_AGE }
+    }
+}
+
 /// The eviction signals of each [`Kind`] of guest, the least recently used first.
 struct Guests {
-    queues: [BTreeMap<u64, Arc<Notify>>; 3],
+    queues: [BTreeMap<u64, Eviction>; 3],
     last_serial: u64,
 }
 
@@ -55,27 +69,30 @@ impl Guests {
         Self { queues: [BTreeMap::new(), BTreeMap::new(), BTreeMap::new()], last_serial: 0 }
     }
 
-    fn insert(&mut self, kind: Kind, eviction: Arc<Notify>) -> GuestKey {
+    fn insert(&mut self, kind: Kind, eviction: Eviction) -> GuestKey {
         self.last_serial += 1;
         self.queues[kind as usize].insert(self.last_serial, eviction);
         GuestKey { kind, serial: self.last_serial }
     }
 
-    fn remove(&mut self, key: GuestKey) -> Option<Arc<Notify>> {
+    fn remove(&mut self, key: GuestKey) -> Option<Eviction> {
         self.queues[key.kind as usize].remove(&key.serial)
     }
 
     /// Evicts refused guests, which have had their answer. Without any, it evicts from the longer queue, so that neither
-    /// kind can push out the other. Returns whether it had to.
-    fn make_space(&mut self, limit: usize) -> bool {
+    /// kind can push out the other. Returns whether it was full, in which case the caller pauses and calls again.
+    fn make_space(&mut self, limit: usize, now: Instant) -> bool {
         let [refused, ordinary, operators] = &mut self.queues;
         if refused.len() + ordinary.len() + operators.len() < limit {
             return false;
         }
         let longer = if operators.len() > ordinary.len() { operators } else { ordinary };
-        let queue = if refused.is_empty() { longer } else { refused };
-        for (_, eviction) in std::iter::from_fn(|| queue.pop_first()).take(EVICTION_BATCH) {
-            eviction.notify_one();
+        let has_refused = !refused.is_empty();
+        let queue = if has_refused { refused } else { longer };
+        let due = queue.iter().filter(|(_, eviction)| has_refused || eviction.not_before <= now);
+        let serials = Vec::from_iter(due.map(|(serial, _)| *serial).take(EVICTION_BATCH));
+        for eviction in serials.iter().filter_map(|serial| queue.remove(serial)) {
+            eviction.signal.notify_one();
         }
         true
     }
@@ -116,12 +133,12 @@ impl Ticket {
         if let Some(slot) = Slot::take() {
             return Some(Self { standing: Standing::Client { _slot: slot }, _rings: rings });
         }
-        let has_evicted = GUESTS.lock().make_space(open_files::guest_limit());
-        if has_evicted {
+        while GUESTS.lock().make_space(open_files::guest_limit(), Instant::now()) {
             tokio::time::sleep(EVICTION_PAUSE).await;
         }
-        let eviction = Arc::default();
-        let key = GUESTS.lock().insert(Kind::Ordinary, Arc::clone(&eviction));
+        let entry = Eviction::new(Instant::now());
+        let eviction = Arc::clone(&entry.signal);
+        let key = GUESTS.lock().insert(Kind::Ordinary, entry);
         Some(Self { standing: Standing::Guest(Guest { key, eviction }), _rings: rings })
     }
 
@@ -236,15 +253,27 @@ mod tests {
     }
 
     #[test]
+    fn a_new_guest_is_evicted_only_if_it_was_refused() {
+        let (mut guests, now) = (Guests::new(), Instant::now());
+        guests.insert(Kind::Ordinary, Eviction::new(now));
+        guests.insert(Kind::Refused, Eviction::new(now));
+        for (at, left) in [(now, 1), (now, 1), (now + MIN_GUEST_AGE, 0)] {
+            assert!(guests.make_space(1, at));
+            assert_eq!(guests.queues.iter().flatten().count(), left);
+        }
+    }
+
+    #[test]
     fn a_waiting_guest_is_not_pushed_out_by_another_kind() {
         for (kind, other) in
             [(Kind::Ordinary, Kind::Operator), (Kind::Operator, Kind::Ordinary), (Kind::Ordinary, Kind::Refused)]
         {
             let mut guests = Guests::new();
-            let lone = guests.insert(kind, Arc::default());
+            let now = Instant::now();
+            let lone = guests.insert(kind, Eviction::new(now));
             for _ in 0..160 {
-                guests.make_space(16);
-                guests.insert(other, Arc::default());
+                guests.make_space(16, now + MIN_GUEST_AGE);
+                guests.insert(other, Eviction::new(now));
                 assert!(guests.queues.iter().flatten().count() <= 16);
             }
             assert!(guests.remove(lone).is_some());

@@ -10,7 +10,8 @@ use std::collections::BTreeMap;
 use std::num::NonZeroU32;
 
 use clap::{Args, Subcommand};
-use flexlog_client::{ColorError, ColorSpec};
+use flexlog_admin::Cluster;
+use flexlog_client::{Client, ColorError, ColorSpec};
 use flexlog_protocol::api::{BoundChange, ColorInfo, Retention, RetentionChange};
 use flexlog_protocol::labels::{change_key_lifetime, has_key_lifetime, key_lifetime};
 use flexlog_protocol::{Labels, SeqNum, Tag};
@@ -67,11 +68,31 @@ struct Bounds {
     max_bytes: Option<BoundChange>,
     /// Release idempotency keys that are older, and keep their records: 15m, 24h, 7d, or none. With none, a key lasts
     /// until its records are trimmed.
-    #[arg(long, value_name = "AGE", value_parser = amount::age)]
+    #[arg(long, value_name = "AGE", value_parser = parse_key_lifetime)]
     key_lifetime: Option<BoundChange>,
 }
 
+fn parse_key_lifetime(text: &str) -> Result<BoundChange, String> {
+    if text.trim().trim_end_matches(char::is_alphabetic).trim_end().parse::<u64>() == Ok(0) {
+        return Err("a key lifetime is at least 1s: write none to keep keys until their records are trimmed".to_owned());
+    }
+    amount::age(text)
+}
+
+/// Whether the cluster is known to need an upgrade or finalizing before it can release tags.
+pub(super) async fn needs_finalizing(client: &Client) -> bool {
+    matches!(Cluster::new(client.clone(), Client::builder()).is_fully_finalized().await, Ok(None | Some(false)))
+}
+
 impl Bounds {
+    async fn warn_of_inactive_lifetime(&self, client: &Client) {
+        if matches!(self.key_lifetime, Some(BoundChange::Set(_))) && needs_finalizing(client).await {
+            note(
+                "warning: the key lifetime is not in force yet: upgrade all nodes, and run `flexlog cluster finalize`",
+            );
+        }
+    }
+
     /// Says how an age in minutes was read, before anything is forgotten: `m` is months to some.
     fn say_minutes(&self, color: &str) {
         if let Some(BoundChange::Set(age)) = self.max_age
@@ -154,6 +175,7 @@ async fn create(args: CreateArgs) -> Result<(), Stop> {
     labels::check_distinct(args.labels.iter().map(|(name, _)| name))?;
     args.bounds.say_minutes(&args.color);
     let client = args.common.connect().await?;
+    args.bounds.warn_of_inactive_lifetime(&client).await;
     let change = args.bounds.change();
     let lifetime = args.bounds.key_lifetime.unwrap_or_default();
     // An existing color that is as asked is fine, so that a script may run twice; any other must not lose records by mistake.
@@ -202,6 +224,7 @@ async fn set(args: SetArgs) -> Result<(), Stop> {
     let client = args.common.connect().await?;
     let info = client.set_retention(&args.color, args.bounds.change()).await?;
     client.log(&info)?.change_key_lifetime(args.bounds.key_lifetime.unwrap_or_default()).await?;
+    args.bounds.warn_of_inactive_lifetime(&client).await;
     print(&args.common, &info, &client.labels_of(&info.name, info.color).await?)
 }
 

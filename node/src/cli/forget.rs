@@ -10,6 +10,7 @@ use flexlog_protocol::api::SpentTags;
 use flexlog_protocol::{SeqNum, Tag};
 use serde_json::json;
 
+use super::color::needs_finalizing;
 use super::source::Source;
 use super::{Common, Stop, count, tags};
 
@@ -39,7 +40,8 @@ pub(crate) struct ForgetArgs {
 }
 
 pub(crate) async fn run(args: ForgetArgs) -> Result<(), Stop> {
-    let log = args.common.connect().await?.existing_color(&args.color).await?;
+    let client = args.common.connect().await?;
+    let log = client.existing_color(&args.color).await?;
     let mut named = args.tags;
     if let Some(file) = &args.file {
         let text = Source::open(Some(file))?.text().await?;
@@ -51,11 +53,20 @@ pub(crate) async fn run(args: ForgetArgs) -> Result<(), Stop> {
         true if args.keep_records => {
             return Err(Stop::Usage("--keep-records needs tags: name them, or pass --file".to_owned()));
         }
-        false if args.keep_records => release(&log, named).await?,
+        false if args.keep_records => {
+            if needs_finalizing(&client).await {
+                return Err(Stop::Failed(format!(
+                    "cannot release tags of color '{}' yet: upgrade all nodes, and run `flexlog cluster finalize`",
+                    args.color
+                )));
+            }
+            release(&log, named).await?
+        }
         true => spent(&log).await?,
         false => named_tags(&log, named, args.records).await?,
     };
-    let line = format!("forgot {} of {}", count(forgotten, "tag"), args.color);
+    let verb = if args.keep_records { "released" } else { "forgot" };
+    let line = format!("{verb} {} of {}", count(forgotten, "tag"), args.color);
     args.common.output().result(&json!({ "color": args.color, "forgotten": forgotten }), [line])
 }
 
@@ -101,7 +112,7 @@ async fn named_tags(log: &Log, named: Vec<Tag>, with_records: bool) -> Result<us
             let name = String::from_utf8_lossy(tag.as_bytes()).into_owned();
             return Err(Stop::Failed(format!(
                 "the tag {name} has records, the last is {number}: trim them first, or forget them with it (--records). No tag was \
-                 forgotten"
+                 forgotten. To free its slot and keep the records, use --keep-records"
             )));
         }
         found.extend(tags::also_meant(log, &tag).await?);

@@ -4,7 +4,7 @@ use std::path::Path;
 
 use clap::{Args, ValueEnum};
 use flexlog_objects::Location;
-use flexlog_protocol::internal::TAG_MEMORY_BYTES;
+use flexlog_protocol::internal::{TAG_MEMORY_BYTES, TAG_SLOT_BYTES};
 use flexlog_protocol::limits::{AREA_LIMIT_BYTES, AUX_CACHE_BYTES, CACHE_BYTES, SCRUB_MIB_S, SEGMENT_BYTES};
 use flexlog_server::options::{Options, SSD_LIMIT_BYTES, SsdPlace, set_tag_memory};
 use flexlog_storage_pm::device::DeviceKind;
@@ -15,8 +15,18 @@ use super::{absolute, amount};
 #[derive(Args)]
 pub(super) struct TagMemoryArg {
     /// The most memory for each replica's tags and idempotency keys, at 128 bytes each. It is used only as needed.
-    #[arg(long, value_name = "SIZE", default_value = amount::of_bytes(TAG_MEMORY_BYTES), value_parser = amount::memory)]
+    #[arg(long, value_name = "SIZE", default_value = amount::of_bytes(TAG_MEMORY_BYTES), value_parser = parse_tag_memory)]
     tag_memory: u64,
+}
+
+fn parse_tag_memory(text: &str) -> Result<u64, String> {
+    let bytes = amount::memory(text)?;
+    if bytes < TAG_SLOT_BYTES {
+        return Err(format!(
+            "'{text}' admits no tag, since each takes {TAG_SLOT_BYTES} bytes: write a size such as 64MiB"
+        ));
+    }
+    Ok(bytes)
 }
 
 impl TagMemoryArg {

@@ -118,7 +118,8 @@ impl Rights {
         Some(format!(
             "shard {shard} has {occupied} of at most {limit} tags: {}. Trim the color and run `flexlog forget \
              COLOR`, give its idempotency keys a lifetime with `flexlog color set COLOR --key-lifetime AGE`, or move it \
-             to another shard",
+             to another shard. You can also release tags with `flexlog forget COLOR TAG --keep-records`, or raise \
+             `--tag-memory`",
             largest.join(", ")
         ))
     }
