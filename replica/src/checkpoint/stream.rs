@@ -56,21 +56,24 @@ pub(crate) struct Decoder {
 impl Decoder {
     pub(crate) fn add(&mut self, chunk: &Bytes) -> Result<(), RestoreError> {
         self.rest = if self.rest.is_empty() { chunk.clone() } else { [&self.rest[..], chunk].concat().into() };
+        let mut replay = codec::Replay::default();
         loop {
             let mut unread = &self.rest[..];
-            let Ok((field, wire_type)) = decode_key(&mut unread) else { return Ok(()) };
+            let Ok((field, wire_type)) = decode_key(&mut unread) else { break };
             let start = self.rest.len() - unread.len();
             if skip_field(wire_type, field, &mut unread, DecodeContext::default()).is_err() {
-                return Ok(());
+                break;
             }
             let end = self.rest.len() - unread.len();
             if codec::is_change(field) {
-                codec::apply(field, self.rest.slice(start..end), &mut self.tags)?;
+                replay.add(field, self.rest.slice(start..end), &mut self.tags)?;
             } else {
                 self.head.extend_from_slice(&self.rest[..end]);
             }
             self.rest.advance(end);
         }
+        replay.flush(&mut self.tags);
+        Ok(())
     }
 
     /// The bytes so far that are not tags.

@@ -69,24 +69,48 @@ pub(crate) fn is_change(field: u32) -> bool {
     matches!(field, LAST | TRIM_POINT | RELEASED..=COLOR_DROPPED)
 }
 
-/// Applies a field that [is a change](is_change). `value` starts at its length.
-pub(crate) fn apply(field: u32, value: Bytes, to: &mut Committed) -> Result<(), RestoreError> {
-    let ChangeBytes { color, tag, number } =
-        ChangeBytes::decode_length_delimited(value).map_err(|error| RestoreError(error.to_string()))?;
-    if tag.len() > MAX_TAG_BYTES {
-        return Err(RestoreError(format!("its checkpoint has a tag of {} bytes", tag.len())));
+/// The most changes of last numbers that are sorted together.
+const MAX_SORTED: usize = 1 << 20;
+
+/// Applies encoded changes. It sorts those of last numbers, since in a large table random ones miss the cache at every
+/// level.
+#[derive(Debug, Default)]
+pub(crate) struct Replay {
+    lasts: Vec<(Color, Bytes, Option<SeqNum>)>,
+}
+
+impl Replay {
+    /// Takes a field that [is a change](is_change). `value` starts at its length.
+    pub(crate) fn add(&mut self, field: u32, value: Bytes, to: &mut Committed) -> Result<(), RestoreError> {
+        let ChangeBytes { color, tag, number } =
+            ChangeBytes::decode_length_delimited(value).map_err(|error| RestoreError(error.to_string()))?;
+        if tag.len() > MAX_TAG_BYTES {
+            return Err(RestoreError(format!("its checkpoint has a tag of {} bytes", tag.len())));
+        }
+        let number = SeqNum::from_raw(number);
+        let color = Color(color);
+        match field {
+            LAST | FORGOTTEN => self.lasts.push((color, tag, (field == LAST).then_some(number))),
+            TRIM_POINT => to.apply(color, Change::TrimPoint(&tag, number)),
+            RELEASED => to.apply(color, Change::Released(number)),
+            COLOR_TRIMMED => to.apply(color, Change::ColorTrimmed(number)),
+            // The only other change that affects last numbers.
+            _ => {
+                self.flush(to);
+                to.apply(color, Change::ColorDropped);
+            }
+        }
+        if self.lasts.len() >= MAX_SORTED {
+            self.flush(to);
+        }
+        Ok(())
     }
-    let number = SeqNum::from_raw(number);
-    let change = match field {
-        LAST => Change::Last(&tag, Some(number)),
-        FORGOTTEN => Change::Last(&tag, None),
-        TRIM_POINT => Change::TrimPoint(&tag, number),
-        RELEASED => Change::Released(number),
-        COLOR_TRIMMED => Change::ColorTrimmed(number),
-        _ => Change::ColorDropped,
-    };
-    to.apply(Color(color), change);
-    Ok(())
+
+    pub(crate) fn flush(&mut self, to: &mut Committed) {
+        // The sort is stable, so a tag's changes keep their order.
+        self.lasts.sort_by(|(color, tag, _), (other, other_tag, _)| (color, tag).cmp(&(other, other_tag)));
+        self.lasts.drain(..).for_each(|(color, tag, last)| to.apply(color, Change::Last(&tag, last)));
+    }
 }
 
 /// The place of a pass that encodes all tags in steps. The tags may change between steps.
