@@ -161,7 +161,7 @@ async fn void_append(node: &Node, secret: &str) -> (ClientConnection, Request) {
 #[tokio::test]
 async fn a_tenant_that_uses_up_its_tags_leaves_slots_for_others_and_is_named() {
     let Some(folder) = place() else { return };
-    let node = Node::up(folder.path(), &[]);
+    let node = Node::up(folder.path(), &["--tag-memory", "128MiB"]);
     let admin = Admin::enable(&node);
     let headers = [admin.producer_of("greedy", &["hoard", "another"]), admin.producer_of("modest", &["pay"])];
     let [greedy, modest] = headers.each_ref().map(|header| node.header(header));
@@ -183,7 +183,7 @@ async fn a_tenant_that_uses_up_its_tags_leaves_slots_for_others_and_is_named() {
     assert!(admin.run("status --check").contains("color 'hoard' has 786432"));
 
     drop((connection, node));
-    let node = Node::up(folder.path(), &[]);
+    let node = Node::up(folder.path(), &["--tag-memory", "128MiB"]);
     let [greedy, modest] = headers.map(|header| node.header(&header));
     greedy.post("/v1/colors/another/records?tag=new", "x").problem("full");
     modest.post("/v1/colors/pay/batch", batch(0)).ok();
