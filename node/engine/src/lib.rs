@@ -211,6 +211,18 @@ impl<S: LogStore> Engine<S> {
         }
     }
 
+    /// Undoes [`Engine::set_compares_times`] at once, for a replica whose digests would differ from all others. Returns
+    /// whether it was on.
+    #[doc(hidden)]
+    pub fn stop_comparing_times(&mut self) -> bool {
+        let Some(cores) = self.cores.as_mut().filter(|cores| cores.compares_times) else { return false };
+        cores.compares_times = false;
+        if cores.held.is_some() {
+            self.events.push(Event::ClaimAgain);
+        }
+        true
+    }
+
     /// Like [`Engine::with_fast_path`], with any replicas as anchors. That is safe, but only a local one is faster.
     #[doc(hidden)]
     #[must_use]

@@ -125,6 +125,8 @@ struct Link {
     lost: Cell<bool>,
     /// The reason for the lack of a connection; `None` while connected.
     down: RefCell<Option<String>>,
+    /// Those of the latest connection.
+    capabilities: Cell<Capabilities>,
     /// Writes frames while there is a connection.
     writer: Writer<LinkFrame>,
     /// Signals that the connection must be dropped, and reopened unless the peer is forgotten.
@@ -219,6 +221,11 @@ impl Links {
         self.shared.unreachable.replace(Some(Box::new(unreachable)));
     }
 
+    /// Whether `peer` is known to lack a capability.
+    pub(crate) fn lacks(&self, peer: Peer, needed: Capabilities) -> bool {
+        self.shared.links.borrow().get(&peer).is_some_and(|link| !link.capabilities.get().has(needed))
+    }
+
     /// Ends the backoff of the link to `peer`, if it has no connection.
     pub(crate) fn retry_now(&self, peer: Peer) {
         self.shared.links.borrow().get(&peer).into_iter().for_each(|link| link.retry.notify_waiters());
@@ -307,6 +314,7 @@ impl Links {
             outgoing: RefCell::new(Outgoing::new(Uuid::new_v4())),
             lost: Cell::new(false),
             down: RefCell::new(Some("not connected yet".into())),
+            capabilities: Cell::new(Capabilities::ALL),
             writer: Writer::default(),
             reconnect: Notify::new(),
             retry: Notify::new(),
@@ -435,6 +443,7 @@ impl Shared {
         let Connection { mut sender, mut receiver, .. } = (self.dial)(address).await.map_err(to_text)?;
         let handshake = timeout(OPEN_TIMEOUT, self.handshake(link, &mut *sender, &mut *receiver)).await;
         handshake.map_err(|_| format!("{} did not answer within {} s", link.peer, OPEN_TIMEOUT.as_secs()))??;
+        link.capabilities.set(sender.capabilities());
         link.down.replace(None);
         self.inbox.push(InternalEvent::Up(link.peer), 0);
         link.writer.open(sender);

@@ -7,6 +7,7 @@ use std::time::Duration;
 use flexlog_engine::standby;
 use flexlog_protocol::Time;
 use flexlog_protocol::limits::REPLICA_TIMEOUT_MICROS;
+use flexlog_protocol::wire::Capabilities;
 use flexlog_replica::Replica;
 use flexlog_tree_config::Revision;
 use tokio::sync::Notify;
@@ -178,6 +179,12 @@ impl LinkEvents {
                     logging::info!(%peer, "connected");
                     // No restart is reported for a process that was never connected.
                     self.end_drain(peer);
+                    if matches!(peer, Peer::Replica(_))
+                        && peers.links.lacks(peer, Capabilities::COMPARE_TIMES)
+                        && self.driver.engine_mut().stop_comparing_times()
+                    {
+                        logging::warn!(%peer, "an older program runs in a finalized cluster; upgrade it, then restart this process");
+                    }
                     self.driver.engine_mut().reached(peer);
                 }
                 Event::Down { peer, why } => {
