@@ -115,7 +115,7 @@ mod tests {
 
     #[test]
     fn an_image_is_encoded_in_bounded_steps() {
-        for count in [3000, 30_000] {
+        for count in [5000, 50_000] {
             let state = |at: u64| TagState {
                 tag: Tag::new(format!("{at:060}")).unwrap(),
                 last: (at % 3 != 1).then_some(SeqNum::from_raw(at)),
