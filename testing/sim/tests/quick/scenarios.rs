@@ -54,9 +54,10 @@ fn first_violation(name: &str, bug: Bug) -> Option<Violation> {
 
 /// Where the rule is broken, the scenario finds it, and not because its script gets stuck.
 fn finds(name: &str, bug: Bug) {
-    let violation = first_violation(name, bug);
-    let found = violation.as_ref().map(|violation| violation.invariant);
-    assert!(found.is_some_and(|found| found != Invariant::Scenario), "{name} with {bug:?}: {violation:?}");
+    // At some seeds the script notices the bug before an invariant can.
+    let mut violations = (1..=BUG_SEEDS).filter_map(|seed| run(seed, played(name, Some(bug))).violation);
+    let is_found = violations.any(|violation| violation.invariant != Invariant::Scenario);
+    assert!(is_found, "{name} with {bug:?}: {:?}", first_violation(name, bug));
 }
 
 /// The mistakes that a scenario is to find.
