@@ -490,7 +490,15 @@ fn try_rewrites(seed: u64, planted: Option<Bug>) -> Result<(), String> {
             run.workload(&[Op::TrimTag, Op::Trim], true)?;
         }
         run.workload(&[Op::Move; 3], true)?;
-        assert!(before.iter().any(|name| !files(&run).contains(name)), "seed {seed}, round {round}: {before:?} stay");
+        let is_rewritten = |run: &Run| before.iter().any(|name| !files(run).contains(name));
+        // Some seeds need more files before any merge.
+        for _ in 0..6 {
+            if !is_rewritten(&run) {
+                fill(&mut run.world)?;
+                run.workload(&[Op::Move], true)?;
+            }
+        }
+        assert!(is_rewritten(&run), "seed {seed}, round {round}: {before:?} stay");
         Ok(())
     });
     Recorder::unwatch(&run.world.media, &run.folder);
