@@ -287,7 +287,7 @@ impl ShardLeader {
         leading.blocked_append(&self.cx)
     }
 
-    /// Whether a new client is refused, because all sessions are in use and none may be evicted.
+    /// Whether a new client is refused, because all sessions are in use.
     #[must_use]
     pub fn lacks_sessions(&self, _now: Time) -> bool {
         matches!(&self.role, Role::Leading(leading) if leading.lacks_sessions())
