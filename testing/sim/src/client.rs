@@ -159,6 +159,19 @@ impl Client {
         Some(token)
     }
 
+    /// Opens an unconditional append to each color of its shard, for [`Client::retry_all`] to send.
+    pub(crate) fn append_to_each_color(&mut self, world: &mut Outside<'_>) -> Vec<Token> {
+        let mut tokens = Vec::new();
+        for color in world.shape.shards[self.shard].colors.clone() {
+            let (Some(session), Some(records)) = (self.session(), draw_records(world)) else { continue };
+            let token = Token { shard: shard_id(self.shard), session, seq: self.next_seq };
+            let Ok(append) = Append::new(token, color, None, records) else { continue };
+            self.opens(&Arc::new(append), world);
+            tokens.push(token);
+        }
+        tokens
+    }
+
     /// Does the next thing that an append needs: connects, has its session opened, or sends again what is open.
     pub(crate) fn keep_on(&mut self, world: &mut Outside<'_>) -> Wish {
         let Some(conn) = self.conn else { return Wish::Connect };
@@ -284,9 +297,16 @@ impl Client {
         self.open.values().skip(skip).map(|open| Arc::clone(&open.append)).collect()
     }
 
+    /// Prepares the request for a session, if it has none.
+    pub(crate) fn want_session(&mut self, world: &mut Outside<'_>) {
+        if matches!(self.session, Session::None) {
+            self.next_id += 1;
+            self.session = Session::Opening { nonce: world.chooser.uuid(), id: self.next_id };
+        }
+    }
+
     fn open_session(&mut self, conn: ConnId, world: &mut Outside<'_>) {
-        self.next_id += 1;
-        self.session = Session::Opening { nonce: world.chooser.uuid(), id: self.next_id };
+        self.want_session(world);
         self.ask_for_session(conn, world);
     }
 

@@ -42,6 +42,9 @@ impl World {
         }
         self.machines.iter_mut().for_each(|machine| machine.disarm());
         self.converge()?;
+        if faults {
+            self.check_availability()?;
+        }
         self.finish_transfers()?;
         self.resolve()?;
         self.join()?;

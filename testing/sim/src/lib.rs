@@ -224,6 +224,10 @@ pub struct Counts {
     pub removed_nodes: u64,
     /// Nodes that stopped after a complete drain.
     pub drained_nodes: u64,
+    /// Faults that made nodes slow, full or partly reachable.
+    pub degradations: u64,
+    /// Faults during which liveness was checked.
+    pub lasting_faults: u64,
 }
 
 impl std::ops::AddAssign for Counts {
@@ -268,6 +272,8 @@ impl std::ops::AddAssign for Counts {
         self.added_nodes += other.added_nodes;
         self.removed_nodes += other.removed_nodes;
         self.drained_nodes += other.drained_nodes;
+        self.degradations += other.degradations;
+        self.lasting_faults += other.lasting_faults;
     }
 }
 

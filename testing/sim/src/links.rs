@@ -119,8 +119,7 @@ impl World {
 
     /// Whether a request from one process to another is answered.
     pub(crate) fn answers(&self, from: Endpoint, to: Endpoint) -> bool {
-        let event = self.history.event;
-        self.runs(to) && !self.net.is_cut(from, to, event) && !self.net.is_cut(to, from, event)
+        self.runs(to) && self.net.connects(self.net.site(from), self.net.site(to), self.history.event)
     }
 
     /// Adds the actions that links can take now.

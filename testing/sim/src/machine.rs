@@ -29,6 +29,8 @@ pub(crate) const CLUSTER: ClusterId = ClusterId(Uuid::from_u128(0x5f10));
 const NEVER: u64 = 1 << 60;
 /// Segments that a medium has beyond the limit of its area.
 const SPARE_SEGMENTS: u64 = 8;
+/// A capacity that no run fills.
+const LARGE_SSD_BYTES: u64 = 1 << 40;
 
 pub(crate) fn replica_id(member: usize) -> ReplicaId {
     ReplicaId(member as u32 + 1)
@@ -254,6 +256,25 @@ impl Machine {
         media.set_fences(self.fences);
         self.media = media;
         self.armed = false;
+    }
+
+    /// Takes all free space, as another program would. A store that does not exist yet can still be created.
+    pub(crate) fn fill_disk(&self) {
+        if self.opened == 0 {
+            return;
+        }
+        self.media.set_limit(0);
+        if let Some(ssd) = &self.ssd {
+            ssd.set_limit(LARGE_SSD_BYTES);
+            ssd.set_limit(ssd.room().map_or(0, |(free, capacity)| capacity - free));
+        }
+    }
+
+    pub(crate) fn free_disk(&self) {
+        self.media.set_limit(self.options.limit_bytes + SPARE_SEGMENTS * self.options.segment_bytes);
+        if let Some(ssd) = &self.ssd {
+            ssd.set_limit(LARGE_SSD_BYTES);
+        }
     }
 
     pub(crate) fn disarm(&mut self) {

@@ -221,11 +221,12 @@ fn series(arguments: &Arguments, out: &mut impl Write) -> io::Result<u64> {
 
 fn summarize_nodes(counts: &Counts, out: &mut impl Write) -> io::Result<()> {
     let Counts { placement_actions, stale_actions, retired_replicas, lost_folders, zone_faults, .. } = counts;
-    let Counts { added_nodes, removed_nodes, drained_nodes, lost_nodes, .. } = counts;
+    let Counts { added_nodes, removed_nodes, drained_nodes, lost_nodes, degradations, lasting_faults, .. } = counts;
     writeln!(
         out,
         "{placement_actions} placement actions ({stale_actions} stale), {retired_replicas} replicas retired, \
          {lost_folders} folders lost, {zone_faults} faults of zones; nodes: {added_nodes} added, {removed_nodes} \
-         removed, {drained_nodes} drained, {lost_nodes} lost for good"
+         removed, {drained_nodes} drained, {lost_nodes} lost for good, {degradations} degraded; \
+         liveness checked during {lasting_faults} faults"
     )
 }

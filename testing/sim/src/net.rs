@@ -113,6 +113,8 @@ pub(crate) struct Net {
     pub(crate) sites: BTreeMap<Endpoint, Sites>,
     /// These sites reach each other, but neither the other sites nor the metadata.
     pub(crate) isolated: Sites,
+    /// No other site and no client can connect to these sites.
+    pub(crate) closed: Sites,
     /// The most messages that any stream ever held.
     pub(crate) longest: usize,
 }
@@ -140,6 +142,9 @@ impl Net {
         let cut = move |stream: &Stream| match *stream {
             Stream::Link { from, to } => self.is_cut(from, to, event),
             Stream::ToMetadata { at, .. } | Stream::FromMetadata { at, .. } => self.is_isolated(Endpoint::Position(at)),
+            Stream::Request { member, .. } | Stream::Answer { member, .. } => {
+                self.closed != 0 && self.closed & self.site(Endpoint::Replica(member)) != 0
+            }
             _ => false,
         };
         self.streams().filter(move |stream| !stalled(stream) && !away(stream) && !cut(stream))
@@ -166,12 +171,21 @@ impl Net {
 
     /// Whether a partition is in the way from one process to another.
     pub(crate) fn is_cut(&self, from: Endpoint, to: Endpoint, event: u64) -> bool {
-        let is_partitioned = self.isolated != 0 || self.cuts.iter().any(|cut| cut.until > event);
+        let is_partitioned = (self.isolated | self.closed) != 0 || self.cuts.iter().any(|cut| cut.until > event);
         is_partitioned && self.separates(self.site(from), self.site(to), event)
     }
 
     /// Whether a partition is in the way from one site to another.
     pub(crate) fn separates(&self, from: Sites, to: Sites, event: u64) -> bool {
+        (self.closed & to != 0 && from != to) || self.drops_packets(from, to, event)
+    }
+
+    /// Whether one site can connect to another, and gets its answers.
+    pub(crate) fn connects(&self, from: Sites, to: Sites, event: u64) -> bool {
+        !self.separates(from, to, event) && !self.drops_packets(to, from, event)
+    }
+
+    fn drops_packets(&self, from: Sites, to: Sites, event: u64) -> bool {
         (self.isolated & from == 0) != (self.isolated & to == 0)
             || self.cuts.iter().any(|cut| cut.until > event && cut.separates(from, to))
     }

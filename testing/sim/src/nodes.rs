@@ -12,8 +12,10 @@
 //! The metadata's replication is a model: it answers while a majority of its voters run, are connected and have their
 //! copies.
 
+mod availability;
 mod controller;
 mod convergence;
+mod degradation;
 mod faults;
 mod records;
 mod server;
@@ -28,6 +30,7 @@ use flexlog_tree_config::placement;
 use uuid::Uuid;
 
 use self::controller::Controller;
+use self::degradation::Degraded;
 pub(crate) use self::faults::NodeFault;
 use crate::catalog::Memory;
 use crate::invariants::Checked;
@@ -42,6 +45,7 @@ pub(crate) enum Step {
     /// A node that is down starts, or one that is frozen continues.
     Resume(usize),
     Reconnect(usize),
+    EndDegradation,
     /// A node that is stopping hands over more of its work, or exits.
     Drain(usize),
     Poll(usize),
@@ -124,6 +128,7 @@ pub(crate) struct Nodes {
     /// The nodes that really vote, which follow the configured voters one change at a time.
     voting: Vec<usize>,
     controllers: Vec<Controller>,
+    degraded: Option<Degraded>,
     /// Every action that was ever planned.
     planned: Vec<placement::Action>,
 }
@@ -187,6 +192,7 @@ impl World {
                 State::Running | State::Gone => {}
             }
         }
+        offer(Step::EndDegradation, 6, self.nodes.degraded.as_ref().is_some_and(|it| it.until <= self.history.event));
         for (at, controller) in self.nodes.controllers.iter().enumerate() {
             let is_active = self.reaches_metadata(controller.node);
             offer(Step::Poll(at), 6, is_active && controller.is_due(self.now));
@@ -203,6 +209,10 @@ impl World {
                 self.update_quorum();
                 Ok(())
             }
+            Step::EndDegradation => {
+                self.end_degradation();
+                Ok(())
+            }
             Step::Drain(node) => self.drain_node(node),
             Step::Poll(controller) => self.poll(controller),
             Step::Execute(controller) => self.execute_next(controller),
@@ -215,7 +225,6 @@ impl World {
 
     /// Whether a request from one node to another is answered.
     fn reaches(&self, from: usize, to: usize) -> bool {
-        let is_cut = |from, to| self.net.separates(site(from), site(to), self.history.event);
-        self.nodes.all[to].runs() && !is_cut(from, to) && !is_cut(to, from)
+        self.nodes.all[to].runs() && self.net.connects(site(from), site(to), self.history.event)
     }
 }

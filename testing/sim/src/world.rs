@@ -348,6 +348,7 @@ impl World {
             }
             self.member_options(at, options);
         }
+        self.remove_delayed(options);
     }
 
     /// Adds the flushes and ticks of leaders, with these weights. They need no input.
@@ -365,6 +366,9 @@ impl World {
         self.history.now = self.now;
         let event = self.history.event;
         self.record(|| format!("{event:6} {action:?}"));
+        if self.begins_slowly(action) {
+            return Ok(());
+        }
         match action {
             Action::Deliver(stream) => self.deliver(stream)?,
             Action::Flush(at) => self.check_bounds().and_then(|()| self.flush(at))?,

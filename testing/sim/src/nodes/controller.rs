@@ -55,7 +55,7 @@ impl Controller {
 
 impl World {
     fn can_vote(&self, node: usize) -> bool {
-        self.nodes.all[node].is_connected() && self.nodes.all[node].may_vote
+        self.nodes.all[node].is_connected() && self.nodes.all[node].may_vote && self.net.closed & site(node) == 0
     }
 
     fn has_quorum(&self, voters: &[usize]) -> bool {

@@ -43,6 +43,7 @@ impl World {
     }
 
     fn end_node_faults(&mut self) -> Checked {
+        self.end_degradation();
         self.nodes.controllers.retain(Controller::is_in_office);
         for node in 0..self.nodes.all.len() {
             self.nodes.all[node].isolated_until = None;

@@ -5,10 +5,11 @@
 use flexlog_tree_config::fields::Stage;
 use flexlog_tree_config::nodes;
 
+use super::degradation::Degradation;
 use super::{Ending, State, site};
 use crate::catalog::done;
 use crate::invariants::Checked;
-use crate::net::{Cut, Sites};
+use crate::net::Sites;
 use crate::shape::shard_of;
 use crate::world::World;
 
@@ -39,8 +40,8 @@ pub(crate) enum NodeFault {
     CrashAll,
     /// One server ends, and its supervisor restarts it.
     CrashServer,
-    /// One node cannot send to another, although both reach the metadata.
-    CutLink,
+    /// Any [`Degradation`].
+    Degrade,
     Add,
     Remove,
     CancelRemoval,
@@ -63,7 +64,7 @@ impl NodeFault {
         (Self::Lose, 3),
         (Self::CrashAll, 1),
         (Self::CrashServer, 3),
-        (Self::CutLink, 3),
+        (Self::Degrade, 10),
         (Self::Add, 5),
         (Self::Remove, 4),
         (Self::CancelRemoval, 1),
@@ -87,11 +88,14 @@ impl World {
                     self.stop_server(at, Ending::Kill)?;
                 }
             }
-            NodeFault::CutLink => {
-                let to = site(self.chooser.pick(&alive)) & !site(node);
+            NodeFault::Degrade => {
+                let kind = self.chooser.pick(&Degradation::ALL);
+                let peer = self.chooser.pick(&alive);
                 let until = self.history.event + self.chooser.between(50, 1500);
-                self.net.cuts.push(Cut { from: site(node), to, until });
-                self.counts.partitions += 1;
+                self.degrade(kind, node, peer, until);
+                if self.chooser.one_in(2) {
+                    self.time_out_connections();
+                }
             }
             NodeFault::Add if self.nodes.all.len() < MAX_NODES => {
                 self.add_node();
@@ -121,7 +125,7 @@ impl World {
     }
 
     /// Applies a fault to several nodes at once. One that would destroy too much becomes a crash.
-    fn strike(&mut self, victims: &[usize], fault: NodeFault) -> Checked {
+    pub(super) fn strike(&mut self, victims: &[usize], fault: NodeFault) -> Checked {
         let is_survivable = match fault {
             NodeFault::Wipe | NodeFault::RestoreOlderFolder => self.survives_loss_of(victims),
             NodeFault::Lose => self.survives_loss_of(victims) && self.has_capacity_without(victims),

@@ -23,6 +23,7 @@ fn nodes_heal_without_an_operator() {
         let Counts { lost_folders, lost_nodes, zone_faults, added_nodes, removed_nodes, drained_nodes, .. } = counts;
         let faults = [lost_folders, lost_nodes, zone_faults, added_nodes, removed_nodes, drained_nodes];
         assert!(!faults.contains(&0) && counts.stale_actions > 0, "{counts:?}");
+        assert!(counts.degradations > 0 && counts.lasting_faults > 0, "{counts:?}");
     }
 }
 
