@@ -4,6 +4,7 @@ mod bootstrap;
 mod chaos;
 mod commands;
 mod convert;
+mod degraded;
 mod growth;
 mod healing;
 mod instances;

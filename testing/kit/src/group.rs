@@ -71,6 +71,13 @@ impl Group {
         self.slot(slot).name = name;
     }
 
+    /// Exchanges the network namespaces of two slots, for their next processes.
+    pub fn exchange_hosts(&self, one: usize, other: usize) {
+        let mut slots = self.slots.lock();
+        let [one, other] = slots.get_disjoint_mut([one, other]).unwrap();
+        std::mem::swap(&mut one.host, &mut other.host);
+    }
+
     /// The slot of the named process.
     pub fn find(&self, name: &str) -> Option<usize> {
         self.slots.lock().iter().position(|slot| slot.name == name)

@@ -7,7 +7,7 @@ use std::os::fd::AsFd as _;
 use std::process::Command;
 use std::sync::atomic::{AtomicU32, Ordering};
 
-use crate::{binary, skipped};
+use crate::{binary, outcome, skipped};
 
 const CLIENT: &str = "client";
 
@@ -92,6 +92,24 @@ impl Net {
     pub fn block(&self, from: &str, to: &str, is_blocked: bool) {
         let verb = if is_blocked { "add" } else { "delete" };
         ip(&["-n", &self.name(from), "route", verb, "blackhole", &self.host(to)]).unwrap();
+    }
+
+    /// Drops the packets that arrive for a process and match an expression of nftables. Unlike with [`Net::block`],
+    /// their sender gets no error.
+    pub fn drop_incoming(&self, process: &str, expression: &str) {
+        let chain = format!("chain input {{ type filter hook input priority 0; iif eth0 {expression} drop; }}");
+        self.nft(process, &format!("table ip faults {{ {chain}; }}\n"));
+    }
+
+    /// Undoes each [`Net::drop_incoming`] of a process.
+    pub fn accept_incoming(&self, process: &str) {
+        self.nft(process, "flush ruleset\n");
+    }
+
+    fn nft(&self, process: &str, script: &str) {
+        let mut command = self.command(process, "nft");
+        command.args(["-f", "-"]);
+        outcome(command, script).unwrap();
     }
 
     /// A command that runs a program in a process's namespace.

@@ -4,6 +4,9 @@
 //! workload can run on other threads meanwhile. A cluster dereferences to its [`Group`], with a slot for each node.
 
 mod checks;
+mod degradation;
+mod liveness;
+mod resolver;
 mod workload;
 
 use std::fs;
@@ -19,6 +22,9 @@ use parking_lot::Mutex;
 use serde_json::Value;
 use tempfile::TempDir;
 
+pub use self::degradation::Degradation;
+use self::degradation::Rig;
+pub use self::liveness::Liveness;
 pub use self::workload::{Totals, Workload};
 use crate::fleet::slowness;
 use crate::group::Group;
@@ -29,6 +35,8 @@ use crate::{binary, copy_folder, free_addresses, json_lines, memory_folder, outc
 
 /// The most nodes that a cluster in network namespaces can ever have, including removed ones.
 pub const MAX_PARTITIONABLE: usize = 8;
+/// The port of a node that has a network namespace.
+const PORT: u16 = 7481;
 /// The pause between two commands of a wait on an idle machine. Each one starts a process and asks every node.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// The timeout of one connection attempt. It is short, so that a client soon tries another node.
@@ -46,6 +54,8 @@ pub struct Plan {
     client_options: Vec<String>,
     program: PathBuf,
     is_partitionable: bool,
+    /// Set if the cluster is degradable.
+    rig_folder: Option<PathBuf>,
 }
 
 impl Plan {
@@ -58,6 +68,7 @@ impl Plan {
             client_options: Vec::new(),
             program: binary().into(),
             is_partitionable: false,
+            rig_folder: None,
         }
     }
 
@@ -120,8 +131,9 @@ impl Plan {
         let names: Vec<String> = (0..MAX_PARTITIONABLE).map(name).collect();
         let names: Vec<&str> = names.iter().map(String::as_str).collect();
         let net = if self.is_partitionable { Net::new(&names) } else { None };
+        let rig = self.rig_folder.clone().zip(net.as_ref()).map(|(folder, net)| Rig::new(folder, net));
         let group = Group::with_logs(folder.path().join("logs"), net);
-        let nodes = Nodes { plan: self, slots: Mutex::default(), group, slowness: slowness(), folder };
+        let nodes = Nodes { plan: self, slots: Mutex::default(), group, rig, slowness: slowness(), folder };
         let founders: Vec<String> = (0..nodes.plan.count).map(|_| nodes.address(nodes.add_node())).collect();
         for slot in nodes.slots.lock().iter_mut() {
             slot.peers = founders.join(",");
@@ -158,6 +170,7 @@ pub struct Nodes {
     plan: Plan,
     slots: Mutex<Vec<Slot>>,
     group: Group,
+    rig: Option<Rig>,
     /// The factor by which this machine is currently slower than an idle one, from 1 to 10.
     pub slowness: u32,
     folder: TempDir,
@@ -173,9 +186,10 @@ impl Nodes {
         let mut slots = self.slots.lock();
         let node = self.add_slot(&name(slots.len()));
         let [address, http] = match &self.net {
-            Some(net) => [7481, 8481].map(|port| format!("{}:{port}", net.host(&name(node)))),
+            Some(net) => [PORT, PORT + 1000].map(|port| format!("{}:{port}", net.host(&name(node)))),
             None => free_addresses(2).try_into().unwrap(),
         };
+        let address = if self.rig.is_some() { format!("{}.flexlog.test:{PORT}", name(node)) } else { address };
         slots.push(Slot {
             address,
             http,
@@ -203,7 +217,10 @@ impl Nodes {
 
     /// A node's `--dir`.
     pub fn dir(&self, node: usize) -> PathBuf {
-        self.folder.path().join(name(node))
+        match &self.rig {
+            Some(rig) => rig.volume(node).join("data"),
+            None => self.folder.path().join(name(node)),
+        }
     }
 
     /// A folder for the test's own files, which is deleted with the cluster.
@@ -252,6 +269,15 @@ impl Nodes {
         self.slots.lock()[node].address = free_addresses(1).remove(0);
     }
 
+    /// Gives two nodes that are not running each other's IP addresses and ports.
+    pub fn exchange_addresses(&self, one: usize, other: usize) {
+        self.exchange_hosts(one, other);
+        let mut slots = self.slots.lock();
+        let [one, other] = slots.get_disjoint_mut([one, other]).unwrap();
+        std::mem::swap(&mut one.address, &mut other.address);
+        std::mem::swap(&mut one.http, &mut other.http);
+    }
+
     /// The command that runs a node.
     pub fn serve_command(&self, node: usize) -> Command {
         let slots = self.slots.lock();
@@ -265,10 +291,12 @@ impl Nodes {
             ("--cores", "1".to_owned()),
             ("--area-limit", "64MiB".to_owned()),
             ("--segment", "8MiB".to_owned()),
-            // On a busy machine, a process that waits for the processor must not be declared dead all the time.
-            ("--detect", format!("{}ms", 500 * self.slowness)),
-            ("--replica-timeout", format!("{}ms", 1000 * self.slowness)),
         ];
+        if self.rig.is_none() {
+            // On a busy machine, a process that waits for the processor must not be declared dead all the time.
+            defaults.push(("--detect", format!("{}ms", 500 * self.slowness)));
+            defaults.push(("--replica-timeout", format!("{}ms", 1000 * self.slowness)));
+        }
         defaults.extend(self.zone(node).map(|zone| ("--zone", zone.to_owned())));
         if self.net.is_some() {
             defaults.push(("--access", "open".to_owned()));
@@ -280,6 +308,9 @@ impl Nodes {
             if !slot.options.iter().any(|given| given == option) {
                 command.args([option, &value]);
             }
+        }
+        if let Some(rig) = &self.rig {
+            rig.preload(node, &mut command);
         }
         command.env("FLEXLOG_LOG", std::env::var("FLEXLOG_LOG").unwrap_or_else(|_| "info".into()));
         command

@@ -9,6 +9,7 @@
 //! `FLEXLOG_CHAOS_SECONDS` have passed.
 
 mod instances;
+mod lasting;
 
 use std::path::{Path, PathBuf};
 use std::thread::sleep;
@@ -100,16 +101,20 @@ impl<'a> Chaos<'a> {
         sleep(Duration::from_millis(self.random.below(most_millis)));
     }
 
-    /// Injects each fault once, and then more of them for the rest of the test's duration.
     fn run(&mut self, faults: &[Fault]) {
+        self.schedule(faults, Self::inject);
+    }
+
+    /// Injects each fault once, and then more of them for the rest of the test's duration.
+    fn schedule<T: Copy>(&mut self, faults: &[T], inject: impl Fn(&mut Self, T)) {
         let mut remaining = faults.to_vec();
         while !remaining.is_empty() {
             let index = self.random.below(remaining.len() as u64) as usize;
-            self.inject(remaining.swap_remove(index));
+            inject(self, remaining.swap_remove(index));
         }
         while self.start.elapsed() < chaos_duration(0) {
             let fault = self.pick(faults);
-            self.inject(fault);
+            inject(self, fault);
         }
     }
 

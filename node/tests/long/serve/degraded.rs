@@ -1,0 +1,109 @@
+//! Three nodes keep serving during a fault that is no clean crash.
+
+use flexlog_testkit::nodes::{Degradation, Liveness, Nodes, Plan};
+use flexlog_testkit::{http, turn};
+
+/// The most failovers of one position after one link has failed.
+pub(super) const MAX_FAILOVERS: u64 = 3;
+
+/// Runs `test` on a settled cluster. It gets the nodes' indexes, beginning with the metadata's leader.
+fn with_cluster(test: impl FnOnce(&Nodes, &Liveness<'_>, [usize; 3])) {
+    let _turn = turn();
+    let Some(plan) = Plan::new(3).degradable() else { return };
+    let nodes = plan.start(&["--shards", "2"]);
+    let liveness = Liveness::new(&nodes);
+    let leader = nodes.wait_for_controller();
+    test(&nodes, &liveness, [0, 1, 2].map(|offset| (leader + offset) % 3));
+}
+
+/// Unlike an append, this needs a leader of the metadata.
+fn create_color(nodes: &Nodes) {
+    // An attempt that fails may have created its color.
+    let mut names = (1..).map(|attempt| format!("new-{attempt}"));
+    nodes.wait_until("a color is created", || nodes.try_run(&["color", "create", &names.next().unwrap()]));
+}
+
+fn leader_crashes_during(fault: Degradation) {
+    with_cluster(|nodes, liveness, [leader, ..]| {
+        liveness.check(|| {
+            nodes.degrade(fault);
+            nodes.kill(leader);
+        });
+        create_color(nodes);
+    });
+}
+
+#[test]
+fn a_leader_behind_a_closed_port_is_replaced() {
+    with_cluster(|nodes, liveness, [leader, ..]| {
+        liveness.check(|| nodes.degrade(Degradation::ClosedPort(leader)));
+        create_color(nodes);
+    });
+}
+
+#[test]
+fn a_crash_is_survived_with_slow_dns() {
+    leader_crashes_during(Degradation::SlowLookups);
+}
+
+#[test]
+fn a_crash_is_survived_with_silent_dns() {
+    leader_crashes_during(Degradation::SilentLookups);
+}
+
+#[test]
+fn a_crash_is_survived_with_syncs_of_a_second() {
+    leader_crashes_during(Degradation::SlowDisks);
+}
+
+#[test]
+fn one_broken_link_settles() {
+    with_cluster(|nodes, liveness, [_, one, other]| {
+        let failovers = liveness.check(|| nodes.degrade(Degradation::BrokenLink(one, other)));
+        assert!(failovers <= MAX_FAILOVERS, "{failovers} failovers of one position");
+    });
+}
+
+#[test]
+fn only_the_cut_off_node_is_unready() {
+    with_cluster(|nodes, liveness, [leader, follower, cut_off]| {
+        liveness.check(|| nodes.degrade(Degradation::Isolated(cut_off)));
+        let ready = |node| http::request(&nodes.http(node), "GET /ready", "", b"").unwrap().status;
+        nodes.wait_until("the cut-off node is unready", || ready(cut_off) == 503);
+        assert_eq!([leader, follower].map(ready), [200, 200]);
+        nodes.end_degradations();
+        nodes.wait_until_ready(cut_off);
+    });
+}
+
+#[test]
+fn nodes_start_with_exchanged_addresses() {
+    let _turn = turn();
+    let nodes = Plan::new(3).partitionable().start(&["--shards", "1"]);
+    if nodes.net.is_none() {
+        return;
+    }
+    nodes.run_with(&["append", "orders"], "before\n");
+    for node in nodes.all() {
+        nodes.kill(node);
+    }
+    nodes.exchange_addresses(0, 1);
+    nodes.exchange_addresses(1, 2);
+    // The nodes start before their network, so each dials the old addresses before it can learn the new ones.
+    let block_all = |is_blocked| {
+        for (from, to) in [(0, 1), (0, 2), (1, 0), (1, 2), (2, 0), (2, 1)] {
+            nodes.block(from, to, is_blocked);
+        }
+    };
+    block_all(true);
+    for node in nodes.all() {
+        nodes.restart(node);
+        nodes.wait_until_listening(node);
+    }
+    block_all(false);
+    for node in nodes.all() {
+        nodes.wait_until_ready(node);
+    }
+    nodes.run_with(&["append", "orders"], "after\n");
+    assert_eq!(nodes.run(&["read", "orders"]), "before\nafter\n");
+}
