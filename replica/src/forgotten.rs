@@ -15,6 +15,8 @@ const GENERATION_SIZE: usize = 1 << 14;
 pub(crate) struct Forgotten {
     newer: FxHashSet<Color>,
     older: FxHashSet<Color>,
+    /// The number of forgotten colors and of installed snapshots, which may lack any color.
+    pub(crate) events: u64,
 }
 
 impl Forgotten {
@@ -23,6 +25,7 @@ impl Forgotten {
             self.older = std::mem::take(&mut self.newer);
         }
         self.newer.insert(color);
+        self.events += 1;
     }
 
     pub(crate) fn contains(&self, color: Color) -> bool {

@@ -14,6 +14,14 @@ impl<S: LogStore> Engine<S> {
         self.broadcast(|| Input::ColorDeleted(color));
     }
 
+    /// A count that rises whenever a member may have forgotten a color. A copy of the metadata from before then
+    /// cannot tell that color from a new one.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn forgettings(&self) -> u64 {
+        self.replicas().map(Replica::forgettings).sum()
+    }
+
     /// Whether a color is open at the member that answers the server's internal requests. An unknown color is.
     #[must_use]
     pub fn is_open(&self, color: Color) -> bool {

@@ -30,6 +30,7 @@ use self::caller::{Caller, Credential};
 use self::secret::NodeKey;
 use crate::error::StartError;
 use crate::logging;
+use crate::mirror::Mirror;
 use crate::server;
 
 /// Delay before a metadata watch that ended is restarted.
@@ -55,6 +56,8 @@ pub struct Access {
     started: Instant,
     pub(crate) key: NodeKey,
     pub(crate) audit: Audit,
+    /// The last known colors. Like the policy, they are shared by all servers and ports.
+    pub(crate) mirror: Arc<Mirror>,
     /// The connections from clients in other processes, at all servers.
     pub(crate) sockets: tally::Tally,
     mode: Option<AccessMode>,
@@ -99,6 +102,7 @@ impl Access {
             started: Instant::now(),
             key: setup.key.clone(),
             audit,
+            mirror: Arc::default(),
             sockets: tally::Tally::default(),
             mode: setup.mode,
             option: setup.option.clone(),

@@ -40,6 +40,7 @@ pub mod links;
 mod logging;
 mod metadata_host;
 pub mod metrics;
+mod mirror;
 #[cfg(feature = "raft")]
 #[doc(hidden)]
 pub mod node;

@@ -369,7 +369,7 @@ impl<'a> Process<'a> {
         };
         let shard = replica.map(|(_, shard)| shard);
         let bounds = retry(async || Ok(bounds_of(&*metadata, shard).await?)).await?;
-        let deleted = retry(async || Ok(operations::tombstones(&*metadata).await?)).await?;
+        let deleted = retry(async || Ok(access.mirror.load(&*metadata).await?)).await?;
         let sequencers = self.topology.sequencers().iter();
         let standbys = sequencers.map(|sequencer| (sequencer.name.clone(), sequencer.standbys.clone())).collect();
         let transport = self.transport.clone();

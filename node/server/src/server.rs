@@ -19,6 +19,7 @@ mod deletion;
 mod dialer;
 mod driver;
 mod finalizer;
+mod finder;
 mod follow;
 mod forgetting;
 mod handover;
@@ -75,6 +76,7 @@ use self::deletion::Deleter;
 pub(crate) use self::dialer::Dialer;
 use self::driver::Driver;
 use self::finalizer::Finalizer;
+use self::finder::Finder;
 use self::follow::Follower;
 pub(crate) use self::follow::{address_of, revision};
 use self::forgetting::Forgetter;
@@ -193,7 +195,8 @@ impl Server {
             let mode = Rc::new(mode);
             // A replica has no startup phase of its own: it serves as soon as it has a leader.
             let lifecycle = Rc::new(Lifecycle::new(if candidacy.is_some() { State::Starting } else { State::Ready }));
-            let catalog = Rc::new(Catalog::new(Arc::clone(&metadata), tree, mode.shard()));
+            let finder = Finder::new(&metadata, &access.mirror, mode.dialer());
+            let catalog = Rc::new(Catalog::new(Arc::clone(&metadata), finder, tree, mode.shard()));
             let driver = Rc::new(Driver::new(engine, Self::run_callback(server.clone())));
             let connections = Rc::new(Connections::new(driver.engine().members().len()));
 
@@ -265,6 +268,9 @@ impl Server {
         spawn_local(Rc::clone(&self.finalizer).follow());
         self.monitor.start();
         self.rights.start(&metadata, &connect());
+        if mode.maintains_access() && !mode.is_single_process() {
+            spawn_local(Arc::clone(&self.access().mirror).follow(Arc::clone(&metadata)));
+        }
         Rc::new(LinkEvents::new(driver, mode, holder)).start();
         spawn_local(Follower::new(driver, catalog, mode, holder, retention, deleter, rebalancer).run());
         let handoffs = match &**mode {

@@ -138,6 +138,13 @@ impl Replica {
         }
     }
 
+    /// A count that rises whenever the replica may have forgotten a color. It starts at 0 in each process.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn forgettings(&self) -> u64 {
+        self.appenders.forgotten.events
+    }
+
     /// Discards all state of a color, including its staged appends: the next leader would number them.
     fn forget_color(&mut self, color: Color) {
         self.state.commit_trim(color, SeqNum::MAX);

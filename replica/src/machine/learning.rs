@@ -139,6 +139,7 @@ impl Replica {
             // appends.
             self.drop_staged(|color| state.colors.get(color).is_none());
         }
+        self.appenders.forgotten.events += 1;
         self.journal = journal;
         let checkpoint = self.journal.checkpoint(&mut state, &mut self.io);
         state.tags.succeed(std::mem::take(&mut self.state.tags));

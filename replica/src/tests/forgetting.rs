@@ -38,6 +38,7 @@ fn a_replica_that_missed_the_entry_drops_staged_appends_when_it_catches_up() {
     let requests = learner.leader(ToMember::Learn { from: OTHER, behind: Lsn(member.lsn) });
     assert!(copy(&mut learner, &mut member, requests).contains(&Output::DropStaged(vec![token])));
     assert_eq!(learner.replica.summary().staged, 0);
+    assert_eq!([member.replica.forgettings(), learner.replica.forgettings()], [1, 1]);
 }
 
 #[test]

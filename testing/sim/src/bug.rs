@@ -193,6 +193,8 @@ pub enum Bug {
     CompareTimesDropped,
     /// The tag journal gets no last numbers after its rewrite.
     JournalLosesLasts,
+    /// A server uses its own copy of the metadata although its replica has forgotten colors since.
+    StaleCopyTrusted,
 }
 
 impl Bug {

@@ -5,6 +5,7 @@
 
 mod memory;
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use flexlog_engine::{Duty, standby};
@@ -12,7 +13,7 @@ use flexlog_protocol::api::{Answer, AppendRefusal, AppendRequest, Failure, Reque
 use flexlog_protocol::{Color, Epoch};
 use flexlog_replica::ConnId;
 use flexlog_tree_config::operations::{self, Layout, OperationError};
-use flexlog_tree_config::record::{ColorRecord, PositionRecord, ReplicaRecord, ShardRecord};
+use flexlog_tree_config::record::{ColorRecord, PositionRecord, ReplicaRecord, ShardRecord, StoreState};
 use futures::FutureExt;
 use uuid::Uuid;
 
@@ -39,6 +40,15 @@ pub(crate) struct Catalog {
     pub(crate) store: Memory,
     /// The replicas whose watch reports no deletions.
     pub(crate) unaware: Sites,
+    /// The deleted colors that those replicas' own copies of the metadata still have.
+    stale: BTreeMap<(usize, Color), StaleRecord>,
+}
+
+/// The state of a replica when its copy of the metadata missed a deletion.
+struct StaleRecord {
+    /// It changes with each start, which reads the metadata anew.
+    store: StoreState,
+    forgettings: u64,
 }
 
 impl Catalog {
@@ -72,7 +82,7 @@ impl Catalog {
         }
         let store = Memory::default();
         done(operations::create_cluster(&store, CLUSTER, &layout))?;
-        Ok(Self { store, unaware })
+        Ok(Self { store, unaware, stale: BTreeMap::new() })
     }
 
     pub(crate) fn claim(&self, place: usize, from: Option<Epoch>, uuid: Uuid) -> Checked<Option<Epoch>> {
@@ -122,20 +132,35 @@ impl World {
         for at in 0..self.machines.len() {
             if self.catalog.as_ref().is_some_and(|catalog| catalog.is_aware(at)) {
                 self.at_member(at, |engine| engine.color_deleted(color))?;
+            } else if let Some(forgettings) = self.member(at).map(|member| member.engine.forgettings())
+                && let Some(catalog) = &mut self.catalog
+            {
+                catalog.stale.insert((at, color), StaleRecord { store: self.metadata.stores[at], forgettings });
             }
         }
         Ok(())
     }
 
     /// A server passes on what its replica knows, unless it has seen a tombstone. For any other color it asks the
-    /// metadata.
+    /// metadata, or its own copy if the replica has forgotten nothing since that was current.
     fn is_served(&self, at: usize, color: Color) -> Checked<bool> {
         let Some((catalog, member)) = self.catalog.as_ref().zip(self.member(at)) else { return Ok(true) };
         match catalog.color(color) {
             Some(record) if is_deleted(&record) && catalog.is_aware(at) => Ok(false),
             _ if member.engine.knows(color) => Ok(true),
             Some(record) if !is_deleted(&record) => i21::served_as_new(&self.history, at, color).map(|()| true),
-            _ => Ok(false),
+            _ => {
+                let is_trusted = catalog.stale.get(&(at, color)).is_some_and(|stale| {
+                    let is_fenced = stale.forgettings != member.engine.forgettings();
+                    stale.store == self.metadata.stores[at] && (!is_fenced || self.is_bug(Bug::StaleCopyTrusted))
+                });
+                if is_trusted {
+                    for replica in member.engine.replicas() {
+                        i21::served_from_copy(&self.history, at, replica.commit(), color)?;
+                    }
+                }
+                Ok(is_trusted)
+            }
         }
     }
 

@@ -11,7 +11,7 @@ use flexlog_history::Operation;
 use flexlog_protocol::media::Recovered;
 use flexlog_protocol::transfer::{Command, Phase, Placement};
 use flexlog_protocol::{
-    Append, Body, Color, Entry, Epoch, Marks, Note, Record, SeqNum, SessionId, ShardId, Tag, Time, Token,
+    Append, Body, Color, Entry, Epoch, Lsn, Marks, Note, Record, SeqNum, SessionId, ShardId, Tag, Time, Token,
 };
 use flexlog_replica::ConnId;
 use uuid::Uuid;
@@ -99,8 +99,8 @@ pub(crate) struct ColorPart {
     /// The trim point.
     pub(crate) trim: Option<SeqNum>,
     pub(crate) phase: Phase,
-    /// The shard has discarded its state of the color.
-    pub(crate) is_forgotten: bool,
+    /// The entry at which the shard discarded its state of the color.
+    pub(crate) forgotten_at: Option<Lsn>,
 }
 
 impl ColorTruth {
@@ -567,7 +567,7 @@ impl History {
                     let part = self.color(change.color).parts_of.entry(shard).or_default();
                     part.phase = change.phase;
                     if change.is_forget() {
-                        part.is_forgotten = true;
+                        part.forgotten_at.get_or_insert(entry.lsn);
                         part.trim = Some(SeqNum::MAX);
                     }
                 }

@@ -110,7 +110,7 @@ async fn start(node: &Rc<LocalNode>) -> Result<(), StartError> {
     let cluster = node.connector.cluster();
     let access = open_access(node).await?;
     let (revision, tree) = read_tree(&*metadata).await?;
-    let deleted = retry(async || Ok(operations::tombstones(&*metadata).await?)).await?;
+    let deleted = retry(async || Ok(access.mirror.load(&*metadata).await?)).await?;
     let record = retry(async || Ok(operations::cluster(&*metadata).await?)).await?;
     node.voter.locator().learn(record.ok_or(OperationError::Missing(Key::Cluster))?.voters());
 

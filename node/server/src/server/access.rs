@@ -25,8 +25,8 @@ use flexlog_protocol::api::Failure;
 use flexlog_protocol::internal::{Answer, AuxRequest, Request};
 use flexlog_protocol::net::Shown;
 use flexlog_protocol::{Color, open_files};
+use flexlog_tree_config::Metadata;
 use flexlog_tree_config::access::{ANYONE, Policy, composed};
-use flexlog_tree_config::{Metadata, operations};
 use quick_cache::unsync::Cache;
 use tokio::task::{spawn_blocking, spawn_local};
 
@@ -245,7 +245,7 @@ impl Rights {
         if let Some(name) = self.names.borrow().get(&color) {
             return Ok(Some(Arc::clone(name)));
         }
-        let record = operations::color(self.catalog.metadata(), color).await.map_err(|error| {
+        let record = self.catalog.finder().any_version(color).await.map_err(|error| {
             Failure::NotReady(format!("rights go by the color's name, which only the metadata knows: {error}"))
         })?;
         let name: Option<Arc<str>> = record.map(|record| composed(record.name.as_str()).into());

@@ -12,6 +12,7 @@ use flexlog_tree_config::{ColorName, ColorRecord, Metadata, Revision};
 use rustc_hash::{FxHashMap, FxHashSet};
 use tokio::sync::watch;
 
+use super::finder::{Finder, Query};
 use super::tombstones::Tombstones;
 use crate::logging;
 
@@ -55,6 +56,7 @@ impl NotServed {
 /// The cached tree, and caches of which colors are served here or deleted.
 pub(super) struct Catalog {
     metadata: Arc<dyn Metadata>,
+    finder: Finder,
     tree: RefCell<Tree>,
     /// The shard of a replica's process or of a shard's thread. Other servers have no records, or those of all colors.
     shard: Option<ShardId>,
@@ -71,9 +73,10 @@ pub(super) struct Catalog {
 }
 
 impl Catalog {
-    pub(super) fn new(metadata: Arc<dyn Metadata>, tree: Tree, shard: Option<ShardId>) -> Self {
+    pub(super) fn new(metadata: Arc<dyn Metadata>, finder: Finder, tree: Tree, shard: Option<ShardId>) -> Self {
         Self {
             metadata,
+            finder,
             tree: RefCell::new(tree),
             shard,
             served: RefCell::default(),
@@ -86,6 +89,10 @@ impl Catalog {
 
     pub(super) fn metadata(&self) -> &dyn Metadata {
         &*self.metadata
+    }
+
+    pub(super) fn finder(&self) -> &Finder {
+        &self.finder
     }
 
     /// Subscribes to the revision up to which all changes of the metadata are applied.
@@ -150,16 +157,18 @@ impl Catalog {
         self.served.borrow_mut().retain(|color| !is_evicted(*color));
     }
 
-    /// Asks the metadata whether a color is served here.
-    pub(super) async fn check(&self, color: Color) -> Result<(), NotServed> {
+    /// Finds out whether a color is served here. `forgettings` reads `Engine::forgettings`.
+    pub(super) async fn check(&self, color: Color, forgettings: impl Fn() -> u64) -> Result<(), NotServed> {
         if self.is_deleted(color) {
             return Err(NotServed::Deleted);
         }
-        let found = operations::color(&*self.metadata, color).await.map_err(|error| {
+        let (found, is_mirrored) = self.finder.for_replica(color, forgettings).await;
+        let found = found.map_err(|error| {
             logging::warn!(%color, %error, "cannot check whether the color exists");
             NotServed::Unknown(error)
         })?;
-        self.admit(&found.ok_or(NotServed::NoSuchColor)?)
+        let record = found.ok_or(NotServed::NoSuchColor)?;
+        if is_mirrored { self.check_record(&record) } else { self.admit(&record) }
     }
 
     /// The shards of a color. If there are none, [`Catalog::check`] gives the reason.
@@ -167,7 +176,7 @@ impl Catalog {
         if let Some(shards) = self.color_shards.borrow().get(&color) {
             return Ok(Rc::clone(shards));
         }
-        let Some(record) = operations::color(&*self.metadata, color).await? else { return Ok(Rc::default()) };
+        let Some(record) = self.finder.any_version(color).await? else { return Ok(Rc::default()) };
         let shards: Rc<[ShardId]> = record.shards.into();
         self.color_shards.borrow_mut().insert(color, Rc::clone(&shards));
         Ok(shards)
@@ -181,24 +190,30 @@ impl Catalog {
         (led.next().is_none() && tree.children(owner).next().is_none()).then_some(shard)
     }
 
-    /// Checks that a color is served here, and caches that.
+    /// Checks that a color is served here, and caches that. The record must be from the metadata itself.
     pub(super) fn admit(&self, record: &ColorRecord) -> Result<(), NotServed> {
-        // It may have been deleted since the record was read.
-        if record.is_tombstone() && record.moved_to().is_none() || self.is_deleted(record.color) {
-            return Err(NotServed::Deleted);
-        }
-        check_shard(self.shard, &record.shards)?;
+        self.check_record(record)?;
         self.served.borrow_mut().insert(record.color);
         Ok(())
     }
 
+    fn check_record(&self, record: &ColorRecord) -> Result<(), NotServed> {
+        // It may have been deleted since the record was read.
+        if record.is_tombstone() && record.moved_to().is_none() || self.is_deleted(record.color) {
+            return Err(NotServed::Deleted);
+        }
+        check_shard(self.shard, &record.shards)
+    }
+
+    /// Finds a color for a client.
+    pub(super) async fn find(&self, query: Query) -> Result<Option<ColorRecord>, Failure> {
+        self.finder.for_client(query, |shard| self.shard_info(shard)).await.map_err(metadata_failure)
+    }
+
     /// Finds a color by name.
     pub(super) async fn lookup(&self, name: &str) -> Result<ColorRecord, Failure> {
-        let found = operations::find_color(&*self.metadata, &color_name(name)?).await.map_err(metadata_failure)?;
-        let record = found.ok_or_else(|| Failure::NoSuchColor(format!("named '{name}'")))?;
-        // Every server answers lookups, even for colors that it does not serve.
-        let _ = self.admit(&record);
-        Ok(record)
+        let found = self.find(Query::Name(color_name(name)?)).await?;
+        found.ok_or_else(|| Failure::NoSuchColor(format!("named '{name}'")))
     }
 
     /// The next page of colors, ordered by name.

@@ -121,6 +121,8 @@ impl Follower {
         }
         loop {
             self.catalog.set_applied(self.after);
+            let forgettings = self.driver.engine().forgettings();
+            catalog.finder().renew_fence(forgettings).await?;
             if self.stale_bounds {
                 let bounds = bounds_of(metadata, self.mode.shard()).await?;
                 self.retention.change_bounds(|enforcer, engine| enforcer.set_all(engine, bounds));

@@ -2,11 +2,12 @@
 
 use flexlog_protocol::api::Failure;
 use flexlog_protocol::labels::{KEY_LIFETIME, LabelReply, LabelRequest, Labels, key_lifetime};
+use flexlog_tree_config::ColorRecord;
 use flexlog_tree_config::operations::{self, OperationError};
-use flexlog_tree_config::{ColorRecord, Metadata};
 
-use super::catalog::{color_name, metadata_failure};
+use super::catalog::{Catalog, color_name, metadata_failure};
 use super::creation::Creator;
+use super::finder::Query;
 use super::versions::Versions;
 
 /// The most colors that one request lists.
@@ -19,15 +20,16 @@ fn reply(record: &ColorRecord) -> LabelReply {
 
 /// Answers a request that has passed authorization. A list has only the colors whose names are `is_visible`.
 pub(super) async fn answer_labels(
-    metadata: &dyn Metadata,
+    catalog: &Catalog,
     creator: &Creator,
     versions: &Versions,
     request: LabelRequest,
     is_visible: impl Fn(&str) -> bool,
 ) -> Result<LabelReply, Failure> {
+    let metadata = catalog.metadata();
     match request {
         LabelRequest::Get(color) => {
-            let record = operations::locate(metadata, color).await.map_err(metadata_failure)?;
+            let record = catalog.find(Query::Current(color)).await?;
             Ok(record.as_ref().map(reply).unwrap_or_default())
         }
         LabelRequest::Replace { color, change, expected, labels } => {

@@ -55,7 +55,7 @@ impl MissingShards {
 
 async fn look_up_shards(driver: Rc<Driver>, catalog: Rc<Catalog>, colors: Vec<Color>) {
     let look_up = async |color: &Color| loop {
-        match operations::color(catalog.metadata(), *color).await {
+        match catalog.finder().any_version(*color).await {
             Ok(record) => return (*color, record.map(|record| record.shards).unwrap_or_default()),
             Err(_) => sleep(RETRY_AFTER).await,
         }

@@ -92,7 +92,7 @@ impl Operations {
 
     /// The current color that an id refers to, following moves.
     pub(super) async fn locate(&self, color: Color) -> Result<ColorInfo, Failure> {
-        match operations::locate(self.catalog.metadata(), color).await.map_err(failure)? {
+        match self.catalog.finder().locate(color).await.map_err(failure)? {
             Some(record) if record.is_tombstone() => Err(Failure::deleted(color)),
             Some(record) => {
                 // Never return a partial list: a mover would take it for all of the color's shards.

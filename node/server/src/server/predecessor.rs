@@ -49,7 +49,7 @@ async fn check_refuses(dialer: &Dialer, info: ShardInfo, color: Color, name: &st
     Ok(())
 }
 
-async fn ask_tail_at(dialer: Dialer, address: String, color: Color) -> Option<Answer> {
+pub(super) async fn ask_tail_at(dialer: Dialer, address: String, color: Color) -> Option<Answer> {
     let mut connection = dialer.probe(&address).await?;
     connection.sender.send(&mut vec![Request::Tail { id: 1, color }]).await.ok()?;
     let mut answers = Vec::new();

@@ -346,7 +346,7 @@ impl Dispatcher {
     }
 
     async fn check_color(&self, color: Color) -> Result<(), NotServed> {
-        if self.knows(color) { Ok(()) } else { self.catalog.check(color).await }
+        if self.knows(color) { Ok(()) } else { self.catalog.check(color, || self.driver.engine().forgettings()).await }
     }
 }
 
@@ -427,7 +427,7 @@ impl MetadataRequests {
         request: LabelRequest,
         is_visible: impl Fn(&str) -> bool,
     ) -> Result<LabelReply, Failure> {
-        let reply = answer_labels(self.catalog.metadata(), &self.creator, &self.versions, request, is_visible).await?;
+        let reply = answer_labels(&self.catalog, &self.creator, &self.versions, request, is_visible).await?;
         // With several servers, each learns of a change from its metadata watch.
         self.retention.on_labels(&reply.colors);
         Ok(reply)

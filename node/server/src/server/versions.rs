@@ -9,7 +9,7 @@ use flexlog_protocol::api::Failure;
 use flexlog_protocol::net::ClientConnection;
 use flexlog_protocol::record::EXTENDED_WIRE_VERSION;
 use flexlog_protocol::transfer::WIRE_VERSION;
-use flexlog_tree_config::operations::{self, OperationError};
+use flexlog_tree_config::operations::{self, OperationError, Tree};
 use flexlog_tree_config::record::CHANGES_FORMAT;
 use futures::future::join_all;
 use tokio::time::timeout;
@@ -57,7 +57,8 @@ impl Versions {
         if self.check_prepared().await.is_ok() {
             return Ok(());
         }
-        if let Some(outdated) = self.older_than(WIRE_VERSION).await? {
+        let all = self.process_addresses().await.map_err(failure)?;
+        if let Some(outdated) = self.older_than(WIRE_VERSION, &all).await {
             return Err(Failure::Metadata(format!(
                 "this needs all processes to be updated, and those at {outdated} are of an earlier release"
             )));
@@ -67,9 +68,12 @@ impl Versions {
 
     /// Refuses the feature `what` while a reachable process does not support extended records and labels.
     pub(super) async fn require_extensions(&self, what: &str) -> Result<(), Failure> {
-        if !self.has_extensions.get()
-            && let Some(outdated) = self.older_than(EXTENDED_WIRE_VERSION).await?
-        {
+        if self.has_extensions.get() {
+            return Ok(());
+        }
+        // Appends wait for this check, so it does not read the metadata.
+        let all = self.addresses_in(&self.catalog.tree());
+        if let Some(outdated) = self.older_than(EXTENDED_WIRE_VERSION, &all).await {
             return Err(Failure::Unsupported(format!("{what}: upgrade the processes at {outdated}")));
         }
         self.has_extensions.set(true);
@@ -77,9 +81,8 @@ impl Versions {
     }
 
     /// Lists the addresses of the reachable processes that lack this version of the protocol, if there are any.
-    async fn older_than(&self, version: u32) -> Result<Option<String>, Failure> {
-        let Some(dialer) = self.mode.dialer() else { return Ok(None) };
-        let all = self.process_addresses().await.map_err(failure)?;
+    async fn older_than(&self, version: u32, all: &BTreeSet<String>) -> Option<String> {
+        let dialer = self.mode.dialer()?;
         let outdated = async |address| {
             let dialed = timeout(HELLO_TIMEOUT, dialer.dial(address)).await;
             let connection: ClientConnection = dialed.ok()?.ok()?;
@@ -87,7 +90,7 @@ impl Versions {
         };
         let outdated: Vec<&str> =
             join_all(all.iter().map(String::as_str).map(outdated)).await.into_iter().flatten().collect();
-        Ok((!outdated.is_empty()).then(|| outdated.join(", ")))
+        (!outdated.is_empty()).then(|| outdated.join(", "))
     }
 
     /// The addresses of all processes of a multi-process cluster.
@@ -95,13 +98,16 @@ impl Versions {
         if self.mode.is_single_process() {
             return Ok(BTreeSet::new());
         }
-        let tree = operations::tree(self.catalog.metadata()).await?;
+        Ok(self.addresses_in(&operations::tree(self.catalog.metadata()).await?))
+    }
+
+    fn addresses_in(&self, tree: &Tree) -> BTreeSet<String> {
         let positions = tree.positions.iter().flat_map(|it| [&*it.address, super::address_of(it)]);
         let mut addresses: BTreeSet<String> = positions.map(str::to_owned).collect();
         addresses.extend(tree.replicas.iter().flat_map(|it| &it.addresses).cloned());
         if let Mode::Topology { standbys, .. } = &*self.mode {
             addresses.extend(standbys.values().flatten().cloned());
         }
-        Ok(addresses)
+        addresses
     }
 }

@@ -1,7 +1,7 @@
 //! I21: a shard numbers nothing in a color that it has forgotten, and a color without a tombstone leaves no state and
 //! no records at any replica.
 
-use flexlog_protocol::{Color, SeqNum, Token};
+use flexlog_protocol::{Color, Lsn, SeqNum, Token};
 
 use super::{Checked, Invariant, check};
 use crate::history::History;
@@ -11,13 +11,24 @@ use crate::store::read_all;
 const I21: Invariant = Invariant::ForgottenStaysGone;
 
 fn is_forgotten(history: &History, shard: usize, color: Color) -> bool {
-    history.colors.get(&color).and_then(|truth| truth.parts_of.get(&shard)).is_some_and(|part| part.is_forgotten)
+    forgotten_at(history, shard, color).is_some()
+}
+
+fn forgotten_at(history: &History, shard: usize, color: Color) -> Option<Lsn> {
+    history.colors.get(&color)?.parts_of.get(&shard)?.forgotten_at
 }
 
 /// A server passes on a request for a color that its replica does not know, and so takes for an empty one.
 pub(crate) fn served_as_new(history: &History, member: usize, color: Color) -> Checked {
     check(!is_forgotten(history, history.home(member), color), I21, || {
         format!("member {member} serves the forgotten color {color} as a new one")
+    })
+}
+
+/// The same, by a stale copy of the metadata. A replica that is behind still drops the color's appends later.
+pub(crate) fn served_from_copy(history: &History, member: usize, commit: Lsn, color: Color) -> Checked {
+    check(forgotten_at(history, history.home(member), color).is_none_or(|lsn| commit < lsn), I21, || {
+        format!("member {member} has forgotten the color {color}, and serves it from a stale copy of the metadata")
     })
 }
 

@@ -89,6 +89,7 @@ fn broken_by(bug: Bug) -> &'static [Invariant] {
         Bug::ForgottenEpochIgnored
         | Bug::ForgottenByOneShard
         | Bug::ForgottenWhileForwarded
+        | Bug::StaleCopyTrusted
         | Bug::RestoredInOldEpoch
         | Bug::GivenUpShardStillLed
         | Bug::RecalledReplicaNotAnnounced => &[],

@@ -103,6 +103,7 @@ fn bugs_of_forgetting_restoring_and_recalling_break_their_own_invariants() {
         ("forgotten-and-created-again", Bug::ForgottenEpochIgnored, Invariant::PositionsAreNotReused),
         ("forgotten-and-created-again", Bug::ForgottenByOneShard, Invariant::ForgottenStaysGone),
         ("forgotten-and-created-again", Bug::ForgottenWhileForwarded, Invariant::ForgottenStaysGone),
+        ("forgotten-and-created-again", Bug::StaleCopyTrusted, Invariant::ForgottenStaysGone),
         ("restored-into-its-cluster", Bug::RestoredInOldEpoch, Invariant::PositionsAreNotReused),
         ("shard-is-given-up", Bug::GivenUpShardStillLed, Invariant::LostShardStopsNoOther),
         ("drained-replica-is-recalled", Bug::RecalledReplicaNotAnnounced, Invariant::Liveness),
