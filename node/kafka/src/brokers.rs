@@ -142,7 +142,11 @@ impl Brokers {
     async fn take_part(&self, client: &Client) -> Result<Infallible> {
         let retention = RetentionChange { max_age_secs: BoundChange::Set(RETENTION_SECS), ..Default::default() };
         let log = internal::create(client, internal::spec(BROKERS).label(TRANSIENT, "true")).await?;
-        client.set_retention(BROKERS, retention).await?;
+        // Even a change without effect needs the metadata's leader.
+        let current = client.color_info(BROKERS).await?.retention;
+        if retention.apply(current) != current {
+            client.set_retention(BROKERS, retention).await?;
+        }
         self.log.replace(Some(log.clone()));
         let start = log.append(self.own.announcement(true)).await?;
         let send = async {

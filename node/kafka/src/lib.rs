@@ -31,7 +31,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use flexlog_client::Client;
+use flexlog_client::{Client, Labels};
 
 pub use flexlog_protocol::labels::MAX_KAFKA_PARTITIONS as MAX_PARTITIONS;
 pub use gateway::serve;
@@ -45,6 +45,12 @@ pub trait Node: Send + Sync + 'static {
 
     /// Connects a client with all rights, for the gateway's own state. It fails until the node is ready.
     async fn connect_as_node(&self) -> Result<Client, String>;
+
+    /// The names and labels of the colors in the node's own copy of the metadata, if it has one.
+    #[doc(hidden)]
+    fn last_known_colors(&self) -> Option<Vec<(String, Labels)>> {
+        None
+    }
 
     /// The principal of `token` under the current policy; `None` while rights are off.
     fn principal(&self, token: Option<&str>) -> Option<Box<dyn Principal>>;

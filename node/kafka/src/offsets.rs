@@ -72,11 +72,20 @@ impl Table {
         saved
     }
 
-    /// Adopts the saved rows, and keeps its own earlier ones if they lead up to those.
+    /// Adopts the saved rows, and keeps its own earlier ones if they lead up to those. If it has them all, it
+    /// also keeps its later ones, which are unsaved or newer than the label that was read.
     pub fn merge(&mut self, saved: Self) {
         let Some(first) = saved.first() else { return };
+        if self.0.windows(saved.0.len()).any(|rows| rows == saved.0) {
+            return;
+        }
         self.0.truncate(self.0.iter().position(|row| *row == first).unwrap_or(0));
         self.0.extend(saved.0);
+    }
+
+    /// Whether one of the saved rows' records has another offset here.
+    pub fn contradicts(&self, saved: &Self) -> bool {
+        saved.0.iter().any(|row| self.offset_of(row.first).is_some_and(|offset| offset != row.offset))
     }
 
     pub fn first(&self) -> Option<Row> {
@@ -168,8 +177,11 @@ mod tests {
         let mut own = table("1.0=0 2.0=5");
         own.merge(table("2.0=5 3.0=9"));
         assert_eq!(own, table("1.0=0 2.0=5 3.0=9"));
+        own.merge(table("1.0=0 2.0=5"));
+        assert_eq!(own, table("1.0=0 2.0=5 3.0=9"), "an unsaved row stays");
         own.merge(table("5.0=20"));
         assert_eq!(own, table("5.0=20"));
+        assert!(own.contradicts(&table("5.3=20")) && !own.contradicts(&table("5.3=23 6.0=30")));
         for invalid in ["", "1.0", "2.0=5 1.0=9", "1.0=-1", "1.0=9223372036854775807"] {
             assert_eq!(table(invalid), Table::default(), "{invalid}");
         }

@@ -3,14 +3,22 @@
 //! Its reads use the gateway's own client, so callers must have checked the right to describe it.
 
 use std::cell::{Cell, RefCell};
+use std::pin::pin;
+use std::rc::{Rc, Weak};
+use std::time::Duration;
 
-use flexlog_client::{LabelOutcome, Log, NextOutcome, PrevOutcome, SeqNum};
+use flexlog_client::{LabelOutcome, Labels, Log, NextOutcome, PrevOutcome, SeqNum};
 use tokio::sync::Mutex;
+use tokio::task::spawn_local;
+use tokio::time::{sleep, timeout};
 
 use crate::error::{Error, Result};
 use crate::offsets::{Row, Table, after};
 use crate::producer::Producers;
 use crate::times::TimeIndex;
+
+/// How long offsets wait for their row to be saved, if any gateway can derive it. Also the pause between later attempts.
+const SAVE_TIMEOUT: Duration = Duration::from_secs(1);
 
 pub(crate) struct Partition {
     /// Unique in this process, unlike the color's id across a move.
@@ -19,6 +27,9 @@ pub(crate) struct Partition {
     pub producers: Producers,
     pub times: Mutex<TimeIndex>,
     table: RefCell<Table>,
+    /// Whether a task is saving rows that are in use already.
+    has_unsaved_rows: Cell<bool>,
+    this: Weak<Self>,
     /// Held while rows are added.
     extending: Mutex<()>,
     /// A number, and the end offset of the records below it.
@@ -27,8 +38,8 @@ pub(crate) struct Partition {
 }
 
 impl Partition {
-    pub fn new(serial: u64, log: Log) -> Self {
-        Self {
+    pub fn new(serial: u64, log: Log) -> Rc<Self> {
+        Rc::new_cyclic(|this| Self {
             serial,
             log,
             producers: Producers::default(),
@@ -37,7 +48,9 @@ impl Partition {
             extending: Mutex::default(),
             known_end: Cell::default(),
             is_deleted: Cell::default(),
-        }
+            has_unsaved_rows: Cell::default(),
+            this: Weak::clone(this),
+        })
     }
 
     pub fn is_deleted(&self) -> bool {
@@ -74,11 +87,10 @@ impl Partition {
         Ok(self.known_offset_of(number))
     }
 
-    /// Saves one more row on the way to the record `wanted`, unless another gateway has. No offset of an epoch is told
-    /// before its row is saved, so all gateways agree.
+    /// Saves one more row on the way to the record `wanted`, unless another gateway has. All gateways must agree, so a
+    /// row is used unsaved only if the metadata is unavailable and no record that it derives from is trimmed.
     async fn add_next_row(&self, wanted: SeqNum) -> Result<()> {
-        let labels = self.observe(self.log.labels().await)?;
-        self.table.borrow_mut().merge(Table::of(&labels));
+        let labels = self.merge_saved_rows().await?;
         let mut table = self.table.borrow().clone();
         let from = table.last().map_or(SeqNum::MIN, |row| after(row.first.epoch()));
         if from > wanted {
@@ -90,10 +102,73 @@ impl Partition {
             None => None,
         };
         table.push(Row { first, offset: table.end(last_before) });
-        if self.observe(self.log.replace_labels(&labels, &table.saved_in(&labels)).await)? == LabelOutcome::Replaced {
+        let changed = table.saved_in(&labels);
+        let mut saving = pin!(self.log.replace_labels(&labels, &changed));
+        let patience = if self.has_unsaved_rows.get() { Duration::ZERO } else { SAVE_TIMEOUT };
+        let outcome = match timeout(patience, &mut saving).await {
+            Ok(outcome) => outcome,
+            Err(_) => {
+                let oldest = self.observe(self.log.read_next(last_before.unwrap_or(SeqNum::MIN)).await)?;
+                if matches!(oldest, NextOutcome::Record { .. }) {
+                    self.use_unsaved(table);
+                    return Ok(());
+                }
+                saving.await
+            }
+        };
+        if self.observe(outcome)? == LabelOutcome::Replaced {
             self.table.replace(table);
         }
         Ok(())
+    }
+
+    /// Adopts the rows in the color's labels, and returns the labels.
+    async fn merge_saved_rows(&self) -> Result<Labels> {
+        let labels = self.observe(self.log.labels().await)?;
+        let saved = Table::of(&labels);
+        let mut table = self.table.borrow_mut();
+        if table.contradicts(&saved) {
+            self.known_end.take();
+            tracing::error!(
+                color = self.log.name(),
+                "Kafka offsets have changed, as after a trim without the metadata: reset its consumers' offsets"
+            );
+        }
+        table.merge(saved);
+        Ok(labels)
+    }
+
+    /// Uses a table at once, and saves it when the metadata is back.
+    fn use_unsaved(&self, table: Table) {
+        self.table.replace(table);
+        if let Some(partition) = self.this.upgrade()
+            && !self.has_unsaved_rows.replace(true)
+        {
+            spawn_local(async move {
+                while let Err(error) = partition.save_rows().await {
+                    if !error.is_unavailable() {
+                        tracing::warn!(error = error.message, "cannot save the offsets of a Kafka partition");
+                        break;
+                    }
+                    sleep(SAVE_TIMEOUT).await;
+                }
+                partition.has_unsaved_rows.set(false);
+            });
+        }
+    }
+
+    async fn save_rows(&self) -> Result<()> {
+        loop {
+            let turn = self.extending.lock().await;
+            let labels = self.merge_saved_rows().await?;
+            drop(turn);
+            if Table::of(&labels).last() == self.table.borrow().last() {
+                return Ok(());
+            }
+            let changed = self.table.borrow().saved_in(&labels);
+            // The next round sees the outcome.
+            let _ = self.observe(self.log.replace_labels(&labels, &changed).await)?;
+        }
     }
 
     /// Derives the row before the first from its records. Returns whether there is one.
@@ -155,10 +230,8 @@ impl Partition {
 
     async fn end_without_records(&self, trim_point: Option<SeqNum>) -> Result<i64> {
         let _turn = self.extending.lock().await;
-        let saved = Table::of(&self.observe(self.log.labels().await)?);
-        let mut table = self.table.borrow_mut();
-        table.merge(saved);
-        Ok(table.end(trim_point))
+        self.merge_saved_rows().await?;
+        Ok(self.table.borrow().end(trim_point))
     }
 
     /// The first untrimmed offset and the end offset, and the number at which the former is read.

@@ -7,13 +7,16 @@
 use std::cell::{Cell, RefCell};
 use std::collections::HashMap;
 use std::ops::Range;
+use std::pin::pin;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
 use flexlog_client::{Client, ColorInfo, ColorSpec, Labels, Log};
 use flexlog_protocol::labels::{KAFKA_PARTITIONS as PARTITIONS, MAX_KAFKA_PARTITIONS as MAX_PARTITIONS};
 use futures::{StreamExt as _, TryStreamExt as _, stream};
+use tokio::time::timeout;
 
+use crate::Node;
 use crate::config::TopicConfig;
 use crate::error::{Code, Result};
 use crate::internal;
@@ -34,6 +37,8 @@ const EVICT_AFTER: Duration = Duration::from_secs(3600);
 const CHANGES_AT_ONCE: usize = 4;
 /// How often the change of one color is tried while the log is unavailable.
 const ATTEMPTS: usize = 3;
+/// How long a list of all topics waits for the metadata. Another node is asked in this time too.
+const LIST_TIMEOUT: Duration = Duration::from_secs(2);
 
 fn color_of(topic: &str, index: u32) -> String {
     if index == 0 { topic.to_owned() } else { format!("{topic}/{index}") }
@@ -149,6 +154,17 @@ impl Topics {
         Ok(colors.into_iter().filter_map(topic).collect())
     }
 
+    /// Like [`Topics::list`], but falls back on the node's copy: some clients cannot start without the list.
+    pub async fn list_or_last_known(&self, node: &dyn Node) -> Result<Vec<(String, u32)>> {
+        let mut listing = pin!(self.list());
+        if let Ok(listed) = timeout(LIST_TIMEOUT, &mut listing).await {
+            return listed;
+        }
+        let Some(colors) = node.last_known_colors() else { return listing.await };
+        let topic = |(name, labels): (String, Labels)| partitions_of(&name, &labels).ok().map(|count| (name, count));
+        Ok(colors.into_iter().filter_map(topic).collect())
+    }
+
     /// Reads a topic from the metadata. While that is unavailable, the cached one will do.
     pub async fn load(&self, name: &str) -> Result<Rc<Topic>> {
         let outcome = self.read(name).await;
@@ -223,7 +239,7 @@ impl Topics {
         };
         let new = || {
             self.last_serial.set(self.last_serial.get() + 1);
-            Rc::new(Partition::new(self.last_serial.get(), log))
+            Partition::new(self.last_serial.get(), log)
         };
         Ok(Rc::clone(topic.open.borrow_mut().entry(index).or_insert_with(new)))
     }

@@ -4,7 +4,7 @@ use std::net::{IpAddr, TcpListener};
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use flexlog_client::Client;
+use flexlog_client::{Client, Labels};
 use flexlog_kafka::{Config, Node, Principal, Right};
 use flexlog_protocol::limits::MAX_COLOR_NAME_BYTES;
 use flexlog_tree_config::access::{ANYONE, composed};
@@ -38,6 +38,10 @@ impl Node for KafkaGateway {
         self.0.entrance.wait().await;
         let (builder, connector) = as_node().map_err(|problem| problem.detail().to_owned())?;
         builder.connect_with(connector).await.map_err(|error| error.to_string())
+    }
+
+    fn last_known_colors(&self) -> Option<Vec<(String, Labels)>> {
+        access()?.mirror.labels()
     }
 
     fn principal(&self, token: Option<&str>) -> Option<Box<dyn Principal>> {

@@ -29,7 +29,7 @@ pub(super) async fn metadata(session: &Session, r: &mut Reader, w: &mut Writer) 
         }
         None => {
             // A response without topics would tell subscribers that theirs were deleted.
-            let all = session.gateway.topics.list().await;
+            let all = session.gateway.topics.list_or_last_known(&*session.gateway.config.node).await;
             let all = all.map_err(|_| Malformed("the topics cannot be listed now: see `flexlog status`"))?;
             let is_visible = session.visible();
             all.into_iter().filter(|(name, _)| is_visible(name)).map(|(name, count)| (name, Ok(count))).collect()
