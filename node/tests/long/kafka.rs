@@ -1,7 +1,7 @@
 //! Kafka ports on several nodes, and what their topics and groups survive.
 
 #[path = "../common/kafka.rs"]
-mod client;
+pub(crate) mod client;
 
 use flexlog_testkit::nodes::{Nodes, Plan};
 use flexlog_testkit::{Server, free_addresses, json_lines, memory_folder, turn, until};

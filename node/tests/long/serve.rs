@@ -8,6 +8,7 @@ mod degraded;
 mod growth;
 mod healing;
 mod instances;
+mod lookups;
 mod released;
 mod retention;
 mod speed;
