@@ -19,6 +19,7 @@ pub mod pem;
 mod presence;
 #[cfg(feature = "quic")]
 pub mod quic;
+mod resolver;
 pub mod shm;
 mod stream;
 pub mod tcp;

@@ -36,7 +36,7 @@ use super::tls::{self, Identity, verify};
 pub use super::tls::{Authority, ClientCertificate, Credentials, CredentialsError, certificate, credentials};
 use super::{
     Accepted, CLOSING_TIME, ClientConnection, Connect, ConnectError, Connection, NetError, NodeConnection, Shown,
-    address, tcp,
+    address, resolver, tcp,
 };
 use crate::api::Hello;
 use crate::wire::{self, Message};
@@ -204,7 +204,7 @@ pub(super) async fn exchange_hellos<Out: Message, In: Message>(
 
 /// Probes the TCP port for up to `probe_timeout`, to explain why QUIC got no answer.
 async fn diagnose_timeout(address: &str, via: &str, patience: Duration, probe_timeout: Duration) -> ConnectError {
-    match timeout(probe_timeout, TcpStream::connect(via)).await {
+    match timeout(probe_timeout, resolver::connect(via)).await {
         Ok(Ok(_)) => ConnectError::Refused {
             address: address.to_owned(),
             reason: "the address answers over TCP but not over QUIC: is it a node without certificates (connect \
@@ -221,8 +221,8 @@ async fn diagnose_timeout(address: &str, via: &str, patience: Duration, probe_ti
 /// Completes once it is certain that nothing listens at the UDP port of `node`, and otherwise never. The QUIC library
 /// ignores the ICMP message that says so.
 pub(super) async fn port_is_closed(node: &str) {
-    let Ok(found) = tokio::net::lookup_host(node).await else { return };
-    for target in found.take(MAX_ADDRESSES) {
+    let Ok(found) = resolver::resolve(node).await else { return };
+    for target in found.into_iter().take(MAX_ADDRESSES) {
         let probe = async {
             let socket = tokio::net::UdpSocket::bind(unspecified(target)).await?;
             socket.connect(target).await?;
@@ -239,9 +239,9 @@ pub(super) async fn port_is_closed(node: &str) {
 /// Connects to the first resolved address that presents a valid certificate.
 pub(super) async fn dial(address: &str, via: &str, side: &Side) -> Result<quinn::Connection, ConnectError> {
     let unreachable = |source| ConnectError::Unreachable { address: address.to_owned(), source };
-    let found = tokio::net::lookup_host(via).await.map_err(unreachable)?;
+    let found = resolver::resolve(via).await.map_err(unreachable)?;
     let mut attempts = JoinSet::new();
-    for (nth, socket) in (0..).zip(found.take(MAX_ADDRESSES)) {
+    for (nth, socket) in (0..).zip(found.into_iter().take(MAX_ADDRESSES)) {
         let (peer, host) = (address.to_owned(), address::host(address).to_owned());
         let side = side.clone();
         attempts.spawn(async move {

@@ -20,14 +20,14 @@ use rustix::net::{
     recvmsg, sendmsg,
 };
 use tokio::io::Interest;
-use tokio::net::{UnixListener, UnixStream, lookup_host};
+use tokio::net::{UnixListener, UnixStream};
 
 use self::half::Half;
 pub use self::half::Polling;
 use self::ring::{Ring, Side};
 use super::accepted::Stream;
 use super::stream::{Halves, with_timeout};
-use super::{Accepted, ConnectError, NetError, Shown, tcp};
+use super::{Accepted, ConnectError, NetError, Shown, resolver, tcp};
 use crate::api::Hello;
 
 /// The environment variable that turns this transport on.
@@ -79,7 +79,7 @@ pub async fn accept_shown(
 
 /// Connects to the server at `address` through `via`; `None` if the node offers this process no shared memory.
 pub(super) async fn dial(address: &str, via: &str) -> Option<ShmHalves> {
-    for resolved in lookup_host(via).await.ok()? {
+    for resolved in resolver::resolve(via).await.ok()? {
         if let Ok(socket) = UnixStream::connect(socket_name(resolved)).await
             && let Ok((read, write)) = take_offer(socket).await
         {

@@ -13,7 +13,8 @@ use super::accepted::Stream;
 use super::presence::{Monitored, enable_keepalive, monitor};
 use super::stream::{Halves, with_timeout};
 use super::{
-    Accepted, ClientConnection, Connect, ConnectError, Connection, NetError, NodeConnection, Shown, address, shm,
+    Accepted, ClientConnection, Connect, ConnectError, Connection, NetError, NodeConnection, Shown, address, resolver,
+    shm,
 };
 use crate::api::Hello;
 use crate::wire::{self, Message};
@@ -95,7 +96,7 @@ pub async fn connect_via<Out: Message, In: Message>(
             let theirs = halves.dial(hello, node_key).await?;
             return Ok(halves.connection(theirs));
         }
-        let stream = TcpStream::connect(via)
+        let stream = resolver::connect(via)
             .await
             .map_err(|source| ConnectError::Unreachable { address: address.to_owned(), source })?;
         let mut halves = halves(stream, address)?;

@@ -32,7 +32,7 @@ pub(super) use self::detect::Identity;
 pub use self::detect::{Connector, Dialer};
 use super::accepted::Stream;
 use super::stream::{Halves, with_timeout};
-use super::{Accepted, ConnectError, Connection, NetError, Shown, address, tcp};
+use super::{Accepted, ConnectError, Connection, NetError, Shown, address, resolver, tcp};
 use crate::api::Hello;
 use crate::wire::Message;
 
@@ -99,7 +99,7 @@ async fn dial(address: &str, via: &str, side: &Side) -> Result<TlsHalves, DialFa
     let unreachable = |source| DialFailure::Other(ConnectError::Unreachable { address: address.to_owned(), source });
     let host = ServerName::try_from(address::host(address).to_owned())
         .map_err(|error| unreachable(io::Error::new(io::ErrorKind::InvalidInput, error)))?;
-    let stream = TcpStream::connect(via).await.map_err(unreachable)?;
+    let stream = resolver::connect(via).await.map_err(unreachable)?;
     let handshake = async {
         let client = rustls::ClientConnection::new(Arc::clone(&side.client), host).map_err(io::Error::other)?;
         let (read, write) = tcp::split(stream)?;
