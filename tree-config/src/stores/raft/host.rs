@@ -286,7 +286,12 @@ impl Host {
         self.copy.send_replace(Copy::Member(Arc::clone(&member)));
         let (working, name) = (Arc::clone(&member), self.name.clone());
         self.tasks.lock().spawn(async move {
-            _ = tokio::join!(working.compact(), working.reconcile_members(&name), working.watch_leaders());
+            _ = tokio::join!(
+                working.compact(),
+                working.reconcile_members(&name),
+                working.run_elections(),
+                working.avoid_broken_links()
+            );
         });
         Ok(member)
     }
@@ -310,7 +315,7 @@ impl Host {
     pub async fn hand_over(&self, successor: &str) -> Result<(), String> {
         let Some(member) = self.member() else { return Ok(()) };
         let handover: BoxFuture<'_, _> = Box::pin(member.hand_over(successor));
-        timeout(self.locator.patience(), handover).await.map_err(|_| "it was not elected in time")?
+        timeout(member.handover_timeout(), handover).await.map_err(|_| "it was not elected in time")?
     }
 
     /// The locator that tracks the voters.
@@ -371,7 +376,8 @@ impl Host {
                 sleep(POLL_EVERY).await;
             }
         };
-        self.logging("waiting to join as a voter of the metadata: see `flexlog metadata status`", wait).await;
+        let what = format!("waiting to join as a voter of the metadata: see `{}`", self.locator.status_command());
+        self.logging(&what, wait).await;
     }
 
     /// Reports processes that have seen newer metadata. `None` unless this is the only copy.
@@ -440,7 +446,8 @@ impl Host {
                 _ = changes.changed() => Ok(()),
             },
             Copy::Member(member) => {
-                let Ok((leader, server)) = timeout(self.locator.detect(), member.lead()).await else { return Ok(()) };
+                let leads = member.lead_after(self.locator.detect() / 3);
+                let Ok((leader, server)) = timeout(self.locator.detect(), leads).await else { return Ok(()) };
                 tokio::select! {
                     served = server.serve_from(connection, first) => served,
                     () = leader.deposed() => Ok(()),
@@ -457,11 +464,9 @@ impl Host {
     async fn answer(&self, call: Json, snapshot: &mut String) -> Result<Json, String> {
         let unknown = |error| format!("'{}' does not know this call ({error}): update its program", self.name);
         match serde_json::from_value(call).map_err(unknown)? {
-            Call::Lead => json(
-                timeout(self.locator.patience() - self.locator.detect(), self.serves())
-                    .await
-                    .map_err(|_| "it does not lead")?,
-            ),
+            Call::Lead => {
+                json(timeout(3 * self.locator.detect(), self.serves()).await.map_err(|_| "it does not lead")?)
+            }
             Call::Status => {
                 if self.member().is_some_and(|member| member.has_live_leader()) {
                     drop(timeout(self.locator.silence(), self.starting.lock()).await);
@@ -478,6 +483,11 @@ impl Host {
                 let member = self.member().filter(|member| member.id == query.to).ok_or("it has lost its copy")?;
                 json(member.on_loss_query(&query))
             }
+            Call::Name => json(&self.name),
+            Call::Dialable(id) => {
+                let member = self.member().filter(|member| member.id == id).ok_or("it has lost its copy")?;
+                json(member.dialable().await)
+            }
             Call::Member(id, rpc) => {
                 let member = self.member().filter(|member| member.id == id).ok_or("it has lost its copy")?;
                 member.answer(rpc, snapshot).await
@@ -490,13 +500,14 @@ impl Host {
         let mut copy = self.copy.subscribe();
         drop(copy.wait_for(|copy| matches!(copy, Copy::Single(..) | Copy::Member(_))).await);
         if let Some(member) = self.member() {
-            member.lead().await;
+            // A leader that has a majority at hand answers sooner than one that it has replaced.
+            member.lead_after(2 * self.locator.detect()).await;
         }
     }
 
     async fn join(&self, group: Id, name: &str, cluster: Option<ClusterId>) -> Result<Id, String> {
         if name != self.name {
-            return Err(format!("'{}' is at that address: check the cluster's file", self.name));
+            return Err(format!("'{}' is at that address", self.name));
         }
         let _changing = self.changing.try_lock().map_err(|_| "it is starting")?;
         let copy = self.copy.borrow().clone();
@@ -511,10 +522,10 @@ impl Host {
         };
         let other = || {
             format!(
-                "{} has a separate history of the metadata, as after an export. Compare the revisions in `flexlog \
-                 metadata status`. Only if the leader's history is the right one, restart this voter without \
-                 that folder",
-                self.folder.display()
+                "{} has a separate history of the metadata, as after an export. Compare both sides with `{}`. Only if \
+                 the leader's history is the right one, restart this voter without that folder",
+                self.folder.display(),
+                self.locator.status_command()
             )
         };
         let member = member.map_err(|error| error.to_string())?.ok_or_else(other)?;

@@ -9,8 +9,9 @@ use openraft::errors::{ClientWriteError, RaftError};
 use openraft::{Instant, ReadPolicy, ServerState};
 use tokio::sync::RwLock;
 
+use super::contact::stall_timeout;
 use super::storage::Storage;
-use super::{Metrics, Outcome, Proposal, Raft, Vote};
+use super::{Locator, Metrics, Outcome, Proposal, Raft, Vote};
 use crate::key::{Key, Kind};
 use crate::metadata::{CommitError, MAX_PAGE, Metadata, Page, ReadError, Revision, Versioned, Watch};
 use crate::transaction::Transaction;
@@ -24,8 +25,7 @@ pub(super) struct Leader {
     /// The vote that elected it.
     pub(super) vote: Vote,
     pub(super) storage: Storage,
-    /// After this long without a majority's response, another leader may exist.
-    pub(super) lease: Duration,
+    pub(super) locator: Arc<Locator>,
     /// Locked for writing while the leadership is handed over.
     pub(super) proposals: Arc<RwLock<()>>,
 }
@@ -46,16 +46,24 @@ pub(super) fn since_quorum(metrics: &Metrics) -> Option<Duration> {
 }
 
 impl Leader {
-    /// Waits until the leadership has ended or is in doubt. Its clients then look for the next leader.
+    /// Whether the leadership has ended, or no majority has responded for so long that another leader may exist.
+    pub(super) fn is_deposed(&self) -> bool {
+        let limit = stall_timeout(&self.locator, &self.storage);
+        let metrics = self.raft.metrics();
+        let now = metrics.borrow_watched();
+        leadership(&now) != Some(self.vote) || since_quorum(&now) > Some(limit)
+    }
+
+    /// Waits until it [is deposed](Leader::is_deposed). Its clients then look for the next leader.
     pub(super) async fn deposed(&self) {
-        let mut metrics = self.raft.metrics();
-        loop {
-            let is_over = {
-                let now = metrics.borrow_and_update();
-                leadership(&now) != Some(self.vote) || since_quorum(&now) > Some(self.lease)
-            };
-            // Metrics come with each heartbeat, unless the member is stuck on its disk.
-            if is_over || !matches!(tokio::time::timeout(self.lease, metrics.changed()).await, Ok(Ok(()))) {
+        // Unlike the full metrics, these do not change with each heartbeat.
+        let mut changes = self.raft.server_metrics();
+        while !self.is_deposed() {
+            let silence = since_quorum(&self.raft.metrics().borrow_watched()).unwrap_or_default();
+            let left = stall_timeout(&self.locator, &self.storage).saturating_sub(silence).max(CONFIRM_AGAIN);
+            let has_stopped = matches!(tokio::time::timeout(left, changes.changed()).await, Ok(Err(_)));
+            let now = changes.borrow_watched();
+            if has_stopped || now.vote != self.vote || now.state != ServerState::Leader {
                 return;
             }
         }
@@ -116,7 +124,11 @@ impl Metadata for Leader {
     }
 
     async fn watch(&self, after: Revision) -> Result<Box<dyn Watch>, ReadError> {
-        self.confirm().await;
+        // A watch delivers only committed changes, and its connection answers no pings while this waits.
+        let applied = self.storage.state().read().state.revision();
+        if after > applied {
+            self.confirm().await;
+        }
         self.storage.state().watch(after)
     }
 }

@@ -13,10 +13,13 @@ use futures::stream::FuturesUnordered;
 use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
 use tokio::sync::watch;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 
+use super::Id;
 use super::network::{Call, Role, VoterStatus, answer, question};
+use super::pace::Pace;
 use crate::record::Voter;
+use crate::stores::served::link::{Link, Lost};
 use crate::stores::served::message::{MetadataAnswer, MetadataRequest, Reply};
 use crate::stores::served::{AskingConnection, Dial};
 
@@ -54,6 +57,14 @@ fn peer_cluster(connection: &AskingConnection) -> Option<ClusterId> {
     Some(connection.hello.cluster).filter(|cluster| *cluster != ClusterId::default())
 }
 
+fn reason(error: ConnectError) -> String {
+    match error {
+        // Its advice is for clients.
+        ConnectError::Unreachable { source, .. } => source.to_string(),
+        other => other.to_string(),
+    }
+}
+
 /// Knows the voters, from the cluster's file and from the metadata, and dials their leader.
 pub struct Locator {
     connect: Arc<dyn Connect>,
@@ -62,6 +73,9 @@ pub struct Locator {
     learned: Mutex<Vec<Voter>>,
     /// The name of the last leader that was replaced while it did not answer.
     abandoned: watch::Sender<String>,
+    pace: Arc<Mutex<Pace>>,
+    /// Whether the voters are `flexlog serve` nodes, for which other commands apply.
+    is_of_nodes: bool,
 }
 
 /// The answers of a leader. They end when it is abandoned, since a frozen process does not close its connections.
@@ -102,8 +116,28 @@ impl Locator {
     /// `configured`: the voters of the cluster's file. A silent leader is replaced after about `detect`.
     pub fn new(connect: impl Connect, configured: Vec<Voter>, detect: Duration) -> Self {
         let configured = Mutex::new(configured);
-        let (learned, abandoned) = Default::default();
-        Self { connect: Arc::new(connect), detect: detect.max(MIN_DETECT), configured, learned, abandoned }
+        let (learned, abandoned, pace) = Default::default();
+        Self {
+            connect: Arc::new(connect),
+            detect: detect.max(MIN_DETECT),
+            configured,
+            learned,
+            abandoned,
+            pace,
+            is_of_nodes: false,
+        }
+    }
+
+    /// Makes errors give the advice for a cluster of `flexlog serve` nodes.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn of_nodes(self) -> Self {
+        Self { is_of_nodes: true, ..self }
+    }
+
+    /// The command that shows the voters.
+    pub(super) fn status_command(&self) -> &'static str {
+        if self.is_of_nodes { "flexlog status" } else { "flexlog metadata status" }
     }
 
     /// Closes this process's connections to a former leader, so that their users look for the next one.
@@ -138,42 +172,87 @@ impl Locator {
         self.detect
     }
 
+    pub(super) fn record_ping(&self, time: Duration) {
+        self.pace.lock().record_ping(time);
+    }
+
+    /// The extra time that round trips have needed lately.
+    pub(super) fn delay(&self) -> Duration {
+        self.pace.lock().delay(self.detect)
+    }
+
+    /// How long a dial may take if there is an alternative to it.
+    pub(super) fn dial_timeout(&self) -> Duration {
+        let pace = self.pace.lock();
+        self.detect + pace.delay(self.detect) + pace.dial_time()
+    }
+
     /// A silent host is pinged after this time, and disconnected after twice this time.
     pub(super) fn silence(&self) -> Duration {
-        2 * self.detect
+        self.detect + self.dial_timeout()
     }
 
     /// How long a host may take to answer a [`Call`] that needs no snapshot.
     pub(super) fn patience(&self) -> Duration {
-        4 * self.detect
+        3 * self.detect + self.dial_timeout()
     }
 
     /// Connects in a separate task, because a cancelled handshake logs a warning on the other side.
-    async fn connect_to(&self, address: &str) -> Result<AskingConnection, String> {
-        let (connect, address) = (Arc::clone(&self.connect), address.to_owned());
-        match tokio::spawn(async move { connect.connect(&address).await }).await {
-            // Its advice is for clients.
-            Ok(Err(ConnectError::Unreachable { source, .. })) => Err(source.to_string()),
-            Ok(connected) => connected.map_err(|error| error.to_string()),
-            Err(error) => Err(error.to_string()),
-        }
+    async fn connect_to(&self, address: &str) -> Result<AskingConnection, ConnectError> {
+        let (connect, pace, target) = (Arc::clone(&self.connect), Arc::clone(&self.pace), address.to_owned());
+        let begun = Instant::now();
+        let dial = tokio::spawn(async move {
+            connect.connect(&target).await.inspect(|_| pace.lock().record_dial(begun.elapsed()))
+        });
+        dial.await.map_err(|error| ConnectError::Unreachable { address: address.to_owned(), source: error.into() })?
     }
 
     /// The file's address comes first: the metadata has a new one only after a leader was elected.
-    pub(super) async fn connect(&self, voter: &Voter) -> Result<AskingConnection, String> {
+    async fn connect(&self, voter: &Voter) -> Result<AskingConnection, ConnectError> {
         let configured = self.configured();
         if let Some(moved) = configured.iter().find(|it| it.name == voter.name && it.address != voter.address)
-            && let Ok(Ok(connection)) = timeout(self.detect, self.connect_to(&moved.address)).await
+            && let Ok(Ok(connection)) = timeout(self.dial_timeout(), self.connect_to(&moved.address)).await
         {
             return Ok(connection);
         }
         self.connect_to(&voter.address).await
     }
 
+    /// Opens a link to a voter. It closes if another process has answered, so that its user dials again. Calls need not
+    /// wait for that check, since they name the member that they are for.
+    pub(super) async fn link(&self, voter: &Voter) -> Result<Arc<Link>, String> {
+        let link = Arc::new(Link::open(self.connect(voter).await.map_err(reason)?, self.silence()));
+        let reply = link.ask(link.fresh_id(), question(&Call::Name)?).await;
+        let reply = reply.map_err(|(Lost::NotSent(why) | Lost::InDoubt(why))| why)?;
+        let (checked, expected) = (Arc::downgrade(&link), voter.name.clone());
+        tokio::spawn(async move {
+            // Earlier releases fail the call.
+            if let Ok(Ok(name)) = reply.await.map(answer::<String>)
+                && name != expected
+                && let Some(link) = checked.upgrade()
+            {
+                link.close(&format!("'{name}' is at that address"));
+            }
+        });
+        Ok(link)
+    }
+
+    /// Whether a voter's port answers a new connection. A refused handshake counts: with expired certificates, no other
+    /// leader would do better, and the existing connections still work.
+    pub(super) async fn is_dialable(&self, voter: &Voter, within: Duration) -> bool {
+        matches!(timeout(within, self.connect(voter)).await, Ok(Ok(_) | Err(ConnectError::Refused { .. })))
+    }
+
+    /// Asks the member `id` which voters it can dial. On its link, the call would delay appends.
+    pub(super) async fn dialable_from(&self, id: Id, voter: &Voter) -> Option<BTreeSet<Id>> {
+        let asked = self.ask(self.connect(voter), Call::Dialable(id));
+        Some(timeout(2 * self.dial_timeout(), asked).await.ok()?.ok()?.1)
+    }
+
     /// Makes the first call on a new connection.
     async fn ask<T: DeserializeOwned>(
         &self,
-        connecting: impl Future<Output = Result<AskingConnection, String>>,
+        connecting: impl Future<Output = Result<AskingConnection, ConnectError>>,
         call: Call,
     ) -> Result<(AskingConnection, T), String> {
         let (connection, reply) = self.exchange(connecting, call).await?;
@@ -183,11 +262,11 @@ impl Locator {
     /// Like [`Locator::ask`], but fails only if no reply arrives.
     async fn exchange(
         &self,
-        connecting: impl Future<Output = Result<AskingConnection, String>>,
+        connecting: impl Future<Output = Result<AskingConnection, ConnectError>>,
         call: Call,
     ) -> Result<(AskingConnection, Reply), String> {
         let asked = async {
-            let (mut connection, mut answers) = (connecting.await?, Vec::new());
+            let (mut connection, mut answers) = (connecting.await.map_err(reason)?, Vec::new());
             let request = MetadataRequest { id: 1, question: question(&call)? };
             connection.sender.send(&mut vec![request]).await.map_err(|error| error.to_string())?;
             while answers.is_empty() && connection.receiver.recv(&mut answers).await.map_err(|e| e.to_string())? {
@@ -197,7 +276,9 @@ impl Locator {
                 answers.pop().ok_or("it closed the connection: it is stopping, or its program must be updated")?;
             Ok((connection, reply.reply))
         };
-        timeout(self.patience(), asked).await.map_err(|_| "it did not answer in time")?
+        // A slow dial suggests that the answer will be as slow.
+        let within = self.patience() + self.pace.lock().dial_time();
+        timeout(within, asked).await.map_err(|_| "it did not answer in time")?
     }
 
     /// Whether a process has a copy, and whether it knows a cluster.
@@ -264,8 +345,12 @@ impl Dial for Arc<Locator> {
     }
 
     fn advice(&self) -> &'static str {
-        "Check with `flexlog metadata status` that most of these processes run and reach one another. If they do, \
-         their disks or network are too slow for an election: raise detect_ms in [failover], or --detect of a node"
+        if self.is_of_nodes {
+            "Check with `flexlog status` that most of these nodes run and reach one another. If most have lost their \
+             folders, see docs/operate/recovery.md"
+        } else {
+            "Check with `flexlog metadata status` that most of these processes run and reach one another"
+        }
     }
 
     fn silence(&self) -> Option<Duration> {

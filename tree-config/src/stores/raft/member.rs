@@ -10,14 +10,16 @@ use openraft::raft::{AppendEntriesRequest, TransferLeaderRequest, VoteRequest};
 use openraft::{Config, SnapshotPolicy};
 use parking_lot::Mutex;
 use serde_json::Value as Json;
-use tokio::time::Instant;
+use tokio::sync::watch;
+use tokio::time::{Instant, timeout};
 
+use super::contact::stall_timeout;
 use super::journal::cluster_of;
 use super::leader::{Leader, leadership, since_quorum};
 use super::membership::MIN_VOTERS;
 use super::network::{Call, Peers, Role, VoterStatus};
 use super::storage::Storage;
-use super::wire::{AppendReply, InstallReply, PreVote, PreVoteReply, Rpc, VoteReply};
+use super::wire::{AppendReply, InstallReply, Rpc, VoteReply};
 use super::{Id, Locator, Raft, Snapshot, Vote};
 use crate::key::{Key, Value};
 use crate::record::Voter;
@@ -25,6 +27,8 @@ use crate::stores::served;
 
 /// The largest accepted snapshot, far above what the maximum number of colors needs.
 const MAX_SNAPSHOT_BYTES: usize = 2 << 30;
+/// openraft's lease, in detection times. It fails reads and writes when acknowledgements take longer.
+const LEASE_DETECTS: u64 = 64;
 
 pub(super) struct Member {
     pub(super) group: Id,
@@ -38,9 +42,11 @@ pub(super) struct Member {
     /// While it leads: a warning for each unavailable voter, by name.
     pub(super) absent: Mutex<BTreeMap<String, String>>,
     /// When it last accepted a request of a leader.
-    last_heartbeat: Mutex<Option<Instant>>,
+    pub(super) last_heartbeat: Mutex<Option<Instant>>,
     /// The vote of the leader that it follows, while that does not answer.
-    pub(super) lost_leader: Mutex<Option<Vote>>,
+    pub(super) lost_leader: watch::Sender<Option<Vote>>,
+    /// When its vote or role last changed, or it lost its leader.
+    pub(super) waiting_since: Mutex<Instant>,
     /// Each proposal holds a read lock, and a handover the write lock.
     proposals: Arc<tokio::sync::RwLock<()>>,
 }
@@ -53,10 +59,12 @@ impl Member {
     pub(super) async fn start(storage: Storage, locator: Arc<Locator>) -> Result<Self, String> {
         let detect = u64::try_from(locator.detect().as_millis()).unwrap_or(u64::MAX);
         let config = Config {
-            // A follower stands for election after the maximum timeout plus its own.
-            heartbeat_interval: detect / 3,
-            election_timeout_min: detect / 3 * 2,
-            election_timeout_max: detect,
+            // A follower of an earlier release supports other candidates after `detect` without a heartbeat.
+            heartbeat_interval: detect / 3 * 2,
+            // `succession` starts the elections, and ends the lease of a lost leader.
+            enable_elect: false,
+            election_timeout_min: detect,
+            election_timeout_max: detect.saturating_mul(LEASE_DETECTS),
             enable_pre_vote: Some(true),
             // A restarted leader would campaign without a pre-vote, whose marks refuse an earlier copy.
             enable_leader_restore: Some(false),
@@ -81,7 +89,8 @@ impl Member {
             server: Mutex::default(),
             absent: Mutex::default(),
             last_heartbeat: Mutex::default(),
-            lost_leader: Mutex::default(),
+            lost_leader: watch::Sender::new(None),
+            waiting_since: Mutex::new(Instant::now()),
             proposals: Arc::default(),
         };
         member.locator.learn(member.wanted());
@@ -113,9 +122,9 @@ impl Member {
         loop {
             let vote = self.raft.metrics().wait_until(|it| leadership(it).is_some()).await.map(|it| it.vote);
             let Ok(vote) = vote else { return std::future::pending().await };
-            let lease = self.locator.patience();
+            let locator = Arc::clone(&self.locator);
             let proposals = Arc::clone(&self.proposals);
-            let leader = Leader { raft: self.raft.clone(), vote, storage: self.storage.clone(), lease, proposals };
+            let leader = Leader { raft: self.raft.clone(), vote, storage: self.storage.clone(), locator, proposals };
             leader.confirm().await;
             // Check that the confirmation was for this term, so that no server is created for an earlier one.
             if leadership(&self.raft.metrics().borrow_watched()) == Some(vote) {
@@ -125,6 +134,32 @@ impl Member {
                 return last.get_or_insert_with(server).clone();
             }
         }
+    }
+
+    /// Like [`Member::lead`], but after `wait` an earlier confirmation is enough, since a new one queues behind syncs.
+    /// Each read is still confirmed.
+    pub(super) async fn lead_after(&self, wait: Duration) -> (Leader, Arc<served::Server>) {
+        let mut confirmed = std::pin::pin!(self.lead());
+        if let Ok(serving) = timeout(wait, &mut confirmed).await {
+            return serving;
+        }
+        let last = self.server.lock().clone();
+        match last.filter(|(leader, _)| !leader.is_deposed()) {
+            Some(serving) => serving,
+            None => confirmed.await,
+        }
+    }
+
+    /// The voting members, except this one.
+    pub(super) fn other_voters(&self) -> BTreeMap<Id, Voter> {
+        let members = Arc::clone(&self.raft.metrics().borrow_watched().membership_config);
+        let others = members.voter_ids().filter(|id| *id != self.id);
+        others.filter_map(|id| Some((id, members.membership().get_node(&id)?.clone()))).collect()
+    }
+
+    /// The time for the commits in flight and an election, whose syncs follow one another.
+    pub(super) fn handover_timeout(&self) -> Duration {
+        self.locator.patience() + 8 * self.storage.sync_time()
     }
 
     /// Asks the voter `name` to succeed this leader, and waits until this member follows another.
@@ -138,7 +173,7 @@ impl Member {
         let (id, voter) = voters.find(|(_, voter)| voter.name == name).ok_or("it does not vote")?;
         let last_log_id = self.storage.applied();
         let call = Call::Member(id, Rpc::Campaign { vote, last_log_id, marks: self.storage.marks() });
-        self.peers.get(voter).call::<()>(&call, self.locator.patience()).await?;
+        self.peers.get(voter).call::<()>(&call, self.handover_timeout()).await?;
         let mut metrics = self.raft.metrics();
         let elected = metrics.wait_until(|it| it.vote.committed && it.vote != vote).await;
         elected.map(drop).map_err(|_| "this voter has stopped".to_owned())
@@ -151,6 +186,10 @@ impl Member {
             Rpc::Append { vote, prev_log_id, entries, leader_commit, marks } => {
                 self.storage.merge_marks(marks)?;
                 let last = entries.last().map(|entry| entry.log_id).or(prev_log_id);
+                // Also before the sync, so that this member's slow disk does not count against the leader.
+                if vote.leader_id >= self.raft.metrics().borrow_watched().vote.leader_id {
+                    *self.last_heartbeat.lock() = Some(Instant::now());
+                }
                 let request = AppendEntriesRequest { vote, prev_log_id, entries, leader_commit };
                 let response = self.raft.append_entries(request).await.map_err(|error| stopped(&error))?;
                 let reply = AppendReply::new(response, last);
@@ -161,6 +200,7 @@ impl Member {
             }
             Rpc::Vote { vote, last_log_id, marks, is_handover } => {
                 self.storage.merge_marks(marks)?;
+                self.release_lease().await;
                 // The message does not name the leader that asked for a handover. It led the term before the candidate's.
                 let followed = self.raft.metrics().borrow_watched().vote;
                 let is_asked = is_handover && vote.leader_id.term.checked_sub(1) == Some(followed.leader_id.term);
@@ -193,27 +233,16 @@ impl Member {
         }
     }
 
-    /// `None` if it has stopped, or its journal is an earlier copy.
-    pub(super) async fn on_pre_vote(&self, request: PreVote) -> Option<PreVoteReply> {
-        self.storage.merge_marks(request.marks).ok()?;
-        let response = self.raft.pre_vote(VoteRequest::new(request.vote, request.last_log_id)).await.ok()?;
-        Some(PreVoteReply { reply: response.into(), marks: self.storage.marks() })
-    }
-
-    /// Whether it has recently heard from a leader or, as the leader, from a majority.
+    /// Whether it is in contact with a leader or, as the leader, with a majority.
     pub(super) fn has_live_leader(&self) -> bool {
-        let metrics = self.raft.metrics();
-        let metrics = metrics.borrow_watched();
-        let silence = match leadership(&metrics) {
-            Some(_) => since_quorum(&metrics),
-            None => self.last_heartbeat.lock().map(|received| received.elapsed()),
-        };
-        silence.is_some_and(|silence| silence < self.locator.detect())
+        let metrics = self.raft.metrics().borrow_watched().clone();
+        let silence = if leadership(&metrics).is_some() { since_quorum(&metrics) } else { self.since_heartbeat() };
+        silence.is_some_and(|silence| silence < stall_timeout(&self.locator, &self.storage)) && !self.is_leaderless()
     }
 
-    /// Whether it has accepted a request of a leader within this time.
-    pub(super) fn has_heard_within(&self, time: Duration) -> bool {
-        self.last_heartbeat.lock().is_some_and(|received| received.elapsed() < time)
+    /// The time since it last accepted a request of a leader.
+    pub(super) fn since_heartbeat(&self) -> Option<Duration> {
+        self.last_heartbeat.lock().map(|received| received.elapsed())
     }
 
     /// The error that keeps it from participating, if any.
@@ -222,19 +251,6 @@ impl Member {
         let stopped = stopped.map(|why| format!("this voter of the metadata has stopped: {why}. Restart the process"));
         let unwritable = self.storage.progress().borrow().trouble.clone();
         self.storage.refusal().or(unwritable).or(stopped)
-    }
-
-    /// A warning if there is no leader, and the disk is too slow for an election.
-    fn slow_sync(&self) -> Option<String> {
-        let sync = self.storage.progress().borrow().last_sync;
-        (sync > self.locator.detect() * 2 / 3 && !self.has_live_leader()).then(|| {
-            format!(
-                "this voter has no leader, and its last disk sync took {} ms: raise detect_ms in [failover] to {} or \
-                 more (--detect of a node), or use a faster disk",
-                sync.as_millis(),
-                3 * sync.as_millis()
-            )
-        })
     }
 
     pub(super) fn status(&self) -> VoterStatus {
@@ -256,7 +272,7 @@ impl Member {
             revision,
             voting: voting.map(|voter| voter.name.clone()).collect(),
             wanted: self.wanted(),
-            warnings: self.trouble().into_iter().chain(self.slow_sync()).chain(absent).collect(),
+            warnings: self.trouble().into_iter().chain(absent).collect(),
         }
     }
 

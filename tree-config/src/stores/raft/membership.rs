@@ -7,7 +7,7 @@ use std::time::Duration;
 use futures::future::join_all;
 use openraft::ChangeMembers;
 use openraft::async_runtime::WatchReceiver;
-use tokio::time::{Instant, sleep, sleep_until};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::Id;
 use super::member::Member;
@@ -76,6 +76,7 @@ impl Member {
             let work = async {
                 let mut unavailable = BTreeMap::new();
                 loop {
+                    let mut changes = self.storage.state().wake.subscribe();
                     let ask = |voter: Voter| {
                         // A silent voter must not delay every round.
                         let is_unavailable = unavailable.contains_key(&voter.name);
@@ -93,6 +94,10 @@ impl Member {
                         sleep(CHANGING).await;
                     }
                     sleep_until(again).await;
+                    if unavailable.is_empty() && self.status().voting.len() == wanted.len() && !self.step(&wanted).await
+                    {
+                        let _ = timeout(3 * self.locator.detect(), changes.changed()).await;
+                    }
                 }
             };
             tokio::select! {
@@ -107,7 +112,8 @@ impl Member {
             return (voter, Ok(self.id));
         }
         let call = Call::Join { group: self.group, name: voter.name.clone(), cluster: self.cluster() };
-        let id = self.peers.get(&voter).call(&call, within).await;
+        // The call queues behind appends.
+        let id = self.peers.get(&voter).call(&call, within + 3 * self.storage.sync_time()).await;
         (voter, id)
     }
 

@@ -14,6 +14,8 @@
 //! - A member gets a random id when its journal is created. A process that lost its disk is a new member, and does not
 //!   vote until it has a copy. One with an earlier copy of its journal is refused.
 
+mod connectivity;
+mod contact;
 mod host;
 mod host_handle;
 mod journal;
@@ -23,6 +25,7 @@ mod marks;
 mod member;
 mod membership;
 mod network;
+mod pace;
 mod storage;
 mod succession;
 #[cfg(test)]

@@ -51,6 +51,10 @@ pub(super) enum Call {
     PreVote(PreVote),
     /// Returns a [`LossReply`](super::succession::LossReply).
     IsLeaderLost(LossQuery),
+    /// Returns the name of the process.
+    Name,
+    /// Returns the ids of the voters that the member with this id can dial.
+    Dialable(Id),
     /// A Raft request for the member with this id. A successor at the same address rejects it.
     Member(Id, Rpc),
 }
@@ -119,7 +123,7 @@ pub(super) struct Peer {
 struct Dialed {
     link: Option<Arc<Link>>,
     /// A task of its own, since a handshake may take longer than a caller waits for an answer.
-    dialing: JoinSet<Result<Link, String>>,
+    dialing: JoinSet<Result<Arc<Link>, String>>,
     failed: Option<(Instant, String)>,
 }
 
@@ -145,11 +149,11 @@ impl Peer {
         }
         if dialed.dialing.is_empty() {
             let (locator, voter) = (Arc::clone(&self.locator), self.voter.clone());
-            dialed.dialing.spawn(async move { Ok(Link::open(locator.connect(&voter).await?, locator.silence())) });
+            dialed.dialing.spawn(async move { locator.link(&voter).await });
         }
         let link = dialed.dialing.join_next().await.and_then(Result::ok).ok_or("the process is stopping")?;
         let link = link.inspect_err(|why| dialed.failed = Some((Instant::now(), why.clone())))?;
-        Ok(Arc::clone(dialed.link.insert(Arc::new(link))))
+        Ok(Arc::clone(dialed.link.insert(link)))
     }
 
     pub(super) async fn call<T: DeserializeOwned>(&self, call: &Call, within: Duration) -> Result<T, String> {
@@ -195,7 +199,7 @@ impl Client {
         let _in_flight = self.peers.pre_votes.read().await;
         let VoteRequest { vote, last_log_id, .. } = request;
         let call = Call::PreVote(PreVote { to: self.id, vote, last_log_id, marks: self.peers.storage.marks() });
-        let reply = self.exchange(&call, self.peers.locator.detect()).await?;
+        let reply = self.exchange(&call, PATIENCE).await?;
         if matches!(reply, Reply::Raft(Err(_))) {
             // A release without pre-vote. It is reachable, so the real vote decides.
             return Ok(VoteReply { vote, vote_granted: true, last_log_id: None });

@@ -20,6 +20,7 @@ use tokio::time::Instant;
 
 use super::journal::{Change, Contents, apply, text_of};
 use super::marks::{Mark, Marks};
+use super::pace::MAX_DELAY;
 use super::{Entry, Id, LogId, Membership, Snapshot, SnapshotMeta, SnapshotText, Types, Vote, blocking};
 use crate::key::{Key, Value};
 use crate::metadata::Revision;
@@ -69,8 +70,8 @@ pub(super) struct Progress {
     pub(super) is_due: bool,
     /// The current write error, with advice.
     pub(super) trouble: Option<String>,
-    /// How long the last append to the journal took, including its sync.
-    pub(super) last_sync: Duration,
+    /// How long the last write to the journal took, including its sync.
+    last_sync: Duration,
     /// Whether another member has proved that the journal is an earlier copy. Never reset.
     pub(super) is_stale: bool,
 }
@@ -204,6 +205,11 @@ impl Storage {
         })
     }
 
+    /// The time to allow for one sync of a voter, judging by this one's disk.
+    pub(super) fn sync_time(&self) -> Duration {
+        self.0.progress.borrow().last_sync.min(MAX_DELAY)
+    }
+
     pub(super) fn progress(&self) -> watch::Receiver<Progress> {
         self.0.progress.subscribe()
     }
@@ -223,6 +229,9 @@ impl Storage {
         let (write, file) = (Arc::new(write), self.0.file.display());
         loop {
             let (parts, write) = (Arc::clone(&self.0), Arc::clone(&write));
+            let begun = Instant::now();
+            #[cfg(test)]
+            super::tests::delay_sync(&self.0.file).await;
             let written = blocking(move || {
                 let mut disk = parts.disk.lock();
                 let (folder, journal) = disk.as_mut()?;
@@ -235,7 +244,10 @@ impl Storage {
             let (error, advice, is_final) = match written.await {
                 None => return Err(io::Error::other(GONE)),
                 Some(Ok(())) => {
-                    self.0.progress.send_if_modified(|progress| progress.trouble.take().is_some());
+                    self.0.progress.send_modify(|progress| {
+                        progress.trouble = None;
+                        progress.last_sync = begun.elapsed();
+                    });
                     return Ok(());
                 }
                 Some(Err(Failure::Again(error))) => (error, "Free space on its disk", false),
@@ -259,14 +271,12 @@ impl Storage {
         self.write(move |parts, _, journal| {
             let mut change = change.lock();
             let marks = parts.contents.lock().marks.clone();
-            let begun = Instant::now();
             let line =
                 change.as_ref().map(|change| change.line(journal.size(), marks)).transpose().map_err(Failure::Final)?;
             journal.append(&line.unwrap_or_default()).map_err(|error| match error {
                 AppendError::Undone(error) => Failure::Again(error),
                 AppendError::InDoubt(error) => Failure::Final(error),
             })?;
-            parts.progress.send_modify(|progress| progress.last_sync = begun.elapsed());
             change.take().into_iter().for_each(|change| parts.contents.lock().change(change));
             Ok(())
         })

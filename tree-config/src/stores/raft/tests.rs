@@ -2,6 +2,7 @@
 
 mod formats;
 mod guards;
+mod liveness;
 mod replication;
 mod simulation;
 mod succession;
@@ -16,6 +17,7 @@ use flexlog_protocol::Color;
 use openraft::EntryPayload;
 use tokio::time::Instant;
 
+pub(super) use self::world::delay_sync;
 use self::world::{DETECT, World, must, simulated, voters};
 use super::journal::{Change, Contents, apply};
 use super::*;

@@ -78,7 +78,8 @@ enum NoLink {
 
 impl Remote {
     /// Creates a client of the server that `dial` connects to. It connects on first use. `patience` is the timeout of
-    /// each call, including the time to connect.
+    /// each call, including the time to connect. With [`Dial::silence`], a server that answers pings gets
+    /// four times that.
     #[must_use]
     pub fn new(dial: impl Dial, patience: Duration) -> Self {
         let (dial, permits) = (Box::new(dial), Semaphore::new(MAX_IN_FLIGHT));
@@ -93,6 +94,12 @@ impl Shared {
 
     fn deadline(&self) -> Instant {
         Instant::now() + self.patience
+    }
+
+    /// The deadline for the response to a request. A leader closes its connections when it makes no progress, so one
+    /// that keeps them open and answers pings is only slow.
+    fn response_deadline(&self, deadline: Instant) -> Instant {
+        if self.dial.silence().is_some() { deadline + 3 * self.patience } else { deadline }
     }
 
     /// Builds an error from the cause and the dialer's advice.
@@ -164,7 +171,7 @@ impl Shared {
         loop {
             let link = self.link(deadline).await?;
             let id = link.fresh_id();
-            match link.call(id, question.clone(), deadline).await {
+            match link.call(id, question.clone(), self.response_deadline(deadline)).await {
                 Ok(Reply::NotRead(error)) => return Err(error),
                 Ok(reply) => return Ok((link, id, reply)),
                 Err(Lost::NotSent(why) | Lost::InDoubt(why)) if Instant::now() >= deadline => {
@@ -221,7 +228,10 @@ impl Metadata for Remote {
         let _permit = shared.permit(deadline).await.map_err(ReadError::of_commit)?;
         loop {
             let link = shared.link(deadline).await.map_err(ReadError::of_commit)?;
-            match link.call(link.fresh_id(), Question::Commit(transaction.clone()), deadline).await {
+            match link
+                .call(link.fresh_id(), Question::Commit(transaction.clone()), shared.response_deadline(deadline))
+                .await
+            {
                 Ok(Reply::Committed(revision)) => return Ok(revision),
                 Ok(Reply::NotCommitted(error)) => return Err(error),
                 Ok(reply) => return Err(unknown(shared.unexpected(&link, &reply).to_string())),

@@ -109,7 +109,7 @@ fn a_voter_without_a_leader_reports_its_journal() {
         let status = world.host(2).status();
         assert_eq!((status.role, status.revision), (Role::Follower, revision));
         let error = world.client().commit(set("a", 6)).await.unwrap_err().to_string();
-        assert!(error.contains("detect_ms"), "{error}");
+        assert!(error.contains("most of these processes"), "{error}");
     });
 }
 

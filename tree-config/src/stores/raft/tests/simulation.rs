@@ -1,5 +1,5 @@
-//! Clients increment a counter while voters are killed, partitioned, wiped and rolled back. A seed determines the
-//! faults and network delays. openraft randomizes its own timeouts, so a seed does not repeat a run exactly.
+//! Clients increment a counter while voters are killed, partitioned, slowed, wiped and rolled back. A seed determines
+//! the faults and network delays. Ids and election timeouts are random, so a seed does not repeat a run exactly.
 
 use std::cell::{Cell, RefCell};
 use std::sync::Arc;
@@ -116,10 +116,30 @@ async fn roll_back(world: &Arc<World>, at: usize) {
     world.until_voting(&voters(0..VOTERS)).await;
 }
 
+/// A fault that leaves a majority connected. A commit must succeed while it lasts.
+async fn degrade(world: &Arc<World>, leader: usize, other: usize) {
+    let time = Duration::from_millis(300 + world.below(1000));
+    let kind = world.below(5);
+    match kind {
+        0 => (0..VOTERS).for_each(|from| world.block_dials(from, leader, false)),
+        1 => world.block_dials(other, leader, false),
+        2 => world.slow_syncs(&Vec::from_iter(0..VOTERS), time),
+        3 => world.slow_dials(time),
+        _ => world.starve(time / 2),
+    }
+    let store = world.client_at(other);
+    let commit = must(&store, async |store| store.commit(set("filler", 1)).await);
+    assert!(timeout(Duration::from_secs(25), commit).await.is_ok(), "no commit under fault {kind} of {time:?}");
+    world.heal();
+}
+
 async fn one_fault(world: &Arc<World>) {
     let leader = world.leader().await;
     let other = (leader + 1 + world.below(VOTERS as u64 - 1) as usize) % VOTERS;
-    let (kind, all) = (world.below(8), Vec::from_iter(0..VOTERS));
+    let (kind, all) = (world.below(11), Vec::from_iter(0..VOTERS));
+    if kind > 7 {
+        return degrade(world, leader, other).await;
+    }
     if kind == 7 {
         return roll_back(world, if world.below(2) == 0 { leader } else { other }).await;
     }

@@ -35,7 +35,7 @@ fn one_follower_that_has_lost_the_leader_does_not_replace_it() {
     simulated(async {
         let world = World::start(3, 0).await;
         let leader = world.leader().await;
-        world.sever(leader, (leader + 1) % 3);
+        world.cut((leader + 1) % 3, true);
         for _ in 0..100 {
             sleep(DETECT / 10).await;
             assert_eq!(world.host(leader).status().role, Role::Leader);

@@ -1,7 +1,8 @@
 //! Hosts in one process, with real journals, a network with delays and partitions, and tokio's simulated clock.
 
+use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -14,9 +15,10 @@ use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 use tempfile::TempDir;
 use tokio::sync::{mpsc, watch};
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 use uuid::Uuid;
 
+use super::super::journal::Contents;
 use super::super::{Connect, FoundError, Host, Locator, Role};
 use crate::operations::{self, Layout};
 use crate::record::Voter;
@@ -26,6 +28,18 @@ use crate::{Embedded, Metadata, Topology};
 pub(super) const DETECT: Duration = Duration::from_millis(300);
 /// The network location of clients.
 const OUTSIDE: usize = usize::MAX;
+
+thread_local! {
+    /// The time that a sync takes, by journal.
+    static SYNC_TIMES: RefCell<BTreeMap<PathBuf, Duration>> = RefCell::default();
+}
+
+/// The simulated disk: each write to a journal waits for this.
+pub(in super::super) async fn delay_sync(journal: &Path) {
+    if let Some(time) = SYNC_TIMES.with_borrow(|times| times.get(journal).copied()) {
+        sleep(time).await;
+    }
+}
 
 /// The first of them is the root.
 pub(super) fn voters(processes: impl IntoIterator<Item = usize>) -> Vec<Voter> {
@@ -44,6 +58,11 @@ pub(super) struct World {
     cuts: watch::Sender<BTreeSet<(usize, usize)>>,
     /// If set, the messages of this process take this long, and all others no time.
     slow: Mutex<Option<(usize, Duration)>>,
+    /// Firewall rules by (dialer, listener), and whether each spares existing connections.
+    firewall: watch::Sender<BTreeMap<(usize, usize), bool>>,
+    dial_time: Mutex<Duration>,
+    /// Each message waits up to this long for a processor.
+    starvation: Mutex<Duration>,
     rng: Mutex<SmallRng>,
 }
 
@@ -53,8 +72,18 @@ impl World {
         // Each change is synced, and no machine fails here.
         let folder = tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir()).unwrap();
         let rng = Mutex::new(SmallRng::seed_from_u64(seed));
-        let (hosts, cuts) = Default::default();
-        let world = Arc::new(Self { folder, file: voters(0..count), hosts, cuts, slow: Mutex::default(), rng });
+        let (hosts, cuts, firewall, dial_time, starvation) = Default::default();
+        let world = Arc::new(Self {
+            folder,
+            file: voters(0..count),
+            hosts,
+            cuts,
+            slow: Mutex::default(),
+            firewall,
+            dial_time,
+            starvation,
+            rng,
+        });
         let store = Embedded::open(world.folder(0)).unwrap();
         operations::create_cluster(&store, ClusterId(Uuid::new_v4()), &layout()).await.unwrap();
         operations::set_voters(&store, |_| world.file.clone()).await.unwrap();
@@ -136,15 +165,50 @@ impl World {
         *self.slow.lock() = Some((at, delay));
     }
 
+    /// Drops the packets of the connections that `from` dials to `to`. Those that `to` dials still work.
+    pub(super) fn block_dials(&self, from: usize, to: usize, spares_connections: bool) {
+        self.firewall.send_modify(|rules| _ = rules.insert((from, to), spares_connections));
+    }
+
+    pub(super) fn slow_syncs(&self, at: &[usize], time: Duration) {
+        SYNC_TIMES.with_borrow_mut(|times| times.extend(at.iter().map(|at| (self.folder(*at).join("journal"), time))));
+    }
+
+    pub(super) fn slow_dials(&self, time: Duration) {
+        *self.dial_time.lock() = time;
+    }
+
+    pub(super) fn starve(&self, time: Duration) {
+        *self.starvation.lock() = time;
+        self.slow_dials(time);
+    }
+
+    /// Lets simulated time pass.
+    pub(super) async fn pass(&self, time: Duration) {
+        sleep(time).await;
+    }
+
+    /// The term of the vote in a journal.
+    pub(super) fn term(&self, at: usize) -> u64 {
+        Contents::scan("journal".as_ref(), &self.journal(at)).unwrap().0.vote.unwrap().leader_id.term
+    }
+
     /// Restarts a process at another address.
     pub(super) async fn relocate(self: &Arc<Self>, at: usize, to: usize) {
         self.kill(at).await;
+        self.run_at(at, to).await;
+    }
+
+    pub(super) async fn run_at(self: &Arc<Self>, at: usize, to: usize) {
         let host = Host::open(self.folder(at), format!("p{at}"), self.locator(to)).await.unwrap();
         self.hosts.lock().insert(to, host);
     }
 
     pub(super) fn heal(&self) {
         self.cuts.send_modify(BTreeSet::clear);
+        self.firewall.send_modify(BTreeMap::clear);
+        self.starve(Duration::ZERO);
+        SYNC_TIMES.with_borrow_mut(BTreeMap::clear);
     }
 
     pub(super) fn host(&self, at: usize) -> Arc<Host> {
@@ -178,16 +242,27 @@ impl World {
         self.until("voting", || voters.iter().all(votes).then_some(())).await;
     }
 
-    /// One direction of a connection.
-    fn pipe<M: Send + 'static>(self: &Arc<Self>, from: usize, to: usize) -> (Box<Out<M>>, Box<In<M>>) {
-        let ((sender, mut sent), (deliver, receiver)) = (mpsc::unbounded_channel(), mpsc::unbounded_channel());
+    /// One direction of the connection with this (dialer, listener).
+    fn pipe<M: Send + 'static>(
+        self: &Arc<Self>,
+        from: usize,
+        to: usize,
+        dial: (usize, usize),
+    ) -> (Box<Out<M>>, Box<In<M>>) {
+        let ((sender, mut sent), (deliver, receiver)) =
+            (mpsc::unbounded_channel::<(Instant, M)>(), mpsc::unbounded_channel());
         let world = Arc::clone(self);
         tokio::spawn(async move {
-            while let Some(message) = sent.recv().await {
+            while let Some((sent_at, message)) = sent.recv().await {
+                let starvation = *world.starvation.lock();
+                if !starvation.is_zero() {
+                    sleep_until(sent_at + starvation * world.below(100) as u32 / 100).await;
+                }
                 let delay = if world.below(500) == 0 { world.below(400) } else { world.below(3) };
                 let fixed = world.slow.lock().map(|(at, delay)| if at == from { delay } else { Duration::ZERO });
                 sleep(fixed.unwrap_or(Duration::from_millis(delay))).await;
                 drop(world.cuts.subscribe().wait_for(|cuts| !cuts.contains(&(from, to))).await);
+                drop(world.firewall.subscribe().wait_for(|rules| rules.get(&dial) != Some(&false)).await);
                 if deliver.send(message).is_err() {
                     return;
                 }
@@ -203,14 +278,14 @@ fn layout() -> Layout {
     Topology::parse("cluster.toml".as_ref(), file).unwrap().layout()
 }
 
-struct Out<M>(mpsc::UnboundedSender<M>);
+struct Out<M>(mpsc::UnboundedSender<(Instant, M)>);
 struct In<M>(mpsc::UnboundedReceiver<M>);
 
 #[async_trait]
 impl<M: Send> Sender<M> for Out<M> {
     async fn send(&mut self, batch: &mut Vec<M>) -> Result<(), NetError> {
         let closed = |_| NetError::Closed { peer: "the other side".to_owned() };
-        batch.drain(..).try_for_each(|message| self.0.send(message).map_err(closed))
+        batch.drain(..).try_for_each(|message| self.0.send((Instant::now(), message)).map_err(closed))
     }
 
     async fn finish(&mut self) -> Result<(), NetError> {
@@ -236,13 +311,27 @@ struct Dialer {
 impl Connect for Dialer {
     async fn connect(&self, address: &str) -> Result<AskingConnection, ConnectError> {
         let (to, peer) = (address.parse().unwrap(), address.to_owned());
+        let dial = (self.from, to);
+        let handshake = async {
+            let time = *self.world.dial_time.lock();
+            if !time.is_zero() {
+                sleep(time).await;
+            }
+            drop(self.world.firewall.subscribe().wait_for(|rules| !rules.contains_key(&dial)).await);
+            let back = (to, self.from);
+            drop(self.world.cuts.subscribe().wait_for(|cuts| !cuts.contains(&dial) && !cuts.contains(&back)).await);
+        };
+        if timeout(PATIENCE, handshake).await.is_err() {
+            return Err(ConnectError::TimedOut { address: peer, after: PATIENCE });
+        }
         let Some(host) = self.world.hosts.lock().get(&to).cloned() else {
             return Err(ConnectError::Unreachable {
                 address: peer,
                 source: std::io::ErrorKind::ConnectionRefused.into(),
             });
         };
-        let ((asks, asked), (answers, answered)) = (self.world.pipe(self.from, to), self.world.pipe(to, self.from));
+        let ((asks, asked), (answers, answered)) =
+            (self.world.pipe(self.from, to, dial), self.world.pipe(to, self.from, dial));
         let hello = Hello::node(ClusterId::default());
         let served = Connection { sender: answers, receiver: asked, hello: hello.clone(), peer: peer.clone() };
         tokio::spawn(async move { host.serve(served).await });
