@@ -200,7 +200,7 @@ impl LocalNode {
         };
         let transport = options.transport.clone().with_local_route(address, bound);
         let connector = Connector { transport, key, known: Arc::new(OnceLock::new()) };
-        let locator = Arc::new(Locator::new(connector.clone(), Vec::new(), options.detect));
+        let locator = Arc::new(Locator::new(connector.clone(), Vec::new(), options.detect).of_nodes());
         let (voter, cluster) = LocalVoter::open(&folder, Arc::clone(&locator)).await?;
         let node = Rc::new(Self {
             name: identity.name,

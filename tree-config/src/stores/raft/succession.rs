@@ -96,7 +96,7 @@ impl Member {
                 return;
             }
             if self.lost_leader.send_replace(None).is_some()
-                && metrics.borrow_watched().vote != vote
+                && metrics.borrow_watched().current_leader != Some(vote.leader_id.node_id)
                 && let Stage::Following(leader) = stage
             {
                 self.locator.abandon(leader);
