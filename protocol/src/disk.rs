@@ -1,6 +1,9 @@
 //! Helpers for durable files and folders.
 #![allow(unsafe_code)]
 
+#[doc(hidden)]
+pub mod space;
+
 use std::fs::{self, File};
 use std::io::{self, Read};
 use std::os::fd::AsRawFd;

@@ -44,6 +44,12 @@ pub trait Device: Send + Sync {
     /// Errors of the medium, including `StorageFull` and `QuotaExceeded`. The device is then unchanged.
     fn grow(&mut self, len: u64) -> io::Result<()>;
 
+    /// Whether growing to `len` leaves the reserve of its file system free.
+    #[doc(hidden)]
+    fn leaves_reserve(&self, _len: u64) -> bool {
+        true
+    }
+
     /// Copies `parts`, one after the other, to `at`. `at` and the end must be within [`Device::len`].
     ///
     /// Written bytes are readable immediately, and durable once a later fence completes.

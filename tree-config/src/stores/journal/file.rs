@@ -14,13 +14,18 @@
 //! corruption. At or above that offset, an invalid line is a torn write if it lacks its newline or has a zeroed cell
 //! ([`CELL_BYTES`]). That line and all later ones were never acknowledged, and are dropped. A completely written line
 //! that has since changed is corruption at any offset.
+//!
+//! The journal and its [spare](super::folder) have space allocated beyond their ends, so that commits and compactions
+//! continue on a full disk. Truncating would give that space away, so there the file may end in zeros instead, which
+//! read as a torn write.
 
 use std::fs::File;
 use std::io::{self, Write};
 use std::os::unix::fs::FileExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use flexlog_protocol::checksum::crc32c;
+use flexlog_protocol::disk::space::{self, Space};
 use serde::{Deserialize, Serialize};
 
 use super::error::OpenError;
@@ -35,6 +40,10 @@ const _: () = assert!(FORMATS.oldest == FORMATS.newest, "a journal of an older f
 /// The smallest aligned unit that a device writes: a cache line of persistent memory. Sectors and pages are multiples
 /// of it.
 const CELL_BYTES: usize = 64;
+/// The space that is allocated beyond a journal's end. It is renewed when half of it is used.
+const HEADROOM_BYTES: u64 = 1 << 20;
+/// A journal shorter than this is not compacted.
+const MIN_COMPACTION_BYTES: u64 = 64 << 10;
 
 #[derive(Serialize, Deserialize)]
 struct Header {
@@ -207,12 +216,32 @@ fn apply(state: &mut State, line: Line<Key, Value>) -> Result<(), String> {
     Ok(())
 }
 
+/// Opens a journal for writing, and keeps the space that it has.
+pub(super) fn open_or_create(path: &Path) -> io::Result<File> {
+    File::options().read(true).write(true).create(true).truncate(false).open(path)
+}
+
+/// Durably ends a journal after `size` bytes.
+pub(super) fn end_at(file: &File, size: u64) -> io::Result<()> {
+    let len = file.metadata()?.len();
+    if len > size {
+        let is_short_of_space = Space::of(file).is_some_and(|space| space.for_files() < HEADROOM_BYTES);
+        if !is_short_of_space || space::write_zeros(file, size, len).is_err() {
+            file.set_len(size)?;
+        }
+    }
+    file.sync_all()
+}
+
 /// The current journal, open for appending.
 #[derive(Debug)]
 pub(in crate::stores) struct Journal {
     file: File,
-    /// The file length in bytes. Between appends, the whole file is durable.
+    /// The length of its lines in bytes. Between appends, the whole file is durable.
     size: u64,
+    spare: PathBuf,
+    /// The bytes that both it and the spare are known to have allocated.
+    allocated: u64,
     /// The next fault to inject in tests.
     #[cfg(test)]
     pub(in crate::stores) fault: Option<Fault>,
@@ -238,10 +267,12 @@ pub(in crate::stores) enum AppendError {
 }
 
 impl Journal {
-    pub(in crate::stores) fn new(file: File, size: u64) -> Self {
+    pub(in crate::stores) fn new(file: File, size: u64, spare: PathBuf) -> Self {
         Self {
             file,
             size,
+            spare,
+            allocated: 0,
             #[cfg(test)]
             fault: None,
         }
@@ -251,17 +282,40 @@ impl Journal {
         self.size
     }
 
+    fn lacks_headroom(&self) -> bool {
+        self.allocated < self.size + HEADROOM_BYTES / 2
+    }
+
+    /// Renews the headroom if the disk has the space. Otherwise the next append tries again.
+    pub(super) fn allocate_headroom(&mut self) {
+        let wanted = self.size + HEADROOM_BYTES;
+        if self.lacks_headroom()
+            && space::allocate(&self.file, wanted).is_ok()
+            && open_or_create(&self.spare).and_then(|spare| space::allocate(&spare, wanted)).is_ok()
+        {
+            self.allocated = wanted;
+        }
+    }
+
+    /// Whether it should be replaced by a snapshot of `live_bytes`: at twice that size, or sooner if it cannot grow.
+    pub(in crate::stores) fn is_compaction_due(&self, live_bytes: u64) -> bool {
+        self.size > (2 * live_bytes).max(MIN_COMPACTION_BYTES)
+            || (self.lacks_headroom() && self.size > live_bytes + MIN_COMPACTION_BYTES)
+    }
+
     /// Appends whole lines and makes them durable.
     pub(in crate::stores) fn append(&mut self, lines: &[u8]) -> Result<(), AppendError> {
         if let Err(error) = self.write(lines) {
-            // The disk may be full. Truncate the partial write, so that it cannot reappear after a crash.
-            return match self.file.set_len(self.size).and_then(|()| self.file.sync_all()) {
+            // The disk may be full. Remove the partial write, so that it cannot reappear after a crash.
+            self.allocated = 0;
+            return match end_at(&self.file, self.size) {
                 Ok(()) => Err(AppendError::Undone(error)),
                 Err(_) => Err(AppendError::InDoubt(error)),
             };
         }
         self.sync().map_err(AppendError::InDoubt)?;
         self.size += lines.len() as u64;
+        self.allocate_headroom();
         Ok(())
     }
 

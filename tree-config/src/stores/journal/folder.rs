@@ -3,14 +3,14 @@
 //! | file | contents |
 //! |---|---|
 //! | `journal` | the records, see [`super::file`] |
-//! | `journal.new` | a replacement journal being written; discarded after a crash |
+//! | `journal.spare` | never read; a replacement journal is written here, and then the two files exchange their names |
 //! | `lock` | empty; locked by the process that uses the folder |
 
 use std::fs::{self, File, OpenOptions, TryLockError};
 use std::io;
 use std::path::{Path, PathBuf};
 
-use flexlog_protocol::disk;
+use flexlog_protocol::disk::{self, space};
 
 use super::error::OpenError;
 use super::file::{self, Journal};
@@ -26,6 +26,8 @@ impl<F: FnOnce(&mut dyn io::Write) -> io::Result<u64>> WriteJournal for F {}
 pub(in crate::stores) struct Folder {
     path: PathBuf,
     lock: File,
+    /// Stays open, since a sync that fails for lack of a descriptor would be final.
+    opened: File,
 }
 
 impl Drop for Folder {
@@ -47,8 +49,9 @@ impl Folder {
             .write(true)
             .open(&file)
             .map_err(|e| OpenError::writing("open", path, &file, e))?;
+        let opened = File::open(path.join(".")).map_err(|e| OpenError::io("open", path, e))?;
         match lock.try_lock() {
-            Ok(()) => Ok(Self { path: path.to_owned(), lock }),
+            Ok(()) => Ok(Self { path: path.to_owned(), lock, opened }),
             Err(TryLockError::WouldBlock) => Err(OpenError::Locked { folder: path.to_owned() }),
             Err(TryLockError::Error(e)) => Err(OpenError::io("lock", &file, e)),
         }
@@ -58,8 +61,8 @@ impl Folder {
         self.path.join("journal")
     }
 
-    fn next_journal(&self) -> PathBuf {
-        self.path.join("journal.new")
+    fn spare(&self) -> PathBuf {
+        self.path.join("journal.spare")
     }
 
     fn has_journal(&self) -> bool {
@@ -80,11 +83,11 @@ impl Folder {
         if self.has_journal() {
             return Err(OpenError::Exists { folder: self.path.clone() });
         }
-        let begun = self.write_next(write).and_then(|journal| self.install().map(|()| journal));
+        let begun = self.write_next(write).and_then(|journal| self.install(journal));
         begun.map_err(|e| OpenError::writing("create a journal in", &self.path, &self.path, e))
     }
 
-    /// Reads the journal with `scan`, which also returns the length of the valid prefix, and truncates any torn tail.
+    /// Reads the journal with `scan`, which also returns the length of the valid prefix, and removes any torn tail.
     pub(in crate::stores) fn read_journal<T>(
         &self,
         scan: impl FnOnce(&Path, &[u8]) -> Result<(T, u64), OpenError>,
@@ -95,36 +98,36 @@ impl Folder {
         let (state, good) = scan(&path, &bytes)?;
         let file =
             OpenOptions::new().write(true).open(&path).map_err(|e| OpenError::writing("open", &self.path, &path, e))?;
-        if good < bytes.len() as u64 {
-            file.set_len(good).map_err(|e| OpenError::io("shorten", &path, e))?;
-        }
         // Readers will see this state, so both the file and its directory entry must be durable.
-        let synced = file.sync_all().and_then(|()| disk::sync_folder(&self.path));
+        let synced = file::end_at(&file, good).and_then(|()| self.opened.sync_all());
         synced.map_err(|e| OpenError::io("make durable", &path, e))?;
-        match fs::remove_file(self.next_journal()) {
-            Err(e) if e.kind() != io::ErrorKind::NotFound => Err(OpenError::io("remove", &self.next_journal(), e)),
-            _ => Ok((Journal::new(file, good), state)),
-        }
+        // A crash of an older program may have left this replacement. It is never read.
+        let _ = fs::remove_file(self.path.join("journal.new"));
+        let mut journal = Journal::new(file, good, self.spare());
+        journal.allocate_headroom();
+        Ok((journal, state))
     }
 
     /// Writes and syncs a replacement journal. The current journal stays valid, even after an error.
     pub(in crate::stores) fn write_next(&self, write: impl WriteJournal) -> io::Result<Journal> {
-        let path = self.next_journal();
-        let written = File::create(&path).and_then(|file| {
-            let mut file = io::BufWriter::with_capacity(1 << 16, file);
-            let size = write(&mut file)?;
-            let file = file.into_inner()?;
-            file.sync_all()?;
-            Ok(Journal::new(file, size))
-        });
-        // Remove the partial file to free space. It is harmless if that fails.
-        written.inspect_err(|_| drop(fs::remove_file(&path)))
+        let spare = file::open_or_create(&self.spare())?;
+        if spare.metadata()?.len() > 0 {
+            // The sync of an earlier attempt may have failed.
+            disk::drop_caches(&spare)?;
+        }
+        let mut writer = io::BufWriter::with_capacity(1 << 16, spare);
+        let size = write(&mut writer)?;
+        let spare = writer.into_inner()?;
+        file::end_at(&spare, size)?;
+        Ok(Journal::new(spare, size, self.spare()))
     }
 
     /// Installs the journal from [`Folder::write_next`]. After an error, either journal may be the one that survives a
     /// crash.
-    pub(in crate::stores) fn install(&self) -> io::Result<()> {
-        fs::rename(self.next_journal(), self.journal())?;
-        disk::sync_folder(&self.path)
+    pub(in crate::stores) fn install(&self, mut journal: Journal) -> io::Result<Journal> {
+        space::exchange(&self.spare(), &self.journal())?;
+        self.opened.sync_all()?;
+        journal.allocate_headroom();
+        Ok(journal)
     }
 }

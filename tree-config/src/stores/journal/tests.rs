@@ -310,7 +310,6 @@ fn a_journal_is_compacted_when_most_of_it_is_obsolete() {
     let expected = contents(&store);
     assert_eq!(expected.len(), 7);
     drop(store);
-    assert!(!folder.path().join("journal.new").exists());
     let store = Embedded::open(folder.path()).unwrap();
     assert_eq!((contents(&store), store.shared.read().state.revision()), (expected, Revision(4000)));
 }
@@ -336,19 +335,18 @@ fn commit(worker: &mut Worker, batch: Vec<Transaction>) -> Vec<Result<Revision, 
 }
 
 #[test]
-fn an_uninstalled_replacement_journal_is_discarded() {
+fn an_uninstalled_replacement_journal_is_ignored() {
     let folder = tempfile::tempdir().unwrap();
     let (mut worker, shared) = by_hand(folder.path());
     commit(&mut worker, vec![set("a", 1)]).remove(0).unwrap();
     worker.folder.write_next(|file| file::write_snapshot(&shared.read().state, file)).unwrap();
     // The crash comes here, or after any byte of the new journal.
-    let next = fs::read(folder.path().join("journal.new")).unwrap();
+    let next = fs::read(folder.path().join("journal.spare")).unwrap();
     drop(worker);
     for end in 0..=next.len() {
-        fs::write(folder.path().join("journal.new"), &next[..end]).unwrap();
+        fs::write(folder.path().join("journal.spare"), &next[..end]).unwrap();
         let store = Embedded::open(folder.path()).unwrap();
         assert_eq!(contents(&store), BTreeMap::from([("a".to_owned(), (1, 1))]));
-        assert!(!folder.path().join("journal.new").exists());
     }
     // Once installed, the new journal is sufficient by itself, and any truncation is damage.
     for end in 0..next.len() {

@@ -15,8 +15,6 @@ use crate::transaction::Transaction;
 
 /// The maximum number of transactions per sync.
 const MAX_BATCH: usize = 256;
-/// A journal shorter than this is not compacted.
-const MIN_COMPACTION_BYTES: u64 = 64 << 10;
 
 type Answer = Result<Revision, CommitError>;
 type Refused = (oneshot::Sender<Answer>, CommitError);
@@ -31,7 +29,7 @@ pub(super) struct Worker {
     pub(super) folder: Folder,
     pub(super) journal: Journal,
     pub(super) shared: Arc<Shared>,
-    /// The journal length, in bytes, above which compaction is considered.
+    /// After a failed compaction, the journal length in bytes above which it is tried again.
     compact_above: u64,
 }
 
@@ -40,9 +38,8 @@ impl Worker {
     pub(super) fn open(path: &Path) -> Result<Self, OpenError> {
         let folder = Folder::lock(path)?;
         let (journal, state) = folder.open_journal()?;
-        let compact_above = compaction_bound(state.live_bytes());
         let shared = Arc::new(Shared::new(path, state));
-        Ok(Self { folder, journal, shared, compact_above })
+        Ok(Self { folder, journal, shared, compact_above: 0 })
     }
 
     pub(super) fn run(mut self, mut waiting: mpsc::Receiver<Job>) {
@@ -122,22 +119,22 @@ impl Worker {
         }
     }
 
-    /// Replaces the journal with a snapshot if it is more than twice the size of the live data.
+    /// Replaces the journal with a snapshot if that is due.
     fn compact(&mut self) {
         if self.journal.size() <= self.compact_above {
             return;
         }
         let inner = self.shared.read();
-        self.compact_above = compaction_bound(inner.state.live_bytes());
-        if inner.stopped.is_some() || self.journal.size() <= self.compact_above {
+        self.compact_above = 0;
+        if inner.stopped.is_some() || !self.journal.is_compaction_due(inner.state.live_bytes()) {
             return;
         }
         // Holding the read lock blocks no reader, because this thread is the only writer.
         let next = self.folder.write_next(|file| write_snapshot(&inner.state, file));
         drop(inner);
         match next {
-            Ok(journal) => match self.folder.install() {
-                Ok(()) => self.journal = journal,
+            Ok(journal) => match self.folder.install(journal) {
+                Ok(journal) => self.journal = journal,
                 // A crash could bring back the old journal, losing any commits appended to the new one.
                 Err(error) => self.shared.stop(&format!(
                     "its new journal could not be installed: {error}. Check the disk, then restart the process"
@@ -160,8 +157,4 @@ fn fail(jobs: Vec<Job>, error: &CommitError) {
     for job in jobs {
         let _ = job.answer.send(Err(error.clone()));
     }
-}
-
-pub(in crate::stores) fn compaction_bound(live_bytes: u64) -> u64 {
-    (2 * live_bytes).max(MIN_COMPACTION_BYTES)
 }

@@ -26,7 +26,6 @@ use crate::key::{Key, Value};
 use crate::metadata::Revision;
 use crate::stores::journal::file::{self, AppendError, Journal};
 use crate::stores::journal::folder::Folder;
-use crate::stores::journal::worker::compaction_bound;
 use crate::stores::journal::{GONE, Inner, OpenError, Shared};
 
 /// Log filters name this target, so it does not follow the module path.
@@ -106,7 +105,7 @@ impl Storage {
         let failed = |e| OpenError::writing("replace the journal in", path, path, e);
         let contents = Contents::founding(voter, &state).map_err(failed)?;
         let journal = folder.write_next(|file| contents.write(file)).map_err(failed)?;
-        folder.install().map_err(failed)?;
+        let journal = folder.install(journal).map_err(failed)?;
         Self::new(path, folder, journal, contents)
     }
 
@@ -236,8 +235,8 @@ impl Storage {
                 let mut disk = parts.disk.lock();
                 let (folder, journal) = disk.as_mut()?;
                 let written = write(&parts, folder, journal);
-                let bound = compaction_bound(parts.contents.lock().snapshot.len() as u64);
-                parts.progress.send_modify(|progress| progress.is_due = journal.size() > bound);
+                let is_due = journal.is_compaction_due(parts.contents.lock().snapshot.len() as u64);
+                parts.progress.send_modify(|progress| progress.is_due = is_due);
                 disk.take_if(|_| matches!(written, Err(Failure::Final(_))));
                 Some(written)
             });
@@ -290,8 +289,7 @@ impl Storage {
             if current.meta.last_log_id < meta.last_log_id {
                 let next = Contents { meta: meta.clone(), snapshot: Arc::clone(&snapshot), ..current };
                 let written = folder.write_next(|file| next.write(file)).map_err(Failure::Again)?;
-                folder.install().map_err(Failure::Final)?;
-                *journal = written;
+                *journal = folder.install(written).map_err(Failure::Final)?;
                 let mut contents = parts.contents.lock();
                 (contents.meta, contents.snapshot) = (next.meta, next.snapshot);
             }
