@@ -6,6 +6,8 @@
 use std::io;
 
 use flexlog_protocol::Record;
+pub(crate) use flexlog_protocol::disk::space::is_full;
+use flexlog_protocol::limits::MIN_AREA_SEGMENTS;
 use flexlog_protocol::media::{Device, FenceId, StoreError};
 
 use crate::codec::{self, CONTINUE, Continue};
@@ -289,7 +291,7 @@ impl<D: Device> Log<D> {
     /// Grows the area by one segment, regardless of its limit. Returns whether the medium had the space.
     pub(crate) fn add_segment(&mut self) -> Result<bool, StoreError> {
         let segments = self.segments.len() + 1;
-        match self.device.grow(HEAD_BYTES + segments as u64 * self.segment_bytes()) {
+        match self.grow_device(HEAD_BYTES + segments as u64 * self.segment_bytes()) {
             Ok(()) => {
                 self.medium_full = false;
                 self.segments.grow(segments);
@@ -298,6 +300,15 @@ impl<D: Device> Log<D> {
             Err(error) => return Err(self.fail(&error)),
         }
         Ok(!self.medium_full)
+    }
+
+    /// Only the segments that no store can work without may come from the reserve of the file system.
+    fn grow_device(&mut self, len: u64) -> io::Result<()> {
+        let is_essential = (self.segments.len() as u64) < MIN_AREA_SEGMENTS || self.segments.free() == 0;
+        if !is_essential && !self.device.leaves_reserve(len) {
+            return Err(io::ErrorKind::StorageFull.into());
+        }
+        self.device.grow(len)
     }
 
     /// Whether the medium refused the last attempt to grow.
@@ -330,7 +341,7 @@ impl<D: Device> Log<D> {
         let segments = self.segments.len() + 1;
         let target_len = HEAD_BYTES + segments as u64 * self.segment_bytes();
         let len = (self.device.len() + bytes).min(target_len);
-        match self.device.grow(len) {
+        match self.grow_device(len) {
             Ok(()) if len == target_len => self.segments.grow(segments),
             Ok(()) => {}
             // The error is reported to the write that needs the segment.
@@ -549,10 +560,4 @@ impl<D: Device> Log<D> {
         self.device.wait(fence).map_err(|error| self.fail(&error))?;
         self.fenced().map(|_| ())
     }
-}
-
-/// Whether an error means that the medium is out of space, rather than broken.
-pub(crate) fn is_full(error: &io::Error) -> bool {
-    use io::ErrorKind::{FileTooLarge, QuotaExceeded, StorageFull};
-    matches!(error.kind(), StorageFull | QuotaExceeded | FileTooLarge)
 }

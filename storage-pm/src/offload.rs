@@ -25,7 +25,7 @@ use self::sources::SourceSegments;
 use crate::index::Loc;
 use crate::layout::LogAddress;
 use crate::segments::Spans;
-use crate::ssd::{Changes, NextStep, Removal, Scrubber, SsdError, Tier};
+use crate::ssd::{Changes, NextStep, Refusal, Removal, Scrubber, SsdError, Tier, lacks_descriptor};
 
 /// The delay before trimmed space is reclaimed, and before an abandoned move is retried: 1 s, in microseconds.
 pub(crate) const PAUSE_MICROS: u64 = 1_000_000;
@@ -36,6 +36,11 @@ const CACHED_OVERHEAD: u64 = 96;
 
 /// The maximum number of segments that move into one SSD file.
 pub(crate) const MAX_SEGMENTS_PER_MOVE: usize = 4;
+
+/// A move is *small* if its file is this many times smaller than a segment. It may use the disk's reserve.
+pub(crate) const SMALL_MOVE_RATIO: u64 = 16;
+/// An estimate of the bytes that a file adds to each record.
+const FILE_OVERHEAD: u64 = 16;
 
 /// Records that were read from SSD files, by color and number; bounded in bytes.
 pub(crate) struct Cache(QuickCache<(Color, SeqNum), Record, ByteWeighter>);
@@ -111,6 +116,8 @@ pub(crate) enum Outcome {
     Maintained { bytes: u64, next: NextStep },
     /// The SSD is out of space.
     Full(String),
+    /// The process has too many open files.
+    NoDescriptor(String),
     /// The job was abandoned without changing anything, for example because its file could not be read back.
     Abandoned(String),
     /// The SSD failed, and it is unknown what is durable on it.
@@ -137,8 +144,17 @@ pub(crate) struct Offload {
     has_just_moved: bool,
     /// After a failed move, the earliest time of the next one.
     pause_until: Option<Time>,
-    /// The reason why the last move failed. Cleared when a move succeeds or space is reclaimed.
-    move_error: Option<String>,
+    /// Cleared when a move succeeds, none is needed, or space is reclaimed.
+    failure: Option<MoveFailure>,
+}
+
+/// Why the last move failed.
+#[derive(Debug)]
+struct MoveFailure {
+    why: String,
+    lacks_descriptor: bool,
+    /// The number of consecutive failures.
+    count: usize,
 }
 
 impl Drop for Offload {
@@ -162,13 +178,27 @@ impl Offload {
             maintain_at: Time::default(),
             has_just_moved: false,
             pause_until: None,
-            move_error: None,
+            failure: None,
         }
     }
 
     /// The reason why the last move failed, if it still applies.
     pub(crate) fn move_error(&self) -> Option<&str> {
-        self.move_error.as_deref()
+        self.failure.as_ref().map(|failure| failure.why.as_str())
+    }
+
+    /// The number of moves that have failed in a row.
+    pub(crate) fn failed_moves(&self) -> usize {
+        self.failure.as_ref().map_or(0, |failure| failure.count)
+    }
+
+    /// Whether the last move lacked a file descriptor, and not space.
+    pub(crate) fn lacks_descriptor(&self) -> bool {
+        self.failure.as_ref().is_some_and(|failure| failure.lacks_descriptor)
+    }
+
+    pub(crate) fn clear_failure(&mut self) {
+        self.failure = None;
     }
 
     pub(crate) fn enable_compression(&mut self) {
@@ -251,18 +281,19 @@ impl Offload {
         };
         let (batch, _) = self.running.take()?;
         match &outcome {
-            Outcome::Full(why) | Outcome::Abandoned(why) => {
+            Outcome::Full(why) | Outcome::NoDescriptor(why) | Outcome::Abandoned(why) => {
                 self.pause_until = Some(now.after(PAUSE_MICROS));
-                self.move_error = Some(why.clone());
+                let lacks_descriptor = matches!(outcome, Outcome::NoDescriptor(_));
+                self.failure = Some(MoveFailure { why: why.clone(), lacks_descriptor, count: self.failed_moves() + 1 });
             }
             Outcome::Moved { .. } => {
-                self.move_error = None;
+                self.failure = None;
                 self.request_maintenance();
             }
             Outcome::Maintained { bytes, next } => {
                 if *bytes > 0 {
                     self.pause_until = None;
-                    self.move_error = None;
+                    self.failure = None;
                 }
                 self.needs_maintenance |= *next != NextStep::Never;
                 if *next == NextStep::Soon {
@@ -305,19 +336,27 @@ impl Offload {
         let records = Arc::clone(&batch.records);
         self.start(batch, move || {
             let mut segments = SourceSegments::read(&*area, segment_bytes, &sources);
+            let sizes = || segments.encoded(&records).map(|record| record.encoded.len() as u64 + FILE_OVERHEAD);
+            let is_small = sizes().try_fold(segment_bytes / SMALL_MOVE_RATIO, u64::checked_sub).is_some();
             let mut may_free_space = true;
+            tier.restore_spare();
             while !segments.generations().is_empty() {
+                let generations = segments.generations();
                 let added =
-                    tier.add_with(&mut segments.encoded(&records).map(Ok), upto, segments.generations(), is_paced);
+                    tier.add_with(&mut segments.encoded(&records).map(Ok), upto, generations, is_paced, is_small);
                 match added {
                     Ok(_) => break,
                     Err(SsdError::Full { .. }) if may_free_space && tier.free_space_for_move() => {
                         may_free_space = false
                     }
+                    Err(SsdError::Full { source, .. }) if is_small && tier.give_up_spare(&source) => {}
                     // The file's writer checks each record, so the segments are searched only after it found damage.
                     Err(SsdError::Source { .. }) if segments.skip_damaged(&records) => {}
                     Err(error) => return outcome_of(error),
                 }
+            }
+            if is_small {
+                tier.restore_spare();
             }
             Outcome::Moved { skipped_slots: std::mem::take(&mut segments.skipped_slots) }
         })
@@ -406,6 +445,9 @@ impl Offload {
 fn outcome_of(error: SsdError) -> Outcome {
     let why = error.to_string();
     match error {
+        SsdError::Full { source, .. } | SsdError::Refused(Refusal::Io { source, .. }) if lacks_descriptor(&source) => {
+            Outcome::NoDescriptor(why)
+        }
         SsdError::Full { .. } => Outcome::Full(why),
         SsdError::Failed { .. } => Outcome::Failed(why),
         // A read failed, either of the source records or of the new file. The records are still in the area, and no

@@ -677,6 +677,9 @@ impl<D: Device> LogStore for ReplicaStore<D> {
         } else if self.may_move() && (self.staged.len() > 0 || self.may_overflow() && !self.log.is_medium_full()) {
             // Staged appends move to SSD files once they are numbered.
             Room::Soon
+        } else if self.offload.as_ref().is_some_and(Offload::lacks_descriptor) {
+            // The disk is not full, and the next attempt may find a descriptor.
+            Room::Soon
         } else {
             Room::None
         }
@@ -762,7 +765,11 @@ impl<D: Device> LogStore for ReplicaStore<D> {
             ssd_files: ssd.files,
             ssd_bytes: ssd.bytes,
             ssd_records: ssd.records,
-            ssd_room: self.offload.as_ref().and_then(|offload| offload.tier.room()),
+            ssd_room: self
+                .offload
+                .as_ref()
+                .and_then(|offload| offload.tier.space())
+                .map(|space| (space.for_files(), space.total)),
             ssd_refusal: self.offload.as_ref().and_then(Offload::move_error).map(str::to_owned),
             archive_warning: self.offload.as_ref().and_then(|offload| offload.tier.archive_warning()),
             room: self.room(),

@@ -22,12 +22,13 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use flexlog_protocol::disk;
+use flexlog_protocol::disk::space::write_zeros;
 use flexlog_protocol::media::{AreaReader, Device, FenceId};
 use parking_lot::{Condvar, Mutex};
 use rustix::fs::{FallocateFlags, fallocate};
 
 use super::mmap::ReadMap;
-use super::space::{allocate, fill_holes, write_in_place, write_zeros};
+use super::space::{allocate, fill_holes, leaves_reserve, write_in_place};
 use super::spacing::Spacing;
 use super::{AreaFile, Failure};
 use crate::layout::is_zero;
@@ -243,6 +244,10 @@ impl Device for FileDevice {
 
     fn len(&self) -> u64 {
         self.area.len
+    }
+
+    fn leaves_reserve(&self, len: u64) -> bool {
+        leaves_reserve(&self.area.file, self.shared.allocated.load(Ordering::Acquire), len)
     }
 
     fn grow(&mut self, len: u64) -> io::Result<()> {
@@ -466,7 +471,7 @@ fn zero_ahead(area: &AreaFile, end: u64, zeroed: u64) -> u64 {
 fn allocate_ahead(area: &AreaFile, shared: &Shared, limit: u64, ahead: u64) {
     let allocated = shared.allocated.load(Ordering::Acquire);
     let wanted = (area.len + ahead).min(limit);
-    if allocated < wanted && allocated < area.len + ahead / 2 {
+    if allocated < wanted && allocated < area.len + ahead / 2 && leaves_reserve(&area.file, allocated, wanted) {
         // If this fails, `grow` reports the error.
         let exists = area.check_medium().is_ok();
         if exists && fallocate(&area.file, FallocateFlags::KEEP_SIZE, allocated, wanted - allocated).is_ok() {

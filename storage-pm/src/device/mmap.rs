@@ -25,7 +25,7 @@ use memmap2::{Advice, MmapOptions, MmapRaw};
 
 use super::persist::{Flush, LINE, Persist};
 use super::sigbus::SigbusGuard;
-use super::space::{allocate, fill_holes};
+use super::space::{allocate, fill_holes, leaves_reserve};
 use super::{AreaFile, Failure, FsKind, fs_kind};
 
 /// Pages are faulted in this much at a time, so that no write waits for long.
@@ -262,6 +262,10 @@ impl Device for MmapDevice {
 
     fn len(&self) -> u64 {
         self.area.len
+    }
+
+    fn leaves_reserve(&self, len: u64) -> bool {
+        leaves_reserve(&self.area.file, self.area.len, len)
     }
 
     fn grow(&mut self, len: u64) -> io::Result<()> {

@@ -160,6 +160,10 @@ impl Device for AnyDevice {
         each!(self, device => device.len())
     }
 
+    fn leaves_reserve(&self, len: u64) -> bool {
+        each!(self, device => device.leaves_reserve(len))
+    }
+
     fn grow(&mut self, len: u64) -> io::Result<()> {
         each!(self, device => device.grow(len))
     }

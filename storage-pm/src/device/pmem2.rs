@@ -277,7 +277,11 @@ impl Pmem2Device {
         let len = if fixed { Source::new(file, &what)?.size(&what)? } else { metadata.len() };
         if !fixed {
             // On a full medium, the first write to a hole would kill the process.
-            allocate(file, 0, if len == 0 { PROBE_BYTES } else { len }, &what)?;
+            if len == 0 {
+                allocate(file, 0, PROBE_BYTES, &what)?;
+            } else {
+                super::space::fill_holes(file, len)?;
+            }
         }
         let map = Map::new(file, len, &what).inspect_err(|_| {
             // Restore the file. Errors are ignored in favor of the mapping error.
@@ -355,6 +359,10 @@ impl Device for Pmem2Device {
 
     fn len(&self) -> u64 {
         self.area.len
+    }
+
+    fn leaves_reserve(&self, len: u64) -> bool {
+        super::space::leaves_reserve(&self.area.file, self.area.len, len)
     }
 
     fn grow(&mut self, len: u64) -> io::Result<()> {

@@ -2,14 +2,12 @@
 
 use std::fs::File;
 use std::io;
-use std::os::unix::fs::FileExt;
 
+use flexlog_protocol::disk::space::{self, Space, write_zeros};
 use rustix::fs::{FallocateFlags, IFlags, fallocate, fstatfs, ioctl_getflags, ioctl_setflags};
 use rustix::io::Errno;
 
 const BTRFS_MAGIC: u64 = 0x9123_683e;
-/// The buffer for writing zeros.
-static ZEROS: [u8; 64 << 10] = [0; 64 << 10];
 
 /// Extends `file` from `from` to `to` bytes, and allocates them. On file systems without `fallocate` (ext3, ramfs, NFS
 /// 3) it writes zeros instead.
@@ -25,13 +23,9 @@ pub(super) fn allocate(file: &File, from: u64, to: u64) -> io::Result<()> {
     write_zeros(file, from, to).inspect_err(|_| drop(file.set_len(from)))
 }
 
-/// Writes zeros from `from` to `to`.
-///
-/// # Errors
-/// Those of the file system. A part may have been written.
-pub(super) fn write_zeros(file: &File, from: u64, to: u64) -> io::Result<()> {
-    let zeros = |at: u64| &ZEROS[..(to - at).min(ZEROS.len() as u64) as usize];
-    (from..to).step_by(ZEROS.len()).try_for_each(|at| file.write_all_at(zeros(at), at))
+/// Whether an area can grow from `from` to `to` allocated bytes without taking from its file system's reserve.
+pub(super) fn leaves_reserve(file: &File, from: u64, to: u64) -> bool {
+    to <= from || Space::of(file).is_none_or(|space| to - from <= space.for_areas())
 }
 
 /// Allocates the holes in a file of `len` bytes, since a copied area may be sparse and the disk may later be full. Does
@@ -40,10 +34,7 @@ pub(super) fn write_zeros(file: &File, from: u64, to: u64) -> io::Result<()> {
 /// # Errors
 /// Those of the file system, `StorageFull` among them.
 pub(super) fn fill_holes(file: &File, len: u64) -> io::Result<()> {
-    match fallocate(file, FallocateFlags::empty(), 0, len) {
-        Err(Errno::OPNOTSUPP | Errno::NOSYS) => Ok(()),
-        done => done.map_err(io::Error::from),
-    }
+    space::allocate(file, len)
 }
 
 /// Turns off copy-on-write for a new, empty file on btrfs, so that overwrites need no free space.

@@ -3,15 +3,15 @@
 use std::io;
 
 use flexlog_protocol::disk;
+pub(crate) use flexlog_protocol::disk::space::lacks_descriptor;
 use flexlog_protocol::media::GIVE_UP;
 use flexlog_protocol::{Color, SeqNum, StoreId, UnknownVersion};
-use rustix::io::Errno;
 
 /// The reason why an operation on the tier failed.
 #[derive(Debug, thiserror::Error)]
 pub enum SsdError {
-    /// The disk is full. Nothing changed; reads and trims still work.
-    #[error("{what}: no space left ({source}): trim colors, or free space on this disk")]
+    /// The disk is full, or no file descriptor was free. Nothing changed; reads and trims still work.
+    #[error("{what}: {}", describe_shortage(source))]
     Full {
         /// The file or folder.
         what: String,
@@ -175,9 +175,12 @@ pub enum Refusal {
     },
 }
 
-/// Whether a file could not be opened because too many are open.
-pub(crate) fn lacks_descriptor(error: &io::Error) -> bool {
-    [Errno::MFILE, Errno::NFILE].iter().any(|errno| error.raw_os_error() == Some(errno.raw_os_error()))
+fn describe_shortage(error: &io::Error) -> String {
+    if lacks_descriptor(error) {
+        format!("{error}: raise the limit on open files (`ulimit -n`, LimitNOFILE)")
+    } else {
+        format!("no space left ({error}): trim colors, or free space on this disk")
+    }
 }
 
 /// Whether a read error says nothing about the stored bytes.

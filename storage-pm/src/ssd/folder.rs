@@ -12,7 +12,8 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
 
 use flexlog_protocol::disk;
-use rustix::fs::{FallocateFlags, fallocate, statvfs};
+use flexlog_protocol::disk::space::{Space, lacks_descriptor};
+use rustix::fs::{FallocateFlags, fallocate};
 
 /// A folder of files. Names contain no separators.
 pub trait Folder: Send + Sync + Debug {
@@ -188,15 +189,14 @@ impl Folder for DirFolder {
         let is_listed_later = |name: &str| [".ssd", ".stub", ".tags"].iter().any(|suffix| name.ends_with(suffix));
         for name in self.list()?.into_iter().filter(|name| !is_listed_later(name)) {
             let named = |error: io::Error| io::Error::new(error.kind(), format!("{name}: {error}"));
-            disk::open(&self.path.join(&name)).map_err(named)?;
+            disk::open(&self.path.join(&name))
+                .map_err(|error| if lacks_descriptor(&error) { error } else { named(error) })?;
         }
         self.sync()
     }
 
     fn room(&self) -> Option<(u64, u64)> {
-        // Some file systems without a size limit report zero blocks.
-        let found = statvfs(&self.path).ok().filter(|found| found.f_blocks > 0)?;
-        Some((found.f_bavail * found.f_frsize, found.f_blocks * found.f_frsize))
+        Space::at(&self.path).map(|space| (space.available, space.total))
     }
 }
 

@@ -3,9 +3,6 @@
 //! Readers use the catalog, which one job at a time may change. A change is durable in the manifest
 //! before readers see it, and a file is durable before the manifest lists it. After a write failure that leaves
 //! durability unknown, the tier accepts no more writes but still serves reads.
-//!
-//! A placeholder file ([`SPARE`]) is deleted when the disk is too full for the manifest that a trim must write. So
-//! trims work on a full disk, even without holes.
 
 mod archiver;
 mod maintenance;
@@ -14,6 +11,7 @@ mod output;
 mod plan;
 mod reclaim;
 mod refill;
+mod reserve;
 mod rewrite;
 mod scrub;
 mod tag_files;
@@ -47,14 +45,10 @@ pub(crate) use maintenance::{Changes, NextStep};
 use output::Output;
 use plan::{Settings, Sizes};
 use refill::ChunkWriter;
+pub use reserve::SPARE;
 pub(crate) use scrub::Scrubber;
 use tag_files::tag_file_id;
 pub(super) use tag_files::{TagFile, TagLookup};
-
-/// The name of the file that reserves space for the manifest on a full disk.
-pub const SPARE: &str = "spare";
-/// The spare file's minimum size: a manifest of about 1,100 files.
-const SPARE_BYTES: usize = 64 << 10;
 
 /// A record to be added to the tier.
 #[derive(Clone, Debug)]
@@ -114,6 +108,8 @@ struct WriterState {
     has_manifest: bool,
     /// Bytes of the spare file on the disk, or 0.
     spare: usize,
+    /// The part of the spare file's size that is for a small move.
+    spare_for_move: usize,
     /// The final error, if a write has failed.
     failed: Option<String>,
     /// The files that a trim has cut since they were last visited, and where the next visit starts.
@@ -349,7 +345,8 @@ impl Tier {
         upto: Lsn,
         sources: Vec<u32>,
     ) -> Result<FileMeta, SsdError> {
-        self.add_with(records, upto, sources, false)
+        self.restore_spare();
+        self.add_with(records, upto, sources, false, true)
     }
 
     /// Like [`Tier::add`]. A paced file is synced in small parts, which takes longer but delays other syncs less.
@@ -359,11 +356,12 @@ impl Tier {
         upto: Lsn,
         sources: Vec<u32>,
         is_paced: bool,
+        may_use_reserve: bool,
     ) -> Result<FileMeta, SsdError> {
         self.change(|state| {
             // Write the manifest before the first file, so that files without one always indicate a loss.
             self.ensure_manifest(state)?;
-            self.ensure_spare(state);
+            let mut allowance = if may_use_reserve { u64::MAX } else { self.allowance()? };
             let mut output = Output::new(self.write_options(is_paced), upto, sources, Vec::new());
             let written = output.begin(self, state).and_then(|()| {
                 let (mut color, mut number) = ALL_KEYS.start;
@@ -375,6 +373,10 @@ impl Tier {
                         source,
                     })?;
                     (color, number) = (record.color, record.number);
+                    allowance = match allowance.checked_sub(record.encoded.len() as u64) {
+                        Some(rest) => rest,
+                        None => self.allowance()?,
+                    };
                     output.add(self, state, (color, number), record.crc, &record.encoded)?;
                 }
                 Ok(())
@@ -430,11 +432,7 @@ impl Tier {
         let folder = &*self.0.folder;
         let manifest = self.manifest(state, added, removed);
         match manifest.save(folder) {
-            Err(SsdError::Full { .. }) if added.is_empty() && state.spare > 0 => {
-                state.spare = 0;
-                if let Err(error) = folder.remove(SPARE) {
-                    warn!(file = path(folder, SPARE), %error, "cannot give up the spare file");
-                }
+            Err(SsdError::Full { source, .. }) if added.is_empty() && self.remove_spare(state, &source) => {
                 manifest.save(folder)
             }
             saved => saved,
@@ -494,31 +492,6 @@ impl Tier {
         files.extend_from_slice(added);
         files.sort_by_key(|meta| meta.id);
         Manifest { store: self.0.store, next_id: state.next_id, files }
-    }
-
-    /// Creates the spare file unless a large enough one exists. Errors are only logged, since nothing depends on its
-    /// contents.
-    fn ensure_spare(&self, state: &mut WriterState) {
-        let wanted = SPARE_BYTES.max(2 * self.manifest(state, &[], &[]).encode().len());
-        if state.spare > 0 && state.spare >= wanted / 2 {
-            return;
-        }
-        let folder = &self.0.folder;
-        let write = || {
-            let mut file = folder.create(SPARE)?;
-            // Zeros might be stored without taking space.
-            let noise: Vec<u8> = (0..wanted as u32).map(|at| (at.wrapping_mul(0x9e37_79b9) >> 24) as u8).collect();
-            file.append(&noise)?;
-            file.sync()
-        };
-        match write() {
-            Ok(()) => state.spare = wanted,
-            Err(error) => {
-                warn!(file = path(&**folder, SPARE), %error, "no space is kept back for trims on a full disk");
-                state.spare = 0;
-                let _ = folder.remove(SPARE);
-            }
-        }
     }
 
     /// Reads every file and returns the faults, each with the file's full path.

@@ -10,7 +10,7 @@ use tracing::warn;
 
 use super::{Overflow, ReplicaStore};
 use crate::index::TAGS_PER_STEP;
-use crate::offload::{Batch, MAX_SEGMENTS_PER_MOVE, MovingRecord, Offload, Outcome, Source};
+use crate::offload::{Batch, MAX_SEGMENTS_PER_MOVE, MovingRecord, Offload, Outcome, SMALL_MOVE_RATIO, Source};
 use crate::segments::{Span, Spans};
 use crate::ssd::Archiver;
 use crate::superblock::{WITH_COMPRESSION, WITH_JOURNAL};
@@ -69,6 +69,18 @@ impl<D: Device> ReplicaStore<D> {
         self.move_above = bytes;
     }
 
+    /// Sets disk space aside for moving the last records of a segment, in case another program fills the disk.
+    #[doc(hidden)]
+    pub fn keep_spare_space(&self) {
+        if let Some(offload) = &self.offload {
+            offload.tier.keep_spare_for_move(self.log.segment_bytes() / SMALL_MOVE_RATIO);
+        }
+    }
+
+    fn failed_moves(&self) -> usize {
+        self.offload.as_ref().map_or(0, Offload::failed_moves)
+    }
+
     /// Whether the area's usage is above the high mark, so that records should move to SSD files.
     pub(super) fn is_above_high_mark(&self) -> bool {
         self.offload.is_some() && self.uses_more_than(self.high_segments())
@@ -119,12 +131,20 @@ impl<D: Device> ReplicaStore<D> {
         }
         let is_maintenance_due = offload.is_maintenance_due(now);
         let yields = is_maintenance_due && offload.has_just_moved();
-        let wants_move = offload.may_move(now) && (self.is_above_high_mark() || self.is_short_of_space());
+        let may_move = offload.may_move(now);
+        let wants_move = may_move && (self.is_above_high_mark() || self.is_short_of_space());
         if wants_move
             && !yields
             && let Some(job) = self.start_move()?
         {
             return Ok(Some(job));
+        }
+        if may_move
+            && !yields
+            && let Some(offload) = &mut self.offload
+        {
+            // The records of a failed move were trimmed, so no retry would show that the disk has space again.
+            offload.clear_failure();
         }
         if !is_maintenance_due {
             return Ok(self.start_refill_job());
@@ -163,11 +183,17 @@ impl<D: Device> ReplicaStore<D> {
     /// Selects segments and starts to move their records.
     fn start_move(&mut self) -> Result<Option<Background>, StoreError> {
         let head = self.log.head();
-        let max_segments = (self.log.max_segments() / 8).clamp(1, MAX_SEGMENTS_PER_MOVE);
+        let mut max_segments = (self.log.max_segments() / 8).clamp(1, MAX_SEGMENTS_PER_MOVE);
+        let mut slots = self.log.segments.movable(head, self.log.durable(), self.committed);
+        // After a failure the segments take turns, one at a time: the records of some may fit into what is left.
+        if let Some(turn) = self.failed_moves().checked_sub(1).and_then(|retries| retries.checked_rem(slots.len())) {
+            slots.rotate_left(turn);
+            max_segments = 1;
+        }
         let mut records = Vec::new();
         let mut source_spans = Vec::new();
         let mut sources = Vec::new();
-        for slot in self.log.segments.movable(head, self.log.durable(), self.committed) {
+        for slot in slots {
             let mut in_segment = self.records_in(slot);
             let spans = std::mem::take(&mut self.log.segments.get_mut(slot).stored);
             if in_segment.iter().all(|moved| moved.loc.is_removed()) {
@@ -211,7 +237,8 @@ impl<D: Device> ReplicaStore<D> {
         batch.source_spans.into_iter().for_each(|(slot, spans)| self.cancel_move(slot, spans));
         match outcome {
             Outcome::Failed(why) => return Err(self.log.fail(&io::Error::other(why))),
-            Outcome::Full(why) => warn!(why, "records stay in the area"),
+            Outcome::Full(_) | Outcome::NoDescriptor(_) if self.failed_moves() > 1 => {}
+            Outcome::Full(why) | Outcome::NoDescriptor(why) => warn!(why, "records stay in the area"),
             Outcome::Abandoned(why) => {
                 warn!(why, "a move to SSD was given up and is tried again: records stay in the area meanwhile");
             }

@@ -470,3 +470,35 @@ fn large_checkpoints_are_a_small_share_of_the_writes_and_grow_the_area_in_steps(
         assert_eq!(read_all(&store, 1).len(), 1000);
     }
 }
+
+#[test]
+fn records_leave_the_reserve_of_their_disk_free() {
+    for total in [256 << 10, 2560 << 10] {
+        let (media, folder) = (SimMedia::new(4 << 20), SimFolder::new());
+        folder.set_limit(total);
+        let mut member = Member::new(open_tiered(&media, &folder, options(SEGMENT, 3)).unwrap().0);
+        member.fill();
+        // The last file may have begun just before the reserve.
+        assert!((total - folder.used()).abs_diff(total / 32) <= SEGMENT, "{} of {total}", folder.used());
+    }
+}
+
+#[test]
+fn a_trim_frees_a_segment_that_keeps_a_record_on_a_full_disk() {
+    let (media, folder) = (SimMedia::new(4 << 20), SimFolder::new());
+    let mut member = Member::new(open_tiered(&media, &folder, options(SEGMENT, 3)).unwrap().0);
+    member.store.keep_spare_space();
+    folder.set_limit(folder.used());
+    member.store.stage(&append(1000, 2, &[b"kept".to_vec()])).unwrap();
+    member.lsn += 1;
+    member.store.append(&assign(member.lsn, 1000, 2, 0, 1)).unwrap();
+    // In the later rounds nothing is left to move, and the failure of the last move must not stay.
+    for _ in 0..3 {
+        member.fill();
+        member.trim_all();
+        member.now = member.now.after(2_000_000);
+        member.run_until_idle();
+        assert_eq!((member.store.room(), member.store.usage().ssd_refusal), (Room::Enough, None));
+    }
+    assert_eq!(read_all(&member.store, 2).len(), 1);
+}
