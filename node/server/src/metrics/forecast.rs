@@ -9,6 +9,9 @@ const WINDOW: Duration = Duration::from_secs(600);
 /// How long a trend must have lasted, unless storage is nearly full.
 const SUSTAINED: Duration = Duration::from_secs(60);
 const SAMPLE_EVERY: Duration = Duration::from_secs(1);
+/// Free space must reach a new low in each of this many parts of the window, unless storage is nearly full. With
+/// retention it rises and falls, and a new replica takes its area in one step: neither is a trend.
+const PARTS: usize = 4;
 
 /// Samples of free bytes, oldest first.
 #[derive(Default)]
@@ -23,12 +26,20 @@ impl Forecast {
         }
         let (since, before) = *self.0.front()?;
         let span = now.duration_since(since);
-        let used = before.checked_sub(free).filter(|used| *used > 0)?;
-        // With retention, free space rises and falls. Only a new low shows that it is running out.
-        let earlier = self.0.iter().take(self.0.len().div_ceil(2));
-        let is_lower = earlier.into_iter().all(|(_, earlier)| free < *earlier);
-        let is_known = is_lower && span >= if is_nearly_full { SAMPLE_EVERY } else { SUSTAINED };
-        Duration::try_from_secs_f64(span.as_secs_f64() * free as f64 / used as f64).ok().filter(|_| is_known)
+        let lowest = |count: usize| self.0.iter().take(count).map(|(_, free)| *free).fold(before, u64::min);
+        let is_lower = free < lowest(self.0.len().div_ceil(2));
+        if !is_lower || span < if is_nearly_full { SAMPLE_EVERY } else { SUSTAINED } {
+            return None;
+        }
+        let used = if is_nearly_full {
+            before - free
+        } else {
+            // The slowest part gives the rate.
+            let low_after = |parts: usize| lowest(1 + parts * (self.0.len() - 1) / PARTS);
+            (0..PARTS).map(|part| low_after(part) - low_after(part + 1)).min()? * PARTS as u64
+        };
+        // Without a decline the quotient is not finite.
+        Duration::try_from_secs_f64(span.as_secs_f64() * free as f64 / used as f64).ok()
     }
 }
 
@@ -62,6 +73,15 @@ mod tests {
         assert_eq!(time_until_full(60, false, free), Some(9940));
         assert_eq!(time_until_full(2, true, free), Some(9998));
         assert_eq!(time_until_full(5000, false, free), Some(5000));
+    }
+
+    #[test]
+    fn a_single_step_is_not_extrapolated() {
+        for step in 1..=80 {
+            let free = |second| if second < step { 200_000 } else { 100_000 };
+            assert_eq!(time_until_full(80, false, free), None);
+            assert_eq!(time_until_full(80, false, |second| free(second) - second), Some(99_920));
+        }
     }
 
     #[test]
