@@ -12,7 +12,8 @@
 //! - a downtime that the clock adds late ages only the samples from before it;
 //! - time never goes back here: it is the highest seen. [`clock`] defines which time that is.
 //!
-//! Every member of a shard samples, and merges the others' samples into its own. Only the first one trims.
+//! Every member of a shard samples, and merges the others' samples into its own. Only the first one trims, and
+//! those that are full.
 //!
 //! A trim is an entry of the shard log, so members agree on the trim point whatever is decided here (I5, I6, I11).
 //! [`enforcer`] connects the planner to a server, and [`file`] persists it. Both do the same for [`times`], which maps
@@ -22,6 +23,7 @@ mod clock;
 pub(crate) mod enforcer;
 pub(crate) mod file;
 mod reaper;
+mod recount;
 mod schedule;
 mod sweeper;
 mod times;

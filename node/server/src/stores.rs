@@ -8,7 +8,8 @@ use std::thread;
 
 use flexlog_protocol::api::ReplicaStatus;
 use flexlog_protocol::disk;
-use flexlog_protocol::media::{Recovered, StoreIdentity};
+use flexlog_protocol::disk::space::{Space, is_full, lacks_descriptor};
+use flexlog_protocol::media::{Recovered, StoreError, StoreIdentity};
 use flexlog_protocol::transfer::Phase;
 use flexlog_protocol::{ClusterId, Color, ReplicaId, ShardId, StoreId, View, limits};
 use flexlog_replica::{Damage, Replica};
@@ -26,6 +27,7 @@ use crate::engine::Member;
 use crate::error::StartError;
 use crate::logging;
 use crate::options::{MIN_SEGMENT_BYTES, Options, SsdPlace};
+use crate::retention::file::ReadError as AgesError;
 use crate::rollback::check_folder;
 
 /// By default, records leave an area on a disk above this use, because each start reads all that is used. The rest of
@@ -82,6 +84,21 @@ pub(crate) fn is_damage(error: &StartError) -> bool {
             matches!(error, Corrupt { .. } | Io { .. } | NotAStore { .. } | Short { .. } | Ssd(_) | Store(_))
         }
         StartError::Restore { .. } => true,
+        _ => false,
+    }
+}
+
+/// Whether a store did not open for lack of space or of file descriptors, which says nothing about its contents.
+pub(crate) fn is_shortage(error: &StartError) -> bool {
+    use OpenError::{Io, Ssd, Store};
+    match error {
+        StartError::Store(Ssd(SsdError::Full { .. }) | Store(StoreError::Full { .. })) => true,
+        StartError::Store(
+            Io { source, .. }
+            | Store(StoreError::Failed { source, .. })
+            | Ssd(SsdError::Refused(Refusal::Io { source, .. })),
+        )
+        | StartError::Ages(AgesError::Io { source, .. }) => is_full(source) || lacks_descriptor(source),
         _ => false,
     }
 }
@@ -197,6 +214,7 @@ pub(crate) async fn open(
         if options.chosen_high_mark().is_none() && is_on_disk(path) {
             store.move_above(DISK_HIGH_MARK_BYTES);
         }
+        store.keep_spare_space();
         store.archiver().map_or(Ok(()), |archiver| archive::start(replica, archiver))?;
         let core = core.opened(opened).with_tag_memory(crate::options::tag_memory());
         let damage = store.damaged().into_iter().map(Damage::from).collect();
@@ -221,10 +239,9 @@ fn staged_limit(options: &Options, shard: &LocalReplicas) -> u64 {
     limit.max(limits::MAX_TOKEN_BYTES as u64 / 8 * 9)
 }
 
-/// The free bytes of a folder's file system; `None` if it does not report them.
+/// The bytes that areas in a folder may still grow by; `None` if its file system does not report its space.
 pub(crate) fn free_bytes(folder: &Path) -> Option<u64> {
-    let found = rustix::fs::statvfs(folder).ok().filter(|found| found.f_blocks > 0)?;
-    Some(found.f_bavail * found.f_frsize)
+    Space::at(folder).map(Space::for_areas)
 }
 
 /// A replica's folder and its recovered core.

@@ -13,6 +13,7 @@ mod durable_before_numbered;
 mod examples;
 #[cfg(feature = "quic")]
 mod failover;
+mod full_disks;
 mod greedy;
 mod http;
 mod kafka;

@@ -3,6 +3,7 @@
 //! | path | content |
 //! |---|---|
 //! | `node.json` | the [`Identity`] |
+//! | `node.json.new` | never read; it has the space for the next identity, and then the two exchange their names |
 //! | `node.lock` | empty; locked by the process that uses the folder |
 //! | `metadata/` | the node's copy of the metadata, if it votes |
 //! | `replica-ID/` | the store of each replica |
@@ -13,6 +14,7 @@ use std::fs::{self, File, TryLockError};
 use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
 
+use flexlog_protocol::disk::space;
 use flexlog_protocol::{ClusterId, ReplicaId, disk};
 use flexlog_tree_config::record::Voter;
 use serde::{Deserialize, Serialize};
@@ -25,6 +27,9 @@ use crate::options::NODE_IDENTITY_FILE as IDENTITY_FILE;
 use crate::rollback::{Rollback, is_missing};
 
 const LOCK_FILE: &str = "node.lock";
+const SPARE_FILE: &str = "node.json.new";
+/// The space that is allocated for the next identity.
+const IDENTITY_BYTES: u64 = 4096;
 /// The first format of the identity file.
 const FORMAT: u32 = 1;
 /// The same content, in a finalized cluster. An older program must not start there, since it cannot open the stores.
@@ -92,15 +97,23 @@ impl Identity {
     pub(super) fn write(&self, folder: &Path) -> Result<(), StartError> {
         let path = folder.join(IDENTITY_FILE);
         let write = || {
-            let next = path.with_extension("json.new");
-            let mut file = File::create(&next)?;
-            writeln!(file, "{}", serde_json::to_string_pretty(self)?)?;
-            file.sync_all()?;
-            fs::rename(&next, &path)?;
+            let text = serde_json::to_string_pretty(self)? + "\n";
+            // An earlier exchange must be durable before its old file is overwritten.
+            disk::sync_folder(folder)?;
+            let mut spare = open_spare(folder)?;
+            disk::drop_caches(&spare)?;
+            spare.write_all(text.as_bytes())?;
+            spare.set_len(text.len() as u64)?;
+            spare.sync_all()?;
+            space::exchange(&folder.join(SPARE_FILE), &path)?;
             disk::sync_folder(folder)
         };
         write().map_err(|error| unwritable(&path, &error))
     }
+}
+
+fn open_spare(folder: &Path) -> io::Result<File> {
+    File::options().read(true).write(true).create(true).truncate(false).open(folder.join(SPARE_FILE))
 }
 
 /// The error for a file in a node's folder that cannot be changed.
@@ -127,14 +140,18 @@ impl Folder {
             let path = path.display();
             StartError::Topology(format!("{path} is in use by another process: stop that one, or use another --name"))
         })?;
-        let identity = match stored {
+        let identity = match stored.clone() {
             Some(stored) if stored.cluster.is_some() || !is_missing(&path.join("metadata")) => {
                 check_name(options, &path, &stored)?;
                 Identity { address: address.to_owned(), ..stored }
             }
             _ => Identity::new(options.name.as_deref().unwrap_or(address), address),
         };
-        identity.write(&path)?;
+        if stored.as_ref() != Some(&identity) {
+            identity.write(&path)?;
+        }
+        // Without the space, only a later change on a full disk fails, and reports that.
+        let _ = open_spare(&path).and_then(|spare| space::allocate(&spare, IDENTITY_BYTES));
         Ok(Self { path, identity: RefCell::new(identity), _lock: lock })
     }
 

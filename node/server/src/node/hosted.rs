@@ -24,7 +24,7 @@ use crate::options::Options;
 use crate::rollback::{Rollback, is_missing};
 use crate::server::{Candidacy, Dialer, Directory, Mode, Opened, Peers, Server, bounds_of};
 use crate::start;
-use crate::stores::{Stores, is_damage, replica_folder};
+use crate::stores::{Stores, is_damage, is_shortage, replica_folder};
 use crate::threads::ThreadContext;
 
 /// Interval between checks for a store that has failed.
@@ -62,6 +62,7 @@ impl StoreFault {
             ))
             | StartError::Store(OpenError::OtherCluster { .. } | OpenError::OtherReplica { .. })
             | StartError::Replicas(_) => Self::Lost,
+            error if is_shortage(error) => Self::None,
             StartError::Store(OpenError::Io { .. }) | StartError::Ages(_) => Self::Unusable,
             error if is_damage(error) => Self::Lost,
             _ => Self::None,

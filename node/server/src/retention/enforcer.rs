@@ -15,12 +15,14 @@ use std::{io, mem};
 use flexlog_engine::OWN;
 use flexlog_protocol::api::Retention;
 use flexlog_protocol::internal::{Answer, Request};
+use flexlog_protocol::media::{LogStore as _, Room};
 use flexlog_protocol::{ClusterId, Color, SeqNum};
 use rustc_hash::FxHashMap;
 
 use super::clock::{Anchor, Clock, Reading, Start};
 use super::file::{self, Journal, ReadError, Snapshot};
 use super::reaper::Reaper;
+use super::recount::Recount;
 use super::schedule::Schedule;
 use super::sweeper::Sweeper;
 use super::times::{Point, Times};
@@ -43,6 +45,11 @@ pub(crate) struct Enforcer {
     /// Shares the server's internal connection to the engine.
     pub(crate) reaper: Reaper,
     pub(crate) sweeper: Sweeper,
+    /// Whether a local store was full at the last check. The server then trims too, since the first member may not be.
+    is_full: bool,
+    /// The colors whose samples may lack bytes: those from before their limit, or before a crash.
+    uncounted: BTreeSet<Color>,
+    recount: Option<Recount>,
     path: PathBuf,
     cluster: ClusterId,
     clock: Clock,
@@ -68,14 +75,20 @@ impl Enforcer {
     /// Loads the samples of the colors in `bounds` from the file at `path`, and makes `engine` count their bytes.
     ///
     /// # Errors
-    /// The file exists but is unusable.
+    /// The file cannot be read, or is of a newer program or another cluster.
     pub(crate) fn open(
         path: &Path,
         cluster: ClusterId,
         bounds: Vec<(Color, Retention)>,
         engine: &mut Engine,
     ) -> Result<Self, ReadError> {
-        let snapshot = file::read(path, cluster)?.unwrap_or_default();
+        let (snapshot, is_damaged) = match file::read(path, cluster) {
+            Err(ReadError::Damaged { why, .. }) => {
+                logging::warn!(why, "{} is damaged, and will be replaced: records may be kept longer", path.display());
+                (Snapshot::default(), true)
+            }
+            read => (read?.unwrap_or_default(), false),
+        };
         let mut planner = Planner::default();
         let colors: Vec<Color> = bounds.iter().map(|(color, _)| *color).collect();
         for (color, bounds) in bounds {
@@ -97,6 +110,9 @@ impl Enforcer {
             planner,
             reaper: Reaper::default(),
             sweeper: Sweeper::default(),
+            is_full: false,
+            uncounted: colors.iter().copied().collect(),
+            recount: None,
             path: path.to_owned(),
             cluster,
             clock,
@@ -110,7 +126,7 @@ impl Enforcer {
             changed: BTreeSet::new(),
             new_points: Vec::new(),
             journal: Journal::default(),
-            unwritten: None,
+            unwritten: is_damaged.then_some(0),
         };
         colors.into_iter().for_each(|color| enforcer.count(engine, color));
         Ok(enforcer)
@@ -169,11 +185,13 @@ impl Enforcer {
     pub(crate) fn set(&mut self, engine: &mut Engine, color: Color, bounds: Retention) {
         self.changed.insert(color);
         if self.planner.set(color, bounds) {
+            self.uncounted.insert(color);
             self.count(engine, color);
             self.check(engine, color);
         } else {
             engine.growth_mut().stop_counting(color);
             self.ends.remove(&color);
+            self.uncounted.remove(&color);
             // The next round drops it.
             self.schedule.wake(color);
         }
@@ -202,6 +220,7 @@ impl Enforcer {
 
     /// Checks the next [`MAX_CHECKS`] active colors, and lets those sleep that have nothing to do.
     pub(crate) fn check_active(&mut self, engine: &mut Engine) {
+        self.is_full = engine.members().iter().any(|member| member.store().room() == Room::None);
         if engine.current_member().is_none() {
             return;
         }
@@ -220,6 +239,35 @@ impl Enforcer {
                 // The next append reaches this threshold.
                 engine.growth_mut().mark(color, bytes);
             }
+        }
+    }
+
+    /// Whether [`Enforcer::recount`] has work.
+    pub(crate) fn is_recounting(&self) -> bool {
+        self.recount.is_some() || (self.is_full && !self.uncounted.is_empty() && !self.is_held())
+    }
+
+    /// Continues to count the bytes of one color, and trims what exceeds its limit.
+    pub(crate) fn recount(&mut self, engine: &mut Engine) {
+        if engine.current_member().is_none() {
+            return;
+        }
+        while self.recount.is_none()
+            && let Some(color) = self.uncounted.pop_first()
+        {
+            let limit = self.bounds(color).max_bytes;
+            self.recount = limit.map(|limit| Recount::new(color, limit.get(), engine.stable(color)));
+        }
+        let Some(mut recount) = self.recount.take() else { return };
+        let color = recount.color;
+        engine.decoded_request(OWN, recount.poll());
+        let now = self.now();
+        self.adopt(engine, now, color, &recount.ages());
+        self.check(engine, color);
+        if recount.has_given_up() {
+            logging::warn!(%color, "cannot read the color to apply its limit of bytes; use `flexlog trim`");
+        } else if !recount.is_complete() {
+            self.recount = Some(recount);
         }
     }
 
@@ -251,7 +299,7 @@ impl Enforcer {
         }
         self.mark(engine, color);
         // Only settled records may be trimmed, and those are below stable.
-        if self.may_trim
+        if (self.may_trim || self.is_full)
             && let Some(upto) = self.planner.due(now, color).filter(|upto| *upto < stable)
         {
             self.send(engine, color, stable, Request::Trim { id: color.0, color, upto });
@@ -363,6 +411,9 @@ impl Enforcer {
     pub(crate) fn answered(&mut self, answer: Answer) {
         let Some(answer) = self.reaper.answered(answer) else { return };
         let Some(answer) = self.sweeper.answered(answer) else { return };
+        if self.recount.as_mut().is_some_and(|recount| recount.answered(&answer)) {
+            return;
+        }
         let (id, end) = match answer {
             Answer::TrimDone { id, point } => {
                 logging::debug!(color = id, %point, "trimmed a color to its retention");

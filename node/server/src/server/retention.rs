@@ -113,7 +113,9 @@ impl RetentionTask {
         let mut written = Instant::now();
         let mut reaps = ticks(REAP_EVERY);
         let mut sweeps = ticks(REAP_EVERY);
+        let mut recounts = ticks(REAP_EVERY);
         loop {
+            let is_recounting = self.enforcer().is_recounting();
             let is_swept = self.enforcer().sweeper.is_idle();
             let is_reaped = self.enforcer().reaper.is_idle();
             tokio::select! {
@@ -125,6 +127,7 @@ impl RetentionTask {
                 }),
                 _ = sweeps.tick(), if !is_swept => self.enforce(Enforcer::sweep),
                 _ = reaps.tick(), if !is_reaped => self.enforce(|enforcer, engine| enforcer.reaper.reap(engine)),
+                _ = recounts.tick(), if is_recounting => self.enforce(Enforcer::recount),
                 _ = samples.tick() => while self.enforce(Enforcer::sample) {
                     tokio::task::yield_now().await;
                 },

@@ -1,0 +1,159 @@
+//! Full disks are no dead end: `serve` and `up` on small volumes that appends or other programs fill.
+
+use std::fs::{self, File};
+use std::io::Write;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use base64::prelude::{BASE64_STANDARD, Engine as _};
+use flexlog_protocol::disk::space::Space;
+use flexlog_testkit::nodes::{Nodes, Plan};
+use flexlog_testkit::{Seeded, Server, json_lines, memory_folder, outcome, skipped, turn, until};
+
+const SMALL_AREA: [&str; 4] = ["--area-limit", "25MiB", "--segment", "8MiB"];
+const LINE_BYTES: usize = 10_000;
+
+/// A mounted tmpfs.
+struct Volume(PathBuf);
+
+impl Volume {
+    fn mount(path: &Path, mib: u64) -> Option<Self> {
+        fs::create_dir_all(path).unwrap();
+        let mut mount = Command::new("mount");
+        mount.args(["-t", "tmpfs", "-o", &format!("size={mib}m"), "none"]).arg(path);
+        if let Err(error) = outcome(mount, "") {
+            skipped(&format!("no right to mount a tmpfs: {error}"));
+            return None;
+        }
+        Some(Self(path.to_owned()))
+    }
+
+    /// Takes all free space, as another program would.
+    fn fill(&self) {
+        let mut file = File::options().create(true).append(true).open(self.0.join("other")).unwrap();
+        while file.write_all(&[1; 4096]).is_ok() {}
+    }
+
+    fn space(&self) -> Space {
+        Space::at(&self.0).unwrap()
+    }
+}
+
+impl Drop for Volume {
+    fn drop(&mut self) {
+        let _ = Command::new("umount").arg("--lazy").arg(&self.0).status();
+    }
+}
+
+/// Appends records that hardly compress to the color `logs`, until they are refused.
+fn append_until_full(command: impl Fn(&[&str]) -> Command) {
+    let mut random = Seeded::new(1);
+    let mut input = String::new();
+    for _ in 0..200 {
+        let bytes: Vec<u8> = (0..LINE_BYTES / 4 * 3).map(|_| random.draw() as u8).collect();
+        BASE64_STANDARD.encode_string(bytes, &mut input);
+        input.push('\n');
+    }
+    until("storage is full", || {
+        let appended = outcome(command(&["append", "logs", "--quiet", "--timeout", "3s"]), &input);
+        appended.is_err_and(|error| error.contains("storage is full"))
+    });
+}
+
+/// Three nodes with a volume each, and one record in `orders`.
+fn cluster() -> Option<(Nodes, Vec<Volume>)> {
+    let nodes = Plan::new(3).options(&SMALL_AREA).prepare();
+    let volumes = nodes.all().map(|node| Volume::mount(&nodes.dir(node), 40)).collect::<Option<_>>()?;
+    for node in nodes.all() {
+        nodes.restart(node);
+        nodes.wait_until_listening(node);
+    }
+    nodes.run(&["cluster", "init", "--shards", "1", "--timeout", "2m"]);
+    nodes.wait_until_settled();
+    nodes.run_with(&["append", "orders"], "kept\n");
+    Some((nodes, volumes))
+}
+
+#[test]
+fn full_nodes_restart_and_a_limit_of_bytes_frees_them() {
+    let _turn = turn();
+    let Some((nodes, volumes)) = cluster() else { return };
+    append_until_full(|words| nodes.command(words));
+    for node in nodes.all() {
+        nodes.kill(node);
+        let space = volumes[node].space();
+        assert!(space.available >= space.reserve() / 2, "{space:?}");
+        fs::write(nodes.stores(node)[0].join("retention.json"), "").unwrap();
+        volumes[node].fill();
+    }
+    nodes.change_address(2);
+    for node in nodes.all() {
+        nodes.restart(node);
+    }
+    assert_eq!(nodes.wait_until("a read", || nodes.try_run(&["read", "orders"])), "kept\n");
+    append_until_full(|words| nodes.command(words));
+    nodes.run(&["color", "set", "logs", "--max-bytes", "1MB"]);
+    nodes.wait_until("an append", || outcome(nodes.command(&["append", "orders"]), "next\n"));
+    assert!(nodes.run(&["read", "logs"]).lines().count() >= 1_000_000 / LINE_BYTES);
+    nodes.wait_until_settled();
+    assert!(nodes.all().all(|node| !nodes.log(node).contains("is lost")));
+}
+
+#[test]
+fn the_metadata_changes_without_end_on_disks_that_stay_full() {
+    let _turn = turn();
+    let Some((nodes, volumes)) = cluster() else { return };
+    // This voter will need a snapshot.
+    nodes.kill(2);
+    // Together they are more than the journal has allocated.
+    for round in 0..500 {
+        for volume in &volumes {
+            volume.fill();
+        }
+        // Each quote takes two bytes in the journal.
+        let label = format!("round={round:04}{}", "\"".repeat(1000));
+        let words = ["color", "labels", "orders", "--set", &label];
+        nodes.wait_until("a change", || nodes.try_run(&words));
+    }
+    nodes.restart(2);
+    nodes.wait_until_ready(2);
+    nodes.kill(0);
+    nodes.kill(1);
+    nodes.restart(1);
+    let labels = nodes.wait_until("a leader", || nodes.try_run(&["color", "labels", "orders"]));
+    assert!(labels.contains("0499"), "{labels}");
+    nodes.run(&["color", "delete", "orders", "--yes"]);
+}
+
+#[test]
+fn replicas_that_share_a_full_volume_resume_after_a_trim_or_a_deletion() {
+    let _turn = turn();
+    for is_filled_first in [false, true] {
+        let folder = memory_folder();
+        let Some(volume) = Volume::mount(folder.path(), 100) else { return };
+        // The areas may grow beyond the volume.
+        let start =
+            || Server::start_at(&folder.path().join("data"), "127.0.0.1:0", &["--segment", "8MiB", "--shards", "1"]);
+        let server = start();
+        server.run_with(&["append", "orders"], b"kept\n");
+        if is_filled_first {
+            volume.fill();
+        }
+        append_until_full(|words| server.command(words));
+        server.kill();
+        volume.fill();
+
+        let server = start();
+        assert_eq!(server.run(&["read", "orders"]), "kept\n");
+        let last = json_lines(&server.run(&["tail", "logs", "--last", "1", "--json"])).remove(0);
+        server.run(&["trim", "logs", last["number"].as_str().unwrap()]);
+        until("an append after the trim", || outcome(server.command(&["append", "orders"]), "trimmed\n"));
+        append_until_full(|words| server.command(words));
+        volume.fill();
+        server.run(&["color", "delete", "logs", "--yes"]);
+        until("an append after the deletion", || outcome(server.command(&["append", "orders"]), "deleted\n"));
+        assert_eq!(server.run(&["read", "orders"]), "kept\ntrimmed\ndeleted\n");
+        let (status, errors) = server.terminate();
+        assert!(status.success(), "{errors}");
+    }
+}
