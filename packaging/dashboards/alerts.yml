@@ -15,7 +15,7 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} is not ready. Its /ready says why."
       - alert: FlexLogBroken
-        expr: flexlog_problem{reason=~"stuck|sync_stuck|stalled|no_leader|full|storage_failed"} == 1
+        expr: flexlog_problem{reason=~"stuck|sync_stuck|stalled|no_leader|full|storage_failed|cut_off|expiring"} == 1
         for: 1m
         labels: {severity: critical}
         annotations:
@@ -31,7 +31,7 @@ groups:
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: "Shard {{ $labels.shard }} goes on without replica {{ $labels.replica }}. Start it, or replace it."
+          summary: "Shard {{ $labels.shard }} goes on without replica {{ $labels.replica }}. `flexlog status` says why."
       - alert: FlexLogNodeDown
         expr: max by (job, node) (flexlog_placement_node_up) == 0
         for: 5m
@@ -58,7 +58,7 @@ groups:
         expr: sum by (job, position) (increase(flexlog_failovers_total[15m])) > 2
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.position }} keeps changing its holder. Check load and network, or raise detect_ms."
+          summary: "{{ $labels.position }} keeps changing its holder. Check load and network, or raise --detect (detect_ms in a topology file)."
       - alert: FlexLogSlowAppends
         expr: histogram_quantile(0.99, sum by (job, shard, le) (rate(flexlog_append_duration_seconds_bucket[5m]))) > 0.5
         for: 10m

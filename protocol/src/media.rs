@@ -15,8 +15,8 @@ use crate::summary::{Summarizing, SummaryQuery};
 
 /// The next step in messages about a store that is beyond repair, or that belongs to another replica.
 pub const GIVE_UP: &str = "replace the replica: the new one copies its data from the others. Remove its folder and \
-                           start `flexlog up` again, or, in a cluster of several processes, \
-                           `flexlog replica replace OLD NEW`";
+                           start `flexlog up` again, or, in a cluster with a topology file, \
+                           `flexlog replica replace OLD NEW`. A node of `flexlog serve` does that by itself";
 
 /// Identifies a memory fence of one device. Ids count up from 1.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default)]

@@ -75,7 +75,9 @@ pub enum NetError {
 #[derive(Debug, thiserror::Error)]
 pub enum ConnectError {
     /// Nothing listens at the address.
-    #[error("cannot reach a node at {address}: {source}. Is it running (`flexlog up`), and is the address right?")]
+    #[error(
+        "cannot reach a node at {address}: {source}. Is it running (`flexlog up` or `serve`), and is the address right?"
+    )]
     Unreachable {
         /// The address that was dialed.
         address: String,

@@ -176,6 +176,14 @@ pub struct NodeState {
     /// Its replicas whose stores are missing, outdated or damaged.
     #[serde(default)]
     pub lost: Vec<ReplicaId>,
+    /// The nodes that did not answer its latest question; `None` if it does not ask.
+    #[doc(hidden)]
+    #[serde(default)]
+    pub unanswered: Option<Vec<String>>,
+    /// Why one of its replicas is outside its view, and does not copy.
+    #[doc(hidden)]
+    #[serde(default)]
+    pub hindrance: Option<String>,
 }
 
 impl NodeState {
@@ -193,6 +201,8 @@ impl NodeState {
             is_stopping: false,
             running: Vec::new(),
             lost: Vec::new(),
+            unanswered: None,
+            hindrance: None,
         }
     }
 }

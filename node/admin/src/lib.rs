@@ -17,6 +17,8 @@ pub mod cut;
 pub mod drain;
 mod error;
 pub mod forget;
+#[doc(hidden)]
+pub mod health;
 pub mod import;
 pub mod lost;
 pub mod mover;

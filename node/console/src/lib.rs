@@ -82,7 +82,12 @@ pub struct Common {
 impl Common {
     /// Connects a client.
     pub async fn connect(&self) -> Result<Client, Stop> {
-        Ok(self.builder(CONNECT_TIMEOUT)?.connect(&self.address.cluster).await?)
+        match self.builder(CONNECT_TIMEOUT)?.connect(&self.address.cluster).await {
+            Err(error @ flexlog_client::ConnectError::Broken(_)) if error.is_retryable() => {
+                Err(Stop::Failed(format!("{error}. If the node is starting, `flexlog status` says what it waits for")))
+            }
+            connected => Ok(connected?),
+        }
     }
 
     /// Connects a client for administrative requests.

@@ -15,8 +15,11 @@ export function health(status) {
 export function troubles(status) {
   const away = status.processes.filter((process) => process.away).map((process) => process.name);
   const step = "Start the stopped processes; the table of processes has the reasons.";
+  const silent =
+    status.nodes ? unreachable(status.nodes) : away.length > 0 && notice("bad", `No answer from ${away.join(", ")}.`, step);
   return [
-    status.nodes ? unreachable(status.nodes) : away.length > 0 && notice("bad", `No answer from ${away.join(", ")}.`, step),
+    status.outage ? notice("bad", "Outage:", status.outage) : silent,
+    ...(status.alarms ?? []).map((alarm) => notice("bad", "Alarm:", alarm)),
     status.metadata_away && notice("bad", "The metadata is away.", status.metadata_away),
     ...status.warnings.map((warning) => notice("warn", "Warning:", warning)),
   ];

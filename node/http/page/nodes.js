@@ -13,8 +13,9 @@ export function unreachable(nodes) {
 }
 
 /** @param {ClusterNode} node */
-function state({ state, away }) {
-  if (away) return h("div", {}, badge("bad", state), h("small", {}, away));
+function state({ state, away, behind }) {
+  const why = away ?? behind;
+  if (why) return h("div", {}, badge("bad", state), h("small", {}, why));
   return badge(state === "up" ? "good" : "warn", state);
 }
 

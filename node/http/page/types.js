@@ -57,6 +57,8 @@
  * @property {ClusterNode[]} [nodes] only in a cluster of `flexlog serve`, like the next two
  * @property {string[]} [placement]
  * @property {string[]} [risks]
+ * @property {string} [outage]
+ * @property {string[]} [alarms]
  */
 
 /**
@@ -66,6 +68,7 @@
  * @property {string | null} zone
  * @property {string} state
  * @property {string | null} away
+ * @property {string} [behind]
  * @property {string | null} version
  * @property {number} replicas
  * @property {number} leaders

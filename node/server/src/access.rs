@@ -87,7 +87,8 @@ impl Access {
             policy = changed.map_err(|error| StartError::Access(error.to_string()))?;
             audit.changed(&audit::Requester::node(), &enable);
         }
-        if policy.is_on && policy.tokens.is_empty() {
+        // An operator who gave the nodes a secret has a token already.
+        if policy.is_on && policy.tokens.is_empty() && (is_lost || !setup.key.is_shared()) {
             let lost = if is_lost { ", as before the metadata was lost" } else { "" };
             let key = &setup.key;
             logging::warn!(

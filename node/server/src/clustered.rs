@@ -24,6 +24,8 @@ use crate::transport::Transport;
 
 /// Delay before a metadata operation is retried.
 pub(crate) const RETRY_AFTER: Duration = Duration::from_millis(200);
+/// Shorter waits are part of a normal start, as when the voters of a new cluster join.
+const WARN_AFTER: Duration = Duration::from_secs(3);
 /// Interval between warnings that the metadata is still unreachable.
 const WARN_EVERY: Duration = Duration::from_secs(5);
 
@@ -67,15 +69,15 @@ pub(crate) async fn open_store(
 /// Retries `action` from the beginning while the metadata is unreachable or a change is in doubt. Processes start in
 /// any order, and the one that stores the metadata may restart meanwhile.
 pub(crate) async fn retry<T>(mut action: impl AsyncFnMut() -> Result<T, StartError>) -> Result<T, StartError> {
-    let mut warned: Option<Instant> = None;
+    let mut warn_at = Instant::now() + WARN_AFTER;
     loop {
         let error = match action().await {
             Err(StartError::Operation(error)) if is_transient(&error) => error,
             Err(StartError::Operation(error @ OperationError::BeingCreated)) => error,
             done => return done,
         };
-        if warned.is_none_or(|warned| warned.elapsed() >= WARN_EVERY) {
-            warned = Some(Instant::now());
+        if Instant::now() >= warn_at {
+            warn_at = Instant::now() + WARN_EVERY;
             logging::warn!(%error, "waiting for the metadata");
         }
         tokio::time::sleep(RETRY_AFTER).await;

@@ -25,6 +25,7 @@ mod stalls;
 #[cfg(feature = "http")]
 mod system;
 
+use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Instant;
@@ -52,9 +53,39 @@ pub(crate) fn set_node_findings(findings: Vec<Finding>) {
     *NODE.lock() = findings;
 }
 
-/// Whether `/ready` succeeds.
-pub(crate) fn is_ready() -> bool {
-    health::Verdict::of(&View::now(), health::Severity::Unready).ok
+pub(crate) fn node_findings() -> Vec<Finding> {
+    NODE.lock().clone()
+}
+
+/// The servers that must run and be in their views for the node to be ready; `None` means all.
+///
+/// A node that is ready stays so while placement gives it a new replica. Otherwise a new shard, or the replacement of
+/// one lost node, would take all nodes out of a load balancer.
+static REQUIRED: Mutex<Option<BTreeSet<String>>> = Mutex::new(None);
+
+pub(crate) fn is_required(server: &str) -> bool {
+    REQUIRED.lock().as_ref().is_none_or(|required| required.contains(server))
+}
+
+/// Returns whether `/ready` succeeds. If it does, only those of `needed` that have joined are required from now on.
+pub(crate) fn update_readiness(needed: Option<Vec<String>>) -> bool {
+    let mut view = View::now();
+    if let Some((required, needed)) = view.required.as_mut().zip(needed.as_ref()) {
+        required.retain(|name| needed.contains(name));
+    }
+    let is_ready = health::Verdict::of(&view, health::Severity::Unready).ok;
+    let has_joined = |name: &String| {
+        view.is_required(name)
+            || view.snapshot(name).is_some_and(|it| !findings(it, view.now).iter().any(Finding::is_about_joining))
+    };
+    *REQUIRED.lock() = if is_ready { needed.map(|all| all.into_iter().filter(has_joined).collect()) } else { None };
+    is_ready
+}
+
+/// Why the replica of this server, which is outside its view, does not copy.
+pub(crate) fn hindrance(server: &str) -> Option<&'static str> {
+    let view = View::now();
+    health::hindrance(view.snapshot(server)?, view.now)
 }
 
 /// Exposes a report until it is dropped.
@@ -90,6 +121,7 @@ struct View {
     now: Instant,
     is_opening: bool,
     node: Vec<Finding>,
+    required: Option<BTreeSet<String>>,
     servers: Vec<(Arc<Report>, Arc<Snapshot>)>,
 }
 
@@ -100,7 +132,17 @@ impl View {
         let mut reports: Vec<_> = REPORTS.lock().iter().filter_map(Weak::upgrade).collect();
         reports.sort_by(|a, b| a.process.cmp(&b.process));
         let servers: Vec<_> = reports.iter().map(|report| (Arc::clone(report), report.snapshot())).collect();
-        let node = NODE.lock().clone();
-        Self { now: Instant::now(), is_opening: is_opening || servers.is_empty(), node, servers }
+        let required = REQUIRED.lock().clone();
+        // A node reports by itself that a required server does not run.
+        let is_opening = is_opening && required.is_none() || servers.is_empty();
+        Self { now: Instant::now(), is_opening, node: node_findings(), required, servers }
+    }
+
+    fn is_required(&self, server: &str) -> bool {
+        self.required.as_ref().is_none_or(|required| required.contains(server))
+    }
+
+    fn snapshot(&self, server: &str) -> Option<&Snapshot> {
+        self.servers.iter().find(|(report, _)| report.process == server).map(|(_, snapshot)| &**snapshot)
     }
 }

@@ -21,6 +21,7 @@ mod lobby;
 mod operations;
 mod options;
 mod poller;
+mod reach;
 mod readiness;
 mod requests;
 mod shutdown;
@@ -36,7 +37,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use flexlog_admin::Cluster;
-use flexlog_admin::node::NodeOperation;
+use flexlog_admin::node::{NodeList, NodeOperation};
 use flexlog_client::{Client, ClientBuilder, ConnectError, Dialer as _};
 use flexlog_protocol::ClusterId;
 use flexlog_protocol::api::Hello;
@@ -155,6 +156,9 @@ pub(crate) struct LocalNode {
     phase: watch::Sender<Phase>,
     /// The reason why this node has no gateway yet.
     awaited: RefCell<String>,
+    /// The voters, as they last answered while this node had no gateway.
+    awaited_voters: RefCell<NodeList>,
+    reach: RefCell<reach::Reach>,
     /// A member of the cluster that has found this node empty or alone with its metadata.
     introducer: RefCell<Option<String>>,
     /// The gateway, and a connector to it with a node's rights.
@@ -215,6 +219,8 @@ impl LocalNode {
             founding: Mutex::new(()),
             phase: watch::Sender::new(Phase::Waiting),
             awaited: RefCell::new(discovery::awaiting_init(address)),
+            awaited_voters: RefCell::default(),
+            reach: RefCell::default(),
             introducer: RefCell::default(),
             gateway: OnceCell::new(),
             supervisor: Supervisor::default(),
@@ -247,6 +253,7 @@ impl LocalNode {
             }
             spawn_local(supervisor::run(Rc::clone(self)));
             spawn_local(controller::run(Rc::clone(self)));
+            spawn_local(reach::watch(Rc::clone(self)));
             std::future::pending().await
         };
         let ended = tokio::select! {
@@ -308,10 +315,18 @@ impl LocalNode {
     /// Binds this process to a cluster. From now on, handshakes keep it apart from all others.
     fn set_cluster(&self, cluster: ClusterId) {
         if self.connector.known.set(cluster).is_ok() {
-            let awaited = "it waits for the metadata: start most of the nodes that vote. If most have lost their \
-                           folders, see \"When most voters are lost\" in docs/operate/recovery.md";
+            let awaited = "it waits for the metadata: if that lasts, check that most of the nodes that vote run, \
+                           and can connect to each other";
             self.awaited.replace(awaited.to_owned());
             self.phase.send_replace(Phase::Joining);
+        }
+    }
+
+    /// The reason why this node has no gateway yet, with the missing voters if they are known.
+    fn awaited(&self) -> String {
+        match &self.awaited_voters.borrow().outage {
+            Some(outage) if !sole_voter::withholds_metadata(self) => outage.clone(),
+            _ => self.awaited.borrow().clone(),
         }
     }
 
@@ -352,7 +367,8 @@ impl LocalNode {
     /// The answer to [`NodeOperation::Describe`].
     fn state(&self) -> NodeState {
         let mut record = self.record();
-        record.is_leaving = nodes::nodes(&self.tree()).iter().any(|node| node.name == self.name && node.is_leaving);
+        let tree = self.tree();
+        record.is_leaving = nodes::nodes(&tree).iter().any(|node| node.name == self.name && node.is_leaving);
         let mut state = NodeState::new(record, self.process);
         state.cluster = self.cluster_id().filter(|_| self.has_stored_cluster());
         state.peers = self.peers();
@@ -362,6 +378,8 @@ impl LocalNode {
         state.is_stopping = self.is_stopping();
         state.running = self.supervisor.directory.running();
         state.lost = self.supervisor.lost();
+        state.unanswered = self.reach.borrow().unanswered();
+        state.hindrance = readiness::hindrance(self, &tree);
         state
     }
 

@@ -136,6 +136,15 @@ impl Transport {
         Vec::new()
     }
 
+    /// Whether the certificate or its CA is in its last days.
+    pub(crate) fn is_expiring(&self) -> bool {
+        #[cfg(feature = "quic")]
+        if let Some(credentials) = self.credentials() {
+            return credentials.is_expiring();
+        }
+        false
+    }
+
     /// The warnings about certificates that expire soon.
     fn expiry_warnings(&self) -> Vec<String> {
         #[cfg(feature = "quic")]

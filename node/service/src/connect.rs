@@ -126,6 +126,17 @@ impl CredentialArgs {
         Vec::new()
     }
 
+    /// Whether the client certificate or its CA is in its last days.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_expiring(&self) -> bool {
+        #[cfg(feature = "quic")]
+        if let Ok(Some(credentials)) = self.certificate() {
+            return credentials.is_expiring();
+        }
+        false
+    }
+
     /// `--token` takes precedence over a token file, and the file over the token in the environment.
     fn token(&self, in_environment: Option<&str>) -> io::Result<Option<String>> {
         let is_argument = self.token.is_some() && self.token.as_deref() != in_environment;

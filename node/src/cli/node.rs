@@ -6,9 +6,11 @@ use std::time::{Duration, Instant};
 use clap::{Args, Subcommand};
 use flexlog_admin::Cluster;
 use flexlog_admin::node::{NodeList, NodeOperation};
+use flexlog_service::connect::CONNECT_TIMEOUT;
 use serde_json::json;
 use tokio::time::sleep;
 
+use super::status::Reached;
 use super::{Common, Stop, amount, count, note, removal, status};
 
 /// Interval between two checks of a removal.
@@ -55,7 +57,17 @@ pub(crate) async fn run(command: NodeCommand) -> Result<(), Stop> {
 
 /// Connects, and lists the nodes. Fails if the cluster has none.
 pub(super) async fn connect(common: &Common) -> Result<(Cluster, NodeList), Stop> {
-    let cluster = common.operator().await?;
+    list_nodes(common, status::reach(common).await?).await
+}
+
+async fn list_nodes(common: &Common, reached: Reached) -> Result<(Cluster, NodeList), Stop> {
+    let cluster = match reached {
+        Reached::Cluster(client) => Cluster::new(client, common.builder(CONNECT_TIMEOUT)?),
+        Reached::Waiting(node) => {
+            let why = node.status.warnings.join("; ");
+            return Err(Stop::Failed(format!("node '{}' does not serve yet: {why}", node.status.process)));
+        }
+    };
     if let Some(why) = status::waiting(&cluster.client().status().await?) {
         return Err(Stop::Failed(why));
     }
@@ -68,13 +80,25 @@ pub(super) async fn connect(common: &Common) -> Result<(Cluster, NodeList), Stop
 }
 
 async fn ls(common: &Common) -> Result<(), Stop> {
-    let (_, list) = connect(common).await?;
+    let reached = status::reach(common).await?;
+    if let Reached::Waiting(node) = &reached
+        && !node.voters.nodes.is_empty()
+    {
+        print(common, &node.voters)?;
+    }
+    let (_, list) = list_nodes(common, reached).await?;
+    print(common, &list)?;
+    if list.stale {
+        let step = list.outage.as_deref().unwrap_or("see `flexlog status`");
+        note(&format!("the metadata does not answer, so this list may be out of date: {step}"));
+    }
+    Ok(())
+}
+
+fn print(common: &Common, list: &NodeList) -> Result<(), Stop> {
     let mut output = common.output();
     if !output.is_json() {
-        status::node_table(&list).iter().try_for_each(|(style, line)| output.styled_line(*style, line))?;
-    }
-    if list.stale {
-        note("the metadata does not answer, so this list may be out of date: see `flexlog status`");
+        status::node_table(list).iter().try_for_each(|(style, line)| output.styled_line(*style, line))?;
     }
     output.result(&json!(list), [])
 }

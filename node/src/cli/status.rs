@@ -4,6 +4,7 @@
 //! reason, and delays the command by no more than [`TIMEOUT`]. Each server of a node counts as a process.
 
 mod json;
+mod lobby;
 mod nodes;
 mod report;
 mod text;
@@ -18,9 +19,11 @@ use flexlog_client::{Client, ClientBuilder, ConnectError};
 use flexlog_protocol::ClusterId;
 use flexlog_protocol::address::split;
 use flexlog_protocol::api::{Status, TreeInfo};
+use flexlog_protocol::net::NetError;
 use flexlog_tree_config::topology::Topology;
 use tokio::time::{sleep, timeout};
 
+pub(super) use self::lobby::{Reached, reach};
 pub(super) use self::nodes::table as node_table;
 use self::report::{Process, Report};
 use super::{Common, Stop, amount};
@@ -38,7 +41,7 @@ pub(crate) struct StatusArgs {
     #[arg(long, value_name = "TIME", value_parser = |text: &str| amount::millis(text, 3_600))]
     interval: Option<u64>,
     /// Exit with 1 unless every process answers, every position and shard serves, and every replica is ok. In a cluster
-    /// of nodes, every replica must also be in its shard's view.
+    /// of nodes, every replica must also be in its shard's view. A certificate in its last 7 days fails the check too.
     #[arg(long)]
     check: bool,
     /// Also show the sequencers, shards and replicas of a cluster of nodes. Other clusters always show them.
@@ -49,23 +52,41 @@ pub(crate) struct StatusArgs {
 }
 
 pub(crate) async fn run(args: StatusArgs) -> Result<(), Stop> {
-    let client = args.common.connect().await?;
+    let client = match reach(&args.common).await? {
+        Reached::Cluster(client) => client,
+        Reached::Waiting(node) => {
+            let lobby::Waiting { address, mut status, voters } = *node;
+            status.tree.stale = waiting(&status);
+            let process = Process::new(status.process.clone(), split(&address).0.to_owned(), Ok(status));
+            print(&args, &Report::new(vec![process], Some(voters), None, Vec::new()))?;
+            // Scripts repeat this command until a node serves.
+            return Err(Stop::Told);
+        }
+    };
     let asked = client.status().await?;
     let is_finalized = is_finalized(&client, &asked).await;
     let (mut sampled, nodes) = sample(client, asked, args.common.builder(TIMEOUT)?).await?;
-    let interval = args.interval.unwrap_or(if sampled.len() == 1 { 0 } else { INTERVAL });
+    let has_outage = nodes.as_ref().is_some_and(|list| list.outage.is_some());
+    let interval = args.interval.unwrap_or(if sampled.len() == 1 || has_outage { 0 } else { INTERVAL });
     if interval > 0 {
         sleep(Duration::from_millis(interval)).await;
         sampled = concurrently(sampled.into_iter().map(ask_again)).await?;
     }
     let processes = sampled.into_iter().map(|(process, _)| process).collect();
-    let report = Report::new(processes, nodes, is_finalized, args.common.warnings());
+    let mut report = Report::new(processes, nodes, is_finalized, args.common.warnings());
+    if args.common.credentials.is_expiring() {
+        report.alarms.push("the certificate or CA of this command is about to expire: renew it now".to_owned());
+    }
+    print(&args, &report)?;
+    if args.check && !report.is_healthy() { Err(Stop::Told) } else { Ok(()) }
+}
+
+fn print(args: &StatusArgs, report: &Report) -> Result<(), Stop> {
     let mut output = args.common.output();
     if !output.is_json() {
-        text::of(&report, args.tree).iter().try_for_each(|(style, line)| output.styled_line(*style, line))?;
+        text::of(report, args.tree).iter().try_for_each(|(style, line)| output.styled_line(*style, line))?;
     }
-    output.result(&json::of(&report), [])?;
-    if args.check && !report.is_healthy() { Err(Stop::Told) } else { Ok(()) }
+    output.result(&json::of(report), [])
 }
 
 /// What `--json --interval 0` prints, for the HTTP API. `builder` connects to the other processes.
@@ -89,17 +110,19 @@ async fn is_finalized(client: &Client, asked: &Status) -> Option<bool> {
     Cluster::new(client.clone(), Client::builder()).is_finalized().await.ok()?
 }
 
-/// The tag slots of a process that has tags; `None` if it runs an older program or does not answer.
-async fn tag_limit(client: &Client, status: &Status) -> Option<u64> {
-    if status.shards.iter().all(|shard| shard.tags == 0) {
-        return None;
+/// Asks a process that has answered for what its status lacks. An older program may refuse these questions.
+async fn add_details(process: &mut Process, client: &Client) {
+    let Some(status) = process.status().filter(|status| waiting(status).is_none()) else { return };
+    let cluster = Cluster::new(client.clone(), Client::builder());
+    if status.shards.iter().any(|shard| shard.tags > 0) {
+        process.tag_limit = cluster.tag_limit().await.ok().flatten();
     }
-    Cluster::new(client.clone(), Client::builder()).tag_limit().await.ok()?
+    process.alarms = cluster.alarms().await.unwrap_or_default();
 }
 
-/// What a node without a cluster waits for; `None` for any other process.
+/// What a node without a cluster or without the metadata waits for; `None` for any other process.
 pub(super) fn waiting(status: &Status) -> Option<String> {
-    (status.cluster == ClusterId::default()).then(|| status.warnings.join("; "))
+    (status.cluster == ClusterId::default() || status.tree.positions.is_empty()).then(|| status.warnings.join("; "))
 }
 
 /// Lists the nodes, if the cluster has any, and takes the first sample of all processes. `asked` is that of `client`.
@@ -125,15 +148,14 @@ async fn sample(
         let builder = builder.clone();
         async move {
             match away {
-                Some(why) => (Process { name, address, answer: Err(why), later: None, tag_limit: None }, None),
+                Some(why) => (Process::new(name, address, Err(why)), None),
                 None => ask(builder, name, address).await,
             }
         }
     });
     let questions = Vec::from_iter(questions);
-    let tag_limit = tag_limit(&client, &asked).await;
-    let first =
-        Process { name: asked.process.clone(), address: client.address(), answer: Ok(asked), later: None, tag_limit };
+    let mut first = Process::new(asked.process.clone(), client.address(), Ok(asked));
+    add_details(&mut first, &client).await;
     let mut sampled = vec![(first, Some(client))];
     sampled.extend(concurrently(questions.into_iter()).await?);
     Ok((sampled, nodes))
@@ -176,11 +198,11 @@ async fn ask(builder: ClientBuilder, name: String, address: String) -> Sampled {
         true => Ok(status),
         false => Err(format!("'{}' is at {address}", status.process)),
     });
-    let tag_limit = match (&client, &answer) {
-        (Some(client), Ok(status)) => tag_limit(client, status).await,
-        _ => None,
-    };
-    (Process { name, address, answer, later: None, tag_limit }, client)
+    let mut process = Process::new(name, address, answer);
+    if let Some(client) = &client {
+        add_details(&mut process, client).await;
+    }
+    (process, client)
 }
 
 /// The cause of a failed connection, without the address that its line already shows.
@@ -189,6 +211,9 @@ fn short_reason(error: ConnectError) -> String {
         ConnectError::Unreachable { source, .. } => source.to_string(),
         ConnectError::TimedOut { after, .. } => format!("no answer within {} s", after.as_secs()),
         ConnectError::Refused { reason, .. } => reason,
+        ConnectError::Broken(NetError::Closed { .. }) => {
+            "it is starting or stopping, and closed the connection".to_owned()
+        }
         error => error.to_string(),
     }
 }

@@ -40,6 +40,7 @@ fn three_identical_commands_and_an_init_make_a_cluster() {
     }
     flexlog(1, &["append", "orders"], "tea\n").unwrap();
     assert_eq!(flexlog(2, &["read", "orders"], "").unwrap(), "tea\n");
+    assert_eq!(json_lines(&flexlog(0, &["status", "--json", "--interval", "0"], "").unwrap())[0]["appends"], 1);
     // These make a node ask all others for their version.
     flexlog(1, &["append", "orders", "--header", "k=v"], "cake\n").unwrap();
     flexlog(0, &["color", "labels", "orders", "--set", "team=shop"], "").unwrap();
@@ -55,4 +56,20 @@ fn three_identical_commands_and_an_init_make_a_cluster() {
     assert_eq!(cluster_id(2), first, "a second init created another cluster");
     let list = flexlog(0, &["node", "ls"], "").unwrap();
     assert!(addresses.iter().all(|address| list.contains(address)), "{list}");
+
+    // Without a majority, a node names the missing ones, whether it still runs or has started again.
+    let explains = |words: &[&str]| {
+        let output = flexlog(0, words, "").unwrap_or_else(|output| output);
+        let output = Vec::from_iter(output.split_whitespace()).join(" ");
+        let is_named = |address: &String| output.contains(&format!("{address} is down"));
+        if addresses[1..].iter().all(is_named) && output.contains("cluster recover") { Ok(()) } else { Err(output) }
+    };
+    nodes.truncate(1);
+    until("the running node explains the outage", || explains(&["node", "ls", "--json"]));
+    nodes.clear();
+    let _waiting = serve(&addresses[0]);
+    for words in [&["status"][..], &["status", "--json", "--check"], &["node", "ls"]] {
+        until("the waiting node explains the outage", || explains(words));
+        assert!(flexlog(0, words, "").is_err(), "{words:?} succeeds although no node serves");
+    }
 }

@@ -8,6 +8,7 @@ use flexlog_tree_config::ClusterRecord;
 use flexlog_tree_config::nodes::{self, Assignment, Node, NodeState};
 use flexlog_tree_config::operations::Tree;
 use flexlog_tree_config::placement::{self, Observations};
+use flexlog_tree_config::record::Voter;
 use serde::{Deserialize, Serialize};
 
 use super::NodeOperation;
@@ -36,6 +37,9 @@ pub struct NodeList {
     pub replicas_per_shard: u32,
     /// Whether the metadata did not answer. The nodes are then the last known ones, without placement and risks.
     pub stale: bool,
+    /// If the metadata has too few voters: which are missing, and what to do.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub outage: Option<String>,
 }
 
 /// One node of a [`NodeList`].
@@ -49,10 +53,13 @@ pub struct NodeInfo {
     pub address: String,
     /// Its zone.
     pub zone: Option<String>,
-    /// The first that applies of `down`, `stopping`, `leaving`, `repairing`, `starting`, `copying` and `up`.
+    /// The first that applies of `down`, `stopping`, `leaving`, `repairing`, `starting`, `behind`, `copying` and `up`.
     pub state: String,
     /// Why it does not answer; `None` if it does.
     pub away: Option<String>,
+    /// Why it is `behind`, and what to do.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub behind: Option<String>,
     /// The version of its program, if it answers.
     pub version: Option<String>,
     /// The number of its replicas.
@@ -80,6 +87,7 @@ impl NodeInfo {
             Ok(_) if node.is_leaving => "leaving",
             Ok(state) if !state.lost.is_empty() => "repairing",
             Ok(state) if assignments.iter().any(|own| !state.running.contains(&own.name)) => "starting",
+            Ok(state) if state.hindrance.is_some() && assignments.iter().any(is_outside_view) => "behind",
             Ok(_) if assignments.iter().any(is_outside_view) => "copying",
             Ok(_) => "up",
         };
@@ -87,6 +95,7 @@ impl NodeInfo {
         Self {
             state: state.to_owned(),
             away: answer.err().map(str::to_owned),
+            behind: if state == "behind" { answer.ok().and_then(|it| it.hindrance.clone()) } else { None },
             version: answer.ok().map(|state| state.version.clone()),
             replicas: replicas().count(),
             leaders: replicas().filter(is_held).count(),
@@ -130,6 +139,61 @@ impl NodeList {
         let is_led = tree.positions.iter().all(|record| record.holder.is_some());
         list.settled = list.placement.is_empty() && is_led && list.nodes.iter().all(|node| node.state == "up");
         list
+    }
+
+    /// The list of a node that waits for the metadata, and so knows only the voters.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn of_voters(voters: &[Voter], answers: &BTreeMap<String, Result<NodeState, String>>) -> Self {
+        let mut nodes = Vec::new();
+        for Voter { name, address } in voters {
+            let answer = answers.get(name).map_or(Err("not asked"), |it| it.as_ref().map_err(String::as_str));
+            let record = answer.map_or_else(|_| Node::new(name, address), |state| state.node.clone());
+            let mut info = NodeInfo::new(&Tree::default(), record, answer, std::slice::from_ref(name));
+            if answer.is_ok_and(|state| state.running.is_empty()) {
+                "starting".clone_into(&mut info.state);
+            }
+            nodes.push(info);
+        }
+        nodes.sort_by(|a, b| a.name.cmp(&b.name));
+        Self { nodes, stale: true, outage: Self::outage_of(voters, answers), ..Self::default() }
+    }
+
+    /// Names the missing voters and the next step, unless most of them answer and have their copies.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn outage_of(voters: &[Voter], answers: &BTreeMap<String, Result<NodeState, String>>) -> Option<String> {
+        let mut missing = Vec::new();
+        let mut silent = 0;
+        for Voter { name, .. } in voters {
+            match answers.get(name) {
+                Some(Ok(state)) if state.has_metadata => {}
+                Some(Ok(_)) => missing.push(format!("{name} has no copy of it")),
+                _ => {
+                    silent += 1;
+                    missing.push(format!("{name} is down"));
+                }
+            }
+        }
+        let needed = voters.len() / 2 + 1;
+        let present = voters.len() - missing.len();
+        if voters.is_empty() || present >= needed {
+            return None;
+        }
+        let first_step = match present + silent >= needed {
+            true => "Start the nodes that are down, or repair the network between them",
+            false => "Unless the cluster is just being created, start these nodes with their folders",
+        };
+        let last_resort = match voters.len() > 1 && present + silent > 0 {
+            true => "run `flexlog cluster recover` at a voter that still has its own",
+            false => "see docs/operate/recovery.md",
+        };
+        Some(format!(
+            "the metadata needs {needed} of its {} voters, but {}. {first_step}. Only if their folders are lost for \
+             good, {last_resort}",
+            voters.len(),
+            missing.join(", and ")
+        ))
     }
 
     /// The node with this name.

@@ -14,6 +14,8 @@ const IS_FINALIZED: &[u8] = br#""is-finalized""#;
 const IS_FULLY_FINALIZED: &[u8] = br#""is-fully-finalized""#;
 /// Likewise, the operation that asks for the number of tag slots.
 const TAG_LIMIT: &[u8] = br#""tag-limit""#;
+/// Likewise, the operation that asks for the alarms.
+const ALARMS: &[u8] = br#""alarms""#;
 
 /// The right that a request needs.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -78,7 +80,7 @@ impl<'a> Requirement<'a> {
             AuxRequest::DeleteColor | AuxRequest::Malformed(AuxKind::DeleteColor) => Self::ById(Action::Delete, color),
             AuxRequest::Locate => Self::ById(Action::Describe, color),
             AuxRequest::Operation(json)
-                if [LIST_NODES, IS_FINALIZED, IS_FULLY_FINALIZED, TAG_LIMIT].contains(&&json[..]) =>
+                if [LIST_NODES, IS_FINALIZED, IS_FULLY_FINALIZED, TAG_LIMIT, ALARMS].contains(&&json[..]) =>
             {
                 Self::AnyColor(Action::Describe, "status")
             }

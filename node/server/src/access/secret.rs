@@ -117,6 +117,10 @@ impl NodeKey {
         Ok(Self { path: path.to_owned(), is_shared: true })
     }
 
+    pub(crate) fn is_shared(&self) -> bool {
+        self.is_shared
+    }
+
     /// The key; empty if the file is missing or invalid.
     pub(crate) fn read(&self) -> Bytes {
         let key = if self.is_shared {

@@ -72,7 +72,10 @@ fn process(families: &mut Families, view: &View, report: &Report, snapshot: &Sna
     out.gauge("flexlog_connections", "Open connections of clients.", snapshot.connections);
     out.counter("flexlog_connections_opened_total", "Connections that clients have opened.", counts.connections.get());
     out.gauge("flexlog_metadata_up", "Whether the metadata answers.", !snapshot.is_metadata_unreachable);
-    let found = findings(snapshot, view.now);
+    let mut found = findings(snapshot, view.now);
+    if snapshot.is_gateway {
+        found.extend(view.node.iter().cloned());
+    }
     for reason in REASONS {
         let has_it = found.iter().any(|finding| finding.reason == reason);
         families.with(&[name, ("reason", reason)]).gauge(

@@ -3,6 +3,7 @@
 
 use std::time::{Duration, Instant};
 
+use flexlog_admin::health::once_per_node;
 use flexlog_engine::Slow;
 use flexlog_protocol::api::ReplicaStatus;
 use flexlog_protocol::peer::Peer;
@@ -14,18 +15,22 @@ use super::report::{Phase, PositionState, ShardState, Snapshot};
 
 /// A thread that publishes no snapshot for this long is stuck, and so is a memory fence that takes this long.
 const STUCK_AFTER: Duration = Duration::from_secs(10);
+/// A replica that has waited this long for its thread or its disk does not count as copying.
+const HINDERED_AFTER: Duration = Duration::from_secs(3);
 
 /// Storage that will be full within this time is reported.
 const FILLING_WITHIN: Duration = Duration::from_secs(24 * 3600);
 /// The findings that no other part of the process logs or reports to `flexlog status`.
 const ADVISORIES: [&str; 2] = ["slow_replica", "filling"];
+/// The findings that fail `flexlog status --check`, although no field of the status shows them.
+const ALARMS: &[&str] = &["cut_off", "expiring"];
 
 /// The findings that do not make a node unready, because their cause may be at another node or outlast a restart. If
 /// they did, one failure could stall a rolling update, or take all nodes out of a load balancer.
 const TOLERATED_BY_NODES: [&str; 4] = ["no_leader", "stalled", "peer_away", "full"];
 
 /// The reasons that a [`Finding`] may have.
-pub(super) const REASONS: [&str; 17] = [
+pub(super) const REASONS: [&str; 19] = [
     "stuck",
     "starting",
     "stopping",
@@ -43,6 +48,8 @@ pub(super) const REASONS: [&str; 17] = [
     "records_lost",
     "metadata_away",
     "certificate",
+    "expiring",
+    "cut_off",
 ];
 
 /// The severity of a finding.
@@ -71,6 +78,15 @@ impl Finding {
     pub(crate) fn unready(reason: &'static str, detail: impl Into<String>) -> Self {
         debug_assert!(REASONS.contains(&reason), "{reason} is not listed");
         Self { reason, severity: Severity::Unready, detail: detail.into() }
+    }
+
+    pub(crate) fn is_alarm(&self) -> bool {
+        ALARMS.contains(&self.reason)
+    }
+
+    /// Whether every server has this problem when placement adds or removes it.
+    pub(super) fn is_about_joining(&self) -> bool {
+        matches!(self.reason, "starting" | "not_in_view" | "stopping")
     }
 
     /// Whether only the health checks report this problem.
@@ -105,25 +121,57 @@ pub(crate) fn findings(snapshot: &Snapshot, now: Instant) -> Vec<Finding> {
         found.shard(snapshot, shard);
         shard.status.replicas.iter().for_each(|replica| found.replica(snapshot, shard, replica));
     }
-    if snapshot.is_metadata_unreachable {
-        let detail = "the metadata does not answer, so no color is found or created and no view changes: start the root, \
-             most voters, or etcd";
-        found.add(Severity::Warning, "metadata_away", detail);
-    }
-    if snapshot.has_certificate_warning {
-        found.add(Severity::Warning, "certificate", "a certificate has to be renewed: see `flexlog status`");
-    }
     if snapshot.is_hosted {
         let tolerated = found.0.iter_mut().filter(|finding| TOLERATED_BY_NODES.contains(&finding.reason));
         tolerated.for_each(|finding| finding.severity = Severity::Warning);
+    } else {
+        found.process(snapshot);
     }
     found.0
+}
+
+/// Why a hosted replica that is outside its view does not copy; `None` if it does.
+pub(super) fn hindrance(snapshot: &Snapshot, now: Instant) -> Option<&'static str> {
+    let shard = snapshot.shards.first()?;
+    let (member, status) = shard.members.first().zip(shard.status.replicas.first())?;
+    let waited = now.saturating_duration_since(snapshot.taken).max(Duration::from_micros(member.fence_micros));
+    if status.full {
+        Some("has no space to catch up: trim colors, or free space on its disk")
+    } else if !status.is_ok() || waited >= HINDERED_AFTER {
+        Some("waits for its disk: check whether that is full, frozen or failing")
+    } else if snapshot.broken_link(shard.leaf).is_some() {
+        Some("has no link to its leader: check the network")
+    } else if member.is_learning {
+        None
+    } else {
+        Some("waits for its leader to admit it: if that lasts a minute, check this node's disk, load and network")
+    }
 }
 
 impl Findings {
     fn add(&mut self, severity: Severity, reason: &'static str, detail: impl Into<String>) {
         debug_assert!(REASONS.contains(&reason), "{reason} is not listed");
         self.0.push(Finding { reason, severity, detail: detail.into() });
+    }
+
+    /// The problems that all servers of a node share.
+    fn process(&mut self, snapshot: &Snapshot) {
+        if snapshot.is_metadata_unreachable {
+            let step = match snapshot.is_gateway {
+                true => "`flexlog status` says which nodes are missing",
+                false if snapshot.links.is_empty() => "check its disk, or etcd",
+                false => "start the root, most voters, or etcd",
+            };
+            let detail = format!("the metadata does not answer, so no color is created and no view changes: {step}");
+            self.add(Severity::Warning, "metadata_away", detail);
+        }
+        if snapshot.has_certificate_warning {
+            self.add(Severity::Warning, "certificate", "a certificate has to be renewed: see `flexlog status`");
+        }
+        if snapshot.is_certificate_expiring {
+            let detail = "its certificate or CA is about to expire, and then nobody can connect: renew it now";
+            self.add(Severity::Warning, "expiring", detail);
+        }
     }
 
     fn position(&mut self, snapshot: &Snapshot, position: &PositionState) {
@@ -142,13 +190,18 @@ impl Findings {
             };
             self.add(Severity::Unready, "no_leader", format!("position '{name}' {why}"));
         } else if let Some(link) = position.parent.and_then(|parent| snapshot.broken_link(parent)) {
-            let detail = format!("{} is unreachable, so colors owned by it or its ancestors wait: start it", link.name);
+            let it = if snapshot.is_hosted { "the nodes that are down" } else { "it" };
+            let detail =
+                format!("{} is unreachable, so colors owned by it or its ancestors wait: start {it}", link.name);
             self.add(Severity::Warning, "peer_away", detail);
         }
     }
 
     fn shard(&mut self, snapshot: &Snapshot, shard: &ShardState) {
         let id = shard.status.shard;
+        // The replicas of nodes cannot be started or replaced one by one.
+        let (it, others) =
+            if snapshot.is_hosted { ("its node", "the nodes of the others") } else { ("it", "the others") };
         if let Some(wait) = shard.stall {
             self.add(Severity::Unready, "stalled", format!("shard {id} cannot append: {wait}"));
         }
@@ -157,7 +210,7 @@ impl Findings {
             let others = others_micros as f64 / 1e3;
             let detail = format!(
                 "replica {replica} is slow, and appends to shard {id} wait for it while it is a member: it takes {own} \
-                 ms for a write, the others {others:.1}. Check its disk, load and network, or replace it"
+                 ms for a write, the others {others:.1}. Check its disk, load and network, or replace {it}"
             );
             self.add(Severity::Warning, "slow_replica", detail);
         }
@@ -170,15 +223,18 @@ impl Findings {
         }
         if let Some(lags) = &shard.lags {
             for link in shard.view.iter().filter_map(|member| snapshot.broken_link(Peer::Replica(*member))) {
-                let detail =
-                    format!("{} is in the view of shard {id} and unreachable, so appends wait: start it", link.name);
+                let detail = format!(
+                    "{} is in the view of shard {id} and unreachable: start {it}, or check the network",
+                    link.name
+                );
                 self.add(Severity::Unready, "peer_away", detail);
             }
             if shard.view.len() < lags.len() {
                 let members = shard.view.len();
                 let all = lags.len();
-                let detail =
-                    format!("shard {id} continues with {members} of its {all} replicas: start or replace the others");
+                let detail = format!(
+                    "shard {id} continues with {members} of its {all} replicas: start, repair or replace {others}"
+                );
                 self.add(Severity::Warning, "degraded", detail);
             }
         } else if snapshot.position.is_none() || snapshot.is_hosted {
@@ -254,11 +310,88 @@ impl Verdict {
             let finding = Finding { reason: "starting", severity: Severity::Unready, detail };
             problems.push(Problem { process: None, finding });
         }
+        let mut hosted = Vec::new();
         for (report, snapshot) in &view.servers {
-            let problem = |finding| Problem { process: Some(report.process.clone()), finding };
-            problems.extend(findings(snapshot, view.now).into_iter().map(problem));
+            for mut finding in findings(snapshot, view.now) {
+                if finding.is_about_joining() && !view.is_required(&report.process) {
+                    finding.severity = Severity::Warning;
+                }
+                if snapshot.is_hosted && !finding.is_alarm() {
+                    hosted.push((report.process.as_str(), finding));
+                } else {
+                    problems.push(Problem { process: Some(report.process.clone()), finding });
+                }
+            }
+        }
+        // Of several alike, the first stays, which must be the most severe.
+        hosted.sort_by_key(|(_, finding)| std::cmp::Reverse(finding.severity));
+        let texts = Vec::from_iter(hosted.iter().map(|(server, finding)| (*server, finding.detail.as_str())));
+        for (index, detail) in once_per_node(&texts) {
+            let (server, finding) = &hosted[index];
+            problems.push(Problem { process: Some((*server).to_owned()), finding: Finding { detail, ..*finding } });
         }
         problems.sort_by_key(|problem| std::cmp::Reverse(problem.finding.severity));
         Self { ok: problems.iter().all(|problem| problem.finding.severity < limit), problems }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use flexlog_engine::MemberState;
+    use flexlog_protocol::Position;
+    use flexlog_protocol::api::ShardStatus;
+
+    use super::super::report::Link;
+    use super::*;
+
+    const LEAF: Peer = Peer::Position(Position(1));
+
+    fn hindrance_of_learner(change: fn(&mut Snapshot)) -> Option<&'static str> {
+        let replicas = vec![ReplicaStatus { state: "ok".to_owned(), ..ReplicaStatus::default() }];
+        let shard = ShardState {
+            status: ShardStatus { replicas, ..ShardStatus::default() },
+            max_tags: 0,
+            leaf: LEAF,
+            view: Vec::new(),
+            min_view: 2,
+            lags: None,
+            view_changes: 0,
+            members: vec![MemberState { is_learning: true, ..MemberState::default() }],
+            slow: None,
+            stall: None,
+            full_in: Vec::new(),
+        };
+        let links = vec![Link { peer: LEAF, name: "leaf".to_owned(), is_up: true, queued_bytes: 0 }];
+        let mut snapshot = Snapshot { shards: vec![shard], links, ..Snapshot::starting() };
+        let now = snapshot.taken;
+        change(&mut snapshot);
+        hindrance(&snapshot, now)
+    }
+
+    #[test]
+    fn a_replica_copies_only_while_its_disk_and_its_link_work() {
+        assert_eq!(hindrance_of_learner(|_| {}), None);
+        assert!(hindrance_of_learner(|it| it.shards[0].status.replicas[0].full = true).unwrap().contains("no space"));
+        assert!(
+            hindrance_of_learner(|it| it.shards[0].members[0].fence_micros = 4_000_000).unwrap().contains("frozen")
+        );
+        assert!(hindrance_of_learner(|it| it.taken -= HINDERED_AFTER).unwrap().contains("frozen"));
+        assert!(hindrance_of_learner(|it| it.links[0].is_up = false).unwrap().contains("no link"));
+        assert!(hindrance_of_learner(|it| it.shards[0].members[0].is_learning = false).unwrap().contains("admit"));
+    }
+
+    #[test]
+    fn only_the_gateway_reports_what_all_servers_of_a_node_share() {
+        let shared = Snapshot {
+            phase: Phase::Running,
+            is_metadata_unreachable: true,
+            is_certificate_expiring: true,
+            ..Snapshot::starting()
+        };
+        let now = shared.taken;
+        assert_eq!(findings(&Snapshot { is_hosted: true, ..shared.clone() }, now), []);
+        let found = findings(&Snapshot { is_gateway: true, ..shared }, now);
+        let found = Vec::from_iter(found.iter().map(|it| (it.reason, it.severity, it.is_alarm())));
+        assert_eq!(found, [("metadata_away", Severity::Warning, false), ("expiring", Severity::Warning, true)]);
     }
 }

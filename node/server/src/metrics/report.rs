@@ -140,6 +140,8 @@ pub(crate) struct Snapshot {
     pub(crate) phase: Phase,
     /// The server runs in a node, behind its gateway.
     pub(crate) is_hosted: bool,
+    /// The server is a node's gateway, which reports the problems of the whole node.
+    pub(crate) is_gateway: bool,
     pub(crate) connections: u64,
     /// `None` for a replica's process.
     pub(crate) position: Option<PositionState>,
@@ -152,6 +154,8 @@ pub(crate) struct Snapshot {
     pub(crate) colors: Option<u64>,
     /// A certificate is about to expire, or was not renewed.
     pub(crate) has_certificate_warning: bool,
+    /// A certificate is in its last days.
+    pub(crate) is_certificate_expiring: bool,
 }
 
 impl Snapshot {
@@ -160,6 +164,7 @@ impl Snapshot {
             taken: Instant::now(),
             phase: Phase::Starting,
             is_hosted: false,
+            is_gateway: false,
             connections: 0,
             position: None,
             shards: Vec::new(),
@@ -167,6 +172,7 @@ impl Snapshot {
             is_metadata_unreachable: false,
             colors: None,
             has_certificate_warning: false,
+            is_certificate_expiring: false,
         }
     }
 

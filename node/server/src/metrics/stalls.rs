@@ -11,7 +11,7 @@ const STALLED_AFTER_MICROS: u64 = 5_000_000;
 /// Something that a shard's appends wait for. Any progress gives a different value.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Wait {
-    /// The leader has no connection to this member.
+    /// The leader has no connection to this member, and cannot drop it.
     Link(ReplicaId),
     /// A member's memory fence is in flight, after so many completed ones.
     Sync { replica: ReplicaId, fences: u64 },
@@ -35,7 +35,7 @@ impl fmt::Display for Wait {
             Self::Space { replica, .. } => write!(
                 f,
                 "replica {replica} has no space to stage appends. Start the processes that are down, check its SSD, or \
-                 raise `area_limit`"
+                 raise `--area-limit` (`area_limit` in a topology file)"
             ),
             Self::Session => write!(
                 f,

@@ -160,7 +160,10 @@ impl<'a> Controller<'a> {
         let is_copying = |record: &&ReplicaRecord| {
             let state = record.node().and_then(|node| seen.nodes.get(&node));
             let is_running = state.is_some_and(|state| state.running.contains(&Topology::replica_name(record.replica)));
-            is_running && tree.shard(record.shard).is_some_and(|shard| !shard.view.members.contains(&record.replica))
+            let is_hindered = state.is_some_and(|state| state.hindrance.is_some());
+            is_running
+                && !is_hindered
+                && tree.shard(record.shard).is_some_and(|shard| !shard.view.members.contains(&record.replica))
         };
         let is_up = |node: Node| {
             let is_up = !self.down.contains_key(&node.name);

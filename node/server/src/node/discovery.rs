@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
+use flexlog_admin::node::NodeList;
 use flexlog_protocol::ClusterId;
 use flexlog_tree_config::nodes::NodeState;
 use flexlog_tree_config::raft::Role;
@@ -61,7 +62,8 @@ pub(super) fn cluster_of(answers: &Answers) -> Result<Option<ClusterId>, String>
 
 /// Runs for the life of the node. Completes if the cluster that the node is joining has no data on any node.
 pub(super) async fn run(node: Rc<LocalNode>) {
-    let mut discovery = Discovery { node: &node, voters: BTreeMap::new(), warn_at: None, has_announced: false };
+    let mut discovery =
+        Discovery { node: &node, voters: BTreeMap::new(), warn_at: None, has_announced: false, has_named_peers: false };
     discovery.note(node.folder.identity().voters);
     discovery.configure(&[]);
     loop {
@@ -87,6 +89,24 @@ pub(super) async fn run(node: Rc<LocalNode>) {
     }
 }
 
+/// The voters, according to the answers of one round.
+fn list_voters(node: &LocalNode, answers: &Answers) -> NodeList {
+    let voters = node.voter.locator().voters();
+    let answer_of = |voter: &Voter| {
+        let mut states = answers.iter().filter_map(|(_, answer)| answer.as_ref().ok());
+        let found =
+            states.find(|it| it.node.name == voter.name && (it.cluster.is_none() || it.cluster == node.cluster_id()));
+        let answer = match (found, answers.iter().find(|(address, _)| *address == voter.address)) {
+            (Some(state), _) => Ok(state.clone()),
+            (None, Some((_, Err(why)))) => Err(why.clone()),
+            (None, Some(_)) => Err("another node has its address".to_owned()),
+            (None, None) => Err("not asked yet".to_owned()),
+        };
+        (voter.name.clone(), answer)
+    };
+    NodeList::of_voters(&voters, &voters.iter().map(answer_of).collect())
+}
+
 struct Discovery<'a> {
     node: &'a LocalNode,
     /// The addresses of the nodes that may be voters, by name.
@@ -94,6 +114,7 @@ struct Discovery<'a> {
     /// When to log the faults of the peers, if there are any.
     warn_at: Option<Instant>,
     has_announced: bool,
+    has_named_peers: bool,
 }
 
 impl Discovery<'_> {
@@ -114,6 +135,9 @@ impl Discovery<'_> {
             self.note(state.voters.clone());
         }
         self.configure(&members);
+        if node.cluster_id().is_some() && node.gateway().is_none() {
+            node.awaited_voters.replace(list_voters(node, &answers));
+        }
         self.warn(&answers);
         answers
     }
@@ -171,7 +195,14 @@ impl Discovery<'_> {
             self.warn_at = None;
         } else if *self.warn_at.get_or_insert_with(|| Instant::now() + WARN_AFTER) <= Instant::now() {
             self.warn_at = Some(Instant::now() + WARN_EVERY);
-            logging::warn!("cannot use some peers; start them, or check --peers. {}", faults.join("; "));
+            let text = format!("cannot use some peers; start them, or check --peers. {}", faults.join("; "));
+            // The machines of a new cluster are set up one after another.
+            if own.is_none() && !self.has_named_peers {
+                self.has_named_peers = true;
+                (self.node.on_event)(Event::Waiting(text));
+            } else {
+                logging::warn!("{text}");
+            }
         }
     }
 }

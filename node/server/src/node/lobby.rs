@@ -1,14 +1,15 @@
 //! Accepts a node's connections, and serves them itself until the gateway runs.
 //!
 //! Until then a node votes, describes itself, and takes `flexlog cluster init`. A node that has a cluster looks
-//! unreachable to ordinary clients meanwhile, so that they use another.
+//! unreachable to ordinary clients meanwhile, so that they use another. Operators reach it under the name [`LOBBY`].
 
 use std::cell::Cell;
 use std::rc::Rc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use flexlog_admin::node::NodeOperation;
+use flexlog_admin::health::LOBBY;
+use flexlog_admin::node::{NodeList, NodeOperation};
 use flexlog_protocol::access::{AccessRefusal, AccessRequest};
 use flexlog_protocol::api::{Failure, Hello, Role, Status};
 use flexlog_protocol::internal::{Answer, AuxRequest, Request};
@@ -19,7 +20,7 @@ use tokio::time::sleep;
 
 use super::{LocalNode, Phase, gateway, sole_voter};
 use crate::clustered::EarlyVoter;
-use crate::server::{HANDSHAKE_TIMEOUT, hello, next_connection};
+use crate::server::{HANDSHAKE_TIMEOUT, hello, next_connection, reply};
 use crate::transport::{Incoming, Listener};
 
 /// A client that sends nothing for this long is disconnected.
@@ -62,6 +63,7 @@ async fn admit(node: &Rc<LocalNode>, incoming: Incoming) {
                 voter.refusal(shown, shown.has_node_certificate)
             }
             Role::Client if wants_gateway && (is_node.get() || node.cluster_id().is_none()) => None,
+            Role::Client if shown.server == Some(LOBBY) => None,
             // An empty reason looks as if nothing listened yet, so the peer retries.
             Role::Client | Role::Node => Some(String::new()),
         }
@@ -72,11 +74,12 @@ async fn admit(node: &Rc<LocalNode>, incoming: Incoming) {
     if accepted.hello().role == Role::Metadata {
         return voter.serve(accepted).await;
     }
+    let is_operator = accepted.server() == Some(LOBBY);
     // A client of a cluster has come to the wrong place, or to a node that has lost its folder: it must try another.
-    if accepted.hello().cluster != own.cluster && !is_node.get() {
+    if accepted.hello().cluster != own.cluster && !is_node.get() && !is_operator {
         return;
     }
-    let until = if is_node.get() { Phase::Running } else { Phase::Joining };
+    let until = if is_node.get() || is_operator { Phase::Running } else { Phase::Joining };
     let mut visitor = Visitor { node, is_proven: is_proven.get() };
     // A broken connection concerns only its client.
     let _ = visitor.serve(accepted.into_connection(), until).await;
@@ -139,6 +142,10 @@ impl Visitor<'_> {
                         .to_owned(),
                 ))
             }
+            Ok(NodeOperation::List) => reply(self.list()),
+            Ok(NodeOperation::Describe) if self.is_stranger() && self.node.cluster_id().is_some() => {
+                Err(self.not_ready())
+            }
             Ok(operation @ (NodeOperation::Describe | NodeOperation::Init(_) | NodeOperation::Introduce(_))) => {
                 gateway::operate(self.node, operation).await
             }
@@ -146,8 +153,22 @@ impl Visitor<'_> {
         }
     }
 
+    /// Tokens cannot be checked without the metadata, so a stranger learns no more than `/ready` tells everybody.
+    fn is_stranger(&self) -> bool {
+        self.node.options.needs_proof() && !self.is_proven
+    }
+
+    fn list(&self) -> NodeList {
+        let mut list = self.node.awaited_voters.borrow().clone();
+        list.stale = true;
+        if self.is_stranger() {
+            list.nodes.clear();
+        }
+        list
+    }
+
     fn not_ready(&self) -> Failure {
-        Failure::NotReady(self.node.awaited.borrow().clone())
+        Failure::NotReady(self.node.awaited())
     }
 
     fn status(&self) -> Status {
@@ -156,7 +177,7 @@ impl Visitor<'_> {
             process: node.name.clone(),
             cluster: node.connector.cluster(),
             version: env!("CARGO_PKG_VERSION").to_owned(),
-            warnings: vec![node.awaited.borrow().clone()],
+            warnings: vec![node.awaited()],
             ..Status::default()
         }
     }

@@ -8,12 +8,12 @@ use bytes::Bytes;
 use flexlog_admin::node::{NodeList, NodeOperation, SettingsChange};
 use flexlog_protocol::api::Failure;
 use flexlog_tree_config::ClusterRecord;
-use flexlog_tree_config::nodes::{self, Node, Settings};
+use flexlog_tree_config::nodes::{self, Node, NodeState, Settings};
 use flexlog_tree_config::operations::{self, OperationError, Tree};
 use flexlog_tree_config::raft::{Role, VoterStatus};
 use flexlog_tree_config::record::Voter;
 use futures::future::join_all;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 use super::LocalNode;
 use super::requests::Channel;
@@ -22,6 +22,8 @@ use crate::server::{failure, reply};
 
 /// How long a list waits for the metadata. Asking the nodes follows, and both must fit a client's request timeout.
 const METADATA_TIMEOUT: Duration = Duration::from_secs(4);
+/// How long it waits before it checks that most voters are there.
+const COUNT_VOTERS_AFTER: Duration = Duration::from_millis(300);
 
 /// Executes an operation. The caller has checked the rights.
 pub(super) async fn operate(node: &Rc<LocalNode>, operation: NodeOperation) -> Result<Bytes, Failure> {
@@ -55,9 +57,32 @@ async fn configure(node: &LocalNode, change: SettingsChange) -> Result<Settings,
 
 /// Asks all nodes now. It also works while the metadata is unreachable, from this node's last copy of the tree.
 async fn list(node: &LocalNode) -> NodeList {
-    let current = timeout(METADATA_TIMEOUT, read_metadata(node)).await.ok().flatten();
+    // Nothing is gained by waiting for metadata that has too few voters.
+    let without_majority = async {
+        sleep(COUNT_VOTERS_AFTER).await;
+        let tree = node.tree();
+        let voters = node.voter.locator().voters();
+        let states = describe_all(node, &tree).await;
+        let outage = NodeList::outage_of(&voters, &states)?;
+        let mut list = NodeList::new(&tree, None, &states, voters.into_iter().map(|voter| voter.name).collect());
+        list.outage = Some(outage);
+        Some(list)
+    };
+    let current = tokio::select! {
+        current = timeout(METADATA_TIMEOUT, read_metadata(node)) => current.ok().flatten(),
+        Some(list) = without_majority => return list,
+    };
     let (cluster, tree) = current.map_or_else(|| (None, node.tree()), |(cluster, tree)| (Some(cluster), tree));
     let voters = cluster.as_ref().map_or_else(|| node.voter.locator().voters(), ClusterRecord::voters);
+    let (states, voting) = tokio::join!(describe_all(node, &tree), voting(node, &voters));
+    let mut list = NodeList::new(&tree, cluster.as_ref(), &states, voting);
+    if list.stale {
+        list.outage = NodeList::outage_of(&voters, &states);
+    }
+    list
+}
+
+async fn describe_all(node: &LocalNode, tree: &Tree) -> BTreeMap<String, Result<NodeState, String>> {
     let describe = async |other: Node| {
         let state = match other.name == node.name && other.address == node.address {
             true => Ok(node.state()),
@@ -65,8 +90,7 @@ async fn list(node: &LocalNode) -> NodeList {
         };
         (other.name, state)
     };
-    let (states, voting) = tokio::join!(join_all(nodes::nodes(&tree).into_iter().map(describe)), voting(node, &voters));
-    NodeList::new(&tree, cluster.as_ref(), &BTreeMap::from_iter(states), voting)
+    BTreeMap::from_iter(join_all(nodes::nodes(tree).into_iter().map(describe)).await)
 }
 
 async fn read_metadata(node: &LocalNode) -> Option<(ClusterRecord, Tree)> {

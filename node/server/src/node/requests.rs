@@ -34,10 +34,15 @@ impl Channel {
         Self { connector: node.dialer().dial(address), hello, own_address: node.address.clone(), connection: None }
     }
 
+    /// Asks for the state of whichever node has the address, and changes nothing.
+    pub(super) async fn state(&mut self) -> Result<NodeState, String> {
+        self.ask(&NodeOperation::Describe).await
+    }
+
     /// Asks for the state of the node `name`. Fails if another node has its address, or it has no cluster. A node
     /// that is empty, or waits as a sole voter, is told where its cluster is.
     pub(super) async fn describe(&mut self, name: &str) -> Result<NodeState, String> {
-        let state: NodeState = self.ask(&NodeOperation::Describe).await?;
+        let state = self.state().await?;
         let is_held_back = state.has_metadata && state.voters.len() == 1 && state.running.is_empty();
         // A node without `--name` has lost its name with its folder.
         let is_same_node = state.node.name == name || state.node.name == state.node.address;

@@ -212,7 +212,7 @@ pub(super) fn take_events(
             Event::ClaimAgain => events.claim_again = true,
             Event::ChangeView { by, shard, from, to } => change_view(by, shard, from, to),
             // The metadata watch will report the new holder.
-            Event::Deposed => logging::warn!("another process holds the position"),
+            Event::Deposed => logging::info!("another process holds the position"),
         }
     }
     events

@@ -104,7 +104,9 @@ impl Follower {
         loop {
             let Err(error) = self.watch(links).await;
             // Log each distinct error, because each may need a different remedy.
-            if reasons.admits(&error.to_string()) | !mem::replace(&mut self.warned, true) {
+            let is_new = reasons.admits(&error.to_string()) | !mem::replace(&mut self.warned, true);
+            // A node's gateway speaks for all its servers.
+            if is_new && !self.mode.is_hosted() {
                 logging::warn!(%error, "cannot watch the metadata; using the last known state and retrying");
             }
             tokio::time::sleep(RETRY_AFTER).await;

@@ -3,7 +3,7 @@
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::rc::Rc;
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 use std::time::{Duration, Instant};
 
 use flexlog_protocol::api::{LinkStatus, ReplicaStatus, ShardStatus};
@@ -11,6 +11,7 @@ use flexlog_protocol::peer::{Child, Peer};
 use flexlog_protocol::{Lsn, ReplicaId, ShardId, Time};
 use flexlog_tree_config::operations::{self, Tree};
 use flexlog_tree_config::topology::Topology;
+use parking_lot::Mutex;
 use tokio::task::spawn_local;
 use tokio::time::timeout;
 
@@ -32,6 +33,9 @@ use crate::metrics::{
 const PUBLISH_EVERY: Duration = Duration::from_secs(1);
 /// Interval between probes of the metadata, and their timeout.
 const PROBE_EVERY: Duration = Duration::from_secs(5);
+
+/// The reasons that a node has warned about. Its servers share its disk and network, and so their problems.
+static NODE_ADVISORIES: LazyLock<Mutex<Throttle>> = LazyLock::new(Mutex::default);
 
 /// The server's report, and the state that exists only to compute it. It changes no other part.
 pub(super) struct Monitor {
@@ -175,7 +179,7 @@ impl Monitor {
         let new = findings(&snapshot, snapshot.taken);
         let lacks = |all: &[Finding], one: &Finding| all.iter().all(|other| other.reason != one.reason);
         for finding @ Finding { reason, detail, .. } in new.iter().filter(|finding| lacks(&old, finding)) {
-            if (finding.is_advisory() || *reason == "stalled") && self.advisories.admits(reason) {
+            if (finding.is_advisory() || *reason == "stalled") && self.may_warn(reason) {
                 logging::warn!(process, reason, "a problem: {detail}");
             } else {
                 logging::info!(process, reason, "a problem: {detail}");
@@ -184,6 +188,20 @@ impl Monitor {
         for Finding { reason, .. } in old.iter().filter(|finding| lacks(&new, finding)) {
             logging::info!(process, reason, "a problem is resolved");
         }
+    }
+
+    fn may_warn(&self, reason: &str) -> bool {
+        if self.mode.is_hosted() { NODE_ADVISORIES.lock().admits(reason) } else { self.advisories.admits(reason) }
+    }
+
+    /// The problems that fail `flexlog status --check` by themselves.
+    pub(super) fn alarms(&self) -> Vec<String> {
+        let snapshot = self.report.snapshot();
+        let mut found = findings(&snapshot, snapshot.taken);
+        if self.mode.is_gateway() {
+            found.extend(metrics::node_findings());
+        }
+        found.into_iter().filter(Finding::is_alarm).map(|finding| finding.detail).collect()
     }
 
     /// Warnings for `flexlog status` that no replica's state already shows.
@@ -212,7 +230,11 @@ impl Monitor {
     /// leader, a replica outside the view, and full storage.
     fn waits(&self, engine: &Engine, status: &ShardStatus) -> Vec<Wait> {
         let leader = engine.leader(status.shard);
-        let is_in_view = |replica| leader.is_none_or(|leader| leader.view().members.contains(&replica));
+        let tree = self.catalog.tree();
+        let Some(record) = tree.shard(status.shard) else { return Vec::new() };
+        // A member with a frozen disk or a broken link learns only from the metadata that it was dropped.
+        let view = &leader.map_or(&record.view, |leader| leader.view()).members;
+        let is_in_view = |replica: ReplicaId| view.contains(&replica);
         let members = engine.member_states(self.driver.now());
         let members: Vec<_> = members.filter(|it| it.is_led && !it.is_outside && is_in_view(it.replica)).collect();
         let is_active = if leader.is_some() { status.is_serving() } else { !members.is_empty() };
@@ -227,6 +249,10 @@ impl Monitor {
             {
                 waits.push(Wait::Link(replica));
             }
+        }
+        // An absent member stalls nothing if the leader can drop it.
+        if view.len() >= waits.len() + record.min_view as usize && !self.is_metadata_unreachable.get() {
+            waits.clear();
         }
         let syncing = members.iter().filter(|member| member.fence_micros > 0);
         waits.extend(syncing.map(|member| Wait::Sync { replica: member.replica, fences: member.fences }));
@@ -264,6 +290,7 @@ impl Monitor {
             taken: Instant::now(),
             phase: self.lifecycle.phase(),
             is_hosted: self.mode.is_hosted(),
+            is_gateway: self.mode.is_gateway(),
             connections: self.connections.count() as u64,
             position: self.position_state(&engine, &tree),
             shards: engine.shards().into_iter().filter_map(shard).collect(),
@@ -271,6 +298,7 @@ impl Monitor {
             is_metadata_unreachable: self.is_metadata_unreachable.get(),
             colors: self.colors.get(),
             has_certificate_warning: !self.mode.certificate_warnings().is_empty(),
+            is_certificate_expiring: self.mode.dialer().is_some_and(|dialer| dialer.transport().is_expiring()),
         }
     }
 

@@ -77,7 +77,7 @@ impl Peers {
                     links.forget(peer);
                 }
                 (Err(error), _) => {
-                    logging::error!(%error, "cannot send messages; check that this process's topology file is current");
+                    logging::error!(%error, "cannot send messages; see `flexlog status`, and check any topology file");
                 }
             }
             messages.clear();

@@ -382,7 +382,12 @@ impl PositionHolder {
     fn metadata_failed(&self, error: &OperationError) {
         if !self.warned.replace(true) {
             let position = self.claim.position;
-            logging::warn!(%position, %error, "cannot claim the position or confirm the claim; retrying");
+            // A node's gateway warns once that the metadata does not answer.
+            if self.mode.is_hosted() && crate::error::is_transient(error) {
+                logging::info!(%position, %error, "cannot claim the position or confirm the claim; retrying");
+            } else {
+                logging::warn!(%position, %error, "cannot claim the position or confirm the claim; retrying");
+            }
         }
         // A failed store in this process stays failed until the process restarts.
         let is_remote = !self.mode.is_single_process() && !self.mode.host().is_some_and(|host| host.is_single());

@@ -93,9 +93,12 @@ impl Roster {
         drained.iter().copied().collect()
     }
 
-    pub(super) fn drain_warnings(&self) -> impl Iterator<Item = String> {
-        self.drained().into_iter().map(|replica| {
-            format!("replica {replica} is drained: restart it, or run `flexlog drain replica-{replica} --undo`")
+    pub(super) fn drain_warnings(&self, is_node: bool) -> impl Iterator<Item = String> {
+        self.drained().into_iter().map(move |replica| match is_node {
+            true => format!("replica {replica} has left its view, because its node stops or placement moves it"),
+            false => {
+                format!("replica {replica} is drained: restart it, or run `flexlog drain replica-{replica} --undo`")
+            }
         })
     }
 

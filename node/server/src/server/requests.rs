@@ -6,6 +6,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use flexlog_admin::health::HealthOperation;
 use flexlog_admin::node::NodeOperation;
 use flexlog_admin::tag_slots::TagOperation;
 use flexlog_protocol::api::{AppendRefusal, AppendRequest, Failure, Placement, RequestId, RetentionChange, Status};
@@ -185,6 +186,10 @@ impl Dispatcher {
             AuxRequest::Operation(json) if matches!(serde_json::from_slice(&json), Ok(TagOperation::TagLimit)) => {
                 let limit = self.driver.engine().replicas().map(flexlog_replica::Replica::max_tag_slots).min();
                 let value = Some(serde_json::Value::from(limit).to_string().into());
+                client.outbox.send([Answer::Aux { id, value }]);
+            }
+            AuxRequest::Operation(json) if matches!(serde_json::from_slice(&json), Ok(HealthOperation::Alarms)) => {
+                let value = Some(serde_json::Value::from(self.metadata_requests.reporter.alarms()).to_string().into());
                 client.outbox.send([Answer::Aux { id, value }]);
             }
             AuxRequest::Operation(json) => {

@@ -97,6 +97,10 @@ impl StatusReporter {
         status
     }
 
+    pub(super) fn alarms(&self) -> Vec<String> {
+        self.monitor.alarms()
+    }
+
     async fn read_metadata(&self) -> Result<(Option<ClusterRecord>, Tree), String> {
         let metadata = self.catalog.metadata();
         let read_tree = async {
@@ -137,13 +141,13 @@ impl StatusReporter {
             uptime_micros: self.driver.now().0,
             connections: self.connections.count() as u64,
             colors: cluster.map_or(0, |cluster| cluster.live_colors(unnamed)),
-            appends: engine.appends(),
+            appends: engine.written().appends,
             shards: self.monitor.shard_statuses(&engine),
             warnings: (self.mode.certificate_warnings().into_iter())
                 .chain(self.mode.host().into_iter().flat_map(|host| host.warnings()))
                 .chain(self.monitor.advisories())
                 .chain(tag_warning)
-                .chain(holder.into_iter().flat_map(|holder| holder.roster().drain_warnings()))
+                .chain(holder.into_iter().flat_map(|holder| holder.roster().drain_warnings(self.mode.is_node())))
                 .chain(transfers.iter().filter(|_| holds_root).map(transfer_warning))
                 .chain(reservations.iter().filter(|_| holds_root).map(reservation_warning))
                 .chain(engine.archive_warnings())

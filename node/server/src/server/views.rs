@@ -115,8 +115,14 @@ impl ViewChanges {
             *self.applied.borrow_mut().entry(shard).or_default() += 1;
             let engine = self.driver.engine();
             let has_failed = |replica: &&ReplicaId| engine.leader(shard).is_some_and(|it| it.has_failed(**replica));
+            // The replicas of a new shard start at different times, and the late ones join it later.
+            let is_new = self.mode.is_hosted() && engine.replicas().all(|replica| replica.summary().last.0 == 0);
             for replica in from.members.iter().filter(|it| !to.members.contains(it)).filter(has_failed) {
-                logging::warn!(%shard, %replica, "the shard continues without a replica that does not respond");
+                if is_new {
+                    logging::info!(%shard, %replica, "the new shard begins without a replica that has not started");
+                } else {
+                    logging::warn!(%shard, %replica, "the shard continues without a replica that does not respond");
+                }
             }
         }
         let known = self.catalog.tree().shard(shard).cloned();

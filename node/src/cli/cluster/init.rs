@@ -5,8 +5,9 @@ use std::time::Duration;
 use clap::Args;
 use flexlog_admin::node::{Founded, NodeOperation};
 use flexlog_admin::{Cluster, Error};
-use flexlog_client::{ClientBuilder, Failure};
+use flexlog_client::{ClientBuilder, ConnectError, Failure};
 use flexlog_protocol::ClusterId;
+use flexlog_protocol::net::NetError;
 use flexlog_service::connect::CONNECT_TIMEOUT;
 use flexlog_tree_config::nodes::{MAX_REPLICAS, MAX_SHARDS, Settings};
 use serde_json::json;
@@ -77,6 +78,10 @@ pub(super) async fn run(args: InitArgs) -> Result<(), Stop> {
                     Some(awaited) => awaited,
                     None => break cluster,
                 }
+            }
+            // A node turns clients away between getting its cluster and serving it.
+            Err(Error::Connect(ConnectError::Broken(NetError::Closed { .. }))) => {
+                "the nodes are joining their cluster".to_owned()
             }
             Err(error) if error.is_transient() => error.to_string(),
             Err(error) => return Err(error.into()),

@@ -34,6 +34,12 @@ pub(super) fn of(report: &Report) -> Value {
         object["settled"] = json!(list.settled);
         object["placement"] = json!(list.placement);
         object["risks"] = json!(list.risks);
+        if let Some(outage) = &list.outage {
+            object["outage"] = json!(outage);
+        }
+    }
+    if !report.alarms.is_empty() {
+        object["alarms"] = json!(report.alarms);
     }
     if let Some(why) = super::waiting(status) {
         object["waiting"] = json!(why);

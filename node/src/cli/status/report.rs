@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use flexlog_admin::health::once_per_node;
 use flexlog_admin::node::{NodeInfo, NodeList, has_nodes};
 use flexlog_protocol::address::split;
 use flexlog_protocol::api::{
@@ -24,9 +25,14 @@ pub(super) struct Process {
     pub(super) later: Option<Status>,
     /// The tag slots of each of its replicas, if it has said so.
     pub(super) tag_limit: Option<u64>,
+    pub(super) alarms: Vec<String>,
 }
 
 impl Process {
+    pub(super) fn new(name: String, address: String, answer: Result<Status, String>) -> Self {
+        Self { name, address, answer, later: None, tag_limit: None, alarms: Vec::new() }
+    }
+
     /// The newest sample.
     pub(super) fn status(&self) -> Option<&Status> {
         self.later.as_ref().or(self.answer.as_ref().ok())
@@ -51,6 +57,8 @@ pub(super) struct Report {
     pub(super) nodes: Option<NodeList>,
     /// `None` if the first process does not say.
     pub(super) is_finalized: Option<bool>,
+    /// Problems that fail `--check` by themselves, each with the name of its process or node.
+    pub(super) alarms: Vec<String>,
     /// Warnings about the machine where this command runs.
     own: Vec<String>,
 }
@@ -85,7 +93,17 @@ impl Report {
         own: Vec<String>,
     ) -> Self {
         let asked = processes.first().and_then(Process::status).cloned().unwrap_or_default();
-        Self { processes, asked, nodes, is_finalized, own }
+        let report = Self { processes, asked, nodes, is_finalized, alarms: Vec::new(), own };
+        let mut alarms = Vec::new();
+        for process in &report.processes {
+            alarms.extend(process.alarms.iter().map(|text| format!("{}: {text}", report.source(process))));
+        }
+        Self { alarms, ..report }
+    }
+
+    /// The name of a process's node, or else its own.
+    fn source<'a>(&'a self, process: &'a Process) -> &'a str {
+        self.node_at(&process.address).map_or(&process.name, |node| &node.name)
     }
 
     /// How to finish an upgrade, if that is still to do.
@@ -247,16 +265,15 @@ impl Report {
 
     /// The warnings of all processes, each with the name of its process or node if there are several.
     pub(super) fn warnings(&self) -> Vec<String> {
-        let mut all = self.own.clone();
+        let mut by_source: BTreeMap<&str, Vec<(&str, &str)>> = BTreeMap::new();
         for process in &self.processes {
-            let node = self.node_at(&process.address);
-            let name = node.map_or(&process.name, |node| &node.name);
-            for text in process.status().iter().flat_map(|status| &status.warnings) {
-                let warning = if self.is_one_process() { text.clone() } else { format!("{name}: {text}") };
-                // All servers of a node warn about its certificate and its address.
-                if node.is_none() || !all.contains(&warning) {
-                    all.push(warning);
-                }
+            let texts = process.status().into_iter().flat_map(|status| &status.warnings);
+            by_source.entry(self.source(process)).or_default().extend(texts.map(|text| (&*process.name, &**text)));
+        }
+        let mut all = self.own.clone();
+        for (name, warnings) in by_source {
+            for (_, text) in once_per_node(&warnings) {
+                all.push(if self.is_one_process() { text } else { format!("{name}: {text}") });
             }
         }
         all
@@ -290,7 +307,7 @@ impl Report {
         })
     }
 
-    /// Links that are down although both ends answer: source, target, link and cause.
+    /// Links that are down although both ends answer: source or its node, target, link and cause.
     pub(super) fn broken_links(&self) -> impl Iterator<Item = (&str, String, &LinkStatus, &str)> {
         self.processes.iter().flat_map(move |process| {
             let links = process.status().map(|status| status.links.as_slice()).unwrap_or_default();
@@ -298,7 +315,7 @@ impl Report {
                 let to = self.name_of(link.peer);
                 let down = link.down.as_deref()?;
                 let is_node_down = self.node_at(&link.address).is_some_and(|node| node.away.is_some());
-                (self.away(&to).is_none() && !is_node_down).then_some((process.name.as_str(), to, link, down))
+                (self.away(&to).is_none() && !is_node_down).then_some((self.source(process), to, link, down))
             })
         })
     }
@@ -327,6 +344,7 @@ impl Report {
         let tree = self.tree();
         let is_whole = |place: &ShardPlace| place.replicas.iter().all(|it| place.view.members.contains(&it.replica));
         tree.stale.is_none()
+            && self.alarms.is_empty()
             && super::waiting(&self.asked).is_none()
             && (!has_nodes(tree) || self.nodes.is_some() && tree.shards.iter().all(is_whole))
             && self.processes.iter().all(|process| process.answer.is_ok())

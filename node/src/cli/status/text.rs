@@ -1,5 +1,7 @@
 //! A status as text, in lines of at most [`WIDTH`] columns.
 
+use std::collections::BTreeSet;
+
 use clap::builder::styling::Style;
 use flexlog_admin::node::NodeList;
 use flexlog_protocol::api::{PositionInfo, ReplicaInfo, ReplicaStatus, ShardPlace, Status};
@@ -23,6 +25,11 @@ pub(super) fn of(report: &Report, with_tree: bool) -> Lines {
         let mut lines = Lines::new();
         add(PLAIN, "node       ", &format!("{} (flexlog {})", status.process, status.version), &mut lines);
         add(WARNING, "waiting    ", &why, &mut lines);
+        if let Some(list) = report.nodes.as_ref().filter(|list| !list.nodes.is_empty()) {
+            lines.push((PLAIN, String::new()));
+            lines.extend(nodes::table(list));
+            lines.extend(nodes::remarks(list));
+        }
         return lines;
     }
     if report.is_one_process() {
@@ -57,6 +64,9 @@ pub(super) fn style_of(is_well: bool) -> Style {
 fn warnings(report: &Report, lines: &mut Lines) {
     if let Some(advice) = report.upgrade_advice() {
         add(PLAIN, "upgrade    ", advice, lines);
+    }
+    for alarm in &report.alarms {
+        add(TROUBLE, "alarm      ", alarm, lines);
     }
     report.warnings().iter().for_each(|warning| add(WARNING, "warning    ", warning, lines));
 }
@@ -152,6 +162,9 @@ fn head(report: &Report) -> Lines {
     if let Some(why) = &tree.stale {
         add(TROUBLE, "metadata   ", &format!("away: {why}. What follows is as '{process}' knew it last"), &mut lines);
     }
+    if let Some(outage) = report.nodes.as_ref().and_then(|list| list.outage.as_ref()) {
+        add(TROUBLE, "outage     ", outage, &mut lines);
+    }
     warnings(report, &mut lines);
     lines.push((PLAIN, String::new()));
     lines
@@ -196,7 +209,13 @@ fn broken_links(report: &Report, lines: &mut Lines) {
         lines.push((PLAIN, String::new()));
         lines.push((TROUBLE, "links that are down".to_owned()));
     }
+    // All links between two nodes fail together.
+    let mut shown = BTreeSet::new();
     for (from, to, link, down) in broken {
+        let to = report.node_at(&link.address).map_or(to, |node| node.name.clone());
+        if !shown.insert((from, to.clone())) {
+            continue;
+        }
         let waiting = if link.queued_bytes > 0 { format!(", {} B wait", link.queued_bytes) } else { String::new() };
         add(PLAIN, &format!("  {from} to {to}  "), &format!("{}: {down}{waiting}", link.address), lines);
     }
@@ -282,7 +301,8 @@ fn shard(report: &Report, place: &ShardPlace) -> String {
             let sessions = count(shard.sessions, "session");
             let behind = if shard.last == shard.commit { String::new() } else { format!(" of {}", shard.last) };
             let tags = report.tags_low(place.shard).map(|low| format!("; {low}")).unwrap_or_default();
-            format!("{}, {view}, committed {}{behind}, {sessions}{tags}", shard.state, shard.commit)
+            let leader = if shard.state == "following" { " a leader that does not answer" } else { "" };
+            format!("{}{leader}, {view}, committed {}{behind}, {sessions}{tags}", shard.state, shard.commit)
         }
     }
 }

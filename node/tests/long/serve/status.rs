@@ -74,6 +74,38 @@ fn the_status_follows_a_cluster_from_waiting_to_the_loss_of_a_node() {
     let list = nodes.wait_until("a stale list", || nodes.list().ok().filter(|list| list["stale"] == true));
     let states = Vec::from_iter(list["nodes"].as_array().unwrap().iter().map(|node| node["away"].is_null()));
     assert_eq!((states, &list["settled"]), (vec![true, false, false], &json!(false)));
+    wait_for_status(&nodes, &[], &["outage", "node-2 is down, and node-3 is down", "flexlog cluster recover"]);
+    wait_for_metric(&nodes, "flexlog_problem{process=\"node-1\",reason=\"cut_off\"} 1");
+    wait_for_metric(&nodes, "flexlog_problem{process=\"node-1\",reason=\"metadata_away\"} 1");
+    let ready = http::request(&nodes.http(0), "GET /ready", "", b"").unwrap();
+    assert_eq!((ready.status, text(&ready.body).matches("metadata_away").count()), (503, 1));
+    nodes.restart(1);
+    nodes.wait_until_ready(0);
+}
+
+#[test]
+fn a_new_cluster_logs_no_warning_and_stays_ready_while_it_gets_more_shards() {
+    let _turn = turn();
+    let nodes = Plan::new(3).start(&["--shards", "1"]);
+    for node in nodes.all() {
+        nodes.wait_for_log(node, &format!("ready {}", nodes.address(node)));
+    }
+    std::thread::scope(|scope| {
+        let growth = scope.spawn(|| {
+            nodes.run(&["cluster", "set", "--shards", "4"]);
+            nodes.wait_until_settled();
+        });
+        flexlog_testkit::until("the new shards serve", || {
+            for node in nodes.all() {
+                let ready = http::request(&nodes.http(node), "GET /ready", "", b"").unwrap();
+                assert_eq!(ready.status, 200, "{}", text(&ready.body));
+            }
+            growth.is_finished()
+        });
+    });
+    for node in nodes.all() {
+        assert!(!nodes.log(node).contains("WARN"), "{}", nodes.log(node));
+    }
 }
 
 #[test]

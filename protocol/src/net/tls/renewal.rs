@@ -19,6 +19,8 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(60);
 /// A certificate is due for renewal this many seconds before it expires, or for the last third of its lifetime if that
 /// is shorter.
 const RENEWAL_WINDOW_SECS: i64 = 30 * 86_400;
+/// Its renewal is urgent for this many seconds, or for the last tenth of its lifetime if that is shorter.
+const URGENT_WINDOW_SECS: i64 = 7 * 86_400;
 
 /// The inodes, sizes and timestamps of the three files, for detecting changes. Symbolic links are followed.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -106,6 +108,19 @@ impl Credentials {
     pub fn warnings(&self) -> Vec<String> {
         let fault = self.files.as_ref().and_then(|files| files.refresh().1);
         fault.into_iter().chain(self.due()).collect()
+    }
+
+    /// Returns whether the certificate or its CA is in its last days.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_expiring(&self) -> bool {
+        let current = self.current();
+        let now = Moment::now();
+        let is_urgent = |it: &Certificate| it.until.0 - now.0 < URGENT_WINDOW_SECS.min((it.until.0 - it.from.0) / 10);
+        let own = current.certificate();
+        // A bundle keeps its old roots after a rotation, and an intermediate CA hides which root is in use.
+        let has_issuer = current.cas().iter().any(|ca| ca.name == own.issuer);
+        is_urgent(own) || current.cas().iter().filter(|ca| !has_issuer || ca.name == own.issuer).all(is_urgent)
     }
 
     /// Returns a warning with a next step for each certificate that expires soon.

@@ -74,6 +74,14 @@ async fn the_certificate_is_verified_for_the_address_and_not_for_the_socket() {
     assert!(refusal(accepted).contains("here [*.nodes.example]"));
 }
 
+#[test]
+fn a_certificate_is_expiring_in_its_last_week_or_tenth() {
+    let ca = Ca::new("one");
+    for (days, expected) in [((-355, 10), false), ((-360, 5), true), ((-5, 5), false), ((-40, 2), true)] {
+        assert_eq!(ca.issue("node", HOSTS, days, &ca).is_expiring(), expected, "{days:?}");
+    }
+}
+
 #[tokio::test]
 async fn both_sides_explain_a_refused_certificate() {
     let (one, two) = (Ca::new("one"), Ca::new("two"));

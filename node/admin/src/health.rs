@@ -1,0 +1,82 @@
+//! What servers and `flexlog status` share to report problems.
+
+use std::collections::BTreeMap;
+
+use flexlog_protocol::address::{join, split};
+use serde::{Deserialize, Serialize};
+
+use crate::{Cluster, Error};
+
+/// The server name under which a node answers operators while it waits to start. Other clients must find it
+/// unreachable then, so that they use another node.
+pub const LOBBY: &str = "lobby";
+
+/// The [`LOBBY`] of each node in a comma-separated list of addresses.
+#[must_use]
+pub fn lobby_of(addresses: &str) -> String {
+    Vec::from_iter(addresses.split(',').map(|address| join(split(address.trim()).0, LOBBY))).join(",")
+}
+
+/// Questions about a process's health, sent like an [`Operation`](crate::operation::Operation).
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum HealthOperation {
+    /// Replies with the texts of the problems that fail `status --check`, and that no field of the status shows. Like
+    /// the status, it needs only some role.
+    Alarms,
+}
+
+impl Cluster {
+    /// The alarms of the connected process; none if it runs an older program.
+    ///
+    /// # Errors
+    /// Those of the operation.
+    #[doc(hidden)]
+    pub async fn alarms(&self) -> Result<Vec<String>, Error> {
+        Ok(self.send_if_supported(&HealthOperation::Alarms).await?.unwrap_or_default())
+    }
+}
+
+/// Merges the warnings of one node's servers that differ only in their numbers, as those about a shared disk do.
+///
+/// Takes pairs of a server's name and a text. Returns the index of each warning that stays, and its new text.
+#[must_use]
+pub fn once_per_node(warnings: &[(&str, &str)]) -> Vec<(usize, String)> {
+    let mut firsts: BTreeMap<String, usize> = BTreeMap::new();
+    let mut kept: BTreeMap<usize, Vec<&str>> = BTreeMap::new();
+    for (index, &(server, text)) in warnings.iter().enumerate() {
+        let first = *firsts.entry(text.replace(|char: char| char.is_ascii_digit(), "")).or_insert(index);
+        let (first_server, first_text) = warnings[first];
+        if server == first_server {
+            kept.insert(index, Vec::new());
+        } else if text != first_text {
+            kept.entry(first).or_default().push(server);
+        }
+    }
+    let merge = |(index, mut others): (usize, Vec<&str>)| {
+        others.dedup();
+        let text = warnings[index].1;
+        (index, if others.is_empty() { text.to_owned() } else { format!("{text} (also at {})", others.join(", ")) })
+    };
+    kept.into_iter().map(merge).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_number_of_warnings_does_not_grow_with_the_servers() {
+        for servers in [3, 30] {
+            let own = Vec::from_iter((1..=servers).map(|id| (format!("r{id}"), format!("replica {id} is full"))));
+            let mut warnings = vec![("root", "color 'a1' moves"), ("root", "color 'a2' moves")];
+            for (server, text) in &own {
+                warnings.extend([(server.as_str(), "the port is open"), (server.as_str(), text.as_str())]);
+            }
+            let texts = Vec::from_iter(once_per_node(&warnings).into_iter().map(|(_, text)| text));
+            assert_eq!(texts.len(), 4);
+            assert_eq!(texts[..3], ["color 'a1' moves", "color 'a2' moves", "the port is open"]);
+            assert!(texts[3].starts_with("replica 1 is full (also at r2, r3"), "{texts:?}");
+        }
+    }
+}

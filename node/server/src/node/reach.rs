@@ -1,0 +1,197 @@
+//! Finds out whether this node is cut off, by asking all others once a second whom they reach.
+//!
+//! The result only informs `/ready` and the status. A fault that all nodes share, such as metadata without a leader,
+//! cuts off none of them.
+
+use std::collections::BTreeMap;
+use std::rc::Rc;
+use std::time::{Duration, Instant};
+
+use flexlog_protocol::ReplicaId;
+use flexlog_tree_config::nodes::{self, Node, NodeState};
+use flexlog_tree_config::operations::Tree;
+use futures::future::join_all;
+use tokio::time::{sleep, timeout};
+
+use super::requests::Channel;
+use super::supervisor::Membership;
+use super::{DESCRIBE_TIMEOUT, LocalNode};
+use crate::logging;
+use crate::server::revision;
+
+/// The pause between two rounds of questions.
+const ASK_EVERY: Duration = Duration::from_secs(1);
+/// Connections are replaced after this time, since a firewall may refuse only new ones.
+const REDIAL_EVERY: Duration = Duration::from_secs(10);
+/// How long a suspicion must last. The answers of other nodes are up to one round old.
+const CUT_OFF_AFTER: Duration = Duration::from_secs(5);
+
+/// The way in which a node is cut off.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Cut {
+    /// Most nodes answer it, and cannot connect to it.
+    Inbound,
+    /// It reaches neither the metadata nor all members of any shard.
+    Outbound,
+}
+
+impl Cut {
+    pub(super) fn detail(self) -> &'static str {
+        match self {
+            Self::Inbound => "most nodes cannot connect to this one: check its firewall, and its --advertise",
+            Self::Outbound => {
+                "this node reaches too few others to serve: check its network, and the nodes that `flexlog status` \
+                 shows as down"
+            }
+        }
+    }
+}
+
+/// The outcome of the latest round.
+#[derive(Default)]
+pub(super) struct Reach {
+    /// The state of each other node, by name; `None` if it did not answer.
+    others: BTreeMap<String, Option<NodeState>>,
+    pub(super) cut: Option<Cut>,
+}
+
+impl Reach {
+    /// The nodes that did not answer; `None` if none was asked.
+    pub(super) fn unanswered(&self) -> Option<Vec<String>> {
+        let silent = self.others.keys().filter(|name| !self.reaches(name));
+        (!self.others.is_empty()).then(|| silent.cloned().collect())
+    }
+
+    fn reaches(&self, other: &str) -> bool {
+        self.others.get(other).is_none_or(Option::is_some)
+    }
+
+    fn is_missed_by(&self, own: &str, other: &str) -> bool {
+        let state = self.others.get(other).and_then(Option::as_ref);
+        state.is_some_and(|state| state.unanswered.iter().flatten().any(|name| name == own))
+    }
+
+    /// Whether this node and another can each connect to the other.
+    pub(super) fn is_linked(&self, own: &str, other: &str) -> bool {
+        self.reaches(other) && !self.is_missed_by(own, other)
+    }
+
+    /// `views` has the nodes of each shard's members. An answer of the metadata refutes [`Cut::Outbound`].
+    fn suspicion(&self, own: &str, voters: &[String], views: &[Vec<String>]) -> Option<Cut> {
+        let missed_by = self.others.keys().filter(|other| self.is_missed_by(own, other)).count();
+        if 2 * missed_by > self.others.len() + 1 {
+            return Some(Cut::Inbound);
+        }
+        if views.iter().any(|view| !view.is_empty() && view.iter().all(|member| self.reaches(member))) {
+            return None;
+        }
+        // After a crash, all survivors lack a member of each view until the metadata has a leader again.
+        let is_in_minority = 2 * voters.iter().filter(|voter| self.reaches(voter)).count() <= voters.len();
+        let silent = self.unanswered()?.len();
+        let reaches_more = |other: &NodeState| other.unanswered.as_ref().is_some_and(|names| names.len() < silent);
+        (is_in_minority || self.others.values().flatten().any(reaches_more)).then_some(Cut::Outbound)
+    }
+}
+
+/// Runs for the life of a node whose gateway has started.
+pub(super) async fn watch(node: Rc<LocalNode>) {
+    let mut channels = BTreeMap::new();
+    let mut dialed = Instant::now();
+    let mut suspected_since = None;
+    loop {
+        sleep(ASK_EVERY).await;
+        let begun = Instant::now();
+        if dialed.elapsed() >= REDIAL_EVERY {
+            channels.clear();
+            dialed = begun;
+        }
+        let tree = node.tree();
+        let is_suspected = suspected_since.is_some();
+        let probe =
+            async { is_suspected && matches!(timeout(DESCRIBE_TIMEOUT, revision(&*node.metadata)).await, Ok(Ok(_))) };
+        let (others, has_metadata) = tokio::join!(ask_others(&node, &tree, &mut channels), probe);
+
+        let mut reach = Reach { others, cut: None };
+        let voters = Vec::from_iter(node.voter.locator().voters().into_iter().map(|voter| voter.name));
+        match reach.suspicion(&node.name, &voters, &views(&tree)) {
+            Some(cut) if cut == Cut::Inbound || !has_metadata => {
+                reach.cut = (suspected_since.get_or_insert(begun).elapsed() >= CUT_OFF_AFTER).then_some(cut);
+            }
+            _ => suspected_since = None,
+        }
+        let cut = reach.cut;
+        match (node.reach.replace(reach).cut, cut) {
+            (None, Some(cut)) => logging::warn!("{}", cut.detail()),
+            (Some(_), None) => logging::info!("this node is no longer cut off"),
+            _ => {}
+        }
+    }
+}
+
+/// `channels` keeps the connections, by address.
+async fn ask_others(
+    node: &LocalNode,
+    tree: &Tree,
+    channels: &mut BTreeMap<String, Channel>,
+) -> BTreeMap<String, Option<NodeState>> {
+    let mut others = BTreeMap::new();
+    if Membership::of(node, tree) != Membership::Member {
+        return others;
+    }
+    let ask = |other: Node| {
+        let mut channel = channels.remove(&other.address).unwrap_or_else(|| Channel::new(node, &other.address));
+        async move {
+            let state = channel.state().await.ok().filter(|state| state.node.name == other.name);
+            (other, channel, state)
+        }
+    };
+    let questions = Vec::from_iter(nodes::nodes(tree).into_iter().filter(|it| it.name != node.name).map(ask));
+    for (other, channel, state) in join_all(questions).await {
+        channels.insert(other.address, channel);
+        // A node that has lost its folder is of no use until it has joined again.
+        others.insert(other.name, state.filter(|state| state.cluster.is_some()));
+    }
+    others
+}
+
+fn views(tree: &Tree) -> Vec<Vec<String>> {
+    let node_of = |member: &ReplicaId| tree.replica(*member)?.node();
+    tree.shards.iter().map(|shard| shard.view.members.iter().filter_map(node_of).collect()).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use uuid::Uuid;
+
+    use super::*;
+
+    /// The suspects among the first `running` of `count` nodes. The first three vote, and have the only shard.
+    fn suspects(count: usize, running: usize, fails: fn(usize, usize) -> bool) -> Vec<(usize, Cut)> {
+        let is_silent = |from: usize, to: usize| from != to && (to >= running || fails(from, to));
+        let state = |node: usize| {
+            let mut state = NodeState::new(Node::new("n", "n:1"), Uuid::nil());
+            state.unanswered = Some((0..count).filter(|to| is_silent(node, *to)).map(|to| to.to_string()).collect());
+            state
+        };
+        let three = Vec::from_iter(["0", "1", "2"].map(str::to_owned));
+        let suspect = |own: usize| {
+            let answer = |other: usize| (other.to_string(), (!is_silent(own, other)).then(|| state(other)));
+            let reach = Reach { others: (0..count).filter(|other| *other != own).map(answer).collect(), cut: None };
+            Some((own, reach.suspicion(&own.to_string(), &three, std::slice::from_ref(&three))?))
+        };
+        (0..running).filter_map(suspect).collect()
+    }
+
+    #[test]
+    fn one_fault_casts_suspicion_only_on_the_nodes_that_have_it() {
+        for count in [3, 30] {
+            assert_eq!(suspects(count, count, |_, _| false), []);
+            assert_eq!(suspects(count, count, |from, to| from == 2 || to == 2), [(2, Cut::Outbound)]);
+            assert_eq!(suspects(count, count, |_, to| to == 2), [(2, Cut::Inbound)]);
+            assert_eq!(suspects(count, count, |from, _| from == 2), [(2, Cut::Outbound)]);
+            assert_eq!(suspects(count, count, |from, to| (from, to) == (2, 0)), [(2, Cut::Outbound)]);
+        }
+        assert_eq!(suspects(3, 2, |_, _| false), []);
+        assert_eq!(suspects(3, 1, |_, _| false), [(0, Cut::Outbound)]);
+    }
+}
