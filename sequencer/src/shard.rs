@@ -42,6 +42,7 @@ mod view_tests;
 
 use std::collections::VecDeque;
 
+use flexlog_protocol::fast_path::PROBE_ROUND;
 use flexlog_protocol::internal::{ToLeader, ToMember};
 use flexlog_protocol::peer::FromParent;
 use flexlog_protocol::{Epoch, Incarnation, Lsn, ReplicaId, ShardId, Time, Token, View};
@@ -152,6 +153,19 @@ impl ShardLeader {
         if let Some(slot) = self.cx.views.slot_of(replica).filter(|slot| self.cx.views.members().contains(*slot)) {
             self.cx.detector.suspect(now, slot);
         }
+    }
+
+    /// Probes the members that have sent nothing lately, so that an idle shard also drops an absent one. Call it about
+    /// once a second.
+    #[doc(hidden)]
+    pub fn probe_members(&mut self, now: Time, out: &mut Vec<Output>) {
+        if matches!(&self.role, Role::Leading(leading) if leading.serves()) {
+            let silent = self.cx.detector.next_round(now, self.cx.views.members());
+            for slot in (silent - self.cx.views.unsynced).iter() {
+                self.cx.send(slot, ToMember::Confirm { round: PROBE_ROUND });
+            }
+        }
+        self.finish_step(out);
     }
 
     /// Whether the failure detector has given up on a member, as opposed to one that leaves by plan.

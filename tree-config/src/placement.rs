@@ -17,6 +17,7 @@
 //! ```
 
 mod action;
+mod disturbances;
 mod leaders;
 mod liveness;
 mod load;
@@ -34,6 +35,7 @@ use std::collections::BTreeMap;
 use flexlog_protocol::Time;
 
 pub use self::action::{Action, apply};
+use self::disturbances::Disturbances;
 use self::liveness::{History, Liveness};
 use self::load::Load;
 use self::pacing::Pacing;
@@ -72,6 +74,7 @@ impl Observations {
 pub struct Planner {
     history: History,
     pacing: Pacing,
+    disturbances: Disturbances,
 }
 
 impl Planner {
@@ -95,6 +98,7 @@ impl Planner {
             return Vec::new();
         }
         self.pacing.observe(now, survey);
+        self.disturbances.observe(now, survey);
 
         let mut actions = Vec::new();
         let mut load = Load::new(survey);
@@ -108,7 +112,8 @@ impl Planner {
             shards::discard_unused_zones(survey, &mut actions);
             replicas::balance(survey, &self.pacing, &mut load, &mut actions);
         }
-        leaders::plan(survey, is_growing, &mut self.pacing, &mut actions);
+        leaders::plan(survey, is_growing, &self.disturbances, &mut self.pacing, &mut actions);
+        self.disturbances.expect(&actions);
         actions
     }
 }

@@ -105,6 +105,12 @@ impl Probes {
 }
 
 impl<S: LogStore> Engine<S> {
+    /// Has the shard leaders look for absent members. Call it about once a second, and [`Engine::run`] next.
+    #[doc(hidden)]
+    pub fn probe_members(&mut self, now: Time) {
+        self.for_each_leader(|leader, out| leader.probe_members(now, out));
+    }
+
     pub(crate) fn probe(&mut self, now: Time) {
         for (shard, leader) in self.cores.iter_mut().flat_map(|cores| &mut cores.leaders) {
             let probes = self.probes.entry(*shard).or_default();

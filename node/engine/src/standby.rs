@@ -13,7 +13,10 @@
 //! epochs (I9, I11).
 //!
 //! Silence is counted in heartbeats, not in time. A process that was itself paused has sent none, so it suspects no
-//! holder.
+//! holder. Repeated delays lengthen the detection time.
+//!
+//! A candidate that has never heard the current holder cannot tell a failure from a broken link, so its caller asks
+//! witnesses first. Without that, the two ends of a broken link would take the position from each other.
 //!
 //! ```text
 //! start ─▶ waiting: listening ◀──answer── backing off ──▶ reading ──▶ claiming ──won───▶ holding
@@ -24,6 +27,9 @@
 //!
 //! It is pure: time, answers and randomness (a seed) are inputs.
 
+mod patience;
+mod witnesses;
+
 use std::mem;
 
 use flexlog_protocol::{Epoch, Time};
@@ -31,8 +37,16 @@ use flexlog_tree_config::Holder;
 use flexlog_tree_config::topology::DEFAULT_DETECT_MS;
 use uuid::Uuid;
 
-/// Heartbeats per detection time.
+use self::patience::Patience;
+#[doc(hidden)]
+pub use self::witnesses::witnesses;
+
+/// Heartbeat intervals per detection time.
 const BEATS: u64 = 6;
+/// The intervals between two heartbeats while the holder answers. They are most of an idle server's work.
+const CALM_INTERVALS: u64 = 2;
+/// How long a witness's word for the holder counts, in detection times.
+const VOUCHED_FOR: u64 = 3;
 /// Delay before a holder retries a claim that the metadata did not answer, in microseconds.
 const CLAIM_RETRY_MICROS: u64 = 500_000;
 
@@ -105,6 +119,9 @@ pub struct Standby {
     /// State of the random number generator.
     seed: u64,
     phase: Phase,
+    patience: Patience,
+    /// Whether it may replace a failed holder.
+    is_eligible: bool,
 }
 
 #[derive(Debug)]
@@ -122,12 +139,18 @@ enum Phase {
 #[derive(Debug)]
 struct Waiting {
     holder: Option<Holder>,
-    /// The holder has answered, and [`Output::StandBy`] was emitted.
+    /// The holder has answered this process or a witness, and [`Output::StandBy`] was emitted.
     stands_by: bool,
+    /// When the holder last answered this process.
+    heard: Option<Time>,
+    /// Until when a witness's word counts.
+    vouched_until: Time,
     /// The holder has answered since the last heartbeat.
     has_answered: bool,
-    /// Consecutive unanswered heartbeats.
+    /// The heartbeat intervals that count as silence.
     missed: u64,
+    /// The intervals from the last heartbeat to the next.
+    intervals: u64,
     /// When the next heartbeat is due.
     beat_at: Time,
     step: Step,
@@ -159,7 +182,42 @@ enum Claim {
 impl Standby {
     /// A candidate that does not know the holder yet. `seed` is a random number for its backoff.
     pub fn new(config: CandidateConfig, seed: u64) -> Self {
-        Self { config, seed, phase: Phase::Starting }
+        Self { patience: Patience::new(config.detect_micros), config, seed, phase: Phase::Starting, is_eligible: true }
+    }
+
+    /// Sets whether the metadata lists this process as a candidate. One that is not listed claims only on
+    /// [`Input::TakeOver`]. Returns whether that has changed.
+    #[doc(hidden)]
+    pub fn set_eligible(&mut self, is_eligible: bool) -> bool {
+        mem::replace(&mut self.is_eligible, is_eligible) != is_eligible
+    }
+
+    /// The holder to ask witnesses about before passing [`Input::Read`], if it has never answered this process.
+    #[doc(hidden)]
+    pub fn unheard_holder(&self) -> Option<&Holder> {
+        match &self.phase {
+            Phase::Waiting(Waiting { holder, heard: None, step: Step::Reading, .. }) => holder.as_ref(),
+            _ => None,
+        }
+    }
+
+    /// Reports that the holder of this epoch has answered a witness. The pending read then leads to no claim.
+    #[doc(hidden)]
+    pub fn vouch(&mut self, now: Time, epoch: Epoch) -> Vec<Output> {
+        let mut out = Vec::new();
+        if let Phase::Waiting(waiting) = &mut self.phase
+            && waiting.holder.as_ref().is_some_and(|holder| holder.epoch == epoch)
+        {
+            waiting.vouched_until = now.after(VOUCHED_FOR * self.config.detect_micros);
+            waiting.stand_by(&mut out);
+        }
+        out
+    }
+
+    /// The unanswered heartbeats after which their connection should be reopened: half of those that may be missed.
+    #[doc(hidden)]
+    pub fn beats_until_redial(&self, now: Time) -> u64 {
+        (self.patience.excused(now) / interval(self.config.detect_micros)).max(BEATS) / 2
     }
 
     /// The epoch in which this process holds the position, as far as it knows.
@@ -192,7 +250,7 @@ impl Standby {
         match input {
             Input::Told(holder) => self.on_holder(now, holder, &mut out),
             Input::Read(holder) => self.on_read(now, holder, &mut out),
-            Input::Answered(epoch) => self.on_heartbeat_answer(epoch, &mut out),
+            Input::Answered(epoch) => self.on_heartbeat_answer(now, epoch, &mut out),
             Input::Claimed(epoch) => self.on_claimed(epoch, &mut out),
             Input::Lost => match &mut self.phase {
                 Phase::Waiting(waiting) if waiting.step == Step::Claiming => {
@@ -242,7 +300,8 @@ impl Standby {
     pub fn holder_is_down(&mut self, epoch: Epoch) -> Vec<Output> {
         let mut out = Vec::new();
         if let Phase::Waiting(waiting) = &mut self.phase
-            && waiting.stands_by
+            && self.is_eligible
+            && waiting.heard.is_some()
             && waiting.holder.as_ref().is_some_and(|holder| holder.epoch == epoch)
             && matches!(waiting.step, Step::Listening | Step::BackingOff { .. })
             && self.config.detect_micros <= DEFAULT_DETECT_MS * 1000
@@ -283,6 +342,7 @@ impl Standby {
         };
         self.wait_for(now, holder, out);
         if (is_vacant || self.config.is_alone)
+            && self.is_eligible
             && let Phase::Waiting(waiting) = &mut self.phase
         {
             out.clear();
@@ -294,6 +354,9 @@ impl Standby {
         let mut waiting = Waiting {
             holder,
             stands_by: false,
+            heard: None,
+            vouched_until: now,
+            intervals: 1,
             // The first heartbeat is only sent now, so it cannot count as missed until the second is due.
             has_answered: true,
             missed: 0,
@@ -307,6 +370,7 @@ impl Standby {
     fn on_read(&mut self, now: Time, holder: Option<Holder>, out: &mut Vec<Output>) {
         if let Phase::Waiting(waiting) = &mut self.phase
             && waiting.step == Step::Reading
+            && self.is_eligible
             && waiting.holder.as_ref().map(|holder| holder.epoch) == holder.as_ref().map(|holder| holder.epoch)
         {
             return waiting.claim(out);
@@ -320,19 +384,17 @@ impl Standby {
         }
     }
 
-    fn on_heartbeat_answer(&mut self, epoch: Epoch, out: &mut Vec<Output>) {
+    fn on_heartbeat_answer(&mut self, now: Time, epoch: Epoch, out: &mut Vec<Output>) {
         let Phase::Waiting(waiting) = &mut self.phase else { return };
         if waiting.holder.as_ref().is_none_or(|holder| holder.epoch != epoch) {
             return;
         }
+        if waiting.heard.replace(now).is_some() {
+            self.patience.note_delay(now, waiting.missed.saturating_mul(interval(self.config.detect_micros)));
+        }
         waiting.has_answered = true;
         waiting.missed = 0;
-        if matches!(waiting.step, Step::BackingOff { .. } | Step::Reading) {
-            waiting.step = Step::Listening;
-        }
-        if !mem::replace(&mut waiting.stands_by, true) {
-            out.push(Output::StandBy);
-        }
+        waiting.stand_by(out);
     }
 
     fn on_claimed(&mut self, epoch: Epoch, out: &mut Vec<Output>) {
@@ -364,10 +426,13 @@ impl Standby {
             }
             Phase::Waiting(waiting) => {
                 if waiting.beat_at <= now {
+                    self.patience.note_delay(now, now.0 - waiting.beat_at.0);
                     waiting.beat(now, detect, out);
                 }
+                let excused_until =
+                    waiting.heard.map_or(waiting.vouched_until, |at| at.after(self.patience.excused(now)));
                 match waiting.step {
-                    Step::Listening if waiting.missed >= BEATS => {
+                    Step::Listening if waiting.missed >= BEATS && excused_until <= now && self.is_eligible => {
                         let wait = next_random(&mut self.seed) % (detect / BEATS + 1);
                         waiting.step = Step::BackingOff { until: now.after(wait) };
                     }
@@ -385,10 +450,26 @@ impl Standby {
 impl Waiting {
     /// Counts the previous heartbeat as answered or missed, and sends the next.
     fn beat(&mut self, now: Time, detect_micros: u64, out: &mut Vec<Output>) {
-        self.missed = if mem::replace(&mut self.has_answered, false) { 0 } else { self.missed + 1 };
-        self.beat_at = now.after((detect_micros / BEATS).max(1));
+        if mem::take(&mut self.has_answered) {
+            self.intervals = if self.heard.is_some() { CALM_INTERVALS } else { 1 };
+            // A skipped heartbeat counts as missed, so that skipping does not delay the detection.
+            self.missed = self.intervals - 1;
+        } else {
+            self.missed += mem::replace(&mut self.intervals, 1);
+        }
+        self.beat_at = now.after(self.intervals * interval(detect_micros));
         if let Some(Holder { epoch, address, .. }) = &self.holder {
             out.push(Output::Beat { epoch: *epoch, address: address.clone() });
+        }
+    }
+
+    /// Cancels a takeover that has not claimed yet.
+    fn stand_by(&mut self, out: &mut Vec<Output>) {
+        if matches!(self.step, Step::BackingOff { .. } | Step::Reading) {
+            self.step = Step::Listening;
+        }
+        if !mem::replace(&mut self.stands_by, true) {
+            out.push(Output::StandBy);
         }
     }
 
@@ -396,6 +477,11 @@ impl Waiting {
         self.step = Step::Claiming;
         out.push(Output::Claim(self.holder.as_ref().map(|holder| holder.epoch)));
     }
+}
+
+/// One heartbeat interval, in microseconds.
+fn interval(detect_micros: u64) -> u64 {
+    (detect_micros / BEATS).max(1)
 }
 
 /// The next 64-bit random number: SplitMix64 (Steele, Lea, Flood, OOPSLA 2014).

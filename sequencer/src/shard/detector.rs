@@ -4,6 +4,8 @@
 //! A member that owes a response is *stalled* after the timeout without progress. With the default timeout or a shorter
 //! one, two signs need less time: its address refuses connections, or it sends nothing at all, not even the answer to a
 //! probe. A member with a slow disk still answers probes, and gets the whole timeout.
+//!
+//! Slowness is relative. While other members need long for their writes too, the timeout grows with their times.
 
 use flexlog_protocol::Time;
 use flexlog_protocol::limits::REPLICA_TIMEOUT_MICROS;
@@ -23,6 +25,13 @@ const SILENT_ROUND_TRIPS: u64 = 4;
 const MIN_SILENCE_MICROS: u64 = 300_000;
 /// How long a measured round trip counts as recent, in microseconds.
 const ROUND_TRIP_TTL_MICROS: u64 = 60_000_000;
+/// A write may take this many times as long as the slowest recent one of another member, up to this many timeouts.
+const WRITE_TIMES: u64 = 4;
+const MAX_TIMEOUTS: u64 = 10;
+/// After this many timeouts, a member's next write time replaces a longer one. An idle shard keeps what it knows.
+const WRITE_TIME_TTL_TIMEOUTS: u64 = 10;
+/// A member that has sent nothing is probed in this round of [`Detector::next_round`], and is absent from the next on.
+const PROBED_IN_ROUND: u8 = 2;
 
 #[derive(Debug)]
 pub(super) struct Detector {
@@ -43,6 +52,8 @@ pub(super) struct Detector {
     contacts: [Contact; MAX_MEMBERS],
     /// The longest recent round trip of a probe in microseconds, and when it ended.
     round_trip: (u64, Time),
+    /// By slot: the longest recent wait for progress with a write in microseconds, and when it ended.
+    write_times: [(u64, Time); MAX_MEMBERS],
 }
 
 #[derive(Clone, Copy, Debug, Default)]
@@ -50,6 +61,8 @@ struct Contact {
     heard: Time,
     /// When the probe was sent that has had no answer yet.
     probed: Option<Time>,
+    /// The calls of [`Detector::next_round`] since its last message.
+    silent_rounds: u8,
 }
 
 #[derive(Clone, Copy, Debug, Default)]
@@ -76,6 +89,7 @@ impl Detector {
             suspected: MemberSet::default(),
             contacts: Default::default(),
             round_trip: (0, Time(0)),
+            write_times: Default::default(),
         }
     }
 
@@ -93,12 +107,50 @@ impl Detector {
     /// Records any message from a replica.
     pub(super) fn note_message(&mut self, now: Time, slot: usize) {
         self.suspected.remove(slot);
-        let contact = std::mem::replace(&mut self.contacts[slot], Contact { heard: now, probed: None });
+        let contact =
+            std::mem::replace(&mut self.contacts[slot], Contact { heard: now, probed: None, silent_rounds: 0 });
         if let Some(micros) = contact.probed.map(|sent| now.0.saturating_sub(sent.0))
             && micros >= self.recent_round_trip(now)
         {
             self.round_trip = (micros, now);
         }
+    }
+
+    /// Counts a round of the search for absent members, and returns those to send a probe to.
+    pub(super) fn next_round(&mut self, now: Time, members: MemberSet) -> MemberSet {
+        let mut probes = MemberSet::default();
+        if self.timeout == DISABLED {
+            return probes;
+        }
+        for slot in members.iter() {
+            let rounds = &mut self.contacts[slot].silent_rounds;
+            *rounds = rounds.saturating_add(1);
+            if *rounds == PROBED_IN_ROUND {
+                probes.insert(slot);
+            }
+        }
+        if !self.absent(members).is_empty() {
+            self.arm(now);
+        }
+        probes
+    }
+
+    /// The members that have left a probe unanswered for a whole round. They owe a confirmation.
+    pub(super) fn absent(&self, members: MemberSet) -> MemberSet {
+        members.iter().filter(|slot| self.contacts[*slot].silent_rounds > PROBED_IN_ROUND).collect()
+    }
+
+    /// The stalled members whose processes seem to run.
+    pub(super) fn lagging(&self) -> MemberSet {
+        if self.acts_early() { self.stalled - self.suspected } else { MemberSet::default() }
+    }
+
+    /// The timeout as lengthened by the members' write times, in microseconds. A member cannot excuse itself, so the
+    /// one that is judged is left out.
+    pub(super) fn patience(&self, judged: Option<usize>) -> u64 {
+        let others = (0..MAX_MEMBERS).filter(|slot| Some(*slot) != judged);
+        let slowest = others.map(|slot| self.write_times[slot].0).max().unwrap_or(0);
+        slowest.saturating_mul(WRITE_TIMES).clamp(self.timeout, self.timeout.saturating_mul(MAX_TIMEOUTS))
     }
 
     fn recent_round_trip(&self, now: Time) -> u64 {
@@ -163,6 +215,13 @@ impl Detector {
     }
 
     pub(super) fn note_progress(&mut self, now: Time, slot: usize) {
+        let [write, _] = self.timers[slot];
+        let micros = write.owing_since.map_or(0, |since| now.0.saturating_sub(since.max(write.progress).0));
+        let (longest, at) = self.write_times[slot];
+        let is_outdated = at.after(self.timeout.saturating_mul(WRITE_TIME_TTL_TIMEOUTS)) <= now;
+        if self.is_quick && (micros >= longest || is_outdated) {
+            self.write_times[slot] = (micros, now);
+        }
         self.timers[slot].iter_mut().for_each(|timer| timer.progress = now);
     }
 
@@ -175,6 +234,9 @@ impl Detector {
     pub(super) fn restart(&mut self, members: MemberSet) {
         self.slow = MemberSet::default();
         self.suspected = self.suspected & members;
+        for slot in (0..MAX_MEMBERS).filter(|slot| !members.contains(*slot)) {
+            self.write_times[slot] = (0, Time(0));
+        }
         // The answer of a dropped member would not measure a round trip.
         self.contacts.iter_mut().for_each(|contact| contact.probed = None);
         self.timers.as_flattened_mut().iter_mut().for_each(|timer| timer.owing_since = None);
@@ -188,16 +250,19 @@ impl Detector {
                 timer.owing_since = owing.contains(slot).then(|| timer.owing_since.unwrap_or(now));
             }
         }
-        self.stalled = self.expired(now, self.timeout) | (self.suspected & (writes | confirmations));
+        let is_late = |slot: &usize| self.has_expired(now, *slot, self.patience(Some(*slot)));
+        let late: MemberSet = (writes | confirmations).iter().filter(is_late).collect();
+        self.stalled = late | (self.suspected & (writes | confirmations));
         self.stalled
     }
 
     /// Whether a member has been stalled for so long that a new leader should recover without it.
     pub(super) fn is_reclaim_due(&self, now: Time) -> bool {
-        !self.expired(now, self.timeout.saturating_mul(TIMEOUTS_UNTIL_RECLAIM)).is_empty()
+        let timeout = self.patience(None).saturating_mul(TIMEOUTS_UNTIL_RECLAIM);
+        (0..MAX_MEMBERS).any(|slot| self.has_expired(now, slot, timeout))
     }
 
-    fn expired(&self, now: Time, timeout: u64) -> MemberSet {
-        (0..MAX_MEMBERS).filter(|slot| self.timers[*slot].iter().any(|timer| timer.has_expired(now, timeout))).collect()
+    fn has_expired(&self, now: Time, slot: usize, timeout: u64) -> bool {
+        self.timers[slot].iter().any(|timer| timer.has_expired(now, timeout))
     }
 }

@@ -253,7 +253,10 @@ impl Leading {
         }
         for late in self.tokens.take_late(cx.now) {
             // Nothing can be pulled from an unreachable member: it is awaited, or dropped.
-            let Some(source) = (late.holders - cx.views.unsynced).iter().next() else { continue };
+            let holders = late.holders - cx.views.unsynced;
+            // Every member reaches the leader's own, but perhaps not the others.
+            let anchor = cx.fast_path.anchor.and_then(|id| cx.views.slot_of(id));
+            let Some(source) = holders.iter().min_by_key(|slot| Some(*slot) != anchor) else { continue };
             let from = cx.views.id(source);
             late.lacking.iter().for_each(|slot| cx.send(slot, ToMember::Complete { token: late.token, from }));
         }

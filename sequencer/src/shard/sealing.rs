@@ -53,6 +53,7 @@ impl Sealing {
             cx.ignored.out_of_turn += 1;
             return false;
         }
+        cx.detector.note_progress(cx.now, slot);
         self.reports.insert(slot, report);
         self.unfit.remove(slot);
         cx.views.unsynced.remove(slot);
@@ -85,7 +86,7 @@ impl Sealing {
         }
         let stalled = cx.detector.check(cx.now, self.awaited(cx), MemberSet::default());
         cx.propose(cx.views.without(stalled));
-        if cx.views.learner_is_late(cx.now, cx.detector.timeout) {
+        if cx.views.learner_is_late(cx.now, cx.detector.patience(None)) {
             cx.views.abort_learner(cx.now);
         }
         if !stalled.is_empty() {

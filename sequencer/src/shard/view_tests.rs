@@ -12,6 +12,7 @@ use uuid::Uuid;
 use super::*;
 
 mod fast_path;
+mod slowness;
 
 const START: Time = Time(5);
 const RED: Color = Color(1);

@@ -12,6 +12,12 @@ use flexlog_protocol::{ReplicaId, Time, View, ViewNumber};
 use super::members::{MAX_MEMBERS, MemberSet};
 use crate::checks::ensure;
 
+/// A member *relapses* if it stalls within this many timeouts of joining.
+const RELAPSE_TIMEOUTS: u64 = 10;
+/// From this many relapses in a row, it stays out for this many timeouts.
+const MAX_RELAPSES: u32 = 2;
+const QUARANTINE_TIMEOUTS: u64 = 30;
+
 /// The outcome of a proposed view change.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum ViewOutcome {
@@ -52,6 +58,13 @@ struct Backoff {
     next: u64,
 }
 
+/// When a replica last joined the view, and its consecutive relapses.
+#[derive(Clone, Copy, Debug, Default)]
+struct Tenure {
+    joined: Time,
+    relapses: u32,
+}
+
 #[derive(Debug)]
 pub(super) struct Views {
     /// The view of the last change known to be applied.
@@ -75,6 +88,7 @@ pub(super) struct Views {
     backoffs: BTreeMap<ReplicaId, Backoff>,
     /// Replicas that were dropped for being slow, and until when they stay out.
     quarantined: BTreeMap<ReplicaId, Time>,
+    tenures: BTreeMap<ReplicaId, Tenure>,
     aborted_learners: usize,
 }
 
@@ -94,6 +108,7 @@ impl Views {
             candidates: Vec::new(),
             backoffs: BTreeMap::new(),
             quarantined: BTreeMap::new(),
+            tenures: BTreeMap::new(),
             aborted_learners: 0,
         }
     }
@@ -194,6 +209,9 @@ impl Views {
                 self.back_off(now, id);
             }
         }
+        for slot in (members - self.members).iter() {
+            self.tenures.entry(self.ids[slot]).or_default().joined = now;
+        }
         self.members = members;
         self.learner.take_if(|learner| members.contains(learner.slot));
         let is_registered = |id: &ReplicaId| self.registered.is_empty() || self.registered.contains(id);
@@ -240,6 +258,10 @@ impl Views {
     /// Removes the replica from the candidates, and aborts it as a learner unless it is in the proposed view.
     pub(super) fn mark_unreachable(&mut self, now: Time, id: ReplicaId) {
         self.candidates.retain(|other| *other != id);
+        // A restart may have removed the cause of its relapses.
+        if self.tenures.remove(&id).is_some() {
+            self.quarantined.remove(&id);
+        }
         let is_proposed = self.proposed.as_ref().is_some_and(|next| next.members.contains(&id));
         if !is_proposed && self.learner().is_some_and(|slot| self.ids[slot] == id) {
             self.abort_learner(now);
@@ -272,6 +294,19 @@ impl Views {
     /// Keeps these replicas from rejoining for [`MAX_ADD_PAUSE_MICROS`].
     pub(super) fn quarantine(&mut self, now: Time, slots: MemberSet) {
         self.quarantined.extend(slots.iter().map(|slot| (self.ids[slot], now.after(MAX_ADD_PAUSE_MICROS))));
+    }
+
+    /// Records that these members are dropped although they run, and keeps those out that do so again and again.
+    pub(super) fn count_relapses(&mut self, now: Time, slots: MemberSet, timeout: u64) {
+        for slot in slots.iter() {
+            let id = self.ids[slot];
+            let Some(tenure) = self.tenures.get_mut(&id) else { continue };
+            let is_relapse = now < tenure.joined.after(RELAPSE_TIMEOUTS * timeout);
+            tenure.relapses = if is_relapse { tenure.relapses.saturating_add(1) } else { 0 };
+            if tenure.relapses >= MAX_RELAPSES {
+                self.quarantined.insert(id, now.after(QUARANTINE_TIMEOUTS * timeout));
+            }
+        }
     }
 
     /// Aborts the learner, if any. It is tried again after an exponential backoff.
@@ -328,7 +363,8 @@ impl Views {
     pub(super) fn learner_is_late(&self, now: Time, timeout: u64) -> bool {
         let deadline = |learner: Learner| match learner.step {
             LearnerStep::CatchingUp(until) => until,
-            _ => learner.progress.after(LEARNER_TIMEOUT_MICROS.max(timeout)),
+            // The checkpoint that ends a copy takes several syncs.
+            _ => learner.progress.after(LEARNER_TIMEOUT_MICROS.max(timeout.saturating_mul(2))),
         };
         !self.is_changing() && self.learner.is_some_and(|learner| deadline(learner) <= now)
     }

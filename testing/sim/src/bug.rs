@@ -171,6 +171,8 @@ pub enum Bug {
     LostReplicaNotReported,
     /// A server ignores the controller's request to take over a position.
     HandoverIgnored,
+    /// A standby asks no witness about a holder that it has never heard, and nodes report no broken links.
+    ClaimsOnOwnEvidence,
     /// A node reports a new process id at every poll, so the planner waits for it to become stable.
     ProcessIdChanges,
     /// A member gets no digests, and takes its own copy of an append for the numbered one.

@@ -7,10 +7,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use flexlog_engine::standby::{CandidateConfig, Input, Output, Standby};
+use flexlog_engine::standby::{CandidateConfig, Input, Output, Standby, witnesses};
 use flexlog_engine::{Claimed, PositionConfig, ShardConfig};
 use flexlog_protocol::peer::{FromParent, Peer};
-use flexlog_protocol::{Color, Epoch, Incarnation, Lsn, Position, ReplicaId, SeqNum, Token, View};
+use flexlog_protocol::{Color, Epoch, Incarnation, Lsn, Position, ReplicaId, SeqNum, Time, Token, View};
 use flexlog_sequencer::{ShardLeader, Status};
 use uuid::Uuid;
 
@@ -67,6 +67,8 @@ pub(crate) struct Sequencer {
     /// The last holder that the metadata reported to it.
     told: Option<Incarnation>,
     numbers_per_epoch: u32,
+    /// When its leaders next look for absent members.
+    probe_at: Time,
     pub(crate) shards: Vec<Led>,
     /// It stays down, or paused, until these events.
     pub(crate) down_until: u64,
@@ -88,6 +90,7 @@ impl Sequencer {
             standby: None,
             told: None,
             numbers_per_epoch: 0,
+            probe_at: Time(0),
             shards: Vec::new(),
             down_until: 0,
             still_until: 0,
@@ -287,8 +290,38 @@ impl World {
 
     /// Gives the standby machine an input, and carries out its outputs.
     pub(crate) fn drive_standby(&mut self, at: usize, input: Input) -> Result<(), Violation> {
+        if self.config.nodes && matches!(input, Input::Read(_)) && !self.is_bug(Bug::ClaimsOnOwnEvidence) {
+            self.ask_witnesses(at);
+        }
         let outputs = self.sequencers[at].standby.as_mut().map(|standby| standby.handle(self.now, input));
         self.on_standby_outputs(at, outputs.unwrap_or_default())
+    }
+
+    /// Vouches for a holder that a standby has never heard, if a witness reaches it.
+    fn ask_witnesses(&mut self, at: usize) {
+        let Some(holder) = self.sequencers[at].standby.as_ref().and_then(Standby::unheard_holder) else { return };
+        let Some(to) = holder.address.parse().ok().filter(|to: &usize| self.sequencers[*to].holds()) else { return };
+        let epoch = holder.epoch;
+        let [own, other] = [at, to].map(|server| self.nodes.address_of(server));
+        let asked = witnesses(&self.nodes.tree, position_of(self.sequencers[at].place), [&own, &other]);
+        let answers = |from, to| self.answers(Endpoint::Position(from), Endpoint::Position(to));
+        let is_vouched = asked
+            .iter()
+            .filter_map(|address| self.nodes.server_at(address))
+            .any(|witness| self.sequencers[witness].is_running() && answers(at, witness) && answers(witness, to));
+        if is_vouched && let Some(standby) = &mut self.sequencers[at].standby {
+            standby.vouch(self.now, epoch);
+        }
+    }
+
+    /// Has a node's holder look for absent members, at most once in each timeout.
+    fn probe_members(&mut self, at: usize) -> Result<(), Violation> {
+        let now = self.now;
+        if !self.config.nodes || now < self.sequencers[at].probe_at {
+            return Ok(());
+        }
+        self.sequencers[at].probe_at = now.after(self.kind.replica_timeout);
+        self.at_position(at, |engine| engine.probe_members(now))
     }
 
     fn on_standby_outputs(&mut self, at: usize, outputs: Vec<Output>) -> Result<(), Violation> {
@@ -296,7 +329,8 @@ impl World {
             match output {
                 Output::Beat { epoch, address } => {
                     let to = address.parse().ok().filter(|to: &usize| self.sequencers[*to].holds());
-                    if to.is_some_and(|to| self.answers(Endpoint::Position(at), Endpoint::Position(to))) {
+                    if let Some(to) = to.filter(|to| self.answers(Endpoint::Position(at), Endpoint::Position(*to))) {
+                        self.probe_members(to)?;
                         self.drive_standby(at, Input::Answered(epoch))?;
                     } else if self.kind.versions != Versions::Old && self.chooser.one_in(8) {
                         // The holder may have ended, or a firewall may refuse connections to it.

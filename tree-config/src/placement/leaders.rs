@@ -1,6 +1,9 @@
 //! Spreads the leaders of shards over the nodes, and keeps each inner position on a suitable host.
 
+use flexlog_protocol::Position;
+
 use super::Action;
+use super::disturbances::Disturbances;
 use super::load::marginal_cost;
 use super::pacing::Pacing;
 use super::survey::{NodeIndex, ReplicaInfo, ShardInfo, Survey};
@@ -15,12 +18,19 @@ const HANDOVER_COST: i64 = 1;
 const OUTSIDE_HOME_COST: i64 = 1 << 8;
 const LOAD_WEIGHT: i64 = 1 << 16;
 
-pub(super) fn plan(survey: &Survey, is_growing: bool, pacing: &mut Pacing, actions: &mut Vec<Action>) {
+pub(super) fn plan(
+    survey: &Survey,
+    is_growing: bool,
+    disturbances: &Disturbances,
+    pacing: &mut Pacing,
+    actions: &mut Vec<Action>,
+) {
+    avoid_broken_links(survey, disturbances, pacing, actions);
     // `flexlog cluster balance leaders` moves holders by their measured load, and must not be undone here.
-    let is_balanced_by_load = survey.cluster.balance().leaders;
-    place_inner(survey, is_balanced_by_load, pacing, actions);
+    let may_balance = !survey.cluster.balance().leaders && !disturbances.are_recent();
+    place_inner(survey, may_balance, disturbances, pacing, actions);
     let is_joining = |shard: &ShardInfo| shard.leaf.stage() == Stage::Joining && shard.can_copy();
-    if is_balanced_by_load || is_growing || !survey.is_calm() || survey.shards.iter().any(is_joining) {
+    if !may_balance || is_growing || !survey.is_calm() || survey.shards.iter().any(is_joining) {
         return;
     }
 
@@ -33,7 +43,7 @@ pub(super) fn plan(survey: &Survey, is_growing: bool, pacing: &mut Pacing, actio
         let target = shard.kept().find(|replica| Some(replica.node) == node && replica.is_good());
         if let Some(target) = target.filter(|target| target.node != leader.node)
             && handovers < MAX_HANDOVERS
-            && !actions.iter().any(|it| matches!(it, Action::MoveLeader { position: moved, .. } if *moved == position))
+            && !is_moved(position, actions)
             && pacing.try_hand_over(position, &survey.nodes[target.node])
         {
             handovers += 1;
@@ -42,8 +52,48 @@ pub(super) fn plan(survey: &Survey, is_growing: bool, pacing: &mut Pacing, actio
     }
 }
 
+fn is_moved(position: Position, actions: &[Action]) -> bool {
+    actions.iter().any(|it| matches!(it, Action::MoveLeader { position: moved, .. } if *moved == position))
+}
+
+/// Moves each position to a candidate with fewer broken links than its holder. A holder needs its members, its parent
+/// and its children, and its standbys notice only whether they can dial it themselves.
+fn avoid_broken_links(survey: &Survey, disturbances: &Disturbances, pacing: &mut Pacing, actions: &mut Vec<Action>) {
+    let mut received = vec![0_usize; survey.nodes.len()];
+    let mut improve = |position: Position, holder: NodeIndex, mut candidates: Vec<(NodeIndex, String)>| {
+        candidates.retain(|(node, _)| survey.nodes[*node].is_stable());
+        let best = candidates.into_iter().min_by_key(|(node, _)| (disturbances.broken_links(*node), received[*node]));
+        if let Some((node, to)) = best
+            && disturbances.broken_links(node) < disturbances.broken_links(holder)
+            && !is_moved(position, actions)
+            && pacing.try_hand_over(position, &survey.nodes[node])
+        {
+            received[node] += 1;
+            actions.push(Action::MoveLeader { position, to });
+        }
+    };
+    for shard in &survey.shards {
+        let Some(leader) = shard.replicas.iter().find(|replica| replica.is_leader) else { continue };
+        let members = shard.kept().filter(|replica| replica.is_good());
+        improve(shard.record.leaf, leader.node, members.map(|it| (it.node, it.address.clone())).collect());
+    }
+    for record in survey.inner_positions() {
+        let address = |node: NodeIndex| survey.nodes[node].record.server_address(&record.name);
+        let holds = |node: &NodeIndex| record.holder.as_ref().is_some_and(|holder| holder.address == address(*node));
+        let Some(holder) = survey.indexes(&record.hosts()).into_iter().find(holds) else { continue };
+        let hosts = wanted_hosts(survey, record).into_iter().filter(|node| survey.nodes[*node].runs(&record.name));
+        improve(record.position, holder, hosts.map(|node| (node, address(node))).collect());
+    }
+}
+
 /// Moves inner positions off hosts that are being dropped, and back to their zones.
-fn place_inner(survey: &Survey, is_balanced_by_load: bool, pacing: &mut Pacing, actions: &mut Vec<Action>) {
+fn place_inner(
+    survey: &Survey,
+    may_balance: bool,
+    disturbances: &Disturbances,
+    pacing: &mut Pacing,
+    actions: &mut Vec<Action>,
+) {
     for record in survey.inner_positions() {
         let Some(holder) = survey.holder_of(record) else { continue };
         let zone = record.zone();
@@ -53,9 +103,12 @@ fn place_inner(survey: &Survey, is_balanced_by_load: bool, pacing: &mut Pacing, 
             let node = &survey.nodes[*node];
             node.is_stable() && node.runs(&record.name)
         });
-        let Some(best) = ready.min_by_key(|node| !is_home(*node)) else { continue };
-        let should_return = !is_balanced_by_load && is_home(best) && !is_home(holder);
-        if (should_return || !wanted.contains(&holder)) && pacing.try_hand_over(record.position, &survey.nodes[best]) {
+        let Some(best) = ready.min_by_key(|node| (disturbances.broken_links(*node), !is_home(*node))) else { continue };
+        let should_return = may_balance && is_home(best) && !is_home(holder);
+        if (should_return || !wanted.contains(&holder))
+            && !is_moved(record.position, actions)
+            && pacing.try_hand_over(record.position, &survey.nodes[best])
+        {
             let to = survey.nodes[best].record.server_address(&record.name);
             actions.push(Action::MoveLeader { position: record.position, to });
         }

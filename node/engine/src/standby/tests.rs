@@ -79,7 +79,6 @@ fn a_holder_that_answers_is_left_alone() {
     assert_eq!(standby.handle(Time(1), Input::Answered(Epoch(1))), [Output::StandBy]);
     for beats in 1..50 {
         let now = standby.next_deadline().unwrap();
-        assert_eq!(now, Time(beats * BEAT));
         assert_eq!(standby.handle(now, Input::Tick), [beat(1)]);
         // One answer in five arrives.
         if beats % 5 == 0 {
@@ -97,7 +96,7 @@ fn a_silent_holder_is_replaced_after_it_was_read_again() {
     standby.handle(Time(2), Input::Answered(Epoch(0)));
     let (at, out) = silence(&mut standby);
     assert_eq!(out, [Output::Read]);
-    assert!(at >= Time(DETECT + BEAT) && at <= Time(DETECT + 2 * BEAT), "{at:?}");
+    assert!(at >= Time(DETECT) && at <= Time(DETECT + BEAT), "{at:?}");
     assert_eq!(standby.handle(at, Input::Told(Some(holder(1)))), [], "only a fresh read leads to a claim");
     assert_eq!(standby.handle(at, Input::Read(Some(holder(1)))), [Output::Claim(Some(Epoch(1)))]);
     assert_eq!(standby.handle(at, Input::Claimed(Epoch(4))), [Output::Lead(Epoch(4))]);
@@ -147,7 +146,7 @@ fn a_paused_standby_does_not_suspect_the_holder() {
     // After a long pause there is one tick, not one for each missed deadline.
     let long = Time(1000 * DETECT);
     assert_eq!(standby.handle(long, Input::Tick), [beat(1)]);
-    assert_eq!(standby.next_deadline(), Some(long.after(BEAT)));
+    assert_eq!(standby.next_deadline(), Some(long.after(CALM_INTERVALS * BEAT)));
     assert_eq!(standby.handle(long.after(1), Input::Answered(Epoch(1))), []);
     let (at, _) = silence(&mut standby);
     assert!(at > long.after(DETECT));
@@ -234,6 +233,9 @@ struct Group {
     holder: Option<Holder>,
     epochs: u32,
     unreachable: bool,
+    /// Two processes that cannot reach each other.
+    broken_link: Option<[usize; 2]>,
+    has_witnesses: bool,
     now: Time,
 }
 
@@ -249,7 +251,21 @@ impl Group {
             };
             (Standby::new(config, n as u64), true)
         };
-        Self { processes: (0..3).map(process).collect(), holder: None, epochs: 0, unreachable: false, now: Time(0) }
+        Self {
+            processes: (0..3).map(process).collect(),
+            holder: None,
+            epochs: 0,
+            unreachable: false,
+            broken_link: None,
+            has_witnesses: true,
+            now: Time(0),
+        }
+    }
+
+    /// Whether the holder of an epoch answers process `from`.
+    fn answers(&self, from: usize, epoch: Epoch) -> bool {
+        let holder = self.processes.iter().position(|(other, runs)| *runs && other.holds() == Some(epoch));
+        holder.is_some_and(|to| self.broken_link != Some([from.min(to), from.max(to)]))
     }
 
     fn deliver(&mut self, n: usize, input: Input) {
@@ -259,13 +275,20 @@ impl Group {
             for output in self.processes[n].0.handle(self.now, input) {
                 match output {
                     Output::Beat { epoch, .. } => {
-                        let answers = self.processes.iter().any(|(other, runs)| *runs && other.holds() == Some(epoch));
-                        if answers {
+                        if self.answers(n, epoch) {
                             inputs.push(Input::Answered(epoch));
                         }
                     }
                     Output::Read if self.unreachable => inputs.push(Input::Away),
-                    Output::Read => inputs.push(Input::Read(self.holder.clone())),
+                    Output::Read => {
+                        if let Some(epoch) = self.processes[n].0.unheard_holder().map(|holder| holder.epoch)
+                            && self.has_witnesses
+                            && (0..self.processes.len()).any(|witness| self.answers(witness, epoch))
+                        {
+                            self.processes[n].0.vouch(self.now, epoch);
+                        }
+                        inputs.push(Input::Read(self.holder.clone()));
+                    }
                     Output::Claim(_) if self.unreachable => inputs.push(Input::Away),
                     Output::Claim(from) => {
                         if self.holder.as_ref().map(|holder| holder.epoch) == from {
@@ -358,4 +381,74 @@ fn a_holder_that_has_answered_and_now_refuses_connections_is_replaced_at_once() 
     patient.handle(Time(0), Input::Told(Some(holder(1))));
     patient.handle(Time(1), Input::Answered(Epoch(1)));
     assert_eq!(patient.holder_is_down(Epoch(1)), []);
+}
+
+/// The failovers in so many heartbeat intervals after the link between the holder and a standby has broken.
+fn failovers_with_a_broken_link(intervals: u64, has_witnesses: bool) -> u32 {
+    let mut group = Group { has_witnesses, ..Group::new() };
+    for _ in 0..intervals {
+        for n in 0..3 {
+            group.deliver(n, Input::Told(group.holder.clone()));
+        }
+        group.broken_link = Some([0, 1]);
+        group.pass();
+    }
+    group.epochs - 1
+}
+
+#[test]
+fn a_broken_link_causes_one_failover_however_long_it_lasts() {
+    assert_eq!([100, 1000].map(|intervals| failovers_with_a_broken_link(intervals, true)), [1, 1]);
+    assert!(failovers_with_a_broken_link(100, false) > 3, "the planted bug: no witness is asked");
+}
+
+#[test]
+fn a_holder_that_only_witnesses_heard_is_replaced_once_they_do_not() {
+    let mut standby = waiting();
+    let (at, _) = silence(&mut standby);
+    assert_eq!(standby.vouch(at, Epoch(0)), [], "an earlier holder");
+    assert_eq!(standby.vouch(at, Epoch(1)), [Output::StandBy]);
+    assert_eq!(standby.holder_is_down(Epoch(1)), [], "a firewall may refuse only this process");
+    let (later, _) = silence(&mut standby);
+    assert!(later >= at.after(VOUCHED_FOR * DETECT));
+    assert_eq!(standby.unheard_holder(), Some(&holder(1)));
+    assert_eq!(standby.handle(later, Input::Read(Some(holder(1)))), [Output::Claim(Some(Epoch(1)))]);
+}
+
+#[test]
+fn a_removed_standby_claims_only_when_it_is_asked_to() {
+    let mut standby = waiting();
+    standby.handle(Time(1), Input::Answered(Epoch(1)));
+    let (at, _) = silence(&mut standby);
+    assert!(standby.set_eligible(false));
+    assert_eq!(standby.handle(at, Input::Read(Some(holder(1)))), []);
+    assert_eq!(standby.holder_is_down(Epoch(1)), []);
+    for _ in 0..10 * BEATS {
+        assert_eq!(standby.handle(standby.next_deadline().unwrap(), Input::Tick), [beat(1)]);
+    }
+    assert_eq!(standby.handle(at, Input::TakeOver), [Output::Claim(Some(Epoch(1)))]);
+}
+
+/// The time from the holder's last answer to its detection, after answered heartbeats that were this late.
+fn detection_after(delays: &[u64]) -> u64 {
+    let mut standby = waiting();
+    let mut now = Time(0);
+    standby.handle(now, Input::Answered(Epoch(1)));
+    for delay in delays {
+        now = standby.next_deadline().unwrap().after(*delay);
+        standby.handle(now, Input::Tick);
+        standby.handle(now, Input::Answered(Epoch(1)));
+        assert_eq!(standby.next_deadline(), Some(now.after(DETECT / 3)), "three heartbeats in a detection time");
+    }
+    silence(&mut standby).0.0 - now.0
+}
+
+#[test]
+fn only_repeated_and_recent_delays_lengthen_the_detection() {
+    let usual = detection_after(&[0]);
+    assert!((DETECT..=DETECT + 2 * BEAT).contains(&usual), "{usual}");
+    assert_eq!(detection_after(&[20 * DETECT]), usual);
+    assert_eq!(detection_after(&[DETECT; 2]) / DETECT, 3);
+    assert_eq!(detection_after(&[20 * DETECT; 2]) / DETECT, 10);
+    assert_eq!(detection_after(&[vec![DETECT; 2], vec![0; 100]].concat()), usual);
 }

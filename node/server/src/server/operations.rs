@@ -21,7 +21,7 @@ use super::deletion::Deleter;
 use super::finalizer::Finalizer;
 use super::lost_shards::give_up;
 use super::mode::Mode;
-use super::position::PositionHolder;
+use super::position::{PositionHolder, witness};
 use super::rebalancer::Rebalancer;
 use super::reconcile::Roster;
 use super::versions::Versions;
@@ -112,6 +112,9 @@ impl Operations {
             }
             Ok(ShardOperation::GivenUp) => {
                 return reply(operations::given_up_shards(self.catalog.metadata()).await.map_err(failure)?);
+            }
+            Ok(ShardOperation::ProbeHolder(position, epoch)) => {
+                return reply(witness::probe_holder(&self.catalog, &self.mode, position, epoch).await);
             }
             Ok(ShardOperation::Drained) => return reply(self.roster().map(Roster::drained).unwrap_or_default()),
             _ => {}

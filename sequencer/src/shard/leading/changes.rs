@@ -26,7 +26,7 @@ impl Leading {
         // Members cannot be blamed for lagging behind entries that have not been flushed yet.
         let lagging = members.iter().filter(|slot| self.log.is_sent() && self.log.acked(*slot) < self.log.last());
         let writes = (self.tokens.lacking(cx.detector.stalled) & members) | lagging.collect();
-        let confirmations = self.tails.lacking(members);
+        let confirmations = self.tails.lacking(members) | cx.detector.absent(members);
         cx.detector.check(cx.now, writes, confirmations);
         for slot in cx.detector.check_silence(cx.now, members - cx.views.unsynced).iter() {
             cx.send(slot, ToMember::Confirm { round: PROBE_ROUND });
@@ -41,6 +41,7 @@ impl Leading {
         let keeps_records = keeps_records && self.log.recovered_held_by(members - gone);
         if keeps_records && cx.propose(cx.views.without(gone)) {
             cx.views.quarantine(cx.now, gone & slow);
+            cx.views.count_relapses(cx.now, cx.detector.lagging(), cx.detector.timeout);
         }
         // A member that cannot be dropped blocks this leader permanently if it alone has records that are already in
         // the log, or during recovery, when the commit is unknown and no learner can join. A new leader seals the
@@ -50,7 +51,7 @@ impl Leading {
             self.request_reclaim(cx);
         }
 
-        if cx.views.learner_is_late(cx.now, cx.detector.timeout) {
+        if cx.views.learner_is_late(cx.now, cx.detector.patience(None)) {
             self.abort_learner(cx);
         }
         if self.serves()
@@ -222,7 +223,7 @@ impl Leading {
         let last = self.log.last();
         if cx.views.step() == Some(LearnerStep::Following) && last.0.saturating_sub(acked.0) <= MAX_CATCH_UP_ENTRIES {
             self.log.stop_retaining();
-            cx.views.set_step(LearnerStep::CatchingUp(cx.now.after(cx.detector.timeout)));
+            cx.views.set_step(LearnerStep::CatchingUp(cx.now.after(cx.detector.patience(None))));
         }
         if cx.views.writes_paused() && self.log.is_sent() && acked == last {
             cx.propose(cx.views.with_learner(MemberSet::default()));

@@ -135,6 +135,10 @@ impl World {
         let mut state = NodeState::new(of.record.clone(), process);
         state.cluster = of.tree.is_some().then_some(CLUSTER);
         state.is_stopping = matches!(of.state, State::Stopping { .. });
+        if !self.is_bug(Bug::ClaimsOnOwnEvidence) {
+            let unanswered = (0..self.nodes.all.len()).filter(|other| *other != node && !self.reaches(node, *other));
+            state.unanswered = Some(unanswered.map(|other| self.nodes.all[other].record.name.clone()).collect());
+        }
         for at in self.nodes.servers_of(node) {
             let server = &self.nodes.servers[at];
             if self.sequencers[at].is_running() {

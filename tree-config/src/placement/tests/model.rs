@@ -55,7 +55,7 @@ pub(super) struct Machine {
     /// Whether no store can be created on its volume.
     pub(super) has_bad_disk: bool,
     pub(super) volume: BTreeSet<ReplicaId>,
-    state: NodeState,
+    pub(super) state: NodeState,
 }
 
 pub(super) struct World {

@@ -344,3 +344,42 @@ fn a_converted_folder_keeps_its_copies_until_other_nodes_take_them() {
     world.add_node('-');
     assert_eq!(added_on(&world.settle()), ["n1", "n2"]);
 }
+
+fn held_by(world: &World, machine: usize) -> usize {
+    world.tree().positions.iter().filter(|record| world.holder(record.position) == Some(machine)).count()
+}
+
+#[test]
+fn positions_leave_both_ends_of_a_broken_link_once_and_return_when_it_heals() {
+    for (zones, steps) in [("---", 10), ("---", 100), ("abc", 10), ("-------", 10)] {
+        let mut world = stable(zones, None);
+        let affected = held_by(&world, 0) + held_by(&world, 1);
+        world.machines[0].state.unanswered = Some(vec!["n1".to_owned()]);
+        assert_eq!(world.run(2), [], "it may be brief");
+        assert_eq!(world.run(steps).len(), affected, "{zones}");
+        assert_eq!(held_by(&world, 0) + held_by(&world, 1), 0, "{zones}");
+        world.machines[0].state.unanswered = None;
+        assert!(only_moves_leaders(&world.settle()));
+    }
+}
+
+#[test]
+fn only_a_node_that_cannot_dial_or_be_polled_loses_its_positions() {
+    for is_cut_off in [false, true] {
+        let mut world = stable("---", None);
+        let affected = held_by(&world, 0);
+        world.machines[0].is_cut_off = is_cut_off;
+        world.machines[0].state.unanswered = Some(vec!["n1".to_owned(), "n2".to_owned()]);
+        assert_eq!((world.run(REPLACE_STEPS - 1).len(), held_by(&world, 0)), (affected, 0));
+    }
+}
+
+#[test]
+fn balancing_waits_after_a_failover_between_running_nodes() {
+    let mut world = stable("---", None);
+    let position = world.tree().shards[0].leaf;
+    let to = nodes::candidates(world.tree(), position).pop().unwrap();
+    world.execute(&Action::MoveLeader { position, to });
+    assert_eq!(world.run(3), []);
+    assert_eq!(world.settle().len(), 1);
+}
