@@ -7,7 +7,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use flexlog_engine::standby::{CandidateConfig, Input, Output, Standby, witnesses};
+use flexlog_engine::standby::{CandidateConfig, Input, Output, Standby};
 use flexlog_engine::{Claimed, PositionConfig, ShardConfig};
 use flexlog_protocol::peer::{FromParent, Peer};
 use flexlog_protocol::{Color, Epoch, Incarnation, Lsn, Position, ReplicaId, SeqNum, Time, Token, View};
@@ -302,14 +302,9 @@ impl World {
         let Some(holder) = self.sequencers[at].standby.as_ref().and_then(Standby::unheard_holder) else { return };
         let Some(to) = holder.address.parse().ok().filter(|to: &usize| self.sequencers[*to].holds()) else { return };
         let epoch = holder.epoch;
-        let [own, other] = [at, to].map(|server| self.nodes.address_of(server));
-        let asked = witnesses(&self.nodes.tree, position_of(self.sequencers[at].place), [&own, &other]);
-        let answers = |from, to| self.answers(Endpoint::Position(from), Endpoint::Position(to));
-        let is_vouched = asked
-            .iter()
-            .filter_map(|address| self.nodes.server_at(address))
-            .any(|witness| self.sequencers[witness].is_running() && answers(at, witness) && answers(witness, to));
-        if is_vouched && let Some(standby) = &mut self.sequencers[at].standby {
+        if self.has_witness(at, to)
+            && let Some(standby) = &mut self.sequencers[at].standby
+        {
             standby.vouch(self.now, epoch);
         }
     }

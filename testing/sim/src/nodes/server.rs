@@ -20,6 +20,16 @@ fn replicas_of(tree: &Tree, shard: usize) -> Vec<ReplicaId> {
 }
 
 impl World {
+    /// Whether a standby reaches a witness that reaches the holder.
+    pub(crate) fn has_witness(&self, standby: usize, holder: usize) -> bool {
+        let [own, other] = [standby, holder].map(|server| self.nodes.address_of(server));
+        let position = self.sequencers[standby].incarnation.position;
+        let asked = flexlog_engine::standby::witnesses(&self.nodes.tree, position, [&own, &other]);
+        let answers = |from, to| self.answers(Endpoint::Position(from), Endpoint::Position(to));
+        let mut servers = asked.iter().filter_map(|address| self.nodes.server_at(address));
+        servers.any(|at| self.sequencers[at].is_running() && answers(standby, at) && answers(at, holder))
+    }
+
     /// Whether a server claims its position at once while that is vacant.
     pub(crate) fn is_first_candidate(&self, at: usize) -> bool {
         let record = self.nodes.tree.position(position_of(self.sequencers[at].place));
