@@ -17,7 +17,7 @@ use crate::logging;
 
 /// The most concurrent reads of SSD files.
 const SLOW_READERS: usize = 4;
-/// Interval between checks of the stores' files.
+/// Interval between checks of the stores' files and of the shards' members.
 const CHECK_EVERY: Duration = Duration::from_secs(1);
 
 /// What a run of the engine means for the position.
@@ -76,8 +76,8 @@ impl Driver {
         spawn_local(Rc::clone(self).follow_fences(fenced));
         spawn_local(Rc::clone(self).resume());
         spawn_local(Rc::clone(self).poll_busily());
-        if self.engine.borrow().has_members() {
-            spawn_local(Rc::clone(self).watch_stores());
+        if self.engine.borrow().has_members() || self.engine.borrow().position().is_some() {
+            spawn_local(Rc::clone(self).run_checks());
         }
     }
 
@@ -173,10 +173,12 @@ impl Driver {
     }
 
     /// Fails a store whose files were removed or truncated, before it accepts more appends that would be lost.
-    async fn watch_stores(self: Rc<Self>) {
+    /// Also finds the absent members of idle shards.
+    async fn run_checks(self: Rc<Self>) {
         let mut checks = ticks(CHECK_EVERY);
         loop {
             checks.tick().await;
+            self.engine_mut().probe_members(self.now());
             self.step(Engine::check_stores);
         }
     }

@@ -9,7 +9,6 @@ use std::mem;
 use std::rc::Rc;
 use std::time::Duration;
 
-use flexlog_engine::standby::Input;
 use flexlog_protocol::labels::key_lifetime;
 use flexlog_protocol::{Position, ReplicaId, ShardId};
 use flexlog_tree_config::fields::Stage;
@@ -211,7 +210,7 @@ impl Follower {
                 _ if record.stage() == Stage::Removed => self.position_removed(links, record.position),
                 Some(holder) if holder.claim().position() == record.position => {
                     let address = address_of(&record).to_owned();
-                    holder.drive_standby(Input::Told(record.holder));
+                    holder.on_record(record.clone());
                     // This server's replica follows whichever candidate holds the position.
                     if self.mode.replica().is_some() {
                         links.locate(Peer::Position(record.position), address);

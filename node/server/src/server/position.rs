@@ -8,22 +8,27 @@
 //! it answers heartbeats as a non-holder, so that a standby takes over; if none does, it claims the position again. The
 //! shard therefore gets a leader as soon as the cause is repaired.
 
+pub(super) mod witness;
+
 use std::cell::{Cell, RefCell};
+use std::pin::pin;
 use std::rc::Rc;
 use std::time::Duration;
 
-use flexlog_engine::standby::{CandidateConfig, Input, Output, Standby};
+use flexlog_engine::standby::{CandidateConfig, Input, Output, Standby, witnesses};
 use flexlog_engine::{Claimed, Duty, PositionConfig, ShardConfig};
 use flexlog_protocol::api::{Answer, PositionStatus, Request};
 use flexlog_protocol::net::{ConnectError, Connection};
 use flexlog_protocol::{Epoch, Incarnation, Position};
 use flexlog_tree_config::operations::{self, OperationError, Tree};
+use flexlog_tree_config::record::PositionRecord;
 use tokio::sync::Notify;
 use tokio::task::{JoinHandle, spawn_local};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::address_of;
 use super::catalog::Catalog;
+use super::dialer::DIAL_TIMEOUT;
 use super::driver::{Driver, PositionEvents};
 use super::lifecycle::{Lifecycle, State};
 use super::lost_shards::MissingShards;
@@ -39,8 +44,6 @@ use crate::logging;
 
 /// Delay before a metadata operation is retried.
 const RETRY_AFTER: Duration = Duration::from_millis(200);
-/// Consecutive unanswered heartbeats after which the connection is reopened: half of those that a holder may miss.
-const MAX_MISSED: u32 = 3;
 /// A connection that ends sooner is not reopened before the next heartbeat is due.
 const MIN_CONNECTION_LIFE: Duration = Duration::from_millis(10);
 /// How long a holder that cannot lead keeps the position, and how long it then waits for a standby. Each attempt costs
@@ -250,13 +253,45 @@ impl PositionHolder {
     /// Runs the standby state machine.
     pub(super) async fn run_standby(self: Rc<Self>) {
         let record = self.retry(|| operations::position(self.catalog.metadata(), self.claim.position)).await;
-        self.drive_standby(Input::Told(record.holder));
+        self.on_record(record);
         loop {
             let deadline = self.claim.standby.borrow().next_deadline();
             tokio::select! {
                 () = self.rearm.notified() => {}
                 () = self.driver.sleep_until(deadline) => self.drive_standby(Input::Tick),
             }
+        }
+    }
+
+    /// Takes the position's record from the metadata.
+    pub(super) fn on_record(self: &Rc<Self>, record: PositionRecord) {
+        self.check_listed(&record);
+        self.drive_standby(Input::Told(record.holder));
+    }
+
+    /// Keeps a standby of a topology file from taking over unless the metadata lists it. It may run, because a new
+    /// standby is started before it is listed. Nodes stop their removed servers themselves.
+    fn check_listed(&self, record: &PositionRecord) {
+        let CandidateConfig { address, is_first, .. } = &self.candidacy.candidate;
+        let is_listed = *is_first || self.mode.is_node() || record.standbys().is_none_or(|all| all.contains(address));
+        if self.claim.standby.borrow_mut().set_eligible(is_listed) && !is_listed {
+            logging::warn!(
+                sequencer = record.name,
+                "the cluster does not list this standby, so it will not take over: stop it, or add it with `flexlog \
+                 cluster apply`"
+            );
+        }
+    }
+
+    /// Asks other servers about a holder that has never answered this one, if `record` still names it.
+    async fn ask_witnesses(self: &Rc<Self>, record: &PositionRecord) {
+        let unheard =
+            self.claim.standby.borrow().unheard_holder().filter(|it| Some(*it) == record.holder.as_ref()).cloned();
+        let Some((holder, dialer)) = unheard.zip(self.mode.dialer()) else { return };
+        let Candidacy { position, candidate, .. } = &self.candidacy;
+        let witnesses = witnesses(&self.catalog.tree(), *position, [&candidate.address, &holder.address]);
+        if witness::any_reaches(dialer, &witnesses, *position, holder.epoch).await {
+            self.step_standby(|standby| standby.vouch(self.driver.now(), holder.epoch));
         }
     }
 
@@ -267,6 +302,7 @@ impl PositionHolder {
 
     fn step_standby(self: &Rc<Self>, step: impl FnOnce(&mut Standby) -> Vec<Output>) {
         let position = self.claim.position;
+        let deadline = self.claim.standby.borrow().next_deadline();
         let outputs = step(&mut self.claim.standby.borrow_mut());
         for output in outputs {
             match output {
@@ -298,7 +334,9 @@ impl PositionHolder {
                 }
             }
         }
-        self.rearm.notify_one();
+        if self.claim.standby.borrow().next_deadline() != deadline {
+            self.rearm.notify_one();
+        }
     }
 
     async fn read_or_claim(self: Rc<Self>, output: Output) {
@@ -308,7 +346,12 @@ impl PositionHolder {
                 operations::take_over(self.catalog.metadata(), *position, from, candidate.uuid, &candidate.address);
             claimed.await.map(|epoch| epoch.map_or(Input::Lost, Input::Claimed))
         } else {
-            operations::position(self.catalog.metadata(), *position).await.map(|record| Input::Read(record.holder))
+            let record = operations::position(self.catalog.metadata(), *position).await;
+            if let Ok(record) = &record {
+                self.check_listed(record);
+                self.ask_witnesses(record).await;
+            }
+            record.map(|record| Input::Read(record.holder))
         };
         match &answer {
             Ok(_) => self.warned.set(false),
@@ -435,11 +478,17 @@ impl PositionHolder {
     /// Sends each due heartbeat, reusing one connection for as long as it works.
     async fn send_heartbeats(self: Rc<Self>, epoch: Epoch, address: String, due: Rc<Notify>) {
         let Some(dialer) = self.mode.dialer() else { return };
-        let dial_timeout = Duration::from_micros(self.candidacy.candidate.detect_micros);
+        let detect = Duration::from_micros(self.candidacy.candidate.detect_micros);
         loop {
             due.notified().await;
             let began = Instant::now();
-            let dialed = timeout(dial_timeout, dialer.dial(&address)).await;
+            let mut dial = pin!(dialer.dial(&address));
+            let mut dialed = timeout(detect, &mut dial).await;
+            if dialed.is_err() {
+                // On a starved machine, no new attempt would be faster.
+                self.silent_holder.replace(Some(address.clone()));
+                dialed = timeout(DIAL_TIMEOUT, dial).await;
+            }
             // The next heartbeat retries. Nothing is logged, because a holder that stays unreachable is replaced.
             let Ok(Ok(Connection { mut sender, mut receiver, .. })) = dialed else {
                 self.silent_holder.replace(Some(address.clone()));
@@ -456,7 +505,7 @@ impl PositionHolder {
             loop {
                 tokio::select! {
                     () = due.notified() => {
-                        if missed == MAX_MISSED {
+                        if missed >= self.claim.standby.borrow().beats_until_redial(self.driver.now()) {
                             self.silent_holder.replace(Some(address.clone()));
                             break;
                         }

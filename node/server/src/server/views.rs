@@ -10,7 +10,7 @@ use flexlog_sequencer::ViewOutcome;
 use flexlog_tree_config::operations::{self, OperationError, ViewChange};
 use flexlog_tree_config::record::ShardRecord;
 use flexlog_tree_config::{CommitError, Value};
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 
 use super::catalog::Catalog;
 use super::driver::Driver;
@@ -23,6 +23,8 @@ use crate::logging;
 const RETRY_AFTER: Duration = Duration::from_millis(100);
 /// The shortest timeout for the probe of the metadata before a replica joins.
 const JOIN_TIMEOUT: Duration = Duration::from_millis(500);
+/// The longest one, for metadata that is known to be slow.
+const MAX_JOIN_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The view changes of a position's shards.
 pub(super) struct ViewChanges {
@@ -32,6 +34,8 @@ pub(super) struct ViewChanges {
     stuck: Cell<u32>,
     /// Replicas cannot join until the metadata answers again.
     awaits_metadata: Cell<bool>,
+    /// The timeout of the next probe that blocks a shard. It follows the time that the last probe took.
+    join_timeout: Cell<Duration>,
     applied: RefCell<BTreeMap<ShardId, u64>>,
     driver: Rc<Driver>,
     catalog: Rc<Catalog>,
@@ -44,6 +48,7 @@ impl ViewChanges {
             replica_timeout,
             stuck: Cell::new(0),
             awaits_metadata: Cell::new(false),
+            join_timeout: Cell::new(JOIN_TIMEOUT),
             applied: RefCell::default(),
             driver: Rc::clone(driver),
             catalog: Rc::clone(catalog),
@@ -60,23 +65,27 @@ impl ViewChanges {
         self.applied.borrow().get(&shard).copied().unwrap_or(0)
     }
 
-    async fn metadata_answers(&self) -> bool {
+    async fn metadata_answers(&self, limit: Duration) -> bool {
         // With a fixed limit, no replica could ever join where the metadata is always slower than that.
-        let configured = self.replica_timeout / 2;
-        matches!(timeout(JOIN_TIMEOUT.max(configured), revision(self.catalog.metadata())).await, Ok(Ok(_)))
+        let began = Instant::now();
+        let answers =
+            matches!(timeout(limit.max(self.replica_timeout / 2), revision(self.catalog.metadata())).await, Ok(Ok(_)));
+        let next = if answers { 4 * began.elapsed() } else { Duration::ZERO };
+        self.join_timeout.set(next.clamp(JOIN_TIMEOUT, MAX_JOIN_TIMEOUT));
+        answers
     }
 
     /// Changes a shard's view in the metadata, retrying until the outcome is known.
     pub(super) async fn change_view(self: Rc<Self>, by: Incarnation, shard: ShardId, from: View, to: View) {
         let adds_only = from.members.iter().all(|member| to.members.contains(member));
         // Probe first, because the shard is blocked from when a learner has caught up until this is decided.
-        if adds_only && !self.metadata_answers().await {
+        if adds_only && !self.metadata_answers(self.join_timeout.get()).await {
             logging::info!(%shard, "the metadata does not answer; a replica will join later");
             self.driver.step(|engine| engine.view_decided(by, shard, ViewOutcome::Away));
             // The learner's backoff grows with each attempt, though none was its fault, so end the backoff when the
             // outage ends.
             if !self.awaits_metadata.replace(true) {
-                while !self.metadata_answers().await {
+                while !self.metadata_answers(MAX_JOIN_TIMEOUT).await {
                     tokio::time::sleep(RETRY_AFTER).await;
                 }
                 self.awaits_metadata.set(false);
