@@ -1,0 +1,1 @@
+"""Runs the same command lines with a released program and a new one, and compares what scripts depend on."""
