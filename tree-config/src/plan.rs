@@ -136,10 +136,10 @@ pub fn plan(present: &Present, topology: &Topology) -> Result<Vec<Step>, Vec<Str
     Ok(steps)
 }
 
-/// Describes the effects of `steps` that need a confirmation, such as "removes shard 2": every removal of a process or
+/// Describes the effects of `steps` that deserve a warning, such as "removes shard 2": every removal of a process or
 /// shard, and every standby that gets another name. `standbys` has the current addresses by sequencer.
 ///
-/// Replacing replicas needs none: a stale file cannot add a replica, because ids are never reused.
+/// Replacing replicas gets none: a stale file cannot add a replica, because ids are never reused.
 #[must_use]
 pub fn removals(steps: &[Step], standbys: &BTreeMap<String, Vec<String>>) -> Vec<String> {
     let shrinks = |shard: &ShardId| {
@@ -166,6 +166,19 @@ pub fn voter_removals(current: &[Voter], wanted: &[Voter]) -> Vec<String> {
     }
     let removed = current.iter().filter(|voter| wanted.iter().all(|kept| kept.name != voter.name));
     removed.map(|voter| format!("removes {} from the voters", voter.name)).collect()
+}
+
+/// Whether the steps towards `topology` remove a copy of records, or a vote of one of the current `voters`.
+#[doc(hidden)]
+#[must_use]
+pub fn removes_data_or_vote(steps: &[Step], voters: &[Voter], topology: &Topology) -> bool {
+    let mut of_shards = steps.to_vec();
+    of_shards.retain(|step| !matches!(step, Step::RemoveSequencer(_) | Step::Standbys(..)));
+    let keeps_vote = |voter: &Voter| match topology.voters() {
+        [] => topology.addresses().any(|address| address == voter.address),
+        wanted => wanted.contains(voter),
+    };
+    !removals(&of_shards, &BTreeMap::new()).is_empty() || !voters.iter().all(keeps_vote)
 }
 
 /// A standby is named after its place in the list, so leaving one out renames those after it.

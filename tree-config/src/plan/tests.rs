@@ -106,7 +106,7 @@ fn a_displaced_color_keeps_as_much_of_its_place_as_it_can() {
 }
 
 #[test]
-fn removals_and_renamed_standbys_need_a_confirmation() {
+fn removals_and_renamed_standbys_are_described() {
     let text = FILE.replace("right", "new").replace("id = 3", "id = 5").replace("id = 1\naddress", "id = 6\naddress");
     let found = removals(&plan(&present(), &topology(&text)).unwrap(), &BTreeMap::new());
     assert_eq!(found, ["removes shard 3", "removes sequencer 'right'"], "replica 1 is only replaced");
@@ -131,5 +131,19 @@ fn only_a_change_to_fewer_voters_needs_a_confirmation() {
     assert_eq!(change("abcde", "abe"), ["removes c from the voters", "removes d from the voters"]);
     for wanted in ["", "abd", "abcde"] {
         assert_eq!(change("abc", wanted), [""; 0]);
+    }
+}
+
+#[test]
+fn only_the_removal_of_data_or_of_a_vote_needs_a_confirmation() {
+    let with_standbys = |list: &str| topology(&FILE.replace("\"h:1\"", &format!("\"h:1\"\nstandbys = [{list}]")));
+    let current = with_standbys("'a:1', 'b:1'");
+    let processes = [Step::Standbys("left".to_owned(), Vec::new()), Step::RemoveSequencer("right".to_owned())];
+    assert!(!removes_data_or_vote(&processes, current.voters(), &current));
+    for step in [Step::RemoveShard(ShardId(3)), Step::RemoveReplica(ReplicaId(1), ShardId(1))] {
+        assert!(removes_data_or_vote(&[step], current.voters(), &current));
+    }
+    for list in ["", "'a:1'", "'b:1', 'a:1'"] {
+        assert!(removes_data_or_vote(&[], current.voters(), &with_standbys(list)), "{list}");
     }
 }

@@ -182,7 +182,13 @@ impl Apply<'_> {
         Ok(operations::record_file_revision(&*self.metadata, self.topology).await?)
     }
 
-    /// Describes the effects of `steps` that need a confirmation.
+    /// Whether the [removals](Self::removals) need a confirmation.
+    pub async fn removes_data_or_vote(&self, steps: &[Step]) -> Result<bool, StepError> {
+        let voters = operations::cluster(&*self.metadata).await?.map(|cluster| cluster.voters()).unwrap_or_default();
+        Ok(plan::removes_data_or_vote(steps, &voters, self.topology))
+    }
+
+    /// Describes what `steps` remove.
     pub async fn removals(&self, steps: &[Step]) -> Result<Vec<String>, StepError> {
         let positions = drain::tree(&self.cluster).await?.positions;
         let mut removals = plan::removals(steps, &positions.into_iter().map(|it| (it.name, it.standbys)).collect());

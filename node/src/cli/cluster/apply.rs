@@ -24,7 +24,7 @@ pub(crate) struct ApplyArgs {
     /// Only show the steps.
     #[arg(long)]
     dry_run: bool,
-    /// Confirm the removal of shards, replicas, sequencers, standbys and voters. Without this, a terminal asks first.
+    /// Confirm the removal of shards, replicas and voters. Without this, a terminal asks first.
     #[arg(long, short)]
     yes: bool,
     /// Give up when a step has waited so long, such as 90s or 10m [default: never].
@@ -67,7 +67,10 @@ pub(super) async fn run(args: ApplyArgs) -> Result<(), Stop> {
     if args.dry_run {
         return Ok(());
     }
-    if !removals.is_empty() && !args.yes {
+    if !removals.is_empty()
+        && !args.yes
+        && persist(args.timeout, async || apply.removes_data_or_vote(&steps).await).await?
+    {
         removal::confirm("removed ids cannot be used again").await?;
         if persist(args.timeout, async || apply.plan().await).await?.map_err(refused)? != steps {
             return Err(refused(vec!["the cluster has changed meanwhile: run the command again".to_owned()]));
