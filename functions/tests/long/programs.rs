@@ -200,6 +200,8 @@ fn the_layers_bound_their_connections_and_check_hosts_and_origins_only_on_reques
         for header in foreign {
             assert!(server.ask("GET /a", header).starts_with("HTTP/1.1 403"), "{line}: {header}");
         }
+        let probe = server.ask("GET /ready", foreign[0]);
+        assert!(probe.ends_with(r#"{"ok":true}"#) || probe.ends_with(r#"{"ok":false}"#), "{line}: {probe}");
         let listed = server.ask("GET /a", "Host: app.example\r\nOrigin: https://app.example\r\n");
         assert!(listed.starts_with("HTTP/1.1 40") && !listed.starts_with("HTTP/1.1 403"), "{line}: {listed}");
         server.stop(Signal::TERM);

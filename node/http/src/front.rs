@@ -8,6 +8,7 @@ use axum::http::request::Parts;
 use axum::http::{HeaderValue, Method, Request, StatusCode, Uri, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
+use flexlog_service::http::health;
 use flexlog_service::http::origin::{Policy, Refusal};
 use flexlog_service::http::server::Connection;
 use hyper::service::Service as _;
@@ -51,6 +52,7 @@ pub(crate) struct Front {
     router: TowerToHyperService<Router>,
     node: Arc<dyn Node>,
     policy: Policy,
+    is_loopback: bool,
     limits: Limits,
 }
 
@@ -69,6 +71,7 @@ impl Front {
             node,
             router: TowerToHyperService::new(router),
             policy,
+            is_loopback,
             limits,
         }
     }
@@ -106,6 +109,15 @@ impl Front {
     }
 
     async fn dispatch(&self, mut head: Parts, mut body: Body, connection: &Arc<Connection>) -> Response {
+        if self.policy.is_foreign_probe(&head) {
+            let response = self.route(head, connection).await;
+            // Beyond loopback the reasons are public, and scripts read them under any name.
+            return if self.is_loopback {
+                health::without_reasons(response.status()).into_response()
+            } else {
+                response
+            };
+        }
         let mut is_sending = !head.headers.contains_key(header::EXPECT);
         match self.admit(&head, &mut body, &mut is_sending, connection).await {
             Ok(None) => self.route(head, connection).await,

@@ -73,8 +73,12 @@ impl Frontend {
         if let Some(response) = self.node.options.cors.preflight(head) {
             return response;
         }
+        let target = match head.extensions.get::<health::ForeignProbe>() {
+            Some(_) => Err("an unknown host has no routes"),
+            None => self.node.router.resolve(head),
+        };
         // No domain's name contains `~`. The plain paths yield to routes.
-        let answer = match (head.uri.path(), self.node.router.resolve(head), body) {
+        let answer = match (head.uri.path(), target, body) {
             ("/~health", ..) | ("/health", Err(_), _) => return health::response(None),
             ("/~ready", ..) | ("/ready", Err(_), _) => return health::response(self.why_not_ready().await),
             (_, Err(why), _) => Err(Reply::error(404, why)),

@@ -34,13 +34,27 @@ impl Policy {
     /// # Errors
     /// The policy does not accept its host or its origin.
     pub fn check(&self, request: &Parts) -> Result<(), Refusal> {
-        let text = |name: &str| request.headers.get(name).map(|value| value.to_str().unwrap_or("?"));
-        let host = text(header::HOST.as_str());
-        if let Some((host, hosts)) = host.zip(self.hosts.as_deref())
+        if let Some((host, hosts)) = header_text(request, header::HOST.as_str()).zip(self.hosts.as_deref())
             && !is_known(host, hosts)
         {
             return Err(Refusal::UnknownHost(host.to_owned()));
         }
+        self.check_origin(request)
+    }
+
+    /// Whether a request is a health probe that only its host keeps out. Load balancers probe under names of their own.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_foreign_probe(&self, request: &Parts) -> bool {
+        matches!(request.uri.path(), "/health" | "/ready" | "/~health" | "/~ready")
+            && matches!(request.method, Method::GET | Method::HEAD)
+            && self.check(request).is_err()
+            && self.check_origin(request).is_ok()
+    }
+
+    fn check_origin(&self, request: &Parts) -> Result<(), Refusal> {
+        let text = |name: &str| header_text(request, name);
+        let host = text(header::HOST.as_str());
         let Some(origins) = &self.origins else { return Ok(()) };
         let is_allowed = match (text("sec-fetch-site"), text(header::ORIGIN.as_str())) {
             (Some("same-origin" | "none"), _) | (None, None) => true,
@@ -53,6 +67,10 @@ impl Policy {
         };
         if is_allowed { Ok(()) } else { Err(Refusal::CrossOrigin) }
     }
+}
+
+fn header_text<'a>(request: &'a Parts, name: &str) -> Option<&'a str> {
+    request.headers.get(name).map(|value| value.to_str().unwrap_or("?"))
 }
 
 fn is_known(host: &str, hosts: &[String]) -> bool {
@@ -88,6 +106,23 @@ mod tests {
         }
         for host in ["b.example", "localhost.example", "a b"] {
             assert_eq!(check(&policy, "/", &[("host", host)]), Err(Refusal::UnknownHost(host.to_owned())));
+        }
+    }
+
+    #[test]
+    fn only_probes_are_exempt_from_the_known_hosts() {
+        let policy = Policy { hosts: Some(Vec::new()), origins: Some(Vec::new()) };
+        for (method, path, host, site, is_exempt) in [
+            ("GET", "/health", "b.example", "none", true),
+            ("HEAD", "/ready?a", "b.example", "none", true),
+            ("GET", "/health", "localhost", "none", false),
+            ("GET", "/health", "b.example", "cross-site", false),
+            ("POST", "/health", "b.example", "none", false),
+            ("GET", "/health/a", "b.example", "none", false),
+        ] {
+            let request = hyper::Request::builder().method(method).uri(path).header("host", host);
+            let head = request.header("sec-fetch-site", site).body(()).unwrap().into_parts().0;
+            assert_eq!(policy.is_foreign_probe(&head), is_exempt, "{head:?}");
         }
     }
 

@@ -43,7 +43,7 @@ use self::handler::BoxResponse;
 pub use self::handler::{Handler, after_upgrade};
 use self::linger::Lingering;
 use super::origin::{Policy, Refusal};
-use super::response;
+use super::{health, response};
 
 /// How long open requests may continue after shutdown begins.
 pub const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(2);
@@ -69,7 +69,7 @@ pub struct Config {
     pub buffer_bytes: usize,
     /// Serves HTTPS if set.
     pub tls: Option<Arc<rustls::ServerConfig>>,
-    /// Requests that it refuses get status 403, and do not reach the handler.
+    /// Requests that it refuses get status 403, and do not reach the handler. Health probes may name any host.
     pub policy: Policy,
 }
 
@@ -391,9 +391,14 @@ impl Shared {
 
     async fn respond(&self, request: Request<Incoming>, connection: &Arc<Connection>) -> BoxResponse {
         connection.mark_idle();
-        let (head, body) = request.into_parts();
+        let (mut head, body) = request.into_parts();
         let mut response = match self.config.policy.check(&head) {
             Ok(()) => self.handler.call(Request::from_parts(head, body), Arc::clone(connection)).await,
+            Err(_) if self.config.policy.is_foreign_probe(&head) => {
+                head.extensions.insert(health::ForeignProbe);
+                let status = self.handler.call(Request::from_parts(head, body), Arc::clone(connection)).await.status();
+                handler::boxed(health::without_reasons(status), None)
+            }
             Err(refusal) => forbidden(&refusal),
         };
         let is_last = connection.is_spare() || self.is_full.load(Ordering::Relaxed);

@@ -326,6 +326,9 @@ fn a_page_of_another_origin_can_neither_append_nor_read() {
             answer.problem(code);
         }
     }
+    for probe in ["/health", "/ready"] {
+        assert_eq!(node.header("Host: other.example").get(probe).ok().to_string(), r#"{"ok":true}"#);
+    }
     let link = node.header("Sec-Fetch-Site: cross-site").header("Sec-Fetch-Dest: document");
     assert_eq!([link.get("/").status, link.get(path).status], [200, 403]);
     assert_eq!(column(&node.get(path).ok(), "data"), ["mine"; 5]);
