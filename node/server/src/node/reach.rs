@@ -1,7 +1,7 @@
 //! Finds out whether this node is cut off, by asking all others once a second whom they reach.
 //!
-//! The result only informs `/ready` and the status. A fault that all nodes share, such as metadata without a leader,
-//! cuts off none of them.
+//! The result informs `/ready`, the status and the placement of leaders. A fault that all nodes share, such as metadata
+//! without a leader, cuts off none of them.
 
 use std::collections::BTreeMap;
 use std::rc::Rc;

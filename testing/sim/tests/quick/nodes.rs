@@ -41,6 +41,7 @@ fn planted_bugs_are_caught() {
         (Bug::RemovedWithoutDrain, Invariant::LastCopyIsKept),
         (Bug::LostReplicaNotReported, Invariant::PlacementConverges),
         (Bug::ProcessIdChanges, Invariant::PlacementConverges),
+        (Bug::ClaimsOnOwnEvidence, Invariant::MajorityStaysAvailable),
     ];
     for (bug, invariant) in bugs.into_iter().take(if is_exhaustive() { bugs.len() } else { 2 }) {
         let config = Config { bug: Some(bug), events: 600, ..nodes() };

@@ -98,6 +98,7 @@ fn broken_by(bug: Bug) -> &'static [Invariant] {
         | Bug::FoldersDeletedAtStart
         | Bug::LostReplicaNotReported
         | Bug::HandoverIgnored
+        | Bug::ClaimsOnOwnEvidence
         | Bug::ProcessIdChanges => &[],
         Bug::CutWithoutHold => &[I::CutsAreConsistent],
         // A mover reads from snapshots too, but what it misses is trimmed by the end.
