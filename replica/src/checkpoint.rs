@@ -55,6 +55,9 @@ struct StateBytes {
     /// For each color that has had a change of phase, the command that would repeat it.
     #[prost(bytes = "vec", repeated, tag = "11")]
     phases: Vec<Vec<u8>>,
+    /// Only in the state that a donor sends: flattened pairs of an epoch and its leader.
+    #[prost(uint64, repeated, tag = "12")]
+    leaders: Vec<u64>,
 }
 
 /// Records that wait for a decision.
@@ -211,6 +214,7 @@ fn without_tags(state: &State) -> StateBytes {
         waiting: undecided.list().map(pending).collect(),
         decisions: decisions.list().map(decided).collect(),
         phases: phases.list().into_iter().map(|change| Command::Enter(change).to_vec()).collect(),
+        leaders: Vec::new(),
     }
 }
 
@@ -369,10 +373,11 @@ fn from_parts(upto: Lsn, state: StateBytes, tags: Tags) -> Result<State, Restore
     if !odd.is_empty() || runs.last().is_some_and(|(_, last)| *last != upto) {
         return Err(RestoreError("the epochs of its log do not end where its checkpoint does".into()));
     }
-    let log = ShardLog::restore((Epoch(state.last_epoch), upto), view, runs);
+    let mut log = ShardLog::restore((Epoch(state.last_epoch), upto), view, runs);
     let change = |bytes: &Vec<u8>| Command::from_bytes(bytes).ok()?.phase_change();
     let phases: Option<Vec<_>> = state.phases.iter().map(change).collect();
     let phases = Phases::restore(phases.ok_or(RestoreError("the phase of a color is damaged".into()))?);
+    log.leaders = state.leaders.as_chunks::<2>().0.iter().map(|[epoch, id]| (Epoch(*epoch as u32), *id)).collect();
     Ok(State { log, sessions, colors, tags, undecided, decisions, phases })
 }
 

@@ -18,6 +18,10 @@ pub(crate) struct Follower {
     pub(crate) is_synced: bool,
     /// Entries or a commit have arrived since startup, so a leader has accepted the report.
     pub(crate) is_accepted: bool,
+    /// The leader under which it last completed a copy.
+    pub(crate) copied_under: Option<Incarnation>,
+    /// A donor's log lacks entries that are committed here.
+    pub(crate) has_diverged: bool,
     /// The end of the log at the seal, or the highest commit that the leader has announced since.
     leader_commit: Lsn,
     /// Announced stable marks of wide colors, held until `leader_commit` is committed here.

@@ -14,7 +14,7 @@
 //! | stateful parts | `repair`, `readers`, `appenders`, `durability`, `exports`, `follower`, `catch_up` |
 //! | the replicated state | `checkpoint`, `state`, `session_table` |
 //! | outputs and outstanding writes | `io`, `writes`, `budget`, `internal` |
-//! | data structures | `log`, `session`, `color`, `tags`, `decisions`, `phases`, `forgotten`, `refusing`, `message` |
+//! | data structures | `log`, `history`, `session`, `color`, `tags`, `decisions`, `phases`, `forgotten`, `refusing`, `message` |
 
 mod appenders;
 mod budget;
@@ -26,6 +26,8 @@ mod durability;
 mod exports;
 mod follower;
 mod forgotten;
+#[doc(hidden)]
+pub mod history;
 #[doc(hidden)]
 pub mod internal;
 mod io;

@@ -1,14 +1,15 @@
 //! The member's copy of the shard log, with its received, persisted and committed positions.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::hash::BuildHasher;
 use std::sync::Arc;
 
 use flexlog_protocol::media::LogEnd;
 use flexlog_protocol::transfer::Command;
-use flexlog_protocol::{Body, Color, Entry, Epoch, Lsn, Note, SeqNum, Tag, View};
+use flexlog_protocol::{Body, Color, Entry, Epoch, Incarnation, Lsn, Note, SeqNum, ShardId, Tag, View};
 use rustc_hash::FxBuildHasher;
 
+use crate::history::{History, Term};
 use crate::{Validity, ensure};
 
 /// Why a member cannot follow its leader any further. Only a faulty peer or store causes this.
@@ -43,13 +44,15 @@ pub(crate) struct ShardLog {
     view: Option<View>,
     /// The last lsn of each leader epoch, ascending, up to `last`.
     runs: Vec<LogEnd>,
+    /// The known [leaders](Term::leader) of recent epochs.
+    pub(crate) leaders: BTreeMap<Epoch, u64>,
     /// The tags of newly numbered appends, each with its append's exclusive end. Subscriptions take them before each
     /// commit.
     pub(crate) numbered_tags: Vec<(TagKey, SeqNum)>,
 }
 
 /// The maximum number of remembered epochs. Logs are compared by their epochs.
-const MAX_RUNS: usize = 1024;
+pub(crate) const MAX_RUNS: usize = 1024;
 
 impl ShardLog {
     pub(crate) fn restore(last: (Epoch, Lsn), view: Option<View>, runs: Vec<LogEnd>) -> Self {
@@ -75,6 +78,33 @@ impl ShardLog {
             Some((*last).min(*here))
         };
         theirs.iter().filter_map(common).max().unwrap_or_default()
+    }
+
+    /// The last entry before the first epoch that has another leader in `theirs`.
+    pub(crate) fn end_of_same_leaders(&self, theirs: &Self) -> Lsn {
+        let is_same =
+            |epoch: &Epoch| self.leaders.get(epoch).zip(theirs.leaders.get(epoch)).is_none_or(|(a, b)| a == b);
+        self.runs.iter().take_while(|(epoch, _)| is_same(epoch)).last().map_or(Lsn(0), |(_, last)| *last)
+    }
+
+    /// Notes a leader that sends entries.
+    pub(crate) fn note_leader(&mut self, leader: Incarnation) {
+        let (high, low) = leader.uuid.as_u64_pair();
+        if self.leaders.insert(leader.epoch, (high ^ low).max(1)).is_none() {
+            let has_entries = |epoch: &Epoch| self.runs.binary_search_by_key(epoch, |(epoch, _)| *epoch).is_ok();
+            self.leaders.retain(|epoch, _| *epoch == leader.epoch || has_entries(epoch));
+        }
+    }
+
+    /// The committed part of the log.
+    pub(crate) fn history(&self, shard: ShardId) -> History {
+        let term = |(epoch, last): LogEnd| Term { epoch, last, leader: self.leaders.get(&epoch).copied().unwrap_or(0) };
+        History { shard, terms: self.committed_runs().into_iter().map(term).collect() }
+    }
+
+    /// The known leaders of the committed entries.
+    pub(crate) fn committed_leaders(&self) -> impl Iterator<Item = (Epoch, u64)> {
+        self.committed_runs().into_iter().filter_map(|(epoch, _)| Some((epoch, *self.leaders.get(&epoch)?)))
     }
 
     /// Whether the committed log proves that it never had the entry at `lsn` of this epoch.

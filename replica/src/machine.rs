@@ -2,11 +2,12 @@
 //!
 //! A step that concerns one part is a method of that part, and borrows only the state that it needs. Steps that span
 //! several parts are in the submodules, each of which uses only later ones: `following` (messages from the leader),
-//! `buffering` (the fast path), `learning` (a learner's catch-up), `commit` (committed entries) and `role` (joining and
-//! leaving a view).
+//! `buffering` (the fast path), `learning` (a learner's catch-up), `divergence` (a shard that has lost commits),
+//! `commit` (committed entries) and `role` (joining and leaving a view).
 
 mod buffering;
 mod commit;
+mod divergence;
 mod following;
 mod learning;
 mod role;

@@ -8,6 +8,7 @@
 mod area;
 mod duplicates;
 mod lines;
+mod overlay;
 mod recover;
 mod report;
 mod run_set;
@@ -29,6 +30,8 @@ use crate::superblock;
 
 pub use crate::superblock::Superblock;
 pub use lines::list_entries;
+#[doc(hidden)]
+pub use overlay::{Overlay, open_read_only};
 pub use recover::recover;
 pub use report::{
     Checkpoint, ColorReport, EntryLine, Finding, KINDS, LogEnd, Numbers, Report, SegmentReport, SegmentState,
@@ -346,6 +349,10 @@ impl Folder for SsdFolder {
 
     fn remove(&self, _name: &str) -> io::Result<()> {
         Err(read_only())
+    }
+
+    fn drop_caches(&self) -> io::Result<()> {
+        Ok(())
     }
 
     fn sync(&self) -> io::Result<()> {

@@ -9,6 +9,7 @@ use flexlog_protocol::media::{
 };
 use flexlog_protocol::summary::{Summarizing, SummaryQuery};
 use flexlog_protocol::{Append, Body, Color, Record, ReplicaId, SeqNum, ShardId, Time, limits};
+use flexlog_replica::history::Recorder;
 use flexlog_replica::internal::{Input, Output};
 use flexlog_replica::{Damage, Fetch, FetchId, Persist, Refusing, Replica, RestoreError};
 
@@ -112,6 +113,7 @@ pub struct Member<S> {
     pub(crate) id: ReplicaId,
     pub(crate) replica: Replica,
     pub(crate) store: S,
+    pub(crate) recorder: Option<Recorder>,
     /// The store's location, for messages.
     pub(crate) path: String,
     /// Returns the free bytes of the file system at a path.
@@ -156,6 +158,7 @@ impl<S: LogStore> Member<S> {
             id,
             replica,
             store,
+            recorder: None,
             path,
             free_bytes: |_| None,
             opened,
@@ -214,6 +217,14 @@ impl<S: LogStore> Member<S> {
     #[must_use]
     pub fn with_free_bytes(mut self, free_bytes: fn(&str) -> Option<u64>) -> Self {
         self.free_bytes = free_bytes;
+        self
+    }
+
+    /// Sets where the replica's commits are noted.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_recorder(mut self, recorder: Option<Recorder>) -> Self {
+        self.recorder = recorder;
         self
     }
 

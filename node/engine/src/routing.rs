@@ -101,7 +101,11 @@ impl<S: LogStore> Engine<S> {
 
     pub(crate) fn route_member(&mut self, index: usize) {
         use flexlog_replica::internal::Output;
-        let from = self.members[index].id;
+        let member = &mut self.members[index];
+        if let Some(recorder) = &mut member.recorder {
+            member.replica.record_history(recorder);
+        }
+        let from = member.id;
         let mut outputs = mem::take(&mut self.member_out);
         for output in outputs.drain(..) {
             match output {

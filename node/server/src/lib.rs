@@ -26,6 +26,8 @@ pub mod archive;
 mod auxiliary;
 #[cfg(feature = "raft")]
 mod clustered;
+#[doc(hidden)]
+pub mod commit_file;
 pub mod embedded;
 pub mod engine;
 #[doc(hidden)]

@@ -1,5 +1,7 @@
 //! `flexlog inspect`: what is in a folder, in use or not.
 
+mod records;
+
 use std::path::{Path, PathBuf};
 
 use clap::Args;
@@ -75,9 +77,14 @@ pub(crate) struct InspectArgs {
     /// List every entry of the log, too.
     #[arg(long)]
     entries: bool,
+    #[command(flatten)]
+    export: records::RecordArgs,
 }
 
 pub(crate) fn run(args: &InspectArgs) -> Result<(), Stop> {
+    if args.export.records {
+        return records::run(&args.folders, &args.export);
+    }
     let mut output = Output::new(args.folders.json);
     let mut reports = Vec::new();
     for (nth, (dir, ssd)) in args.folders.replicas()?.into_iter().enumerate() {

@@ -27,7 +27,8 @@ pub(crate) struct Encoder {
 
 impl Encoder {
     pub(crate) fn new(state: &State) -> Self {
-        let head = without_tags(state).encode_to_vec().into();
+        let leaders = state.log.committed_leaders().flat_map(|(epoch, leader)| [u64::from(epoch.0), leader]).collect();
+        let head = StateBytes { leaders, ..without_tags(state) }.encode_to_vec().into();
         Self { head, tags: state.tags.committed().colors.clone(), cursor: Cursor::default() }
     }
 

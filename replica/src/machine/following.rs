@@ -33,7 +33,12 @@ impl Replica {
             ToMember::Entries { .. } if self.is_learning() => {}
             // The donor's state has entries of a newer leader, so this leader cannot commit anything.
             ToMember::Entries { .. } if leader.epoch < self.state.log.last().0 => {}
-            ToMember::Entries { entries, commit } => self.on_entries(&entries, commit),
+            ToMember::Entries { entries, commit } => {
+                if leader.epoch > self.state.log.last().0 {
+                    self.state.log.note_leader(leader);
+                }
+                self.on_entries(&entries, commit);
+            }
             ToMember::Complete { token, from } => self.on_complete(token, from),
             ToMember::Confirm { round } => _ = self.io.send_leader(ToLeader::Confirmed { round }),
             ToMember::Tail { ask: id, tail, after } => {

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use flexlog_protocol::api::AppendRefusal;
 use flexlog_protocol::internal::{PeerMessage, RefillMessage, ToLeader};
-use flexlog_protocol::{Color, Lsn, ReplicaId};
+use flexlog_protocol::{Color, Incarnation, Lsn, ReplicaId};
 
 use super::Replica;
 use super::role::Role;
@@ -26,7 +26,11 @@ impl Replica {
         self.io.watched.clear();
         let log = &self.state.log;
         let commit = self.commit();
-        if !self.is_learning() && commit >= min_commit && log.last().1 == commit {
+        // A log of earlier leaders may be long enough and yet differ, if the other replicas were rolled back.
+        let is_compared =
+            |leader: Incarnation| leader.epoch <= log.commit_epoch() || self.follower.copied_under == Some(leader);
+        let is_prefix = commit == Lsn(0) || self.io.seal.leader().is_some_and(is_compared);
+        if !self.is_learning() && is_prefix && commit >= min_commit && log.last().1 == commit {
             // Nothing is missing. If `Learn` arrives twice, the leader may admit the replica on its first answer, and a
             // needless copy would drop the entries sent meanwhile. Their records are pulled from this donor, since an
             // earlier one may have lost them.
@@ -39,14 +43,7 @@ impl Replica {
 
     /// Handles the donor's snapshot as of `upto`. The two logs are identical up to `common_end`.
     pub(super) fn on_snapshot(&mut self, donor: ReplicaId, common_end: Lsn, upto: Lsn, state: State) {
-        let common_end = common_end.min(upto).min(self.state.log.persisted());
-        let commit = self.commit();
-        if common_end < commit {
-            return self.io.stop(format!(
-                "its shard log is committed up to {commit}, but matches that of replica {donor} only up to \
-                 {common_end}: its store has a different history; replace the replica"
-            ));
-        }
+        let Some(common_end) = self.match_log(donor, &state.log, common_end.min(upto)) else { return };
         let snapshot = Snapshot { state, journal: Journal::default() };
         if !self.state.truncate(common_end, &mut self.io) {
             // Later appends would be numbered before the dropped ones (I13).
@@ -158,6 +155,7 @@ impl Replica {
             self.puller.last_donor = self.role.learner().map(Learner::donor);
             self.role = Role::Outside;
             self.follower.is_synced = false;
+            self.follower.copied_under = self.io.seal.leader();
             self.io.send_leader(ToLeader::Learned { upto });
             self.send_snapshots();
         }

@@ -15,6 +15,7 @@ mod application;
 mod bug;
 mod catalog;
 mod client;
+mod commit_file;
 mod delivery;
 mod faults;
 mod finale;

@@ -20,6 +20,7 @@ use flexlog_tree_config::identity::{self, Opening};
 use uuid::Uuid;
 
 use crate::bug::Bug;
+use crate::commit_file::CommitFile;
 use crate::metadata::{Judge, Metadata};
 use crate::rot::Found;
 use crate::store::{Engine, Observed, SimStore};
@@ -154,6 +155,7 @@ pub(crate) struct Machine {
     pub(crate) media: SimMedia,
     /// The SSD that older records move to, if there is one.
     pub(crate) ssd: Option<SimFolder>,
+    pub(crate) commit_file: CommitFile,
     pub(crate) process: Process,
     /// Whether the medium has an injected fault pending, which usually also cuts the power.
     pub(crate) armed: bool,
@@ -194,6 +196,7 @@ impl Machine {
             shard,
             media,
             ssd,
+            commit_file: CommitFile::default(),
             process: Process::Closed,
             armed: false,
             down_until: 0,
@@ -228,6 +231,7 @@ impl Machine {
     pub(crate) fn power_cut(&mut self, seed: u64) {
         self.process = Process::Closed;
         self.ssd = self.ssd.as_ref().map(|ssd| ssd.crash(seed));
+        self.commit_file.power_cut();
         self.replace(self.media.crash(seed));
     }
 
@@ -383,15 +387,19 @@ impl Machine {
     pub(crate) fn start(
         &mut self,
         store: SimStore,
-        recovered: Recovered,
+        mut recovered: Recovered,
         position: Option<PositionConfig>,
         bug: Option<Bug>,
     ) -> Result<(), String> {
         let (id, sealing) = (replica_id(self.member), recovered.fence);
         let mut store = Observed::new(store, &recovered, bug);
+        // Only nodes have the file here, so that the other runs cover replicas that have lost it.
+        let (history, recorder) = position.is_some().then(|| self.commit_file.open(bug)).unzip();
+        let history = history.unwrap_or_default();
+        history.restore_commit(&mut recovered);
         let replica =
             flexlog_engine::restore(id, self.shard, &mut store, recovered).map_err(|error| error.to_string())?;
-        let mut replica = replica.opened(self.opened).with_staged_limit(self.staged_limit);
+        let mut replica = replica.with_history(&history).opened(self.opened).with_staged_limit(self.staged_limit);
         if self.has_fast_path {
             replica = replica.with_fast_path(self.options.segment_bytes);
         }
@@ -400,7 +408,7 @@ impl Machine {
         if self.compresses {
             member.enable_tag_journal(crate::store::JOURNAL_CHUNK_BYTES);
         }
-        let engine = Engine::new(vec![member.with_damage(damage)], position);
+        let engine = Engine::new(vec![member.with_damage(damage).with_recorder(recorder)], position);
         self.process = Process::Up(Box::new(Member {
             engine: if self.has_fast_path { engine.with_fast_path() } else { engine },
             inspected: 0,

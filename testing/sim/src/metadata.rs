@@ -18,7 +18,7 @@ use crate::shape::{place_of, position_of};
 pub(crate) type Judge = fn(ReplicaId, &StoreState, Opening) -> Result<Step, IdentityRefusal>;
 
 /// The state of the model.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct Metadata {
     pub(crate) epoch: u32,
     /// By place: the last claim, and the address of its process or else of the primary.

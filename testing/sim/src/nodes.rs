@@ -18,6 +18,7 @@ mod convergence;
 mod degradation;
 mod faults;
 mod records;
+pub(crate) mod rollback;
 mod server;
 mod supervisor;
 

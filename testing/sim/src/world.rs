@@ -249,7 +249,11 @@ impl World {
                 }
             }
         }
-        self.finale()
+        self.finale()?;
+        if self.config.nodes {
+            crate::nodes::rollback::play(self.chooser.fork(), self.config.bug)?;
+        }
+        Ok(())
     }
 
     pub(crate) fn report(&self, violation: Option<Violation>) -> Report {

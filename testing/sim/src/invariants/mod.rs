@@ -27,6 +27,7 @@ pub(crate) mod i20_lost_shard_stops_no_other;
 pub(crate) mod i21_forgotten_stays_gone;
 pub(crate) mod i22_last_copy_is_kept;
 pub(crate) mod i23_placement_converges;
+pub(crate) mod i24_commits_are_not_discarded;
 pub(crate) mod i25_majority_stays_available;
 pub(crate) mod links;
 pub(crate) mod liveness;
@@ -84,6 +85,8 @@ pub enum Invariant {
     LastCopyIsKept,
     /// I23: once faults end, a cluster of nodes becomes balanced and serves, and its planner falls silent.
     PlacementConverges,
+    /// I24: no replica silently discards a record that it knew to be committed.
+    CommitsAreNotDiscarded,
     /// I25: while a majority of the nodes reach one another, appends succeed within a bound, and failovers stop.
     MajorityStaysAvailable,
     /// What clients of a color saw is the history of one log.
@@ -130,6 +133,7 @@ impl fmt::Display for Invariant {
             Self::ForgottenStaysGone => "I21 (forgotten stays gone)",
             Self::LastCopyIsKept => "I22 (the last copy is kept)",
             Self::PlacementConverges => "I23 (placement converges)",
+            Self::CommitsAreNotDiscarded => "I24 (commits are not discarded)",
             Self::MajorityStaysAvailable => "I25 (a majority stays available)",
             Self::Links => "links",
             Self::History => "history",

@@ -1,0 +1,134 @@
+//! Keeps the copies that have committed data which the cluster has lost, as after other nodes were restored from
+//! snapshots (I24).
+//!
+//! Such a folder is renamed to `diverged-NAME`. That needs no free space, no release opens or deletes a folder of that
+//! name, and the cluster replaces the copy like any missing one. The folder itself is the alarm, until the operator
+//! takes it away.
+
+use std::fs;
+use std::path::Path;
+
+use flexlog_admin::node::NodeOperation;
+use flexlog_protocol::{ReplicaId, disk};
+use flexlog_replica::history::{History, Term};
+use flexlog_storage_pm::inspect;
+use flexlog_tree_config::nodes;
+use flexlog_tree_config::operations::Tree;
+use tokio::task::spawn_blocking;
+
+use super::LocalNode;
+use super::folder::unwritable;
+use super::requests::Channel;
+use crate::error::StartError;
+use crate::options::SsdPlace;
+use crate::rollback::is_missing;
+use crate::stores::replica_folder;
+use crate::{commit_file, logging};
+
+const PREFIX: &str = "diverged-";
+
+/// The names of the kept copies in a node's folder, sorted.
+pub(super) fn list(data: &Path) -> Vec<String> {
+    let folders = fs::read_dir(data).into_iter().flatten().flatten().filter(|entry| entry.path().is_dir());
+    let mut names: Vec<String> = folders.filter_map(|entry| entry.file_name().into_string().ok()).collect();
+    names.retain(|name| name.starts_with(PREFIX));
+    names.sort();
+    names
+}
+
+/// Whether a copy of this replica is kept. It still needs its archived files then.
+pub(super) fn has_replica(data: &Path, replica: ReplicaId) -> bool {
+    let wanted = format!("{PREFIX}replica-{replica}");
+    list(data).iter().any(|name| name.split('.').next() == Some(wanted.as_str()))
+}
+
+/// Sets the store of a replica aside. It must be closed.
+pub(super) fn keep_replica(data: &Path, ssd: &SsdPlace, replica: ReplicaId, why: &str) -> Result<(), StartError> {
+    let name = format!("replica-{replica}");
+    match ssd {
+        SsdPlace::In(parent) => keep(&[data, parent.as_path()], &name, why),
+        SsdPlace::Beside | SsdPlace::Nowhere => keep(&[data], &name, why),
+    }
+}
+
+/// Gives the folder `name` in each of `parents` one new name, which no earlier copy has.
+pub(super) fn keep(parents: &[&Path], name: &str, why: &str) -> Result<(), StartError> {
+    let mut kept = format!("{PREFIX}{name}");
+    let mut count = 1;
+    while parents.iter().any(|parent| parent.join(&kept).exists()) {
+        count += 1;
+        kept = format!("{PREFIX}{name}.{count}");
+    }
+    for parent in parents.iter().filter(|parent| !is_missing(&parent.join(name))) {
+        let renamed = fs::rename(parent.join(name), parent.join(&kept)).and_then(|()| disk::sync_folder(parent));
+        renamed.map_err(|error| unwritable(parent, &error))?;
+    }
+    logging::warn!(why, "the folder {name} was renamed to {kept}");
+    Ok(())
+}
+
+/// Whether a store that no longer serves has records, and commits that its shard lacks. `None` if no member can tell
+/// now. `tree` must be current.
+pub(super) async fn is_diverged(node: &LocalNode, tree: &Tree, replica: ReplicaId) -> Option<bool> {
+    let folder = replica_folder(node.folder.path(), replica);
+    if shard_includes(node, tree, &commit_file::read(&folder)).await? || is_missing(&folder.join("area")) {
+        return Some(false);
+    }
+    let ssd = match &node.options.storage.ssd {
+        SsdPlace::In(parent) => Some(replica_folder(parent, replica)),
+        SsdPlace::Beside | SsdPlace::Nowhere => None,
+    };
+    // Placement may discard a shard that never had a color.
+    let report = spawn_blocking(move || inspect::inspect(&folder, ssd.as_deref())).await.ok()?;
+    Some(!report.is_ok_and(|report| report.is_sound() && report.records() == 0))
+}
+
+async fn shard_includes(node: &LocalNode, tree: &Tree, history: &History) -> Option<bool> {
+    let Some(&Term { epoch, last, leader }) = history.terms.last() else { return Some(true) };
+    let Some(shard) = tree.shard(history.shard) else { return Some(false) };
+    if tree.replicas_of(shard.shard).next().is_none() {
+        // The operator has removed the shard.
+        return Some(true);
+    }
+    if tree.position(shard.leaf)?.holder.as_ref()?.epoch < epoch {
+        return Some(false);
+    }
+    let all = nodes::nodes(tree);
+    for &replica in &shard.view.members {
+        let name = tree.replica(replica).and_then(|record| record.node());
+        let Some(host) = all.iter().find(|other| Some(&other.name) == name.as_ref()) else { continue };
+        let question = NodeOperation::Includes { replica, epoch, lsn: last.0, leader };
+        if let Ok(Some(answer)) = Channel::new(node, &host.address).ask::<Option<bool>>(&question).await {
+            return Some(answer);
+        }
+    }
+    None
+}
+
+/// Answers another node's question whether the log of a replica here includes one that ends with `end`.
+pub(super) fn includes(node: &LocalNode, replica: ReplicaId, end: Term) -> Option<bool> {
+    // Only a running replica's folder has passed its identity check.
+    if !node.supervisor.directory.running().contains(&format!("replica-{replica}")) {
+        return None;
+    }
+    commit_file::read(&replica_folder(node.folder.path(), replica)).includes(end)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_kept_copy_takes_its_ssd_files_along_and_replaces_no_other() {
+        let (data, ssd) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+        for _ in 0..2 {
+            for parent in [&data, &ssd] {
+                fs::create_dir(parent.path().join("replica-12")).unwrap();
+            }
+            keep_replica(data.path(), &SsdPlace::In(ssd.path().to_owned()), ReplicaId(12), "a test").unwrap();
+        }
+        assert_eq!(list(data.path()), ["diverged-replica-12", "diverged-replica-12.2"]);
+        assert_eq!(list(ssd.path()), list(data.path()));
+        assert!(has_replica(data.path(), ReplicaId(12)) && !has_replica(data.path(), ReplicaId(1)));
+    }
+}

@@ -1,0 +1,38 @@
+//! A replica's file `commit`. It survives a kill, and after a power cut is as at the last opening of the store.
+
+use std::sync::Arc;
+
+use flexlog_replica::history::{BYTES, History, Recorder};
+use parking_lot::Mutex;
+
+use crate::bug::Bug;
+
+#[derive(Default)]
+pub(crate) struct CommitFile {
+    cached: Arc<Mutex<Vec<u8>>>,
+    durable: Vec<u8>,
+}
+
+impl CommitFile {
+    /// Syncs and reads the file, as a server does before it starts a replica.
+    pub(crate) fn open(&mut self, bug: Option<Bug>) -> (History, Recorder) {
+        self.cached.lock().resize(BYTES, 0);
+        self.durable.clone_from(&self.cached.lock());
+        let mut history = History::decode(&self.durable);
+        if bug == Some(Bug::RestartForgetsCommit) {
+            history.terms.clear();
+        }
+        let cached = Arc::clone(&self.cached);
+        (history, Recorder::new(move |at, bytes| cached.lock()[at..at + bytes.len()].copy_from_slice(bytes)))
+    }
+
+    pub(crate) fn power_cut(&mut self) {
+        self.cached.lock().clone_from(&self.durable);
+    }
+
+    /// The file in a snapshot of the volume.
+    pub(crate) fn copy(&self) -> Self {
+        let durable = self.cached.lock().clone();
+        Self { cached: Arc::new(Mutex::new(durable.clone())), durable }
+    }
+}
