@@ -12,6 +12,7 @@ use flexlog_protocol::disk::space::{Space, is_full, lacks_descriptor};
 use flexlog_protocol::media::{Recovered, StoreError, StoreIdentity};
 use flexlog_protocol::transfer::Phase;
 use flexlog_protocol::{ClusterId, Color, ReplicaId, ShardId, StoreId, View, limits};
+use flexlog_replica::history::History;
 use flexlog_replica::{Damage, Replica};
 use flexlog_storage_pm::device::{AnyDevice, is_on_disk};
 use flexlog_storage_pm::ssd::{DirFolder, Refusal, SsdError};
@@ -23,6 +24,7 @@ use tokio::sync::Notify;
 use uuid::Uuid;
 
 use crate::archive::{self, Archives};
+use crate::commit_file;
 use crate::engine::Member;
 use crate::error::StartError;
 use crate::logging;
@@ -219,6 +221,7 @@ pub(crate) async fn open(
         let core = core.opened(opened).with_tag_memory(crate::options::tag_memory());
         let damage = store.damaged().into_iter().map(Damage::from).collect();
         let member = Member::new(replica, core, store, path.display().to_string(), opened).with_damage(damage);
+        let member = member.with_recorder(commit_file::recorder(path));
         let member = member.with_free_bytes(|folder| free_bytes(Path::new(folder)));
         all[index].members.push(member.with_scrub(u64::from(options.scrub_mib_s) << 20));
     }
@@ -396,9 +399,12 @@ fn member(
     shard: ShardId,
     path: &Path,
     store: &mut ReplicaStore<AnyDevice>,
-    recovered: Recovered,
+    mut recovered: Recovered,
     fenced: &Arc<Notify>,
 ) -> Result<Replica, StartError> {
+    // The commit must be durable before the store acts on the trims below it.
+    let history = commit_file::sync(path, &History::default());
+    history.restore_commit(&mut recovered);
     let core = flexlog_engine::restore(replica, shard, store, recovered).map_err(|source| StartError::Restore {
         replica,
         path: path.to_owned(),
@@ -406,5 +412,5 @@ fn member(
     })?;
     let fenced = Arc::clone(fenced);
     store.on_fenced(Box::new(move || fenced.notify_one()));
-    Ok(core)
+    Ok(core.with_history(&history))
 }

@@ -12,7 +12,7 @@
 //! If lines are written back by msync (`FLEXLOG_FLUSH=msync`, or an unknown processor), a fence can fail. That is
 //! final: the device then serves only reads. The same holds once a page of the area is lost (`sigbus.rs`).
 //!
-//! `ReadMap` is the mapping through which the `file` device reads.
+//! `ReadMap` is the mapping through which the `file` device reads, and `MappedFile` that of a small side file.
 #![allow(unsafe_code)]
 
 use std::io;
@@ -252,6 +252,43 @@ impl MmapDevice {
         // SAFETY: the range was checked.
         unsafe { self.persist.write_back(self.map.as_ptr().add(at as usize), total) };
         self.line_at = NO_LINE;
+    }
+}
+
+/// A small file on any file system that is written without system calls. Its bytes survive the process at once, and the
+/// machine once the file is synced. Writes to a page that the file system cannot provide are lost.
+#[doc(hidden)]
+#[derive(Debug)]
+pub struct MappedFile {
+    /// Declared before the mapping, so that it is dropped first.
+    _guard: SigbusGuard,
+    map: MmapRaw,
+}
+
+impl MappedFile {
+    /// Opens or creates a file of at least `len` bytes.
+    ///
+    /// # Errors
+    /// Those of the file system, such as `StorageFull`.
+    pub fn open(path: &Path, len: usize) -> io::Result<Self> {
+        let area = AreaFile::open(path)?;
+        if area.len < len as u64 {
+            super::space::write_in_place(&area.file);
+            super::space::write_zeros(&area.file, area.len, len as u64)?;
+        }
+        let map = MmapOptions::new().len(len).map_raw(&*area.file)?;
+        Ok(Self { _guard: SigbusGuard::new(map.as_ptr(), map.len())?, map })
+    }
+
+    /// Stores `bytes` at an offset, after all earlier writes.
+    ///
+    /// # Panics
+    /// If they end beyond the length that the file was opened with.
+    pub fn write(&mut self, at: usize, bytes: &[u8]) {
+        assert!(at.saturating_add(bytes.len()) <= self.map.len(), "a write is within the mapping");
+        // SAFETY: the range was checked, and `bytes` cannot overlap the mapping, of which no slice is ever made.
+        unsafe { std::ptr::copy_nonoverlapping(bytes.as_ptr(), self.map.as_mut_ptr().add(at), bytes.len()) };
+        compiler_fence(Ordering::Release);
     }
 }
 

@@ -195,6 +195,10 @@ pub enum Bug {
     CompareTimesDropped,
     /// The tag journal gets no last numbers after its rewrite.
     JournalLosesLasts,
+    /// A restarted replica knows only the commits that its log records.
+    RestartForgetsCommit,
+    /// Two leaders to which rolled-back metadata gave the same epoch cannot be told apart.
+    LeadersLookAlike,
     /// A server uses its own copy of the metadata although its replica has forgotten colors since.
     StaleCopyTrusted,
 }

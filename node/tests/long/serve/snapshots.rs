@@ -2,9 +2,10 @@
 
 use std::fs;
 use std::path::PathBuf;
+use std::process::Command;
 
 use flexlog_testkit::nodes::{Nodes, Plan};
-use flexlog_testkit::{outcome, turn};
+use flexlog_testkit::{binary, outcome, turn};
 use serde_json::Value;
 
 const INTACT: usize = 0;
@@ -50,7 +51,7 @@ fn salvage(nodes: &Nodes) {
     assert_eq!(nodes.run(&["read", "orders"]), "first\nlater\n");
 
     let export = |options: &[&str]| {
-        let mut command = flexlog_testkit::flexlog();
+        let mut command = Command::new(binary());
         command.args(["inspect", "--records"]).arg(&kept).args(options);
         outcome(command, "").unwrap()
     };

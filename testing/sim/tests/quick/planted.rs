@@ -98,6 +98,8 @@ fn broken_by(bug: Bug) -> &'static [Invariant] {
         | Bug::FoldersDeletedAtStart
         | Bug::LostReplicaNotReported
         | Bug::HandoverIgnored
+        | Bug::RestartForgetsCommit
+        | Bug::LeadersLookAlike
         | Bug::ClaimsOnOwnEvidence
         | Bug::ProcessIdChanges => &[],
         Bug::CutWithoutHold => &[I::CutsAreConsistent],

@@ -211,8 +211,15 @@ impl Host {
         drop(self.copy.subscribe().wait_for(|copy| matches!(copy, Copy::Member(_))).await);
         let Some(member) = self.member() else { return std::future::pending().await };
         // The sender lives in `member`.
-        drop(member.storage.progress().wait_for(|progress| progress.is_stale).await);
+        drop(member.storage.progress().wait_for(|progress| progress.is_stale || progress.is_outvoted).await);
         member.storage.refusal().unwrap_or_default()
+    }
+
+    /// Whether its copy is [refused](Self::refused) because it has commits that the leader lacks.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_outvoted(&self) -> bool {
+        self.member().is_some_and(|member| member.storage.progress().borrow().is_outvoted)
     }
 
     async fn logging<T>(&self, what: &str, wait: impl Future<Output = T>) -> T {

@@ -129,6 +129,32 @@ impl Contents {
         members.voter_ids().any(|id| id == self.id)
     }
 
+    /// The last entry that the marks prove to be committed. The journal does not record commits.
+    pub(super) fn proven_commit(&self) -> Option<LogId> {
+        let mut marks = self.marks.clone();
+        marks.insert(self.id, self.own_mark());
+        let mut members = self.meta.last_membership.membership();
+        let mut commit = self.meta.last_log_id;
+        for entry in self.after_snapshot() {
+            if let EntryPayload::Membership(next) = &entry.payload {
+                members = next;
+            }
+            let has_entry = |id: &&Id| marks.get(*id).is_some_and(|mark| mark.acknowledges(entry.log_id));
+            let groups = members.get_joint_config();
+            if !groups.is_empty() && groups.iter().all(|voters| voters.iter().filter(has_entry).count() > voters.len() / 2) {
+                commit = Some(entry.log_id);
+            }
+        }
+        commit
+    }
+
+    /// Whether a log with the entry `theirs` lacks the entry `commit` of this one.
+    pub(super) fn is_contradicted(&self, commit: LogId, theirs: LogId) -> bool {
+        let is_after_snapshot = self.meta.last_log_id.is_none_or(|last| last.index < theirs.index);
+        let differs = is_after_snapshot && self.log.get(&theirs.index).is_some_and(|own| own.log_id != theirs);
+        theirs.index <= commit.index && (differs || theirs.leader_id > commit.leader_id)
+    }
+
     fn after_snapshot(&self) -> impl Iterator<Item = &Entry> {
         self.log.range(self.meta.last_log_id.map_or(0, |last| last.index + 1)..).map(|(_, entry)| entry)
     }

@@ -28,4 +28,9 @@ impl Mark {
         let index = last.filter(|last| last.leader_id == leader).map_or(0, |last| last.index);
         Self(leader.term, leader.node_id, index)
     }
+
+    /// Whether the member has stored this entry while it followed the entry's leader.
+    pub(super) fn acknowledges(self, entry: LogId) -> bool {
+        (self.0, self.1) == (entry.leader_id.term, entry.leader_id.node_id) && self.2 >= entry.index
+    }
 }

@@ -185,6 +185,7 @@ impl Member {
         match rpc {
             Rpc::Append { vote, prev_log_id, entries, leader_commit, marks } => {
                 self.storage.merge_marks(marks)?;
+                self.storage.check_leader(vote, entries.iter().map(|entry| entry.log_id).chain(prev_log_id))?;
                 let last = entries.last().map(|entry| entry.log_id).or(prev_log_id);
                 // Also before the sync, so that this member's slow disk does not count against the leader.
                 if vote.leader_id >= self.raft.metrics().borrow_watched().vote.leader_id {
@@ -223,6 +224,7 @@ impl Member {
             }
             Rpc::Install { vote, meta, bytes, marks } => {
                 self.storage.merge_marks(marks)?;
+                self.storage.check_leader(vote, meta.last_log_id.into_iter())?;
                 let text = std::mem::take(received);
                 if text.len() != bytes {
                     return Err(format!("{} of the snapshot's {bytes} bytes have arrived", text.len()));

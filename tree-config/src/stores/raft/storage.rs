@@ -54,6 +54,7 @@ struct Parts {
 #[derive(Clone, Copy)]
 pub(super) struct Recovered {
     last_log_id: Option<LogId>,
+    commit: Option<LogId>,
     pub(super) revision: Revision,
     pub(super) is_voter: bool,
 }
@@ -73,6 +74,8 @@ pub(super) struct Progress {
     last_sync: Duration,
     /// Whether another member has proved that the journal is an earlier copy. Never reset.
     pub(super) is_stale: bool,
+    /// Whether a leader lacks entries that are committed here. Never reset.
+    pub(super) is_outvoted: bool,
 }
 
 /// A failed append or journal rewrite.
@@ -121,9 +124,10 @@ impl Storage {
             trouble: None,
             last_sync: Duration::ZERO,
             is_stale: false,
+            is_outvoted: false,
         });
         let revision = contents.replay(&file, u64::MAX)?.revision();
-        let recovered = Recovered { last_log_id: contents.last_log_id(), revision, is_voter: contents.is_voter() };
+        let recovered = Recovered { last_log_id: contents.last_log_id(), commit: contents.proven_commit(), revision, is_voter: contents.is_voter() };
         let (disk, contents) = (Mutex::new(Some((folder, journal))), Mutex::new(contents));
         Ok(Self(Arc::new(Parts { file, disk, contents, state, progress, recovered })))
     }
@@ -192,8 +196,27 @@ impl Storage {
         self.refusal().map_or(Ok(()), Err)
     }
 
-    /// The error for the operator, if the journal is known to be an earlier copy.
+    /// Checks some entries of a leader's log against the commit. Every leader has all earlier commits, unless earlier
+    /// copies have elected it. Fails with the [`Storage::refusal`] then, so that the journal is not overwritten.
+    pub(super) fn check_leader(&self, vote: Vote, mut entries: impl Iterator<Item = LogId>) -> Result<(), String> {
+        let commit = self.applied().max(self.0.recovered.commit);
+        if let Some(commit) = commit.filter(|commit| commit.leader_id <= vote.leader_id)
+            && entries.any(|entry| self.0.contents.lock().is_contradicted(commit, entry))
+        {
+            self.0.progress.send_modify(|progress| progress.is_outvoted = true);
+        }
+        self.refusal().map_or(Ok(()), Err)
+    }
+
+    /// The error for the operator, if the journal is known to be an earlier copy, or is outvoted by such copies.
     pub(super) fn refusal(&self) -> Option<String> {
+        if self.0.progress.borrow().is_outvoted {
+            return Some(format!(
+                "{} has committed changes that the metadata's leader lacks: other voters were restored from earlier \
+                 copies. Move that file to a safe place and start the process, and the leader sends it a new copy",
+                self.0.file.display()
+            ));
+        }
         self.0.progress.borrow().is_stale.then(|| {
             format!(
                 "{} is an earlier copy: this voter has forgotten votes or entries that it acknowledged, so it must not \

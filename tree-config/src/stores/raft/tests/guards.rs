@@ -100,6 +100,39 @@ fn a_slow_witness_keeps_an_earlier_copy_from_winning_with_a_lagging_voter() {
 }
 
 #[test]
+fn a_copy_that_earlier_ones_outvote_keeps_its_commits() {
+    for is_restarted in [false, true] {
+        simulated(async {
+            let world = World::start(3, 0).await;
+            let intact = world.leader().await;
+            let others = [(intact + 1) % 3, (intact + 2) % 3];
+            let earlier = others.map(|at| world.journal(at));
+            count_to_five(&world).await;
+            world.cut(intact, true);
+            if is_restarted {
+                world.kill(intact).await;
+            }
+            join(others.map(|at| world.kill(at))).await;
+            for (at, journal) in others.into_iter().zip(&earlier) {
+                world.restore(at, journal);
+                world.run(at).await.unwrap();
+            }
+            let is_led = || others.iter().any(|at| world.host(*at).status().role == Role::Leader);
+            world.until("the earlier copies elect a leader", || is_led().then_some(())).await;
+            let last = || Contents::scan("journal".as_ref(), &world.journal(intact)).unwrap().0.last_log_id();
+            let before = last();
+            if is_restarted {
+                world.run(intact).await.unwrap();
+            }
+            world.heal();
+            timeout(LONG, world.host(intact).refused()).await.unwrap();
+            assert!(world.host(intact).is_outvoted());
+            assert_eq!(last(), before);
+        });
+    }
+}
+
+#[test]
 fn a_voter_without_a_leader_reports_its_journal() {
     simulated(async {
         let world = World::start(3, 0).await;
