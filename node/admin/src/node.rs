@@ -2,7 +2,7 @@
 
 mod list;
 
-use flexlog_protocol::ClusterId;
+use flexlog_protocol::{ClusterId, Epoch, ReplicaId};
 use flexlog_tree_config::nodes::Settings;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -29,13 +29,16 @@ pub enum NodeOperation {
     Keep(String),
     /// Changes the cluster's settings. Replies with the new [`Settings`].
     Configure(SettingsChange),
+    /// Asks whether a replica of the node has committed this entry. Replies with `null` if it cannot tell yet.
+    #[doc(hidden)]
+    Includes { replica: ReplicaId, epoch: Epoch, lsn: u64, leader: u64 },
 }
 
 impl NodeOperation {
-    /// Whether an encoded operation is [`Self::Describe`], with which nodes poll one another.
+    /// Whether an encoded operation is one like [`Self::Describe`], with which nodes poll one another.
     #[must_use]
     pub fn is_poll(json: &[u8]) -> bool {
-        matches!(serde_json::from_slice(json), Ok(Self::Describe))
+        matches!(serde_json::from_slice(json), Ok(Self::Describe | Self::Includes { .. }))
     }
 }
 

@@ -16,14 +16,10 @@ pub fn read(folder: &Path) -> History {
     History::decode(&fs::read(folder.join(NAME)).unwrap_or_default())
 }
 
-/// Makes the file durable if it differs from `synced`, and returns its content. Blocks on the disk.
-pub(crate) fn sync(folder: &Path, synced: &History) -> History {
-    let history = read(folder);
-    if history != *synced {
-        // A failing disk also fails the store, which reports it.
-        let _ = File::open(folder.join(NAME)).and_then(|file| file.sync_data());
-    }
-    history
+/// Makes the file durable, if it exists. Blocks on the disk.
+pub(crate) fn sync(folder: &Path) {
+    // A failing disk also fails the store, which reports it.
+    let _ = File::open(folder.join(NAME)).and_then(|file| file.sync_data());
 }
 
 /// Opens or creates the file. A replica can serve without it, as it must on a full disk.

@@ -13,6 +13,7 @@
 mod controller;
 mod convert;
 mod discovery;
+mod diverged;
 mod folder;
 mod founding;
 mod gateway;

@@ -423,6 +423,16 @@ impl Server {
         snapshot.shards.iter().flat_map(|shard| &shard.status.replicas).any(|replica| !replica.is_ok())
     }
 
+    /// The commit of its first replica.
+    pub(crate) fn commit(&self) -> Option<flexlog_protocol::Lsn> {
+        self.driver.engine().replicas().next().map(flexlog_replica::Replica::commit)
+    }
+
+    /// Whether a replica has stopped because its shard has lost committed entries.
+    pub(crate) fn has_diverged(&self) -> bool {
+        self.driver.engine().replicas().any(flexlog_replica::Replica::has_diverged)
+    }
+
     /// Describes each replica's device and its durability guarantee. Omits replicas whose stores did not open.
     pub(crate) fn devices(&self) -> Vec<String> {
         let replicas = self.driver.engine().shards().into_iter().flat_map(|shard| shard.replicas);

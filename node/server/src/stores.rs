@@ -12,7 +12,6 @@ use flexlog_protocol::disk::space::{Space, is_full, lacks_descriptor};
 use flexlog_protocol::media::{Recovered, StoreError, StoreIdentity};
 use flexlog_protocol::transfer::Phase;
 use flexlog_protocol::{ClusterId, Color, ReplicaId, ShardId, StoreId, View, limits};
-use flexlog_replica::history::History;
 use flexlog_replica::{Damage, Replica};
 use flexlog_storage_pm::device::{AnyDevice, is_on_disk};
 use flexlog_storage_pm::ssd::{DirFolder, Refusal, SsdError};
@@ -403,7 +402,8 @@ fn member(
     fenced: &Arc<Notify>,
 ) -> Result<Replica, StartError> {
     // The commit must be durable before the store acts on the trims below it.
-    let history = commit_file::sync(path, &History::default());
+    commit_file::sync(path);
+    let history = commit_file::read(path);
     history.restore_commit(&mut recovered);
     let core = flexlog_engine::restore(replica, shard, store, recovered).map_err(|source| StartError::Restore {
         replica,

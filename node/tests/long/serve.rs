@@ -11,6 +11,7 @@ mod instances;
 mod lookups;
 mod released;
 mod retention;
+mod snapshots;
 mod speed;
 mod status;
 #[cfg(feature = "quic")]

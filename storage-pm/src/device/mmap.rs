@@ -274,7 +274,7 @@ impl MappedFile {
         let area = AreaFile::open(path)?;
         if area.len < len as u64 {
             super::space::write_in_place(&area.file);
-            super::space::write_zeros(&area.file, area.len, len as u64)?;
+            allocate(&area.file, area.len, len as u64)?;
         }
         let map = MmapOptions::new().len(len).map_raw(&*area.file)?;
         Ok(Self { _guard: SigbusGuard::new(map.as_ptr(), map.len())?, map })

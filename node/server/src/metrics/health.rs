@@ -23,14 +23,14 @@ const FILLING_WITHIN: Duration = Duration::from_secs(24 * 3600);
 /// The findings that no other part of the process logs or reports to `flexlog status`.
 const ADVISORIES: [&str; 2] = ["slow_replica", "filling"];
 /// The findings that fail `flexlog status --check`, although no field of the status shows them.
-const ALARMS: &[&str] = &["cut_off", "expiring"];
+const ALARMS: &[&str] = &["cut_off", "expiring", "diverged"];
 
 /// The findings that do not make a node unready, because their cause may be at another node or outlast a restart. If
 /// they did, one failure could stall a rolling update, or take all nodes out of a load balancer.
 const TOLERATED_BY_NODES: [&str; 4] = ["no_leader", "stalled", "peer_away", "full"];
 
 /// The reasons that a [`Finding`] may have.
-pub(super) const REASONS: [&str; 19] = [
+pub(super) const REASONS: [&str; 20] = [
     "stuck",
     "starting",
     "stopping",
@@ -50,6 +50,7 @@ pub(super) const REASONS: [&str; 19] = [
     "certificate",
     "expiring",
     "cut_off",
+    "diverged",
 ];
 
 /// The severity of a finding.
@@ -78,6 +79,11 @@ impl Finding {
     pub(crate) fn unready(reason: &'static str, detail: impl Into<String>) -> Self {
         debug_assert!(REASONS.contains(&reason), "{reason} is not listed");
         Self { reason, severity: Severity::Unready, detail: detail.into() }
+    }
+
+    /// A node keeps copies of data that its cluster has lost.
+    pub(crate) fn diverged(detail: String) -> Self {
+        Self { reason: "diverged", severity: Severity::Warning, detail }
     }
 
     pub(crate) fn is_alarm(&self) -> bool {

@@ -28,7 +28,7 @@ use crate::{commit_file, logging};
 const PREFIX: &str = "diverged-";
 
 /// The names of the kept copies in a node's folder, sorted.
-pub(super) fn list(data: &Path) -> Vec<String> {
+fn list(data: &Path) -> Vec<String> {
     let folders = fs::read_dir(data).into_iter().flatten().flatten().filter(|entry| entry.path().is_dir());
     let mut names: Vec<String> = folders.filter_map(|entry| entry.file_name().into_string().ok()).collect();
     names.retain(|name| name.starts_with(PREFIX));
@@ -36,7 +36,24 @@ pub(super) fn list(data: &Path) -> Vec<String> {
     names
 }
 
-/// Whether a copy of this replica is kept. It still needs its archived files then.
+/// Raises or clears the node's alarm according to its folder, and logs a new one.
+pub(super) fn update_alarm(node: &LocalNode) {
+    let names = list(node.folder.path());
+    let alarm = (!names.is_empty()).then(|| {
+        format!(
+            "the cluster was rolled back, and may lack committed data that this node keeps in {}. Save the records \
+             with `flexlog inspect --records`, then remove these folders; see docs/operate/snapshots.md",
+            names.join(", ")
+        )
+    });
+    if node.supervisor.alarm.replace(alarm.clone()) != alarm
+        && let Some(alarm) = alarm
+    {
+        logging::error!(folder = %node.folder.path().display(), "{alarm}");
+    }
+}
+
+/// Whether a copy of this replica is kept.
 pub(super) fn has_replica(data: &Path, replica: ReplicaId) -> bool {
     let wanted = format!("{PREFIX}replica-{replica}");
     list(data).iter().any(|name| name.split('.').next() == Some(wanted.as_str()))

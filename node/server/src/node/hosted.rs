@@ -1,6 +1,7 @@
 //! One hosted server of a node: a replica with the candidacy for its shard's leaf, or a candidacy alone.
 
 use std::cell::OnceCell;
+use std::path::PathBuf;
 use std::rc::{Rc, Weak};
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,9 +16,10 @@ use flexlog_tree_config::record::StoreState;
 use flexlog_tree_config::{IdentityRefusal, Metadata};
 use uuid::Uuid;
 
-use super::{LocalNode, metadata_client};
+use super::{LocalNode, diverged, metadata_client};
 use crate::access::Access;
 use crate::clustered::{Connector, links, open_store, read_tree, retry};
+use crate::commit_file;
 use crate::error::StartError;
 use crate::links::Peer;
 use crate::options::Options;
@@ -27,13 +29,15 @@ use crate::start;
 use crate::stores::{Stores, is_damage, is_shortage, replica_folder};
 use crate::threads::ThreadContext;
 
-/// Interval between checks for a store that has failed.
+/// Interval between checks for a store that has failed, and between syncs of its commit.
 const CHECK_EVERY: Duration = Duration::from_secs(1);
 
 /// Everything that a server's thread needs.
 #[derive(Clone)]
 pub(super) struct HostedServer {
     pub(super) assignment: Assignment,
+    /// The node's folder.
+    data: PathBuf,
     settings: Options,
     connector: Connector,
     locator: Arc<Locator>,
@@ -76,6 +80,7 @@ impl HostedServer {
         let directory = assignment.replica.map_or_else(|| folder.to_owned(), |(id, _)| replica_folder(folder, id));
         Self {
             assignment,
+            data: folder.to_owned(),
             settings: Options { directory, listen: None, ..node.options.storage.clone() },
             connector: node.connector.clone(),
             locator: Arc::clone(node.voter.locator()),
@@ -93,6 +98,7 @@ impl HostedServer {
         let open = async |_: Option<&_>| self.open().await.inspect(|_| context.ready(()));
         let on_serving = |server: &Rc<Server>, _| _ = serving.set(Rc::downgrade(server));
         let mut has_failed = false;
+        let mut has_diverged = false;
         let stopped = async {
             let store_fails = async {
                 while !serving.get().and_then(Weak::upgrade).is_some_and(|server| server.has_failed_store()) {
@@ -102,15 +108,39 @@ impl HostedServer {
             tokio::select! {
                 () = context.stopped() => {}
                 () = store_fails => has_failed = true,
+                () = self.sync_commits(&serving) => {}
             }
+            has_diverged = serving.get().and_then(Weak::upgrade).is_some_and(|server| server.has_diverged());
         };
         start::run(&self.settings, &self.connector.transport, open, on_serving, stopped).await?;
+        if has_diverged && let Some((id, _)) = self.assignment.replica {
+            return Err(self.keep_store(id, "its shard lacks entries that it knows to be committed"));
+        }
         if has_failed {
             // The store is lost if it does not open again, or keeps failing.
             let what = self.settings.directory.display().to_string();
             return Err(OpenError::Io { what, source: std::io::Error::other("the store has failed") }.into());
         }
         Ok(())
+    }
+
+    /// Bounds the commits that a power cut makes the replica forget. No append waits for it. Never completes.
+    async fn sync_commits(&self, serving: &OnceCell<Weak<Server>>) {
+        let mut synced = None;
+        loop {
+            tokio::time::sleep(CHECK_EVERY).await;
+            let commit = serving.get().and_then(Weak::upgrade).and_then(|server| server.commit());
+            if std::mem::replace(&mut synced, commit) != commit {
+                let folder = self.settings.directory.clone();
+                let _ = tokio::task::spawn_blocking(move || commit_file::sync(&folder)).await;
+            }
+        }
+    }
+
+    /// Sets the closed store aside, and returns the error that has the replica replaced.
+    fn keep_store(&self, id: ReplicaId, why: &str) -> StartError {
+        let kept = diverged::keep_replica(&self.data, &self.settings.ssd, id, why);
+        kept.err().unwrap_or_else(|| StartError::Replicas(why.to_owned()))
     }
 
     async fn open(&self) -> Result<Opened, StartError> {
@@ -159,6 +189,12 @@ impl HostedServer {
         let opened = open_store(&self.settings, id, metadata, self.connector.cluster(), tree, &mut rollback).await;
         if opened.is_err() {
             rollback.undo(true);
+        }
+        // While the replica is a member, its shard has not continued without it, and newer metadata can still save it.
+        if let Err(StartError::MetadataBehind { lacks, .. }) = &opened
+            && tree.shards.iter().all(|shard| !shard.view.members.contains(&id))
+        {
+            return Err(self.keep_store(id, &format!("the metadata was rolled back: {lacks}")));
         }
         opened
     }

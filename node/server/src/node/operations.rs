@@ -6,7 +6,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use flexlog_admin::node::{NodeList, NodeOperation, SettingsChange};
+use flexlog_protocol::Lsn;
 use flexlog_protocol::api::Failure;
+use flexlog_replica::history::Term;
 use flexlog_tree_config::ClusterRecord;
 use flexlog_tree_config::nodes::{self, Node, NodeState, Settings};
 use flexlog_tree_config::operations::{self, OperationError, Tree};
@@ -29,6 +31,9 @@ const COUNT_VOTERS_AFTER: Duration = Duration::from_millis(300);
 pub(super) async fn operate(node: &Rc<LocalNode>, operation: NodeOperation) -> Result<Bytes, Failure> {
     match operation {
         NodeOperation::List => reply(list(node).await),
+        NodeOperation::Includes { replica, epoch, lsn, leader } => {
+            reply(super::diverged::includes(node, replica, Term { epoch, last: Lsn(lsn), leader }))
+        }
         NodeOperation::Remove(name) => reply(set_leaving(node, &name, true).await?),
         NodeOperation::Keep(name) => reply(set_leaving(node, &name, false).await?),
         NodeOperation::Configure(change) => reply(configure(node, change).await.map_err(failure)?),

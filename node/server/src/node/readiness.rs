@@ -38,7 +38,9 @@ pub(super) async fn report(node: Rc<LocalNode>) {
 }
 
 pub(super) fn publish(node: &LocalNode) {
-    metrics::set_node_findings(findings(node));
+    let mut found = findings(node);
+    found.extend(node.supervisor.alarm.borrow().clone().map(Finding::diverged));
+    metrics::set_node_findings(found);
 }
 
 /// The node's servers, except for replicas whose shards have all their copies elsewhere. `None` if it has no replica

@@ -58,7 +58,7 @@ impl Channel {
         Ok(state)
     }
 
-    async fn ask<T: DeserializeOwned>(&mut self, operation: &impl Serialize) -> Result<T, String> {
+    pub(super) async fn ask<T: DeserializeOwned>(&mut self, operation: &impl Serialize) -> Result<T, String> {
         let request = serde_json::to_vec(operation).map_err(|error| error.to_string())?;
         let late = |_| format!("no answer within {} s", DESCRIBE_TIMEOUT.as_secs());
         let reply = timeout(DESCRIBE_TIMEOUT, self.exchange(request)).await.map_err(late)??;

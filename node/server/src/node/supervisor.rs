@@ -18,8 +18,8 @@ use tokio::sync::{Notify, watch};
 use tokio::task::{spawn_blocking, spawn_local};
 use tokio::time::{sleep, timeout};
 
-use super::LocalNode;
 use super::hosted::{HostedServer, StoreFault};
+use super::{LocalNode, diverged};
 use crate::archive::Archives;
 use crate::error::StartError;
 use crate::logging;
@@ -46,6 +46,8 @@ pub(super) struct Supervisor {
     /// Notified when a server has ended for good.
     ended: Notify,
     is_closed: Cell<bool>,
+    /// The alarm about the [`diverged`] copies in the folder, if it has any.
+    pub(super) alarm: RefCell<Option<String>>,
 }
 
 struct Supervised {
@@ -206,12 +208,20 @@ async fn tidy(node: Rc<LocalNode>) {
             logging::warn!(%error, "cannot record the addresses of the cluster; a restart will depend on --peers");
         }
         has_warned = updated.is_err();
+        diverged::update_alarm(&node);
         lost.extend(node.supervisor.lost());
         for replica in &lost | &BTreeSet::from_iter(node.folder.replicas()) {
-            if !is_unneeded(&tree, replica) || undeletable.contains(&replica) || node.supervisor.has_replica(replica) {
+            if !is_unused(&tree, &node.name, replica)
+                || undeletable.contains(&replica)
+                || node.supervisor.has_replica(replica)
+            {
                 continue;
             }
             lost.remove(&replica);
+            // A kept copy needs its archived files.
+            if diverged::has_replica(node.folder.path(), replica) {
+                continue;
+            }
             if let Err(why) = delete_store(&node, replica).await {
                 logging::warn!(%replica, why, "keeping the folder of an unknown replica; check it by hand");
                 undeletable.insert(replica);
@@ -219,6 +229,12 @@ async fn tidy(node: Rc<LocalNode>) {
         }
         sleep(TIDY_EVERY).await;
     }
+}
+
+/// Whether a folder of this node belongs to none of its replicas. Rolled-back metadata may give its id to another node.
+fn is_unused(tree: &Tree, node: &str, replica: ReplicaId) -> bool {
+    is_unneeded(tree, replica)
+        || tree.replica(replica).and_then(|record| record.node()).is_some_and(|host| host != node)
 }
 
 /// Whether no shard can depend on a replica's store. A retired replica's shard is unknown, so all must be complete.
@@ -232,18 +248,28 @@ fn is_unneeded(tree: &Tree, replica: ReplicaId) -> bool {
     tree.replica(replica).is_none() && tree.shards.iter().all(is_complete)
 }
 
-/// Deletes the files of a replica if the metadata confirms that it is retired. Succeeds if that cannot be asked now.
+/// Deletes the files of a replica if the metadata confirms that it is retired, and its shard that it has all its
+/// commits. Succeeds if that cannot be asked now.
 async fn delete_store(node: &LocalNode, replica: ReplicaId) -> Result<(), String> {
     let Ok(tree) = operations::tree(&*node.metadata).await else { return Ok(()) };
-    if !is_unneeded(&tree, replica) {
+    if !is_unused(&tree, &node.name, replica) {
         return Ok(());
-    }
-    if !nodes::is_retired(&tree, replica) {
-        return Err("the metadata has never had it, and may be an earlier copy".to_owned());
     }
     let folder = replica_folder(node.folder.path(), replica);
     if inspect::owner_of(&folder).is_ok_and(|owner| owner.is_some_and(|it| Some(it.cluster) != node.cluster_id())) {
         return Err("it belongs to another cluster".to_owned());
+    }
+    let Some(is_diverged) = diverged::is_diverged(node, &tree, replica).await else { return Ok(()) };
+    if node.supervisor.has_replica(replica) {
+        return Ok(());
+    }
+    if is_diverged {
+        let why = "the cluster has continued without entries that this replica knows to be committed";
+        let kept = diverged::keep_replica(node.folder.path(), &node.options.storage.ssd, replica, why);
+        return kept.map_err(|error| error.to_string());
+    }
+    if !nodes::is_retired(&tree, replica) {
+        return Err("the metadata has never had it on this node, and may be an earlier copy".to_owned());
     }
     let ssd = match &node.options.storage.ssd {
         SsdPlace::In(parent) => Some(replica_folder(parent, replica)),

@@ -126,9 +126,15 @@ impl LocalVoter {
         loop {
             let host = self.host();
             let why = host.refused().await;
+            let is_outvoted = host.is_outvoted();
             host.stop().await;
             let reopen = async {
-                set_aside(&self.path, "is an earlier one", &why)?;
+                if is_outvoted {
+                    let why = "the metadata's leader lacks changes that this copy knows to be committed";
+                    super::diverged::keep(self.path.parent().as_slice(), "metadata", why)?;
+                } else {
+                    set_aside(&self.path, "is an earlier one", &why)?;
+                }
                 Ok(Host::open(self.path.clone(), self.name.clone(), Arc::clone(&self.locator)).await?)
             };
             match reopen.await {

@@ -88,6 +88,8 @@ fn a_replica_that_was_replaced_meanwhile_is_not_deleted() {
     let nodes = roll_back("orders");
     nodes.add(RESTORED);
     nodes.run(&["cluster", "set", "--replace-after", "2s"]);
-    nodes.wait_until("the replica is replaced", || nodes.list().is_ok_and(|list| list["nodes"][INTACT]["replicas"] == 0));
+    nodes.wait_until("the replica is replaced", || {
+        nodes.list().is_ok_and(|list| list["nodes"][INTACT]["replicas"] == 0)
+    });
     salvage(&nodes);
 }

@@ -141,7 +141,9 @@ impl Contents {
             }
             let has_entry = |id: &&Id| marks.get(*id).is_some_and(|mark| mark.acknowledges(entry.log_id));
             let groups = members.get_joint_config();
-            if !groups.is_empty() && groups.iter().all(|voters| voters.iter().filter(has_entry).count() > voters.len() / 2) {
+            if !groups.is_empty()
+                && groups.iter().all(|voters| voters.iter().filter(has_entry).count() > voters.len() / 2)
+            {
                 commit = Some(entry.log_id);
             }
         }

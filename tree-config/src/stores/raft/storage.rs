@@ -127,7 +127,12 @@ impl Storage {
             is_outvoted: false,
         });
         let revision = contents.replay(&file, u64::MAX)?.revision();
-        let recovered = Recovered { last_log_id: contents.last_log_id(), commit: contents.proven_commit(), revision, is_voter: contents.is_voter() };
+        let recovered = Recovered {
+            last_log_id: contents.last_log_id(),
+            commit: contents.proven_commit(),
+            revision,
+            is_voter: contents.is_voter(),
+        };
         let (disk, contents) = (Mutex::new(Some((folder, journal))), Mutex::new(contents));
         Ok(Self(Arc::new(Parts { file, disk, contents, state, progress, recovered })))
     }
