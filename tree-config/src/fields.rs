@@ -6,6 +6,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use crate::name::ColorName;
+use crate::nodes::recover::Recovery;
 use crate::nodes::{Node, Settings};
 use crate::operations::Reservation;
 use crate::record::{ClusterRecord, ColorRecord, More, PositionRecord, ReplicaRecord, ShardRecord};
@@ -131,6 +132,9 @@ fields! {
         /// In the root's record: the level of the newest program that has finalized the cluster; 0 before level 2.
         #[doc(hidden)]
         finalized_level, with_finalized_level: u32;
+        /// In the root's record: the latest recovery from the loss of most voters.
+        #[doc(hidden)]
+        recovery, with_recovery: Recovery;
         /// The nodes that may hold it, if it leads no shard.
         hosts, with_hosts: Vec<String>;
         /// The zone in which its holder, and those of the positions below it, should run.
@@ -141,6 +145,9 @@ fields! {
         node, with_node: Option<String>;
         /// The replica that is retired once this one is in the view.
         replaces, with_replaces: Option<ReplicaId>;
+        /// Whether its store may know more than the metadata, because it was not opened since a recovery.
+        #[doc(hidden)]
+        may_be_ahead, with_may_be_ahead: bool;
     }
     ShardRecord {
         /// Its lifecycle stage.

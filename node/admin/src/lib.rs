@@ -24,6 +24,8 @@ pub mod lost;
 pub mod mover;
 pub mod node;
 pub mod operation;
+#[doc(hidden)]
+pub mod recovery;
 mod restore_epoch;
 pub mod snapshot;
 mod space;

@@ -8,6 +8,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 pub use self::list::{NodeInfo, NodeList, has_nodes};
+use crate::recovery::RecoveryOperation;
 use crate::{Cluster, Error};
 
 /// A request to a node. Each is idempotent. A node without a cluster answers only the first three.
@@ -29,6 +30,9 @@ pub enum NodeOperation {
     Keep(String),
     /// Changes the cluster's settings. Replies with the new [`Settings`].
     Configure(SettingsChange),
+    /// A step of `flexlog cluster recover`.
+    #[doc(hidden)]
+    Recovery(RecoveryOperation),
     /// Asks whether a replica of the node has committed this entry. Replies with `null` if it cannot tell yet.
     #[doc(hidden)]
     Includes { replica: ReplicaId, epoch: Epoch, lsn: u64, leader: u64 },

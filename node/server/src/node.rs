@@ -18,12 +18,14 @@ mod folder;
 mod founding;
 mod gateway;
 mod hosted;
+mod lineage;
 mod lobby;
 mod operations;
 mod options;
 mod poller;
 mod reach;
 mod readiness;
+mod recovery;
 mod requests;
 mod shutdown;
 mod sole_voter;
@@ -47,6 +49,7 @@ use flexlog_tree_config::nodes::{self, Node, NodeState};
 use flexlog_tree_config::operations::Tree;
 use flexlog_tree_config::raft::{Host, Locator};
 use flexlog_tree_config::{Metadata, Monotonic, served};
+use futures::FutureExt as _;
 use futures::future::LocalBoxFuture;
 use tokio::sync::{Mutex, watch};
 use tokio::task::spawn_local;
@@ -54,6 +57,7 @@ use tokio::time::timeout;
 use uuid::Uuid;
 
 use self::folder::Folder;
+use self::lineage::Lineage;
 pub use self::options::Options;
 use self::supervisor::Supervisor;
 use self::voter::LocalVoter;
@@ -97,6 +101,16 @@ pub struct Stop<'a> {
     pub close_clients: LocalBoxFuture<'a, ()>,
 }
 
+/// Why a node has ended without an error.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Exit {
+    /// It was asked to stop.
+    Stopped,
+    /// The metadata has a new history, so a new process must run the node. The clients and caches in this one have seen
+    /// the former.
+    Replace,
+}
+
 /// Runs a node until it is stopped. Neither generic nor `async`, so that callers do not compile the server again.
 ///
 /// # Errors
@@ -105,7 +119,7 @@ pub fn run<'a>(
     options: Options,
     on_event: Rc<dyn Fn(Event)>,
     mut stop: Stop<'a>,
-) -> LocalBoxFuture<'a, Result<(), StartError>> {
+) -> LocalBoxFuture<'a, Result<Exit, StartError>> {
     Box::pin(async move {
         options.check()?;
         // Bind first, so that a second process with the same options is refused before it chooses a folder.
@@ -116,14 +130,20 @@ pub fn run<'a>(
             convert::convert(&options, &address).await?;
         }
         let folder = Rc::new(Folder::open(&options, &address)?);
+        recovery::install(&folder)?;
         loop {
             let name = folder.identity().name;
             on_event(Event::Listening { name, address: address.clone(), folder: folder.path().to_owned() });
             let node = LocalNode::open(&options, &address, bound, Rc::clone(&folder), Rc::clone(&on_event)).await?;
             let ended = crate::start::with_local_tasks(node.live(Rc::clone(&listener), &mut stop)).await;
             node.voter.host().stop().await;
-            if ended? == Ended::Stopped {
-                return Ok(());
+            if node.lineage.has_superseded_copy() {
+                recovery::retire_copy(&folder)?;
+            }
+            match ended? {
+                Ended::Replace if (&mut stop.requested).now_or_never().is_none() => return Ok(Exit::Replace),
+                Ended::Stopped | Ended::Replace => return Ok(Exit::Stopped),
+                Ended::Restart => {}
             }
         }
     })
@@ -135,6 +155,8 @@ enum Ended {
     Stopped,
     /// It must start again from its folder: it has a new name, or the cluster that it was joining is gone.
     Restart,
+    /// See [`Exit::Replace`].
+    Replace,
 }
 
 /// The state that the parts of a node share.
@@ -150,9 +172,10 @@ pub(crate) struct LocalNode {
     folder: Rc<Folder>,
     connector: Connector,
     voter: Arc<LocalVoter>,
+    lineage: Rc<Lineage>,
     /// The metadata, through the voters' leader.
     metadata: Arc<dyn Metadata>,
-    /// Held while the node gets its cluster, so that it never creates one and joins another.
+    /// Held while the node gets or recovers its cluster, so that it never creates one and joins another.
     founding: Mutex<()>,
     phase: watch::Sender<Phase>,
     /// The reason why this node has no gateway yet.
@@ -207,6 +230,7 @@ impl LocalNode {
         let connector = Connector { transport, key, known: Arc::new(OnceLock::new()) };
         let locator = Arc::new(Locator::new(connector.clone(), Vec::new(), options.detect).of_nodes());
         let (voter, cluster) = LocalVoter::open(&folder, Arc::clone(&locator)).await?;
+        let voter = Arc::new(voter);
         let node = Rc::new(Self {
             name: identity.name,
             address: address.to_owned(),
@@ -215,7 +239,8 @@ impl LocalNode {
             options: options.clone(),
             folder,
             connector,
-            voter: Arc::new(voter),
+            lineage: Rc::new(Lineage::new(&voter)),
+            voter,
             metadata: metadata_client(&locator),
             founding: Mutex::new(()),
             phase: watch::Sender::new(Phase::Waiting),
@@ -260,6 +285,7 @@ impl LocalNode {
         let ended = tokio::select! {
             ended = start => ended,
             error = self.voter.heal() => Err(error),
+            () = self.lineage.ended() => Ok(Ended::Replace),
             () = &mut stop.requested => Ok(Ended::Stopped),
         };
         if matches!(ended, Ok(Ended::Restart)) {
@@ -267,7 +293,7 @@ impl LocalNode {
         }
         self.is_stopping.set(true);
         readiness::publish(self);
-        if ended.is_ok() && self.gateway().is_some() {
+        if matches!(ended, Ok(Ended::Stopped)) && self.gateway().is_some() {
             tokio::select! {
                 drained = timeout(self.options.drain_timeout, shutdown::drain(self)) => if drained.is_err() {
                     logging::warn!("the node stops before its drain is complete; --drain-timeout allows more time");
@@ -376,6 +402,7 @@ impl LocalNode {
         state.voters = self.voter.locator().voters();
         env!("CARGO_PKG_VERSION").clone_into(&mut state.version);
         state.has_metadata = self.voter.has_copy();
+        state.recovery = self.lineage.own();
         state.is_stopping = self.is_stopping();
         state.running = self.supervisor.directory.running();
         state.lost = self.supervisor.lost();
@@ -419,6 +446,10 @@ impl LocalNode {
             let node = self.connect_to(address).await?;
             node.operate_node(&NodeOperation::Describe).await.map_err(|error| error.to_string())
         };
-        timeout(DESCRIBE_TIMEOUT, ask).await.map_err(|_| "it did not answer in time".to_owned())?
+        let state: NodeState = timeout(DESCRIBE_TIMEOUT, ask).await.map_err(|_| "it did not answer in time")??;
+        if state.cluster.is_some() && state.cluster == self.cluster_id() {
+            self.lineage.observe(state.recovery);
+        }
+        Ok(state)
     }
 }

@@ -7,6 +7,7 @@ mod balance;
 mod finalize;
 mod give_up;
 pub(super) mod init;
+mod recover;
 mod set;
 
 use std::collections::BTreeSet;
@@ -55,6 +56,8 @@ pub(crate) enum ClusterCommand {
     Apply(apply::ApplyArgs),
     /// Have the cluster spread colors over shards, or leaders over hosts, by their load.
     Balance(balance::BalanceArgs),
+    /// Continue a cluster of `flexlog serve` nodes that has lost most of its voters, from the nodes that remain.
+    Recover(recover::RecoverArgs),
     /// Give up a shard that has lost all replicas: delete its colors, so that they can be restored, and remove it.
     GiveUp(give_up::GiveUpArgs),
     /// Finish an upgrade: compress SSD files from now on. The cluster can no longer be rolled back.
@@ -130,6 +133,7 @@ pub(crate) async fn run(command: ClusterCommand) -> Result<(), Stop> {
         ClusterCommand::Set(args) => return set::run(args).await,
         ClusterCommand::Apply(args) => return apply::run(args).await,
         ClusterCommand::Balance(args) => return balance::run(args).await,
+        ClusterCommand::Recover(args) => return recover::run(args).await,
         ClusterCommand::GiveUp(args) => return give_up::run(args).await,
         ClusterCommand::Finalize(args) => return finalize::run(args).await,
     };

@@ -1,7 +1,9 @@
 //! `flexlog serve`: one node of a cluster.
 
 use std::cell::{Cell, RefCell};
+use std::os::unix::process::CommandExt as _;
 use std::path::PathBuf;
+use std::process::Command;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -10,7 +12,7 @@ use clap::{Arg, ArgAction, Args};
 use flexlog_client::Client;
 use flexlog_protocol::limits::DEFAULT_PORT;
 use flexlog_server::http::Entrance;
-use flexlog_server::node::{self, Event, Options};
+use flexlog_server::node::{self, Event, Exit, Options};
 use flexlog_server::transport::Transport;
 use flexlog_service::lifecycle;
 use tokio::sync::oneshot;
@@ -190,7 +192,19 @@ pub(crate) async fn run(args: ServeArgs) -> Result<(), Stop> {
             _ = port.await;
         }),
     };
-    Ok(node::run(options, Rc::new(move |event| announcer.on_event(event)), stop).await?)
+    match node::run(options, Rc::new(move |event| announcer.on_event(event)), stop).await? {
+        Exit::Stopped => Ok(()),
+        Exit::Replace => Err(replace_process()),
+    }
+}
+
+/// Runs the same command line under the same process id, which needs no service manager. Returns only on failure.
+fn replace_process() -> Stop {
+    // The link also works after an upgrade has replaced the file, but gives the process another name.
+    let program = std::env::current_exe().ok().filter(|path| path.exists()).unwrap_or_else(|| "/proc/self/exe".into());
+    let mut arguments = std::env::args_os();
+    let error = Command::new(program).arg0(arguments.next().unwrap_or_default()).args(arguments).exec();
+    Stop::Failed(format!("the node cannot restart itself: {error}. Start it again"))
 }
 
 /// Ends the process if its threads do not stop, as when one waits for a dead disk. Stores survive that like a crash.

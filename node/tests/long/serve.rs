@@ -9,6 +9,7 @@ mod growth;
 mod healing;
 mod instances;
 mod lookups;
+mod recover;
 mod released;
 mod retention;
 mod snapshots;

@@ -162,7 +162,7 @@ async fn awaited(node: &LocalNode) -> Option<String> {
     Some(format!("replica {} is not in its shard's view yet", outside.replica))
 }
 
-async fn status_at(cluster: &Cluster, address: &str) -> Option<Status> {
+pub(super) async fn status_at(cluster: &Cluster, address: &str) -> Option<Status> {
     let ask = async { cluster.at(address).await.ok()?.client().status().await.ok() };
     timeout(DESCRIBE_TIMEOUT, ask).await.ok()?
 }

@@ -7,6 +7,7 @@ use bytes::Bytes;
 use flexlog_admin::node::NodeOperation;
 use flexlog_protocol::api::Failure;
 use flexlog_tree_config::nodes::Node;
+use flexlog_tree_config::nodes::recover::Recovery;
 use flexlog_tree_config::operations::{self, OperationError};
 use flexlog_tree_config::record::Voter;
 use flexlog_tree_config::{Key, nodes};
@@ -26,7 +27,12 @@ pub(super) async fn join(node: &Rc<LocalNode>) -> Result<Option<Ended>, StartErr
     node.voter.serve_unreplicated().await?;
     sole_voter::confirm(node).await;
     let cluster = node.connector.cluster();
-    let known = nodes::nodes(&read_tree(&*node.metadata).await?.1);
+    let (_, tree) = read_tree(&*node.metadata).await?;
+    node.lineage.join(Recovery::of(&tree).id);
+    if node.lineage.is_ended() {
+        return Ok(Some(Ended::Replace));
+    }
+    let known = nodes::nodes(&tree);
     // A node that was named after an earlier address has lost that name with its folder.
     let is_nameless = node.options.name.is_none() && node.folder.identity().cluster.is_none();
     if let Some(former) = known.iter().find(|it| is_nameless && it.address == node.address && it.name != node.name) {
@@ -161,6 +167,7 @@ pub(super) async fn operate(node: &Rc<LocalNode>, operation: NodeOperation) -> R
             node.introducer.replace(Some(address));
             reply(())
         }
+        NodeOperation::Recovery(operation) => super::recovery::operate(node, operation).await,
         other => super::operations::operate(node, other).await,
     }
 }

@@ -12,7 +12,7 @@ use flexlog_storage_pm::OpenError;
 use flexlog_tree_config::nodes::{self, Assignment};
 use flexlog_tree_config::operations::{self, OperationError, Tree};
 use flexlog_tree_config::raft::Locator;
-use flexlog_tree_config::record::StoreState;
+use flexlog_tree_config::record::{ReplicaRecord, StoreState};
 use flexlog_tree_config::{IdentityRefusal, Metadata};
 use uuid::Uuid;
 
@@ -185,10 +185,15 @@ impl HostedServer {
         if was_opened && is_missing(&folder.join("area")) {
             return Err(StartError::Replicas(format!("the store in {} is missing", folder.display())));
         }
+        let may_be_ahead = tree.replica(id).is_some_and(ReplicaRecord::may_be_ahead);
+        let mut settings = self.settings.clone();
+        settings.rebuild_metadata |= may_be_ahead;
         let mut rollback = Rollback::default();
-        let opened = open_store(&self.settings, id, metadata, self.connector.cluster(), tree, &mut rollback).await;
+        let opened = open_store(&settings, id, metadata, self.connector.cluster(), tree, &mut rollback).await;
         if opened.is_err() {
             rollback.undo(true);
+        } else if may_be_ahead {
+            retry(async || Ok(nodes::recover::mark_rebuilt(metadata, id).await?)).await?;
         }
         // While the replica is a member, its shard has not continued without it, and newer metadata can still save it.
         if let Err(StartError::MetadataBehind { lacks, .. }) = &opened

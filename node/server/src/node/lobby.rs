@@ -18,7 +18,9 @@ use flexlog_protocol::net::{self, NetError, Shown};
 use tokio::task::spawn_local;
 use tokio::time::sleep;
 
-use super::{LocalNode, Phase, gateway, sole_voter};
+use super::{LocalNode, Phase, gateway, recovery, sole_voter};
+use crate::access::caller::Credential;
+use crate::access::secret;
 use crate::clustered::EarlyVoter;
 use crate::server::{HANDSHAKE_TIMEOUT, hello, next_connection, reply};
 use crate::transport::{Incoming, Listener};
@@ -47,9 +49,11 @@ async fn admit(node: &Rc<LocalNode>, incoming: Incoming) {
     let voter = EarlyVoter::new(&host, key, node.options.needs_proof());
     let is_proven = Cell::new(false);
     let is_node = Cell::new(false);
+    let credential = Cell::new(Credential::Nothing);
     let refusal = |theirs: &Hello, shown: Shown<'_>| {
         is_proven.set(shown.has_node_certificate || shown.node_key.is_some_and(|shown| key.is(shown)));
         is_node.set(shown.node_key.is_some());
+        credential.set(shown.certificate.map_or(Credential::Nothing, |name| Credential::Certificate(name.to_owned())));
         let wants_gateway = shown.server.is_none_or(str::is_empty);
         match theirs.role {
             // With certificates, the secret is only an admin's token.
@@ -80,7 +84,7 @@ async fn admit(node: &Rc<LocalNode>, incoming: Incoming) {
         return;
     }
     let until = if is_node.get() || is_operator { Phase::Running } else { Phase::Joining };
-    let mut visitor = Visitor { node, is_proven: is_proven.get() };
+    let mut visitor = Visitor { node, is_proven: is_proven.get(), credential: credential.take() };
     // A broken connection concerns only its client.
     let _ = visitor.serve(accepted.into_connection(), until).await;
 }
@@ -90,6 +94,7 @@ struct Visitor<'a> {
     node: &'a Rc<LocalNode>,
     /// It has presented the secret, or a node's certificate.
     is_proven: bool,
+    credential: Credential,
 }
 
 impl Visitor<'_> {
@@ -121,6 +126,7 @@ impl Visitor<'_> {
             Request::Status { id } => Answer::Status { id, status: Box::new(self.status()) },
             Request::Aux { id, request: AuxRequest::Access(AccessRequest::Authenticate(secret)), .. } => {
                 self.is_proven |= self.node.connector.key.is(&secret);
+                self.credential = Credential::Token(secret::hash(&secret));
                 Answer::Aux { id, value: None }
             }
             Request::Aux { id, request: AuxRequest::Operation(json), .. } => match self.operate(&json).await {
@@ -142,6 +148,14 @@ impl Visitor<'_> {
                         .to_owned(),
                 ))
             }
+            Ok(NodeOperation::Recovery(_)) if !self.is_proven && !recovery::admits(self.node, &self.credential) => {
+                Err(AccessRefusal::Unauthenticated.failure(
+                    "recovering a cluster needs the nodes' secret, a node's certificate or an admin's token: add \
+                     --token-file or --certs"
+                        .to_owned(),
+                ))
+            }
+            Ok(NodeOperation::Recovery(operation)) => recovery::operate(self.node, operation).await,
             Ok(NodeOperation::List) => reply(self.list()),
             Ok(NodeOperation::Describe) if self.is_stranger() && self.node.cluster_id().is_some() => {
                 Err(self.not_ready())

@@ -17,6 +17,7 @@ use serde::de::DeserializeOwned;
 use tokio::task::{JoinHandle, spawn_local};
 use tokio::time::timeout;
 
+use super::lineage::Lineage;
 use super::{DESCRIBE_TIMEOUT, LocalNode};
 
 /// A connection to one address, with a node's rights. It is opened on first use, and again after a failure.
@@ -25,18 +26,36 @@ pub(super) struct Channel {
     hello: Hello,
     /// The address of this node.
     own_address: String,
+    lineage: Rc<Lineage>,
     connection: Option<ClientConnection>,
 }
 
 impl Channel {
     pub(super) fn new(node: &LocalNode, address: &str) -> Self {
         let hello = Hello::client(node.connector.cluster());
-        Self { connector: node.dialer().dial(address), hello, own_address: node.address.clone(), connection: None }
+        Self {
+            connector: node.dialer().dial(address),
+            hello,
+            own_address: node.address.clone(),
+            lineage: Rc::clone(&node.lineage),
+            connection: None,
+        }
     }
 
-    /// Asks for the state of whichever node has the address, and changes nothing.
+    /// Asks for the state of whichever node has the address, and changes nothing there.
     pub(super) async fn state(&mut self) -> Result<NodeState, String> {
-        self.ask(&NodeOperation::Describe).await
+        let state: NodeState = self.ask(&NodeOperation::Describe).await?;
+        if state.cluster == Some(self.hello.cluster) {
+            self.lineage.observe(state.recovery);
+            if self.lineage.supersedes(&state) {
+                return Err(
+                    "it runs with metadata from before the cluster's recovery: restart it with a recovered node \
+                            in --peers"
+                        .to_owned(),
+                );
+            }
+        }
+        Ok(state)
     }
 
     /// Asks for the state of the node `name`. Fails if another node has its address, or it has no cluster. A node

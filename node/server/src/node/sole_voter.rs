@@ -85,7 +85,7 @@ fn doubt(own: &NodeState, answers: &Answers) -> Option<String> {
     (others(own, answers).next().is_none() && !silent.is_empty()).then(|| {
         format!(
             "it is the only voter, and no peer confirms that its folder is current ({} did not answer). Start one of \
-             them; if they are gone for good, take them out of --peers",
+             them; if they are gone for good, take them out of --peers, or run `flexlog cluster recover`",
             silent.join(", ")
         )
     })

@@ -12,6 +12,7 @@ use std::time::{Duration, Instant};
 
 use flexlog_protocol::ReplicaId;
 use flexlog_storage_pm::{Owner, inspect};
+use flexlog_tree_config::nodes::recover::Recovery;
 use flexlog_tree_config::nodes::{self, Assignment};
 use flexlog_tree_config::operations::{self, Tree};
 use tokio::sync::{Notify, watch};
@@ -195,6 +196,7 @@ async fn tidy(node: Rc<LocalNode>) {
     let mut lost = BTreeSet::new();
     loop {
         let tree = node.tree();
+        node.lineage.observe(Some(Recovery::of(&tree).id));
         let updated = node.folder.update(|identity| {
             identity.voters = node.voter.locator().voters();
             identity.nodes = nodes::nodes(&tree).into_iter().map(|record| record.address).collect();
@@ -258,6 +260,12 @@ async fn delete_store(node: &LocalNode, replica: ReplicaId) -> Result<(), String
     let folder = replica_folder(node.folder.path(), replica);
     if inspect::owner_of(&folder).is_ok_and(|owner| owner.is_some_and(|it| Some(it.cluster) != node.cluster_id())) {
         return Err("it belongs to another cluster".to_owned());
+    }
+    // It may also have acknowledged records whose commit it has not heard of.
+    if Recovery::of(&tree).has_abandoned(replica) && !is_missing(&folder) && !node.supervisor.has_replica(replica) {
+        let why = "the cluster was recovered without this replica";
+        let kept = diverged::keep_replica(node.folder.path(), &node.options.storage.ssd, replica, why);
+        return kept.map_err(|error| error.to_string());
     }
     let Some(is_diverged) = diverged::is_diverged(node, &tree, replica).await else { return Ok(()) };
     if node.supervisor.has_replica(replica) {

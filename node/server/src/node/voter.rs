@@ -158,11 +158,11 @@ fn set_aside(path: &Path, fault: &str, cause: &str) -> Result<(), StartError> {
     Ok(())
 }
 
-fn remove_folder(path: &Path) -> Result<(), StartError> {
+pub(super) fn remove_folder(path: &Path) -> Result<(), StartError> {
     if is_missing(path) { Ok(()) } else { fs::remove_dir_all(path).map_err(|error| unwritable(path, &error)) }
 }
 
-fn rename(from: &Path, to: &Path) -> Result<(), StartError> {
+pub(super) fn rename(from: &Path, to: &Path) -> Result<(), StartError> {
     let renamed = fs::rename(from, to).and_then(|()| disk::sync_folder(to.parent().unwrap_or(to)));
     renamed.map_err(|error| unwritable(to, &error))
 }

@@ -261,3 +261,39 @@ async fn a_removed_replica_does_not_join_the_view() {
     assert_eq!(refused, Ok(ops::ViewChange::Refused));
     assert_eq!(ops::shard(&store, ShardId(1)).await.unwrap().view, shard.view);
 }
+
+#[tokio::test]
+async fn a_recovery_continues_each_shard_from_its_survivors_and_reuses_no_number() {
+    for shards in [6, 60] {
+        let (_folder, store) = cluster(shards).await;
+        let mut before = tree(&store).await;
+        let on_b = |shard: ShardId| before.replicas_of(shard).find(|it| it.node().unwrap() == "b").unwrap().replica;
+        // The survivor has lost its store of the first shard.
+        let stores = Vec::from_iter(before.shards[1..].iter().map(|record| on_b(record.shard)));
+        let survivors = recover::Survivors::from([("b".to_owned(), stores.clone())]);
+        recover::apply(&store, "b", &survivors, 7).await.unwrap();
+
+        let after = tree(&store).await;
+        assert_eq!(after.shards[0], before.shards[0]);
+        for (record, survivor) in after.shards[1..].iter().zip(&stores) {
+            assert_eq!(record.view, View { number: ViewNumber(10_001), members: vec![*survivor] });
+        }
+        assert_eq!(after.replicas.len(), stores.len() + 3);
+        assert_eq!(candidates(&after, Position(0)), ["b:7481/root"]);
+        assert_eq!(ops::cluster(&store).await.unwrap().unwrap().next_epoch, Epoch(10_001));
+        let recovery = recover::Recovery::of(&after);
+        let unknown = ReplicaId(3 * shards + 1);
+        assert_eq!(
+            [stores[0], unknown, recovery.next_replica].map(|id| recovery.has_abandoned(id)),
+            [false, true, false]
+        );
+
+        recover::apply(&store, "b", &survivors, 0).await.unwrap();
+        assert_eq!(recover::Recovery::of(&tree(&store).await).id, 8, "the clock went back");
+
+        before.shards[1].view.members.retain(|member| *member != stores[0]);
+        let plan = recover::plan(&before, &survivors);
+        let remains = Vec::from_iter(plan[..3].iter().map(|shard| (shard.replicas.len(), shard.in_view)));
+        assert_eq!(remains, [(0, false), (1, false), (1, true)]);
+    }
+}

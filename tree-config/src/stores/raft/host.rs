@@ -361,6 +361,17 @@ impl Host {
         let _ = self.copy.subscribe().wait_for(|copy| is_named() || matches!(copy, Copy::Member(_))).await;
     }
 
+    /// The newest value of a key in its own copy, committed or not.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn newest(&self, key: &Key) -> Option<Value> {
+        match &*self.copy.borrow() {
+            Copy::Single(store, _) => store.shared.read().state.get(key).map(|found| found.value),
+            Copy::Member(member) => member.storage.newest(key),
+            Copy::Empty | Copy::Stopped => None,
+        }
+    }
+
     /// Whether its copy says that rights are on; `None` without a copy.
     #[must_use]
     pub fn has_rights(&self) -> Option<bool> {
