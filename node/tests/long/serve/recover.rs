@@ -79,7 +79,7 @@ fn a_waiting_survivor_needs_an_admin_and_recovers_across_crashes() {
     let secret = secret.path().to_str().unwrap();
     let plan = Plan::new(3).options(&["--access", "rights", "--secret-file", secret]);
     let nodes = plan.client_options(&["--token-file", secret]).start(&["--shards", "1"]);
-    nodes.run(&["role", "grant", "operator", "admin"]);
+    nodes.run(&["role", "grant", "operator", "admin", "*"]);
     let [admin, user] = ["operator", "user"].map(|principal| nodes.run(&["token", "create", principal]));
     append(&nodes, "before");
     lose(&nodes, &[0, 1, 2]);
