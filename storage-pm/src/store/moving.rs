@@ -257,9 +257,12 @@ impl<D: Device> ReplicaStore<D> {
     /// Removes a bounded number of tags from the index, of records that have moved or are trimmed.
     pub(super) fn forget_some(&mut self, now: Time) {
         self.index.forget_trimmed_tags();
+        // An append waits for several steps, so they are short unless the area fills meanwhile.
+        let max_tags =
+            if self.finished_move.is_some() && self.is_behind() { TAGS_PER_STEP } else { TAGS_PER_STEP / 16 };
         if let Some(FinishedMove { batch, skipped_slots, forgotten }) = &mut self.finished_move {
             let mut tags = 0;
-            while tags < TAGS_PER_STEP
+            while tags < max_tags
                 && let Some(moved) = batch.records.get(*forgotten)
             {
                 if !skipped_slots.contains(&self.log.slot_of(moved.loc.entry())) {

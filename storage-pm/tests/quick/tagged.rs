@@ -50,7 +50,7 @@ fn moved_records_leave_the_index_in_bounded_steps_and_stay_readable() {
                 job();
             }
             let left = store.usage().records;
-            assert_eq!(left, before.saturating_sub(8192 / 64).max(staying));
+            assert_eq!(left, before.saturating_sub(512 / 64).max(staying));
             let edge = count - left as u32;
             let mut found = Vec::new();
             store
