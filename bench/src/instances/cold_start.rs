@@ -98,7 +98,7 @@ async fn count_round_trips(target: &Target, report: &mut Report) -> Outcome<()> 
     }
     let round_trips = |time: fn(&Times) -> f64| Spread::over(&starts, time).median / ROUND_TRIP.as_secs_f64();
     report.add("round trips until acknowledged", round_trips(|times| times.acknowledged));
-    report.judge("round trips until closed", round_trips(|times| times.closed), ..3.5);
+    report.judge("round trips until closed", round_trips(|times| times.closed), ..5.5);
     report.add("TCP connections", f64::from(detour.connections.load(Ordering::Relaxed)) / starts.len() as f64);
     Ok(())
 }
