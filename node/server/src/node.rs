@@ -284,7 +284,7 @@ impl LocalNode {
         };
         let ended = tokio::select! {
             ended = start => ended,
-            error = self.voter.heal() => Err(error),
+            outvoted = self.voter.heal() => outvoted.map(|()| Ended::Replace),
             () = self.lineage.ended() => Ok(Ended::Replace),
             () = &mut stop.requested => Ok(Ended::Stopped),
         };

@@ -42,13 +42,18 @@ impl Replica {
     }
 
     /// The end of the prefix that this log shares with a donor's, given that their epochs match up to `same`. If that
-    /// is below the commit, the replica stops instead, with its store unchanged.
+    /// is below the commit, the copy ends instead, with the store unchanged.
     pub(super) fn match_log(&mut self, donor: ReplicaId, theirs: &ShardLog, same: Lsn) -> Option<Lsn> {
         let log = &self.state.log;
         let common_end = same.min(log.persisted()).min(log.end_of_same_leaders(theirs));
         let commit = log.commit();
         if common_end >= commit {
             return Some(common_end);
+        }
+        if common_end == theirs.commit() {
+            // The donor only lags. The leader will see no progress, and try again.
+            self.role.end_copy_if(|_| true);
+            return None;
         }
         self.follower.has_diverged = true;
         self.io.stop(format!(

@@ -121,26 +121,21 @@ impl LocalVoter {
         }
     }
 
-    /// Replaces the copy whenever the other voters refuse it. Completes only if that fails.
-    pub(super) async fn heal(&self) -> StartError {
+    /// Replaces the copy whenever the other voters refuse it. Completes if that fails, or once earlier copies have
+    /// outvoted it. The process must then be replaced, because it remembers metadata that the cluster has lost.
+    pub(super) async fn heal(&self) -> Result<(), StartError> {
         loop {
             let host = self.host();
             let why = host.refused().await;
             let is_outvoted = host.is_outvoted();
             host.stop().await;
-            let reopen = async {
-                if is_outvoted {
-                    let why = "the metadata's leader lacks changes that this copy knows to be committed";
-                    super::diverged::keep(self.path.parent().as_slice(), "metadata", why)?;
-                } else {
-                    set_aside(&self.path, "is an earlier one", &why)?;
-                }
-                Ok(Host::open(self.path.clone(), self.name.clone(), Arc::clone(&self.locator)).await?)
-            };
-            match reopen.await {
-                Ok(host) => *self.host.lock() = host,
-                Err(error) => return error,
+            if is_outvoted {
+                let why = "the metadata's leader lacks changes that this copy knows to be committed; the node restarts";
+                return super::diverged::keep(self.path.parent().as_slice(), "metadata", why);
             }
+            set_aside(&self.path, "is an earlier one", &why)?;
+            let host = Host::open(self.path.clone(), self.name.clone(), Arc::clone(&self.locator)).await?;
+            *self.host.lock() = host;
         }
     }
 }
