@@ -259,7 +259,7 @@ impl<D: Device> ReplicaStore<D> {
         self.index.forget_trimmed_tags();
         // An append waits for several steps, so they are short unless the area fills meanwhile.
         let max_tags =
-            if self.finished_move.is_some() && self.is_behind() { TAGS_PER_STEP } else { TAGS_PER_STEP / 16 };
+            if self.finished_move.is_some() && self.is_short_of_space() { TAGS_PER_STEP } else { TAGS_PER_STEP / 16 };
         if let Some(FinishedMove { batch, skipped_slots, forgotten }) = &mut self.finished_move {
             let mut tags = 0;
             while tags < max_tags
