@@ -251,7 +251,7 @@ impl World {
         }
         self.finale()?;
         if self.config.nodes {
-            crate::nodes::rollback::play(self.chooser.fork(), self.config.bug)?;
+            play(self.chooser.fork(), self.config.bug)?;
         }
         Ok(())
     }

@@ -426,7 +426,7 @@ impl PositionHolder {
         if !self.warned.replace(true) {
             let position = self.claim.position;
             // A node's gateway warns once that the metadata does not answer.
-            if self.mode.is_hosted() && crate::error::is_transient(error) {
+            if self.mode.is_hosted() && is_transient(error) {
                 logging::info!(%position, %error, "cannot claim the position or confirm the claim; retrying");
             } else {
                 logging::warn!(%position, %error, "cannot claim the position or confirm the claim; retrying");
