@@ -251,7 +251,7 @@ impl World {
         }
         self.finale()?;
         if self.config.nodes {
-            play(self.chooser.fork(), self.config.bug)?;
+            nodes::rollback::play(self.chooser.fork(), self.config.bug)?;
         }
         Ok(())
     }

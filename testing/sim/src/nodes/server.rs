@@ -24,7 +24,7 @@ impl World {
     pub(crate) fn has_witness(&self, standby: usize, holder: usize) -> bool {
         let [own, other] = [standby, holder].map(|server| self.nodes.address_of(server));
         let position = self.sequencers[standby].incarnation.position;
-        let asked = witnesses(&self.nodes.tree, position, [&own, &other]);
+        let asked = standby::witnesses(&self.nodes.tree, position, [&own, &other]);
         let answers = |from, to| self.answers(Endpoint::Position(from), Endpoint::Position(to));
         let mut servers = asked.iter().filter_map(|address| self.nodes.server_at(address));
         servers.any(|at| self.sequencers[at].is_running() && answers(standby, at) && answers(at, holder))
