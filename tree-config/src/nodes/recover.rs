@@ -145,6 +145,12 @@ pub async fn mark_rebuilt(store: &dyn Metadata, replica: ReplicaId) -> Result<()
     let change = |draft: &mut Draft| {
         if let Some(record) = draft.tree.replicas.iter_mut().find(|record| record.replica == replica) {
             *record = record.clone().with_may_be_ahead(false);
+            // It has returned to a shard that waited for it.
+            let mut recovery = Recovery::of(&draft.tree);
+            if recovery.has_abandoned(replica) {
+                recovery.survivors.push(replica);
+                draft.update_position(ROOT, |root| root.with_recovery(recovery));
+            }
         }
         Ok(())
     };

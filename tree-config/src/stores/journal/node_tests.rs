@@ -288,6 +288,12 @@ async fn a_recovery_continues_each_shard_from_its_survivors_and_reuses_no_number
             [false, true, false]
         );
 
+        let returned = after.shards[0].view.members[0];
+        recover::mark_rebuilt(&store, returned).await.unwrap();
+        assert!(
+            recovery.has_abandoned(returned) && !recover::Recovery::of(&tree(&store).await).has_abandoned(returned)
+        );
+
         recover::apply(&store, "b", &survivors, 0).await.unwrap();
         assert_eq!(recover::Recovery::of(&tree(&store).await).id, 8, "the clock went back");
 
