@@ -16,7 +16,7 @@ use tokio::sync::SetOnce;
 use tokio::time::{sleep, timeout};
 
 use crate::error::{Error, Result};
-use crate::internal::{self, BROKERS};
+use crate::internal::{self, BROKERS, UNSAVED_OFFSETS};
 
 const HEARTBEAT_EVERY: Duration = Duration::from_secs(1);
 const MAX_MISSED_HEARTBEATS: u32 = 4;
@@ -146,6 +146,13 @@ impl Brokers {
         let current = client.color_info(BROKERS).await?.retention;
         if retention.apply(current) != current {
             client.set_retention(BROKERS, retention).await?;
+        }
+        // It is needed when no color can be created.
+        if let Err(error) = internal::create(client, internal::spec(UNSAVED_OFFSETS).label(TRANSIENT, "true")).await {
+            if error.is_unavailable() {
+                return Err(error);
+            }
+            tracing::warn!(error = error.message, "new Kafka offsets will need the metadata's leader");
         }
         self.log.replace(Some(log.clone()));
         let start = log.append(self.own.announcement(true)).await?;

@@ -6,6 +6,7 @@ use crate::error::{Error, Result};
 
 pub(crate) const BROKERS: &str = "kafka.brokers";
 pub(crate) const GROUPS: &str = "kafka.groups";
+pub(crate) const UNSAVED_OFFSETS: &str = "kafka.unsaved-offsets";
 /// Marks such a color, and gives the format of its records.
 const LABEL: &str = "kafka.internal";
 const FORMAT: &str = "1";

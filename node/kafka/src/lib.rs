@@ -25,6 +25,7 @@ mod record;
 mod session;
 mod times;
 mod topics;
+mod unsaved;
 mod wire;
 
 use std::net::IpAddr;

@@ -25,6 +25,11 @@ pub(crate) struct Row {
 }
 
 impl Row {
+    pub fn parse(first: &str, offset: &str) -> Option<Self> {
+        let offset = offset.parse().ok().filter(|offset| (0..MAX_OFFSET).contains(offset))?;
+        Some(Self { first: first.parse().ok()?, offset })
+    }
+
     /// The offset of a number, if that is in the row's epoch.
     fn offset_of(self, number: SeqNum) -> Option<i64> {
         let distance = number.counter().checked_sub(self.first.counter())?;
@@ -48,8 +53,7 @@ impl Table {
     pub fn of(labels: &Labels) -> Self {
         let row = |text: &str| {
             let (first, offset) = text.split_once('=')?;
-            let offset = offset.parse().ok().filter(|offset| (0..MAX_OFFSET).contains(offset))?;
-            Some(Row { first: first.parse().ok()?, offset })
+            Row::parse(first, offset)
         };
         let rows = labels.get(LABEL).and_then(|text| text.split(' ').map(row).collect::<Option<Vec<_>>>());
         let ascend = |a: &Row, b: &Row| a.first.epoch() < b.first.epoch() && a.offset <= b.offset;
@@ -94,6 +98,11 @@ impl Table {
 
     pub fn last(&self) -> Option<Row> {
         self.0.last().copied()
+    }
+
+    /// The lowest number that the next row can have.
+    pub fn next_from(&self) -> SeqNum {
+        self.last().map_or(SeqNum::MIN, |row| after(row.first.epoch()))
     }
 
     pub fn push(&mut self, row: Row) {

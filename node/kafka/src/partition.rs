@@ -7,15 +7,16 @@ use std::pin::pin;
 use std::rc::{Rc, Weak};
 use std::time::Duration;
 
-use flexlog_client::{LabelOutcome, Labels, Log, NextOutcome, PrevOutcome, SeqNum};
+use flexlog_client::{Client, LabelOutcome, Labels, Log, NextOutcome, PrevOutcome, SeqNum};
 use tokio::sync::Mutex;
 use tokio::task::spawn_local;
 use tokio::time::{sleep, timeout};
 
 use crate::error::{Error, Result};
-use crate::offsets::{Row, Table, after};
+use crate::offsets::{Row, Table};
 use crate::producer::Producers;
 use crate::times::TimeIndex;
+use crate::unsaved;
 
 /// How long offsets wait for their row to be saved, if any gateway can derive it. Also the pause between later attempts.
 const SAVE_TIMEOUT: Duration = Duration::from_secs(1);
@@ -26,6 +27,7 @@ pub(crate) struct Partition {
     pub log: Log,
     pub producers: Producers,
     pub times: Mutex<TimeIndex>,
+    client: Client,
     table: RefCell<Table>,
     /// Whether a task is saving rows that are in use already.
     has_unsaved_rows: Cell<bool>,
@@ -38,10 +40,11 @@ pub(crate) struct Partition {
 }
 
 impl Partition {
-    pub fn new(serial: u64, log: Log) -> Rc<Self> {
+    pub fn new(serial: u64, log: Log, client: Client) -> Rc<Self> {
         Rc::new_cyclic(|this| Self {
             serial,
             log,
+            client,
             producers: Producers::default(),
             times: Mutex::default(),
             table: RefCell::default(),
@@ -87,12 +90,12 @@ impl Partition {
         Ok(self.known_offset_of(number))
     }
 
-    /// Saves one more row on the way to the record `wanted`, unless another gateway has. All gateways must agree, so a
-    /// row is used unsaved only if the metadata is unavailable and no record that it derives from is trimmed.
+    /// Saves one more row on the way to the record `wanted`, unless another gateway has. No offset of an epoch is told
+    /// before its row is in the label or among the [`unsaved`] ones, so all gateways agree.
     async fn add_next_row(&self, wanted: SeqNum) -> Result<()> {
         let labels = self.merge_saved_rows().await?;
         let mut table = self.table.borrow().clone();
-        let from = table.last().map_or(SeqNum::MIN, |row| after(row.first.epoch()));
+        let from = table.next_from();
         if from > wanted {
             return Ok(());
         }
@@ -101,15 +104,24 @@ impl Partition {
             Some(upto) => self.last_upto(upto).await?,
             None => None,
         };
-        table.push(Row { first, offset: table.end(last_before) });
+        let is_untrimmed = async || {
+            let oldest = self.observe(self.log.read_next(last_before.unwrap_or(SeqNum::MIN)).await);
+            oldest.map(|oldest| matches!(oldest, NextOutcome::Record { .. }))
+        };
+        let is_derivable = is_untrimmed().await?;
+        // A stored row must be saved before this gateway uses it: its writer's check may have failed.
+        let stored = if is_derivable { None } else { unsaved::find(&self.client, &self.log, from).await? };
+        let row = stored.unwrap_or(Row { first, offset: table.end(last_before) });
+        table.push(row);
         let changed = table.saved_in(&labels);
         let mut saving = pin!(self.log.replace_labels(&labels, &changed));
         let patience = if self.has_unsaved_rows.get() { Duration::ZERO } else { SAVE_TIMEOUT };
         let outcome = match timeout(patience, &mut saving).await {
             Ok(outcome) => outcome,
             Err(_) => {
-                let oldest = self.observe(self.log.read_next(last_before.unwrap_or(SeqNum::MIN)).await)?;
-                if matches!(oldest, NextOutcome::Record { .. }) {
+                let is_stored =
+                    is_derivable && matches!(unsaved::store(&self.client, &self.log, from, row).await, Ok(true));
+                if is_stored && is_untrimmed().await? {
                     self.use_unsaved(table);
                     return Ok(());
                 }
@@ -131,7 +143,7 @@ impl Partition {
             self.known_end.take();
             tracing::error!(
                 color = self.log.name(),
-                "Kafka offsets have changed, as after a trim without the metadata: reset its consumers' offsets"
+                "an older node or an edited label has changed Kafka offsets: reset the consumers' offsets"
             );
         }
         table.merge(saved);
@@ -231,6 +243,14 @@ impl Partition {
     async fn end_without_records(&self, trim_point: Option<SeqNum>) -> Result<i64> {
         let _turn = self.extending.lock().await;
         self.merge_saved_rows().await?;
+        loop {
+            let from = self.table.borrow().next_from();
+            if trim_point < Some(from) {
+                break;
+            }
+            let Some(row) = unsaved::find(&self.client, &self.log, from).await? else { break };
+            self.add_next_row(row.first).await?;
+        }
         Ok(self.table.borrow().end(trim_point))
     }
 

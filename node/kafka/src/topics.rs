@@ -90,7 +90,7 @@ pub(crate) fn check_name(name: &str) -> Result<()> {
         let why = format_args!("'{name}' cannot name a topic: use 1 to {MAX_NAME_BYTES} letters, digits and ._-/");
         return Err(Code::INVALID_TOPIC.because(why));
     }
-    if [internal::BROKERS, internal::GROUPS].contains(&name) {
+    if [internal::BROKERS, internal::GROUPS, internal::UNSAVED_OFFSETS].contains(&name) {
         return Err(Code::INVALID_TOPIC.because(format_args!("the name '{name}' is reserved: choose another")));
     }
     Ok(())
@@ -239,7 +239,7 @@ impl Topics {
         };
         let new = || {
             self.last_serial.set(self.last_serial.get() + 1);
-            Partition::new(self.last_serial.get(), log)
+            Partition::new(self.last_serial.get(), log, self.client.clone())
         };
         Ok(Rc::clone(topic.open.borrow_mut().entry(index).or_insert_with(new)))
     }

@@ -105,9 +105,10 @@ fn every_port_of_a_node_without_a_vote_serves_existing_colors_without_a_leader()
     // Most colors stay empty, so that no replica knows them.
     let admin = Entrance { node: frozen[0], ..admin };
     for color in ["shop/command", "shop/library", "shop/http", "salaries"] {
-        admin.run(&format!("color create {color}"), "").unwrap();
+        nodes.wait_until("the color exists", || admin.run(&format!("color create {color}"), ""));
     }
-    admin.run("append shop/kafka", "tea\n").unwrap();
+    let first = admin.run("append shop/kafka", "tea\n").unwrap();
+    nodes.wait_until("the Kafka ports have started", || admin.run("read kafka.unsaved-offsets", ""));
     admin.run("rights enable", "").unwrap();
     admin.run("role grant shop read,append shop/", "").unwrap();
     let token = admin.run("token create shop", "").unwrap();
@@ -121,14 +122,15 @@ fn every_port_of_a_node_without_a_vote_serves_existing_colors_without_a_leader()
     tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(shop.use_library());
     shop.use_http();
     shop.use_kafka();
-    let other = entrance(nodes.all().find(|node| *node != shop.node && !frozen.contains(node)).unwrap());
-    assert_eq!(other.log_in().read_all("shop/kafka"), dense(0, ["tea", "cake"]));
 
+    // The offsets survive a trim, and the only node that has used them.
+    Entrance { node: shop.node, ..admin }.run(&format!("trim shop/kafka {}", first.trim()), "").unwrap();
+    nodes.kill(shop.node);
+    nodes.restart(shop.node);
     for node in &frozen {
         nodes.thaw(*node);
     }
-    let has_offsets = || admin.run("color labels shop/kafka", "").is_ok_and(|labels| labels.contains("kafka.offsets"));
-    nodes.wait_until("the offsets are saved", has_offsets);
+    assert_eq!(entrance(admin.node).log_in().read_all("shop/kafka"), dense(1, ["cake"]));
 }
 
 #[test]
