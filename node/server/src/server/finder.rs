@@ -10,6 +10,7 @@
 //! | a replica's first request for a color | the mirror has every deletion that the replica may have forgotten |
 
 use std::cell::Cell;
+use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -17,7 +18,8 @@ use flexlog_protocol::api::{Answer, Failure, ShardInfo};
 use flexlog_protocol::{Color, ShardId};
 use flexlog_tree_config::operations::{self, OperationError};
 use flexlog_tree_config::{ColorName, ColorRecord, Key, Metadata, ReadError, Revision};
-use futures::future::join_all;
+use futures::StreamExt as _;
+use futures::stream::FuturesUnordered;
 use tokio::sync::Semaphore;
 use tokio::task::spawn_local;
 use tokio::time::{sleep, timeout};
@@ -184,18 +186,26 @@ impl Finder {
 
     /// `true` if all members tell the color's tail, and `false` if one refuses the color.
     async fn is_served(&self, shard: ShardInfo, color: Color) -> Option<bool> {
-        let dialer = self.dialer.clone()?;
-        let permit = Arc::clone(&self.confirmations).acquire_owned().await.ok()?;
-        // In a task of its own, because a cancelled handshake logs a warning on the other side.
-        let asking = spawn_local(async move {
-            let _permit = permit;
-            let ask = |address| timeout(DIAL_TIMEOUT, ask_tail_at(dialer.clone(), address, color));
-            join_all(shard.addresses.into_iter().map(ask)).await
-        });
-        let answers = asking.await.ok()?;
-        if answers.iter().any(|it| matches!(it, Ok(Some(Answer::Failed { why: Failure::NoSuchColor(_), .. })))) {
-            return Some(false);
+        let dialer = self.dialer.as_ref()?;
+        let permit = Rc::new(Arc::clone(&self.confirmations).acquire_owned().await.ok()?);
+        let mut answers = FuturesUnordered::new();
+        for address in shard.addresses {
+            let permit = Rc::clone(&permit);
+            let asking = timeout(DIAL_TIMEOUT, ask_tail_at(dialer.clone(), address, color));
+            // In a task of its own, because a cancelled handshake logs a warning on the other side.
+            answers.push(spawn_local(async move {
+                let _permit = permit;
+                asking.await
+            }));
         }
-        answers.iter().all(|it| matches!(it, Ok(Some(Answer::Tail { .. })))).then_some(true)
+        let mut is_served = Some(true);
+        while let Some(answer) = answers.next().await {
+            match answer {
+                Ok(Ok(Some(Answer::Failed { why: Failure::NoSuchColor(_), .. }))) => return Some(false),
+                Ok(Ok(Some(Answer::Tail { .. }))) => {}
+                _ => is_served = None,
+            }
+        }
+        is_served
     }
 }

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use flexlog_client::ColorSpec;
 use flexlog_testkit::fleet::{Fleet, Metadata, Plan, REPLICAS};
-use flexlog_testkit::turn;
+use flexlog_testkit::{outcome, turn};
 
 use super::PATIENCE;
 
@@ -31,6 +31,13 @@ async fn recreate(fleet: &Fleet) {
     let operator = fleet.client(REPLICAS, PATIENCE).await;
     let hasty = fleet.client(REPLICAS, Duration::from_secs(2)).await;
 
+    writer
+        .log(&writer.ensure_color(ColorSpec::new("d").owner("leaf-1")).await.unwrap())
+        .unwrap()
+        .append("x")
+        .await
+        .unwrap();
+
     let block = |is_blocked| {
         fleet.replicas_of(0).into_iter().for_each(|at| fleet.block(fleet.slot("root"), at, is_blocked));
     };
@@ -39,6 +46,10 @@ async fn recreate(fleet: &Fleet) {
     hasty.ensure_color(spec()).await.unwrap_err();
     operator.ensure_color(ColorSpec::new("other").owner("leaf-2")).await.unwrap();
     let last = old.append("after the deletion").await.unwrap();
+    // The command reports no success while the shard serves the color.
+    let words = ["color", "delete", "d", "--yes", "--cluster", &operator.address()];
+    let error = outcome(fleet.net.as_ref().unwrap().flexlog("client", &words), "").unwrap_err();
+    assert!(error.contains("still accepts appends"), "{error}");
 
     block(false);
     let new = operator.log(&operator.ensure_color(spec()).await.unwrap()).unwrap();
