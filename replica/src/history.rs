@@ -81,6 +81,13 @@ impl History {
         history
     }
 
+    /// Whether a later release has written these bytes. The two versions never move, and damage does not hit both alike.
+    #[must_use]
+    pub fn is_newer_format(bytes: &[u8]) -> bool {
+        let [first, second] = TABLES_AT.map(|at| bytes.get(at + 4..at + 8).map(|mut word| word.get_u32_le()));
+        first == second && first > Some(VERSION)
+    }
+
     fn decode_table(bytes: &[u8]) -> Option<Self> {
         let mut head = bytes.get(..16)?;
         let [checksum, version, shard, count]: [u32; 4] = std::array::from_fn(|_| head.get_u32_le());
@@ -215,9 +222,13 @@ mod tests {
         for at in 0..80 {
             file[at] ^= 0x40;
             assert_eq!(History::decode(&file), history, "byte {at}");
+            assert!(!History::is_newer_format(&file), "byte {at}");
             file[at] ^= 0x40;
         }
         assert_eq!(History::decode(&file[..60]), History::default());
+        file[36] = 2;
+        file[24596] = 2;
+        assert!(History::is_newer_format(&file));
     }
 
     #[test]

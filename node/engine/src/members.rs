@@ -490,7 +490,13 @@ impl<S: LogStore> Engine<S> {
                     tracing::warn!(store = member.path, %color, %number, "a damaged record was written again");
                 }
             }),
-            Persist::Truncate { upto, entries } => member.store.truncate(*upto, entries),
+            Persist::Truncate { upto, entries } => {
+                tracing::info!(
+                    replica = %member.id, after = %upto, entries = entries.len(),
+                    "rolling back entries that are not known to be committed"
+                );
+                member.store.truncate(*upto, entries)
+            }
             Persist::Commit(upto) => member.store.commit(*upto),
             Persist::Checkpoint { upto, state } => member.store.checkpoint(*upto, state),
         };

@@ -88,7 +88,8 @@ pub(super) fn keep(parents: &[&Path], name: &str, why: &str) -> Result<(), Start
 /// now. `tree` must be current.
 pub(super) async fn is_diverged(node: &LocalNode, tree: &Tree, replica: ReplicaId) -> Option<bool> {
     let folder = replica_folder(node.folder.path(), replica);
-    if shard_includes(node, tree, &commit_file::read(&folder)).await? || is_missing(&folder.join("area")) {
+    let history = commit_file::try_read(&folder).ok()?;
+    if shard_includes(node, tree, &history).await? || is_missing(&folder.join("area")) {
         return Some(false);
     }
     let ssd = match &node.options.storage.ssd {

@@ -39,14 +39,14 @@ fn kept_folders(nodes: &Nodes, prefix: &str) -> Vec<PathBuf> {
 
 /// Starts the intact node, and follows the manual from the alarm to its end.
 fn salvage(nodes: &Nodes) {
-    let check = || nodes.try_run(&["status", "--check"]);
+    let check = || nodes.try_run(&["status", "--check", "--interval", "0"]);
     nodes.restart(INTACT);
     let kept = nodes.wait_until("the copy is kept", || kept_folders(nodes, "diverged-replica-").pop());
     nodes.wait_for_log(INTACT, "inspect --records");
-    nodes.wait_until_settled();
+    nodes.wait_until("the redundancy is back", || nodes.list().is_ok_and(|list| list["settled"] == true));
     nodes.kill(INTACT);
     nodes.restart(INTACT);
-    nodes.wait_until_settled();
+    nodes.wait_until_ready(INTACT);
     nodes.wait_until("the alarm outlasts a restart", || check().is_err_and(|said| said.contains("diverged-replica-")));
     assert_eq!(nodes.run(&["read", "orders"]), "first\nlater\n");
 
