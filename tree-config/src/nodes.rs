@@ -166,10 +166,10 @@ pub struct NodeState {
     /// Whether its folder has a copy of the metadata.
     #[serde(default)]
     pub has_metadata: bool,
-    /// The id of the latest recovery in its metadata, or 0; `None` without metadata, and from an earlier release.
+    /// The ids of its metadata's recoveries, oldest first; `None` without metadata, and from an earlier release.
     #[doc(hidden)]
     #[serde(default)]
-    pub recovery: Option<u64>,
+    pub recoveries: Option<Vec<u64>>,
     /// The version of its program.
     #[serde(default)]
     pub version: String,
@@ -203,7 +203,7 @@ impl NodeState {
             peers: Vec::new(),
             voters: Vec::new(),
             has_metadata: false,
-            recovery: None,
+            recoveries: None,
             version: String::new(),
             is_stopping: false,
             running: Vec::new(),

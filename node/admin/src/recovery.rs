@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum RecoveryOperation {
-    /// Asks another node what its folder holds.
+    /// Replies with the node's `name` and what its folder holds, or with `null` if it has not joined with that folder.
     Inventory,
     /// Replies with an [`Assessment`], and changes nothing.
     Assess,

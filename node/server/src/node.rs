@@ -402,7 +402,7 @@ impl LocalNode {
         state.voters = self.voter.locator().voters();
         env!("CARGO_PKG_VERSION").clone_into(&mut state.version);
         state.has_metadata = self.voter.has_copy();
-        state.recovery = self.lineage.own();
+        state.recoveries = self.lineage.own();
         state.is_stopping = self.is_stopping();
         state.running = self.supervisor.directory.running();
         state.lost = self.supervisor.lost();
@@ -448,7 +448,7 @@ impl LocalNode {
         };
         let state: NodeState = timeout(DESCRIBE_TIMEOUT, ask).await.map_err(|_| "it did not answer in time")??;
         if state.cluster.is_some() && state.cluster == self.cluster_id() {
-            self.lineage.observe(state.recovery);
+            self.lineage.observe(state.recoveries.as_deref());
         }
         Ok(state)
     }

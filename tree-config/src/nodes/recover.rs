@@ -27,6 +27,8 @@ pub type Survivors = BTreeMap<String, Vec<ReplicaId>>;
 pub struct Recovery {
     /// Higher than that of each earlier recovery.
     pub id: u64,
+    /// The ids of the recoveries that led to the copy from which it continued, oldest first.
+    pub ancestors: Vec<u64>,
     /// The replicas that survived.
     pub survivors: Vec<ReplicaId>,
     /// The id of the first replica that was added afterwards.
@@ -38,6 +40,12 @@ impl Recovery {
     #[must_use]
     pub fn of(tree: &Tree) -> Self {
         tree.position(ROOT).map(PositionRecord::recovery).unwrap_or_default()
+    }
+
+    /// The ids of all recoveries up to this one, oldest first. A history continues those that are its prefixes.
+    #[must_use]
+    pub fn history(&self) -> Vec<u64> {
+        self.ancestors.iter().copied().chain((self.id != 0).then_some(self.id)).collect()
     }
 
     /// Whether the cluster continued without this replica, whose store may therefore have records that it lacks.
@@ -84,7 +92,7 @@ pub fn plan(tree: &Tree, survivors: &Survivors) -> Vec<ShardPlan> {
 }
 
 /// Carries out the [`plan`] in an export that the node `host` will serve. The lost nodes stay listed, so that they are
-/// refilled when they return. `unix_secs` orders recoveries that do not know of each other.
+/// refilled when they return. `unix_secs` distinguishes recoveries that do not know of each other.
 ///
 /// # Errors
 /// Read and commit errors. The export must then be discarded.
@@ -98,6 +106,7 @@ pub async fn apply(
     let tree = operations::tree(store).await?;
     let recovery = Recovery {
         id: unix_secs.max(Recovery::of(&tree).id + 1),
+        ancestors: Recovery::of(&tree).history(),
         survivors: surviving_replicas(&tree, survivors),
         next_replica: ReplicaId(cluster.next_replica.0.saturating_add(GAP)),
     };

@@ -129,7 +129,7 @@ impl Discovery<'_> {
             self.adopt_cluster(&answers).await;
         }
         let states = answers.iter().filter_map(|(_, answer)| answer.as_ref().ok());
-        let others = states.filter(|state| state.process != node.process && !node.lineage.supersedes(state));
+        let others = states.filter(|state| state.process != node.process && node.lineage.check(state).is_ok());
         let members: Vec<_> = others.filter(|it| it.cluster.is_some() && it.cluster == node.cluster_id()).collect();
         for state in &members {
             self.note(state.voters.clone());

@@ -23,13 +23,14 @@ use flexlog_tree_config::nodes::recover::{self, Recovery, Survivors};
 use flexlog_tree_config::operations::{self, Tree};
 use flexlog_tree_config::raft::{self, Role};
 use flexlog_tree_config::record::ShardRecord;
-use flexlog_tree_config::{Embedded, Key, Revision, Value, nodes};
+use flexlog_tree_config::{Embedded, Key, Value, nodes};
 use futures::future::{join_all, try_join_all};
 use serde::{Deserialize, Serialize};
 use tokio::task::{spawn_blocking, spawn_local};
 use tokio::time::timeout;
 
 use super::folder::Folder;
+use super::lineage::Conflict;
 use super::voter::{remove_folder, rename};
 use super::{DESCRIBE_TIMEOUT, LocalNode, founding, sole_voter};
 use crate::access::caller::{Action, Caller, Credential};
@@ -50,8 +51,8 @@ struct Inventory {
     name: String,
     address: String,
     stores: Vec<ReplicaId>,
-    /// The latest recovery and the revision of its copy of the metadata.
-    copy: Option<(u64, Revision)>,
+    /// The number of recoveries in its copy of the metadata, and that copy's last log entry.
+    copy: Option<(usize, (u64, u64, u64))>,
     votes: bool,
 }
 
@@ -60,6 +61,7 @@ impl Inventory {
     fn of(node: &LocalNode) -> Option<Self> {
         node.folder.identity().cluster?;
         let status = node.host().status();
+        let last_entry = (status.role != Role::Empty).then(|| node.host().last_entry().unwrap_or_default());
         let lost = node.supervisor.lost();
         let mut stores = node.folder.replicas();
         stores.retain(|id| !lost.contains(id) && !is_missing(&replica_folder(node.folder.path(), *id).join("area")));
@@ -67,7 +69,7 @@ impl Inventory {
             name: node.name.clone(),
             address: node.address.clone(),
             stores,
-            copy: node.lineage.own().zip((status.role != Role::Empty).then_some(status.revision)),
+            copy: node.lineage.own().map(|history| history.len()).zip(last_entry),
             votes: !matches!(status.role, Role::Empty | Role::Learner),
         })
     }
@@ -149,8 +151,10 @@ async fn inventories(node: &LocalNode) -> Result<Vec<Inventory>, Failure> {
 }
 
 async fn inventory_at(node: &LocalNode, address: &str) -> Result<Option<Inventory>, Failure> {
-    if !node.describe(address).await.is_ok_and(|state| state.cluster == Some(node.connector.cluster())) {
-        return Ok(None);
+    let state = node.describe(address).await.ok();
+    let Some(state) = state.filter(|state| state.cluster == Some(node.connector.cluster())) else { return Ok(None) };
+    if let Err(conflict @ Conflict::Separate) = node.lineage.check(&state) {
+        return Err(refusal(format!("{address}: {conflict}")));
     }
     let ask = async {
         let other = node.connect_to(address).await?;

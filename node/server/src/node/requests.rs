@@ -46,14 +46,8 @@ impl Channel {
     pub(super) async fn state(&mut self) -> Result<NodeState, String> {
         let state: NodeState = self.ask(&NodeOperation::Describe).await?;
         if state.cluster == Some(self.hello.cluster) {
-            self.lineage.observe(state.recovery);
-            if self.lineage.supersedes(&state) {
-                return Err(
-                    "it runs with metadata from before the cluster's recovery: restart it with a recovered node \
-                            in --peers"
-                        .to_owned(),
-                );
-            }
+            self.lineage.observe(state.recoveries.as_deref());
+            self.lineage.check(&state).map_err(|conflict| conflict.to_string())?;
         }
         Ok(state)
     }

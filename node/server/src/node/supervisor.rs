@@ -196,7 +196,7 @@ async fn tidy(node: Rc<LocalNode>) {
     let mut lost = BTreeSet::new();
     loop {
         let tree = node.tree();
-        node.lineage.observe(Some(Recovery::of(&tree).id));
+        node.lineage.observe(Some(Recovery::of(&tree).history().as_slice()));
         let updated = node.folder.update(|identity| {
             identity.voters = node.voter.locator().voters();
             identity.nodes = nodes::nodes(&tree).into_iter().map(|record| record.address).collect();

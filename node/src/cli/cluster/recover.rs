@@ -10,9 +10,11 @@ use flexlog_admin::recovery::{Assessment, Plan, RecoveryOperation};
 use flexlog_admin::{Cluster, Error};
 use flexlog_client::{ClientBuilder, Failure};
 use flexlog_service::connect::CONNECT_TIMEOUT;
+use flexlog_tree_config::nodes::Node;
 use flexlog_tree_config::nodes::recover::ShardPlan;
 use futures::future::join_all;
-use serde_json::json;
+use serde::de::DeserializeOwned;
+use serde_json::{Value, json};
 use tokio::time::{sleep, timeout};
 
 use crate::cli::{Common, Stop, amount, note, removal};
@@ -82,6 +84,7 @@ async fn survey(builder: &ClientBuilder, addresses: &str) -> Result<(String, Opt
     let given = addresses.split(',').map(str::trim).filter(|address| !address.is_empty());
     let mut next: Vec<String> = given.map(str::to_owned).collect();
     let mut asked = BTreeSet::new();
+    let mut reached = BTreeSet::new();
     let mut found: Option<(String, Plan)> = None;
     let mut errors = Vec::new();
     while !next.is_empty() {
@@ -89,6 +92,9 @@ async fn survey(builder: &ClientBuilder, addresses: &str) -> Result<(String, Opt
         round.retain(|address| asked.insert(address.clone()));
         let replies = join_all(round.iter().map(|address| request(builder, address, RecoveryOperation::Assess))).await;
         for (address, reply) in round.into_iter().zip(replies) {
+            if !matches!(reply, Err(Error::Connect(_))) {
+                reached.insert(address.clone());
+            }
             match reply {
                 Ok(Assessment::Serving { recovery: 1.., has_sole_voter: true, .. }) => return Ok((address, None)),
                 Ok(Assessment::Serving { .. }) => return Err(has_majority(&format!("{address} reaches their leader"))),
@@ -113,7 +119,28 @@ async fn survey(builder: &ClientBuilder, addresses: &str) -> Result<(String, Opt
         let errors = errors.join("\n");
         Stop::Failed(format!("nothing was changed: start the surviving nodes, and name one in --cluster\n{errors}"))
     })?;
+    for lost in plan.lost.iter().filter(|lost| reached.contains(&lost.address)) {
+        let inventory = request(builder, &lost.address, RecoveryOperation::Inventory).await;
+        check_lost(lost, &plan.node, inventory).map_err(Stop::Failed)?;
+    }
     Ok((address, Some(plan)))
+}
+
+/// Fails if a node that `chosen` calls lost still runs with its folder.
+fn check_lost(lost: &Node, chosen: &str, inventory: Result<Value, Error>) -> Result<(), String> {
+    let Node { name, address, .. } = lost;
+    match inventory {
+        Ok(inventory) if inventory["name"] == name.as_str() => Err(format!(
+            "nothing was changed: node '{name}' at {address} runs with its folder, but '{chosen}' does not reach it. \
+             Repair the network or stop it, and run the command again"
+        )),
+        Ok(_) => Ok(()),
+        // An empty node cannot check an admin's token, so a refusal proves nothing.
+        Err(error) => {
+            note(&format!("{address} answers, so make sure that node '{name}' has lost its folder: {error}"));
+            Ok(())
+        }
+    }
 }
 
 fn has_majority(evidence: &str) -> Stop {
@@ -182,7 +209,11 @@ async fn wait(builder: &ClientBuilder, address: &str, plan: Option<&Plan>, limit
 }
 
 /// Sends a request over a new connection, to a node that runs or that waits for the metadata.
-async fn request(builder: &ClientBuilder, address: &str, operation: RecoveryOperation) -> Result<Assessment, Error> {
+async fn request<T: DeserializeOwned>(
+    builder: &ClientBuilder,
+    address: &str,
+    operation: RecoveryOperation,
+) -> Result<T, Error> {
     let addresses = format!("{address},{}", lobby_of(address));
     let client = builder.clone().connect(&addresses).await?;
     match Cluster::new(client, builder.clone()).operate_node(&NodeOperation::Recovery(operation)).await {
@@ -191,5 +222,18 @@ async fn request(builder: &ClientBuilder, address: &str, operation: RecoveryOper
              are lost\" in docs/operate/recovery.md"
         ))),
         reply => reply,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_node_that_answers_with_its_folder_is_not_lost() {
+        let check = |inventory| check_lost(&Node::new("n2", "n2:7480"), "n1", Ok(inventory));
+        assert!(check(json!({ "name": "n2" })).unwrap_err().contains("'n1' does not reach it"));
+        assert_eq!(check(Value::Null), Ok(()), "it is empty");
+        assert_eq!(check(json!({ "name": "n3" })), Ok(()), "another node has its address");
     }
 }

@@ -295,7 +295,7 @@ async fn a_recovery_continues_each_shard_from_its_survivors_and_reuses_no_number
         );
 
         recover::apply(&store, "b", &survivors, 0).await.unwrap();
-        assert_eq!(recover::Recovery::of(&tree(&store).await).id, 8, "the clock went back");
+        assert_eq!(recover::Recovery::of(&tree(&store).await).history(), [7, 8], "the clock went back");
 
         before.shards[1].view.members.retain(|member| *member != stores[0]);
         let plan = recover::plan(&before, &survivors);

@@ -372,6 +372,14 @@ impl Host {
         }
     }
 
+    /// The term, leader and index of its last log entry, committed or not. Raft elects the copy with the highest.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn last_entry(&self) -> Option<(u64, u64, u64)> {
+        let Copy::Member(member) = self.copy.borrow().clone() else { return None };
+        member.storage.last_log_id().map(|last| (last.leader_id.term, last.leader_id.node_id, last.index))
+    }
+
     /// Whether its copy says that rights are on; `None` without a copy.
     #[must_use]
     pub fn has_rights(&self) -> Option<bool> {

@@ -234,6 +234,18 @@ fn an_export_is_refused_beside_voters_and_founds_a_new_group_without_them() {
 }
 
 #[test]
+fn the_last_entry_ranks_a_copy_with_a_commit_above_one_without() {
+    simulated(async {
+        let world = World::start(3, 0).await;
+        let leader = world.leader().await;
+        let behind = (leader + 1) % 3;
+        world.cut(behind, true);
+        world.client_at(leader).commit(set("a", 7)).await.unwrap();
+        assert!(world.host(leader).last_entry() > world.host(behind).last_entry());
+    });
+}
+
+#[test]
 fn an_export_takes_the_copy_with_the_newest_leader_and_not_the_longest() {
     let (folder, first) =
         (tempfile::tempdir().unwrap(), Contents::founding(Voter::default(), &State::default()).unwrap());
