@@ -116,7 +116,8 @@ impl Finder {
                 Some(is_served) = self.is_served(shard, record.color) => is_served,
                 () = sleep(UNCONFIRMED_DELAY) => true,
             };
-            is_usable.then_some(record)
+            // The mirror may have learned of a deletion, a move or new labels during the wait.
+            query.look_in(&self.mirror).filter(|current| is_usable && current.color == record.color)
         };
         self.find(&query, confirmed).await
     }

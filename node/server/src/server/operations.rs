@@ -223,8 +223,10 @@ impl Operations {
     }
 
     async fn begin_move(&self, name: &str, target: &Target) -> Result<Option<Transfer>, Failure> {
-        let record = self.catalog.lookup(name).await?;
         let metadata = self.catalog.metadata();
+        // Not from the mirror, where the color may still be at a target that it has left.
+        let found = operations::find_color(metadata, &color_name(name)?).await.map_err(metadata_failure)?;
+        let record = found.ok_or_else(|| Failure::NoSuchColor(format!("named '{name}'")))?;
         let tree = operations::tree(metadata).await.map_err(failure)?;
         let placement = resolve(&tree, &record.name, target, Some(&record))?;
         if (placement.owner, &placement.shards) == (record.owner, &record.shards) {
