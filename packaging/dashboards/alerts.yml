@@ -21,7 +21,7 @@ groups:
         annotations:
           summary: "{{ $labels.process }} reports {{ $labels.reason }}. /health at {{ $labels.instance }} says what to do."
       - alert: FlexLogNeedsAttention
-        expr: flexlog_problem{reason=~"nearly_full|filling|slow_replica|peer_away|metadata_away|certificate"} == 1
+        expr: flexlog_problem{reason=~"nearly_full|filling|slow_replica|peer_away|link_down|metadata_away|certificate"} == 1
         for: 5m
         labels: {severity: warning}
         annotations:

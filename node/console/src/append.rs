@@ -112,7 +112,7 @@ pub fn run(args: AppendArgs) -> Running {
 async fn append_command(args: AppendArgs) -> Result<(), Stop> {
     let source = Source::open(args.file.as_deref())?;
     let builder = args.common.builder(CONNECT_TIMEOUT)?.append_timeout(args.timeout);
-    let client = builder.connect(&args.common.address.cluster).await?;
+    let client = args.common.connect_with(builder).await?;
     let result = append(&client, source, &args).await;
     // Also after an error: a session that is left open takes up a place at its shard.
     client.close().await;

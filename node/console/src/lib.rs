@@ -82,7 +82,11 @@ pub struct Common {
 impl Common {
     /// Connects a client.
     pub async fn connect(&self) -> Result<Client, Stop> {
-        match self.builder(CONNECT_TIMEOUT)?.connect(&self.address.cluster).await {
+        self.connect_with(self.builder(CONNECT_TIMEOUT)?).await
+    }
+
+    async fn connect_with(&self, builder: ClientBuilder) -> Result<Client, Stop> {
+        match builder.connect(&self.address.cluster).await {
             Err(error @ flexlog_client::ConnectError::Broken(_)) if error.is_retryable() => {
                 Err(Stop::Failed(format!("{error}. If the node is starting, `flexlog status` says what it waits for")))
             }

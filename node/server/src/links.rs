@@ -500,7 +500,9 @@ impl Shared {
             self.closers.borrow_mut().remove(&via);
         }
         if let Err(reason) = outcome {
-            logging::warn!(%peer, "closed a link from another node: {reason}");
+            // Without the port, the log shows one line for all links of a machine that fail together.
+            let host = flexlog_protocol::address::host(&peer);
+            logging::warn!(peer = host, "closed a link from another node: {}", reason.replace(&*peer, host));
             let goodbye = async {
                 let sent = sender.send(&mut vec![LinkFrame::Refused { reason }]).await;
                 if sent.is_ok() && sender.finish().await.is_ok() {

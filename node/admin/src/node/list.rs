@@ -175,6 +175,7 @@ impl NodeList {
                 }
             }
         }
+        missing.sort();
         let needed = voters.len() / 2 + 1;
         let present = voters.len() - missing.len();
         if voters.is_empty() || present >= needed {

@@ -23,14 +23,14 @@ const FILLING_WITHIN: Duration = Duration::from_secs(24 * 3600);
 /// The findings that no other part of the process logs or reports to `flexlog status`.
 const ADVISORIES: [&str; 2] = ["slow_replica", "filling"];
 /// The findings that fail `flexlog status --check`, although no field of the status shows them.
-const ALARMS: &[&str] = &["cut_off", "expiring", "diverged"];
+const ALARMS: &[&str] = &["cut_off", "link_down", "expiring", "diverged"];
 
 /// The findings that do not make a node unready, because their cause may be at another node or outlast a restart. If
 /// they did, one failure could stall a rolling update, or take all nodes out of a load balancer.
 const TOLERATED_BY_NODES: [&str; 4] = ["no_leader", "stalled", "peer_away", "full"];
 
 /// The reasons that a [`Finding`] may have.
-pub(super) const REASONS: [&str; 20] = [
+pub(super) const REASONS: [&str; 21] = [
     "stuck",
     "starting",
     "stopping",
@@ -50,6 +50,7 @@ pub(super) const REASONS: [&str; 20] = [
     "certificate",
     "expiring",
     "cut_off",
+    "link_down",
     "diverged",
 ];
 
@@ -84,6 +85,11 @@ impl Finding {
     /// A node keeps copies of data that its cluster has lost.
     pub(crate) fn diverged(detail: String) -> Self {
         Self { reason: "diverged", severity: Severity::Warning, detail }
+    }
+
+    pub(crate) fn link_down(node: &str) -> Self {
+        let detail = format!("it cannot connect to {node}, although other nodes can: check the network between them");
+        Self { reason: "link_down", severity: Severity::Warning, detail }
     }
 
     pub(crate) fn is_alarm(&self) -> bool {

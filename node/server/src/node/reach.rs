@@ -25,6 +25,8 @@ const ASK_EVERY: Duration = Duration::from_secs(1);
 const REDIAL_EVERY: Duration = Duration::from_secs(10);
 /// How long a suspicion must last. The answers of other nodes are up to one round old.
 const CUT_OFF_AFTER: Duration = Duration::from_secs(5);
+/// It must also last this many usual rounds: on a slow day all nodes miss answers at times, and none is cut off.
+const CUT_OFF_ROUNDS: u32 = 30;
 
 /// The way in which a node is cut off.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -53,6 +55,8 @@ pub(super) struct Reach {
     /// The state of each other node, by name; `None` if it did not answer.
     others: BTreeMap<String, Option<NodeState>>,
     pub(super) cut: Option<Cut>,
+    /// A node that has not answered this one for some time, although it answers others.
+    pub(super) broken_link: Option<String>,
 }
 
 impl Reach {
@@ -74,6 +78,11 @@ impl Reach {
     /// Whether this node and another can each connect to the other.
     pub(super) fn is_linked(&self, own: &str, other: &str) -> bool {
         self.reaches(other) && !self.is_missed_by(own, other)
+    }
+
+    fn reached_only_by_others(&self) -> Option<String> {
+        let lists = || self.others.values().flatten().filter_map(|other| other.unanswered.as_ref());
+        self.unanswered()?.into_iter().find(|name| lists().any(|silent| !silent.contains(name)))
     }
 
     /// `views` has the nodes of each shard's members. An answer of the metadata refutes [`Cut::Outbound`].
@@ -98,6 +107,8 @@ pub(super) async fn watch(node: Rc<LocalNode>) {
     let mut channels = BTreeMap::new();
     let mut dialed = Instant::now();
     let mut suspected_since = None;
+    let mut broken_since = None;
+    let mut usual_round = Duration::ZERO;
     loop {
         sleep(ASK_EVERY).await;
         let begun = Instant::now();
@@ -111,11 +122,20 @@ pub(super) async fn watch(node: Rc<LocalNode>) {
             async { is_suspected && matches!(timeout(DESCRIBE_TIMEOUT, revision(&*node.metadata)).await, Ok(Ok(_))) };
         let (others, has_metadata) = tokio::join!(ask_others(&node, &tree, &mut channels), probe);
 
-        let mut reach = Reach { others, cut: None };
+        if begun.elapsed() < DESCRIBE_TIMEOUT {
+            usual_round = (3 * usual_round + begun.elapsed()) / 4;
+        }
+        let limit = CUT_OFF_AFTER.max(CUT_OFF_ROUNDS * usual_round);
+
+        let mut reach = Reach { others, ..Reach::default() };
+        match reach.reached_only_by_others() {
+            Some(name) => reach.broken_link = (broken_since.get_or_insert(begun).elapsed() >= limit).then_some(name),
+            None => broken_since = None,
+        }
         let voters = Vec::from_iter(node.voter.locator().voters().into_iter().map(|voter| voter.name));
         match reach.suspicion(&node.name, &voters, &views(&tree)) {
             Some(cut) if cut == Cut::Inbound || !has_metadata => {
-                reach.cut = (suspected_since.get_or_insert(begun).elapsed() >= CUT_OFF_AFTER).then_some(cut);
+                reach.cut = (suspected_since.get_or_insert(begun).elapsed() >= limit).then_some(cut);
             }
             _ => suspected_since = None,
         }
@@ -176,10 +196,21 @@ mod tests {
         let three = Vec::from_iter(["0", "1", "2"].map(str::to_owned));
         let suspect = |own: usize| {
             let answer = |other: usize| (other.to_string(), (!is_silent(own, other)).then(|| state(other)));
-            let reach = Reach { others: (0..count).filter(|other| *other != own).map(answer).collect(), cut: None };
+            let reach =
+                Reach { others: (0..count).filter(|other| *other != own).map(answer).collect(), ..Reach::default() };
             Some((own, reach.suspicion(&own.to_string(), &three, std::slice::from_ref(&three))?))
         };
         (0..running).filter_map(suspect).collect()
+    }
+
+    #[test]
+    fn a_link_is_broken_only_if_another_node_reaches_its_other_end() {
+        for (unanswered, expected) in [(Some(vec![]), Some("c")), (Some(vec!["c".to_owned()]), None), (None, None)] {
+            let mut witness = NodeState::new(Node::new("b", "b:1"), Uuid::nil());
+            witness.unanswered = unanswered;
+            let others = BTreeMap::from([("b".to_owned(), Some(witness)), ("c".to_owned(), None)]);
+            assert_eq!(Reach { others, ..Reach::default() }.reached_only_by_others().as_deref(), expected);
+        }
     }
 
     #[test]

@@ -92,6 +92,7 @@ fn findings(node: &LocalNode) -> Vec<Finding> {
         return vec![Finding::unready("stopping", why)];
     }
     let mut found = Vec::from_iter(node.reach.borrow().cut.map(|cut| Finding::unready("cut_off", cut.detail())));
+    found.extend(node.reach.borrow().broken_link.as_deref().map(Finding::link_down));
     let running = node.supervisor.directory.running();
     let lost = node.supervisor.lost();
     for assignment in nodes::assignments(&tree, &node.name).iter().filter(|it| !running.contains(&it.name)) {

@@ -23,7 +23,7 @@ pub(super) fn of(report: &Report) -> Value {
         "healthy": report.is_healthy(),
         "finalized": report.is_finalized,
         "upgrade": report.upgrade_advice(),
-        "metadata_away": tree.stale,
+        "metadata_away": report.metadata_away(),
         "warnings": report.warnings(),
         "positions": tree.positions.iter().map(|info| position(report, info)).collect::<Vec<_>>(),
         "shards": tree.shards.iter().map(|place| shard(report, place)).collect::<Vec<_>>(),

@@ -118,6 +118,11 @@ impl Report {
         &self.asked.tree
     }
 
+    /// Why the metadata does not answer. It is only slow if the list of nodes, which waits longer, is current.
+    pub(super) fn metadata_away(&self) -> Option<&str> {
+        if self.nodes.as_ref().is_some_and(|list| !list.stale) { None } else { self.tree().stale.as_deref() }
+    }
+
     pub(super) fn is_one_process(&self) -> bool {
         self.tree().positions.iter().all(|position| position.address.is_empty())
     }
@@ -343,7 +348,7 @@ impl Report {
         };
         let tree = self.tree();
         let is_whole = |place: &ShardPlace| place.replicas.iter().all(|it| place.view.members.contains(&it.replica));
-        tree.stale.is_none()
+        self.metadata_away().is_none()
             && self.alarms.is_empty()
             && super::waiting(&self.asked).is_none()
             && (!has_nodes(tree) || self.nodes.is_some() && tree.shards.iter().all(is_whole))

@@ -159,8 +159,10 @@ fn head(report: &Report) -> Lines {
     for (name, words) in head {
         add(PLAIN, &format!("{name:<11}"), &words, &mut lines);
     }
-    if let Some(why) = &tree.stale {
+    if let Some(why) = report.metadata_away() {
         add(TROUBLE, "metadata   ", &format!("away: {why}. What follows is as '{process}' knew it last"), &mut lines);
+    } else if tree.stale.is_some() {
+        add(WARNING, "metadata   ", "slow: if that lasts, check the load, disks and network of the voters", &mut lines);
     }
     if let Some(outage) = report.nodes.as_ref().and_then(|list| list.outage.as_ref()) {
         add(TROUBLE, "outage     ", outage, &mut lines);

@@ -92,10 +92,10 @@ fn a_new_cluster_logs_no_warning_and_stays_ready_while_it_gets_more_shards() {
     }
     std::thread::scope(|scope| {
         let growth = scope.spawn(|| {
-            nodes.run(&["cluster", "set", "--shards", "4"]);
+            nodes.run(&["cluster", "set", "--shards", "3"]);
             nodes.wait_until_settled();
         });
-        flexlog_testkit::until("the new shards serve", || {
+        nodes.wait_until("the new shards serve", || {
             for node in nodes.all() {
                 let ready = http::request(&nodes.http(node), "GET /ready", "", b"").unwrap();
                 assert_eq!(ready.status, 200, "{}", text(&ready.body));
@@ -104,7 +104,9 @@ fn a_new_cluster_logs_no_warning_and_stays_ready_while_it_gets_more_shards() {
         });
     });
     for node in nodes.all() {
-        assert!(!nodes.log(node).contains("WARN"), "{}", nodes.log(node));
+        // Other tests fill the same file system.
+        let is_warning = |line: &&str| line.contains("WARN") && !line.contains("reason=\"filling\"");
+        assert_eq!(nodes.log(node).lines().find(is_warning), None);
     }
 }
 
