@@ -161,7 +161,8 @@ pub fn waiting(tree: &Tree, cluster: &ClusterRecord, seen: &Observations) -> Vec
             let (is_blocked, outlook) = outlook_if_absent(&survey, index);
             note(is_blocked, format!("node {name} is unavailable: {outlook}"));
         } else if !copying.is_empty() {
-            note(false, format!("node {name} is copying {}", name_shards(&copying)));
+            let activity = if node.state.is_some_and(|it| it.hindrance.is_some()) { "behind in" } else { "copying" };
+            note(false, format!("node {name} is {activity} {}", name_shards(&copying)));
         }
     }
     for shard in &survey.shards {
