@@ -117,7 +117,10 @@ async fn add_details(process: &mut Process, client: &Client) {
     if status.shards.iter().any(|shard| shard.tags > 0) {
         process.tag_limit = cluster.tag_limit().await.ok().flatten();
     }
-    process.alarms = cluster.alarms().await.unwrap_or_default();
+    process.alarms = match cluster.alarms().await {
+        Err(error) if error.is_transient() => vec![format!("its alarms are unknown ({error}): run the command again")],
+        alarms => alarms.unwrap_or_default(),
+    };
 }
 
 /// What a node without a cluster or without the metadata waits for; `None` for any other process.

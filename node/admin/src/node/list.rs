@@ -182,7 +182,7 @@ impl NodeList {
             return None;
         }
         let first_step = match present + silent >= needed {
-            true => "Start the nodes that are down, or repair the network between them",
+            true => "Start these nodes with their folders, or repair the network between them",
             false => "Unless the cluster is just being created, start these nodes with their folders",
         };
         let last_resort = match voters.len() > 1 && present + silent > 0 {

@@ -276,7 +276,8 @@ impl Report {
             by_source.entry(self.source(process)).or_default().extend(texts.map(|text| (&*process.name, &**text)));
         }
         let mut all = self.own.clone();
-        for (name, warnings) in by_source {
+        for name in self.processes.iter().map(|process| self.source(process)) {
+            let warnings = by_source.remove(name).unwrap_or_default();
             for (_, text) in once_per_node(&warnings) {
                 all.push(if self.is_one_process() { text } else { format!("{name}: {text}") });
             }
