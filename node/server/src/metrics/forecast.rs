@@ -8,34 +8,47 @@ use std::time::{Duration, Instant};
 const WINDOW: Duration = Duration::from_secs(600);
 /// How long a trend must have lasted, unless storage is nearly full.
 const SUSTAINED: Duration = Duration::from_secs(60);
+/// The same for a store that has not grown. Other programs' use of a file system comes and goes.
+const SUSTAINED_BY_OTHERS: Duration = Duration::from_secs(540);
 const SAMPLE_EVERY: Duration = Duration::from_secs(1);
 /// Free space must reach a new low in each of this many parts of the window, unless storage is nearly full. With
 /// retention it rises and falls, and a new replica takes its area in one step: neither is a trend.
 const PARTS: usize = 4;
 
-/// Samples of free bytes, oldest first.
+/// The recent use of one replica's storage.
 #[derive(Default)]
-pub(crate) struct Forecast(VecDeque<(Instant, u64)>);
+pub(crate) struct Forecast {
+    /// Free bytes, oldest first.
+    samples: VecDeque<(Instant, u64)>,
+    stored: Option<u64>,
+    has_grown: bool,
+}
 
 impl Forecast {
+    /// Notes the bytes that the store itself uses.
+    pub(crate) fn note_stored(&mut self, bytes: u64) {
+        self.has_grown |= self.stored.replace(bytes).is_some_and(|before| before < bytes);
+    }
+
     /// Adds a sample of free bytes, and returns the time until they run out; `None` unless they decline steadily.
     pub(crate) fn time_until_full(&mut self, now: Instant, free: u64, is_nearly_full: bool) -> Option<Duration> {
-        while self.0.pop_front_if(|(at, _)| now.duration_since(*at) > WINDOW).is_some() {}
-        if self.0.back().is_none_or(|(at, _)| now.duration_since(*at) >= SAMPLE_EVERY / 2) {
-            self.0.push_back((now, free));
+        while self.samples.pop_front_if(|(at, _)| now.duration_since(*at) > WINDOW).is_some() {}
+        if self.samples.back().is_none_or(|(at, _)| now.duration_since(*at) >= SAMPLE_EVERY / 2) {
+            self.samples.push_back((now, free));
         }
-        let (since, before) = *self.0.front()?;
+        let (since, before) = *self.samples.front()?;
         let span = now.duration_since(since);
-        let lowest = |count: usize| self.0.iter().take(count).map(|(_, free)| *free).fold(before, u64::min);
-        let is_lower = free < lowest(self.0.len().div_ceil(2));
-        if !is_lower || span < if is_nearly_full { SAMPLE_EVERY } else { SUSTAINED } {
+        let lowest = |count: usize| self.samples.iter().take(count).map(|(_, free)| *free).fold(before, u64::min);
+        let is_lower = free < lowest(self.samples.len().div_ceil(2));
+        let sustained = if self.has_grown { SUSTAINED } else { SUSTAINED_BY_OTHERS };
+        if !is_lower || span < if is_nearly_full { SAMPLE_EVERY } else { sustained } {
             return None;
         }
         let used = if is_nearly_full {
             before - free
         } else {
             // The slowest part gives the rate.
-            let low_after = |parts: usize| lowest(1 + parts * (self.0.len() - 1) / PARTS);
+            let low_after = |parts: usize| lowest(1 + parts * (self.samples.len() - 1) / PARTS);
             (0..PARTS).map(|part| low_after(part) - low_after(part + 1)).min()? * PARTS as u64
         };
         // Without a decline the quotient is not finite.
@@ -59,10 +72,12 @@ mod tests {
     /// The forecast after `seconds` samples, one per second.
     fn time_until_full(seconds: u64, is_nearly_full: bool, free: impl Fn(u64) -> u64) -> Option<u64> {
         let mut forecast = Forecast::default();
+        forecast.note_stored(1);
+        forecast.note_stored(2);
         let start = Instant::now();
         let at = |second| forecast.time_until_full(start + Duration::from_secs(second), free(second), is_nearly_full);
         let last = (0..=seconds).map(at).fold(None, |_, lasts| lasts);
-        assert!(forecast.0.len() <= 601);
+        assert!(forecast.samples.len() <= 601);
         last.map(|lasts| lasts.as_secs())
     }
 
@@ -73,6 +88,17 @@ mod tests {
         assert_eq!(time_until_full(60, false, free), Some(9940));
         assert_eq!(time_until_full(2, true, free), Some(9998));
         assert_eq!(time_until_full(5000, false, free), Some(5000));
+    }
+
+    #[test]
+    fn a_decline_by_other_programs_must_last_longer() {
+        let mut forecast = Forecast::default();
+        let start = Instant::now();
+        let first = (0..600).find(|second| {
+            forecast.note_stored(1);
+            forecast.time_until_full(start + Duration::from_secs(*second), 100_000 - second, false).is_some()
+        });
+        assert_eq!(first, Some(540));
     }
 
     #[test]

@@ -109,6 +109,7 @@ impl Monitor {
         let lasts = |replica: &ReplicaStatus| {
             let mut forecasts = self.forecasts.borrow_mut();
             let forecast = forecasts.entry(replica.replica).or_default();
+            forecast.note_stored(replica.used_bytes + replica.ssd_bytes);
             let lasts = forecast.time_until_full(Instant::now(), replica.left_bytes, !replica.shortage.is_empty());
             Some((replica.replica, lasts?))
         };
