@@ -32,6 +32,7 @@ pub mod embedded;
 pub mod engine;
 #[doc(hidden)]
 pub mod error;
+mod full_disk;
 #[cfg(feature = "http")]
 #[doc(hidden)]
 pub mod http;

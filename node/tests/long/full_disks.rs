@@ -141,6 +141,12 @@ fn replicas_that_share_a_full_volume_resume_after_a_trim_or_a_deletion() {
         }
         append_until_full(|words| server.command(words));
         server.kill();
+        if !is_filled_first {
+            // As an older program leaves it: without space for the metadata.
+            let journal = folder.path().join("data/metadata/journal");
+            fs::remove_file(journal.with_extension("spare")).unwrap();
+            fs::write(&journal, fs::read(&journal).unwrap()).unwrap();
+        }
         volume.fill();
 
         let server = start();

@@ -375,7 +375,7 @@ fn a_record_that_cannot_be_read_is_named_and_the_others_can() {
     assert_eq!(replica(&server)["state"], "ok");
 }
 
-/// A server that alone sees a tmpfs of 64 MiB at `folder`.
+/// A server that alone sees a tmpfs at `folder`, with space for seven segments beside the reserve.
 fn on_small_tmpfs(folder: &Path, more: &[&str]) -> Option<Server> {
     let Some(unshare) = tool("unshare") else {
         skipped("no `unshare` on this machine");
@@ -383,7 +383,7 @@ fn on_small_tmpfs(folder: &Path, more: &[&str]) -> Option<Server> {
     };
     let mut command = Command::new(unshare);
     let own_user = if rustix::process::geteuid().is_root() { "-m" } else { "-Urm" };
-    command.args([own_user, "sh", "-c", "mount -t tmpfs -o size=64m none \"$0\" && exec \"$@\""]).arg(folder);
+    command.args([own_user, "sh", "-c", "mount -t tmpfs -o size=72m none \"$0\" && exec \"$@\""]).arg(folder);
     command.args([binary(), "up", "--listen", "127.0.0.1:0", "--dir"]).arg(folder);
     command.args(["--replicas", "1", "--segment", "8388608"]).args(more);
     match Server::spawn(command) {

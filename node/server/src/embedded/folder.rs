@@ -21,6 +21,7 @@ use uuid::Uuid;
 
 use super::DEFAULT_REPLICAS;
 use crate::error::StartError;
+use crate::full_disk::free_space_for_metadata;
 use crate::logging;
 use crate::options::{FIRST_SHARD, NODE_IDENTITY_FILE, Options, SsdPlace};
 use crate::rollback::{Rollback, is_missing};
@@ -88,6 +89,7 @@ async fn open_metadata(
         refuse_records()?;
     }
     rollback.create_folder(directory)?;
+    free_space_for_metadata(directory);
     let new = [&folder, &journal].into_iter().find(|path| is_missing(path)).cloned();
     let metadata: Arc<dyn Metadata> = Arc::new(EmbeddedMetadata::open(&folder)?);
     if let Some(cluster) = operations::cluster(&*metadata).await? {

@@ -22,6 +22,7 @@ use serde::{Deserialize, Serialize};
 use super::Options;
 use crate::access::exposure::is_loopback;
 use crate::error::StartError;
+use crate::full_disk::free_space_for_metadata;
 use crate::logging;
 use crate::options::NODE_IDENTITY_FILE as IDENTITY_FILE;
 use crate::rollback::{Rollback, is_missing};
@@ -147,6 +148,7 @@ impl Folder {
             }
             _ => Identity::new(options.name.as_deref().unwrap_or(address), address),
         };
+        free_space_for_metadata(&path);
         if stored.as_ref() != Some(&identity) {
             identity.write(&path)?;
         }

@@ -63,7 +63,7 @@ impl Tier {
         if state.spare == 0 || !is_full(cause) {
             return false;
         }
-        state.spare = 0;
+        state.spare_given_up = std::mem::take(&mut state.spare);
         if let Err(error) = self.0.folder.remove(SPARE) {
             warn!(file = path(&*self.0.folder, SPARE), %error, "cannot give up the spare file");
         }
@@ -74,7 +74,9 @@ impl Tier {
     /// logged, since nothing depends on its contents.
     pub(super) fn ensure_spare(&self, state: &mut WriterState) {
         let for_manifest = SPARE_BYTES.max(2 * self.manifest(state, &[], &[]).encode().len());
-        let available = self.space().map_or(u64::MAX, |space| space.available);
+        let available = self
+            .space()
+            .map_or(u64::MAX, |space| space.for_files().max(space.available.min(state.spare_given_up as u64)));
         let wanted = available.min((for_manifest + state.spare_for_move) as u64) as usize;
         if state.spare >= wanted / 2 || wanted < SPARE_BYTES {
             return;

@@ -21,7 +21,7 @@
 
 use std::fs::File;
 use std::io::{self, Write};
-use std::os::unix::fs::FileExt;
+use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
 
 use flexlog_protocol::checksum::crc32c;
@@ -42,6 +42,8 @@ const _: () = assert!(FORMATS.oldest == FORMATS.newest, "a journal of an older f
 const CELL_BYTES: usize = 64;
 /// The space that is allocated beyond a journal's end. It is renewed when half of it is used.
 const HEADROOM_BYTES: u64 = 1 << 20;
+/// The headroom on a disk that lacks the space for more: enough for a start and a few commands.
+const MIN_HEADROOM_BYTES: u64 = 48 << 10;
 /// A journal shorter than this is not compacted.
 const MIN_COMPACTION_BYTES: u64 = 64 << 10;
 
@@ -288,19 +290,22 @@ impl Journal {
 
     /// Renews the headroom if the disk has the space. Otherwise the next append tries again.
     pub(super) fn allocate_headroom(&mut self) {
+        if !self.lacks_headroom() {
+            return;
+        }
         let wanted = self.size + HEADROOM_BYTES;
-        if self.lacks_headroom()
-            && space::allocate(&self.file, wanted).is_ok()
-            && open_or_create(&self.spare).and_then(|spare| space::allocate(&spare, wanted)).is_ok()
-        {
+        if space::allocate(&self.file, wanted).is_err() {
+            let _ = space::allocate(&self.file, self.size + MIN_HEADROOM_BYTES);
+        } else if open_or_create(&self.spare).and_then(|spare| space::allocate(&spare, wanted)).is_ok() {
             self.allocated = wanted;
         }
     }
 
     /// Whether it should be replaced by a snapshot of `live_bytes`: at twice that size, or sooner if it cannot grow.
     pub(in crate::stores) fn is_compaction_due(&self, live_bytes: u64) -> bool {
+        let fits_spare = || self.spare.metadata().is_ok_and(|spare| spare.blocks() * 512 >= self.size);
         self.size > (2 * live_bytes).max(MIN_COMPACTION_BYTES)
-            || (self.lacks_headroom() && self.size > live_bytes + MIN_COMPACTION_BYTES)
+            || (self.lacks_headroom() && self.size > live_bytes + MIN_COMPACTION_BYTES && fits_spare())
     }
 
     /// Appends whole lines and makes them durable.
