@@ -112,6 +112,9 @@ fields! {
         stage, with_stage: Stage;
         /// Its standbys' addresses, once a change of shape has set them.
         standbys, with_standbys: Option<Vec<String>>;
+        /// The addresses of the standbys that changes of shape have removed, oldest first.
+        #[doc(hidden)]
+        removed_standbys, with_removed_standbys: Vec<String>;
         /// Its holder must serve in this epoch or a later one, and record that.
         wanted_epoch, with_wanted_epoch: Epoch;
         /// It has served in this epoch, so it no longer assigns numbers of an earlier one.

@@ -47,6 +47,8 @@ const BEATS: u64 = 6;
 const CALM_INTERVALS: u64 = 2;
 /// How long a witness's word for the holder counts, in detection times.
 const VOUCHED_FOR: u64 = 3;
+/// The rounds in a row in which no witness needs to repeat its word. The only witness may be slow, or restarting.
+const SPARE_ROUNDS: u8 = 2;
 /// Delay before a holder retries a claim that the metadata did not answer, in microseconds.
 const CLAIM_RETRY_MICROS: u64 = 500_000;
 
@@ -145,6 +147,7 @@ struct Waiting {
     heard: Option<Time>,
     /// Until when a witness's word counts.
     vouched_until: Time,
+    spare_rounds: u8,
     /// The holder has answered since the last heartbeat.
     has_answered: bool,
     /// The heartbeat intervals that count as silence.
@@ -185,7 +188,7 @@ impl Standby {
         Self { patience: Patience::new(config.detect_micros), config, seed, phase: Phase::Starting, is_eligible: true }
     }
 
-    /// Sets whether the metadata lists this process as a candidate. One that is not listed claims only on
+    /// Sets whether this process is still a candidate. One that was removed claims only on
     /// [`Input::TakeOver`]. Returns whether that has changed.
     #[doc(hidden)]
     pub fn set_eligible(&mut self, is_eligible: bool) -> bool {
@@ -209,6 +212,7 @@ impl Standby {
             && waiting.holder.as_ref().is_some_and(|holder| holder.epoch == epoch)
         {
             waiting.vouched_until = now.after(VOUCHED_FOR * self.config.detect_micros);
+            waiting.spare_rounds = SPARE_ROUNDS;
             waiting.stand_by(&mut out);
         }
         out
@@ -356,6 +360,7 @@ impl Standby {
             stands_by: false,
             heard: None,
             vouched_until: now,
+            spare_rounds: 0,
             intervals: 1,
             // The first heartbeat is only sent now, so it cannot count as missed until the second is due.
             has_answered: true,
@@ -373,10 +378,14 @@ impl Standby {
             && self.is_eligible
             && waiting.holder.as_ref().map(|holder| holder.epoch) == holder.as_ref().map(|holder| holder.epoch)
         {
-            return waiting.claim(out);
+            if waiting.heard.is_some() || waiting.spare_rounds == 0 {
+                return waiting.claim(out);
+            }
+            waiting.spare_rounds -= 1;
+            waiting.vouched_until = now.after(VOUCHED_FOR * self.config.detect_micros);
         }
         self.on_holder(now, holder, out);
-        // The read returned an older holder than the known one, so a claim must not be based on it.
+        // No claim is based on this read, which may have returned an older holder than the known one.
         if let Phase::Waiting(waiting) = &mut self.phase
             && waiting.step == Step::Reading
         {

@@ -122,12 +122,21 @@ pub async fn set_position_stage(store: &dyn Metadata, position: Position, stage:
     update(store, Key::Position(position), staged).await.map(drop)
 }
 
-/// Sets the addresses of a position's standbys.
+/// The most removed standbys that a position's record remembers.
+const MAX_REMOVED_STANDBYS: usize = 32;
+
+/// Sets the addresses of a position's standbys. Those that it no longer has do not take over.
 ///
 /// # Errors
 /// Read and commit errors.
 pub async fn set_standbys(store: &dyn Metadata, position: Position, all: &[String]) -> Result<(), OperationError> {
-    let changed = |record: PositionRecord| Ok(record.with_standbys(Some(all.to_vec())));
+    let changed = |record: PositionRecord| {
+        let mut removed = record.removed_standbys();
+        removed.extend(record.standbys().unwrap_or_default());
+        removed.retain(|address| !all.contains(address));
+        removed.drain(..removed.len().saturating_sub(MAX_REMOVED_STANDBYS));
+        Ok(record.with_standbys(Some(all.to_vec())).with_removed_standbys(removed))
+    };
     update(store, Key::Position(position), changed).await.map(drop)
 }
 

@@ -44,6 +44,11 @@ impl Disturbances {
         }
     }
 
+    /// The address of the server that was asked to take a position over, and has not yet.
+    pub(super) fn successor(&self, position: Position) -> Option<&String> {
+        self.requested.get(&position)
+    }
+
     /// Whether a handover for the sake of balance might be undone by the fault that caused the imbalance.
     pub(super) fn are_recent(&self) -> bool {
         self.now < self.calm_from

@@ -36,7 +36,8 @@ pub(super) fn plan(
 
     let shards: Vec<(&ShardInfo, &ReplicaInfo)> =
         survey.shards.iter().filter_map(|it| Some((it, it.leader()?))).collect();
-    let choices: Vec<Vec<Choice>> = shards.iter().map(|(shard, leader)| choices(survey, shard, leader)).collect();
+    let choices: Vec<Vec<Choice>> =
+        shards.iter().map(|(shard, leader)| choices(survey, disturbances, shard, leader)).collect();
     let mut handovers = 0;
     for ((shard, leader), node) in shards.iter().zip(assign(survey, &choices)) {
         let position = shard.record.leaf;
@@ -122,10 +123,13 @@ struct Choice {
     cost: i64,
 }
 
-fn choices(survey: &Survey, shard: &ShardInfo, leader: &ReplicaInfo) -> Vec<Choice> {
+fn choices(survey: &Survey, disturbances: &Disturbances, shard: &ShardInfo, leader: &ReplicaInfo) -> Vec<Choice> {
+    // A slow handover counts as done, or another shard could be sent to fill the same gap.
+    let successor = disturbances.successor(shard.record.leaf);
+    let next = shard.kept().find(|replica| replica.is_good() && Some(&replica.address) == successor).unwrap_or(leader);
     let choice = |replica: &ReplicaInfo| {
         let is_home = survey.nodes[replica.node].is_in(shard.home.as_ref());
-        let cost = i64::from(replica.node != leader.node) * HANDOVER_COST + i64::from(!is_home) * OUTSIDE_HOME_COST;
+        let cost = i64::from(replica.node != next.node) * HANDOVER_COST + i64::from(!is_home) * OUTSIDE_HOME_COST;
         Choice { node: replica.node, cost }
     };
     let members: Vec<Choice> = shard.kept().filter(|replica| replica.is_good()).map(choice).collect();

@@ -7,9 +7,11 @@ use flexlog_protocol::Time;
 
 /// A holder may be silent for this many times a repeated delay.
 const DELAYS: u64 = 3;
-/// The longest patience, and how long a delay is remembered, in detection times.
+/// The longest patience, and how long it lasts, in detection times.
 const MAX_PATIENCE: u64 = 10;
 const MEMORY: u64 = 30;
+/// A delay repeats the last one if it begins within this many detection times.
+const MAX_GAP: u64 = 5;
 
 /// The silence that a delay would excuse, in microseconds, and until when.
 #[derive(Clone, Copy, Debug, Default)]
@@ -42,11 +44,11 @@ impl Patience {
             return;
         }
         let until = now.after(self.detect.saturating_mul(MEMORY));
-        let repeated = micros.min(self.latest.at(now));
+        let repeated = micros.min(self.latest.at(Time(now.0.saturating_sub(delay_micros))));
         if repeated >= self.repeated.at(now) {
             self.repeated = Allowance { micros: repeated, until };
         }
-        self.latest = Allowance { micros, until };
+        self.latest = Allowance { micros, until: now.after(self.detect.saturating_mul(MAX_GAP)) };
     }
 
     /// The silence that recent delays excuse, in microseconds; 0 if there were none.

@@ -409,6 +409,10 @@ fn a_holder_that_only_witnesses_heard_is_replaced_once_they_do_not() {
     assert_eq!(standby.vouch(at, Epoch(0)), [], "an earlier holder");
     assert_eq!(standby.vouch(at, Epoch(1)), [Output::StandBy]);
     assert_eq!(standby.holder_is_down(Epoch(1)), [], "a firewall may refuse only this process");
+    for _ in 0..SPARE_ROUNDS {
+        let (now, _) = silence(&mut standby);
+        assert_eq!(standby.handle(now, Input::Read(Some(holder(1)))), []);
+    }
     let (later, _) = silence(&mut standby);
     assert!(later >= at.after(VOUCHED_FOR * DETECT));
     assert_eq!(standby.unheard_holder(), Some(&holder(1)));
@@ -448,6 +452,7 @@ fn only_repeated_and_recent_delays_lengthen_the_detection() {
     let usual = detection_after(&[0]);
     assert!((DETECT..=DETECT + 2 * BEAT).contains(&usual), "{usual}");
     assert_eq!(detection_after(&[20 * DETECT]), usual);
+    assert_eq!(detection_after(&[vec![DETECT], vec![0; 15], vec![DETECT]].concat()), usual);
     assert_eq!(detection_after(&[DETECT; 2]) / DETECT, 3);
     assert_eq!(detection_after(&[20 * DETECT; 2]) / DETECT, 10);
     assert_eq!(detection_after(&[vec![DETECT; 2], vec![0; 100]].concat()), usual);

@@ -265,20 +265,21 @@ impl PositionHolder {
 
     /// Takes the position's record from the metadata.
     pub(super) fn on_record(self: &Rc<Self>, record: PositionRecord) {
-        self.check_listed(&record);
+        self.check_removed(&record);
         self.drive_standby(Input::Told(record.holder));
     }
 
-    /// Keeps a standby of a topology file from taking over unless the metadata lists it. It may run, because a new
-    /// standby is started before it is listed. Nodes stop their removed servers themselves.
-    fn check_listed(&self, record: &PositionRecord) {
+    /// Keeps a standby that `cluster apply` has removed from taking over. It may run, because a standby must be started
+    /// before it is added again.
+    fn check_removed(&self, record: &PositionRecord) {
         let CandidateConfig { address, is_first, .. } = &self.candidacy.candidate;
-        let is_listed = *is_first || self.mode.is_node() || record.standbys().is_none_or(|all| all.contains(address));
-        if self.claim.standby.borrow_mut().set_eligible(is_listed) && !is_listed {
+        // An earlier release adds a standby without taking it off the removed ones.
+        let is_listed = *is_first || record.standbys().is_some_and(|all| all.contains(address));
+        let is_removed = !is_listed && record.removed_standbys().contains(address);
+        if self.claim.standby.borrow_mut().set_eligible(!is_removed) && is_removed {
             logging::warn!(
                 sequencer = record.name,
-                "the cluster does not list this standby, so it will not take over: stop it, or add it with `flexlog \
-                 cluster apply`"
+                "this standby was removed, and will not take over: stop it, or add it with `flexlog cluster apply`"
             );
         }
     }
@@ -348,7 +349,7 @@ impl PositionHolder {
         } else {
             let record = operations::position(self.catalog.metadata(), *position).await;
             if let Ok(record) = &record {
-                self.check_listed(record);
+                self.check_removed(record);
                 self.ask_witnesses(record).await;
             }
             record.map(|record| Input::Read(record.holder))

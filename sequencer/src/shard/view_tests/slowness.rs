@@ -83,7 +83,8 @@ fn members_that_are_slow_together_keep_their_view() {
 
 #[test]
 fn a_member_that_keeps_stalling_is_tried_twice_a_minute() {
-    let run = Run::busy([0, 0, 1500]);
+    // The entry that announces its return is enough to stall it again.
+    let run = Run { has_writes: false, ..Run::busy([0, 0, 1500]) };
     for seconds in [30, 300] {
         assert!((1..=5 + 2 * seconds / 30).contains(&(run.changes(seconds) as u64)));
     }

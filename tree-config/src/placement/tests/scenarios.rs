@@ -2,7 +2,7 @@
 
 use flexlog_protocol::{ClusterId, ReplicaId, ShardId, Time};
 
-use super::model::{REPLACE_STEPS, World, node, settings};
+use super::model::{Bug, REPLACE_STEPS, World, node, settings};
 use crate::fields::{Balance, Stage};
 use crate::nodes::{self, Node};
 use crate::placement::{Action, Planner, SECOND, waiting};
@@ -382,4 +382,25 @@ fn balancing_waits_after_a_failover_between_running_nodes() {
     world.execute(&Action::MoveLeader { position, to });
     assert_eq!(world.run(3), []);
     assert_eq!(world.settle().len(), 1);
+}
+
+#[test]
+fn no_second_leader_is_sent_to_a_node_while_a_slow_handover_is_in_flight() {
+    for late in 0..3 {
+        let mut world = stable("---", None);
+        world.stop(1);
+        world.run(3);
+        world.start(1);
+        world.bug = Some(Bug::SkipsHandovers);
+        // One shard takes its replica back later than the others.
+        let shard = world.tree().shards[late].shard;
+        let replica = world.tree().replicas_of(shard).find(|it| world.host(it.replica) == Some(1)).unwrap().replica;
+        let mut requests = Vec::new();
+        for is_drained in [true, false] {
+            world.execute(&Action::Drain { replica, leader: String::new(), is_drained });
+            requests.extend(world.run(8));
+        }
+        requests.dedup();
+        assert_eq!(requests.len(), 1, "{requests:?}");
+    }
 }
