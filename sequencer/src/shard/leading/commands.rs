@@ -192,6 +192,8 @@ impl Leading {
             known.map_or((Open, None), |(last, _)| (last.phase, Some(wanted.attempt.cmp(&last.attempt))));
         let is_allowed = match (phase, wanted.phase) {
             _ if wanted.is_forget() => phase == Dropped,
+            // A delayed command would bring the color's state back at the members.
+            _ if self.commands.is_forgotten(color) => false,
             (Importing | Closed | Dropped, Dropped) => true,
             _ if wanted.phase != Dropped && order.is_some_and(|order| order.is_lt()) => false,
             (Open, Importing) => known.is_none() && self.numbering.is_untouched(color) && !self.tokens.has(color),
