@@ -21,6 +21,8 @@ const RETRY_AFTER: Duration = Duration::from_millis(250);
 const NOTE_AFTER: Duration = Duration::from_secs(5);
 /// Timeout of one request. A node needs up to 4 s to find that a peer is silent, if it forwards the request.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(6);
+/// A request that takes longer has probably lost its reply, while the founder waited for a slow disk.
+const IN_DOUBT_AFTER: Duration = Duration::from_millis(4900);
 /// The longest time that an option takes, in seconds.
 const MAX_SECONDS: u64 = 365 * 86_400;
 
@@ -69,10 +71,11 @@ pub(super) async fn run(args: InitArgs) -> Result<(), Stop> {
     let started = Instant::now();
     let mut created: Option<ClusterId> = None;
     let mut has_noted = false;
+    let mut is_in_doubt = false;
     let cluster = loop {
-        let awaited = match request(&args, &builder).await {
+        let awaited = match request(&args, &builder, &mut is_in_doubt).await {
             Ok(Founded { cluster, is_new, awaited, .. }) => {
-                created = created.or(is_new.then_some(cluster));
+                created = created.or((is_new || is_in_doubt).then_some(cluster));
                 // A repetition must succeed even while some nodes are down.
                 match awaited.filter(|_| created.is_some()) {
                     Some(awaited) => awaited,
@@ -110,11 +113,15 @@ pub(super) async fn run(args: InitArgs) -> Result<(), Stop> {
 }
 
 /// Sends the request over a new connection, because a node closes those that it accepted while it had no cluster.
-async fn request(args: &InitArgs, builder: &ClientBuilder) -> Result<Founded, Error> {
+/// Sets `is_in_doubt` if the request may have created a cluster without saying so.
+async fn request(args: &InitArgs, builder: &ClientBuilder, is_in_doubt: &mut bool) -> Result<Founded, Error> {
     let client = builder.clone().connect(&args.common.address.cluster).await?;
     let cluster = client.cluster();
     let address = client.address();
-    match Cluster::new(client, builder.clone()).operate_node(&NodeOperation::Init(args.settings())).await {
+    let sent = Instant::now();
+    let reply = Cluster::new(client, builder.clone()).operate_node(&NodeOperation::Init(args.settings())).await;
+    *is_in_doubt |= cluster == ClusterId::default() && sent.elapsed() >= IN_DOUBT_AFTER;
+    match reply {
         // The handshake shows that there is a cluster, even to a caller who has no role in it.
         Err(Error::Failed(why)) if why.access_refusal().is_some() && cluster != ClusterId::default() => {
             Ok(Founded::existing(cluster, None))
