@@ -77,10 +77,9 @@ impl Member {
         let mut ping = std::pin::pin!(ping);
         let sent = Instant::now();
         let max_silence = self.locator.detect() + self.locator.delay();
-        let limit = max_silence - self.locator.detect() / PINGS;
-        let answered = timeout(limit, &mut ping).await;
+        let answered = timeout(self.locator.ping_timeout(), &mut ping).await;
         if self.lost_leader.borrow().is_none() {
-            self.locator.record_ping(sent.elapsed().min(limit));
+            self.locator.record_ping(sent.elapsed());
         }
         if let Ok(answers) = answered {
             return answers;

@@ -80,6 +80,8 @@ impl Leader {
     async fn propose(&self, transaction: Transaction) -> Option<Outcome> {
         let proposal = Proposal { leader: self.vote.leader_id, transaction };
         let _proposing = self.proposals.read().await;
+        // openraft batches only adjacent proposals. Those that wait here for a sync in progress share the next one.
+        let _ = self.raft.with_raft_state(|_| ()).await;
         loop {
             match self.raft.client_write(proposal.clone()).await {
                 Ok(response) => return Some(response.data),

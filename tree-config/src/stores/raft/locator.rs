@@ -172,7 +172,13 @@ impl Locator {
         self.detect
     }
 
+    /// When a ping is late.
+    pub(super) fn ping_timeout(&self) -> Duration {
+        self.detect * 2 / 3 + self.delay()
+    }
+
     pub(super) fn record_ping(&self, time: Duration) {
+        let time = time.min(self.ping_timeout());
         self.pace.lock().record_ping(time);
     }
 
@@ -221,7 +227,8 @@ impl Locator {
     /// Opens a link to a voter. It closes if another process has answered, so that its user dials again. Calls need not
     /// wait for that check, since they name the member that they are for.
     pub(super) async fn link(&self, voter: &Voter) -> Result<Arc<Link>, String> {
-        let link = Arc::new(Link::open(self.connect(voter).await.map_err(reason)?, self.silence()));
+        // No failover waits for this link to close, and new dials only add to the load of a starved voter.
+        let link = Arc::new(Link::open(self.connect(voter).await.map_err(reason)?, self.patience()));
         let reply = link.ask(link.fresh_id(), question(&Call::Name)?).await;
         let reply = reply.map_err(|(Lost::NotSent(why) | Lost::InDoubt(why))| why)?;
         let (checked, expected) = (Arc::downgrade(&link), voter.name.clone());

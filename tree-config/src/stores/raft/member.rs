@@ -70,6 +70,8 @@ impl Member {
             enable_leader_restore: Some(false),
             // Marks stop a member with an earlier copy. One of release `776c075` ignores them, and must catch up.
             allow_log_reversion: Some(true),
+            // Otherwise followers hear nothing for as long as each sync is followed by another proposal.
+            broadcast_submitted_on_append: Some(true),
             snapshot_policy: SnapshotPolicy::Never,
             max_in_snapshot_log_to_keep: 100,
             ..Config::default()

@@ -227,8 +227,12 @@ impl RaftNetworkV2<Types> for Client {
     async fn append_entries(&mut self, request: AppendEntriesRequest<Types>, _: RPCOption) -> Answered<AppendResponse> {
         let AppendEntriesRequest { vote, prev_log_id, entries, leader_commit } = request;
         let last = entries.last().map(|entry| entry.log_id).or(prev_log_id);
+        let (is_heartbeat, sent) = (entries.is_empty(), Instant::now());
         let rpc = Rpc::Append { vote, prev_log_id, entries, leader_commit, marks: self.peers.storage.marks() };
         let reply: AppendReply = self.call(rpc, PATIENCE).await?;
+        if is_heartbeat {
+            self.peers.locator.record_ping(sent.elapsed());
+        }
         if matches!(reply, AppendReply::Success) {
             self.peers.storage.raise_mark(self.id, Mark::new(vote, last));
         }

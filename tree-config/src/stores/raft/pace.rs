@@ -12,7 +12,7 @@ const DIAL_MEMORY: Duration = Duration::from_secs(10);
 /// One process's recent measurements.
 #[derive(Default)]
 pub(super) struct Pace {
-    /// The moving average of the pings to leaders.
+    /// The moving average of its pings and heartbeats.
     round_trip: Duration,
     /// The end and the duration of the slowest recent dial that succeeded.
     dial: Option<(Instant, Duration)>,

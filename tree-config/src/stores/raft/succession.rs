@@ -118,6 +118,10 @@ impl Member {
                 }
             };
             let campaign = async {
+                // Voters start at about the same time, and a later one may know that this journal is an earlier copy.
+                if self.since_heartbeat().is_none() {
+                    sleep(detect).await;
+                }
                 tokio::join!(at_once, self.campaign_after_timeouts(vote, 0));
                 pending::<()>().await;
             };
@@ -146,6 +150,10 @@ impl Member {
 
     /// Stands for election if a majority has lost the leader, and none of them is a better successor.
     async fn campaign_if_agreed(&self, vote: Vote) -> bool {
+        // After a restart its journal may be an earlier copy. Only a pre-vote also asks the former leader for marks.
+        if self.since_heartbeat().is_none() {
+            return false;
+        }
         let others = self.other_voters();
         let voters = others.len() + 1;
         let mut queries = Vec::new();

@@ -6,6 +6,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use flexlog_protocol::net::ConnectError;
 use tokio::sync::{Mutex, Semaphore, SemaphorePermit, oneshot};
+use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 use uuid::Uuid;
 
@@ -53,7 +54,7 @@ pub struct Remote {
 }
 
 struct Shared {
-    dial: Box<dyn Dial>,
+    dial: Arc<dyn Dial>,
     /// Identifies this `Remote` to the server.
     client: Uuid,
     patience: Duration,
@@ -67,6 +68,8 @@ struct Shared {
 struct Dialed {
     dials: u64,
     link: Option<Arc<Link>>,
+    /// A task of its own, or callers with short timeouts would restart a slow attempt forever.
+    attempt: JoinSet<Result<Link, NoLink>>,
 }
 
 /// Why there is no connection.
@@ -76,13 +79,32 @@ enum NoLink {
     Failed(String),
 }
 
+impl NoLink {
+    fn late() -> Self {
+        Self::Failed("it did not answer in time".to_owned())
+    }
+}
+
+/// Opens the connection of `client` with this dial number.
+async fn connect(dial: Arc<dyn Dial>, client: Uuid, number: u64, patience: Duration) -> Result<Link, NoLink> {
+    let connection = dial.dial().await.map_err(|error| match error {
+        // The address and the advice are added later.
+        ConnectError::Unreachable { source, .. } => NoLink::Failed(source.to_string()),
+        ConnectError::Refused { .. } => NoLink::Refused(error.to_string()),
+        _ => NoLink::Failed(error.to_string()),
+    })?;
+    let silence = dial.silence().unwrap_or(patience);
+    let link = timeout(2 * silence, Link::begin(connection, client, number, silence)).await;
+    link.map_err(|_| NoLink::late())?.map_err(NoLink::Failed)
+}
+
 impl Remote {
     /// Creates a client of the server that `dial` connects to. It connects on first use. `patience` is the timeout of
     /// each call, including the time to connect. With [`Dial::silence`], a server that answers pings gets
     /// four times that.
     #[must_use]
     pub fn new(dial: impl Dial, patience: Duration) -> Self {
-        let (dial, permits) = (Box::new(dial), Semaphore::new(MAX_IN_FLIGHT));
+        let (dial, permits) = (Arc::new(dial), Semaphore::new(MAX_IN_FLIGHT));
         Self { shared: Arc::new(Shared { dial, client: Uuid::new_v4(), patience, dialed: Mutex::default(), permits }) }
     }
 }
@@ -140,17 +162,18 @@ impl Shared {
             return Ok(Arc::clone(link));
         }
         dialed.link = None;
-        dialed.dials += 1;
-        let connection = self.dial.dial().await.map_err(|error| match error {
-            // The address and the advice are added later.
-            ConnectError::Unreachable { source, .. } => NoLink::Failed(source.to_string()),
-            ConnectError::Refused { .. } => NoLink::Refused(error.to_string()),
-            _ => NoLink::Failed(error.to_string()),
-        })?;
-        let silence = self.dial.silence().unwrap_or(self.patience);
-        let link = timeout(2 * silence, Link::begin(connection, self.client, dialed.dials, silence)).await;
-        let link = link.map_err(|_| NoLink::Failed("it did not answer in time".to_owned()))?;
-        let link = Arc::new(link.map_err(NoLink::Failed)?);
+        // An attempt may have ended since its caller gave up. Its failure is outdated then.
+        if let Some(Ok(Ok(link))) = dialed.attempt.try_join_next() {
+            return Ok(Arc::clone(dialed.link.insert(Arc::new(link))));
+        }
+        if dialed.attempt.is_empty() {
+            dialed.dials += 1;
+            let attempt = connect(Arc::clone(&self.dial), self.client, dialed.dials, self.patience);
+            let deadline = self.response_deadline(self.deadline());
+            dialed.attempt.spawn(async move { timeout_at(deadline, attempt).await.map_err(|_| NoLink::late())? });
+        }
+        let ended = dialed.attempt.join_next().await.and_then(Result::ok);
+        let link = Arc::new(ended.ok_or_else(|| NoLink::Failed("the attempt to connect was stopped".to_owned()))??);
         dialed.link = Some(Arc::clone(&link));
         Ok(link)
     }

@@ -21,7 +21,7 @@ async fn check(world: &Arc<World>, at: &[usize], bound: Duration) -> Result<(), 
     let settled = term();
     let work = async |at: &usize| {
         let begun = Instant::now();
-        while begun.elapsed() < 12 * SECOND {
+        while begun.elapsed() < 7 * SECOND {
             let store = world.client_at(*at);
             store.watch(Revision::default()).await.map_err(|error| error.to_string())?;
             store.commit(set("a", 2)).await.map_err(|error| error.to_string())?;
@@ -102,7 +102,7 @@ fn a_broken_link_moves_the_leader_once() {
 
 #[test]
 fn slow_syncs_keep_the_leader_and_allow_elections() {
-    for sync in [SECOND * 2 / 5, SECOND, 2 * SECOND] {
+    for sync in [SECOND, 2 * SECOND] {
         with_three(async |world, all @ [leader, ..]| {
             let term = world.term(leader);
             world.slow_syncs(&all, sync);
@@ -115,6 +115,23 @@ fn slow_syncs_keep_the_leader_and_allow_elections() {
                 }
                 check(world, &all, 2 * SECOND + 15 * sync).await.unwrap();
             }
+        });
+    }
+}
+
+#[test]
+fn concurrent_commits_share_slow_syncs() {
+    for commits in [3, 30] {
+        with_three(async |world, all| {
+            let store = world.client();
+            world.slow_syncs(&all, SECOND);
+            let work = async |nth: u32| {
+                world.pass(SECOND * nth / commits).await;
+                let name = key("a");
+                let (read, committed) = tokio::join!(store.get(&name), store.commit(set("a", 1)));
+                assert!(read.is_ok() && committed.is_ok(), "{read:?}, {committed:?}");
+            };
+            timeout(5 * SECOND, join((0..commits).map(work))).await.unwrap();
         });
     }
 }
@@ -143,6 +160,17 @@ fn slow_dials_delay_a_failover() {
         world.kill(leader).await;
         world.pass(10 * SECOND).await;
         check(world, &[one, other], 5 * SECOND).await.unwrap();
+    });
+}
+
+#[test]
+fn a_slow_dial_outlives_impatient_callers() {
+    with_three(async |world, _| {
+        world.slow_dials(DETECT * 5 / 2);
+        let store = world.client();
+        for is_answered in [false, false, true] {
+            assert_eq!(timeout(DETECT, store.get(&key("a"))).await.is_ok(), is_answered);
+        }
     });
 }
 

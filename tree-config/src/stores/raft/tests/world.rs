@@ -260,7 +260,7 @@ impl World {
                 }
                 let delay = if world.below(500) == 0 { world.below(400) } else { world.below(3) };
                 let fixed = world.slow.lock().map(|(at, delay)| if at == from { delay } else { Duration::ZERO });
-                sleep(fixed.unwrap_or(Duration::from_millis(delay))).await;
+                sleep_until(fixed.map_or(Instant::now() + Duration::from_millis(delay), |it| sent_at + it)).await;
                 drop(world.cuts.subscribe().wait_for(|cuts| !cuts.contains(&(from, to))).await);
                 drop(world.firewall.subscribe().wait_for(|rules| rules.get(&dial) != Some(&false)).await);
                 if deliver.send(message).is_err() {
