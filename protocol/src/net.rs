@@ -40,6 +40,8 @@ use crate::wire::{Capabilities, WireError};
 pub use crate::{address, link};
 pub use accepted::Accepted;
 pub use frame::{FrameReader, FrameWriter};
+#[doc(hidden)]
+pub use resolver::enable_address_cache;
 
 /// How long [`close`] waits for the peer to read the reason and disconnect.
 pub const CLOSING_TIME: Duration = Duration::from_secs(1);

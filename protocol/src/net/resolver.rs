@@ -1,41 +1,53 @@
-//! Resolves the host names of all dials, and remembers the results, so that slow DNS delays no dial to a known host.
+//! Resolves the host names of all dials. A server caches the results, so that it reaches known hosts without DNS.
 //!
 //! A dial starts a lookup, but waits only briefly if the host has had addresses before. A failed lookup keeps those.
 //! A host has at most one lookup in flight. That runs to its end on a thread of its own, since tokio's blocking pool
 //! also serves the disk, and a runtime cannot shut down before that pool.
+//!
+//! Clients use that pool and no cache: the C library can delay a fork only for lookups on its runtime's threads.
 
 use std::collections::BTreeMap;
 use std::io;
 use std::net::{SocketAddr, ToSocketAddrs};
-use std::sync::{Arc, LazyLock, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::{Duration, Instant};
 
-use tokio::net::TcpStream;
+use tokio::net::{TcpStream, lookup_host};
 use tokio::sync::watch;
 use tokio::time::timeout;
 
 /// How long after the start of a lookup dials prefer its result to the known addresses.
 const GRACE: Duration = Duration::from_millis(5);
+/// Replaces [`GRACE`] if the known addresses are stale, since another server may have them by now.
+const STALE_GRACE: Duration = Duration::from_secs(1);
+/// Addresses are stale this long after a lookup has ended. A failed one counts, or silent DNS would delay every dial.
+const STALE_AFTER: Duration = Duration::from_secs(10);
 /// The minimum interval between two lookups of a host.
 const REFRESH_AFTER: Duration = Duration::from_millis(100);
 /// The maximum number of remembered hosts. The least recently looked up is forgotten first.
 const MAX_HOSTS: usize = 1024;
 
-static SYSTEM: LazyLock<Resolver> =
-    LazyLock::new(|| Resolver::new(REFRESH_AFTER, |host| Ok((host, 0).to_socket_addrs()?.collect())));
+static CACHE: OnceLock<Resolver> = OnceLock::new();
+
+/// Makes this process cache the addresses of the hosts that it dials. A forked child must not dial afterwards.
+pub fn enable_address_cache() {
+    CACHE.get_or_init(|| Resolver::new(REFRESH_AFTER, |host| Ok((host, 0).to_socket_addrs()?.collect())));
+}
 
 /// The socket addresses of `HOST:PORT`.
 pub(super) async fn resolve(address: &str) -> io::Result<Vec<SocketAddr>> {
-    Ok(SYSTEM.resolve(address).await?.0)
+    let Some(cache) = CACHE.get() else { return Ok(lookup_host(address).await?.collect()) };
+    Ok(cache.resolve(address).await?.0)
 }
 
 /// Connects to `HOST:PORT` by TCP.
 pub(super) async fn connect(address: &str) -> io::Result<TcpStream> {
-    let (known, lookup) = SYSTEM.resolve(address).await?;
+    let Some(cache) = CACHE.get() else { return TcpStream::connect(address).await };
+    let (known, lookup) = cache.resolve(address).await?;
     // A host's former address may be silent, so that attempt ends when the lookup finds that it has moved.
     let moved = async {
         let port = known.first()?.port();
-        let found = lookup?.wait_for(|it| it.is_done).await.ok()?.with_port(port).ok()?;
+        let found = lookup?.wait_for(Lookup::is_done).await.ok()?.with_port(port).ok()?;
         known.iter().any(|old| !found.contains(old)).then_some(found)
     };
     tokio::select! {
@@ -55,21 +67,24 @@ struct Resolver {
 /// The latest lookup of a host.
 struct Lookup {
     started: Instant,
-    /// The process that runs it. A forked child does not have its thread.
-    process: u32,
-    is_done: bool,
+    grace: Duration,
+    ended: Option<Instant>,
     /// The result of the last lookup that succeeded.
     addresses: Vec<SocketAddr>,
     error: Option<io::Error>,
 }
 
 impl Lookup {
-    fn is_in_flight(&self) -> bool {
-        !self.is_done && self.process == std::process::id()
+    fn is_done(&self) -> bool {
+        self.ended.is_some()
+    }
+
+    fn remaining_grace(&self) -> Duration {
+        self.grace.saturating_sub(self.started.elapsed())
     }
 
     fn finish(&mut self, found: io::Result<Vec<SocketAddr>>) {
-        self.is_done = true;
+        self.ended = Some(Instant::now());
         match found {
             Ok(addresses) => self.addresses = addresses,
             Err(error) => self.error = Some(error),
@@ -108,11 +123,11 @@ impl Resolver {
         let port: u16 = port.parse().map_err(|_| invalid("invalid port value"))?;
         let mut lookup = self.refresh(host)?;
         let is_known = !lookup.borrow().addresses.is_empty();
-        let grace = GRACE.saturating_sub(lookup.borrow().started.elapsed());
+        let grace = lookup.borrow().remaining_grace();
         if !is_known {
-            drop(lookup.wait_for(|it| it.is_done).await);
+            drop(lookup.wait_for(Lookup::is_done).await);
         } else if !grace.is_zero() {
-            drop(timeout(grace, lookup.wait_for(|it| it.is_done)).await);
+            drop(timeout(grace, lookup.wait_for(Lookup::is_done)).await);
         }
         let addresses = lookup.borrow().with_port(port)?;
         Ok((addresses, Some(lookup)))
@@ -121,22 +136,24 @@ impl Resolver {
     /// Starts a lookup, unless the last one is recent or in flight.
     fn refresh(&self, host: &str) -> io::Result<watch::Receiver<Lookup>> {
         let mut hosts = self.hosts.lock().unwrap_or_else(PoisonError::into_inner);
-        let mut addresses = Vec::new();
+        let (mut addresses, mut grace) = (Vec::new(), GRACE);
         if let Some(lookup) = hosts.get(host) {
             let last = lookup.borrow();
-            if last.is_in_flight() || last.is_done && last.started.elapsed() < self.refresh_after {
+            if !last.is_done() || last.started.elapsed() < self.refresh_after {
                 return Ok(lookup.clone());
             }
             addresses.clone_from(&last.addresses);
+            if last.ended.is_some_and(|ended| ended.elapsed() >= STALE_AFTER) {
+                grace = STALE_GRACE;
+            }
         } else if hosts.len() >= MAX_HOSTS {
-            let idle = hosts.iter().filter(|(_, lookup)| !lookup.borrow().is_in_flight());
+            let idle = hosts.iter().filter(|(_, lookup)| lookup.borrow().is_done());
             let oldest = idle.min_by_key(|(_, lookup)| lookup.borrow().started).map(|(host, _)| host.clone());
             let busy = || io::Error::other(format!("{MAX_HOSTS} name lookups are in flight: check the DNS server"));
             hosts.remove(&oldest.ok_or_else(busy)?);
         }
-        let process = std::process::id();
         let (sender, lookup) =
-            watch::channel(Lookup { started: Instant::now(), process, is_done: false, addresses, error: None });
+            watch::channel(Lookup { started: Instant::now(), grace, ended: None, addresses, error: None });
         let (look_up, name, result) = (Arc::clone(&self.look_up), host.to_owned(), sender.clone());
         let spawned = std::thread::Builder::new().name("resolver".to_owned()).spawn(move || {
             let found = look_up(&name);
@@ -176,13 +193,30 @@ mod tests {
             [(Ok(socket(1, 0)), 1, 10), (Err(io::Error::other("timed out")), 1, 100), (Ok(socket(2, 0)), 2, 10)]
         {
             answer.send(result).unwrap();
-            drop(lookup.wait_for(|it| it.is_done).await.unwrap());
+            drop(lookup.wait_for(Lookup::is_done).await.unwrap());
             lookup = resolver.refresh("log").unwrap();
             for port in 0..dials {
                 let (found, used) = resolver.resolve(&format!("log:{port}")).await.unwrap();
                 assert_eq!(found, socket(host, port));
                 assert!(used.unwrap().same_channel(&lookup));
             }
+        }
+    }
+
+    #[tokio::test]
+    async fn a_client_has_no_cache() {
+        assert!(resolve("localhost:1").await.unwrap()[0].ip().is_loopback());
+        assert!(CACHE.get().is_none());
+    }
+
+    #[test]
+    fn only_stale_addresses_get_the_long_grace() {
+        let resolver = Resolver::new(Duration::ZERO, |_| Ok(socket(2, 0)));
+        let started = Instant::now().checked_sub(STALE_AFTER).unwrap();
+        for (ended, grace) in [(Instant::now(), GRACE), (started, STALE_GRACE)] {
+            let last = Lookup { started, grace: GRACE, ended: Some(ended), addresses: socket(1, 0), error: None };
+            resolver.hosts.lock().unwrap().insert("log".to_owned(), watch::channel(last).1);
+            assert_eq!(resolver.refresh("log").unwrap().borrow().grace, grace);
         }
     }
 
