@@ -337,7 +337,9 @@ impl Offload {
         self.start(batch, move || {
             let mut segments = SourceSegments::read(&*area, segment_bytes, &sources);
             let sizes = || segments.encoded(&records).map(|record| record.encoded.len() as u64 + FILE_OVERHEAD);
-            let is_small = sizes().try_fold(segment_bytes / SMALL_MOVE_RATIO, u64::checked_sub).is_some();
+            let limit = segment_bytes / SMALL_MOVE_RATIO;
+            let small_bytes = sizes().try_fold(limit, u64::checked_sub).map(|rest| limit - rest);
+            let is_small = small_bytes.is_some();
             let mut may_free_space = true;
             tier.restore_spare();
             while !segments.generations().is_empty() {
@@ -349,7 +351,8 @@ impl Offload {
                     Err(SsdError::Full { .. }) if may_free_space && tier.free_space_for_move() => {
                         may_free_space = false
                     }
-                    Err(SsdError::Full { source, .. }) if is_small && tier.give_up_spare(&source) => {}
+                    Err(SsdError::Full { source, .. })
+                        if small_bytes.is_some_and(|bytes| tier.give_up_spare(bytes, &source)) => {}
                     // The file's writer checks each record, so the segments are searched only after it found damage.
                     Err(SsdError::Source { .. }) if segments.skip_damaged(&records) => {}
                     Err(error) => return outcome_of(error),

@@ -110,7 +110,7 @@ struct WriterState {
     spare: usize,
     /// The part of the spare file's size that is for a small move.
     spare_for_move: usize,
-    /// The size of the spare file when it was last given up. No more is taken back from the disk's reserve.
+    /// The size of the spare file when it was last given up. That much may be taken back from the disk's reserve.
     spare_given_up: usize,
     /// The final error, if a write has failed.
     failed: Option<String>,

@@ -15,7 +15,7 @@ use crate::ssd::manifest::path;
 
 /// The name of the file that reserves space for the manifest on a full disk.
 pub const SPARE: &str = "spare";
-/// The spare file's minimum size: a manifest of about 1,100 files.
+/// The spare file's minimum size at first: a manifest of about 1,100 files.
 const SPARE_BYTES: usize = 64 << 10;
 /// The most bytes of records that a move writes between two checks of the free space.
 const MAX_ALLOWANCE: u64 = 4 << 20;
@@ -53,9 +53,14 @@ impl Tier {
         });
     }
 
-    /// [`Tier::remove_spare`] between two jobs.
-    pub(crate) fn give_up_spare(&self, cause: &io::Error) -> bool {
-        self.remove_spare(&mut self.0.state.lock(), cause)
+    /// [`Tier::remove_spare`] between two jobs, unless a move of `bytes` would take the manifest's part.
+    pub(crate) fn give_up_spare(&self, bytes: u64, cause: &io::Error) -> bool {
+        let mut state = self.0.state.lock();
+        state.spare >= self.spare_for_manifest(&state) + bytes as usize && self.remove_spare(&mut state, cause)
+    }
+
+    fn spare_for_manifest(&self, state: &WriterState) -> usize {
+        SPARE_BYTES.max(2 * self.manifest(state, &[], &[]).encode().len())
     }
 
     /// Frees the spare file's space if that can help against `cause`, and returns whether to try again.
@@ -73,12 +78,16 @@ impl Tier {
     /// Creates the spare file, as large as the disk allows, unless one of half that size exists. Errors are only
     /// logged, since nothing depends on its contents.
     pub(super) fn ensure_spare(&self, state: &mut WriterState) {
-        let for_manifest = SPARE_BYTES.max(2 * self.manifest(state, &[], &[]).encode().len());
-        let available = self
-            .space()
-            .map_or(u64::MAX, |space| space.for_files().max(space.available.min(state.spare_given_up as u64)));
+        let for_manifest = self.spare_for_manifest(state);
+        let available = self.space().map_or(u64::MAX, |space| {
+            // A restart forgets what was given up, so the manifest's part may always take a share of the reserve.
+            let share = (space.available / 4).min(for_manifest as u64);
+            space.for_files().max(share).max(space.available.min(state.spare_given_up as u64))
+        });
+        // A move takes whole blocks, and so may leave less than the manifest's part. Later moves must not get that.
+        let least = if state.spare_given_up > 0 { SPARE_BYTES / 4 } else { SPARE_BYTES };
         let wanted = available.min((for_manifest + state.spare_for_move) as u64) as usize;
-        if state.spare >= wanted / 2 || wanted < SPARE_BYTES {
+        if state.spare >= wanted / 2 || wanted < least {
             return;
         }
         let folder = &self.0.folder;
@@ -97,5 +106,28 @@ impl Tier {
                 let _ = folder.remove(SPARE);
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use super::*;
+    use crate::common::STORE;
+    use crate::ssd::SimFolder;
+
+    #[test]
+    fn small_moves_leave_space_for_a_manifest() {
+        let folder = SimFolder::new();
+        let tier = Tier::open(Arc::new(folder.clone()), STORE, 0).unwrap();
+        let full = io::Error::from(io::ErrorKind::StorageFull);
+        tier.keep_spare_for_move(4096);
+        assert!(!tier.give_up_spare(4097, &full));
+        assert!(tier.give_up_spare(4096, &full));
+        folder.set_limit(folder.used() + (56 << 10));
+        tier.restore_spare();
+        assert!(!tier.give_up_spare(1, &full));
+        assert_eq!(folder.contents(SPARE).unwrap().len(), 56 << 10);
     }
 }

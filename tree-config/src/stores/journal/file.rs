@@ -19,7 +19,7 @@
 //! continue on a full disk. Truncating would give that space away, so there the file may end in zeros instead, which
 //! read as a torn write.
 
-use std::fs::File;
+use std::fs::{File, Metadata};
 use std::io::{self, Write};
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
@@ -44,6 +44,8 @@ const CELL_BYTES: usize = 64;
 const HEADROOM_BYTES: u64 = 1 << 20;
 /// The headroom on a disk that lacks the space for more: enough for a start and a few commands.
 const MIN_HEADROOM_BYTES: u64 = 48 << 10;
+/// The free space that the full headroom and compactions leave for the manifests of trims.
+const MARGIN_BYTES: u64 = 256 << 10;
 /// A journal shorter than this is not compacted.
 const MIN_COMPACTION_BYTES: u64 = 64 << 10;
 
@@ -188,8 +190,10 @@ pub(in crate::stores) fn is_torn(piece: &[u8], at: usize) -> bool {
     let mut cells = std::iter::once(first).chain(others.chunks(CELL_BYTES));
     let lacks_cells = cells.any(|cell| cell.iter().all(|byte| *byte == 0));
     // A valid line whose newline was overwritten is corrupt, not cut short.
-    let is_whole = piece.split_last().is_some_and(|(end, line)| *end != b'\n' && json(line).is_ok());
-    lacks_cells || (piece.last() != Some(&b'\n') && !is_whole)
+    let is_whole = |bytes: &[u8]| bytes.split_last().is_some_and(|(end, line)| *end != b'\n' && json(line).is_ok());
+    // The zeros at the end of a file join such a line, but are not cells that it lacks.
+    let written = piece.iter().rposition(|byte| *byte != 0).map_or(0, |last| last + 1);
+    !is_whole(&piece[..written]) && (lacks_cells || (piece.last() != Some(&b'\n') && !is_whole(piece)))
 }
 
 /// The highest `durable` among the valid lines in `rest`. The JSON of such lines begins with `start`.
@@ -233,6 +237,16 @@ pub(super) fn end_at(file: &File, size: u64) -> io::Result<()> {
         }
     }
     file.sync_all()
+}
+
+/// The bytes that a file must still allocate to hold `len`.
+fn missing_bytes(file: io::Result<Metadata>, len: u64) -> u64 {
+    len.saturating_sub(file.map_or(0, |file| file.blocks() * 512))
+}
+
+/// Whether `bytes` more may be allocated. Trying is not harmless: on ext4, a failed attempt keeps what it got.
+pub(super) fn may_allocate(space: Option<Space>, bytes: u64) -> bool {
+    bytes == 0 || space.is_none_or(|space| space.available >= bytes + MARGIN_BYTES)
 }
 
 /// The current journal, open for appending.
@@ -294,7 +308,8 @@ impl Journal {
             return;
         }
         let wanted = self.size + HEADROOM_BYTES;
-        if space::allocate(&self.file, wanted).is_err() {
+        let missing = missing_bytes(self.file.metadata(), wanted) + missing_bytes(self.spare.metadata(), wanted);
+        if !may_allocate(Space::of(&self.file), missing) || space::allocate(&self.file, wanted).is_err() {
             let _ = space::allocate(&self.file, self.size + MIN_HEADROOM_BYTES);
         } else if open_or_create(&self.spare).and_then(|spare| space::allocate(&spare, wanted)).is_ok() {
             self.allocated = wanted;
@@ -302,10 +317,11 @@ impl Journal {
     }
 
     /// Whether it should be replaced by a snapshot of `live_bytes`: at twice that size, or sooner if it cannot grow.
+    /// It is never due without space for a copy.
     pub(in crate::stores) fn is_compaction_due(&self, live_bytes: u64) -> bool {
-        let fits_spare = || self.spare.metadata().is_ok_and(|spare| spare.blocks() * 512 >= self.size);
-        self.size > (2 * live_bytes).max(MIN_COMPACTION_BYTES)
-            || (self.lacks_headroom() && self.size > live_bytes + MIN_COMPACTION_BYTES && fits_spare())
+        let is_wanted = self.size > (2 * live_bytes).max(MIN_COMPACTION_BYTES)
+            || (self.lacks_headroom() && self.size > live_bytes + MIN_COMPACTION_BYTES);
+        is_wanted && may_allocate(Space::of(&self.file), missing_bytes(self.spare.metadata(), self.size))
     }
 
     /// Appends whole lines and makes them durable.

@@ -5,6 +5,7 @@ use std::fs;
 use std::path::Path;
 
 use flexlog_protocol::checksum::crc32c;
+use flexlog_protocol::disk::space::Space;
 use flexlog_protocol::{ClusterId, Color, Epoch, Position, ShardId};
 use proptest::prelude::*;
 use tempfile::TempDir;
@@ -156,6 +157,26 @@ fn a_bit_flip_in_the_last_line_is_reported_as_damage() {
             assert!(is_same || journal_of(folder.path()) == damaged);
         }
     }
+}
+
+#[test]
+fn a_tail_of_zeros_does_not_hide_a_damaged_newline() {
+    let (mut journal, lengths) = journal_after(&[set("a", 1), set("b", 2)]);
+    journal.resize(lengths[2] + 200, 0);
+    let (_intact, store) = open_with(&journal);
+    assert_eq!(contents(&store.unwrap()).len(), 2);
+    journal[lengths[2] - 1] ^= 1;
+    let (_damaged, store) = open_with(&journal);
+    assert!(matches!(store, Err(OpenError::Damaged { line: 3, .. })), "{store:?}");
+}
+
+#[test]
+fn allocations_leave_space_for_trims() {
+    let free = |available| Some(Space { available, total: 1 << 30 });
+    assert!(!file::may_allocate(free(2 << 20), 2 << 20));
+    assert!(file::may_allocate(free(3 << 20), 2 << 20));
+    assert!(file::may_allocate(free(0), 0));
+    assert!(file::may_allocate(None, 2 << 20));
 }
 
 #[test]
