@@ -159,9 +159,7 @@ fn parse_and_run(command: clap::Command, words: impl IntoIterator<Item = impl In
     let matches = with_minus(command).get_matches_from(words);
     let cli = Cli::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
     lifecycle::raise_open_file_limit();
-    if matches!(cli.command, Command::Serve(_) | Command::Sequencer(_) | Command::Replica(_) | Command::Run(_)) {
-        flexlog_protocol::net::enable_address_cache();
-    }
+    flexlog_protocol::net::enable_address_cache();
     let (message, code) = match flexlog_console::block_on(start(cli.command)) {
         Ok(()) | Err(Stop::OutputClosed) => return ExitCode::SUCCESS,
         Err(Stop::Told) => return ExitCode::FAILURE,

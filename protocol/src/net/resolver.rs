@@ -1,10 +1,10 @@
-//! Resolves the host names of all dials. A server caches the results, so that it reaches known hosts without DNS.
+//! Resolves the host names of all dials. The `flexlog` program caches the results, to reach known hosts without DNS.
 //!
 //! A dial starts a lookup, but waits only briefly if the host has had addresses before. A failed lookup keeps those.
 //! A host has at most one lookup in flight. That runs to its end on a thread of its own, since tokio's blocking pool
 //! also serves the disk, and a runtime cannot shut down before that pool.
 //!
-//! Clients use that pool and no cache: the C library can delay a fork only for lookups on its runtime's threads.
+//! Libraries use that pool and no cache: the C library can delay a fork only for lookups on its runtime's threads.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -204,7 +204,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_client_has_no_cache() {
+    async fn the_cache_is_off_by_default() {
         assert!(resolve("localhost:1").await.unwrap()[0].ip().is_loopback());
         assert!(CACHE.get().is_none());
     }
