@@ -182,6 +182,11 @@ impl Locator {
         self.pace.lock().record_ping(time);
     }
 
+    pub(super) fn record_heartbeat(&self, follower: &Voter, time: Duration) {
+        let (time, voters) = (time.min(self.ping_timeout()), self.voters().len());
+        self.pace.lock().record_heartbeat(&follower.address, time, voters);
+    }
+
     /// The extra time that round trips have needed lately.
     pub(super) fn delay(&self) -> Duration {
         self.pace.lock().delay(self.detect)
@@ -208,7 +213,7 @@ impl Locator {
         let (connect, pace, target) = (Arc::clone(&self.connect), Arc::clone(&self.pace), address.to_owned());
         let begun = Instant::now();
         let dial = tokio::spawn(async move {
-            connect.connect(&target).await.inspect(|_| pace.lock().record_dial(begun.elapsed()))
+            connect.connect(&target).await.inspect(|_| pace.lock().record_dial(&target, begun.elapsed()))
         });
         dial.await.map_err(|error| ConnectError::Unreachable { address: address.to_owned(), source: error.into() })?
     }

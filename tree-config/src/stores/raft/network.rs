@@ -231,7 +231,7 @@ impl RaftNetworkV2<Types> for Client {
         let rpc = Rpc::Append { vote, prev_log_id, entries, leader_commit, marks: self.peers.storage.marks() };
         let reply: AppendReply = self.call(rpc, PATIENCE).await?;
         if is_heartbeat {
-            self.peers.locator.record_ping(sent.elapsed());
+            self.peers.locator.record_heartbeat(&self.voter, sent.elapsed());
         }
         if matches!(reply, AppendReply::Success) {
             self.peers.storage.raise_mark(self.id, Mark::new(vote, last));
