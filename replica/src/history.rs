@@ -69,6 +69,17 @@ impl History {
         self.terms.binary_search_by_key(&epoch, |term| term.epoch).ok().map(|at| self.terms[at])
     }
 
+    /// The whole file for a history that no longer changes.
+    #[must_use]
+    pub fn encode(&self) -> Vec<u8> {
+        let table = self.encode_table();
+        let mut bytes = vec![0; BYTES];
+        for at in TABLES_AT {
+            bytes[at..at + table.len()].copy_from_slice(&table);
+        }
+        bytes
+    }
+
     /// Decodes what a [`Recorder`] has written. Blank or damaged bytes give an empty history.
     #[must_use]
     pub fn decode(bytes: &[u8]) -> Self {
@@ -237,6 +248,7 @@ mod tests {
             let history = History { shard: ShardId(1), terms: (1..=epochs).map(|epoch| term(epoch, 1, 7)).collect() };
             let (file, first) = record(&history, 1..2);
             assert_eq!(History::decode(&file), history);
+            assert_eq!(History::decode(&history.encode()), history);
             assert_eq!(record(&history, 1..12).1 - first, 10 * 32);
         }
     }

@@ -220,7 +220,7 @@ pub(crate) async fn open(
         let core = core.opened(opened).with_tag_memory(crate::options::tag_memory());
         let damage = store.damaged().into_iter().map(Damage::from).collect();
         let member = Member::new(replica, core, store, path.display().to_string(), opened).with_damage(damage);
-        let member = member.with_recorder(commit_file::recorder(path));
+        let member = member.with_recorder(Some(commit_file::recorder(path)));
         let member = member.with_free_bytes(|folder| free_bytes(Path::new(folder)));
         all[index].members.push(member.with_scrub(u64::from(options.scrub_mib_s) << 20));
     }

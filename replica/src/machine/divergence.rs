@@ -20,6 +20,13 @@ impl Replica {
         self
     }
 
+    /// What it knows to be committed.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn history(&self) -> History {
+        self.state.log.history(self.io.shard)
+    }
+
     /// Notes the commit. Call it after each step, before a client sees the step's outputs.
     #[doc(hidden)]
     pub fn record_history(&self, recorder: &mut Recorder) {

@@ -261,7 +261,7 @@ impl MmapDevice {
 #[derive(Debug)]
 pub struct MappedFile {
     /// Declared before the mapping, so that it is dropped first.
-    _guard: SigbusGuard,
+    guard: SigbusGuard,
     map: MmapRaw,
 }
 
@@ -277,7 +277,13 @@ impl MappedFile {
             allocate(&area.file, area.len, len as u64)?;
         }
         let map = MmapOptions::new().len(len).map_raw(&*area.file)?;
-        Ok(Self { _guard: SigbusGuard::new(map.as_ptr(), map.len())?, map })
+        Ok(Self { guard: SigbusGuard::new(map.as_ptr(), map.len())?, map })
+    }
+
+    /// Whether some writes no longer reach the file. It must then be opened again.
+    #[must_use]
+    pub fn has_lost_pages(&self) -> bool {
+        self.guard.any_lost()
     }
 
     /// Stores `bytes` at an offset, after all earlier writes.
@@ -288,7 +294,7 @@ impl MappedFile {
         assert!(at.saturating_add(bytes.len()) <= self.map.len(), "a write is within the mapping");
         // SAFETY: the range was checked, and `bytes` cannot overlap the mapping, of which no slice is ever made.
         unsafe { std::ptr::copy_nonoverlapping(bytes.as_ptr(), self.map.as_mut_ptr().add(at), bytes.len()) };
-        compiler_fence(Ordering::Release);
+        compiler_fence(Ordering::SeqCst);
     }
 }
 

@@ -9,7 +9,8 @@ use std::fs;
 use std::path::Path;
 
 use flexlog_admin::node::NodeOperation;
-use flexlog_protocol::{ReplicaId, disk};
+use flexlog_protocol::{ReplicaId, ShardId, disk};
+use flexlog_replica::Replica;
 use flexlog_replica::history::{History, Term};
 use flexlog_storage_pm::inspect;
 use flexlog_tree_config::nodes;
@@ -77,28 +78,68 @@ pub(super) fn keep(parents: &[&Path], name: &str, why: &str) -> Result<(), Start
         kept = format!("{PREFIX}{name}.{count}");
     }
     for parent in parents.iter().filter(|parent| !is_missing(&parent.join(name))) {
-        let renamed = fs::rename(parent.join(name), parent.join(&kept)).and_then(|()| disk::sync_folder(parent));
-        renamed.map_err(|error| unwritable(parent, &error))?;
+        rename(parent, name, &kept)?;
     }
     logging::warn!(why, "the folder {name} was renamed to {kept}");
     Ok(())
+}
+
+/// Renames the SSD folders that a crash in [`keep_replica`] has left under their old names.
+pub(super) fn finish_renames(data: &Path, ssd: &SsdPlace) -> Result<(), StartError> {
+    let SsdPlace::In(parent) = ssd else { return Ok(()) };
+    for kept in list(data).iter().rev() {
+        let Some(name) = kept[PREFIX.len()..].split('.').next().filter(|it| it.starts_with("replica-")) else {
+            continue;
+        };
+        if is_missing(&data.join(name)) && is_missing(&parent.join(kept)) && parent.join(name).exists() {
+            rename(parent, name, kept)?;
+        }
+    }
+    Ok(())
+}
+
+fn rename(parent: &Path, from: &str, to: &str) -> Result<(), StartError> {
+    let renamed = fs::rename(parent.join(from), parent.join(to)).and_then(|()| disk::sync_folder(parent));
+    renamed.map_err(|error| unwritable(parent, &error))
 }
 
 /// Whether a store that no longer serves has records, and commits that its shard lacks. `None` if no member can tell
 /// now. `tree` must be current.
 pub(super) async fn is_diverged(node: &LocalNode, tree: &Tree, replica: ReplicaId) -> Option<bool> {
     let folder = replica_folder(node.folder.path(), replica);
-    let history = commit_file::try_read(&folder).ok()?;
-    if shard_includes(node, tree, &history).await? || is_missing(&folder.join("area")) {
-        return Some(false);
-    }
     let ssd = match &node.options.storage.ssd {
         SsdPlace::In(parent) => Some(replica_folder(parent, replica)),
         SsdPlace::Beside | SsdPlace::Nowhere => None,
     };
+    let mut history = commit_file::try_read(&folder).ok()?;
+    if history.terms.is_empty() {
+        let (folder, ssd) = (folder.clone(), ssd.clone());
+        let views: Vec<_> = tree.shards.iter().map(|it| (it.shard, it.view.members.clone())).collect();
+        let shard_of = move |member: &ReplicaId| views.iter().find(|(_, all)| all.contains(member)).map(|(id, _)| *id);
+        let rebuilt = spawn_blocking(move || rebuild_history(&folder, ssd.as_deref(), shard_of));
+        history = rebuilt.await.ok()?.unwrap_or_default();
+    }
+    if shard_includes(node, tree, &history).await? || is_missing(&folder.join("area")) {
+        return Some(false);
+    }
     // Placement may discard a shard that never had a color.
     let report = spawn_blocking(move || inspect::inspect(&folder, ssd.as_deref())).await.ok()?;
     Some(!report.is_ok_and(|report| report.is_sound() && report.records() == 0))
+}
+
+/// The commits in a store's own log. `None` if it does not open, or no member of its last view identifies its shard.
+fn rebuild_history(
+    folder: &Path,
+    ssd: Option<&Path>,
+    shard_of: impl Fn(&ReplicaId) -> Option<ShardId>,
+) -> Option<History> {
+    let (_, recovered) = inspect::open_read_only(folder, ssd, &|_, _| None).ok()?;
+    let (replica, _) = Replica::restore_internal(ReplicaId::default(), ShardId::default(), recovered).ok()?;
+    let shard = replica.view()?.members.iter().find_map(shard_of)?;
+    let history = History { shard, ..replica.history() };
+    // The file only saves reading the log again if no member answers now.
+    let _ = commit_file::write(folder, &history);
+    Some(history)
 }
 
 async fn shard_includes(node: &LocalNode, tree: &Tree, history: &History) -> Option<bool> {
@@ -135,6 +176,27 @@ pub(super) fn includes(node: &LocalNode, replica: ReplicaId, end: Term) -> Optio
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn an_interrupted_rename_is_finished_unless_the_id_is_in_use_again() {
+        let (data, ssd) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+        for name in ["diverged-replica-1.2", "diverged-replica-2", "replica-2"] {
+            fs::create_dir(data.path().join(name)).unwrap();
+        }
+        for name in ["replica-1", "replica-2"] {
+            fs::create_dir(ssd.path().join(name)).unwrap();
+        }
+        finish_renames(data.path(), &SsdPlace::In(ssd.path().to_owned())).unwrap();
+        assert_eq!(list(ssd.path()), ["diverged-replica-1.2"]);
+    }
+
+    #[test]
+    fn a_wiped_or_damaged_store_has_no_history() {
+        let folder = tempfile::tempdir().unwrap();
+        assert_eq!(rebuild_history(folder.path(), None, |_| Some(ShardId(1))), None);
+        fs::write(folder.path().join("area"), vec![7_u8; 1 << 16]).unwrap();
+        assert_eq!(rebuild_history(folder.path(), None, |_| Some(ShardId(1))), None);
+    }
 
     #[test]
     fn a_kept_copy_takes_its_ssd_files_along_and_replaces_no_other() {

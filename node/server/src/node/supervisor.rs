@@ -102,6 +102,9 @@ impl Supervisor {
 /// Runs for the life of a node whose gateway has started.
 pub(super) async fn run(node: Rc<LocalNode>) {
     let Some(gateway) = node.gateway() else { return };
+    if let Err(error) = diverged::finish_renames(node.folder.path(), &node.options.storage.ssd) {
+        logging::warn!(%error, "cannot give the SSD folder of a kept replica its `diverged-` name; rename it by hand");
+    }
     spawn_local(tidy(Rc::clone(&node)));
     let supervisor = &node.supervisor;
     let mut changes = gateway.metadata_changes();
@@ -190,10 +193,10 @@ async fn run_once(server: HostedServer, state: &Supervised) -> Result<(), StartE
 
 /// Keeps the node's folder current: its identity, and no stores but those that are needed.
 async fn tidy(node: Rc<LocalNode>) {
-    let mut undeletable = BTreeSet::new();
+    let mut undeletable: BTreeSet<ReplicaId> = BTreeSet::new();
     let mut has_warned = false;
     // A lost replica has no folder, but may have SSD files elsewhere and archived ones.
-    let mut lost = BTreeSet::new();
+    let mut lost: BTreeSet<ReplicaId> = BTreeSet::new();
     loop {
         let tree = node.tree();
         node.lineage.observe(Some(Recovery::of(&tree).history().as_slice()));
@@ -212,6 +215,8 @@ async fn tidy(node: Rc<LocalNode>) {
         has_warned = updated.is_err();
         diverged::update_alarm(&node);
         lost.extend(node.supervisor.lost());
+        // The operator may move a kept copy away before its replica is retired.
+        undeletable.extend(lost.iter().copied().filter(|id| diverged::has_replica(node.folder.path(), *id)));
         for replica in &lost | &BTreeSet::from_iter(node.folder.replicas()) {
             if !is_unused(&tree, &node.name, replica)
                 || undeletable.contains(&replica)
