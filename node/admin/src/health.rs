@@ -37,7 +37,7 @@ impl Cluster {
     }
 }
 
-/// Merges the warnings of one node's servers that differ only in their numbers, as those about a shared disk do.
+/// Merges the warnings of one node's servers that differ only in the ids of replicas and shards.
 ///
 /// Takes pairs of a server's name and a text. Returns the index of each warning that stays, and its new text.
 #[must_use]
@@ -45,7 +45,7 @@ pub fn once_per_node(warnings: &[(&str, &str)]) -> Vec<(usize, String)> {
     let mut firsts: BTreeMap<String, usize> = BTreeMap::new();
     let mut kept: BTreeMap<usize, Vec<&str>> = BTreeMap::new();
     for (index, &(server, text)) in warnings.iter().enumerate() {
-        let first = *firsts.entry(text.replace(|char: char| char.is_ascii_digit(), "")).or_insert(index);
+        let first = *firsts.entry(without_ids(text)).or_insert(index);
         let (first_server, first_text) = warnings[first];
         if server == first_server {
             kept.insert(index, Vec::new());
@@ -61,9 +61,31 @@ pub fn once_per_node(warnings: &[(&str, &str)]) -> Vec<(usize, String)> {
     kept.into_iter().map(merge).collect()
 }
 
+fn without_ids(text: &str) -> String {
+    let mut kept = String::new();
+    for char in text.chars() {
+        let is_id = char.is_ascii_digit() && (kept.ends_with("replica ") || kept.ends_with("shard "));
+        if !is_id {
+            kept.push(char);
+        }
+    }
+    kept
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_ids_may_differ_between_merged_warnings() {
+        for (first, second, expected) in [
+            ("replica 1 is full in about 20 h", "replica 2 is full in about 2 h", 2),
+            ("color 'a1' moves", "color 'a2' moves", 2),
+            ("replica 1 of shard 1: 2 h", "replica 20 of shard 10: 2 h", 1),
+        ] {
+            assert_eq!(once_per_node(&[("r1", first), ("r2", second)]).len(), expected, "{second}");
+        }
+    }
 
     #[test]
     fn the_number_of_warnings_does_not_grow_with_the_servers() {

@@ -49,6 +49,7 @@ mod mirror;
 pub mod node;
 #[doc(hidden)]
 pub mod options;
+mod port_certificates;
 #[doc(hidden)]
 pub mod port_dialer;
 #[cfg(feature = "raft")]

@@ -69,17 +69,27 @@ pub(crate) fn is_required(server: &str) -> bool {
 
 /// Returns whether `/ready` succeeds. If it does, only those of `needed` that have joined are required from now on.
 pub(crate) fn update_readiness(needed: Option<Vec<String>>) -> bool {
-    let mut view = View::now();
+    let (is_ready, required) = readiness(View::now(), needed);
+    *REQUIRED.lock() = required;
+    is_ready
+}
+
+/// Whether the node is ready, and the next value of [`REQUIRED`].
+fn readiness(mut view: View, needed: Option<Vec<String>>) -> (bool, Option<BTreeSet<String>>) {
     if let Some((required, needed)) = view.required.as_mut().zip(needed.as_ref()) {
         required.retain(|name| needed.contains(name));
     }
-    let is_ready = health::Verdict::of(&view, health::Severity::Unready).ok;
+    let verdict = health::Verdict::of(&view, health::Severity::Unready);
+    if !verdict.ok {
+        // The replacement of a lost replica has another name, and is not an additional one.
+        let requires_all = view.is_opening || needed.is_none() || verdict.has("storage_failed");
+        return (false, view.required.filter(|_| !requires_all));
+    }
     let has_joined = |name: &String| {
         view.is_required(name)
             || view.snapshot(name).is_some_and(|it| !findings(it, view.now).iter().any(Finding::is_about_joining))
     };
-    *REQUIRED.lock() = if is_ready { needed.map(|all| all.into_iter().filter(has_joined).collect()) } else { None };
-    is_ready
+    (true, needed.map(|all| all.into_iter().filter(has_joined).collect()))
 }
 
 /// Why the replica of this server, which is outside its view, does not copy.
@@ -144,5 +154,21 @@ impl View {
 
     fn snapshot(&self, server: &str) -> Option<&Snapshot> {
         self.servers.iter().find(|(report, _)| report.process == server).map(|(_, snapshot)| &**snapshot)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_new_replica_is_required_after_a_lost_one_but_not_after_a_passing_problem() {
+        let old = Some(BTreeSet::from(["r1".to_owned()]));
+        for (reason, expected) in [("cut_off", old.clone()), ("storage_failed", None)] {
+            let node = vec![Finding::unready(reason, "")];
+            let view =
+                View { now: Instant::now(), is_opening: false, node, required: old.clone(), servers: Vec::new() };
+            assert_eq!(readiness(view, Some(vec!["r1".to_owned(), "r2".to_owned()])), (false, expected));
+        }
     }
 }

@@ -22,7 +22,7 @@ use flexlog_protocol::net::tls::{self, ClientCertificate, Credentials, Credentia
 
 use crate::access::secret::NodeKey;
 use crate::error::StartError;
-use crate::logging;
+use crate::{logging, port_certificates};
 
 /// Timeout for connecting to another process, including the handshake.
 const DIAL_TIMEOUT: Duration = Duration::from_secs(5);
@@ -176,12 +176,10 @@ impl Transport {
     /// Logs certificates that expire soon, and checks renewed ones so that their faults are logged before a peer
     /// connects.
     pub(crate) async fn watch_certificates(self) {
-        if !self.has_certificates() {
-            return;
-        }
         let mut logged: BTreeMap<String, Instant> = BTreeMap::new();
         loop {
-            let warnings = self.expiry_warnings();
+            port_certificates::reload_if_due();
+            let warnings = [self.expiry_warnings(), port_certificates::warnings()].concat();
             logged.retain(|warning, since| warnings.contains(warning) && since.elapsed() < WARN_EVERY);
             for warning in warnings {
                 logged.entry(warning).or_insert_with_key(|warning| {

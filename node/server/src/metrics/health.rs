@@ -313,6 +313,10 @@ struct Problem {
 }
 
 impl Verdict {
+    pub(super) fn has(&self, reason: &str) -> bool {
+        self.problems.iter().any(|problem| problem.finding.reason == reason)
+    }
+
     /// Checks the process. It is ok if no finding reaches the severity `limit`.
     pub(super) fn of(view: &View, limit: Severity) -> Self {
         let mut problems = Vec::new();

@@ -118,7 +118,16 @@ impl Mode {
     }
 
     pub(super) fn certificate_warnings(&self) -> Vec<String> {
-        self.dialer().map(|dialer| dialer.transport().warnings()).unwrap_or_default()
+        let mut warnings = self.dialer().map(|dialer| dialer.transport().warnings()).unwrap_or_default();
+        if self.maintains_access() {
+            warnings.extend(crate::port_certificates::warnings());
+        }
+        warnings
+    }
+
+    pub(super) fn is_certificate_expiring(&self) -> bool {
+        self.dialer().is_some_and(|dialer| dialer.transport().is_expiring())
+            || self.maintains_access() && crate::port_certificates::is_expiring()
     }
 
     /// This process's part of the embedded metadata store, in a multi-process cluster.

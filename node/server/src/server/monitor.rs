@@ -299,7 +299,7 @@ impl Monitor {
             is_metadata_unreachable: self.is_metadata_unreachable.get(),
             colors: self.colors.get(),
             has_certificate_warning: !self.mode.certificate_warnings().is_empty(),
-            is_certificate_expiring: self.mode.dialer().is_some_and(|dialer| dialer.transport().is_expiring()),
+            is_certificate_expiring: self.mode.is_certificate_expiring(),
         }
     }
 

@@ -8,7 +8,7 @@
 use std::fmt::Display;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use flexlog_protocol::net::pem::read_pem;
@@ -22,15 +22,39 @@ use rustls::sign::CertifiedKey;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
+/// The certificates of this process's ports.
+static IN_USE: Mutex<Vec<Weak<Reloading>>> = Mutex::new(Vec::new());
+
+fn in_use() -> Vec<Arc<Reloading>> {
+    IN_USE.lock().iter().filter_map(Weak::upgrade).collect()
+}
+
+/// The certificate that each port of this process presents, without its chain. Reads no file.
+#[doc(hidden)]
+#[must_use]
+pub fn presented() -> Vec<CertificateDer<'static>> {
+    in_use().iter().filter_map(|port| port.loaded.lock().certified.cert.first().cloned()).collect()
+}
+
+/// Checks the files of all ports, as a handshake would.
+#[doc(hidden)]
+pub fn reload() {
+    for port in in_use() {
+        port.current(Instant::now());
+    }
+}
+
 /// A server configuration for a certificate chain and its private key, both in PEM files.
 ///
 /// # Errors
 /// A file is unreadable or invalid, or the key does not match the certificate.
 pub fn server_config(certificate: &Path, key: &Path) -> io::Result<Arc<ServerConfig>> {
-    let resolver = Reloading::new(certificate, key)?;
+    let resolver = Arc::new(Reloading::new(certificate, key)?);
+    IN_USE.lock().retain(|port| port.strong_count() > 0);
+    IN_USE.lock().push(Arc::downgrade(&resolver));
     let builder = ServerConfig::builder_with_provider(Arc::new(default_provider()));
     let builder = builder.with_safe_default_protocol_versions().map_err(io::Error::other)?;
-    Ok(Arc::new(builder.with_no_client_auth().with_cert_resolver(Arc::new(resolver))))
+    Ok(Arc::new(builder.with_no_client_auth().with_cert_resolver(resolver)))
 }
 
 #[derive(Debug)]
@@ -104,6 +128,18 @@ mod tests {
     use std::fs;
 
     use super::*;
+
+    #[test]
+    fn a_certificate_is_listed_while_it_is_in_use() {
+        let folder = tempfile::tempdir().unwrap();
+        let file = folder.path().join("both.pem");
+        let own = rcgen::generate_simple_self_signed(["localhost".to_owned()]).unwrap();
+        fs::write(&file, own.cert.pem() + &own.signing_key.serialize_pem()).unwrap();
+        let config = server_config(&file, &file).unwrap();
+        assert!(presented().contains(own.cert.der()));
+        drop(config);
+        assert!(!presented().contains(own.cert.der()));
+    }
 
     #[test]
     fn a_new_certificate_is_used_once_its_key_is_there() {

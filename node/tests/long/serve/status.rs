@@ -104,9 +104,7 @@ fn a_new_cluster_logs_no_warning_and_stays_ready_while_it_gets_more_shards() {
         });
     });
     for node in nodes.all() {
-        // Other tests fill the same file system.
-        let is_warning = |line: &&str| line.contains("WARN") && !line.contains("reason=\"filling\"");
-        assert_eq!(nodes.log(node).lines().find(is_warning), None);
+        assert_eq!(nodes.log(node).lines().find(|line| line.contains("WARN")), None);
     }
 }
 
