@@ -22,7 +22,7 @@ impl Client {
     ///
     /// # Errors
     /// [`ColorError`]; `Unsupported` from a node of an earlier release. After [`ColorError::NoAnswer`] the outcome is
-    /// unknown, and a retry is safe.
+    /// unknown, and a retry is safe. Both fail while a shard that is cut off from the metadata still serves the color.
     pub async fn delete_color(&self, name: &str) -> Result<bool, ColorError> {
         let log = match self.existing_color(name).await {
             Err(error) if error.is_no_such_color() => return Ok(false),

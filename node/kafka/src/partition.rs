@@ -137,7 +137,12 @@ impl Partition {
     /// Adopts the rows in the color's labels, and returns the labels.
     async fn merge_saved_rows(&self) -> Result<Labels> {
         let labels = self.observe(self.log.labels().await)?;
-        let saved = Table::of(&labels);
+        self.merge_rows(&labels);
+        Ok(labels)
+    }
+
+    fn merge_rows(&self, labels: &Labels) {
+        let saved = Table::of(labels);
         let mut table = self.table.borrow_mut();
         if table.contradicts(&saved) {
             self.known_end.take();
@@ -147,7 +152,6 @@ impl Partition {
             );
         }
         table.merge(saved);
-        Ok(labels)
     }
 
     /// Uses a table at once, and saves it when the metadata is back.
@@ -242,14 +246,21 @@ impl Partition {
 
     async fn end_without_records(&self, trim_point: Option<SeqNum>) -> Result<i64> {
         let _turn = self.extending.lock().await;
-        self.merge_saved_rows().await?;
+        let mut labels = self.merge_saved_rows().await?;
         loop {
             let from = self.table.borrow().next_from();
             if trim_point < Some(from) {
                 break;
             }
-            let Some(row) = unsaved::find(&self.client, &self.log, from).await? else { break };
-            self.add_next_row(row.first).await?;
+            if let Some(row) = unsaved::find(&self.client, &self.log, from).await? {
+                self.add_next_row(row.first).await?;
+                continue;
+            }
+            // The labels may be from a stale copy that lacks a row. Only the metadata answers a compare-and-set.
+            let outcome = self.observe(self.log.replace_labels(&labels, &labels).await)?;
+            let LabelOutcome::Conflict(current) = outcome else { break };
+            self.merge_rows(&current);
+            labels = current;
         }
         Ok(self.table.borrow().end(trim_point))
     }

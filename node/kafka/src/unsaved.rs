@@ -27,7 +27,12 @@ fn decode(payload: &[u8]) -> Option<(Color, Row)> {
 /// Stores a row of `log`. Returns `false` if the cluster has no color for that.
 pub(crate) async fn store(client: &Client, log: &Log, from: SeqNum, row: Row) -> Result<bool> {
     let Some(rows) = internal::open(client, UNSAVED_OFFSETS).await? else { return Ok(false) };
-    rows.tag(tag_of(log, from)?).append(format!("{} {} {}", log.color().0, row.first, row.offset)).await?;
+    let tagged = rows.tag(tag_of(log, from)?);
+    let number = tagged.append(format!("{} {} {}", log.color().0, row.first, row.offset)).await?;
+    // Only conditions need the tag's slot.
+    if let Err(error) = tagged.release(number).await {
+        tracing::warn!(%error, "a row of Kafka offsets keeps its tag slot");
+    }
     Ok(true)
 }
 

@@ -206,7 +206,7 @@ impl Server {
             let holder = candidacy.map(hold).map(Rc::new);
             let holder = holder.as_ref();
             let retention = Rc::new(RetentionTask::new(enforcer, &driver, &catalog, &mode, &lifecycle));
-            let deleter = Rc::new(Deleter::new(&driver, &catalog, &retention));
+            let deleter = Rc::new(Deleter::new(&driver, &catalog, &mode, &retention));
             let versions = Rc::new(Versions::new(&catalog, &mode));
             let creator = Rc::new(Creator::new(&name, &catalog, &mode, holder, &versions));
             let finalizer = Rc::new(Finalizer::new(&driver, &catalog, &mode));

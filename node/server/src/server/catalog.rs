@@ -145,6 +145,11 @@ impl Catalog {
         self.tombstones.borrow_mut().insert(tombstone)
     }
 
+    /// Notes that no shard was found to serve a deleted color.
+    pub(super) fn mark_checked(&self, color: Color) {
+        self.tombstones.borrow_mut().mark_checked(color);
+    }
+
     /// Discards all that is cached of a color whose tombstone was removed.
     pub(super) fn forget(&self, color: Color) {
         self.tombstones.borrow_mut().remove(color);

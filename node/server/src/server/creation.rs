@@ -77,6 +77,10 @@ impl Creator {
     ) -> Result<ColorRecord, Failure> {
         let requested = match (self.catalog.lookup(name).await, create) {
             (Err(Failure::NoSuchColor(_)), Some(requested)) => requested,
+            (Err(missing @ Failure::NoSuchColor(_)), None) => {
+                self.check_gone(&color_name(name)?).await?;
+                return Err(missing);
+            }
             (found, _) => return found,
         };
         let name = color_name(name)?;
@@ -96,6 +100,25 @@ impl Creator {
         // The color may belong to another shard.
         let _ = self.catalog.admit(&record);
         Ok(record)
+    }
+
+    /// Fails while a shard serves a deleted color of this name: a repeated deletion takes a missing name for success.
+    async fn check_gone(&self, name: &ColorName) -> Result<(), Failure> {
+        if self.mode.is_single_process() {
+            return Ok(());
+        }
+        let unchecked = self.catalog.tombstones().unchecked(name);
+        if unchecked.is_empty() {
+            return Ok(());
+        }
+        let (_, cluster) = self.versioned_cluster().await.map_err(metadata_failure)?;
+        if let Some(newest) = unchecked.iter().copied().min_by_key(|color| cluster.age_of(*color)) {
+            check_deletion_is_known(&self.catalog, &self.mode, newest).await?;
+        }
+        for color in unchecked {
+            self.catalog.mark_checked(color);
+        }
+        Ok(())
     }
 
     /// Refuses a shard that the owner serves without: a deposed leader could still number there in an earlier epoch.
@@ -130,10 +153,10 @@ impl Creator {
             let newest = self.catalog.tombstones().named(name).min_by_key(|color| cluster.age_of(*color));
             if let Some(color) = newest
                 && newest != checked
-                && let Some(dialer) = self.mode.dialer()
+                && !self.mode.is_single_process()
             {
                 drop(guard);
-                check_deletion_is_known(&self.catalog, dialer, color).await?;
+                check_deletion_is_known(&self.catalog, &self.mode, color).await?;
                 checked = newest;
                 continue;
             }

@@ -9,29 +9,42 @@ use flexlog_tree_config::{ColorRecord, operations};
 
 use super::catalog::{Catalog, NotServed, metadata_failure};
 use super::driver::Driver;
+use super::mode::Mode;
+use super::predecessor::check_shards_refuse;
 use super::retention::RetentionTask;
 
 /// Applies tombstones to the catalog, the engine and retention together.
 pub(super) struct Deleter {
     driver: Rc<Driver>,
     catalog: Rc<Catalog>,
+    mode: Rc<Mode>,
     retention: Rc<RetentionTask>,
 }
 
 impl Deleter {
-    pub(super) fn new(driver: &Rc<Driver>, catalog: &Rc<Catalog>, retention: &Rc<RetentionTask>) -> Self {
-        Self { driver: Rc::clone(driver), catalog: Rc::clone(catalog), retention: Rc::clone(retention) }
+    pub(super) fn new(
+        driver: &Rc<Driver>,
+        catalog: &Rc<Catalog>,
+        mode: &Rc<Mode>,
+        retention: &Rc<RetentionTask>,
+    ) -> Self {
+        Self {
+            driver: Rc::clone(driver),
+            catalog: Rc::clone(catalog),
+            mode: Rc::clone(mode),
+            retention: Rc::clone(retention),
+        }
     }
 
-    /// Deletes a color and its cursors. If the outcome is in doubt, they are served until it is known.
+    /// Deletes a color and its cursors. If the outcome is in doubt, they are served until it is known. Fails with a
+    /// retryable error while a shard still serves the color.
     pub(super) async fn delete_color(&self, color: Color) -> Result<(), Failure> {
-        let _guard = self.catalog.lock_changes().await;
+        let guard = self.catalog.lock_changes().await;
         let tombstones = operations::delete_color(self.catalog.metadata(), color).await.map_err(metadata_failure)?;
-        if tombstones.is_empty() {
-            return Err(NotServed::NoSuchColor.failure(color));
-        }
         tombstones.iter().for_each(|tombstone| self.color_deleted(tombstone));
-        Ok(())
+        drop(guard);
+        let tombstone = tombstones.into_iter().next().ok_or_else(|| NotServed::NoSuchColor.failure(color))?;
+        check_shards_refuse(&self.catalog, &self.mode, tombstone).await
     }
 
     /// Refuses a color from now on, and schedules the reclamation of its space. Returns whether the deletion is new to

@@ -1,11 +1,11 @@
-//! Keeps a name from being reused while a shard still appends to its deleted color.
+//! While a shard still serves a deleted color, its deletion does not succeed, and its name is neither missing nor free.
 //!
 //! A shard that is cut off from the metadata keeps serving. Its numbers would overtake those of the new color, whose
 //! records a reader would then skip (I17).
 
 use flexlog_protocol::Color;
 use flexlog_protocol::api::{Answer, Failure, Request, ShardInfo};
-use flexlog_tree_config::operations;
+use flexlog_tree_config::{ColorRecord, operations};
 use futures::StreamExt as _;
 use futures::future::try_join_all;
 use futures::stream::FuturesUnordered;
@@ -14,15 +14,28 @@ use tokio::time::timeout;
 
 use super::catalog::{Catalog, metadata_failure};
 use super::dialer::{DIAL_TIMEOUT, Dialer};
+use super::mode::Mode;
 use crate::logging;
 
 /// Fails with a retryable error while one of a deleted color's shards still serves it.
-pub(super) async fn check_deletion_is_known(catalog: &Catalog, dialer: &Dialer, color: Color) -> Result<(), Failure> {
+pub(super) async fn check_deletion_is_known(catalog: &Catalog, mode: &Mode, color: Color) -> Result<(), Failure> {
     let Some(tombstone) = operations::color(catalog.metadata(), color).await.map_err(metadata_failure)? else {
         return Ok(());
     };
+    check_shards_refuse(catalog, mode, tombstone).await
+}
+
+/// Like [`check_deletion_is_known`], given a tombstone that this server has applied. A member answers for its own shard.
+pub(super) async fn check_shards_refuse(catalog: &Catalog, mode: &Mode, tombstone: ColorRecord) -> Result<(), Failure> {
+    let Some(dialer) = mode.dialer() else { return Ok(()) };
+    let is_member = |info: &ShardInfo| {
+        mode.replica().is_some_and(|(replica, shard)| shard == info.shard && info.view.members.contains(&replica))
+    };
     let info = catalog.info(tombstone);
-    try_join_all(info.shards.into_iter().map(|shard| check_refuses(dialer, shard, color, &info.name))).await.map(drop)
+    let others = info.shards.into_iter().filter(|shard| !is_member(shard));
+    try_join_all(others.map(|shard| check_refuses(dialer, shard, info.color, &info.name))).await?;
+    catalog.mark_checked(info.color);
+    Ok(())
 }
 
 /// One member that knows is enough: it refuses the color's appends, and trims its records.
@@ -44,8 +57,8 @@ async fn check_refuses(dialer: &Dialer, info: ShardInfo, color: Color, name: &st
                  stop them"
         )));
     }
-    // A lost shard must not block the name.
-    logging::warn!(name, %shard, "reusing the name of a deleted color whose shard does not answer");
+    // A lost shard must block neither the deletion nor the name.
+    logging::warn!(name, %shard, "the shard of a deleted color does not answer: assuming that it is down");
     Ok(())
 }
 

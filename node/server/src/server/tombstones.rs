@@ -13,6 +13,8 @@ enum Tombstone {
     /// A collision of hashes only makes a new color start at a higher number.
     Deleted {
         name_hash: u64,
+        /// Whether its shards were found not to serve it.
+        is_checked: bool,
     },
 }
 
@@ -49,6 +51,19 @@ impl Tombstones {
         self.by_name.range((hash, Color(0))..=(hash, Color(u64::MAX))).map(|(_, color)| *color)
     }
 
+    /// The deleted colors of this name that a shard may still serve.
+    pub(super) fn unchecked(&self, name: &ColorName) -> Vec<Color> {
+        let is_unchecked =
+            |color: &Color| matches!(self.by_id.get(color), Some(Tombstone::Deleted { is_checked: false, .. }));
+        self.named(name).filter(is_unchecked).collect()
+    }
+
+    pub(super) fn mark_checked(&mut self, color: Color) {
+        if let Some(Tombstone::Deleted { is_checked, .. }) = self.by_id.get_mut(&color) {
+            *is_checked = true;
+        }
+    }
+
     /// The owners of the deleted colors of this name.
     pub(super) fn owners_of(&self, name: &ColorName) -> Vec<Position> {
         Vec::from_iter(self.named(name).map(Color::owner).collect::<BTreeSet<_>>())
@@ -64,13 +79,13 @@ impl Tombstones {
         } else {
             let name_hash = self.hash(&record.name);
             self.by_name.insert((name_hash, record.color));
-            self.by_id.insert(record.color, Tombstone::Deleted { name_hash });
+            self.by_id.insert(record.color, Tombstone::Deleted { name_hash, is_checked: false });
         }
         true
     }
 
     pub(super) fn remove(&mut self, color: Color) {
-        if let Some(Tombstone::Deleted { name_hash }) = self.by_id.remove(&color) {
+        if let Some(Tombstone::Deleted { name_hash, .. }) = self.by_id.remove(&color) {
             self.by_name.remove(&(name_hash, color));
         }
     }

@@ -1,19 +1,13 @@
 //! `flexlog color delete`. Records are not deleted without a yes.
 
 use std::io::{self, IsTerminal as _, Write as _};
-use std::time::Duration;
 
 use clap::Args;
-use flexlog_client::{Failure, Log, PrevOutcome, ReadError};
+use flexlog_client::{PrevOutcome, ReadError};
 use flexlog_protocol::SeqNum;
 use serde_json::json;
-use tokio::time::{Instant, sleep, timeout};
 
-use crate::cli::{Common, Stop, note, terminal};
-
-/// How long a shard may take to learn of a deletion, and the pause between two checks.
-const REFUSAL_TIMEOUT: Duration = Duration::from_secs(5);
-const CHECK_EVERY: Duration = Duration::from_millis(50);
+use crate::cli::{Common, Stop, terminal};
 
 /// Arguments of `flexlog color delete`.
 #[derive(Args)]
@@ -38,31 +32,7 @@ pub(super) async fn run(args: DeleteArgs) -> Result<(), Stop> {
     }
     // It is gone, too, if another has deleted it meanwhile.
     client.delete_color(color).await?;
-    wait_until_refused(&log).await?;
     args.common.output().result(&json!({ "color": color, "deleted": true }), [format!("deleted {color}")])
-}
-
-/// Fails if the color is still served. A silent shard does not fail it, since a lost shard's colors must be deletable.
-async fn wait_until_refused(log: &Log) -> Result<(), Stop> {
-    let color = log.name();
-    let deadline = Instant::now() + REFUSAL_TIMEOUT;
-    while Instant::now() < deadline {
-        match timeout(REFUSAL_TIMEOUT, log.tail()).await {
-            Ok(Ok(_)) => sleep(CHECK_EVERY).await,
-            Ok(Err(ReadError::Failed { why: Failure::NoSuchColor(_), .. })) => return Ok(()),
-            Ok(Err(_)) | Err(_) => {
-                note(&format!(
-                    "the shard of '{color}' has not confirmed the deletion. If it is only cut off, it accepts appends \
-                     until it reconnects, and then deletes them: see `flexlog status`"
-                ));
-                return Ok(());
-            }
-        }
-    }
-    Err(Stop::Failed(format!(
-        "color '{color}' is deleted in the metadata, but its shard still accepts appends, which it will delete: \
-         reconnect its replicas to the metadata, or stop them"
-    )))
 }
 
 fn not_known(error: ReadError) -> Stop {

@@ -1,4 +1,4 @@
-//! A name is reused only once the shard of its deleted color has stopped serving that.
+//! A deletion succeeds, and its name is reused, only once the shard has stopped serving the color.
 
 use std::time::Duration;
 
@@ -27,8 +27,9 @@ async fn recreate(fleet: &Fleet) {
     let writer = fleet.client(0, PATIENCE).await;
     let old = writer.log(&writer.ensure_color(spec()).await.unwrap()).unwrap();
     old.append("before").await.unwrap();
-    // These two ask a replica of the other shard.
+    // These ask a replica of the other shard.
     let operator = fleet.client(REPLICAS, PATIENCE).await;
+    let deleter = fleet.client(REPLICAS, Duration::from_secs(4)).await;
     let hasty = fleet.client(REPLICAS, Duration::from_secs(2)).await;
 
     writer
@@ -42,16 +43,20 @@ async fn recreate(fleet: &Fleet) {
         fleet.replicas_of(0).into_iter().for_each(|at| fleet.block(fleet.slot("root"), at, is_blocked));
     };
     block(true);
-    assert_eq!(operator.delete_color("c").await, Ok(true));
+    let error = deleter.delete_color("c").await.unwrap_err().to_string();
+    assert!(error.contains("still serves"), "{error}");
+    // Neither may take the name for missing.
+    deleter.delete_color("c").await.unwrap_err();
     hasty.ensure_color(spec()).await.unwrap_err();
     operator.ensure_color(ColorSpec::new("other").owner("leaf-2")).await.unwrap();
     let last = old.append("after the deletion").await.unwrap();
     // The command reports no success while the shard serves the color.
-    let words = ["color", "delete", "d", "--yes", "--cluster", &operator.address()];
+    let words = ["color", "delete", "d", "--yes", "--timeout", "4s", "--cluster", &operator.address()];
     let error = outcome(fleet.net.as_ref().unwrap().flexlog("client", &words), "").unwrap_err();
-    assert!(error.contains("still accepts appends"), "{error}");
+    assert!(error.contains("still serves"), "{error}");
 
     block(false);
+    operator.delete_color("d").await.unwrap();
     let new = operator.log(&operator.ensure_color(spec()).await.unwrap()).unwrap();
     assert!(new.append("first").await.unwrap() > last);
 }

@@ -3,7 +3,7 @@
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::net::TcpStream;
 
-use flexlog_client::{Client, Event, SeqNum};
+use flexlog_client::{Client, Event, PrevOutcome, SeqNum};
 use flexlog_testkit::nodes::{Nodes, Plan};
 use flexlog_testkit::wait::PATIENCE;
 use flexlog_testkit::{free_addresses, http, outcome, text, turn};
@@ -80,6 +80,15 @@ impl Entrance<'_> {
         assert_eq!(kafka.produce("shop/kafka", batch((9, 0, 0), ["cake"])), Ok(1));
         assert_eq!(kafka.read_all("shop/kafka"), dense(0, ["tea", "cake"]));
     }
+
+    async fn check_unsaved_offsets_hold_no_slot(&self) {
+        let client = Client::builder().token(self.token).connect(self.nodes.address(self.node)).await.unwrap();
+        let rows = client.existing_color("kafka.unsaved-offsets").await.unwrap();
+        let PrevOutcome::Record { record, .. } = rows.read_prev(SeqNum::MAX).await.unwrap() else {
+            panic!("no row was stored");
+        };
+        assert_eq!(rows.has_tag_slot(record.tags()[0].clone()).await, Some(false));
+    }
 }
 
 #[test]
@@ -119,7 +128,8 @@ fn every_port_of_a_node_without_a_vote_serves_existing_colors_without_a_leader()
 
     let shop = entrance(nodes.all().find(|node| listed[*node]["voter"] == false).unwrap());
     shop.use_command();
-    tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(shop.use_library());
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+    runtime.block_on(shop.use_library());
     shop.use_http();
     shop.use_kafka();
 
@@ -131,6 +141,7 @@ fn every_port_of_a_node_without_a_vote_serves_existing_colors_without_a_leader()
         nodes.thaw(*node);
     }
     assert_eq!(entrance(admin.node).log_in().read_all("shop/kafka"), dense(1, ["cake"]));
+    runtime.block_on(admin.check_unsaved_offsets_hold_no_slot());
 }
 
 #[test]

@@ -29,6 +29,16 @@ fn offsets_survive_more_restarts_than_the_label_has_rows() {
 }
 
 #[test]
+fn a_trimmed_epoch_without_a_row_does_not_lower_the_end() {
+    let up = Up::start();
+    assert_eq!(up.with_topic().produce("t", batch(NO_PRODUCER, 0..3)), Ok(0));
+    let up = up.restart();
+    let last = up.server.run_with(&["append", "t"], b"unseen\n");
+    up.server.run(&["trim", "t", str::from_utf8(&last.stdout).unwrap().trim()]);
+    assert_eq!(up.connect().offset("t", LATEST), 1 << 32);
+}
+
+#[test]
 fn a_recreated_color_starts_at_zero() {
     let up = Up::start();
     let mut kafka = up.with_topic();
