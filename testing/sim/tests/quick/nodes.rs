@@ -38,12 +38,12 @@ fn planted_bugs_are_caught() {
     let bugs = [
         (Bug::FoldersDeletedAtStart, Invariant::LastCopyIsKept),
         (Bug::HandoverIgnored, Invariant::PlacementConverges),
+        (Bug::ClaimsOnOwnEvidence, Invariant::MajorityStaysAvailable),
         (Bug::RemovedWithoutDrain, Invariant::LastCopyIsKept),
         (Bug::LostReplicaNotReported, Invariant::PlacementConverges),
         (Bug::ProcessIdChanges, Invariant::PlacementConverges),
-        (Bug::ClaimsOnOwnEvidence, Invariant::MajorityStaysAvailable),
     ];
-    for (bug, invariant) in bugs.into_iter().take(if is_exhaustive() { bugs.len() } else { 2 }) {
+    for (bug, invariant) in bugs.into_iter().take(if is_exhaustive() { bugs.len() } else { 3 }) {
         let config = Config { bug: Some(bug), events: 600, ..nodes() };
         let violation = (1..=100).find_map(|seed| run(seed, config).violation);
         assert_eq!(violation.as_ref().map(|violation| violation.invariant), Some(invariant), "{bug:?}: {violation:?}");
