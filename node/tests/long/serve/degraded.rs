@@ -16,20 +16,14 @@ fn with_cluster(test: impl FnOnce(&Nodes, &Liveness<'_>, [usize; 3])) {
     test(&nodes, &liveness, [0, 1, 2].map(|offset| (leader + offset) % 3));
 }
 
-/// Unlike an append, this needs a leader of the metadata.
-fn create_color(nodes: &Nodes) {
-    // An attempt that fails may have created its color.
-    let mut names = (1..).map(|attempt| format!("new-{attempt}"));
-    nodes.wait_until("a color is created", || nodes.try_run(&["color", "create", &names.next().unwrap()]));
-}
-
 fn leader_crashes_during(fault: Degradation) {
     with_cluster(|nodes, liveness, [leader, ..]| {
         liveness.check(|| {
             nodes.degrade(fault);
             nodes.kill(leader);
         });
-        create_color(nodes);
+        // Unlike an append, this needs a leader of the metadata.
+        nodes.create_color("new", "root");
     });
 }
 
@@ -37,7 +31,8 @@ fn leader_crashes_during(fault: Degradation) {
 fn a_leader_behind_a_closed_port_is_replaced() {
     with_cluster(|nodes, liveness, [leader, ..]| {
         liveness.check(|| nodes.degrade(Degradation::ClosedPort(leader)));
-        create_color(nodes);
+        // Unlike an append, this needs a leader of the metadata.
+        nodes.create_color("new", "root");
     });
 }
 

@@ -6,7 +6,7 @@
 use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};
-use std::process::Command;
+use std::process::{Command, Stdio};
 
 use super::resolver::{Mode, Resolver};
 use super::{MAX_PARTITIONABLE, Nodes, PORT, Plan, name};
@@ -113,8 +113,7 @@ impl Plan {
         let folder = memory_folder();
         let mut command = isolated(&std::env::current_exe().unwrap());
         command.args(["--exact", "--nocapture", std::thread::current().name().unwrap()]);
-        let output = command.env(FOLDER_VARIABLE, folder.path()).output().unwrap();
-        eprint!("{}", crate::text(&output.stderr));
+        let output = command.env(FOLDER_VARIABLE, folder.path()).stderr(Stdio::inherit()).output().unwrap();
         // A name that matches no test would succeed too.
         assert!(crate::text(&output.stdout).contains("ok. 1 passed"), "the isolated run failed; its output is above");
         None
@@ -124,6 +123,10 @@ impl Plan {
 impl Nodes {
     fn rig(&self) -> (&Rig, &Net) {
         self.rig.as_ref().zip(self.net.as_ref()).expect("a plan that is degradable")
+    }
+
+    pub(super) fn are_all_disks_slow(&self) -> bool {
+        self.rig.as_ref().is_some_and(|rig| self.running().into_iter().all(|node| rig.slow_flag(node).exists()))
     }
 
     /// Begins a fault, which lasts until [`Nodes::end_degradations`].

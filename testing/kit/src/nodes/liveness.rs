@@ -26,9 +26,7 @@ impl<'a> Liveness<'a> {
         let mut colors = Vec::new();
         for shard in nodes.status().unwrap()["shards"].as_array().unwrap() {
             for owner in [shard["leaf"].as_str().unwrap(), "root"] {
-                let color = format!("liveness-{}-{owner}", colors.len());
-                nodes.run(&["color", "create", &color, "--owner", owner]);
-                colors.push(color);
+                colors.push(nodes.create_color(&format!("liveness-{}-{owner}", colors.len()), owner));
             }
         }
         Self { nodes, colors }
@@ -37,9 +35,11 @@ impl<'a> Liveness<'a> {
     /// Runs `inject`, and then new clients until the claims have stopped. Returns the most failovers of one position.
     #[track_caller]
     pub fn check(&self, inject: impl FnOnce()) -> u64 {
-        let bound = BOUND * self.nodes.slowness.div_ceil(3);
         let before = self.by_position("flexlog_failovers_total");
         inject();
+        // An election, the claims and the recovery of the shards need many syncs in sequence.
+        let bound = if self.nodes.are_all_disks_slow() { 2 * BOUND } else { BOUND };
+        let bound = bound * self.nodes.slowness.div_ceil(3);
         let start = Instant::now();
         let mut epochs = self.by_position("flexlog_position_epoch");
         let mut last_claim = start;
@@ -102,6 +102,17 @@ impl<'a> Liveness<'a> {
 }
 
 impl Nodes {
+    /// Creates a color once the metadata has a leader, and returns its name.
+    pub fn create_color(&self, prefix: &str, owner: &str) -> String {
+        let mut attempt = 0;
+        self.wait_until("a color is created", || {
+            // An attempt that failed may have created its color.
+            attempt += 1;
+            let color = format!("{prefix}-{attempt}");
+            self.try_run(&["color", "create", &color, "--owner", owner]).map(|_| color)
+        })
+    }
+
     fn metrics_text(&self, node: usize) -> String {
         let scrape = || http::request(&self.http(node), "GET /metrics", "", b"");
         text(&self.as_client(|| self.wait_until("the node's metrics", scrape)).body)
