@@ -51,7 +51,7 @@ async fn recreate(fleet: &Fleet) {
     operator.ensure_color(ColorSpec::new("other").owner("leaf-2")).await.unwrap();
     let last = old.append("after the deletion").await.unwrap();
     // The command reports no success while the shard serves the color.
-    let words = ["color", "delete", "d", "--yes", "--timeout", "4s", "--cluster", &operator.address()];
+    let words = ["color", "delete", "d", "--yes", "--cluster", &operator.address()];
     let error = outcome(fleet.net.as_ref().unwrap().flexlog("client", &words), "").unwrap_err();
     assert!(error.contains("still serves"), "{error}");
 
