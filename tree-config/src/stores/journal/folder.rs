@@ -103,9 +103,8 @@ impl Folder {
         synced.map_err(|e| OpenError::io("make durable", &path, e))?;
         // A crash of an older program may have left this replacement. It is never read.
         let _ = fs::remove_file(self.path.join("journal.new"));
-        let mut journal = Journal::new(file, good, self.spare());
-        journal.allocate_headroom();
-        Ok((journal, state))
+        // The first append allocates the headroom, since the caller may yet refuse the folder untouched.
+        Ok((Journal::new(file, good, self.spare()), state))
     }
 
     /// Writes and syncs a replacement journal. The current journal stays valid, even after an error.
