@@ -352,7 +352,7 @@ impl LocalNode {
     /// The reason why this node has no gateway yet, with the missing voters if they are known.
     fn awaited(&self) -> String {
         match &self.awaited_voters.borrow().outage {
-            Some(outage) if !sole_voter::withholds_metadata(self) => outage.clone(),
+            Some(outage) if !sole_voter::withholds_metadata(self) => format!("it waits for the metadata: {outage}"),
             _ => self.awaited.borrow().clone(),
         }
     }
