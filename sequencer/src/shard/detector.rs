@@ -54,6 +54,8 @@ pub(super) struct Detector {
     round_trip: (u64, Time),
     /// By slot: the longest recent wait for progress with a write in microseconds, and when it ended.
     write_times: [(u64, Time); MAX_MEMBERS],
+    /// The end of the leader's last pause.
+    resumed: Time,
 }
 
 #[derive(Clone, Copy, Debug, Default)]
@@ -90,6 +92,7 @@ impl Detector {
             contacts: Default::default(),
             round_trip: (0, Time(0)),
             write_times: Default::default(),
+            resumed: Time(0),
         }
     }
 
@@ -206,7 +209,12 @@ impl Detector {
         let Some(at) = self.next_check.take_if(|at| *at <= now) else { return false };
         // A leader that was suspended could not receive messages, so it suspects no member.
         if at.after(self.timeout / 2) < now {
-            self.timers.as_flattened_mut().iter_mut().for_each(|timer| timer.progress = now);
+            self.resumed = now;
+            // Only the pause is discounted, or frequent pauses would keep a lengthened timeout from ever expiring.
+            for timer in self.timers.as_flattened_mut() {
+                let since = timer.owing_since.map_or(now, |since| since.max(timer.progress));
+                timer.progress = since.after(now.0 - at.0).min(now);
+            }
         }
         if at.after(MIN_SILENCE_MICROS / 3) < now {
             self.contacts.iter_mut().for_each(|contact| contact.heard = now);
@@ -250,7 +258,7 @@ impl Detector {
                 timer.owing_since = owing.contains(slot).then(|| timer.owing_since.unwrap_or(now));
             }
         }
-        let is_late = |slot: &usize| self.has_expired(now, *slot, self.patience(Some(*slot)));
+        let is_late = |slot: &usize| self.has_expired(now, *slot, self.patience(Some(*slot)), 1);
         let late: MemberSet = (writes | confirmations).iter().filter(is_late).collect();
         self.stalled = late | (self.suspected & (writes | confirmations));
         self.stalled
@@ -258,11 +266,32 @@ impl Detector {
 
     /// Whether a member has been stalled for so long that a new leader should recover without it.
     pub(super) fn is_reclaim_due(&self, now: Time) -> bool {
-        let timeout = self.patience(None).saturating_mul(TIMEOUTS_UNTIL_RECLAIM);
-        (0..MAX_MEMBERS).any(|slot| self.has_expired(now, slot, timeout))
+        let patience = self.patience(None);
+        (0..MAX_MEMBERS).any(|slot| self.has_expired(now, slot, patience, TIMEOUTS_UNTIL_RECLAIM))
     }
 
-    fn has_expired(&self, now: Time, slot: usize, timeout: u64) -> bool {
-        self.timers[slot].iter().any(|timer| timer.has_expired(now, timeout))
+    /// Whether the member has used up its `patience` so many `times`, and as many timeouts have passed since a pause.
+    fn has_expired(&self, now: Time, slot: usize, patience: u64, times: u64) -> bool {
+        self.resumed.after(self.timeout.saturating_mul(times)) <= now
+            && self.timers[slot].iter().any(|timer| timer.has_expired(now, patience.saturating_mul(times)))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_lengthened_timeout_expires_although_the_leader_keeps_pausing() {
+        let mut detector = Detector { timeout: 100, ..Detector::new() };
+        detector.write_times[1].0 = 1000;
+        let mut now = Time(0);
+        let stalled_at = (0..400).find(|check| {
+            detector.arm(now);
+            now = now.after(if check % 60 == 0 { 5000 } else { 100 / CHECKS_PER_TIMEOUT });
+            assert!(detector.take_due_check(now));
+            detector.check(now, [0].into_iter().collect(), MemberSet::default()).contains(0)
+        });
+        assert_eq!(stalled_at, Some(MAX_TIMEOUTS * CHECKS_PER_TIMEOUT));
     }
 }

@@ -1,7 +1,5 @@
 //! The end of a run of nodes: faults stop, and the cluster must heal without an operator or a client (I23).
 
-use std::ops::Range;
-
 use flexlog_tree_config::nodes;
 
 use super::{Controller, Node, State};
@@ -16,8 +14,6 @@ const MAX_ROUNDS: usize = 960;
 /// Every round with this period is long, which a leader takes for a pause of its own. The others last a quarter of the
 /// members' timeout, and together exceed the two timeouts after which a blocked leader claims its position again.
 const LONG_ROUND_EVERY: usize = 12;
-/// These rounds are all short. A leader that has seen slow writes waits up to ten times as long, without a pause.
-const UNINTERRUPTED: Range<usize> = 120..216;
 /// The consecutive rounds in which the cluster must be balanced and the planner silent.
 const QUIET_ROUNDS: usize = 2 * LONG_ROUND_EVERY;
 
@@ -32,8 +28,7 @@ impl World {
         let mut flaw = String::new();
         for round in 1..=MAX_ROUNDS {
             let planned = self.nodes.planned.len();
-            let is_long = round % LONG_ROUND_EVERY == 0 && !UNINTERRUPTED.contains(&round);
-            self.wait(if is_long { JOIN_MICROS } else { self.kind.replica_timeout / 4 })?;
+            self.wait(if round % LONG_ROUND_EVERY == 0 { JOIN_MICROS } else { self.kind.replica_timeout / 4 })?;
             let action = self.nodes.planned.get(planned).map(|action| format!("the planner still wants to {action}"));
             match self.placement_flaw()?.or(action) {
                 Some(found) => {
