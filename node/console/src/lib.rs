@@ -87,8 +87,9 @@ impl Common {
 
     async fn connect_with(&self, builder: ClientBuilder) -> Result<Client, Stop> {
         match builder.connect(&self.address.cluster).await {
-            Err(error @ flexlog_client::ConnectError::Broken(_)) if error.is_retryable() => {
-                Err(Stop::Failed(format!("{error}. If the node is starting, `flexlog status` says what it waits for")))
+            Err(error) if may_be_starting(&error, &self.address.cluster) => {
+                let error = lines::sentence(&error.to_string());
+                Err(Stop::Failed(format!("{error} If a node is starting, `flexlog status` says what it waits for")))
             }
             connected => Ok(connected?),
         }
@@ -121,6 +122,12 @@ pub fn number(text: &str) -> Result<SeqNum, String> {
     text.trim().trim_matches('"').parse::<SeqNum>().map_err(|error| error.to_string())
 }
 
+/// Whether a node at one of `addresses` may be waiting to start. The error describes only one of them.
+fn may_be_starting(error: &flexlog_client::ConnectError, addresses: &str) -> bool {
+    let may_listen = addresses.contains(',') || matches!(error, flexlog_client::ConnectError::Broken(_));
+    may_listen && error.is_retryable() && open_files::advice(error).is_none()
+}
+
 /// A remark on standard error.
 #[expect(clippy::print_stderr, reason = "this is where the command speaks to its user")]
 pub fn note(message: &str) {
@@ -137,5 +144,18 @@ fn at_once<F: Future + Unpin>(future: &mut F) -> Option<F::Output> {
     match Pin::new(future).poll(&mut Context::from_waker(Waker::noop())) {
         Poll::Ready(output) => Some(output),
         Poll::Pending => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_dead_address_says_nothing_about_the_others() {
+        let source = std::io::ErrorKind::ConnectionRefused.into();
+        let error = flexlog_client::ConnectError::Unreachable { address: "b:1".to_owned(), source };
+        assert!(may_be_starting(&error, "a:1,b:1"));
+        assert!(!may_be_starting(&error, "b:1"));
     }
 }

@@ -103,7 +103,8 @@ fn why(error: &AppendError) -> String {
     match error {
         AppendError::Full { color, .. } => {
             format!(
-                "color '{color}' takes no appends: its storage is full. Trim colors, or give the replicas larger areas"
+                "color '{color}' takes no appends: its storage is full. Trim colors, or add space: \
+                 see `flexlog status`"
             )
         }
         AppendError::Refused { color, why, .. } | AppendError::RefusedLater { color, why, .. } => {
@@ -150,8 +151,8 @@ mod tests {
 
     #[test]
     fn it_says_which_lines_are_in_and_where_to_go_on() {
-        let room =
-            "color 'logs' takes no appends: its storage is full. Trim colors, or give the replicas larger areas.";
+        let room = "color 'logs' takes no appends: its storage is full. Trim colors, or add space: \
+                 see `flexlog status`.";
         assert_eq!(trouble([number(0), number(1)]), "");
         let said = trouble([number(0), number(1), full(), full()]);
         assert_eq!(said, format!("{room} Lines 1 to 2 are in, the last as 3.1: go on from line 3"));

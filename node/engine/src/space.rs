@@ -47,16 +47,19 @@ impl Remaining {
     /// `free` is the free bytes of the area's file system. That file system and the one of the SSD files are shared by
     /// `stores` stores.
     pub(crate) fn new(usage: &Usage, free: Option<u64>, stores: u64) -> Self {
-        let growth = free.map_or(u64::MAX, |free| free / stores + usage.area_bytes.saturating_sub(usage.used_bytes));
-        let mut bytes = usage.free_bytes.min(growth);
+        let growth = usage.limit_bytes.saturating_sub(usage.area_bytes);
+        let lacking = free.map_or(0, |free| growth.saturating_sub(free / stores));
+        // A store counts on growing to its limit until its file system has refused that.
+        let counts_growth = usage.free_bytes > usage.area_bytes.saturating_sub(usage.used_bytes);
+        let mut bytes = usage.free_bytes.saturating_sub(if counts_growth { lacking } else { 0 });
         let mut capacity = usage.limit_bytes;
         if let Some((free, all)) = usage.ssd_room.filter(|_| usage.ssd_refusal.is_none()) {
-            bytes += free / stores;
+            // A move frees nothing unless a whole segment fits.
+            let segment_bytes = usage.used_bytes.checked_div(usage.segments).unwrap_or(0);
+            bytes += (free / stores).saturating_sub(segment_bytes);
             capacity += all / stores;
         }
-        let is_limited_by_disk =
-            free.is_some_and(|free| free / stores < usage.limit_bytes.saturating_sub(usage.area_bytes));
-        Self { bytes, capacity, is_limited_by_disk }
+        Self { bytes, capacity, is_limited_by_disk: lacking > 0 }
     }
 
     /// Whether less than a tenth of the capacity remains, and also less than four areas.
@@ -140,6 +143,30 @@ impl<S: LogStore> Engine<S> {
                 // Operators' log filters name this target.
                 tracing::warn!(target: "flexlog_engine::room", replica = %member.id, "its storage is {state}: {message}");
             }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn space_that_appends_cannot_use_is_not_counted() {
+        // In MiB. The store keeps its two free segments for itself.
+        for (in_store, for_area, for_files, expected) in
+            [(4016, 0, 15, 0), (4016, 32, 48, 64), (4016, 5000, 0, 4016), (5, 0, 0, 5)]
+        {
+            let usage = Usage {
+                segments: 2,
+                used_bytes: 32 << 20,
+                area_bytes: 64 << 20,
+                limit_bytes: 4080 << 20,
+                free_bytes: in_store << 20,
+                ssd_room: Some((for_files << 20, 200 << 20)),
+                ..Usage::default()
+            };
+            assert_eq!(Remaining::new(&usage, Some(for_area << 20), 1).bytes >> 20, expected);
         }
     }
 }

@@ -146,7 +146,7 @@ async fn serve(
         let first = shards.next().ok_or(OperationError::Missing(Key::Shard(FIRST_SHARD)))?;
         // Both receivers live as long as the start.
         let _ = opened.send(shards.collect());
-        first.open().await
+        first.open(security.transport.clone()).await
     };
     let first_serves = |server: &Rc<Server>, address| {
         has_served.set(true);
@@ -187,7 +187,8 @@ async fn supervise(
         let options = Options { listen: None, ..options.clone() };
         threads.spawn(format!("shard-{}", shard.id), async move |context| {
             let serves = |server: &Rc<Server>, _| context.ready(server.devices());
-            start::run(&options, &Transport::Tcp, async |_| shard.open().await, serves, context.stopped()).await
+            start::run(&options, &Transport::Tcp, async |_| shard.open(Transport::Tcp).await, serves, context.stopped())
+                .await
         })?;
     }
     for _ in 0..count {
@@ -232,7 +233,7 @@ async fn shards(Folder { metadata, cluster, stores }: Folder, access: &Arc<Acces
 
 impl Shard {
     /// Reads the state that the shard's server starts from. Must run on the shard's thread.
-    async fn open(self) -> Result<Opened, StartError> {
+    async fn open(self, transport: Transport) -> Result<Opened, StartError> {
         let Self { id, cluster, metadata, access, stores, siblings } = self;
         // Read the revision first: the watch delivers every change after it.
         let revision = server::revision(&*metadata).await.map_err(OperationError::Read)?;
@@ -256,9 +257,9 @@ impl Shard {
             deleted: operations::tombstones(&*metadata).await?,
             mode: match siblings {
                 Some(siblings) => {
-                    Mode::UpShard { peers: siblings.peers(shard.leaf, &tree, revision, &stores), siblings }
+                    Mode::UpShard { peers: siblings.peers(shard.leaf, &tree, revision, &stores), siblings, transport }
                 }
-                None => Mode::Up,
+                None => Mode::Up { transport },
             },
             tree,
             metadata,

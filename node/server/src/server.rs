@@ -276,7 +276,7 @@ impl Server {
         let handoffs = match &**mode {
             Mode::UpShard { siblings, .. } => siblings.take_handoffs(),
             Mode::Hosted { directory, .. } => Some(directory.register(self.name())),
-            Mode::Up | Mode::Topology { .. } | Mode::Gateway { .. } => None,
+            Mode::Up { .. } | Mode::Topology { .. } | Mode::Gateway { .. } => None,
         };
         if let Some(handoffs) = handoffs {
             spawn_local(Rc::clone(self).accept_handoffs(handoffs));

@@ -25,9 +25,9 @@ pub(crate) struct Forecast {
 }
 
 impl Forecast {
-    /// Notes the bytes that the store itself uses.
+    /// Notes the bytes that the store itself uses. Taking its first segment is no growth.
     pub(crate) fn note_stored(&mut self, bytes: u64) {
-        self.has_grown |= self.stored.replace(bytes).is_some_and(|before| before < bytes);
+        self.has_grown |= self.stored.replace(bytes).is_some_and(|before| (1..bytes).contains(&before));
     }
 
     /// Adds a sample of free bytes, and returns the time until they run out; `None` unless they decline steadily.
@@ -41,10 +41,12 @@ impl Forecast {
         let lowest = |count: usize| self.samples.iter().take(count).map(|(_, free)| *free).fold(before, u64::min);
         let is_lower = free < lowest(self.samples.len().div_ceil(2));
         let sustained = if self.has_grown { SUSTAINED } else { SUSTAINED_BY_OTHERS };
-        if !is_lower || span < if is_nearly_full { SAMPLE_EVERY } else { sustained } {
+        // On a small file system, an empty store is nearly full while its neighbors take their areas.
+        let is_urgent = is_nearly_full && self.has_grown;
+        if !is_lower || span < if is_urgent { SAMPLE_EVERY } else { sustained } {
             return None;
         }
-        let used = if is_nearly_full {
+        let used = if is_urgent {
             before - free
         } else {
             // The slowest part gives the rate.
@@ -116,5 +118,16 @@ mod tests {
             assert_eq!(time_until_full(seconds, false, |second| 1000 - 10 * (second % 70)), None);
         }
         assert_eq!(time_until_full(100, false, |second| 1000 - 10 * second.min(20)), None);
+    }
+
+    #[test]
+    fn an_empty_store_on_a_small_disk_has_no_forecast() {
+        let mut forecast = Forecast::default();
+        let start = Instant::now();
+        for second in 0..700_u64 {
+            forecast.note_stored(16 * second.min(1));
+            let free = 200 - 48 * second.min(2);
+            assert_eq!(forecast.time_until_full(start + Duration::from_secs(second), free, true), None);
+        }
     }
 }

@@ -12,6 +12,7 @@ use flexlog_protocol::ClusterId;
 use flexlog_tree_config::nodes::NodeState;
 use flexlog_tree_config::raft::Role;
 use flexlog_tree_config::record::Voter;
+use flexlog_tree_config::{Key, Value};
 use futures::future::join_all;
 use tokio::time::{sleep, timeout};
 
@@ -91,7 +92,11 @@ pub(super) async fn run(node: Rc<LocalNode>) {
 
 /// The voters, according to the answers of one round.
 fn list_voters(node: &LocalNode, answers: &Answers) -> NodeList {
-    let voters = node.voter.locator().voters();
+    // Until there is a leader, a restarted copy has not applied its log, so the locator may know only earlier voters.
+    let voters = match node.host().newest(&Key::Cluster) {
+        Some(Value::Cluster(cluster)) if !cluster.voters().is_empty() => cluster.voters(),
+        _ => node.voter.locator().voters(),
+    };
     let answer_of = |voter: &Voter| {
         let mut states = answers.iter().filter_map(|(_, answer)| answer.as_ref().ok());
         let found =

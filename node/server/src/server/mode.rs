@@ -18,6 +18,7 @@ use super::siblings::Siblings;
 use crate::links::Links;
 use crate::metadata_host::MetadataHost;
 use crate::options::FIRST_SHARD;
+use crate::transport::Transport;
 
 /// Executes the operations that concern a node rather than one of its servers.
 pub(crate) type Operator = Box<dyn Fn(NodeOperation) -> LocalBoxFuture<'static, Result<Bytes, Failure>>>;
@@ -25,9 +26,9 @@ pub(crate) type Operator = Box<dyn Fn(NodeOperation) -> LocalBoxFuture<'static, 
 /// How a server runs. It never changes.
 pub(crate) enum Mode {
     /// `flexlog up` with one shard: the cluster's only server.
-    Up,
+    Up { transport: Transport },
     /// `flexlog up` with several shards: the server of one of them.
-    UpShard { peers: Peers, siblings: Siblings },
+    UpShard { peers: Peers, siblings: Siblings, transport: Transport },
     /// A sequencer, standby or replica of a topology file.
     Topology {
         peers: Peers,
@@ -55,12 +56,12 @@ pub(crate) enum Mode {
 impl Mode {
     /// Whether this server makes all changes of the metadata itself, and therefore does not watch it.
     pub(super) fn is_only_server(&self) -> bool {
-        matches!(self, Self::Up)
+        matches!(self, Self::Up { .. })
     }
 
     /// Whether this process is the whole cluster.
     pub(super) fn is_single_process(&self) -> bool {
-        matches!(self, Self::Up | Self::UpShard { .. })
+        matches!(self, Self::Up { .. } | Self::UpShard { .. })
     }
 
     /// Whether this server is part of a node of `flexlog serve`.
@@ -84,7 +85,7 @@ impl Mode {
     /// Whether this server maintains the access state that all servers of its process share.
     pub(super) fn maintains_access(&self) -> bool {
         match self {
-            Self::Up | Self::Topology { .. } | Self::Gateway { .. } => true,
+            Self::Up { .. } | Self::Topology { .. } | Self::Gateway { .. } => true,
             Self::UpShard { siblings, .. } => siblings.own() == FIRST_SHARD,
             Self::Hosted { .. } => false,
         }
@@ -93,7 +94,7 @@ impl Mode {
     /// `None` for a cluster's only server.
     pub(super) fn peers(&self) -> Option<&Peers> {
         match self {
-            Self::Up => None,
+            Self::Up { .. } => None,
             Self::UpShard { peers, .. }
             | Self::Topology { peers, .. }
             | Self::Gateway { peers, .. }
@@ -112,13 +113,22 @@ impl Mode {
     /// `None` in a single-process cluster.
     pub(super) fn dialer(&self) -> Option<&Dialer> {
         match self {
-            Self::Up | Self::UpShard { .. } => None,
+            Self::Up { .. } | Self::UpShard { .. } => None,
             Self::Topology { dialer, .. } | Self::Gateway { dialer, .. } | Self::Hosted { dialer, .. } => Some(dialer),
         }
     }
 
+    fn transport(&self) -> &Transport {
+        match self {
+            Self::Up { transport } | Self::UpShard { transport, .. } => transport,
+            Self::Topology { dialer, .. } | Self::Gateway { dialer, .. } | Self::Hosted { dialer, .. } => {
+                dialer.transport()
+            }
+        }
+    }
+
     pub(super) fn certificate_warnings(&self) -> Vec<String> {
-        let mut warnings = self.dialer().map(|dialer| dialer.transport().warnings()).unwrap_or_default();
+        let mut warnings = self.transport().warnings();
         if self.maintains_access() {
             warnings.extend(crate::port_certificates::warnings());
         }
@@ -126,8 +136,7 @@ impl Mode {
     }
 
     pub(super) fn is_certificate_expiring(&self) -> bool {
-        self.dialer().is_some_and(|dialer| dialer.transport().is_expiring())
-            || self.maintains_access() && crate::port_certificates::is_expiring()
+        self.transport().is_expiring() || self.maintains_access() && crate::port_certificates::is_expiring()
     }
 
     /// This process's part of the embedded metadata store, in a multi-process cluster.
@@ -135,7 +144,7 @@ impl Mode {
         match self {
             Self::Topology { host, .. } => host.as_deref(),
             Self::Gateway { host, .. } => Some(&**host),
-            Self::Up | Self::UpShard { .. } | Self::Hosted { .. } => None,
+            Self::Up { .. } | Self::UpShard { .. } | Self::Hosted { .. } => None,
         }
     }
 
@@ -143,7 +152,7 @@ impl Mode {
     pub(super) fn replica(&self) -> Option<(ReplicaId, ShardId)> {
         match self {
             Self::Topology { replica, .. } | Self::Hosted { replica, .. } => *replica,
-            Self::Up | Self::UpShard { .. } | Self::Gateway { .. } => None,
+            Self::Up { .. } | Self::UpShard { .. } | Self::Gateway { .. } => None,
         }
     }
 
@@ -158,7 +167,7 @@ impl Mode {
     /// The shard that this server acts for, as in enforcing retention, because it has the first member of the view.
     pub(super) fn trimmed_shard(&self, tree: &Tree) -> Option<ShardId> {
         match self {
-            Self::Up => Some(FIRST_SHARD),
+            Self::Up { .. } => Some(FIRST_SHARD),
             Self::UpShard { siblings, .. } => Some(siblings.own()),
             _ => trimmed_by(tree, self.replica()?),
         }

@@ -205,7 +205,7 @@ impl Operations {
             Mode::Hosted { .. } => {
                 Err(Failure::Metadata(format!("use the address of the node, without '/{}'", self.name)))
             }
-            Mode::Up | Mode::UpShard { .. } | Mode::Topology { .. } => Err(Failure::Unsupported(
+            Mode::Up { .. } | Mode::UpShard { .. } | Mode::Topology { .. } => Err(Failure::Unsupported(
                 "operations on nodes here: this cluster was not started with `flexlog serve`".to_owned(),
             )),
         }
