@@ -189,9 +189,13 @@ impl NodeList {
             true => "run `flexlog cluster recover` at a voter that still has its own",
             false => "see docs/operate/recovery.md",
         };
+        let after_rollback = match present > 0 && present + silent < needed {
+            true => ". Do that too if they have set their copies aside after a rollback, and delete no folder",
+            false => "",
+        };
         Some(format!(
             "the metadata needs {needed} of its {} voters, but {}. {first_step}. Only if their folders are lost for \
-             good, {last_resort}",
+             good, {last_resort}{after_rollback}",
             voters.len(),
             missing.join(", and ")
         ))

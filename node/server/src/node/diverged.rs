@@ -41,9 +41,14 @@ fn list(data: &Path) -> Vec<String> {
 pub(super) fn update_alarm(node: &LocalNode) {
     let names = list(node.folder.path());
     let alarm = (!names.is_empty()).then(|| {
+        let step = if names.iter().any(|name| name.contains("replica-")) {
+            "Save each replica's records with `flexlog inspect --records`"
+        } else {
+            "Look for lost colors and rights in the text file `journal` there"
+        };
         format!(
-            "the cluster was rolled back, and may lack committed data that this node keeps in {}. Save the records \
-             with `flexlog inspect --records`, then remove these folders; see docs/operate/snapshots.md",
+            "the cluster was rolled back, and may lack committed data that this node keeps in {}. {step}, \
+             then remove these folders; see docs/operate/snapshots.md",
             names.join(", ")
         )
     });

@@ -47,7 +47,7 @@ pub(super) async fn run(args: RecoverArgs) -> Result<(), Stop> {
         if !args.dry_run {
             wait(&builder, &address, None, args.timeout).await?;
         }
-        let text = "the cluster is recovered already. Start the lost nodes with empty folders";
+        let text = "the cluster is recovered already. Start any node that is down, and delete no folder";
         return args.common.output().result(&json!({ "recovered": false }), [text.to_owned()]);
     };
     for line in describe(&plan) {
@@ -62,8 +62,8 @@ pub(super) async fn run(args: RecoverArgs) -> Result<(), Stop> {
         }
         wait(&builder, &address, Some(&plan), args.timeout).await?;
         format!(
-            "recovered cluster {}. Start the lost nodes with empty folders: records may have only one copy until \
-             `flexlog status --check` passes",
+            "recovered cluster {}. Start any node that is down, with an empty folder if its own is lost. Delete no \
+             folder: records may have only one copy until `flexlog status --check` passes",
             plan.cluster
         )
     };

@@ -11,7 +11,7 @@ use tokio::sync::RwLock;
 
 use super::contact::stall_timeout;
 use super::storage::Storage;
-use super::{Locator, Metrics, Outcome, Proposal, Raft, Vote};
+use super::{Locator, Metrics, Outcome, Proposal, Raft, Vote, random_id};
 use crate::key::{Key, Kind};
 use crate::metadata::{CommitError, MAX_PAGE, Metadata, Page, ReadError, Revision, Versioned, Watch};
 use crate::transaction::Transaction;
@@ -78,7 +78,7 @@ impl Leader {
 
     /// Replicates and applies a transaction. `None` if the outcome is unknown.
     async fn propose(&self, transaction: Transaction) -> Option<Outcome> {
-        let proposal = Proposal { leader: self.vote.leader_id, transaction };
+        let proposal = Proposal { leader: self.vote.leader_id, transaction, nonce: Some(random_id()) };
         let _proposing = self.proposals.read().await;
         // openraft batches only adjacent proposals. Those that wait here for a sync in progress share the next one.
         let _ = self.raft.with_raft_state(|_| ()).await;

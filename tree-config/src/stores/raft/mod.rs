@@ -26,6 +26,7 @@ mod member;
 mod membership;
 mod network;
 mod pace;
+mod stamps;
 mod storage;
 mod succession;
 #[cfg(test)]
@@ -70,6 +71,9 @@ openraft::declare_raft_types!(
 struct Proposal {
     leader: LeaderId,
     transaction: Transaction,
+    /// See [`stamps`]. Earlier releases drop it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    nonce: Option<u64>,
 }
 
 impl fmt::Display for Proposal {

@@ -228,7 +228,8 @@ impl RaftNetworkV2<Types> for Client {
         let AppendEntriesRequest { vote, prev_log_id, entries, leader_commit } = request;
         let last = entries.last().map(|entry| entry.log_id).or(prev_log_id);
         let (is_heartbeat, sent) = (entries.is_empty(), Instant::now());
-        let rpc = Rpc::Append { vote, prev_log_id, entries, leader_commit, marks: self.peers.storage.marks() };
+        let stamps = self.peers.storage.stamps(prev_log_id.into_iter().chain(leader_commit));
+        let rpc = Rpc::Append { vote, prev_log_id, entries, leader_commit, marks: self.peers.storage.marks(), stamps };
         let reply: AppendReply = self.call(rpc, PATIENCE).await?;
         if is_heartbeat {
             self.peers.locator.record_heartbeat(&self.voter, sent.elapsed());

@@ -21,6 +21,7 @@ use tokio::time::Instant;
 use super::journal::{Change, Contents, apply, text_of};
 use super::marks::{Mark, Marks};
 use super::pace::MAX_DELAY;
+use super::stamps::Stamp;
 use super::{Entry, Id, LogId, Membership, Snapshot, SnapshotMeta, SnapshotText, Types, Vote, blocking};
 use crate::key::{Key, Value};
 use crate::metadata::Revision;
@@ -165,6 +166,11 @@ impl Storage {
         (self.0.progress.borrow().applied < self.0.recovered.last_log_id).then_some(self.0.recovered)
     }
 
+    /// Whether it has applied an entry that the journal lacked at the start.
+    pub(super) fn has_new_commit(&self) -> bool {
+        self.applied() > self.0.recovered.last_log_id
+    }
+
     /// The last entry that the state includes.
     pub(super) fn applied(&self) -> Option<LogId> {
         self.0.progress.borrow().applied
@@ -208,6 +214,43 @@ impl Storage {
         if let Some(commit) = commit.filter(|commit| commit.leader_id <= vote.leader_id)
             && entries.any(|entry| self.0.contents.lock().is_contradicted(commit, entry))
         {
+            self.0.progress.send_modify(|progress| progress.is_outvoted = true);
+        }
+        self.refusal().map_or(Ok(()), Err)
+    }
+
+    /// The stamps that identify the log up to each of `ends`.
+    pub(super) fn stamps(&self, ends: impl Iterator<Item = LogId>) -> Vec<Stamp> {
+        let contents = self.0.contents.lock();
+        let mut stamps = Vec::new();
+        for end in ends {
+            stamps.extend(contents.stamps(end));
+        }
+        stamps.dedup();
+        stamps
+    }
+
+    /// Fails with the [`Storage::refusal`] if only a rollback explains how this log differs from a leader's: an id names
+    /// two entries, or a later leader has written here without `commit`, which this leader has committed itself.
+    ///
+    /// A member yields to a lower vote only if its log is unchanged since its start. So one that returns does not depose
+    /// a serving leader, and a leader that returns from a partition does not stop its successors.
+    pub(super) fn check_fork(
+        &self,
+        vote: Vote,
+        commit: Option<LogId>,
+        mut stamps: impl Iterator<Item = Stamp>,
+    ) -> Result<(), String> {
+        let contents = self.0.contents.lock();
+        let last = contents.last_log_id();
+        let yields =
+            last == self.0.recovered.last_log_id || contents.vote.is_none_or(|own| own.leader_id <= vote.leader_id);
+        let lacks_commit = last.zip(commit).is_some_and(|(last, commit)| {
+            last.leader_id > commit.leader_id && (last.index <= commit.index || contents.is_contradicted(last, commit))
+        });
+        let is_forked = lacks_commit || stamps.any(|stamp| contents.collides_with(stamp));
+        drop(contents);
+        if yields && is_forked {
             self.0.progress.send_modify(|progress| progress.is_outvoted = true);
         }
         self.refusal().map_or(Ok(()), Err)

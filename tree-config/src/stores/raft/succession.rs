@@ -215,17 +215,20 @@ impl Member {
 
     /// `None` if it has stopped, or its journal is an earlier copy.
     pub(super) async fn on_pre_vote(&self, request: PreVote) -> Option<PreVoteReply> {
-        self.storage.merge_marks(request.marks).ok()?;
         let candidate = request.vote.leader_id;
         let followed = self.raft.metrics().borrow_watched().vote.leader_id;
         if candidate.node_id == followed.node_id && candidate.term > followed.term {
             // Its leader has restarted.
             *self.last_heartbeat.lock() = None;
         }
+        // The candidate may return from a history that was rolled back, whose marks would stop a serving majority.
+        let is_decided = self.raft.metrics().borrow_watched().vote.committed;
+        let is_serving = is_decided && self.storage.has_new_commit() && self.has_live_leader();
+        self.storage.merge_marks(if is_serving { Marks::new() } else { request.marks }).ok()?;
         self.release_lease().await;
         let response = self.raft.pre_vote(VoteRequest::new(request.vote, request.last_log_id)).await.ok()?;
         let mut reply = VoteReply::from(response);
-        reply.vote_granted = reply.vote_granted && self.supports(candidate.node_id).await;
+        reply.vote_granted = reply.vote_granted && !is_serving && self.supports(candidate.node_id).await;
         Some(PreVoteReply { reply, marks: self.storage.marks() })
     }
 

@@ -8,6 +8,7 @@ use serde::ser::SerializeStruct;
 use serde::{Deserialize, Serialize, Serializer};
 
 use super::marks::Marks;
+use super::stamps::Stamp;
 use super::{Entry, Id, LogId, SnapshotMeta, Types, Vote};
 
 /// A request of one member to another.
@@ -22,6 +23,9 @@ pub(super) enum Rpc {
         leader_commit: Option<LogId>,
         #[serde(default)]
         marks: Marks,
+        /// Identify the leader's log up to `prev_log_id` and `leader_commit`. Earlier releases ignore them.
+        #[serde(default, skip_serializing_if = "Vec::is_empty")]
+        stamps: Vec<Stamp>,
     },
     /// Returns a [`VoteReply`].
     Vote {

@@ -2,12 +2,14 @@
 
 use std::time::Duration;
 
+use futures::FutureExt;
+use openraft::EntryPayload;
 use tokio::time::{sleep, timeout};
 
 use super::super::journal::Contents;
 use super::super::{Role, export};
 use super::number;
-use super::world::{DETECT, World, simulated, voters};
+use super::world::{DETECT, World, must, simulated, voters};
 use crate::Metadata;
 use crate::conformance::{join, set};
 
@@ -128,6 +130,61 @@ fn a_copy_that_earlier_ones_outvote_keeps_its_commits() {
             timeout(LONG, world.host(intact).refused()).await.unwrap();
             assert!(world.host(intact).is_outvoted());
             assert_eq!(last(), before);
+        });
+    }
+}
+
+#[test]
+fn a_copy_with_other_entries_under_the_same_ids_is_kept() {
+    simulated(async {
+        let world = World::start(3, 0).await;
+        count_to_five(&world).await;
+        let forked = (world.leader().await + 1) % 3;
+        world.kill(forked).await;
+        let mut contents = Contents::scan("journal".as_ref(), &world.journal(forked)).unwrap().0;
+        for entry in contents.log.values_mut() {
+            if let EntryPayload::Normal(proposal) = &mut entry.payload {
+                proposal.nonce = proposal.nonce.map(|nonce| !nonce);
+            }
+        }
+        let mut journal = Vec::new();
+        contents.write(&mut journal).unwrap();
+        world.restore(forked, &journal);
+        world.run(forked).await.unwrap();
+        timeout(LONG, world.host(forked).refused()).await.unwrap();
+        assert!(world.host(forked).is_outvoted());
+    });
+}
+
+#[test]
+fn a_rolled_back_majority_keeps_serving_when_the_intact_voter_returns() {
+    // Each restart raises the term of the lost history.
+    for restarts in 1..=3 {
+        simulated(async {
+            let world = World::start(3, 0).await;
+            count_to_five(&world).await;
+            join((0..3).map(|at| world.kill(at))).await;
+            let earlier = world.journal(0);
+            world.slow_down(0, Duration::from_millis(1));
+            let serve_with = async |other: usize, name: &'static str| {
+                world.run(other).await.unwrap();
+                world.run(0).await.unwrap();
+                for count in 1..=3 {
+                    must(&world.client(), async |store| store.commit(set(name, count)).await).await;
+                }
+            };
+            for _ in 0..restarts {
+                serve_with(2, "lost").await;
+                join([0, 2].map(|at| world.kill(at))).await;
+            }
+            world.restore(0, &earlier);
+            serve_with(1, "later").await;
+            world.run(2).await.unwrap();
+            timeout(LONG, world.host(2).refused()).await.unwrap();
+            assert!(world.host(2).is_outvoted());
+            world.pass(LONG).await;
+            assert!((0..2).all(|at| world.host(at).refused().now_or_never().is_none()));
+            assert_eq!(number(&world.client(), "later").await, Some(3));
         });
     }
 }

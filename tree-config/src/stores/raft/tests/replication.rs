@@ -36,7 +36,7 @@ async fn append(member: &Member, term: u64, indexes: Range<u64>, leader_commit: 
     let vote = Vote::new_committed(term, 1);
     let prev_log_id = indexes.start.checked_sub(1).map(|index| log_id(2, index));
     let entries = indexes.map(|index| entry(term, index, 2)).collect();
-    let rpc = Rpc::Append { vote, prev_log_id, entries, leader_commit, marks: Marks::new() };
+    let rpc = Rpc::Append { vote, prev_log_id, entries, leader_commit, marks: Marks::new(), stamps: Vec::new() };
     assert_eq!(member.answer(rpc, &mut String::new()).await.unwrap(), "Success");
 }
 
