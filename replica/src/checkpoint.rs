@@ -235,7 +235,7 @@ fn encode_session(id: SessionId, session: &Session, commit: Lsn) -> SessionBytes
         lsn: id.lsn.0,
         nonce: session.nonce.as_bytes().to_vec(),
         base: session.base(),
-        promised: abandoned.filter(|(_, slot)| slot.is_promised).map(|(seq, _)| seq).collect(),
+        promised: abandoned.filter(|(seq, slot)| session.must_keep(*seq, *slot)).map(|(seq, _)| seq).collect(),
         known: session.base().saturating_sub(session.unknown_below),
         answers: answers.collect(),
         latest: session.latest(commit).map_or_else(Vec::new, |it| vec![it.seq, it.color.0, it.last.to_raw()]),

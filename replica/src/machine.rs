@@ -101,6 +101,7 @@ impl Replica {
         state.log.mark_persisted(state.log.last().1);
         let orphans = staged.into_iter().filter(|staged| !state.recover_staged(*staged, &mut marks));
         io.drop_staged(orphans.map(|staged| staged.token).collect());
+        state.sessions.open.values_mut().for_each(|session| session.recovered_promises = Box::default());
         // The store may have discarded records that these entries trim, and recovered appends that they drop, so apply
         // them again.
         replica.apply_upto(committed);

@@ -175,11 +175,13 @@ pub(crate) struct Session {
     pub(crate) last_too_old: Option<u64>,
     /// Whether this member has asked for the closing or has its entry, and so accepts no new append.
     pub(crate) is_closing: bool,
-    /// The promised appends below the low mark, as of the checkpoint that the session was read from. Ascending.
+    /// During recovery, the checkpoint's promised appends below the low mark. Ascending.
     pub(crate) recovered_promises: Box<[u64]>,
     ring: VecDeque<Option<Slot>>,
     /// Unnumbered appends whose seq is below `base`.
     below_ring: BTreeMap<u64, Slot>,
+    /// The seq of the last numbered append to each color that was forgotten while there were appends below the ring.
+    last_forgotten: BTreeMap<Color, u64>,
     /// The marks of the appends that have any, by seq.
     marked: BTreeMap<u64, Marked>,
     pub(crate) refused: Refusals,
@@ -231,11 +233,32 @@ impl Session {
                     return;
                 }
                 Some(Some(slot)) if !slot.is_numbered() => _ = self.below_ring.insert(self.base, slot),
-                Some(Some(slot)) if by.is_none() || slot.sender != by => self.unknown_below = self.base + 1,
-                Some(_) => {}
+                Some(Some(slot)) => {
+                    if by.is_none() || slot.sender != by {
+                        self.unknown_below = self.base + 1;
+                    }
+                    self.note_forgotten(slot.color, self.base);
+                }
+                Some(None) => {}
             }
             self.base += 1;
         }
+    }
+
+    /// Keeps the evidence that a numbered append has overtaken those below the ring.
+    fn note_forgotten(&mut self, color: Color, seq: u64) {
+        if !self.below_ring.is_empty() || !self.recovered_promises.is_empty() {
+            let last = self.last_forgotten.entry(color).or_default();
+            *last = seq.max(*last);
+        } else if !self.last_forgotten.is_empty() {
+            self.last_forgotten.clear();
+        }
+    }
+
+    /// Whether an append below the low mark must be kept for a new leader (I14). One that was overtaken was never
+    /// durable, and that leader would number it out of order (I13).
+    pub(crate) fn must_keep(&self, seq: u64, slot: Slot) -> bool {
+        slot.is_promised && self.last_forgotten.get(&slot.color).is_none_or(|last| *last < seq)
     }
 
     pub(crate) fn lookup(&self, seq: u64) -> Lookup {
@@ -315,6 +338,7 @@ impl Session {
                 self.unknown_below = self.unknown_below.max(seq + 1);
                 self.below_ring.remove(&seq);
                 self.marked.remove(&seq);
+                self.note_forgotten(slot.color, seq);
             } else {
                 self.below_ring.insert(seq, slot);
             }
@@ -380,6 +404,7 @@ impl Session {
     pub(crate) fn compact(&mut self) {
         self.unnumbered().collect::<Vec<_>>().into_iter().for_each(|(seq, _)| self.clear(seq));
         self.refused = Refusals::default();
+        self.last_forgotten.clear();
         self.latest = VecDeque::new();
         self.ring.shrink_to_fit();
     }
@@ -432,6 +457,23 @@ mod tests {
         assert_eq!(session.get(2), Some(slot(SlotState::Staged)), "a staged append stays known until it is numbered");
         session.put(2, assigned());
         assert_eq!(session.get(2), None);
+    }
+
+    #[test]
+    fn a_forgotten_append_ends_the_promises_that_it_has_overtaken() {
+        let red = Slot { is_promised: true, ..slot(SlotState::Staged) };
+        let blue = Slot { color: Color(2), ..red };
+        for low_when_numbered in [1, 5] {
+            let mut session = Session::new(Uuid::nil());
+            for (seq, slot) in (1..).zip([red, blue, red, red]) {
+                session.put(seq, slot);
+            }
+            session.forget_below(low_when_numbered, None);
+            session.put(3, assigned());
+            session.forget_below(5, None);
+            let kept: Vec<_> = session.staged().map(|(seq, slot)| (seq, session.must_keep(seq, slot))).collect();
+            assert_eq!(kept, [(1, false), (2, true), (4, true)]);
+        }
     }
 
     #[test]

@@ -217,7 +217,7 @@ impl SessionTable {
         for (id, session) in self.open.iter_mut().filter(|(_, session)| session.staged().next().is_some()) {
             let numbered = session.numbered();
             for (seq, slot) in session.staged().collect::<Vec<_>>() {
-                if is_new_leader && seq < session.base() && !slot.is_promised
+                if is_new_leader && seq < session.base() && !session.must_keep(seq, slot)
                     || is_overtaken(&numbered, slot.color, seq)
                 {
                     session.clear(seq);

@@ -88,6 +88,21 @@ fn overtaken_appends_are_not_reported_to_a_new_leader() {
 }
 
 #[test]
+fn a_recovered_append_is_dropped_if_a_forgotten_one_has_overtaken_it() {
+    let (mut harness, session) = Harness::serving();
+    let token = |seq| Token { shard: SHARD, session, seq };
+    (1..=3).for_each(|seq| _ = harness.append(session, seq, "a"));
+    harness.sync();
+    harness.commit(assign(session, 2, n(1, 0)));
+    let mut harness = harness.restart();
+    harness.append_with(session, 4, 4, &["a"]);
+    harness.sync();
+    harness.epoch = 2;
+    harness.leader(ToMember::Seal);
+    assert!(harness.sync().contains(&Output::DropStaged(vec![token(1)])));
+}
+
+#[test]
 fn a_late_request_on_an_older_connection_does_not_redirect_answers() {
     let (mut harness, session) = Harness::serving();
     harness.append(session, 1, "a");
