@@ -192,8 +192,6 @@ impl Leading {
             known.map_or((Open, None), |(last, _)| (last.phase, Some(wanted.attempt.cmp(&last.attempt))));
         let is_allowed = match (phase, wanted.phase) {
             _ if wanted.is_forget() => phase == Dropped,
-            // A delayed command would bring the color's state back at the members.
-            _ if self.commands.is_forgotten(color) => false,
             (Importing | Closed | Dropped, Dropped) => true,
             _ if wanted.phase != Dropped && order.is_some_and(|order| order.is_lt()) => false,
             (Open, Importing) => known.is_none() && self.numbering.is_untouched(color) && !self.tokens.has(color),
@@ -230,6 +228,9 @@ impl Leading {
             self.commands.phases.insert(change.color, (change, lsn));
             self.tokens.abandon_color(change.color);
             self.numbering.forget(change.color);
+        } else if let Some(change) = change.filter(|change| self.commands.is_forgotten(change.color)) {
+            // A repeated drop must be answered, but brings the color's state back at the members.
+            self.write(now, Command::Enter(PhaseChange::forget(change.color)));
         } else if let Some(change) = change {
             self.commands.phases.insert(change.color, (change, lsn));
             if change.phase != Phase::Importing {

@@ -216,7 +216,8 @@ fn appends_to_a_forgotten_color_are_neither_awaited_nor_numbered() {
         assert_eq!(rig.leader.status().pending, 0);
         rig.stage_on_all(&[staged(RED, 1, 1), staged(BLUE, 2, 1)]);
         assert_eq!(rig.flush(), [order(1, BLUE, 1)]);
-        assert!(rig.refuses(enter(RED, 5, Dropped)));
+        let written = [enter(RED, 5, Dropped), Command::Enter(PhaseChange::forget(RED))];
+        assert_eq!(rig.command(enter(RED, 5, Dropped)), written.map(Body::Command));
     }
 }
 
