@@ -9,6 +9,7 @@ use flexlog_admin::node::NodeOperation;
 use flexlog_admin::recovery::{Assessment, Plan, RecoveryOperation};
 use flexlog_admin::{Cluster, Error};
 use flexlog_client::{ClientBuilder, Failure};
+use flexlog_protocol::access::AccessRefusal;
 use flexlog_service::connect::CONNECT_TIMEOUT;
 use flexlog_tree_config::nodes::Node;
 use flexlog_tree_config::nodes::recover::ShardPlan;
@@ -197,6 +198,10 @@ async fn wait(builder: &ClientBuilder, address: &str, plan: Option<&Plan>, limit
                     return Err(Stop::Failed("the cluster has changed meanwhile: run the command again".to_owned()));
                 }
                 Err(error) if error.is_transient() => error.to_string(),
+                // It has accepted this token, but cannot check it between its restart and the opening of its copy.
+                Err(Error::Failed(why)) if why.access_refusal() == Some(AccessRefusal::Unauthenticated) => {
+                    why.to_string()
+                }
                 Err(error) => return Err(error.into()),
             };
             sleep(RETRY_AFTER).await;
