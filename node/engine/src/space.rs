@@ -56,7 +56,8 @@ impl Remaining {
         if let Some((free, all)) = usage.ssd_room.filter(|_| usage.ssd_refusal.is_none()) {
             // A move frees nothing unless a whole segment fits.
             let segment_bytes = usage.used_bytes.checked_div(usage.segments).unwrap_or(0);
-            bytes += (free / stores).saturating_sub(segment_bytes);
+            let share = free / stores;
+            bytes += share - share.checked_rem(segment_bytes).unwrap_or(0);
             capacity += all / stores;
         }
         Self { bytes, capacity, is_limited_by_disk: lacking > 0 }
@@ -155,7 +156,7 @@ mod tests {
     fn space_that_appends_cannot_use_is_not_counted() {
         // In MiB. The store keeps its two free segments for itself.
         for (in_store, for_area, for_files, expected) in
-            [(4016, 0, 15, 0), (4016, 32, 48, 64), (4016, 5000, 0, 4016), (5, 0, 0, 5)]
+            [(4016, 0, 15, 0), (4016, 32, 47, 64), (4016, 5000, 0, 4016), (5, 0, 0, 5)]
         {
             let usage = Usage {
                 segments: 2,

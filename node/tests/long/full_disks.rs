@@ -95,10 +95,6 @@ fn full_nodes_restart_and_a_limit_of_bytes_frees_them() {
     nodes.run(&["color", "set", "logs", "--max-bytes", "1MB"]);
     nodes.wait_until("an append", || outcome(nodes.command(&["append", "orders"]), "next\n"));
     assert!(nodes.run(&["read", "logs"]).lines().count() >= 1_000_000 / LINE_BYTES);
-    // With the other program's files, the volumes stay nearly full.
-    for volume in &volumes {
-        fs::remove_file(volume.0.join("other")).unwrap();
-    }
     nodes.wait_until_settled();
     assert!(nodes.all().all(|node| !nodes.log(node).contains("is lost")));
 }
