@@ -2,9 +2,14 @@
 
 use std::io::Write as _;
 
+use bytes::Bytes;
+use flexlog_client::Record;
+use flexlog_protocol::checksum::crc32c;
 use proptest::prelude::*;
 
 use super::*;
+use crate::error::Result;
+use crate::record::{KafkaRecord, RecordBuilder};
 
 /// A timestamp, a key, a value and headers.
 type Fields = (i64, Option<Vec<u8>>, Option<Vec<u8>>, Vec<(String, Option<Vec<u8>>)>);
