@@ -51,25 +51,25 @@ macro_rules! apis {
 
 apis! {
     // librdkafka compresses only if version 0 is listed. Batches of the formats before version 3 are refused.
-    Produce = 0, 0..=9, flexible 9;
-    Fetch = 1, 4..=12, flexible 12;
-    ListOffsets = 2, 0..=7, flexible 6;
-    Metadata = 3, 0..=11, flexible 9;
-    OffsetCommit = 8, 0..=8, flexible 8;
-    OffsetFetch = 9, 0..=7, flexible 6;
-    FindCoordinator = 10, 0..=3, flexible 3;
-    JoinGroup = 11, 0..=7, flexible 6;
+    Produce = 0, 0..=11, flexible 9;
+    Fetch = 1, 4..=17, flexible 12;
+    ListOffsets = 2, 0..=9, flexible 6;
+    Metadata = 3, 0..=12, flexible 9;
+    OffsetCommit = 8, 0..=9, flexible 8;
+    OffsetFetch = 9, 0..=9, flexible 6;
+    FindCoordinator = 10, 0..=6, flexible 3;
+    JoinGroup = 11, 0..=9, flexible 6;
     Heartbeat = 12, 0..=4, flexible 4;
-    LeaveGroup = 13, 0..=4, flexible 4;
+    LeaveGroup = 13, 0..=5, flexible 4;
     SyncGroup = 14, 0..=5, flexible 4;
     DescribeGroups = 15, 0..=5, flexible 5;
-    ListGroups = 16, 0..=4, flexible 3;
+    ListGroups = 16, 0..=5, flexible 3;
     SaslHandshake = 17, 0..=1, flexible i16::MAX;
     ApiVersions = 18, 0..=4, flexible 3;
-    CreateTopics = 19, 0..=6, flexible 5;
-    DeleteTopics = 20, 0..=5, flexible 4;
+    CreateTopics = 19, 0..=7, flexible 5;
+    DeleteTopics = 20, 0..=6, flexible 4;
     DeleteRecords = 21, 0..=2, flexible 2;
-    InitProducerId = 22, 0..=4, flexible 2;
+    InitProducerId = 22, 0..=5, flexible 2;
     DescribeConfigs = 32, 0..=4, flexible 4;
     AlterConfigs = 33, 0..=2, flexible 2;
     SaslAuthenticate = 36, 0..=2, flexible 2;
@@ -77,7 +77,7 @@ apis! {
     DeleteGroups = 42, 0..=2, flexible 2;
     IncrementalAlterConfigs = 44, 0..=1, flexible 1;
     OffsetDelete = 47, 0..=0, flexible i16::MAX;
-    DescribeCluster = 60, 0..=0, flexible 0;
+    DescribeCluster = 60, 0..=1, flexible 0;
 }
 
 impl Key {
@@ -120,7 +120,7 @@ impl Request {
         let api = &APIS[index];
         let is_too_new = api.key == Key::ApiVersions && version > api.newest;
         if !is_too_new && !(api.oldest..=api.newest).contains(&version) {
-            return Err(Malformed("its version is not supported: let the client negotiate, or set it to Kafka 2.7"));
+            return Err(Malformed("its version is not supported: let the client negotiate, or set it to Kafka 3.9"));
         }
         metrics::count_request(index);
         let client_id = input.nullable_string()?.unwrap_or_default();

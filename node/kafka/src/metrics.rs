@@ -87,6 +87,7 @@ pub(crate) fn count_error(Error { code, message }: &Error) {
     // Clients meet these in normal operation, and refusals for rights are in the audit log.
     let is_routine = [
         Code::UNKNOWN_TOPIC_OR_PARTITION,
+        Code::UNKNOWN_TOPIC_ID,
         Code::TOPIC_ALREADY_EXISTS,
         Code::TOPIC_AUTHORIZATION_FAILED,
         Code::GROUP_AUTHORIZATION_FAILED,

@@ -3,6 +3,7 @@
 //! The reader never allocates for a length that the input only claims, so its memory is bounded by the input's size.
 
 use bytes::{Buf as _, BufMut as _, Bytes};
+use uuid::Uuid;
 
 use crate::error::{Code, Malformed, Result};
 
@@ -83,6 +84,11 @@ impl Reader {
 
     pub fn bool(&mut self) -> Decoded<bool> {
         Ok(self.i8()? != 0)
+    }
+
+    /// The nil id stands for none.
+    pub fn uuid(&mut self) -> Decoded<Uuid> {
+        self.bytes.try_get_u128().map(Uuid::from_u128).map_err(|_| TRUNCATED)
     }
 
     /// Reads a field that exists from `version` on.
@@ -181,11 +187,13 @@ pub(crate) struct Writer {
     bytes: Vec<u8>,
     pub version: i16,
     pub is_flexible: bool,
+    /// The tagged fields of the structure that is about to end.
+    tagged: Vec<(u8, Vec<u8>)>,
 }
 
 impl Writer {
     pub fn new(version: i16, is_flexible: bool) -> Self {
-        Self { bytes: Vec::with_capacity(128), version, is_flexible }
+        Self { bytes: Vec::with_capacity(128), version, is_flexible, tagged: Vec::new() }
     }
 
     pub fn reserve(&mut self, bytes: usize) {
@@ -201,6 +209,10 @@ impl Writer {
 
     pub fn bool(&mut self, value: bool) -> &mut Self {
         self.i8(value.into())
+    }
+
+    pub fn uuid(&mut self, id: Uuid) -> &mut Self {
+        self.raw(id.as_bytes())
     }
 
     /// Writes fields that exist from `version` on.
@@ -256,8 +268,28 @@ impl Writer {
         self
     }
 
+    /// Adds a tagged field that exists from the flexible `version` on. Such fields come after all others of their
+    /// structure, in the order of their tags.
+    pub fn tagged(&mut self, version: i16, tag: u8, write: impl FnOnce(&mut Self) -> &mut Self) -> &mut Self {
+        if self.version >= version {
+            let mut field = Self::new(self.version, true);
+            write(&mut field);
+            self.tagged.push((tag, field.bytes));
+        }
+        self
+    }
+
+    /// Ends a structure.
     pub fn tagged_fields(&mut self) -> &mut Self {
-        if self.is_flexible { self.i8(0) } else { self }
+        if self.is_flexible {
+            put_varint(&mut self.bytes, self.tagged.len() as u64);
+            for (tag, field) in self.tagged.drain(..) {
+                put_varint(&mut self.bytes, tag.into());
+                put_varint(&mut self.bytes, field.len() as u64);
+                self.bytes.extend_from_slice(&field);
+            }
+        }
+        self
     }
 
     /// Writes an array of primitive values.
@@ -306,6 +338,13 @@ mod tests {
             assert_eq!(reader.topics(Reader::i32), Ok(vec![("é".into(), vec![1, -2])]));
             assert_eq!(reader.i8(), Err(TRUNCATED));
         }
+    }
+
+    #[test]
+    fn a_tagged_field_ends_its_own_structure_from_its_version_on() {
+        let mut writer = Writer::new(1, true);
+        writer.array([1, 2], |w, version| w.i8(9).tagged(version, 5, |w| w.i16(7))).tagged_fields();
+        assert_eq!(writer.finish().unwrap(), [3, 9, 1, 5, 2, 0, 7, 9, 0, 0]);
     }
 
     #[test]
