@@ -25,6 +25,7 @@
 
 mod access;
 mod atomic;
+mod compaction;
 mod conditional;
 // Public for the simulator, and because the first release exported it. cargo-semver-checks reads rustdoc's output, and
 // checks a hidden item only if it is deprecated there.
@@ -68,8 +69,8 @@ pub use flexlog_protocol::net::quic::{Authority, Connector as QuicConnector, Cre
 pub use flexlog_protocol::net::{ClientConnection, Connect, ConnectError};
 pub use flexlog_protocol::record::{ParseTraceContextError, TraceContext};
 pub use flexlog_protocol::{
-    ClusterId, Color, Condition, Epoch, Headers, Labels, Lsn, Position, Record, RecordError, ReplicaId, SeqNum,
-    SessionId, ShardId, Tag, Token, View, ViewNumber,
+    ClusterId, Color, Compaction, Condition, Epoch, Headers, Labels, Lsn, Position, Record, RecordError, ReplicaId,
+    SeqNum, SessionId, ShardId, Tag, Token, TombstoneHorizon, View, ViewNumber,
 };
 pub use uuid::Uuid;
 

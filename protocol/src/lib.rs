@@ -25,6 +25,8 @@ pub mod access;
 pub mod address;
 pub mod api;
 pub mod checksum;
+#[doc(hidden)]
+pub mod compaction;
 pub mod conditions;
 #[doc(hidden)]
 pub mod decoded;
@@ -57,6 +59,7 @@ pub mod transfer;
 pub mod version;
 pub mod wire;
 
+pub use compaction::{Compaction, TombstoneHorizon};
 pub use conditions::{self as guard, Extended, Guard};
 pub use entry::{Assign, Body, Entry, Note};
 pub use ids::{
