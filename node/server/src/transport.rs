@@ -119,6 +119,15 @@ impl Transport {
         }
     }
 
+    pub(crate) fn is_quic(&self) -> bool {
+        match self {
+            Self::Tcp => false,
+            #[cfg(feature = "quic")]
+            Self::Tls(_) | Self::Quic(_) => matches!(self, Self::Quic(_)),
+            Self::Routed(route) => route.transport.is_quic(),
+        }
+    }
+
     /// Whether nodes authenticate with certificates.
     pub(crate) fn has_certificates(&self) -> bool {
         match self {

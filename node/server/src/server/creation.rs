@@ -107,11 +107,10 @@ impl Creator {
         if self.mode.is_single_process() {
             return Ok(());
         }
+        let (version, cluster) = self.versioned_cluster().await.map_err(metadata_failure)?;
+        // Another server may just have written the tombstone.
+        self.wait_for_watch(version).await?;
         let unchecked = self.catalog.tombstones().unchecked(name);
-        if unchecked.is_empty() {
-            return Ok(());
-        }
-        let (_, cluster) = self.versioned_cluster().await.map_err(metadata_failure)?;
         if let Some(newest) = unchecked.iter().copied().min_by_key(|color| cluster.age_of(*color)) {
             check_deletion_is_known(&self.catalog, &self.mode, newest).await?;
         }

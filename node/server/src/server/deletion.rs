@@ -37,7 +37,7 @@ impl Deleter {
     }
 
     /// Deletes a color and its cursors. If the outcome is in doubt, they are served until it is known. Fails with a
-    /// retryable error while a shard still serves the color.
+    /// retryable error while a shard may still serve the color.
     pub(super) async fn delete_color(&self, color: Color) -> Result<(), Failure> {
         let guard = self.catalog.lock_changes().await;
         let tombstones = operations::delete_color(self.catalog.metadata(), color).await.map_err(metadata_failure)?;

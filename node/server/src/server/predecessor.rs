@@ -1,23 +1,30 @@
-//! While a shard still serves a deleted color, its deletion does not succeed, and its name is neither missing nor free.
+//! While a shard may serve a deleted color, its deletion does not succeed, and its name is neither missing nor free.
 //!
 //! A shard that is cut off from the metadata keeps serving. Its numbers would overtake those of the new color, whose
 //! records a reader would then skip (I17).
 
-use flexlog_protocol::Color;
-use flexlog_protocol::api::{Answer, Failure, Request, ShardInfo};
-use flexlog_tree_config::{ColorRecord, operations};
+use std::io::ErrorKind;
+
+use flexlog_admin::node::NodeOperation;
+use flexlog_protocol::api::{Answer, Failure, Request};
+use flexlog_protocol::net::{ClientConnection, ConnectError};
+use flexlog_protocol::{Color, ReplicaId, address, transfer};
+use flexlog_tree_config::ColorRecord;
+use flexlog_tree_config::nodes::NodeState;
+use flexlog_tree_config::operations::{self, Tree};
+use flexlog_tree_config::record::ShardRecord;
 use futures::StreamExt as _;
 use futures::future::try_join_all;
 use futures::stream::FuturesUnordered;
+use tokio::net::{UdpSocket, lookup_host};
 use tokio::task::spawn_local;
 use tokio::time::timeout;
 
 use super::catalog::{Catalog, metadata_failure};
 use super::dialer::{DIAL_TIMEOUT, Dialer};
 use super::mode::Mode;
-use crate::logging;
 
-/// Fails with a retryable error while one of a deleted color's shards still serves it.
+/// Fails with a retryable error while one of a deleted color's shards may still serve it.
 pub(super) async fn check_deletion_is_known(catalog: &Catalog, mode: &Mode, color: Color) -> Result<(), Failure> {
     let Some(tombstone) = operations::color(catalog.metadata(), color).await.map_err(metadata_failure)? else {
         return Ok(());
@@ -25,47 +32,132 @@ pub(super) async fn check_deletion_is_known(catalog: &Catalog, mode: &Mode, colo
     check_shards_refuse(catalog, mode, tombstone).await
 }
 
-/// Like [`check_deletion_is_known`], given a tombstone that this server has applied. A member answers for its own shard.
+/// Like [`check_deletion_is_known`], given a tombstone that this server has applied.
 pub(super) async fn check_shards_refuse(catalog: &Catalog, mode: &Mode, tombstone: ColorRecord) -> Result<(), Failure> {
     let Some(dialer) = mode.dialer() else { return Ok(()) };
-    let is_member = |info: &ShardInfo| {
-        mode.replica().is_some_and(|(replica, shard)| shard == info.shard && info.view.members.contains(&replica))
-    };
-    let info = catalog.info(tombstone);
-    let others = info.shards.into_iter().filter(|shard| !is_member(shard));
-    try_join_all(others.map(|shard| check_refuses(dialer, shard, info.color, &info.name))).await?;
-    catalog.mark_checked(info.color);
+    // The cached tree may lack a replica. One that is added after this read starts with the tombstone.
+    let tree = operations::tree(catalog.metadata()).await.map_err(metadata_failure)?;
+    let own = mode.replica().map(|(replica, _)| replica);
+    let shards = tombstone.shards.iter().filter_map(|shard| tree.shard(*shard));
+    try_join_all(shards.map(|shard| check_refuses(dialer, &tree, shard, own, &tombstone))).await?;
+    catalog.mark_checked(tombstone.color);
     Ok(())
 }
 
-/// One member that knows is enough: it refuses the color's appends, and trims its records.
-async fn check_refuses(dialer: &Dialer, info: ShardInfo, color: Color, name: &str) -> Result<(), Failure> {
-    let ask = |address| spawn_local(timeout(DIAL_TIMEOUT, ask_tail_at(dialer.clone(), address, color)));
-    let mut answers: FuturesUnordered<_> = info.addresses.into_iter().map(ask).collect();
+/// An acknowledgement needs every member of a view. One that refuses is not enough, since the next view may lack it.
+fn may_acknowledge(members: &[ReplicaId], min_view: u32, unconfirmed: &[ReplicaId]) -> bool {
+    unconfirmed.len() >= min_view as usize && unconfirmed.iter().any(|id| members.contains(id))
+}
+
+async fn check_refuses(
+    dialer: &Dialer,
+    tree: &Tree,
+    shard: &ShardRecord,
+    own: Option<ReplicaId>,
+    tombstone: &ColorRecord,
+) -> Result<(), Failure> {
+    let mut unconfirmed = Vec::new();
+    let mut answers = FuturesUnordered::new();
+    for record in tree.replicas_of(shard.shard).filter(|record| Some(record.replica) != own) {
+        let replica = record.replica;
+        let address = record.addresses.first().cloned().unwrap_or_default();
+        let asking = timeout(DIAL_TIMEOUT, serves(dialer.clone(), replica, address, tombstone.color));
+        unconfirmed.push(replica);
+        // In a task of its own, because a cancelled handshake logs a warning on the other side.
+        answers.push(spawn_local(async move { (replica, asking.await.ok().flatten()) }));
+    }
     let mut is_served = false;
-    while let Some(answer) = answers.next().await {
-        match answer {
-            Ok(Ok(Some(Answer::Failed { why: Failure::NoSuchColor(_), .. }))) => return Ok(()),
-            Ok(Ok(Some(Answer::Tail { .. }))) => is_served = true,
-            _ => {}
+    while may_acknowledge(&shard.view.members, shard.min_view, &unconfirmed) {
+        match answers.next().await {
+            Some(Ok((replica, Some(false)))) => unconfirmed.retain(|other| *other != replica),
+            Some(Ok((_, Some(true)))) => is_served = true,
+            Some(_) => {}
+            None => return Err(not_confirmed(shard, tombstone.name.as_str(), is_served)),
         }
     }
-    let shard = info.shard;
-    if is_served {
-        return Err(Failure::NotReady(format!(
-            "shard {shard} still serves the deleted color '{name}': reconnect its replicas to the metadata, or \
-                 stop them"
-        )));
-    }
-    // A lost shard must block neither the deletion nor the name.
-    logging::warn!(name, %shard, "the shard of a deleted color does not answer: assuming that it is down");
     Ok(())
+}
+
+fn not_confirmed(shard: &ShardRecord, name: &str, is_served: bool) -> Failure {
+    let shard = shard.shard;
+    Failure::NotReady(if is_served {
+        format!(
+            "shard {shard} still serves the deleted color '{name}': reconnect its replicas to the metadata, or stop \
+             them"
+        )
+    } else {
+        format!(
+            "shard {shard} has not confirmed the deletion of color '{name}', and may still take its records: \
+             reconnect or replace its silent replicas. If all are lost, run `flexlog cluster give-up {shard}`"
+        )
+    })
+}
+
+/// Whether a replica serves a color; `None` if that is unknown. One that is down reads the tombstones when it starts.
+async fn serves(dialer: Dialer, replica: ReplicaId, address: String, color: Color) -> Option<bool> {
+    let (node, server) = address::split(&address);
+    let is_quic = dialer.transport().is_quic();
+    let dialed = tokio::select! {
+        dialed = dialer.dial(&address) => dialed,
+        Some(()) = udp_refusal(node), if is_quic => return Some(false),
+    };
+    match dialed {
+        Ok(connection) => match ask(connection, Request::Tail { id: 1, color }).await? {
+            Answer::Failed { why: Failure::NoSuchColor(_), .. } => Some(false),
+            Answer::Tail { .. } => Some(true),
+            _ => None,
+        },
+        // With QUIC, this error is about the unused TCP port.
+        Err(ConnectError::Unreachable { source, .. }) if source.kind() == ErrorKind::ConnectionRefused && !is_quic => {
+            Some(false)
+        }
+        Err(_) if server.is_empty() => None,
+        Err(_) => describe(&dialer, node).await?.lost.contains(&replica).then_some(false),
+    }
+}
+
+/// Returns `Some` once each address of `node` has reported a closed UDP port, which the QUIC library ignores.
+async fn udp_refusal(node: &str) -> Option<()> {
+    for target in lookup_host(node).await.ok()? {
+        let socket = UdpSocket::bind(if target.is_ipv4() { "0.0.0.0:0" } else { "[::]:0" }).await.ok()?;
+        socket.connect(target).await.ok()?;
+        // A QUIC endpoint ignores a packet this short.
+        socket.send(&[0]).await.ok()?;
+        if socket.recv(&mut [0]).await.err()?.kind() != ErrorKind::ConnectionRefused {
+            return None;
+        }
+    }
+    Some(())
+}
+
+async fn describe(dialer: &Dialer, node: &str) -> Option<NodeState> {
+    let request = transfer::Operation(serde_json::to_vec(&NodeOperation::Describe).ok()?.into()).to_request(1);
+    let Answer::Aux { value, .. } = ask(dialer.probe(node).await?, request).await? else { return None };
+    serde_json::from_slice(&value?).ok()
 }
 
 pub(super) async fn ask_tail_at(dialer: Dialer, address: String, color: Color) -> Option<Answer> {
-    let mut connection = dialer.probe(&address).await?;
-    connection.sender.send(&mut vec![Request::Tail { id: 1, color }]).await.ok()?;
+    ask(dialer.probe(&address).await?, Request::Tail { id: 1, color }).await
+}
+
+async fn ask(mut connection: ClientConnection, request: Request) -> Option<Answer> {
+    connection.sender.send(&mut vec![request]).await.ok()?;
     let mut answers = Vec::new();
     connection.receiver.recv(&mut answers).await.ok()?;
     answers.pop()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_deletion_waits_for_replicas_that_could_form_the_next_view() {
+        let all = [1, 2, 3].map(ReplicaId);
+        assert!(may_acknowledge(&all, 2, &all[1..]));
+        assert!(may_acknowledge(&all[..2], 2, &all[1..]));
+        assert!(!may_acknowledge(&all, 2, &all[2..]));
+        assert!(may_acknowledge(&all, 1, &all[2..]));
+        assert!(!may_acknowledge(&all[..2], 1, &all[2..]));
+    }
 }

@@ -1,7 +1,9 @@
 //! A cluster that lacks a shard, voters or space.
 
 use std::process::Command;
+use std::time::Duration;
 
+use flexlog_testkit::process::Signal;
 use flexlog_testkit::{binary, free_port, http, outcome, text, turn, until};
 
 use super::load::Load;
@@ -94,6 +96,33 @@ fn a_lost_shard_is_given_up_and_its_color_is_restored() {
 
     rig.kill("replica-1");
     assert!(rig.run(&["cluster", "give-up", "1", "--yes"]).unwrap_err().contains("first add another"));
+}
+
+#[test]
+fn a_deletion_is_not_confirmed_until_a_silent_shard_is_stopped_or_given_up() {
+    let _turn = turn();
+    for (is_quic, is_given_up) in [(false, true), (true, false)] {
+        let Some(mut rig) = Rig::new(is_quic) else { return };
+        rig.shards = (1..=2).map(|id| (id, ("leaf-1", vec![id]))).collect();
+        rig.start_all();
+        create(&rig, "c", &["--shard", "2"]);
+        rig.signal("replica-2", Signal::STOP);
+        block_on(async {
+            let builder = rig.builder().request_timeout(Duration::from_secs(7));
+            let client = builder.connect(rig.addresses["root"].clone()).await.unwrap();
+            // The second attempt must not take the name for missing.
+            for _ in 0..2 {
+                let error = client.delete_color("c").await.unwrap_err().to_string();
+                assert!(error.contains("cluster give-up 2"), "{error}");
+            }
+        });
+        if is_given_up {
+            rig.run(&["cluster", "give-up", "2", "--yes"]).unwrap();
+        } else {
+            rig.kill("replica-2");
+        }
+        until("the name is missing", || rig.run(&["read", "c"]).is_err_and(|error| error.contains("no color")));
+    }
 }
 
 #[test]
