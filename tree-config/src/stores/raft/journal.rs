@@ -3,7 +3,7 @@
 //!
 //! | part | what it is |
 //! |---|---|
-//! | line 1 | `{"flexlog-metadata":6,"group":G,"id":I,"vote":…,"snapshot":…,"bytes":B}` |
+//! | line 1 | `{"flexlog-metadata":6,"group":G,"id":I,"vote":…,"snapshot":…,"bytes":B,"tenures":…}` |
 //! | the next B bytes | the snapshot: a whole journal of format 3 |
 //! | every other line | `{"durable":D,"change":…,"marks":…}`: a vote, entries or a truncation, and [`Marks`] |
 //!
@@ -18,6 +18,7 @@ use openraft::EntryPayload;
 use serde::{Deserialize, Serialize};
 
 use super::marks::{Mark, Marks};
+use super::stamps::Tenure;
 use super::wire::with_snapshot_id;
 use super::{Entry, Id, LeaderId, LogId, Membership, Outcome, SnapshotMeta, SnapshotText, Vote, random_id};
 use crate::key::{Key, Value};
@@ -38,6 +39,9 @@ struct Header {
     #[serde(serialize_with = "with_snapshot_id")]
     snapshot: SnapshotMeta,
     bytes: usize,
+    /// Earlier releases drop them.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    tenures: Vec<Tenure>,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -79,13 +83,24 @@ pub(super) struct Contents {
     pub(super) log: BTreeMap<u64, Entry>,
     /// The marks of the other members. They become durable with the next change.
     pub(super) marks: Marks,
+    /// Of committed proposals, by leader. They become durable with the next snapshot.
+    pub(super) tenures: Vec<Tenure>,
 }
 
 impl Contents {
     /// The contents for a new member of `group`.
     pub(super) fn empty(group: Id) -> io::Result<Self> {
         let (meta, snapshot) = (SnapshotMeta::default(), text_of(&State::default())?);
-        Ok(Self { group, id: random_id(), vote: None, meta, snapshot, log: BTreeMap::new(), marks: Marks::new() })
+        Ok(Self {
+            group,
+            id: random_id(),
+            vote: None,
+            meta,
+            snapshot,
+            log: BTreeMap::new(),
+            marks: Marks::new(),
+            tenures: Vec::new(),
+        })
     }
 
     /// The contents for the only member of a new group, as if a snapshot of `state` had been installed.
@@ -174,7 +189,8 @@ impl Contents {
     pub(super) fn write(&self, to: &mut dyn Write) -> io::Result<u64> {
         let Self { group, id, vote, .. } = *self;
         let (snapshot, bytes, mut header) = (self.meta.clone(), self.snapshot.len(), Vec::new());
-        push(&mut header, &Header { format: VOTER_FORMAT, group, id, vote, snapshot, bytes })?;
+        let tenures = self.tenures.clone();
+        push(&mut header, &Header { format: VOTER_FORMAT, group, id, vote, snapshot, bytes, tenures })?;
         let durable = (header.len() + bytes) as u64;
         let log = Change::Append(self.after_snapshot().cloned().collect()).line(durable, self.marks.clone())?;
         [&header, self.snapshot.as_bytes(), &log].into_iter().try_for_each(|part| to.write_all(part))?;
@@ -188,7 +204,7 @@ impl Contents {
             OpenError::DamagedCopy { file: file.to_owned(), line, why }
         };
         let first = bytes.split_inclusive(|byte| *byte == b'\n').next().unwrap_or_default();
-        let Header { group, id, vote, snapshot: meta, bytes: length, .. } =
+        let Header { group, id, vote, snapshot: meta, bytes: length, tenures, .. } =
             file::parse(first).map_err(|why| damage(0, why))?;
         let snapshot = bytes[first.len()..].get(..length).and_then(|text| str::from_utf8(text).ok());
         let snapshot = snapshot.ok_or_else(|| damage(first.len(), "the snapshot is truncated or not UTF-8".into()))?;
@@ -197,8 +213,16 @@ impl Contents {
             scanned => scanned,
         }?;
 
-        let mut contents =
-            Self { group, id, vote, meta, snapshot: snapshot.into(), log: BTreeMap::new(), marks: Marks::new() };
+        let mut contents = Self {
+            group,
+            id,
+            vote,
+            meta,
+            snapshot: snapshot.into(),
+            log: BTreeMap::new(),
+            marks: Marks::new(),
+            tenures,
+        };
         let mut good = first.len() + length;
         for piece in bytes[good..].split_inclusive(|byte| *byte == b'\n') {
             match file::parse::<Line<Change>>(piece) {

@@ -18,7 +18,7 @@ use super::journal::cluster_of;
 use super::leader::{Leader, leadership, since_quorum};
 use super::membership::MIN_VOTERS;
 use super::network::{Call, Peers, Role, VoterStatus};
-use super::stamps::Stamp;
+use super::stamps::{Stamp, Tenure};
 use super::storage::Storage;
 use super::wire::{AppendReply, InstallReply, Rpc, VoteReply};
 use super::{Id, Locator, Raft, Snapshot, Vote};
@@ -186,13 +186,15 @@ impl Member {
     pub(super) async fn answer(&self, rpc: Rpc, received: &mut String) -> Result<Json, String> {
         let stopped = |error: &dyn std::error::Error| self.trouble().unwrap_or_else(|| error.to_string());
         match rpc {
-            Rpc::Append { vote, prev_log_id, entries, leader_commit, marks, stamps } => {
+            Rpc::Append { vote, prev_log_id, entries, leader_commit, marks, stamps, tenure } => {
                 // A leader that is just being deposed may report a commit of its successor.
                 let sender = marks.get(&vote.leader_id.node_id);
                 let commit = leader_commit
                     .filter(|it| it.leader_id == vote.leader_id && sender.is_some_and(|mark| mark.acknowledges(*it)));
                 self.storage.merge_marks(marks)?;
-                self.storage.check_fork(vote, commit, entries.iter().filter_map(Stamp::of).chain(stamps))?;
+                let mut tenures: Vec<Tenure> = entries.iter().filter_map(Tenure::of).chain(tenure).collect();
+                tenures.dedup_by_key(|tenure| tenure.0.leader_id);
+                self.storage.check_fork(vote, commit, entries.iter().filter_map(Stamp::of).chain(stamps), &tenures)?;
                 self.storage.check_leader(vote, entries.iter().map(|entry| entry.log_id).chain(prev_log_id))?;
                 let last = entries.last().map(|entry| entry.log_id).or(prev_log_id);
                 // Also before the sync, so that this member's slow disk does not count against the leader.
@@ -230,9 +232,11 @@ impl Member {
                 received.push_str(&text);
                 json(())
             }
-            Rpc::Install { vote, meta, bytes, marks } => {
+            Rpc::Install { vote, meta, bytes, marks, tenures } => {
                 self.storage.merge_marks(marks)?;
-                self.storage.check_leader(vote, meta.last_log_id.into_iter())?;
+                self.storage.check_fork(vote, None, std::iter::empty(), &tenures)?;
+                self.storage.check_leader(vote, tenures.iter().map(|tenure| tenure.0).chain(meta.last_log_id))?;
+                self.storage.adopt_tenures(vote, &tenures);
                 let text = std::mem::take(received);
                 if text.len() != bytes {
                     return Err(format!("{} of the snapshot's {bytes} bytes have arrived", text.len()));

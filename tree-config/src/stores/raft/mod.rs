@@ -74,6 +74,9 @@ struct Proposal {
     /// See [`stamps`]. Earlier releases drop it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     nonce: Option<u64>,
+    /// See [`stamps::Tenure`]. Earlier releases drop it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    tenure: Option<u64>,
 }
 
 impl fmt::Display for Proposal {

@@ -229,7 +229,9 @@ impl RaftNetworkV2<Types> for Client {
         let last = entries.last().map(|entry| entry.log_id).or(prev_log_id);
         let (is_heartbeat, sent) = (entries.is_empty(), Instant::now());
         let stamps = self.peers.storage.stamps(prev_log_id.into_iter().chain(leader_commit));
-        let rpc = Rpc::Append { vote, prev_log_id, entries, leader_commit, marks: self.peers.storage.marks(), stamps };
+        let tenure = prev_log_id.and_then(|end| self.peers.storage.last_tenure(end));
+        let marks = self.peers.storage.marks();
+        let rpc = Rpc::Append { vote, prev_log_id, entries, leader_commit, marks, stamps, tenure };
         let reply: AppendReply = self.call(rpc, PATIENCE).await?;
         if is_heartbeat {
             self.peers.locator.record_heartbeat(&self.voter, sent.elapsed());
@@ -275,7 +277,8 @@ impl RaftNetworkV2<Types> for Client {
                 self.call::<()>(Rpc::Chunk { offset, text }, PATIENCE).await?;
                 offset += bytes;
             }
-            let install = Rpc::Install { vote, meta, bytes: offset, marks: self.peers.storage.marks() };
+            let tenures = self.peers.storage.committed_tenures();
+            let install = Rpc::Install { vote, meta, bytes: offset, marks: self.peers.storage.marks(), tenures };
             self.call::<InstallReply>(install, INSTALL_WITHIN).await
         };
         tokio::select! {

@@ -21,8 +21,8 @@ use tokio::time::Instant;
 use super::journal::{Change, Contents, apply, text_of};
 use super::marks::{Mark, Marks};
 use super::pace::MAX_DELAY;
-use super::stamps::Stamp;
-use super::{Entry, Id, LogId, Membership, Snapshot, SnapshotMeta, SnapshotText, Types, Vote, blocking};
+use super::stamps::{Stamp, Tenure};
+use super::{Entry, Id, LogId, Membership, Snapshot, SnapshotMeta, SnapshotText, Types, Vote, blocking, random_id};
 use crate::key::{Key, Value};
 use crate::metadata::Revision;
 use crate::stores::journal::file::{self, AppendError, Journal};
@@ -49,6 +49,7 @@ struct Parts {
     state: Arc<Shared>,
     progress: watch::Sender<Progress>,
     recovered: Recovered,
+    opening: u64,
 }
 
 /// What the journal held when it was opened, including entries that are not known to be committed.
@@ -135,7 +136,7 @@ impl Storage {
             is_voter: contents.is_voter(),
         };
         let (disk, contents) = (Mutex::new(Some((folder, journal))), Mutex::new(contents));
-        Ok(Self(Arc::new(Parts { file, disk, contents, state, progress, recovered })))
+        Ok(Self(Arc::new(Parts { file, disk, contents, state, progress, recovered, opening: random_id() })))
     }
 
     /// The ids of the group and of the member.
@@ -230,8 +231,34 @@ impl Storage {
         stamps
     }
 
+    /// A random number for this opening of the journal, which marks its [`Tenure`]s.
+    pub(super) fn opening(&self) -> u64 {
+        self.0.opening
+    }
+
+    /// The last tenure up to the leader of `end`.
+    pub(super) fn last_tenure(&self, end: LogId) -> Option<Tenure> {
+        let applied = self.applied();
+        let contents = self.0.contents.lock();
+        contents.all_tenures(applied).filter(|it| it.0.leader_id <= end.leader_id).max_by_key(|it| it.0)
+    }
+
+    pub(super) fn committed_tenures(&self) -> Vec<Tenure> {
+        self.0.contents.lock().tenures.clone()
+    }
+
+    /// Keeps the tenures that come with a snapshot, unless its sender is deposed.
+    pub(super) fn adopt_tenures(&self, vote: Vote, tenures: &[Tenure]) {
+        let mut contents = self.0.contents.lock();
+        if contents.vote.is_none_or(|own| own.leader_id <= vote.leader_id) {
+            for tenure in tenures {
+                contents.keep_tenure(*tenure);
+            }
+        }
+    }
+
     /// Fails with the [`Storage::refusal`] if only a rollback explains how this log differs from a leader's: an id names
-    /// two entries, or a later leader has written here without `commit`, which this leader has committed itself.
+    /// two entries or tenures, or a later leader has written here without `commit`, which this leader has committed.
     ///
     /// A member yields to a lower vote only if its log is unchanged since its start. So one that returns does not depose
     /// a serving leader, and a leader that returns from a partition does not stop its successors.
@@ -240,7 +267,9 @@ impl Storage {
         vote: Vote,
         commit: Option<LogId>,
         mut stamps: impl Iterator<Item = Stamp>,
+        tenures: &[Tenure],
     ) -> Result<(), String> {
+        let applied = self.applied();
         let contents = self.0.contents.lock();
         let last = contents.last_log_id();
         let yields =
@@ -248,7 +277,9 @@ impl Storage {
         let lacks_commit = last.zip(commit).is_some_and(|(last, commit)| {
             last.leader_id > commit.leader_id && (last.index <= commit.index || contents.is_contradicted(last, commit))
         });
-        let is_forked = lacks_commit || stamps.any(|stamp| contents.collides_with(stamp));
+        let is_forked = lacks_commit
+            || stamps.any(|stamp| contents.collides_with(stamp))
+            || contents.all_tenures(applied).any(|own| tenures.iter().any(|theirs| own.collides_with(*theirs)));
         drop(contents);
         if yields && is_forked {
             self.0.progress.send_modify(|progress| progress.is_outvoted = true);
@@ -454,6 +485,9 @@ impl RaftStateMachine<Types> for Storage {
                 EntryPayload::Membership(members) => Some(Membership::new(id, members.clone())),
                 _ => None,
             };
+            if let Some(tenure) = Tenure::of(&entry) {
+                self.0.contents.lock().keep_tenure(tenure);
+            }
             let outcome = apply(&mut self.0.state.write(), entry);
             self.0.progress.send_modify(|progress| {
                 progress.applied = id;

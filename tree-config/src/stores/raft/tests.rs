@@ -265,8 +265,12 @@ fn an_export_takes_the_copy_with_the_newest_leader_and_not_the_longest() {
 }
 
 fn entry(term: u64, index: u64, taken_in: u64) -> Entry {
-    let proposal =
-        Proposal { leader: LeaderId { term: taken_in, node_id: 1 }, transaction: set("a", index), nonce: None };
+    let proposal = Proposal {
+        leader: LeaderId { term: taken_in, node_id: 1 },
+        transaction: set("a", index),
+        nonce: None,
+        tenure: None,
+    };
     Entry { log_id: LogId::new(LeaderId { term, node_id: 1 }, index), payload: EntryPayload::Normal(proposal) }
 }
 

@@ -8,7 +8,7 @@ use serde::ser::SerializeStruct;
 use serde::{Deserialize, Serialize, Serializer};
 
 use super::marks::Marks;
-use super::stamps::Stamp;
+use super::stamps::{Stamp, Tenure};
 use super::{Entry, Id, LogId, SnapshotMeta, Types, Vote};
 
 /// A request of one member to another.
@@ -26,6 +26,9 @@ pub(super) enum Rpc {
         /// Identify the leader's log up to `prev_log_id` and `leader_commit`. Earlier releases ignore them.
         #[serde(default, skip_serializing_if = "Vec::is_empty")]
         stamps: Vec<Stamp>,
+        /// The last one up to the leader of `prev_log_id`. Earlier releases ignore it.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        tenure: Option<Tenure>,
     },
     /// Returns a [`VoteReply`].
     Vote {
@@ -49,6 +52,9 @@ pub(super) enum Rpc {
         bytes: usize,
         #[serde(default)]
         marks: Marks,
+        /// Those of the leader's commits. Earlier releases ignore them.
+        #[serde(default, skip_serializing_if = "Vec::is_empty")]
+        tenures: Vec<Tenure>,
     },
 }
 

@@ -3,10 +3,12 @@
 use std::time::Duration;
 
 use futures::FutureExt;
-use openraft::EntryPayload;
+use openraft::storage::RaftStateMachine;
+use openraft::{EntryPayload, RaftSnapshotBuilder};
 use tokio::time::{sleep, timeout};
 
 use super::super::journal::Contents;
+use super::super::storage::Storage;
 use super::super::{Role, export};
 use super::number;
 use super::world::{DETECT, World, must, simulated, voters};
@@ -154,6 +156,33 @@ fn a_copy_with_other_entries_under_the_same_ids_is_kept() {
         timeout(LONG, world.host(forked).refused()).await.unwrap();
         assert!(world.host(forked).is_outvoted());
     });
+}
+
+#[test]
+fn a_fork_is_noticed_after_its_entries_are_compacted() {
+    for is_forked in [false, true] {
+        simulated(async {
+            let world = World::start(3, 0).await;
+            count_to_five(&world).await;
+            let follower = (world.leader().await + 1) % 3;
+            world.kill(follower).await;
+            let log = || Contents::scan("journal".as_ref(), &world.journal(follower)).unwrap().0.log;
+            let mut storage = Storage::open(&world.folder(follower)).unwrap();
+            for mut entry in log().into_values() {
+                if is_forked && let EntryPayload::Normal(proposal) = &mut entry.payload {
+                    proposal.tenure = proposal.tenure.map(|tenure| !tenure);
+                }
+                storage.apply(futures::stream::iter([Ok((entry, None))])).await.unwrap();
+            }
+            storage.build_snapshot().await.unwrap();
+            storage.close().await;
+            assert!(log().is_empty());
+
+            world.run(follower).await.unwrap();
+            assert_eq!(timeout(LONG, world.host(follower).refused()).await.is_ok(), is_forked);
+            assert_eq!(world.host(follower).is_outvoted(), is_forked);
+        });
+    }
 }
 
 #[test]

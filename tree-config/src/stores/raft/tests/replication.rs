@@ -36,7 +36,15 @@ async fn append(member: &Member, term: u64, indexes: Range<u64>, leader_commit: 
     let vote = Vote::new_committed(term, 1);
     let prev_log_id = indexes.start.checked_sub(1).map(|index| log_id(2, index));
     let entries = indexes.map(|index| entry(term, index, 2)).collect();
-    let rpc = Rpc::Append { vote, prev_log_id, entries, leader_commit, marks: Marks::new(), stamps: Vec::new() };
+    let rpc = Rpc::Append {
+        vote,
+        prev_log_id,
+        entries,
+        leader_commit,
+        marks: Marks::new(),
+        stamps: Vec::new(),
+        tenure: None,
+    };
     assert_eq!(member.answer(rpc, &mut String::new()).await.unwrap(), "Success");
 }
 
@@ -48,7 +56,13 @@ async fn install(member: &Member, last: u64) {
     }
     let mut text = text_of(&inner.state).unwrap().to_string();
     let meta = SnapshotMeta { last_log_id: Some(log_id(2, last)), ..SnapshotMeta::default() };
-    let rpc = Rpc::Install { vote: Vote::new_committed(2, 1), meta, bytes: text.len(), marks: Marks::new() };
+    let rpc = Rpc::Install {
+        vote: Vote::new_committed(2, 1),
+        meta,
+        bytes: text.len(),
+        marks: Marks::new(),
+        tenures: Vec::new(),
+    };
     member.answer(rpc, &mut text).await.unwrap();
 }
 
