@@ -47,8 +47,8 @@ pub(super) fn update_alarm(node: &LocalNode) {
             "Look for lost colors and rights in the text file `journal` there"
         };
         format!(
-            "the cluster was rolled back, and may lack committed data that this node keeps in {}. {step}, \
-             then remove these folders; see docs/operate/snapshots.md",
+            "the cluster was rolled back, and may lack committed data that this node keeps in {}. A copy that cannot \
+             be compared is kept too. {step}, then remove these folders; see docs/operate/snapshots.md",
             names.join(", ")
         )
     });
@@ -108,8 +108,8 @@ fn rename(parent: &Path, from: &str, to: &str) -> Result<(), StartError> {
     renamed.map_err(|error| unwritable(parent, &error))
 }
 
-/// Whether a store that no longer serves has records, and commits that its shard lacks. `None` if no member can tell
-/// now. `tree` must be current.
+/// Whether a store that no longer serves has records, and commits that its shard lacks or that cannot be compared.
+/// `None` if no member can tell now. `tree` must be current.
 pub(super) async fn is_diverged(node: &LocalNode, tree: &Tree, replica: ReplicaId) -> Option<bool> {
     let folder = replica_folder(node.folder.path(), replica);
     let ssd = match &node.options.storage.ssd {
@@ -117,14 +117,18 @@ pub(super) async fn is_diverged(node: &LocalNode, tree: &Tree, replica: ReplicaI
         SsdPlace::Beside | SsdPlace::Nowhere => None,
     };
     let mut history = commit_file::try_read(&folder).ok()?;
-    if history.terms.is_empty() {
+    let mut is_comparable = true;
+    if history.terms.is_empty() && !is_missing(&folder.join("area")) {
         let (folder, ssd) = (folder.clone(), ssd.clone());
         let views: Vec<_> = tree.shards.iter().map(|it| (it.shard, it.view.members.clone())).collect();
         let shard_of = move |member: &ReplicaId| views.iter().find(|(_, all)| all.contains(member)).map(|(id, _)| *id);
         let rebuilt = spawn_blocking(move || rebuild_history(&folder, ssd.as_deref(), shard_of));
-        history = rebuilt.await.ok()?.unwrap_or_default();
+        match rebuilt.await.ok()? {
+            Some(rebuilt) => history = rebuilt,
+            None => is_comparable = false,
+        }
     }
-    if shard_includes(node, tree, &history).await? || is_missing(&folder.join("area")) {
+    if is_comparable && shard_includes(node, tree, &history).await? {
         return Some(false);
     }
     // Placement may discard a shard that never had a color.
@@ -140,6 +144,9 @@ fn rebuild_history(
 ) -> Option<History> {
     let (_, recovered) = inspect::open_read_only(folder, ssd, &|_, _| None).ok()?;
     let (replica, _) = Replica::restore_internal(ReplicaId::default(), ShardId::default(), recovered).ok()?;
+    if replica.history().terms.is_empty() {
+        return Some(History::default());
+    }
     let shard = replica.view()?.members.iter().find_map(shard_of)?;
     let history = History { shard, ..replica.history() };
     // The file only saves reading the log again if no member answers now.

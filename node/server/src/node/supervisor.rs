@@ -195,7 +195,7 @@ async fn run_once(server: HostedServer, state: &Supervised) -> Result<(), StartE
 async fn tidy(node: Rc<LocalNode>) {
     let mut undeletable: BTreeSet<ReplicaId> = BTreeSet::new();
     let mut has_warned = false;
-    // A lost replica has no folder, but may have SSD files elsewhere and archived ones.
+    // A lost replica has no folder, but may have SSD files elsewhere.
     let mut lost: BTreeSet<ReplicaId> = BTreeSet::new();
     loop {
         let tree = node.tree();
@@ -215,8 +215,6 @@ async fn tidy(node: Rc<LocalNode>) {
         has_warned = updated.is_err();
         diverged::update_alarm(&node);
         lost.extend(node.supervisor.lost());
-        // The operator may move a kept copy away before its replica is retired.
-        undeletable.extend(lost.iter().copied().filter(|id| diverged::has_replica(node.folder.path(), *id)));
         for replica in &lost | &BTreeSet::from_iter(node.folder.replicas()) {
             if !is_unused(&tree, &node.name, replica)
                 || undeletable.contains(&replica)
@@ -277,7 +275,7 @@ async fn delete_store(node: &LocalNode, replica: ReplicaId) -> Result<(), String
         return Ok(());
     }
     if is_diverged {
-        let why = "the cluster has continued without entries that this replica knows to be committed";
+        let why = "its shard cannot confirm that it has all entries that this replica has committed";
         let kept = diverged::keep_replica(node.folder.path(), &node.options.storage.ssd, replica, why);
         return kept.map_err(|error| error.to_string());
     }
@@ -288,11 +286,20 @@ async fn delete_store(node: &LocalNode, replica: ReplicaId) -> Result<(), String
         SsdPlace::In(parent) => Some(replica_folder(parent, replica)),
         SsdPlace::Beside | SsdPlace::Nowhere => None,
     };
-    let archives = Archives::of(&node.options.storage).map_err(|error| error.to_string())?;
+    let mut archives = Archives::of(&node.options.storage).map_err(|error| error.to_string())?;
+    let area = folder.join("area");
+    // The operator may have moved the store to another volume, where it still needs them.
+    if is_missing(&area) && archives.take().is_some() {
+        logging::warn!(%replica, "keeping the archived files of a missing store; delete them once no copy needs them");
+    }
     let owner = Owner { cluster: node.connector.cluster(), replica };
     // The replica's own folder goes last, so that a deletion that is interrupted is found again.
     let delete = move || {
         archives.iter().for_each(|archives| archives.delete_replica(owner));
+        // Before the file `commit`, without which the rest of a store would be kept.
+        if area.is_file() {
+            fs::remove_file(&area)?;
+        }
         ssd.into_iter().chain([folder]).filter(|it| !is_missing(it)).try_for_each(fs::remove_dir_all)
     };
     spawn_blocking(delete).await.map_err(|error| error.to_string())?.map_err(|error| error.to_string())?;

@@ -93,3 +93,34 @@ fn a_replica_that_was_replaced_meanwhile_is_not_deleted() {
     });
     salvage(&nodes);
 }
+
+#[test]
+fn a_store_that_cannot_be_compared_is_kept() {
+    let _turn = turn();
+    let nodes = Plan::new(3).start(&["--shards", "1"]);
+    nodes.run_with(&["append", "orders"], PAID);
+    nodes.kill(INTACT);
+    let store = kept_folders(&nodes, "replica-").remove(0);
+    fs::remove_file(store.join("commit")).unwrap();
+    fs::write(store.join("area"), vec![7_u8; 1 << 16]).unwrap();
+    nodes.restart(INTACT);
+    nodes.wait_until("the copy is kept", || kept_folders(&nodes, "diverged-replica-").pop());
+}
+
+#[test]
+fn a_store_that_was_moved_away_keeps_its_archive() {
+    let _turn = turn();
+    let archive = tempfile::tempdir().unwrap();
+    let nodes = Plan::new(3).options(&["--archive", archive.path().to_str().unwrap()]).start(&["--shards", "1"]);
+    nodes.kill(INTACT);
+    let store = kept_folders(&nodes, "replica-").remove(0);
+    let cluster = flexlog_storage_pm::inspect::owner_of(&store).unwrap().unwrap().cluster;
+    let objects = archive.path().join(cluster.0.to_string()).join(store.file_name().unwrap()).join("store");
+    fs::create_dir_all(&objects).unwrap();
+    fs::write(objects.join("object"), "records").unwrap();
+    fs::remove_dir_all(store).unwrap();
+    nodes.restart(INTACT);
+    nodes.wait_for_log(INTACT, "keeping the archived files");
+    nodes.wait_until_settled();
+    assert!(objects.join("object").exists());
+}
