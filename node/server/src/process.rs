@@ -359,7 +359,9 @@ impl<'a> Process<'a> {
         self.follow_voters(&*metadata).await?;
         let (here, candidacy, stores, replica) = match self.role {
             ProcessRole::Sequencer(name) | ProcessRole::Standby { of: name, .. } => {
-                let candidacy = self.candidacy(&tree, name)?;
+                let record = retry(async || Ok(operations::cluster(&*metadata).await?)).await?;
+                let has_stale_file = record.is_some_and(|record| record.file_revision() > self.topology.revision());
+                let candidacy = self.candidacy(&tree, name, has_stale_file)?;
                 (Peer::Position(candidacy.position), Some(candidacy), Stores::default(), None)
             }
             ProcessRole::Replica(id) => {
@@ -485,7 +487,7 @@ impl<'a> Process<'a> {
         Ok(cluster.id)
     }
 
-    fn candidacy(&self, tree: &Tree, name: &str) -> Result<Candidacy, StartError> {
+    fn candidacy(&self, tree: &Tree, name: &str, has_stale_file: bool) -> Result<Candidacy, StartError> {
         // The file was already checked against the metadata.
         let (record, sequencer) = (tree.position_named(name).zip(self.topology.sequencer(name))).ok_or_else(|| {
             StartError::Topology(format!("the cluster has no sequencer '{name}': see `flexlog cluster apply`"))
@@ -498,7 +500,13 @@ impl<'a> Process<'a> {
             detect_micros: self.topology.detect_ms * 1000,
         };
         let replica_timeout = self.topology.replica_timeout_ms * 1000;
-        Ok(Candidacy { position: record.position, candidate, replica_timeout, linger_micros: sequencer.linger_micros })
+        Ok(Candidacy {
+            position: record.position,
+            candidate,
+            replica_timeout,
+            linger_micros: sequencer.linger_micros,
+            has_stale_file,
+        })
     }
 }
 

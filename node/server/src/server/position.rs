@@ -57,6 +57,8 @@ pub(crate) struct Candidacy {
     /// The members' timeout, in microseconds.
     pub(crate) replica_timeout: u64,
     pub(crate) linger_micros: u64,
+    /// The cluster has had a later revision of this process's topology file.
+    pub(crate) has_stale_file: bool,
 }
 
 impl Candidacy {
@@ -131,6 +133,8 @@ pub(super) struct PositionHolder {
     silent_holder: RefCell<Option<String>>,
     /// The current metadata failure has been logged.
     warned: Cell<bool>,
+    /// The metadata has listed this process since it started.
+    was_listed: Cell<bool>,
     leadership: Cell<Leadership>,
     stalls: Throttle,
     /// The number of successful claims, and of those that took over from another process.
@@ -171,6 +175,7 @@ impl PositionHolder {
             heartbeats: RefCell::default(),
             silent_holder: RefCell::default(),
             warned: Cell::new(false),
+            was_listed: Cell::new(false),
             leadership: Cell::new(Leadership::Healthy),
             stalls: Throttle::default(),
             claims: Cell::new(0),
@@ -273,9 +278,17 @@ impl PositionHolder {
     /// before it is added again.
     fn check_removed(&self, record: &PositionRecord) {
         let CandidateConfig { address, is_first, .. } = &self.candidacy.candidate;
-        // An earlier release adds a standby without taking it off the removed ones.
-        let is_listed = *is_first || record.standbys().is_some_and(|all| all.contains(address));
-        let is_removed = !is_listed && record.removed_standbys().contains(address);
+        // Nodes stop their removed servers themselves.
+        if *is_first || self.mode.is_node() {
+            return;
+        }
+        let Some(standbys) = record.standbys() else { return };
+        let is_listed = standbys.contains(address);
+        self.was_listed.set(self.was_listed.get() || is_listed);
+        // Earlier releases do not record removals, and one that was only added to its own file is not listed either.
+        let was_known =
+            self.was_listed.get() || self.candidacy.has_stale_file || record.removed_standbys().contains(address);
+        let is_removed = !is_listed && was_known;
         if self.claim.standby.borrow_mut().set_eligible(!is_removed) && is_removed {
             logging::warn!(
                 sequencer = record.name,

@@ -126,6 +126,23 @@ fn a_deletion_is_not_confirmed_until_a_silent_shard_is_stopped_or_given_up() {
 }
 
 #[test]
+fn a_standby_that_only_a_stale_file_names_counts_as_removed() {
+    let _turn = turn();
+    let Some(mut rig) = with_shards(2) else { return };
+    rig.sequencers.insert("leaf-1", (Some("root"), 1));
+    rig.write();
+    std::fs::copy(rig.path("cluster.toml"), rig.path("stale.toml")).unwrap();
+    // The metadata gets a list without the standby and no record of its removal, as from an earlier release.
+    rig.sequencers.insert("leaf-1", (Some("root"), 0));
+    rig.shards.remove(&2);
+    rig.head = "revision = 1\n";
+    rig.write();
+    outcome(rig.apply(&[]), "").unwrap();
+    rig.spawn("leaf-1-standby-1", "stale.toml");
+    rig.hears("leaf-1-standby-1", "will not take over");
+}
+
+#[test]
 fn a_drained_replica_is_shown_and_recalled_when_another_dies() {
     let _turn = turn();
     let Some(mut rig) = Rig::new(false) else { return };
