@@ -82,11 +82,19 @@ fn a_waiting_survivor_needs_an_admin_and_recovers_across_crashes() {
     nodes.run(&["role", "grant", "operator", "admin", "*"]);
     let [admin, user] = ["operator", "user"].map(|principal| nodes.run(&["token", "create", principal]));
     append(&nodes, "before");
+    let recover_with = |token: &str| nodes.try_run(&["cluster", "recover", "--yes", "--token", token.trim()]);
+    // A running gateway needs an admin too, and a bare majority refuses even that.
+    let refusal = recover_with(&user).unwrap_err();
+    assert!(refusal.contains("permission denied"), "{refusal}");
+    lose(&nodes, &[2]);
+    let refusal = recover_with(&admin).unwrap_err();
+    assert!(refusal.contains("a majority of the voters answers"), "{refusal}");
+    nodes.restart(2);
+    nodes.wait_until_settled();
+
     lose(&nodes, &[0, 1, 2]);
     nodes.restart(1);
     nodes.wait_until_listening(1);
-
-    let recover_with = |token: &str| nodes.try_run(&["cluster", "recover", "--yes", "--token", token.trim()]);
     let refusal = recover_with(&user).unwrap_err();
     assert!(refusal.contains("an admin's token"), "{refusal}");
     // A crash has left half an export.
