@@ -727,6 +727,14 @@ Input::JournalReady { is_damaged } => self.on_journal_ready(is_damaged),
         self.state.colors.get(color)?.end()?.0.below()
     }
 
+    /// The last untrimmed number up to `upto` that is not known to be a hole.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn last_record_upto(&self, color: Color, upto: SeqNum) -> Option<SeqNum> {
+        let narrow = self.state.colors.get(color).and_then(|state| state.narrow());
+        narrow.map_or(Some(upto), |state| state.prev_record(upto))
+    }
+
     /// The inclusive trim point of `color`.
     #[must_use]
     pub fn trim_point(&self, color: Color) -> Option<SeqNum> {

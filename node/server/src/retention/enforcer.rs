@@ -299,10 +299,19 @@ impl Enforcer {
         }
         self.mark(engine, color);
         // Only settled records may be trimmed, and those are below stable.
-        if (self.may_trim || self.is_full)
-            && let Some(upto) = self.planner.due(now, color).filter(|upto| *upto < stable)
-        {
-            self.send(engine, color, stable, Request::Trim { id: color.0, color, upto });
+        if let Some(due) = self.planner.due(now, color).filter(|upto| *upto < stable) {
+            // A trim of the holes after the last record would tell a reader who has all records that some are lost.
+            let upto = engine.current_member()?.last_record_upto(color, due);
+            match upto {
+                Some(upto) if self.may_trim || self.is_full => {
+                    self.send(engine, color, stable, Request::Trim { id: color.0, color, upto });
+                }
+                Some(_) => {}
+                None => {
+                    self.planner.trimmed(color, due);
+                    self.changed.insert(color);
+                }
+            }
         }
         last
     }
