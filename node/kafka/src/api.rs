@@ -11,6 +11,7 @@ pub(crate) mod produce;
 pub(crate) mod sasl;
 mod topics;
 
+use std::io::IoSlice;
 use std::rc::Rc;
 
 use bytes::Bytes;
@@ -104,7 +105,9 @@ pub(crate) struct Request {
 
 /// A whole frame, with the reservation of its memory.
 pub(crate) struct Response {
-    pub frame: Vec<u8>,
+    frame: Vec<u8>,
+    /// Further bytes, each with its place in `frame`.
+    shared: Vec<(usize, Bytes)>,
     _reserved: Option<Reservation>,
 }
 
@@ -140,10 +143,23 @@ impl Request {
 impl Response {
     fn of(mut output: Writer, reserved: Option<Reservation>) -> Decoded<Self> {
         output.tagged_fields();
+        let shared = std::mem::take(&mut output.shared);
         let mut frame = output.finish()?;
-        let size = frame.len() as u32 - 4;
+        let size = (frame.len() + shared.iter().map(|(_, bytes)| bytes.len()).sum::<usize>()) as u32 - 4;
         frame[..4].copy_from_slice(&size.to_be_bytes());
-        Ok(Self { frame, _reserved: reserved })
+        Ok(Self { frame, shared, _reserved: reserved })
+    }
+
+    /// Its bytes, in order.
+    pub fn slices(&self) -> Vec<IoSlice<'_>> {
+        let (mut slices, mut start) = (Vec::with_capacity(2 * self.shared.len() + 1), 0);
+        for (at, bytes) in &self.shared {
+            slices.extend([IoSlice::new(&self.frame[start..*at]), IoSlice::new(bytes)]);
+            start = *at;
+        }
+        slices.push(IoSlice::new(&self.frame[start..]));
+        slices.retain(|slice| !slice.is_empty());
+        slices
     }
 }
 

@@ -9,14 +9,18 @@
 //!
 //! A record's integers are zigzag varints, and its bytes follow such a length, which is -1 for null.
 
+mod buffer;
 mod compression;
 mod decode;
 mod encode;
 #[cfg(test)]
 mod tests;
+mod workers;
 
+pub(crate) use self::compression::Compression;
 pub(crate) use self::decode::{Batch, no_transactions};
-pub(crate) use self::encode::BatchWriter;
+pub(crate) use self::encode::{Draft, Run, record_size};
+pub(crate) use self::workers::encode_all;
 use crate::error::{Code, Error};
 
 /// The most bytes of a batch's records after decompression.

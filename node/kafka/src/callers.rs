@@ -14,9 +14,10 @@ use crate::Node;
 use crate::error::{Error, Result};
 use crate::partition::Partition;
 
-/// The most partitions that are being fetched, each counted once for each connection. One principal gets half of
-/// this and of each limit below.
+/// The most subscriptions that readers keep between requests. One principal gets half of this and of each limit below.
 const MAX_READERS: usize = 8192;
+/// The most subscriptions for single requests, which all other readers take in turn.
+const MAX_TURNS: usize = 1024;
 /// The memory for each of: large requests, decoded batches, large responses, and large windows of readers.
 const BUFFERED_BYTES: usize = 256 << 20;
 /// The memory for the members of groups.
@@ -28,6 +29,7 @@ const READERS_PER_CLIENT: usize = 200;
 pub(crate) struct Shares {
     pub connections: Share,
     pub readers: Share,
+    pub turns: Share,
     pub requests: Share,
     pub batches: Share,
     pub responses: Share,
@@ -41,7 +43,7 @@ pub(crate) struct Callers {
     known: RefCell<HashMap<Option<blake3::Hash>, Rc<Caller>>>,
     /// By the principal's name, which is empty while rights are off.
     shares: RefCell<HashMap<String, Rc<Shares>>>,
-    pools: [Pool; 7],
+    pools: [Pool; 8],
 }
 
 impl Callers {
@@ -50,6 +52,7 @@ impl Callers {
             // The port's share of the open files. A small one is not halved again for each principal.
             Pool::new("Kafka connections", (open_files::slots() / 2).max(2048)),
             Pool::new("partitions being fetched", MAX_READERS),
+            Pool::new("partitions being fetched in turn", MAX_TURNS),
             Pool::new("bytes of requests", BUFFERED_BYTES),
             Pool::new("bytes of batches", BUFFERED_BYTES),
             Pool::new("bytes of responses", BUFFERED_BYTES),
@@ -64,9 +67,9 @@ impl Callers {
         let principal = self.node.principal(token);
         let token = token.filter(|_| principal.is_some());
         let new_shares = || {
-            let [connections, readers, requests, batches, responses, windows, members] =
+            let [connections, readers, turns, requests, batches, responses, windows, members] =
                 self.pools.each_ref().map(Pool::share);
-            Rc::new(Shares { connections, readers, requests, batches, responses, windows, members })
+            Rc::new(Shares { connections, readers, turns, requests, batches, responses, windows, members })
         };
         let new = || {
             let name = principal.as_ref().map_or("", |principal| principal.name()).to_owned();
@@ -168,8 +171,7 @@ impl Caller {
     }
 
     /// The partition's log at a client that has room for one more subscription.
-    pub async fn reader(&self, partition: &Rc<Partition>) -> Result<(Log, ReaderSlot)> {
-        let reserved = self.shares.readers.take(1)?;
+    pub async fn reader(&self, partition: &Rc<Partition>, reserved: Reservation) -> Result<(Log, ReaderSlot)> {
         let mut readers = self.readers.lock().await;
         let client = match readers.iter().find(|client| Rc::strong_count(client) <= READERS_PER_CLIENT) {
             Some(client) => Rc::clone(client),

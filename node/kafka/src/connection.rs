@@ -107,7 +107,15 @@ async fn write_responses(
     while let Some(response) = owed.recv().await {
         if let Some(response) = response.await? {
             let write = async {
-                output.write_all(&response.frame).await?;
+                let mut slices = response.slices();
+                let mut rest = &mut slices[..];
+                while !rest.is_empty() {
+                    let count = output.write_vectored(rest).await?;
+                    if count == 0 {
+                        return Err(io::Error::from(io::ErrorKind::WriteZero));
+                    }
+                    io::IoSlice::advance_slices(&mut rest, count);
+                }
                 output.flush().await
             };
             timeout(TRANSFER_TIMEOUT, write).await??;

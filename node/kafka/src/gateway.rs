@@ -84,6 +84,7 @@ impl Gateway {
         tokio::select! {
             never = heartbeats => never,
             never = sweep => never,
+            never = crate::unsaved::keep_trimmed(&self.client) => never,
             never = self.accept(listener) => never,
         }
     }

@@ -36,6 +36,13 @@ impl Row {
         (number.epoch() == self.first.epoch()).then(|| self.offset + i64::from(distance))
     }
 
+    /// The same mapping from a lower counter on, as far as offsets are not negative.
+    pub fn extended_to(self, counter: u32) -> Self {
+        let distance = i64::from(self.first.counter().saturating_sub(counter)).min(self.offset);
+        let first = SeqNum::new(self.first.epoch(), self.first.counter() - distance as u32);
+        Self { first, offset: self.offset - distance }
+    }
+
     /// The row of the epoch before this one, which has the records `first` to `last`.
     pub fn before(self, first: SeqNum, last: SeqNum) -> Option<Self> {
         let offset = self.offset - 1 - i64::from(last.counter().checked_sub(first.counter())?);
@@ -125,6 +132,13 @@ impl Table {
         within.unwrap_or_else(|| after(row.first.epoch()))
     }
 
+    /// The lowest offset that this number or a later one can have; `None` after the last row's epoch.
+    pub fn offset_from(&self, number: SeqNum) -> Option<i64> {
+        // Void numbers at the end of an epoch have no offsets.
+        let next_row = self.0.iter().find(|row| row.first >= number).map(|row| row.offset);
+        self.offset_of(number).into_iter().chain(next_row).min()
+    }
+
     /// The offset after all rows, given the last number that may have had a record: a record's, or the trim point.
     pub fn end(&self, last_number: Option<SeqNum>) -> i64 {
         let Some(row) = self.last() else { return 0 };
@@ -161,6 +175,21 @@ mod tests {
         assert_eq!([0, 9, 10, 1 << 40].map(|offset| table.number_of(offset)), [n(1, 5), n(1, 14), n(7, 2), n(8, 0)]);
         let ends = [None, Some(n(4, 3)), Some(n(7, 6)), Some(n(9, 0))].map(|last| table.end(last));
         assert_eq!(ends, [10, 10, 15, 10 + EPOCH_SPAN]);
+    }
+
+    #[test]
+    fn a_partition_starts_after_its_trim_point() {
+        let table = table("1.5=0 4.2=10");
+        let untrimmed = [SeqNum::MIN, n(1, 8), n(1, 99), n(3, 0), n(4, 1), n(4, 7), n(5, 0)];
+        let expected = [Some(0), Some(3), Some(10), Some(10), Some(10), Some(15), None];
+        assert_eq!(untrimmed.map(|number| table.offset_from(number)), expected);
+    }
+
+    #[test]
+    fn a_derived_row_covers_void_numbers_after_the_trim_point() {
+        let derived = Row { first: n(2, 0), offset: 10 }.before(n(1, 12), n(1, 14)).unwrap();
+        assert_eq!(derived.extended_to(0), Row { first: n(1, 5), offset: 0 });
+        assert_eq!(derived.extended_to(8), Row { first: n(1, 8), offset: 3 });
     }
 
     #[test]

@@ -36,6 +36,7 @@ pub(crate) struct Partition {
     extending: Mutex<()>,
     /// A number, and the end offset of the records below it.
     known_end: Cell<Option<(SeqNum, i64)>>,
+    known_start: Cell<i64>,
     is_deleted: Cell<bool>,
 }
 
@@ -50,6 +51,7 @@ impl Partition {
             table: RefCell::default(),
             extending: Mutex::default(),
             known_end: Cell::default(),
+            known_start: Cell::default(),
             is_deleted: Cell::default(),
             has_unsaved_rows: Cell::default(),
             this: Weak::clone(this),
@@ -99,14 +101,14 @@ impl Partition {
         if from > wanted {
             return Ok(());
         }
-        let first = self.first_from(from).await?.ok().map_or(wanted, |first| first.min(wanted));
+        let first = self.first_from(from).await?.record.map_or(wanted, |first| first.min(wanted));
         let last_before = match first.below().filter(|_| table.last().is_some()) {
-            Some(upto) => self.last_upto(upto).await?,
+            Some(upto) => self.last_upto(upto).await?.number(),
             None => None,
         };
         let is_untrimmed = async || {
             let oldest = self.observe(self.log.read_next(last_before.unwrap_or(SeqNum::MIN)).await);
-            oldest.map(|oldest| matches!(oldest, NextOutcome::Record { .. }))
+            oldest.map(|oldest| !matches!(oldest, NextOutcome::Trimmed { .. }))
         };
         let is_derivable = is_untrimmed().await?;
         // A stored row must be saved before this gateway uses it: its writer's check may have failed.
@@ -146,6 +148,7 @@ impl Partition {
         let mut table = self.table.borrow_mut();
         if table.contradicts(&saved) {
             self.known_end.take();
+            self.known_start.take();
             tracing::error!(
                 color = self.log.name(),
                 "an older node or an edited label has changed Kafka offsets: reset the consumers' offsets"
@@ -191,31 +194,49 @@ impl Partition {
     async fn add_previous_row(&self) -> Result<bool> {
         let next = self.table.borrow().first();
         let Some((next, upto)) = next.and_then(|row| Some((row, row.first.below()?))) else { return Ok(false) };
-        let PrevOutcome::Record { number: last, .. } = self.observe(self.log.read_prev(upto).await)? else {
+        let Last::Record(last) = self.last_upto(upto).await? else {
             return Ok(false);
         };
-        let first = self.first_from(SeqNum::first_of(last.epoch())).await?;
-        let row = first.ok().and_then(|first| next.before(first, last));
+        let found = self.first_from(SeqNum::first_of(last.epoch())).await?;
+        let mut row = found.record.and_then(|first| next.before(first, last));
+        // Void numbers between the trim point and the first record have offsets too.
+        if let Some(point) = found.trim_point {
+            row = row.map(|row| row.extended_to(point.above().counter()));
+        }
         row.into_iter().for_each(|row| self.table.borrow_mut().prepend(row));
         Ok(row.is_some())
     }
 
-    /// The number of the first untrimmed record from `from` on; if there is none, the first untrimmed number.
-    async fn first_from(&self, mut from: SeqNum) -> Result<Result<SeqNum, SeqNum>> {
-        loop {
+    /// Counts removed records too, so that compaction changes no row.
+    async fn first_from(&self, mut from: SeqNum) -> Result<First> {
+        let mut trim_point = None;
+        let surviving = loop {
             match self.observe(self.log.read_next(from).await)? {
-                NextOutcome::Record { number, .. } => return Ok(Ok(number)),
-                NextOutcome::Trimmed { point } => from = point.above(),
-                NextOutcome::NotYet { .. } => return Ok(Err(from)),
+                NextOutcome::Record { number, .. } => break Some(number),
+                NextOutcome::Trimmed { point } => (from, trim_point) = (point.above(), Some(point)),
+                NextOutcome::NotYet { .. } => break None,
             }
-        }
+        };
+        let extents = self.observe(self.log.removed_extents().await)?;
+        let removed = extents.iter().find(|extent| *extent.end() >= from).map(|extent| from.max(*extent.start()));
+        Ok(First { record: surviving.into_iter().chain(removed).min(), trim_point })
     }
 
-    /// The number of the last record up to `upto`, or the trim point.
-    async fn last_upto(&self, upto: SeqNum) -> Result<Option<SeqNum>> {
+    /// Counts removed records too. `upto` must not be between two records of an epoch.
+    async fn last_upto(&self, upto: SeqNum) -> Result<Last> {
+        let before = self.last_surviving(upto).await?;
+        let extents = self.observe(self.log.removed_extents().await)?;
+        let removed = extents.iter().map(|extent| *extent.end()).rfind(|end| *end <= upto).map(Last::Record);
+        // A trim may have taken an extent away in between. Of equal numbers, the last one counts.
+        let after = self.last_surviving(upto).await?;
+        Ok(removed.into_iter().chain([before, after]).max_by_key(|last| last.number()).unwrap_or(after))
+    }
+
+    async fn last_surviving(&self, upto: SeqNum) -> Result<Last> {
         Ok(match self.observe(self.log.read_prev(upto).await)? {
-            PrevOutcome::Record { number, .. } | PrevOutcome::Trimmed { point: number } => Some(number),
-            PrevOutcome::Nothing => None,
+            PrevOutcome::Record { number, .. } => Last::Record(number),
+            PrevOutcome::Trimmed { point } => Last::TrimPoint(point),
+            PrevOutcome::Nothing => Last::Nothing,
         })
     }
 
@@ -225,20 +246,40 @@ impl Partition {
         self.known_end.set(self.known_end.get().max(Some((number.above(), offset + 1))));
     }
 
+    /// Notes a trim, so that readers drop what they have read ahead.
+    pub fn note_start(&self, offset: i64) {
+        self.known_start.set(self.known_start.get().max(offset));
+    }
+
+    /// A lower bound of the first offset.
+    pub fn known_start(&self) -> i64 {
+        self.known_start.get()
+    }
+
+    /// A lower bound of the end offset.
+    pub fn known_end(&self) -> i64 {
+        self.known_end.get().map_or(0, |(_, end)| end)
+    }
+
+    /// Whether all offsets below the known end have numbers below this one.
+    pub fn ends_below(&self, number: SeqNum) -> bool {
+        self.table.borrow().number_of(self.known_end() - 1) < number
+    }
+
     /// The offset after the last record. The color's tail would not do, since void numbers may precede it.
     pub async fn end(&self) -> Result<i64> {
         let tail = self.observe(self.log.tail().await)?;
         if let Some((_, end)) = self.known_end.get().filter(|(below, _)| *below >= tail) {
             return Ok(end);
         }
-        let last = self.observe(self.log.read_prev(SeqNum::MAX).await)?;
-        let end = match last {
-            PrevOutcome::Record { number, .. } => match self.offset_of(number).await? {
-                Some(offset) => offset + 1,
-                None => self.end_without_records(Some(number)).await?,
-            },
-            PrevOutcome::Trimmed { point } => self.end_without_records(Some(point)).await?,
-            PrevOutcome::Nothing => self.end_without_records(None).await?,
+        let mut last = self.last_surviving(SeqNum::MAX).await?;
+        if last.number().map_or(SeqNum::MIN, SeqNum::above) < tail {
+            last = self.last_upto(SeqNum::MAX).await?;
+        }
+        let offset = if let Last::Record(number) = last { self.offset_of(number).await? } else { None };
+        let end = match offset {
+            Some(offset) => offset + 1,
+            None => self.end_without_records(last.number()).await?,
         };
         self.known_end.set(self.known_end.get().max(Some((tail, end))));
         Ok(end)
@@ -265,15 +306,20 @@ impl Partition {
         Ok(self.table.borrow().end(trim_point))
     }
 
-    /// The first untrimmed offset and the end offset, and the number at which the former is read.
+    /// The first untrimmed offset and the end offset. The former follows the trim point, and need not have a record: a
+    /// consumer that has only void or compacted numbers ahead has lost nothing.
     pub async fn bounds(&self) -> Result<Bounds> {
         // In this order, a record that is appended in between is not skipped.
         let end = self.end().await?;
-        let (first, start) = match self.first_from(SeqNum::MIN).await? {
-            Ok(first) => (first, self.offset_of(first).await?.unwrap_or(end)),
-            Err(untrimmed) => (untrimmed, end),
+        let First { record, trim_point } = self.first_from(SeqNum::MIN).await?;
+        let first_offset = match record {
+            Some(number) => self.offset_of(number).await?.unwrap_or(end),
+            None => end,
         };
-        Ok(Bounds { first, start, end: end.max(start) })
+        let untrimmed = trim_point.map_or(SeqNum::MIN, SeqNum::above);
+        let start = self.table.borrow().offset_from(untrimmed).unwrap_or(first_offset);
+        self.note_start(start);
+        Ok(Bounds { first: untrimmed, start, end: end.max(start) })
     }
 
     /// The number from which to read an offset within `bounds`.
@@ -281,11 +327,31 @@ impl Partition {
         self.table.borrow().number_of(offset).max(bounds.first)
     }
 
-    /// The number of the last record below an offset within `bounds`, if one is left.
-    pub async fn last_below(&self, offset: i64, bounds: &Bounds) -> Result<Option<SeqNum>> {
-        match self.number_of(offset, bounds).below().filter(|_| offset > bounds.start) {
-            Some(upto) => self.last_upto(upto).await,
-            None => Ok(None),
+    /// The number up to which a trim makes an offset within `bounds` the first, unless it is that already.
+    pub fn last_below(&self, offset: i64, bounds: &Bounds) -> Option<SeqNum> {
+        (offset > bounds.start).then(|| self.table.borrow().number_of(offset - 1))
+    }
+}
+
+/// The first untrimmed record from some number on, and the trim point if that number is trimmed.
+struct First {
+    record: Option<SeqNum>,
+    trim_point: Option<SeqNum>,
+}
+
+/// What a search backwards meets first.
+#[derive(Clone, Copy)]
+enum Last {
+    Record(SeqNum),
+    TrimPoint(SeqNum),
+    Nothing,
+}
+
+impl Last {
+    fn number(self) -> Option<SeqNum> {
+        match self {
+            Self::Record(number) | Self::TrimPoint(number) => Some(number),
+            Self::Nothing => None,
         }
     }
 }

@@ -3,13 +3,15 @@
 //! The value is the payload, and the timestamp is the record's time. What else Kafka has is kept in headers whose names
 //! begin with `kafka.`. A client's own header with such a name gets that prefix once more.
 
+mod fetched;
+
 use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
 use flexlog_client::Record;
-use flexlog_protocol::UnixNanos;
 use flexlog_protocol::record::headers::put_header;
 
+pub(crate) use self::fetched::KafkaRecord;
 use crate::error::Result;
 
 const PREFIX: &str = "kafka.";
@@ -65,40 +67,5 @@ impl RecordBuilder {
             None if timestamp > 0 => record.with_time(SystemTime::UNIX_EPOCH + Duration::from_nanos(u64::MAX)),
             None => record,
         })
-    }
-}
-
-/// A record of the log as Kafka's clients see it.
-pub(crate) struct KafkaRecord<'a> {
-    pub key: Option<&'a [u8]>,
-    pub value: Option<&'a [u8]>,
-    pub timestamp: i64,
-    record: &'a Record,
-}
-
-impl<'a> KafkaRecord<'a> {
-    pub fn of(record: &'a Record) -> Self {
-        let time = record.attributes().time.map(|time| (UnixNanos::to_raw(Some(time)) / 1_000_000) as i64);
-        let mut view =
-            Self { key: None, value: Some(record.payload()), timestamp: time.unwrap_or(NO_TIMESTAMP), record };
-        for (name, value) in record.headers() {
-            match name {
-                KEY => view.key = value,
-                // Another writer may have set the header beside a payload.
-                NULL_VALUE if record.payload().is_empty() => view.value = None,
-                TIMESTAMP => {
-                    let parsed = value.and_then(|text| str::from_utf8(text).ok()?.parse().ok());
-                    view.timestamp = parsed.unwrap_or(view.timestamp);
-                }
-                _ => {}
-            }
-        }
-        view
-    }
-
-    pub fn headers(&self) -> impl Iterator<Item = (&'a str, Option<&'a [u8]>)> + Clone + use<'a> {
-        self.record.headers().filter(|(name, _)| ![KEY, NULL_VALUE, TIMESTAMP, PRODUCER].contains(name)).map(
-            |(name, value)| (name.strip_prefix(PREFIX).filter(|rest| rest.starts_with(PREFIX)).unwrap_or(name), value),
-        )
     }
 }

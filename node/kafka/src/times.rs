@@ -10,6 +10,7 @@ use std::rc::Rc;
 use flexlog_client::{Failure, Log, ReadError, SeqNum};
 use flexlog_protocol::UnixNanos;
 
+use crate::batch::record_size;
 use crate::callers::Caller;
 use crate::error::{Error, Result};
 use crate::partition::{Bounds, Partition};
@@ -48,13 +49,19 @@ async fn scan<T>(
     if offsets.is_empty() {
         return Ok(None);
     }
-    let mut reader = Reader::open(partition, caller, offsets.start, bounds).await?;
+    let mut reader = Reader::new(partition, offsets.start, bounds)?;
+    let turn = caller.shares.turns.wait_for(1).await;
+    reader.subscribe(caller, turn.ok_or_else(|| Error::unavailable("the node is stopping: ask another"))?).await?;
     reader.enlarge_window();
     while reader.position() < offsets.end {
-        let (offset, record) = reader.next().await?;
-        if let Some(found) = visit(offset, KafkaRecord::of(&record).timestamp, record.read_len()) {
-            return Ok(Some(found));
+        let Some(run) = reader.take(usize::MAX).await? else { break };
+        for (offset, record) in run.records().take_while(|(offset, _)| *offset < offsets.end) {
+            if let Some(found) = visit(offset, KafkaRecord::of(record).timestamp, record_size(record)) {
+                return Ok(Some(found));
+            }
         }
+        // Blocks may keep arriving for as long as the partition lasts.
+        tokio::task::yield_now().await;
     }
     Ok(None)
 }
@@ -90,7 +97,7 @@ async fn seek(log: &Log, wanted: Wanted) -> Result<Sought, ReadError> {
         Wanted::Largest => {
             let Some((_, record)) = log.seek_time(None).await? else { return Ok(Sought::Unknown) };
             let millis = (UnixNanos::to_raw(record.attributes().time) / NANOS_PER_MILLI) as i64;
-            if KafkaRecord::of(&record).timestamp != millis {
+            if KafkaRecord::of_owned(&record).timestamp != millis {
                 return Ok(Sought::Unknown);
             }
             millis
@@ -100,18 +107,17 @@ async fn seek(log: &Log, wanted: Wanted) -> Result<Sought, ReadError> {
     let Some(nanos) = (least as u64).checked_mul(NANOS_PER_MILLI) else { return Ok(Sought::Unknown) };
     let time = UnixNanos::from_raw(nanos.max(1));
     let Some((number, record)) = log.seek_time(time).await? else { return Ok(Sought::NoMatch) };
-    let timestamp = KafkaRecord::of(&record).timestamp;
+    let timestamp = KafkaRecord::of_owned(&record).timestamp;
     Ok(if timestamp >= least { Sought::Found { number, timestamp } } else { Sought::Unknown })
 }
 
 /// The offset and timestamp of the first record that matches. If it is cancelled, the next search continues its work.
 pub(crate) async fn find(partition: &Rc<Partition>, caller: &Caller, wanted: Wanted) -> Result<Option<(i64, i64)>> {
-    let (log, slot) = caller.reader(partition).await?;
-    let sought = match seek(&log, wanted).await {
+    let appender = caller.appender(partition).await?;
+    let sought = match seek(&appender.log, wanted).await {
         Err(ReadError::Failed { why: Failure::Unsupported(_), .. }) => Sought::Unknown,
         sought => partition.observe(sought)?,
     };
-    drop(slot);
     match sought {
         Sought::Found { number, timestamp } => {
             let offset = partition.offset_of(number).await?;
@@ -135,17 +141,22 @@ async fn find_by_reading(partition: &Rc<Partition>, caller: &Caller, wanted: Wan
     .await?;
     let least = match wanted {
         Wanted::AtOrAfter(timestamp) => timestamp,
-        Wanted::Largest => {
-            // The first range may be trimmed in part.
-            let mut largest = index.0.iter().skip(1).map(|range| range.largest_timestamp).max().unwrap_or(i64::MIN);
-            let first = bounds.start..index.0.front().map_or(bounds.start, |range| range.end);
-            scan(source, first, |_, timestamp, _| {
+        // A range may have lost its largest timestamp to a trim or to compaction.
+        Wanted::Largest => loop {
+            let Some(best) = (0..index.0.len()).max_by_key(|at| index.0[*at].largest_timestamp) else {
+                return Ok(None);
+            };
+            let start = best.checked_sub(1).map_or(bounds.start, |before| index.0[before].end);
+            let mut largest = i64::MIN;
+            scan(source, start..index.0[best].end, |_, timestamp, _| {
                 largest = largest.max(timestamp);
                 None::<()>
             })
             .await?;
-            largest
-        }
+            if std::mem::replace(&mut index.0[best].largest_timestamp, largest) == largest {
+                break largest;
+            }
+        },
     };
     let mut start = bounds.start;
     for range in &index.0 {

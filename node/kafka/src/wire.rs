@@ -11,6 +11,8 @@ use crate::error::{Code, Malformed, Result};
 const MAX_ELEMENTS: usize = 100_000;
 /// The largest message that is written. A few requests can ask for far more than they send.
 const MAX_WRITTEN_BYTES: usize = 64 << 20;
+/// Fewer bytes are copied into a message instead of being sent from their own buffer.
+const MIN_SHARED_BYTES: usize = 4 << 10;
 
 const TRUNCATED: Malformed = Malformed("it ends within a field");
 const NULL: Malformed = Malformed("a required field is null");
@@ -189,15 +191,13 @@ pub(crate) struct Writer {
     pub is_flexible: bool,
     /// The tagged fields of the structure that is about to end.
     tagged: Vec<(u8, Vec<u8>)>,
+    /// Bytes that were not copied, each with its place among the others.
+    pub shared: Vec<(usize, Bytes)>,
 }
 
 impl Writer {
     pub fn new(version: i16, is_flexible: bool) -> Self {
-        Self { bytes: Vec::with_capacity(128), version, is_flexible, tagged: Vec::new() }
-    }
-
-    pub fn reserve(&mut self, bytes: usize) {
-        self.bytes.reserve(bytes);
+        Self { bytes: Vec::with_capacity(128), version, is_flexible, tagged: Vec::new(), shared: Vec::new() }
     }
 
     pub fn finish(self) -> Decoded<Vec<u8>> {
@@ -261,6 +261,19 @@ impl Writer {
 
     pub fn bytes(&mut self, bytes: &[u8]) -> &mut Self {
         self.length(Some(bytes.len())).raw(bytes)
+    }
+
+    /// Writes one field of bytes without copying its large pieces. Only for a response.
+    pub fn shared_bytes(&mut self, pieces: Vec<Bytes>) -> &mut Self {
+        self.length(Some(pieces.iter().map(Bytes::len).sum()));
+        for piece in pieces {
+            if piece.len() < MIN_SHARED_BYTES {
+                self.raw(&piece);
+            } else {
+                self.shared.push((self.bytes.len(), piece));
+            }
+        }
+        self
     }
 
     fn raw(&mut self, bytes: &[u8]) -> &mut Self {

@@ -2,6 +2,7 @@
 
 #[path = "../common/kafka.rs"]
 mod client;
+mod fetches;
 mod hostile;
 mod offsets;
 mod producers;

@@ -3,48 +3,59 @@
 //! A connection keeps a reader for each partition, which continues if the next request asks for the offset at which it
 //! has stopped. Kafka's own fetch sessions are declined, so every request is complete.
 
+mod collect;
+
 use std::collections::HashMap;
-use std::future::poll_fn;
-use std::task::{Context, Poll, Waker};
+use std::rc::Rc;
 use std::time::Duration;
 
-use flexlog_service::share::{Reservation, Share};
-use tokio::time::{Instant, timeout, timeout_at};
+use bytes::Bytes;
+use flexlog_service::share::Reservation;
+use tokio::time::{Instant, timeout};
+use uuid::Uuid;
 
-use super::each_partition;
+use self::collect::{Demand, Part, collect};
+use super::each;
+use super::metadata::NO_LEADER_EPOCH;
 use crate::Right;
-use crate::batch::BatchWriter;
-use crate::error::{Error, Result};
+use crate::batch::{Compression, encode_all};
+use crate::error::{Code, Error, Result};
 use crate::reader::Reader as PartitionReader;
 use crate::session::Session;
-use crate::wire::{ByTopic, Decoded, Reader, Writer};
+use crate::topics::Topic;
+use crate::wire::{Decoded, Reader, Writer};
 
-/// The largest response, apart from one record.
+/// The largest response before compression, apart from one record.
 const MAX_RESPONSE_BYTES: usize = 8 << 20;
 /// A response of up to this size is not counted against its principal's memory.
 pub(super) const UNCOUNTED_BYTES: usize = 64 << 10;
 const MAX_WAIT: Duration = Duration::from_secs(60);
-/// How long a request waits for records that are known to exist, however little it asks to wait.
-const MIN_WAIT: Duration = Duration::from_millis(200);
 /// How long one partition may delay the others. Its client then asks again.
 const STEP_TIMEOUT: Duration = Duration::from_secs(3);
+/// How often the end of a quiet partition is read while others have records, or while it has no subscription.
+const POLL_EVERY: Duration = Duration::from_millis(250);
 /// When a reader that no request names is closed, and when one that has caught up gives up its large window.
 const CLOSE_AFTER: Duration = Duration::from_secs(30);
 const SHRINK_AFTER: Duration = Duration::from_secs(5);
 /// A reader that is behind gets a large window once a response has this much of its partition.
 const BUSY_BYTES: usize = 16 << 10;
+/// The first versions that allow zstd, that name topics by their ids, and that lack a replica's id.
+const WITH_ZSTD: i16 = 10;
+const WITH_IDS: i16 = 13;
+const WITHOUT_REPLICA: i16 = 15;
 
+/// A reader, with the last times at which it was named, was busy, read its partition's end, and got all that it could.
 struct Kept {
     reader: PartitionReader,
     used: Instant,
-    /// When it was last busy, and whether it was behind then.
     busy: Instant,
-    is_behind: bool,
+    polled: Instant,
+    served: Option<Instant>,
 }
 
-/// The readers of one connection.
+/// The readers of one connection, by their partitions' serial numbers.
 #[derive(Default)]
-pub(crate) struct Readers(HashMap<(String, i32), Kept>);
+pub(crate) struct Readers(HashMap<u64, Kept>);
 
 impl Readers {
     pub fn close_idle(&mut self) {
@@ -53,68 +64,48 @@ impl Readers {
     }
 }
 
-/// One partition of a request.
-struct Part {
+enum TopicKey {
+    Name(String),
+    Id(Uuid),
+}
+
+struct WantedTopic {
+    key: TopicKey,
+    partitions: Vec<Wanted>,
+}
+
+struct Wanted {
     index: i32,
+    leader_epoch: i32,
+    offset: i64,
     max_bytes: usize,
-    kept: Result<Kept>,
-    batches: BatchWriter,
-    /// It takes no more records in this response.
-    is_done: bool,
 }
 
-/// The space that is left in a response.
-struct Budget {
-    used: usize,
-    max_bytes: usize,
-    memory: Option<Share>,
-    reserved: Option<Reservation>,
+/// What a response says about a partition.
+struct Fetched {
+    start: i64,
+    end: i64,
+    batches: Vec<Bytes>,
 }
 
-impl Budget {
-    /// Takes `bytes` if they fit. The first record always does, so that consumers make progress.
-    #[inline]
-    fn take(&mut self, bytes: usize) -> bool {
-        let total = self.used + bytes;
-        let fits = total <= self.max_bytes && (total <= UNCOUNTED_BYTES || self.reserve(total)) || self.used == 0;
-        self.used = if fits { total } else { self.used };
-        fits
+fn decode(r: &mut Reader) -> Decoded<(Demand, Vec<WantedTopic>)> {
+    let size = |bytes: i32| (bytes.max(0) as usize).min(MAX_RESPONSE_BYTES);
+    if r.version < WITHOUT_REPLICA {
+        r.i32()?;
     }
-
-    #[inline]
-    fn reserve(&mut self, total: usize) -> bool {
-        // The records are in memory twice while the response is assembled.
-        let needed = 2 * total;
-        self.reserved.as_ref().is_some_and(|reserved| reserved.amount() >= needed)
-            || self.memory.as_ref().is_some_and(|it| it.grow(&mut self.reserved, needed + UNCOUNTED_BYTES).is_ok())
-    }
-}
-
-impl Part {
-    /// Moves the records that have arrived into the response.
-    async fn drain(&mut self, budget: &mut Budget) {
-        let Ok(Kept { reader, .. }) = &mut self.kept else { return };
-        while !self.is_done && reader.poll_ready(&mut Context::from_waker(Waker::noop())).is_ready() {
-            if let Some(Ok(record)) = reader.peek() {
-                let size = BatchWriter::size_of(record);
-                let fits = self.batches.len() == 0 || self.batches.len() + size <= self.max_bytes;
-                self.is_done = !(fits && budget.take(size));
-                if self.is_done {
-                    return;
-                }
-            }
-            let next = match reader.try_next() {
-                Some(next) => Ok(next),
-                None => within_step(reader.next()).await,
-            };
-            match next {
-                Ok((offset, record)) => self.batches.push(offset, &record),
-                // The next request meets the failure again.
-                Err(_) if self.batches.len() > 0 => self.is_done = true,
-                Err(error) => return self.kept = Err(error),
-            }
-        }
-    }
+    let (max_wait, min_bytes, max_bytes) = (r.i32()?, size(r.i32()?), size(r.i32()?));
+    let (_isolation, _session) = (r.i8()?, r.since(7, Reader::i64)?);
+    let deadline = Instant::now() + Duration::from_millis(max_wait.max(0) as u64).min(MAX_WAIT);
+    let topics = r.array(|r| {
+        let key = if r.version >= WITH_IDS { TopicKey::Id(r.uuid()?) } else { TopicKey::Name(r.string()?) };
+        let partitions = r.array(|r| {
+            let (index, leader_epoch) = (r.i32()?, r.since(9, Reader::i32)?.unwrap_or(NO_LEADER_EPOCH));
+            let (offset, _last_epoch, _log_start) = (r.i64()?, r.since(12, Reader::i32)?, r.since(5, Reader::i64)?);
+            Ok(Wanted { index, leader_epoch, offset, max_bytes: size(r.i32()?) })
+        })?;
+        Ok(WantedTopic { key, partitions })
+    })?;
+    Ok((Demand { min_bytes, max_bytes, deadline }, topics))
 }
 
 async fn within_step<T>(step: impl Future<Output = Result<T>>) -> Result<T> {
@@ -122,115 +113,123 @@ async fn within_step<T>(step: impl Future<Output = Result<T>>) -> Result<T> {
     timeout(STEP_TIMEOUT, step).await.map_err(timed_out)?
 }
 
-async fn open(session: &Session, topic: &str, index: i32, offset: i64) -> Result<Kept> {
-    let kept = session.readers.borrow_mut().0.remove(&(topic.to_owned(), index));
-    let continues = |kept: &Kept| kept.reader.position() == offset && !matches!(kept.reader.peek(), Some(Err(_)));
-    if let Some(mut kept) = kept {
-        // A trim may have arrived since the last request.
-        let _ = kept.reader.poll_ready(&mut Context::from_waker(Waker::noop()));
-        if continues(&kept) {
-            return Ok(kept);
-        }
-    }
-    let open = async {
-        let partition = session.gateway.topics.partition(topic, index).await?;
-        let bounds = partition.bounds().await?;
-        let reader = PartitionReader::open(&partition, session.caller()?, offset, &bounds).await?;
-        Ok(Kept { reader, used: Instant::now(), busy: Instant::now(), is_behind: offset < bounds.end })
+/// The topic, if the caller may read it.
+async fn resolve(session: &Session, key: &TopicKey) -> Result<Rc<Topic>> {
+    let topics = &session.gateway.topics;
+    let name = match key {
+        TopicKey::Name(name) => name.clone(),
+        TopicKey::Id(id) => topics.name_of(*id).await?,
     };
-    Box::pin(within_step(open)).await
+    session.authorize(Right::Read, "kafka-fetch", &name)?;
+    topics.with_partition(&name, 0).await
 }
 
-/// Fills the parts until they have `min_bytes`, one has failed or is full, or the time is over.
-async fn collect(topics: &mut ByTopic<Part>, budget: &mut Budget, min_bytes: usize, deadline: Instant) {
-    let mut parts: Vec<&mut Part> = topics.iter_mut().flat_map(|(_, parts)| parts).collect();
-    let is_behind = parts.iter().any(|part| part.kept.as_ref().is_ok_and(|kept| kept.is_behind));
-    let patience = if is_behind { deadline.max(Instant::now() + MIN_WAIT) } else { deadline };
-    loop {
-        for part in &mut parts {
-            part.drain(budget).await;
-        }
-        let is_enough = budget.used >= min_bytes && (budget.used > 0 || !is_behind);
-        if is_enough || parts.iter().any(|part| part.is_done || part.kept.is_err()) {
-            return;
-        }
-        let any_ready = poll_fn(|context| {
-            let mut readers = parts.iter_mut().filter_map(|part| part.kept.as_mut().ok());
-            if readers.any(|kept| kept.reader.poll_ready(context).is_ready()) { Poll::Ready(()) } else { Poll::Pending }
-        });
-        let until = if budget.used == 0 { patience } else { deadline };
-        if timeout_at(until, any_ready).await.is_err() || budget.used > 0 && Instant::now() >= deadline {
-            return;
-        }
+async fn open(session: &Session, key: &TopicKey, name: &str, wanted: &Wanted, version: i16) -> Result<Part> {
+    let topic = session.gateway.topics.with_partition(name, wanted.index).await?;
+    if matches!(key, TopicKey::Id(id) if *id != topic.id()) {
+        return Err(Code::UNKNOWN_TOPIC_ID.because(format_args!("the topic '{name}' has a new id: refresh metadata")));
     }
-}
-
-/// What a response says about a partition.
-struct Fetched {
-    index: i32,
-    /// The start and end offsets.
-    offsets: Result<(i64, i64)>,
-    batches: Vec<u8>,
+    session.check_epoch(name, wanted.index, wanted.leader_epoch)?;
+    let partition = session.gateway.topics.open(&topic, wanted.index as u32).await?;
+    let mut earlier = session.readers.borrow_mut().0.remove(&partition.serial);
+    let kept = match earlier.take_if(|kept| kept.reader.continues_at(wanted.offset)) {
+        Some(kept) => kept,
+        None => {
+            let served = earlier.and_then(|kept| kept.served);
+            let bounds = Box::pin(partition.bounds()).await?;
+            let (reader, now) = (PartitionReader::new(&partition, wanted.offset, &bounds)?, Instant::now());
+            Kept { reader, used: now, busy: now, polled: now, served }
+        }
+    };
+    let compression = Compression::of(topic.codec().into())?;
+    let readable = compression.filter(|codec| *codec != Compression::Zstd || version >= WITH_ZSTD);
+    Ok(Part::new(kept, wanted.max_bytes, readable))
 }
 
 /// Finds the partition's end, by which consumers know whether they have read everything, and keeps its reader.
-async fn finish(session: &Session, topic: &str, Part { index, kept, batches, .. }: Part) -> Fetched {
-    let offsets = async {
-        let mut kept = kept?;
-        let position = kept.reader.position();
-        let end = match within_step(kept.reader.partition.end()).await {
-            Ok(end) => end.max(position),
-            Err(_) if batches.len() > 0 => position + 1,
+async fn finish(session: &Session, part: Part, is_response_empty: bool, now: Instant) -> Result<Fetched> {
+    let Part { mut kept, bytes, failure, .. } = part;
+    // After records, the next request meets the failure again.
+    if let Some(failure) = failure
+        && bytes == 0
+    {
+        return Err(failure);
+    }
+    let mut least_end = kept.reader.position();
+    if bytes > 0 || is_response_empty || now - kept.polled >= POLL_EVERY {
+        let outcome = Box::pin(within_step(kept.reader.partition.end())).await;
+        match outcome {
+            Ok(_) => kept.polled = now,
+            Err(_) if bytes > 0 => least_end += 1,
             Err(error) => return Err(error),
-        };
-        kept.used = Instant::now();
-        kept.is_behind = position < end;
-        if kept.is_behind && batches.len() >= BUSY_BYTES {
-            kept.busy = kept.used;
-            kept.reader.enlarge_window();
-        } else if kept.used - kept.busy > SHRINK_AFTER {
-            kept.reader.shrink_window();
         }
-        let start = kept.reader.log_start;
-        session.readers.borrow_mut().0.insert((topic.to_owned(), index), kept);
-        Ok((start, end))
+    }
+    kept.used = now;
+    if kept.reader.is_behind() && bytes >= BUSY_BYTES {
+        kept.busy = now;
+        kept.reader.enlarge_window();
+    } else if now - kept.busy > SHRINK_AFTER {
+        kept.reader.shrink_window();
+    }
+    let partition = Rc::clone(&kept.reader.partition);
+    session.readers.borrow_mut().0.insert(partition.serial, kept);
+    Ok(Fetched { start: partition.known_start(), end: partition.known_end().max(least_end), batches: Vec::new() })
+}
+
+/// Encodes the parts' batches while their ends are read.
+async fn complete(session: &Session, mut parts: Vec<Result<Part>>) -> Vec<Result<Fetched>> {
+    let counts: Vec<usize> = parts.iter().map(|part| part.as_ref().map_or(0, |part| part.drafts.len())).collect();
+    let drafts: Vec<_> = parts.iter_mut().flatten().flat_map(|part| std::mem::take(&mut part.drafts)).collect();
+    let (is_empty, now) = (drafts.is_empty(), Instant::now());
+    let finishing = each(parts, async |part| finish(session, part?, is_empty, now).await);
+    let (fetched, batches) = futures::future::join(finishing, encode_all(drafts)).await;
+    let mut batches = batches.map(Vec::into_iter);
+    let with_batches = |(fetched, count): (Result<Fetched>, usize)| -> Result<Fetched> {
+        let own = batches.as_mut().map_err(|error| error.clone())?.take(count).collect();
+        Ok(Fetched { batches: own, ..fetched? })
     };
-    Fetched { index, offsets: offsets.await, batches: batches.finish() }
+    fetched.into_iter().zip(counts).map(with_batches).collect()
 }
 
 pub(super) async fn fetch(session: &Session, r: &mut Reader, w: &mut Writer) -> Decoded<Option<Reservation>> {
-    let size = |bytes: i32| (bytes.max(0) as usize).min(MAX_RESPONSE_BYTES);
-    let (_replica, max_wait, min_bytes, max_bytes) = (r.i32()?, r.i32()?, size(r.i32()?), size(r.i32()?));
-    let (_isolation, _session) = (r.i8()?, r.since(7, Reader::i64)?);
-    let deadline = Instant::now() + Duration::from_millis(max_wait.max(0) as u64).min(MAX_WAIT);
-    let wanted = r.topics(|r| {
-        let (index, _leader_epoch, offset) = (r.i32()?, r.since(9, Reader::i32)?, r.i64()?);
-        let (_last_epoch, _log_start) = (r.since(12, Reader::i32)?, r.since(5, Reader::i64)?);
-        Ok((index, offset, size(r.i32()?)))
-    })?;
-    let authorize = |topic: &str| session.authorize(Right::Read, "kafka-fetch", topic);
-    let mut topics = each_partition(wanted, authorize, async |topic, allowed, (index, offset, max_bytes)| {
-        let kept = async {
-            allowed.clone()?;
-            open(session, topic, index, offset).await
-        };
-        Part { index, max_bytes, kept: kept.await, batches: BatchWriter::default(), is_done: false }
+    let (mut demand, topics) = decode(r)?;
+    let version = r.version;
+    let resolved = each(&topics, async |topic| resolve(session, &topic.key).await).await;
+    let mut all = Vec::new();
+    for (topic, resolved) in topics.iter().zip(&resolved) {
+        all.extend(topic.partitions.iter().map(|wanted| (&topic.key, resolved, wanted)));
+    }
+    let mut parts = each(all, async |(key, resolved, wanted)| match resolved {
+        Ok(topic) => within_step(open(session, key, &topic.name, wanted, version)).await,
+        Err(error) => Err(error.clone()),
     })
     .await;
     session.readers.borrow_mut().close_idle();
 
-    let memory = session.caller().ok().map(|caller| caller.shares.responses.clone());
-    let mut budget = Budget { used: 0, max_bytes, memory, reserved: None };
-    collect(&mut topics, &mut budget, min_bytes, deadline).await;
-    let fetched = each_partition(topics, |_| (), async |topic, (), part| finish(session, topic, part).await).await;
+    if parts.iter().any(Result::is_err) {
+        demand.min_bytes = 0;
+    }
+    let reserved = match session.caller() {
+        Ok(caller) => collect(parts.iter_mut().flatten().collect(), caller, demand).await,
+        // Such a connection is closed before its first fetch.
+        Err(_) => None,
+    };
+    let mut fetched = complete(session, parts).await.into_iter();
 
-    w.reserve(budget.used);
     w.throttle(1).since(7, |w| w.i16(0).i32(0));
-    w.topics(fetched, |w, Fetched { index, offsets, batches }| {
-        let (start, end) = *offsets.as_ref().unwrap_or(&(-1, -1));
-        w.i32(index).code(&offsets).i64(end).i64(end).since(5, |w| w.i64(start));
-        // No aborted transactions, and no preferred replica.
-        w.length(Some(0)).since(11, |w| w.i32(-1)).bytes(&batches)
+    w.array(&topics, |w, topic| {
+        match &topic.key {
+            TopicKey::Name(name) => w.string(name),
+            TopicKey::Id(id) => w.uuid(*id),
+        };
+        w.array(topic.partitions.iter().zip(&mut fetched), |w, (wanted, fetched)| {
+            w.i32(wanted.index).code(&fetched);
+            let Fetched { start, end, batches } =
+                fetched.unwrap_or(Fetched { start: -1, end: -1, batches: Vec::new() });
+            w.i64(end).i64(end).since(5, |w| w.i64(start));
+            // No aborted transactions, and no preferred replica.
+            w.length(Some(0)).since(11, |w| w.i32(-1)).shared_bytes(batches)
+        })
     });
-    Ok(budget.reserved)
+    Ok(reserved)
 }

@@ -16,6 +16,9 @@ use crate::wire::{Decoded, Reader, Writer};
 const LATEST: i64 = -1;
 const EARLIEST: i64 = -2;
 const LARGEST_TIMESTAMP: i64 = -3;
+/// Clients see no tiers, so all records are local.
+const EARLIEST_LOCAL: i64 = -4;
+const LATEST_TIERED: i64 = -5;
 /// Below the clients' own timeouts, so that they retry, and the search continues.
 const TIMEOUT: Duration = Duration::from_secs(20);
 
@@ -24,7 +27,8 @@ async fn find(session: &Session, topic: &str, index: i32, timestamp: i64) -> Res
     let partition = session.gateway.topics.partition(topic, index).await?;
     let wanted = match timestamp {
         LATEST => return Ok((partition.end().await?, NO_TIMESTAMP)),
-        EARLIEST => return Ok((partition.bounds().await?.start, NO_TIMESTAMP)),
+        LATEST_TIERED => return Ok((-1, NO_TIMESTAMP)),
+        EARLIEST | EARLIEST_LOCAL => return Ok((partition.bounds().await?.start, NO_TIMESTAMP)),
         LARGEST_TIMESTAMP => Wanted::Largest,
         0.. => Wanted::AtOrAfter(timestamp),
         _ => return Err(Code::UNSUPPORTED_VERSION.because("ask for a time, or the earliest or latest offset")),
@@ -36,17 +40,18 @@ async fn find(session: &Session, topic: &str, index: i32, timestamp: i64) -> Res
 pub(super) async fn list_offsets(session: &Session, r: &mut Reader, w: &mut Writer) -> Decoded<()> {
     let (_replica, _isolation) = (r.i32()?, r.since(2, Reader::i8)?);
     let wanted = r.topics(|r| {
-        let (index, _leader_epoch, timestamp) = (r.i32()?, r.since(4, Reader::i32)?, r.i64()?);
+        let (index, leader_epoch, timestamp) = (r.i32()?, r.since(4, Reader::i32)?, r.i64()?);
         if r.version == 0 {
             let _max_offsets = r.i32()?;
         }
-        Ok((index, timestamp))
+        Ok((index, leader_epoch.unwrap_or(NO_LEADER_EPOCH), timestamp))
     })?;
     let deadline = Instant::now() + TIMEOUT;
     let authorize = |topic: &str| session.authorize(Right::Describe, "kafka-describe", topic);
-    let found = each_partition(wanted, authorize, async |topic, allowed, (index, timestamp)| {
+    let found = each_partition(wanted, authorize, async |topic, allowed, (index, leader_epoch, timestamp)| {
         let found = async {
             allowed.clone()?;
+            session.check_epoch(topic, index, leader_epoch)?;
             let found = timeout_at(deadline, find(session, topic, index, timestamp)).await;
             found
                 .map_err(|_| Error::unavailable("an offset was not found within 20 s: a retry continues the search"))?

@@ -29,7 +29,7 @@ pub(super) fn authenticate(session: &Session, r: &mut Reader, w: &mut Writer) ->
 
 /// Takes the credentials that follow version 0 of the handshake. That has no response for a failure.
 pub(crate) fn authenticate_bare(session: &Session, credentials: &[u8]) -> Option<Response> {
-    log_in(session, credentials).ok().map(|()| Response { frame: vec![0; 4], _reserved: None })
+    log_in(session, credentials).ok().map(|()| Response { frame: vec![0; 4], shared: Vec::new(), _reserved: None })
 }
 
 fn log_in(session: &Session, credentials: &[u8]) -> Result<()> {

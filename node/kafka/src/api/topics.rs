@@ -163,8 +163,9 @@ async fn trim(session: &Session, topic: &str, index: i32, offset: i64) -> Result
     if !(0..=bounds.end).contains(&offset) {
         return Err(Code::OFFSET_OUT_OF_RANGE.into());
     }
-    if let Some(last) = partition.last_below(offset, &bounds).await? {
+    if let Some(last) = partition.last_below(offset, &bounds) {
         partition.observe(session.caller()?.appender(&partition).await?.log.trim(last).await)?;
+        partition.note_start(offset);
     }
     Ok(offset.max(bounds.start))
 }

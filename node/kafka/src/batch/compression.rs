@@ -1,24 +1,36 @@
-//! Decompression of record batches, with a bound on the output.
+//! The codecs of record batches. Decompression has a bound on its output.
 
+use std::cell::RefCell;
 use std::fmt::Display;
-use std::io::Read;
+use std::io::{self, Read, Write as _};
 
-use ruzstd::decoding::StreamingDecoder;
+use lz4_flex::frame::{BlockSize, FrameEncoder, FrameInfo};
+use zstd::bulk::Compressor;
+use zstd::zstd_safe::{DCtx, ResetDirective};
 
 use super::{MAX_BATCH_BYTES, batch_too_large};
 use crate::error::{Code, Error, Result};
 
 /// Java's clients frame Snappy's blocks: this, two versions of four bytes, then each block after its length.
 const SNAPPY_FRAMING: &[u8] = b"\x82SNAPPY\0";
-/// The window that zstd's highest level asks for. It is allocated only as output is produced.
-const MAX_ZSTD_WINDOW_BYTES: u64 = 128 << 20;
+const ZSTD_LEVEL: i32 = 1;
+/// A thread keeps no larger decompressor. A frame may ask for a window of 128 MiB, which is touched only as output is
+/// produced.
+const KEPT_ZSTD_BYTES: usize = 4 << 20;
 
-#[derive(Clone, Copy, Debug)]
-pub(super) enum Compression {
-    Gzip,
-    Snappy,
-    Lz4,
-    Zstd,
+thread_local! {
+    // Setting one up costs as much as a small batch.
+    static COMPRESSOR: RefCell<Option<Compressor<'static>>> = const { RefCell::new(None) };
+    static DECOMPRESSOR: RefCell<Option<DCtx<'static>>> = const { RefCell::new(None) };
+}
+
+/// A codec, with its number in a batch's attributes.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Compression {
+    Gzip = 1,
+    Snappy = 2,
+    Lz4 = 3,
+    Zstd = 4,
 }
 
 fn damaged(why: impl Display) -> Error {
@@ -66,20 +78,49 @@ impl Compression {
         }))
     }
 
-    pub fn decompress(self, mut from: &[u8]) -> Result<Vec<u8>> {
+    pub fn decompress(self, from: &[u8]) -> Result<Vec<u8>> {
         let mut into = Vec::new();
         match self {
             Self::Gzip => read_bounded(flate2::bufread::MultiGzDecoder::new(from), &mut into)?,
             Self::Snappy => snappy(from, &mut into)?,
             Self::Lz4 => read_bounded(lz4_flex::frame::FrameDecoder::new(from), &mut into)?,
             Self::Zstd => {
-                while !from.is_empty() {
-                    let frame = StreamingDecoder::new_with_max_window_size(&mut from, MAX_ZSTD_WINDOW_BYTES);
-                    read_bounded(frame.map_err(damaged)?, &mut into)?;
+                let mut context = DECOMPRESSOR.take().unwrap_or_else(DCtx::create);
+                read_bounded(zstd::stream::read::Decoder::with_context(from, &mut context), &mut into)?;
+                if context.sizeof() <= KEPT_ZSTD_BYTES && context.reset(ResetDirective::SessionOnly).is_ok() {
+                    DECOMPRESSOR.set(Some(context));
                 }
             }
         }
         into.shrink_to_fit();
         Ok(into)
+    }
+
+    /// Fills an empty vector, in a form that all clients read.
+    pub(super) fn compress(self, plain: &[u8], into: &mut Vec<u8>) -> io::Result<()> {
+        match self {
+            Self::Gzip => {
+                let mut encoder = flate2::write::GzEncoder::new(into, flate2::Compression::fast());
+                encoder.write_all(plain)?;
+                encoder.finish()?;
+            }
+            Self::Snappy => {
+                into.resize(snap::raw::max_compress_len(plain.len()), 0);
+                let length = snap::raw::Encoder::new().compress(plain, into)?;
+                into.truncate(length);
+            }
+            Self::Lz4 => {
+                let mut encoder = FrameEncoder::with_frame_info(FrameInfo::new().block_size(BlockSize::Max64KB), into);
+                encoder.write_all(plain)?;
+                encoder.finish()?;
+            }
+            Self::Zstd => {
+                let mut compressor = COMPRESSOR.take().map_or_else(|| Compressor::new(ZSTD_LEVEL), Ok)?;
+                into.reserve(zstd::zstd_safe::compress_bound(plain.len()));
+                compressor.compress_to_buffer(plain, into)?;
+                COMPRESSOR.set(Some(compressor));
+            }
+        }
+        Ok(())
     }
 }

@@ -1,12 +1,206 @@
-//! Encodes the batches that consumers fetch.
+//! Encodes blocks of the log as the batches that consumers fetch, in one pass and with one copy.
 
-use bytes::BufMut as _;
-use flexlog_client::Record;
+use bytes::{BufMut as _, Bytes};
+use flexlog_client::{Block, RecordRef, SeqNum};
 use flexlog_protocol::checksum::crc32c;
 
+use super::buffer::Buffer;
+use super::compression::Compression;
 use super::{CRC_END, FORMAT, FORMAT_AT, HEADER_BYTES, LENGTH_END};
-use crate::record::KafkaRecord;
+use crate::record::{KafkaRecord, NO_TIMESTAMP};
 use crate::wire::put_varint;
+
+/// The most bytes of a record besides its payload and its headers, which are shorter than in the log.
+const RECORD_OVERHEAD_BYTES: usize = 26;
+/// Runs share a batch up to this size.
+const BATCH_BYTES: usize = 512 << 10;
+/// A smaller batch is not compressed.
+const MIN_COMPRESSED_BYTES: usize = 2 << 10;
+/// About how much longer a batch takes with compression.
+const COMPRESSION_COST: usize = 8;
+/// The attributes of a transactional control batch.
+const CONTROL: i16 = 0x30;
+/// The record that commits a transaction: its key has version 0 and type 1, and its value is zeros.
+const COMMIT_RECORD: &[u8] = b"\x20\0\0\0\x08\0\0\0\x01\x0c\0\0\0\0\0\0\0";
+
+/// Records whose offsets follow the counters of their numbers, and fit into one batch.
+pub(crate) struct Run {
+    block: Block,
+    /// What is added to a counter.
+    shift: i64,
+    first_offset: i64,
+    pub last: SeqNum,
+}
+
+impl Run {
+    /// Takes the longest run of up to `max_bytes` from a block whose first record has `first_offset`, but at least one
+    /// record.
+    pub fn take(from: &mut Block, first_offset: i64, max_bytes: usize) -> Option<Self> {
+        let first = from.first()?;
+        let is_near =
+            |number: SeqNum| number.epoch() == first.epoch() && number.counter() - first.counter() <= i32::MAX as u32;
+        let block = if is_near(from.last()?) && Self::size_of(from) <= max_bytes {
+            std::mem::take(from)
+        } else {
+            let mut bytes = HEADER_BYTES;
+            let fitting = from.iter().take_while(|(number, record)| {
+                bytes += record_size(*record);
+                is_near(*number) && bytes <= max_bytes
+            });
+            let count = fitting.count();
+            from.split_to(count.max(1))
+        };
+        Some(Self { last: block.last()?, block, shift: first_offset - i64::from(first.counter()), first_offset })
+    }
+
+    /// An upper bound of the bytes of a batch with these records.
+    pub fn size_of(block: &Block) -> usize {
+        HEADER_BYTES + block.stored_len() + block.len() * RECORD_OVERHEAD_BYTES
+    }
+
+    /// The same for the first record alone.
+    pub fn least_size_of(block: &Block) -> usize {
+        HEADER_BYTES + block.iter().next().map_or(0, |(_, record)| record_size(record))
+    }
+
+    pub fn size(&self) -> usize {
+        Self::size_of(&self.block)
+    }
+
+    pub fn last_offset(&self) -> i64 {
+        self.shift + i64::from(self.last.counter())
+    }
+
+    /// The records with their offsets.
+    #[inline]
+    pub fn records(&self) -> impl Iterator<Item = (i64, RecordRef<'_>)> {
+        let shift = self.shift;
+        self.block.iter().map(move |(number, record)| (shift + i64::from(number.counter()), record))
+    }
+}
+
+/// An upper bound of the bytes that a record adds to a batch.
+pub(crate) fn record_size(record: RecordRef<'_>) -> usize {
+    record.payload().len() + record.encoded_headers().len() + RECORD_OVERHEAD_BYTES
+}
+
+/// A batch that is yet to be encoded.
+pub(crate) struct Draft {
+    base_offset: i64,
+    /// None for a [marker](Draft::marker).
+    runs: Vec<Run>,
+    size: usize,
+    compression: Option<Compression>,
+}
+
+impl Draft {
+    pub const MARKER_BYTES: usize = HEADER_BYTES + COMMIT_RECORD.len();
+
+    /// A batch that only moves a consumer past `offset`. An empty one would not move librdkafka's position.
+    pub fn marker(offset: i64) -> Self {
+        Self { base_offset: offset, runs: Vec::new(), size: Self::MARKER_BYTES, compression: None }
+    }
+
+    /// Adds a run to a partition's batches. Offsets must ascend.
+    pub fn add(drafts: &mut Vec<Self>, run: Run, compression: Option<Compression>) {
+        let size = run.size();
+        if let Some(last) = drafts.last_mut()
+            && !last.runs.is_empty()
+            && last.size + size <= BATCH_BYTES
+            && run.last_offset() - last.base_offset <= i64::from(i32::MAX)
+        {
+            last.size += size;
+            last.runs.push(run);
+        } else {
+            drafts.push(Self { base_offset: run.first_offset, runs: vec![run], size, compression });
+        }
+    }
+
+    /// The work to encode it, in bytes without compression.
+    pub(super) fn cost(&self) -> usize {
+        if self.compression.is_some() { self.size * COMPRESSION_COST } else { self.size }
+    }
+
+    pub(super) fn encode(&self) -> Bytes {
+        let first = self.runs.first().and_then(|run| run.records().next());
+        let base_timestamp = first.map_or(NO_TIMESTAMP, |(_, record)| KafkaRecord::of(record).timestamp);
+        let mut largest_timestamp = base_timestamp;
+        let mut batch = Buffer::with_capacity(self.size);
+        batch.0.resize(HEADER_BYTES, 0);
+        for run in &self.runs {
+            for (offset, record) in run.records() {
+                let record = KafkaRecord::of(record);
+                largest_timestamp = largest_timestamp.max(record.timestamp);
+                let time_delta = record.timestamp.wrapping_sub(base_timestamp);
+                put_record(&mut batch.0, &record, time_delta, offset - self.base_offset);
+            }
+        }
+        let mut count: usize = self.runs.iter().map(|run| run.block.len()).sum();
+        let mut attributes = 0;
+        if self.runs.is_empty() {
+            batch.0.extend_from_slice(COMMIT_RECORD);
+            (count, attributes) = (1, CONTROL);
+        } else if let Some(compression) = self.compression
+            && let Some(smaller) = compressed(&batch.0[HEADER_BYTES..], compression)
+        {
+            batch.0.truncate(HEADER_BYTES);
+            batch.0.extend_from_slice(&smaller.0);
+            attributes = compression as i16;
+        }
+
+        let length = (batch.0.len() - LENGTH_END) as i32;
+        let mut header = &mut batch.0[..HEADER_BYTES];
+        header.put_i64(self.base_offset);
+        header.put_i32(length);
+        // No leader epoch: a log is never truncated, so consumers need not validate their positions.
+        header.put_i32(-1);
+        header.put_u8(FORMAT);
+        // The checksum.
+        header.put_u32(0);
+        header.put_i16(attributes);
+        header.put_i32(self.runs.last().map_or(0, |run| (run.last_offset() - self.base_offset) as i32));
+        header.put_i64(base_timestamp);
+        header.put_i64(largest_timestamp);
+        // No producer id, epoch or sequence.
+        header.put_bytes(0xff, 14);
+        header.put_i32(count as i32);
+        let crc = crc32c(&batch.0[CRC_END..]);
+        batch.0[FORMAT_AT + 1..CRC_END].copy_from_slice(&crc.to_be_bytes());
+        Bytes::from_owner(batch)
+    }
+}
+
+/// `None` unless it saves an eighth. Every consumer reads the plain form too.
+fn compressed(plain: &[u8], compression: Compression) -> Option<Buffer> {
+    if plain.len() < MIN_COMPRESSED_BYTES {
+        return None;
+    }
+    // No codec's output is larger than Snappy's.
+    let mut output = Buffer::with_capacity(snap::raw::max_compress_len(plain.len()));
+    compression.compress(plain, &mut output.0).ok()?;
+    (output.0.len() <= plain.len() / 8 * 7).then_some(output)
+}
+
+#[inline]
+fn put_record(into: &mut Vec<u8>, record: &KafkaRecord<'_>, time_delta: i64, offset_delta: i64) {
+    let (mut headers, mut length) = (0, field_len(record.key) + field_len(record.value));
+    for (name, value) in record.headers() {
+        headers += 1;
+        length += field_len(Some(name)) + field_len(value);
+    }
+    length += 1 + signed_len(time_delta) + signed_len(offset_delta) + signed_len(headers);
+    put_varint(into, zigzag(length as i64));
+    into.push(0);
+    put_varint(into, zigzag(time_delta));
+    put_varint(into, zigzag(offset_delta));
+    put_field(into, record.key);
+    put_field(into, record.value);
+    put_varint(into, zigzag(headers));
+    for (name, value) in record.headers() {
+        put_field(into, Some(name));
+        put_field(into, value);
+    }
+}
 
 #[inline]
 fn zigzag(value: i64) -> u64 {
@@ -26,95 +220,7 @@ fn field_len(bytes: Option<&[u8]>) -> usize {
 #[inline]
 fn put_field(into: &mut Vec<u8>, bytes: Option<&[u8]>) {
     put_varint(into, zigzag(bytes.map_or(-1, |bytes| bytes.len() as i64)));
-    into.extend_from_slice(bytes.unwrap_or_default());
-}
-
-/// The header fields of the batch that is being written.
-struct OpenBatch {
-    start: usize,
-    base_offset: i64,
-    last_delta: i32,
-    base_timestamp: i64,
-    largest_timestamp: i64,
-    count: i32,
-}
-
-/// Encodes records as uncompressed batches.
-#[derive(Default)]
-pub(crate) struct BatchWriter {
-    bytes: Vec<u8>,
-    open: Option<OpenBatch>,
-}
-
-impl BatchWriter {
-    /// An upper bound of the bytes that a record adds.
-    pub fn size_of(record: &Record) -> usize {
-        record.read_len() + 32
-    }
-
-    pub fn len(&self) -> usize {
-        self.bytes.len()
-    }
-
-    /// Adds a record. Offsets must ascend.
-    pub fn push(&mut self, offset: i64, record: &Record) {
-        let record = KafkaRecord::of(record);
-        if self.open.as_ref().is_some_and(|open| offset - open.base_offset > i32::MAX.into()) {
-            self.close();
-        }
-        let bytes = &mut self.bytes;
-        let open = self.open.get_or_insert_with(|| {
-            let start = bytes.len();
-            bytes.resize(start + HEADER_BYTES, 0);
-            let base_timestamp = record.timestamp;
-            OpenBatch { start, base_offset: offset, last_delta: 0, base_timestamp, largest_timestamp: -1, count: 0 }
-        });
-        let (time_delta, offset_delta) =
-            (record.timestamp.wrapping_sub(open.base_timestamp), offset - open.base_offset);
-        open.last_delta = offset_delta as i32;
-        open.largest_timestamp = open.largest_timestamp.max(record.timestamp);
-        open.count += 1;
-
-        let (headers, headers_len) = record.headers().fold((0, 0), |(count, len), (name, value)| {
-            (count + 1, len + field_len(Some(name.as_bytes())) + field_len(value))
-        });
-        let numbers_len = 1 + signed_len(time_delta) + signed_len(offset_delta) + signed_len(headers);
-        put_varint(bytes, zigzag((numbers_len + field_len(record.key) + field_len(record.value) + headers_len) as i64));
-        bytes.push(0);
-        put_varint(bytes, zigzag(time_delta));
-        put_varint(bytes, zigzag(offset_delta));
-        put_field(bytes, record.key);
-        put_field(bytes, record.value);
-        put_varint(bytes, zigzag(headers));
-        for (name, value) in record.headers() {
-            put_field(bytes, Some(name.as_bytes()));
-            put_field(bytes, value);
-        }
-    }
-
-    fn close(&mut self) {
-        let Some(open) = self.open.take() else { return };
-        let batch = &mut self.bytes[open.start..];
-        let length = (batch.len() - LENGTH_END) as i32;
-        let mut header = &mut batch[..HEADER_BYTES];
-        header.put_i64(open.base_offset);
-        header.put_i32(length);
-        header.put_i32(-1);
-        header.put_u8(FORMAT);
-        // The checksum, and the attributes.
-        header.put_bytes(0, 6);
-        header.put_i32(open.last_delta);
-        header.put_i64(open.base_timestamp);
-        header.put_i64(open.largest_timestamp);
-        // No producer id, epoch or sequence.
-        header.put_bytes(0xff, 14);
-        header.put_i32(open.count);
-        let crc = crc32c(&batch[CRC_END..]);
-        batch[FORMAT_AT + 1..CRC_END].copy_from_slice(&crc.to_be_bytes());
-    }
-
-    pub fn finish(mut self) -> Vec<u8> {
-        self.close();
-        self.bytes
+    if let Some(bytes) = bytes {
+        into.extend_from_slice(bytes);
     }
 }

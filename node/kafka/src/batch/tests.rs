@@ -3,7 +3,7 @@
 use std::io::Write as _;
 
 use bytes::Bytes;
-use flexlog_client::Record;
+use flexlog_client::{Block, Epoch, Record, SeqNum};
 use flexlog_protocol::checksum::crc32c;
 use proptest::prelude::*;
 
@@ -21,14 +21,32 @@ fn fields() -> impl Strategy<Value = Fields> {
     (timestamp, bytes(), bytes(), proptest::collection::vec((name, bytes()), 0..4))
 }
 
-fn encode(records: &[Fields]) -> Vec<u8> {
-    let (mut builder, mut writer) = (RecordBuilder::default(), BatchWriter::default());
-    for (offset, (timestamp, key, value, headers)) in (0..).zip(records) {
+/// The batches of a block whose offsets are its counters.
+fn batches_of(mut block: Block, run_bytes: usize, compression: Option<Compression>) -> Vec<Vec<u8>> {
+    let (mut drafts, mut bound) = (Vec::new(), 0);
+    while let Some(first) = block.first() {
+        let run = Run::take(&mut block, first.counter().into(), run_bytes).unwrap();
+        bound += run.size();
+        Draft::add(&mut drafts, run, compression);
+    }
+    let batches = Vec::from_iter(drafts.iter().map(|draft| draft.encode().to_vec()));
+    assert!(batches.concat().len() <= bound);
+    batches
+}
+
+fn block_of(records: &[Fields]) -> Block {
+    let (mut builder, mut numbered) = (RecordBuilder::default(), Vec::new());
+    for (counter, (timestamp, key, value, headers)) in (0..).zip(records) {
         key.iter().for_each(|key| builder.key(key));
         headers.iter().for_each(|(name, value)| builder.header(name, value.as_deref()));
-        writer.push(offset, &builder.finish(value.clone().map(Bytes::from), *timestamp).unwrap());
+        let record = builder.finish(value.clone().map(Bytes::from), *timestamp).unwrap();
+        numbered.push((SeqNum::new(Epoch(1), counter), record));
     }
-    writer.finish()
+    Block::from_iter(numbered)
+}
+
+fn encode(records: &[Fields]) -> Vec<u8> {
+    batches_of(block_of(records), usize::MAX, None).concat()
 }
 
 fn decode(batch: Vec<u8>) -> Result<Vec<Fields>> {
@@ -37,10 +55,13 @@ fn decode(batch: Vec<u8>) -> Result<Vec<Fields>> {
     let (records, memory) = batch.decode()?;
     assert!(memory <= bound, "{memory} bytes were used, and {bound} reserved");
     let fields = |record: KafkaRecord<'_>| {
-        let headers = record.headers().map(|(name, value)| (name.to_owned(), value.map(Vec::from))).collect();
+        let headers = record
+            .headers()
+            .map(|(name, value)| (String::from_utf8(name.to_vec()).unwrap(), value.map(Vec::from)))
+            .collect();
         (record.timestamp, record.key.map(Vec::from), record.value.map(Vec::from), headers)
     };
-    Ok(records.iter().map(KafkaRecord::of).map(fields).collect())
+    Ok(records.iter().map(KafkaRecord::of_owned).map(fields).collect())
 }
 
 /// Corrects a batch's length and checksum.
@@ -80,7 +101,7 @@ fn compress(codec: usize, plain: &[u8]) -> (u8, Vec<u8>) {
             encoder.write_all(plain).unwrap();
             (3, encoder.finish().unwrap())
         }
-        _ => (4, ruzstd::encoding::compress_to_vec(plain, ruzstd::encoding::CompressionLevel::Fastest)),
+        _ => (4, zstd::bulk::compress(plain, 1).unwrap()),
     }
 }
 
@@ -171,10 +192,28 @@ fn other_formats_and_damage_are_refused_by_name() {
 
 #[test]
 fn a_wide_gap_begins_another_batch() {
-    let mut writer = BatchWriter::default();
-    [0, 1 << 32].into_iter().for_each(|offset| writer.push(offset, &Record::new("x").unwrap()));
-    let bytes = writer.finish();
-    let (first, second) = bytes.split_at(bytes.len() / 2);
-    assert_eq!(second[..8], (1_i64 << 32).to_be_bytes());
-    assert_eq!(decode(first.to_vec()), Ok(vec![(-1, None, Some(b"x".to_vec()), Vec::new())]));
+    let numbered = [0, 1 << 31].map(|counter| (SeqNum::new(Epoch(1), counter), Record::new("x").unwrap()));
+    let batches = batches_of(Block::from_iter(numbered), usize::MAX, None);
+    assert_eq!(batches[1][..8], (1_i64 << 31).to_be_bytes());
+    assert_eq!(decode(batches[0].clone()), Ok(vec![(-1, None, Some(b"x".to_vec()), Vec::new())]));
+}
+
+#[test]
+fn short_runs_are_compressed_together_with_every_codec() {
+    let records: Vec<Fields> = (0..300).map(|n| (n, None, Some(format!("{n:0300}").into()), Vec::new())).collect();
+    for codec in [Compression::Gzip, Compression::Snappy, Compression::Lz4, Compression::Zstd] {
+        let batch = batches_of(block_of(&records), 1000, Some(codec)).concat();
+        assert_eq!(batch[CRC_END + 1], codec as u8);
+        assert!(batch.len() < 15_000, "{codec:?}: {} bytes", batch.len());
+        assert_eq!(decode(batch).as_ref(), Ok(&records));
+        assert_eq!(batches_of(block_of(&records[..1]), 1000, Some(codec)), [encode(&records[..1])]);
+    }
+}
+
+#[test]
+fn a_marker_is_a_control_batch_with_one_commit() {
+    let mut marker = Draft::marker(7).encode().to_vec();
+    assert_eq!((marker[7], marker.len()), (7, Draft::MARKER_BYTES));
+    assert_eq!(std::mem::take(&mut marker[CRC_END + 1]), 0x30);
+    assert_eq!(decode(sealed(marker)), Ok(vec![(-1, Some(vec![0, 0, 0, 1]), Some(vec![0; 6]), Vec::new())]));
 }
