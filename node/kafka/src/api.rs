@@ -4,9 +4,12 @@ mod commits;
 mod configs;
 pub(crate) mod fetch;
 mod groups;
+mod leader_epochs;
 mod list_offsets;
+mod log_dirs;
 mod membership;
 mod metadata;
+mod operations;
 pub(crate) mod produce;
 pub(crate) mod sasl;
 mod topics;
@@ -25,8 +28,6 @@ use crate::wire::{ByTopic, Decoded, Reader, Writer};
 
 /// The most partitions or topics of one request that are handled at once.
 const PARTS_AT_ONCE: usize = 256;
-/// What responses have in place of the operations that a caller is authorized for.
-const NO_OPERATIONS: i32 = i32::MIN;
 
 pub(crate) struct Api {
     key: Key,
@@ -71,14 +72,17 @@ apis! {
     DeleteTopics = 20, 0..=6, flexible 4;
     DeleteRecords = 21, 0..=2, flexible 2;
     InitProducerId = 22, 0..=5, flexible 2;
+    OffsetForLeaderEpoch = 23, 0..=4, flexible 4;
     DescribeConfigs = 32, 0..=4, flexible 4;
     AlterConfigs = 33, 0..=2, flexible 2;
+    DescribeLogDirs = 35, 0..=4, flexible 2;
     SaslAuthenticate = 36, 0..=2, flexible 2;
     CreatePartitions = 37, 0..=3, flexible 2;
     DeleteGroups = 42, 0..=2, flexible 2;
     IncrementalAlterConfigs = 44, 0..=1, flexible 1;
     OffsetDelete = 47, 0..=0, flexible i16::MAX;
     DescribeCluster = 60, 0..=1, flexible 0;
+    DescribeTopicPartitions = 75, 0..=0, flexible 0;
 }
 
 impl Key {
@@ -177,8 +181,11 @@ pub(crate) async fn handle(session: &Rc<Session>, request: Request) -> Decoded<R
         Key::Fetch => reserved = fetch::fetch(session, r, w).await?,
         Key::ListOffsets => list_offsets::list_offsets(session, r, w).await?,
         Key::Metadata => metadata::metadata(session, r, w).await?,
-        Key::DescribeCluster => metadata::describe_cluster(session, w),
-        Key::FindCoordinator => metadata::find_coordinator(session, r, w)?,
+        Key::DescribeCluster => metadata::describe_cluster(session, r, w).await?,
+        Key::DescribeTopicPartitions => metadata::describe_partitions(session, r, w).await?,
+        Key::DescribeLogDirs => log_dirs::describe(session, r, w).await?,
+        Key::OffsetForLeaderEpoch => leader_epochs::end_offsets(session, r, w).await?,
+        Key::FindCoordinator => metadata::find_coordinator(session, r, w).await?,
         Key::JoinGroup => membership::join(session, client_id, r, w).await?,
         Key::SyncGroup => membership::sync(session, r, w).await?,
         Key::Heartbeat => membership::heartbeat(session, r, w).await?,
@@ -230,7 +237,7 @@ async fn each_partition<T, P, U>(
 }
 
 /// Removes repeated names, each of which could multiply a large response.
-fn unique(mut names: Vec<String>) -> Vec<String> {
+fn unique<T: Clone + Eq + std::hash::Hash>(mut names: Vec<T>) -> Vec<T> {
     let mut seen = std::collections::HashSet::new();
     names.retain(|name| seen.insert(name.clone()));
     names

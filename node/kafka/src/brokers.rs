@@ -1,134 +1,220 @@
 //! The living gateways of a cluster, which clients see as brokers.
 //!
-//! Each gateway appends a heartbeat to one color every second, and follows that color. It takes another for dead after
-//! four of its own heartbeats without one of that gateway's, so no clocks are compared. Any gateway serves any
-//! partition, so views that differ for a moment do no harm.
+//! Each gateway appends a heartbeat to one color every second, and follows that color. [`roster`] derives the brokers
+//! from it, and [`view`] their partitions and groups.
+
+mod roster;
+#[cfg(test)]
+mod tests;
+mod view;
 
 use std::cell::{Cell, RefCell};
-use std::collections::BTreeMap;
 use std::convert::Infallible;
+use std::io::ErrorKind;
 use std::num::NonZeroU64;
-use std::time::{Duration, Instant};
+use std::pin::pin;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::{Duration, Instant, UNIX_EPOCH};
 
-use flexlog_client::{BoundChange, Client, Event, Log, Record, RetentionChange, SeqNum};
+use flexlog_client::{BoundChange, Client, Event, Log, PrevOutcome, RetentionChange, SeqNum};
 use flexlog_protocol::labels::TRANSIENT;
-use tokio::sync::SetOnce;
+use futures::future::join_all;
+use tokio::net::TcpStream;
+use tokio::sync::{Mutex, SetOnce, watch};
 use tokio::time::{sleep, timeout};
 
+use self::roster::{Announcement, Process, Roster};
+pub(crate) use self::view::{Assignment, Broker, View};
+use crate::Node;
 use crate::error::{Error, Result};
 use crate::internal::{self, BROKERS, UNSAVED_OFFSETS};
 
 const HEARTBEAT_EVERY: Duration = Duration::from_secs(1);
-const MAX_MISSED_HEARTBEATS: u32 = 4;
-/// A starting gateway ignores heartbeats that are older than this by its own clock. One that has not seen its own for
-/// as long assumes that the others have taken over.
+/// How long after it has sent a heartbeat a gateway cannot be dropped for silence, which takes three intervals.
+const LEASE: Duration = Duration::from_millis(2500);
+/// A starting gateway ignores heartbeats that are older than this by its own clock. One that has not reached the color
+/// for as long assumes that the others have taken over.
 const MAX_AGE: Duration = Duration::from_secs(5);
 const RETENTION_SECS: NonZeroU64 = NonZeroU64::new(60).unwrap();
-/// Twice the limit of nodes, since a node may come back with another address.
-const MAX_BROKERS: usize = 128;
+/// How long a request waits for the probes of the other nodes, and the pause after them for each node.
+const PROBE_TIMEOUT: Duration = Duration::from_millis(100);
+const PROBE_PAUSE: Duration = Duration::from_millis(20);
+/// The start of 2025 in Unix time.
+const EPOCH_ZERO_SECS: u64 = 1_735_689_600;
 
-/// A gateway as clients reach it.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) struct Broker {
-    pub id: i32,
-    pub host: String,
-    pub port: u16,
+/// The lowest new leader epoch. Clients ignore leaders of a lower epoch than they have seen, also in a cluster that was
+/// restored since, so epochs keep up with the clock.
+pub(crate) fn epoch_floor() -> i32 {
+    let secs = UNIX_EPOCH.elapsed().unwrap_or_default().as_secs();
+    secs.saturating_sub(EPOCH_ZERO_SECS).try_into().unwrap_or(i32::MAX)
 }
 
-fn hash(parts: &[&[u8]]) -> u64 {
-    let mut hasher = blake3::Hasher::new();
-    parts.iter().for_each(|part| _ = hasher.update(part));
-    hasher.finalize().as_bytes().first_chunk().map_or(0, |bytes| u64::from_le_bytes(*bytes))
-}
-
-impl Broker {
-    /// The id is derived from the address, so it needs no registry, and stays the same across restarts.
-    pub fn at(host: String, port: u16) -> Self {
-        Self { id: (hash(&[host.as_bytes(), &port.to_le_bytes()]) % 1_000_000_000) as i32, host, port }
-    }
-
-    fn announcement(&self, is_up: bool) -> String {
-        format!("{} {} {}", if is_up { "up" } else { "down" }, self.host, self.port)
-    }
-
-    fn of_announcement(record: &Record) -> Option<(Self, bool)> {
-        let mut fields = str::from_utf8(record.payload()).ok()?.split(' ');
-        let (state, host, port) = (fields.next()?, fields.next()?, fields.next()?.parse().ok()?);
-        (host.len() <= 255).then(|| (Self::at(host.to_owned(), port), state == "up"))
-    }
-}
-
-/// The brokers at one moment.
-pub(crate) struct View {
-    /// Ordered by id, and never empty.
-    pub all: Vec<Broker>,
-    own: Broker,
-}
-
-impl View {
-    pub fn alone(own: Broker) -> Self {
-        Self { all: vec![own.clone()], own }
-    }
-
-    /// The leader of a partition. A topic's partitions take turns.
-    pub fn leader(&self, topic: &str, partition: u32) -> &Broker {
-        let turn = hash(&[topic.as_bytes()]) / 2 + u64::from(partition);
-        &self.all[(turn % self.all.len() as u64) as usize]
-    }
-
-    /// The coordinator of a group. It changes only if that broker leaves, or a new one ranks higher.
-    pub fn coordinator(&self, group: &str) -> &Broker {
-        let rank = |broker: &&Broker| hash(&[&broker.id.to_le_bytes(), group.as_bytes()]);
-        self.all.iter().max_by_key(rank).unwrap_or(&self.own)
-    }
-
-    pub fn coordinates(&self, group: &str) -> bool {
-        self.all.len() == 1 || self.coordinator(group).id == self.own.id
-    }
-
-    /// The broker for administrative requests. Any will do.
-    pub fn controller(&self) -> &Broker {
-        self.all.iter().find(|broker| broker.id == self.own.id).or(self.all.first()).unwrap_or(&self.own)
-    }
+/// The state of [`Brokers::drop_dead`].
+struct Probes {
+    not_before: Instant,
+    /// A process is reported once: if it comes back, only this node is refused.
+    reported: Vec<Process>,
 }
 
 /// Follows the heartbeats of all gateways, and sends this one's.
 pub(crate) struct Brokers {
     own: Broker,
-    /// Each other broker, with this one's heartbeats since its last.
-    others: RefCell<BTreeMap<i32, (Broker, u32)>>,
+    process: Process,
+    node: Arc<dyn Node>,
+    log: RefCell<Option<Log>>,
+    roster: RefCell<Roster>,
+    view: RefCell<Rc<View>>,
+    /// The last record that the roster has.
+    applied: watch::Sender<Option<SeqNum>>,
     /// Set once the first own heartbeat has come back, and with it all earlier ones.
     has_joined: SetOnce<()>,
-    last_own: Cell<Instant>,
-    log: RefCell<Option<Log>>,
+    /// How often this gateway was dropped.
+    expulsions: Cell<u64>,
+    lease_end: Cell<Instant>,
+    /// The roster has all records from before this time. `None` while the color cannot be read.
+    current_at: Cell<Option<Instant>>,
+    catching_up: Mutex<()>,
+    probes: Mutex<Probes>,
 }
 
 impl Brokers {
-    pub fn new(own: Broker) -> Self {
+    pub fn new(own: Broker, node: Arc<dyn Node>) -> Self {
+        let incarnation = uuid::Uuid::new_v4().as_u64_pair().1;
         Self {
+            view: Rc::new(View::alone(own.clone(), None)).into(),
             own,
-            others: RefCell::default(),
-            has_joined: SetOnce::new(),
-            last_own: Instant::now().into(),
+            process: Process { incarnation, node: node.node_address().unwrap_or_default() },
+            node,
             log: RefCell::default(),
+            roster: RefCell::default(),
+            applied: watch::Sender::default(),
+            has_joined: SetOnce::new(),
+            expulsions: Cell::new(0),
+            lease_end: Instant::now().into(),
+            current_at: Cell::new(None),
+            catching_up: Mutex::default(),
+            probes: Mutex::new(Probes { not_before: Instant::now(), reported: Vec::new() }),
         }
     }
 
-    pub fn view(&self) -> View {
-        let mut all = Vec::from_iter(self.others.borrow().values().map(|(broker, _)| broker.clone()));
-        if all.is_empty() || self.is_member() {
-            all.insert(all.partition_point(|broker| broker.id < self.own.id), self.own.clone());
+    /// A gateway that is cut off sends its clients to the others.
+    pub fn view(&self) -> Rc<View> {
+        let mut view = Rc::clone(&self.view.borrow());
+        if view.all.len() > 1 && !self.is_member() {
+            Rc::make_mut(&mut view).all.retain(|broker| broker.id != self.own.id);
         }
-        View { all, own: self.own.clone() }
+        view
+    }
+
+    pub fn epoch(&self) -> Option<i32> {
+        self.view.borrow().epoch
     }
 
     pub async fn joined(&self) {
         self.has_joined.wait().await;
     }
 
+    pub fn has_joined(&self) -> bool {
+        self.has_joined.initialized()
+    }
+
+    /// Whether the last known roster has this gateway.
+    pub fn is_listed(&self) -> bool {
+        self.roster.borrow().contains(self.own.id)
+    }
+
     /// Whether this gateway knows the others, and they know it.
     pub fn is_member(&self) -> bool {
-        self.has_joined.initialized() && self.last_own.get().elapsed() < MAX_AGE
+        self.has_joined() && self.is_listed() && self.current_at.get().is_some_and(|at| at.elapsed() < MAX_AGE)
+    }
+
+    pub fn has_lease(&self) -> bool {
+        Instant::now() < self.lease_end.get()
+    }
+
+    pub fn expulsions(&self) -> u64 {
+        self.expulsions.get()
+    }
+
+    /// Applies all announcements that are older than `age`. After one failure it fails at once, until the task of the
+    /// heartbeats has reached the color again.
+    pub async fn catch_up(&self, age: Duration) -> Result<()> {
+        let asked = Instant::now();
+        let _turn = self.catching_up.lock().await;
+        match self.current_at.get() {
+            Some(at) if at + age > asked => Ok(()),
+            Some(_) => self.read_to_end().await,
+            None => Err(out_of_touch()),
+        }
+    }
+
+    async fn read_to_end(&self) -> Result<()> {
+        let began = Instant::now();
+        let read = async {
+            if let PrevOutcome::Record { number, .. } = self.log()?.read_prev(SeqNum::MAX).await? {
+                self.wait_for(number).await;
+            }
+            Ok::<(), Error>(())
+        };
+        if !matches!(timeout(MAX_AGE, read).await, Ok(Ok(()))) {
+            self.current_at.set(self.current_at.get().filter(|at| *at > began));
+            return Err(out_of_touch());
+        }
+        self.current_at.set(self.current_at.get().max(Some(began)));
+        Ok(())
+    }
+
+    fn log(&self) -> Result<Log> {
+        self.log.borrow().clone().ok_or_else(out_of_touch)
+    }
+
+    async fn wait_for(&self, number: SeqNum) {
+        // The sender lives in `self`.
+        let _ = self.applied.subscribe().wait_for(|applied| *applied >= Some(number)).await;
+    }
+
+    async fn announce(&self, broker: &Broker, process: &Process, is_up: bool) -> Result<SeqNum> {
+        let text = self.roster.borrow().announce(broker, process, is_up, epoch_floor()).to_string();
+        Ok(self.log()?.append(text).await?)
+    }
+
+    /// Drops the brokers whose nodes refuse connections. A client that has lost its broker asks for the leaders at once,
+    /// so probing then makes the first answer right, and costs an idle cluster nothing.
+    pub async fn drop_dead(&self) {
+        let mut probes = self.probes.lock().await;
+        if Instant::now() < probes.not_before || !self.is_member() {
+            return;
+        }
+        let mut others = Vec::new();
+        for (broker, process) in self.roster.borrow().processes() {
+            if broker.id != self.own.id && self.node.is_peer(&process.node) {
+                others.push((broker.clone(), process.clone()));
+            }
+        }
+        // Keep the report of a broker that is absent, since it may come back.
+        probes.reported.retain(|old| {
+            self.node.is_peer(&old.node) && others.iter().all(|(_, new)| new.node != old.node || new == old)
+        });
+        others.retain(|(_, process)| !probes.reported.contains(process));
+        let dead = join_all(others.iter().map(|(broker, process)| self.report_if_dead(broker, process))).await;
+        probes.reported.extend(dead.into_iter().flatten());
+        probes.not_before = Instant::now() + PROBE_PAUSE * others.len() as u32;
+    }
+
+    async fn report_if_dead(&self, broker: &Broker, process: &Process) -> Option<Process> {
+        let error = timeout(PROBE_TIMEOUT, TcpStream::connect(process.node.as_str())).await.ok()?.err()?;
+        if !matches!(error.kind(), ErrorKind::ConnectionRefused | ErrorKind::ConnectionReset) {
+            return None;
+        }
+        let report = async {
+            if let Ok(number) = self.announce(broker, process, false).await {
+                self.wait_for(number).await;
+            }
+        };
+        // If this fails, the broker is dropped for its silence.
+        let _ = timeout(HEARTBEAT_EVERY, report).await;
+        Some(process.clone())
     }
 
     pub async fn run(&self, client: &Client) -> Infallible {
@@ -140,106 +226,105 @@ impl Brokers {
     }
 
     async fn take_part(&self, client: &Client) -> Result<Infallible> {
-        let retention = RetentionChange { max_age_secs: BoundChange::Set(RETENTION_SECS), ..Default::default() };
-        let log = internal::create(client, internal::spec(BROKERS).label(TRANSIENT, "true")).await?;
-        // Even a change without effect needs the metadata's leader.
-        let current = client.color_info(BROKERS).await?.retention;
-        if retention.apply(current) != current {
-            client.set_retention(BROKERS, retention).await?;
+        let log = create_colors(client).await?;
+        if self.log.replace(Some(log.clone())).is_some_and(|old| old.color() != log.color()) {
+            // The color was created anew, and with it its numbers.
+            self.applied.send_replace(None);
         }
-        // It is needed when no color can be created.
-        if let Err(error) = internal::create(client, internal::spec(UNSAVED_OFFSETS).label(TRANSIENT, "true")).await {
-            if error.is_unavailable() {
-                return Err(error);
-            }
-            tracing::warn!(error = error.message, "new Kafka offsets will need the metadata's leader");
-        }
-        self.log.replace(Some(log.clone()));
-        let start = log.append(self.own.announcement(true)).await?;
-        let send = async {
-            loop {
-                sleep(HEARTBEAT_EVERY).await;
-                log.append(self.own.announcement(true)).await?;
-            }
-        };
         tokio::select! {
-            failed = send => failed,
-            failed = self.follow(&log, start) => failed,
+            failed = self.send_heartbeats() => failed,
+            failed = self.follow(&log) => failed,
         }
     }
 
-    async fn follow(&self, log: &Log, start: SeqNum) -> Result<Infallible> {
-        let mut events = log.subscribe(SeqNum::MIN);
+    async fn send_heartbeats(&self) -> Result<Infallible> {
+        // The first heartbeat must know the epoch.
+        self.read_to_end().await?;
+        let mut placement = self.node.placement_version();
+        loop {
+            let previous = std::mem::replace(&mut placement, self.node.placement_version());
+            self.roster.borrow_mut().needs_epoch |= previous != placement;
+            let sent = Instant::now();
+            let mut heartbeat = pin!(self.announce(&self.own, &self.process, true));
+            let number = loop {
+                match timeout(LEASE, &mut heartbeat).await {
+                    Ok(number) => break number?,
+                    // A color that takes no appends may still show that nobody has taken over.
+                    Err(_) => _ = self.read_to_end().await,
+                }
+            };
+            // The next heartbeat is due even if this one is slow to come back.
+            if timeout(HEARTBEAT_EVERY, self.wait_for(number)).await.is_ok() {
+                self.lease_end.set(sent + LEASE);
+                self.current_at.set(self.current_at.get().max(Some(sent)));
+                let _ = self.has_joined.set(());
+                sleep(HEARTBEAT_EVERY).await;
+            }
+        }
+    }
+
+    async fn follow(&self, log: &Log) -> Result<Infallible> {
+        let applied = *self.applied.borrow();
+        let mut events = log.subscribe(applied.map_or(SeqNum::MIN, SeqNum::above));
         loop {
             let event = events.next().await.ok_or_else(|| Error::unavailable("the subscription has ended"))??;
             let Event::Record { number, record } = event else { continue };
-            let age = record.time().and_then(|time| time.elapsed().ok()).unwrap_or_default();
-            if let Some((broker, is_up)) = Broker::of_announcement(&record)
-                && (number >= start || age < MAX_AGE)
-            {
-                self.apply(broker, is_up);
+            if let Some(announcement) = Announcement::parse(record.payload()) {
+                let is_old = record.time().and_then(|time| time.elapsed().ok()).is_some_and(|age| age >= MAX_AGE);
+                if is_old && !self.has_joined() && announcement.process.as_ref() != Some(&self.process) {
+                    self.roster.borrow_mut().remember(&announcement);
+                } else {
+                    self.apply(&announcement);
+                }
             }
-            if number >= start {
-                let _ = self.has_joined.set(());
-            }
+            self.applied.send_replace(Some(number));
         }
     }
 
-    fn apply(&self, broker: Broker, is_up: bool) {
-        let mut others = self.others.borrow_mut();
-        if broker.id == self.own.id {
-            self.last_own.set(Instant::now());
-            others.retain(|_, (other, missed)| {
-                *missed += 1;
-                if *missed >= MAX_MISSED_HEARTBEATS {
-                    tracing::info!(host = other.host, port = other.port, "a Kafka gateway is silent; taking over");
-                }
-                *missed < MAX_MISSED_HEARTBEATS
-            });
-        } else if !is_up {
-            others.remove(&broker.id);
-        } else if others.len() < MAX_BROKERS || others.contains_key(&broker.id) {
-            others.insert(broker.id, (broker, 0));
+    fn apply(&self, announcement: &Announcement) {
+        let mut roster = self.roster.borrow_mut();
+        if !roster.apply(announcement) {
+            return;
+        }
+        let before = self.view.replace(Rc::new(roster.view(&self.own)));
+        if !self.has_joined() {
+            return;
+        }
+        for broker in before.all.iter().filter(|broker| !roster.contains(broker.id)) {
+            tracing::info!(host = broker.host, port = broker.port, "a Kafka gateway is down; the others take over");
+            if broker.id == self.own.id {
+                self.expulsions.set(self.expulsions.get() + 1);
+            }
         }
     }
 
     /// Tells the others to take over at once.
     pub async fn leave(&self) {
-        if let Some(log) = self.log.take() {
-            // Without it they take over a few seconds later.
-            let _ = timeout(HEARTBEAT_EVERY, log.append(self.own.announcement(false))).await;
-        }
+        self.expulsions.set(self.expulsions.get() + 1);
+        // Without it they take over a little later.
+        let _ = timeout(HEARTBEAT_EVERY, self.announce(&self.own, &self.process, false)).await;
     }
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
+fn out_of_touch() -> Error {
+    Error::unavailable(format_args!("the gateway cannot read the color '{BROKERS}': see `flexlog status`"))
+}
 
-    fn broker(port: u16) -> Broker {
-        Broker::at("localhost".to_owned(), port)
+/// Creates the gateways' transient colors, and returns that of the heartbeats.
+async fn create_colors(client: &Client) -> Result<Log> {
+    let retention = RetentionChange { max_age_secs: BoundChange::Set(RETENTION_SECS), ..Default::default() };
+    let log = internal::create(client, internal::spec(BROKERS).label(TRANSIENT, "true")).await?;
+    // Even a change without effect needs the metadata's leader.
+    let current = client.color_info(BROKERS).await?.retention;
+    if retention.apply(current) != current {
+        client.set_retention(BROKERS, retention).await?;
     }
-
-    #[test]
-    fn a_silent_broker_is_dropped_and_only_its_groups_move() {
-        let brokers = Brokers::new(broker(1));
-        brokers.has_joined.set(()).unwrap();
-        [2, 3].into_iter().for_each(|port| brokers.apply(broker(port), true));
-        let before = brokers.view();
-        for _ in 0..MAX_MISSED_HEARTBEATS {
-            assert_eq!(brokers.view().all.len(), 3);
-            brokers.apply(broker(2), true);
-            brokers.apply(broker(1), true);
+    // It is needed when no color can be created.
+    if let Err(error) = internal::create(client, internal::spec(UNSAVED_OFFSETS).label(TRANSIENT, "true")).await {
+        if error.is_unavailable() {
+            return Err(error);
         }
-        let after = brokers.view();
-        assert_eq!(after.all.len(), 2);
-        let moved =
-            (0..300).map(|n| n.to_string()).filter(|group| before.coordinator(group) != after.coordinator(group));
-        let moved = Vec::from_iter(moved);
-        assert!((70..130).contains(&moved.len()) && moved.iter().all(|group| before.coordinator(group).port == 3));
-        brokers.last_own.set(Instant::now() - MAX_AGE);
-        assert_eq!(brokers.view().all, [broker(2)], "it is cut off");
-        brokers.apply(broker(2), false);
-        assert_eq!(brokers.view().all, [broker(1)]);
+        tracing::warn!(error = error.message, "new Kafka offsets will need the metadata's leader");
     }
+    Ok(log)
 }

@@ -14,7 +14,7 @@ use tokio::task::{JoinSet, LocalSet};
 use tokio::time::{sleep, timeout};
 use tokio_rustls::TlsAcceptor;
 
-use crate::brokers::{Broker, Brokers, View};
+use crate::brokers::{Broker, Brokers, View, epoch_floor};
 use crate::callers::Callers;
 use crate::connection::{self, LOGIN_TIMEOUT};
 use crate::group::coordinator::Coordinator;
@@ -39,17 +39,19 @@ pub(crate) struct Gateway {
     pub topics: Topics,
     pub groups: Coordinator,
     /// `None` if it is alone.
-    brokers: Option<Brokers>,
+    pub brokers: Option<Brokers>,
+    /// The leader epoch if it is alone.
+    sole_epoch: i32,
 }
 
 impl Gateway {
     /// The brokers, for a client that has connected to `local`.
-    pub fn brokers(&self, local: SocketAddr) -> View {
+    pub fn brokers(&self, local: SocketAddr) -> Rc<View> {
         self.brokers.as_ref().map_or_else(
             || {
                 let connected = || (local.ip().to_canonical().to_string(), local.port());
                 let (host, port) = self.config.advertised.clone().unwrap_or_else(connected);
-                View::alone(Broker { id: SOLE_BROKER_ID, host, port })
+                Rc::new(View::alone(Broker { id: SOLE_BROKER_ID, host, port }, Some(self.sole_epoch)))
             },
             Brokers::view,
         )
@@ -162,7 +164,8 @@ async fn serve_until(listener: TcpListener, config: Config, mut stop: LocalBoxFu
         callers: Callers::new(config.node.clone()),
         topics: Topics::new(client.clone()),
         groups: Coordinator::new(client.clone()),
-        brokers: advertised.map(|(host, port)| Brokers::new(Broker::at(host, port))),
+        brokers: advertised.map(|(host, port)| Brokers::new(Broker::at(host, port), config.node.clone())),
+        sole_epoch: epoch_floor(),
         client,
         config,
     });

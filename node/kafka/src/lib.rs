@@ -16,6 +16,7 @@ mod error;
 mod gateway;
 mod group;
 mod internal;
+mod leadership;
 pub mod metrics;
 mod offsets;
 mod partition;
@@ -33,6 +34,7 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use flexlog_client::{Client, Labels};
+use flexlog_protocol::ShardId;
 
 pub use flexlog_protocol::labels::MAX_KAFKA_PARTITIONS as MAX_PARTITIONS;
 pub use gateway::serve;
@@ -55,6 +57,40 @@ pub trait Node: Send + Sync + 'static {
 
     /// The principal of `token` under the current policy; `None` while rights are off.
     fn principal(&self, token: Option<&str>) -> Option<Box<dyn Principal>>;
+
+    /// The address at which the other nodes reach this one, once it is ready.
+    #[doc(hidden)]
+    fn node_address(&self) -> Option<String> {
+        None
+    }
+
+    /// Whether a node of the cluster has this address. The gateway probes no other.
+    #[doc(hidden)]
+    fn is_peer(&self, _address: &str) -> bool {
+        false
+    }
+
+    /// A color's replicas in the node's copy of the metadata, or those of the given shard if that lacks the color.
+    #[doc(hidden)]
+    fn replicas(&self, _color: &str, _fallback: Option<ShardId>) -> Option<Vec<Replica>> {
+        None
+    }
+
+    /// A number that changes when replicas or colors move.
+    #[doc(hidden)]
+    fn placement_version(&self) -> u64 {
+        0
+    }
+}
+
+/// A replica of a partition.
+#[doc(hidden)]
+#[derive(Clone, Debug)]
+pub struct Replica {
+    /// The address of its node.
+    pub node: Arc<str>,
+    /// Whether it is in its shard's view.
+    pub is_in_sync: bool,
 }
 
 /// A caller with its roles. The log checks its appends and reads again; the gateway checks everything else.

@@ -12,6 +12,7 @@ use crate::brokers::View;
 use crate::callers::Caller;
 use crate::error::{Code, Result};
 use crate::gateway::Gateway;
+use crate::leadership::Fence;
 use crate::producer::Sequence;
 use crate::{Principal, Right};
 
@@ -38,6 +39,7 @@ pub(crate) struct Session {
     pub gateway: Rc<Gateway>,
     pub peer: SocketAddr,
     local: SocketAddr,
+    pub fence: Fence,
     pub login: RefCell<Login>,
     /// Set by the first request after the login.
     caller: OnceCell<(Rc<Caller>, Reservation)>,
@@ -49,7 +51,7 @@ pub(crate) struct Session {
 impl Session {
     pub fn new(gateway: Rc<Gateway>, peer: SocketAddr, local: SocketAddr) -> Self {
         let (login, readers, failures) = Default::default();
-        Self { gateway, peer, local, login, caller: OnceCell::new(), readers, failures }
+        Self { fence: Fence::new(&gateway), gateway, peer, local, login, caller: OnceCell::new(), readers, failures }
     }
 
     pub fn principal(&self) -> Option<Box<dyn Principal>> {
@@ -72,8 +74,12 @@ impl Session {
         Ok(self.admit()?)
     }
 
-    /// Whether rights were turned on after the login, so that its clients of the log lack its token.
+    /// Whether its client must connect again: it is fenced, or rights were turned on after the login, so that its
+    /// clients of the log lack its token.
     pub fn is_outdated(&self) -> bool {
+        if self.fence.has_refused() {
+            return true;
+        }
         let lacks_token = self.caller.get().is_some_and(|(caller, _)| !caller.has_token());
         lacks_token && matches!(*self.login.borrow(), Login::Token(_)) && self.principal().is_some()
     }
@@ -82,7 +88,7 @@ impl Session {
         self.caller.get().is_some()
     }
 
-    pub fn brokers(&self) -> View {
+    pub fn brokers(&self) -> Rc<View> {
         self.gateway.brokers(self.local)
     }
 

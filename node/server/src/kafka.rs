@@ -5,8 +5,10 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use flexlog_client::{Client, Labels};
-use flexlog_kafka::{Config, Node, Principal, Right};
+use flexlog_kafka::{Config, Node, Principal, Replica, Right};
+use flexlog_protocol::ShardId;
 use flexlog_protocol::limits::MAX_COLOR_NAME_BYTES;
+use flexlog_tree_config::ColorName;
 use flexlog_tree_config::access::{ANYONE, composed};
 
 use crate::access::Access;
@@ -15,7 +17,7 @@ use crate::access::buckets::Cost;
 use crate::access::caller::{Action, Caller};
 use crate::error::StartError;
 use crate::http::verifier::as_node;
-use crate::http::{Gateway, Port, access};
+use crate::http::{Entrance, Gateway, Port, access};
 
 /// Connects the Kafka port's clients to the log, in the same way as the HTTP port's.
 pub struct KafkaGateway(pub Gateway);
@@ -51,6 +53,23 @@ impl Node for KafkaGateway {
         };
         let caller = access.as_ref().map(|access| access.bearer(token.map(str::as_bytes)));
         Some(Box::new(KafkaPrincipal(access.zip(caller))))
+    }
+
+    fn node_address(&self) -> Option<String> {
+        let Entrance::Node(_, address) = self.0.entrance.get()? else { return None };
+        Some(address.clone())
+    }
+
+    fn is_peer(&self, address: &str) -> bool {
+        access().is_some_and(|access| access.mirror.has_node(address))
+    }
+
+    fn replicas(&self, color: &str, fallback: Option<ShardId>) -> Option<Vec<Replica>> {
+        access()?.mirror.replicas(&ColorName::new(color).ok()?, fallback)
+    }
+
+    fn placement_version(&self) -> u64 {
+        access().map_or(0, |access| access.mirror.placement_version())
     }
 }
 

@@ -3,6 +3,9 @@
 //! It is read when the process starts, and follows a watch. It may be arbitrarily old, so it shows only that a color
 //! once existed, and never that one is missing. `server/finder.rs` decides when it is used.
 
+#[cfg(feature = "kafka")]
+mod placement;
+
 use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -31,10 +34,14 @@ struct Colors {
     /// Boxed, because ascending ids leave the nodes of the map half empty.
     records: BTreeMap<Color, Box<ColorRecord>>,
     names: BTreeMap<ColorName, Color>,
+    #[cfg(feature = "kafka")]
+    placement: placement::Placement,
 }
 
 impl Colors {
     fn set(&mut self, key: Key, value: Option<Value>) {
+        #[cfg(feature = "kafka")]
+        self.placement.set(&key, value.as_ref());
         match (key, value) {
             (Key::Color(color), Some(Value::Color(record))) => _ = self.records.insert(color, Box::new(record)),
             (Key::Color(color), None) => _ = self.records.remove(&color),
@@ -67,7 +74,7 @@ impl Mirror {
     /// Reads all colors anew. Returns the tombstones among them.
     pub(crate) async fn load(&self, metadata: &dyn Metadata) -> Result<Vec<ColorRecord>, OperationError> {
         let mut colors = Colors { revision: revision(metadata).await?, ..Colors::default() };
-        for kind in [Kind::Color, Kind::ColorName] {
+        for kind in [Kind::Position, Kind::Shard, Kind::Replica, Kind::Color, Kind::ColorName] {
             let mut after = None;
             loop {
                 let page = metadata.list(kind, after.as_ref(), MAX_PAGE).await?;

@@ -8,6 +8,8 @@ use flexlog_testkit::{Server, free_addresses, json_lines, memory_folder, turn, u
 
 use self::client::*;
 
+const NOT_LEADER: i16 = 6;
+const FENCED_LEADER_EPOCH: i16 = 74;
 const NOT_COORDINATOR: i16 = 16;
 
 /// A cluster, and the addresses of its Kafka ports.
@@ -60,6 +62,54 @@ fn one_batch_at_three_gateways_at_once_is_stored_once() {
     assert!(stored.iter().map(|(_, value)| value.clone()).eq((0..next).map(|n| n.to_string())));
     assert!(told.len() >= 18 && told.iter().all(|record| stored.binary_search(record).is_ok()), "{told:?}");
     assert!(gateways[1].read_all("t") == stored);
+}
+
+/// The index of the leader of the topic `t`, and its partition, as the port of `node` sees them.
+fn leader(addresses: &[String], node: usize) -> (usize, metadata_response::MetadataResponsePartition) {
+    until("the topic is described", || {
+        let described = Kafka::connect(&addresses[node]).call(12, &metadata_request("t"));
+        let partition = described.topics[0].partitions.first()?.clone();
+        let broker = described.brokers.iter().find(|broker| broker.node_id == partition.leader_id)?;
+        Some((addresses.iter().position(|it| *it == format!("{}:{}", broker.host, broker.port))?, partition))
+    })
+}
+
+#[test]
+fn leaders_change_with_rising_epochs_and_a_thawed_one_appends_nothing() {
+    let _turn = turn();
+    let (nodes, addresses) = cluster(3);
+    let agreed = || {
+        until("all gateways name the same preferred leader and epoch", || {
+            let [a, b, c] = [0, 1, 2].map(|node| leader(&addresses, node));
+            (a == b && b == c && a.1.isr_nodes.len() == 3 && a.1.leader_id == a.1.replica_nodes[0]).then_some(a)
+        })
+    };
+    let produce = |node: usize, value: u32| Kafka::connect(&addresses[node]).produce("t", batch(NO_PRODUCER, [value]));
+    let (first, before) = agreed();
+    let other = (first + 1) % 3;
+    let mut old = Kafka::connect(&addresses[first]);
+    assert_eq!((old.produce("t", batch(NO_PRODUCER, [1])), produce(other, 9)), (Ok(0), Err(NOT_LEADER)));
+
+    nodes.freeze(first);
+    old.send(9, &produce_request("t", batch(NO_PRODUCER, [9])));
+    let (second, during) = until("another node leads, and the replica is offline", || {
+        Some(leader(&addresses, other)).filter(|(_, partition)| partition.offline_replicas == [before.leader_id])
+    });
+    until("the successor appends", || produce(second, 2));
+    nodes.thaw(first);
+    assert_eq!(old.produced(), Err(NOT_LEADER));
+    let (third, after) = agreed();
+    assert!(third == first && before.leader_epoch < during.leader_epoch && during.leader_epoch < after.leader_epoch);
+
+    let mut fetch = fetch_request("t", 0);
+    fetch.topics[0].partitions[0].current_leader_epoch = during.leader_epoch;
+    assert_eq!(records_of(&Kafka::connect(&addresses[second]).call(12, &fetch)), Err(FENCED_LEADER_EPOCH));
+    assert_eq!(Kafka::connect(&addresses[first]).read_all("t"), dense(0, [1, 2]));
+
+    // Silence drops a broker without such a record.
+    nodes.kill(first);
+    until("the successor leads again", || leader(&addresses, other).0 == second);
+    assert!(nodes.run(&["read", "kafka.brokers"]).contains(&format!("down {}", addresses[first].replace(':', " "))));
 }
 
 #[test]

@@ -1,6 +1,9 @@
 //! `DescribeGroups`, `ListGroups` and `DeleteGroups`.
 
-use super::{NO_OPERATIONS, each, unique};
+use std::time::Instant;
+
+use super::operations::{self, NOT_ASKED};
+use super::{each, unique};
 use crate::error::{Code, Result};
 use crate::group::coordinator::Access;
 use crate::group::membership::Membership;
@@ -10,16 +13,25 @@ use crate::wire::{Decoded, Reader, Writer};
 
 /// The state of a group that does not exist.
 const DEAD: &str = "Dead";
+/// The type of every group.
+const CLASSIC: &str = "classic";
 
 pub(super) async fn describe(session: &Session, r: &mut Reader, w: &mut Writer) -> Decoded<()> {
-    let described = each(unique(r.values(Reader::string)?), async |name| {
-        let found = session.group(&name, Access::Describe).await.map(|live| match live.exists(&session.gateway) {
+    let names = unique(r.values(Reader::string)?);
+    let wants_operations = r.since(3, Reader::bool)?.unwrap_or(false);
+    let described = each(names, async |name| {
+        let live = session.group(&name, Access::Describe).await.inspect(|live| live.expire(Instant::now()));
+        let allowed = match &live {
+            Ok(live) if wants_operations => operations::on_group(live.is_usable_by(session)),
+            _ => NOT_ASKED,
+        };
+        let found = live.map(|live| match live.exists(&session.gateway) {
             true => live.inspect(|group| (group.state_name(), group.membership())),
             false => (DEAD, Membership::default()),
         });
-        (name, found)
+        (name, found, allowed)
     });
-    w.throttle(1).array(described.await, |w, (name, found)| {
+    w.throttle(1).array(described.await, |w, (name, found, allowed)| {
         w.code(&found);
         let (state, membership) = found.unwrap_or_default();
         w.string(&name).string(state).string(&membership.protocol_type).string(&membership.protocol);
@@ -28,7 +40,7 @@ pub(super) async fn describe(session: &Session, r: &mut Reader, w: &mut Writer) 
             w.string(&member.client_id).string(&member.host);
             w.bytes(&member.metadata(&membership.protocol)).bytes(&member.assignment)
         });
-        w.since(3, |w| w.i32(NO_OPERATIONS))
+        w.since(3, |w| w.i32(allowed))
     });
     Ok(())
 }
@@ -36,12 +48,19 @@ pub(super) async fn describe(session: &Session, r: &mut Reader, w: &mut Writer) 
 /// Lists the groups that this gateway coordinates. Clients ask every broker.
 pub(super) async fn list(session: &Session, r: &mut Reader, w: &mut Writer) -> Decoded<()> {
     let states = r.since(4, |r| r.values(Reader::string))?.unwrap_or_default();
+    let types = r.since(5, |r| r.values(Reader::string))?.unwrap_or_default();
     let listed = session.groups().await;
     w.throttle(1).code(&listed);
     let mut groups = listed.unwrap_or_default();
     let states = std::collections::HashSet::<String>::from_iter(states.iter().map(|state| state.to_lowercase()));
     groups.retain(|group| states.is_empty() || states.contains(&group.state.to_lowercase()));
-    w.array(groups, |w, group| w.string(&group.name).string(&group.protocol_type).since(4, |w| w.string(group.state)));
+    if !types.is_empty() && !types.iter().any(|name| name.eq_ignore_ascii_case(CLASSIC)) {
+        groups.clear();
+    }
+    w.array(groups, |w, group| {
+        w.string(&group.name).string(&group.protocol_type);
+        w.since(4, |w| w.string(group.state)).since(5, |w| w.string(CLASSIC))
+    });
     Ok(())
 }
 

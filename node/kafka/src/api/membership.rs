@@ -41,10 +41,16 @@ pub(super) async fn join(session: &Session, client_id: String, r: &mut Reader, w
     };
     let join = Join { profile, protocol_type, new_id: new_id.clone(), confirms_id: r.version >= 4 };
 
+    // A static leader that has restarted learns that it leads only if it can be told to keep the assignment.
+    let can_skip_assignment = r.version >= 9 && given_id.is_empty();
+    let mut resumed = None;
     let joined: Result<Joined> = async {
         let live = session.group(&name, Access::Use).await?;
         live.reserve(session, join.profile.bytes())?;
         let reply = live.change(|group| group.join(join, Instant::now()))?;
+        if can_skip_assignment {
+            resumed = live.inspect(|group| group.is_stable_under(&new_id).then(|| group.subscriptions()));
+        }
         // A static member must not learn its new id before that is stored.
         live.save(&session.gateway).await?;
         drop(live);
@@ -54,9 +60,15 @@ pub(super) async fn join(session: &Session, client_id: String, r: &mut Reader, w
 
     w.throttle(2).code(&joined);
     let member_id = if Code::of(&joined) == Code::MEMBER_ID_REQUIRED { new_id } else { given_id };
-    let joined = joined.unwrap_or_else(|_| Joined { generation: -1, member_id, ..Joined::default() });
+    let skips_assignment = joined.is_ok() && resumed.is_some();
+    let mut joined = joined.unwrap_or_else(|_| Joined { generation: -1, member_id, ..Joined::default() });
+    if skips_assignment {
+        joined.leader.clone_from(&joined.member_id);
+        joined.members = resumed.unwrap_or_default();
+    }
     w.i32(joined.generation).since(7, |w| w.string(&joined.protocol_type)).string(&joined.protocol);
-    w.string(&joined.leader).string(&joined.member_id).array(joined.members, |w, (member, metadata)| {
+    w.string(&joined.leader).since(9, |w| w.bool(skips_assignment));
+    w.string(&joined.member_id).array(joined.members, |w, (member, metadata)| {
         w.string(&member.id).since(5, |w| w.nullable_string(member.instance.as_deref())).bytes(&metadata)
     });
     Ok(())
@@ -94,7 +106,11 @@ pub(super) async fn heartbeat(session: &Session, r: &mut Reader, w: &mut Writer)
 
 pub(super) async fn leave(session: &Session, r: &mut Reader, w: &mut Writer) -> Decoded<()> {
     let name = r.string()?;
-    let members = if r.version < 3 { vec![identity(r, i16::MAX)?] } else { r.array(|r| identity(r, 3))? };
+    let member = |r: &mut Reader| -> Decoded<Identity> {
+        let (identity, _reason) = (identity(r, 3)?, r.since(5, Reader::nullable_string)?);
+        Ok(identity)
+    };
+    let members = if r.version < 3 { vec![identity(r, i16::MAX)?] } else { r.array(member)? };
     let outcomes = async {
         let live = session.group(&name, Access::Use).await?;
         let leave = |member| live.change(|group| group.leave(member, Instant::now()));

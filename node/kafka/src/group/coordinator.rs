@@ -90,6 +90,10 @@ impl Live {
         !self.group.borrow().is_empty() || gateway.groups.store.state().get(&self.name).is_some()
     }
 
+    pub fn is_usable_by(&self, session: &Session) -> bool {
+        session.principal().is_none_or(|it| Access::Use.is_granted(&*it, &self.name, &self.owner.borrow()))
+    }
+
     pub fn inspect<T>(&self, inspect: impl FnOnce(&Group) -> T) -> T {
         inspect(&self.group.borrow())
     }
@@ -308,8 +312,12 @@ impl Session {
         Ok(live)
     }
 
+    /// A group without its expired members.
     pub async fn existing_group(&self, name: &str) -> Result<Rc<Live>> {
         let live = self.group(name, Access::Use).await?;
+        live.expire(Instant::now());
+        // A membership that is stored after a deletion would bring the group back.
+        live.save(&self.gateway).await?;
         if live.exists(&self.gateway) { Ok(live) } else { Err(Code::GROUP_ID_NOT_FOUND.into()) }
     }
 
@@ -324,6 +332,7 @@ impl Session {
         let live = groups.live.borrow();
         let mut listed = Vec::new();
         for (name, live) in live.iter().filter(|(_, live)| live.exists(&self.gateway)) {
+            live.expire(Instant::now());
             let (protocol_type, state) = live.inspect(|group| (group.protocol_type().to_owned(), group.state_name()));
             listed.extend(is_shown(name, &live.owner.borrow()).then(|| Listed {
                 name: name.clone(),

@@ -260,15 +260,22 @@ impl Group {
         Ok(reply)
     }
 
+    pub fn is_stable_under(&self, leader: &str) -> bool {
+        self.phase == Phase::Stable && self.leader == leader
+    }
+
+    pub fn subscriptions(&self) -> Vec<(Identity, Bytes)> {
+        self.profiles().map(|profile| (profile.identity.clone(), profile.metadata(&self.protocol))).collect()
+    }
+
     fn answer_join(&mut self, id: &str, now: Instant) {
-        let subscription = |profile: &Profile| (profile.identity.clone(), profile.metadata(&self.protocol));
         let joined = Joined {
             generation: self.generation,
             protocol_type: self.protocol_type.clone(),
             protocol: self.protocol.clone(),
             leader: self.leader.clone(),
             member_id: id.to_owned(),
-            members: if id == self.leader { self.profiles().map(subscription).collect() } else { Vec::new() },
+            members: if id == self.leader { self.subscriptions() } else { Vec::new() },
         };
         if let Some(member) = self.members.get_mut(id).filter(|member| member.joining.is_some()) {
             member.renew(now);

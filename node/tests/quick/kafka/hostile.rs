@@ -27,6 +27,8 @@ fn samples() -> Vec<Vec<u8>> {
             encode(version(11, 12), &fetch_request("t", 0)),
             encode(version(5, 7), &list_offsets_request("t", 1)),
             encode(version(8, 9), &metadata_request("t").with_allow_auto_topic_creation(false)),
+            encode(version(1, 4), &DescribeLogDirsRequest::default().with_topics(Some(vec![Default::default()]))),
+            encode(0, &DescribeTopicPartitionsRequest::default().with_cursor(Some(Default::default()))),
             encode(version(7, 8), &commit_request("g", "t", 1, "m")),
             encode(version(5, 7), &committed_request("g", "t")),
             encode(version(5, 7), &join_request("g", "")),

@@ -39,8 +39,28 @@ impl Tour {
             |version| produce_request("t", batch(NO_PRODUCER, [version])),
             |version, it| it.responses[0].partition_responses[0].base_offset == i64::from(version) - 3,
         );
-        self.each(|_| fetch_request("t", 6), |_, it| records_of(it) == Ok(dense(6, [9])));
-        self.each(|_| list_offsets_request("t", LATEST), |_, it| it.topics[0].partitions[0].offset == 7);
+        let mut fetch = fetch_request("t", 8);
+        fetch.topics[0].topic_id = self.kafka.call(12, &metadata_request("t")).topics[0].topic_id;
+        self.each(|_| fetch.clone(), |_, it| records_of(it) == Ok(dense(8, [11])));
+        self.each(|_| list_offsets_request("t", LATEST), |_, it| it.topics[0].partitions[0].offset == 9);
+        for epoch in [-1, 0, i32::MAX] {
+            let partition = offset_for_leader_epoch_request::OffsetForLeaderPartition::default();
+            let topic = offset_for_leader_epoch_request::OffsetForLeaderTopic::default().with_topic(s("t"));
+            let topic = topic.with_partitions(vec![partition.with_leader_epoch(epoch)]);
+            self.each(
+                |_| OffsetForLeaderEpochRequest::default().with_topics(vec![topic.clone()]),
+                |_, it| {
+                    it.topics[0].partitions.iter().map(|it| (it.leader_epoch, it.end_offset)).eq([(epoch.max(0), 9)])
+                },
+            );
+        }
+        let topic = describe_log_dirs_request::DescribableLogDirTopic::default().with_topic(s("t"));
+        for topics in [None, Some(vec![topic.with_partitions(vec![0, 5])])] {
+            self.each(
+                |_| DescribeLogDirsRequest::default().with_topics(topics.clone()),
+                |_, it| it.results[0].topics[0].partitions.iter().map(|partition| partition.partition_size).eq([11]),
+            );
+        }
         self.each(|_| delete_records_request("t", 1), |_, it| it.topics[0].partitions[0].low_watermark == 1);
     }
 
@@ -83,14 +103,84 @@ impl Tour {
             |_| DescribeConfigsRequest::default().with_resources(vec![resource.clone()]),
             |_, it| it.results[0].configs.iter().map(|config| config.value.as_deref()).eq([Some("-1"), Some("7")]),
         );
-        self.each(
-            |v| DeleteTopicsRequest::default().with_topic_names(vec![name(v)]),
-            |_, it| it.responses[0].error_code == 0,
-        );
+        self.pages();
+        let id = self.kafka.call(12, &metadata_request("v6")).topics[0].topic_id;
+        let by_id = metadata_request::MetadataRequestTopic::default().with_name(None).with_topic_id(id);
+        let by_id = MetadataRequest::default().with_topics(Some(vec![by_id]));
+        assert_eq!(self.kafka.call(12, &by_id).topics[0].name, Some(name(6)));
+        let delete = |version| match version {
+            ..6 => DeleteTopicsRequest::default().with_topic_names(vec![name(version)]),
+            _ => {
+                let topic = delete_topics_request::DeleteTopicState::default().with_name(None).with_topic_id(id);
+                DeleteTopicsRequest::default().with_topics(vec![topic])
+            }
+        };
+        self.each(delete, |_, it| it.responses[0].error_code == 0);
+        self.kafka.create("v6");
+        let unknown_topic_id = 100;
+        assert_eq!(self.kafka.call(12, &by_id).topics[0].error_code, unknown_topic_id);
+    }
+
+    /// Pages of any size add up to the partitions in the metadata.
+    fn pages(&mut self) {
+        assert_eq!(self.versions::<DescribeTopicPartitionsRequest>(), 0..=0);
+        let mut expected = Vec::new();
+        for topic in self.kafka.call(12, &MetadataRequest::default().with_topics(None)).topics {
+            expected.extend(topic.partitions.iter().map(|it| (topic.topic_id, it.partition_index, it.leader_epoch)));
+        }
+        expected.sort();
+        assert_eq!(expected.len(), 17);
+        for limit in [1, 4, 17] {
+            let mut request = DescribeTopicPartitionsRequest::default().with_response_partition_limit(limit);
+            let mut seen = Vec::new();
+            for _ in 0..expected.len().div_ceil(limit as usize) {
+                let page = self.kafka.call(0, &request);
+                for topic in page.topics {
+                    seen.extend(
+                        topic.partitions.iter().map(|it| (topic.topic_id, it.partition_index, it.leader_epoch)),
+                    );
+                }
+                request.cursor = page.next_cursor.map(|next| {
+                    let cursor = describe_topic_partitions_request::Cursor::default();
+                    cursor.with_topic_name(next.topic_name).with_partition_index(next.partition_index)
+                });
+            }
+            seen.sort();
+            assert_eq!((&seen, request.cursor), (&expected, None));
+        }
+    }
+
+    /// Without rights, a caller has all operations that Kafka 3.9 has on each kind of resource.
+    fn operations(&mut self) {
+        let request = metadata_request("t").with_include_cluster_authorized_operations(true);
+        let it = self.kafka.call(10, &request.with_include_topic_authorized_operations(true));
+        assert_eq!((it.cluster_authorized_operations, it.topics[0].topic_authorized_operations), (8096, 3576));
+        assert_eq!(self.kafka.call(10, &metadata_request("t")).topics[0].topic_authorized_operations, i32::MIN);
+        let request = DescribeGroupsRequest::default().with_groups(vec![s("g")]);
+        let it = self.kafka.call(5, &request.with_include_authorized_operations(true));
+        assert_eq!(it.groups[0].authorized_operations, 328);
+    }
+
+    fn static_leader(&mut self) {
+        let join = join_request("static", "").with_group_instance_id(Some(s("a")));
+        let first = self.kafka.call(9, &join);
+        assert!(!first.skip_assignment);
+        assert_eq!(self.kafka.call(5, &sync_request("static", &first.member_id, 1)).error_code, 0);
+        for (version, leads) in [(8, false), (9, true)] {
+            let it = self.kafka.call(version, &join);
+            assert_eq!((it.generation_id, it.members.len()), (1, usize::from(leads)));
+            assert_eq!((it.leader == it.member_id, it.skip_assignment), (leads, leads));
+        }
     }
 
     fn members(&mut self) {
-        self.each(|_| FindCoordinatorRequest::default().with_key(s("g")), |_, it| it.node_id == 1);
+        self.each(
+            |version| match version {
+                ..4 => FindCoordinatorRequest::default().with_key(s("g")),
+                _ => FindCoordinatorRequest::default().with_coordinator_keys(vec![s("g"), s("h")]),
+            },
+            |version, it| (if version < 4 { it.node_id } else { it.coordinators[1].node_id }) == 1,
+        );
         let member = self.kafka.call(3, &join_request("g", "")).member_id.to_string();
         // Until the assignment, joining again repeats the response.
         self.each(|_| join_request("g", &member), |_, it| it.generation_id == 1 && it.members[0].metadata == "m");
@@ -103,6 +193,10 @@ impl Tour {
             |_, it| &*it.groups[0].group_state == "Stable" && it.groups[0].members[0].member_assignment == "a",
         );
         self.each(|_| ListGroupsRequest::default(), |_, it| &*it.groups[0].protocol_type == "consumer");
+        for (kind, count) in [("Classic", 1), ("consumer", 0)] {
+            let groups = self.kafka.call(5, &ListGroupsRequest::default().with_types_filter(vec![s(kind)])).groups;
+            assert_eq!(Vec::from_iter(groups.iter().map(|group| &*group.group_type)), vec!["classic"; count]);
+        }
         let leave = |version| {
             let request = LeaveGroupRequest::default().with_group_id(s("g"));
             let identity = leave_group_request::MemberIdentity::default().with_member_id(s(&member));
@@ -120,9 +214,18 @@ impl Tour {
             |v| commit_request(&format!("g{}", v - 2), "t", 4, "note"),
             |_, it| it.topics[0].partitions[0].error_code == 0,
         );
+        let group = |name: &str| {
+            offset_fetch_request::OffsetFetchRequestGroup::default().with_group_id(s(name)).with_topics(None)
+        };
         self.each(
-            |_| committed_request("g0", "t"),
-            |_, it| {
+            |version| match version {
+                ..8 => committed_request("g0", "t"),
+                _ => OffsetFetchRequest::default().with_groups(vec![group("g0"), group("g7")]),
+            },
+            |version, it| {
+                if version >= 8 {
+                    return it.groups.iter().map(|group| group.topics[0].partitions[0].committed_offset).eq([4, 4]);
+                }
                 let partition = &it.topics[0].partitions[0];
                 (partition.committed_offset, partition.metadata.as_deref()) == (4, Some("note"))
             },
@@ -167,6 +270,8 @@ fn every_listed_version_is_answered() {
     tour.topics();
     tour.members();
     tour.commits();
+    tour.operations();
+    tour.static_leader();
     tour.logins(&up);
     assert_eq!(tour.tried, listed.iter().map(|api| api.api_key).collect());
 

@@ -1,0 +1,78 @@
+//! The nodes that have each shard's replicas, among which the Kafka port chooses the leaders of partitions.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use flexlog_kafka::Replica;
+use flexlog_protocol::{Position, ReplicaId, ShardId, address};
+use flexlog_tree_config::{ColorName, Key, Value};
+
+use super::Mirror;
+
+#[derive(Default)]
+pub(super) struct Placement {
+    /// The addresses of all nodes.
+    nodes: BTreeSet<String>,
+    /// Each replica's shard, and the address of its node.
+    replicas: BTreeMap<ReplicaId, (ShardId, Arc<str>)>,
+    members: BTreeMap<ShardId, Vec<ReplicaId>>,
+    /// Changes whenever a replica or a color moves.
+    version: u64,
+}
+
+impl Placement {
+    pub(super) fn set(&mut self, key: &Key, value: Option<&Value>) {
+        match (key, value) {
+            (Key::Position(Position(0)), Some(Value::Position(record))) => {
+                self.nodes = record.nodes().into_iter().map(|node| node.address).collect();
+            }
+            (Key::Shard(shard), Some(Value::Shard(record))) => {
+                self.members.insert(*shard, record.view.members.clone());
+            }
+            (Key::Shard(shard), None) => _ = self.members.remove(shard),
+            (Key::Replica(replica), Some(Value::Replica(record))) => {
+                let node = record.addresses.first().map_or("", |server| address::split(server).0);
+                let place = (record.shard, Arc::<str>::from(node));
+                self.version += u64::from(self.replicas.get(replica) != Some(&place));
+                self.replicas.insert(*replica, place);
+            }
+            (Key::Replica(replica), None) => {
+                self.version += 1;
+                self.replicas.remove(replica);
+            }
+            (Key::Color(_), Some(Value::Color(record))) if record.moved_to().is_some() => self.version += 1,
+            _ => {}
+        }
+    }
+
+    /// A node counts once, even while it has both a replica and its replacement.
+    fn replicas_of(&self, shard: ShardId) -> Option<Vec<Replica>> {
+        let members = self.members.get(&shard)?;
+        let mut found: Vec<Replica> = Vec::new();
+        for (replica, (_, node)) in self.replicas.iter().filter(|(_, (of, _))| *of == shard) {
+            let is_in_sync = members.contains(replica);
+            match found.iter_mut().find(|other| other.node == *node) {
+                Some(other) => other.is_in_sync |= is_in_sync,
+                None => found.push(Replica { node: Arc::clone(node), is_in_sync }),
+            }
+        }
+        Some(found)
+    }
+}
+
+impl Mirror {
+    /// The replicas of a color's first shard, or those of `fallback` if the copy lacks the color.
+    pub(crate) fn replicas(&self, name: &ColorName, fallback: Option<ShardId>) -> Option<Vec<Replica>> {
+        let colors = self.colors.read();
+        let record = name.forms().iter().find_map(|form| colors.live(*colors.names.get(form)?));
+        colors.placement.replicas_of(record.and_then(|record| record.shards.first().copied()).or(fallback)?)
+    }
+
+    pub(crate) fn has_node(&self, address: &str) -> bool {
+        self.colors.read().placement.nodes.contains(address)
+    }
+
+    pub(crate) fn placement_version(&self) -> u64 {
+        self.colors.read().placement.version
+    }
+}
