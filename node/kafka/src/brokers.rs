@@ -69,7 +69,7 @@ pub(crate) struct Brokers {
     applied: watch::Sender<Option<SeqNum>>,
     /// Set once the first own heartbeat has come back, and with it all earlier ones.
     has_joined: SetOnce<()>,
-    /// How often this gateway was dropped.
+    /// How often this gateway was dropped, or could no longer tell.
     expulsions: Cell<u64>,
     lease_end: Cell<Instant>,
     /// The roster has all records from before this time. `None` while the color cannot be read.
@@ -158,7 +158,10 @@ impl Brokers {
             Ok::<(), Error>(())
         };
         if !matches!(timeout(MAX_AGE, read).await, Ok(Ok(()))) {
-            self.current_at.set(self.current_at.get().filter(|at| *at > began));
+            if self.current_at.get().is_some_and(|at| at <= began) {
+                self.current_at.set(None);
+                self.expulsions.set(self.expulsions.get() + 1);
+            }
             return Err(out_of_touch());
         }
         self.current_at.set(self.current_at.get().max(Some(began)));
@@ -179,7 +182,7 @@ impl Brokers {
         Ok(self.log()?.append(text).await?)
     }
 
-    /// Drops the brokers whose nodes refuse connections. A client that has lost its broker asks for the leaders at once,
+    /// Drops the brokers whose nodes refuse connections. A client that has lost its broker asks for leaders at once,
     /// so probing then makes the first answer right, and costs an idle cluster nothing.
     pub async fn drop_dead(&self) {
         let mut probes = self.probes.lock().await;

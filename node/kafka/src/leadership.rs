@@ -55,7 +55,7 @@ impl Session {
         view.epoch.is_some() && replicas.is_some_and(|it| view.assign(topic, index as u32, it).leader != view.own.id)
     }
 
-    /// Sends a reader with outdated metadata to the partition's new leader. All partitions share the epoch, so an old one
+    /// Sends a reader with outdated metadata to the new leader. All partitions share the epoch, so an old one
     /// alone is no reason.
     pub fn check_epoch(&self, topic: &str, index: i32, epoch: i32) -> Result<()> {
         if epoch >= 0 && Some(epoch) < self.leader_epoch() && self.has_other_leader(topic, index) {

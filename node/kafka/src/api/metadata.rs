@@ -1,4 +1,4 @@
-//! `Metadata`, `DescribeTopicPartitions`, `DescribeCluster` and `FindCoordinator`: which brokers exist, and which to ask.
+//! `Metadata`, `DescribeTopicPartitions`, `DescribeCluster` and `FindCoordinator`: the brokers, and which to ask.
 
 use std::rc::Rc;
 
@@ -14,7 +14,7 @@ use crate::session::Session;
 use crate::topics::{Topic, check_name};
 use crate::wire::{Decoded, Reader, Writer};
 
-/// The epoch of every record and offset. No change of leaders truncates a partition, so clients have nothing to validate.
+/// The epoch of every record and offset. No change of leaders truncates a partition, so clients validate nothing.
 pub(super) const NO_LEADER_EPOCH: i32 = -1;
 /// Kafka's default of `max.request.partition.size.limit`.
 const MAX_PAGE_PARTITIONS: i32 = 2000;

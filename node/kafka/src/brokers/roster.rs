@@ -22,7 +22,7 @@ pub(super) struct Process {
     pub node: String,
 }
 
-/// A record of `kafka.brokers`: `up|down HOST PORT EPOCH INCARNATION NODE`. Older gateways write and read only the first
+/// A record of `kafka.brokers`: `up|down HOST PORT EPOCH INCARNATION NODE`. Older gateways know only the first
 /// three fields.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct Announcement {

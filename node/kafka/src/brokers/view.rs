@@ -68,7 +68,7 @@ impl View {
 
     /// Chooses a partition's leader among the nodes of its `replicas`, or among all brokers if none of those has one.
     ///
-    /// With `n` replicas, each `n` consecutive partitions rank the nodes by rendezvous hashing, and prefer them in turn.
+    /// With `n` replicas, each `n` consecutive partitions rank the nodes by rendezvous, and prefer them in turn.
     /// So leaders are spread evenly, and a broker that leaves or returns moves only its own partitions.
     pub fn assign(&self, topic: &str, index: u32, mut replicas: Vec<Replica>) -> Assignment {
         let only = |leader| Assignment { leader, replicas: vec![leader], in_sync: vec![leader], offline: Vec::new() };
