@@ -11,6 +11,9 @@ use crc_fast::{CrcAlgorithm, Digest};
 /// twice as fast at 64 and below.
 #[cfg(target_arch = "x86_64")]
 const SHORT_INPUT_BYTES: usize = 256;
+/// Below this many bytes the library spends much of its time on computing its factors.
+#[cfg(target_arch = "x86_64")]
+const LONG_INPUT_BYTES: usize = 2048;
 
 /// Extends `crc`, the CRC32C of the preceding bytes (0 at the start), over `bytes`.
 #[must_use]
@@ -26,6 +29,10 @@ pub fn crc32c_append(crc: u32, bytes: &[u8]) -> u32 {
         if has!("avx512f") && has!("vpclmulqdq") {
             // SAFETY: the processor has AVX-512F and VPCLMULQDQ.
             return unsafe { crc_with_avx512(crc, bytes) };
+        }
+        if bytes.len() < LONG_INPUT_BYTES && has!("sse4.2") && has!("pclmulqdq") {
+            // SAFETY: the processor has SSE 4.2 and PCLMULQDQ.
+            return unsafe { crc_interleaved(crc, bytes) };
         }
     }
     crc_with_library(crc, bytes)
@@ -58,6 +65,33 @@ fn crc_with_instruction(crc: u32, bytes: &[u8]) -> u32 {
         crc = _mm_crc32_u8(crc, *byte);
     }
     !crc
+}
+
+/// Runs the instruction on three parts at once, which hides its latency, and moves the first two results ahead.
+#[cfg(target_arch = "x86_64")]
+#[target_feature(enable = "sse4.2,pclmulqdq")]
+fn crc_interleaved(crc: u32, bytes: &[u8]) -> u32 {
+    use std::arch::x86_64::{_mm_clmulepi64_si128, _mm_crc32_u64, _mm_cvtsi64_si128, _mm_cvtsi128_si64};
+
+    const WORDS: usize = 10;
+    let multiply = |state: u64, [_, factor]: [i64; 2]| {
+        _mm_cvtsi128_si64(_mm_clmulepi64_si128::<0>(_mm_cvtsi64_si128(state as i64), _mm_cvtsi64_si128(factor))) as u64
+    };
+    let (blocks, tail) = bytes.as_chunks::<{ 3 * 8 * WORDS }>();
+    let mut state = u64::from(!crc);
+    for block in blocks {
+        let words = block.as_chunks::<8>().0;
+        let (mut a, mut b, mut c) = (state, 0, 0);
+        for at in 0..WORDS {
+            a = _mm_crc32_u64(a, u64::from_le_bytes(words[at]));
+            b = _mm_crc32_u64(b, u64::from_le_bytes(words[WORDS + at]));
+            c = _mm_crc32_u64(c, u64::from_le_bytes(words[2 * WORDS + at]));
+        }
+        let a = multiply(a, const { fold_factors(16 * WORDS as u32) });
+        let b = multiply(b, const { fold_factors(8 * WORDS as u32) });
+        state = _mm_crc32_u64(0, a ^ b) ^ c;
+    }
+    crc_with_instruction(!(state as u32), tail)
 }
 
 /// The factors that move the two halves of 16 bytes ahead by `bytes`: powers of x modulo the polynomial, bits
