@@ -302,6 +302,7 @@ async fn append(
             guard,
             deadline,
             merged: 0,
+            hints: None,
         };
         waiting.push(handle.submit(&[part.shard()], 0, append).await?);
     }

@@ -38,6 +38,7 @@ use uuid::Uuid;
 use flexlog_protocol::access::{AccessRefusal, AppendNotice};
 use flexlog_protocol::api::{AppendRefusal, ColorInfo, Failure, RequestId, RetentionChange, ShardInfo};
 use flexlog_protocol::internal::{Answer, Request};
+use flexlog_protocol::record::AppendHints;
 use flexlog_protocol::{Color, Guard, Record, ReplicaId, SeqNum, ShardId, Tag, Time, Token};
 
 pub use calls::CallFailure;
@@ -314,7 +315,7 @@ impl<A, C, S: Clone> Core<A, C, S> {
 
     /// As [`Core::submit`], with this guard in place of the job's condition.
     pub fn submit_guarded(&mut self, shard: ShardId, job: Job<A>, guard: Option<Guard>) {
-        self.submit_in(self.sessions.of_color(shard, job.color), job, guard, 0);
+        self.submit_in(self.sessions.of_color(shard, job.color), job, guard, 0, None);
     }
 
     pub(crate) fn submit_in(
@@ -323,13 +324,14 @@ impl<A, C, S: Clone> Core<A, C, S> {
         job: Job<A>,
         guard: Option<Guard>,
         merged: u32,
+        hints: Option<std::sync::Arc<AppendHints>>,
     ) -> Option<Ticket> {
         let color = job.color;
         self.submitted += 1;
         let mergeable = (guard.is_none() && may_merge(&job.records)).then(|| (job.deadline, open_cost(&job.records)));
         self.enqueue(
             key,
-            Queued { index: 0, order: self.submitted, job, guard, wants_durable: false, mergeable, merged },
+            Queued { index: 0, order: self.submitted, job, guard, wants_durable: false, mergeable, merged, hints },
         );
         self.follow_submission(key.shard, color);
         let session = self.sessions.get_mut(key)?;

@@ -5,9 +5,11 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::task::{Context, Poll, ready};
+use std::time::Duration;
 
 use flexlog_protocol::api::Failure;
 use flexlog_protocol::limits::{MAX_RECORDS_PER_TOKEN, MAX_TOKEN_BYTES};
+use flexlog_protocol::record::AppendHints;
 use flexlog_protocol::{Color, Condition, Guard, Record, RecordError, SeqNum, ShardId, Time};
 use tokio::sync::oneshot;
 
@@ -197,7 +199,20 @@ impl Log {
     #[doc(hidden)]
     pub async fn submit_merged(&self, records: Vec<Record>) -> Result<Pending, AppendError> {
         let merged = records.len().saturating_sub(1) as u32;
-        self.submit_counted(records, None, self.handle().append_deadline(), merged).await
+        self.submit_counted(records, None, self.handle().append_deadline(), merged, None).await
+    }
+
+    /// Like [`Log::submit_if`], for a gateway. The append is neither sent nor resent after `timeout`.
+    #[doc(hidden)]
+    pub async fn submit_within(
+        &self,
+        records: Vec<Record>,
+        condition: Option<Condition>,
+        hints: AppendHints,
+        timeout: Duration,
+    ) -> Result<Pending, AppendError> {
+        let deadline = self.handle().append_deadline_within(timeout);
+        self.submit_counted(records, condition.map(Guard::One), deadline, 0, hints.shared()).await
     }
 
     pub(crate) async fn submit_with(
@@ -206,7 +221,7 @@ impl Log {
         guard: Option<Guard>,
         deadline: Time,
     ) -> Result<Pending, AppendError> {
-        self.submit_counted(records, guard, deadline, 0).await
+        self.submit_counted(records, guard, deadline, 0, None).await
     }
 
     async fn submit_counted(
@@ -215,13 +230,15 @@ impl Log {
         guard: Option<Guard>,
         deadline: Time,
         merged: u32,
+        hints: Option<Arc<AppendHints>>,
     ) -> Result<Pending, AppendError> {
         check_bounds(&records)
             .and_then(|()| guard.iter().flat_map(Guard::conditions).try_for_each(Condition::check))
             .map_err(|source| self.invalid(source))?;
         let inner = &self.inner;
         let turn = inner.turn.fetch_add(1, Ordering::Relaxed);
-        let append = Submission { color: inner.first.color, name: &inner.name, records, guard, deadline, merged };
+        let append =
+            Submission { color: inner.first.color, name: &inner.name, records, guard, deadline, merged, hints };
         match inner.handle.submit(&inner.first.shards, turn, append).await {
             Some(Ok(submitted)) => Ok(Pending { submitted, progress: Progress::NotRequested, log: self.clone() }),
             Some(Err(why)) => Err(self.append_error(why, None)),

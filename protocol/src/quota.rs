@@ -50,7 +50,12 @@ pub enum QuotaRequest {
     /// Counts the tag slots that the color occupies.
     Tags,
     /// Fails if rate limits would delay an append for more than a second.
+    /// Its count is the shorter delay that remains, in microseconds; 0 from earlier releases.
     Peek,
     /// Like `Peek`, and on success counts the append against later announcements. A forced one always succeeds.
     Announce { records: u32, bytes: u32, is_forced: bool },
 }
+
+/// The tag by which the leader of a Kafka partition fences its predecessors. Only its slot matters, not its record.
+#[doc(hidden)]
+pub const KAFKA_LEADER_TAG: &str = "kafka.leader";

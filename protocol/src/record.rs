@@ -3,8 +3,11 @@
 mod attributes;
 #[doc(hidden)]
 pub mod headers;
+mod hints;
 mod time;
 mod trace;
+
+use std::sync::Arc;
 
 use bytes::Bytes;
 
@@ -15,6 +18,8 @@ use crate::limits;
 
 pub use attributes::{Attributes, UnixNanos, stored_checksum};
 pub use headers::Headers;
+#[doc(hidden)]
+pub use hints::{AppendHints, Compressed};
 pub use trace::{ParseTraceContextError, TraceContext};
 
 /// The protocol version that introduced headers, more than [`limits::BASE_TAGS`] tags, and labels.
@@ -165,6 +170,19 @@ impl Record {
         Ok(Self { tags, payload, headers, crc, attributes: Attributes::default(), full_crc: crc })
     }
 
+    /// Like [`Record::from_parts`] without tags, for loops that build many records with times.
+    #[doc(hidden)]
+    #[inline(always)]
+    pub fn untagged(payload: Bytes, headers: Option<Bytes>, time: Option<UnixNanos>) -> Result<Self, RecordError> {
+        let attributes = Attributes { time, trace: None };
+        if headers.is_some() || payload.len() > limits::MAX_RECORD_BYTES {
+            return Ok(Self::from_parts(payload, Vec::new(), headers.unwrap_or_default())?.with_attributes(attributes));
+        }
+        let crc = Self::checksum(&[], &[], &payload);
+        let full_crc = attributes.extend_checksum(crc);
+        Ok(Self { tags: Vec::new(), payload, headers: None, crc, attributes, full_crc })
+    }
+
     /// Adds a tag, and keeps everything else.
     ///
     /// # Errors
@@ -219,6 +237,7 @@ impl Record {
 
     /// The record's payload.
     #[must_use]
+    #[inline]
     pub fn payload(&self) -> &Bytes {
         &self.payload
     }
@@ -231,6 +250,7 @@ impl Record {
 
     /// The sub-streams that the record belongs to.
     #[must_use]
+    #[inline]
     pub fn tags(&self) -> &[Tag] {
         &self.tags
     }
@@ -264,6 +284,7 @@ impl Record {
 
     /// CRC32C of the record's encoded form.
     #[must_use]
+    #[inline]
     pub fn crc(&self) -> u32 {
         self.crc
     }
@@ -423,14 +444,22 @@ impl Marks {
 }
 
 /// Records that a client sends under one token; they get contiguous numbers of one epoch.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, Eq, Debug)]
 pub struct Append {
     token: Token,
     color: Color,
     guard: Option<Guard>,
     records: Vec<Record>,
-    digest: u64,
+    totals: Totals,
     merged: u32,
+    hints: Option<Arc<AppendHints>>,
+}
+
+impl PartialEq for Append {
+    fn eq(&self, other: &Self) -> bool {
+        (self.token, self.color, &self.guard, &self.records, self.merged)
+            == (other.token, other.color, &other.guard, &other.records, other.merged)
+    }
 }
 
 impl Append {
@@ -462,15 +491,45 @@ impl Append {
         if records.is_empty() || records.len() > limits::MAX_RECORDS_PER_TOKEN {
             return Err(RecordError::RecordCount { records: records.len() });
         }
-        let bytes = records.iter().map(Record::encoded_len).sum();
+        let totals = Totals::of(color, guard.as_ref(), &records);
+        let bytes = totals.encoded_len;
         if bytes > limits::MAX_TOKEN_BYTES {
             return Err(RecordError::AppendTooLarge { bytes });
         }
         if let Some(guard) = &guard {
             guard.conditions().iter().try_for_each(Condition::check)?;
         }
-        let digest = digest(color, guard.as_ref(), &records);
-        Ok(Self { token, color, guard, records, digest, merged: 0 })
+        Ok(Self { token, color, guard, records, totals, merged: 0, hints: None })
+    }
+
+    #[doc(hidden)]
+    #[must_use]
+    #[inline]
+    pub fn with_hints(self, hints: Option<Arc<AppendHints>>) -> Self {
+        Self { hints, ..self }
+    }
+
+    #[doc(hidden)]
+    #[must_use]
+    #[inline]
+    pub fn hints(&self) -> Option<&Arc<AppendHints>> {
+        self.hints.as_ref()
+    }
+
+    /// [`AppendHints::batch`].
+    #[doc(hidden)]
+    #[must_use]
+    #[inline]
+    pub fn batch(&self) -> u64 {
+        self.hints().map_or(0, |hints| hints.batch)
+    }
+
+    /// The records from the first that has a tag on. There are none in most appends.
+    #[doc(hidden)]
+    #[must_use]
+    #[inline]
+    pub fn tagged_records(&self) -> &[Record] {
+        &self.records[self.totals.untagged as usize..]
     }
 
     /// Notes how many later appends the client has merged into this one. Each has a record at least.
@@ -512,8 +571,8 @@ impl Append {
     /// Copies the append's condition and tags, which are kept for longer than the records.
     #[must_use]
     pub fn marks(&self) -> Marks {
-        let tags =
-            (0..).zip(&self.records).flat_map(|(at, record)| record.tags().iter().map(move |tag| (at, tag.detached())));
+        let tagged = (self.totals.untagged..).zip(self.tagged_records());
+        let tags = tagged.flat_map(|(at, record)| record.tags().iter().map(move |tag| (at, tag.detached())));
         let condition = match &self.guard {
             Some(Guard::One(Condition::Tag { tag, last })) => {
                 Some(Guard::One(Condition::Tag { tag: tag.detached(), last: *last }))
@@ -539,7 +598,7 @@ impl Append {
     /// token.
     #[must_use]
     pub fn digest(&self) -> u64 {
-        self.digest
+        self.totals.digest
     }
 
     /// A hash of the records' times, or 0 if none has one. It distinguishes clones that append equal records.
@@ -547,31 +606,53 @@ impl Append {
     #[must_use]
     #[inline]
     pub fn stamp(&self) -> u64 {
-        self.records.iter().fold(0, |hash, record| mix_word(hash, UnixNanos::to_raw(record.attributes().time)))
+        self.totals.stamp
     }
 
     /// The encoded size of all records, in bytes.
     #[must_use]
     #[inline]
     pub fn encoded_len(&self) -> usize {
-        self.records.iter().map(Record::encoded_len).sum()
+        self.totals.encoded_len
     }
 
     /// The encoded size of all records and their attributes, in bytes.
     #[must_use]
     #[inline]
     pub fn stored_len(&self) -> usize {
-        self.records.iter().map(Record::stored_len).sum()
+        self.totals.stored_len
     }
 }
 
-#[inline]
-fn digest(color: Color, guard: Option<&Guard>, records: &[Record]) -> u64 {
-    let hash = mix_word(0xcbf2_9ce4_8422_2325, color.0);
-    let hash = guard.map_or(hash, |guard| mix_guard(hash, guard));
-    records
-        .iter()
-        .fold(hash, |hash, record| mix_word(hash, (record.encoded_len() as u64) << 32 | u64::from(record.crc)))
+/// What follows from all records of an append. One pass computes it, since each layer asks for some of it.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+struct Totals {
+    digest: u64,
+    stamp: u64,
+    encoded_len: usize,
+    stored_len: usize,
+    /// The number of leading records without tags.
+    untagged: u32,
+}
+
+impl Totals {
+    #[inline]
+    fn of(color: Color, guard: Option<&Guard>, records: &[Record]) -> Self {
+        let digest = mix_word(0xcbf2_9ce4_8422_2325, color.0);
+        let digest = guard.map_or(digest, |guard| mix_guard(digest, guard));
+        let mut totals = Self { digest, stamp: 0, encoded_len: 0, stored_len: 0, untagged: 0 };
+        let mut has_no_tags = true;
+        for record in records {
+            let encoded_len = record.encoded_len();
+            totals.digest = mix_word(totals.digest, (encoded_len as u64) << 32 | u64::from(record.crc));
+            totals.stamp = mix_word(totals.stamp, UnixNanos::to_raw(record.attributes.time));
+            totals.encoded_len += encoded_len;
+            totals.stored_len += record.stored_len();
+            has_no_tags &= record.tags.is_empty();
+            totals.untagged += u32::from(has_no_tags);
+        }
+        totals
+    }
 }
 
 /// Mixes in one word with the 64-bit FNV-1a multiplier. That is cheap, and the digest only has to detect accidents, not

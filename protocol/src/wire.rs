@@ -23,6 +23,7 @@ pub mod legacy;
 mod link;
 mod node;
 mod note;
+mod packed;
 mod request;
 mod scan;
 mod status;
@@ -45,6 +46,9 @@ pub use link::{LinkFrame, MAX_PEER_NAME_BYTES, Parcel};
 pub use node::{decode_node_messages, encode_node_messages};
 #[doc(hidden)]
 pub use node::{decode_runs, encode_run};
+#[cfg(feature = "zstd")]
+#[doc(hidden)]
+pub use packed::compression::compress;
 
 /// The protocol versions that this crate supports. A connection uses the newest that both sides support, which is in
 /// the peer's decoded hello ([`Hello::version`](crate::api::Hello::version)). A newer feature is used only if that

@@ -166,13 +166,13 @@ pub(crate) fn staged_head_len(append: &Append) -> usize {
 /// Whether an append has a condition, or a record with a tag.
 #[inline]
 pub(crate) fn has_marks(append: &Append) -> bool {
-    append.guard().is_some() || append.records().iter().any(|record| !record.tags().is_empty())
+    append.guard().is_some() || !append.tagged_records().is_empty()
 }
 
 /// Bytes of the tags of an append's records before padding.
 fn tags_len(append: &Append) -> usize {
     let of = |record: &Record| record.tags().iter().map(|tag| TAG_HEAD + tag.as_bytes().len()).sum::<usize>();
-    append.records().iter().map(of).sum()
+    append.tagged_records().iter().map(of).sum()
 }
 
 /// Bytes of an append's condition before padding.

@@ -23,6 +23,7 @@ use rustc_hash::{FxHashMap, FxHashSet};
 
 use flexlog_protocol::api::{AppendRefusal, AppendRequest, Appended};
 use flexlog_protocol::limits::TOKEN_WINDOW;
+use flexlog_protocol::record::AppendHints;
 use flexlog_protocol::{
     Append, Assign, Color, Condition, Extended, Guard, Record, ReplicaId, SeqNum, SessionId, ShardId, Time, Token,
     View, ViewNumber,
@@ -69,6 +70,7 @@ pub(super) struct Queued<A> {
     pub mergeable: Option<(Time, u64)>,
     /// The number of appends that were merged into it.
     pub merged: u32,
+    pub hints: Option<Arc<AppendHints>>,
 }
 
 /// The same answer for a token from some members of a view.
@@ -249,7 +251,7 @@ impl<A> Window<A> {
     /// Gives an append the next token.
     pub(super) fn push(&mut self, now: Time, queued: Queued<A>, ledger: &mut Ledger<A>) {
         debug_assert!(self.has_room());
-        let Queued { index, order, job, guard, wants_durable, merged, .. } = queued;
+        let Queued { index, order, job, guard, wants_durable, merged, hints, .. } = queued;
         let (seq, cost) = (self.next_seq(), open_cost(&job.records));
         // The caller has checked the bounds; if not, dropping the waiter tells it.
         let Ok(append) = Append::guarded(self.token(seq), job.color, guard, job.records) else {
@@ -260,7 +262,7 @@ impl<A> Window<A> {
         self.open += 1;
         *self.open_by_color.entry(job.color).or_default() += 1;
         self.slots.push_back(Some(Box::new(Open {
-            append: Arc::new(append.with_merged(merged)),
+            append: Arc::new(append.with_merged(merged).with_hints(hints)),
             index,
             order,
             waiter: Some(job.waiter),
@@ -608,7 +610,8 @@ impl<A> Window<A> {
         let (color, records) = (open.append.color(), open.append.records().to_vec());
         let job = Job { color, records, condition: None, deadline: open.deadline, waiter: open.waiter? };
         let (guard, merged) = (open.append.guard().cloned(), open.append.merged());
-        Some(Queued { index: open.index, order: open.order, job, guard, wants_durable, mergeable: None, merged })
+        let (index, order, hints) = (open.index, open.order, open.append.hints().cloned());
+        Some(Queued { index, order, job, guard, wants_durable, mergeable: None, merged, hints })
     }
 
     fn raise_low_mark(&mut self) {

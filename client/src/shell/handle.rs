@@ -11,7 +11,7 @@ use flexlog_protocol::access::AccessRefusal;
 use flexlog_protocol::api::{Failure, RequestId, ShardInfo};
 use flexlog_protocol::internal::{Answer, AuxRequest, Request};
 use flexlog_protocol::net::ClientConnection;
-use flexlog_protocol::record::EXTENDED_WIRE_VERSION;
+use flexlog_protocol::record::{AppendHints, EXTENDED_WIRE_VERSION};
 use flexlog_protocol::transfer::Placement;
 use flexlog_protocol::{ClusterId, Color, Extended, Guard, Note, Record, ShardId, Tag, Time, Token, UnixNanos};
 
@@ -34,6 +34,7 @@ pub(crate) struct Submission<'a> {
     pub deadline: Time,
     /// The number of further appends that the caller has merged into it.
     pub merged: u32,
+    pub hints: Option<Arc<AppendHints>>,
 }
 
 /// An accepted append.
@@ -197,6 +198,11 @@ impl Handle {
         self.shared.after(self.settings().append_timeout)
     }
 
+    /// Like [`Handle::append_deadline`], but at most `timeout` from now.
+    pub(crate) fn append_deadline_within(&self, timeout: Duration) -> Time {
+        self.shared.after(self.settings().append_timeout.min(timeout))
+    }
+
     /// The deadline of any other request that starts now.
     pub(crate) fn deadline(&self) -> Time {
         self.shared.after(self.settings().request_timeout)
@@ -286,7 +292,7 @@ impl Handle {
         &self,
         shards: &[ShardId],
         turn: usize,
-        Submission { color, name, mut records, guard, deadline, merged }: Submission<'_>,
+        Submission { color, name, mut records, guard, deadline, merged, mut hints }: Submission<'_>,
     ) -> Option<Result<Submitted, AppendFailure>> {
         if !self.shared.has_extensions.load(Ordering::Relaxed)
             && records.iter().any(Record::is_extended)
@@ -317,6 +323,7 @@ impl Handle {
             let session = from.iter().chain(before).find_map(with_room)?;
             let (mut records, guard, user) = append.take()?;
             if guard.is_none()
+                && hints.is_none()
                 && let Some((shared, waiter, offset)) =
                     state.core.merge_in(session, color, &mut records, deadline, merged)
             {
@@ -328,8 +335,8 @@ impl Handle {
             }
             let waiter = AppendWaiter::new(user, session.shard, color);
             state.core.set_wall_time(wall_time(now));
-            ticket =
-                state.core.submit_in(session, Job { color, records, condition: None, deadline, waiter }, guard, merged);
+            let job = Job { color, records, condition: None, deadline, waiter };
+            ticket = state.core.submit_in(session, job, guard, merged, hints.take());
             self.shared.notify(state, None);
             self.shared.tick_by(state, deadline);
             Some(true)

@@ -7,13 +7,17 @@ use std::sync::Arc;
 use bytes::{BufMut, Bytes, BytesMut};
 
 use super::convert::ensure;
+use super::packed::{self, Packed};
 use super::scan::{self, Fields};
-use super::{MAX_MEMBERS, MAX_SEQ, WireError};
+use super::{Capabilities, MAX_MEMBERS, MAX_SEQ, WireError};
 use crate::api::AppendRequest;
 use crate::conditions::{Extended, Guard};
 use crate::ids::{Color, Epoch, Lsn, ReplicaId, SeqNum, SessionId, ShardId, Token};
 use crate::limits::{MAX_RECORDS_PER_TOKEN, MAX_TAGS, TOKEN_WINDOW};
-use crate::record::{Append, Attributes, Condition, Record, RecordError, Tag, TraceContext, UnixNanos};
+use crate::record::{Append, AppendHints, Attributes, Condition, Record, RecordError, Tag, TraceContext, UnixNanos};
+
+/// Smaller appends gain nothing from being packed.
+const MIN_PACKED_RECORDS: usize = 8;
 
 /// The encoded length of a `Session`'s fields.
 fn session_len(session: SessionId) -> usize {
@@ -114,18 +118,58 @@ fn condition_len(condition: &Guard) -> usize {
     tag + if number.is_some() { 9 } else { 0 } + scan::field_varint_len(kind)
 }
 
-/// Bytes of a `OneAppend`.
-fn append_len(append: &Append) -> usize {
-    let records: usize = append.records().iter().map(|record| scan::field_bytes_len(record_len(record))).sum();
-    let condition = append.guard().map_or(0, |condition| scan::field_bytes_len(condition_len(condition)));
-    let numbers = [append.token().seq, append.color().0, append.merged().into()];
-    numbers.map(scan::field_varint_len).iter().sum::<usize>() + records + condition
+/// The form in which an append's leading records are sent.
+enum Leading<'a> {
+    Separate,
+    Packed(Packed<'a>),
+    Compressed(&'a [u8]),
 }
 
-fn put_append(append: &Append, out: &mut BytesMut) {
+/// An append as it is sent on one connection.
+struct Encoding<'a> {
+    append: &'a Append,
+    leading: Leading<'a>,
+    /// The records that get a field each.
+    separate: &'a [Record],
+}
+
+impl<'a> Encoding<'a> {
+    #[inline]
+    fn of(append: &'a Append, agreed: Capabilities) -> Self {
+        let records = append.records();
+        if let Some(compressed) = append.hints().and_then(|hints| hints.compressed.as_ref())
+            && agreed.has(Capabilities::COMPRESSED_APPENDS)
+            && let Some(separate) = records.get(compressed.count..)
+        {
+            return Self { append, leading: Leading::Compressed(&compressed.field), separate };
+        }
+        if records.len() >= MIN_PACKED_RECORDS && agreed.has(Capabilities::PACKED_APPENDS) {
+            let packed = Packed::leading(records);
+            if packed.records.len() >= MIN_PACKED_RECORDS {
+                return Self { append, separate: &records[packed.records.len()..], leading: Leading::Packed(packed) };
+            }
+        }
+        Self { append, leading: Leading::Separate, separate: records }
+    }
+}
+
+/// Bytes of a `OneAppend`.
+fn append_len(Encoding { append, leading, separate }: &Encoding<'_>) -> usize {
+    let leading = match leading {
+        Leading::Separate => 0,
+        Leading::Packed(packed) => scan::field_bytes_len(packed.bytes),
+        Leading::Compressed(field) => scan::field_bytes_len(field.len()),
+    };
+    let records: usize = separate.iter().map(|record| scan::field_bytes_len(record_len(record))).sum();
+    let condition = append.guard().map_or(0, |condition| scan::field_bytes_len(condition_len(condition)));
+    let numbers = [append.token().seq, append.color().0, append.merged().into(), append.batch()];
+    numbers.map(scan::field_varint_len).iter().sum::<usize>() + leading + records + condition
+}
+
+fn put_append(Encoding { append, leading, separate }: Encoding<'_>, out: &mut BytesMut) {
     scan::put_field_varint(out, 1, append.token().seq);
     scan::put_field_varint(out, 2, append.color().0);
-    for record in append.records() {
+    for record in separate {
         scan::put_field_head(out, 3, record_len(record));
         put_record(record, out);
     }
@@ -142,6 +186,15 @@ fn put_append(append: &Append, out: &mut BytesMut) {
         scan::put_field_varint(out, 3, kind);
     }
     scan::put_field_varint(out, 5, append.merged().into());
+    match leading {
+        Leading::Separate => {}
+        Leading::Packed(packed) => {
+            scan::put_field_head(out, 6, packed.bytes);
+            packed.put(out);
+        }
+        Leading::Compressed(field) => scan::put_field_bytes(out, 7, field),
+    }
+    scan::put_field_varint(out, 8, append.batch());
 }
 
 /// A part of an `Append` message: a subset of the appends, under the same header fields.
@@ -149,10 +202,11 @@ pub(super) struct Part<'a> {
     head: &'a AppendRequest,
     appends: &'a [Arc<Append>],
     bytes: usize,
+    agreed: Capabilities,
 }
 
 /// Cuts a request into parts of about `target` bytes, at least one append each.
-pub(super) fn parts(request: &AppendRequest, target: usize) -> impl Iterator<Item = Part<'_>> {
+pub(super) fn parts(request: &AppendRequest, target: usize, agreed: Capabilities) -> impl Iterator<Item = Part<'_>> {
     let mut rest = request.appends.as_slice();
     let mut first = true;
     std::iter::from_fn(move || {
@@ -161,9 +215,13 @@ pub(super) fn parts(request: &AppendRequest, target: usize) -> impl Iterator<Ite
             return None;
         }
         first = false;
-        let (mut count, mut bytes) = (0, 0);
+        let (mut count, mut bytes, mut plain_bytes) = (0, 0, 0);
         for append in rest {
-            let len = scan::field_bytes_len(append_len(append));
+            plain_bytes += append.stored_len();
+            if count > 0 && plain_bytes > target {
+                break;
+            }
+            let len = scan::field_bytes_len(append_len(&Encoding::of(append, agreed)));
             if count > 0 && bytes + len > target {
                 break;
             }
@@ -172,7 +230,7 @@ pub(super) fn parts(request: &AppendRequest, target: usize) -> impl Iterator<Ite
         }
         let (appends, remainder) = rest.split_at(count);
         rest = remainder;
-        Some(Part { head: request, appends, bytes })
+        Some(Part { head: request, appends, bytes, agreed })
     })
 }
 
@@ -205,8 +263,9 @@ impl Part<'_> {
             }
         }
         for append in self.appends {
-            scan::put_field_head(out, 5, append_len(append));
-            put_append(append, out);
+            let encoding = Encoding::of(append, self.agreed);
+            scan::put_field_head(out, 5, append_len(&encoding));
+            put_append(encoding, out);
         }
     }
 }
@@ -254,7 +313,7 @@ fn condition(frame: &Bytes, message: &[u8]) -> Result<Guard, WireError> {
 fn decode_append(frame: &Bytes, message: &[u8], shard: ShardId, session: SessionId) -> Result<Append, WireError> {
     let mut fields = Fields::new(message);
     let (mut seq, mut color, mut guard, mut merged) = (0, 0, None, 0);
-    let mut records = Vec::new();
+    let (mut records, mut leading, mut batch) = (Vec::new(), None, 0);
     while let Some((field, value)) = fields.next()? {
         match field {
             1 => seq = value.varint()?,
@@ -271,11 +330,22 @@ fn decode_append(frame: &Bytes, message: &[u8], shard: ShardId, session: Session
             }
             4 => guard = Some(condition(frame, value.bytes()?)?),
             5 => merged = value.u32()?,
+            6 if leading.is_none() => leading = Some(scan::share(frame, value.bytes()?)),
+            #[cfg(feature = "zstd")]
+            7 if leading.is_none() => leading = Some(packed::compression::decompress(value.bytes()?)?),
+            6 | 7 => return Err(WireError::Malformed("an append's records are packed twice, or without agreement")),
+            8 => batch = value.varint()?,
             _ => {}
         }
     }
+    if let Some(leading) = leading {
+        let mut all = packed::decode(&leading, records.len())?;
+        all.append(&mut records);
+        records = all;
+    }
     ensure((1..=MAX_SEQ).contains(&seq), "an append's seq must be from 1 to 2^63 - 1")?;
-    Ok(Append::guarded(Token { shard, session, seq }, Color(color), guard, records)?.with_merged(merged))
+    let append = Append::guarded(Token { shard, session, seq }, Color(color), guard, records)?;
+    Ok(append.with_merged(merged).with_hints(AppendHints { batch, compressed: None }.shared()))
 }
 
 fn session(message: &[u8]) -> Result<SessionId, WireError> {

@@ -21,12 +21,18 @@ impl Capabilities {
     pub const PACED_STATE: Self = Self(1 << 7);
     /// A tag's slot can be released while its records stay.
     pub const TAG_RELEASE: Self = Self(1 << 6);
+    /// The records of a large append can be one field.
+    pub const PACKED_APPENDS: Self = Self(1 << 16);
+    /// That field can be compressed.
+    pub const COMPRESSED_APPENDS: Self = Self(1 << 17);
     /// Those of this program.
     pub const ALL: Self = Self(
         Self::FAST_PATH_MESSAGES.0
             | Self::FAILURE_CODES.0
             | Self::SEEK_TIME.0
             | Self::REFILL.0
+            | Self::PACKED_APPENDS.0
+            | if cfg!(feature = "zstd") { Self::COMPRESSED_APPENDS.0 } else { 0 }
             | Self::COMPARE_TIMES.0
             | Self::TAG_RELEASE.0
             | Self::PACED_STATE.0,

@@ -282,6 +282,15 @@ pub struct OneAppend {
     /// how many later appends the client has merged into this one; only for counters
     #[prost(uint32, tag = "5")]
     pub merged: u32,
+    /// records that precede `records`; see `wire/packed.rs`
+    #[prost(bytes = "bytes", tag = "6")]
+    pub packed: ::prost::bytes::Bytes,
+    /// in place of `packed`
+    #[prost(bytes = "bytes", tag = "7")]
+    pub compressed: ::prost::bytes::Bytes,
+    /// rate limits admit the appends with one id together
+    #[prost(uint64, tag = "8")]
+    pub batch: u64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Lookup {

@@ -269,7 +269,14 @@ impl Wire<proto::Pulled> for Append {
         let Token { shard, session, seq } = self.token();
         let records = self.records().iter().map(Wire::to_wire).collect();
         let condition = self.guard().map(Wire::to_wire);
-        let append = proto::OneAppend { seq, color: self.color().0, records, condition, merged: self.merged() };
+        let append = proto::OneAppend {
+            seq,
+            color: self.color().0,
+            records,
+            condition,
+            merged: self.merged(),
+            ..Default::default()
+        };
         proto::Pulled { shard: shard.0, session: session.to_wire(), append: Some(append) }
     }
 

@@ -9,9 +9,10 @@ use super::convert::{Wire, ensure};
 use super::proto::{self, request::Kind};
 use super::scan::{Fields, Value};
 use super::{
-    Frames, MAX_MESSAGES_PER_FRAME, Message, TARGET_FRAME_BYTES, WireError, append, for_each_message, put_all, scan,
+    Capabilities, Frames, MAX_MESSAGES_PER_FRAME, Message, TARGET_FRAME_BYTES, WireError, append, for_each_message,
+    put_all, scan,
 };
-use crate::api::{BoundChange, Placement, Request, RetentionChange};
+use crate::api::{AppendRequest, BoundChange, Placement, Request, RetentionChange};
 use crate::internal::{self, Extends};
 use crate::limits::MAX_AUX_BYTES;
 use crate::quota::MAX_RELEASED_TAGS;
@@ -22,8 +23,13 @@ const UNKNOWN: &str = "unknown request type";
 impl Message for internal::Request {
     /// Large appends are split.
     fn encode(requests: &[Self], out: &mut BytesMut) -> Result<(), WireError> {
+        Self::encode_for(requests, Capabilities::NONE, out)
+    }
+
+    fn encode_for(requests: &[Self], agreed: Capabilities, out: &mut BytesMut) -> Result<(), WireError> {
         put_all(requests, out, |frames, request| {
             let (id, kind) = match *request {
+                Self::Append(ref append) => return put_appends(frames, append, agreed),
                 Self::SeekTime { id, color, time, upto } => {
                     let unix_nanos = UnixNanos::to_raw(time);
                     (id, Kind::SeekTime(proto::SeekTime { color: color.0, unix_nanos, upto: upto.to_raw() }))
@@ -84,7 +90,11 @@ fn put(frames: &mut Frames<'_>, request: &Request) -> Result<(), WireError> {
         let (id, kind) = request.to_wire();
         return frames.put(&proto::Request { id, kind: Some(kind) });
     };
-    for part in append::parts(append, TARGET_FRAME_BYTES) {
+    put_appends(frames, append, Capabilities::NONE)
+}
+
+fn put_appends(frames: &mut Frames<'_>, request: &AppendRequest, agreed: Capabilities) -> Result<(), WireError> {
+    for part in append::parts(request, TARGET_FRAME_BYTES, agreed) {
         let len = part.len();
         frames.message(scan::field_bytes_len(len), |out| {
             scan::put_field_head(out, 2, len);

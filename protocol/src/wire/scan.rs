@@ -222,6 +222,7 @@ impl<'a> Fields<'a> {
 }
 
 /// Returns `part` as `Bytes` that share the frame's allocation.
+#[inline]
 pub(super) fn share(frame: &Bytes, part: &[u8]) -> Bytes {
     if part.is_empty() { Bytes::new() } else { frame.slice_ref(part) }
 }

@@ -13,7 +13,7 @@ impl Bench {
     fn offer(&mut self, color: u64, name: &str) -> bool {
         let job = Job { color: Color(color), records: vec![record("r")], condition: None, deadline: NEVER, waiter: 0 };
         let key = self.core.session_with_room(SHARD, job.color, name, 1);
-        key.and_then(|key| self.core.submit_in(key, job, None, 0)).is_some()
+        key.and_then(|key| self.core.submit_in(key, job, None, 0, None)).is_some()
     }
 
     /// Fills a window with appends that the limit of `subject` delays.

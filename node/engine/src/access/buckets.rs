@@ -60,7 +60,7 @@ pub enum Kind {
     Request,
     /// It waits for as long as necessary.
     Write,
-    /// A write that is a part of the atomic append whose first attempt has this decision.
+    /// A write that is a part of the atomic append whose first attempt has this decision, or of a batch.
     Part(Token),
     /// Opens a session or decides an atomic append. Steps have their own allowance, so appends never delay them.
     Step,
@@ -80,6 +80,7 @@ impl Demand {
     pub fn of_append(principal: Arc<str>, color: Option<Arc<str>>, append: &Append) -> Self {
         let kind = match append.condition() {
             Some(Condition::Decided(decision)) => Kind::Part(first_attempt(*decision)),
+            _ if append.batch() != 0 => Kind::Part(Token { seq: append.batch(), ..Token::default() }),
             _ => Kind::Write,
         };
         let cost = Cost { records: append.count().into(), bytes: append.encoded_len() as u64 };
@@ -292,8 +293,14 @@ impl Buckets {
 
     /// The delay of an append that follows its principal's announced ones, if it exceeds [`HORIZON`].
     pub fn long_delay(&self, now: Duration, demand: &Demand) -> Option<Delay> {
+        self.announced_delay(now, demand).filter(|delay| delay.time > HORIZON)
+    }
+
+    /// Like [`Buckets::long_delay`], for a delay of any length.
+    #[doc(hidden)]
+    pub fn announced_delay(&self, now: Duration, demand: &Demand) -> Option<Delay> {
         let own = |account: &Account| std::array::from_fn(|index| account.debts[index].max(account.announced[index]));
-        self.longest(demand, |bucket| bucket.wait(now, demand, own)).filter(|delay| delay.time > HORIZON)
+        self.longest(demand, |bucket| bucket.wait(now, demand, own))
     }
 
     /// Counts an append that is about to be sent in [`Buckets::long_delay`]. It is charged when it arrives.

@@ -134,7 +134,7 @@ impl Rights {
     ) {
         let count = match request {
             QuotaRequest::Tags => self.count_tags(color),
-            _ => self.announce(client, color, request).await.map(|()| 0),
+            _ => self.announce(client, color, request).await,
         };
         client.outbox.send([count.map_or_else(|why| Answer::failed(id, why), |count| Answer::Quota { id, count })]);
     }
@@ -145,9 +145,9 @@ impl Rights {
         Ok(member.tag_slots_of(color) as u64)
     }
 
-    async fn announce(&self, client: &Client, color: Color, request: QuotaRequest) -> Result<(), Failure> {
+    async fn announce(&self, client: &Client, color: Color, request: QuotaRequest) -> Result<u64, Failure> {
         if !self.access.is_on() {
-            return Ok(());
+            return Ok(0);
         }
         // Only members are sent appends, so only their buckets know the rate.
         if self.driver.engine().current_member().is_none() {
@@ -168,9 +168,10 @@ impl Rights {
             self.audit(client, &caller, Action::Append.name(), demand.color, Outcome::OverLimit, None);
             return Err(delay.refusal().into());
         }
-        if request != QuotaRequest::Peek {
-            buckets.announce(now, &demand);
+        if request == QuotaRequest::Peek {
+            return Ok(buckets.announced_delay(now, &demand).map_or(0, |delay| delay.time.as_micros() as u64));
         }
-        Ok(())
+        buckets.announce(now, &demand);
+        Ok(0)
     }
 }
