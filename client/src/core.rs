@@ -47,7 +47,7 @@ pub use nodes::{NodeId, To};
 pub use record_search as nearest;
 pub use released::Outcomes;
 pub use silence::SILENCE_MICROS;
-pub use streams::{Delivery, Wanted};
+pub use streams::{BlockDelivery, Delivery, Wanted};
 pub use subscriptions::MIN_PART_WINDOW;
 pub use window::Job;
 
@@ -129,7 +129,7 @@ pub struct Completed<A, C, S> {
     /// Calls, with the node's answer.
     pub calls: Vec<(C, Result<Answer, CallFailure>)>,
     /// Deliveries to subscriptions, in order.
-    pub deliveries: Vec<(S, Delivery)>,
+    pub deliveries: Vec<(S, BlockDelivery)>,
 }
 
 impl<A, C, S> Default for Completed<A, C, S> {

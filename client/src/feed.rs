@@ -84,6 +84,8 @@ impl Feed {
             }
             let event = match self.end.and_then(SeqNum::below) {
                 None => self.subscription.next().await,
+                // A timer would cost more than the record.
+                Some(_) if self.subscription.has_record() => self.subscription.next().await,
                 Some(last) => match tokio::time::timeout(PATIENCE, self.subscription.next()).await {
                     Ok(event) => event,
                     Err(_) => {

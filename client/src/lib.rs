@@ -63,6 +63,8 @@ pub use flexlog_protocol::access::AccessRefusal;
 pub use flexlog_protocol::api::{
     AppendRefusal, BoundChange, ColorInfo, Failure, Hello, Retention, RetentionChange, ShardInfo, SpentTags, Status,
 };
+#[doc(hidden)]
+pub use flexlog_protocol::block::{Block, RecordRef};
 pub use flexlog_protocol::ids::ParseSeqNumError;
 #[cfg(feature = "quic")]
 pub use flexlog_protocol::net::quic::{Authority, Connector as QuicConnector, Credentials, CredentialsError};
@@ -85,6 +87,8 @@ pub use payload::IntoPayload;
 pub use read::{NextOutcome, PrevOutcome, ReadOutcome};
 pub use shell::{Client, ClientBuilder, ColorSpec, Dialer};
 pub use stats::ColorStats;
+#[doc(hidden)]
+pub use subscription::BlockEvent;
 pub use subscription::{Event, Subscription};
 pub use tagged::Tagged;
 pub use tracked::Tracked;

@@ -9,10 +9,11 @@ use std::time::SystemTime;
 use futures_core::Stream;
 
 use flexlog_protocol::api::{Failure, RequestId, delivered_cost};
+use flexlog_protocol::block::Block;
 use flexlog_protocol::internal::{Answer, Request};
 use flexlog_protocol::{Record, SeqNum, Tag};
 
-use crate::core::{Delivery, MIN_PART_WINDOW, To, Wanted};
+use crate::core::{BlockDelivery, MIN_PART_WINDOW, To, Wanted};
 use crate::error::{CallError, ReadError, SubscribeError};
 use crate::fork::Mutex;
 use crate::log::Log;
@@ -41,6 +42,57 @@ pub enum Event {
     },
 }
 
+/// An [`Event`] with all records of a delivery.
+#[doc(hidden)]
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum BlockEvent {
+    /// At least one record.
+    Records(Block),
+    Trimmed {
+        point: SeqNum,
+    },
+    Progress {
+        upto: SeqNum,
+    },
+}
+
+/// [`Event`] or [`BlockEvent`].
+trait AnyEvent: Sized {
+    /// Takes the next records, if there are any, and returns their cost too.
+    fn take(records: &mut Block) -> Option<(u64, Self)>;
+    fn trimmed(point: SeqNum) -> Self;
+    fn progress(upto: SeqNum) -> Self;
+}
+
+impl AnyEvent for Event {
+    #[inline]
+    fn take(records: &mut Block) -> Option<(u64, Self)> {
+        records.pop_front().map(|(number, record)| (delivered_cost(&record), Self::Record { number, record }))
+    }
+
+    fn trimmed(point: SeqNum) -> Self {
+        Self::Trimmed { point }
+    }
+
+    fn progress(upto: SeqNum) -> Self {
+        Self::Progress { upto }
+    }
+}
+
+impl AnyEvent for BlockEvent {
+    fn take(records: &mut Block) -> Option<(u64, Self)> {
+        (!records.is_empty()).then(|| (records.cost(), Self::Records(std::mem::take(records))))
+    }
+
+    fn trimmed(point: SeqNum) -> Self {
+        Self::Trimmed { point }
+    }
+
+    fn progress(upto: SeqNum) -> Self {
+        Self::Progress { upto }
+    }
+}
+
 /// Deliveries not yet consumed, bounded by the subscription's window.
 #[derive(Debug, Default)]
 pub(crate) struct Inbox {
@@ -49,21 +101,21 @@ pub(crate) struct Inbox {
 
 #[derive(Debug, Default)]
 struct InboxState {
-    deliveries: VecDeque<Delivery>,
+    deliveries: VecDeque<BlockDelivery>,
     stopped: bool,
     waker: Option<Waker>,
 }
 
 impl Inbox {
-    pub(crate) fn put(&self, delivery: Delivery) {
+    pub(crate) fn put(&self, delivery: BlockDelivery) {
         self.update(|state| match (state.deliveries.back_mut(), delivery) {
             // Merge progress marks, which would otherwise pile up for an idle consumer.
-            (Some(Delivery::Records { upto, .. }), Delivery::Records { records, upto: later })
+            (Some(BlockDelivery::Records { upto, .. }), BlockDelivery::Records { records, upto: later })
                 if records.is_empty() =>
             {
                 *upto = later;
             }
-            (Some(Delivery::Trimmed(point)), Delivery::Trimmed(later)) => *point = later,
+            (Some(BlockDelivery::Trimmed(point)), BlockDelivery::Trimmed(later)) => *point = later,
             (_, delivery) => state.deliveries.push_back(delivery),
         });
     }
@@ -115,7 +167,7 @@ pub struct Subscription {
     /// The request for the tail that checks it.
     tail: Option<Answered>,
     /// The remaining records of the current delivery.
-    records: VecDeque<(SeqNum, Record)>,
+    records: Block,
     /// Progress not yet reported to the consumer.
     upto: Option<SeqNum>,
     /// Consumed bytes not yet reported to the core.
@@ -169,7 +221,7 @@ impl Log {
             locating: None,
             unchecked: None,
             tail: None,
-            records: VecDeque::new(),
+            records: Block::default(),
             upto: None,
             taken: 0,
             window: self.handle().settings().subscription_window,
@@ -231,7 +283,7 @@ impl Subscription {
     pub fn restart(&mut self, from: SeqNum, window: u64) {
         self.log.handle().unsubscribe(self.id);
         self.inbox = Arc::default();
-        self.records.clear();
+        self.records = Block::default();
         self.upto = None;
         self.locating = None;
         self.wanted.from = from;
@@ -264,7 +316,22 @@ impl Subscription {
         SubscribeError::Failed { color: self.log.name().to_owned(), address: self.log.handle().address(), why }
     }
 
+    /// Whether a record is ready without a look at the inbox.
+    pub(crate) fn has_record(&self) -> bool {
+        !self.records.is_empty()
+    }
+
+    /// Polls for the next event. A block counts as consumed once it is returned.
+    #[doc(hidden)]
+    pub fn poll_block(&mut self, context: &mut Context<'_>) -> Poll<Option<Result<BlockEvent, SubscribeError>>> {
+        self.poll_with(context)
+    }
+
     fn poll_event(&mut self, context: &mut Context<'_>) -> Poll<Option<Result<Event, SubscribeError>>> {
+        self.poll_with(context)
+    }
+
+    fn poll_with<E: AnyEvent>(&mut self, context: &mut Context<'_>) -> Poll<Option<Result<E, SubscribeError>>> {
         if self.over {
             return Poll::Ready(None);
         }
@@ -277,9 +344,9 @@ impl Subscription {
             return Poll::Ready(Some(Err(self.failed(why))));
         }
         loop {
-            if let Some((number, record)) = self.records.pop_front() {
-                self.take(delivered_cost(&record));
-                return Poll::Ready(Some(Ok(Event::Record { number, record })));
+            if let Some((cost, event)) = E::take(&mut self.records) {
+                self.take(cost);
+                return Poll::Ready(Some(Ok(event)));
             }
             if let Err(error) = ready!(self.poll_move(context)) {
                 self.over = true;
@@ -287,27 +354,27 @@ impl Subscription {
             }
             let mut state = self.inbox.state.lock();
             let event = match state.deliveries.pop_front() {
-                Some(Delivery::Records { records, upto }) => {
-                    self.records = records.into();
+                Some(BlockDelivery::Records { records, upto }) => {
+                    self.records = records;
                     self.upto = Some(upto);
                     self.wanted.from = upto;
                     continue;
                 }
-                Some(Delivery::Trimmed(point)) => {
+                Some(BlockDelivery::Trimmed(point)) => {
                     // Report progress, because no record may follow.
                     self.upto = Some(point.above());
                     self.wanted.from = point.above();
-                    Ok(Event::Trimmed { point })
+                    Ok(E::trimmed(point))
                 }
-                Some(Delivery::Failed(why @ Failure::NoSuchColor(_))) => {
+                Some(BlockDelivery::Failed(why @ Failure::NoSuchColor(_))) => {
                     // The core fills the inbox under its own lock.
                     drop(state);
                     self.locating = Some((why, self.log.handle().locate(self.wanted.color)));
                     continue;
                 }
-                Some(Delivery::Failed(why)) => Err(self.failed(why)),
+                Some(BlockDelivery::Failed(why)) => Err(self.failed(why)),
                 None => match self.upto.take() {
-                    Some(upto) => Ok(Event::Progress { upto }),
+                    Some(upto) => Ok(E::progress(upto)),
                     None if state.stopped => Err(SubscribeError::Stopped { address: self.log.handle().address() }),
                     None => {
                         state.waker = Some(context.waker().clone());

@@ -332,9 +332,12 @@ pub struct AppendRequest {
 /// The subscription credit that a delivered record consumes: its payload's length plus 32 bytes of overhead. Headers
 /// add their encoded size, and each tag beyond the eighth adds 129 bytes.
 #[must_use]
+#[inline]
 pub fn delivered_cost(record: &Record) -> u64 {
-    record.read_len() as u64 + 32
+    record.read_len() as u64 + DELIVERY_OVERHEAD
 }
+
+pub(crate) const DELIVERY_OVERHEAD: u64 = 32;
 
 /// From a node to a client.
 #[derive(Clone, PartialEq, Eq, Debug)]

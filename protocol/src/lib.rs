@@ -67,5 +67,7 @@ pub use ids::{
     View, ViewNumber,
 };
 pub use labels::Labels;
+#[doc(hidden)]
+pub use record::block;
 pub use record::{Append, Attributes, Condition, Headers, Marks, Record, RecordError, Tag, TraceContext, UnixNanos};
 pub use version::{UnknownVersion, Versions};

@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
+use crate::block::Block;
 use crate::entry::Entry;
 use crate::ids::{Color, Epoch, Incarnation, Lsn, SeqNum, StoreId, Time, Token};
 use crate::internal::{JournalStore, RefillStore};
@@ -299,6 +300,27 @@ pub struct Late {
     pub error: Option<ReadError>,
 }
 
+/// The outcome of starting a [`LogStore::scan`].
+#[doc(hidden)]
+pub enum Scanning {
+    /// At least one record.
+    Done(Block),
+    Later(LaterScan),
+}
+
+/// A scan that may wait for a disk.
+#[doc(hidden)]
+pub type LaterScan = Box<dyn FnOnce() -> Scanned + Send>;
+
+/// The result of a [`LaterScan`].
+#[doc(hidden)]
+pub enum Scanned {
+    /// At least one record.
+    Block(Block),
+    /// The first record is missing, unreadable or in several files, so the scan has become a read.
+    Records(Late),
+}
+
 /// A step of the scrub of a store's files, which may wait for a disk.
 #[doc(hidden)]
 pub type LaterScrub = Box<dyn FnOnce() -> FileScrub + Send>;
@@ -569,6 +591,13 @@ pub trait LogStore {
     /// # Errors
     /// The error of the first unreadable record that may match the query. The records before it are in `into`.
     fn read(&self, query: Query<'_>, into: &mut Vec<(SeqNum, Record)>) -> Result<Reading, ReadError>;
+
+    /// Like [`LogStore::read`], but leaves the records in their stored form, and may stop earlier. After `None`, that
+    /// method finds the first record, or says why there is none.
+    #[doc(hidden)]
+    fn scan(&self, _query: Query<'_>) -> Option<Scanning> {
+        None
+    }
 
     /// Like [`LogStore::read`], to check for damage. It bypasses the caches and skips archived records.
     ///

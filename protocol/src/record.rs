@@ -2,6 +2,8 @@
 
 mod attributes;
 #[doc(hidden)]
+pub mod block;
+#[doc(hidden)]
 pub mod headers;
 mod hints;
 mod time;
@@ -27,6 +29,12 @@ pub const EXTENDED_WIRE_VERSION: u32 = 8;
 /// What each tag beyond [`limits::BASE_TAGS`] adds to a record's size besides its own bytes. A store keeps tags twice,
 /// and this keeps the largest append within the smallest segment.
 const EXTRA_TAG_BYTES: usize = 64;
+
+/// What this many tags add to [`Record::read_len`].
+#[inline]
+fn extra_tags_read_len(tags: usize) -> usize {
+    tags.saturating_sub(limits::BASE_TAGS) * (1 + limits::MAX_TAG_BYTES + EXTRA_TAG_BYTES)
+}
 
 /// Names a sub-stream of a color: at most [`limits::MAX_TAG_BYTES`] bytes.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
@@ -376,8 +384,7 @@ impl Record {
     #[must_use]
     #[inline]
     pub fn read_len(&self) -> usize {
-        let extra_tags = self.extra_tags() * (1 + limits::MAX_TAG_BYTES + EXTRA_TAG_BYTES);
-        self.payload.len() + self.encoded_headers().len() + extra_tags
+        self.payload.len() + self.encoded_headers().len() + extra_tags_read_len(self.tags.len())
     }
 
     /// Whether it has headers or more than [`limits::BASE_TAGS`] tags, so that older programs cannot read it.

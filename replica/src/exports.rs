@@ -118,7 +118,7 @@ impl Exports {
             Ok(_) if !self.snapshots.contains_key(&(caller.0, id)) => io.fail(caller, snapshot_expired(io)),
             Ok(records) => {
                 let upto = records.last().map_or(upto, |(last, _)| last.above());
-                io.answer(caller.0, Answer::Delivered { id: caller.1, records, upto });
+                io.answer(caller.0, Answer::Delivered { id: caller.1, records: records.into_iter().collect(), upto });
             }
             Err(damage) => {
                 io.fail(caller, Failure::Unreadable(damage.why.clone()));

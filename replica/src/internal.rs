@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use flexlog_protocol::api::{AppendRequest, StagedReport};
+use flexlog_protocol::block::Block;
 use flexlog_protocol::internal::{
     Answer, CopyRange, JournalWrite, PeerMessage, RefillMessage, Request, ToLeader, ToMember,
 };
@@ -48,10 +49,13 @@ extend_enum! {
         RefillAdvanced,
         /// A refill has ended. Its ranges are durable, except for `missing`.
         Refilled { copy: u64, missing: Vec<CopyRange> },
+        /// The records that an [`Output::Scan`] has found.
+        Scanned { fetch: FetchId, records: Block },
         /// The answer to an [`Output::Summarize`].
         Summarized { fetch: FetchId, query: Box<SummaryQuery>, summary: Box<Summary> },
     }
     into_released {
+        Self::Scanned { fetch, records } => Some(Released::Fetched { fetch, result: Ok(records.to_records()) }),
         Self::JournalReady { .. } => None,
         Self::RefillAdvanced | Self::Refilled { .. } | Self::Summarized { .. } => None,
     }
@@ -83,10 +87,13 @@ extend_enum! {
         StartRefill { donor: ReplicaId, copy: u64, upto: Lsn, ranges: Vec<CopyRange> },
         /// A peer's message that the engine should act on.
         Refill { from: ReplicaId, copy: u64, message: RefillMessage },
+        /// A fetch for a subscription, which [`Input::Scanned`] may answer too.
+        Scan(Fetch),
         /// Asks the store for a summary, under the id of `fallback`. If it has none, that is fetched instead.
         Summarize { query: Box<SummaryQuery>, fallback: Box<Fetch> },
     }
     into_released {
+        Self::Scan(fetch) => Some(Released::Fetch(fetch)),
         Self::Summarize { fallback, .. } => Some(Released::Fetch(*fallback)),
         Self::StartRefill { .. } | Self::Refill { .. } | Self::Journal(_) => None,
     }

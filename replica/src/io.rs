@@ -151,6 +151,14 @@ impl Io {
         self.start_fetch(Query::new(color, range).limit(limit.0, limit.1), tag, false)
     }
 
+    /// Like [`Io::fetch`], for a subscription.
+    pub(crate) fn scan(&mut self, color: Color, tag: Option<Tag>, range: Range<SeqNum>, limit: Limit) -> FetchId {
+        let id = self.next_fetch();
+        let query = Query::new(color, range).limit(limit.0, limit.1);
+        self.out.push(Output::Scan(Fetch { id, query, tag, is_backward: false }));
+        id
+    }
+
     /// Reads the last record below `end`.
     pub(crate) fn fetch_prev(&mut self, color: Color, tag: Option<Tag>, end: SeqNum) -> FetchId {
         self.start_fetch(Query::new(color, SeqNum::MIN..end), tag, true)

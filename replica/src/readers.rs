@@ -14,6 +14,7 @@ mod subscriptions;
 use std::ops::Range;
 
 use flexlog_protocol::api::Failure;
+use flexlog_protocol::block::Block;
 use flexlog_protocol::{Color, SeqNum, Tag, Time};
 use rustc_hash::FxHashMap;
 
@@ -176,8 +177,19 @@ impl ReadHandler<'_> {
                 self.on_counted(query, upto, records);
             }
             ClientFetch::Search { query, upto } => self.on_searched(query, upto, records),
-            ClientFetch::Subscription { caller, upto, .. } => self.deliver(caller, upto, records),
+            ClientFetch::Subscription { caller, upto, .. } => self.deliver(caller, upto, Block::from_iter(records)),
         }
+    }
+
+    /// Handles the records that a subscription's scan found.
+    pub(crate) fn on_scanned(&mut self, fetch: FetchId, records: Block) {
+        let Some(read @ ClientFetch::Subscription { caller, upto, .. }) = self.readers.finish_fetch(fetch) else {
+            return;
+        };
+        if !self.readers.subscriptions.is_stale(&read) {
+            self.deliver(caller, upto, records);
+        }
+        self.start_queued_reads(caller.0);
     }
 
     /// Handles a read that found damage. Returns the read if it needs a repair, which it does not if the records are

@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use flexlog_protocol::block::Block;
 use flexlog_protocol::internal::ToLeader;
 use flexlog_protocol::peer::Staged;
 use flexlog_protocol::quota::INLINE_DIGEST_PREFIX;
@@ -102,6 +103,29 @@ impl State {
             !is_void && has_tag && !self.tags.is_removed(color, *number, record)
         };
         records.retain(is_visible);
+        records
+    }
+
+    /// Like [`State::visible`], for records that are settled and above the color's trim point.
+    pub(crate) fn visible_block(&self, color: Color, tag: Option<&Tag>, mut records: Block) -> Block {
+        let Some((first, last)) = records.first().zip(records.last()) else { return records };
+        if let Some(state) = self.colors.get(color) {
+            // A block that has gaps may span far more holes than it has records.
+            let count = records.len() as u64;
+            let has_no_holes = last.above().to_raw() - first.to_raw() == count
+                && state.narrow().is_some_and(|state| state.count_records(first..last.above()) == count);
+            if !has_no_holes {
+                records.retain(|number, _| state.status_of(number) != NumberStatus::Hole);
+            }
+        }
+        if let Some(tag) = tag {
+            let trim = self.tags.trim_point(color, tag);
+            records.retain(|number, record| Some(number) > trim && record.tags().any(|own| own == &tag.as_bytes()[..]));
+        } else if Some(first) <= self.tags.may_lack_upto(color) {
+            records.retain(|number, record| {
+                !record.has_tags() || !self.tags.is_removed(color, number, &record.to_record())
+            });
+        }
         records
     }
 

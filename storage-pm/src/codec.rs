@@ -246,13 +246,7 @@ fn put_marks(into: &mut Vec<u8>, append: &Append) {
 /// Appends the attributes, headers and tags that precede a record's payload.
 #[inline]
 pub(crate) fn put_record_head(into: &mut Vec<u8>, record: &Record) {
-    record.attributes().encode(|bytes| into.extend_from_slice(bytes));
-    headers::encode_section(record.encoded_headers(), |bytes| into.extend_from_slice(bytes));
-    into.push(record.tags().len() as u8);
-    for tag in record.tags() {
-        into.push(tag.as_bytes().len() as u8);
-        into.extend_from_slice(tag.as_bytes());
-    }
+    record.encode_head(into);
 }
 
 /// The fixed-size metadata at the start of a staged entry's body.
@@ -368,6 +362,7 @@ pub(crate) fn decode_copied(body: &[u8]) -> Option<(StagedMeta, SeqNum)> {
 }
 
 /// A row of the record table: the record's end offset and checksum.
+#[inline]
 pub(crate) fn row(bytes: &[u8], index: usize) -> Option<(u32, u32)> {
     let mut cursor = Cursor(bytes.get(ROW * index..ROW * (index + 1))?);
     Some((cursor.u32()?, cursor.u32()?))

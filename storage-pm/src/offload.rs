@@ -15,7 +15,8 @@ use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, TryRecvError, sync_channel};
 
-use flexlog_protocol::media::{AreaReader, Background, Late, LaterRead, Query, ReadError};
+use flexlog_protocol::block::Block;
+use flexlog_protocol::media::{AreaReader, Background, Late, LaterRead, LaterScan, Query, ReadError, Scanned};
 use flexlog_protocol::{Color, Lsn, Record, SeqNum, Tag, Time};
 use quick_cache::Weighter;
 use quick_cache::sync::Cache as QuickCache;
@@ -404,14 +405,30 @@ impl Offload {
                 // the cache keeps its own copy.
                 cache.put(query.color, *number, &record.detached());
             }
-            match result {
-                Ok(covered) => Late { records, covered, error: None },
-                Err(error) => {
-                    // Nothing is known about the numbers after an error.
-                    let covered = records.last().map_or(query.from, |(last, _)| last.above());
-                    Late { records, covered, error: Some(error.into_read(query.color, covered)) }
-                }
+            Self::late(query, records, result)
+        })
+    }
+
+    fn late(query: Query<'_>, records: Vec<(SeqNum, Record)>, result: Result<SeqNum, SsdError>) -> Late {
+        match result {
+            Ok(covered) => Late { records, covered, error: None },
+            Err(error) => {
+                // Nothing is known about the numbers after an error.
+                let covered = records.last().map_or(query.from, |(last, _)| last.above());
+                Late { records, covered, error: Some(error.into_read(query.color, covered)) }
             }
+        }
+    }
+
+    /// Returns a deferred scan of the SSD files, for a query without a tag.
+    pub(crate) fn scan(&self, query: Query<'_>) -> LaterScan {
+        let tier = self.tier.clone();
+        let query = query.with_tag(None);
+        Box::new(move || {
+            let mut block = Block::default();
+            let mut records = Vec::new();
+            let result = tier.read_in(query, false, Some(&mut block), &mut records);
+            if block.is_empty() { Scanned::Records(Self::late(query, records, result)) } else { Scanned::Block(block) }
         })
     }
 

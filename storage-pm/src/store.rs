@@ -14,6 +14,7 @@ mod refill;
 mod relocation;
 mod removal;
 mod repair;
+mod scan;
 mod space;
 mod staged;
 mod summary;
@@ -25,7 +26,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 use flexlog_protocol::internal::{JournalStore, RefillStore};
 use flexlog_protocol::media::{
-    Background, Device, FenceId, LaterScrub, LogStore, Query, ReadError, Reading, Recovered, Room, StoreError, Usage,
+    Background, Device, FenceId, LaterScrub, LogStore, Query, ReadError, Reading, Recovered, Room, Scanning,
+    StoreError, Usage,
 };
 use flexlog_protocol::summary::{Summarizing, SummaryQuery};
 use flexlog_protocol::{
@@ -705,6 +707,10 @@ impl<D: Device> LogStore for ReplicaStore<D> {
 
     fn read(&self, query: Query<'_>, into: &mut Vec<(SeqNum, Record)>) -> Result<Reading, ReadError> {
         self.read_with(query, read::Purpose::Reader, into)
+    }
+
+    fn scan(&self, query: Query<'_>) -> Option<Scanning> {
+        self.scan_block(query)
     }
 
     fn scrub(&self, query: Query<'_>, into: &mut Vec<(SeqNum, Record)>) -> Result<Reading, ReadError> {

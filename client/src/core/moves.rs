@@ -15,7 +15,7 @@ use flexlog_protocol::transfer::Placement;
 use flexlog_protocol::{Color, Condition, Guard, ShardId, Time, Token};
 
 use super::nodes::To;
-use super::{AppendFailure, CallFailure, Caller, Core, Delivery, LOOKUP_MICROS};
+use super::{AppendFailure, BlockDelivery, CallFailure, Caller, Core, LOOKUP_MICROS};
 
 /// How long a node's notice explains its refusals, in microseconds. It repeats the notice while that holds.
 pub(crate) const NOTICE_MICROS: u64 = 3_000_000;
@@ -255,7 +255,7 @@ impl<A, C, S: Clone> Core<A, C, S> {
                 self.call_done(now, (caller, Err(CallFailure::Failed(why.clone()))));
             }
             for (subscription, stream) in self.subscriptions.streams.at(shard) {
-                let (failed, out) = (Delivery::Failed(why.clone()), &mut self.outcomes.deliveries);
+                let (failed, out) = (BlockDelivery::Failed(why.clone()), &mut self.outcomes.deliveries);
                 self.subscriptions.deliver(subscription, stream, failed, &mut self.routing, out);
             }
             let colors: Vec<_> = self.sessions.at_mut(shard).iter_mut().flat_map(|session| session.abandon()).collect();

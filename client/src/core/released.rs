@@ -58,7 +58,9 @@ impl<A, C, S: Clone> Core<A, C, S> {
         let mut completed = Completed::default();
         self.take_outcomes_internal(&mut completed);
         into.appends.append(&mut completed.appends);
-        into.deliveries.append(&mut completed.deliveries);
+        for (handle, delivery) in completed.deliveries {
+            into.deliveries.extend(Extends::<Delivery>::into_released(delivery).map(|delivery| (handle, delivery)));
+        }
         for (waiter, outcome) in completed.calls {
             // A released request has a released answer.
             let outcome = outcome.map(Extends::<Answer>::into_released).transpose();

@@ -7,10 +7,11 @@
 use rustc_hash::FxHashMap;
 use uuid::Uuid;
 
-use flexlog_protocol::api::{Failure, PayloadFilter, RequestId, delivered_cost};
+use flexlog_protocol::api::{Failure, PayloadFilter, RequestId};
+use flexlog_protocol::block::Block;
 use flexlog_protocol::internal::{Answer, AuxRequest, Request};
 use flexlog_protocol::limits::MAX_SUBSCRIPTIONS_PER_CONNECTION;
-use flexlog_protocol::{Color, Record, SeqNum, ShardId, Tag, Time, Token};
+use flexlog_protocol::{Color, Record, SeqNum, ShardId, Tag, Time, Token, extend_enum};
 
 use super::anchors::Anchors;
 use super::backoff::Backoff;
@@ -66,6 +67,17 @@ pub enum Delivery {
     Trimmed(SeqNum),
     /// The subscription has ended.
     Failed(Failure),
+}
+
+extend_enum! {
+    /// A [`Delivery`] whose records are in a block.
+    #[doc(hidden)]
+    #[derive(Clone, PartialEq, Eq, Debug)]
+    pub enum BlockDelivery extends Delivery {
+        Records { records: Block, upto: SeqNum },
+        Trimmed(point: SeqNum),
+        Failed(why: Failure),
+    }
 }
 
 #[derive(Clone, Debug)]
@@ -233,7 +245,7 @@ impl Streams {
         answer: Answer,
         routing: &mut Routing,
         in_doubt: &mut Option<InDoubt>,
-    ) -> Option<Delivery> {
+    ) -> Option<BlockDelivery> {
         let id = stream_of(request);
         // A move must not exceed the anchor's limit, which would end the stream.
         let may_move = self.open.len() <= MAX_SUBSCRIPTIONS_PER_CONNECTION;
@@ -243,13 +255,13 @@ impl Streams {
         let next = stream.wanted.from;
         match answer {
             Answer::Delivered { mut records, upto, .. } => {
-                if records.first().is_some_and(|(number, _)| *number < next) {
-                    records.retain(|(number, _)| *number >= next);
+                if records.first().is_some_and(|number| number < next) {
+                    records.retain(|number, _| number >= next);
                 }
                 if upto <= next && records.is_empty() {
                     return None;
                 }
-                let bytes: u64 = records.iter().map(|(_, record)| delivered_cost(record)).sum();
+                let bytes = records.cost();
                 stream.held += bytes;
                 (stream.wanted.from, stream.blocked_by) = (next.max(upto), None);
                 self.backoff.reset();
@@ -263,18 +275,18 @@ impl Streams {
                     stream.moves = stream.moves.wrapping_add(1);
                     self.dirty.push(id);
                 }
-                Some(Delivery::Records { records, upto: stream.wanted.from })
+                Some(BlockDelivery::Records { records, upto: stream.wanted.from })
             }
             Answer::Trimmed { point, .. } if point >= next => {
                 stream.wanted.from = point.above();
-                Some(Delivery::Trimmed(point))
+                Some(BlockDelivery::Trimmed(point))
             }
             Answer::Failed { why: Failure::NotReady(_), .. } => {
                 (stream.asked, stream.retry_at) = (false, Some(self.backoff.next(now)));
                 routing.move_on(To::Shard(stream.shard), from);
                 None
             }
-            Answer::Failed { why, .. } => self.open.remove(&id).map(|_| Delivery::Failed(why)),
+            Answer::Failed { why, .. } => self.open.remove(&id).map(|_| BlockDelivery::Failed(why)),
             Answer::Pending { decision, .. } => {
                 stream.blocked_by = Some(decision);
                 *in_doubt = Some(InDoubt { decision, color: stream.wanted.color, shard: stream.shard });

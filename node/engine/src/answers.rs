@@ -1,7 +1,7 @@
 //! Buffers answers to clients until the server sends them, and applies backpressure: no more records are read for a
 //! client whose outbound buffer is full.
 
-use flexlog_protocol::api::{Appended, StagedReport, delivered_cost};
+use flexlog_protocol::api::{Appended, StagedReport};
 use flexlog_protocol::internal::Answer;
 use flexlog_protocol::limits::MAX_OUTBOUND_BYTES;
 use flexlog_protocol::media::LogStore;
@@ -127,7 +127,7 @@ impl<S: LogStore> Engine<S> {
 /// The approximate memory that an answer occupies until it is sent, in bytes.
 pub fn cost(answer: &Answer) -> usize {
     let payload = match answer {
-        Answer::Delivered { records, .. } => records.iter().map(|(_, record)| delivered_cost(record) as usize).sum(),
+        Answer::Delivered { records, .. } => records.cost() as usize,
         Answer::Record { record, .. } => record.read_len(),
         Answer::Appended(appended) => appended.runs.len() * 48,
         Answer::Colors { colors, .. } => colors.len() * 128,

@@ -3,6 +3,7 @@
 
 use std::collections::VecDeque;
 
+use flexlog_protocol::block::Block;
 use flexlog_protocol::{Record, SeqNum};
 
 const MIN_BYTES: usize = 64 << 10;
@@ -13,6 +14,11 @@ const MAX_RECORDS: usize = 4;
 pub(crate) struct LargeRecords(VecDeque<(SeqNum, Record)>);
 
 impl LargeRecords {
+    /// Whether a block has a record that is worth sharing.
+    pub(crate) fn are_in(block: &Block) -> bool {
+        block.read_len() >= MIN_BYTES && block.iter().any(|(_, record)| record.read_len() >= MIN_BYTES)
+    }
+
     /// Replaces the records that equal a recent one with a reference to it.
     pub(crate) fn share(&mut self, records: &mut [(SeqNum, Record)]) {
         for read in records.iter_mut().filter(|(_, record)| record.read_len() >= MIN_BYTES) {

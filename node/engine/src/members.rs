@@ -3,9 +3,11 @@
 use std::mem;
 
 use flexlog_protocol::api::ReplicaStatus;
+use flexlog_protocol::block::Block;
 use flexlog_protocol::internal::PeerMessage;
 use flexlog_protocol::media::{
-    FenceId, FileScrub, Late, LaterRead, LaterScrub, LogStore, Query, ReadError, Reading, Recovered, Room, StoreError,
+    FenceId, FileScrub, Late, LaterRead, LaterScrub, LogStore, Query, ReadError, Reading, Recovered, Room, Scanned,
+    Scanning, StoreError,
 };
 use flexlog_protocol::summary::{Summarizing, SummaryQuery};
 use flexlog_protocol::{Append, Body, Color, Record, ReplicaId, SeqNum, ShardId, Time, limits};
@@ -15,6 +17,7 @@ use flexlog_replica::{Damage, Fetch, FetchId, Persist, Refusing, Replica, Restor
 
 use crate::counts::Fences;
 use crate::internal::Message;
+use crate::large_records::LargeRecords;
 use crate::position::PositionCores;
 use crate::refill::{ChunkRead, Refills};
 use crate::scrub::Scrub;
@@ -44,6 +47,7 @@ pub struct ReadDone {
 
 enum ReadResult {
     Records(Purpose, Late),
+    Block(FetchId, Block),
     Chunk(ChunkRead),
     Scrub(FileScrub),
     Summary(Box<Input>),
@@ -337,6 +341,7 @@ impl<S: LogStore> Engine<S> {
     pub fn read_done(&mut self, ReadDone { index, result }: ReadDone) {
         match result {
             ReadResult::Records(purpose, late) => self.on_records_read(index, purpose, late),
+            ReadResult::Block(fetch, block) => self.scanned(index, fetch, block),
             ReadResult::Summary(input) => self.queue.push_back(Message::Member(index, *input)),
             ReadResult::Scrub(found) => self.files_scrubbed(index, found),
             ReadResult::Chunk(read) => self.on_chunk_read(index, read),
@@ -418,6 +423,31 @@ impl<S: LogStore> Engine<S> {
         } else {
             self.read(index, fetch);
         }
+    }
+
+    /// Like [`Engine::fetch`], but leaves the records in their stored form where the store can.
+    pub(crate) fn scan(&mut self, index: usize, fetch: Fetch) {
+        match self.members[index].store.scan(fetch.query.with_tag(fetch.tag.as_ref())) {
+            None => self.fetch(index, fetch),
+            Some(Scanning::Done(block)) => self.scanned(index, fetch.id, block),
+            Some(Scanning::Later(scan)) => {
+                let read = Box::new(move || match scan() {
+                    Scanned::Block(block) => ReadResult::Block(fetch.id, block),
+                    Scanned::Records(late) => ReadResult::Records(Purpose::Fetch(fetch), late),
+                });
+                self.reads.push(SlowRead { index, read });
+            }
+        }
+    }
+
+    fn scanned(&mut self, index: usize, fetch: FetchId, records: Block) {
+        if LargeRecords::are_in(&records) {
+            // A small neighbour would keep this reader's copy of the large record alive.
+            let detached = records.iter().map(|(number, record)| (number, record.to_record().detached()));
+            let records = if records.len() == 1 { records.to_records() } else { detached.collect() };
+            return self.fetched(index, fetch, records, None);
+        }
+        self.queue.push_back(Message::Member(index, Input::Scanned { fetch, records }));
     }
 
     pub(crate) fn summarize(&mut self, index: usize, query: Box<SummaryQuery>, fallback: Fetch) {

@@ -118,6 +118,7 @@ impl<S: LogStore> Engine<S> {
                     ),
                 },
                 Output::Fetch(fetch) => self.fetch(index, fetch),
+                Output::Scan(fetch) => self.scan(index, fetch),
                 Output::Summarize { query, fallback } => self.summarize(index, query, *fallback),
                 Output::FetchStaged { token, to } => {
                     let message = match self.members[index].store.read_staged(token) {

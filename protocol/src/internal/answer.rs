@@ -7,6 +7,7 @@ use crate::access::{AccessRefusal, AppendNotice};
 use crate::api::{
     self, AppendRefusal, Appended, ColorInfo, Failure, RequestId, SpentTags, StagedReport, StatsReport, Status,
 };
+use crate::block::Block;
 use crate::labels::LabelReply;
 use crate::quota::QuotaRequest;
 use crate::wire::legacy;
@@ -35,7 +36,7 @@ extend_enum! {
         Aux { id: RequestId, value: Option<Bytes> },
         Since { id: RequestId, number: SeqNum },
         Pending { id: RequestId, number: SeqNum, decision: Token },
-        Delivered { id: RequestId, records: Vec<(SeqNum, Record)>, upto: SeqNum },
+        Delivered { id: RequestId, records: Block, upto: SeqNum },
         Closing { reason: String },
     }
     added {

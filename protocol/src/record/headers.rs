@@ -22,7 +22,7 @@ const _: () = assert!(crate::limits::MAX_TAGS < MARKER as usize);
 
 /// An iterator over the names and values of a record's headers, in the order in which they were given.
 #[derive(Clone, Debug)]
-pub struct Headers<'a>(&'a [u8]);
+pub struct Headers<'a>(pub(super) &'a [u8]);
 
 impl<'a> Iterator for Headers<'a> {
     type Item = (&'a str, Option<&'a [u8]>);

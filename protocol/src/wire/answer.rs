@@ -28,7 +28,14 @@ impl Message for internal::Answer {
         put_all(answers, out, |frames, answer| {
             let (id, kind) = match answer {
                 // The frequent answers are not cloned.
-                Self::Delivered { id, records, upto } => return put_delivery(frames, *id, records, *upto),
+                Self::Delivered { id, records, upto }
+                    if agreed.has(Capabilities::BLOCKS) && delivery::fits(records) =>
+                {
+                    return delivery::put_block(frames, *id, records, *upto);
+                }
+                Self::Delivered { id, records, upto } => {
+                    return put_delivery(frames, *id, &records.to_records(), *upto);
+                }
                 Self::Appended(appended) => (0, Kind::Appended(appended.to_wire())),
                 other => match other.clone().into_released() {
                     Some(released) => Answer::to_wire(&released),
@@ -82,6 +89,7 @@ fn decode(frame: &Bytes, message: &[u8]) -> Result<internal::Answer, WireError> 
     // A code of a later release reads as unspecified.
     let (id, code) = (wire.id, wire.code());
     Ok(match wire.kind.ok_or(WireError::Malformed(UNKNOWN))? {
+        Kind::DeliveredBlock(block) => delivery::decode_block(id, block)?,
         Kind::Failed(why) if code != FailureCode::Unspecified => {
             internal::Answer::Failed { id, code, why: Wire::from_wire(why.kind)? }
         }
@@ -122,7 +130,8 @@ fn deliveries(records: &[(SeqNum, Record)], upto: SeqNum) -> impl Iterator<Item 
 }
 
 wire! {
-    Answer as (u64, Kind), check: check_answer;
+    Answer as (u64, Kind), check: check_answer,
+    refuse: (_, Kind::DeliveredBlock(_)) => UNKNOWN;
     Self::Appended(appended) <=> (id, Kind::Appended(appended)), with id = 0;
     Self::AppendRefused { token: Token { shard, session, seq }, member, why }
         <=> (id, Kind::AppendRefused(proto::AppendRefused { shard, session, seq, member, why })), with id = 0;
@@ -151,7 +160,7 @@ wire! {
 #[inline]
 fn check_answer(answer: &Answer) -> Result<(), WireError> {
     let Answer::Delivered { records, upto, .. } = answer else { return Ok(()) };
-    ensure(ascend_below(records, *upto), "delivered records are not in ascending order below their end")
+    ensure(ascend_below(records, *upto), delivery::NOT_ASCENDING)
 }
 
 wire! {

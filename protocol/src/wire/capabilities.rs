@@ -25,11 +25,14 @@ impl Capabilities {
     pub const PACKED_APPENDS: Self = Self(1 << 16);
     /// That field can be compressed.
     pub const COMPRESSED_APPENDS: Self = Self(1 << 17);
+    /// A delivery carries its records in their stored form.
+    pub const BLOCKS: Self = Self(1 << 12);
     /// Those of this program.
     pub const ALL: Self = Self(
         Self::FAST_PATH_MESSAGES.0
             | Self::FAILURE_CODES.0
             | Self::SEEK_TIME.0
+            | Self::BLOCKS.0
             | Self::REFILL.0
             | Self::PACKED_APPENDS.0
             | if cfg!(feature = "zstd") { Self::COMPRESSED_APPENDS.0 } else { 0 }

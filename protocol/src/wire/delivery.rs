@@ -5,14 +5,21 @@ use bytes::{BufMut, Bytes, BytesMut};
 use super::append::{put_record, record, record_len};
 use super::convert::{MAX_ITEMS, TOO_MANY, ensure};
 use super::scan::{self, Fields, Value};
-use super::{Frames, WireError};
+use super::{Frames, TARGET_FRAME_BYTES, WireError, proto};
 use crate::api::Answer;
+use crate::block::Block;
 use crate::ids::SeqNum;
-use crate::record::Record;
+use crate::internal;
+use crate::record::{Record, RecordError};
 
 /// The field of an `Answer` that holds a `Delivered`, and its key, which takes two bytes.
 const DELIVERED: u32 = 16;
 const DELIVERED_KEY: u64 = (DELIVERED as u64) << 3 | 2;
+/// The key of the field that holds a `DeliveredBlock`, and the bytes of a row of its table.
+const BLOCK_KEY: u64 = 40 << 3 | 2;
+const ROW_BYTES: usize = 16;
+
+pub(super) const NOT_ASCENDING: &str = "delivered records are not in ascending order below their end";
 
 fn number_len(number: SeqNum) -> usize {
     if number.to_raw() == 0 { 0 } else { 9 }
@@ -30,6 +37,23 @@ fn numbered_len((number, record): &(SeqNum, Record)) -> usize {
     number_len(*number) + scan::field_bytes_len(record_len(record))
 }
 
+/// Puts an `Answer` whose kind has this key, and the `len` bytes that `write` appends.
+fn put_answer(
+    frames: &mut Frames<'_>,
+    id: u64,
+    key: u64,
+    len: usize,
+    write: impl FnOnce(&mut BytesMut),
+) -> Result<(), WireError> {
+    let whole = scan::field_varint_len(id) + scan::varint_len(key) + scan::varint_len(len as u64) + len;
+    frames.message(whole, |out| {
+        scan::put_field_varint(out, 1, id);
+        scan::put_varint(out, key);
+        scan::put_varint(out, len as u64);
+        write(out);
+    })
+}
+
 /// Puts one `Answer` that delivers these records.
 pub(super) fn put(
     frames: &mut Frames<'_>,
@@ -38,11 +62,7 @@ pub(super) fn put(
     upto: SeqNum,
 ) -> Result<(), WireError> {
     let len = records.iter().map(|it| scan::field_bytes_len(numbered_len(it))).sum::<usize>() + number_len(upto);
-    let whole = scan::field_varint_len(id) + scan::varint_len(DELIVERED_KEY) + scan::varint_len(len as u64) + len;
-    frames.message(whole, |out| {
-        scan::put_field_varint(out, 1, id);
-        scan::put_varint(out, DELIVERED_KEY);
-        scan::put_varint(out, len as u64);
+    put_answer(frames, id, DELIVERED_KEY, len, |out| {
         for numbered @ (number, record) in records {
             scan::put_field_head(out, 1, numbered_len(numbered));
             put_number(out, 1, *number);
@@ -85,4 +105,52 @@ fn numbered(frame: &Bytes, message: &[u8]) -> Result<(SeqNum, Record), WireError
     }
     let found = found.ok_or(WireError::Malformed("a log number has no record"))?;
     Ok((SeqNum::from_raw(number), record(frame, found)?))
+}
+
+/// Whether a block has records, and need not be split over frames.
+pub(super) fn fits(block: &Block) -> bool {
+    !block.is_empty() && block.stored_len() + ROW_BYTES * block.len() <= 2 * TARGET_FRAME_BYTES
+}
+
+/// Puts one `Answer` that delivers this block.
+pub(super) fn put_block(frames: &mut Frames<'_>, id: u64, block: &Block, upto: SeqNum) -> Result<(), WireError> {
+    let table_len = ROW_BYTES * block.len();
+    let len = scan::field_bytes_len(table_len) + scan::field_bytes_len(block.stored_len()) + number_len(upto);
+    put_answer(frames, id, BLOCK_KEY, len, |out| {
+        scan::put_field_head(out, 1, table_len);
+        for (number, record) in block.iter() {
+            let row = u128::from(number.to_raw())
+                | ((record.stored_len() as u128) << 64)
+                | (u128::from(record.full_crc()) << 96);
+            out.extend_from_slice(&row.to_le_bytes());
+        }
+        scan::put_field_head(out, 2, block.stored_len());
+        for (_, record) in block.iter() {
+            out.extend_from_slice(record.head());
+            out.extend_from_slice(record.payload());
+        }
+        put_number(out, 3, upto);
+    })
+}
+
+/// Checks each record, and leaves it in its frame.
+pub(super) fn decode_block(id: u64, wire: proto::DeliveredBlock) -> Result<internal::Answer, WireError> {
+    let (rows, rest) = wire.table.as_chunks::<ROW_BYTES>();
+    let stored_len = wire.records.len();
+    let mut end: usize = 0;
+    let places = rows.iter().map(|row| {
+        let row = u128::from_le_bytes(*row);
+        let start = end;
+        end = end.saturating_add((row >> 64) as u32 as usize);
+        (SeqNum::from_raw(row as u64), start..end, (row >> 96) as u32)
+    });
+    let mut records = Block::default();
+    let count = records.push_stored(wire.records, places, usize::MAX);
+    if count < rows.len() || !records.iter().all(|(_, record)| record.has_valid_headers()) {
+        return Err(RecordError::Damaged.into());
+    }
+    ensure(rest.is_empty() && end == stored_len, "a block's table does not match its records")?;
+    let upto = SeqNum::from_raw(wire.upto);
+    ensure(records.iter().map(|(number, _)| number).chain([upto]).is_sorted_by(|a, b| a < b), NOT_ASCENDING)?;
+    Ok(internal::Answer::Delivered { id, records, upto })
 }

@@ -416,7 +416,7 @@ pub struct Answer {
     pub code: i32,
     #[prost(
         oneof = "answer::Kind",
-        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23"
+        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 40"
     )]
     pub kind: ::core::option::Option<answer::Kind>,
 }
@@ -469,6 +469,8 @@ pub mod answer {
         Aux(super::Aux),
         #[prost(fixed64, tag = "23")]
         Since(u64),
+        #[prost(message, tag = "40")]
+        DeliveredBlock(super::DeliveredBlock),
     }
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -611,6 +613,18 @@ pub struct Delivered {
     #[prost(message, repeated, tag = "1")]
     pub records: ::prost::alloc::vec::Vec<NumberedRecord>,
     #[prost(fixed64, tag = "2")]
+    pub upto: u64,
+}
+/// With the capability 4096, a node may send this instead of `Delivered`.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct DeliveredBlock {
+    /// For each record: its number u64, its length u32 and its `full_crc` u32 (`crc` without attributes); little-endian.
+    #[prost(bytes = "bytes", tag = "1")]
+    pub table: ::prost::bytes::Bytes,
+    /// One after the other, each as the bytes that `full_crc` adds, followed by those that `crc` covers.
+    #[prost(bytes = "bytes", tag = "2")]
+    pub records: ::prost::bytes::Bytes,
+    #[prost(fixed64, tag = "3")]
     pub upto: u64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

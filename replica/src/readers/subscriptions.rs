@@ -3,7 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 
-use flexlog_protocol::api::{Failure, RequestId, delivered_cost};
+use flexlog_protocol::api::{Failure, RequestId};
+use flexlog_protocol::block::Block;
 use flexlog_protocol::internal::Answer;
 use flexlog_protocol::{Color, SeqNum, Tag, Time, limits};
 
@@ -14,7 +15,7 @@ use super::{ClientFetch, ReadHandler};
 use crate::color::ColorState;
 use crate::io::{Caller, Io, Limit};
 use crate::log::{TagKey, tag_key};
-use crate::message::{ConnId, Records};
+use crate::message::ConnId;
 use crate::state::State;
 
 /// The maximum number of records, and of bytes, in one delivery.
@@ -71,11 +72,15 @@ impl Subscription {
     }
 
     /// Sends `records`, which are all records below `upto`, and deducts them from the credit.
-    fn send(&mut self, (conn, id): Caller, mut records: Records, upto: SeqNum, io: &mut Io) {
-        for (_, record) in &mut records {
-            record.omit_payload_of(&self.omitted_tags);
-            self.credit -= delivered_cost(record) as i64;
+    fn send(&mut self, (conn, id): Caller, mut records: Block, upto: SeqNum, io: &mut Io) {
+        if !self.omitted_tags.is_empty() {
+            let mut decoded = records.to_records();
+            for (_, record) in &mut decoded {
+                record.omit_payload_of(&self.omitted_tags);
+            }
+            records = Block::from_iter(decoded);
         }
+        self.credit -= records.cost() as i64;
         self.next = upto;
         self.announced = upto;
         io.answer(conn, Answer::Delivered { id, records, upto });
@@ -273,7 +278,7 @@ impl ReadHandler<'_> {
         }
         // A subscriber that resumed from a trimmed number would be told that it has missed records.
         if color.trim_point() >= Some(subscription.announced) {
-            subscription.send(caller, Vec::new(), subscription.next, self.io);
+            subscription.send(caller, Block::default(), subscription.next, self.io);
         }
         let undecided = state.undecided.first(subscription.color).filter(|(number, ..)| *number < color.stable());
         let upto = undecided.map_or(color.stable(), |(number, ..)| number);
@@ -293,14 +298,14 @@ impl ReadHandler<'_> {
             if let Some(first) = first {
                 subscription.is_fetching = true;
                 let limit = subscription.fetch_limit();
-                let fetch = self.io.fetch(subscription.color, subscription.tag.clone(), first..upto, limit);
+                let fetch = self.io.scan(subscription.color, subscription.tag.clone(), first..upto, limit);
                 let read = ClientFetch::Subscription { caller, serial: subscription.serial, upto };
                 return self.readers.start_fetch(fetch, read);
             }
-            subscription.send(caller, Vec::new(), upto, self.io);
+            subscription.send(caller, Block::default(), upto, self.io);
         }
         if subscription.is_progress_due() {
-            subscription.send(caller, Vec::new(), subscription.next, self.io);
+            subscription.send(caller, Block::default(), subscription.next, self.io);
         }
         if let Some((number, decision, true)) = undecided
             && subscription.undecided.replace(number) != Some(number)
@@ -313,7 +318,7 @@ impl ReadHandler<'_> {
     }
 
     /// Handles the records that a subscription's fetch found below `upto`.
-    pub(super) fn deliver(&mut self, caller: Caller, upto: SeqNum, records: Records) {
+    pub(super) fn deliver(&mut self, caller: Caller, upto: SeqNum, records: Block) {
         let state = self.state;
         let Some(subscription) = self.readers.subscriptions.get_mut(caller) else { return };
         subscription.is_fetching = false;
@@ -325,8 +330,8 @@ impl ReadHandler<'_> {
         if Some(next) <= if is_search { state.trim_horizon(color) } else { state.colors.trim_point(color) } {
             return self.feed(caller);
         }
-        let read_upto = records.last().map(|(last, _)| last.above());
-        let records = state.visible(color, subscription.tag.as_ref(), records);
+        let read_upto = records.last().map(SeqNum::above);
+        let records = state.visible_block(color, subscription.tag.as_ref(), records);
         let next_record = |from| state.colors.get(color)?.narrow()?.next_record(from);
         let next_in_range = |from| next_record(from).filter(|number| *number < upto);
         if is_search {
@@ -344,7 +349,7 @@ impl ReadHandler<'_> {
             // Records up to there may be trimmed under their tags, and discarded by the store.
             match next_in_range(state.tags.may_lack_upto(color).map_or(next, |trim_point| trim_point.above().max(next)))
             {
-                None => subscription.send(caller, Vec::new(), upto, self.io),
+                None => subscription.send(caller, Block::default(), upto, self.io),
                 Some(missing) if Some(missing) <= state.log.uncommitted_tag_trim(color) => return,
                 Some(missing) => {
                     self.readers.unsubscribe(caller);

@@ -7,6 +7,7 @@ mod summary;
 
 use std::ops::Range;
 
+use flexlog_protocol::block::Block;
 use flexlog_protocol::media::Query;
 use flexlog_protocol::{Color, Record, SeqNum, Tag};
 use tracing::warn;
@@ -111,7 +112,7 @@ impl<'a> Search<'a> {
         };
         let number = if self.direction == Direction::Forward { *number } else { end.below().unwrap_or(*number) };
         let mut copy = Vec::new();
-        let read = self.tier.read_in(Query::new(self.color, number..number.above()), self.is_local, &mut copy);
+        let read = self.tier.read_in(Query::new(self.color, number..number.above()), self.is_local, None, &mut copy);
         if read.is_err() || copy.iter().any(|(_, record)| record.has_tag(tag)) {
             return Err(read.err().filter(|it| matches!(it, SsdError::Unavailable { .. })).unwrap_or(error));
         }
@@ -133,7 +134,7 @@ impl Tier {
     /// `Io`, `Damaged` or `Unavailable` for the first unreadable record; earlier records are in `into`. That record may
     /// lack the query's tag.
     pub fn read(&self, query: Query<'_>, into: &mut Vec<(SeqNum, Record)>) -> Result<SeqNum, SsdError> {
-        self.read_in(query, false, into)
+        self.read_in(query, false, None, into)
     }
 
     /// Like [`Tier::read`], but skips archived files and caches.
@@ -141,7 +142,7 @@ impl Tier {
     /// # Errors
     /// As [`Tier::read`].
     pub fn read_local(&self, query: Query<'_>, into: &mut Vec<(SeqNum, Record)>) -> Result<SeqNum, SsdError> {
-        self.read_in(query, true, into)
+        self.read_in(query, true, None, into)
     }
 
     /// Whether `numbers` lie within a run without gaps, or may be archived. Reads nothing.
@@ -154,13 +155,36 @@ impl Tier {
         })
     }
 
-    fn read_in(&self, query: Query<'_>, is_local: bool, into: &mut Vec<(SeqNum, Record)>) -> Result<SeqNum, SsdError> {
+    /// With an empty `block`, the read fills that for as long as its records are intact and in one file each. It uses
+    /// `into` only if the first record is not.
+    pub(crate) fn read_in(
+        &self,
+        query: Query<'_>,
+        is_local: bool,
+        mut block: Option<&mut Block>,
+        into: &mut Vec<(SeqNum, Record)>,
+    ) -> Result<SeqNum, SsdError> {
         if query.max_records == 0 {
             return Ok(query.from.min(query.upto));
         }
         let mut budget = Budget::of(query);
         let mut search = Search::new(self, query, Direction::Forward, is_local);
         while let Some(mut cursors) = search.next_stretch(budget.records) {
+            if into.is_empty()
+                && let Some(block) = block.as_deref_mut()
+            {
+                if let [cursor] = &mut cursors[..]
+                    && cursor.scan(query, block)
+                {
+                    continue;
+                }
+                if let Some(last) = block.last() {
+                    for cursor in cursors {
+                        cursor.pause(last.above());
+                    }
+                    return Ok(last.above());
+                }
+            }
             match merge(&mut cursors, &mut budget, into) {
                 Ok(None) => {}
                 Ok(Some(covered)) => {

@@ -9,6 +9,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use flexlog_protocol::block::Block as Records;
 use flexlog_protocol::media::Query;
 use flexlog_protocol::{Color, Record, SeqNum, Tag};
 use tracing::warn;
@@ -213,6 +214,31 @@ impl Cursor {
             }
         }
         self.block = Some((row, block));
+    }
+
+    /// Adds records to `into`, within the query's limits and up to the first unreadable one. Returns whether it has
+    /// reached its end. All records must be selected.
+    pub(crate) fn scan(&mut self, query: Query<'_>, into: &mut Records) -> bool {
+        while self.items.is_empty() && !self.numbers.is_empty() {
+            if into.len() >= query.max_records || into.read_len() >= query.max_bytes {
+                return false;
+            }
+            let current = self.block.take().filter(|(row, _)| self.wanted(&row.keys()).is_some());
+            let Some((row, block)) = current.or_else(|| self.load(Direction::Forward)) else { continue };
+            let slots = block.slots_in(self.keys());
+            let stored = |slot: &Slot| slot.record.clone().map(|(crc, range)| (slot.keys.start.1, range, crc));
+            let records = slots.iter().take(query.max_records - into.len()).map_while(stored);
+            let added = into.push_stored(block.bytes.clone(), records, query.max_bytes);
+            if added < slots.len() {
+                if let Some(last) = slots[..added].last() {
+                    self.skip(&last.keys, Direction::Forward);
+                }
+                self.block = Some((row, block));
+                return false;
+            }
+            self.skip(&row.keys(), Direction::Forward);
+        }
+        self.items.is_empty()
     }
 
     fn error(&self, Unreadable { number, end, offset, source }: Unreadable) -> SsdError {

@@ -3,6 +3,7 @@
 use std::borrow::Cow;
 use std::cell::LazyCell;
 use std::io;
+use std::ops::Range;
 
 use bytes::Bytes;
 use flexlog_protocol::media::{Device, LaterRead, Query, ReadError, Reading};
@@ -32,6 +33,27 @@ pub(super) enum Purpose {
     ScrubArea,
 }
 
+/// Yields the range and the checksum of each record in the bytes that were loaded from an entry.
+pub(super) struct Places<'a> {
+    /// The remaining rows of the entry's table.
+    table: &'a [u8],
+    /// The offset of the loaded bytes among the entry's records, and their unvisited part.
+    offset: usize,
+    rest: Range<usize>,
+}
+
+impl Iterator for Places<'_> {
+    type Item = (Range<usize>, u32);
+
+    #[inline]
+    fn next(&mut self) -> Option<Self::Item> {
+        let (end, crc) = codec::row(self.table.split_off(..codec::ROW)?, 0)?;
+        let end =
+            (end as usize).checked_sub(self.offset).filter(|end| (self.rest.start..=self.rest.end).contains(end))?;
+        Some((std::mem::replace(&mut self.rest.start, end)..end, crc))
+    }
+}
+
 impl<D: Device> ReplicaStore<D> {
     fn read_files(&self, offload: &Offload, query: Query<'_>, purpose: Purpose) -> LaterRead {
         match purpose {
@@ -41,7 +63,7 @@ impl<D: Device> ReplicaStore<D> {
     }
 
     /// The SSD tier and its highest number of `color`, if it has any records of that color.
-    fn files_of(&self, color: Color) -> Option<(&Offload, SeqNum)> {
+    pub(super) fn files_of(&self, color: Color) -> Option<(&Offload, SeqNum)> {
         self.offload.as_ref().and_then(|offload| Some((offload, offload.tier.highest(color)?)))
     }
 
@@ -237,14 +259,25 @@ impl<D: Device> ReplicaStore<D> {
         Ok(found)
     }
 
-    /// Reads up to `count` records of an entry from `loc` on, while they are intact and within `max_bytes`.
+    /// Reads records of an entry from `loc` on, while they are intact and within the `limit` of records and bytes.
     #[inline]
-    fn load_each(
+    fn load_each(&self, color: Color, loc: Loc, limit: (usize, usize), mut emit: impl FnMut(Record)) -> io::Result<()> {
+        self.load_stored(color, loc, limit, |mut bytes, places| {
+            for (range, crc) in places {
+                let Some(record) = decode_record(bytes.split_to(range.len()), crc) else { break };
+                emit(record);
+            }
+        })
+    }
+
+    /// Passes the unchecked bytes of up to `count` records from `loc` on to `take`, if any are within `max_bytes`.
+    #[inline]
+    pub(super) fn load_stored(
         &self,
         color: Color,
         loc: Loc,
         (count, max_bytes): (usize, usize),
-        mut emit: impl FnMut(Record),
+        take: impl FnOnce(Bytes, Places<'_>),
     ) -> io::Result<()> {
         let at = loc.entry();
         let slot = self.log.slot_of(at);
@@ -277,17 +310,13 @@ impl<D: Device> ReplicaStore<D> {
         let first_row = index.saturating_sub(1);
         let rows = fetch(table + codec::ROW * first_row, codec::ROW * (index + count - first_row))?;
         let row = |index: usize| codec::row(&rows, index - first_row).map(|(end, crc)| (end as usize, crc));
-        let Some((mut from, _)) = (if index == 0 { Some((0, 0)) } else { row(first_row) }) else { return Ok(()) };
+        let Some((from, _)) = (if index == 0 { Some((0, 0)) } else { row(first_row) }) else { return Ok(()) };
         let within = from..=from.saturating_add(max_bytes).min(available - records);
-        let rows = (index..index + count).map_while(row).take_while(|(end, _)| within.contains(end));
-        let Some((to, _)) = rows.clone().last() else { return Ok(()) };
-        let mut encoded = Bytes::from(fetch(records + from, to - from)?.into_owned());
-        for (end, crc) in rows {
-            let record = (from..=to).contains(&end).then(|| decode_record(encoded.split_to(end - from), crc));
-            let Some(record) = record.flatten() else { break };
-            emit(record);
-            from = end;
-        }
+        let fitting = (index..index + count).map_while(row).take_while(|(end, _)| within.contains(end));
+        let Some((to, _)) = fitting.last() else { return Ok(()) };
+        let stored = Bytes::from(fetch(records + from, to - from)?.into_owned());
+        let places = Places { table: &rows[codec::ROW * (index - first_row)..], offset: from, rest: 0..stored.len() };
+        take(stored, places);
         Ok(())
     }
 

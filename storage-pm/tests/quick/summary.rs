@@ -1,10 +1,10 @@
-//! Totals and searches by time: against a model, and by the bytes that they read.
+//! Totals, scans and searches by time: against a model, and by the bytes that they read.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;
 
-use flexlog_protocol::media::{LogStore, Query};
+use flexlog_protocol::media::{LogStore, Query, Scanned, Scanning};
 use flexlog_protocol::summary::{Hidden, Summarizing, Summary, SummaryQuery, Totals, Wanted};
 use flexlog_protocol::{Append, Assign, Body, Color, Entry, Epoch, Lsn, Record, SeqNum, Tag, Time, UnixNanos};
 use flexlog_storage_pm::device::{SimDevice, SimMedia};
@@ -143,6 +143,37 @@ impl Log {
         assert_eq!(Totals { cost: expected.cost, ..found }, expected);
     }
 
+    /// Reads like a subscription. Returns the number of steps, and of the records that came in blocks.
+    fn check_scan(&self, numbers: Range<SeqNum>, max_records: usize, max_bytes: usize) -> (usize, usize) {
+        let mut query = Query::new(COLOR, numbers.clone()).limit(max_records, max_bytes);
+        let mut found = Vec::new();
+        let (mut steps, mut in_blocks) = (0, 0);
+        while query.from < query.upto {
+            let scanned = self.store.scan(query).map(|started| match started {
+                Scanning::Done(block) => Scanned::Block(block),
+                Scanning::Later(scan) => scan(),
+            });
+            query.from = match scanned {
+                Some(Scanned::Block(block)) => {
+                    assert!(block.len() == 1 || block.len() <= max_records && block.read_len() <= max_bytes);
+                    in_blocks += block.len();
+                    found.extend(block.to_records());
+                    block.last().unwrap().above()
+                }
+                Some(Scanned::Records(late)) => {
+                    assert!(late.error.is_none(), "{late:?}");
+                    found.extend(late.records);
+                    late.covered
+                }
+                None => self.store.read(query, &mut found).unwrap().wait(&mut found).unwrap(),
+            };
+            steps += 1;
+        }
+        let found = found.iter().map(|(number, record)| (number, record)).filter(|it| self.is_visible(*it.0, it.1));
+        assert!(found.eq(self.records.range(numbers).filter(|it| self.is_visible(*it.0, it.1))));
+        (steps, in_blocks)
+    }
+
     fn check_seek(&mut self, mut numbers: Range<SeqNum>, time: u32) {
         let time = UnixNanos::from_raw(time.into()).unwrap();
         let matches = |record: &Record| record.attributes().time >= Some(time);
@@ -159,6 +190,22 @@ impl Log {
 
 fn tag(name: u8) -> Tag {
     Tag::new(vec![name]).unwrap()
+}
+
+#[test]
+fn a_scan_of_both_tiers_returns_blocks_of_many_records() {
+    for appends in [20, 200] {
+        let mut log = Log::new(Arc::new(SimFolder::new()), 8192, 1);
+        log.store.enable_compression().unwrap();
+        for _ in 0..appends {
+            let records = (0..20).map(|_| log.record(50, 1, &[])).collect();
+            log.append(COLOR, vec![records]);
+        }
+        assert!(appends == 20 || log.store.usage().ssd_records > 0);
+        let (steps, in_blocks) = log.check_scan(n(0)..n(log.tail), 90, usize::MAX);
+        assert_eq!(in_blocks, 20 * appends);
+        assert!(steps <= appends / 2, "{steps}");
+    }
 }
 
 #[test]
@@ -197,6 +244,7 @@ fn summaries_agree_with_a_model() {
             }
             let at = n(at.max(log.start));
             for numbers in [n(log.start)..at, at..n(log.tail), n(log.start)..SeqNum::MAX] {
+                log.check_scan(numbers.clone(), 1 + step as usize, 1 + 40 * step as usize);
                 let (listed, time) = (log.below(20) as usize, 1 + log.below(log.tail + 200));
                 log.check_totals(numbers.clone(), listed);
                 log.check_seek(numbers, time);

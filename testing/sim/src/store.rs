@@ -8,7 +8,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use flexlog_protocol::internal::{Chunks, CopyRange, JournalStore, JournalWrite, RefillStore};
 use flexlog_protocol::media::{
-    Background, FenceId, LaterScrub, LogStore, Query, ReadError, Reading, Recovered, Room, StoreError, Usage,
+    Background, FenceId, LaterScrub, LogStore, Query, ReadError, Reading, Recovered, Room, Scanning, StoreError, Usage,
 };
 use flexlog_protocol::summary::{Summarizing, SummaryQuery};
 use flexlog_protocol::{Append, Color, Entry, Incarnation, Lsn, Record, SeqNum, Tag, Time, Token};
@@ -269,6 +269,10 @@ impl LogStore for Observed {
 
     fn read(&self, query: Query<'_>, into: &mut Records) -> Result<Reading, ReadError> {
         self.store.read(query, into)
+    }
+
+    fn scan(&self, query: Query<'_>) -> Option<Scanning> {
+        self.store.scan(query)
     }
 
     fn scrub(&self, query: Query<'_>, into: &mut Records) -> Result<Reading, ReadError> {

@@ -196,7 +196,7 @@ impl Meter {
             },
             Answer::Delivered { records, .. } => {
                 counts.delivered.add(records.len() as u64);
-                counts.delivered_bytes.add(records.iter().map(|(_, record)| record.payload().len() as u64).sum());
+                counts.delivered_bytes.add(records.payload_len());
             }
             Answer::Record { id, record, .. } => {
                 counts.read_bytes.add(record.payload().len() as u64);

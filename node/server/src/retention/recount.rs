@@ -76,7 +76,7 @@ impl Recount {
     pub(super) fn answered(&mut self, answer: &Answer) -> bool {
         match answer {
             Answer::Delivered { id, records, upto } if *id == self.id() => {
-                for (number, record) in records {
+                for (number, record) in &records.to_records() {
                     self.used_credit += delivered_cost(record);
                     self.add(*number, Tally::of(*number, record).bytes);
                 }

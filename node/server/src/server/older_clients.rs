@@ -63,7 +63,9 @@ impl OlderSender {
                     *answer = Answer::failed(*id, Failure::Unsupported(what.to_owned()));
                     return;
                 }
-                let refund: u64 = records.iter_mut().map(|(_, record)| self.reduce(record)).sum();
+                let mut reduced = records.to_records();
+                let refund: u64 = reduced.iter_mut().map(|(_, record)| self.reduce(record)).sum();
+                *records = reduced.into_iter().collect();
                 *self.shared.refunds.lock().entry(*id).or_default() += refund;
                 self.shared.has_refunds.notify_one();
             }
