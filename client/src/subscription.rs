@@ -187,6 +187,13 @@ impl Log {
         self.follow(None, from, &[])
     }
 
+    /// Like [`Log::subscribe`], for a caller that knows that `from` is not above the tail.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn subscribe_unchecked(&self, from: SeqNum) -> Subscription {
+        self.follow_unchecked(None, from, &[])
+    }
+
     /// The records that are appended from now on: all whose append was acknowledged after this has returned, and
     /// perhaps some from just before.
     ///

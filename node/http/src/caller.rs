@@ -23,6 +23,8 @@ const MAX_REQUESTS: usize = 1024;
 const MAX_COLORS: usize = 1024;
 /// A caller's concurrent reads of many records or colors.
 const MAX_SCANS: usize = 16;
+/// Those of them that may subscribe. With the caller's followers, they stay within a connection's subscriptions.
+const MAX_STREAMED_SCANS: usize = 4;
 /// Followers of all callers that open at once. Each may read a few large records before it has reserved memory.
 const MAX_OPENINGS: usize = 32;
 /// An opening that takes longer stops counting, so that an unreachable shard does not block other followers.
@@ -99,6 +101,7 @@ impl Callers {
                 shares: self.shares_of(token),
                 openings: Arc::clone(&self.openings),
                 scans: Semaphore::new(MAX_SCANS),
+                streamed_scans: Semaphore::new(MAX_STREAMED_SCANS),
                 large_appends: Semaphore::new(LARGE_APPENDS_BYTES),
             }))
         };
@@ -168,6 +171,7 @@ pub(crate) struct Caller {
     /// Shared by all callers.
     openings: Arc<Semaphore>,
     scans: Semaphore,
+    pub(crate) streamed_scans: Semaphore,
     large_appends: Semaphore,
 }
 

@@ -30,7 +30,7 @@ pub(crate) async fn announce_atomic(caller: &Caller, parts: &[(&Log, Vec<Record>
     Ok(())
 }
 
-fn is_limited(caller: &Caller, log: &Log) -> bool {
+pub(crate) fn is_limited(caller: &Caller, log: &Log) -> bool {
     caller.node.is_rate_limited(caller.token.as_deref(), log.name())
 }
 

@@ -1,19 +1,22 @@
 //! The routes that read one record, a page of records, or the tail.
 
+use std::future::poll_fn;
 use std::ops::Range;
 use std::time::{Duration, Instant};
 
 use axum::http::{HeaderValue, header};
 use axum::response::Response;
-use flexlog_client::{Log, NextOutcome, PrevOutcome, ReadError, ReadOutcome, Record, SeqNum, Tag};
+use flexlog_client::{BlockEvent, Log, NextOutcome, PrevOutcome, ReadError, ReadOutcome, Record, SeqNum, Tag};
 use futures::future::join_all;
 use serde::Serialize;
 use serde_json::json;
+use tokio::time::timeout;
 
 use crate::call::Call;
 use crate::caller::Missing;
 use crate::json::{self, Number, StoredRecord};
 use crate::problem::{Code, Problem};
+use crate::rate;
 
 /// The default and the maximum number of records or colors in a page.
 pub(crate) const DEFAULT_LIMIT: usize = 100;
@@ -22,6 +25,10 @@ pub(crate) const MAX_LIMIT: usize = 1000;
 const PAGE_BYTES: usize = 1 << 20;
 /// The maximum number of concurrent reads in a scan.
 const MAX_STRIDE: usize = 16;
+/// A subscription fetches far more than a smaller page needs.
+const MIN_STREAMED: usize = 32;
+/// How long a page waits for its subscription, before it reads single records. Those try other members sooner.
+const STREAM_TIMEOUT: Duration = Duration::from_millis(250);
 
 pub(crate) async fn one(call: Call) -> Result<Response, Problem> {
     let is_json = |text: &str| ["raw", "json"].contains(&text).then_some(text == "json");
@@ -87,6 +94,7 @@ pub(crate) async fn page(call: Call) -> Result<Response, Problem> {
         Some(last) => (Direction::Backwards, last),
         None => (Direction::Forwards, query.count("limit", 1..=MAX_LIMIT)?.unwrap_or(DEFAULT_LIMIT)),
     };
+    let caller = &call.caller;
     let read = |log: Log| async move {
         let start = match since {
             Some(time) => log.since(time).await?,
@@ -97,7 +105,17 @@ pub(crate) async fn page(call: Call) -> Result<Response, Problem> {
             log.check_start(start).await?;
         }
         let scan = Scan { tag: tag.clone(), range: start..end, direction, limit, bytes: PAGE_BYTES };
-        let Found { records, rest, trimmed } = scan.run_until(&log, Some(Instant::now() + PAGE_TIME)).await?;
+        let deadline = Instant::now() + PAGE_TIME;
+        // A rate limit counts each record of a page.
+        let first = if scan.suits_subscription()
+            && !rate::is_limited(caller, &log)
+            && let Ok(_turn) = caller.streamed_scans.try_acquire()
+        {
+            scan.stream(&log, deadline).await
+        } else {
+            Vec::new()
+        };
+        let Found { records, rest, trimmed } = scan.run_after(first, &log, Some(deadline)).await?;
         let is_backwards = direction == Direction::Backwards;
         let without_records = if is_backwards { end.max(start) } else { trimmed.map_or(start, SeqNum::above) };
         Ok(Page {
@@ -120,8 +138,8 @@ pub(crate) enum Direction {
 
 /// A search for the first or the last records of a range.
 ///
-/// It reads neighbouring records, several at once while their numbers are consecutive. A subscription would fetch far
-/// more than a small page needs, and cannot go backwards.
+/// It reads neighbouring records, several at once while their numbers are consecutive. A large page starts with a
+/// subscription instead, unless it goes backwards.
 pub(crate) struct Scan {
     pub(crate) tag: Option<Tag>,
     /// Must not extend beyond the tail.
@@ -149,16 +167,53 @@ enum Nearest {
 
 impl Scan {
     pub(crate) async fn run(&self, log: &Log) -> Result<Found, ReadError> {
-        self.run_until(log, None).await
+        self.run_after(Vec::new(), log, None).await
     }
 
-    /// After the deadline, the scan ends as soon as it has one record.
-    async fn run_until(&self, log: &Log, deadline: Option<Instant>) -> Result<Found, ReadError> {
+    /// A subscription to a tag would not report that it has passed the end of the range.
+    fn suits_subscription(&self) -> bool {
+        let numbers = self.range.end.to_raw().saturating_sub(self.range.start.to_raw());
+        self.direction == Direction::Forwards
+            && self.tag.is_none()
+            && self.limit >= MIN_STREAMED
+            && numbers >= MIN_STREAMED as u64
+    }
+
+    /// The first records, as far as a subscription delivers them. Single reads report its trims and failures.
+    async fn stream(&self, log: &Log, deadline: Instant) -> Vec<(SeqNum, Record)> {
+        let mut subscription = log.subscribe_unchecked(self.range.start);
         let mut records = Vec::new();
-        let mut trimmed = None;
-        let mut rest = self.range.clone();
-        let mut stride = 1;
         let mut bytes = 0;
+        while Instant::now() < deadline {
+            let mut block = match timeout(STREAM_TIMEOUT, poll_fn(|context| subscription.poll_block(context))).await {
+                Ok(Some(Ok(BlockEvent::Records(block)))) => block,
+                Ok(Some(Ok(BlockEvent::Progress { upto }))) if upto < self.range.end => continue,
+                _ => break,
+            };
+            while let Some((number, record)) = block.pop_front() {
+                if number < self.range.end {
+                    bytes += record.read_len();
+                    records.push((number, record));
+                }
+                if number.above() >= self.range.end || records.len() == self.limit || bytes >= self.bytes {
+                    return records;
+                }
+            }
+        }
+        records
+    }
+
+    /// Continues after the first `records`. After the deadline, the scan ends as soon as it has one record.
+    async fn run_after(
+        &self,
+        mut records: Vec<(SeqNum, Record)>,
+        log: &Log,
+        deadline: Option<Instant>,
+    ) -> Result<Found, ReadError> {
+        let mut trimmed = None;
+        let mut rest = records.last().map_or(self.range.start, |(last, _)| last.above())..self.range.end;
+        let mut stride = 1;
+        let mut bytes: usize = records.iter().map(|(_, record)| record.read_len()).sum();
         let is_forwards = self.direction == Direction::Forwards;
         while !rest.is_empty() && records.len() < self.limit && bytes < self.bytes {
             let step = |number: &SeqNum| if is_forwards { Some(number.above()) } else { number.below() };
