@@ -248,6 +248,14 @@ impl<A, C, S: Clone> Core<A, C, S> {
         self
     }
 
+    /// Reads from the members at these addresses, which are those of the client's own process, whenever they answer.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_local_addresses(mut self, addresses: Vec<String>) -> Self {
+        self.routing.local_addresses = addresses;
+        self
+    }
+
     /// Draws each nonce and each decision's name from `entropy`, which must not repeat in a clone of the process.
     pub(crate) fn with_entropy(mut self, entropy: fn() -> Uuid) -> Self {
         self.ids.entropy = Some(entropy);

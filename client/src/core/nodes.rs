@@ -12,7 +12,7 @@ use rustc_hash::FxHashMap;
 use uuid::Uuid;
 
 use flexlog_protocol::api::ShardInfo;
-use flexlog_protocol::{ReplicaId, ShardId, Time, View, ViewNumber};
+use flexlog_protocol::{ReplicaId, ShardId, Time, View, ViewNumber, address};
 
 /// A node's index in order of discovery. 0 is the user's first address.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
@@ -244,9 +244,17 @@ pub(super) struct Location {
     tries: u32,
     /// Whether the last lookup was answered, with an older view than a member has reported.
     is_outdated: bool,
+    /// The member in the client's own process, or the last that was there.
+    local: Option<NodeId>,
+    /// Whether reads return to that member once a lookup shows that it is in the view.
+    is_returning: bool,
 }
 
 impl Location {
+    fn reads_locally(&self) -> bool {
+        self.route.nodes.get(self.route.at).is_some_and(|node| Some(*node) == self.local)
+    }
+
     fn is_stale(&self) -> bool {
         self.suspect || self.heard > self.view.number
     }
@@ -265,6 +273,8 @@ pub(super) struct Routing {
     pub nodes: Nodes,
     /// Whether the shards of one process are nodes of their own.
     pub splits_shards: bool,
+    /// The addresses of the client's own process, whose members it prefers for reads.
+    pub local_addresses: Vec<String>,
     seed_nodes: Route,
     locations: FxHashMap<ShardId, Location>,
     /// Shards that have left the cluster. Their locations stay, for the logs that still name them.
@@ -289,6 +299,7 @@ impl Routing {
         Self {
             nodes,
             splits_shards: false,
+            local_addresses: Vec::new(),
             seed_nodes: Route::new(ids, 0),
             locations: FxHashMap::default(),
             removed: Vec::new(),
@@ -321,6 +332,11 @@ impl Routing {
         if let Some(location) = self.locations.get_mut(&info.shard) {
             location.suspect = false;
             if location.lanes == lanes && location.view == info.view {
+                if std::mem::take(&mut location.is_returning)
+                    && let Some(local) = location.local
+                {
+                    self.prefer(To::Shard(info.shard), local);
+                }
                 return false;
             }
         }
@@ -328,15 +344,19 @@ impl Routing {
         // A member that has restarted and rejoined is needed for the next append.
         nodes.iter().for_each(|node| self.nodes.redial(*node));
         let before = self.locations.get(&info.shard);
-        // Reads stay at their node.
+        // Reads stay at their node, unless one is local.
         let start = before.and_then(|location| {
             let reader = location.route.nodes.get(location.route.at)?;
             nodes.iter().position(|node| node == reader)
         });
-        let start = start.unwrap_or_else(|| self.spread.wrapping_add(info.shard.0 as usize));
+        // A cluster of one process offers no choice.
+        let local = nodes.iter().position(|node| moves && self.is_local(*node));
+        let start = local.or(start).unwrap_or_else(|| self.spread.wrapping_add(info.shard.0 as usize));
         let location = Location {
             view: info.view.clone(),
             lanes,
+            local: local.map(|at| nodes[at]).or(before.and_then(|location| location.local)),
+            is_returning: false,
             route: Route::new(nodes, start),
             name: name.to_owned(),
             moves,
@@ -348,6 +368,20 @@ impl Routing {
         };
         self.locations.insert(info.shard, location);
         true
+    }
+
+    fn is_local(&self, node: NodeId) -> bool {
+        let process = self.nodes.address(node).map(|it| address::split(it).0);
+        self.local_addresses.iter().any(|own| Some(own.as_str()) == process)
+    }
+
+    /// The member in the client's own process, if it is connected and the shard's reads go there. Dials it if needed.
+    pub(super) fn local_reader(&mut self, shard: ShardId) -> Option<NodeId> {
+        let local = self.locations.get(&shard).filter(|location| location.reads_locally())?.local?;
+        if self.nodes.link(local) == Link::Unknown {
+            self.nodes.wake(local);
+        }
+        self.nodes.is_up(local).then_some(local)
     }
 
     pub(super) fn location(&self, shard: ShardId) -> Option<&Location> {
@@ -502,9 +536,17 @@ impl Routing {
         now >= self.sweep && self.nodes.list.len() > 1
     }
 
-    /// Closes idle connections. `needs` returns whether a node is in use.
+    /// Closes idle connections, and looks for local members to return to. `needs` returns whether a node is in use.
     pub(super) fn sweep(&mut self, now: Time, needs: impl Fn(NodeId) -> bool) {
         self.sweep = now.after(IDLE_MICROS / 4);
+        // A client that only reads hears of no new view, so it asks.
+        for location in self.locations.values_mut().filter(|it| it.local.is_some() && !it.reads_locally()) {
+            if location.lanes.iter().any(|lane| needs(lane.node)) {
+                location.is_returning = true;
+                location.suspect = true;
+                self.stale = true;
+            }
+        }
         let seed_node = self.seed_nodes.pick(&self.nodes);
         for (id, node) in self.nodes.list.iter_mut().enumerate() {
             let id = NodeId(id as u32);
@@ -627,6 +669,29 @@ mod tests {
             now = now.after((OUTDATED_RETRY_MICROS << tries).min(LOOKUP_AGAIN_MICROS));
             assert_eq!(routing.next_deadline(), Some(now));
         }
+    }
+
+    #[test]
+    fn reads_return_to_the_local_member_once_a_lookup_confirms_it() {
+        let mut routing = Routing { local_addresses: vec!["a".to_owned()], ..routing(&["a"]) };
+        let to = To::Shard(ShardId(7));
+        let view = info(2, &["b/r1", "c/r2", "a/r3"]);
+        let local = NodeId(3);
+        routing.learn(NodeId::HOME, &info(1, &["b/r1", "c/r2"]), "x");
+        routing.learn(NodeId::HOME, &view, "x");
+        assert_eq!(routing.pick(to), local);
+        routing.sweep(Time(1), |_| true);
+        assert_eq!(routing.take_stale(Time(1)), None);
+
+        routing.move_on(to, local);
+        routing.learn(NodeId::HOME, &view, "x");
+        routing.sweep(Time(2), |_| true);
+        assert_ne!(routing.pick(to), local);
+        assert!(routing.take_stale(Time(2)).is_some());
+        routing.learn(NodeId::HOME, &view, "x");
+        assert_eq!(routing.pick(to), local);
+        routing.away(local);
+        assert_ne!(routing.pick(to), local);
     }
 
     #[test]

@@ -87,7 +87,7 @@ struct Stream {
     wanted: Wanted,
     shard: ShardId,
     node: NodeId,
-    /// How often it has moved to an anchor.
+    /// How often it has moved to an anchor or to a local member.
     moves: u8,
     window: u64,
     /// Bytes received but not yet consumed.
@@ -265,13 +265,17 @@ impl Streams {
                 stream.held += bytes;
                 (stream.wanted.from, stream.blocked_by) = (next.max(upto), None);
                 self.backoff.reset();
-                if may_move
-                    && (1..LIVE_BYTES).contains(&bytes)
-                    && stream.held < stream.window / 2
-                    && let Some(anchor) = self.anchors.on_live_delivery(now, stream.shard, from, routing)
-                {
+                let is_live = (1..LIVE_BYTES).contains(&bytes) && stream.held < stream.window / 2;
+                let better = match routing.local_reader(stream.shard) {
+                    _ if !may_move => None,
+                    // A commit reaches a local member as early as the anchor's delivery would reach the client.
+                    Some(local) => (local != from).then_some(local),
+                    None if is_live => self.anchors.on_live_delivery(now, stream.shard, from, routing),
+                    None => None,
+                };
+                if let Some(node) = better {
                     stream.leave(id, &mut self.ended, routing);
-                    stream.node = anchor;
+                    stream.node = node;
                     stream.moves = stream.moves.wrapping_add(1);
                     self.dirty.push(id);
                 }

@@ -42,6 +42,7 @@ impl Default for ClientBuilder {
                 request_timeout: Duration::from_secs(10),
                 append_timeout: Duration::from_secs(30),
                 subscription_window: 2 << 20,
+                is_in_node: false,
             },
             connect_timeout: Duration::from_secs(5),
             cluster: ClusterId::default(),
@@ -96,6 +97,14 @@ impl ClientBuilder {
     #[must_use]
     pub fn small_subscription_window(mut self) -> Self {
         self.settings.subscription_window = 64 << 10;
+        self
+    }
+
+    /// For a client inside the process that it connects to: it reads from the replicas there when it can.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn in_node(mut self) -> Self {
+        self.settings.is_in_node = true;
         self
     }
 

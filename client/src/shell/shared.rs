@@ -50,6 +50,8 @@ pub(crate) struct Settings {
     pub request_timeout: Duration,
     pub append_timeout: Duration,
     pub subscription_window: u64,
+    /// Whether the seed nodes are in the client's own process.
+    pub is_in_node: bool,
 }
 
 /// The configuration of a client and of its forks.
@@ -183,6 +185,7 @@ impl Shared {
         let mut core = Core::new(uuid::Uuid::new_v4(), &addresses)
             .with_shard_connections()
             .following_moves()
+            .with_local_addresses(if config.settings.is_in_node { addresses } else { Vec::new() })
             .with_entropy(uuid::Uuid::new_v4);
         (0..first.0).map(NodeId).for_each(|node| core.unreachable(node));
         let state = State {

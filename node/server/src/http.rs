@@ -93,8 +93,8 @@ impl Node for Gateway {
         let entrance = timeout(START_TIMEOUT, self.entrance.wait()).await;
         Ok(match entrance.map_err(|_| Problem::unavailable("the node is starting: /ready says what it waits for"))? {
             Entrance::InProcess(local) => self.builder(token).connect_with(local.clone()).await,
-            Entrance::At(addresses) => self.builder(token).connect_any(addresses).await,
-            Entrance::Node(_, address) => self.builder(token).connect(address).await,
+            Entrance::At(addresses) => self.builder(token).in_node().connect_any(addresses).await,
+            Entrance::Node(_, address) => self.builder(token).in_node().connect(address).await,
         }?)
     }
 

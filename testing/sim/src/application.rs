@@ -195,7 +195,11 @@ impl World {
     fn new_core(&mut self) -> Core<usize, (), ()> {
         let replicas = (0..self.machines.len()).map(|member| member.to_string());
         let seeds: Vec<String> = if self.config.nodes { vec![GATEWAY.to_owned()] } else { replicas.collect() };
-        let mut core = Core::new(self.chooser.uuid(), &seeds);
+        let seed = self.chooser.uuid();
+        // Some clients are gateways, which prefer the member in their own process.
+        let local = usize::from(seed.as_bytes()[15]) % (4 * self.machines.len());
+        let local = Vec::from_iter((local < self.machines.len()).then(|| local.to_string()));
+        let mut core = Core::new(seed, &seeds).with_local_addresses(local);
         self.shape.colors.iter().for_each(|(color, _)| core.learn(NodeId::HOME, &self.color_info(*color)));
         core
     }

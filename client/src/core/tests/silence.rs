@@ -190,6 +190,28 @@ fn a_live_subscription_moves_to_the_anchor_and_misses_nothing_when_it_returns() 
 }
 
 #[test]
+fn a_subscription_moves_to_a_local_member_and_looks_for_no_anchor() {
+    let mut bench = Bench::new();
+    bench.core.routing.local_addresses = vec!["c".to_owned()];
+    bench.core.learn(HOME, &color_info(&["a/r1", "b/r2"]));
+    let nodes = [1, 2, 3].map(NodeId);
+    bench.core.connected(nodes[0]);
+    bench.core.connected(nodes[1]);
+    subscribe(&mut bench);
+    let (first, old_id, _) = subscribed(&mut bench, nodes).unwrap();
+    bench.core.learn(HOME, &color_info(&["a/r1", "b/r2", "c/r3"]));
+    bench.core.connected(nodes[2]);
+    assert_eq!(deliver(&mut bench, first, old_id, 0), 1);
+    assert_eq!(bench.sent_to(first), [Request::Unsubscribe { id: old_id }]);
+    let (node, id, from) = subscribed(&mut bench, nodes).unwrap();
+    assert_eq!((node, from), (nodes[2], number(1)));
+    for counter in 1..20 {
+        assert_eq!(deliver(&mut bench, node, id, counter), 1);
+        assert!(nodes.iter().all(|node| bench.sent_to(*node).is_empty()));
+    }
+}
+
+#[test]
 fn no_subscription_moves_to_a_member_that_is_at_its_limit() {
     let (mut bench, first, anchor, id) = with_anchor();
     for _ in 0..MAX_SUBSCRIPTIONS_PER_CONNECTION {

@@ -18,7 +18,7 @@ use crate::access::{Access, Setup};
 use crate::clustered::{links, read_tree, retry};
 use crate::error::StartError;
 use crate::metadata_host::MetadataHost;
-use crate::port_dialer::PortDialer;
+use crate::port_dialer::{LocalServers, PortDialer};
 use crate::server::{Dialer, Mode, Opened, Peers, Server, reply};
 use crate::stores::Stores;
 
@@ -146,9 +146,15 @@ async fn start(node: &Rc<LocalNode>) -> Result<(), StartError> {
     };
     let server = Server::start(&crate::options::Options::new(node.folder.path()), opened, None)?;
     let (_, connector) = server.node_connector();
+    let local = LocalServers {
+        address: node.address.clone(),
+        hello: server.hello(),
+        directory: Arc::clone(&node.supervisor.directory),
+        access: Arc::downgrade(&access),
+    };
     node.gateway.get_or_init(|| (server, connector));
     node.phase.send_replace(Phase::Running);
-    let dialer = PortDialer::new(node.dialer(), node.connector.transport.has_certificates().then_some(access));
+    let dialer = PortDialer::new(node.dialer(), local, node.connector.transport.has_certificates().then_some(access));
     (node.on_event)(Event::Serving(dialer, node.address.clone()));
     Ok(())
 }

@@ -16,6 +16,8 @@ use tokio::sync::{mpsc, oneshot};
 
 use super::access::Origin;
 use super::connections::HANDSHAKE_TIMEOUT;
+use crate::access::Access;
+use crate::access::caller::Credential;
 use crate::admission::Ticket;
 use crate::links::LinkConnection;
 
@@ -80,6 +82,12 @@ impl Directory {
             Some(timeout) => queue.send_timeout(handoff, timeout).await.is_ok(),
             None => queue.send(handoff).await.is_ok(),
         }
+    }
+
+    /// Like [`Directory::connect`], for a client that has the node's rights until it presents a token.
+    pub(crate) async fn connect_as_node(&self, name: &str, access: &Access, hello: &Hello) -> Option<ClientConnection> {
+        let origin = Origin::new(&access.policy(), Credential::Node, "this process");
+        self.connect(name, Vec::new(), origin, hello).await
     }
 
     /// Opens an in-process client connection that begins with `requests`; `None` if the server is not running.
