@@ -77,6 +77,7 @@ impl Callers {
                 node: Arc::clone(&self.node),
                 token: token.map(str::to_owned),
                 shares: Rc::clone(self.shares.borrow_mut().entry(name).or_insert_with(new_shares)),
+                admitting: Mutex::default(),
                 writer: OnceCell::new(),
                 readers: Mutex::default(),
             })
@@ -142,6 +143,8 @@ pub(crate) struct Caller {
     node: Arc<dyn Node>,
     token: Option<String>,
     pub shares: Rc<Shares>,
+    /// Held while a produce request passes its rate limits.
+    pub admitting: Mutex<()>,
     /// The client for everything but subscriptions, so that acknowledgements do not queue behind records.
     writer: OnceCell<Logs>,
     /// Each is shared by its subscriptions.
@@ -151,6 +154,10 @@ pub(crate) struct Caller {
 impl Caller {
     pub fn has_token(&self) -> bool {
         self.token.is_some()
+    }
+
+    pub fn is_rate_limited(&self, color: &str) -> bool {
+        self.node.is_rate_limited(self.token.as_deref(), color)
     }
 
     async fn connect(&self) -> Result<Logs> {

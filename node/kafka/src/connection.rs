@@ -3,21 +3,25 @@
 //! Produce requests overlap, since each returns once its batches are on their way. Any other request waits for the
 //! responses before it, and is then handled alone.
 
+use std::cell::Cell;
 use std::io;
 use std::rc::Rc;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use flexlog_service::share::{Exhausted, Reservation};
 use futures::future::LocalBoxFuture;
 use tokio::io::{AsyncBufReadExt as _, AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, BufReader};
-use tokio::sync::mpsc;
+use tokio::sync::{Semaphore, mpsc};
 use tokio::time::timeout;
 
 use crate::Right;
 use crate::api::{self, Key, Response};
 use crate::error::Malformed;
+use crate::producer::target::Source;
 use crate::session::{Login, Session};
+use crate::socket::SocketWatch;
 use crate::wire::Decoded;
 
 /// The largest produce request, and the largest other one.
@@ -27,6 +31,8 @@ const MAX_REQUEST_BYTES: usize = 4 << 20;
 const SMALL_BYTES: usize = 64 << 10;
 /// The most responses that a connection may be owed.
 const MAX_IN_FLIGHT: usize = 64;
+/// The most bytes of a connection's produce requests in flight. More would only wait, and leave the processor's cache.
+const MAX_IN_FLIGHT_BYTES: usize = 8 << 20;
 /// Kafka's default of `connections.max.idle.ms`.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(600);
 /// The time for each step of a login, if the connection can do nothing without one.
@@ -75,19 +81,27 @@ impl From<Exhausted> for End {
     }
 }
 
-/// A response that is owed; `None` if the request wants none.
-type Owed = LocalBoxFuture<'static, Decoded<Option<Response>>>;
+/// A response that is not ready; `None` if the request wants none.
+type Pending = LocalBoxFuture<'static, Decoded<Option<Response>>>;
+
+/// What is to be written.
+enum Owed {
+    Response(Pending),
+    /// The first byte of the next response's length, which is 0. A client that has closed the connection resets it.
+    Probe,
+}
 
 /// Serves a connection until it ends.
-pub(crate) async fn serve(stream: impl AsyncRead + AsyncWrite, session: Session) {
+pub(crate) async fn serve(stream: impl AsyncRead + AsyncWrite, session: Session, socket: SocketWatch) {
     let session = Rc::new(session);
+    let source = Rc::new(Source { session: Rc::clone(&session), socket, probed_by: Cell::new(None) });
     let (input, output) = tokio::io::split(stream);
     let (owe, owed) = mpsc::channel(MAX_IN_FLIGHT);
     let (written, count) = tokio::sync::watch::channel(0_u64);
     let mut write = std::pin::pin!(write_responses(output, owed, written));
     let end = tokio::select! {
         biased;
-        Err(end) = read_requests(BufReader::new(input), &session, owe, count) => {
+        Err(end) = read_requests(BufReader::new(input), &source, owe, count) => {
             // The responses so far may say why.
             let _ = timeout(LOGIN_TIMEOUT, write).await;
             end
@@ -104,11 +118,24 @@ async fn write_responses(
     mut owed: mpsc::Receiver<Owed>,
     written: tokio::sync::watch::Sender<u64>,
 ) -> Result<(), End> {
-    while let Some(response) = owed.recv().await {
+    let mut is_begun = false;
+    while let Some(next) = owed.recv().await {
+        let Owed::Response(response) = next else {
+            timeout(TRANSFER_TIMEOUT, output.write_all(&[0])).await??;
+            timeout(TRANSFER_TIMEOUT, output.flush()).await??;
+            is_begun = true;
+            continue;
+        };
         if let Some(response) = response.await? {
             let write = async {
                 let mut slices = response.slices();
                 let mut rest = &mut slices[..];
+                if std::mem::take(&mut is_begun) {
+                    if rest.first().is_none_or(|slice| slice.first() != Some(&0)) {
+                        return Err(io::Error::other("the response to a produce request exceeds 16 MiB"));
+                    }
+                    io::IoSlice::advance_slices(&mut rest, 1);
+                }
                 while !rest.is_empty() {
                     let count = output.write_vectored(rest).await?;
                     if count == 0 {
@@ -127,15 +154,17 @@ async fn write_responses(
 
 async fn read_requests(
     mut input: BufReader<impl AsyncRead + Unpin>,
-    session: &Rc<Session>,
+    source: &Rc<Source>,
     owe: mpsc::Sender<Owed>,
     mut written: tokio::sync::watch::Receiver<u64>,
 ) -> Result<std::convert::Infallible, End> {
+    let session = &source.session;
+    let window = Arc::new(Semaphore::new(MAX_IN_FLIGHT_BYTES));
     for earlier in 0_u64.. {
         wait_for_request(&mut input, session).await?;
         let (frame, _reserved) = read_frame(&mut input, session).await?;
         let login = session.login.borrow().clone();
-        let response: Owed = if login == (Login::Started { is_bare: true }) {
+        let response: Pending = if login == (Login::Started { is_bare: true }) {
             Box::pin(std::future::ready(Ok(api::sasl::authenticate_bare(session, &frame))))
         } else {
             let request = api::Request::parse(frame.clone()).map_err(|why| End::refusing(&frame, why))?;
@@ -150,7 +179,14 @@ async fn read_requests(
                 }
             }
             if request.key == Key::Produce {
-                Box::pin(api::produce::start(session, request).await?)
+                let in_flight =
+                    Arc::clone(&window).acquire_many_owned(frame.len().min(MAX_IN_FLIGHT_BYTES) as u32).await;
+                let probe = Box::pin(async { drop(owe.send(Owed::Probe).await) });
+                let response = api::produce::start(source, request, probe).await?;
+                Box::pin(async move {
+                    let _in_flight = in_flight;
+                    response.await
+                })
             } else {
                 written.wait_for(|count| *count == earlier).await.map_err(|_| End::Quiet)?;
                 let waits_long = request.key.waits_long();
@@ -162,7 +198,7 @@ async fn read_requests(
                 Box::pin(std::future::ready(response.map(Some)))
             }
         };
-        owe.send(response).await.map_err(|_| End::Quiet)?;
+        owe.send(Owed::Response(response)).await.map_err(|_| End::Quiet)?;
         if *session.login.borrow() == Login::Failed {
             return Err(End::Refused("its login has failed: give a valid token as the SASL password".to_owned()));
         }

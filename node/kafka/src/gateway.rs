@@ -19,6 +19,7 @@ use crate::callers::Callers;
 use crate::connection::{self, LOGIN_TIMEOUT};
 use crate::group::coordinator::Coordinator;
 use crate::session::Session;
+use crate::socket::Socket;
 use crate::topics::Topics;
 use crate::{Config, metrics};
 
@@ -120,11 +121,12 @@ impl Gateway {
 
     async fn connect(self: Rc<Self>, stream: TcpStream, peer: SocketAddr, _slot: Slot) {
         let Ok(local) = stream.set_nodelay(true).and_then(|()| stream.local_addr()) else { return };
+        let (stream, watch) = Socket::watched(stream);
         let tls = self.config.tls.clone();
         let session = Session::new(self, peer, local);
-        let Some(tls) = tls else { return Box::pin(connection::serve(stream, session)).await };
+        let Some(tls) = tls else { return Box::pin(connection::serve(stream, session, watch)).await };
         match timeout(LOGIN_TIMEOUT, TlsAcceptor::from(tls).accept(stream)).await {
-            Ok(Ok(stream)) => Box::pin(connection::serve(stream, session)).await,
+            Ok(Ok(stream)) => Box::pin(connection::serve(stream, session, watch)).await,
             Ok(Err(error)) if error.kind() == std::io::ErrorKind::InvalidData => {
                 tracing::warn!(peer = %peer.ip(), %error, "a Kafka client fails at TLS: set its security.protocol and CA");
             }

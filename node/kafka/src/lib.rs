@@ -24,6 +24,7 @@ mod producer;
 mod reader;
 mod record;
 mod session;
+mod socket;
 mod times;
 mod topics;
 mod unsaved;
@@ -53,6 +54,12 @@ pub trait Node: Send + Sync + 'static {
     #[doc(hidden)]
     fn last_known_colors(&self) -> Option<Vec<(String, Labels)>> {
         None
+    }
+
+    /// Whether a rate limit applies to appends to this color with `token`.
+    #[doc(hidden)]
+    fn is_rate_limited(&self, _token: Option<&str>, _color: &str) -> bool {
+        false
     }
 
     /// The principal of `token` under the current policy; `None` while rights are off.

@@ -6,19 +6,25 @@
 //!
 //! The shard may release the slot of an idle producer's tag. The state stays in its last record, so nothing is lost.
 
+pub(crate) mod parts;
+pub(crate) mod plain;
+pub(crate) mod target;
+pub(crate) mod throttle;
+
 use std::cell::RefCell;
 use std::collections::HashMap;
 use std::fmt;
 use std::rc::Rc;
+use std::time::{Duration, Instant};
 
 use flexlog_client::{AppendError, Condition, PrevOutcome, ReadOutcome, Record, SeqNum, Tag};
-use flexlog_protocol::limits::{MAX_RECORDS_PER_TOKEN, MAX_TOKEN_BYTES};
 use flexlog_protocol::quota::PRODUCER_PREFIX;
 use tokio::sync::Mutex;
 
-use crate::callers::Appender;
+use self::parts::Part;
+use self::plain::Fence;
+use self::target::Target;
 use crate::error::{Code, Error, Result};
-use crate::partition::Partition;
 use crate::record::PRODUCER;
 
 /// An upper bound of what the tag and the header add to a record.
@@ -29,6 +35,9 @@ const MAX_LOOKBACK: usize = 256;
 const MAX_CACHED: usize = 256;
 /// How often one batch may lose the race with another gateway before its client has to retry.
 const MAX_CONFLICTS: usize = 64;
+/// After this idle time the gateway asks whether a producer's tag still has its slot. A false condition would be safe,
+/// but leaves a gap in the offsets.
+const SLOT_CHECK_AFTER: Duration = Duration::from_millis(250);
 
 /// The producer of a batch, and the sequence numbers of its records.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -97,9 +106,18 @@ impl Mark {
 /// A producer's tag in the log.
 #[derive(Clone, Copy, Default)]
 struct State {
+    /// The number of its last record.
     last: Option<SeqNum>,
+    /// Whether it has lost its slot, so that conditions find no last number.
+    is_released: bool,
     /// `None` for a new producer, and once its records are trimmed.
     mark: Option<Mark>,
+}
+
+impl State {
+    fn at(number: SeqNum, record: &Record) -> Self {
+        Self { last: Some(number), is_released: false, mark: Mark::of(number, record) }
+    }
 }
 
 /// What to do with a batch.
@@ -132,13 +150,26 @@ fn judge(mark: Option<Mark>, batch: Sequence, follows_failure: bool) -> Verdict 
     }
 }
 
-/// The cached states of a partition's producers. Each lock serves batches in the order of their arrival.
+/// Whether `batch` was stored, although the next older mark in the log is `older`. Sequence numbers have no gaps, so
+/// its own mark was removed by compaction.
+fn is_skipped(older: Mark, batch: Sequence) -> bool {
+    let next = Sequence { first: older.batch.next(), ..older.batch };
+    older.batch.epoch < batch.epoch || older.batch == batch || next.first == batch.first || next.precedes(batch)
+}
+
+/// A producer's state, and when it was last confirmed. The lock serves batches in the order of their arrival.
+type Cached = Mutex<Option<(State, Instant)>>;
+
+/// What a gateway remembers of a partition's producers.
 #[derive(Default)]
-pub(crate) struct Producers(RefCell<HashMap<i64, Rc<Mutex<Option<State>>>>>);
+pub(crate) struct Producers {
+    idempotent: RefCell<HashMap<i64, Rc<Cached>>>,
+    fence: Fence,
+}
 
 impl Producers {
-    fn get(&self, producer: i64) -> Rc<Mutex<Option<State>>> {
-        let mut all = self.0.borrow_mut();
+    fn get(&self, producer: i64) -> Rc<Cached> {
+        let mut all = self.idempotent.borrow_mut();
         if all.len() >= MAX_CACHED && !all.contains_key(&producer) {
             all.retain(|_, state| Rc::strong_count(state) > 1);
         }
@@ -146,90 +177,65 @@ impl Producers {
     }
 }
 
-/// How many of these records fit into one append.
-fn fitting(records: &[Record]) -> usize {
-    let mut bytes = MARK_BYTES;
-    let fits = |record: &&Record| {
-        bytes += record.encoded_len();
-        bytes <= MAX_TOKEN_BYTES
-    };
-    records.iter().take(MAX_RECORDS_PER_TOKEN).take_while(fits).count()
-}
-
-/// Appends a batch without a producer id. Returns its first number, if its records got consecutive ones.
-pub(crate) async fn append(appender: &Appender, mut records: Vec<Record>) -> Result<Option<SeqNum>> {
-    let mut submitted = Vec::new();
-    let turn = appender.turn.lock().await;
-    while !records.is_empty() {
-        let count = fitting(&records);
-        let rest = records.split_off(count);
-        submitted.push((appender.log.submit_batch(records).await?, count as u32));
-        records = rest;
-    }
-    drop(turn);
-    let mut numbers: Option<(SeqNum, u32)> = None;
-    let mut is_consecutive = true;
-    for (pending, count) in submitted {
-        let number = pending.await?;
-        let (first, stored) = numbers.get_or_insert((number, 0));
-        is_consecutive &= first.plus(*stored) == Some(number);
-        *stored += count;
-    }
-    Ok(numbers.filter(|_| is_consecutive).map(|(first, _)| first))
-}
-
 /// An idempotent producer's batch on its way into a partition.
 pub(crate) struct IdempotentAppend<'a> {
-    pub partition: &'a Partition,
-    pub appender: &'a Appender,
+    pub target: &'a Target,
     pub batch: Sequence,
-    pub records: &'a [Record],
+    pub parts: &'a [Part],
 }
 
 impl IdempotentAppend<'_> {
-    /// Stores the batch unless it is stored already, and returns the same as [`append`]. `follows_failure` is called
-    /// once the producer's earlier batches have ended.
+    /// Stores the batch unless it is stored already, and returns the same as [`plain::append`]. `follows_failure` is
+    /// called once the producer's earlier batches have ended.
     pub async fn run(&self, follows_failure: impl Fn() -> bool) -> Result<Option<SeqNum>> {
-        let producer = self.partition.producers.get(self.batch.producer);
+        let target = self.target;
+        let producer = target.partition.producers.get(self.batch.producer);
         let mut cached = producer.lock().await;
+        let judged = |state: &State| match judge(state.mark, self.batch, follows_failure()) {
+            // Compaction may have removed the later marks of a released tag.
+            Verdict::Refuse(Code::OUT_OF_ORDER_SEQUENCE_NUMBER) if state.is_released && target.is_compacted => {
+                judge(None, self.batch, follows_failure())
+            }
+            verdict => verdict,
+        };
         // After a failure the state is unknown. And only the log can justify anything but an append.
-        let judged = |state: &State| judge(state.mark, self.batch, follows_failure());
-        let mut state = match cached.take().filter(|state| matches!(judged(state), Verdict::Append(_))) {
-            Some(state) => state,
-            None => self.last_upto(SeqNum::MAX).await?,
+        let mut state = match cached.take().filter(|(state, _)| matches!(judged(state), Verdict::Append(_))) {
+            Some((state, time)) if time.elapsed() < SLOT_CHECK_AFTER => state,
+            Some((state, _)) if !self.lacks_slot().await? => state,
+            _ => self.load().await?,
         };
         let mut turn = None;
         let mut conflicts = 0;
-        // The tag's last number for conditions. A released tag has none.
-        let mut expected = state.last;
         loop {
             let from = match judged(&state) {
                 Verdict::Append(from) => from as usize,
                 Verdict::Stored => {
-                    *cached = Some(state);
+                    *cached = Some((state, Instant::now()));
                     return Ok(state.mark.zip(state.last).and_then(|(mark, last)| mark.first_if_consecutive(last)));
                 }
                 Verdict::Earlier => return self.find_duplicate(state).await,
                 Verdict::Refuse(code) => return Err(code.into()),
             };
-            let (records, mark) = self.part(from, state.mark)?;
-            let count = records.len() as u32;
+            let (part, mark) = self.part(from, state.mark)?;
+            let count = part.records.len() as u32;
             // The parts of a batch are not interleaved with the principal's other batches.
             let held = match turn.take() {
                 Some(held) => held,
-                None => self.appender.turn.lock().await,
+                None => target.appender.turn.lock().await,
             };
-            let condition = Condition::Tag { tag: self.batch.tag()?, last: expected };
-            let pending = self.appender.log.submit_if(records, condition).await?;
+            if from == 0 {
+                target.check(false).await?;
+            }
+            let last = if state.is_released { None } else { state.last };
+            let pending = target.submit(part, Some(Condition::Tag { tag: self.batch.tag()?, last })).await?;
             turn = (mark.stored < self.batch.count).then_some(held);
             state = match pending.await {
                 Ok(first) => {
-                    expected = first.plus(count - 1);
-                    State { last: expected, mark: Some(Mark { first: mark.first.or(Some(first)), ..mark }) }
+                    let mark = Some(Mark { first: mark.first.or(Some(first)), ..mark });
+                    State { last: first.plus(count - 1), is_released: false, mark }
                 }
                 Err(AppendError::ConditionFailed { last, .. }) if conflicts < MAX_CONFLICTS => {
                     conflicts += 1;
-                    expected = last;
                     self.state_at(last).await?
                 }
                 Err(error) => return Err(error.into()),
@@ -237,41 +243,57 @@ impl IdempotentAppend<'_> {
         }
     }
 
-    /// The records of the append that begins at the index `from`, and the mark on the last of them.
-    fn part(&self, from: usize, previous: Option<Mark>) -> Result<(Vec<Record>, Mark)> {
-        let rest = &self.records[from..];
-        let mut records = rest[..fitting(rest)].to_vec();
+    /// The append that begins at the index `from`, and the mark on its last record.
+    fn part(&self, from: usize, previous: Option<Mark>) -> Result<(Part, Mark)> {
+        let mut part = Part::after(self.parts, from).ok_or(Code::OUT_OF_ORDER_SEQUENCE_NUMBER)?;
         let first = previous.filter(|_| from > 0).and_then(|mark| mark.first);
-        let mark = Mark { batch: self.batch, stored: (from + records.len()) as u32, first };
-        if let Some(last) = records.last_mut() {
+        let mark = Mark { batch: self.batch, stored: (from + part.records.len()) as u32, first };
+        if let Some(last) = part.records.last_mut() {
             let text = mark.to_string();
             let headers = last.headers().chain([(PRODUCER, Some(text.as_bytes()))]);
             *last = last.clone().with_headers(headers)?.with_tag(self.batch.tag()?)?;
         }
-        Ok((records, mark))
+        Ok((part, mark))
     }
 
-    async fn last_upto(&self, upto: SeqNum) -> Result<State> {
-        Ok(match self.partition.log.tag(self.batch.tag()?).read_prev(upto).await? {
-            PrevOutcome::Record { number, record } => State { last: Some(number), mark: Mark::of(number, &record) },
-            PrevOutcome::Trimmed { .. } | PrevOutcome::Nothing => State::default(),
-        })
+    async fn lacks_slot(&self) -> Result<bool> {
+        Ok(self.target.partition.log.has_tag_slot(self.batch.tag()?).await == Some(false))
+    }
+
+    async fn last_upto(&self, upto: SeqNum) -> Result<PrevOutcome> {
+        Ok(self.target.partition.log.tag(self.batch.tag()?).read_prev(upto).await?)
+    }
+
+    async fn load(&self) -> Result<State> {
+        match self.last_upto(SeqNum::MAX).await? {
+            PrevOutcome::Record { number, record } => {
+                return Ok(State { is_released: self.lacks_slot().await?, ..State::at(number, &record) });
+            }
+            // No record tells the number in the slot. If the release fails, a false condition does.
+            PrevOutcome::Trimmed { point } if !self.lacks_slot().await? => {
+                let _ = self.target.partition.log.release_tags([self.batch.tag()?], point).await;
+            }
+            PrevOutcome::Trimmed { .. } | PrevOutcome::Nothing => {}
+        }
+        Ok(State::default())
     }
 
     /// The state at the number that a false condition has met.
     async fn state_at(&self, last: Option<SeqNum>) -> Result<State> {
         // The tag may have been released after another gateway appended to it.
-        let Some(number) = last else { return self.last_upto(SeqNum::MAX).await };
-        Ok(match self.partition.log.read(number).await? {
-            ReadOutcome::Record(record) => State { last, mark: Mark::of(number, &record) },
-            ReadOutcome::Hole | ReadOutcome::Trimmed { .. } => State { last, mark: None },
+        let Some(number) = last else { return Ok(State { is_released: true, ..self.load().await? }) };
+        Ok(match self.target.partition.log.read(number).await? {
+            ReadOutcome::Record(record) => State::at(number, &record),
+            // Compaction removes it only once the tag has a later record or no slot, so the next condition fails too.
+            ReadOutcome::Hole | ReadOutcome::Trimmed { .. } => State { last, ..State::default() },
             ReadOutcome::NotYet { .. } => {
                 return Err(Error::unavailable("the producer's last record is not readable yet"));
             }
         })
     }
 
-    /// Finds the numbers of a batch that precedes the producer's last.
+    /// Finds the numbers of a batch that precedes the producer's last. On `OUT_OF_ORDER_SEQUENCE_NUMBER` a client sends
+    /// the batch again in a new epoch, so one that was stored must never get that.
     async fn find_duplicate(&self, mut state: State) -> Result<Option<SeqNum>> {
         for _ in 0..MAX_LOOKBACK {
             let Some((mark, last)) = state.mark.zip(state.last) else { break };
@@ -279,13 +301,17 @@ impl IdempotentAppend<'_> {
                 return Ok(mark.first_if_consecutive(last));
             }
             if mark.batch.epoch != self.batch.epoch || !self.batch.precedes(mark.batch) {
+                if self.target.is_compacted && is_skipped(mark, self.batch) {
+                    break;
+                }
                 return Err(Code::OUT_OF_ORDER_SEQUENCE_NUMBER.into());
             }
-            let tagged = self.partition.log.tag(self.batch.tag()?);
-            state = match tagged.read_prev(last.below().unwrap_or_default()).await? {
-                PrevOutcome::Record { number, record } => State { last: Some(number), mark: Mark::of(number, &record) },
-                PrevOutcome::Trimmed { .. } => break,
-                PrevOutcome::Nothing => return Err(Code::OUT_OF_ORDER_SEQUENCE_NUMBER.into()),
+            state = match self.last_upto(last.below().unwrap_or_default()).await? {
+                PrevOutcome::Record { number, record } => State::at(number, &record),
+                PrevOutcome::Nothing if !self.target.is_compacted => {
+                    return Err(Code::OUT_OF_ORDER_SEQUENCE_NUMBER.into());
+                }
+                PrevOutcome::Trimmed { .. } | PrevOutcome::Nothing => break,
             };
         }
         // Clients take this for success without an offset.
@@ -327,6 +353,13 @@ mod tests {
             [new(9, false), new(0, true), new(9, true)],
             [Verdict::Append(0), Verdict::Append(0), out_of_order()]
         );
+    }
+
+    #[test]
+    fn a_removed_mark_is_told_from_a_batch_with_other_bounds() {
+        let after = |older: Sequence| is_skipped(Mark { batch: older, stored: 1, first: None }, batch(3, 10, 5));
+        assert_eq!([batch(3, 5, 5), batch(3, 0, 5), batch(2, 50, 5), batch(3, 10, 5)].map(after), [true; 4]);
+        assert_eq!([batch(3, 10, 4), batch(3, 8, 5)].map(after), [false; 2]);
     }
 
     #[test]

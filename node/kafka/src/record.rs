@@ -5,10 +5,9 @@
 
 mod fetched;
 
-use std::time::{Duration, SystemTime};
-
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 use flexlog_client::Record;
+use flexlog_protocol::UnixNanos;
 use flexlog_protocol::record::headers::put_header;
 
 pub(crate) use self::fetched::KafkaRecord;
@@ -16,7 +15,7 @@ use crate::error::Result;
 
 const PREFIX: &str = "kafka.";
 /// The key, unless it is null.
-const KEY: &str = "kafka.key";
+pub(crate) const KEY: &str = "kafka.key";
 /// Present if the value is null.
 const NULL_VALUE: &str = "kafka.null";
 /// A timestamp that a record's time cannot represent, in decimal.
@@ -25,11 +24,14 @@ const TIMESTAMP: &str = "kafka.timestamp";
 pub(crate) const PRODUCER: &str = "kafka.producer";
 /// Kafka's timestamp of a record that has none.
 pub(crate) const NO_TIMESTAMP: i64 = -1;
+/// Small headers share allocations of this size.
+const SHARED_BYTES: usize = 4096;
 
 /// Collects the headers of one record.
 #[derive(Default)]
 pub(crate) struct RecordBuilder {
     headers: Vec<u8>,
+    shared: BytesMut,
 }
 
 impl RecordBuilder {
@@ -50,6 +52,7 @@ impl RecordBuilder {
     }
 
     /// Builds the record, and starts the next.
+    #[inline]
     pub fn finish(&mut self, value: Option<Bytes>, timestamp: i64) -> Result<Record> {
         if value.is_none() {
             put_header(&mut self.headers, NULL_VALUE, None);
@@ -58,14 +61,27 @@ impl RecordBuilder {
         if nanos.is_none() {
             put_header(&mut self.headers, TIMESTAMP, Some(timestamp.to_string().as_bytes()));
         }
-        let headers = if self.headers.is_empty() { Bytes::new() } else { Bytes::copy_from_slice(&self.headers) };
-        self.headers.clear();
-        let record = Record::from_parts(value.unwrap_or_default(), Vec::new(), headers)?;
-        Ok(match nanos {
-            Some(nanos) => record.with_time(SystemTime::UNIX_EPOCH + Duration::from_nanos(nanos)),
+        let headers = (!self.headers.is_empty()).then(|| self.take_headers());
+        let time = match nanos {
+            Some(nanos) => nanos.max(1),
             // The highest time, so that every search by time meets the record.
-            None if timestamp > 0 => record.with_time(SystemTime::UNIX_EPOCH + Duration::from_nanos(u64::MAX)),
-            None => record,
-        })
+            None if timestamp > 0 => u64::MAX,
+            None => 0,
+        };
+        Ok(Record::untagged(value.unwrap_or_default(), headers, UnixNanos::from_raw(time))?)
+    }
+
+    fn take_headers(&mut self) -> Bytes {
+        let headers = if self.headers.len() > SHARED_BYTES / 16 {
+            Bytes::copy_from_slice(&self.headers)
+        } else {
+            if self.shared.capacity() < self.headers.len() {
+                self.shared = BytesMut::with_capacity(SHARED_BYTES);
+            }
+            self.shared.extend_from_slice(&self.headers);
+            self.shared.split().freeze()
+        };
+        self.headers.clear();
+        headers
     }
 }

@@ -46,6 +46,10 @@ impl Node for KafkaGateway {
         access()?.mirror.labels()
     }
 
+    fn is_rate_limited(&self, token: Option<&str>, color: &str) -> bool {
+        flexlog_http::Node::is_rate_limited(&self.0, token, color)
+    }
+
     fn principal(&self, token: Option<&str>) -> Option<Box<dyn Principal>> {
         let access = match access() {
             Some(access) if !access.is_on() => return None,

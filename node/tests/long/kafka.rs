@@ -75,6 +75,23 @@ fn leader(addresses: &[String], node: usize) -> (usize, metadata_response::Metad
 }
 
 #[test]
+fn the_log_refuses_a_leader_that_has_not_heard_of_its_successor() {
+    let _turn = turn();
+    let (nodes, addresses) = cluster(3);
+    let produce =
+        |value: u32| Kafka::connect(&addresses[leader(&addresses, 0).0]).produce("t", batch(NO_PRODUCER, [value]));
+    until("the leader claims the partition", || produce(1));
+    let folder = memory_folder();
+    let claim = folder.path().join("claim");
+    std::fs::write(&claim, "2\n").unwrap();
+    nodes.run(&["append", "t", "--file", claim.to_str().unwrap(), "--tag", "kafka.leader"]);
+    assert_eq!(produce(9), Err(NOT_LEADER));
+    until("the leader claims it again", || produce(3));
+    let stored = Kafka::connect(&addresses[0]).read_all("t");
+    assert_eq!(Vec::from_iter(stored.iter().map(|(_, value)| value.as_str())), ["1", "2", "3"]);
+}
+
+#[test]
 fn leaders_change_with_rising_epochs_and_a_thawed_one_appends_nothing() {
     let _turn = turn();
     let (nodes, addresses) = cluster(3);

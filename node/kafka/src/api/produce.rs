@@ -6,45 +6,87 @@ use std::time::Duration;
 use bytes::Bytes;
 use flexlog_client::Record;
 use flexlog_service::share::Reservation;
+use futures::future::LocalBoxFuture;
 use tokio::task::{JoinHandle, spawn_blocking, spawn_local};
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Instant, sleep, timeout_at};
 
 use super::{Request, Response};
 use crate::Right;
 use crate::batch::{Batch, no_transactions};
-use crate::callers::Appender;
+use crate::callers::{Appender, Caller};
 use crate::error::{Code, Error, Malformed, Result};
-use crate::partition::Partition;
-use crate::producer::{self, IdempotentAppend};
+use crate::producer::parts::Part;
+use crate::producer::target::{Source, Target, Terms};
+use crate::producer::{IdempotentAppend, plain, throttle};
+use crate::record::KEY;
 use crate::session::Session;
-use crate::wire::{Decoded, Reader, Writer};
+use crate::wire::{ByTopic, Decoded, Reader, Writer};
 
 /// The offset of a batch that has none, or whose records' offsets are not consecutive.
 const NO_OFFSET: i64 = -1;
 /// The memory that a batch in flight takes besides its records.
-const TASK_BYTES: usize = 2048;
+const TASK_BYTES: usize = 8192;
 /// Clients that ask for no wait mean that of replication, which is not optional here.
 const MIN_TIMEOUT: Duration = Duration::from_secs(1);
+/// With `acks=0` nobody waits, and a batch that times out is lost.
+const UNANSWERED_TIMEOUT: Duration = Duration::from_secs(300);
+/// The time for a closed connection to answer a probe with a reset.
+const PROBE_TIME: Duration = Duration::from_millis(20);
+/// The most invalid records of a batch that a response names.
+const MAX_RECORD_ERRORS: usize = 16_384;
 
 /// A decoded batch, and where it goes.
 struct Prepared {
-    partition: Rc<Partition>,
-    appender: Rc<Appender>,
-    records: Vec<Record>,
-    _memory: Option<Reservation>,
+    target: Target,
+    parts: Vec<Part>,
+    memory: Option<Reservation>,
 }
 
-/// Starts the appends of a request, in order. The returned future waits for them; they continue if it is dropped.
+/// One partition of a request.
+struct Entry<'a> {
+    source: &'a Rc<Source>,
+    terms: Terms,
+    topic: &'a str,
+    index: i32,
+    /// The indexes of the records that lack a required key.
+    keyless: Vec<i32>,
+}
+
+/// Starts the appends of a request, in order. The returned future waits for them. `probe` sends the client a byte,
+/// which reveals a closed connection even if its end is queued behind unread requests.
 pub(crate) async fn start(
-    session: &Rc<Session>,
+    source: &Rc<Source>,
     request: Request,
+    probe: LocalBoxFuture<'_, ()>,
 ) -> Decoded<impl Future<Output = Decoded<Option<Response>>> + use<>> {
+    let session = &source.session;
     let Request { input: mut r, output: mut w, .. } = request;
     let is_transactional = r.since(3, Reader::nullable_string)?.flatten().is_some();
-    let (acks, timeout) = (r.i16()?, r.i32()?);
-    let deadline = Instant::now() + Duration::from_millis(timeout.max(0) as u64).max(MIN_TIMEOUT);
+    let (acks, timeout) = (r.i16()?, Duration::from_millis(r.i32()?.max(0) as u64));
+    let batches = r.topics(|r| Ok((r.i32()?, r.bytes()?)))?;
+    let is_answered = acks != 0;
+
+    // The wait for rate limits does not count against the timeout.
+    let mut admission = None;
+    if let Ok(caller) = session.caller() {
+        let is_abandoned = || is_answered && source.socket.is_closed();
+        let limited = limited_partitions(session, caller, &batches, is_abandoned).await;
+        if !limited.is_empty() {
+            let admitted = throttle::admit(&caller.admitting, &limited, is_abandoned).await;
+            let why = "its producer has disconnected while it waited for a rate limit: see `flexlog limit list`";
+            admission = Some(admitted.ok_or(Malformed(why))?);
+        }
+    }
+    if is_answered && admission.as_ref().is_some_and(|admission| admission.has_waited) {
+        probe.await;
+        source.probed_by.set(Some(Instant::now() + PROBE_TIME));
+    }
+
+    let timeout = timeout.max(if is_answered { MIN_TIMEOUT } else { UNANSWERED_TIMEOUT });
+    let deadline = Instant::now() + timeout;
+    let terms = Terms { timeout, deadline, is_answered, admission: admission.is_some().then(random_id) };
     let mut topics = Vec::new();
-    for (name, partitions) in r.topics(|r| Ok((r.i32()?, r.bytes()?)))? {
+    for (name, partitions) in batches {
         let allowed = match acks {
             _ if is_transactional => Err(no_transactions()),
             -1..=1 => session.authorize(Right::Append, "kafka-produce", &name),
@@ -52,23 +94,29 @@ pub(crate) async fn start(
         };
         let mut started = Vec::with_capacity(partitions.len());
         for (index, bytes) in partitions {
-            started.push((index, start_batch(session, &name, index, bytes, &allowed).await));
+            let mut entry = Entry { source, terms, topic: &name, index, keyless: Vec::new() };
+            let task = entry.start(bytes, &allowed).await;
+            started.push((index, task, entry.keyless));
         }
         topics.push((name, started));
     }
+    drop(admission);
     Ok(async move {
         let mut outcomes = Vec::with_capacity(topics.len());
+        let mut has_failed = false;
         for (name, started) in topics {
             let mut ended = Vec::with_capacity(started.len());
-            for (index, task) in started {
-                ended.push((index, outcome(task, deadline).await));
+            for (index, task, keyless) in started {
+                let offset = outcome(task, deadline).await;
+                has_failed |= offset.is_err();
+                ended.push((index, offset, keyless));
             }
             outcomes.push((name, ended));
         }
-        let has_failed = outcomes.iter().flat_map(|(_, partitions)| partitions).any(|(_, offset)| offset.is_err());
-        w.topics(outcomes, |w, (index, offset)| {
+        w.topics(outcomes, |w, (index, offset, keyless)| {
             w.i32(index).code(&offset).i64(*offset.as_ref().unwrap_or(&NO_OFFSET)).since(2, |w| w.i64(-1));
-            w.since(5, |w| w.i64(NO_OFFSET)).since(8, |w| w.length(Some(0)).message(&offset))
+            w.since(5, |w| w.i64(NO_OFFSET));
+            w.since(8, |w| w.array(keyless, |w, record| w.i32(record).nullable_string(None)).message(&offset))
         });
         w.throttle(1);
         match acks {
@@ -79,6 +127,33 @@ pub(crate) async fn start(
     })
 }
 
+/// The partitions of a request that have a rate limit. Their batches report any failure to open them.
+async fn limited_partitions(
+    session: &Session,
+    caller: &Caller,
+    batches: &ByTopic<(i32, Bytes)>,
+    is_abandoned: impl Fn() -> bool,
+) -> Vec<Rc<Appender>> {
+    let mut limited = Vec::new();
+    let Some(principal) = session.principal() else { return limited };
+    for (name, partitions) in batches.iter().filter(|(name, _)| principal.may(Right::Append, Some(name.as_str()))) {
+        for (index, _) in partitions {
+            if let Ok(partition) = session.gateway.topics.partition(name, *index).await
+                && caller.is_rate_limited(partition.log.name())
+            {
+                // The limit also refuses the lookup of a partition.
+                let mut appender = caller.appender(&partition).await;
+                while appender.as_ref().is_err_and(Error::is_unavailable) && !is_abandoned() {
+                    sleep(throttle::HORIZON).await;
+                    appender = caller.appender(&partition).await;
+                }
+                limited.extend(appender);
+            }
+        }
+    }
+    limited
+}
+
 async fn outcome(task: Result<JoinHandle<Result<i64>>>, deadline: Instant) -> Result<i64> {
     match timeout_at(deadline, task?).await {
         Ok(Ok(outcome)) => outcome,
@@ -86,66 +161,114 @@ async fn outcome(task: Result<JoinHandle<Result<i64>>>, deadline: Instant) -> Re
     }
 }
 
-/// Spawns the task that appends one batch. Tasks take their locks in the order in which they are spawned.
-async fn start_batch(
-    session: &Rc<Session>,
-    topic: &str,
-    index: i32,
-    bytes: Bytes,
-    allowed: &Result<()>,
-) -> Result<JoinHandle<Result<i64>>> {
-    let size = bytes.len();
-    let batch = allowed.clone().and_then(|()| Batch::parse(bytes))?;
-    let producer = batch.sequence.map(|sequence| ((topic.to_owned(), index, sequence.producer), sequence));
-    let prepared = prepare(session, topic, index, batch, size).await;
-    if let (Err(_), Some((key, sequence))) = (&prepared, &producer) {
-        session.note_outcome(key.clone(), *sequence, true);
-    }
-    let Prepared { partition, appender, records, _memory } = prepared?;
-    let session = Rc::clone(session);
-    Ok(spawn_local(async move {
-        let (_memory, count) = (_memory, records.len() as u32);
-        let first = match producer {
-            None => producer::append(&appender, records).await,
-            Some((key, batch)) => {
-                let append = IdempotentAppend { partition: &partition, appender: &appender, batch, records: &records };
-                let first = append.run(|| session.follows_failure(&key, batch)).await;
-                session.note_outcome(key, batch, first.is_err());
-                first
+impl Entry<'_> {
+    /// Spawns the task that appends the batch. Tasks take their locks in the order in which they are spawned.
+    async fn start(&mut self, bytes: Bytes, allowed: &Result<()>) -> Result<JoinHandle<Result<i64>>> {
+        let size = bytes.len();
+        let batch = allowed.clone().and_then(|()| Batch::parse(bytes))?;
+        let producer = batch.sequence.map(|it| ((self.topic.to_owned(), self.index, it.producer), it));
+        let prepared = self.prepare(batch, size).await;
+        if let (Err(_), Some((key, sequence))) = (&prepared, &producer) {
+            self.source.session.note_outcome(key.clone(), *sequence, true);
+        }
+        let Prepared { target, parts, memory } = prepared?;
+        Ok(spawn_local(async move {
+            let _memory = memory;
+            let (session, partition) = (&target.source.session, &target.partition);
+            let count = parts.iter().map(|part| part.records.len() as u32).sum::<u32>();
+            let first = match producer {
+                None => plain::append(&target, parts).await,
+                Some((key, batch)) => {
+                    let append = IdempotentAppend { target: &target, batch, parts: &parts };
+                    let first = append.run(|| session.follows_failure(&key, batch)).await;
+                    let is_stored = [Code::NONE, Code::DUPLICATE_SEQUENCE_NUMBER].contains(&Code::of(&first));
+                    session.note_outcome(key, batch, !is_stored);
+                    first
+                }
+            };
+            let Some(first) = partition.observe(first)? else { return Ok(NO_OFFSET) };
+            // The records are stored, so an error would only make the producer send them again.
+            let Ok(Some(offset)) = partition.offset_of(first).await else { return Ok(NO_OFFSET) };
+            if let Some(last) = first.plus(count - 1) {
+                partition.note_record(last, offset + i64::from(count - 1));
             }
-        };
-        let Some(first) = partition.observe(first)? else { return Ok(NO_OFFSET) };
-        // The records are stored, so an error would only make the producer send them again.
-        let Ok(Some(offset)) = partition.offset_of(first).await else { return Ok(NO_OFFSET) };
-        first.plus(count - 1).into_iter().for_each(|last| partition.note_record(last, offset + i64::from(count - 1)));
-        Ok(offset)
-    }))
-}
-
-async fn prepare(session: &Session, name: &str, index: i32, batch: Batch, size: usize) -> Result<Prepared> {
-    let (topics, caller) = (&session.gateway.topics, session.caller()?);
-    let topic = topics.with_partition(name, index).await?;
-    if size as u64 > topic.max_batch_bytes() {
-        let why = format_args!("a batch of {size} bytes exceeds max.message.bytes of the topic '{name}': send less");
-        return Err(Code::MESSAGE_TOO_LARGE.because(why));
+            Ok(offset)
+        }))
     }
-    let partition = topics.open(&topic, index as u32).await?;
-    let appender = caller.appender(&partition).await?;
-    let mut memory = caller.shares.batches.wait_for(batch.memory_bound() + TASK_BYTES).await;
-    let (records, bytes) = match batch.is_compressed() {
-        // Decompression would delay all other connections.
-        true => spawn_blocking(|| batch.decode()).await.map_err(Error::unavailable)??,
-        false => batch.decode()?,
-    };
-    memory.iter_mut().for_each(|memory| memory.shrink_to(bytes + TASK_BYTES));
-    Ok(Prepared { partition, appender, records, _memory: memory })
+
+    async fn prepare(&mut self, batch: Batch, size: usize) -> Result<Prepared> {
+        let Self { source, terms, topic: name, index, .. } = *self;
+        let (gateway, caller) = (&source.session.gateway, source.session.caller()?);
+        let topic = gateway.topics.with_partition(name, index).await?;
+        if size as u64 > topic.max_batch_bytes() {
+            let why = format!("a batch of {size} bytes exceeds max.message.bytes of the topic '{name}': send less");
+            return Err(Code::MESSAGE_TOO_LARGE.because(why));
+        }
+        let partition = gateway.topics.open(&topic, index as u32).await?;
+        let appender = caller.appender(&partition).await?;
+        let mut memory = caller.shares.batches.wait_for(batch.memory_bound() + TASK_BYTES).await;
+        let (codec, has_peers) = (batch.codec, !gateway.config.is_alone);
+        let (parts, bytes) = match batch.is_compressed() {
+            // Codecs would delay all other connections.
+            true => {
+                spawn_blocking(move || decode(batch, has_peers.then_some(size))).await.map_err(Error::unavailable)??
+            }
+            false => decode(batch, None)?,
+        };
+        if let Some(memory) = &mut memory {
+            memory.shrink_to(bytes + TASK_BYTES);
+        }
+        let is_compacted = topic.is_compacted();
+        if is_compacted {
+            self.require_keys(&parts)?;
+        }
+        gateway.topics.note_codec(&topic, codec);
+        if terms.admission.is_some() {
+            throttle::announce(&appender.log, &parts).await;
+        }
+        let (source, topic) = (Rc::clone(source), name.to_owned());
+        let target = Target { source, terms, topic, index, is_compacted, partition, appender };
+        Ok(Prepared { target, parts, memory })
+    }
+
+    fn require_keys(&mut self, parts: &[Part]) -> Result<()> {
+        let records = (0..).zip(parts.iter().flat_map(|part| &part.records));
+        let keyless = records.filter(|(_, record)| record.header(KEY).is_none());
+        self.keyless = keyless.map(|(index, _)| index).take(MAX_RECORD_ERRORS).collect();
+        if self.keyless.is_empty() {
+            return Ok(());
+        }
+        Err(Code::INVALID_RECORD
+            .because(format_args!("the topic '{}' is compacted: give each record a key", self.topic)))
+    }
 }
 
-/// Ids are random, so they need no registry, and no tenant can guess another's.
+/// Returns a batch's appends, and the memory that they take. They are compressed for the replicas if the batch's
+/// `compressed_size` shows that this saves an eighth.
+fn decode(batch: Batch, compressed_size: Option<usize>) -> Result<(Vec<Part>, usize)> {
+    let (records, mut memory) = batch.decode()?;
+    let plain_size = || records.iter().map(Record::read_len).sum::<usize>();
+    let is_compressible = compressed_size.is_some_and(|size| size < plain_size() / 8 * 7);
+    let mut parts = Part::split(records);
+    if is_compressible {
+        for part in &mut parts {
+            memory += part.compress();
+        }
+    }
+    Ok((parts, memory))
+}
+
+/// 62 random bits.
+fn random_id() -> u64 {
+    uuid::Uuid::new_v4().as_u64_pair().1 & u64::MAX >> 2
+}
+
+/// Ids are random, so they need no registry, and no tenant can guess another's. As in Kafka, a producer that names
+/// its previous id gets a new one too.
 pub(super) fn init_producer_id(r: &mut Reader, w: &mut Writer) -> Decoded<()> {
     let id = match r.nullable_string()? {
         Some(_) => Err(no_transactions()),
-        None => Ok((uuid::Uuid::new_v4().as_u64_pair().1 & u64::MAX >> 2) as i64),
+        None => Ok(random_id() as i64),
     };
     w.throttle(0).code(&id).i64(*id.as_ref().unwrap_or(&-1)).i16(if id.is_ok() { 0 } else { -1 });
     Ok(())

@@ -30,6 +30,8 @@ pub(crate) fn no_transactions() -> Error {
 pub(crate) struct Batch {
     /// Set for an idempotent producer.
     pub sequence: Option<Sequence>,
+    /// Kafka's number of its compression.
+    pub codec: u8,
     compression: Option<Compression>,
     base_timestamp: i64,
     count: usize,
@@ -69,6 +71,7 @@ impl Batch {
         }
         Ok(Self {
             sequence: (producer >= 0).then_some(Sequence { producer, epoch, first, count: count as u32 }),
+            codec: (attributes & COMPRESSION_BITS) as u8,
             compression: Compression::of(attributes & COMPRESSION_BITS)?,
             base_timestamp,
             count: count as usize,
@@ -141,7 +144,14 @@ fn record_too_large(limit: usize) -> Error {
 
 #[inline]
 fn signed(from: &mut &[u8]) -> Decoded<i64> {
-    varint(from).map(|zigzag| (zigzag >> 1) as i64 ^ -((zigzag & 1) as i64))
+    // Nearly all of a record's integers have one or two bytes.
+    let (zigzag, rest) = match *from {
+        [byte @ 0..=0x7f, rest @ ..] => (u64::from(*byte), rest),
+        [low, high @ 0..=0x7f, rest @ ..] => (u64::from(low & 0x7f) | u64::from(*high) << 7, rest),
+        _ => (varint(from)?, *from),
+    };
+    *from = rest;
+    Ok((zigzag >> 1) as i64 ^ -((zigzag & 1) as i64))
 }
 
 #[inline]

@@ -93,3 +93,57 @@ fn a_released_producer_continues_without_a_loss_or_a_duplicate() {
         assert_eq!(kafka.read_all("t"), stored);
     }
 }
+
+#[test]
+fn a_released_producer_leaves_no_gap_in_the_offsets() {
+    let up = Up::start();
+    let mut kafka = up.with_topic();
+    assert_eq!(kafka.produce("t", batch((9, 0, 0), [0])), Ok(0));
+    up.server.run(&["forget", "t", "idempotency-key:kafka:9", "--keep-records"]);
+    // A refusal drops the cached state, without the wait for an idle time.
+    assert_eq!(kafka.produce("t", batch((9, 0, 7), [7])), Err(OUT_OF_ORDER_SEQUENCE_NUMBER));
+    assert_eq!(kafka.produce("t", batch((9, 0, 1), 1..100)), Ok(1));
+
+    assert_eq!(kafka.produce("t", batch((9, 0, 700), [7])), Err(OUT_OF_ORDER_SEQUENCE_NUMBER));
+    kafka.call(2, &delete_records_request("t", LATEST));
+    assert_eq!(kafka.produce("t", batch((9, 0, 100), 100..200)), Ok(100));
+}
+
+#[test]
+fn a_rate_limit_admits_whole_batches_and_drops_those_of_closed_connections() {
+    let up = Up::start();
+    up.with_topic();
+    let token = up.folder.path().join("token");
+    let token = token.to_str().unwrap();
+    up.server.run(&["rights", "enable", "--keep-open", "--out", token]);
+    up.server.run(&["limit", "set", "--prefix", "t", "--bytes", "1KiB", "--token-file", token]);
+    let [mut patient, mut leaving] = [up.connect(), up.connect()];
+    // It needs three appends, and uses up the limit for a quarter of an hour.
+    let large = || (0..9000).map(|n| format!("{n:0100}"));
+    assert_eq!(patient.produce("t", batch(NO_PRODUCER, large())), Ok(0));
+
+    patient.send(9, &produce_request("t", batch(NO_PRODUCER, ["kept"])));
+    leaving.send(9, &produce_request("t", batch(NO_PRODUCER, ["dropped"])));
+    leaving.0.shutdown(std::net::Shutdown::Write).unwrap();
+    assert!(leaving.read_frame().is_err());
+    up.server.run(&["limit", "remove", "--prefix", "t", "--token-file", token]);
+    assert_eq!(patient.produced(), Ok(9000));
+    assert!(patient.read_all("t") == dense(0, large().chain(["kept".to_owned()])));
+}
+
+#[test]
+fn a_compacted_topic_names_the_records_without_keys() {
+    use create_topics_request::{CreatableTopic, CreatableTopicConfig};
+
+    let up = Up::start();
+    let mut kafka = up.connect();
+    let policy = CreatableTopicConfig::default().with_name(s("cleanup.policy")).with_value(Some(s("compact")));
+    let topic = CreatableTopic::default().with_name(s("t")).with_num_partitions(1).with_replication_factor(-1);
+    let create = CreateTopicsRequest::default().with_topics(vec![topic.with_configs(vec![policy])]);
+    assert_eq!(kafka.call(5, &create).topics[0].error_code, 0);
+    let response = kafka.call(11, &produce_request("t", batch(NO_PRODUCER, 0..2)));
+    let partition = &response.responses[0].partition_responses[0];
+    let named = Vec::from_iter(partition.record_errors.iter().map(|error| error.batch_index));
+    let invalid_record = 87;
+    assert_eq!((partition.error_code, named, kafka.offset("t", LATEST)), (invalid_record, vec![0, 1], 0));
+}
