@@ -27,7 +27,7 @@
 //!
 //! It is pure: time, answers and randomness (a seed) are inputs.
 
-mod patience;
+mod timeout;
 mod witnesses;
 
 use std::mem;
@@ -37,7 +37,7 @@ use flexlog_tree_config::Holder;
 use flexlog_tree_config::topology::DEFAULT_DETECT_MS;
 use uuid::Uuid;
 
-use self::patience::Patience;
+use self::timeout::AdaptiveTimeout;
 #[doc(hidden)]
 pub use self::witnesses::witnesses;
 
@@ -121,7 +121,7 @@ pub struct Standby {
     /// State of the random number generator.
     seed: u64,
     phase: Phase,
-    patience: Patience,
+    timeout: AdaptiveTimeout,
     /// Whether it may replace a failed holder.
     is_eligible: bool,
 }
@@ -185,7 +185,13 @@ enum Claim {
 impl Standby {
     /// A candidate that does not know the holder yet. `seed` is a random number for its backoff.
     pub fn new(config: CandidateConfig, seed: u64) -> Self {
-        Self { patience: Patience::new(config.detect_micros), config, seed, phase: Phase::Starting, is_eligible: true }
+        Self {
+            timeout: AdaptiveTimeout::new(config.detect_micros),
+            config,
+            seed,
+            phase: Phase::Starting,
+            is_eligible: true,
+        }
     }
 
     /// Sets whether this process is still a candidate. One that was removed claims only on
@@ -221,7 +227,7 @@ impl Standby {
     /// The unanswered heartbeats after which their connection should be reopened: half of those that may be missed.
     #[doc(hidden)]
     pub fn beats_until_redial(&self, now: Time) -> u64 {
-        (self.patience.excused(now) / interval(self.config.detect_micros)).max(BEATS) / 2
+        (self.timeout.excused(now) / interval(self.config.detect_micros)).max(BEATS) / 2
     }
 
     /// The epoch in which this process holds the position, as far as it knows.
@@ -300,7 +306,7 @@ impl Standby {
     }
 
     /// Reports that the holder of this epoch refuses connections. If it has answered before, the position is claimed at
-    /// once, unless the detection time is longer than the default: an operator who raises it wants patience.
+    /// once, unless the detection time is longer than the default: an operator who raises it wants to wait.
     pub fn holder_is_down(&mut self, epoch: Epoch) -> Vec<Output> {
         let mut out = Vec::new();
         if let Phase::Waiting(waiting) = &mut self.phase
@@ -399,7 +405,7 @@ impl Standby {
             return;
         }
         if waiting.heard.replace(now).is_some() {
-            self.patience.note_delay(now, waiting.missed.saturating_mul(interval(self.config.detect_micros)));
+            self.timeout.note_delay(now, waiting.missed.saturating_mul(interval(self.config.detect_micros)));
         }
         waiting.has_answered = true;
         waiting.missed = 0;
@@ -435,11 +441,11 @@ impl Standby {
             }
             Phase::Waiting(waiting) => {
                 if waiting.beat_at <= now {
-                    self.patience.note_delay(now, now.0 - waiting.beat_at.0);
+                    self.timeout.note_delay(now, now.0 - waiting.beat_at.0);
                     waiting.beat(now, detect, out);
                 }
                 let excused_until =
-                    waiting.heard.map_or(waiting.vouched_until, |at| at.after(self.patience.excused(now)));
+                    waiting.heard.map_or(waiting.vouched_until, |at| at.after(self.timeout.excused(now)));
                 match waiting.step {
                     Step::Listening if waiting.missed >= BEATS && excused_until <= now && self.is_eligible => {
                         let wait = next_random(&mut self.seed) % (detect / BEATS + 1);

@@ -96,7 +96,7 @@ impl Detector {
         }
     }
 
-    /// Whether members may be dropped before the timeout. An operator who raises the timeout wants patience.
+    /// Whether members may be dropped before the timeout. An operator who raises the timeout wants to wait.
     pub(super) fn acts_early(&self) -> bool {
         self.is_quick && self.timeout <= REPLICA_TIMEOUT_MICROS
     }
@@ -150,7 +150,7 @@ impl Detector {
 
     /// The timeout as lengthened by the members' write times, in microseconds. A member cannot excuse itself, so the
     /// one that is judged is left out.
-    pub(super) fn patience(&self, judged: Option<usize>) -> u64 {
+    pub(super) fn adaptive_timeout(&self, judged: Option<usize>) -> u64 {
         let others = (0..MAX_MEMBERS).filter(|slot| Some(*slot) != judged);
         let slowest = others.map(|slot| self.write_times[slot].0).max().unwrap_or(0);
         slowest.saturating_mul(WRITE_TIMES).clamp(self.timeout, self.timeout.saturating_mul(MAX_TIMEOUTS))
@@ -258,7 +258,7 @@ impl Detector {
                 timer.owing_since = owing.contains(slot).then(|| timer.owing_since.unwrap_or(now));
             }
         }
-        let is_late = |slot: &usize| self.has_expired(now, *slot, self.patience(Some(*slot)), 1);
+        let is_late = |slot: &usize| self.has_expired(now, *slot, self.adaptive_timeout(Some(*slot)), 1);
         let late: MemberSet = (writes | confirmations).iter().filter(is_late).collect();
         self.stalled = late | (self.suspected & (writes | confirmations));
         self.stalled
@@ -266,14 +266,14 @@ impl Detector {
 
     /// Whether a member has been stalled for so long that a new leader should recover without it.
     pub(super) fn is_reclaim_due(&self, now: Time) -> bool {
-        let patience = self.patience(None);
-        (0..MAX_MEMBERS).any(|slot| self.has_expired(now, slot, patience, TIMEOUTS_UNTIL_RECLAIM))
+        let timeout = self.adaptive_timeout(None);
+        (0..MAX_MEMBERS).any(|slot| self.has_expired(now, slot, timeout, TIMEOUTS_UNTIL_RECLAIM))
     }
 
-    /// Whether the member has used up its `patience` so many `times`, and as many timeouts have passed since a pause.
-    fn has_expired(&self, now: Time, slot: usize, patience: u64, times: u64) -> bool {
+    /// Whether the member has used up its `timeout` so many `times`, and as many configured ones since a pause.
+    fn has_expired(&self, now: Time, slot: usize, timeout: u64, times: u64) -> bool {
         self.resumed.after(self.timeout.saturating_mul(times)) <= now
-            && self.timers[slot].iter().any(|timer| timer.has_expired(now, patience.saturating_mul(times)))
+            && self.timers[slot].iter().any(|timer| timer.has_expired(now, timeout.saturating_mul(times)))
     }
 }
 

@@ -377,10 +377,10 @@ fn a_holder_that_has_answered_and_now_refuses_connections_is_replaced_at_once() 
     assert_eq!(standby.holder_is_down(Epoch(1)), [Output::Claim(Some(Epoch(1)))]);
     assert_eq!(standby.holder_is_down(Epoch(1)), [], "the claim is in flight");
 
-    let mut patient = Standby::new(CandidateConfig { detect_micros: DEFAULT_DETECT_MS * 1000 + 1, ..config() }, 1);
-    patient.handle(Time(0), Input::Told(Some(holder(1))));
-    patient.handle(Time(1), Input::Answered(Epoch(1)));
-    assert_eq!(patient.holder_is_down(Epoch(1)), []);
+    let mut slow = Standby::new(CandidateConfig { detect_micros: DEFAULT_DETECT_MS * 1000 + 1, ..config() }, 1);
+    slow.handle(Time(0), Input::Told(Some(holder(1))));
+    slow.handle(Time(1), Input::Answered(Epoch(1)));
+    assert_eq!(slow.holder_is_down(Epoch(1)), []);
 }
 
 /// The failovers in so many heartbeat intervals after the link between the holder and a standby has broken.

@@ -51,7 +51,7 @@ impl Leading {
             self.request_reclaim(cx);
         }
 
-        if cx.views.learner_is_late(cx.now, cx.detector.patience(None)) {
+        if cx.views.learner_is_late(cx.now, cx.detector.adaptive_timeout(None)) {
             self.abort_learner(cx);
         }
         if self.serves()
@@ -223,7 +223,7 @@ impl Leading {
         let last = self.log.last();
         if cx.views.step() == Some(LearnerStep::Following) && last.0.saturating_sub(acked.0) <= MAX_CATCH_UP_ENTRIES {
             self.log.stop_retaining();
-            cx.views.set_step(LearnerStep::CatchingUp(cx.now.after(cx.detector.patience(None))));
+            cx.views.set_step(LearnerStep::CatchingUp(cx.now.after(cx.detector.adaptive_timeout(None))));
         }
         if cx.views.writes_paused() && self.log.is_sent() && acked == last {
             cx.propose(cx.views.with_learner(MemberSet::default()));

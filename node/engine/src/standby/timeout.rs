@@ -7,8 +7,8 @@ use flexlog_protocol::Time;
 
 /// A holder may be silent for this many times a repeated delay.
 const DELAYS: u64 = 3;
-/// The longest patience, and how long it lasts, in detection times.
-const MAX_PATIENCE: u64 = 10;
+/// The longest timeout, and how long it lasts, in detection times.
+const MAX_TIMEOUT: u64 = 10;
 const MEMORY: u64 = 30;
 /// A delay repeats the last one if it begins within this many detection times.
 const MAX_GAP: u64 = 5;
@@ -27,19 +27,19 @@ impl Allowance {
 }
 
 #[derive(Debug)]
-pub(super) struct Patience {
+pub(super) struct AdaptiveTimeout {
     detect: u64,
     latest: Allowance,
     repeated: Allowance,
 }
 
-impl Patience {
+impl AdaptiveTimeout {
     pub(super) fn new(detect: u64) -> Self {
         Self { detect, latest: Allowance::default(), repeated: Allowance::default() }
     }
 
     pub(super) fn note_delay(&mut self, now: Time, delay_micros: u64) {
-        let micros = delay_micros.saturating_mul(DELAYS).min(self.detect.saturating_mul(MAX_PATIENCE));
+        let micros = delay_micros.saturating_mul(DELAYS).min(self.detect.saturating_mul(MAX_TIMEOUT));
         if micros <= self.detect {
             return;
         }
