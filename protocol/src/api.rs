@@ -515,7 +515,7 @@ pub struct Appended {
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum AppendRefusal {
     /// The member's storage area is full. The member has stored nothing of the append.
-    #[error("the replica's storage is full: trim colors, or give it a larger area")]
+    #[error("the replica's storage is full: trim colors, or give it more space")]
     Full,
     /// The member's limit of staged appends is reached. The member has stored nothing of the append; try again.
     #[error("the replica has too many appends in flight: try again")]

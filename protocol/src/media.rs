@@ -144,7 +144,7 @@ pub trait AreaReader: Send + Sync {
 #[derive(Debug, thiserror::Error)]
 pub enum StoreError {
     /// The area or its medium is full. Reads and trims still work, and trims free space.
-    #[error("{what} is full ({used} of {limit} bytes): trim colors, or give the replica a larger area")]
+    #[error("{what} is full ({used} of {limit} bytes): trim colors, or give the replica more space")]
     Full {
         /// The store's path.
         what: String,

@@ -64,10 +64,22 @@ pub(super) fn cause_of(refusing: &[(ReplicaId, AppendRefusal)]) -> Option<String
     };
     let full = || {
         of(AppendRefusal::Full)
-            .map(|who| format!("storage is full at {who}: trim colors, or give the replicas larger areas"))
+            .map(|who| format!("storage is full at {who}: trim colors, or give the replicas more space"))
     };
     let failed =
         || of(AppendRefusal::StorageFailed).map(|who| format!("the storage of {who} failed: see the log there"));
     let busy = || of(AppendRefusal::Busy).map(|who| format!("{who} had too much in flight: try again"));
     full().or_else(failed).or_else(busy)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_advice_for_full_storage_also_fits_a_full_disk() {
+        for text in [cause_of(&[(ReplicaId(1), AppendRefusal::Full)]).unwrap(), AppendRefusal::Full.to_string()] {
+            assert!(text.ends_with("more space"), "{text}");
+        }
+    }
 }

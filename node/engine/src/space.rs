@@ -52,7 +52,7 @@ impl Remaining {
         // A store counts on growing to its limit until its file system has refused that.
         let counts_growth = usage.free_bytes > usage.area_bytes.saturating_sub(usage.used_bytes);
         let mut bytes = usage.free_bytes.saturating_sub(if counts_growth { lacking } else { 0 });
-        let mut capacity = usage.limit_bytes;
+        let mut capacity = usage.limit_bytes - lacking;
         if let Some((free, all)) = usage.ssd_room.filter(|_| usage.ssd_refusal.is_none()) {
             // A move frees nothing unless a whole segment fits.
             let segment_bytes = usage.used_bytes.checked_div(usage.segments).unwrap_or(0);
@@ -168,6 +168,23 @@ mod tests {
                 ..Usage::default()
             };
             assert_eq!(Remaining::new(&usage, Some(for_area << 20), 1).bytes >> 20, expected);
+        }
+    }
+
+    #[test]
+    fn an_area_limit_beyond_the_volume_does_not_make_it_nearly_full() {
+        // In MiB, on a volume of 200.
+        for (limit, free, is_low) in [(4080, 100, false), (40_800, 100, false), (4080, 20, true)] {
+            let usage = Usage {
+                segments: 1,
+                used_bytes: 16 << 20,
+                area_bytes: 48 << 20,
+                limit_bytes: limit << 20,
+                free_bytes: (limit - 64) << 20,
+                ssd_room: Some((free << 20, 200 << 20)),
+                ..Usage::default()
+            };
+            assert_eq!(Remaining::new(&usage, Some(free << 20), 1).is_low(&usage), is_low);
         }
     }
 }
