@@ -120,13 +120,21 @@ pub fn inspect(folder: &Path, ssd: Option<&Path>) -> Result<Report, InspectError
 /// # Errors
 /// `Io`
 pub fn owner_of(folder: &Path) -> Result<Option<Owner>, InspectError> {
+    Ok(identity_of(folder)?.map(|(owner, _)| owner))
+}
+
+/// Like [`owner_of`], with the store's id.
+#[doc(hidden)]
+pub fn identity_of(folder: &Path) -> Result<Option<(Owner, StoreId)>, InspectError> {
     let area = match Area::open(folder) {
         Ok(area) => area,
         Err(InspectError::NotAReplica { .. } | InspectError::Device { .. }) => return Ok(None),
         Err(error) => return Err(error),
     };
     match find_superblock(&area) {
-        Ok(superblock::Found::Superblock(found)) => Ok(Some(Owner { cluster: found.cluster, replica: found.replica })),
+        Ok(superblock::Found::Superblock(found)) => {
+            Ok(Some((Owner { cluster: found.cluster, replica: found.replica }, found.store)))
+        }
         Ok(_) => Ok(None),
         Err(source) => Err(InspectError::Io { path: area.0.path, source }),
     }

@@ -39,8 +39,8 @@ fn open_objects(address: &str, attempts: u32) -> Result<Objects, Error> {
     Objects::open_in(&Location::parse(address)?, &settings, &Environment::of_process())
 }
 
-fn prefix_of(Owner { cluster, replica }: Owner) -> String {
-    format!("{}/replica-{replica}/", cluster.0)
+fn prefix_of(Owner { cluster, replica }: Owner, store: StoreId) -> String {
+    format!("{}/replica-{replica}/{}/", cluster.0, store.0)
 }
 
 impl Archives {
@@ -71,14 +71,15 @@ impl Archives {
         Arc::new(StoreArchive {
             objects: self.objects.clone(),
             reader: self.reader.clone(),
-            prefix: format!("{}{}/", prefix_of(owner), store.0),
+            prefix: prefix_of(owner, store),
         })
     }
 
-    /// Deletes the objects of a retired replica, and logs a failure. Blocks.
+    /// Deletes the objects of a retired store, and logs a failure. Blocks. After a rollback, a kept copy on another
+    /// node may have the same replica id.
     #[cfg(feature = "raft")]
-    pub(crate) fn delete_replica(&self, owner: Owner) {
-        let prefix = prefix_of(owner);
+    pub(crate) fn delete_store(&self, owner: Owner, store: StoreId) {
+        let prefix = prefix_of(owner, store);
         let delete = || self.objects.list(&prefix)?.iter().try_for_each(|object| self.objects.delete(&object.name));
         if let Err(error) = delete() {
             let objects = self.objects.describe(&prefix);
@@ -148,5 +149,27 @@ fn run(replica: ReplicaId, mut archiver: Archiver) {
             _ => {}
         }
         thread::sleep(pause);
+    }
+}
+
+#[cfg(test)]
+#[cfg(feature = "raft")]
+mod tests {
+    use flexlog_protocol::ClusterId;
+    use uuid::Uuid;
+
+    use super::*;
+
+    #[test]
+    fn deleting_a_store_spares_another_with_the_same_replica_id() {
+        let folder = tempfile::tempdir().unwrap();
+        let archives = Archives::open_for_server(folder.path().to_str().unwrap()).unwrap();
+        let owner = Owner { cluster: ClusterId::default(), replica: ReplicaId(4) };
+        let stores = [1, 2].map(|id| StoreId(Uuid::from_u128(id)));
+        for store in stores {
+            archives.of_store(owner, store).put("1.ssd", &mut b"records".as_slice()).unwrap();
+        }
+        archives.delete_store(owner, stores[0]);
+        assert_eq!(stores.map(|store| archives.of_store(owner, store).list().unwrap().len()), [0, 1]);
     }
 }

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use flexlog_protocol::ReplicaId;
-use flexlog_storage_pm::{Owner, inspect};
+use flexlog_storage_pm::inspect;
 use flexlog_tree_config::nodes::recover::Recovery;
 use flexlog_tree_config::nodes::{self, Assignment};
 use flexlog_tree_config::operations::{self, Tree};
@@ -286,16 +286,19 @@ async fn delete_store(node: &LocalNode, replica: ReplicaId) -> Result<(), String
         SsdPlace::In(parent) => Some(replica_folder(parent, replica)),
         SsdPlace::Beside | SsdPlace::Nowhere => None,
     };
-    let mut archives = Archives::of(&node.options.storage).map_err(|error| error.to_string())?;
+    let archives = Archives::of(&node.options.storage).map_err(|error| error.to_string())?;
     let area = folder.join("area");
+    // A folder may hold a copy of another replica's store, whose files are in use.
+    let identity = inspect::identity_of(&folder).ok().flatten().filter(|(owner, _)| owner.replica == replica);
     // The operator may have moved the store to another volume, where it still needs them.
-    if is_missing(&area) && archives.take().is_some() {
+    if identity.is_none() && archives.is_some() {
         logging::warn!(%replica, "keeping the archived files of a missing store; delete them once no copy needs them");
     }
-    let owner = Owner { cluster: node.connector.cluster(), replica };
     // The replica's own folder goes last, so that a deletion that is interrupted is found again.
     let delete = move || {
-        archives.iter().for_each(|archives| archives.delete_replica(owner));
+        if let Some((archives, (owner, store))) = archives.zip(identity) {
+            archives.delete_store(owner, store);
+        }
         // Before the file `commit`, without which the rest of a store would be kept.
         if area.is_file() {
             fs::remove_file(&area)?;
