@@ -3,13 +3,14 @@
 //! The result informs `/ready`, the status and the placement of leaders. A fault that all nodes share, such as metadata
 //! without a leader, cuts off none of them.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
 use flexlog_protocol::ReplicaId;
 use flexlog_tree_config::nodes::{self, Node, NodeState};
 use flexlog_tree_config::operations::Tree;
+use flexlog_tree_config::raft::Role;
 use futures::future::join_all;
 use tokio::time::{sleep, timeout};
 
@@ -27,13 +28,15 @@ const REDIAL_EVERY: Duration = Duration::from_secs(10);
 const CUT_OFF_AFTER: Duration = Duration::from_secs(5);
 /// It must also last this many usual rounds: on a slow day all nodes miss answers at times, and none is cut off.
 const CUT_OFF_ROUNDS: u32 = 30;
+/// The pause after a handover of the metadata. One that fails holds back commits until its timeout.
+const HANDOVER_PAUSE: Duration = Duration::from_secs(30);
 
 /// The way in which a node is cut off.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Cut {
     /// Most nodes answer it, and cannot connect to it.
     Inbound,
-    /// It reaches neither the metadata nor all members of any shard.
+    /// It reaches neither the metadata nor all members of enough shards.
     Outbound,
 }
 
@@ -85,18 +88,41 @@ impl Reach {
         self.unanswered()?.into_iter().find(|name| lists().any(|silent| !silent.contains(name)))
     }
 
+    /// The nodes that `name` cannot dial, or that cannot dial it. `None` if it has not said.
+    fn unlinked_from(&self, own: &str, name: &str) -> Option<BTreeSet<String>> {
+        let silent = if name == own { self.unanswered() } else { self.others.get(name)?.as_ref()?.unanswered.clone() };
+        let missed_by = self.others.keys().filter(|other| self.is_missed_by(name, other)).cloned();
+        Some(silent?.into_iter().chain(missed_by).collect())
+    }
+
+    /// A voter that has all links of this node, and more. So neither it nor the voters' own survey hands the metadata
+    /// back.
+    fn better_voter(&self, own: &str, voters: &[String]) -> Option<String> {
+        let ours = self.unlinked_from(own, own)?;
+        let is_better = |voter: &&String| {
+            let state = self.others.get(*voter).and_then(Option::as_ref);
+            state.is_some_and(|state| !state.is_stopping && state.hindrance.is_none())
+                && self.unlinked_from(own, voter).is_some_and(|theirs| theirs.is_subset(&ours) && theirs != ours)
+        };
+        voters.iter().find(is_better).cloned()
+    }
+
     /// `views` has the nodes of each shard's members. An answer of the metadata refutes [`Cut::Outbound`].
     fn suspicion(&self, own: &str, voters: &[String], views: &[Vec<String>]) -> Option<Cut> {
         let missed_by = self.others.keys().filter(|other| self.is_missed_by(own, other)).count();
         if 2 * missed_by > self.others.len() + 1 {
             return Some(Cut::Inbound);
         }
-        if views.iter().any(|view| !view.is_empty() && view.iter().all(|member| self.reaches(member))) {
+        let silent = self.unanswered()?.len();
+        let whole = views.iter().filter(|view| !view.is_empty() && view.iter().all(|it| self.reaches(it))).count();
+        // Among most nodes one shard is enough, since a load balancer has no better choice.
+        if 2 * whole > views.iter().filter(|view| !view.is_empty()).count()
+            || (whole > 0 && 2 * silent <= self.others.len())
+        {
             return None;
         }
         // After a crash, all survivors lack a member of each view until the metadata has a leader again.
         let is_in_minority = 2 * voters.iter().filter(|voter| self.reaches(voter)).count() <= voters.len();
-        let silent = self.unanswered()?.len();
         let reaches_more = |other: &NodeState| other.unanswered.as_ref().is_some_and(|names| names.len() < silent);
         (is_in_minority || self.others.values().flatten().any(reaches_more)).then_some(Cut::Outbound)
     }
@@ -108,6 +134,7 @@ pub(super) async fn watch(node: Rc<LocalNode>) {
     let mut dialed = Instant::now();
     let mut suspected_since = None;
     let mut broken_since = None;
+    let mut handover_at = None;
     let mut usual_round = Duration::ZERO;
     loop {
         sleep(ASK_EVERY).await;
@@ -139,11 +166,24 @@ pub(super) async fn watch(node: Rc<LocalNode>) {
             }
             _ => suspected_since = None,
         }
+        let successor = reach.better_voter(&node.name, &voters);
         let cut = reach.cut;
         match (node.reach.replace(reach).cut, cut) {
             (None, Some(cut)) => logging::warn!("{}", cut.detail()),
             (Some(_), None) => logging::info!("this node is no longer cut off"),
             _ => {}
+        }
+
+        // Only the leader serves the metadata, and the voters do not know the links of other nodes.
+        match successor {
+            Some(successor) if node.host().status().role == Role::Leader => {
+                if *handover_at.get_or_insert(begun + limit) <= begun {
+                    handover_at = Some(begun + HANDOVER_PAUSE);
+                    let outcome = node.host().hand_over(&successor).await;
+                    logging::info!(successor, ?outcome, "handing the metadata to a voter that reaches more nodes");
+                }
+            }
+            _ => handover_at = None,
         }
     }
 }
@@ -185,22 +225,49 @@ mod tests {
 
     use super::*;
 
-    /// The suspects among the first `running` of `count` nodes. The first three vote, and have the only shard.
-    fn suspects(count: usize, running: usize, fails: fn(usize, usize) -> bool) -> Vec<(usize, Cut)> {
-        let is_silent = |from: usize, to: usize| from != to && (to >= running || fails(from, to));
+    fn names(nodes: std::ops::Range<usize>) -> Vec<String> {
+        nodes.map(|node| node.to_string()).collect()
+    }
+
+    /// The outcome of a round at one of `count` nodes.
+    fn reach_of(own: usize, count: usize, fails: impl Fn(usize, usize) -> bool) -> Reach {
+        let is_silent = |from: usize, to: usize| from != to && fails(from, to);
         let state = |node: usize| {
             let mut state = NodeState::new(Node::new("n", "n:1"), Uuid::nil());
             state.unanswered = Some((0..count).filter(|to| is_silent(node, *to)).map(|to| to.to_string()).collect());
             state
         };
-        let three = Vec::from_iter(["0", "1", "2"].map(str::to_owned));
+        let answer = |other: usize| (other.to_string(), (!is_silent(own, other)).then(|| state(other)));
+        Reach { others: (0..count).filter(|other| *other != own).map(answer).collect(), ..Reach::default() }
+    }
+
+    /// The suspects among the first `running` of `count` nodes. The first three vote, and have the only shard.
+    fn suspects(count: usize, running: usize, fails: fn(usize, usize) -> bool) -> Vec<(usize, Cut)> {
         let suspect = |own: usize| {
-            let answer = |other: usize| (other.to_string(), (!is_silent(own, other)).then(|| state(other)));
-            let reach =
-                Reach { others: (0..count).filter(|other| *other != own).map(answer).collect(), ..Reach::default() };
-            Some((own, reach.suspicion(&own.to_string(), &three, std::slice::from_ref(&three))?))
+            let reach = reach_of(own, count, |from, to| to >= running || fails(from, to));
+            Some((own, reach.suspicion(&own.to_string(), &names(0..3), &[names(0..3)])?))
         };
         (0..running).filter_map(suspect).collect()
+    }
+
+    #[test]
+    fn a_minority_needs_most_shards_and_a_majority_one() {
+        let views = [names(0..3), names(2..5), names(4..7)];
+        let [few, most] = [0, 6].map(|own| reach_of(own, 7, |from, to| (from < 3) != (to < 3)));
+        assert_eq!(few.suspicion("0", &names(2..7), &views), Some(Cut::Outbound));
+        assert_eq!(few.suspicion("0", &names(2..7), &views[..1]), None);
+        assert_eq!(most.suspicion("6", &names(0..5), &views), None);
+    }
+
+    #[test]
+    fn the_metadata_moves_once_for_a_broken_link_and_never_for_a_crash() {
+        let successors = |fails: fn(usize, usize) -> bool| {
+            [0, 1].map(|own| reach_of(own, 4, fails).better_voter(&own.to_string(), &names(0..3)))
+        };
+        let once = [Some("1".to_owned()), None];
+        assert_eq!(successors(|from, to| (from, to) == (0, 3)), once);
+        assert_eq!(successors(|from, to| (from, to) == (3, 0)), once);
+        assert_eq!(successors(|_, to| to == 3), [None, None]);
     }
 
     #[test]

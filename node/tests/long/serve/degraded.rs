@@ -1,7 +1,7 @@
 //! Three nodes keep serving during a fault that is no clean crash.
 
 use flexlog_testkit::nodes::{Degradation, Liveness, Nodes, Plan};
-use flexlog_testkit::{http, turn};
+use flexlog_testkit::{http, outcome, turn};
 
 /// The most failovers of one position after one link has failed.
 pub(super) const MAX_FAILOVERS: u64 = 3;
@@ -101,4 +101,17 @@ fn nodes_start_with_exchanged_addresses() {
     }
     nodes.run_with(&["append", "orders"], "after\n");
     assert_eq!(nodes.run(&["read", "orders"]), "before\nafter\n");
+}
+
+#[test]
+fn the_metadata_leaves_a_broken_link_to_a_node_without_a_vote() {
+    let _turn = turn();
+    let Some(plan) = Plan::new(4).degradable() else { return };
+    let nodes = plan.start(&["--shards", "2"]);
+    let leader = nodes.wait_for_controller();
+    let other = nodes.all().find(|node| nodes.listed(*node).unwrap()["voter"] == false).unwrap();
+    nodes.degrade(Degradation::BrokenLink(leader, other));
+    nodes.wait_until("another node leads the metadata", || nodes.wait_for_controller() != leader);
+    let append = || outcome(nodes.command_at(&nodes.address(other), &["append", "new"]), "record\n");
+    nodes.wait_until("that node creates a color", append);
 }
