@@ -41,7 +41,7 @@ pub use crate::{address, link};
 pub use accepted::Accepted;
 pub use frame::{FrameReader, FrameWriter};
 #[doc(hidden)]
-pub use resolver::enable_address_cache;
+pub use resolver::{cached_addresses, enable_address_cache, resolve, restore_addresses};
 
 /// How long [`close`] waits for the peer to read the reason and disconnect.
 pub const CLOSING_TIME: Duration = Duration::from_secs(1);

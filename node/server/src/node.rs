@@ -44,7 +44,7 @@ use flexlog_admin::node::{NodeList, NodeOperation};
 use flexlog_client::{Client, ClientBuilder, ConnectError, Dialer as _};
 use flexlog_protocol::ClusterId;
 use flexlog_protocol::api::Hello;
-use flexlog_protocol::net::in_process;
+use flexlog_protocol::net::{in_process, resolve};
 use flexlog_tree_config::nodes::{self, Node, NodeState};
 use flexlog_tree_config::operations::Tree;
 use flexlog_tree_config::raft::{Host, Locator};
@@ -141,8 +141,9 @@ pub fn run_until_exit<'a>(
 ) -> LocalBoxFuture<'a, Result<Exit, StartError>> {
     Box::pin(async move {
         options.check()?;
+        folder::restore_hosts(&options.storage.directory);
         // Bind first, so that a second process with the same options is refused before it chooses a folder.
-        let listener = Rc::new(options.transport.listen(&options.listen).await?);
+        let listener = Rc::new(listen(&options).await?);
         let bound = listener.local_addr().unwrap_or_else(|| SocketAddr::from(([127, 0, 0, 1], 0)));
         let address = options.advertised(bound);
         if options.convert {
@@ -166,6 +167,16 @@ pub fn run_until_exit<'a>(
             }
         }
     })
+}
+
+/// Binds `--listen`, preferably through the address cache, which works without DNS.
+async fn listen(options: &Options) -> Result<Listener, StartError> {
+    if let Some(cached) = resolve(&options.listen).await.unwrap_or_default().first()
+        && let Ok(listener) = options.transport.listen(&cached.to_string()).await
+    {
+        return Ok(listener);
+    }
+    options.transport.listen(&options.listen).await
 }
 
 /// Why a [`LocalNode`] ended without an error.

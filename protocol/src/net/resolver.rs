@@ -34,8 +34,27 @@ pub fn enable_address_cache() {
     CACHE.get_or_init(|| Resolver::new(REFRESH_AFTER, |host| Ok((host, 0).to_socket_addrs()?.collect())));
 }
 
+/// The last addresses that the cache has found for a host.
+#[must_use]
+pub fn cached_addresses(host: &str) -> Vec<SocketAddr> {
+    let Some(cache) = CACHE.get() else { return Vec::new() };
+    let hosts = cache.hosts.lock().unwrap_or_else(PoisonError::into_inner);
+    hosts.get(host).map(|lookup| lookup.borrow().addresses.clone()).unwrap_or_default()
+}
+
+/// Starts the first lookup of a host, with the [`cached_addresses`] of an earlier process as its stale addresses.
+pub fn restore_addresses(host: &str, addresses: Vec<SocketAddr>) {
+    if let Some(cache) = CACHE.get() {
+        // The next dial reports a full cache.
+        let _ = cache.refresh(host, addresses);
+    }
+}
+
 /// The socket addresses of `HOST:PORT`.
-pub(super) async fn resolve(address: &str) -> io::Result<Vec<SocketAddr>> {
+///
+/// # Errors
+/// If the address is invalid, or the lookup fails and the host is not cached.
+pub async fn resolve(address: &str) -> io::Result<Vec<SocketAddr>> {
     let Some(cache) = CACHE.get() else { return Ok(lookup_host(address).await?.collect()) };
     Ok(cache.resolve(address).await?.0)
 }
@@ -121,7 +140,7 @@ impl Resolver {
         let invalid = |why: &'static str| io::Error::new(io::ErrorKind::InvalidInput, why);
         let (host, port) = address.rsplit_once(':').ok_or_else(|| invalid("invalid socket address"))?;
         let port: u16 = port.parse().map_err(|_| invalid("invalid port value"))?;
-        let mut lookup = self.refresh(host)?;
+        let mut lookup = self.refresh(host, Vec::new())?;
         let is_known = !lookup.borrow().addresses.is_empty();
         let grace = lookup.borrow().remaining_grace();
         if !is_known {
@@ -133,10 +152,10 @@ impl Resolver {
         Ok((addresses, Some(lookup)))
     }
 
-    /// Starts a lookup, unless the last one is recent or in flight.
-    fn refresh(&self, host: &str) -> io::Result<watch::Receiver<Lookup>> {
+    /// Starts a lookup, unless the last one is recent or in flight. `addresses` count only for a new host.
+    fn refresh(&self, host: &str, mut addresses: Vec<SocketAddr>) -> io::Result<watch::Receiver<Lookup>> {
         let mut hosts = self.hosts.lock().unwrap_or_else(PoisonError::into_inner);
-        let (mut addresses, mut grace) = (Vec::new(), GRACE);
+        let mut grace = if addresses.is_empty() { GRACE } else { STALE_GRACE };
         if let Some(lookup) = hosts.get(host) {
             let last = lookup.borrow();
             if !last.is_done() || last.started.elapsed() < self.refresh_after {
@@ -188,13 +207,13 @@ mod tests {
 
         // The first lookup outlives a dial that gives up.
         assert!(timeout(Duration::ZERO, resolver.resolve("log:1")).await.is_err());
-        let mut lookup = resolver.refresh("log").unwrap();
+        let mut lookup = resolver.refresh("log", Vec::new()).unwrap();
         for (result, host, dials) in
             [(Ok(socket(1, 0)), 1, 10), (Err(io::Error::other("timed out")), 1, 100), (Ok(socket(2, 0)), 2, 10)]
         {
             answer.send(result).unwrap();
             drop(lookup.wait_for(Lookup::is_done).await.unwrap());
-            lookup = resolver.refresh("log").unwrap();
+            lookup = resolver.refresh("log", Vec::new()).unwrap();
             for port in 0..dials {
                 let (found, used) = resolver.resolve(&format!("log:{port}")).await.unwrap();
                 assert_eq!(found, socket(host, port));
@@ -216,7 +235,7 @@ mod tests {
         for (ended, grace) in [(Instant::now(), GRACE), (started, STALE_GRACE)] {
             let last = Lookup { started, grace: GRACE, ended: Some(ended), addresses: socket(1, 0), error: None };
             resolver.hosts.lock().unwrap().insert("log".to_owned(), watch::channel(last).1);
-            assert_eq!(resolver.refresh("log").unwrap().borrow().grace, grace);
+            assert_eq!(resolver.refresh("log", Vec::new()).unwrap().borrow().grace, grace);
         }
     }
 
@@ -227,5 +246,16 @@ mod tests {
             resolver.resolve(&format!("log{host}:1")).await.unwrap();
         }
         assert_eq!(resolver.hosts.lock().unwrap().len(), MAX_HOSTS);
+    }
+
+    #[tokio::test]
+    async fn restored_addresses_count_only_if_the_lookup_fails() {
+        for (found, expected) in [(None, 1), (Some(2), 2)] {
+            let look_up = move |_: &str| found.map(|host| socket(host, 0)).ok_or_else(|| io::Error::other("timed out"));
+            let resolver = Resolver::new(Duration::MAX, look_up);
+            let mut lookup = resolver.refresh("log", socket(1, 0)).unwrap();
+            assert_eq!(lookup.wait_for(Lookup::is_done).await.unwrap().grace, STALE_GRACE);
+            assert_eq!(resolver.resolve("log:7").await.unwrap().0, socket(expected, 7));
+        }
     }
 }

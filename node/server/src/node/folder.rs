@@ -10,12 +10,14 @@
 //! | `node-NAME/` | the folder of another node that was started with the same `--dir` |
 
 use std::cell::RefCell;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File, TryLockError};
 use std::io::{self, Write as _};
+use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
 use flexlog_protocol::disk::space;
-use flexlog_protocol::{ClusterId, ReplicaId, disk};
+use flexlog_protocol::{ClusterId, ReplicaId, address, disk, net};
 use flexlog_tree_config::record::Voter;
 use serde::{Deserialize, Serialize};
 
@@ -51,13 +53,38 @@ pub(super) struct Identity {
     /// The addresses of the cluster's nodes.
     #[serde(default)]
     pub(super) nodes: Vec<String>,
+    /// The IP addresses of their host names, for a start without DNS. The ports are 0.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    hosts: BTreeMap<String, Vec<SocketAddr>>,
 }
 
 impl Identity {
     /// The identity of a node that has no cluster.
     pub(super) fn new(name: &str, address: &str) -> Self {
         let name = name.to_owned();
-        Self { format: FORMAT, name, address: address.to_owned(), cluster: None, voters: Vec::new(), nodes: Vec::new() }
+        Self {
+            format: FORMAT,
+            name,
+            address: address.to_owned(),
+            cluster: None,
+            voters: Vec::new(),
+            nodes: Vec::new(),
+            hosts: BTreeMap::new(),
+        }
+    }
+
+    /// Records the cached IP addresses of the nodes, and of the host that this one listens on.
+    pub(super) fn record_hosts(&mut self, listen: &str) {
+        let names: BTreeSet<&str> = self.nodes.iter().map(String::as_str).chain([listen]).map(address::host).collect();
+        self.hosts.retain(|name, _| names.contains(name.as_str()));
+        for name in names {
+            let found = net::cached_addresses(name);
+            // DNS may rotate its answers, which must not cause writes.
+            let is_known = |known: &Vec<SocketAddr>| BTreeSet::from_iter(known) == BTreeSet::from_iter(&found);
+            if !found.is_empty() && !self.hosts.get(name).is_some_and(is_known) {
+                self.hosts.insert(name.to_owned(), found);
+            }
+        }
     }
 
     /// Makes older programs refuse the folder.
@@ -219,6 +246,16 @@ fn node_folders(top: &Path) -> Result<Vec<(PathBuf, Identity)>, StartError> {
         existing.extend(Identity::read(&path)?.map(|identity| (path, identity)));
     }
     Ok(existing)
+}
+
+/// Gives the resolver the IP addresses that the nodes in `--dir` have recorded.
+pub(super) fn restore_hosts(top: &Path) {
+    // Opening the folder reports an unreadable identity.
+    for (_, identity) in node_folders(top).unwrap_or_default() {
+        for (name, addresses) in identity.hosts {
+            net::restore_addresses(&name, addresses);
+        }
+    }
 }
 
 /// The addresses of the nodes that have a folder in `--dir`.

@@ -203,6 +203,7 @@ async fn tidy(node: Rc<LocalNode>) {
         let updated = node.folder.update(|identity| {
             identity.voters = node.voter.locator().voters();
             identity.nodes = nodes::nodes(&tree).into_iter().map(|record| record.address).collect();
+            identity.record_hosts(&node.options.listen);
             if tree.is_finalized() {
                 identity.finalize();
             }

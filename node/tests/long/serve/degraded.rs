@@ -115,3 +115,17 @@ fn the_metadata_leaves_a_broken_link_to_a_node_without_a_vote() {
     let append = || outcome(nodes.command_at(&nodes.address(other), &["append", "new"]), "record\n");
     nodes.wait_until("that node creates a color", append);
 }
+
+#[test]
+fn a_node_restarts_with_silent_dns() {
+    with_cluster(|nodes, _, [_, node, _]| {
+        nodes.wait_until("the node has recorded all hosts", || {
+            let identity = std::fs::read_to_string(nodes.dir(node).join("node.json")).unwrap();
+            identity.matches(":0\"").count() >= 3
+        });
+        nodes.degrade(Degradation::SilentLookups);
+        nodes.kill(node);
+        nodes.restart(node);
+        nodes.wait_until_ready(node);
+    });
+}
