@@ -17,6 +17,8 @@
 //!
 //! A candidate that has never heard the current holder cannot tell a failure from a broken link, so its caller asks
 //! witnesses first. Without that, the two ends of a broken link would take the position from each other.
+//! A link that comes and goes would do the same, so a candidate that has lately lost the position also asks them
+//! during each silence. It does not wait for their answers.
 //!
 //! ```text
 //! start ─▶ waiting: listening ◀──answer── backing off ──▶ reading ──▶ claiming ──won───▶ holding
@@ -49,6 +51,8 @@ const CALM_INTERVALS: u64 = 2;
 const VOUCHED_FOR: u64 = 3;
 /// The rounds in a row in which no witness needs to repeat its word. The only witness may be slow, or restarting.
 const SPARE_ROUNDS: u8 = 2;
+/// How long a lost position or a witness's word suggests a bad link, in detection times.
+const CONTESTED_FOR: u64 = 2000;
 /// Delay before a holder retries a claim that the metadata did not answer, in microseconds.
 const CLAIM_RETRY_MICROS: u64 = 500_000;
 
@@ -124,6 +128,8 @@ pub struct Standby {
     timeout: AdaptiveTimeout,
     /// Whether it may replace a failed holder.
     is_eligible: bool,
+    /// Until when it asks witnesses even about a holder that it has heard.
+    contested_until: Time,
 }
 
 #[derive(Debug)]
@@ -191,6 +197,7 @@ impl Standby {
             seed,
             phase: Phase::Starting,
             is_eligible: true,
+            contested_until: Time(0),
         }
     }
 
@@ -210,6 +217,31 @@ impl Standby {
         }
     }
 
+    /// Whether a failure of a holder that has answered may well be one of the link.
+    #[doc(hidden)]
+    pub fn is_contested(&self, now: Time) -> bool {
+        now < self.contested_until && matches!(self.phase, Phase::Waiting(Waiting { heard: Some(_), .. }))
+    }
+
+    /// Whether to ask witnesses along with this [`Output::Beat`]: once in a silence, at half the detection time.
+    #[doc(hidden)]
+    pub fn wants_witnesses(&self, now: Time) -> bool {
+        self.is_contested(now) && matches!(&self.phase, Phase::Waiting(waiting) if waiting.missed == BEATS / 2)
+    }
+
+    /// Like [`Standby::vouch`], for witnesses that were `asked` about a holder which this process had heard. That
+    /// counts as unheard again, unless it has answered since.
+    #[doc(hidden)]
+    pub fn vouch_since(&mut self, now: Time, epoch: Epoch, asked: Time) -> Vec<Output> {
+        if let Phase::Waiting(waiting) = &mut self.phase
+            && waiting.holder.as_ref().is_some_and(|holder| holder.epoch == epoch)
+            && waiting.heard.take_if(|heard| *heard < asked).is_some()
+        {
+            return self.vouch(now, epoch);
+        }
+        Vec::new()
+    }
+
     /// Reports that the holder of this epoch has answered a witness. The pending read then leads to no claim.
     #[doc(hidden)]
     pub fn vouch(&mut self, now: Time, epoch: Epoch) -> Vec<Output> {
@@ -219,6 +251,7 @@ impl Standby {
         {
             waiting.vouched_until = now.after(VOUCHED_FOR * self.config.detect_micros);
             waiting.spare_rounds = SPARE_ROUNDS;
+            self.contested_until = now.after(CONTESTED_FOR.saturating_mul(self.config.detect_micros));
             waiting.stand_by(&mut out);
         }
         out
@@ -338,6 +371,7 @@ impl Standby {
             holder => {
                 if self.holds().is_some() {
                     out.push(Output::Depose);
+                    self.contested_until = now.after(CONTESTED_FOR.saturating_mul(self.config.detect_micros));
                 }
                 self.wait_for(now, holder, out);
             }

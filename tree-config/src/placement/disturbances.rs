@@ -11,10 +11,36 @@ use super::{Action, SECOND};
 /// How long a link must be broken, or a node silent, before positions move because of it.
 const BROKEN_AFTER: u64 = 3 * SECOND;
 
+/// A link flaps once it has broken this often, each time within [`FLAP_MEMORY`] of healing.
+const FLAPPING_BREAKS: u32 = 3;
+const FLAP_MEMORY: u64 = 300 * SECOND;
+
+/// The recent breaks of a link.
+#[derive(Debug)]
+struct Breaks {
+    count: u32,
+    last_seen: Time,
+    /// The longest time for which it worked between two of them.
+    longest_gap: u64,
+}
+
+impl Breaks {
+    /// Records a break that has lasted from `since` to `now`. Returns until when the next one is expected.
+    fn note(&mut self, since: Time, now: Time) -> Time {
+        if since > self.last_seen {
+            self.count = self.count.saturating_add(1);
+            self.longest_gap = self.longest_gap.max(since.0 - self.last_seen.0);
+        }
+        self.last_seen = now;
+        if self.count >= FLAPPING_BREAKS { now.after(2 * self.longest_gap) } else { now }
+    }
+}
+
 #[derive(Debug, Default)]
 pub(super) struct Disturbances {
     /// Since when each link is broken, by the names of its nodes. A silent node's name stands twice.
     broken_since: BTreeMap<[String; 2], Time>,
+    breaks: BTreeMap<[String; 2], Breaks>,
     /// The lasting broken links of each node in the last survey.
     broken_links: Vec<usize>,
     /// The address of each position's holder, and of the server that was last asked to take over.
@@ -31,7 +57,7 @@ impl Disturbances {
         self.now = now;
         let found = [self.find_broken_links(survey), self.find_failovers(survey), self.find_dropped(survey)];
         if found.contains(&true) {
-            self.calm_from = now.after(STABLE_AFTER);
+            self.calm_from = self.calm_from.max(now.after(STABLE_AFTER));
         }
     }
 
@@ -73,13 +99,14 @@ impl Disturbances {
             }
         }
 
+        self.breaks.retain(|_, breaks| self.now < breaks.last_seen.after(FLAP_MEMORY));
         let known = std::mem::take(&mut self.broken_since);
         self.broken_links = vec![0; survey.nodes.len()];
         let mut has_found = false;
         for ends @ [one, other] in links {
             let names = ends.map(|node| survey.nodes[node].record.name.clone());
             let since = known.get(&names).copied().unwrap_or(self.now);
-            self.broken_since.insert(names, since);
+            self.broken_since.insert(names.clone(), since);
             // A report about a node that has just started may be from before that.
             let is_credible = ends.iter().all(|node| survey.nodes[*node].is_stable());
             has_found |= is_credible;
@@ -91,6 +118,9 @@ impl Disturbances {
             } else if is_credible {
                 self.broken_links[one] += 1;
                 self.broken_links[other] += 1;
+                let first = Breaks { count: 1, last_seen: since, longest_gap: 0 };
+                let expected_until = self.breaks.entry(names).or_insert(first).note(since, self.now);
+                self.calm_from = self.calm_from.max(expected_until);
             }
         }
         has_found

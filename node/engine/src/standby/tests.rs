@@ -277,6 +277,11 @@ impl Group {
                     Output::Beat { epoch, .. } => {
                         if self.answers(n, epoch) {
                             inputs.push(Input::Answered(epoch));
+                        } else if self.has_witnesses
+                            && self.processes[n].0.wants_witnesses(self.now)
+                            && (0..self.processes.len()).any(|witness| self.answers(witness, epoch))
+                        {
+                            self.processes[n].0.vouch_since(self.now, epoch, self.now);
                         }
                     }
                     Output::Read if self.unreachable => inputs.push(Input::Away),
@@ -456,4 +461,29 @@ fn only_repeated_and_recent_delays_lengthen_the_detection() {
     assert_eq!(detection_after(&[DETECT; 2]) / DETECT, 3);
     assert_eq!(detection_after(&[20 * DETECT; 2]) / DETECT, 10);
     assert_eq!(detection_after(&[vec![DETECT; 2], vec![0; 100]].concat()), usual);
+}
+
+#[test]
+fn a_flapping_link_causes_one_failover() {
+    let failovers = |flaps: u64, has_witnesses| {
+        let mut group = Group { has_witnesses, ..Group::new() };
+        for interval in 0..flaps * 200 {
+            for n in 0..3 {
+                group.deliver(n, Input::Told(group.holder.clone()));
+            }
+            group.broken_link = (interval % 200 >= 180).then_some([0, 1]);
+            group.pass();
+        }
+        group.epochs - 1
+    };
+    assert_eq!([10, 100].map(|flaps| failovers(flaps, true)), [1, 1]);
+    assert!(failovers(10, false) >= 10, "the planted bug: no witness is asked");
+}
+
+#[test]
+fn a_witness_that_the_holder_has_overtaken_delays_no_failover() {
+    let mut standby = waiting();
+    standby.handle(Time(2), Input::Answered(Epoch(1)));
+    standby.vouch_since(Time(3), Epoch(1), Time(1));
+    assert_eq!(standby.holder_is_down(Epoch(1)), [Output::Claim(Some(Epoch(1)))]);
 }

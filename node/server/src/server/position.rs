@@ -19,7 +19,7 @@ use flexlog_engine::standby::{CandidateConfig, Input, Output, Standby, witnesses
 use flexlog_engine::{Claimed, Duty, PositionConfig, ShardConfig};
 use flexlog_protocol::api::{Answer, PositionStatus, Request};
 use flexlog_protocol::net::{ConnectError, Connection};
-use flexlog_protocol::{Epoch, Incarnation, Position};
+use flexlog_protocol::{Epoch, Incarnation, Position, Time};
 use flexlog_tree_config::operations::{self, OperationError, Tree};
 use flexlog_tree_config::record::PositionRecord;
 use tokio::sync::Notify;
@@ -46,6 +46,8 @@ use crate::logging;
 const RETRY_AFTER: Duration = Duration::from_millis(200);
 /// A connection that ends sooner is not reopened before the next heartbeat is due.
 const MIN_CONNECTION_LIFE: Duration = Duration::from_millis(10);
+/// How long witnesses may delay the replacement of a holder that refuses connections.
+const REFUSAL_CHECK_TIMEOUT: Duration = Duration::from_millis(20);
 /// How long a holder that cannot lead keeps the position, and how long it then waits for a standby. Each attempt costs
 /// the members a write.
 const STEP_DOWN_AFTER: Duration = Duration::from_secs(5);
@@ -309,6 +311,16 @@ impl PositionHolder {
         }
     }
 
+    /// Asks other servers about a holder that has stopped answering this one.
+    async fn check_link(self: Rc<Self>, epoch: Epoch, holder: String, asked: Time) {
+        let Some(dialer) = self.mode.dialer() else { return };
+        let Candidacy { position, candidate, .. } = &self.candidacy;
+        let witnesses = witnesses(&self.catalog.tree(), *position, [&candidate.address, &holder]);
+        if witness::any_reaches(dialer, &witnesses, *position, epoch).await {
+            self.step_standby(|standby| standby.vouch_since(self.driver.now(), epoch, asked));
+        }
+    }
+
     /// Passes an input to the standby state machine, and executes its outputs.
     pub(super) fn drive_standby(self: &Rc<Self>, input: Input) {
         self.step_standby(|standby| standby.handle(self.driver.now(), input));
@@ -478,6 +490,10 @@ impl PositionHolder {
     }
 
     fn beat(self: &Rc<Self>, epoch: Epoch, address: String) {
+        let now = self.driver.now();
+        if self.claim.standby.borrow().wants_witnesses(now) {
+            spawn_local(Rc::clone(self).check_link(epoch, address.clone(), now));
+        }
         let mut current = self.heartbeats.borrow_mut();
         current.take_if(|heartbeats| heartbeats.epoch != epoch);
         let heartbeats = current.get_or_insert_with(|| {
@@ -507,6 +523,11 @@ impl PositionHolder {
             let Ok(Ok(Connection { mut sender, mut receiver, .. })) = dialed else {
                 self.silent_holder.replace(Some(address.clone()));
                 if matches!(dialed, Ok(Err(ConnectError::Unreachable { .. } | ConnectError::Broken(_)))) {
+                    let now = self.driver.now();
+                    if self.claim.standby.borrow().is_contested(now) {
+                        let check = spawn_local(Rc::clone(&self).check_link(epoch, address.clone(), now));
+                        let _ = timeout(REFUSAL_CHECK_TIMEOUT, check).await;
+                    }
                     self.step_standby(|standby| standby.holder_is_down(epoch));
                 }
                 continue;

@@ -404,3 +404,17 @@ fn no_second_leader_is_sent_to_a_node_while_a_slow_handover_is_in_flight() {
         assert_eq!(requests.len(), 1, "{requests:?}");
     }
 }
+
+#[test]
+fn positions_stop_returning_to_a_flapping_link() {
+    let mut world = stable("---", None);
+    for flap in 0..30 {
+        world.machines[0].state.unanswered = Some(vec!["n1".to_owned()]);
+        let mut moves = world.run(10).len();
+        world.machines[0].state.unanswered = None;
+        moves += world.run(7).len();
+        assert_eq!(moves > 0, flap < 3, "{flap}");
+    }
+    world.settle();
+    assert!(held_by(&world, 0) > 0);
+}
