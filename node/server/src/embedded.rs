@@ -250,6 +250,7 @@ impl Shard {
             replica_timeout: if is_view_complete { u64::MAX } else { limits::REPLICA_TIMEOUT_MICROS },
             linger_micros: 0,
             has_stale_file: false,
+            standbys: Vec::new(),
         };
         Ok(Opened {
             name: operations::position(&*metadata, shard.leaf).await?.name,

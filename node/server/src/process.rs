@@ -506,6 +506,7 @@ impl<'a> Process<'a> {
             replica_timeout,
             linger_micros: sequencer.linger_micros,
             has_stale_file,
+            standbys: sequencer.standbys.clone(),
         })
     }
 }

@@ -12,6 +12,7 @@ use std::time::{Duration, Instant};
 
 use flexlog_testkit::namespaces::Net;
 use flexlog_testkit::process::{Guard, Process};
+use flexlog_testkit::topology::Topology;
 use flexlog_testkit::{On, binary, folder, json_lines, run, turn};
 
 const PROCESSES: [&str; 7] = ["root", "leaf-1", "leaf-2", "replica-1", "replica-2", "replica-3", "replica-4"];
@@ -53,8 +54,9 @@ fn start(net: &Net, folder: &Path, names: &[&str]) -> Vec<Process> {
     let mut processes = Vec::new();
     for &name in names {
         let words = match name.strip_prefix("replica-") {
-            Some(id) => ["replica", id],
-            None => ["sequencer", name],
+            Some(id) => vec!["replica", id],
+            None if name == "standby" => vec!["sequencer", "leaf-1", "--standby", "1"],
+            None => vec!["sequencer", name],
         };
         let mut command = net.flexlog(name, &words);
         command.args(["--config", "cluster.toml"]).current_dir(folder);
@@ -116,6 +118,35 @@ fn processes_with_addresses_of_their_own_are_one_cluster() {
     assert_eq!(done(client(&["tail", "near"], "replica-2"), folder), "one\ntwo\nthree\nfour\n");
     let status = done(client(&["status"], "root"), folder);
     assert!(status.contains("leaf-2") && status.contains("replica 4"), "{status}");
+}
+
+#[test]
+fn a_standby_takes_over_from_a_holder_that_cannot_reach_its_parent() {
+    let _turn = turn();
+    let Some(folder) = folder(On::Tmpfs) else { return };
+    let names = ["root", "leaf-1", "replica-1", "standby"];
+    let Some(net) = Net::new(&names) else { return };
+    let at = |name: &str| format!("{}:{PORT}", net.host(name));
+    let mut file = Topology::new("parted", "tcp");
+    file.text += "access = \"open\"\n[storage]\narea_limit = \"64MiB\"\nsegment = \"8MiB\"\nssd = false\n";
+    file.sequencer("root", &at("root"), None, None);
+    file.sequencer("leaf-1", &at("leaf-1"), Some("root"), Some(&at("standby")));
+    file.shard(1, "leaf-1", 1);
+    file.replica(1, &at("replica-1"));
+    fs::write(folder.path().join("cluster.toml"), file.text).unwrap();
+    let _processes = start(&net, folder.path(), &names[..3]);
+    let _standby = start(&net, folder.path(), &names[3..]);
+
+    let client = |words: &[&str]| {
+        let mut command = net.flexlog("client", words);
+        command.args(["--cluster", &at("replica-1")]);
+        command
+    };
+    done(client(&["color", "create", "far", "--owner", "root"]), folder.path());
+    net.block("leaf-1", "root", true);
+    net.block("root", "leaf-1", true);
+    said(&run(client(&["append", "far", "--timeout", "90s"]), b"one\n"));
+    assert_eq!(done(client(&["tail", "far"]), folder.path()), "one\n");
 }
 
 /// A machine that is gone closes no connection: its silence is all that the other end has.

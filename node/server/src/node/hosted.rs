@@ -214,6 +214,13 @@ impl HostedServer {
             detect_micros: self.detect.as_micros() as u64,
         };
         let replica_timeout = self.replica_timeout.as_micros() as u64;
-        Candidacy { position: *position, candidate, replica_timeout, linger_micros: 0, has_stale_file: false }
+        Candidacy {
+            position: *position,
+            candidate,
+            replica_timeout,
+            linger_micros: 0,
+            has_stale_file: false,
+            standbys: Vec::new(),
+        }
     }
 }

@@ -8,6 +8,7 @@
 //! it answers heartbeats as a non-holder, so that a standby takes over; if none does, it claims the position again. The
 //! shard therefore gets a leader as soon as the cause is repaired.
 
+mod parent;
 pub(super) mod witness;
 
 use std::cell::{Cell, RefCell};
@@ -61,6 +62,8 @@ pub(crate) struct Candidacy {
     pub(crate) linger_micros: u64,
     /// The cluster has had a later revision of this process's topology file.
     pub(crate) has_stale_file: bool,
+    /// The addresses of the position's standbys in that file.
+    pub(crate) standbys: Vec<String>,
 }
 
 impl Candidacy {
@@ -261,6 +264,7 @@ impl PositionHolder {
     pub(super) async fn run_standby(self: Rc<Self>) {
         let record = self.retry(|| operations::position(self.catalog.metadata(), self.claim.position)).await;
         self.on_record(record);
+        spawn_local(parent::watch_link(Rc::clone(&self)));
         loop {
             let deadline = self.claim.standby.borrow().next_deadline();
             tokio::select! {

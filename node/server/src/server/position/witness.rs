@@ -43,7 +43,7 @@ pub(in crate::server) async fn probe_holder(catalog: &Catalog, mode: &Mode, posi
 }
 
 /// Sends one request over a new connection, and returns the first answer that is not a keep-alive.
-async fn exchange(dialer: &Dialer, address: &str, request: Request) -> Option<Answer> {
+pub(super) async fn exchange(dialer: &Dialer, address: &str, request: Request) -> Option<Answer> {
     let mut connection = dialer.dial(address).await.ok()?;
     connection.sender.send(&mut vec![request]).await.ok()?;
     let mut answers = Vec::new();
