@@ -3,6 +3,7 @@
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::rc::Rc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, LazyLock};
 use std::time::{Duration, Instant};
 
@@ -36,6 +37,8 @@ const PROBE_EVERY: Duration = Duration::from_secs(5);
 
 /// The reasons that a node has warned about. Its servers share its disk and network, and so their problems.
 static NODE_ADVISORIES: LazyLock<Mutex<Throttle>> = LazyLock::new(Mutex::default);
+/// The outcome of the gateway's probe, which a node's other servers share. Each probe wakes all voters.
+static NODE_LACKS_METADATA: AtomicBool = AtomicBool::new(false);
 
 /// The server's report, and the state that exists only to compute it. It changes no other part.
 pub(super) struct Monitor {
@@ -148,7 +151,9 @@ impl Monitor {
                 monitor.publish();
             }
         });
-        spawn_local(Rc::clone(self).watch_metadata());
+        if !self.mode.is_hosted() {
+            spawn_local(Rc::clone(self).watch_metadata());
+        }
     }
 
     async fn watch_metadata(self: Rc<Self>) {
@@ -157,6 +162,9 @@ impl Monitor {
             due.tick().await;
             let answer = timeout(PROBE_EVERY, operations::cluster(self.catalog.metadata())).await;
             self.is_metadata_unreachable.set(!matches!(answer, Ok(Ok(_))));
+            if self.mode.is_gateway() {
+                NODE_LACKS_METADATA.store(self.is_metadata_unreachable.get(), Ordering::Relaxed);
+            }
             if let Ok(Ok(Some(cluster))) = answer {
                 self.colors.set(Some(cluster.live_colors(self.catalog.deleted())));
             }
@@ -165,6 +173,9 @@ impl Monitor {
 
     /// Publishes a fresh snapshot. Must not be called while the engine runs.
     pub(super) fn publish(&self) {
+        if self.mode.is_hosted() {
+            self.is_metadata_unreachable.set(NODE_LACKS_METADATA.load(Ordering::Relaxed));
+        }
         let snapshot = Arc::new(self.snapshot());
         let before = self.report.publish(Arc::clone(&snapshot));
         let process = &self.identity.name;

@@ -23,6 +23,7 @@ use flexlog_protocol::net::{ConnectError, Connection};
 use flexlog_protocol::{Epoch, Incarnation, Position, Time};
 use flexlog_tree_config::operations::{self, OperationError, Tree};
 use flexlog_tree_config::record::PositionRecord;
+use futures::FutureExt as _;
 use tokio::sync::Notify;
 use tokio::task::{JoinHandle, spawn_local};
 use tokio::time::{Instant, sleep, timeout};
@@ -266,6 +267,8 @@ impl PositionHolder {
         self.on_record(record);
         spawn_local(parent::watch_link(Rc::clone(&self)));
         loop {
+            // A tick notifies too, which would set each timer twice.
+            let _ = self.rearm.notified().now_or_never();
             let deadline = self.claim.standby.borrow().next_deadline();
             tokio::select! {
                 () = self.rearm.notified() => {}
