@@ -55,6 +55,9 @@ pub mod record;
 #[doc(hidden)]
 pub mod summary;
 pub mod tag_map;
+#[cfg(feature = "serde")]
+#[doc(hidden)]
+pub mod topic;
 pub mod transfer;
 pub mod version;
 pub mod wire;

@@ -3,6 +3,7 @@
 //! A backend provides a [`Fixture`], and [`all`] runs each check on a fresh store. A failed check panics.
 
 mod labels;
+mod topics;
 mod trees;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -51,6 +52,7 @@ pub async fn all<F: Fixture>(create: impl AsyncFn() -> F) {
     color_retention(&mut create().await).await;
     color_deletion(&mut create().await).await;
     labels::labels(&mut create().await).await;
+    topics::topics(&mut create().await).await;
     store_opening(&mut create().await).await;
     trees::large_trees(&mut create().await).await;
     trees::adoption(&mut create().await).await;

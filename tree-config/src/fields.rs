@@ -9,6 +9,7 @@ use crate::name::ColorName;
 use crate::nodes::recover::Recovery;
 use crate::nodes::{Node, Settings};
 use crate::operations::Reservation;
+use crate::operations::topics::Unfinished;
 use crate::record::{ClusterRecord, ColorRecord, More, PositionRecord, ReplicaRecord, ShardRecord};
 
 /// The lifecycle stage of a position or shard.
@@ -167,5 +168,8 @@ fields! {
         labels, with_labels: Labels;
         /// The random number of the last change of its labels, by which a retry is recognized.
         label_change, with_label_change: Option<u64>;
+        /// In the first color of a Kafka topic: what remains to be done to the others.
+        #[doc(hidden)]
+        unfinished, with_unfinished: Option<Unfinished>;
     }
 }

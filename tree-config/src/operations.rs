@@ -18,6 +18,8 @@ mod rebuild;
 mod replace;
 mod reservation;
 mod reshape;
+#[doc(hidden)]
+pub mod topics;
 mod transfer;
 mod tree;
 mod view;
@@ -41,7 +43,7 @@ pub use self::delete::{
 pub use self::file_revision::{check_file_revision, record_file_revision};
 pub use self::finalize::finalize;
 pub use self::grow::{add_shard, remove_shard};
-pub use self::labels::replace_labels;
+pub use self::labels::{LabelChange, replace_labels, try_replace_all_labels};
 pub(crate) use self::layout::create_with_record;
 pub use self::layout::{Layout, create_cluster};
 pub(crate) use self::lost_shard::delete_colors_on;
@@ -326,6 +328,20 @@ pub async fn color(store: &dyn Metadata, color: Color) -> Result<Option<ColorRec
 /// The most reads that a listing has in flight: half of a remote store's limit, so that others are not starved.
 const READS_AT_ONCE: usize = 32;
 
+/// The records of these ids with their versions, in the same order.
+async fn find_colors(
+    store: &dyn Metadata,
+    colors: &[Color],
+) -> Result<Vec<Option<(Revision, ColorRecord)>>, OperationError> {
+    let keys: Vec<Key> = colors.iter().copied().map(Key::Color).collect();
+    let mut found = Vec::with_capacity(keys.len());
+    for keys in keys.chunks(READS_AT_ONCE) {
+        let reads: Vec<_> = keys.iter().map(|key| find::<ColorRecord>(store, key)).collect();
+        found.extend(try_join_all(reads).await?);
+    }
+    Ok(found)
+}
+
 /// Up to `limit` colors after the name `after`, in byte order of their names. It may include a concurrently deleted
 /// color.
 ///
@@ -393,7 +409,7 @@ pub async fn set_retention(
         Ok(if record.is_tombstone() {
             record
         } else {
-            ColorRecord { retention: change.apply(record.retention), ..record }
+            ColorRecord { retention: change.apply(record.retention), ..record }.with_shared_change(None)
         })
     };
     loop {

@@ -4,9 +4,8 @@ use std::net::{IpAddr, TcpListener};
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use flexlog_client::{Client, Labels};
+use flexlog_client::Client;
 use flexlog_kafka::{Config, Node, Principal, Replica, Right};
-use flexlog_protocol::ShardId;
 use flexlog_protocol::limits::MAX_COLOR_NAME_BYTES;
 use flexlog_tree_config::ColorName;
 use flexlog_tree_config::access::{ANYONE, composed};
@@ -42,10 +41,6 @@ impl Node for KafkaGateway {
         builder.connect_with(connector).await.map_err(|error| error.to_string())
     }
 
-    fn last_known_colors(&self) -> Option<Vec<(String, Labels)>> {
-        access()?.mirror.labels()
-    }
-
     fn is_rate_limited(&self, token: Option<&str>, color: &str) -> bool {
         flexlog_http::Node::is_rate_limited(&self.0, token, color)
     }
@@ -68,8 +63,8 @@ impl Node for KafkaGateway {
         access().is_some_and(|access| access.mirror.has_node(address))
     }
 
-    fn replicas(&self, color: &str, fallback: Option<ShardId>) -> Option<Vec<Replica>> {
-        access()?.mirror.replicas(&ColorName::new(color).ok()?, fallback)
+    fn replicas(&self, color: &str) -> Option<Vec<Replica>> {
+        access()?.mirror.replicas(&ColorName::new(color).ok()?)
     }
 
     fn placement_version(&self) -> u64 {

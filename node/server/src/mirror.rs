@@ -1,13 +1,15 @@
 //! A process's own copy of the colors in the metadata, which all its threads share.
 //!
 //! It is read when the process starts, and follows a watch. It may be arbitrarily old, so it shows only that a color
-//! once existed, and never that one is missing. `server/finder.rs` decides when it is used.
+//! once existed, and never that one is missing. `server/finder.rs` decides when it is used. Operations on
+//! topics first wait until it is current.
 
 #[cfg(feature = "kafka")]
 mod placement;
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
+use std::ops::Bound;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -67,6 +69,7 @@ impl Colors {
 #[derive(Default)]
 pub(crate) struct Mirror {
     colors: RwLock<Colors>,
+    changed: watch::Sender<()>,
     is_late: watch::Sender<bool>,
 }
 
@@ -88,6 +91,7 @@ impl Mirror {
         let tombstones = colors.records.values().filter(|it| it.is_tombstone()).map(|it| (**it).clone()).collect();
         // The old records are freed after the lock is released.
         std::mem::swap(&mut *self.colors.write(), &mut colors);
+        self.changed.send_replace(());
         Ok(tombstones)
     }
 
@@ -109,6 +113,7 @@ impl Mirror {
             let mut watch = metadata.watch(self.revision()).await?;
             while let Event::Changes(changes) = watch.next().await? {
                 self.colors.write().apply(&changes);
+                self.changed.send_replace(());
             }
             self.load(metadata).await?;
         }
@@ -145,6 +150,15 @@ impl Mirror {
         self.colors.read().revision
     }
 
+    /// Completes when the copy has all changes up to `revision`.
+    pub(crate) async fn wait_for(&self, revision: Revision) {
+        let mut changes = self.changed.subscribe();
+        while self.revision() < revision {
+            // The sender lives in `self`.
+            let _ = changes.changed().await;
+        }
+    }
+
     /// The color of this id, or its tombstone.
     pub(crate) fn color(&self, color: Color) -> Option<ColorRecord> {
         self.colors.read().records.get(&color).map(|record| (**record).clone())
@@ -166,11 +180,11 @@ impl Mirror {
         colors.live(color).cloned()
     }
 
-    /// The names and labels of all colors, unless the copy was never loaded.
-    #[cfg(feature = "kafka")]
-    pub(crate) fn labels(&self) -> Option<Vec<(String, flexlog_protocol::Labels)>> {
+    /// Up to `limit` colors after a name, ordered by name.
+    pub(crate) fn page(&self, after: Option<&ColorName>, limit: usize) -> Vec<ColorRecord> {
         let colors = self.colors.read();
-        let live = colors.names.values().filter_map(|color| colors.live(*color));
-        (colors.revision > Revision(0)).then(|| live.map(|it| (it.name.to_string(), it.labels())).collect())
+        let names =
+            colors.names.range::<ColorName, _>((after.map_or(Bound::Unbounded, Bound::Excluded), Bound::Unbounded));
+        names.filter_map(|(_, color)| colors.live(*color)).take(limit).cloned().collect()
     }
 }

@@ -23,6 +23,7 @@ mod finder;
 mod follow;
 mod forgetting;
 mod handover;
+mod label_queue;
 mod labels;
 mod lifecycle;
 mod locations;
@@ -47,6 +48,7 @@ mod siblings;
 mod status;
 mod throttle;
 mod tombstones;
+mod topics;
 mod versions;
 mod views;
 

@@ -107,12 +107,7 @@ pub async fn try_create_color_with_labels(
     }
     // Concurrent creators write the same key, whichever Unicode form they use.
     let name = name.composed();
-    let is_reserved = cluster.reservations().iter().any(|names| names.contains(name.as_str()));
-    if is_reserved || cluster.transfers().iter().any(|transfer| transfer.from.is_none() && transfer.name == name) {
-        let why = "it is being restored: wait for that. If the restore was interrupted, run it again, or cancel it \
-                   with `flexlog color move --cancel`";
-        return Err(OperationError::Transfer { name: name.to_string(), why: why.to_owned() });
-    }
+    check_available(&cluster, std::slice::from_ref(&name), deletions.tombstones)?;
     let named = Key::ColorName(name.clone());
     let (record, cluster) = new_color(store, cluster, name, placement, deletions).await?;
     let record = record.with_labels(labels.clone());
@@ -124,23 +119,55 @@ pub async fn try_create_color_with_labels(
     Ok(try_commit(store, transaction).await?.then_some(record))
 }
 
+/// Checks that the cluster has space for colors of these composed names, and that no restore needs one.
+///
+/// # Errors
+/// [`OperationError::Transfer`], [`OperationError::TooManyColors`].
+pub fn check_available(cluster: &ClusterRecord, names: &[ColorName], tombstones: u64) -> Result<(), OperationError> {
+    let (reservations, transfers) = (cluster.reservations(), cluster.transfers());
+    for name in names {
+        let is_reserved = reservations.iter().any(|names| names.contains(name.as_str()));
+        if is_reserved || transfers.iter().any(|transfer| transfer.from.is_none() && transfer.name == *name) {
+            let why = "it is being restored: wait for that. If the restore was interrupted, run it again, or cancel \
+                       it with `flexlog color move --cancel`";
+            return Err(OperationError::Transfer { name: name.to_string(), why: why.to_owned() });
+        }
+    }
+    check_space(cluster, names.len(), tombstones)
+}
+
+fn check_space(cluster: &ClusterRecord, new: usize, tombstones: u64) -> Result<(), OperationError> {
+    let live = cluster.live_colors(tombstones);
+    if live + new as u64 > MAX_COLORS as u64 { Err(OperationError::TooManyColors(live)) } else { Ok(()) }
+}
+
 /// The next color's record, and the cluster's record that counts it. Deactivating a shard also changes the cluster's
 /// record, so a condition on that protects the placement.
 pub(super) async fn new_color(
     store: &dyn Metadata,
-    mut cluster: ClusterRecord,
+    cluster: ClusterRecord,
     name: ColorName,
     placement: &Placement,
     deletions: Deletions,
 ) -> Result<(ColorRecord, ClusterRecord), OperationError> {
-    let live = cluster.live_colors(deletions.tombstones);
-    if live >= MAX_COLORS as u64 {
-        return Err(OperationError::TooManyColors(live));
-    }
+    let (mut records, cluster) = new_colors(store, cluster, vec![name], placement, deletions).await?;
+    Ok((records.remove(0), cluster))
+}
+
+/// Like [`new_color`], with one record for each name.
+pub(super) async fn new_colors(
+    store: &dyn Metadata,
+    mut cluster: ClusterRecord,
+    names: Vec<ColorName>,
+    placement: &Placement,
+    deletions: Deletions,
+) -> Result<(Vec<ColorRecord>, ClusterRecord), OperationError> {
+    check_space(&cluster, names.len(), deletions.tombstones)?;
     check_placement(store, placement).await?;
     let tenure = tenure_mark(&position(store, Position(0)).await?);
     let successor = if deletions.has_name { Color::SUCCESSOR } else { 0 };
-    loop {
+    let mut records = Vec::with_capacity(names.len());
+    while let Some(name) = names.get(records.len()) {
         let count = cluster.next_color.0;
         cluster.next_color = Color(count + 1);
         let serial = (((tenure << MARK_SHIFT) + count) % Color::SUCCESSOR).max(1);
@@ -148,11 +175,13 @@ pub(super) async fn new_color(
         let color = color.ok_or(OperationError::Owner(placement.owner))?;
         // Once the count carries into the mark, it can reach an id of another tenure.
         if count < 1 << MARK_SHIFT || super::color(store, color).await?.is_none() {
-            return Ok((ColorRecord::new(color, name, placement.shards.clone()), cluster));
+            records.push(ColorRecord::new(color, name.clone(), placement.shards.clone()));
+        } else {
+            let forgotten = cluster.forgotten() + 1;
+            cluster = cluster.with_forgotten(forgotten);
         }
-        let forgotten = cluster.forgotten() + 1;
-        cluster = cluster.with_forgotten(forgotten);
     }
+    Ok((records, cluster))
 }
 
 /// The mark in the ids of all colors that are created under this holder of the root; 0 for the cluster's first.

@@ -243,6 +243,7 @@ pub async fn finish_transfer(store: &dyn Metadata, to: Color, attempt: u64) -> R
                 }
                 finished.retention = source.retention;
                 finished = finished.with_labels(source.labels()).with_label_change(source.label_change());
+                finished = finished.with_unfinished(source.unfinished());
                 let tombstone = source.into_tombstone().with_moved_to(Some(to));
                 transaction = transaction.replace(Key::Color(from), version, tombstone);
             }

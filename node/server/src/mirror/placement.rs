@@ -61,11 +61,11 @@ impl Placement {
 }
 
 impl Mirror {
-    /// The replicas of a color's first shard, or those of `fallback` if the copy lacks the color.
-    pub(crate) fn replicas(&self, name: &ColorName, fallback: Option<ShardId>) -> Option<Vec<Replica>> {
+    /// The replicas of a color's first shard.
+    pub(crate) fn replicas(&self, name: &ColorName) -> Option<Vec<Replica>> {
         let colors = self.colors.read();
         let record = name.forms().iter().find_map(|form| colors.live(*colors.names.get(form)?));
-        colors.placement.replicas_of(record.and_then(|record| record.shards.first().copied()).or(fallback)?)
+        colors.placement.replicas_of(*record?.shards.first()?)
     }
 
     pub(crate) fn has_node(&self, address: &str) -> bool {

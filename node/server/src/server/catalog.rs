@@ -13,6 +13,7 @@ use rustc_hash::{FxHashMap, FxHashSet};
 use tokio::sync::watch;
 
 use super::finder::{Finder, Query};
+use super::label_queue::LabelQueue;
 use super::tombstones::Tombstones;
 use crate::logging;
 
@@ -70,6 +71,7 @@ pub(super) struct Catalog {
     /// Serializes the creation and deletion of colors. Each one updates the same record, so of concurrent attempts all
     /// but one would retry.
     changing: tokio::sync::Mutex<()>,
+    label_queue: LabelQueue,
 }
 
 impl Catalog {
@@ -84,11 +86,16 @@ impl Catalog {
             applied: watch::Sender::default(),
             color_shards: RefCell::default(),
             changing: tokio::sync::Mutex::default(),
+            label_queue: LabelQueue::default(),
         }
     }
 
     pub(super) fn metadata(&self) -> &dyn Metadata {
         &*self.metadata
+    }
+
+    pub(super) fn label_queue(&self) -> &LabelQueue {
+        &self.label_queue
     }
 
     pub(super) fn finder(&self) -> &Finder {

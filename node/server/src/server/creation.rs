@@ -7,7 +7,9 @@
 //! | a forgotten color, or one of a backup's cluster | waits until its owner serves above the epoch recorded for those |
 
 use std::cell::Cell;
+use std::collections::BTreeSet;
 use std::rc::Rc;
+use std::slice;
 use std::time::Duration;
 
 use flexlog_protocol::api::{self, Failure};
@@ -21,7 +23,7 @@ use super::mode::Mode;
 use super::operations::renew;
 use super::placement::Probes;
 use super::position::PositionHolder;
-use super::predecessor::check_deletion_is_known;
+use super::predecessor::check_deletions_are_known;
 use super::versions::Versions;
 use crate::logging;
 
@@ -78,43 +80,62 @@ impl Creator {
         let requested = match (self.catalog.lookup(name).await, create) {
             (Err(Failure::NoSuchColor(_)), Some(requested)) => requested,
             (Err(missing @ Failure::NoSuchColor(_)), None) => {
-                self.check_gone(&color_name(name)?).await?;
+                self.check_gone(&[color_name(name)?]).await?;
                 return Err(missing);
             }
             (found, _) => return found,
         };
         let name = color_name(name)?;
-        let placement = place(&self.catalog.tree(), &name, &requested)?;
-        let placement = self.avoid_lost_shards(placement, |tree| place(tree, &name, &requested)).await;
-        let failure = |error| match error {
-            // Clients retry until the restore has ended.
-            OperationError::Transfer { .. } => Failure::NotReady(error.to_string()),
-            error => metadata_failure(error),
-        };
-        let create = async |deletions| {
-            self.check_sealed(&name, &placement).await?;
+        let placement = self.place(&name, &requested).await?;
+        let attempt = async |deletions| {
             operations::try_create_color_with_labels(self.catalog.metadata(), &name, &placement, deletions, labels)
                 .await
         };
-        let record = self.take_name(&name, placement.owner, failure, create).await?;
+        let record = self.create(slice::from_ref(&name), &placement, metadata_failure, attempt).await?;
         // The color may belong to another shard.
         let _ = self.catalog.admit(&record);
         Ok(record)
     }
 
-    /// Fails while a shard serves a deleted color of this name: a repeated deletion takes a missing name for success.
-    async fn check_gone(&self, name: &ColorName) -> Result<(), Failure> {
+    /// Places a new color, on shards that can append if possible.
+    pub(super) async fn place(&self, name: &ColorName, requested: &api::Placement) -> Result<Placement, Failure> {
+        let placement = place(&self.catalog.tree(), name, requested)?;
+        Ok(self.avoid_lost_shards(placement, |tree| place(tree, name, requested)).await)
+    }
+
+    /// Like [`Creator::take_names`], for colors that are empty and take appends at once.
+    pub(super) async fn create<T>(
+        &self,
+        names: &[ColorName],
+        placement: &Placement,
+        failure: fn(OperationError) -> Failure,
+        attempt: impl AsyncFn(Deletions) -> Result<Option<T>, OperationError>,
+    ) -> Result<T, Failure> {
+        let failure = |error| match error {
+            // Clients retry until the restore has ended.
+            OperationError::Transfer { .. } => Failure::NotReady(error.to_string()),
+            error => failure(error),
+        };
+        let checked = async |deletions| {
+            self.check_sealed(&names[0], placement).await?;
+            attempt(deletions).await
+        };
+        self.take_names(names, placement.owner, failure, checked).await
+    }
+
+    /// Fails while a shard serves a deleted color of such a name: a repeated deletion takes a missing name for success.
+    pub(super) async fn check_gone(&self, names: &[ColorName]) -> Result<(), Failure> {
         if self.mode.is_single_process() {
             return Ok(());
         }
         let (version, cluster) = self.versioned_cluster().await.map_err(metadata_failure)?;
         // Another server may just have written the tombstone.
         self.wait_for_watch(version).await?;
-        let unchecked = self.catalog.tombstones().unchecked(name);
-        if let Some(newest) = unchecked.iter().copied().min_by_key(|color| cluster.age_of(*color)) {
-            check_deletion_is_known(&self.catalog, &self.mode, newest).await?;
-        }
-        for color in unchecked {
+        let unchecked: Vec<Vec<Color>> = names.iter().map(|name| self.catalog.tombstones().unchecked(name)).collect();
+        let newest_of = |colors: &Vec<Color>| colors.iter().copied().min_by_key(|color| cluster.age_of(*color));
+        let newest: Vec<Color> = unchecked.iter().filter_map(newest_of).collect();
+        check_deletions_are_known(&self.catalog, &self.mode, &newest).await?;
+        for color in unchecked.into_iter().flatten() {
             self.catalog.mark_checked(color);
         }
         Ok(())
@@ -133,40 +154,43 @@ impl Creator {
         }
     }
 
-    /// Repeats `attempt`, which creates a color of this name and owner, until it returns a value. Before each attempt
-    /// it moves the owner to a later epoch if the name requires that.
-    pub(super) async fn take_name<T>(
+    /// Repeats `attempt`, which creates colors of these names and this owner, until it returns a value. Before each
+    /// attempt it moves the owner to a later epoch if a name requires that. There must be at least one name.
+    pub(super) async fn take_names<T>(
         &self,
-        name: &ColorName,
+        names: &[ColorName],
         owner: Position,
         failure: impl Fn(OperationError) -> Failure,
         attempt: impl AsyncFn(Deletions) -> Result<Option<T>, OperationError>,
     ) -> Result<T, Failure> {
         let mut passed = Epoch(0);
-        let mut checked = None;
+        let mut checked: Vec<Color> = Vec::new();
         loop {
             let guard = self.catalog.lock_changes().await;
             let (version, cluster) = self.versioned_cluster().await.map_err(&failure)?;
             self.wait_for_watch(version).await?;
             // Older ones were checked when the next was created.
-            let newest = self.catalog.tombstones().named(name).min_by_key(|color| cluster.age_of(*color));
-            if let Some(color) = newest
-                && newest != checked
-                && !self.mode.is_single_process()
-            {
+            let newest_of = |name: &ColorName| {
+                let tombstones = self.catalog.tombstones();
+                tombstones.named(name).min_by_key(|color| cluster.age_of(*color))
+            };
+            let newest: Vec<Color> = names.iter().filter_map(newest_of).collect();
+            if newest != checked && !self.mode.is_single_process() {
                 drop(guard);
-                check_deletion_is_known(&self.catalog, &self.mode, color).await?;
+                check_deletions_are_known(&self.catalog, &self.mode, &newest).await?;
                 checked = newest;
                 continue;
             }
-            let earlier_owners = self.catalog.tombstones().owners_of(name);
+            let owners: BTreeSet<Position> =
+                names.iter().flat_map(|name| self.catalog.tombstones().owners_of(name)).collect();
+            let earlier_owners = Vec::from_iter(owners);
             let floor = operations::epoch_to_pass(self.catalog.metadata(), &cluster, owner, &earlier_owners)
                 .await
                 .map_err(&failure)?;
             if let Some(floor) = floor.filter(|floor| *floor > passed) {
                 // An owner that is down must not block the colors of others.
                 drop(guard);
-                self.pass_epoch(name, owner, floor).await?;
+                self.pass_epoch(&names[0], owner, floor).await?;
                 passed = floor;
                 continue;
             }
@@ -186,7 +210,7 @@ impl Creator {
         deletions
     }
 
-    async fn versioned_cluster(&self) -> Result<(Revision, ClusterRecord), OperationError> {
+    pub(super) async fn versioned_cluster(&self) -> Result<(Revision, ClusterRecord), OperationError> {
         let found = self.catalog.metadata().get(&Key::Cluster).await?.ok_or(OperationError::Missing(Key::Cluster))?;
         let cluster = found.value.try_into().map_err(|_| OperationError::Misplaced(Key::Cluster))?;
         Ok((found.version, cluster))
@@ -202,7 +226,7 @@ impl Creator {
 
     /// Moves the owner of a color that is being restored past the epochs of the deleted colors of its name.
     pub(super) async fn pass_deletions(&self, name: &ColorName, color: Color) -> Result<(), Failure> {
-        // `take_name` has dealt with those of other owners.
+        // `take_names` has dealt with those of other owners.
         if !color.is_successor() {
             return Ok(());
         }

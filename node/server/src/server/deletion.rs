@@ -44,7 +44,7 @@ impl Deleter {
         tombstones.iter().for_each(|tombstone| self.color_deleted(tombstone));
         drop(guard);
         let tombstone = tombstones.into_iter().next().ok_or_else(|| NotServed::NoSuchColor.failure(color))?;
-        check_shards_refuse(&self.catalog, &self.mode, tombstone).await
+        check_shards_refuse(&self.catalog, &self.mode, &[tombstone]).await
     }
 
     /// Refuses a color from now on, and schedules the reclamation of its space. Returns whether the deletion is new to

@@ -92,6 +92,11 @@ impl Finder {
         }
     }
 
+    /// `None` in a single-process cluster.
+    pub(super) fn mirror(&self) -> Option<&Mirror> {
+        self.dialer.is_some().then_some(&*self.mirror)
+    }
+
     /// A record of which only the name and the shards may be used.
     pub(super) async fn any_version(&self, color: Color) -> Found {
         match self.mirror.color(color) {

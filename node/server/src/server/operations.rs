@@ -253,7 +253,7 @@ impl Operations {
         let before = operations::cluster(metadata).await.map_err(failure)?.map(|cluster| cluster.transfers());
         let begin =
             async |deletions| operations::try_begin_transfer(metadata, &name, None, &placement, deletions).await;
-        let transfer = self.creator.take_name(&name, placement.owner, failure, begin).await?;
+        let transfer = self.creator.take_names(std::slice::from_ref(&name), placement.owner, failure, begin).await?;
         for earlier in before.iter().flatten().filter(|earlier| earlier.name == transfer.name) {
             self.free_if_abandoned(earlier.to).await?;
         }

@@ -24,23 +24,29 @@ use super::catalog::{Catalog, metadata_failure};
 use super::dialer::{DIAL_TIMEOUT, Dialer};
 use super::mode::Mode;
 
-/// Fails with a retryable error while one of a deleted color's shards may still serve it.
-pub(super) async fn check_deletion_is_known(catalog: &Catalog, mode: &Mode, color: Color) -> Result<(), Failure> {
-    let Some(tombstone) = operations::color(catalog.metadata(), color).await.map_err(metadata_failure)? else {
-        return Ok(());
-    };
-    check_shards_refuse(catalog, mode, tombstone).await
+/// Fails with a retryable error while a shard may still serve one of these deleted colors.
+pub(super) async fn check_deletions_are_known(catalog: &Catalog, mode: &Mode, colors: &[Color]) -> Result<(), Failure> {
+    let mut records = Vec::new();
+    for color in colors {
+        records.extend(catalog.finder().any_version(*color).await.map_err(metadata_failure)?);
+    }
+    if records.is_empty() { Ok(()) } else { check_shards_refuse(catalog, mode, &records).await }
 }
 
-/// Like [`check_deletion_is_known`], given a tombstone that this server has applied.
-pub(super) async fn check_shards_refuse(catalog: &Catalog, mode: &Mode, tombstone: ColorRecord) -> Result<(), Failure> {
+/// Like [`check_deletions_are_known`], given the records of colors whose tombstones this server has applied.
+pub(super) async fn check_shards_refuse(
+    catalog: &Catalog,
+    mode: &Mode,
+    deleted: &[ColorRecord],
+) -> Result<(), Failure> {
     let Some(dialer) = mode.dialer() else { return Ok(()) };
     // The cached tree may lack a replica. One that is added after this read starts with the tombstone.
     let tree = operations::tree(catalog.metadata()).await.map_err(metadata_failure)?;
     let own = mode.replica().map(|(replica, _)| replica);
-    let shards = tombstone.shards.iter().filter_map(|shard| tree.shard(*shard));
-    try_join_all(shards.map(|shard| check_refuses(dialer, &tree, shard, own, &tombstone))).await?;
-    catalog.mark_checked(tombstone.color);
+    try_join_all(tree.shards.iter().map(|shard| check_refuses(dialer, &tree, shard, own, deleted))).await?;
+    for record in deleted {
+        catalog.mark_checked(record.color);
+    }
     Ok(())
 }
 
@@ -54,14 +60,17 @@ async fn check_refuses(
     tree: &Tree,
     shard: &ShardRecord,
     own: Option<ReplicaId>,
-    tombstone: &ColorRecord,
+    deleted: &[ColorRecord],
 ) -> Result<(), Failure> {
+    let deleted: Vec<&ColorRecord> = deleted.iter().filter(|record| record.shards.contains(&shard.shard)).collect();
+    let Some(first) = deleted.first() else { return Ok(()) };
+    let colors: Vec<Color> = deleted.iter().map(|record| record.color).collect();
     let mut unconfirmed = Vec::new();
     let mut answers = FuturesUnordered::new();
     for record in tree.replicas_of(shard.shard).filter(|record| Some(record.replica) != own) {
         let replica = record.replica;
         let address = record.addresses.first().cloned().unwrap_or_default();
-        let asking = timeout(DIAL_TIMEOUT, serves(dialer.clone(), replica, address, tombstone.color));
+        let asking = timeout(DIAL_TIMEOUT, serves(dialer.clone(), replica, address, colors.clone()));
         unconfirmed.push(replica);
         // In a task of its own, because a cancelled handshake logs a warning on the other side.
         answers.push(spawn_local(async move { (replica, asking.await.ok().flatten()) }));
@@ -72,7 +81,7 @@ async fn check_refuses(
             Some(Ok((replica, Some(false)))) => unconfirmed.retain(|other| *other != replica),
             Some(Ok((_, Some(true)))) => is_served = true,
             Some(_) => {}
-            None => return Err(not_confirmed(shard, tombstone.name.as_str(), is_served)),
+            None => return Err(not_confirmed(shard, first.name.as_str(), is_served)),
         }
     }
     Ok(())
@@ -93,8 +102,8 @@ fn not_confirmed(shard: &ShardRecord, name: &str, is_served: bool) -> Failure {
     })
 }
 
-/// Whether a replica serves a color; `None` if that is unknown. One that is down reads the tombstones when it starts.
-async fn serves(dialer: Dialer, replica: ReplicaId, address: String, color: Color) -> Option<bool> {
+/// Whether a replica serves any of the colors; `None` if unknown. One that is down reads the tombstones when it starts.
+async fn serves(dialer: Dialer, replica: ReplicaId, address: String, colors: Vec<Color>) -> Option<bool> {
     let (node, server) = address::split(&address);
     let is_quic = dialer.transport().is_quic();
     let dialed = tokio::select! {
@@ -102,11 +111,7 @@ async fn serves(dialer: Dialer, replica: ReplicaId, address: String, color: Colo
         Some(()) = udp_refusal(node), if is_quic => return Some(false),
     };
     match dialed {
-        Ok(connection) => match ask(connection, Request::Tail { id: 1, color }).await? {
-            Answer::Failed { why: Failure::NoSuchColor(_), .. } => Some(false),
-            Answer::Tail { .. } => Some(true),
-            _ => None,
-        },
+        Ok(connection) => tells_any_tail(connection, &colors).await,
         // With QUIC, this error is about the unused TCP port.
         Err(ConnectError::Unreachable { source, .. }) if source.kind() == ErrorKind::ConnectionRefused && !is_quic => {
             Some(false)
@@ -114,6 +119,26 @@ async fn serves(dialer: Dialer, replica: ReplicaId, address: String, color: Colo
         Err(_) if server.is_empty() => None,
         Err(_) => describe(&dialer, node).await?.lost.contains(&replica).then_some(false),
     }
+}
+
+async fn tells_any_tail(mut connection: ClientConnection, colors: &[Color]) -> Option<bool> {
+    let mut requests: Vec<Request> = (1..).zip(colors).map(|(id, &color)| Request::Tail { id, color }).collect();
+    connection.sender.send(&mut requests).await.ok()?;
+    let mut refused = 0;
+    while refused < colors.len() {
+        let mut answers = Vec::new();
+        if !connection.receiver.recv(&mut answers).await.ok()? {
+            return None;
+        }
+        for answer in answers {
+            match answer {
+                Answer::Failed { why: Failure::NoSuchColor(_), .. } => refused += 1,
+                Answer::Tail { .. } => return Some(true),
+                _ => return None,
+            }
+        }
+    }
+    Some(false)
 }
 
 /// Returns `Some` once each address of `node` has reported a closed UDP port, which the QUIC library ignores.

@@ -10,6 +10,7 @@ use flexlog_admin::health::HealthOperation;
 use flexlog_admin::node::NodeOperation;
 use flexlog_admin::tag_slots::TagOperation;
 use flexlog_protocol::api::{AppendRefusal, AppendRequest, Failure, Placement, RequestId, RetentionChange, Status};
+use flexlog_protocol::compaction::POLICY_LABEL;
 use flexlog_protocol::internal::{Answer, AuxKind, AuxRequest, Request};
 use flexlog_protocol::labels::{LabelReply, LabelRequest};
 use flexlog_protocol::limits::MAX_AUX_BYTES;
@@ -31,6 +32,7 @@ use super::outbox::Outbox;
 use super::position::PositionHolder;
 use super::retention::RetentionTask;
 use super::status::StatusReporter;
+use super::topics::Topics;
 use super::versions::Versions;
 use crate::auxiliary::Auxiliary;
 
@@ -358,6 +360,7 @@ impl Dispatcher {
 /// Routes each [`MetadataRequest`] to the part that answers it.
 pub(super) struct MetadataRequests {
     operations: Operations,
+    topics: Topics,
     catalog: Rc<Catalog>,
     creator: Rc<Creator>,
     deleter: Rc<Deleter>,
@@ -378,6 +381,7 @@ impl MetadataRequests {
     ) -> Self {
         Self {
             operations,
+            topics: Topics::new(catalog, creator, deleter, retention, versions),
             catalog: Rc::clone(catalog),
             creator: Rc::clone(creator),
             deleter: Rc::clone(deleter),
@@ -394,6 +398,9 @@ impl MetadataRequests {
                 let mut record = self.creator.find_or_create(&name, create, &Labels::new()).await?;
                 if !retention.is_nothing() {
                     record = self.retention.set_retention(record.color, retention).await?;
+                    if record.unfinished().is_some() {
+                        self.topics.finish(record.color).await?;
+                    }
                 }
                 Answer::Color { id, info: self.catalog.info(record) }
             }
@@ -407,6 +414,9 @@ impl MetadataRequests {
                 Answer::Noted { id, commit: true }
             }
             MetadataRequest::Operation(json) => {
+                if let Ok(operation) = serde_json::from_slice(&json) {
+                    return Ok(Answer::Aux { id, value: Some(Box::pin(self.topics.operate(operation)).await?) });
+                }
                 let reply = match serde_json::from_slice(&json) {
                     Ok(operation) => ages::answer(&self.retention, operation)?,
                     Err(_) => self.operations.operate(&json).await?,
@@ -432,9 +442,14 @@ impl MetadataRequests {
         request: LabelRequest,
         is_visible: impl Fn(&str) -> bool,
     ) -> Result<LabelReply, Failure> {
+        let changes_policy = matches!(&request, LabelRequest::Replace { expected, labels, .. }
+            if expected.get(POLICY_LABEL) != labels.get(POLICY_LABEL));
         let reply = answer_labels(&self.catalog, &self.creator, &self.versions, request, is_visible).await?;
         // With several servers, each learns of a change from its metadata watch.
         self.retention.on_labels(&reply.colors);
+        if changes_policy && let Some((color, _)) = reply.colors.first() {
+            self.topics.finish(*color).await?;
+        }
         Ok(reply)
     }
 }

@@ -173,6 +173,19 @@ impl RetentionTask {
         }
     }
 
+    /// Adopts the settings of colors that this server has written, if it is the only one.
+    pub(super) fn on_records(&self, records: &[ColorRecord]) {
+        if !self.mode.is_only_server() {
+            return;
+        }
+        for record in records {
+            self.on_labels(&[(record.color, record.labels())]);
+            if self.enforcer().bounds(record.color) != record.retention {
+                self.change_bounds(|enforcer, engine| enforcer.set(engine, record.color, record.retention));
+            }
+        }
+    }
+
     /// Changes a color's retention in the metadata. If the outcome is in doubt, the old one is enforced until the
     /// change is repeated.
     pub(super) async fn set_retention(

@@ -12,6 +12,7 @@ use flexlog_admin::upgrade::UpgradeOperation;
 use flexlog_protocol::access::AppendNotice;
 use flexlog_protocol::api::{AppendRefusal, AppendRequest, Failure};
 use flexlog_protocol::internal::{Answer, AuxRequest, Request};
+use flexlog_protocol::topic::TopicOperation;
 use flexlog_protocol::transfer::Placement;
 use flexlog_protocol::{Append, Color, Note, Record};
 use flexlog_tree_config::access::composed;
@@ -91,6 +92,11 @@ fn audited_action(request: &Request, action: Action) -> &'static str {
         && let Ok(UpgradeOperation::Finalize) = serde_json::from_slice(json)
     {
         return "finalize";
+    }
+    if let Request::Aux { request: AuxRequest::Operation(json), .. } = request
+        && serde_json::from_slice::<TopicOperation>(json).is_ok_and(|operation| operation.is_read())
+    {
+        return Action::Describe.name();
     }
     action.name()
 }

@@ -1,0 +1,216 @@
+//! Executes the Kafka gateway's operations on topics. The gateway has checked its caller's rights.
+
+mod finisher;
+mod names;
+
+use std::ops::Range;
+use std::rc::Rc;
+use std::slice;
+use std::time::Duration;
+
+use bytes::Bytes;
+use flexlog_protocol::api::{Failure, Retention};
+use flexlog_protocol::topic::{
+    Definition, OFFSETS_LABEL, TopicOperation, TopicPage, TopicRecord, is_partition, partitions,
+};
+use flexlog_protocol::{Color, Labels, labels};
+use flexlog_tree_config::operations::topics::{self, First, Unfinished};
+use flexlog_tree_config::{ColorName, ColorRecord, Revision, operations};
+use tokio::time::sleep;
+
+use self::finisher::{Finisher, names_of};
+use self::names::Names;
+use super::catalog::{Catalog, color_name};
+use super::creation::Creator;
+use super::deletion::Deleter;
+use super::finder::Query;
+use super::labels::check_change;
+use super::operations::{failure, reply};
+use super::retention::RetentionTask;
+use super::versions::Versions;
+
+const COLORS_PER_PAGE: usize = 1000;
+/// How long a lookup waits for an unfinished change. After that, the partitions that exist are served.
+const FINISH_TIMEOUT: Duration = Duration::from_secs(2);
+/// Delay of a list from the node's own copy. This node may be cut off, and the client asks another in this time.
+const STALE_LIST_DELAY: Duration = Duration::from_millis(1500);
+
+fn topic_of(first: &ColorRecord) -> TopicRecord {
+    TopicRecord { name: first.name.to_string(), color: first.color, definition: first.definition() }
+}
+
+pub(super) struct Topics {
+    finisher: Rc<Finisher>,
+    names: Names,
+    catalog: Rc<Catalog>,
+    creator: Rc<Creator>,
+    deleter: Rc<Deleter>,
+    retention: Rc<RetentionTask>,
+    versions: Rc<Versions>,
+}
+
+impl Topics {
+    pub(super) fn new(
+        catalog: &Rc<Catalog>,
+        creator: &Rc<Creator>,
+        deleter: &Rc<Deleter>,
+        retention: &Rc<RetentionTask>,
+        versions: &Rc<Versions>,
+    ) -> Self {
+        Self {
+            finisher: Rc::new(Finisher::new(catalog, creator, deleter, retention)),
+            names: Names(Rc::clone(catalog)),
+            catalog: Rc::clone(catalog),
+            creator: Rc::clone(creator),
+            deleter: Rc::clone(deleter),
+            retention: Rc::clone(retention),
+            versions: Rc::clone(versions),
+        }
+    }
+
+    pub(super) async fn operate(&self, operation: TopicOperation) -> Result<Bytes, Failure> {
+        match operation {
+            TopicOperation::Get(name) => reply(self.get(color_name(&name)?).await?),
+            TopicOperation::Peek(name) => reply(self.peek(color_name(&name)?).await?),
+            TopicOperation::List { after } => reply(self.list(after.as_deref().map(color_name).transpose()?).await?),
+            TopicOperation::ShortestRetention(topic) => reply(self.shortest_retention(&topic).await?),
+            TopicOperation::Create { name, definition } => {
+                reply(self.create(&color_name(&name)?.composed(), &definition).await?)
+            }
+            TopicOperation::Change { expected, definition } => reply(self.change(&expected, &definition).await?),
+            TopicOperation::Delete(color) => self.delete(color).await.and_then(reply),
+        }
+    }
+
+    /// Passes a change of a color on to the other partitions, if it is the first of a topic.
+    pub(super) async fn finish(&self, color: Color) -> Result<(), Failure> {
+        Box::pin(self.finisher.finish(color)).await
+    }
+
+    async fn get(&self, name: ColorName) -> Result<Option<TopicRecord>, Failure> {
+        if !self.names.catch_up().await.unwrap_or(false) {
+            return Ok(self.catalog.find(Query::Name(name)).await?.as_ref().map(topic_of));
+        }
+        let Some(first) = self.names.get(&name).await? else { return Ok(None) };
+        if first.unfinished().is_some() {
+            self.finisher.help(&first, FINISH_TIMEOUT).await;
+            self.names.catch_up().await?;
+        }
+        Ok(Some(topic_of(&first)))
+    }
+
+    async fn peek(&self, name: ColorName) -> Result<Option<TopicRecord>, Failure> {
+        let is_current = self.names.catch_up().await.unwrap_or(false);
+        let Some(first) = self.names.get(&name).await? else { return self.get(name).await };
+        if is_current {
+            self.finisher.help(&first, Duration::ZERO).await;
+        }
+        Ok(Some(topic_of(&first)))
+    }
+
+    async fn list(&self, after: Option<ColorName>) -> Result<TopicPage, Failure> {
+        let is_current = self.names.catch_up().await?;
+        if !is_current && after.is_none() {
+            sleep(STALE_LIST_DELAY).await;
+        }
+        let colors = self.names.page(after.as_ref(), COLORS_PER_PAGE).await?;
+        let next = colors.get(COLORS_PER_PAGE - 1).map(|last| last.name.to_string());
+        let mut topics = Vec::new();
+        for record in colors.iter().filter(|it| !it.is_tombstone() && !is_partition(it.name.as_str(), &it.labels())) {
+            if is_current {
+                self.finisher.help(record, Duration::ZERO).await;
+            }
+            topics.push(topic_of(record));
+        }
+        Ok(TopicPage { topics, next })
+    }
+
+    async fn shortest_retention(&self, topic: &TopicRecord) -> Result<Retention, Failure> {
+        self.names.catch_up().await?;
+        let mut shortest = topic.definition.retention;
+        for name in names_of(&topic.name, 1..partitions(&topic.definition.labels))? {
+            let own = self.names.get(&name).await?.map(|record| record.retention).unwrap_or_default();
+            shortest.max_age_secs = shortest.max_age_secs.into_iter().chain(own.max_age_secs).min();
+            shortest.max_bytes = shortest.max_bytes.into_iter().chain(own.max_bytes).min();
+        }
+        Ok(shortest)
+    }
+
+    /// Checks that these partitions can be created. Returns the version of the cluster's record for which that holds.
+    async fn check_new(&self, topic: &str, indexes: Range<u32>) -> Result<Revision, Failure> {
+        let names = names_of(topic, indexes)?;
+        let (version, cluster) = self.creator.versioned_cluster().await.map_err(failure)?;
+        topics::check_available(&cluster, &names, self.catalog.deleted()).map_err(failure)?;
+        self.names.wait_for(version).await?;
+        for name in &names {
+            let Some(labels) = self.names.get(name).await?.map(|record| record.labels()) else { continue };
+            // An older program leaves unused partitions behind if it is interrupted.
+            if !is_partition(name.as_str(), &labels) || labels.contains_key(OFFSETS_LABEL) {
+                return Err(Failure::Placement(format!(
+                    "a partition needs the name of the color '{name}': delete that, or choose another topic name"
+                )));
+            }
+        }
+        Ok(version)
+    }
+
+    async fn create(&self, name: &ColorName, definition: &Definition) -> Result<TopicRecord, Failure> {
+        labels::check(&definition.labels)?;
+        check_change(&self.catalog, &self.versions, &Labels::new(), &definition.labels).await?;
+        let store = self.catalog.metadata();
+        let placement = self.creator.place(name, &Default::default()).await?;
+        loop {
+            let attempt = async |deletions| {
+                if let Err(why) = self.check_new(name.as_str(), 0..partitions(&definition.labels)).await {
+                    return operations::find_color(store, name).await.map(|found| Some(found.ok_or(why)));
+                }
+                topics::try_create(store, name, &placement, deletions, definition).await.map(|first| first.map(Ok))
+            };
+            let first: ColorRecord = self.creator.create(slice::from_ref(name), &placement, failure, attempt).await??;
+            self.apply(&first).await?;
+            if first.unfinished() != Some(Unfinished::Deletion) {
+                return Ok(topic_of(&first));
+            }
+        }
+    }
+
+    async fn change(&self, expected: &TopicRecord, definition: &Definition) -> Result<bool, Failure> {
+        labels::check(&definition.labels)?;
+        check_change(&self.catalog, &self.versions, &expected.definition.labels, &definition.labels).await?;
+        let store = self.catalog.metadata();
+        let new = partitions(&expected.definition.labels)..partitions(&definition.labels);
+        while let Some(first) = First::read(store, expected.color).await.map_err(failure)? {
+            let current = first.record.definition();
+            if current != expected.definition {
+                // An earlier attempt may have succeeded.
+                return self.apply(&first.record).await.map(|()| current == *definition);
+            }
+            let checked = if new.is_empty() { None } else { Some(self.check_new(&expected.name, new.clone()).await?) };
+            if let Some(changed) = first.try_change(store, definition, checked).await.map_err(failure)? {
+                return self.apply(&changed).await.map(|()| true);
+            }
+        }
+        Ok(false)
+    }
+
+    async fn apply(&self, first: &ColorRecord) -> Result<(), Failure> {
+        self.retention.on_records(slice::from_ref(first));
+        if first.unfinished().is_some() {
+            self.finish(first.color).await?;
+        }
+        // The gateway finds the replicas of new partitions in the mirror.
+        self.names.catch_up().await.map(drop)
+    }
+
+    async fn delete(&self, color: Color) -> Result<(), Failure> {
+        self.versions.prepare().await?;
+        let store = self.catalog.metadata();
+        while let Some(first) = First::read(store, color).await.map_err(failure)? {
+            if first.try_delete(store).await.map_err(failure)? {
+                self.finish(color).await?;
+            }
+        }
+        // Whoever has written the last tombstone, its shard must confirm it.
+        self.deleter.delete_color(color).await
+    }
+}

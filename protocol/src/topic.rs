@@ -1,0 +1,94 @@
+//! Kafka topics in the metadata, and the operations on them.
+//!
+//! The record of the color `t` defines the topic `t`. That color is partition 0, and `t/n` is partition `n`.
+
+use serde::{Deserialize, Serialize};
+
+use crate::api::Retention;
+use crate::labels::{KAFKA_PARTITIONS, MAX_KAFKA_PARTITIONS};
+use crate::{Color, Labels};
+
+/// The label with the index of a further partition.
+pub const PARTITION_LABEL: &str = "kafka.partition";
+/// Replaces [`KAFKA_PARTITIONS`] in a deleted topic, until its colors are gone.
+pub const DELETING_LABEL: &str = "kafka.deleting";
+/// Precedes the name of a setting in a label.
+pub const SETTING_PREFIX: &str = "kafka.config.";
+/// The label of a partition whose records have offsets.
+pub const OFFSETS_LABEL: &str = "kafka.offsets";
+
+/// The name of a partition's color.
+#[must_use]
+pub fn color_of(topic: &str, index: u32) -> String {
+    if index == 0 { topic.to_owned() } else { format!("{topic}/{index}") }
+}
+
+/// The number of partitions of the topic with these labels, even if it is deleted.
+#[must_use]
+pub fn partitions(labels: &Labels) -> u32 {
+    let count = |label: &str| labels.get(label).and_then(|count| count.parse::<u32>().ok());
+    count(KAFKA_PARTITIONS).max(count(DELETING_LABEL)).unwrap_or(1).clamp(1, MAX_KAFKA_PARTITIONS)
+}
+
+/// Whether a color is a further partition. One that was restored under another name is a topic instead.
+#[must_use]
+pub fn is_partition(name: &str, labels: &Labels) -> bool {
+    name.rsplit_once('/').is_some_and(|(_, index)| labels.get(PARTITION_LABEL).is_some_and(|it| it == index))
+}
+
+/// All that a change of a topic replaces.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub struct Definition {
+    pub labels: Labels,
+    pub retention: Retention,
+}
+
+/// A topic's first color.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct TopicRecord {
+    pub name: String,
+    pub color: Color,
+    pub definition: Definition,
+}
+
+/// A part of the list of topics.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub struct TopicPage {
+    pub topics: Vec<TopicRecord>,
+    /// The name to continue after; `None` on the last page.
+    pub next: Option<String>,
+}
+
+/// A [cluster operation](crate::transfer::Operation) on topics. Each is safe to repeat.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub enum TopicOperation {
+    /// Replies with an optional [`TopicRecord`], like a lookup.
+    #[serde(rename = "get-topic")]
+    Get(String),
+    /// Like `Get`, but while the metadata is late the node's copy answers at once.
+    #[serde(rename = "peek-topic")]
+    Peek(String),
+    /// Replies with a [`TopicPage`].
+    #[serde(rename = "list-topics")]
+    List { after: Option<String> },
+    /// Replies with the lowest bounds of any partition, as a [`Retention`].
+    #[serde(rename = "topic-retention")]
+    ShortestRetention(TopicRecord),
+    /// Replies with the [`TopicRecord`] of this name, which may be another creator's.
+    #[serde(rename = "create-topic")]
+    Create { name: String, definition: Definition },
+    /// A compare-and-set. Replies whether the topic has the new definition.
+    #[serde(rename = "change-topic")]
+    Change { expected: TopicRecord, definition: Definition },
+    /// Deletes the topic with this first color.
+    #[serde(rename = "delete-topic")]
+    Delete(Color),
+}
+
+impl TopicOperation {
+    /// Whether it only reads.
+    #[must_use]
+    pub fn is_read(&self) -> bool {
+        matches!(self, Self::Get(_) | Self::Peek(_) | Self::List { .. } | Self::ShortestRetention(_))
+    }
+}
