@@ -120,10 +120,10 @@ def test_topics_and_groups_are_administered(started: tuple[Node, str], settings:
     assert "stock" not in started[0].command("colors")
 
 
-def test_transactions_and_compaction_are_refused(settings: Settings) -> None:
+def test_transactions_and_append_times_are_refused(settings: Settings) -> None:
     admin = AdminClient(settings)
-    with pytest.raises(KafkaException, match="compaction is not supported"):
-        only(admin.create_topics([NewTopic("table", 1, config={"cleanup.policy": "compact"})]))
+    with pytest.raises(KafkaException, match="LogAppendTime is not supported"):
+        only(admin.create_topics([NewTopic("table", 1, config={"message.timestamp.type": "LogAppendTime"})]))
     with pytest.raises(KafkaException, match="transactions are not supported") as refusal:
         Producer(settings | {"transactional.id": "t"}).init_transactions(PATIENCE)
     assert refusal.value.args[0].fatal()

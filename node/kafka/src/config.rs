@@ -1,54 +1,42 @@
-//! A topic's configuration: its colors' retention, and labels of its first color.
+//! A topic's settings, and their mapping to the labels, retention and compaction of its first color.
+
+mod settings;
 
 use std::collections::BTreeMap;
 use std::num::NonZeroU64;
+use std::time::Duration;
 
-use flexlog_client::{BoundChange, Labels, Retention, RetentionChange};
+use flexlog_client::{Labels, Retention};
+use flexlog_protocol::compaction::{self, Compaction};
+use flexlog_protocol::labels;
+use flexlog_protocol::topic::{Definition, OFFSETS_LABEL, SETTING_PREFIX};
 
+pub(crate) use self::settings::CODECS;
+use self::settings::{
+    CLEANUP_POLICY, COMPRESSION, DELETE_RETENTION, DIRTY_RATIO, FOREVER, Kind, MAX_LAG, MAX_MESSAGE_BYTES, MIN_LAG,
+    RETENTION_BYTES, RETENTION_MS, SETTINGS, items,
+};
 use crate::error::{Code, Result};
+use crate::record::{KEY, NULL_VALUE};
 
-/// Precedes the name of a setting in a label.
-const LABEL_PREFIX: &str = "kafka.config.";
-const RETENTION_MS: &str = "retention.ms";
-const RETENTION_BYTES: &str = "retention.bytes";
-const MAX_MESSAGE_BYTES: &str = "max.message.bytes";
+/// The label of a topic that a Kafka client has created. Its value is random.
+pub(crate) const ID_LABEL: &str = "kafka.id";
+/// The space that settings leave for the value of each label that nodes must write later.
+const RESERVED_BYTES: usize = 48;
 
-/// The values that a setting accepts.
-#[derive(Clone, Copy)]
-enum Kind {
-    /// A number from this one on.
-    Number(i64),
-    /// Only its default; the text names what else there is.
-    Fixed(&'static str),
-    /// Anything: it tunes Kafka's own storage, and has no effect.
-    Ignored,
-}
+type Values = BTreeMap<&'static str, String>;
 
-/// Each setting with its default. Retention is needed by default, since it frees the tags of past producers.
-const SETTINGS: &[(&str, &str, Kind)] = &[
-    ("cleanup.policy", "delete", Kind::Fixed("compaction")),
-    ("compression.type", "uncompressed", Kind::Ignored),
-    ("delete.retention.ms", "86400000", Kind::Ignored),
-    ("file.delete.delay.ms", "0", Kind::Ignored),
-    ("flush.messages", "1", Kind::Ignored),
-    ("flush.ms", "0", Kind::Ignored),
-    ("index.interval.bytes", "4096", Kind::Ignored),
-    (MAX_MESSAGE_BYTES, "33554432", Kind::Number(0)),
-    ("message.timestamp.type", "CreateTime", Kind::Fixed("LogAppendTime")),
-    ("min.insync.replicas", "1", Kind::Ignored),
-    ("preallocate", "false", Kind::Ignored),
-    (RETENTION_BYTES, "-1", Kind::Number(-1)),
-    (RETENTION_MS, "604800000", Kind::Number(-1)),
-    ("segment.bytes", "1073741824", Kind::Ignored),
-    ("segment.index.bytes", "10485760", Kind::Ignored),
-    ("segment.jitter.ms", "0", Kind::Ignored),
-    ("segment.ms", "604800000", Kind::Ignored),
-    ("unclean.leader.election.enable", "false", Kind::Ignored),
-];
-
-/// The settings that were given for a topic.
 #[derive(Clone, Default, PartialEq, Eq, Debug)]
-pub(crate) struct TopicConfig(BTreeMap<&'static str, String>);
+pub(crate) struct TopicConfig {
+    /// What Kafka's clients have set.
+    given: Values,
+    /// What was set on the color in another way. It overrides `given`, and stays until a client names the setting.
+    native: Values,
+    /// Whether no Kafka client has created the color, which then keeps its records by default.
+    is_plain: bool,
+    /// The color's policy, which may name other headers than Kafka's.
+    policy: Option<Compaction>,
+}
 
 /// One setting as it is described.
 pub(crate) struct Setting {
@@ -57,60 +45,130 @@ pub(crate) struct Setting {
     pub is_default: bool,
 }
 
+fn policy_settings(policy: &Compaction) -> [(&'static str, String); 4] {
+    let text = |duration| compaction::millis(duration).to_string();
+    [
+        (DELETE_RETENTION, text(policy.delete_retention)),
+        (MIN_LAG, text(policy.min_lag)),
+        (MAX_LAG, policy.max_lag.map_or_else(|| FOREVER.to_owned(), text)),
+        (DIRTY_RATIO, (f64::from(policy.dirty_percent) / 100.0).to_string()),
+    ]
+}
+
+fn retention_settings(retention: Retention) -> [(&'static str, String); 2] {
+    let text = |bound: Option<NonZeroU64>, unit: u64| {
+        bound.map_or(-1, |bound| bound.get().saturating_mul(unit).try_into().unwrap_or(i64::MAX)).to_string()
+    };
+    [(RETENTION_MS, text(retention.max_age_secs, 1000)), (RETENTION_BYTES, text(retention.max_bytes, 1))]
+}
+
+fn check_space(labels: &Labels) -> Result<()> {
+    let mut later = labels.clone();
+    for label in [OFFSETS_LABEL, compaction::HORIZON_LABEL] {
+        later.entry(label.to_owned()).or_insert_with(|| " ".repeat(RESERVED_BYTES));
+    }
+    labels::check(&later)
+        .map_err(|why| Code::INVALID_CONFIG.because(format_args!("the settings do not fit into labels: {why}")))
+}
+
 impl TopicConfig {
-    /// The color's own retention overrides the labels, since `flexlog color` changes only that.
-    pub fn of(labels: &Labels, retention: Retention) -> Self {
-        let stored =
-            |&(name, ..): &(&'static str, _, _)| Some((name, labels.get(&format!("{LABEL_PREFIX}{name}"))?.clone()));
-        let mut config = Self(SETTINGS.iter().filter_map(stored).collect());
-        let labelled = config.retention().apply(Retention::default());
-        let text = |bound: Option<NonZeroU64>, unit: u64| {
-            bound.map_or(-1, |bound| bound.get().saturating_mul(unit).try_into().unwrap_or(i64::MAX)).to_string()
-        };
-        if labelled.max_age_secs != retention.max_age_secs {
-            config.0.insert(RETENTION_MS, text(retention.max_age_secs, 1000));
+    pub fn of(Definition { labels, retention }: &Definition) -> Self {
+        let policy = Compaction::of(labels).ok().flatten();
+        let mut config = Self { is_plain: !labels.contains_key(ID_LABEL), policy: policy.clone(), ..Self::default() };
+        for (label, value) in labels {
+            if let Some(Ok((name, ..))) = label.strip_prefix(SETTING_PREFIX).map(settings::find) {
+                config.given.insert(name, value.clone());
+            }
         }
-        if labelled.max_bytes != retention.max_bytes {
-            config.0.insert(RETENTION_BYTES, text(retention.max_bytes, 1));
+        let deletes = config.cleans_by("delete") || !retention.is_unlimited();
+        if (policy.is_some(), deletes) != (config.cleans_by("compact"), config.cleans_by("delete")) {
+            let cleanup = match policy {
+                Some(_) if retention.is_unlimited() => "compact",
+                Some(_) => "compact,delete",
+                None => "delete",
+            };
+            config.native.insert(CLEANUP_POLICY, cleanup.to_owned());
+        }
+        if deletes || config.cleans_by("delete") {
+            config.note_native(retention_settings(*retention), retention_settings(config.bounds()));
+        }
+        if let Some((actual, implied)) = policy.zip(config.compaction()) {
+            config.note_native(policy_settings(&actual), policy_settings(&implied));
         }
         config
     }
 
+    fn note_native<const N: usize>(
+        &mut self,
+        actual: [(&'static str, String); N],
+        implied: [(&'static str, String); N],
+    ) {
+        self.native.extend(actual.into_iter().filter(|setting| !implied.contains(setting)));
+    }
+
+    /// Restores the defaults of all that Kafka's clients have set.
+    pub fn reset(&mut self) {
+        self.given.clear();
+    }
+
     /// Sets a value, or with `None` restores the default.
-    pub fn set(&mut self, name: &str, value: Option<String>) -> Result<()> {
-        let invalid = |why: String| Err(Code::INVALID_CONFIG.because(why));
-        let Some(&(name, default, kind)) = SETTINGS.iter().find(|(known, ..)| *known == name) else {
-            return invalid(format!("the topic setting '{name}' is not supported: leave it out"));
-        };
-        let Some(value) = value else {
-            self.0.remove(name);
-            return Ok(());
-        };
-        match kind {
-            Kind::Number(least) if !value.parse().is_ok_and(|number: i64| number >= least) => {
-                invalid(format!("{name} is '{value}': give a whole number from {least} on"))
-            }
-            Kind::Fixed(other) if value != default => {
-                invalid(format!("{name} is '{value}', but {other} is not supported: use '{default}'"))
-            }
-            _ => {
-                self.0.insert(name, value);
-                Ok(())
-            }
+    pub fn set(&mut self, name: &str, value: Option<&str>) -> Result<()> {
+        let known @ (name, ..) = settings::find(name)?;
+        if name == CLEANUP_POLICY {
+            // The color cannot keep the values of a policy that is turned off.
+            self.given.append(&mut self.native);
         }
+        self.native.remove(name);
+        self.given.remove(name);
+        if let Some(value) = value.map(str::trim) {
+            settings::check(known, value)?;
+            self.given.insert(name, value.to_owned());
+        }
+        Ok(())
+    }
+
+    /// Adds items to a list, or removes them.
+    pub fn edit_list(&mut self, name: &str, edited: &str, adds: bool) -> Result<()> {
+        if !matches!(settings::find(name)?, (.., Kind::Cleanup | Kind::IgnoredList)) {
+            return Err(Code::INVALID_CONFIG.because(format_args!("{name} is not a list: set or delete it")));
+        }
+        let mut list: Vec<&str> = items(self.value(name)).collect();
+        if adds {
+            list.extend(items(edited).filter(|item| items(self.value(name)).all(|known| known != *item)));
+        } else {
+            list.retain(|known| items(edited).all(|item| item != *known));
+        }
+        let list = list.join(",");
+        self.set(name, Some(&list))
+    }
+
+    fn own(&self, name: &str) -> Option<&str> {
+        self.native.get(name).or(self.given.get(name)).map(String::as_str)
+    }
+
+    fn default_of(&self, name: &str) -> &'static str {
+        if self.is_plain && name == RETENTION_MS { "-1" } else { settings::find(name).map_or("", |known| known.1) }
+    }
+
+    fn value(&self, name: &str) -> &str {
+        self.own(name).unwrap_or(self.default_of(name))
     }
 
     pub fn settings(&self) -> impl ExactSizeIterator<Item = Setting> {
         SETTINGS.iter().map(|&(name, default, _)| {
-            let value = self.0.get(name);
-            Setting { name, value: value.map_or(default, String::as_str).to_owned(), is_default: value.is_none() }
+            // A tool that copies a topic omits defaults, and must not give a plain color's copy an expiry.
+            let value = self.value(name);
+            Setting { name, value: value.to_owned(), is_default: self.own(name).is_none() && value == default }
         })
     }
 
     /// A numeric setting; `None` for -1.
     fn number(&self, name: &str) -> Option<u64> {
-        let default = || SETTINGS.iter().find(|(known, ..)| *known == name).map(|(_, default, _)| *default);
-        self.0.get(name).map(String::as_str).or_else(default)?.parse().ok()
+        self.value(name).parse().ok()
+    }
+
+    fn cleans_by(&self, policy: &str) -> bool {
+        items(self.value(CLEANUP_POLICY)).any(|item| item == policy)
     }
 
     /// The largest batch as it is sent, in bytes.
@@ -118,21 +176,54 @@ impl TopicConfig {
         self.number(MAX_MESSAGE_BYTES).unwrap_or(u64::MAX)
     }
 
-    /// The retention of each partition. Ages are rounded up to seconds.
-    pub fn retention(&self) -> RetentionChange {
-        let bound = |bound: Option<u64>| {
-            bound.map_or(BoundChange::Remove, |bound| {
-                BoundChange::Set(NonZeroU64::new(bound).unwrap_or(NonZeroU64::MIN))
-            })
-        };
-        let max_age_secs = bound(self.number(RETENTION_MS).map(|millis| millis.div_ceil(1000)));
-        RetentionChange { max_age_secs, max_bytes: bound(self.number(RETENTION_BYTES)) }
+    /// The number of the codec for fetches; `None` for the producers'.
+    pub fn codec(&self) -> Option<u8> {
+        CODECS.iter().position(|codec| *codec == self.value(COMPRESSION)).map(|number| number as u8)
     }
 
-    /// Replaces the settings in these labels.
-    pub fn save_in(&self, labels: &mut Labels) {
-        labels.retain(|name, _| !name.starts_with(LABEL_PREFIX));
-        labels.extend(self.0.iter().map(|(name, value)| (format!("{LABEL_PREFIX}{name}"), value.clone())));
+    /// Whether it is compacted by Kafka's keys.
+    pub fn needs_keys(&self) -> bool {
+        self.compaction().is_some_and(|policy| policy.key_header == KEY)
+    }
+
+    /// The retention under the policy `delete`. Ages are rounded up to seconds.
+    fn bounds(&self) -> Retention {
+        let bound = |bound: u64| NonZeroU64::new(bound).unwrap_or(NonZeroU64::MIN);
+        let max_age_secs = self.number(RETENTION_MS).map(|millis| bound(millis.div_ceil(1000)));
+        Retention { max_age_secs, max_bytes: self.number(RETENTION_BYTES).map(bound) }
+    }
+
+    fn compaction(&self) -> Option<Compaction> {
+        if !self.cleans_by("compact") {
+            return None;
+        }
+        let duration = |name: &str| self.number(name).map(Duration::from_millis);
+        let mut policy = self.policy.clone().unwrap_or_else(|| Compaction::with_headers(KEY, NULL_VALUE));
+        policy.delete_retention = duration(DELETE_RETENTION).unwrap_or(policy.delete_retention);
+        policy.min_lag = duration(MIN_LAG).unwrap_or_default();
+        policy.max_lag = if self.value(MAX_LAG) == FOREVER { None } else { duration(MAX_LAG) };
+        if let Ok(ratio) = self.value(DIRTY_RATIO).parse::<f64>() {
+            policy.dirty_percent = (ratio * 100.0).round() as u8;
+        }
+        Some(policy)
+    }
+
+    /// Replaces the settings in a definition.
+    pub fn save_in(&self, Definition { labels, retention }: &mut Definition) -> Result<()> {
+        if self.number(MAX_LAG) < self.number(MIN_LAG) {
+            return Err(Code::INVALID_CONFIG.because(format_args!("{MAX_LAG} is below {MIN_LAG}: raise it")));
+        }
+        *retention = if self.cleans_by("delete") { self.bounds() } else { Retention::default() };
+        compaction::set(labels, self.compaction().as_ref());
+        labels.retain(|label, _| !label.starts_with(SETTING_PREFIX));
+        labels.extend(self.given.iter().map(|(name, value)| (format!("{SETTING_PREFIX}{name}"), value.clone())));
+        if check_space(labels).is_err() {
+            // Some tools send every setting.
+            labels.retain(|label, value| {
+                label.strip_prefix(SETTING_PREFIX).is_none_or(|name| self.default_of(name) != value.as_str())
+            });
+        }
+        check_space(labels)
     }
 }
 
@@ -140,31 +231,76 @@ impl TopicConfig {
 mod tests {
     use super::*;
 
-    #[test]
-    fn settings_round_trip_and_follow_the_color() {
-        let mut config = TopicConfig::default();
-        config.set(RETENTION_MS, Some("1500".into())).unwrap();
-        config.set("segment.ms", Some("5".into())).unwrap();
-        let mut labels = Labels::new();
-        config.save_in(&mut labels);
-        let retention = config.retention().apply(Retention::default());
-        assert_eq!(retention, Retention { max_age_secs: NonZeroU64::new(2), max_bytes: None });
-        assert_eq!(TopicConfig::of(&labels, retention), config);
+    fn topic() -> Definition {
+        Definition {
+            labels: [(ID_LABEL.to_owned(), "1".to_owned())].into(),
+            retention: TopicConfig::default().bounds(),
+        }
+    }
 
-        let plain = TopicConfig::of(&Labels::new(), Retention::default());
-        assert_eq!(plain.retention().apply(retention), Retention::default(), "a plain color keeps its records");
+    /// As `AlterConfigs` does.
+    fn replaced(mut definition: Definition, values: &[(&str, &str)]) -> Result<Definition> {
+        let mut config = TopicConfig::of(&definition);
+        config.reset();
+        for &(name, value) in values {
+            config.set(name, Some(value))?;
+        }
+        config.save_in(&mut definition)?;
+        Ok(definition)
+    }
+
+    #[test]
+    fn what_was_set_on_the_color_survives_other_settings() {
+        let policy = Compaction::with_headers("id", "gone");
+        for (age, policy) in [(0, None), (5, None), (0, Some(&policy)), (5, Some(&policy))] {
+            for mut color in [Definition::default(), topic()] {
+                color.retention.max_age_secs = NonZeroU64::new(age);
+                compaction::set(&mut color.labels, policy);
+                let once = replaced(color.clone(), &[(MAX_MESSAGE_BYTES, "5")]).unwrap();
+                assert_eq!(replaced(once, &[]).unwrap(), color);
+            }
+        }
+    }
+
+    #[test]
+    fn only_the_policy_delete_has_a_retention() {
+        for (cleanup, age, percent) in [("compact", 0, Some(1)), ("compact, delete", 2, Some(1)), ("delete", 2, None)] {
+            let values = [(CLEANUP_POLICY, cleanup), (RETENTION_MS, "1500"), (DIRTY_RATIO, "0.01")];
+            let saved = replaced(topic(), &values).unwrap();
+            assert_eq!(saved.retention.max_age_secs, NonZeroU64::new(age));
+            assert_eq!(Compaction::of(&saved.labels).unwrap().map(|policy| policy.dirty_percent), percent);
+            assert_eq!(TopicConfig::of(&saved).value(RETENTION_MS), "1500");
+            assert_eq!(replaced(saved, &[]).unwrap(), topic());
+        }
+    }
+
+    #[test]
+    fn items_are_added_to_a_list_and_removed() {
+        let mut config = TopicConfig::default();
+        for (adds, expected) in [(true, "delete,compact"), (true, "delete,compact"), (false, "delete")] {
+            config.edit_list(CLEANUP_POLICY, "compact", adds).unwrap();
+            assert_eq!((config.value(CLEANUP_POLICY), config.needs_keys()), (expected, adds));
+        }
+    }
+
+    #[test]
+    fn all_defaults_are_accepted_together() {
+        let defaults: Vec<_> = SETTINGS.iter().map(|&(name, default, _)| (name, default)).collect();
+        assert_eq!(replaced(topic(), &defaults).unwrap(), topic());
     }
 
     #[test]
     fn unsupported_settings_are_refused_by_name() {
-        for (name, value, named) in [
-            ("cleanup.policy", "compact", "compaction"),
-            ("cleanup.policy", "compact,delete", "compaction"),
-            (RETENTION_MS, "-2", "from -1 on"),
-            ("no.such", "1", "no.such"),
+        for (name, value) in [
+            (CLEANUP_POLICY, "shred"),
+            (COMPRESSION, "rar"),
+            (DIRTY_RATIO, "NaN"),
+            (RETENTION_MS, "-2"),
+            ("message.timestamp.type", "LogAppendTime"),
+            ("no.such", "1"),
         ] {
-            let error = TopicConfig::default().set(name, Some(value.into())).unwrap_err();
-            assert!(error.code == Code::INVALID_CONFIG && error.message.contains(named), "{error:?}");
+            let error = replaced(topic(), &[(name, value)]).unwrap_err();
+            assert!(error.code == Code::INVALID_CONFIG && error.message.contains(name), "{error:?}");
         }
     }
 }

@@ -37,7 +37,7 @@ pub(crate) struct Gateway {
     /// The gateway's own client, which has all rights.
     pub client: Client,
     pub callers: Callers,
-    pub topics: Topics,
+    pub topics: Rc<Topics>,
     pub groups: Coordinator,
     /// `None` if it is alone.
     pub brokers: Option<Brokers>,
@@ -164,7 +164,7 @@ async fn serve_until(listener: TcpListener, config: Config, mut stop: LocalBoxFu
     let advertised = config.advertised.clone().filter(|_| !config.is_alone);
     let gateway = Rc::new(Gateway {
         callers: Callers::new(config.node.clone()),
-        topics: Topics::new(client.clone()),
+        topics: Topics::new(client.clone(), config.node.clone()),
         groups: Coordinator::new(client.clone()),
         brokers: advertised.map(|(host, port)| Brokers::new(Broker::at(host, port), config.node.clone())),
         sole_epoch: epoch_floor(),

@@ -35,9 +35,8 @@ impl Fence {
 
 impl Session {
     pub fn assignment(&self, view: &View, topic: &Topic, index: u32) -> Assignment {
-        let shard = topic.shard(index).map(|info| info.shard);
         let replicas = match self.gateway.brokers {
-            Some(_) => self.gateway.config.node.replicas(&color_of(&topic.name, index), shard),
+            Some(_) => self.gateway.config.node.replicas(&color_of(&topic.name, index)),
             None => None,
         };
         view.assign(&topic.name, index, replicas.unwrap_or_default())
@@ -51,7 +50,7 @@ impl Session {
     /// False also for a partition that is too new for this node's copy of the metadata.
     fn has_other_leader(&self, topic: &str, index: i32) -> bool {
         let view = self.brokers();
-        let replicas = self.gateway.config.node.replicas(&color_of(topic, index as u32), None);
+        let replicas = self.gateway.config.node.replicas(&color_of(topic, index as u32));
         view.epoch.is_some() && replicas.is_some_and(|it| view.assign(topic, index as u32, it).leader != view.own.id)
     }
 

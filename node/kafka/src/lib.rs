@@ -34,8 +34,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use flexlog_client::{Client, Labels};
-use flexlog_protocol::ShardId;
+use flexlog_client::Client;
 
 pub use flexlog_protocol::labels::MAX_KAFKA_PARTITIONS as MAX_PARTITIONS;
 pub use gateway::serve;
@@ -49,12 +48,6 @@ pub trait Node: Send + Sync + 'static {
 
     /// Connects a client with all rights, for the gateway's own state. It fails until the node is ready.
     async fn connect_as_node(&self) -> Result<Client, String>;
-
-    /// The names and labels of the colors in the node's own copy of the metadata, if it has one.
-    #[doc(hidden)]
-    fn last_known_colors(&self) -> Option<Vec<(String, Labels)>> {
-        None
-    }
 
     /// Whether a rate limit applies to appends to this color with `token`.
     #[doc(hidden)]
@@ -77,9 +70,9 @@ pub trait Node: Send + Sync + 'static {
         false
     }
 
-    /// A color's replicas in the node's copy of the metadata, or those of the given shard if that lacks the color.
+    /// A color's replicas in the node's copy of the metadata.
     #[doc(hidden)]
-    fn replicas(&self, _color: &str, _fallback: Option<ShardId>) -> Option<Vec<Replica>> {
+    fn replicas(&self, _color: &str) -> Option<Vec<Replica>> {
         None
     }
 

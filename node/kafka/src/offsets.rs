@@ -9,7 +9,7 @@ use flexlog_client::{Epoch, Labels, SeqNum};
 use flexlog_protocol::labels;
 
 /// The label, with rows such as `1.0=0 4.0=1500`.
-pub(crate) const LABEL: &str = "kafka.offsets";
+pub(crate) const LABEL: &str = flexlog_protocol::topic::OFFSETS_LABEL;
 /// The most rows in the label. Older ones are derived from the records that they describe.
 const MAX_SAVED_ROWS: usize = 12;
 /// More than the numbers of an epoch.

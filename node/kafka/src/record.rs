@@ -17,7 +17,7 @@ const PREFIX: &str = "kafka.";
 /// The key, unless it is null.
 pub(crate) const KEY: &str = "kafka.key";
 /// Present if the value is null.
-const NULL_VALUE: &str = "kafka.null";
+pub(crate) const NULL_VALUE: &str = "kafka.null";
 /// A timestamp that a record's time cannot represent, in decimal.
 const TIMESTAMP: &str = "kafka.timestamp";
 /// The state of an idempotent producer, on the last record of each of its appends.

@@ -1,336 +1,339 @@
-//! Topics as colors. Partition 0 of the topic `t` is the color `t`, and partition `n` is `t/n`.
-//!
-//! The number of partitions is a label of `t`, so a color without labels is a topic with one. That label is written
-//! after the other colors exist, and replaced before they are deleted. So clients see a topic whole or not at all, and
-//! an interrupted change can be repeated.
+//! The gateway's cache of topics, and their changes. Each change is one [`TopicOperation`], which the log makes atomic.
+
+mod store;
+mod topic;
 
 use std::cell::{Cell, RefCell};
 use std::collections::HashMap;
-use std::ops::Range;
-use std::pin::pin;
 use std::rc::Rc;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use flexlog_client::{Client, ColorInfo, ColorSpec, Labels, Log};
-use flexlog_protocol::labels::{KAFKA_PARTITIONS as PARTITIONS, MAX_KAFKA_PARTITIONS as MAX_PARTITIONS};
-use futures::{StreamExt as _, TryStreamExt as _, stream};
-use tokio::time::timeout;
+use flexlog_client::Client;
+use flexlog_protocol::labels::KAFKA_PARTITIONS;
+pub(crate) use flexlog_protocol::topic::color_of;
+use flexlog_protocol::topic::{Definition, TopicOperation, TopicPage, TopicRecord};
+use tokio::sync::Mutex;
+use tokio::task::spawn_local;
+use tokio::time::{sleep, timeout};
+use uuid::Uuid;
 
+use self::store::Store;
+use self::topic::{CODEC_LABEL, ORIGIN_LABEL};
+pub(crate) use self::topic::{Topic, check_count, check_name};
 use crate::Node;
-use crate::config::TopicConfig;
-use crate::error::{Code, Result};
-use crate::internal;
+use crate::config::{CODECS, ID_LABEL, TopicConfig};
+use crate::error::{Code, Error, Result};
 use crate::partition::Partition;
 
-/// Replaces that label while the partitions are being deleted.
-const DELETING: &str = "kafka.deleting";
-/// The label with a random id, by which a creator recognizes its own topic.
-const ID: &str = "kafka.id";
-/// The label of a further partition, which is not a topic itself.
-const PARTITION: &str = "kafka.partition";
-/// Kafka's limit. It leaves room for the suffix of a partition.
-const MAX_NAME_BYTES: usize = 249;
-/// How long a cached configuration is used, and how long an unused topic stays cached.
-const REFRESH_AFTER: Duration = Duration::from_secs(30);
+/// The ages of a cached topic at which its use refreshes it, at which its use waits for that, and at which it goes.
+const REFRESH_AFTER: Duration = Duration::from_millis(500);
+const EXPIRE_AFTER: Duration = Duration::from_secs(30);
 const EVICT_AFTER: Duration = Duration::from_secs(3600);
-/// The most colors that one request changes at once. The metadata takes changes one by one, so more would only wait.
-const CHANGES_AT_ONCE: usize = 4;
-/// How often the change of one color is tried while the log is unavailable.
-const ATTEMPTS: usize = 3;
-/// How long a list of all topics waits for the metadata. Another node is asked in this time too.
-const LIST_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long the first use of a plain color waits for its id to be stored.
+const STORE_ID_TIMEOUT: Duration = Duration::from_millis(500);
+/// After a search of all topics has not found an id, no other begins for this long.
+const SEARCH_PAUSE: Duration = Duration::from_millis(100);
+/// How long the producers' codec outlasts its last batch. A producer that compresses also sends plain batches.
+const KEEP_CODEC: Duration = Duration::from_secs(60);
+const RETRY_AFTER: Duration = Duration::from_millis(10);
 
-fn color_of(topic: &str, index: u32) -> String {
-    if index == 0 { topic.to_owned() } else { format!("{topic}/{index}") }
+fn unknown(name: &str) -> Error {
+    Code::UNKNOWN_TOPIC_OR_PARTITION.because(format_args!("there is no topic '{name}': create it"))
 }
 
-fn count_in(labels: &Labels, label: &str) -> u32 {
-    labels.get(label).and_then(|count| count.parse().ok()).unwrap_or(1).clamp(1, MAX_PARTITIONS)
+fn unknown_id(id: Uuid) -> Error {
+    Code::UNKNOWN_TOPIC_ID.because(format_args!("no topic has the id {id}: look its name up again"))
 }
 
-/// Fails for a color that is not the first of a topic. A partition that is restored under another name is one.
-fn check_first(name: &str, labels: &Labels) -> Result<()> {
-    let is_partition =
-        name.rsplit_once('/').is_some_and(|(_, index)| labels.get(PARTITION).is_some_and(|it| it == index));
-    if is_partition || internal::is_internal(labels) {
-        return Err(
-            Code::INVALID_TOPIC.because(format_args!("the color '{name}' is part of another topic, or internal"))
-        );
-    }
-    Ok(())
-}
-
-/// The number of partitions of the topic whose first color has this name and these labels.
-fn partitions_of(name: &str, labels: &Labels) -> Result<u32> {
-    check_first(name, labels)?;
-    if labels.contains_key(DELETING) {
-        return Err(Code::UNKNOWN_TOPIC_OR_PARTITION.because(format_args!("the topic '{name}' is being deleted")));
-    }
-    Ok(count_in(labels, PARTITIONS))
-}
-
-/// Changes the partitions with these indexes. `change` must be safe to repeat.
-async fn change_each(indexes: Range<u32>, change: impl AsyncFn(u32) -> Result<()>) -> Result<()> {
-    let with_retries = async |index| {
-        for _ in 1..ATTEMPTS {
-            match change(index).await {
-                Err(error) if error.is_unavailable() => {}
-                outcome => return outcome,
-            }
-        }
-        change(index).await
-    };
-    stream::iter(indexes).map(with_retries).buffer_unordered(CHANGES_AT_ONCE).try_collect().await
-}
-
-/// Checks the name of a new topic. Existing colors may have any name.
-pub(crate) fn check_name(name: &str) -> Result<()> {
-    let is_legal = |byte: u8| byte.is_ascii_alphanumeric() || b"._-/".contains(&byte);
-    if !(1..=MAX_NAME_BYTES).contains(&name.len()) || !name.bytes().all(is_legal) || matches!(name, "." | "..") {
-        let why = format_args!("'{name}' cannot name a topic: use 1 to {MAX_NAME_BYTES} letters, digits and ._-/");
-        return Err(Code::INVALID_TOPIC.because(why));
-    }
-    if [internal::BROKERS, internal::GROUPS, internal::UNSAVED_OFFSETS].contains(&name) {
-        return Err(Code::INVALID_TOPIC.because(format_args!("the name '{name}' is reserved: choose another")));
-    }
-    Ok(())
-}
-
-pub(crate) fn check_count(count: i32) -> Result<u32> {
-    u32::try_from(count).ok().filter(|count| (1..=MAX_PARTITIONS).contains(count)).ok_or_else(|| {
-        Code::INVALID_PARTITIONS
-            .because(format_args!("a topic cannot have {count} partitions: give 1 to {MAX_PARTITIONS}"))
-    })
-}
-
-pub(crate) struct Topic {
-    pub name: String,
-    root: Log,
-    count: Cell<u32>,
-    config: RefCell<TopicConfig>,
-    max_batch_bytes: Cell<u64>,
-    refreshed: Cell<Instant>,
-    open: RefCell<HashMap<u32, Rc<Partition>>>,
-}
-
-impl Topic {
-    pub fn partitions(&self) -> u32 {
-        self.count.get()
-    }
-
-    pub fn config(&self) -> TopicConfig {
-        self.config.borrow().clone()
-    }
-
-    pub fn max_batch_bytes(&self) -> u64 {
-        self.max_batch_bytes.get()
-    }
-
-    fn has_deleted(&self, index: u32) -> bool {
-        self.open.borrow().get(&index).is_some_and(|partition| partition.is_deleted())
+/// Counts a change as one request against the caller's limits. The gateway's own client makes the change.
+pub(crate) async fn charge(caller: &Client, name: &str) -> Result<()> {
+    match caller.color_info(name).await {
+        Err(error) if !error.is_no_such_color() => Err(error.into()),
+        _ => Ok(()),
     }
 }
 
-/// The topics that this gateway has used lately.
+/// The definition of a new topic, with a random id.
+pub(crate) fn define(count: u32, config: &TopicConfig) -> Result<Definition> {
+    let mut definition = Definition::default();
+    definition.labels.insert(KAFKA_PARTITIONS.to_owned(), count.to_string());
+    definition.labels.insert(ID_LABEL.to_owned(), Uuid::new_v4().simple().to_string());
+    config.save_in(&mut definition)?;
+    Ok(definition)
+}
+
 pub(crate) struct Topics {
-    /// The gateway's own client.
-    client: Client,
+    store: Store,
     cached: RefCell<HashMap<String, Rc<Topic>>>,
+    /// The names of the cached topics, and of those that were listed lately.
+    names: RefCell<HashMap<Uuid, String>>,
+    /// Locked during a search by id.
+    failed_search: Mutex<Option<Instant>>,
     last_serial: Cell<u64>,
 }
 
 impl Topics {
-    pub fn new(client: Client) -> Self {
-        Self { client, cached: RefCell::default(), last_serial: Cell::default() }
+    pub fn new(client: Client, node: Arc<dyn Node>) -> Rc<Self> {
+        let (cached, names, failed_search, last_serial) = Default::default();
+        Rc::new(Self { store: Store::new(client, node), cached, names, failed_search, last_serial })
     }
 
-    /// All topics with their numbers of partitions.
-    pub async fn list(&self) -> Result<Vec<(String, u32)>> {
-        let (colors, labels, none) = (self.client.colors().await?, self.client.labels().await?, Labels::new());
-        let topic = |info: ColorInfo| {
-            let count = partitions_of(&info.name, labels.get(&info.color).unwrap_or(&none)).ok()?;
-            Some((info.name, count))
+    /// Lists all topics, without caching them.
+    pub async fn all(&self) -> Result<Vec<Rc<Topic>>> {
+        let mut all = Vec::new();
+        let mut after = None;
+        loop {
+            let page: TopicPage = self.store.send("", TopicOperation::List { after }).await?;
+            for topic in page.topics.into_iter().flat_map(|record| self.decode(record)) {
+                if !topic.is_deleted() {
+                    self.names.borrow_mut().insert(topic.id(), topic.name.clone());
+                    all.push(Rc::new(topic));
+                }
+            }
+            after = page.next;
+            if after.is_none() {
+                return Ok(all);
+            }
+        }
+    }
+
+    fn decode(&self, record: TopicRecord) -> Result<Topic> {
+        Topic::new(record, self.store.client.cluster())
+    }
+
+    fn cached(&self, name: &str) -> Option<Rc<Topic>> {
+        self.cached.borrow().get(name).cloned()
+    }
+
+    /// Replaces the cached topic with what the metadata has.
+    fn install(&self, name: &str, record: Option<TopicRecord>) -> Result<Rc<Topic>> {
+        let before = self.cached.borrow_mut().remove(name);
+        let mut topic = self.decode(record.ok_or_else(|| unknown(name))?)?;
+        if topic.is_deleted() {
+            return Err(unknown(name));
+        }
+        if let Some(before) = before.filter(|before| before.id() == topic.id()) {
+            topic.shared = Rc::clone(&before.shared);
+            topic.shared.refreshed.set(Instant::now());
+            // A restore keeps the id, but replaces the colors.
+            let has_same_color = topic.record.color == before.record.color;
+            topic.shared.open.borrow_mut().retain(|_, partition| has_same_color && !partition.is_deleted());
+            if topic.stored_codec != before.stored_codec {
+                topic.shared.codec.set((topic.stored_codec, Instant::now()));
+            }
+        }
+        // The client may use another Unicode form.
+        name.clone_into(&mut topic.name);
+        let topic = Rc::new(topic);
+        self.names.borrow_mut().insert(topic.id(), name.to_owned());
+        self.cached.borrow_mut().insert(name.to_owned(), Rc::clone(&topic));
+        Ok(topic)
+    }
+
+    /// Looks a topic up, without falling back on the cache.
+    pub async fn read(&self, name: &str) -> Result<Rc<Topic>> {
+        self.install(name, self.store.send(name, TopicOperation::Get(name.to_owned())).await?)
+    }
+
+    /// Looks a topic up. While the metadata is unavailable, the last known version will do.
+    pub async fn load(self: &Rc<Self>, name: &str) -> Result<Rc<Topic>> {
+        self.look_up(name, TopicOperation::Get(name.to_owned())).await
+    }
+
+    /// Like [`Topics::load`], for frequent requests: it does not wait for metadata that is late.
+    pub async fn current(self: &Rc<Self>, name: &str) -> Result<Rc<Topic>> {
+        self.look_up(name, TopicOperation::Peek(name.to_owned())).await
+    }
+
+    async fn look_up(self: &Rc<Self>, name: &str, operation: TopicOperation) -> Result<Rc<Topic>> {
+        let topic = match Box::pin(self.store.send(name, operation)).await {
+            Err(error) if error.is_unavailable() => {
+                let topic = self.cached(name).ok_or(error)?;
+                topic.shared.refreshed.set(Instant::now());
+                return Ok(topic);
+            }
+            record => self.install(name, record?)?,
         };
-        Ok(colors.into_iter().filter_map(topic).collect())
-    }
-
-    /// Like [`Topics::list`], but falls back on the node's copy: some clients cannot start without the list.
-    pub async fn list_or_last_known(&self, node: &dyn Node) -> Result<Vec<(String, u32)>> {
-        let mut listing = pin!(self.list());
-        if let Ok(listed) = timeout(LIST_TIMEOUT, &mut listing).await {
-            return listed;
+        if topic.stored_id().is_some() || topic.shared.is_storing_id.replace(true) {
+            return Ok(topic);
         }
-        let Some(colors) = node.last_known_colors() else { return listing.await };
-        let topic = |(name, labels): (String, Labels)| partitions_of(&name, &labels).ok().map(|count| (name, count));
-        Ok(colors.into_iter().filter_map(topic).collect())
+        let (shared, storing) = (Rc::clone(&topic.shared), self.set_label(&topic, ORIGIN_LABEL, &topic.origin));
+        let task = spawn_local(async move { shared.is_storing_id.set(storing.await) });
+        let _ = timeout(STORE_ID_TIMEOUT, task).await;
+        Ok(self.cached(name).unwrap_or(topic))
     }
 
-    /// Reads a topic from the metadata. While that is unavailable, the cached one will do.
-    pub async fn load(&self, name: &str) -> Result<Rc<Topic>> {
-        let outcome = self.read(name).await;
-        let mut cached = self.cached.borrow_mut();
-        match (outcome, cached.get(name)) {
-            (Err(error), Some(topic)) if error.is_unavailable() => {
-                topic.refreshed.set(Instant::now());
-                Ok(Rc::clone(topic))
+    /// Stores one of the gateways' own labels. Yields `false` if that is worth trying again.
+    fn set_label(
+        self: &Rc<Self>,
+        topic: &Topic,
+        label: &'static str,
+        value: &str,
+    ) -> impl Future<Output = bool> + use<> {
+        let (topics, name, id, value) = (Rc::clone(self), topic.name.clone(), topic.id(), value.to_owned());
+        async move {
+            let edit = |topic: &Topic, definition: &mut Definition| {
+                let before = definition.labels.insert(label.to_owned(), value.clone());
+                Ok(topic.id() == id && before.as_ref() != Some(&value))
+            };
+            let Err(error) = topics.change(&name, edit).await else { return true };
+            if !error.is_unknown_topic() {
+                tracing::warn!(topic = name, label, error = error.message, "cannot store a label of a Kafka topic");
             }
-            (Err(error), _) => {
-                cached.remove(name);
-                Err(error)
-            }
-            (Ok(read), Some(topic)) if topic.root.color() == read.root.color() => {
-                topic.count.set(read.partitions());
-                topic.max_batch_bytes.set(read.max_batch_bytes());
-                topic.config.swap(&read.config);
-                topic.refreshed.set(Instant::now());
-                topic.open.borrow_mut().retain(|_, partition| !partition.is_deleted());
-                Ok(Rc::clone(topic))
-            }
-            (Ok(read), _) => {
-                let topic = Rc::new(read);
-                cached.insert(name.to_owned(), Rc::clone(&topic));
-                Ok(topic)
-            }
+            !error.is_unavailable()
         }
     }
 
-    async fn read(&self, name: &str) -> Result<Topic> {
-        let info = self.client.color_info(name).await?;
-        let root = self.client.log(&info)?;
-        let labels = root.labels().await?;
-        let config = TopicConfig::of(&labels, info.retention);
-        Ok(Topic {
-            name: name.to_owned(),
-            root,
-            count: partitions_of(name, &labels)?.into(),
-            max_batch_bytes: config.max_batch_bytes().into(),
-            config: config.into(),
-            refreshed: Instant::now().into(),
-            open: RefCell::default(),
-        })
+    /// Notes the codec of a produced batch, which fetches at all gateways then use.
+    pub fn note_codec(self: &Rc<Self>, topic: &Topic, codec: u8) {
+        let (known, seen) = topic.shared.codec.get();
+        if codec != known && known != 0 && seen.elapsed() < KEEP_CODEC {
+            return;
+        }
+        let Some(name) = CODECS.get(usize::from(codec)) else { return };
+        topic.shared.codec.set((codec, Instant::now()));
+        if codec != known {
+            spawn_local(self.set_label(topic, CODEC_LABEL, name));
+        }
+    }
+
+    /// The cached topic if it is recent and `is_usable`, or else the current one.
+    async fn recent(self: &Rc<Self>, name: &str, is_usable: impl Fn(&Topic) -> bool) -> Result<Rc<Topic>> {
+        let Some(topic) = self.cached(name).filter(|topic| is_usable(topic)) else { return self.load(name).await };
+        let age = topic.shared.refreshed.get().elapsed();
+        if age >= EXPIRE_AFTER {
+            return self.current(name).await;
+        }
+        if age >= REFRESH_AFTER && !topic.shared.is_refreshing.replace(true) {
+            let (topics, topic) = (Rc::clone(self), Rc::clone(&topic));
+            spawn_local(async move {
+                // The next request meets a failure itself.
+                let _ = topics.current(&topic.name).await;
+                topic.shared.is_refreshing.set(false);
+            });
+        }
+        Ok(topic)
+    }
+
+    /// The name that the topic with this id has or had.
+    pub async fn name_of(&self, id: Uuid) -> Result<String> {
+        let known = || self.names.borrow().get(&id).cloned();
+        if let Some(name) = known() {
+            return Ok(name);
+        }
+        let mut failed = self.failed_search.lock().await;
+        if known().is_none() && failed.is_none_or(|at| at.elapsed() >= SEARCH_PAUSE) {
+            self.all().await?;
+            *failed = known().is_none().then(Instant::now);
+        }
+        known().ok_or_else(|| unknown_id(id))
+    }
+
+    /// The topic with this id, from the cache if possible.
+    pub async fn by_id(self: &Rc<Self>, id: Uuid) -> Result<Rc<Topic>> {
+        match self.recent(&self.name_of(id).await?, |topic| topic.id() == id).await {
+            Ok(topic) if topic.id() == id => Ok(topic),
+            Err(error) if error.is_unavailable() => Err(error),
+            _ => Err(unknown_id(id)),
+        }
     }
 
     /// The topic that has this partition, from the cache if possible.
-    pub async fn with_partition(&self, name: &str, index: i32) -> Result<Rc<Topic>> {
-        let has_index = |topic: &Rc<Topic>| (index as u32) < topic.partitions();
-        let is_valid =
-            |topic: &Rc<Topic>| !topic.has_deleted(index as u32) && topic.refreshed.get().elapsed() < REFRESH_AFTER;
-        let cached = self.cached.borrow().get(name).cloned();
-        let topic = match cached.filter(has_index).filter(is_valid) {
-            Some(topic) => topic,
-            None => self.load(name).await?,
-        };
-        Some(topic).filter(has_index).ok_or_else(|| {
-            Code::UNKNOWN_TOPIC_OR_PARTITION.because(format_args!("the topic '{name}' has no partition {index}"))
-        })
+    pub async fn with_partition(self: &Rc<Self>, name: &str, index: i32) -> Result<Rc<Topic>> {
+        let has_partition = |topic: &Topic| (index as u32) < topic.partitions() && !topic.has_deleted(index as u32);
+        let topic = self.recent(name, has_partition).await?;
+        topic.check_index(index)?;
+        Ok(topic)
     }
 
-    pub async fn partition(&self, name: &str, index: i32) -> Result<Rc<Partition>> {
+    pub async fn partition(self: &Rc<Self>, name: &str, index: i32) -> Result<Rc<Partition>> {
         self.open(&*self.with_partition(name, index).await?, index as u32).await
     }
 
     pub async fn open(&self, topic: &Topic, index: u32) -> Result<Rc<Partition>> {
-        if let Some(partition) = topic.open.borrow().get(&index) {
+        topic.check_index(index as i32)?;
+        if let Some(partition) = topic.shared.open.borrow().get(&index) {
             return Ok(Rc::clone(partition));
         }
-        let log = match index {
-            0 => topic.root.clone(),
-            _ => self.client.existing_color(&color_of(&topic.name, index)).await?,
-        };
+        let log = self.store.client.existing_color(&color_of(&topic.name, index)).await?;
+        // The name may have passed to a new topic, whose records must not be served under the old id.
+        if log.color() != topic.record.color {
+            let current = self.store.send(&topic.name, TopicOperation::Peek(topic.name.clone())).await?;
+            if self.install(&topic.name, current)?.id() != topic.id() {
+                return Err(Error::unavailable(format_args!("the topic '{}' was recreated: retry", topic.name)));
+            }
+        }
         let new = || {
             self.last_serial.set(self.last_serial.get() + 1);
-            Partition::new(self.last_serial.get(), log, self.client.clone())
+            Partition::new(self.last_serial.get(), log, self.store.client.clone())
         };
-        Ok(Rc::clone(topic.open.borrow_mut().entry(index).or_insert_with(new)))
+        Ok(Rc::clone(topic.shared.open.borrow_mut().entry(index).or_insert_with(new)))
     }
 
     pub fn evict_unused(&self) {
-        self.cached.borrow_mut().retain(|_, topic| {
-            let is_read = topic.open.borrow().values().any(|partition| Rc::strong_count(partition) > 1);
-            is_read || topic.refreshed.get().elapsed() < EVICT_AFTER
+        let mut cached = self.cached.borrow_mut();
+        cached.retain(|_, topic| {
+            let is_read = topic.shared.open.borrow().values().any(|partition| Rc::strong_count(partition) > 1);
+            is_read || topic.shared.refreshed.get().elapsed() < EVICT_AFTER
         });
+        self.names.borrow_mut().retain(|id, name| cached.get(name.as_str()).is_some_and(|topic| topic.id() == *id));
     }
 
-    /// Creates a topic through a caller's client. Returns whether it is new.
-    pub async fn create(&self, caller: &Client, name: &str, count: u32, config: &TopicConfig) -> Result<bool> {
-        match self.client.color_info(name).await {
-            Err(error) if error.is_no_such_color() => {}
-            found => return Ok(found.map(|_| false)?),
+    /// The settings to describe. If a partition's color was given a shorter retention, they have that.
+    pub async fn describe(&self, topic: &Topic) -> Result<TopicConfig> {
+        let mut definition = topic.record.definition.clone();
+        if topic.partitions() > 1 {
+            let operation = TopicOperation::ShortestRetention(topic.record.clone());
+            definition.retention = self.store.send(&topic.name, operation).await?;
         }
-        self.create_partitions(caller, name, 1..count, config).await?;
-        let id = uuid::Uuid::new_v4().simple().to_string();
-        let mut spec = ColorSpec::new(name).label(PARTITIONS, count.to_string()).label(ID, &id);
-        config.save_in(&mut spec.labels);
-        let log = caller.log(&caller.ensure_color(spec).await?)?;
-        let is_new = log.labels().await?.get(ID) == Some(&id);
-        if is_new {
-            // The role `append` may create a color, but not set its retention.
-            self.client.set_retention(name, config.retention()).await?;
+        Ok(TopicConfig::of(&definition))
+    }
+
+    /// Returns the topic of this name, and whether it is new.
+    pub async fn create(&self, name: &str, definition: Definition) -> Result<(Rc<Topic>, bool)> {
+        let origin = definition.labels.get(ID_LABEL).cloned();
+        let record = self.store.send(name, TopicOperation::Create { name: name.to_owned(), definition }).await?;
+        let topic = self.install(name, Some(record))?;
+        let is_new = origin.as_ref() == Some(&topic.origin);
+        Ok((topic, is_new))
+    }
+
+    /// Creates a topic with the default settings, unless it exists.
+    pub async fn ensure(&self, caller: &Client, name: &str, count: u32) -> Result<Rc<Topic>> {
+        charge(caller, name).await?;
+        Ok(self.create(name, define(count, &TopicConfig::default())?).await?.0)
+    }
+
+    /// Applies `edit` to the current definition, and again after a conflict. It returns whether to store the result.
+    pub async fn change(&self, name: &str, edit: impl Fn(&Topic, &mut Definition) -> Result<bool>) -> Result<()> {
+        loop {
+            let topic = self.read(name).await?;
+            let mut definition = topic.record.definition.clone();
+            if !edit(&topic, &mut definition)? {
+                return Ok(());
+            }
+            let changed = TopicRecord { definition: definition.clone(), ..topic.record.clone() };
+            if self
+                .store
+                .send::<bool>(name, TopicOperation::Change { expected: topic.record.clone(), definition })
+                .await?
+            {
+                return self.install(name, Some(changed)).map(drop);
+            }
+            sleep(RETRY_AFTER).await;
         }
-        Ok(is_new)
     }
 
-    async fn create_partitions(
-        &self,
-        caller: &Client,
-        topic: &str,
-        indexes: Range<u32>,
-        config: &TopicConfig,
-    ) -> Result<()> {
-        let create = async |index: u32| {
-            let name = color_of(topic, index);
-            let info = caller.ensure_color(ColorSpec::new(&name).label(PARTITION, index.to_string())).await?;
-            if !caller.log(&info)?.labels().await?.contains_key(PARTITION) {
-                let why =
-                    format_args!("partition {index} needs the name of the color '{name}': choose another topic name");
-                return Err(Code::POLICY_VIOLATION.because(why));
-            }
-            // It may be left from an interrupted creation, or belong to a concurrent creator's topic.
-            let differs = config.retention().apply(info.retention) != info.retention;
-            if differs && self.read(topic).await.ok().is_none_or(|it| it.partitions() <= index) {
-                self.client.set_retention(&name, config.retention()).await?;
-            }
-            Ok(())
+    /// Deletes a topic, or the rest of a deleted one, and returns its id. It must have `id`, if that is given.
+    pub async fn delete(&self, name: &str, id: Option<Uuid>) -> Result<Uuid> {
+        let record: Option<TopicRecord> = self.store.send(name, TopicOperation::Get(name.to_owned())).await?;
+        let topic = record.map(|record| self.decode(record)).transpose()?;
+        let Some(topic) = topic.filter(|topic| id.is_none_or(|id| id == topic.id())) else {
+            return Err(id.map_or_else(|| unknown(name), unknown_id));
         };
-        change_each(indexes, create).await
-    }
-
-    /// Raises the number of partitions.
-    pub async fn grow(&self, caller: &Client, topic: &Topic, count: u32) -> Result<()> {
-        self.create_partitions(caller, &topic.name, topic.partitions()..count, &topic.config()).await?;
-        let raise = |labels: &mut Labels| {
-            labels.insert(PARTITIONS.to_owned(), count_in(labels, PARTITIONS).max(count).to_string());
-        };
-        caller.existing_color(&topic.name).await?.update_labels(raise).await?;
-        self.load(&topic.name).await.map(drop)
-    }
-
-    pub async fn configure(&self, caller: &Client, topic: &Topic, config: &TopicConfig) -> Result<()> {
-        caller.existing_color(&topic.name).await?.update_labels(|labels| config.save_in(labels)).await?;
-        let retain = async |index| {
-            Ok(caller.set_retention(&color_of(&topic.name, index), config.retention()).await.map(drop)?)
-        };
-        change_each(0..topic.partitions(), retain).await?;
-        self.load(&topic.name).await.map(drop)
-    }
-
-    /// Deletes a topic, or the rest of one whose deletion was interrupted.
-    pub async fn delete(&self, caller: &Client, name: &str) -> Result<()> {
-        let root = caller.existing_color(name).await?;
-        check_first(name, &root.labels().await?)?;
-        let hide = |labels: &mut Labels| {
-            let count = count_in(labels, PARTITIONS).max(count_in(labels, DELETING));
-            if count > 1 {
-                labels.remove(PARTITIONS);
-                labels.insert(DELETING.to_owned(), count.to_string());
-            }
-        };
-        let count = count_in(&root.update_labels(hide).await?, DELETING);
+        let deleted = self.store.send::<()>(name, TopicOperation::Delete(topic.record.color)).await;
         self.cached.borrow_mut().remove(name);
-        let delete = async |index| Ok(caller.delete_color(&color_of(name, index)).await.map(drop)?);
-        change_each(1..count, delete).await?;
-        change_each(0..1, delete).await?;
-        self.cached.borrow_mut().remove(name);
-        Ok(())
+        deleted.map(|()| topic.id())
     }
 }

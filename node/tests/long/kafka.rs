@@ -37,6 +37,30 @@ fn coordinator(addresses: &[String], address: &str, group: &str) -> usize {
 }
 
 #[test]
+fn a_topic_is_completed_after_its_creator_is_killed() {
+    let _turn = turn();
+    let (nodes, addresses) = cluster(3);
+    let topic = create_topics_request::CreatableTopic::default().with_name(s("t")).with_num_partitions(1000);
+    let mut creator = Kafka::connect(&addresses[0]);
+    creator.send(7, &CreateTopicsRequest::default().with_topics(vec![topic.with_replication_factor(3)]));
+    let further = || nodes.run(&["colors", "--json"]).matches("\"t/").count();
+    until("the creation has begun", || further() > 0);
+    nodes.kill(0);
+    nodes.restart(0);
+    nodes.wait_until_settled();
+
+    let mut kafka = Kafka::connect(&addresses[1]);
+    until("the creation is finished", || {
+        let topic = kafka.call(12, &metadata_request("t")).topics.remove(0);
+        assert!(topic.error_code != 0 || topic.partitions.len() == 1000, "{} partitions", topic.partitions.len());
+        further() == 999
+    });
+    let deletion = DeleteTopicsRequest::default().with_topic_names(vec![s("t")]);
+    until("the topic is gone", || matches!(kafka.call(5, &deletion).responses[0].error_code, 0 | 3));
+    assert_eq!(further(), 0);
+}
+
+#[test]
 fn one_batch_at_three_gateways_at_once_is_stored_once() {
     let _turn = turn();
     let (_nodes, addresses) = cluster(3);

@@ -1,10 +1,12 @@
 //! `OffsetCommit`, `OffsetFetch` and `OffsetDelete`.
 
+use std::collections::{BTreeMap, HashSet};
 use std::time::Instant;
 
-use super::each_partition;
+use uuid::Uuid;
+
 use super::membership::identity;
-use super::metadata::NO_LEADER_EPOCH;
+use super::{each, each_partition};
 use crate::Right;
 use crate::error::{Code, Result};
 use crate::group::coordinator::{Access, Live};
@@ -16,9 +18,14 @@ use crate::wire::{ByTopic, Decoded, Reader, Writer};
 /// Kafka's default of `offset.metadata.max.bytes`.
 const MAX_METADATA_BYTES: usize = 4096;
 const NO_GENERATION: i32 = -1;
+const NO_LEADER_EPOCH: i32 = -1;
+const NO_OFFSET: i64 = -1;
 
 /// For each partition: the offset to store, `None` to delete it, or why neither is done.
 type Checked = ByTopic<(i32, Result<Option<Committed>>)>;
+
+/// By topic and partition.
+type Offsets = BTreeMap<String, BTreeMap<i32, Committed>>;
 
 /// Stores the valid changes, if `is_allowed` holds when they are appended.
 async fn store(session: &Session, live: &Live, checked: &Checked, is_allowed: impl Fn() -> Result<()>) -> Result<()> {
@@ -45,26 +52,31 @@ pub(super) async fn commit(session: &Session, r: &mut Reader, w: &mut Writer) ->
         let _retention = r.i64()?;
     }
     let wanted = r.topics(|r| {
-        let (index, offset, _leader_epoch) = (r.i32()?, r.i64()?, r.since(6, Reader::i32)?);
+        let (index, offset, leader_epoch) = (r.i32()?, r.i64()?, r.since(6, Reader::i32)?);
         if r.version == 1 {
             let _timestamp = r.i64()?;
         }
-        Ok((index, Committed { offset, metadata: r.nullable_string()?.unwrap_or_default() }))
+        let committed = Committed::new(offset, r.nullable_string()?.unwrap_or_default());
+        Ok((index, Committed { leader_epoch: leader_epoch.unwrap_or(NO_LEADER_EPOCH), ..committed }))
     })?;
     let live = session.group(&name, Access::Use).await;
-    let authorize = |topic: &str| live.clone().and_then(|_| session.authorize(Right::Read, "kafka-commit", topic));
-    let checked = each_partition(wanted, authorize, async |topic, allowed, (index, committed)| {
-        let check = async {
-            allowed.clone()?;
-            let topic = session.gateway.topics.with_partition(topic, index).await;
-            topic.map_err(|error| error.retried_as(Code::COORDINATOR_LOAD_IN_PROGRESS))?;
+    let checked = each(wanted, async |(name, partitions): (String, Vec<(i32, Committed)>)| {
+        // Not from the cache: a commit under the id of a deleted topic would be lost.
+        let topic = match live.clone().and_then(|_| session.authorize(Right::Read, "kafka-commit", &name)) {
+            Ok(()) => session.gateway.topics.current(&name).await,
+            Err(error) => Err(error),
+        };
+        let check = |index: i32, committed: Committed| -> Result<Option<Committed>> {
+            let topic = topic.clone().map_err(|error| error.retried_as(Code::COORDINATOR_LOAD_IN_PROGRESS))?;
+            topic.check_index(index)?;
             if committed.metadata.len() > MAX_METADATA_BYTES {
                 let why = format_args!("keep an offset's metadata within {MAX_METADATA_BYTES} bytes");
                 return Err(Code::OFFSET_METADATA_TOO_LARGE.because(why));
             }
-            Ok(Some(committed))
+            Ok(Some(Committed { topic: topic.stored_id().unwrap_or_default(), ..committed }))
         };
-        (index, check.await)
+        let checked: Vec<_> = partitions.into_iter().map(|(index, it)| (index, check(index, it))).collect();
+        (name, checked)
     })
     .await;
     let stored = match &live {
@@ -78,38 +90,95 @@ pub(super) async fn commit(session: &Session, r: &mut Reader, w: &mut Writer) ->
     Ok(())
 }
 
-pub(super) async fn fetch(session: &Session, r: &mut Reader, w: &mut Writer) -> Decoded<()> {
-    let (name, wanted) = (r.string()?, r.nullable_array(|r| Ok((r.string()?, r.values(Reader::i32)?)))?);
-    let store = &session.gateway.groups.store;
-    let found = async {
-        session.group(&name, Access::Describe).await?;
-        store.catch_up().await
+/// The id of the topic that has this name now, or nil. `committed` has the ids in a group's offsets.
+async fn current_id(session: &Session, name: &str, committed: &HashSet<Uuid>) -> Result<Uuid> {
+    let topics = &session.gateway.topics;
+    let topic = match topics.current(name).await {
+        // This node's copy may be stale, and must not hide an offset.
+        Ok(topic) if !committed.contains(&topic.id()) => topics.read(name).await,
+        topic => topic,
     };
-    let found = found.await;
-    let state = store.state();
-    let offsets = state.get(&name).filter(|_| found.is_ok()).map(|group| &group.offsets);
-    let wanted = wanted.unwrap_or_else(|| {
-        let (mut all, is_visible) = (ByTopic::new(), session.visible());
-        for (topic, index) in offsets.into_iter().flat_map(|offsets| offsets.keys()) {
-            match all.last_mut() {
-                Some((last, indexes)) if last == topic => indexes.push(*index),
-                _ => all.push((topic.clone(), vec![*index])),
+    match topic {
+        Ok(topic) => Ok(topic.id()),
+        Err(error) if error.is_unknown_topic() || error.code == Code::INVALID_TOPIC => Ok(Uuid::nil()),
+        Err(error) => Err(error.retried_as(Code::COORDINATOR_LOAD_IN_PROGRESS)),
+    }
+}
+
+/// A group's offsets in the `wanted` topics or in all, except those in earlier topics of the same names.
+async fn offsets_of(session: &Session, group: &str, wanted: Option<&ByTopic<i32>>) -> Result<Offsets> {
+    let store = &session.gateway.groups.store;
+    session.group(group, Access::Describe).await?;
+    store.catch_up().await?;
+    let wanted: Option<HashSet<&String>> = wanted.map(|topics| topics.iter().map(|(name, _)| name).collect());
+    let mut offsets = Offsets::new();
+    if let Some(stored) = store.state().get(group) {
+        for ((topic, index), committed) in &stored.offsets {
+            if wanted.as_ref().is_none_or(|wanted| wanted.contains(topic)) {
+                offsets.entry(topic.clone()).or_default().insert(*index, committed.clone());
             }
         }
-        all.retain(|(topic, _)| is_visible(topic));
-        all
+    }
+    let is_visible = session.visible();
+    offsets.retain(|topic, _| is_visible(topic));
+    let current = each(offsets, async |(topic, mut partitions): (String, BTreeMap<i32, Committed>)| -> Result<_> {
+        let ids: HashSet<Uuid> = partitions.values().map(|it| it.topic).filter(|id| !id.is_nil()).collect();
+        if !ids.is_empty() {
+            let id = current_id(session, &topic, &ids).await?;
+            partitions.retain(|_, committed| committed.belongs_to(id));
+        }
+        Ok((topic, partitions))
     });
-    w.throttle(3).array(wanted, |w, (topic, indexes)| {
+    current.await.into_iter().collect()
+}
+
+/// Writes one group's offsets and its outcome.
+async fn fetch_group(session: &Session, w: &mut Writer, group: &str, wanted: Option<ByTopic<i32>>) {
+    let (offsets, found) = match offsets_of(session, group, wanted.as_ref()).await {
+        Ok(offsets) => (offsets, Ok(())),
+        Err(error) => (Offsets::new(), Err(error)),
+    };
+    let wanted = wanted.unwrap_or_else(|| {
+        let topics = offsets.iter().filter(|(_, partitions)| !partitions.is_empty());
+        topics.map(|(topic, partitions)| (topic.clone(), partitions.keys().copied().collect())).collect()
+    });
+    let none = Committed::new(NO_OFFSET, String::new());
+    w.array(wanted, |w, (topic, indexes)| {
         let allowed = found.clone().and_then(|()| session.authorize(Right::Describe, "kafka-describe", &topic));
-        let mut key = (topic, 0);
-        w.string(&key.0).array(indexes, |w, index| {
-            key.1 = index;
-            let committed = offsets.and_then(|offsets| offsets.get(&key)).filter(|_| allowed.is_ok());
-            w.i32(index).i64(committed.map_or(-1, |committed| committed.offset)).since(5, |w| w.i32(NO_LEADER_EPOCH));
-            w.string(committed.map_or("", |committed| &committed.metadata)).code(&allowed)
+        w.string(&topic).array(indexes, |w, index| {
+            let committed = offsets.get(&topic).and_then(|partitions| partitions.get(&index)).unwrap_or(&none);
+            w.i32(index).i64(committed.offset).since(5, |w| w.i32(committed.leader_epoch));
+            w.string(&committed.metadata).code(&allowed)
         })
     });
     w.since(2, |w| w.code(&found));
+}
+
+pub(super) async fn fetch(session: &Session, r: &mut Reader, w: &mut Writer) -> Decoded<()> {
+    let group = |r: &mut Reader| -> Decoded<(String, Option<ByTopic<i32>>)> {
+        let (name, _member, _epoch) = (r.string()?, r.since(9, Reader::nullable_string)?, r.since(9, Reader::i32)?);
+        Ok((name, r.nullable_array(|r| Ok((r.string()?, r.values(Reader::i32)?)))?))
+    };
+    w.throttle(3);
+    if r.version < 8 {
+        let (name, wanted) = group(r)?;
+        fetch_group(session, w, &name, wanted).await;
+        return Ok(());
+    }
+    let groups = r.array(group)?;
+    let mut seen = HashSet::new();
+    w.length(Some(groups.len()));
+    for (name, wanted) in groups {
+        w.string(&name);
+        if seen.insert(name.clone()) {
+            fetch_group(session, w, &name, wanted).await;
+        } else {
+            // Repeated names would multiply the work.
+            let why = format_args!("the request names the group '{name}' twice: name it once");
+            w.length(Some(0)).code::<()>(&Err(Code::INVALID_REQUEST.because(why)));
+        }
+        w.tagged_fields();
+    }
     Ok(())
 }
 

@@ -1,10 +1,15 @@
 //! `DescribeConfigs`, `AlterConfigs` and `IncrementalAlterConfigs`.
 
+use std::collections::HashSet;
+
+use flexlog_protocol::topic::Definition;
+
 use super::each;
 use crate::Right;
 use crate::config::{Setting, TopicConfig};
 use crate::error::{Code, Error, Result};
 use crate::session::Session;
+use crate::topics::{Topic, charge};
 use crate::wire::{Decoded, Reader, Writer};
 
 /// The kinds of resources.
@@ -13,6 +18,8 @@ const BROKER: i8 = 4;
 /// The operations of an incremental change.
 const SET: i8 = 0;
 const DELETE: i8 = 1;
+const APPEND: i8 = 2;
+const SUBTRACT: i8 = 3;
 
 /// Where a value comes from: the default, or the topic's own configuration.
 pub(super) fn source_of(setting: &Setting) -> i8 {
@@ -21,7 +28,7 @@ pub(super) fn source_of(setting: &Setting) -> i8 {
 
 pub(super) fn topic_config(values: &[(String, Option<String>)]) -> Result<TopicConfig> {
     let mut config = TopicConfig::default();
-    values.iter().try_for_each(|(name, value)| config.set(name, value.clone()))?;
+    values.iter().try_for_each(|(name, value)| config.set(name, value.as_deref()))?;
     Ok(config)
 }
 
@@ -34,12 +41,15 @@ async fn settings(session: &Session, kind: i8, name: &str) -> Result<Vec<Setting
     match kind {
         TOPIC => {
             session.authorize(Right::Describe, "kafka-describe", name)?;
-            Ok(gateway.topics.load(name).await?.config().settings().collect())
+            let topic = gateway.topics.load(name).await?;
+            let config = gateway.topics.describe(&topic).await?;
+            Ok(config.settings().collect())
         }
         BROKER => {
             let values = [
                 ("auto.create.topics.enable", gateway.config.creates_topics.to_string()),
                 ("delete.topic.enable", true.to_string()),
+                ("log.cleanup.policy", "delete".to_owned()),
                 ("num.partitions", gateway.config.partitions.to_string()),
             ];
             Ok(values.map(|(name, value)| Setting { name, value, is_default: true }).into())
@@ -78,20 +88,30 @@ async fn configure(
     only_validates: bool,
 ) -> Result<()> {
     session.authorize(Right::Manage, "kafka-configure", name)?;
-    let topics = &session.gateway.topics;
-    let topic = topics.load(name).await?;
-    let mut config = if is_incremental { topic.config() } else { TopicConfig::default() };
-    for (name, operation, value) in changes {
-        match operation {
-            SET => config.set(&name, value)?,
-            DELETE => config.set(&name, None)?,
-            _ => {
-                config.set(&name, value)?;
-                return Err(Code::INVALID_CONFIG.because(format_args!("{name} is not a list: set or delete it")));
+    let mut named = HashSet::new();
+    if let Some((twice, ..)) = changes.iter().find(|(setting, ..)| !named.insert(setting.clone())) {
+        return Err(Code::INVALID_REQUEST.because(format_args!("the request names {twice} twice: name it once")));
+    }
+    charge(session.caller()?.client().await?, name).await?;
+    let edit = |_: &Topic, definition: &mut Definition| {
+        let mut config = TopicConfig::of(definition);
+        if !is_incremental {
+            config.reset();
+        }
+        for (name, operation, value) in &changes {
+            match (*operation, value.as_deref()) {
+                (SET, value) => config.set(name, value)?,
+                (DELETE, _) => config.set(name, None)?,
+                (APPEND | SUBTRACT, Some(items)) => config.edit_list(name, items, *operation == APPEND)?,
+                _ => {
+                    let why = format_args!("the change of {name} is invalid: give a known operation, and a value");
+                    return Err(Code::INVALID_REQUEST.because(why));
+                }
             }
         }
-    }
-    if only_validates { Ok(()) } else { topics.configure(session.caller()?.client().await?, &topic, &config).await }
+        config.save_in(definition).map(|()| !only_validates)
+    };
+    session.gateway.topics.change(name, edit).await
 }
 
 pub(super) async fn alter(session: &Session, r: &mut Reader, w: &mut Writer, is_incremental: bool) -> Decoded<()> {

@@ -54,6 +54,7 @@ pub(super) async fn named(session: &Session, name: &str, may_create: bool) -> Re
             if !may_create || session.principal().is_some_and(|it| !it.may(Right::Append, Some(name))) {
                 return Err(error);
             }
+            session.authorize(Right::Append, "kafka-create", name)?;
             let client = session.caller()?.client().await?;
             gateway.topics.ensure(client, name, gateway.config.partitions).await
         }

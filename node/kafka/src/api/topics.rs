@@ -1,6 +1,11 @@
 //! `CreateTopics`, `CreatePartitions`, `DeleteTopics` and `DeleteRecords`.
 
+use std::cell::Cell;
 use std::collections::HashMap;
+
+use flexlog_protocol::labels::KAFKA_PARTITIONS;
+use flexlog_protocol::topic::Definition;
+use uuid::Uuid;
 
 use super::configs::{source_of, topic_config};
 use super::{each_partition, unique};
@@ -8,7 +13,7 @@ use crate::Right;
 use crate::config::TopicConfig;
 use crate::error::{Code, Result};
 use crate::session::Session;
-use crate::topics::{check_count, check_name};
+use crate::topics::{Topic, charge, check_count, check_name, define};
 use crate::wire::{Decoded, Reader, Writer};
 
 /// Stands for the default number of partitions or replicas, and for the end offset.
@@ -50,23 +55,30 @@ impl NewTopic {
         check_count(indexes.len() as i32)
     }
 
-    async fn create(&self, session: &Session, only_validates: bool) -> Result<(u32, TopicConfig)> {
+    async fn create(&self, session: &Session, only_validates: bool) -> Result<(Uuid, u32, TopicConfig)> {
         let (name, gateway) = (&self.name, &session.gateway);
         session.authorize(Right::Append, "kafka-create", name)?;
         check_name(name)?;
         let exists = || Code::TOPIC_ALREADY_EXISTS.because(format_args!("the topic '{name}' exists already"));
-        match gateway.topics.load(name).await {
+        match gateway.topics.read(name).await {
             Err(error) if error.is_unknown_topic() => {}
             found => return Err(found.err().unwrap_or_else(exists)),
         }
         let (count, config) = (self.partitions(gateway.config.partitions)?, topic_config(&self.configs)?);
-        if only_validates || gateway.topics.create(session.caller()?.client().await?, name, count, &config).await? {
-            Ok((count, config))
-        } else if gateway.topics.load(name).await.is_err_and(|error| error.is_unknown_topic()) {
-            let why = format_args!("the topic '{name}' is being deleted: if that was interrupted, delete it again");
-            Err(Code::TOPIC_ALREADY_EXISTS.because(why))
-        } else {
-            Err(exists())
+        let definition = define(count, &config)?;
+        if only_validates {
+            return Ok((Uuid::nil(), count, config));
+        }
+        charge(session.caller()?.client().await?, name).await?;
+        match gateway.topics.create(name, definition).await {
+            Ok((topic, true)) => Ok((topic.id(), count, config)),
+            Ok((_, false)) => Err(exists()),
+            // Only an older program's deletion is not finished by a creation.
+            Err(error) if error.is_unknown_topic() => {
+                let why = format_args!("the topic '{name}' is being deleted: if that was interrupted, delete it again");
+                Err(Code::TOPIC_ALREADY_EXISTS.because(why))
+            }
+            Err(error) => Err(error),
         }
     }
 }
@@ -92,9 +104,11 @@ pub(super) async fn create(session: &Session, r: &mut Reader, w: &mut Writer) ->
         outcomes.push((&topic.name, created.await.map_err(|error| error.retried_as(Code::REQUEST_TIMED_OUT))));
     }
     w.throttle(2).array(outcomes, |w, (name, outcome)| {
-        w.string(name).code(&outcome).since(1, |w| w.message(&outcome));
+        w.string(name).since(7, |w| w.uuid(outcome.as_ref().map_or(Uuid::nil(), |(id, ..)| *id)));
+        w.code(&outcome).since(1, |w| w.message(&outcome));
+        let replicas = session.gateway.config.node.replicas(name).map_or(1, |replicas| replicas.len() as i16);
         w.since(5, |w| match outcome {
-            Ok((count, config)) => w.i32(count as i32).i16(1).array(config.settings(), |w, setting| {
+            Ok((_, count, config)) => w.i32(count as i32).i16(replicas).array(config.settings(), |w, setting| {
                 w.string(setting.name).string(&setting.value).bool(false).i8(source_of(&setting)).bool(false)
             }),
             Err(_) => w.i32(-1).i16(-1).length(None),
@@ -105,13 +119,22 @@ pub(super) async fn create(session: &Session, r: &mut Reader, w: &mut Writer) ->
 
 async fn grow(session: &Session, name: &str, count: i32, only_validates: bool) -> Result<()> {
     session.authorize(Right::Manage, "kafka-configure", name)?;
-    let topics = &session.gateway.topics;
-    let (topic, count) = (topics.load(name).await?, check_count(count)?);
-    if count <= topic.partitions() {
-        let why = format_args!("the topic '{name}' has {} partitions already: ask for more", topic.partitions());
-        return Err(Code::INVALID_PARTITIONS.because(why));
-    }
-    if only_validates { Ok(()) } else { topics.grow(session.caller()?.client().await?, &topic, count).await }
+    charge(session.caller()?.client().await?, name).await?;
+    let is_retry = Cell::new(false);
+    let edit = |topic: &Topic, definition: &mut Definition| {
+        let (count, present) = (check_count(count)?, topic.partitions());
+        // A change that was sent twice can conflict with itself.
+        if is_retry.replace(true) && count == present {
+            return Ok(false);
+        }
+        if count <= present {
+            let why = format_args!("the topic '{name}' has {present} partitions already: ask for more");
+            return Err(Code::INVALID_PARTITIONS.because(why));
+        }
+        definition.labels.insert(KAFKA_PARTITIONS.to_owned(), count.to_string());
+        Ok(!only_validates)
+    };
+    session.gateway.topics.change(name, edit).await
 }
 
 pub(super) async fn create_partitions(session: &Session, r: &mut Reader, w: &mut Writer) -> Decoded<()> {
@@ -133,25 +156,52 @@ pub(super) async fn create_partitions(session: &Session, r: &mut Reader, w: &mut
     Ok(())
 }
 
-async fn delete_topic(session: &Session, name: &str) -> Result<()> {
-    session.authorize(Right::Manage, "kafka-delete", name)?;
-    let gateway = &session.gateway;
-    let deleted = gateway.topics.delete(session.caller()?.client().await?, name).await;
-    // Also for a missing topic, since this may be the retry of a deletion that got no further.
-    if deleted.as_ref().err().is_none_or(|error| error.is_unknown_topic()) {
-        gateway.groups.store.forget_topic(name).await?;
+/// A topic to delete, by its name or its id. The response has both, as far as the caller may know them.
+#[derive(Clone, PartialEq, Eq, Hash)]
+struct Deletion {
+    name: Option<String>,
+    id: Uuid,
+}
+
+impl Deletion {
+    async fn run(&mut self, session: &Session) -> Result<()> {
+        let gateway = &session.gateway;
+        let id = (!self.id.is_nil()).then_some(self.id);
+        let name = match (&self.name, id) {
+            (Some(name), None) => name.clone(),
+            (None, Some(id)) => gateway.topics.name_of(id).await?,
+            _ => return Err(Code::INVALID_REQUEST.because("give either the name of a topic or its id")),
+        };
+        let allowed = session.authorize(Right::Manage, "kafka-delete", &name);
+        if id.is_some() && !session.visible()(&name) {
+            return Err(Code::TOPIC_AUTHORIZATION_FAILED.because("deleting a topic needs the role admin on its name"));
+        }
+        self.name = Some(name.clone());
+        allowed?;
+        charge(session.caller()?.client().await?, &name).await?;
+        let deleted = gateway.topics.delete(&name, id).await;
+        // Also for a missing topic, since this may be the retry of a deletion that got no further.
+        if deleted.as_ref().err().is_none_or(|error| error.is_unknown_topic()) {
+            gateway.groups.store.forget_topic(&name, deleted.clone().unwrap_or_default()).await?;
+        }
+        self.id = deleted?;
+        Ok(())
     }
-    deleted
 }
 
 pub(super) async fn delete(session: &Session, r: &mut Reader, w: &mut Writer) -> Decoded<()> {
+    let deletions = match r.version {
+        6.. => r.array(|r| Ok(Deletion { name: r.nullable_string()?, id: r.uuid()? }))?,
+        _ => r.values(|r| Ok(Deletion { name: Some(r.string()?), id: Uuid::nil() }))?,
+    };
     let mut outcomes = Vec::new();
-    for name in unique(r.values(Reader::string)?) {
-        let deleted = delete_topic(session, &name).await;
-        outcomes.push((name, deleted.map_err(|error| error.retried_as(Code::REQUEST_TIMED_OUT))));
+    for mut deletion in unique(deletions) {
+        let deleted = deletion.run(session).await;
+        outcomes.push((deletion, deleted.map_err(|error| error.retried_as(Code::REQUEST_TIMED_OUT))));
     }
-    w.throttle(1)
-        .array(outcomes, |w, (name, outcome)| w.string(&name).code(&outcome).since(5, |w| w.message(&outcome)));
+    w.throttle(1).array(outcomes, |w, (Deletion { name, id }, outcome)| {
+        w.nullable_string(name.as_deref()).since(6, |w| w.uuid(id)).code(&outcome).since(5, |w| w.message(&outcome))
+    });
     Ok(())
 }
 

@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 
 use futures::{StreamExt as _, stream};
 use tokio::time::{sleep, timeout};
+use uuid::Uuid;
 
 use crate::gateway::Gateway;
 use crate::metrics::{self, Lag};
@@ -29,14 +30,18 @@ pub(crate) async fn measure(gateway: &Gateway) -> Infallible {
     }
 }
 
-type Ends = BTreeMap<(String, i32), i64>;
+/// For each partition: the id of its topic, and its end offset.
+type Ends = BTreeMap<(String, i32), (Uuid, i64)>;
 
 /// The end offsets of the partitions that have committed offsets. An unavailable one keeps its last known end.
 async fn read_ends(gateway: &Gateway, known: &Ends) -> Ends {
     let partitions: BTreeSet<(String, i32)> =
         gateway.groups.store.state().groups().flat_map(|(_, group)| group.offsets.keys().cloned()).collect();
     let read = async |key: (String, i32)| {
-        let end = async { gateway.topics.partition(&key.0, key.1).await?.end().await };
+        let end = async {
+            let topic = gateway.topics.with_partition(&key.0, key.1).await?;
+            gateway.topics.open(&topic, key.1 as u32).await?.end().await.map(|end| (topic.id(), end))
+        };
         let end = match timeout(PARTITION_TIMEOUT, end).await {
             Ok(Ok(end)) => end,
             Ok(Err(error)) if error.is_unknown_topic() => return None,
@@ -57,7 +62,7 @@ fn lags(gateway: &Gateway, ends: &Ends) -> Vec<Lag> {
     let mut lags: Vec<Lag> = Vec::new();
     for (name, group) in gateway.groups.store.state().groups() {
         for (key @ (topic, _), committed) in &group.offsets {
-            let Some(end) = ends.get(key) else { continue };
+            let Some((_, end)) = ends.get(key).filter(|(id, _)| committed.belongs_to(*id)) else { continue };
             if lags.last().is_none_or(|last| (&last.group, &last.topic) != (name, topic)) {
                 let (members, is_coordinated) = (group.membership.members.len() as u64, coordinates(name));
                 lags.push(Lag {

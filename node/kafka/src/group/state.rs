@@ -3,6 +3,7 @@
 //! ```text
 //! record     group | owner | time 8, in seconds | is a base 1 | kind 1 | change
 //! change     0: version 16, membership | 1: offsets, each: topic, partition 4, is set 1, offset 8, metadata | 2: delete
+//! trailer    after offsets, for each that is set: topic id 16, leader epoch 4. Older programs ignore and omit it
 //! ```
 //!
 //! Fields are in the flexible encoding of Kafka's protocol. A *base* begins an append that has a group's whole state.
@@ -12,6 +13,7 @@ use std::collections::{BTreeMap, HashMap};
 
 use bytes::Bytes;
 use flexlog_client::SeqNum;
+use uuid::Uuid;
 
 use super::membership::Membership;
 use crate::error::Malformed;
@@ -20,6 +22,8 @@ use crate::wire::{Decoded, Reader, Writer};
 /// The memory that a group takes besides its members and offsets, and an offset besides its texts.
 pub(crate) const GROUP_OVERHEAD_BYTES: usize = 1024;
 const OFFSET_OVERHEAD_BYTES: usize = 24;
+/// The size limit of a group does not count the trailer. With this many offsets, a record still has space for it.
+const OFFSETS_PER_RECORD: usize = 2000;
 
 /// Identifies a stored membership: the random id of the coordinator's copy of the group, and a count of its writes.
 pub(crate) type Version = (i64, i64);
@@ -28,6 +32,19 @@ pub(crate) type Version = (i64, i64);
 pub(crate) struct Committed {
     pub offset: i64,
     pub metadata: String,
+    pub leader_epoch: i32,
+    /// Nil if it is unknown. The offset then belongs to any topic of its name.
+    pub topic: Uuid,
+}
+
+impl Committed {
+    pub fn new(offset: i64, metadata: String) -> Self {
+        Self { offset, metadata, leader_epoch: -1, topic: Uuid::nil() }
+    }
+
+    pub fn belongs_to(&self, topic: Uuid) -> bool {
+        self.topic.is_nil() || self.topic == topic
+    }
 }
 
 /// A topic and a partition, with their new offset or `None` to delete it.
@@ -52,6 +69,23 @@ pub(crate) struct Entry {
 }
 
 impl Entry {
+    /// Splits it into entries that each fit into a record. They must be appended together.
+    pub fn split(self) -> Vec<Self> {
+        match &self.change {
+            Change::Offsets(changes) if changes.len() > OFFSETS_PER_RECORD => {
+                let part = |(index, changes): (usize, &[OffsetChange])| Self {
+                    group: self.group.clone(),
+                    owner: self.owner.clone(),
+                    used_at: self.used_at,
+                    is_base: self.is_base && index == 0,
+                    change: Change::Offsets(changes.to_vec()),
+                };
+                changes.chunks(OFFSETS_PER_RECORD).enumerate().map(part).collect()
+            }
+            _ => vec![self],
+        }
+    }
+
     pub fn encode(&self) -> Decoded<Vec<u8>> {
         let mut w = Writer::new(0, true);
         w.string(&self.group).string(&self.owner).i64(self.used_at).bool(self.is_base);
@@ -63,21 +97,33 @@ impl Entry {
             }),
             Change::Delete => w.i8(2),
         };
+        if let Change::Offsets(changes) = &self.change {
+            for committed in changes.iter().filter_map(|(_, committed)| committed.as_ref()) {
+                w.uuid(committed.topic).i32(committed.leader_epoch);
+            }
+        }
         w.finish()
     }
 
     pub fn decode(bytes: Bytes) -> Decoded<Self> {
         let r = &mut Reader::new(bytes, 0, true).unlimited();
         let (group, owner, used_at, is_base) = (r.string()?, r.string()?, r.i64()?, r.bool()?);
-        let change = match r.i8()? {
+        let mut change = match r.i8()? {
             0 => Change::Members((r.i64()?, r.i64()?), Membership::decode(r)?),
             1 => Change::Offsets(r.array(|r| {
                 let key = (r.string()?, r.i32()?);
-                Ok((key, if r.bool()? { Some(Committed { offset: r.i64()?, metadata: r.string()? }) } else { None }))
+                Ok((key, if r.bool()? { Some(Committed::new(r.i64()?, r.string()?)) } else { None }))
             })?),
             2 => Change::Delete,
             _ => return Err(Malformed("its kind is unknown")),
         };
+        if let Change::Offsets(changes) = &mut change {
+            for committed in changes.iter_mut().filter_map(|(_, committed)| committed.as_mut()) {
+                let Ok(topic) = r.uuid() else { break };
+                committed.topic = topic;
+                committed.leader_epoch = r.i32()?;
+            }
+        }
         Ok(Self { group, owner, used_at, is_base, change })
     }
 }
@@ -98,7 +144,7 @@ pub(crate) struct StoredGroup {
     pub base_bytes: u64,
 }
 
-/// More than the size of an encoded offset.
+/// More than the size of an encoded offset, without its trailer.
 fn offset_bytes((topic, _): &(String, i32), committed: Option<&Committed>) -> usize {
     committed.map_or(0, |committed| OFFSET_OVERHEAD_BYTES + topic.len() + committed.metadata.len())
 }
@@ -211,7 +257,7 @@ mod tests {
 
     fn change() -> impl Strategy<Value = Option<Change>> {
         let offset = ("[tu]", 0..3, proptest::option::of((0..9_i64, "m?"))).prop_map(|(topic, index, committed)| {
-            ((topic, index), committed.map(|(offset, metadata)| Committed { offset, metadata }))
+            ((topic, index), committed.map(|(offset, metadata)| Committed::new(offset, metadata)))
         });
         let members = (0..9).prop_map(|generation| Membership { generation, ..Membership::default() });
         prop_oneof![
@@ -228,6 +274,32 @@ mod tests {
             state.apply(SeqNum::from_raw(number), 0, Entry::decode(bytes.clone().into()).unwrap());
         }
         state
+    }
+
+    fn commit(count: i32, committed: &Committed) -> Entry {
+        let changes = (0..count).map(|index| (("t".to_owned(), index), Some(committed.clone())));
+        let change = Change::Offsets(changes.collect());
+        Entry { group: "g".into(), owner: String::new(), used_at: 0, is_base: true, change }
+    }
+
+    #[test]
+    fn topic_ids_and_epochs_follow_the_released_layout() {
+        let released = [&b"\x02g\x01"[..], &[0; 8], b"\x01\x01\x02\x02t\0\0\0\0\x01", &[0; 7], b"\x07\x01\0"].concat();
+        let old = Committed::new(7, String::new());
+        assert_eq!(Entry::decode(released.clone().into()), Ok(commit(1, &old)));
+        let new = commit(1, &Committed { leader_epoch: 3, topic: Uuid::max(), ..old });
+        let bytes = new.encode().unwrap();
+        assert_eq!(bytes, [&released[..], &[0xff; 16], &[0, 0, 0, 3]].concat());
+        assert_eq!(Entry::decode(bytes.into()), Ok(new));
+    }
+
+    #[test]
+    fn the_largest_group_fits_into_records() {
+        let parts = commit(40_000, &Committed::new(7, String::new())).split();
+        let log: Vec<_> = parts.iter().map(|part| part.encode().unwrap()).collect();
+        assert!(log.iter().all(|record| record.len() < 1 << 20));
+        let state = replay(&log, 0);
+        assert_eq!(state.get("g").map(|group| (group.offsets.len(), group.base.to_raw())), Some((40_000, 0)));
     }
 
     proptest! {

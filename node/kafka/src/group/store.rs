@@ -11,6 +11,7 @@ use flexlog_client::{AppendError, Client, Condition, Event, Log, PrevOutcome, Re
 use flexlog_protocol::quota::KEY_PREFIX;
 use tokio::sync::{Notify, watch};
 use tokio::time::{sleep, timeout};
+use uuid::Uuid;
 
 use super::membership::Membership;
 use super::state::{Change, Entry, GROUP_OVERHEAD_BYTES, State, StoredGroup};
@@ -173,8 +174,8 @@ impl Store {
                     let state = self.state();
                     (decide(&state)?, state.get(name).map(|group| group.last))
                 };
-                let record = |entry: &Entry| Ok(Record::with_tags(entry.encode()?, vec![tag.clone()])?);
-                let records = entries.iter().map(record).collect::<Result<Vec<_>>>()?;
+                let record = |entry: Entry| Ok(Record::with_tags(entry.encode()?, vec![tag.clone()])?);
+                let records = entries.into_iter().flat_map(Entry::split).map(record).collect::<Result<Vec<_>>>()?;
                 if records.is_empty() {
                     return Ok(());
                 }
@@ -235,12 +236,13 @@ impl Store {
         .await
     }
 
-    /// Deletes all groups' offsets in a topic, so that a new topic of that name is read from its start.
-    pub async fn forget_topic(&self, topic: &str) -> Result<()> {
+    /// Deletes all groups' offsets in a deleted topic. Those without an id would apply to a new topic of that name.
+    pub async fn forget_topic(&self, topic: &str, id: Uuid) -> Result<()> {
         self.catch_up().await?;
         let partitions = |group: &StoredGroup| {
             let range = (topic.to_owned(), i32::MIN)..=(topic.to_owned(), i32::MAX);
-            Vec::from_iter(group.offsets.range(range).map(|(key, _)| (key.clone(), None)))
+            let offsets = group.offsets.range(range).filter(|(_, committed)| committed.belongs_to(id));
+            Vec::from_iter(offsets.map(|(key, _)| (key.clone(), None)))
         };
         let names = self.names(|_, group| !partitions(group).is_empty());
         for name in names {

@@ -4,6 +4,7 @@ use super::*;
 
 const UNKNOWN_TOPIC: i16 = 3;
 const TOPIC_ALREADY_EXISTS: i16 = 36;
+const POLICY_VIOLATION: i16 = 44;
 
 fn create(kafka: &mut Kafka, name: &str, partitions: i32) -> i16 {
     let topic = create_topics_request::CreatableTopic::default().with_name(s(name)).with_num_partitions(partitions);
@@ -34,6 +35,77 @@ fn a_topic_whose_deletion_was_interrupted_is_gone_for_clients_until_it_is_delete
     assert_eq!((create(&mut kafka, "shop/t", 2), listed(&mut kafka)), (0, vec!["shop/t 2".to_owned()]));
 }
 
+fn id_of(kafka: &mut Kafka, name: &str) -> u128 {
+    let topic = kafka.call(12, &metadata_request(name)).topics.remove(0);
+    assert!(topic.error_code == 0 && !topic.topic_id.is_nil(), "{topic:?}");
+    topic.topic_id.as_u128()
+}
+
+fn retention(kafka: &mut Kafka, name: &str) -> String {
+    let resource = describe_configs_request::DescribeConfigsResource::default().with_resource_type(2);
+    let resource = resource.with_resource_name(s(name)).with_configuration_keys(Some(vec![s("retention.ms")]));
+    let described = kafka.call(4, &DescribeConfigsRequest::default().with_resources(vec![resource]));
+    described.results[0].configs[0].value.as_ref().unwrap().to_string()
+}
+
+#[test]
+fn of_concurrent_creators_one_gets_its_whole_topic() {
+    let up = Up::start();
+    let creators = [70, 130].map(|count| {
+        let mut kafka = up.connect();
+        std::thread::spawn(move || (create(&mut kafka, "t", count), count))
+    });
+    let mut outcomes = creators.map(|creator| creator.join().unwrap());
+    outcomes.sort_unstable();
+    let [(0, count), (TOPIC_ALREADY_EXISTS, _)] = outcomes else { panic!("{outcomes:?}") };
+    let further = || up.server.run(&["colors", "--json"]).matches("\"t/").count() as i32;
+    let mut kafka = up.connect();
+    assert_eq!((listed(&mut kafka), further()), (vec![format!("t {count}")], count - 1));
+
+    up.server.run_with(&["append", "t/9.cursors"], b"1\n");
+    let deleted = kafka.call(5, &DeleteTopicsRequest::default().with_topic_names(vec![s("t")]));
+    assert_eq!((deleted.responses[0].error_code, further()), (0, 0));
+
+    up.server.run_with(&["append", "t/9"], b"not a partition\n");
+    assert_eq!((create(&mut kafka, "t", 70), listed(&mut kafka)), (POLICY_VIOLATION, vec!["t/9 1".to_owned()]));
+}
+
+#[test]
+fn offsets_and_their_epochs_belong_to_a_topic_id() {
+    let up = Up::start();
+    let mut kafka = up.connect();
+    up.server.run_with(&["append", "t"], b"old\n");
+    let id = id_of(&mut kafka, "t");
+    flexlog_testkit::until("the id is stored", || up.server.run(&["color", "labels", "t"]).contains("kafka.origin"));
+    let mut commit = commit_request("g", "t", 1, "");
+    commit.topics[0].partitions[0].committed_leader_epoch = 7;
+    assert_eq!(kafka.commit(&commit), Ok(()));
+
+    let backups = up.folder.path().join("backups").display().to_string();
+    up.server.run(&["backup", &backups, "--color", "t"]);
+    up.server.run(&["color", "delete", "t", "--yes"]);
+    assert_eq!(kafka.commit(&commit), Err(UNKNOWN_TOPIC));
+    up.server.run_with(&["append", "t"], b"new\n");
+    assert_eq!(kafka.committed("g", "t"), Ok(-1));
+    assert_ne!(id_of(&mut kafka, "t"), id);
+
+    up.server.run(&["color", "delete", "t", "--yes"]);
+    up.server.run(&["restore", &backups, "--color", "t"]);
+    let found = kafka.call(7, &committed_request("g", "t")).topics.remove(0).partitions.remove(0);
+    assert_eq!((id_of(&mut kafka, "t"), found.committed_offset, found.committed_leader_epoch), (id, 1, 7));
+}
+
+#[test]
+fn no_partition_has_a_shorter_retention_than_is_described() {
+    let up = Up::start();
+    let mut kafka = up.connect();
+    assert_eq!(create(&mut kafka, "t", 70), 0);
+    up.server.run(&["color", "set", "t/69", "--max-age", "1h"]);
+    assert_eq!(retention(&mut kafka, "t"), "3600000");
+    up.server.run(&["color", "set", "t", "--max-age", "none"]);
+    assert_eq!(retention(&mut kafka, "t"), "-1");
+}
+
 #[test]
 fn a_backup_and_a_restore_of_a_topic_take_all_its_partitions() {
     let up = Up::start();
@@ -45,5 +117,6 @@ fn a_backup_and_a_restore_of_a_topic_take_all_its_partitions() {
     up.server.run(&["restore", &backups, "--color", "t", "--rename", "copy"]);
     up.server.run(&["restore", &backups, "--color", "t/2", "--rename", "part"]);
     assert_eq!(listed(&mut kafka), ["copy 3", "part 1", "t 3"]);
+    assert_ne!(id_of(&mut kafka, "copy"), id_of(&mut kafka, "t"));
     assert_eq!((&*up.server.run(&["read", "copy/2"]), kafka.read_all("part")), ("last\n", dense(0, ["last"])));
 }
