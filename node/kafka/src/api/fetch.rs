@@ -118,7 +118,7 @@ async fn resolve(session: &Session, key: &TopicKey) -> Result<Rc<Topic>> {
     let topics = &session.gateway.topics;
     let name = match key {
         TopicKey::Name(name) => name.clone(),
-        TopicKey::Id(id) => topics.name_of(*id).await?,
+        TopicKey::Id(id) => topics.by_id(*id).await?.name.clone(),
     };
     session.authorize(Right::Read, "kafka-fetch", &name)?;
     topics.with_partition(&name, 0).await
