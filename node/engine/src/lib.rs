@@ -36,6 +36,8 @@ use flexlog_sequencer::{Sequencer, ShardLeader, ViewOutcome, internal as leader,
 pub mod access;
 mod answers;
 mod appends;
+#[doc(hidden)]
+pub mod cleaner;
 mod counts;
 mod deleted;
 mod duty;
@@ -46,6 +48,8 @@ pub mod internal;
 mod large_records;
 mod members;
 mod missing;
+#[cfg(test)]
+mod planted;
 mod position;
 mod refill;
 mod released;

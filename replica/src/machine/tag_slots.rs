@@ -1,6 +1,7 @@
 //! Read-only access to the shard's tag slots, for the server's quotas and its sweep of idempotency keys.
 
 use flexlog_protocol::tag_map::TagId;
+use flexlog_protocol::transfer::Phase;
 use flexlog_protocol::{Color, SeqNum, Tag, Token};
 
 use super::Replica;
@@ -16,6 +17,16 @@ impl Replica {
     #[must_use]
     pub fn tag_slots_of(&self, color: Color) -> usize {
         self.state.tags.occupied_slots_of(color)
+    }
+
+    /// Whether `number` is the last of a tag that has a slot, or would be after a rollback of uncommitted entries.
+    /// `None` if the number is not settled here, or the color is not open.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_last_of_tag(&self, color: Color, tag: &Tag, number: SeqNum) -> Option<bool> {
+        let is_known = number < self.stable(color) && self.phase(color) == Phase::Open;
+        let tags = &self.state.tags;
+        is_known.then(|| [tags.committed_last(color, tag), tags.last(color, tag)].contains(&Some(number)))
     }
 
     /// Whether appending a record with `tag` to `color` would occupy another slot.

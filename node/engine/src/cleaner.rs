@@ -1,0 +1,244 @@
+//! The cleaner: decides which records of a compacted color to remove. It is pure, and uses the log as a client does.
+//!
+//! A *pass* covers the whole color in *rounds*. A round maps each key of the next records to its last number, until the
+//! map is full, and then sweeps from the color's start. A [`Turn`] measures the new records, and runs at most one round.
+//!
+//! It relies on reads that return every committed record that is neither trimmed nor removed, in order. It guarantees:
+//!
+//! | | |
+//! |---|---|
+//! | C1 | a value is removed only for a later record with its key |
+//! | C2 | a key's last tombstone goes only the delete retention after all its earlier records, and is announced first |
+//! | C3 | records without a key, younger ones than the minimum lag, pinned ones and the color's last one stay |
+//!
+//! The reason for a removal stays true, so removals may arrive late or twice, and two cleaners need no lock. A round
+//! reads all that it relies on. So a [`Progress`] that is lost or wrong can change timing, but cannot revive a key.
+
+mod keys;
+mod progress;
+#[cfg(test)]
+mod tests;
+
+use std::mem;
+use std::ops::Range;
+
+use flexlog_planted::planted_bug;
+use flexlog_protocol::{Compaction, Record, SeqNum};
+
+pub use self::keys::MAX_KEYS;
+use self::keys::{Earlier, Keys};
+use self::progress::Pass;
+pub use self::progress::Progress;
+
+/// The most ranges, and the most records, in one removal.
+const MAX_RANGES: usize = 4096;
+const MAX_RECORDS: u64 = 32_768;
+
+/// A color's state at the start of a turn.
+#[derive(Clone, Copy, Debug)]
+pub struct Observation {
+    /// The number above its last record.
+    pub end: SeqNum,
+    /// The tag slots that it occupies. If they become fewer, pinned records may have become free.
+    pub tag_slots: u64,
+    /// Milliseconds on a clock that never goes back, read after `end`.
+    pub now: u64,
+}
+
+/// The driver's next action. If that fails, the driver drops the turn.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Step {
+    /// Pass these records to [`Turn::record`], until that returns false.
+    Read(Range<SeqNum>),
+    /// Advance the tombstone horizon to at least this number.
+    Announce(SeqNum),
+    /// Remove records, and wait for the commit.
+    Remove(Removal),
+    /// Keep this for the next turn.
+    Done(Box<Progress>),
+}
+
+/// Records to remove.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct Removal {
+    /// Ascending, each within one epoch. They may span holes.
+    pub ranges: Vec<Range<SeqNum>>,
+    /// The number of records in them.
+    pub records: u64,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Phase {
+    Measure,
+    Map,
+    Sweep,
+}
+
+/// One turn of one color.
+pub struct Turn {
+    policy: Compaction,
+    seen: Observation,
+    progress: Progress,
+    pass: Pass,
+    phase: Phase,
+    /// The numbers that the phase has yet to read.
+    unread: Range<SeqNum>,
+    /// Whether the last step was a read that [`Turn::record`] has not interrupted.
+    is_reading: bool,
+    keys: Keys,
+    removal: Removal,
+    /// Whether the previous record is in `removal`.
+    is_in_run: bool,
+    /// The horizon that `removal` needs.
+    horizon: Option<SeqNum>,
+}
+
+impl Turn {
+    /// `secret` keys the hash of the records' keys, so that no writer can choose two that collide.
+    #[must_use]
+    pub fn new(policy: Compaction, mut progress: Progress, seen: Observation, secret: u128, max_keys: usize) -> Self {
+        progress.observe(&policy, seen);
+        let (phase, unread, pass) = match progress.pass.take() {
+            Some(pass) => (Phase::Map, pass.unmapped(), pass),
+            None => (Phase::Measure, progress.unmeasured(&policy, seen.now), Pass::default()),
+        };
+        Self {
+            policy,
+            seen,
+            progress,
+            pass,
+            phase,
+            unread,
+            is_reading: false,
+            keys: Keys::new(secret, max_keys),
+            removal: Removal::default(),
+            is_in_run: false,
+            horizon: None,
+        }
+    }
+
+    /// The next step, once the previous one has succeeded.
+    pub fn step(&mut self, now: u64) -> Step {
+        if mem::take(&mut self.is_reading) {
+            self.unread.start = self.unread.end;
+        }
+        if let Some(below) = self.horizon.take() {
+            return Step::Announce(below);
+        }
+        if self.removal.records > 0 {
+            return Step::Remove(mem::take(&mut self.removal));
+        }
+        while self.unread.is_empty() {
+            let end = self.unread.end;
+            match self.phase {
+                Phase::Measure => {
+                    let Some(pass) = self.progress.plan(&self.policy, end, self.seen.now) else { return self.done() };
+                    self.phase = Phase::Map;
+                    self.unread = pass.unmapped();
+                    self.pass = pass;
+                }
+                Phase::Map => {
+                    self.phase = Phase::Sweep;
+                    self.unread = SeqNum::MIN..end;
+                    planted_bug!(SweepsOnlyItsRound => self.unread.start = self.pass.unmapped().start);
+                    self.pass.begin_sweep(end);
+                }
+                Phase::Sweep => {
+                    self.progress.end_round(&self.policy, mem::take(&mut self.pass), now);
+                    return self.done();
+                }
+            }
+        }
+        self.is_reading = true;
+        Step::Read(self.unread.clone())
+    }
+
+    fn done(&mut self) -> Step {
+        Step::Done(Box::new(mem::take(&mut self.progress)))
+    }
+
+    /// Takes the next record of a read, and returns whether to continue. A record `is_pinned` while a tag needs it.
+    pub fn record(&mut self, number: SeqNum, record: &Record, is_pinned: impl FnOnce() -> bool) -> bool {
+        assert!(self.is_reading && self.unread.contains(&number), "{number} was not asked for");
+        self.unread.start = number.above();
+        match self.phase {
+            Phase::Measure => {
+                self.progress.add_dirty(1, record.stored_len() as u64, self.seen.now);
+                if self.progress.is_dirty_enough(&self.policy) {
+                    self.unread.start = self.unread.end;
+                }
+            }
+            Phase::Map => {
+                if let Some(key) = self.policy.key(record) {
+                    self.keys.insert(key, number);
+                }
+                if self.keys.is_full() {
+                    self.unread.end = self.unread.start;
+                }
+            }
+            Phase::Sweep => self.sweep(number, record, is_pinned),
+        }
+        let is_full = self.removal.ranges.len() >= MAX_RANGES || self.removal.records >= MAX_RECORDS;
+        self.is_reading = !is_full && !self.unread.is_empty();
+        self.is_reading
+    }
+
+    fn sweep(&mut self, number: SeqNum, record: &Record, is_pinned: impl FnOnce() -> bool) {
+        let is_removed = self.decide(number, record, is_pinned);
+        if is_removed {
+            match self.removal.ranges.last_mut() {
+                Some(run) if self.is_in_run && run.start.epoch() == number.epoch() => run.end = number.above(),
+                _ => self.removal.ranges.push(number..number.above()),
+            }
+            self.removal.records += 1;
+        } else {
+            self.pass.keep(record.stored_len() as u64);
+        }
+        planted_bug!(RunsSpanKeptRecords => let is_removed = true);
+        self.is_in_run = is_removed;
+    }
+
+    /// Whether to remove a record.
+    fn decide(&mut self, number: SeqNum, record: &Record, is_pinned: impl FnOnce() -> bool) -> bool {
+        let Some(key) = self.policy.key(record) else { return false };
+        let Some(entry) = self.keys.get_mut(key) else { return false };
+
+        // C1: a later record has replaced it.
+        if number < entry.last() {
+            let is_pinned = is_pinned();
+            self.pass.has_pinned |= is_pinned;
+            planted_bug!(PinnedValuesAreForgotten => return !is_pinned);
+            entry.earlier = entry.earlier.max(if is_pinned { Earlier::Pinned } else { Earlier::Removed });
+            return !is_pinned;
+        }
+        if number > entry.last() || !self.policy.is_tombstone(record) {
+            return false;
+        }
+
+        // C2: it is its key's last record, and a tombstone.
+        let is_expired = self.progress.is_expired(&self.policy, number, self.seen.now);
+        planted_bug!(TombstonesDoNotWait => let is_expired = true);
+        let earlier = entry.earlier;
+        if earlier != Earlier::Nothing {
+            self.progress.distrust_timers_of(number);
+        }
+        if earlier == Earlier::Pinned {
+            self.pass.block(number);
+            return false;
+        }
+        if is_pinned() {
+            self.pass.has_pinned = true;
+            return false;
+        }
+        if number.above() == self.seen.end {
+            return false;
+        }
+        if !is_expired || earlier == Earlier::Removed {
+            self.pass.first_tombstone.get_or_insert(number.to_raw());
+            return false;
+        }
+        self.horizon = Some(number.above());
+        planted_bug!(HorizonIsNotAnnounced => self.horizon = None);
+        true
+    }
+}
