@@ -122,6 +122,14 @@ impl Options {
         (self.high_mark != Self::AUTO_HIGH_MARK).then_some(self.high_mark)
     }
 
+    /// The path of the file with the progress of a shard's compactions, beside its retention file.
+    pub(crate) fn compaction_file(&self, shard: ShardId) -> PathBuf {
+        self.directory.join(match shard {
+            FIRST_SHARD => "compaction.json".to_owned(),
+            _ => format!("compaction-{shard}.json"),
+        })
+    }
+
     /// The path of a shard's retention file. A process of a multi-process cluster uses that of the first shard.
     pub(crate) fn retention_file(&self, shard: ShardId) -> PathBuf {
         self.directory.join(match shard {

@@ -120,6 +120,16 @@ fn traffic(families: &mut Families, report: &Report) {
         &report.append_seconds,
     );
     out.histogram("flexlog_read_duration_seconds", "Sampled time from a read to its answer.", &report.read_seconds);
+    let stats = report.compaction.lock().clone();
+    out.gauge("flexlog_compaction_colors", "Colors that this process compacts.", stats.colors);
+    out.gauge(
+        "flexlog_compaction_queued_colors",
+        "Colors that wait for the cleaner or are being cleaned.",
+        stats.queued,
+    );
+    out.gauge("flexlog_compaction_failing_colors", "Colors whose compaction keeps failing.", stats.failing);
+    out.counter("flexlog_compaction_passes_total", "Completed passes over compacted colors.", stats.passes);
+    out.counter("flexlog_compaction_removed_records_total", "Records that compaction removed.", stats.removed_records);
 }
 
 fn position(families: &mut Families, state: &PositionState) {

@@ -56,6 +56,19 @@ pub(super) struct Counts {
     pub(super) failures: [Count; FAILURES.len()],
 }
 
+/// The work of a server's cleaner.
+#[derive(Clone, Default)]
+pub(crate) struct CompactionStats {
+    /// The colors that it compacts, and those of them that are queued or failing.
+    pub(crate) colors: u64,
+    pub(crate) queued: u64,
+    pub(crate) failing: u64,
+    pub(crate) passes: u64,
+    pub(crate) removed_records: u64,
+    /// For `flexlog status`. It names a color, so no route without a token shows it.
+    pub(crate) warning: Option<String>,
+}
+
 /// A server's counters, histograms and latest snapshot. Only the server's thread writes them.
 pub(crate) struct Report {
     /// The server's name in the cluster.
@@ -66,6 +79,7 @@ pub(crate) struct Report {
     /// The shard whose records the server stores.
     pub(super) shard: Option<ShardId>,
     pub(super) counts: Counts,
+    pub(crate) compaction: Mutex<CompactionStats>,
     pub(super) append_seconds: Histogram,
     pub(super) read_seconds: Histogram,
     pub(super) sync_seconds: Vec<(ReplicaId, Histogram)>,
@@ -88,6 +102,7 @@ impl Report {
             access: Arc::clone(access),
             shard: engine.members().first().map(|member| member.replica().shard()),
             counts: Counts::default(),
+            compaction: Mutex::default(),
             append_seconds: latencies(),
             read_seconds: latencies(),
             sync_seconds,

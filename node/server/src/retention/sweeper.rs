@@ -5,6 +5,7 @@
 //! | either | forgotten | its records are trimmed |
 //! | a key | released | it is older than its color's key lifetime |
 //! | a producer | released | it has been idle for a day, while slots are short |
+//! | either | released | its color is compacted, and it is a day old and has no lifetime: it pins a record there |
 //!
 //! It has no persistent state: after a restart it scans each color with keys once, and then whenever its trim point has
 //! moved or its tags may have expired. Colors take turns. Ages come from the time index, which errs towards keeping.
@@ -35,6 +36,8 @@ const MAX_RELEASES: usize = 16;
 const SHORT_PERCENT: usize = 25;
 /// The default of Kafka's `producer.id.expiration.ms`, in seconds.
 const PRODUCER_IDLE_SECS: u64 = 86_400;
+/// Compacted colors are scanned in one of this many plans.
+const COMPACTED_EVERY: u64 = 600;
 /// The lowest tag above those of all producers.
 const AFTER_PRODUCERS: &str = "idempotency-key:kafka;";
 
@@ -83,6 +86,8 @@ pub(crate) struct Sweeper {
     scans: VecDeque<Color>,
     /// The colors' key lifetimes, in seconds.
     pub(crate) lifetimes: FxHashMap<Color, NonZeroU64>,
+    pub(crate) compacted: FxHashSet<Color>,
+    plans: u64,
     /// Whether the cluster is finalized, and whether slots are short, as of the last plan.
     may_release: bool,
     is_short: bool,
@@ -105,7 +110,12 @@ impl Sweeper {
     /// another server sweeps.
     pub(crate) fn plan(&mut self, member: Option<&Replica>, may_release: bool) {
         let Some(member) = member else {
-            *self = Self { unanswered: self.unanswered, lifetimes: mem::take(&mut self.lifetimes), ..Self::default() };
+            *self = Self {
+                unanswered: self.unanswered,
+                lifetimes: mem::take(&mut self.lifetimes),
+                compacted: mem::take(&mut self.compacted),
+                ..Self::default()
+            };
             return;
         };
         let open = member.keyed_colors().filter(|color| member.phase(*color) == Phase::Open);
@@ -116,6 +126,10 @@ impl Sweeper {
         if may_release {
             let mut expiring: FxHashSet<Color> =
                 if self.is_short { member.keyed_colors().collect() } else { self.lifetimes.keys().copied().collect() };
+            if self.plans.is_multiple_of(COMPACTED_EVERY) {
+                expiring.extend(&self.compacted);
+            }
+            self.plans += 1;
             for color in &self.scans {
                 expiring.remove(color);
             }
@@ -143,9 +157,13 @@ impl Sweeper {
 
     /// The age in seconds at which tags of `color` are released for this reason, if they are.
     fn max_age(&self, color: Color, reason: Reason) -> Option<u64> {
+        let of_pins = self.compacted.contains(&color).then_some(PRODUCER_IDLE_SECS);
         match reason {
-            Reason::ExpiredKey if self.may_release => self.lifetimes.get(&color).map(|seconds| seconds.get()),
+            Reason::ExpiredKey if self.may_release => {
+                self.lifetimes.get(&color).map(|seconds| seconds.get()).or(of_pins)
+            }
             Reason::IdleProducer if self.may_release && self.is_short => Some(PRODUCER_IDLE_SECS),
+            Reason::IdleProducer if self.may_release => of_pins,
             _ => None,
         }
     }

@@ -9,7 +9,6 @@ use std::mem;
 use std::rc::Rc;
 use std::time::Duration;
 
-use flexlog_protocol::labels::key_lifetime;
 use flexlog_protocol::{Position, ReplicaId, ShardId};
 use flexlog_tree_config::fields::Stage;
 use flexlog_tree_config::operations::{self, OperationError, Tree};
@@ -53,8 +52,8 @@ pub(super) struct Follower {
     warned: bool,
     /// The retention limits that this server enforces must be reloaded.
     stale_bounds: bool,
-    /// Whether the key lifetimes must be read.
-    stale_lifetimes: bool,
+    /// Whether the key lifetimes and compaction policies must be read.
+    stale_labels: bool,
     driver: Rc<Driver>,
     catalog: Rc<Catalog>,
     mode: Rc<Mode>,
@@ -78,7 +77,7 @@ impl Follower {
             after: mode.peers().map(Peers::revision).unwrap_or_default(),
             warned: false,
             stale_bounds: false,
-            stale_lifetimes: true,
+            stale_labels: true,
             driver: Rc::clone(driver),
             catalog: Rc::clone(catalog),
             mode: Rc::clone(mode),
@@ -93,8 +92,8 @@ impl Follower {
     pub(super) async fn run(mut self) {
         let mode = Rc::clone(&self.mode);
         let Some(links) = mode.links() else {
-            while let Err(error) = self.retention.load_key_lifetimes().await {
-                logging::warn!(%error, "cannot read the lifetimes of idempotency keys; retrying");
+            while let Err(error) = self.retention.load_labels().await {
+                logging::warn!(%error, "cannot read the labels of the colors; retrying");
                 tokio::time::sleep(RETRY_AFTER).await;
             }
             return;
@@ -129,9 +128,9 @@ impl Follower {
                 self.retention.change_bounds(|enforcer, engine| enforcer.set_all(engine, bounds));
                 self.stale_bounds = false;
             }
-            if self.stale_lifetimes {
-                self.retention.load_key_lifetimes().await?;
-                self.stale_lifetimes = false;
+            if self.stale_labels {
+                self.retention.load_labels().await?;
+                self.stale_labels = false;
             }
             let Ok(event) = timeout(CHECK_EVERY, watch.next()).await else {
                 // These reads fail if the metadata has lost something that was seen before.
@@ -162,7 +161,7 @@ impl Follower {
                     self.deleter.replace_tombstones(&operations::tombstones(metadata).await?);
                     // There are many colors, so only those with a retention are reloaded.
                     self.stale_bounds = self.mode.shard().is_some();
-                    self.stale_lifetimes = true;
+                    self.stale_labels = true;
                     self.after = revision;
                 }
             }
@@ -194,7 +193,7 @@ impl Follower {
             Value::Color(record) => {
                 let is_sampled = self.mode.shard().is_some_and(|shard| record.shards.contains(&shard));
                 if is_sampled {
-                    self.retention.enforcer().sweeper.set_lifetime(record.color, key_lifetime(&record.labels()));
+                    self.retention.set_labels(record.color, &record.labels());
                 }
                 if is_sampled && self.retention.enforcer().bounds(record.color) != record.retention {
                     self.retention

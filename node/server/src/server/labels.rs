@@ -1,6 +1,7 @@
 //! Answers requests about the labels of colors.
 
 use flexlog_protocol::api::Failure;
+use flexlog_protocol::compaction::{Compaction, POLICY_LABEL};
 use flexlog_protocol::labels::{KEY_LIFETIME, LabelReply, LabelRequest, Labels, key_lifetime};
 use flexlog_tree_config::ColorRecord;
 use flexlog_tree_config::operations::{self, OperationError};
@@ -33,6 +34,9 @@ pub(super) async fn answer_labels(
             Ok(record.as_ref().map(reply).unwrap_or_default())
         }
         LabelRequest::Replace { color, change, expected, labels } => {
+            if labels.get(POLICY_LABEL) != expected.get(POLICY_LABEL) {
+                check_compaction(catalog, &labels).await?;
+            }
             if labels.get(KEY_LIFETIME) != expected.get(KEY_LIFETIME) {
                 check_key_lifetime(&labels)?;
             }
@@ -44,6 +48,7 @@ pub(super) async fn answer_labels(
             }
         }
         LabelRequest::Create { name, placement, labels } => {
+            check_compaction(catalog, &labels).await?;
             check_key_lifetime(&labels)?;
             prepare_for_labels(versions).await?;
             Ok(reply(&creator.find_or_create(&name, Some(placement), &labels).await?))
@@ -67,6 +72,18 @@ pub(super) async fn answer_labels(
             }
         }
     }
+}
+
+/// Refuses a policy that is invalid, or that the cluster cannot enforce yet.
+pub(super) async fn check_compaction(catalog: &Catalog, labels: &Labels) -> Result<(), Failure> {
+    if Compaction::of(labels)?.is_none() || catalog.tree().allows_removal() {
+        return Ok(());
+    }
+    // The cluster may have been finalized a moment ago.
+    if operations::tree(catalog.metadata()).await.map_err(metadata_failure)?.allows_removal() {
+        return Ok(());
+    }
+    Err(Failure::Unsupported("compaction before the upgrade is finalized: run `flexlog cluster finalize`".to_owned()))
 }
 
 fn check_key_lifetime(labels: &Labels) -> Result<(), Failure> {

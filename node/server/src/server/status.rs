@@ -124,6 +124,7 @@ impl StatusReporter {
             Err(why) => (None, self.tree_info(&self.catalog.tree(), Some(why))),
         };
         let tag_warning = self.rights.tag_warning().await;
+        let compaction_warning = self.monitor.report().compaction.lock().warning.clone();
         let engine = self.driver.engine();
         let transfers = cluster.as_ref().map(|it| it.transfers()).unwrap_or_default();
         let reservations = cluster.as_ref().map(|it| it.reservations()).unwrap_or_default();
@@ -147,6 +148,7 @@ impl StatusReporter {
                 .chain(self.mode.host().into_iter().flat_map(|host| host.warnings()))
                 .chain(self.monitor.advisories())
                 .chain(tag_warning)
+                .chain(compaction_warning)
                 .chain(holder.into_iter().flat_map(|holder| holder.roster().drain_warnings(self.mode.is_node())))
                 .chain(transfers.iter().filter(|_| holds_root).map(transfer_warning))
                 .chain(reservations.iter().filter(|_| holds_root).map(reservation_warning))

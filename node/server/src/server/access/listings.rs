@@ -1,7 +1,9 @@
 //! Filters lookups, the list of colors and the status by what a principal may see.
 
 use flexlog_protocol::api::{Failure, RequestId, Status};
+use flexlog_protocol::compaction::POLICY_LABEL;
 use flexlog_protocol::internal::Answer;
+use flexlog_protocol::labels::LabelRequest;
 use flexlog_tree_config::access::composed;
 
 use super::Rights;
@@ -65,6 +67,16 @@ impl Rights {
                 tokio::task::yield_now().await;
             },
             MetadataRequest::Labels(request) => {
+                // Compaction removes records.
+                if let LabelRequest::Create { name, labels, .. } = &request
+                    && labels.contains_key(POLICY_LABEL)
+                    && !caller.may(Action::Trim, &composed(name))
+                {
+                    let name = composed(name);
+                    let refusal = caller.refusal(Action::Trim, Some(&name));
+                    self.audit(client, &caller, Action::Trim.name(), Some(name.into()), Outcome::of(&refusal), None);
+                    return Err(refusal.into());
+                }
                 let is_visible = |name: &str| caller.may(Action::Describe, &composed(name));
                 Ok(Answer::Labels { id, reply: requests.answer_labels(request, is_visible).await? })
             }

@@ -1,0 +1,258 @@
+//! The task that compacts a shard's colors: it queues those that have changed or are due, and runs their turns.
+//!
+//! Only the server of the view's first member cleans. A turn starts in the short lane, and is repeated in the long one
+//! if it reads too much, so that no large color delays the small ones. Within a lane, tenants take turns.
+
+mod file;
+mod lane;
+mod turn;
+
+use std::cell::RefCell;
+use std::collections::{BTreeMap, BTreeSet};
+use std::mem;
+use std::path::PathBuf;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+
+use flexlog_protocol::transfer::Phase;
+use flexlog_protocol::{ClusterId, Color, Compaction, Lsn, SeqNum, ShardId};
+use flexlog_tree_config::access::composed;
+use futures::future::join_all;
+use tokio::sync::Semaphore;
+use tokio::time::timeout;
+
+use self::file::ProgressFile;
+use self::lane::Lane;
+use self::turn::{Job, Runner, TurnError};
+use super::NodeConnector;
+use super::catalog::Catalog;
+use super::driver::{Driver, ticks};
+use super::lifecycle::Lifecycle;
+use super::mode::Mode;
+use super::retention::RetentionTask;
+use crate::access::Access;
+use crate::logging;
+use crate::metrics::Report;
+
+const PLAN_EVERY: Duration = Duration::from_secs(1);
+/// Milliseconds between looks at a wide color, whose appends to other shards this server does not see.
+const POLL_WIDE_EVERY: u64 = 10_000;
+/// The most concurrent turns in the short lane, and the bytes that each may read.
+const SHORT_TURNS: usize = 4;
+const SHORT_BYTES: u64 = 32 << 20;
+/// The consecutive failures from which a color is reported. A failover or a move causes fewer.
+const REPORTED_FAILURES: u32 = 3;
+/// The most colors that are looked up without yielding.
+const LOOKUPS_AT_ONCE: usize = 256;
+
+/// Bounds the memory of a process, since only long turns have large maps.
+static LONG_TURNS: Semaphore = Semaphore::const_new(2);
+
+/// A color that this server cleans.
+#[derive(Default)]
+struct Tracked {
+    name: String,
+    /// The label's text.
+    policy: String,
+    /// Its stable number and tag slots when it was last queued.
+    seen: Option<(SeqNum, usize)>,
+    deadline: Option<u64>,
+    /// Whether it waits in a lane or has its turn.
+    is_queued: bool,
+    failures: u32,
+    error: String,
+}
+
+#[derive(Default)]
+struct State {
+    colors: BTreeMap<Color, Tracked>,
+    /// The version of the policies that `colors` reflects.
+    version: Option<u64>,
+    /// The commits at the last two plans. While they stay, no color needs a look before `deadline`.
+    commits: [Lsn; 2],
+    deadline: Option<u64>,
+}
+
+/// Schedules the cleaner's turns.
+pub(super) struct Compactor {
+    state: RefCell<State>,
+    short: Lane,
+    long: Lane,
+    runner: Runner,
+    driver: Rc<Driver>,
+    catalog: Rc<Catalog>,
+    mode: Rc<Mode>,
+    retention: Rc<RetentionTask>,
+    access: Arc<Access>,
+    report: Arc<Report>,
+}
+
+impl Compactor {
+    pub(super) fn new(
+        connect: NodeConnector,
+        driver: &Rc<Driver>,
+        catalog: &Rc<Catalog>,
+        mode: &Rc<Mode>,
+        retention: &Rc<RetentionTask>,
+        access: &Arc<Access>,
+        report: &Arc<Report>,
+    ) -> Self {
+        Self {
+            state: RefCell::default(),
+            short: Lane::default(),
+            long: Lane::default(),
+            runner: Runner::new(connect, driver, catalog, report),
+            driver: Rc::clone(driver),
+            catalog: Rc::clone(catalog),
+            mode: Rc::clone(mode),
+            retention: Rc::clone(retention),
+            access: Arc::clone(access),
+            report: Arc::clone(report),
+        }
+    }
+
+    /// Runs until the server stops, and keeps its progress in the file at `path`.
+    pub(super) async fn run(self, path: PathBuf, cluster: ClusterId, lifecycle: Rc<Lifecycle>) {
+        if !self.mode.is_only_server() && self.mode.shard().is_none() {
+            return;
+        }
+        let Some(Ok(())) = lifecycle.until_stopped(lifecycle.started()).await else { return };
+        let file = ProgressFile::open(path, cluster).await;
+        let plans = async {
+            let mut due = ticks(PLAN_EVERY);
+            while lifecycle.until_stopped(due.tick()).await.is_some() {
+                lifecycle.until_stopped(self.follow_policies(&file)).await;
+                self.plan(file.now());
+                self.runner.close_if_idle();
+                let has_timers = self.state.borrow().deadline.is_some();
+                file.save_if_due(has_timers).await;
+            }
+        };
+        let workers = join_all((0..=SHORT_TURNS).map(|worker| self.work(&file, worker == SHORT_TURNS)));
+        tokio::join!(plans, lifecycle.until_stopped(workers));
+        file.save().await;
+    }
+
+    fn shard(&self) -> Option<ShardId> {
+        self.mode.trimmed_shard(&self.catalog.tree())
+    }
+
+    /// Tracks the compacted colors whose first shard this server acts for.
+    async fn follow_policies(&self, file: &ProgressFile) {
+        let Some(shard) = self.shard() else {
+            self.state.take();
+            return;
+        };
+        let known = self.state.borrow().version;
+        let Some((version, policies)) = self.retention.policies_since(known) else { return };
+        file.retain(|color| policies.contains_key(&color));
+        self.state.borrow_mut().colors.retain(|color, tracked| policies.get(color) == Some(&tracked.policy));
+        self.state.borrow_mut().deadline = Some(0);
+        for (index, (color, policy)) in policies.into_iter().enumerate() {
+            if index % LOOKUPS_AT_ONCE == 0 {
+                tokio::task::yield_now().await;
+            }
+            if self.state.borrow().colors.contains_key(&color) {
+                continue;
+            }
+            // The monitor reports unreachable metadata, and the next plan continues here.
+            let Ok(Ok(record)) = timeout(PLAN_EVERY, self.catalog.finder().any_version(color)).await else { return };
+            if let Some(record) = record.filter(|record| record.shards.first() == Some(&shard)) {
+                let tracked = Tracked { name: record.name.to_string(), policy, ..Tracked::default() };
+                self.state.borrow_mut().colors.insert(color, tracked);
+            }
+        }
+        self.state.borrow_mut().version = Some(version);
+    }
+
+    /// Queues the colors that have changed or are due, and reports the state of all.
+    fn plan(&self, now: u64) {
+        let engine = self.driver.engine();
+        let mut state = self.state.borrow_mut();
+        let Some(member) = engine.current_member().filter(|_| !state.colors.is_empty()) else {
+            state.deadline = None;
+            state.commits = Default::default();
+            return self.publish(&state);
+        };
+        let commits = [state.commits[1], member.commit()];
+        if mem::replace(&mut state.commits, commits) == commits && state.deadline.is_none_or(|at| at > now) {
+            return;
+        }
+        let rights = self.access.policy();
+        let prefixes: BTreeSet<&str> = rights.grants.values().flat_map(BTreeMap::keys).map(String::as_str).collect();
+        for (color, tracked) in &mut state.colors {
+            let seen = Some((member.stable(*color), member.tag_slots_of(*color)));
+            let has_changed = tracked.seen != seen && tracked.failures == 0;
+            let is_due = has_changed || tracked.deadline.is_some_and(|at| at <= now);
+            if is_due && !tracked.is_queued && member.phase(*color) == Phase::Open {
+                tracked.seen = seen;
+                tracked.is_queued = true;
+                self.short.push(lane::tenant_of(&composed(&tracked.name), &prefixes).to_owned(), *color);
+            }
+        }
+        state.deadline = state.colors.values().filter_map(|tracked| tracked.deadline).min();
+        self.publish(&state);
+    }
+
+    fn publish(&self, state: &State) {
+        let failing: Vec<&Tracked> = state.colors.values().filter(|it| it.failures >= REPORTED_FAILURES).collect();
+        let mut stats = self.report.compaction.lock();
+        stats.colors = state.colors.len() as u64;
+        stats.queued = state.colors.values().filter(|tracked| tracked.is_queued).count() as u64;
+        stats.failing = failing.len() as u64;
+        stats.warning = failing.first().map(|Tracked { name, error, .. }| {
+            let others = if failing.len() > 1 { format!(" and {} more", failing.len() - 1) } else { String::new() };
+            format!("cannot compact color '{name}'{others}, so obsolete records stay: {error}")
+        });
+    }
+
+    /// Runs the turns of a lane, one at a time.
+    async fn work(&self, file: &ProgressFile, is_long: bool) {
+        let (lane, budget) = if is_long { (&self.long, u64::MAX) } else { (&self.short, SHORT_BYTES) };
+        loop {
+            let (tenant, color) = lane.pop().await;
+            let _permit = if is_long { LONG_TURNS.acquire().await.ok() } else { None };
+            let found = self.state.borrow().colors.get(&color).map(|it| (it.name.clone(), it.policy.clone()));
+            let Some((name, text)) = found else { continue };
+            let is_wanted = || self.shard().is_some() && self.retention.has_policy(color, &text);
+            let turn = async {
+                let policy: Compaction = text.parse().map_err(TurnError::failed)?;
+                let job = Job { color, name: &name, policy: &policy, budget, is_wanted: &is_wanted };
+                let progress = self.runner.run(job, file.get(color), || file.now()).await?;
+                let deadline = progress.deadline(&policy);
+                file.set(color, progress);
+                Ok::<_, TurnError>(deadline)
+            };
+            match turn.await {
+                Err(TurnError::TooLong) => self.long.push(tenant, color),
+                outcome => self.end_turn(color, &text, outcome, file.now()),
+            }
+            tokio::task::yield_now().await;
+        }
+    }
+
+    /// Schedules a color's next turn. A successful turn gives the cleaner's deadline.
+    fn end_turn(&self, color: Color, policy: &str, outcome: Result<Option<u64>, TurnError>, now: u64) {
+        let mut state = self.state.borrow_mut();
+        state.deadline = Some(now);
+        let Some(tracked) = state.colors.get_mut(&color).filter(|tracked| tracked.policy == policy) else { return };
+        tracked.is_queued = false;
+        match outcome {
+            Ok(deadline) => {
+                let poll = color.is_wide().then_some(now + POLL_WIDE_EVERY);
+                tracked.deadline = deadline.into_iter().chain(poll).min();
+                tracked.failures = 0;
+            }
+            Err(TurnError::Failed(error)) => {
+                tracked.deadline = Some(now + (1000 << tracked.failures.min(8)));
+                tracked.failures = tracked.failures.saturating_add(1);
+                if tracked.failures == REPORTED_FAILURES {
+                    logging::warn!(color = %tracked.name, %error, "cannot compact the color; will retry");
+                }
+                tracked.error = error;
+            }
+            Err(TurnError::Unwanted | TurnError::TooLong) => tracked.deadline = Some(now),
+        }
+    }
+}

@@ -1,0 +1,245 @@
+//! Executes the steps of the cleaner's turns, through a client with a node's rights.
+
+use std::cell::{Cell, RefCell};
+use std::ops::Range;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use flexlog_client::{Client, Event, Log, PrevOutcome};
+use flexlog_engine::cleaner::{MAX_KEYS, Observation, Progress, Step, Turn};
+use flexlog_protocol::compaction::HORIZON_LABEL;
+use flexlog_protocol::quota::KAFKA_LEADER_TAG;
+use flexlog_protocol::{Color, Compaction, Labels, Record, SeqNum, TombstoneHorizon};
+use flexlog_tree_config::operations;
+use rustc_hash::FxHashMap;
+use tokio::time::timeout;
+use uuid::Uuid;
+
+use crate::access::unix_now;
+use crate::metrics::Report;
+use crate::server::NodeConnector;
+use crate::server::catalog::Catalog;
+use crate::server::driver::Driver;
+
+/// The bytes after which a read lets the server's other tasks run.
+const SLICE_BYTES: u64 = 64 << 10;
+/// What a record counts besides its size, so that a budget also bounds the number of keys.
+const RECORD_COST: u64 = 128;
+const READ_TIMEOUT: Duration = Duration::from_secs(30);
+/// The client is closed after this time without a turn.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
+/// The most colors whose lookups are kept.
+const MAX_LOGS: usize = 16_384;
+
+/// Why a turn ended early.
+pub(super) enum TurnError {
+    /// It has exceeded its budget.
+    TooLong,
+    /// The policy has changed, or another server cleans now.
+    Unwanted,
+    Failed(String),
+}
+
+impl TurnError {
+    pub(super) fn failed(error: impl ToString) -> Self {
+        Self::Failed(error.to_string())
+    }
+}
+
+/// A color's turn.
+pub(super) struct Job<'a> {
+    pub(super) color: Color,
+    pub(super) name: &'a str,
+    pub(super) policy: &'a Compaction,
+    /// The bytes that it may still read.
+    pub(super) budget: u64,
+    pub(super) is_wanted: &'a dyn Fn() -> bool,
+}
+
+pub(super) struct Runner {
+    connect: NodeConnector,
+    client: RefCell<Option<Client>>,
+    logs: RefCell<FxHashMap<Color, Log>>,
+    used: Cell<Instant>,
+    driver: Rc<Driver>,
+    catalog: Rc<Catalog>,
+    report: Arc<Report>,
+}
+
+impl Runner {
+    pub(super) fn new(
+        connect: NodeConnector,
+        driver: &Rc<Driver>,
+        catalog: &Rc<Catalog>,
+        report: &Arc<Report>,
+    ) -> Self {
+        Self {
+            connect,
+            client: RefCell::default(),
+            logs: RefCell::default(),
+            used: Cell::new(Instant::now()),
+            driver: Rc::clone(driver),
+            catalog: Rc::clone(catalog),
+            report: Arc::clone(report),
+        }
+    }
+
+    /// A running turn keeps its own handle of the client.
+    pub(super) fn close_if_idle(&self) {
+        if self.used.get().elapsed() >= IDLE_TIMEOUT {
+            self.client.take();
+            self.logs.take();
+        }
+    }
+
+    async fn log(&self, color: Color, name: &str) -> Result<Log, TurnError> {
+        self.used.set(Instant::now());
+        if let Some(log) = self.logs.borrow().get(&color) {
+            return Ok(log.clone());
+        }
+        let connected = self.client.borrow().clone();
+        let client = match connected {
+            Some(client) => client,
+            None => {
+                let (builder, connector) = (self.connect)();
+                let client = builder.connect_with(connector).await.map_err(TurnError::failed)?;
+                self.client.borrow_mut().get_or_insert(client).clone()
+            }
+        };
+        let log = match client.existing_color(name).await {
+            Ok(log) if log.color() == color => log,
+            Err(error) if !error.is_no_such_color() => return Err(TurnError::failed(error)),
+            // It is being moved, restored or deleted.
+            _ => return Err(TurnError::Unwanted),
+        };
+        let mut logs = self.logs.borrow_mut();
+        if logs.len() >= MAX_LOGS {
+            logs.clear();
+        }
+        logs.insert(color, log.clone());
+        Ok(log)
+    }
+
+    /// Runs a turn to its end.
+    pub(super) async fn run(
+        &self,
+        mut job: Job<'_>,
+        progress: Progress,
+        now: impl Fn() -> u64,
+    ) -> Result<Progress, TurnError> {
+        let log = self.log(job.color, job.name).await?;
+        let end = match log.read_prev(SeqNum::MAX).await.map_err(TurnError::failed)? {
+            PrevOutcome::Record { number, .. } | PrevOutcome::Trimmed { point: number } => number.above(),
+            PrevOutcome::Nothing => SeqNum::MIN,
+        };
+        let tag_slots = self.driver.engine().current_member().map(|member| member.tag_slots_of(job.color) as u64);
+        let seen = Observation { end, tag_slots: tag_slots.ok_or(TurnError::Unwanted)?, now: now() };
+        let passes = progress.passes();
+        let mut turn = Turn::new(job.policy.clone(), progress, seen, Uuid::new_v4().as_u128(), MAX_KEYS);
+        let mut is_confirmed = false;
+        while (job.is_wanted)() {
+            match turn.step(now()) {
+                Step::Read(numbers) => self.read(&log, &mut job, &mut turn, numbers).await?,
+                Step::Announce(below) => self.announce(&job, below).await?,
+                Step::Remove(removal) => {
+                    // This server may not have learned yet that the policy had ended before these records came.
+                    if !is_confirmed {
+                        self.current_labels(&job).await?;
+                        is_confirmed = true;
+                    }
+                    log.remove_records(&removal.ranges).await.map_err(TurnError::failed)?;
+                    self.report.compaction.lock().removed_records += removal.records;
+                }
+                Step::Done(progress) => {
+                    self.report.compaction.lock().passes += progress.passes() - passes;
+                    return Ok(*progress);
+                }
+            }
+        }
+        Err(TurnError::Unwanted)
+    }
+
+    async fn read(
+        &self,
+        log: &Log,
+        job: &mut Job<'_>,
+        turn: &mut Turn,
+        numbers: Range<SeqNum>,
+    ) -> Result<(), TurnError> {
+        let mut events = log.subscribe(numbers.start);
+        let mut slice = 0;
+        loop {
+            let Ok(Some(event)) = timeout(READ_TIMEOUT, events.next()).await else {
+                return Err(TurnError::failed("its replicas deliver no records: check them with `flexlog status`"));
+            };
+            let (number, record) = match event.map_err(TurnError::failed)? {
+                Event::Record { number, record } if number < numbers.end => (number, record),
+                Event::Progress { upto } if upto < numbers.end => continue,
+                Event::Trimmed { .. } => continue,
+                Event::Record { .. } | Event::Progress { .. } => return Ok(()),
+            };
+            let cost = record.stored_len() as u64 + RECORD_COST;
+            job.budget = job.budget.checked_sub(cost).ok_or(TurnError::TooLong)?;
+            let pin = Cell::new(Some(false));
+            let continues = turn.record(number, &record, || {
+                pin.set(self.is_pinned(job.color, number, &record));
+                pin.get() != Some(false)
+            });
+            pin.get().ok_or(TurnError::Unwanted)?;
+            if !continues {
+                return Ok(());
+            }
+            slice += cost;
+            if slice >= SLICE_BYTES {
+                slice = 0;
+                tokio::task::yield_now().await;
+                if !(job.is_wanted)() {
+                    return Err(TurnError::Unwanted);
+                }
+            }
+        }
+    }
+
+    /// Whether a record is the last of a tag with a slot: conditional writers and retries read it. `None` if the
+    /// member cannot tell now.
+    fn is_pinned(&self, color: Color, number: SeqNum, record: &Record) -> Option<bool> {
+        // The tags of a wide color have no slots.
+        if color.is_wide() {
+            return Some(false);
+        }
+        let engine = self.driver.engine();
+        // The leader of a Kafka partition needs only the number of its tag.
+        for tag in record.tags().iter().filter(|tag| tag.as_bytes() != KAFKA_LEADER_TAG) {
+            if engine.current_member()?.is_last_of_tag(color, tag, number)? {
+                return Some(true);
+            }
+        }
+        Some(false)
+    }
+
+    /// The color's labels in the metadata, if they still have the job's policy.
+    async fn current_labels(&self, job: &Job<'_>) -> Result<Labels, TurnError> {
+        let record = operations::color(self.catalog.metadata(), job.color).await.map_err(TurnError::failed)?;
+        let labels = record.filter(|record| !record.is_tombstone()).ok_or(TurnError::Unwanted)?.labels();
+        match Compaction::of(&labels) {
+            Ok(Some(policy)) if policy == *job.policy => Ok(labels),
+            _ => Err(TurnError::Unwanted),
+        }
+    }
+
+    async fn announce(&self, job: &Job<'_>, below: SeqNum) -> Result<(), TurnError> {
+        loop {
+            let expected = self.current_labels(job).await?;
+            let horizon = TombstoneHorizon::of(&expected).map_err(TurnError::failed)?.advanced(below, unix_now());
+            let mut labels = expected.clone();
+            labels.insert(HORIZON_LABEL.to_owned(), horizon.to_string());
+            flexlog_protocol::labels::check(&labels).map_err(TurnError::failed)?;
+            let change = Uuid::new_v4().as_u64_pair().1;
+            let replaced = operations::replace_labels(self.catalog.metadata(), job.color, change, &expected, &labels);
+            if replaced.await.map_err(TurnError::failed)?.label_change() == Some(change) {
+                return Ok(());
+            }
+        }
+    }
+}
