@@ -16,6 +16,7 @@ mod clients;
 mod cluster;
 mod cluster_append;
 #[cfg(feature = "peers")]
+mod compaction;
 mod consensus;
 mod echo;
 mod edge;
@@ -122,6 +123,8 @@ enum What {
     Size(size::SizeArgs),
     /// What reads, trims, a start and a refill cost as three nodes grow tenfold twice, beside dd, cat and cp.
     Age(age::AgeArgs),
+    /// The memory, the longest append and the stored bytes while three nodes compact a color.
+    Compaction(compaction::CompactionArgs),
     /// Thousands of connected writers, clients that vanish, cold starts, tags and Kafka producers, beside NATS JetStream.
     Instances(instances::InstancesArgs),
     /// Holds the writers of `instances`.
@@ -218,6 +221,7 @@ fn main() -> ExitCode {
         What::Failover(args) => failover::run(&args),
         What::Size(args) => size::run(&args),
         What::Age(args) => age::run(&args),
+        What::Compaction(args) => compaction::run(&args),
         What::Instances(args) => instances::run(&args),
         What::InstancesWorker => instances::writers::serve(),
         What::Scale(args) => ordering::scale::run(&args),

@@ -108,6 +108,23 @@ func TestHeadersAndSixtyFourTagsComeBack(t *testing.T) {
 	}
 }
 
+func TestACompactedColorHasKeysTombstonesAndAHorizon(t *testing.T) {
+	client, _ := start(t)
+	policy := flexlog.Compaction{KeyHeader: "id", MinLag: time.Hour}
+	log := must(client.ColorWithLabels(ctx, "table", policy.Labels()))
+	first := must(log.AppendBatch(ctx, []flexlog.Record{policy.Record("a", nil), policy.Tombstone("a")}))
+	equal(t, must(log.Read(ctx, first)).Header("id"), []byte("a"))
+	equal(t, policy.IsTombstone(must(log.Read(ctx, first))), false)
+	equal(t, policy.IsTombstone(must(log.Read(ctx, first+1))), true)
+	fails(t, flexlog.ErrInvalid, log.SetCompaction(ctx, &flexlog.Compaction{DirtyPercent: 101}))
+	check(log.SetCompaction(ctx, nil))
+	before := must(log.TombstoneHorizon(ctx))
+	must(log.ReplaceLabels(ctx, nil, flexlog.Labels{"flexlog.tombstone-horizon": "1.10@7"}))
+	after := must(log.TombstoneHorizon(ctx))
+	equal(t, after.HasOvertaken(before, after.Below-1), true)
+	equal(t, after.HasOvertaken(before, after.Below) || after.HasOvertaken(after, 0), false)
+}
+
 func TestLabelsAreReplacedOnlyIfAsExpected(t *testing.T) {
 	client, plain := start(t)
 	equal(t, must(plain.Labels(ctx)), flexlog.Labels{})

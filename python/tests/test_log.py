@@ -56,6 +56,23 @@ def test_headers_and_64_tags_come_back_by_every_way(client: Client, log: Log) ->
         log.append("a", headers=["ab"])  # type: ignore[list-item]
 
 
+def test_a_compacted_color_has_keys_tombstones_and_a_horizon(log: Log) -> None:
+    policy = flexlog.Compaction(key_header="id", min_lag=timedelta(hours=1), max_lag=timedelta(days=2))
+    log.create(compaction=policy)
+    assert log.compaction() == policy
+    log.append_batch([policy.record("a", ""), policy.record("a", None)])
+    assert [(it.header("id"), policy.is_tombstone(it)) for it in log.records()] == [(b"a", False), (b"a", True)]
+    with pytest.raises(flexlog.InvalidRequest, match="0 to 100"):
+        log.set_compaction(flexlog.Compaction(dirty_percent=101))
+    log.set_compaction(None)
+    assert log.compaction() is None
+    before = log.tombstone_horizon()
+    log.replace_labels({}, {"flexlog.tombstone-horizon": "1.10@7"})
+    after = log.tombstone_horizon()
+    assert [after.has_overtaken(before, start) for start in ("1.9", "1.10")] == [True, False]
+    assert not after.has_overtaken(after, "0.0")
+
+
 def test_labels_are_replaced_only_if_as_expected(client: Client, log: Log) -> None:
     assert log.create(labels={"team": "a"}).labels == {"team": "a"}
     with pytest.raises(flexlog.ConditionFailed) as failed:

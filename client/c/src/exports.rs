@@ -128,8 +128,9 @@ pub extern "C" fn flexlog_shutdown(client: Option<&Client>, timeout_ms: i64) -> 
 
 /// Looks up the color `name`. The result has `log`. `options` has the form of those of `flexlog_connect`:
 ///
-///   create  whether a missing color is created: "true", the default, or "false"
-///   label   "NAME=VALUE": a label that the color gets if it is created; may be repeated
+///   create      whether a missing color is created: "true", the default, or "false"
+///   label       "NAME=VALUE": a label that the color gets if it is created; may be repeated
+///   compaction  a new color keeps only the last record of each key: "" for the defaults, or "key_header=id,..."
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn flexlog_color(
     client: Option<&Client>,

@@ -93,7 +93,12 @@ pub(crate) fn new_color_labels(settings: &[Setting<'_>]) -> Result<Option<Labels
                 let (name, value) = setting.value.split_once('=').ok_or_else(|| setting.invalid("NAME=VALUE"))?;
                 labels.insert(name.to_owned(), value.to_owned());
             }
-            _ => return Err(setting.unknown("create or label")),
+            "compaction" => {
+                let policy: Result<flexlog_client::Compaction, _> = setting.value.parse();
+                let policy = policy.map_err(Error::invalid)?;
+                labels.extend(flexlog_client::ColorSpec::new("").compaction(&policy).labels);
+            }
+            _ => return Err(setting.unknown("compaction, create or label")),
         }
     }
     Ok(creates.then_some(labels))

@@ -151,6 +151,19 @@ static void the_labels_of_a_conflict_can_be_expected(void) {
     flexlog_close(client);
 }
 
+static void a_new_color_can_be_compacted(void) {
+    flexlog_client *client = connect_client();
+    REFUSED(FLEXLOG_INVALID, "key_header", flexlog_color(client, "table", (const char *[]){"compaction", "on", NULL}));
+    const char *options[] = {"compaction", "key_header=id", NULL};
+    flexlog_log *log = EXPECT(FLEXLOG_OK, flexlog_color(client, "table", options)).log;
+    flexlog_call *call = flexlog_labels(log);
+    const flexlog_result *found = flexlog_wait(call, FLEXLOG_FOREVER);
+    CHECK(found->label_count == 1 && strstr(found->labels[1], "key_header=id,"));
+    flexlog_call_free(call);
+    flexlog_log_free(log);
+    flexlog_close(client);
+}
+
 static void post(void *semaphore) {
     sem_post(semaphore);
 }
@@ -307,6 +320,7 @@ int main(int argc, char **argv) {
     null_and_negative_arguments_are_errors();
     a_null_value_differs_from_an_empty_one();
     the_labels_of_a_conflict_can_be_expected();
+    a_new_color_can_be_compacted();
     a_call_outlasts_a_timeout_and_wakes_its_poller();
     handles_are_freed_in_any_order();
     signals_go_to_the_programs_threads();

@@ -1,5 +1,6 @@
 // Descriptions and settings of colors, and their JSON.
 
+import { type Compaction, decodeCompaction, encodeCompaction } from "./compaction.js";
 import { type RequestOptions, checkText, entriesOf } from "./input.js";
 import type { Json } from "./json.js";
 import { decodeTime } from "./records.js";
@@ -29,6 +30,8 @@ export interface Color {
   maxBytes: number | bigint | undefined;
   /** Absent if it has none. */
   labels?: Labels;
+  /** Absent unless it is compacted. */
+  compaction?: Compaction;
   stats: Stats | undefined;
 }
 
@@ -44,6 +47,7 @@ export interface CreateOptions extends RetentionOptions {
   /** Its number of shards. */
   width?: number | undefined;
   labels?: Labels | undefined;
+  compaction?: Compaction | undefined;
 }
 
 /** `JSON.stringify` refuses a bigint, and writes NaN as null, which would remove a bound. */
@@ -61,11 +65,12 @@ export function encodeLabels(labels: Labels, what: string): string {
   return JSON.stringify(Object.fromEntries(entries));
 }
 
-export function encodeSettings({ owner, width, labels, maxAgeSeconds, maxBytes }: CreateOptions): string {
+export function encodeSettings({ owner, width, labels, compaction, maxAgeSeconds, maxBytes }: CreateOptions): string {
   const members = Object.entries({
     owner: owner === undefined ? undefined : JSON.stringify(checkText(owner, "the option 'owner'")),
     width: encodeInteger(width, "width"),
     labels: labels === undefined ? undefined : encodeLabels(labels, "the option 'labels'"),
+    compaction: compaction === undefined ? undefined : encodeCompaction(compaction),
     max_age_secs: encodeInteger(maxAgeSeconds, "maxAgeSeconds"),
     max_bytes: encodeInteger(maxBytes, "maxBytes"),
   });
@@ -93,6 +98,7 @@ export function decodeColor(json: Json): Color {
     maxAgeSeconds: json.max_age_secs ?? undefined,
     maxBytes: json.max_bytes ?? undefined,
     ...(json.labels && { labels: json.labels }),
+    ...(json.compaction && { compaction: decodeCompaction(json.compaction) }),
     stats: json.stats ? decodeStats(json.stats) : undefined,
   };
 }

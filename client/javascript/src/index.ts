@@ -2,6 +2,8 @@ export type { Data } from "./bytes.js";
 export { Client } from "./client.js";
 export type { AtomicOptions, ClientOptions, ColorsOptions, Status } from "./client.js";
 export type { Color, CreateOptions, Labels, RetentionOptions, Stats } from "./colors.js";
+export { TombstoneHorizon } from "./compaction.js";
+export type { Compaction } from "./compaction.js";
 export type { Logger } from "./connection.js";
 export {
   ConditionFailed,

@@ -4,6 +4,7 @@ import { type Bytes, type Data, optionalTag, toBytes, toTags } from "./bytes.js"
 import { interruptible } from "./cancellation.js";
 import type { Color, CreateOptions, Labels, RetentionOptions, Stats } from "./colors.js";
 import { decodeColor, decodeStats, encodeLabels, encodeSettings } from "./colors.js";
+import { type Compaction, TombstoneHorizon, encodeCompaction } from "./compaction.js";
 import type { Connection } from "./connection.js";
 import { type FollowOptions, Follower } from "./follow.js";
 import type { NewHeaders } from "./headers.js";
@@ -167,7 +168,7 @@ export class Log {
 
   /** Creates the color, unless it exists as asked. */
   async create(options: CreateOptions = {}): Promise<Color> {
-    checkMembers(options, ["owner", "width", "labels", ...RETENTION_OPTIONS], "create");
+    checkMembers(options, ["owner", "width", "labels", "compaction", ...RETENTION_OPTIONS], "create");
     return this.#call({ method: "PUT", path: "", body: encodeSettings(options), signal: options.signal }, decodeColor);
   }
 
@@ -176,6 +177,18 @@ export class Log {
     checkMembers(options, RETENTION_OPTIONS, "setRetention");
     const body = encodeSettings(options);
     return this.#call({ method: "PATCH", path: "", body, signal: options.signal }, decodeColor);
+  }
+
+  /** Starts or changes the color's compaction, or ends it for null. It also applies to existing records. */
+  async setCompaction(policy: Compaction | null, options: RequestOptions = {}): Promise<Color> {
+    checkMembers(options, ["signal"], "setCompaction");
+    const body = `{"compaction":${encodeCompaction(policy)}}`;
+    return this.#call({ method: "PATCH", path: "", body, signal: options.signal }, decodeColor);
+  }
+
+  /** How far tombstones may have been removed. A reader gets it before and after reading. */
+  async tombstoneHorizon(options: RequestOptions = {}): Promise<TombstoneHorizon> {
+    return new TombstoneHorizon((await this.labels(options))["flexlog.tombstone-horizon"]);
   }
 
   /** The color's labels. */

@@ -17,7 +17,7 @@ use super::lines::{Lines, sentence};
 use super::output::Output;
 use super::printed::Header;
 use super::progress::Progress;
-use super::source::{Additions, Form, Input, Item, LineFormat, Source};
+use super::source::{Additions, Form, Input, Item, KeyArgs, Keys, LineFormat, Source};
 use super::{CONNECT_TIMEOUT, Common, Running, Stop, amount, at_once, number, tags};
 
 /// Colors of an input that are remembered; others are looked up again.
@@ -52,6 +52,8 @@ pub struct AppendArgs {
     /// Give every record this header; may be repeated, also with one name.
     #[arg(long = "header", value_name = "NAME=VALUE", value_parser = header)]
     headers: Vec<Header>,
+    #[command(flatten)]
+    keys: KeyArgs,
     /// Print no numbers.
     #[arg(long, short)]
     quiet: bool,
@@ -136,7 +138,8 @@ async fn append(client: &Client, source: Source, args: &AppendArgs) -> Result<()
     // A bar would be in the way of numbers on the same terminal, and of what is typed there.
     let is_alone = (args.quiet || !io::stdout().is_terminal()) && !source.is_terminal;
     let (has_bar, size) = (!args.no_progress && io::stderr().is_terminal() && is_alone, source.size);
-    let mut input = source.read(form, Additions { tags: args.tags.clone(), headers: args.headers.clone() });
+    let keys = Keys::new(&args.keys, found.as_ref()).await?;
+    let mut input = source.read(form, Additions { tags: args.tags.clone(), headers: args.headers.clone(), keys });
     let mut numbers = Numbers::new(args);
     if let Some(color) = &args.color {
         // What cannot be appended leaves no color behind.

@@ -1,5 +1,6 @@
 //! The input of `flexlog append`: a file or standard input, read on a thread of its own and split into records.
 
+mod keys;
 mod parser;
 
 use std::fs::File;
@@ -8,10 +9,11 @@ use std::os::fd::AsFd;
 use std::path::Path;
 
 use flexlog_protocol::limits::MAX_RECORD_BYTES;
-use flexlog_protocol::{Record, RecordError, Tag};
+use flexlog_protocol::{Record, Tag};
 use flexlog_text::encoding::Text;
 use tokio::sync::mpsc;
 
+pub(crate) use self::keys::{KeyArgs, Keys};
 pub(crate) use self::parser::LineFormat;
 use self::parser::Parser;
 use super::Stop;
@@ -38,17 +40,21 @@ pub(crate) struct Item {
 pub(crate) struct Additions {
     pub(crate) tags: Vec<Tag>,
     pub(crate) headers: Vec<Header>,
+    pub(crate) keys: Option<Keys>,
 }
 
 impl Additions {
     /// A record with its own tags and headers, and then these.
-    fn record(&self, payload: Vec<u8>, own_tags: &[Tag], own_headers: &[Header]) -> Result<Record, RecordError> {
+    fn record(&self, mut payload: Vec<u8>, own_tags: &[Tag], own_headers: &[Header]) -> Result<Record, String> {
+        let key = self.keys.as_ref().map_or(Ok(Vec::new()), |keys| keys.take(&mut payload))?;
         let more = self.tags.iter().filter(|tag| !own_tags.contains(tag));
-        let record = Record::with_tags(payload, own_tags.iter().chain(more).cloned().collect())?;
-        if own_headers.is_empty() && self.headers.is_empty() {
+        let record = Record::with_tags(payload, own_tags.iter().chain(more).cloned().collect());
+        let record = record.map_err(|error| error.to_string())?;
+        if own_headers.is_empty() && self.headers.is_empty() && key.is_empty() {
             return Ok(record);
         }
-        record.with_headers(own_headers.iter().chain(&self.headers).map(|(name, value)| (name, value.as_ref())))
+        let headers = own_headers.iter().chain(&self.headers).chain(&key);
+        record.with_headers(headers.map(|(name, value)| (name, value.as_ref()))).map_err(|error| error.to_string())
     }
 }
 

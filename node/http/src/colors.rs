@@ -15,6 +15,7 @@ use tokio::time::timeout;
 
 use crate::call::Call;
 use crate::caller::Missing;
+use crate::compaction::{PolicyChange, compaction_json};
 use crate::idempotency;
 use crate::json::{Number, time};
 use crate::problem::{Code, Problem};
@@ -37,6 +38,9 @@ fn color_json(info: &ColorInfo, labels: &Labels) -> Value {
     });
     if let Some(seconds) = labels::key_lifetime(labels) {
         color["key_lifetime_secs"] = json!(seconds);
+    }
+    if let Some(policy) = compaction_json(labels) {
+        color["compaction"] = policy;
     }
     if !labels.is_empty() {
         color["labels"] = json!(labels);
@@ -135,6 +139,8 @@ struct Settings {
     max_bytes: BoundChange,
     #[serde(default, deserialize_with = "bound")]
     key_lifetime_secs: BoundChange,
+    #[serde(default)]
+    compaction: PolicyChange,
     labels: Option<Labels>,
 }
 
@@ -152,6 +158,7 @@ impl Settings {
             && self.width.is_none_or(|width| width.get() as usize == info.shards.len())
             && self.retention().apply(info.retention) == info.retention
             && labels::has_key_lifetime(labels, self.key_lifetime_secs)
+            && self.compaction.matches(labels)
             && self.labels.iter().flatten().all(|(name, value)| labels.get(name) == Some(value))
     }
 }
@@ -176,6 +183,9 @@ pub(crate) async fn create(call: Call) -> Result<Response, Problem> {
             spec.owner.clone_from(&settings.owner);
             spec.labels = settings.labels.clone().unwrap_or_default();
             labels::change_key_lifetime(&mut spec.labels, settings.key_lifetime_secs);
+            if let PolicyChange::Replace(policy) = &settings.compaction {
+                flexlog_protocol::compaction::set(&mut spec.labels, policy.as_ref());
+            }
             (StatusCode::CREATED, client.ensure_color(spec).await?)
         }
         found => (StatusCode::OK, found?),
@@ -201,6 +211,9 @@ pub(crate) async fn set_retention(call: Call) -> Result<Response, Problem> {
     let client = &call.caller.reader.client;
     let info = client.set_retention(call.color(), settings.retention()).await?;
     client.log(&info)?.change_key_lifetime(settings.key_lifetime_secs).await?;
+    if let PolicyChange::Replace(policy) = &settings.compaction {
+        client.log(&info)?.set_compaction(policy.as_ref()).await?;
+    }
     call.answer(&with_labels(client, &info).await?)
 }
 

@@ -11,6 +11,7 @@ mod body;
 mod call;
 mod caller;
 mod colors;
+mod compaction;
 mod cors;
 mod follow;
 mod front;
@@ -34,6 +35,8 @@ use async_trait::async_trait;
 use axum::Router;
 use flexlog_client::Client;
 
+#[doc(hidden)]
+pub use compaction::compaction_json;
 pub use problem::Problem;
 pub use server::serve;
 

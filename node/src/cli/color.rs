@@ -1,5 +1,6 @@
 //! `flexlog color`, `flexlog colors` and `flexlog trim`.
 
+mod compaction;
 pub(super) mod delete;
 pub(super) mod info;
 mod labels;
@@ -14,9 +15,10 @@ use flexlog_admin::Cluster;
 use flexlog_client::{Client, ColorError, ColorSpec};
 use flexlog_protocol::api::{BoundChange, ColorInfo, Retention, RetentionChange};
 use flexlog_protocol::labels::{change_key_lifetime, has_key_lifetime, key_lifetime};
-use flexlog_protocol::{Labels, SeqNum, Tag};
+use flexlog_protocol::{Compaction, Labels, SeqNum, Tag};
 use serde_json::{Value, json};
 
+use self::compaction::CompactionArgs;
 use self::tails::Tails;
 use super::output::object;
 use super::terminal::BOLD;
@@ -45,7 +47,7 @@ pub(crate) struct TrimArgs {
 pub(crate) enum ColorCommand {
     /// Create a color, and say where it goes and how long its records are kept.
     Create(CreateArgs),
-    /// Change how long a color's records and idempotency keys are kept.
+    /// Change how long a color's records and idempotency keys are kept, and its compaction.
     Set(SetArgs),
     /// Show or change a color's labels.
     Labels(labels::LabelsArgs),
@@ -127,17 +129,26 @@ pub(crate) struct CreateArgs {
     #[command(flatten)]
     bounds: Bounds,
     #[command(flatten)]
+    compaction: CompactionArgs,
+    #[command(flatten)]
     common: Common,
 }
 
 /// Arguments of `flexlog color set`.
 #[derive(Args)]
-#[command(group(clap::ArgGroup::new("bounds").args(["max_age", "max_bytes", "key_lifetime"]).required(true).multiple(true)))]
+#[command(group(
+    clap::ArgGroup::new("bounds")
+        .args(["max_age", "max_bytes", "key_lifetime", "compact", "no_compact"])
+        .required(true)
+        .multiple(true)
+))]
 pub(crate) struct SetArgs {
     /// The color.
     color: String,
     #[command(flatten)]
     bounds: Bounds,
+    #[command(flatten)]
+    compaction: CompactionArgs,
     #[command(flatten)]
     common: Common,
 }
@@ -183,7 +194,7 @@ async fn create(args: CreateArgs) -> Result<(), Stop> {
         Err(error) if error.is_no_such_color() => {
             let mut spec = ColorSpec::new(&args.color).width(args.width.and_then(NonZeroU32::new)).retention(change);
             spec.owner.clone_from(&args.owner);
-            spec.labels = args.labels.iter().cloned().collect();
+            spec.labels = args.compaction.applied_to(&args.labels.iter().cloned().collect())?;
             change_key_lifetime(&mut spec.labels, lifetime);
             labels::check(&args.color, &spec.labels)?;
             let created = client.ensure_color(spec).await?;
@@ -198,6 +209,8 @@ async fn create(args: CreateArgs) -> Result<(), Stop> {
         format!("{}: to change that, use `flexlog color set`", in_words(&info.retention))
     } else if !has_key_lifetime(&labels, lifetime) {
         "with another key lifetime: to change that, use `flexlog color set`".to_owned()
+    } else if args.compaction.applied_to(&labels)? != labels {
+        "with another compaction policy: to change that, use `flexlog color set`".to_owned()
     } else if let Some((name, value)) = args.labels.iter().find(|(name, value)| labels.get(name) != Some(value)) {
         format!("without the label {name}={value}: to change that, use `flexlog color labels`")
     } else {
@@ -224,6 +237,7 @@ async fn set(args: SetArgs) -> Result<(), Stop> {
     let client = args.common.connect().await?;
     let info = client.set_retention(&args.color, args.bounds.change()).await?;
     client.log(&info)?.change_key_lifetime(args.bounds.key_lifetime.unwrap_or_default()).await?;
+    args.compaction.apply(&client.log(&info)?).await?;
     args.bounds.warn_of_inactive_lifetime(&client).await;
     print(&args.common, &info, &client.labels_of(&info.name, info.color).await?)
 }
@@ -233,16 +247,21 @@ fn print(common: &Common, info: &ColorInfo, labels: &Labels) -> Result<(), Stop>
     common.output().result(&with_labels(info, labels), [line])
 }
 
-/// A color's retention and any key lifetime, in words.
+/// A color's retention, and any key lifetime and compaction, in words.
 fn with_key_lifetime(info: &ColorInfo, labels: &Labels) -> String {
     let keys = key_lifetime(labels).map(|seconds| format!(", idempotency keys {}", amount::of_seconds(seconds)));
-    in_words(&info.retention) + &keys.unwrap_or_default()
+    let policy = Compaction::of(labels).unwrap_or_default();
+    let compacted = policy.map(|policy| format!(", compacted by the header {}", policy.key_header));
+    in_words(&info.retention) + &keys.unwrap_or_default() + &compacted.unwrap_or_default()
 }
 
 fn with_labels(info: &ColorInfo, labels: &Labels) -> Value {
     let mut object = as_json(info);
     if let Some(seconds) = key_lifetime(labels) {
         object["key_lifetime_secs"] = json!(seconds);
+    }
+    if let Some(policy) = flexlog_http::compaction_json(labels) {
+        object["compaction"] = policy;
     }
     if !labels.is_empty() {
         object["labels"] = json!(labels);

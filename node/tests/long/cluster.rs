@@ -232,6 +232,22 @@ fn a_status_says_who_is_away() {
 }
 
 #[test]
+fn narrow_and_wide_colors_are_compacted() {
+    let _turn = turn();
+    let Some(folder) = folder(On::Tmpfs) else { return };
+    let file = write(folder.path(), false);
+    let cluster = Cluster::start(file.up());
+    for (color, width) in [("narrow", "1"), ("wide", "2")] {
+        file.run("root", &["color", "create", color, "--width", width, "--compact"], "");
+        for line in ["a=1\n", "b=2\n", "a=3\n"] {
+            file.run("root", &["append", color, "--key-separator", "="], line);
+        }
+        flexlog_testkit::wait::until("the compaction", || file.run("root", &["read", color], "") == "2\n3\n");
+    }
+    stop(cluster);
+}
+
+#[test]
 fn a_retention_that_is_set_at_any_process_is_kept_to() {
     let _turn = turn();
     let Some(folder) = folder(On::Tmpfs) else { return };

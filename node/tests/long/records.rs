@@ -3,6 +3,7 @@
 
 mod archive;
 mod backup;
+mod compaction;
 mod deletion;
 mod forgetting;
 mod headers;

@@ -7,6 +7,7 @@ mod bad_input;
 #[cfg(feature = "quic")]
 mod cert;
 mod colors;
+mod compaction;
 mod config;
 mod connections;
 mod embedded;

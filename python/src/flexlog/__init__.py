@@ -5,6 +5,7 @@ Begin with `Client`, or with `AsyncClient` for asyncio: `Client().color("orders"
 
 from ._blocking import Client, Log
 from ._client import AsyncClient
+from ._compaction import Compaction, TombstoneHorizon
 from ._errors import (
     ConditionFailed,
     Denied,
@@ -27,6 +28,7 @@ __all__ = [
     "AsyncLog",
     "Client",
     "Color",
+    "Compaction",
     "ConditionFailed",
     "Denied",
     "Error",
@@ -41,6 +43,7 @@ __all__ = [
     "Record",
     "SeqNum",
     "Stats",
+    "TombstoneHorizon",
     "Trimmed",
     "Unauthenticated",
     "Unavailable",

@@ -11,6 +11,7 @@ from types import EllipsisType
 from urllib.parse import quote
 
 from . import _values as values
+from ._compaction import Compaction, TombstoneHorizon, horizon_of, policy_json, policy_of
 from ._connection import ClusterCheck, Connection, Request, backoff, logger
 from ._errors import Error, InvalidRequest, error, error_of
 from ._events import Event, Parser
@@ -302,10 +303,13 @@ class AsyncLog:
         max_age: timedelta | None = None,
         max_bytes: int | None = None,
         labels: Mapping[str, str] | None = None,
+        compaction: Compaction | None = None,
     ) -> Color:
         """Creates the color, unless it exists as asked. `width` is its number of shards."""
         spec = {"owner": owner, "width": width, "max_age_secs": _seconds(max_age), "max_bytes": max_bytes}
-        given = {name: value for name, value in spec.items() if value is not None}
+        given: dict[str, object] = {name: value for name, value in spec.items() if value is not None}
+        if compaction is not None:
+            given["compaction"] = policy_json(compaction)
         body = {**given, "labels": dict(labels)} if labels else given
         return values.color_of(await self._connection.call(Request("PUT", self._path, json=body)))
 
@@ -316,6 +320,20 @@ class AsyncLog:
         bounds = {"max_age_secs": ... if max_age is ... else _seconds(max_age), "max_bytes": max_bytes}
         given = {name: value for name, value in bounds.items() if value is not ...}
         return values.color_of(await self._connection.call(Request("PATCH", self._path, json=given)))
+
+    async def compaction(self) -> Compaction | None:
+        """The color's compaction policy, if it has one."""
+        policy = (await self._get("")).get("compaction")
+        return None if policy is None else policy_of(policy)
+
+    async def set_compaction(self, policy: Compaction | None) -> None:
+        """Starts or changes the color's compaction, or ends it for None. It also applies to existing records."""
+        body = {"compaction": None if policy is None else policy_json(policy)}
+        await self._connection.call(Request("PATCH", self._path, json=body))
+
+    async def tombstone_horizon(self) -> TombstoneHorizon:
+        """How far tombstones may have been removed. A reader gets it before and after reading."""
+        return horizon_of(await self.labels())
 
     async def labels(self) -> dict[str, str]:
         """The color's labels."""

@@ -64,6 +64,19 @@ export const LOG: Cases = {
     await fails(log.append("a", { headers: { k: undefined as never } }), TypeError, /header 'k'/);
   },
 
+  async "a compacted color has a policy and a horizon"({ log }) {
+    const { compaction } = await log.create({ compaction: { keyHeader: "id", deleteRetentionMs: 0 } });
+    assert.include(compaction, { keyHeader: "id", deleteRetentionMs: 0, dirtyPercent: 50 });
+    await fails(log.setCompaction({ minLagMs: NaN }), RangeError, /minLagMs/);
+    await fails(log.setCompaction({ dirtyPercent: 101 }), InvalidRequest, /0 to 100/);
+    assert.isUndefined((await log.setCompaction(null)).compaction);
+    const before = await log.tombstoneHorizon();
+    await log.replaceLabels({}, { "flexlog.tombstone-horizon": "1.10@7" });
+    const after = await log.tombstoneHorizon();
+    assert(after.hasOvertaken(before, "1.9"));
+    assert(!after.hasOvertaken(before, "1.10") && !after.hasOvertaken(after, "0.0"));
+  },
+
   async "labels are replaced only if they are as expected"({ log }) {
     assert.deepEqual((await log.create({ labels: { team: "a" } })).labels, { team: "a" });
     const { labels } = await fails(log.replaceLabels({}, { team: "b" }), ConditionFailed);

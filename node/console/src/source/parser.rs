@@ -129,7 +129,7 @@ impl Parser {
                 );
             }
         }
-        self.additions.record(bytes, &[], &[]).map_err(|error| error.to_string())
+        self.additions.record(bytes, &[], &[])
     }
 
     /// The line's record, and the color that it names.
@@ -145,7 +145,7 @@ impl Parser {
             self.note_conversion("lines that report a trim are skipped", KEEP_LINES);
             return Ok(None);
         };
-        let record = self.additions.record(payload, &tags, &headers).map_err(|error| error.to_string())?;
+        let record = self.additions.record(payload, &tags, &headers)?;
         let record = trace.into_iter().fold(record, Record::with_trace_context);
         Ok(Some((time.into_iter().try_fold(record, with_time)?, color)))
     }

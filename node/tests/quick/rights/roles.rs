@@ -235,3 +235,16 @@ async fn any_role_reads_labels_append_creates_with_them_and_admin_changes_them()
     }
     assert_eq!(owner.log(&info).unwrap().replace_labels(&labels, &Labels::new()).await, Ok(LabelOutcome::Replaced));
 }
+
+#[tokio::test]
+async fn creating_a_compacted_color_needs_the_right_to_trim() {
+    let Some(up) = Up::start(&[]) else { return };
+    let admin = up.admin();
+    let writer = admin.principal("writer", &["append shop/", "trim shop/own"]).client().await;
+    let policy = flexlog_client::Compaction::default();
+    let spec = |name| ColorSpec::new(name).compaction(&policy);
+    assert_eq!(writer.ensure_color(spec("shop/a")).await.unwrap_err().access_refusal(), DENIED);
+    let plain = writer.color("shop/a").await.unwrap();
+    assert_eq!(plain.set_compaction(Some(&policy)).await.unwrap_err().access_refusal(), DENIED);
+    writer.ensure_color(spec("shop/own")).await.unwrap();
+}
