@@ -427,14 +427,14 @@ pub async fn retentions(store: &dyn Metadata) -> Result<Vec<ColorRecord>, Operat
     list(store, Kind::Color, |record: &ColorRecord| !record.retention.is_unlimited()).await
 }
 
-/// The colors whose idempotency keys have a lifetime.
+/// The colors that have at least one of these labels.
 ///
 /// # Errors
 /// Read errors.
 #[doc(hidden)]
-pub async fn with_key_lifetimes(store: &dyn Metadata) -> Result<Vec<ColorRecord>, OperationError> {
-    let has_lifetime = |record: &ColorRecord| flexlog_protocol::labels::key_lifetime(&record.labels()).is_some();
-    list(store, Kind::Color, |record: &ColorRecord| !record.is_tombstone() && has_lifetime(record)).await
+pub async fn with_any_label(store: &dyn Metadata, names: &[&str]) -> Result<Vec<ColorRecord>, OperationError> {
+    let has_label = |record: &ColorRecord| record.labels().keys().any(|name| names.contains(&name.as_str()));
+    list(store, Kind::Color, |record: &ColorRecord| !record.is_tombstone() && has_label(record)).await
 }
 
 /// Step 2 of opening a replica's store (see [`crate::identity`]): the store has made `intent(n, nonce)` durable.

@@ -13,6 +13,7 @@
 mod access;
 mod ages;
 mod catalog;
+mod compaction;
 mod connections;
 mod creation;
 mod deletion;
@@ -52,6 +53,7 @@ mod topics;
 mod versions;
 mod views;
 
+use std::cell::Cell;
 use std::rc::{Rc, Weak};
 use std::sync::Arc;
 
@@ -63,12 +65,13 @@ use flexlog_protocol::{ClusterId, Color, wire};
 use flexlog_tree_config::operations::Tree;
 use flexlog_tree_config::{ColorRecord, Metadata, Revision};
 use tokio::sync::watch;
-use tokio::task::spawn_local;
+use tokio::task::{JoinHandle, spawn_local};
 
 #[cfg(feature = "raft")]
 pub(crate) use self::access::is_process_name;
 use self::access::{Decisions, Origin, RequestFilter, Rights};
 use self::catalog::Catalog;
+use self::compaction::Compactor;
 use self::connections::Connections;
 #[cfg(feature = "raft")]
 pub(crate) use self::connections::{HANDSHAKE_TIMEOUT, next_connection};
@@ -169,6 +172,7 @@ pub(crate) struct Server {
     rights: Rc<Rights>,
     dispatcher: Rc<Dispatcher>,
     filter: Rc<RequestFilter>,
+    compactor: Cell<Option<JoinHandle<()>>>,
 }
 
 impl Server {
@@ -250,6 +254,7 @@ impl Server {
                 rights,
                 dispatcher,
                 filter,
+                compactor: Cell::new(None),
             }
         });
         for tombstone in &deleted {
@@ -294,6 +299,13 @@ impl Server {
             let claim = Rc::clone(holder.claim());
             spawn_local(Rc::clone(rebalancer).run(claim, metadata, Rc::clone(lifecycle), connect()));
         }
+        let report = self.monitor.report();
+        let compactor = Compactor::new(connect(), driver, catalog, mode, retention, self.access(), report);
+        let file = options.compaction_file(match &**mode {
+            Mode::UpShard { siblings, .. } => siblings.own(),
+            _ => FIRST_SHARD,
+        });
+        self.compactor.set(Some(spawn_local(compactor.run(file, self.identity.cluster, Rc::clone(lifecycle)))));
         let forgetter = Forgetter::new(connect(), driver, catalog, mode, holder, deleter, versions);
         spawn_local(forgetter.run(Rc::clone(lifecycle)));
     }
@@ -364,11 +376,16 @@ impl Server {
         Ok(())
     }
 
-    /// Closes every connection, and persists the audit log and the retention state.
+    /// Closes every connection, and persists the audit log and the state of retention and compaction.
     pub(crate) async fn stop(&self) {
         self.lifecycle.stop();
         self.monitor.publish();
         self.connections.closed().await;
+        if let Some(task) = self.compactor.take()
+            && let Err(error) = task.await
+        {
+            crate::logging::error!(%error, "the compaction task failed");
+        }
         self.access().audit.flush();
         self.driver.engine_mut().set_tracer(None);
         if !self.lifecycle.has_failed() {

@@ -289,4 +289,15 @@ mod tests {
             }
         }
     }
+
+    #[test]
+    fn only_in_a_compacted_color_do_keys_and_producers_expire_by_default() {
+        let mut sweeper = Sweeper { may_release: true, ..Sweeper::default() };
+        sweeper.compacted.insert(Color(1));
+        for reason in [Reason::ExpiredKey, Reason::IdleProducer] {
+            assert_eq!([1, 2].map(|color| sweeper.max_age(Color(color), reason)), [Some(86_400), None]);
+        }
+        sweeper.set_lifetime(Color(1), NonZeroU64::new(5));
+        assert_eq!(sweeper.max_age(Color(1), Reason::ExpiredKey), Some(5));
+    }
 }

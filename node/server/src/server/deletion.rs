@@ -60,10 +60,10 @@ impl Deleter {
     /// Like [`Deleter::note_deleted`], for a running server: also ends the color's readers and its retention.
     pub(super) fn color_deleted(&self, tombstone: &ColorRecord) {
         let color = tombstone.color;
+        self.retention.set_labels(color, &flexlog_protocol::Labels::new());
         if self.note_deleted(tombstone) {
             self.retention.change_bounds(|enforcer, engine| {
                 engine.color_deleted(color);
-                enforcer.sweeper.set_lifetime(color, None);
                 if !enforcer.bounds(color).is_unlimited() {
                     enforcer.set(engine, color, Retention::default());
                 }

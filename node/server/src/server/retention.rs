@@ -1,11 +1,13 @@
 //! The task that enforces retention, and changes of a color's retention.
 
-use std::cell::{RefCell, RefMut};
+use std::cell::{Cell, RefCell, RefMut};
+use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
 use flexlog_protocol::api::{Failure, Retention, RetentionChange};
-use flexlog_protocol::labels::key_lifetime;
+use flexlog_protocol::compaction::POLICY_LABEL;
+use flexlog_protocol::labels::{KEY_LIFETIME, key_lifetime};
 use flexlog_protocol::{Color, Labels, ReplicaId, ShardId};
 use flexlog_replica::Replica;
 use flexlog_tree_config::operations::{self, OperationError, Tree};
@@ -46,6 +48,9 @@ pub(crate) async fn bounds_of(
 pub(super) struct RetentionTask {
     enforcer: RefCell<Enforcer>,
     bounds_changed: Notify,
+    /// The texts of the compaction policies, and a count of their changes, which is `None` until they are loaded.
+    policies: RefCell<BTreeMap<Color, String>>,
+    policy_version: Cell<Option<u64>>,
     /// Serializes retention changes, so that the last one committed is the one enforced.
     changing: Mutex<()>,
     task: RefCell<Option<JoinHandle<()>>>,
@@ -66,6 +71,8 @@ impl RetentionTask {
         Self {
             enforcer: RefCell::new(enforcer),
             bounds_changed: Notify::new(),
+            policies: RefCell::default(),
+            policy_version: Cell::new(None),
             changing: Mutex::new(()),
             task: RefCell::default(),
             driver: Rc::clone(driver),
@@ -154,21 +161,56 @@ impl RetentionTask {
         self.bounds_changed.notify_one();
     }
 
-    /// Reads the key lifetimes of all colors, if this server has records.
-    pub(super) async fn load_key_lifetimes(&self) -> Result<(), OperationError> {
+    /// Reads the key lifetimes and compaction policies of all colors, if this server has records.
+    pub(super) async fn load_labels(&self) -> Result<(), OperationError> {
         if self.mode.is_only_server() || self.mode.shard().is_some() {
-            let records = operations::with_key_lifetimes(self.catalog.metadata()).await?;
-            let lifetimes = records.iter().filter_map(|record| Some((record.color, key_lifetime(&record.labels())?)));
-            self.enforcer().sweeper.lifetimes = lifetimes.collect();
+            let records = operations::with_any_label(self.catalog.metadata(), &[KEY_LIFETIME, POLICY_LABEL]).await?;
+            self.enforcer().sweeper.lifetimes.clear();
+            self.enforcer().sweeper.compacted.clear();
+            self.policies.borrow_mut().clear();
+            self.policy_version.set(Some(self.policy_version.get().map_or(0, |version| version + 1)));
+            for record in records {
+                if self.mode.shard().is_none_or(|shard| record.shards.contains(&shard)) {
+                    self.set_labels(record.color, &record.labels());
+                }
+            }
         }
         Ok(())
     }
 
-    /// Adopts the key lifetimes in a reply about labels, if this is the only server.
+    /// Adopts the key lifetime and the compaction policy of one of this server's colors.
+    pub(super) fn set_labels(&self, color: Color, labels: &Labels) {
+        self.enforcer().sweeper.set_lifetime(color, key_lifetime(labels));
+        let policy = labels.get(POLICY_LABEL);
+        let mut policies = self.policies.borrow_mut();
+        if policies.get(&color) == policy {
+            return;
+        }
+        if let Some(policy) = policy {
+            policies.insert(color, policy.clone());
+            self.enforcer().sweeper.compacted.insert(color);
+        } else {
+            policies.remove(&color);
+            self.enforcer().sweeper.compacted.remove(&color);
+        }
+        self.policy_version.set(self.policy_version.get().map(|version| version + 1));
+    }
+
+    pub(super) fn has_policy(&self, color: Color, text: &str) -> bool {
+        self.policies.borrow().get(&color).is_some_and(|policy| policy == text)
+    }
+
+    /// The compaction policies and their version, once they are loaded and unless that version is the `known` one.
+    pub(super) fn policies_since(&self, known: Option<u64>) -> Option<(u64, BTreeMap<Color, String>)> {
+        let version = self.policy_version.get().filter(|version| Some(*version) != known)?;
+        Some((version, self.policies.borrow().clone()))
+    }
+
+    /// Adopts the settings in a reply about labels, if this is the only server.
     pub(super) fn on_labels(&self, colors: &[(Color, Labels)]) {
         if self.mode.is_only_server() {
             for (color, labels) in colors {
-                self.enforcer().sweeper.set_lifetime(*color, key_lifetime(labels));
+                self.set_labels(*color, labels);
             }
         }
     }
