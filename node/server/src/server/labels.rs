@@ -4,7 +4,7 @@ use flexlog_protocol::api::Failure;
 use flexlog_protocol::compaction::{Compaction, POLICY_LABEL};
 use flexlog_protocol::labels::{KEY_LIFETIME, LabelReply, LabelRequest, Labels, key_lifetime};
 use flexlog_tree_config::ColorRecord;
-use flexlog_tree_config::operations::{self, OperationError};
+use flexlog_tree_config::operations::{self, LabelChange, OperationError};
 
 use super::catalog::{Catalog, color_name, metadata_failure};
 use super::creation::Creator;
@@ -34,23 +34,15 @@ pub(super) async fn answer_labels(
             Ok(record.as_ref().map(reply).unwrap_or_default())
         }
         LabelRequest::Replace { color, change, expected, labels } => {
-            if labels.get(POLICY_LABEL) != expected.get(POLICY_LABEL) {
-                check_compaction(catalog, &labels).await?;
-            }
-            if labels.get(KEY_LIFETIME) != expected.get(KEY_LIFETIME) {
-                check_key_lifetime(&labels)?;
-            }
-            prepare_for_labels(versions).await?;
-            match operations::replace_labels(metadata, color, change, &expected, &labels).await {
+            check_change(catalog, versions, &expected, &labels).await?;
+            match catalog.label_queue().replace(metadata, LabelChange { color, change, expected, labels }).await {
                 Err(OperationError::Missing(_)) => Ok(LabelReply::default()),
                 Err(error) => Err(metadata_failure(error)),
                 Ok(record) => Ok(LabelReply { is_replaced: record.label_change() == Some(change), ..reply(&record) }),
             }
         }
         LabelRequest::Create { name, placement, labels } => {
-            check_compaction(catalog, &labels).await?;
-            check_key_lifetime(&labels)?;
-            prepare_for_labels(versions).await?;
+            check_change(catalog, versions, &Labels::new(), &labels).await?;
             Ok(reply(&creator.find_or_create(&name, Some(placement), &labels).await?))
         }
         LabelRequest::List { after } => {
@@ -95,8 +87,20 @@ fn check_key_lifetime(labels: &Labels) -> Result<(), Failure> {
     }
 }
 
-/// An older process would not carry labels across a move, and the first release cannot read a record with them.
-async fn prepare_for_labels(versions: &Versions) -> Result<(), Failure> {
+/// Checks that the labels which nodes act on are valid, and that the cluster supports them.
+pub(super) async fn check_change(
+    catalog: &Catalog,
+    versions: &Versions,
+    before: &Labels,
+    after: &Labels,
+) -> Result<(), Failure> {
+    if after.get(POLICY_LABEL) != before.get(POLICY_LABEL) {
+        check_compaction(catalog, after).await?;
+    }
+    if after.get(KEY_LIFETIME) != before.get(KEY_LIFETIME) {
+        check_key_lifetime(after)?;
+    }
+    // An older process would not carry labels across a move, and the first release cannot read a record with them.
     versions.require_extensions("labels").await?;
     versions.prepare().await
 }
