@@ -66,6 +66,9 @@ impl NewTopic {
         }
         let (count, config) = (self.partitions(gateway.config.partitions)?, topic_config(&self.configs)?);
         let definition = define(count, &config)?;
+        if definition.labels.contains_key(flexlog_protocol::compaction::POLICY_LABEL) {
+            session.authorize(Right::Trim, "kafka-trim", name)?;
+        }
         if only_validates {
             return Ok((Uuid::nil(), count, config));
         }
