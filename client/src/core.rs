@@ -798,6 +798,7 @@ fn id_of(answer: &Answer) -> Option<RequestId> {
         | Answer::Elsewhere { id }
         | Answer::Tail { id, .. }
         | Answer::TrimDone { id, .. }
+        | Answer::RemovedExtents { id, .. }
         | Answer::Noted { id, .. }
         | Answer::Aux { id, .. }
         | Answer::Stats { id, .. }

@@ -1,11 +1,13 @@
 //! Client calls for backups, restores and moves. They are internal to the `flexlog` command and the nodes, and may
 //! change.
 
+use std::ops::Range;
+
 use bytes::Bytes;
 use flexlog_protocol::api::{self, ColorInfo, ShardInfo};
-use flexlog_protocol::internal::{Answer, AuxRequest, Extends};
+use flexlog_protocol::internal::{Answer, AuxRequest, Extends, Request};
 use flexlog_protocol::transfer::{Ask, Placement, ShardRequest};
-use flexlog_protocol::{Color, Note, Record, ReplicaId, ShardId};
+use flexlog_protocol::{Color, Note, Record, ReplicaId, SeqNum, ShardId};
 
 use crate::core::To;
 use crate::error::{AppendError, CallError, StatusError};
@@ -76,5 +78,22 @@ impl Client {
     ) -> Result<Pending, AppendError> {
         let log = Log::new(self.handle.clone(), info.color, info.name.clone(), vec![shard]);
         log.submit_with(records, Some(placement.to_guard()), self.handle.append_deadline()).await
+    }
+
+    /// Removes records that a shard has imported.
+    pub async fn remove_imported(
+        &self,
+        shard: ShardId,
+        color: Color,
+        ranges: Vec<Range<SeqNum>>,
+    ) -> Result<(), StatusError> {
+        match self
+            .handle
+            .call(self.handle.deadline(), To::Shard(shard), move |id| Request::Remove { id, color, ranges })
+            .await
+        {
+            Ok(Answer::Noted { .. }) => Ok(()),
+            other => Err(self.failed(other)),
+        }
     }
 }

@@ -1,6 +1,7 @@
 //! Trims colors and tags, and frees tag slots. A trim completes when all shards of the color have applied it.
 
 mod release;
+mod removal;
 
 use std::sync::Arc;
 
@@ -110,6 +111,15 @@ impl Log {
             call.await?;
         }
         Ok(())
+    }
+
+    async fn require_below_tail(&self, upto: SeqNum) -> Result<(), TrimError> {
+        let error = match self.ask(0, |id, color| Request::Tail { id, color }).await {
+            Ok(Answer::Tail { tail, .. }) if upto < tail => return Ok(()),
+            Ok(Answer::Tail { tail, .. }) => CallError::Failed(Failure::TrimBeyondTail { upto, tail }),
+            other => CallError::of(other),
+        };
+        Err(self.trim_error(error, upto))
     }
 
     fn trim_error(&self, error: CallError, upto: SeqNum) -> TrimError {

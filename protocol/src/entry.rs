@@ -22,7 +22,8 @@ pub struct Entry {
 pub enum Body {
     /// Numbers for staged records, in the order in which they were granted.
     Assign(Vec<Assign>),
-    /// These `count` numbers from `first` on name no record.
+    /// These `count` numbers from `first` on name no record. If they lie below the end of the color's numbers in this
+    /// log, their records are removed.
     Hole {
         /// The color of the numbers.
         color: Color,

@@ -35,6 +35,8 @@ pub mod disk;
 pub mod entry;
 #[doc(hidden)]
 pub mod fast_path;
+#[doc(hidden)]
+pub mod holes;
 pub mod ids;
 #[doc(hidden)]
 pub mod internal;

@@ -525,6 +525,14 @@ pub trait LogStore {
     /// any, are removed as with [`LogStore::trim_tag`].
     fn void(&mut self, color: Color, first: SeqNum, count: u32);
 
+    /// Like [`LogStore::void`], for any number of holes, whose records need have no tags or conditions.
+    #[doc(hidden)]
+    fn remove_records(&mut self, color: Color, numbers: crate::holes::NumberSet) {
+        for run in numbers.iter().map(crate::holes::counted) {
+            self.void(color, run.first, run.count);
+        }
+    }
+
     /// Forgets staged tokens. The `CloseSession` entry for them is committed.
     fn drop_staged(&mut self, tokens: &[Token]);
 

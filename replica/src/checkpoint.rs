@@ -7,6 +7,7 @@ mod journal;
 mod stream;
 
 use bytes::Bytes;
+use flexlog_protocol::holes::{Compacted, PackedHoles, run_of};
 use flexlog_protocol::media::LogEnd;
 use flexlog_protocol::transfer::Command;
 use flexlog_protocol::{
@@ -31,8 +32,11 @@ pub(crate) use stream::{Decoder, Encoder};
 const VERSION: u32 = 4;
 /// The version of a checkpoint whose tags are in the store's journal.
 const JOURNALED_VERSION: u32 = 5;
+/// Those two versions with packed holes.
+const PACKED_VERSION: u32 = 6;
+const PACKED_JOURNALED_VERSION: u32 = 7;
 
-/// The fields 7, 8 and 20 to 23 are those of [`crate::tags::codec`].
+/// The fields 7, 8 and 20 to 23 are those of [`crate::tags::codec`], and 60 has [`PackedHoles`].
 #[derive(Clone, PartialEq, Message)]
 struct StateBytes {
     #[prost(uint32, tag = "1")]
@@ -185,7 +189,21 @@ struct ColorBytes {
     own_counts: Vec<u32>,
 }
 
-fn without_tags(state: &State) -> StateBytes {
+/// Encodes all of a state but its tags.
+fn without_tags(state: &State, is_journaled: bool, leaders: Vec<u64>) -> Vec<u8> {
+    let packed = state.colors.packed(|_| true);
+    let version = match (packed.0.is_empty(), is_journaled) {
+        (true, false) => VERSION,
+        (true, true) => JOURNALED_VERSION,
+        (false, false) => PACKED_VERSION,
+        (false, true) => PACKED_JOURNALED_VERSION,
+    };
+    let mut bytes = encode_head(state, version, leaders).encode_to_vec();
+    packed.put(&mut bytes);
+    bytes
+}
+
+fn encode_head(state: &State, version: u32, leaders: Vec<u64>) -> StateBytes {
     let State { log, sessions, colors, tags: _, undecided, decisions, phases } = state;
     let commit = log.commit();
     let view = log
@@ -205,7 +223,7 @@ fn without_tags(state: &State) -> StateBytes {
     };
     let decided = |(decision, commit): (Token, bool)| DecisionBytes { decision: decision.to_bytes().to_vec(), commit };
     StateBytes {
-        version: VERSION,
+        version,
         last_epoch: log.commit_epoch().0,
         view,
         sessions,
@@ -214,7 +232,7 @@ fn without_tags(state: &State) -> StateBytes {
         waiting: undecided.list().map(pending).collect(),
         decisions: decisions.list().map(decided).collect(),
         phases: phases.list().into_iter().map(|change| Command::Enter(change).to_vec()).collect(),
-        leaders: Vec::new(),
+        leaders,
     }
 }
 
@@ -285,7 +303,7 @@ fn decode_tag(bytes: Bytes) -> Result<Tag, RestoreError> {
 }
 
 fn encode_color(color: Color, state: &ColorState) -> ColorBytes {
-    let (holes, hole_counts) = state.settled().holes.iter().map(|(first, count)| (first.to_raw(), *count)).unzip();
+    let (holes, hole_counts) = state.settled().listed_holes().map(|hole| (hole.first.to_raw(), hole.count)).unzip();
     let stable = state.stable().to_raw();
     let trim = state.trim_point().map(SeqNum::to_raw);
     let bytes = ColorBytes { color: color.0, stable, trim, holes, hole_counts, ..ColorBytes::default() };
@@ -303,7 +321,7 @@ fn encode_color(color: Color, state: &ColorState) -> ColorBytes {
     }
 }
 
-fn decode_color(bytes: ColorBytes) -> Result<ColorState, RestoreError> {
+fn decode_color(bytes: ColorBytes, packed: Option<Compacted>) -> Result<ColorState, RestoreError> {
     let (spans, rest) = bytes.spans.as_chunks::<3>();
     let paired = bytes.holes.len() == bytes.hole_counts.len()
         && bytes.ends.len() == bytes.nexts.len()
@@ -311,8 +329,12 @@ fn decode_color(bytes: ColorBytes) -> Result<ColorState, RestoreError> {
     if !rest.is_empty() || !paired {
         return Err(RestoreError(format!("its checkpoint of color {} is incomplete", bytes.color)));
     }
-    let holes = bytes.holes.into_iter().map(SeqNum::from_raw).zip(bytes.hole_counts).collect();
-    let settled = Settled { stable: SeqNum::from_raw(bytes.stable), trim: bytes.trim.map(SeqNum::from_raw), holes };
+    let Compacted { mut holes, extents: removed_extents } = packed.unwrap_or_default();
+    for (first, count) in bytes.holes.into_iter().zip(bytes.hole_counts) {
+        holes.insert(run_of(SeqNum::from_raw(first), count));
+    }
+    let trim = bytes.trim.map(SeqNum::from_raw);
+    let settled = Settled { stable: SeqNum::from_raw(bytes.stable), trim, holes, removed_extents };
     if Color(bytes.color).is_wide() {
         let ends = bytes.ends.into_iter().map(SeqNum::from_raw).zip(bytes.nexts.into_iter().map(Epoch)).collect();
         let own = bytes.own.into_iter().map(SeqNum::from_raw).zip(bytes.own_counts).collect();
@@ -324,7 +346,7 @@ fn decode_color(bytes: ColorBytes) -> Result<ColorState, RestoreError> {
 }
 
 /// The state of the checkpoint that was written at `upto`.
-fn from_parts(upto: Lsn, state: StateBytes, tags: Tags) -> Result<State, RestoreError> {
+fn from_parts(upto: Lsn, state: StateBytes, tags: Tags, mut packed: PackedHoles) -> Result<State, RestoreError> {
     let mut sessions = SessionTable::default();
     for bytes in state.sessions {
         let nonce = Uuid::from_slice(&bytes.nonce).map_err(|error| RestoreError(error.to_string()))?;
@@ -351,7 +373,7 @@ fn from_parts(upto: Lsn, state: StateBytes, tags: Tags) -> Result<State, Restore
     let mut colors = Colors::default();
     for bytes in state.colors {
         let color = Color(bytes.color);
-        let decoded = decode_color(bytes)?;
+        let decoded = decode_color(bytes, packed.0.remove(&color))?;
         colors.update(color, |state| *state = decoded);
     }
     let view = state.view.map(|view| View {
@@ -398,7 +420,7 @@ mod tests {
         let ColorState::Wide(wide) = &mut state else { panic!("expected a wide color") };
         wide.settle(n(1, 4));
         wide.trim(n(1, 2));
-        let Ok(ColorState::Wide(found)) = decode_color(encode_color(color, &state)) else {
+        let Ok(ColorState::Wide(found)) = decode_color(encode_color(color, &state), None) else {
             panic!("expected a wide color")
         };
         assert_eq!(
@@ -409,9 +431,28 @@ mod tests {
             found.own().map(|r| (r.first, r.count)).collect::<Vec<_>>(),
             [(n(1, 4), 1), (n(1, 8), 2), (n(3, 4), 2)]
         );
-        assert_eq!(found.settled.holes.iter().collect::<Vec<_>>(), [(&n(1, 8), &2)]);
+        assert_eq!(found.settled.holes.hull(), n(1, 8)..n(1, 10));
         assert_eq!(found.ends.iter().collect::<Vec<_>>(), [(&n(1, 12), &Epoch(3))]);
         let incomplete = ColorBytes { nexts: vec![], ..encode_color(color, &state) };
-        assert!(decode_color(incomplete).is_err());
+        assert!(decode_color(incomplete, None).is_err());
+    }
+
+    #[test]
+    fn a_compacted_color_takes_about_a_byte_for_each_gap() {
+        let (color, n) = (Color(1), |counter| SeqNum::new(Epoch(1), counter));
+        for count in [1000, 10_000] {
+            let mut state = State::default();
+            state.colors.entry(color).assign(n(0), 2 * count).unwrap();
+            for at in 0..count {
+                state.colors.update(color, |known| known.remove(&run_of(n(2 * at), 1)));
+            }
+            let bytes = without_tags(&state, false, Vec::new());
+            assert!(bytes.len() < count as usize * 5 / 4 && bytes.starts_with(&[8, 6]));
+            let mut decoder = Decoder::default();
+            for piece in bytes.chunks(100) {
+                decoder.add(&Bytes::copy_from_slice(piece)).unwrap();
+            }
+            assert_eq!(decoder.finish(Lsn(0)).unwrap().0.colors.get(color), state.colors.get(color));
+        }
     }
 }

@@ -7,9 +7,10 @@
 mod narrow;
 mod wide;
 
-use std::collections::BTreeMap;
+use std::ops::Range;
 
-use flexlog_protocol::peer::ColorEnd;
+use flexlog_protocol::holes::{Compacted, MAX_PACKED_BYTES, NumberSet, PackedHoles, counted};
+use flexlog_protocol::peer::{self, ColorEnd};
 use flexlog_protocol::{Color, Epoch, SeqNum, limits};
 use rustc_hash::FxHashMap;
 
@@ -47,15 +48,6 @@ pub(crate) fn predecessor(n: SeqNum) -> SeqNum {
     n.below().unwrap_or(SeqNum::MIN)
 }
 
-/// Inserts a range into a map from first number to length, merging adjacent ranges.
-fn insert_merged(ranges: &mut BTreeMap<SeqNum, u32>, first: SeqNum, count: u32) {
-    let following_length = first.plus(count).and_then(|end| ranges.remove(&end)).unwrap_or(0);
-    match ranges.range_mut(..first).next_back() {
-        Some((before, length)) if before.plus(*length) == Some(first) => *length += count + following_length,
-        _ => _ = ranges.insert(first, count + following_length),
-    }
-}
-
 /// The state that narrow and wide colors have in common.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(crate) struct Settled {
@@ -63,8 +55,10 @@ pub(crate) struct Settled {
     pub(crate) stable: SeqNum,
     /// The inclusive trim point.
     pub(crate) trim: Option<SeqNum>,
-    /// This log's holes, as disjoint ranges by first number and length. Trimmed ones may be missing.
-    pub(crate) holes: BTreeMap<SeqNum, u32>,
+    /// This log's holes. Trimmed ones may be missing.
+    pub(crate) holes: NumberSet,
+    /// See [`Compacted::extents`].
+    pub(crate) removed_extents: NumberSet,
 }
 
 impl Settled {
@@ -76,17 +70,27 @@ impl Settled {
             .or((n >= self.stable).then_some(NumberStatus::Unsettled))
     }
 
-    /// Drops the lowest holes, up to the first that is not trimmed.
-    fn drop_holes(&mut self, mut is_trimmed: impl FnMut(SeqNum, u32) -> bool) {
-        while let Some(hole) = self.holes.first_entry().filter(|hole| is_trimmed(*hole.key(), *hole.get())) {
-            hole.remove();
-        }
+    /// Whether records were removed above the trim point. Its holes are then packed wherever they are written.
+    pub(crate) fn is_compacted(&self) -> bool {
+        !self.removed_extents.is_empty()
+    }
+
+    /// Its holes, unless they are packed.
+    pub(crate) fn listed_holes(&self) -> impl Iterator<Item = peer::Range> {
+        self.holes.iter().take_while(|_| !self.is_compacted()).map(counted)
+    }
+
+    /// The number of its listed holes, and the bytes of its packed ones.
+    fn usage(&self) -> (usize, usize) {
+        if self.is_compacted() { (0, self.holes.encoded_len()) } else { (self.holes.len(), 0) }
     }
 
     /// Returns whether the trim point moves.
     fn raise_trim(&mut self, upto: SeqNum) -> bool {
         let before = self.trim;
         self.trim = before.max(Some(upto));
+        self.holes.drop_below(upto.above());
+        self.removed_extents.drop_below(upto.above());
         self.trim > before
     }
 }
@@ -164,6 +168,29 @@ impl ColorState {
         }
     }
 
+    /// The part of a run of settled numbers that may have records here, if any.
+    pub(crate) fn removable(&self, numbers: &Range<SeqNum>) -> Option<Range<SeqNum>> {
+        let part = match self {
+            Self::Narrow(state) => state.next_record(numbers.start)?..state.prev_record(numbers.end.below()?)?.above(),
+            Self::Wide(Wide { settled, last, .. }) => {
+                let start = settled.trim.map_or(numbers.start, |trim| numbers.start.max(trim.above()));
+                settled.holes.skip(start)..numbers.end.min(last.as_ref()?.0)
+            }
+        };
+        (!part.is_empty()).then_some(part)
+    }
+
+    /// Turns a run of settled numbers into holes. Returns its [removable](Self::removable) part.
+    pub(crate) fn remove(&mut self, numbers: &Range<SeqNum>) -> Option<Range<SeqNum>> {
+        let part = self.removable(numbers)?;
+        let (Self::Narrow(Narrow { settled, .. }) | Self::Wide(Wide { settled, .. })) = self;
+        settled.holes.insert(part.clone());
+        let epoch = SeqNum::first_of(part.start.epoch())..SeqNum::new(part.start.epoch(), u32::MAX);
+        let known = settled.removed_extents.overlapping(epoch).next().unwrap_or_else(|| part.clone());
+        settled.removed_extents.insert(known.start.min(part.start)..known.end.max(part.end));
+        Some(part)
+    }
+
     /// Closes an epoch at the exclusive `end`. The color continues in `next`.
     pub(crate) fn end_epoch(&mut self, end: SeqNum, next: Epoch) -> Result<(), OutOfOrder> {
         match self {
@@ -185,8 +212,9 @@ impl ColorState {
 #[derive(Debug, Default)]
 pub(crate) struct Colors {
     all: FxHashMap<Color, ColorState>,
-    /// The number of holes in all colors.
+    /// The number of listed holes in all colors, and the bytes of the packed ones.
     holes: usize,
+    packed_bytes: usize,
 }
 
 impl Colors {
@@ -200,7 +228,8 @@ impl Colors {
     }
 
     pub(crate) fn forget(&mut self, color: Color) {
-        self.holes -= self.all.remove(&color).map_or(0, |state| state.settled().holes.len());
+        self.update(color, |state| *state = ColorState::new(color));
+        self.all.remove(&color);
     }
 
     pub(crate) fn iter(&self) -> impl ExactSizeIterator<Item = (Color, &ColorState)> {
@@ -215,6 +244,25 @@ impl Colors {
         self.get(color)?.trim_point()
     }
 
+    pub(crate) fn holes(&self, color: Color) -> &NumberSet {
+        static NONE: NumberSet = NumberSet::new();
+        self.get(color).map_or(&NONE, |state| &state.settled().holes)
+    }
+
+    /// The holes of the compacted colors among the wanted ones.
+    pub(crate) fn packed(&self, is_wanted: impl Fn(Color) -> bool) -> PackedHoles {
+        let mut packed = PackedHoles::default();
+        if self.packed_bytes > 0 {
+            for (color, state) in
+                self.iter().filter(|(color, state)| state.settled().is_compacted() && is_wanted(*color))
+            {
+                let Settled { holes, removed_extents, .. } = state.settled().clone();
+                packed.0.insert(color, Compacted { holes, extents: removed_extents });
+            }
+        }
+        packed
+    }
+
     pub(crate) fn trim_points(&self) -> impl Iterator<Item = (Color, SeqNum)> {
         self.iter().filter_map(|(color, state)| Some((color, state.trim_point()?)))
     }
@@ -222,21 +270,29 @@ impl Colors {
     /// Changes a color, and counts the holes that it gains or loses.
     pub(crate) fn update<T>(&mut self, color: Color, change: impl FnOnce(&mut ColorState) -> T) -> T {
         let state = self.entry(color);
-        let before = state.settled().holes.len();
+        let (listed_before, packed_before) = state.settled().usage();
         let result = change(state);
-        let after = state.settled().holes.len();
-        self.holes = self.holes + after - before;
+        let (listed, packed) = state.settled().usage();
+        self.holes = self.holes + listed - listed_before;
+        self.packed_bytes = self.packed_bytes + packed - packed_before;
         result
     }
 
     /// Whether there is space for another void append, whose hole stays until it is trimmed.
     pub(crate) fn has_space_for_holes(&self) -> bool {
-        self.holes < limits::MAX_HOLES
+        self.holes < limits::MAX_HOLES && self.packed_bytes < MAX_PACKED_BYTES + MAX_PACKED_BYTES / 4
+    }
+
+    /// Whether there is space for these holes. At the limit, they must join as many others as they add.
+    pub(crate) fn has_space_to_remove(&self, color: Color, ranges: &[Range<SeqNum>]) -> bool {
+        let holes = self.holes(color);
+        let touched = ranges.iter().flat_map(|run| holes.overlapping(predecessor(run.start)..run.end.above()));
+        self.packed_bytes < MAX_PACKED_BYTES || touched.take(ranges.len()).count() == ranges.len()
     }
 
     /// The ends of all colors for a seal report, sorted by color.
     pub(crate) fn ends(&self) -> Vec<ColorEnd> {
-        debug_assert_eq!(self.holes, self.all.values().map(|color| color.settled().holes.len()).sum::<usize>());
+        debug_assert_eq!(self.holes, self.all.values().map(|color| color.settled().usage().0).sum::<usize>());
         let end_of = |(color, state): (Color, &ColorState)| {
             let (end, closed) = state.end().unwrap_or((SeqNum::MIN, false));
             let stable = state.stable();
@@ -262,16 +318,29 @@ mod tests {
     }
 
     #[test]
-    fn a_trim_visits_only_the_holes_that_it_drops() {
-        for count in [100, 1000] {
-            let mut settled = Settled { holes: (0..count).map(|at| (n(2 * at), 1)).collect(), ..Settled::default() };
-            let mut visited = 0;
-            settled.drop_holes(|first, _| {
-                visited += 1;
-                first < n(6)
-            });
-            assert_eq!((visited, settled.holes.len()), (4, count as usize - 3));
-        }
+    fn extents_name_removed_records_and_not_the_holes_around_them() {
+        let mut state = ColorState::new(Color(1));
+        state.hole(n(0), 2).unwrap();
+        state.assign(n(2), 6).unwrap();
+        state.hole(n(8), 1).unwrap();
+        assert_eq!(state.remove(&(n(0)..n(2))), None);
+        assert!(!state.settled().is_compacted());
+        assert_eq!(state.remove(&(n(6)..n(9))), Some(n(6)..n(8)));
+        assert_eq!(state.remove(&(n(0)..n(3))), Some(n(2)..n(3)));
+        assert_eq!(state.settled().removed_extents.run_at(n(4)), Some(n(2)..n(8)));
+        assert_eq!((state.status_of(n(4)), state.end()), (NumberStatus::Record, Some((n(9), false))));
+        state.trim(n(7));
+        assert!(!state.settled().is_compacted());
+    }
+
+    #[test]
+    fn at_the_limit_only_removals_that_add_no_run_fit() {
+        let color = Color(1);
+        let mut colors = Colors { packed_bytes: MAX_PACKED_BYTES, ..Colors::default() };
+        colors.entry(color).assign(n(0), 9).unwrap();
+        colors.update(color, |state| state.remove(&(n(1)..n(2))));
+        assert!(colors.has_space_for_holes() && colors.has_space_to_remove(color, &[n(0)..n(1), n(2)..n(3)]));
+        assert!(!colors.has_space_to_remove(color, &[n(0)..n(1), n(3)..n(4)]));
     }
 
     #[test]

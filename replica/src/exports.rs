@@ -1,6 +1,6 @@
 //! Clients that wait for a command, and the snapshots that they read from.
 //!
-//! While a color has a snapshot, its trims are withheld from the store, which thus keeps every record of the image.
+//! While a color has a snapshot, the store gets none of its trims and removals, and so keeps the image's records.
 //! Readers use the replicated state, so they still see the trims. A restart loses the snapshots and sends all trims to
 //! the store again.
 
@@ -10,8 +10,8 @@ use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
 
 use flexlog_protocol::api::Failure;
+use flexlog_protocol::holes::NumberSet;
 use flexlog_protocol::internal::{Answer, ToLeader};
-use flexlog_protocol::peer::{self};
 use flexlog_protocol::transfer::{Ask, ColorImage, Command, Image, SNAPSHOT_IDLE_MICROS, Scope};
 use flexlog_protocol::{Color, SeqNum, Tag, Time};
 
@@ -51,6 +51,7 @@ pub(crate) struct Exports {
     holds: VecDeque<u64>,
     /// Trims of a color or a tag that are withheld from the store.
     deferred: BTreeMap<(Color, Option<Tag>), SeqNum>,
+    deferred_removals: BTreeMap<Color, NumberSet>,
     /// The number of snapshots when `deferred` was last scanned.
     snapshots_at_last_scan: usize,
 }
@@ -167,7 +168,7 @@ impl Exports {
 
     /// Takes the trims of colors that have a snapshot out of `out[from..]`, and adds those whose snapshots have ended.
     pub(crate) fn defer_trims(&mut self, out: &mut Vec<Output>, from: usize) {
-        let Self { snapshots, deferred, snapshots_at_last_scan, .. } = self;
+        let Self { snapshots, deferred, deferred_removals, snapshots_at_last_scan, .. } = self;
         if snapshots.is_empty() && *snapshots_at_last_scan == 0 {
             return;
         }
@@ -176,6 +177,10 @@ impl Exports {
             let (key, upto) = match output {
                 Output::Trim { color, upto } if is_kept(*color) => ((*color, None), *upto),
                 Output::TrimTag { color, tag, upto } if is_kept(*color) => ((*color, Some(tag.clone())), *upto),
+                Output::Remove { color, numbers } if is_kept(*color) => {
+                    deferred_removals.entry(*color).or_default().merge(std::mem::take(numbers));
+                    return true;
+                }
                 _ => return false,
             };
             deferred.entry(key).and_modify(|known| *known = upto.max(*known)).or_insert(upto);
@@ -183,6 +188,8 @@ impl Exports {
         };
         out.extract_if(from.., is_deferred).for_each(drop);
         if std::mem::replace(snapshots_at_last_scan, snapshots.len()) != snapshots.len() {
+            let removals = deferred_removals.extract_if(.., |color, _| !is_kept(*color));
+            out.extend(removals.map(|(color, numbers)| Output::Remove { color, numbers }));
             out.extend(deferred.extract_if(.., |(color, _), _| !is_kept(*color)).map(
                 |((color, tag), upto)| match tag {
                     None => Output::Trim { color, upto },
@@ -237,7 +244,7 @@ fn image(state: &State, scope: Scope) -> ImageReader {
         let spans = known.narrow().into_iter().flat_map(|narrow| &narrow.spans);
         ColorImage {
             epochs: spans.map(|span| SeqNum::new(span.epoch, span.end)).collect(),
-            holes: known.settled().holes.iter().map(|(&first, &count)| peer::Range { first, count }).collect(),
+            holes: known.settled().listed_holes().collect(),
             undecided: state.undecided.of(color).collect(),
             ..ends
         }
@@ -249,8 +256,11 @@ fn image(state: &State, scope: Scope) -> ImageReader {
     colors.sort_unstable_by_key(|image| image.color);
     let commits = state.decisions.list().filter(|(_, commit)| *commit && scope != Scope::Ends);
     let image = Image { colors, commits: commits.map(|(decision, _)| decision).collect() };
-    ImageReader::new(image, |image| match state.tags.committed().colors.get(&image.color) {
-        Some(tags) if scope != Scope::Ends => tags.clone(),
-        _ => Default::default(),
+    let packed = state.colors.packed(|color| scope == Scope::All || scope == Scope::Color(color));
+    ImageReader::new(packed.image_prefix().into(), image, |image| {
+        match state.tags.committed().colors.get(&image.color) {
+            Some(tags) if scope != Scope::Ends => tags.clone(),
+            _ => Default::default(),
+        }
     })
 }

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use flexlog_protocol::api::{AppendRequest, StagedReport};
 use flexlog_protocol::block::Block;
+use flexlog_protocol::holes::NumberSet;
 use flexlog_protocol::internal::{
     Answer, CopyRange, JournalWrite, PeerMessage, RefillMessage, Request, ToLeader, ToMember,
 };
@@ -83,6 +84,8 @@ extend_enum! {
     added {
         /// Changes the store's tag journal.
         Journal(JournalWrite),
+        /// Lets the store discard the records of these holes.
+        Remove { color: Color, numbers: NumberSet },
         /// Gets as much as possible of `ranges` from the donor's files, and answers with [`Input::Refilled`].
         StartRefill { donor: ReplicaId, copy: u64, upto: Lsn, ranges: Vec<CopyRange> },
         /// A peer's message that the engine should act on.
@@ -95,6 +98,6 @@ extend_enum! {
     into_released {
         Self::Scan(fetch) => Some(Released::Fetch(fetch)),
         Self::Summarize { fallback, .. } => Some(Released::Fetch(*fallback)),
-        Self::StartRefill { .. } | Self::Refill { .. } | Self::Journal(_) => None,
+        Self::StartRefill { .. } | Self::Refill { .. } | Self::Journal(_) | Self::Remove { .. } => None,
     }
 }

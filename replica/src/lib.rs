@@ -39,6 +39,7 @@ mod readers;
 mod refusing;
 mod released;
 mod releases;
+mod removals;
 mod repair;
 mod session;
 mod session_table;

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::hash::BuildHasher;
 use std::sync::Arc;
 
+use flexlog_protocol::holes::run_of;
 use flexlog_protocol::media::LogEnd;
 use flexlog_protocol::transfer::Command;
 use flexlog_protocol::{Body, Color, Entry, Epoch, Incarnation, Lsn, Note, SeqNum, ShardId, Tag, View};
@@ -195,6 +196,14 @@ impl ShardLog {
     /// Whether an uncommitted trim covers this number.
     pub(crate) fn will_trim(&self, color: Color, number: SeqNum) -> bool {
         Some(number) <= self.uncommitted_trim(color)
+    }
+
+    /// Whether an uncommitted entry makes this number a hole.
+    pub(crate) fn will_remove(&self, of: Color, number: SeqNum) -> bool {
+        self.uncommitted.iter().any(|entry| match entry.body {
+            Body::Hole { color, first, count } => color == of && run_of(first, count).contains(&number),
+            _ => false,
+        })
     }
 
     /// The view in force at commit.

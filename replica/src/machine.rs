@@ -37,6 +37,7 @@ use crate::io::{Io, Seal};
 use crate::message::{ConnId, CopyPurpose, Damage, FetchId, Records, RestoreError, Summary};
 use crate::readers::{Count, Goal, QueryKind, ReadHandler, Readers};
 use crate::releases::Releases;
+use crate::removals::Removals;
 use crate::repair::{Read, RepairHandler, Repairs};
 use crate::state::{Origin, State, runs_of};
 use role::Role;
@@ -55,6 +56,7 @@ pub struct Replica {
     readers: Readers,
     exports: Exports,
     releases: Releases,
+    removals: Removals,
     puller: Puller,
     donor: Donor,
     repairs: Repairs,
@@ -85,6 +87,7 @@ impl Replica {
             readers: Readers::default(),
             exports: Exports::default(),
             releases: Releases::default(),
+            removals: Removals::default(),
             puller: Puller::default(),
             donor: Donor::default(),
             repairs: Repairs::default(),
@@ -95,6 +98,7 @@ impl Replica {
         let Self { state, io, .. } = &mut replica;
         io.out.extend(state.colors.trim_points().map(|(color, upto)| Output::Trim { color, upto }));
         state.announce_removed(io);
+        state.announce_packed(io);
         for entry in entries {
             state.append(&Arc::new(entry), Origin::Store(&mut marks)).map_err(RestoreError)?;
         }
@@ -155,6 +159,7 @@ impl Replica {
         }
         self.maintain_tags();
         self.releases.advance(&self.state, &mut self.io);
+        self.removals.advance(&self.state, &mut self.io);
         self.puller.update_timer(&self.io);
         self.exports.defer_trims(&mut self.io.out, start);
         std::mem::swap(&mut self.io.out, out);
@@ -193,7 +198,8 @@ impl Replica {
                 self.staged_queries.disconnect(conn);
                 self.readers.disconnect(conn);
                 self.exports.disconnect(conn);
-self.releases.disconnect(conn);
+                self.releases.disconnect(conn);
+                self.removals.disconnect(conn);
             }
             Input::Full(conn) => self.readers.backpressure.set_full(conn, true),
             Input::Taken(conn) => {
@@ -300,6 +306,10 @@ Input::JournalReady { is_damaged } => self.on_journal_ready(is_damaged),
             }
             Request::TagSlot { id, color, tag } => {
                 self.io.answer(from, Answer::Noted { id, commit: self.state.tags.last(color, &tag).is_some() });
+            }
+            Request::Remove { id, color, ranges } => self.removals.request((from, id), color, ranges, &mut self.io),
+            Request::RemovedExtents { id, color } => {
+                self.reads().query((from, id), color, QueryKind::RemovedExtents, None, 0)
             }
             Request::Tail { id, color } => self.reads().query((from, id), color, QueryKind::Tail, None, 0),
             Request::Trim { id, color, upto } => self.reads().query((from, id), color, QueryKind::Trim(upto), None, 0),
@@ -536,6 +546,7 @@ Input::JournalReady { is_damaged } => self.on_journal_ready(is_damaged),
             self.donor.snapshots.next_deadline(),
             self.cleanup_at,
             self.releases.next_deadline(),
+            self.removals.next_deadline(),
             self.puller.next_deadline(),
             self.role.learner().and_then(Learner::next_deadline),
             self.repairs.next_deadline(),
@@ -734,6 +745,13 @@ Input::JournalReady { is_damaged } => self.on_journal_ready(is_damaged),
     pub fn last_record_upto(&self, color: Color, upto: SeqNum) -> Option<SeqNum> {
         let narrow = self.state.colors.get(color).and_then(|state| state.narrow());
         narrow.map_or(Some(upto), |state| state.prev_record(upto))
+    }
+
+    /// Whether a committed entry has made `number` a hole. That may be forgotten once it is trimmed.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_hole(&self, color: Color, number: SeqNum) -> bool {
+        self.state.colors.holes(color).contains(number)
     }
 
     /// The inclusive trim point of `color`.

@@ -370,6 +370,13 @@ impl RepairHandler<'_> {
             if (2..=MAX_RANGE).contains(&width(&damage)) {
                 return self.split(&damage, waiting, is_deferrable);
             }
+            if self.state.colors.holes(color).skip(number) >= end {
+                // The records were removed, so nothing is lost.
+                for (_, read) in waiting {
+                    self.skip(read, number..end);
+                }
+                return;
+            }
             let shard = self.io.shard;
             let why =
                 format!("{}; and no other member of shard {shard} has the record {color}/{number} whole", damage.why);
@@ -414,7 +421,9 @@ impl RepairHandler<'_> {
         // Each number has a record. If that is trimmed under its tags, others may have discarded it, even before the
         // trim is committed here.
         for number in (numbers.start.to_raw()..end.to_raw()).map(SeqNum::from_raw) {
-            if records.binary_search_by_key(&number, |(found, _)| *found).is_err() {
+            if records.binary_search_by_key(&number, |(found, _)| *found).is_err()
+                && !self.state.colors.holes(color).contains(number)
+            {
                 if Some(number) > self.state.tags.may_lack_upto(color) {
                     return number;
                 }
@@ -430,7 +439,8 @@ impl RepairHandler<'_> {
         let Damage { color, number, end, .. } = self.repairs.running[at].damage;
         let covered = self.accept(color, number..end, records);
         if covered == number {
-            let will_be_removed = Some(number) <= self.state.log.uncommitted_tag_trim(color);
+            let will_be_removed =
+                Some(number) <= self.state.log.uncommitted_tag_trim(color) || self.state.log.will_remove(color, number);
             return self.on_refused(from, copy, !will_be_removed);
         }
         let records = &records[..records.partition_point(|(found, _)| *found < covered)];

@@ -13,7 +13,7 @@ use flexlog_protocol::quota::INLINE_DIGEST_PREFIX;
 use flexlog_protocol::transfer::{Command, Phase, PhaseChange, Placement, TagState};
 use flexlog_protocol::{Assign, Body, Color, Entry, Lsn, Marks, Note, Record, SeqNum, SessionId, Tag, Token};
 
-use crate::color::{ColorState, Colors, NumberStatus, OutOfOrder};
+use crate::color::{ColorState, Colors, OutOfOrder};
 use crate::decisions::{Decisions, Undecided};
 use crate::internal::Output;
 use crate::io::Io;
@@ -95,10 +95,10 @@ impl State {
     /// The records that readers may see: they are not void, have the tag, and are trimmed neither under it nor under
     /// all of their tags.
     pub(crate) fn visible(&self, color: Color, tag: Option<&Tag>, mut records: Records) -> Records {
-        let state = self.colors.get(color);
+        let mut holes = self.colors.holes(color).probe();
         let trim = tag.and_then(|tag| self.tags.trim_point(color, tag));
         let is_visible = |(number, record): &(SeqNum, Record)| {
-            let is_void = state.is_some_and(|state| state.status_of(*number) == NumberStatus::Hole);
+            let is_void = holes.contains(*number);
             let has_tag = tag.is_none_or(|tag| record.has_tag(tag) && Some(*number) > trim);
             !is_void && has_tag && !self.tags.is_removed(color, *number, record)
         };
@@ -109,14 +109,9 @@ impl State {
     /// Like [`State::visible`], for records that are settled and above the color's trim point.
     pub(crate) fn visible_block(&self, color: Color, tag: Option<&Tag>, mut records: Block) -> Block {
         let Some((first, last)) = records.first().zip(records.last()) else { return records };
-        if let Some(state) = self.colors.get(color) {
-            // A block that has gaps may span far more holes than it has records.
-            let count = records.len() as u64;
-            let has_no_holes = last.above().to_raw() - first.to_raw() == count
-                && state.narrow().is_some_and(|state| state.count_records(first..last.above()) == count);
-            if !has_no_holes {
-                records.retain(|number, _| state.status_of(number) != NumberStatus::Hole);
-            }
+        let mut holes = self.colors.holes(color).probe();
+        if holes.next_run(first).is_some_and(|hole| hole.start <= last) {
+            records.retain(|number, _| !holes.contains(number));
         }
         if let Some(tag) = tag {
             let trim = self.tags.trim_point(color, tag);
@@ -426,10 +421,21 @@ impl State {
         io.out.extend(trims.into_iter().map(|(color, upto)| Output::Trim { color, upto }));
     }
 
-    /// Sends all holes and tag trims to the store, which does not persist them.
+    /// Sends the packed holes to the store, which does not persist them.
+    pub(crate) fn announce_packed(&self, io: &mut Io) {
+        for (color, packed) in self.colors.packed(|_| true).0 {
+            io.out.push(Output::Remove { color, numbers: packed.holes });
+        }
+    }
+
+    /// Sends the listed holes and the tag trims to the store, which does not persist them.
     pub(crate) fn announce_removed(&self, io: &mut Io) {
         for (color, state) in self.colors.iter() {
-            io.out.extend(state.settled().holes.iter().map(|(&first, &count)| Output::Void { color, first, count }));
+            io.out.extend(state.settled().listed_holes().map(|it| Output::Void {
+                color,
+                first: it.first,
+                count: it.count,
+            }));
         }
         let trims = self.tags.trim_points().into_iter();
         io.out.extend(trims.map(|(color, tag, upto)| Output::TrimTag { color, tag, upto }));

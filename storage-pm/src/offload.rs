@@ -99,6 +99,8 @@ pub(crate) struct Source {
     pub(crate) slot: usize,
     pub(crate) generation: u32,
     pub(crate) end: u32,
+    /// The store's version lets any removed record be missing.
+    pub(crate) omits_removed: bool,
 }
 
 /// The records of a move, and the spans that pinned each source segment. Empty for a job that reclaims space.

@@ -24,6 +24,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use flexlog_protocol::holes::NumberSet;
 use flexlog_protocol::internal::{JournalStore, RefillStore};
 use flexlog_protocol::media::{
     Background, Device, FenceId, LaterScrub, LogStore, Query, ReadError, Reading, Recovered, Room, Scanning,
@@ -49,7 +50,7 @@ use crate::recover::RecoveredLog;
 use crate::replay::Replayed;
 use crate::segments::Span;
 use crate::ssd::{Removal, Tier};
-use crate::superblock::{WITH_ATTRIBUTES, WITH_EXTENSIONS, WITH_JOURNAL};
+use crate::superblock::{WITH_ATTRIBUTES, WITH_EXTENSIONS, WITH_JOURNAL, WITH_REMOVED_RECORDS};
 use blockers::Blocker;
 use moving::FinishedMove;
 use overflow::Overflow;
@@ -89,6 +90,8 @@ pub struct ReplicaStore<D> {
     shadowed: FxHashMap<Token, (Lsn, u64)>,
     /// Removals that take effect once the log is durable up to the given address, its end when they were requested.
     pending_removals: VecDeque<(LogAddress, Removal)>,
+    /// The index has applied the first of them below this number.
+    removed_upto: SeqNum,
     /// The newest `Fence` in the log.
     fence: Option<Incarnation>,
     /// Truncations that affect live segments, in log order.
@@ -157,6 +160,7 @@ impl<D: Device> ReplicaStore<D> {
             marked: staged_marks.iter().map(|(token, marks)| (*token, marks.tags.clone())).collect(),
             shadowed: FxHashMap::default(),
             pending_removals: VecDeque::new(),
+            removed_upto: SeqNum::MIN,
             fence,
             truncations,
             damaged_entries,
@@ -595,6 +599,13 @@ impl<D: Device> LogStore for ReplicaStore<D> {
         self.pending_removals.push_back((self.log.next(), Removal::Void { color, first, count }));
     }
 
+    fn remove_records(&mut self, color: Color, numbers: NumberSet) {
+        // A failure is final, and the next write reports it.
+        if self.log.require_version(WITH_REMOVED_RECORDS).is_ok() {
+            self.pending_removals.push_back((self.log.next(), Removal::Numbers { color, numbers }));
+        }
+    }
+
     fn drop_staged(&mut self, tokens: &[Token]) {
         for token in tokens {
             self.marked.remove(token);
@@ -625,8 +636,8 @@ impl<D: Device> LogStore for ReplicaStore<D> {
             self.apply_outcome(batch, outcome)?;
         }
         self.log.check()?;
-        self.forget_some(now);
         self.apply_removals();
+        self.forget_some(now);
         self.release_blockers();
         self.knows_commits = true;
         let durable = self.log.durable();

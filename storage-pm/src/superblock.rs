@@ -40,7 +40,7 @@ pub(crate) const BYTES: usize = 128;
 /// Bytes from one copy to the next.
 pub(crate) const STRIDE: u64 = 4096;
 /// The store versions that this code reads. A store has the oldest one that can hold its contents.
-pub(crate) const VERSIONS: Versions = Versions::new(5, WITH_JOURNAL);
+pub(crate) const VERSIONS: Versions = Versions::new(5, WITH_REMOVED_RECORDS);
 /// The first version in which records may have attributes.
 pub(crate) const WITH_ATTRIBUTES: u32 = 7;
 /// The first version in which records may have headers, and more than eight tags.
@@ -49,6 +49,10 @@ pub(crate) const WITH_EXTENSIONS: u32 = 9;
 pub(crate) const WITH_COMPRESSION: u32 = 10;
 /// The first version in which a checkpoint may have a tag journal, and tags may be released.
 pub(crate) const WITH_JOURNAL: u32 = 11;
+/// The first version in which a `Hole` entry may remove records.
+pub(crate) const WITH_REMOVAL: u32 = 12;
+/// The first version in which records without tags or conditions may be missing, because they were removed.
+pub(crate) const WITH_REMOVED_RECORDS: u32 = 13;
 const MAGIC: [u8; 8] = *b"FLEXLOGS";
 const CRC_AT: usize = BYTES - 4;
 

@@ -3,7 +3,7 @@
 use std::num::NonZeroU64;
 use std::time::Duration;
 
-use flexlog_protocol::api::{BoundChange, Failure};
+use flexlog_protocol::api::BoundChange;
 use flexlog_protocol::internal::{Answer, Request};
 use flexlog_protocol::quota::MAX_RELEASED_TAGS;
 use flexlog_protocol::{SeqNum, Tag, labels};
@@ -19,13 +19,7 @@ impl Log {
     pub async fn release_tags(&self, tags: impl IntoIterator<Item = Tag>, upto: SeqNum) -> Result<(), TrimError> {
         let tags = Vec::from_iter(tags);
         // With a higher bound, a late duplicate of a request could release a later use of a tag.
-        match self.ask(0, |id, color| Request::Tail { id, color }).await {
-            Ok(Answer::Tail { tail, .. }) if upto < tail => {}
-            Ok(Answer::Tail { tail, .. }) => {
-                return Err(self.trim_error(CallError::Failed(Failure::TrimBeyondTail { upto, tail }), upto));
-            }
-            other => return Err(self.trim_error(CallError::of(other), upto)),
-        }
+        self.require_below_tail(upto).await?;
         for some in tags.chunks(MAX_RELEASED_TAGS) {
             match self.ask(0, |id, color| Request::ReleaseTags { id, color, tags: some.to_vec(), upto }).await {
                 Ok(Answer::Noted { .. }) => {}

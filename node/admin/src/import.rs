@@ -3,9 +3,12 @@
 //! Each append names the end of its predecessor, so a shard's share has no gaps, whatever fails. After an error, a new
 //! import resumes at each shard's end.
 
+mod removals;
+
 use std::collections::{BTreeSet, VecDeque};
 
 use flexlog_client::{ColorInfo, Pending};
+use flexlog_protocol::holes::NumberSet;
 use flexlog_protocol::limits::{MAX_RECORDS_PER_TOKEN, MAX_TOKEN_BYTES};
 use flexlog_protocol::quota::INLINE_DIGEST_PREFIX;
 use flexlog_protocol::transfer::{ColorImage, Command, Finish, Phase, PhaseChange, Placement, Scope, TagState};
@@ -42,6 +45,10 @@ pub struct Import {
     released: BTreeSet<Tag>,
     /// Whether the cluster is known to support released tags.
     may_release: bool,
+    /// Holes of the source that are known to have no record here.
+    excluded: NumberSet,
+    /// The edges of the source's removed extents that are still to be imported, ascending.
+    edges: VecDeque<SeqNum>,
 }
 
 #[derive(Debug)]
@@ -74,6 +81,8 @@ impl Import {
             let image = image.filter(|image| has_entered || image.phase == Phase::Open).ok_or_else(given_up)?;
             parts.push(Part { shard, end: image.end, is_finished: image.phase == Phase::Open });
         }
+        // A hole of a wide color may not have reached the shard with its record.
+        let excluded = if color.is_wide() { NumberSet::new() } else { snapshot.compacted(color).holes.clone() };
         Ok(Self {
             cluster: cluster.clone(),
             info,
@@ -83,6 +92,8 @@ impl Import {
             pending_bytes: 0,
             released: BTreeSet::new(),
             may_release: false,
+            excluded,
+            edges: VecDeque::new(),
         })
     }
 
@@ -98,6 +109,10 @@ impl Import {
         self.parts.iter().map(|part| part.end).min().unwrap_or_default()
     }
 
+    fn part_of(&self, number: SeqNum) -> usize {
+        (number.counter() / STRIPE) as usize % self.parts.len()
+    }
+
     /// Sends the next records, skipping those already imported. Waits only while too much is in flight.
     ///
     /// # Errors
@@ -106,8 +121,8 @@ impl Import {
         let mut records = records.into_iter().peekable();
         while let Some((first, record)) = records.next() {
             let stripe = first.counter() / STRIPE;
-            let count = self.parts.len();
-            let Some(part) = self.parts.get_mut(stripe as usize % count).filter(|part| part.end <= first) else {
+            let nth = self.part_of(first);
+            let Some(part) = self.parts.get_mut(nth).filter(|part| part.end <= first) else {
                 continue;
             };
             let mut bytes = record.encoded_len();
@@ -133,14 +148,16 @@ impl Import {
     /// Like [`Import::push`], and frees the slots of the tags that `source` has released: its records may have more
     /// tags than a shard has slots.
     pub(crate) async fn push_from(&mut self, source: &ColorImage, records: Records) -> Result<(), Error> {
-        let [Part { shard, is_finished: false, .. }] = self.parts[..] else { return self.push(records).await };
+        let [Part { shard, is_finished: false, .. }] = self.parts[..] else {
+            return self.push_with_edges(records).await;
+        };
         for (number, record) in &records {
             self.released.extend(record.tags().iter().filter(|tag| is_released(source, tag, *number)).cloned());
         }
         if !self.released.is_empty() {
             self.require_finalized().await?;
         }
-        self.push(records).await?;
+        self.push_with_edges(records).await?;
         if self.released.len() >= Command::MAX_TAGS * TAG_COMMANDS {
             self.flush().await?;
             let released = std::mem::take(&mut self.released).into_iter();
@@ -244,6 +261,9 @@ impl Import {
     /// # Errors
     /// A request failed.
     pub async fn finish(mut self, source: &ColorImage, after: Option<Position>) -> Result<(), Error> {
+        while let Some(edge) = self.edges.pop_front() {
+            self.push_edge(edge).await?;
+        }
         self.copy_tags(source).await?;
         let color = self.info.color;
         let attempt = self.attempt;

@@ -5,7 +5,9 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
+use bytes::Bytes;
 use flexlog_client::transport::Answer;
+use flexlog_protocol::holes::{Compacted, NumberSet, PackedHoles, counted};
 use flexlog_protocol::peer::Range;
 use flexlog_protocol::transfer::{Ask, ColorImage, Command, Image, Phase, Scope};
 use flexlog_protocol::{Color, Record, SeqNum, ShardId, Tag, Token};
@@ -13,6 +15,9 @@ use futures::future::{join_all, try_join_all};
 use uuid::Uuid;
 
 use crate::{Cluster, Error};
+
+/// Larger images are decoded on another thread.
+const INLINE_BYTES: usize = 256 << 10;
 
 /// Records in the order of their numbers.
 pub type Records = Vec<(SeqNum, Record)>;
@@ -23,6 +28,8 @@ pub struct Snapshot {
     cluster: Cluster,
     id: u64,
     images: BTreeMap<ShardId, Image>,
+    /// The holes that the images do not list, merged over the shards.
+    packed: PackedHoles,
 }
 
 impl Drop for Snapshot {
@@ -40,7 +47,8 @@ impl Snapshot {
     /// A request fails, or [`Error::Refused`] if a shard resumed before all were paused.
     pub async fn take(cluster: &Cluster, shards: &[ShardId], scope: Scope, is_held: bool) -> Result<Self, Error> {
         let (id, images) = (Uuid::new_v4().as_u64_pair().1, shards.iter().map(|shard| (*shard, Image::default())));
-        let mut snapshot = Self { cluster: cluster.clone(), id, images: images.collect() };
+        let mut snapshot =
+            Self { cluster: cluster.clone(), id, images: images.collect(), packed: PackedHoles::default() };
         let everywhere =
             |command: Command| join_all(shards.iter().map(move |it| cluster.command(*it, command.clone())));
         let held = if is_held { everywhere(Command::Hold(id)).await } else { Vec::new() };
@@ -48,16 +56,20 @@ impl Snapshot {
         let taken = everywhere(Command::Snapshot { id, scope, is_held }).await;
         held.into_iter().chain(taken).collect::<Result<(), Error>>()?;
         let images = try_join_all(shards.iter().map(|shard| snapshot.fetch_image(*shard))).await?;
+        let is_large = images.iter().map(Bytes::len).sum::<usize>() > INLINE_BYTES;
+        let decoded = if is_large { off_thread(move || decode(images)).await? } else { decode(images) };
+        let (images, packed) = decoded.ok_or_else(|| Error::Outdated(cluster.client().address()))?;
+        snapshot.packed = packed;
         snapshot.images.extend(shards.iter().copied().zip(images));
         Ok(snapshot)
     }
 
-    async fn fetch_image(&self, shard: ShardId) -> Result<Image, Error> {
+    async fn fetch_image(&self, shard: ShardId) -> Result<Bytes, Error> {
         let (client, mut bytes) = (self.cluster.client(), Vec::new());
         loop {
             match client.ask_shard(shard, Ask::Image { id: self.id, offset: bytes.len() as u64 }).await? {
                 Answer::Aux { value: Some(piece), .. } if !piece.is_empty() => bytes.extend_from_slice(&piece),
-                _ => return Image::from_bytes(bytes.into()).map_err(|_| Error::Outdated(client.address())),
+                _ => return Ok(bytes.into()),
             }
         }
     }
@@ -100,6 +112,12 @@ impl Snapshot {
         })
     }
 
+    /// The holes of a color from which records were removed, which its image omits. Empty for any other color.
+    pub(crate) fn compacted(&self, color: Color) -> &Compacted {
+        static NONE: Compacted = Compacted { holes: NumberSet::new(), extents: NumberSet::new() };
+        self.packed.0.get(&color).unwrap_or(&NONE)
+    }
+
     /// Whether a decision was a commit; `None` if its shard is not among these.
     #[must_use]
     pub fn is_commit(&self, decision: Token) -> Option<bool> {
@@ -115,13 +133,38 @@ impl Snapshot {
         let parts = self.parts(color).map(|found| {
             let ((shard, upto), image) = (part(found), found.1);
             let may_lack = image.tags.iter().filter_map(|tag| tag.trim).max();
-            Part { shard, image, next: from, upto, may_lack, read: VecDeque::new() }
+            Part {
+                shard,
+                image,
+                packed: &self.compacted(color).holes,
+                next: from,
+                upto,
+                may_lack,
+                read: VecDeque::new(),
+            }
         });
         Reader { snapshot: self, parts: parts.collect() }
     }
 }
 
+fn decode(encoded: Vec<Bytes>) -> Option<(Vec<Image>, PackedHoles)> {
+    let mut images = Vec::new();
+    let mut packed = PackedHoles::default();
+    for mut bytes in encoded {
+        packed.merge(PackedHoles::take_prefix(&mut bytes)?);
+        images.push(Image::from_bytes(bytes).ok()?);
+    }
+    Some((images, packed))
+}
+
+/// Runs a long computation on another thread, since a move shares its thread with a server.
+pub(crate) async fn off_thread<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Result<T, Error> {
+    let done = tokio::task::spawn_blocking(work).await;
+    done.map_err(|error| Error::Impossible(format!("a thread has failed, so try again: {error}")))
+}
+
 /// Whether a record is visible in the image: not trimmed, not void, and not trimmed under all of its tags.
+/// The image of a compacted color lists no holes; a [`Reader`] leaves them out.
 #[must_use]
 pub fn shows(image: &ColorImage, number: SeqNum, record: &Record) -> bool {
     let is_trimmed = |tag: &Tag| {
@@ -149,6 +192,7 @@ pub struct Reader<'a> {
 struct Part<'a> {
     shard: ShardId,
     image: &'a ColorImage,
+    packed: &'a NumberSet,
     /// Everything below was read.
     next: SeqNum,
     upto: SeqNum,
@@ -188,10 +232,13 @@ impl Part<'_> {
         let Answer::Delivered { records, upto, .. } = cluster.client().ask_shard(self.shard, ask).await? else {
             return Err(Error::Outdated(cluster.client().address()));
         };
+        let mut holes = self.packed.probe();
         for (number, record) in records {
             self.pass(number)?;
             self.next = number.above();
-            self.read.extend(shows(self.image, number, &record).then_some((number, record)));
+            if !holes.contains(number) && shows(self.image, number, &record) {
+                self.read.push_back((number, record));
+            }
         }
         self.pass(upto)
     }
@@ -204,7 +251,8 @@ impl Part<'_> {
         {
             number = number.max(SeqNum::first_of(end.epoch()));
             let waiting = || range_of(&image.undecided, |(range, _)| *range, number);
-            match range_of(&image.holes, |range| *range, number).or_else(waiting) {
+            let packed = || self.packed.run_at(number).map(counted);
+            match range_of(&image.holes, |range| *range, number).or_else(packed).or_else(waiting) {
                 Some(range) => number = range.end(),
                 None if number < upto.min(*end) => return Err(Error::Missing { shard: self.shard, number }),
                 None => {}
@@ -228,8 +276,10 @@ mod tests {
     fn a_record_that_the_store_leaves_out_is_noticed_and_holes_are_not_taken_for_one() {
         let holes = vec![Range { first: n(1, 3), count: 2 }, Range { first: n(4, 0), count: 1 }];
         let image = ColorImage { epochs: vec![n(1, 5), n(4, 3)], holes, ..ColorImage::default() };
+        let packed = &NumberSet::new();
         let missing = |next, upto, may_lack| {
-            let mut part = Part { shard: ShardId(1), image: &image, next, upto, may_lack, read: VecDeque::new() };
+            let mut part =
+                Part { shard: ShardId(1), image: &image, packed, next, upto, may_lack, read: VecDeque::new() };
             part.pass(upto)
                 .err()
                 .map(|error| if let Error::Missing { number, .. } = error { number } else { SeqNum::MAX })

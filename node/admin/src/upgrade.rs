@@ -14,6 +14,8 @@ pub enum UpgradeOperation {
     IsFullyFinalized,
     /// Finalizes the cluster, unless a process runs an older program. Replies with the processes that did not answer.
     Finalize,
+    /// Like `IsFinalized`, for the release that removes records. Older programs do not know it.
+    AllowsRemoval,
 }
 
 impl Cluster {
@@ -23,6 +25,9 @@ impl Cluster {
     /// Those of the operation.
     #[doc(hidden)]
     pub async fn is_finalized(&self) -> Result<Option<bool>, Error> {
+        if let Ok(Some(is_finalized)) = self.allows_removal().await {
+            return Ok(Some(is_finalized));
+        }
         match self.is_fully_finalized().await {
             Ok(Some(is_finalized)) => Ok(Some(is_finalized)),
             // An older program denies an unknown operation to all but admins.
@@ -31,6 +36,15 @@ impl Cluster {
     }
 
     /// Whether the cluster is finalized for this release; `None` if the connected process runs an older program.
+    ///
+    /// # Errors
+    /// Those of the operation.
+    #[doc(hidden)]
+    pub async fn allows_removal(&self) -> Result<Option<bool>, Error> {
+        self.send_if_supported(&UpgradeOperation::AllowsRemoval).await
+    }
+
+    /// Like [`Cluster::allows_removal`], for the release with the tag journal.
     ///
     /// # Errors
     /// Those of the operation.

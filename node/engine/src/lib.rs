@@ -490,6 +490,7 @@ impl<S: LogStore> Engine<S> {
             | Request::Trim { id, .. }
             | Request::Note { id, .. }
             | Request::ReleaseTags { id, .. }
+            | Request::Remove { id, .. }
                 if self.is_stuck() =>
             {
                 // Entries commit on all members or on none, so the client would wait without ever learning why.

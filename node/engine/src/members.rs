@@ -104,6 +104,7 @@ pub(crate) fn discard(store: &mut impl LogStore, output: Output) {
         Output::Trim { color, upto } => store.trim(color, upto),
         Output::TrimTag { color, tag, upto } => store.trim_tag(color, &tag, upto),
         Output::Void { color, first, count } => store.void(color, first, count),
+        Output::Remove { color, numbers } => store.remove_records(color, numbers),
         Output::DropStaged(tokens) => store.drop_staged(&tokens),
         // Only `restore` passes its outputs on unfiltered.
         other => {

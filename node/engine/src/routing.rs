@@ -136,7 +136,7 @@ impl<S: LogStore> Engine<S> {
                 }
                 Output::Refill { from, copy, message } => self.on_refill(index, from, copy, message),
                 Output::Void { .. } => discard(&mut self.members[index].store, output),
-                Output::Trim { .. } | Output::TrimTag { .. } | Output::DropStaged(_) => {
+                Output::Trim { .. } | Output::TrimTag { .. } | Output::Remove { .. } | Output::DropStaged(_) => {
                     discard(&mut self.members[index].store, output);
                     self.members[index].checkpoint_blocked = false;
                 }

@@ -18,6 +18,7 @@ mod json;
 mod kafka;
 mod labels;
 mod links;
+mod removal;
 mod rights;
 mod serve;
 mod tags;

@@ -1,5 +1,7 @@
 //! Answers from a node to a client.
 
+use std::ops::Range;
+
 use bytes::Bytes;
 
 use super::FailureCode;
@@ -51,6 +53,8 @@ extend_enum! {
         Stats { id: RequestId, report: StatsReport },
         SpentTags { id: RequestId, spent: SpentTags },
         Labels { id: RequestId, reply: LabelReply },
+        /// See [`Compacted::extents`](crate::holes::Compacted::extents).
+        RemovedExtents { id: RequestId, extents: Vec<Range<SeqNum>> },
         /// `count` is 0 except for [`QuotaRequest::Tags`].
         Quota { id: RequestId, count: u64 },
     }
@@ -60,6 +64,7 @@ extend_enum! {
         Self::NotStored { token, member } => {
             Some(Released::AppendRefused { token, member, why: AppendRefusal::SessionExpired })
         }
+        Self::RemovedExtents { .. } => None,
         Self::Staged(report) => Some(report.to_answer()),
         Self::AppendNotice(notice) => Some(notice.to_answer()),
         Self::Stats { id, report } => Some(report.to_answer(id)),

@@ -1,5 +1,6 @@
 //! Messages between servers.
 
+use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -37,10 +38,12 @@ extend_enum! {
     added {
         Offer(Offer),
         Release(Release),
+        /// Asks for entries that turn these settled numbers into holes.
+        Remove { color: Color, ranges: Vec<Range<SeqNum>> },
     }
     into_released {
         Self::Offer(offer) => Some(offer.into()),
-        Self::Release(_) => None,
+        Self::Release(_) | Self::Remove { .. } => None,
     }
     decode { |message| Offer::of(message).map(Self::Offer) }
 }
@@ -137,6 +140,9 @@ impl NodeMessage {
             Self::ToLeader { message: LeaderEnvelope { message: ToLeader::Release(_), .. }, .. }
             | Self::ToMember { message: LeaderEnvelope { message: ToMember::ReleaseOutcome { .. }, .. }, .. } => {
                 Capabilities::TAG_RELEASE
+            }
+            Self::ToLeader { message: LeaderEnvelope { message: ToLeader::Remove { .. }, .. }, .. } => {
+                Capabilities::REMOVAL
             }
             _ => Capabilities::NONE,
         }

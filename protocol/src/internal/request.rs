@@ -1,5 +1,6 @@
 //! Requests from a client to a node.
 
+use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -50,8 +51,13 @@ extend_enum! {
         ReleaseTags { id: RequestId, color: Color, tags: Vec<Tag>, upto: SeqNum },
         /// Answered by `Noted`, with whether the tag has a slot as of the member's last entry.
         TagSlot { id: RequestId, color: Color, tag: Tag },
+        /// Turns this shard's records in `ranges` into holes. Answered by `Noted`.
+        Remove { id: RequestId, color: Color, ranges: Vec<Range<SeqNum>> },
+        /// Answered by `RemovedExtents`, once the member knows the tail.
+        RemovedExtents { id: RequestId, color: Color },
     }
     into_released {
+        Self::Remove { .. } | Self::RemovedExtents { .. } => None,
         Self::OpenSession { id, shard, nonce, .. } => Some(Released::OpenSession { id, shard, nonce }),
         Self::Bind { shard } => Some(Released::bind(shard)),
         Self::Aux { id, color, request } => Some(request.encode(id, color)),
@@ -72,6 +78,7 @@ impl Request {
         match self {
             Self::SeekTime { .. } => Capabilities::SEEK_TIME,
             Self::ReleaseTags { .. } | Self::TagSlot { .. } => Capabilities::TAG_RELEASE,
+            Self::Remove { .. } | Self::RemovedExtents { .. } => Capabilities::REMOVAL,
             _ => Capabilities::NONE,
         }
     }

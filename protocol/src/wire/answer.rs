@@ -37,6 +37,10 @@ impl Message for internal::Answer {
                     return put_delivery(frames, *id, &records.to_records(), *upto);
                 }
                 Self::Appended(appended) => (0, Kind::Appended(appended.to_wire())),
+                // Only a client with the capability asks for it.
+                Self::RemovedExtents { id, extents } => {
+                    (*id, Kind::RemovedExtents(proto::RemovedExtents { bounds: extents.to_wire() }))
+                }
                 other => match other.clone().into_released() {
                     Some(released) => Answer::to_wire(&released),
                     None => return Ok(()),
@@ -93,6 +97,9 @@ fn decode(frame: &Bytes, message: &[u8]) -> Result<internal::Answer, WireError> 
         Kind::Failed(why) if code != FailureCode::Unspecified => {
             internal::Answer::Failed { id, code, why: Wire::from_wire(why.kind)? }
         }
+        Kind::RemovedExtents(proto::RemovedExtents { bounds }) => {
+            internal::Answer::RemovedExtents { id, extents: Wire::from_wire(bounds)? }
+        }
         released => match (Answer::from_wire((id, released))?, code) {
             (Answer::AppendRefused { token, member, why }, FailureCode::SessionShared) => {
                 internal::Answer::SessionShared { token, member, why }
@@ -131,7 +138,7 @@ fn deliveries(records: &[(SeqNum, Record)], upto: SeqNum) -> impl Iterator<Item 
 
 wire! {
     Answer as (u64, Kind), check: check_answer,
-    refuse: (_, Kind::DeliveredBlock(_)) => UNKNOWN;
+    refuse: (_, Kind::DeliveredBlock(_) | Kind::RemovedExtents(_)) => UNKNOWN;
     Self::Appended(appended) <=> (id, Kind::Appended(appended)), with id = 0;
     Self::AppendRefused { token: Token { shard, session, seq }, member, why }
         <=> (id, Kind::AppendRefused(proto::AppendRefused { shard, session, seq, member, why })), with id = 0;

@@ -27,6 +27,8 @@ impl Capabilities {
     pub const COMPRESSED_APPENDS: Self = Self(1 << 17);
     /// A delivery carries its records in their stored form.
     pub const BLOCKS: Self = Self(1 << 12);
+    /// Records can be removed from within a color.
+    pub const REMOVAL: Self = Self(1 << 20);
     /// Those of this program.
     pub const ALL: Self = Self(
         Self::FAST_PATH_MESSAGES.0
@@ -38,6 +40,7 @@ impl Capabilities {
             | if cfg!(feature = "zstd") { Self::COMPRESSED_APPENDS.0 } else { 0 }
             | Self::COMPARE_TIMES.0
             | Self::TAG_RELEASE.0
+            | Self::REMOVAL.0
             | Self::PACED_STATE.0,
     );
 

@@ -58,7 +58,7 @@ pub struct Request {
     pub id: u64,
     #[prost(
         oneof = "request::Kind",
-        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 24, 25"
+        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 24, 25, 60, 61"
     )]
     pub kind: ::core::option::Option<request::Kind>,
 }
@@ -108,6 +108,10 @@ pub mod request {
         ReleaseTags(super::ReleaseTags),
         #[prost(message, tag = "25")]
         TagSlot(super::TagSlot),
+        #[prost(message, tag = "60")]
+        Remove(super::Remove),
+        #[prost(uint64, tag = "61")]
+        RemovedExtents(u64),
     }
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -227,6 +231,21 @@ pub struct SeekTime {
     /// records from here on need not be considered
     #[prost(fixed64, tag = "3")]
     pub upto: u64,
+}
+/// Needs the capability 1048576. Turns up to 2048 ascending ranges of settled numbers into holes. Answered by `noted`.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Remove {
+    #[prost(uint64, tag = "1")]
+    pub color: u64,
+    /// each range's first number and exclusive end, of one epoch
+    #[prost(fixed64, repeated, tag = "2")]
+    pub bounds: ::prost::alloc::vec::Vec<u64>,
+}
+/// Answers `removed_extents`, which names a color: each epoch's range from its lowest to its highest removed record.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RemovedExtents {
+    #[prost(fixed64, repeated, tag = "1")]
+    pub bounds: ::prost::alloc::vec::Vec<u64>,
 }
 /// Needs the capability 64. Frees the slots of those tags that have no number above `upto`. Answered by `noted`.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -416,7 +435,7 @@ pub struct Answer {
     pub code: i32,
     #[prost(
         oneof = "answer::Kind",
-        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 40"
+        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 40, 60"
     )]
     pub kind: ::core::option::Option<answer::Kind>,
 }
@@ -471,6 +490,8 @@ pub mod answer {
         Since(u64),
         #[prost(message, tag = "40")]
         DeliveredBlock(super::DeliveredBlock),
+        #[prost(message, tag = "60")]
+        RemovedExtents(super::RemovedExtents),
     }
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1657,7 +1678,7 @@ pub struct MemberToLeader {
     pub leader: ::core::option::Option<Incarnation>,
     #[prost(
         oneof = "member_to_leader::Kind",
-        tags = "4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 24"
+        tags = "4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 24, 60"
     )]
     pub kind: ::core::option::Option<member_to_leader::Kind>,
 }
@@ -1698,6 +1719,9 @@ pub mod member_to_leader {
         /// only with the capability 64
         #[prost(message, tag = "24")]
         Release(super::Release),
+        /// only with the capability 1048576
+        #[prost(message, tag = "60")]
+        Remove(super::Remove),
     }
 }
 /// The fast path: whether the member has space for appends that are numbered before it has them.

@@ -167,6 +167,7 @@ wire! {
     Self::Offer(offer) <=> Proto::Offer(offer);
     Self::Release(Release { ask, color, tags, checked_at })
         <=> Proto::Release(proto::Release { ask, color, tags, checked_at });
+    Self::Remove { color, ranges } <=> Proto::Remove(proto::Remove { color, bounds: ranges });
 }
 
 wire! {

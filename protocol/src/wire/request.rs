@@ -1,6 +1,7 @@
 //! Requests on the wire.
 
 use std::num::NonZeroU64;
+use std::ops::Range;
 
 use bytes::{Bytes, BytesMut};
 use prost::Message as _;
@@ -38,6 +39,10 @@ impl Message for internal::Request {
                     let release = proto::ReleaseTags { color: color.0, tags: tags.to_wire(), upto: upto.to_raw() };
                     (id, Kind::ReleaseTags(release))
                 }
+                Self::Remove { id, color, ref ranges } => {
+                    (id, Kind::Remove(proto::Remove { color: color.0, bounds: ranges.to_wire() }))
+                }
+                Self::RemovedExtents { id, color } => (id, Kind::RemovedExtents(color.0)),
                 Self::TagSlot { id, color, ref tag } => {
                     (id, Kind::TagSlot(proto::TagSlot { color: color.0, tag: tag.to_wire() }))
                 }
@@ -68,6 +73,10 @@ impl Message for internal::Request {
             (id, Kind::TagSlot(proto::TagSlot { color, tag })) => {
                 Ok(Self::TagSlot { id, color: Color(color), tag: Wire::from_wire(tag)? })
             }
+            (id, Kind::Remove(proto::Remove { color, bounds })) => {
+                Ok(Self::Remove { id, color: Color(color), ranges: Wire::from_wire(bounds)? })
+            }
+            (id, Kind::RemovedExtents(color)) => Ok(Self::RemovedExtents { id, color: Color(color) }),
             released => Request::from_wire(released).map(Self::from),
         })
     }
@@ -141,7 +150,8 @@ wire! {
     Request as (u64, Kind), check: check_request,
     // The module `append` encodes and decodes appends. One reaches this table only if it followed another kind's field.
     write: Self::Append(_) => (0, Kind::Append(proto::Append::default())),
-    refuse: (_, kind @ (Kind::Append(_) | Kind::SeekTime(_) | Kind::ReleaseTags(_) | Kind::TagSlot(_)))
+    refuse: (_, kind @ (Kind::Append(_) | Kind::SeekTime(_) | Kind::ReleaseTags(_) | Kind::TagSlot(_)
+        | Kind::Remove(_) | Kind::RemovedExtents(_)))
         => if matches!(kind, Kind::Append(_)) { "a request has two types" } else { UNKNOWN };
     Self::Lookup { id, name, create, retention } <=> (id, Kind::Lookup(proto::Lookup { name, create, retention }));
     Self::Colors { id, after } <=> (id, Kind::Colors(proto::Colors { after }));
@@ -170,6 +180,18 @@ wire! {
 fn check_request(request: &Request) -> Result<(), WireError> {
     let Request::Aux { set: Some(value), .. } = request else { return Ok(()) };
     ensure(value.len() <= MAX_AUX_BYTES, "an auxiliary value must have at most 4096 bytes")
+}
+
+impl Wire<Vec<u64>> for Vec<Range<SeqNum>> {
+    fn to_wire(&self) -> Vec<u64> {
+        self.iter().flat_map(|range| [range.start.to_raw(), range.end.to_raw()]).collect()
+    }
+
+    fn from_wire(bounds: Vec<u64>) -> Result<Self, WireError> {
+        let (pairs, rest) = bounds.as_chunks::<2>();
+        ensure(rest.is_empty(), "a range of numbers has no end")?;
+        Ok(pairs.iter().map(|&[start, end]| SeqNum::from_raw(start)..SeqNum::from_raw(end)).collect())
+    }
 }
 
 wire! { Placement { owner, width } }

@@ -7,9 +7,8 @@
 use bytes::Bytes;
 use flexlog_protocol::Lsn;
 use flexlog_protocol::internal::{JOURNAL_CHUNK_BYTES, JournalWrite};
-use prost::Message;
 
-use super::{Decoder, JOURNALED_VERSION, StateBytes, without_tags};
+use super::{Decoder, without_tags};
 use crate::internal::Output;
 use crate::io::Io;
 use crate::message::{Persist, RestoreError};
@@ -115,18 +114,15 @@ impl Journal {
 
     /// Encodes the state as of the log's commit. The caller must persist the result in the same step.
     pub(crate) fn checkpoint(&mut self, state: &mut State, io: &mut Io) -> Persist {
-        let head = without_tags(state);
-        let bytes = if self.len.is_some() {
+        let mut bytes = without_tags(state, self.len.is_some(), Vec::new());
+        if self.len.is_some() {
             self.flush(&mut state.tags, io);
             io.out.push(Output::Journal(JournalWrite::Attach));
-            StateBytes { version: JOURNALED_VERSION, ..head }.encode_to_vec()
         } else {
             let tags = state.tags.committed();
-            let mut bytes = head.encode_to_vec();
             bytes.reserve_exact(tags.encoded_bytes);
             Cursor::default().encode(&tags.colors, usize::MAX, &mut bytes);
-            bytes
-        };
+        }
         Persist::Checkpoint { upto: state.log.commit(), state: bytes.into() }
     }
 }

@@ -3,11 +3,12 @@
 use std::collections::BTreeMap;
 
 use bytes::{Buf, Bytes};
+use flexlog_protocol::holes::{PACKED_FIELD, PackedHoles};
 use flexlog_protocol::{Color, Lsn};
 use prost::Message;
 use prost::encoding::{DecodeContext, decode_key, skip_field};
 
-use super::{JOURNALED_VERSION, StateBytes, VERSION, from_parts, without_tags};
+use super::{JOURNALED_VERSION, PACKED_JOURNALED_VERSION, StateBytes, VERSION, from_parts, without_tags};
 use crate::message::RestoreError;
 use crate::state::State;
 use crate::tags::codec::{self, Cursor};
@@ -28,7 +29,7 @@ pub(crate) struct Encoder {
 impl Encoder {
     pub(crate) fn new(state: &State) -> Self {
         let leaders = state.log.committed_leaders().flat_map(|(epoch, leader)| [u64::from(epoch.0), leader]).collect();
-        let head = StateBytes { leaders, ..without_tags(state) }.encode_to_vec().into();
+        let head = without_tags(state, false, leaders).into();
         Self { head, tags: state.tags.committed().colors.clone(), cursor: Cursor::default() }
     }
 
@@ -47,8 +48,10 @@ impl Encoder {
 /// Decodes a state from chunks that may end anywhere.
 #[derive(Debug, Default)]
 pub(crate) struct Decoder {
-    /// The fields other than tags.
+    /// The fields other than tags and packed holes.
     head: Vec<u8>,
+    packed: PackedHoles,
+    packed_len: usize,
     tags: Committed,
     /// The start of an incomplete field.
     rest: Bytes,
@@ -68,6 +71,11 @@ impl Decoder {
             let end = self.rest.len() - unread.len();
             if codec::is_change(field) {
                 replay.add(field, self.rest.slice(start..end), &mut self.tags)?;
+            } else if field == PACKED_FIELD {
+                self.packed
+                    .add(&self.rest[..end])
+                    .ok_or_else(|| RestoreError("its packed holes are damaged".into()))?;
+                self.packed_len += end;
             } else {
                 self.head.extend_from_slice(&self.rest[..end]);
             }
@@ -79,7 +87,7 @@ impl Decoder {
 
     /// The bytes so far that are not tags.
     pub(super) fn head_len(&self) -> usize {
-        self.head.len()
+        self.head.len() + self.packed_len
     }
 
     /// The state as of `upto`, and whether its tags came from a journal.
@@ -87,11 +95,12 @@ impl Decoder {
         let head =
             StateBytes::decode((&self.head[..]).chain(self.rest)).map_err(|error| RestoreError(error.to_string()))?;
         let version = head.version;
-        if !(VERSION..=JOURNALED_VERSION).contains(&version) {
+        if !(VERSION..=PACKED_JOURNALED_VERSION).contains(&version) {
             return Err(RestoreError(format!(
-                "its checkpoint has version {version}, this program reads {VERSION} to {JOURNALED_VERSION}"
+                "its checkpoint has version {version}, this program reads {VERSION} to {PACKED_JOURNALED_VERSION}"
             )));
         }
-        Ok((from_parts(upto, head, Tags::from(self.tags))?, version == JOURNALED_VERSION))
+        let is_journaled = matches!(version, JOURNALED_VERSION | PACKED_JOURNALED_VERSION);
+        Ok((from_parts(upto, head, Tags::from(self.tags), self.packed)?, is_journaled))
     }
 }

@@ -4,9 +4,10 @@
 
 use std::ops::Range;
 
+use flexlog_protocol::holes::run_of;
 use flexlog_protocol::{Epoch, SeqNum};
 
-use super::{NumberStatus, OutOfOrder, Settled, insert_merged};
+use super::{NumberStatus, OutOfOrder, Settled};
 
 /// The numbers of one epoch: counters from 0 up to but not including `end`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -54,7 +55,7 @@ impl Narrow {
     /// Turns `count` assigned numbers, starting at `first`, into a hole.
     pub(crate) fn void(&mut self, first: SeqNum, count: u32) {
         // When appends race on one condition, all but one fail, so their holes are adjacent.
-        insert_merged(&mut self.settled.holes, first, count);
+        self.settled.holes.insert(run_of(first, count));
     }
 
     /// Closes an epoch at the exclusive `end`. The color continues in `next`.
@@ -88,7 +89,6 @@ impl Narrow {
         // The last span stays: it determines the next number.
         let trimmed_spans = self.spans.partition_point(|span| span.closed && SeqNum::new(span.epoch, span.end) <= upto);
         self.spans.drain(..trimmed_spans.min(self.spans.len().saturating_sub(1)));
-        self.settled.drop_holes(|first, count| first.plus(count).is_some_and(|end| end <= upto));
         true
     }
 
@@ -103,9 +103,7 @@ impl Narrow {
 
     /// The hole that `n` is in: first number and exclusive end.
     fn hole_at(&self, n: SeqNum) -> Option<(SeqNum, SeqNum)> {
-        let (first, count) = self.settled.holes.range(..=n).next_back()?;
-        let end = first.plus(*count)?;
-        (n < end).then_some((*first, end))
+        self.settled.holes.run_at(n).map(|hole| (hole.start, hole.end))
     }
 
     /// The number of records and holes in `numbers`, which are settled and not trimmed.
@@ -115,10 +113,7 @@ impl Narrow {
 
     /// Like [`Self::count_assigned`], without the holes.
     pub(crate) fn count_records(&self, numbers: Range<SeqNum>) -> u64 {
-        let start = self.hole_at(numbers.start).map_or(numbers.start, |(first, _)| first);
-        let holes = self.settled.holes.range(start..).take_while(|(first, _)| **first < numbers.end);
-        self.count_assigned(&numbers)
-            .saturating_sub(holes.map(|(first, count)| overlap(&numbers, *first, *count)).sum())
+        self.count_assigned(&numbers).saturating_sub(self.settled.holes.count_in(numbers))
     }
 
     /// The first record at or after `from` that is settled and not trimmed.
@@ -129,10 +124,7 @@ impl Narrow {
         };
         let start = self.spans.partition_point(|span| SeqNum::new(span.epoch, span.end) <= from);
         for span in &self.spans[start..] {
-            let mut n = from.max(SeqNum::first_of(span.epoch));
-            while let Some((_, end)) = self.hole_at(n) {
-                n = end;
-            }
+            let n = self.settled.holes.skip(from.max(SeqNum::first_of(span.epoch)));
             if n < SeqNum::new(span.epoch, span.end) {
                 return Some(n);
             }
@@ -176,7 +168,6 @@ fn overlap(numbers: &Range<SeqNum>, first: SeqNum, count: u32) -> u64 {
 mod tests {
     use super::*;
     use proptest::prelude::*;
-    use std::collections::BTreeMap;
 
     fn n(epoch: u32, counter: u32) -> SeqNum {
         SeqNum::new(Epoch(epoch), counter)
@@ -244,10 +235,10 @@ mod tests {
         color.assign(n(1, 2), 5).unwrap();
         color.hole(n(1, 7), 1).unwrap();
         color.void(n(1, 5), 2);
-        assert_eq!(color.settled.holes, BTreeMap::from([(n(1, 0), 2), (n(1, 5), 3)]));
+        assert_eq!(Vec::from_iter(color.settled.holes.iter()), [n(1, 0)..n(1, 2), n(1, 5)..n(1, 8)]);
         color.void(n(1, 2), 1);
         color.void(n(1, 3), 2);
-        assert_eq!(color.settled.holes, BTreeMap::from([(n(1, 0), 8)]));
+        assert_eq!((color.settled.holes.len(), color.settled.holes.hull()), (1, n(1, 0)..n(1, 8)));
     }
 
     #[derive(Clone, Debug)]

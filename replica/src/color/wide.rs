@@ -7,10 +7,11 @@
 
 use std::collections::BTreeMap;
 
+use flexlog_protocol::holes::run_of;
 use flexlog_protocol::peer::Range;
 use flexlog_protocol::{Epoch, SeqNum};
 
-use super::{NumberStatus, OutOfOrder, Settled, insert_merged, predecessor};
+use super::{NumberStatus, OutOfOrder, Settled, predecessor};
 
 /// A member's state of a wide color.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -49,7 +50,7 @@ impl Wide {
     pub(crate) fn hole(&mut self, first: SeqNum, count: u32) -> Result<(), OutOfOrder> {
         self.add_range(first, count)?;
         if self.settled.trim.is_none_or(|trim| trim < last_of(first, count)) {
-            self.settled.holes.insert(first, count);
+            self.settled.holes.insert(run_of(first, count));
         }
         Ok(())
     }
@@ -115,14 +116,13 @@ impl Wide {
         if !self.settled.raise_trim(upto) {
             return false;
         }
-        self.settled.drop_holes(|first, count| last_of(first, count) <= upto);
         self.ends.retain(|_, next| predecessor(SeqNum::first_of(*next)) > upto);
         true
     }
 
     /// Whether `n` is in one of this log's holes.
     pub(crate) fn is_hole(&self, n: SeqNum) -> bool {
-        self.settled.holes.range(..=n).next_back().is_some_and(|(first, count)| n <= last_of(*first, *count))
+        self.settled.holes.contains(n)
     }
 
     /// The status of `n`.
@@ -132,6 +132,15 @@ impl Wide {
         }
         let ended = self.ends.range(..=n).next_back().is_some_and(|(_, next)| n < SeqNum::first_of(*next));
         if self.is_hole(n) || ended { NumberStatus::Hole } else { NumberStatus::Settled }
+    }
+}
+
+/// Inserts a range into a map from first number to length, merging adjacent ranges.
+fn insert_merged(ranges: &mut BTreeMap<SeqNum, u32>, first: SeqNum, count: u32) {
+    let following_length = first.plus(count).and_then(|end| ranges.remove(&end)).unwrap_or(0);
+    match ranges.range_mut(..first).next_back() {
+        Some((before, length)) if before.plus(*length) == Some(first) => *length += count + following_length,
+        _ => _ = ranges.insert(first, count + following_length),
     }
 }
 

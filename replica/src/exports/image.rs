@@ -33,8 +33,8 @@ pub(super) struct ImageReader {
 
 impl ImageReader {
     /// `image` has no tags; `tags_of` supplies them.
-    pub(super) fn new(mut image: Image, tags_of: impl Fn(&ColorImage) -> ColorTags) -> Self {
-        let mut parts = VecDeque::new();
+    pub(super) fn new(prefix: Bytes, mut image: Image, tags_of: impl Fn(&ColorImage) -> ColorTags) -> Self {
+        let mut parts = VecDeque::from([(prefix, ColorTags::default())]);
         for color in std::mem::take(&mut image.colors) {
             let tags = tags_of(&color);
             let fields = color.to_vec();
@@ -127,7 +127,8 @@ mod tests {
             let color = ColorImage { epochs: vec![SeqNum::MAX; 1000], ..ColorImage::default() };
             let mut image = Image { colors: vec![color; 2], commits: vec![Token::default()] };
             VISITED.set(0);
-            let mut reader = ImageReader::new(image.clone(), |_| tags.committed().colors[&Color(1)].clone());
+            let mut reader =
+                ImageReader::new(Bytes::new(), image.clone(), |_| tags.committed().colors[&Color(1)].clone());
             let mut bytes = Vec::new();
             while let Some(chunk) = reader.read(bytes.len() as u64).filter(|chunk| !chunk.is_empty()) {
                 assert!(VISITED.replace(0) < 15_000);

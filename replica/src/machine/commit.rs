@@ -1,6 +1,9 @@
 //! Applies committed entries to the state, and notifies the clients that wait for them.
 
+use std::collections::BTreeMap;
+
 use flexlog_protocol::api::{AppendRefusal, Failure};
+use flexlog_protocol::holes::{NumberSet, run_of};
 use flexlog_protocol::transfer::{Command, Phase, PhaseChange};
 use flexlog_protocol::{Assign, Body, Color, Entry, Lsn, Note, SeqNum, SessionId, ViewNumber};
 
@@ -18,6 +21,7 @@ struct Batch {
     /// The colors whose readers are to be woken.
     touched: Vec<Color>,
     trims: Vec<Output>,
+    removed: BTreeMap<Color, NumberSet>,
 }
 
 impl Batch {
@@ -33,7 +37,9 @@ impl Replica {
     pub(super) fn commit_upto(&mut self, commit: Lsn) {
         let start = self.io.out.len();
         self.apply_upto(commit);
-        let deletes = |it: &Output| matches!(it, Output::Trim { .. } | Output::TrimTag { .. } | Output::Void { .. });
+        let deletes = |it: &Output| {
+            matches!(it, Output::Trim { .. } | Output::TrimTag { .. } | Output::Void { .. } | Output::Remove { .. })
+        };
         if self.io.out[start..].iter().any(deletes) {
             // Write the commit first. If this member is the only survivor after a restart, it must know that the
             // deletion is committed, or no learner could copy from it.
@@ -54,11 +60,17 @@ impl Replica {
                 return self.io.out.extend(batch.trims);
             }
         }
+        for (color, numbers) in &batch.removed {
+            self.readers.tallies.remove(*color, numbers);
+        }
         self.send_snapshots();
         batch.touched.sort_unstable();
         batch.touched.dedup();
         batch.touched.into_iter().for_each(|color| self.wake(color));
         self.settle_wide_colors();
+        for (color, numbers) in batch.removed {
+            self.io.out.push(Output::Remove { color, numbers });
+        }
         self.io.out.extend(batch.trims);
     }
 
@@ -74,7 +86,11 @@ impl Replica {
                 self.acknowledge_pulled(runs);
             }
             &Body::Hole { color, first, count } => {
-                state.colors.update(color, |color| color.hole(first, count))?;
+                if state.colors.entry(color).end().is_none_or(|(end, _)| end <= first) {
+                    state.colors.update(color, |color| color.hole(first, count))?;
+                } else if let Some(numbers) = state.colors.update(color, |color| color.remove(&run_of(first, count))) {
+                    batch.removed.entry(color).or_default().insert(numbers);
+                }
                 batch.touch(color, readers);
             }
             &Body::EpochEnd { color, end, next } => {
@@ -132,8 +148,11 @@ impl Replica {
                     self.appenders.refuse(staged.token, slot, AppendRefusal::NoSuchColor, &mut self.io);
                 }
             }
-            // The leader has ignored trims of the color.
-            Some(PhaseChange { phase: Phase::Open, .. }) if before != Some(Phase::Importing) => self.reads().resend(),
+            // The leader has ignored trims and removals of the color.
+            Some(PhaseChange { phase: Phase::Open, .. }) if before != Some(Phase::Importing) => {
+                self.reads().resend();
+                self.removals.resend();
+            }
             _ => {}
         }
     }

@@ -238,6 +238,7 @@ impl Replica {
         self.appenders.openings.resend(io);
         self.exports.resend(io);
         self.releases.restart();
+        self.removals.resend();
         self.reads().resend();
     }
 

@@ -142,6 +142,8 @@ impl Replica {
         state.tags.succeed(std::mem::take(&mut self.state.tags));
         self.state.install(state, &mut self.io);
         self.io.persist(checkpoint);
+        // Only that checkpoint says that these records may be missing.
+        self.state.announce_packed(&mut self.io);
         self.io.watched.clear();
         self.follower.await_commit(upto);
         self.puller.cancel(None);

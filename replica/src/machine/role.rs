@@ -74,6 +74,7 @@ impl Replica {
             self.appenders.openings.take_all(),
             self.exports.take_all(),
             self.releases.take_all(),
+            self.removals.take_all(),
         ];
         for caller in callers.concat() {
             self.io.fail(caller, self.io.catching_up());

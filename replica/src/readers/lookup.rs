@@ -174,6 +174,8 @@ impl ReadHandler<'_> {
         let color = query.color;
         let (conn, id) = query.caller;
         match records.into_iter().find(|(found, _)| *found == number) {
+            // It was removed during the read.
+            _ if state.colors.holes(color).contains(number) => self.serve(Query { requested: None, ..query }),
             Some((_, record)) if state.tags.is_removed(color, number, &record) => {
                 self.skip_removed_record(query, number)
             }
@@ -242,10 +244,13 @@ impl ReadHandler<'_> {
         if let Some((first, last)) = ends.filter(|_| found.is_none()) {
             // None of them is visible: the answer may lie beyond.
             query.skips += 1;
+            let holes = state.colors.holes(color);
+            let first = holes.run_at(first).map_or(first, |hole| hole.start);
+            let next = holes.skip(last.above()).min(upto).max(last.above());
             let tag_trim = query.tag.as_ref().and_then(|tag| state.tags.trim_point(color, tag));
             match query.kind {
                 QueryKind::Prev(_) if Some(first) > tag_trim => return self.search(query, SeqNum::MIN, first),
-                QueryKind::Next(_) => return self.search(query, last.above(), upto.max(last.above())),
+                QueryKind::Next(_) => return self.search(query, next, upto.max(next)),
                 _ => {}
             }
         }
@@ -255,6 +260,7 @@ impl ReadHandler<'_> {
             (QueryKind::Read(n), Some((number, record))) if number == n => Answer::Record { id, number, record },
             _ if query.starts_at_or_below(trim) => return self.serve(query),
             _ if query.starts_at_or_below(horizon) => return self.park(query),
+            (QueryKind::Read(n), None) if state.colors.holes(color).contains(n) => Answer::Hole { id },
             (QueryKind::Next(_), None) => return self.serve(Query { searched_upto: upto, ..query }),
             (QueryKind::Next(_), Some((number, record))) => Answer::Record { id, number, record },
             (QueryKind::Prev(_), Some((number, record))) if Some(number) > horizon => {
@@ -266,6 +272,7 @@ impl ReadHandler<'_> {
             (
                 QueryKind::Read(_)
                 | QueryKind::Tail
+                | QueryKind::RemovedExtents
                 | QueryKind::Stats(_)
                 | QueryKind::Trim(_)
                 | QueryKind::TrimTag { .. },

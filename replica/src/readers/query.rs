@@ -25,6 +25,7 @@ pub(crate) enum QueryKind {
     Next(SeqNum),
     Prev(SeqNum),
     Tail,
+    RemovedExtents,
     /// Statistics, or a search by time.
     Stats(Count),
     Trim(SeqNum),
@@ -188,6 +189,12 @@ impl Query {
                 None => Verdict::NeedTail,
                 Some(tail) => Verdict::Answer(Answer::Tail { id, tail }),
             },
+            // The tail follows every commit that another member may have shown.
+            QueryKind::RemovedExtents if tail.is_none() => Verdict::NeedTail,
+            QueryKind::RemovedExtents => Verdict::Answer(Answer::RemovedExtents {
+                id,
+                extents: color.settled().removed_extents.iter().collect(),
+            }),
             QueryKind::Stats(Count { upto, .. }) => match tail.map(|tail| tail.min(upto)) {
                 None => Verdict::NeedTail,
                 Some(upto) if stable < upto => Verdict::Wait,

@@ -102,7 +102,8 @@ impl ReadHandler<'_> {
         let chunks = self.readers.tallies.chunks(color, &count).unwrap_or(&no_chunks);
         // Another query may have counted further. The total includes its chunks, so no gap may remain below them.
         let upto = upto.max(chunks.end());
-        let searched_upto = if query.sought_time().is_some() { query.searched_upto } else { SeqNum::MIN };
+        let holes = self.state.colors.holes(color);
+        let searched_upto = if query.sought_time().is_some() { holes.skip(query.searched_upto) } else { SeqNum::MIN };
         let from = self.first_untrimmed(color).max(searched_upto);
         let gap = chunks.gap(from..upto);
         // A search needs no sums beyond its first match.
@@ -145,7 +146,7 @@ impl ReadHandler<'_> {
     fn first_totals_query(&self, color: Color, numbers: Range<SeqNum>) -> SummaryQuery {
         let Some(state) = self.dense_color(color, numbers.start) else { return self.totals_query(color, numbers) };
         let end =
-            state.settled.holes.range(numbers.clone()).nth(MAX_UNLISTED_HOLES).map_or(numbers.end, |(first, _)| *first);
+            state.settled.holes.overlapping(numbers.clone()).nth(MAX_UNLISTED_HOLES).map_or(numbers.end, |it| it.start);
         SummaryQuery { color, numbers: numbers.start..end, wanted: Wanted::Totals(Hidden::default()) }
     }
 
@@ -157,16 +158,9 @@ impl ReadHandler<'_> {
     /// The question for the totals of `numbers`, or of a prefix if they have many holes.
     fn totals_query(&self, color: Color, mut numbers: Range<SeqNum>) -> SummaryQuery {
         let mut hidden = Hidden::default();
-        if let Some(holes) = self.state.colors.get(color).map(|state| &state.settled().holes) {
-            let before = holes.range(..numbers.start).next_back();
-            for (&first, &count) in before.into_iter().chain(holes.range(numbers.clone())) {
-                if hidden.holes.len() == MAX_HOLES {
-                    numbers.end = first;
-                    break;
-                }
-                hidden.holes.extend(first.plus(count).filter(|end| *end > numbers.start).map(|end| first..end));
-            }
-        }
+        let mut holes = self.state.colors.holes(color).overlapping(numbers.clone());
+        hidden.holes.extend(holes.by_ref().take(MAX_HOLES));
+        numbers.end = holes.next().map_or(numbers.end, |hole| hole.start);
         let mut tags = self.state.tags.highest_trim_points(color).take_while(|(_, point)| *point >= numbers.start);
         hidden.tags = tags.by_ref().take(self.tags_to_list(color, &numbers)).collect();
         hidden.unlisted_upto = tags.next().map(|(_, point)| point);
@@ -215,8 +209,11 @@ impl ReadHandler<'_> {
             // A trim has outdated the totals. Records are filtered when they arrive, so reading some ensures progress.
             to_read = start..end;
         } else if let Wanted::Totals(_) = asked.wanted {
+            let may_be_outdated = |count: Count| totals.is_tagged || count.asked_at < self.readers.tallies.removed_at;
             let valid_upto = match query.kind {
-                QueryKind::Stats(count) if !lists_nothing && totals.is_tagged && is_incomplete() => count.asked_at,
+                QueryKind::Stats(count) if !lists_nothing && may_be_outdated(count) && is_incomplete() => {
+                    count.asked_at
+                }
                 _ => u64::MAX,
             };
             for chunks in self.readers.tallies.targets(color, query.frozen_at()) {

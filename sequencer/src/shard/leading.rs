@@ -7,6 +7,7 @@
 mod changes;
 mod commands;
 mod releases;
+mod removals;
 
 use std::borrow::Cow;
 use std::collections::{BTreeSet, VecDeque};
@@ -22,6 +23,7 @@ use uuid::Uuid;
 
 use self::commands::Commands;
 use self::releases::Releases;
+use self::removals::Removals;
 use super::context::Context;
 use super::log::{Acked, ShardLog, runs};
 use super::members::MemberSet;
@@ -52,6 +54,7 @@ pub(super) struct Leading {
     openings: VecDeque<(usize, Uuid)>,
     commands: Commands,
     releases: Releases,
+    removals: Removals,
     /// Whether [`Output::ClaimAgain`] was sent.
     reclaim_requested: bool,
 }
@@ -102,6 +105,7 @@ impl Leading {
             openings: VecDeque::new(),
             commands,
             releases: Releases::default(),
+            removals: Removals::new(),
             reclaim_requested: false,
         };
 
@@ -185,6 +189,7 @@ impl Leading {
             // A snapshot's hold, which defers these writes, may have ended.
             self.write_trims_and_notes();
             self.write_releases(cx);
+            self.write_removals();
         }
         cx.send_reporting();
         if let Some((entries, _)) = self.log.take_unsent() {
@@ -317,6 +322,8 @@ impl Leading {
             }
             ToLeader::Command(command) => self.commands.push(slot, command),
             ToLeader::Release(release) => self.releases.push(slot, release),
+            ToLeader::Remove { .. } if is_learner => cx.ignored.stale += 1,
+            ToLeader::Remove { color, ranges } => self.on_removal(cx, color, ranges),
             ToLeader::Placed { token, color, placement } => self.commands.place(token, color, placement),
             // The owner must not learn of a color that is being imported or was dropped.
             ToLeader::TailAsk { color, .. }

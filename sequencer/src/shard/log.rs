@@ -54,7 +54,7 @@ pub(super) fn runs(entry: &Entry) -> &[Assign] {
     if let Body::Assign(runs) = &entry.body { runs } else { &[] }
 }
 
-/// The ranges that an entry uses up, for tokens or as a hole.
+/// The ranges that an entry names, for tokens or as a hole.
 pub(super) fn ranges(entry: &Entry) -> impl Iterator<Item = (Color, Range)> {
     let hole = match entry.body {
         Body::Hole { color, first, count } => Some((color, Range { first, count })),
@@ -86,6 +86,12 @@ impl ShardLog {
     /// Whether so many entries are uncommitted that only essential ones are written.
     pub(super) fn is_full(&self) -> bool {
         self.uncommitted.len() >= MAX_UNCOMMITTED_ENTRIES
+    }
+
+    /// Whether an entry that can wait would neither hold up appends nor make a learner copy again.
+    pub(super) fn has_spare_space(&self) -> bool {
+        self.uncommitted.len() < MAX_UNCOMMITTED_ENTRIES / 2
+            && self.retained.as_ref().is_none_or(|(_, retained)| retained.len() < MAX_RETAINED_ENTRIES / 16)
     }
 
     /// How many entries may open or close sessions now. They leave half of the remaining space to appends.
@@ -166,9 +172,9 @@ impl ShardLog {
         let committed: Vec<_> = self.uncommitted.drain(..count).collect();
         // Entries of earlier incarnations are settled with the answer to a seal.
         let own = committed.iter().filter(|entry| entry.epoch == self.epoch);
-        for (color, range) in own.flat_map(|entry| ranges(entry)).filter(|(color, _)| color.is_wide()) {
-            self.settled.pop_if(|(last, _)| *last == color);
-            self.settled.push((color, range.end()));
+        for run in own.flat_map(|entry| runs(entry)).filter(|run| run.color.is_wide()) {
+            self.settled.pop_if(|(last, _)| *last == run.color);
+            self.settled.push((run.color, run.end()));
         }
         if let Some((_, retained)) = &mut self.retained {
             retained.extend_from_slice(&committed);

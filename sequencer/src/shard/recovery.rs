@@ -229,7 +229,11 @@ fn colors(reports: &[SealReport], longest: usize, entries: &[Arc<Entry>], phases
         phases.iter().filter(|change| change.is_forget()).map(|change| change.color).collect();
     for entry in entries {
         for (color, range) in ranges(entry) {
-            extend(colors.entry(color).or_insert(unnumbered(color)), range);
+            let known = colors.entry(color).or_insert(unnumbered(color));
+            let is_removal = matches!(entry.body, Body::Hole { .. }) && range.first < known.end;
+            if !is_removal {
+                extend(known, range);
+            }
         }
         if let Body::Command(command) = &entry.body
             && let Some(change) = command.phase_change().filter(|change| change.is_forget())

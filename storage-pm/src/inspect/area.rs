@@ -143,6 +143,10 @@ pub(super) fn log<D: Device>(device: &D, superblock: &Superblock, tier: &Tier, l
     log.moved.sort();
     log.repaired.sort();
     log.absent.sort();
+    if superblock.version >= superblock::WITH_REMOVED_RECORDS {
+        // Only the replica's state says which records were removed.
+        log.marked.add_all(log.absent.each().chain(log.moved.each()));
+    }
     log.marked.sort();
     // Collect the numbers that have more than one copy.
     log.duplicated.add_all(log.copied.sort());

@@ -63,7 +63,7 @@ impl SourceSegments {
         let entry = bytes.get(offset..).and_then(|entry| parse_entry(entry, source.generation));
         // A record that was copied without a tag is kept even if it is void, because only its entry could tell `verify`
         // that it may be missing.
-        let omits_removed = entry.is_none_or(|(meta, _)| meta.is_marked());
+        let omits_removed = source.omits_removed || entry.is_none_or(|(meta, _)| meta.is_marked());
         let kept = records.iter().filter(move |record| !(omits_removed && record.loc.is_removed()));
         Some(kept.map(move |&MovingRecord { color, number, loc }| {
             let found = entry

@@ -58,6 +58,8 @@ pub(super) enum Condition {
     Settled,
     /// It has many removed records, a damaged tag index, or damaged records of which another file now has a copy.
     NeedsRewrite,
+    /// It is archived, and compaction has removed many of its records.
+    Sparse,
     /// A rewrite met damage that is not repaired. The file must stay, so that readers find the damage.
     Damaged,
 }

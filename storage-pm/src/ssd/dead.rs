@@ -1,9 +1,9 @@
 //! Which records are dead: trimmed, void, or trimmed under all of their tags. It knows only what is durable, since a
 //! crash cannot bring the space back.
 
-use std::collections::BTreeMap;
 use std::ops::Range;
 
+use flexlog_protocol::holes::NumberSet;
 use flexlog_protocol::{Color, SeqNum, Tag};
 use rustc_hash::FxHashMap;
 
@@ -16,6 +16,8 @@ pub(crate) enum Removal {
     Tag { color: Color, tag: Tag, upto: SeqNum },
     /// An append that is void.
     Void { color: Color, first: SeqNum, count: u32 },
+    /// Holes of a compacted color.
+    Numbers { color: Color, numbers: NumberSet },
 }
 
 impl Removal {
@@ -23,6 +25,7 @@ impl Removal {
     pub(crate) fn numbers(&self) -> (Color, Range<SeqNum>) {
         match *self {
             Self::Tag { color, upto, .. } => (color, SeqNum::MIN..upto.above()),
+            Self::Numbers { color, ref numbers } => (color, numbers.hull()),
             Self::Void { color, first, count } => {
                 (color, first..first.plus(count).unwrap_or(SeqNum::new(first.epoch(), u32::MAX)))
             }
@@ -35,8 +38,7 @@ impl Removal {
 struct Removed {
     /// Users choose the keys, so the hasher is the standard one.
     tags: std::collections::HashMap<Box<[u8]>, SeqNum>,
-    /// The exclusive end of each void range, by its first number.
-    voids: BTreeMap<SeqNum, SeqNum>,
+    voids: NumberSet,
     /// No number at or above this is removed.
     end: SeqNum,
     /// The number of tags after the redundant ones were last dropped.
@@ -47,6 +49,8 @@ struct Removed {
 pub(super) struct Dead {
     trims: FxHashMap<Color, SeqNum>,
     removed: FxHashMap<Color, Removed>,
+    /// Rises with each [`Removal::Numbers`].
+    pub(super) compactions: u64,
 }
 
 impl Dead {
@@ -64,9 +68,7 @@ impl Dead {
         match self.removed.get_mut(&color) {
             Some(removed) if removed.end <= upto.above() => drop(self.removed.remove(&color)),
             Some(removed) => {
-                while let Some(void) = removed.voids.first_entry().filter(|void| *void.get() <= upto.above()) {
-                    void.remove();
-                }
+                removed.voids.drop_below(upto.above());
                 // Wait until the tags that were added pay for the pass.
                 if removed.tags.len() > removed.pruned + removed.pruned / 4 {
                     removed.tags.retain(|_, point| *point > upto);
@@ -85,11 +87,17 @@ impl Dead {
         }
         let removed = self.removed.entry(color).or_default();
         removed.end = removed.end.max(numbers.end);
-        let (known, bound) = match removal {
-            Removal::Tag { tag, upto, .. } => (removed.tags.entry(tag.as_bytes()[..].into()).or_default(), *upto),
-            Removal::Void { .. } => (removed.voids.entry(numbers.start).or_default(), numbers.end),
-        };
-        *known = bound.max(*known);
+        match removal {
+            Removal::Tag { tag, upto, .. } => {
+                let known = removed.tags.entry(tag.as_bytes()[..].into()).or_default();
+                *known = (*upto).max(*known);
+            }
+            Removal::Void { .. } => removed.voids.insert(numbers),
+            Removal::Numbers { numbers, .. } => {
+                removed.voids.merge(numbers.clone());
+                self.compactions += 1;
+            }
+        }
     }
 
     pub(super) fn forget(&mut self, color: Color) {
@@ -103,8 +111,7 @@ impl Dead {
     }
 
     pub(super) fn is_void(&self, (color, number): Key) -> bool {
-        let void = self.removed.get(&color).and_then(|removed| removed.voids.range(..=number).next_back());
-        void.is_some_and(|(_, end)| number < *end)
+        self.removed.get(&color).is_some_and(|removed| removed.voids.contains(number))
     }
 
     /// Whether a record is void, or trimmed under all of its tags.

@@ -120,6 +120,8 @@ struct WriterState {
     /// The same for removals.
     unsampled: BTreeSet<u64>,
     next_sampled: u64,
+    /// The files that compaction may have made sparse. Only these are sampled in the archive.
+    compacted: BTreeSet<u64>,
 }
 
 #[derive(Debug)]
@@ -449,6 +451,7 @@ impl Tier {
         for file in removed.iter().filter_map(|id| self.file(*id)) {
             colors.extend(self.runs_of(&file).iter().map(|run| (run.first.0, Vec::new())));
             is_unsampled |= state.unsampled.remove(&file.meta().id);
+            state.compacted.remove(&file.meta().id);
         }
         for (entry, runs) in added {
             let id = entry.file.meta().id;

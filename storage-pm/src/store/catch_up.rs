@@ -189,4 +189,34 @@ mod tests {
         assert_eq!(read(store), records);
         assert_eq!(read(open(&media, &ssd)), records);
     }
+
+    #[test]
+    fn removed_records_neither_move_nor_count_as_damaged() {
+        let (media, ssd) = (SimMedia::new(1 << 20), SimFolder::new());
+        let mut store = open(&media, &ssd);
+        let n = |at| SeqNum::new(Epoch(1), at);
+        for at in 0..40_u32 {
+            let token = Token { seq: u64::from(at) + 1, ..Token::default() };
+            store
+                .stage(&Append::new(token, COLOR, None, vec![Record::new(vec![7_u8; 1000]).unwrap()]).unwrap())
+                .unwrap();
+        }
+        let run = Assign { tokens: 40, ..Assign::one(Token { seq: 1, ..Token::default() }, COLOR, n(0), 1) };
+        store.append(&Entry { lsn: Lsn(1), epoch: Epoch(1), body: Body::Assign(vec![run]) }).unwrap();
+        store.remove_records(COLOR, (0..10).map(|at| n(4 * at)..n(4 * at + 3)).collect());
+        sync(&mut store);
+        for _ in 0..20 {
+            store.background(Time(0), Lsn(1)).unwrap().into_iter().for_each(|work| work());
+        }
+        assert!((1..=10).contains(&store.usage().ssd_records));
+        store.checkpoint(Lsn(1), b"state").unwrap();
+        sync(&mut store);
+        drop(store);
+
+        let store = open(&media, &ssd);
+        let mut found = Vec::new();
+        store.read_through(Query::new(COLOR, SeqNum::MIN..SeqNum::MAX).limit(99, usize::MAX), &mut found).unwrap();
+        assert_eq!(found.iter().filter(|(number, _)| number.counter() % 4 == 3).count(), 10);
+        assert!(found.len() < 40 && store.damaged().is_empty());
+    }
 }

@@ -13,7 +13,7 @@ use crate::index::TAGS_PER_STEP;
 use crate::offload::{Batch, MAX_SEGMENTS_PER_MOVE, MovingRecord, Offload, Outcome, SMALL_MOVE_RATIO, Source};
 use crate::segments::{Span, Spans};
 use crate::ssd::Archiver;
-use crate::superblock::{WITH_COMPRESSION, WITH_JOURNAL};
+use crate::superblock::{WITH_COMPRESSION, WITH_JOURNAL, WITH_REMOVED_RECORDS};
 
 /// The pause between two steps in which the index forgets tags, in microseconds.
 const FORGET_PAUSE_MICROS: u64 = 1000;
@@ -193,6 +193,7 @@ impl<D: Device> ReplicaStore<D> {
         let mut records = Vec::new();
         let mut source_spans = Vec::new();
         let mut sources = Vec::new();
+        let omits_removed = self.log.version() >= WITH_REMOVED_RECORDS;
         for slot in slots {
             let mut in_segment = self.records_in(slot);
             let spans = std::mem::take(&mut self.log.segments.get_mut(slot).stored);
@@ -206,7 +207,7 @@ impl<D: Device> ReplicaStore<D> {
             records.append(&mut in_segment);
             let segment = self.log.segments.get_mut(slot);
             segment.moving = true;
-            sources.push(Source { slot, generation: segment.generation, end: segment.end });
+            sources.push(Source { slot, generation: segment.generation, end: segment.end, omits_removed });
             source_spans.push((slot, spans));
             if sources.len() == max_segments {
                 break;
@@ -274,7 +275,7 @@ impl<D: Device> ReplicaStore<D> {
         if let Some(finished) = self.finished_move.take_if(|it| it.forgotten == it.batch.records.len()) {
             self.end_move(finished);
         }
-        let has_more = self.finished_move.is_some() || self.index.has_trimmed_tags();
+        let has_more = self.finished_move.is_some() || self.index.has_trimmed_tags() || self.has_durable_removal();
         self.forget_at = has_more.then(|| now.after(FORGET_PAUSE_MICROS));
     }
 

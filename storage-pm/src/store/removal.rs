@@ -1,9 +1,10 @@
-//! Records that are removed without a trim of their color: void, or trimmed under all of their tags.
+//! Records that are removed without a trim of their color: void, compacted away, or trimmed under all of their tags.
 //!
 //! They pin no segment and do not move to SSD files. They stay readable until their segment is freed, because a learner
 //! may still ask for them. Readers never see them, whichever members have them.
 
-use flexlog_protocol::media::Device;
+use flexlog_protocol::holes::NumberSet;
+use flexlog_protocol::media::{Device, StoreError};
 use flexlog_protocol::{Assign, Body, Color, SeqNum};
 
 use super::ReplicaStore;
@@ -11,13 +12,37 @@ use crate::index::Loc;
 use crate::layout::Kind;
 use crate::offload::MovingRecord;
 use crate::ssd::Removal;
+use crate::superblock::WITH_REMOVAL;
+
+/// The most records of the area that one step visits for [`Removal::Numbers`], while the engine waits.
+const RECORDS_PER_STEP: usize = 4096;
 
 impl<D: Device> ReplicaStore<D> {
+    /// Raises the store's version, so that programs refuse it that cannot follow a removal of records.
+    ///
+    /// # Errors
+    /// `Failed`, which is final.
+    #[doc(hidden)]
+    pub fn allow_removal(&mut self) -> Result<(), StoreError> {
+        self.log.require_version(WITH_REMOVAL)
+    }
+
+    pub(super) fn has_durable_removal(&self) -> bool {
+        self.pending_removals.front().is_some_and(|(address, _)| *address <= self.log.durable())
+    }
+
     /// Applies the removals that are durable. Waiting ensures that a crash cannot revive a record that a move has
     /// omitted.
     pub(super) fn apply_removals(&mut self) {
         let durable = self.log.durable();
-        while let Some((_, removal)) = self.pending_removals.pop_front_if(|(address, _)| *address <= durable) {
+        let mut budget = RECORDS_PER_STEP;
+        while let Some((address, removal)) = self.pending_removals.pop_front_if(|(address, _)| *address <= durable) {
+            // The area comes first: records that move meanwhile are then found in their files.
+            if let Removal::Numbers { color, numbers } = &removal
+                && !self.remove_from_area(*color, numbers, &mut budget)
+            {
+                return self.pending_removals.push_front((address, removal));
+            }
             if let Some(offload) = &mut self.offload {
                 offload.remove(removal.clone());
             }
@@ -30,12 +55,35 @@ impl<D: Device> ReplicaStore<D> {
                         }
                     }
                 }
+                Removal::Numbers { .. } => {}
                 Removal::Void { color, first, count } => {
                     self.index.void(color, first, count);
                     self.since.trims += 1;
                 }
             }
         }
+    }
+
+    /// Continues to mark the area's records among `numbers`. Returns whether the budget sufficed for all.
+    fn remove_from_area(&mut self, color: Color, numbers: &NumberSet, budget: &mut usize) -> bool {
+        let end = numbers.hull().end;
+        let mut runs = numbers.probe();
+        let mut from = std::mem::take(&mut self.removed_upto);
+        while let Some(run) = runs.next_run(from)
+            && let Some((number, loc)) = self.index.get(color).and_then(|index| index.first(from.max(run.start), end))
+        {
+            if *budget == 0 {
+                self.removed_upto = from;
+                return false;
+            }
+            *budget -= 1;
+            if runs.contains(number) && !loc.is_removed() && !self.may_hide_damage(color, number) {
+                self.index.void(color, number, 1);
+                self.since.trims += 1;
+            }
+            from = number.above();
+        }
+        true
     }
 
     /// Whether a record may be the repair of one in an SSD file. It must then stay even if it is removed: the damaged

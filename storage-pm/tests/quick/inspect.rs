@@ -186,7 +186,7 @@ fn another_version_of_each_file_is_refused_by_name_and_left_unchanged() {
         make_version(&mut area[copy..copy + 128], version);
         let media = media_of(&area);
         let folder = files();
-        let message = format!("format {version}, this program reads 5 to 11; use {advice}");
+        let message = format!("format {version}, this program reads 5 to 13; use {advice}");
         let error = open(&media, &folder).unwrap_err();
         assert!(matches!(error, OpenError::Version { .. }), "{error}");
         assert_eq!(error.to_string(), format!("sim has {message}. It was left as it is"));

@@ -179,6 +179,12 @@ pub enum Bug {
     DigestsDropped,
     /// The leader releases tags although their color has got numbers since the member checked them.
     StaleRelease,
+    /// A checkpoint lacks the holes of compacted colors.
+    CheckpointLosesRemovals,
+    /// The state that a learner gets lacks them.
+    LearnerLosesRemovals,
+    /// A move keeps the records that were removed after it had copied them.
+    MoveKeepsRemoved,
     /// A learner takes a color for complete once a refill has brought some of its records.
     RefillCompletesColor,
     /// A rewrite of SSD files drops the record after a trim point.
@@ -204,6 +210,11 @@ pub enum Bug {
 }
 
 impl Bug {
+    /// Whether its runs need removals of records.
+    pub(crate) fn needs_removals(self) -> bool {
+        matches!(self, Self::CheckpointLosesRemovals | Self::LearnerLosesRemovals | Self::MoveKeepsRemoved)
+    }
+
     /// Whether its runs need cloned applications.
     pub(crate) fn needs_clones(self) -> bool {
         matches!(

@@ -173,6 +173,7 @@ impl Kind {
         let of_transfers =
             is_any(&[Bug::ClosesWithoutDraining, Bug::ImportsWithoutChain, Bug::CutWithoutHold, Bug::TrimsNotDeferred]);
         let of_transfers = of_transfers || is_any(&[Bug::RecreatedFromZero, Bug::RecreatedInOlderEpoch]);
+        let of_transfers = of_transfers || is_any(&[Bug::MoveKeepsRemoved]);
         let is_plain = config.bug.is_none() && config.scenario.is_none();
         let transfers = of_transfers || config.transfers || is_plain && chooser.fork().one_in(16);
         let of_space = is_any(&[Bug::FullWhileFreeingSpace, Bug::StagedAppendsPinSegments]);
@@ -196,6 +197,7 @@ impl Kind {
         let versions = Versions::draw(chooser, config);
         let of_clones = config.bug.is_some_and(Bug::needs_clones);
         let is_new = is_plain && versions == Versions::New;
+        let of_removals = config.bug.is_some_and(Bug::needs_removals) || is_new && of_files.fork().one_in(2);
         let mut of_instances = chooser.fork().fork();
         let kind = Self {
             versions,
@@ -219,7 +221,9 @@ impl Kind {
             transfers,
             small_areas,
             many_files,
-            compression: if is_plain || many_files {
+            compression: if of_removals {
+                u64::MAX
+            } else if is_plain || many_files {
                 of_files.draw()
             } else if is_any(&[Bug::JournalLosesLasts]) {
                 u64::MAX
@@ -242,6 +246,11 @@ impl Kind {
             1 => opened >= 2,
             _ => true,
         }
+    }
+
+    /// Whether all stores compress from the start, as in a new cluster.
+    pub(crate) fn always_compresses(&self) -> bool {
+        self.compression == u64::MAX
     }
 
     /// Adapts a kind to a run of nodes, whose servers fail together and whose copies take many events.

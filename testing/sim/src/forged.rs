@@ -2,6 +2,7 @@
 //! all that is known of it here is that it is a protobuf message, and which of its fields has the last numbers of tags.
 
 use bytes::Bytes;
+use flexlog_protocol::holes::PACKED_FIELD;
 use flexlog_protocol::{Color, SeqNum, Tag};
 use prost::Message;
 use prost::encoding::{DecodeContext, decode_key, message, skip_field};
@@ -20,12 +21,21 @@ struct Last {
 }
 
 /// The same state, without a last number for any tag.
-pub(crate) fn without_lasts(mut state: &[u8]) -> Bytes {
+pub(crate) fn without_lasts(state: &[u8]) -> Bytes {
+    without(LASTS, state)
+}
+
+/// The same state, without the holes of compacted colors.
+pub(crate) fn without_removals(state: &[u8]) -> Bytes {
+    without(PACKED_FIELD, state)
+}
+
+fn without(omitted: u32, mut state: &[u8]) -> Bytes {
     let (mut rest, mut kept) = (state, Vec::new());
     while let Ok((field, wire_type)) = decode_key(&mut rest)
         && skip_field(wire_type, field, &mut rest, DecodeContext::default()).is_ok()
     {
-        if field != LASTS {
+        if field != omitted {
             kept.extend_from_slice(&state[..state.len() - rest.len()]);
         }
         state = rest;

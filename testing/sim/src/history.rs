@@ -68,6 +68,9 @@ pub(crate) struct ColorTruth {
     pub(crate) parts: BTreeMap<SeqNum, (Token, u64)>,
     /// First and exclusive end.
     pub(crate) holes: Vec<(SeqNum, SeqNum)>,
+    /// The records whose removal was requested, and the removed ones with their entries.
+    pub(crate) removable: BTreeSet<SeqNum>,
+    pub(crate) removed: BTreeMap<SeqNum, Lsn>,
     /// All that its trim points ever were.
     pub(crate) trims: BTreeSet<SeqNum>,
     /// What was acknowledged or read, and when first.
@@ -375,9 +378,18 @@ impl History {
         self.appends.get(&token)?.records().get(index as usize)
     }
 
-    /// Whether a reader may be shown the record that got a number, under `tag` if any, as far as trims of tags go.
+    /// Whether a reader may be shown the record that got a number, under `tag` if any, trims of its color aside.
     pub(crate) fn would_show(&self, color: Color, number: SeqNum, tag: Option<&Tag>) -> bool {
-        self.record(color, number).is_some_and(|record| self.model.shows(color, number, record, tag))
+        !self.is_removed(color, number)
+            && self.record(color, number).is_some_and(|record| self.model.shows(color, number, record, tag))
+    }
+
+    pub(crate) fn is_removed(&self, color: Color, number: SeqNum) -> bool {
+        self.colors.get(&color).is_some_and(|truth| truth.removed.contains_key(&number))
+    }
+
+    pub(crate) fn is_removable(&self, color: Color, number: SeqNum) -> bool {
+        self.colors.get(&color).is_some_and(|truth| truth.removable.contains(&number))
     }
 
     /// Whether the record that got a number is among those that a reader asks for.
@@ -529,6 +541,9 @@ impl History {
                     run.each()
                         .try_for_each(|(token, first)| self.settles(shard, token, run.color, first, run.records))?;
                 }
+            }
+            &Body::Hole { color, first, count } if self.is_removable(color, first) => {
+                invariants::i26_removed_stays_gone::removes(self, shard, entry.lsn, color, first, count)?;
             }
             Body::Hole { color, first, count } => {
                 invariants::i01_one_number_one_record::is_no_record(self, *color, *first, *count)?;

@@ -217,7 +217,10 @@ impl World {
                 i02::numbers(&self.history, &since, anchor, token)?;
                 led.numbered.insert(token);
             }
-            let hole = if let Body::Hole { color, count, .. } = entry.body { Some((color, count)) } else { None };
+            let hole = match entry.body {
+                Body::Hole { color, first, count } if !self.history.is_removable(color, first) => Some((color, count)),
+                _ => None,
+            };
             for (color, count) in runs(entry).iter().map(|run| (run.color, run.count())).chain(hole) {
                 let outstanding = led.outstanding.entry(color).or_default();
                 *outstanding = outstanding.saturating_sub(u64::from(count));

@@ -38,6 +38,7 @@ mod positions;
 mod readers;
 mod refill;
 mod releases;
+mod removals;
 mod rot;
 mod scenario;
 mod schedule;

@@ -16,7 +16,7 @@ use crate::history::identity;
 use crate::invariants::{
     Checked, i02_on_every_member as i02, i03_settled_before_shown as i03, i05_stays_readable as i05,
     i09_old_incarnations as i09, i12_bounds, i14_durable_gets_its_number as i14, i18_space_is_reclaimed as i18,
-    liveness, outside, own_appends,
+    i26_removed_stays_gone as i26, liveness, outside, own_appends,
 };
 use crate::ledger::Write;
 use crate::machine::replica_id;
@@ -116,6 +116,7 @@ impl World {
     pub(crate) fn idle(&mut self, at: usize) -> Checked {
         let Some(member) = self.machines[at].up_mut() else { return Ok(()) };
         member.is_stirred = false;
+        i26::hides(&self.history, at, member.replica())?;
         member.engine.search_on();
         if member.engine.queued_internal().is_empty() {
             member.engine.idle(self.now);
@@ -222,6 +223,9 @@ impl World {
             self.send_to_leader(at, acked)?;
         }
         if let Some(request) = self.racing_release(&of.message) {
+            self.hears(at, request)?;
+        }
+        if let Some(request) = self.racing_removal(at, &of.message) {
             self.hears(at, request)?;
         }
         self.hears(at, Input::Leader(of))
@@ -460,6 +464,7 @@ impl World {
             | ToLeader::TailAsk { .. }
             | ToLeader::Offer(_)
             | ToLeader::Release(_)
+            | ToLeader::Remove { .. }
             | ToLeader::Confirmed { .. }
             | ToLeader::Learning => {}
         }

@@ -124,6 +124,9 @@ impl World {
             (Some(Bug::LearnerLosesLasts), PeerMessage::CopyState { piece, .. }) => {
                 *piece = forged::without_lasts(piece);
             }
+            (Some(Bug::LearnerLosesRemovals), PeerMessage::CopyState { piece, .. }) => {
+                *piece = forged::without_removals(piece);
+            }
             (Some(Bug::LastsNotTakenBack), PeerMessage::CopyState { same, piece, whole: true, .. }) => {
                 *piece = forged::with_lasts(piece, &self.history.ledgers[at].lasts_above(*same));
             }

@@ -13,7 +13,7 @@ use crate::client::{Outside, Wish, draw_tag, nth_tag};
 use crate::history::{History, Scope};
 use crate::invariants::{
     Checked, i03_settled_before_shown as i03, i05_stays_readable as i05, i06_alike_below_stable as i06,
-    i07_conditions_alike as i07, i08_all_or_none as i08, i12_bounds, liveness,
+    i07_conditions_alike as i07, i08_all_or_none as i08, i12_bounds, i26_removed_stays_gone as i26, liveness,
 };
 use crate::net::{Packet, Stream};
 use crate::noting::{Notes, trim_of_tag};
@@ -263,6 +263,13 @@ impl Reader {
             other => return Err(i12_bounds::wrong_refusal(format!("a reader is answered {other:?}"))),
         };
         let scope = self.subscriptions.get(&id).map(|it| &it.scope).or(self.asked.get(&id).map(|it| &it.scope));
+        match (scope, &answer) {
+            (Some(scope), Answer::Record { number, .. }) if self.strict => i26::shows(history, scope.color, *number)?,
+            (Some(scope), Answer::Delivered { records, .. }) if self.strict => {
+                records.iter().try_for_each(|(number, _)| i26::shows(history, scope.color, *number))?;
+            }
+            _ => {}
+        }
         if let Answer::Failed { why: Failure::NoSuchColor(_), .. } = answer
             && scope.is_some_and(|scope| history.may_refuse(scope.shard, scope.color))
         {

@@ -11,7 +11,7 @@ use crate::versions::Versions;
 use crate::world::World;
 
 /// A connection that no client has.
-const CONN: ConnId = ConnId(1 << 60);
+pub(crate) const CONN: ConnId = ConnId(1 << 60);
 
 impl World {
     /// Sometimes a request for a member that is about to get `message`.

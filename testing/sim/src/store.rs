@@ -6,6 +6,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use flexlog_protocol::holes::NumberSet;
 use flexlog_protocol::internal::{Chunks, CopyRange, JournalStore, JournalWrite, RefillStore};
 use flexlog_protocol::media::{
     Background, FenceId, LaterScrub, LogStore, Query, ReadError, Reading, Recovered, Room, Scanning, StoreError, Usage,
@@ -187,6 +188,9 @@ impl LogStore for Observed {
         if self.bug == Some(Bug::CheckpointLosesLasts) {
             state = forged::without_lasts(&state);
         }
+        if self.bug == Some(Bug::CheckpointLosesRemovals) {
+            state = forged::without_removals(&state);
+        }
         self.wants_checkpoint = None;
         if !std::mem::take(&mut self.is_attached) {
             self.journal.clear();
@@ -218,6 +222,10 @@ impl LogStore for Observed {
 
     fn void(&mut self, color: Color, first: SeqNum, count: u32) {
         self.store.void(color, first, count);
+    }
+
+    fn remove_records(&mut self, color: Color, numbers: NumberSet) {
+        self.store.remove_records(color, numbers);
     }
 
     fn drop_staged(&mut self, tokens: &[Token]) {

@@ -27,7 +27,7 @@ impl Versions {
             // Scripts hold back single reports and syncs, of which the fast path has fewer.
             _ if config.scenario.is_some() => Self::Old,
             Some(Bug::DigestsDropped) => Self::New,
-            Some(bug) if bug.needs_clones() => Self::New,
+            Some(bug) if bug.needs_clones() || bug.needs_removals() => Self::New,
             _ => [Self::Old, Self::Mixed, Self::New, Self::New, Self::New][chooser.fork().below(5) as usize],
         }
     }
@@ -36,9 +36,11 @@ impl Versions {
     pub(crate) fn capabilities(self, process: Uuid, compares_times: bool) -> Capabilities {
         let is_required = |bit: &u64| compares_times && Capabilities::from_bits(*bit).has(Capabilities::COMPARE_TIMES);
         let required = (0..u64::BITS).map(|shift| 1_u64 << shift).find(is_required).unwrap_or_default();
+        // Only clusters in which every process has it remove records.
+        let removal = if self == Self::New { 1 << 20 } else { 0 };
         let (high, low) = process.as_u64_pair();
         // Three in four processes have each capability, and so about half of the links.
-        if self == Self::Old { Capabilities::NONE } else { Capabilities::from_bits(high | low | required) }
+        if self == Self::Old { Capabilities::NONE } else { Capabilities::from_bits(high | low | required | removal) }
     }
 }
 

@@ -9,15 +9,23 @@ use crate::metadata::Metadata;
 use crate::nodes::ROOT;
 use crate::record::PositionRecord;
 
-/// Rises with each release whose data or messages the one before cannot handle. Level 2 has the tag journal.
-const LEVEL: u32 = 2;
+/// Rises with each release whose data or messages the one before cannot handle. Level 2 has the tag journal, and
+/// level 3 the removal of records.
+const LEVEL: u32 = 3;
 
 impl Tree {
     /// Whether the cluster was finalized by this release or a later one, so that no older program runs in it.
     #[doc(hidden)]
     #[must_use]
+    pub fn allows_removal(&self) -> bool {
+        self.position(ROOT).is_some_and(|root| root.finalized_level() >= 3)
+    }
+
+    /// Whether the cluster was finalized by a program with the tag journal.
+    #[doc(hidden)]
+    #[must_use]
     pub fn is_fully_finalized(&self) -> bool {
-        self.position(ROOT).is_some_and(|root| root.finalized_level() >= LEVEL)
+        self.position(ROOT).is_some_and(|root| root.finalized_level() >= 2)
     }
 
     /// Whether the cluster was finalized, so that its replicas compress their SSD files.

@@ -8,7 +8,7 @@
 //! ```
 //!
 //! An object has format 2 if it has or refers to labels, headers or more than eight tags, and otherwise format 1.
-//! A manifest whose records have released tags has format 3.
+//! A manifest whose records have released tags has format 3, and one with a compacted color format 4.
 
 use bytes::{Buf, Bytes};
 use flexlog_protocol::checksum::crc32c;
@@ -19,9 +19,10 @@ use super::Error;
 use crate::snapshot::Records;
 
 const MAGIC: &[u8; 8] = b"FLEXBKUP";
-const FORMATS: Versions = Versions::new(1, WITH_RELEASED_TAGS);
+const FORMATS: Versions = Versions::new(1, WITH_PACKED_HOLES);
 const EXTENDED: u32 = 2;
 const WITH_RELEASED_TAGS: u32 = 3;
+const WITH_PACKED_HOLES: u32 = 4;
 /// The sizes of an object's header and trailer.
 pub(super) const HEAD: usize = MAGIC.len() + 4;
 pub(super) const TAIL: usize = 4;
@@ -39,6 +40,11 @@ pub(super) fn mark_extended(object: &mut [u8]) {
 /// Like [`mark_extended`], for a manifest with released tags. An older release would hide their records.
 pub(super) fn mark_released_tags(object: &mut [u8]) {
     object[MAGIC.len()..HEAD].copy_from_slice(&WITH_RELEASED_TAGS.to_le_bytes());
+}
+
+/// Like [`mark_extended`], for a manifest with a compacted color.
+pub(super) fn mark_packed_holes(object: &mut [u8]) {
+    object[MAGIC.len()..HEAD].copy_from_slice(&WITH_PACKED_HOLES.to_le_bytes());
 }
 
 pub(super) fn seal(mut object: Vec<u8>) -> Vec<u8> {

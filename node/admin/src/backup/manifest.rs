@@ -10,6 +10,7 @@ use std::ops::Range;
 use bytes::Bytes;
 use flexlog_protocol::api::Retention;
 use flexlog_protocol::checksum::crc32c;
+use flexlog_protocol::holes::{Compacted, PackedHoles};
 use flexlog_protocol::transfer::{ColorImage, Image};
 use flexlog_protocol::{ClusterId, Labels, SeqNum, ShardId};
 use serde::{Deserialize, Serialize};
@@ -75,13 +76,18 @@ pub(super) struct Entry {
     /// Records below this number are final, so later backups can reuse them. No chunk spans this number.
     #[serde(with = "raw")]
     pub settled: SeqNum,
-    /// Ascending. They may contain records that the image marks as trimmed or void.
+    /// Ascending. They may contain records that the image marks as trimmed or void, and removed ones.
     pub chunks: Vec<Chunk>,
     /// The highest raw number that was found with a released tag, until it is trimmed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub released_upto: Option<u64>,
     #[serde(skip)]
     pub image: ColorImage,
+    #[serde(skip)]
+    pub compacted: Compacted,
+    /// An upper bound on the removed records in its chunks.
+    #[serde(default)]
+    pub removed: u64,
 }
 
 /// A pack's name: the next free backup id when its run began, the run's random number, and a counter.
@@ -95,6 +101,9 @@ pub(super) struct Chunk {
     pub offset: u32,
     pub len: u32,
     pub crc: u32,
+    /// 0 in backups of earlier releases.
+    #[serde(default)]
+    pub records: u64,
     /// The number of its last record.
     #[serde(with = "raw")]
     pub last: SeqNum,
@@ -142,7 +151,11 @@ impl Manifest {
         let json = serde_json::to_vec(&(header, &self.entries)).map_err(|_| too_large())?;
         let colors = self.entries.iter().map(|entry| entry.image.clone()).collect();
         let mut object = format::begin();
-        if self.entries.iter().any(|entry| entry.released_upto.is_some()) {
+        let compacted = self.entries.iter().filter(|entry| !entry.compacted.extents.is_empty());
+        let packed = PackedHoles(compacted.map(|entry| (entry.image.color, entry.compacted.clone())).collect());
+        if !packed.0.is_empty() {
+            format::mark_packed_holes(&mut object);
+        } else if self.entries.iter().any(|entry| entry.released_upto.is_some()) {
             format::mark_released_tags(&mut object);
         } else if self
             .entries
@@ -153,14 +166,19 @@ impl Manifest {
         }
         object.extend(u32::try_from(json.len()).map_err(|_| too_large())?.to_le_bytes());
         object.extend(json);
+        object.extend(packed.image_prefix());
         object.extend_from_slice(&Image { colors, commits: Vec::new() }.to_bytes());
         Ok(format::seal(object))
     }
 
     pub fn from_body(mut body: Bytes) -> Option<Self> {
         let (header, mut entries): (Header, Vec<Entry>) = serde_json::from_slice(&format::long(&mut body)?).ok()?;
+        let packed = PackedHoles::take_prefix(&mut body)?;
         let images = Image::from_bytes(body).ok().filter(|image| image.colors.len() == entries.len())?.colors;
-        entries.iter_mut().zip(images).for_each(|(entry, image)| entry.image = image);
+        for (entry, image) in entries.iter_mut().zip(images) {
+            entry.compacted = packed.0.get(&image.color).cloned().unwrap_or_default();
+            entry.image = image;
+        }
         Some(Self { summary: header.summary, entries, omitted: header.omitted, lost: header.lost })
     }
 

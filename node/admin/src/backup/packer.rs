@@ -68,7 +68,7 @@ impl<'a> Packer<'a> {
         self.object.extend_from_slice(bytes);
         self.summary.new_records += records;
         self.summary.new_bytes += u64::from(len);
-        Ok(Chunk { pack: self.pack, offset, len, crc: crc32c(bytes), last, last_crc, is_extended })
+        Ok(Chunk { pack: self.pack, offset, len, crc: crc32c(bytes), records, last, last_crc, is_extended })
     }
 
     /// Uploads the rest, and returns the summary with its counts.

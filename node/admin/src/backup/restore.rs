@@ -9,6 +9,7 @@ use std::time::Instant;
 
 use flexlog_client::{ColorInfo, Failure};
 use flexlog_protocol::api::{BoundChange, Retention, RetentionChange};
+use flexlog_protocol::compaction::POLICY_LABEL;
 use flexlog_protocol::transfer::Scope;
 use flexlog_protocol::{Record, SeqNum};
 use flexlog_tree_config::access::composed;
@@ -193,7 +194,8 @@ impl Run<'_> {
     fn records(&self, entry: &Entry, from: SeqNum) -> impl Stream<Item = Result<Records, Error>> + Unpin {
         let chunks = stream::iter(&entry.chunks).filter(move |chunk| future::ready(chunk.last >= from));
         chunks.map(|chunk| self.repository.records(*chunk)).buffered(CHUNKS).map_ok(|mut records| {
-            records.retain(|(number, record)| shows(&entry.image, *number, record));
+            let mut holes = entry.compacted.holes.probe();
+            records.retain(|(number, record)| !holes.contains(*number) && shows(&entry.image, *number, record));
             records
         })
     }
@@ -297,6 +299,7 @@ impl Run<'_> {
         count: &Cell<u64>,
     ) -> Result<ColorInfo, Error> {
         let mut import = Import::begin(self.cluster, transfer).await?;
+        import.copy_removals(&entry.compacted).await?;
         let mut chunks = self.records(entry, import.next_number());
         while let Some(records) = chunks.try_next().await? {
             count.set(count.get() + records.iter().filter(|(number, _)| *number >= sent.get()).count() as u64);
@@ -344,7 +347,10 @@ impl Run<'_> {
             Ok(read.next())
         };
         let is_trimmed = |number: SeqNum, record: &Record| {
-            Some(number) <= image.trim || !record.tags().is_empty() && !shows(&image, number, record)
+            // The cleaner may have run since.
+            let is_removed =
+                entry.labels.contains_key(POLICY_LABEL) && snapshot.compacted(info.color).holes.contains(number);
+            is_removed || Some(number) <= image.trim || !record.tags().is_empty() && !shows(&image, number, record)
         };
         let mut chunks = self.records(entry, image.trim.unwrap_or_default());
         while let Some(records) = chunks.try_next().await? {

@@ -5,6 +5,7 @@ use std::ops::Range;
 use std::time::{Duration, Instant, SystemTime};
 
 use flexlog_protocol::api::cursors_of;
+use flexlog_protocol::holes::Compacted;
 use flexlog_protocol::transfer::{ColorImage, SNAPSHOT_IDLE_MICROS};
 use flexlog_protocol::{Color, Labels, SeqNum};
 use futures::{Stream, StreamExt, TryStreamExt, stream};
@@ -213,6 +214,9 @@ impl Run<'_> {
         let mut wanted = Vec::new();
         for ((CutColor { info, image }, is_continued), labels) in cut.colors.iter().zip(continued).zip(labels) {
             let known = self.entries.remove(&info.name).filter(|_| is_continued);
+            let compacted = cut.snapshot.compacted(info.color).clone();
+            let known = known.and_then(|entry| unless_mostly_removed(entry, &compacted));
+            let removed = known.as_ref().map_or(0, |entry| entry.removed);
             // Reused chunks are not read again, so the two images must show which of their tags were released.
             let released_upto = known.as_ref().and_then(|entry| {
                 let earlier = entry.released_upto.map(SeqNum::from_raw).filter(|upto| Some(*upto) > image.trim);
@@ -234,6 +238,8 @@ impl Run<'_> {
                 chunks,
                 released_upto,
                 image: image.clone(),
+                compacted,
+                removed,
             };
             self.entries.insert(info.name.clone(), entry);
         }
@@ -264,8 +270,12 @@ impl Run<'_> {
     /// Whether the chunks stored under a color's name belong to that color's history.
     async fn is_continued(&self, snapshot: &Snapshot, CutColor { info, image }: &CutColor) -> Result<bool, Error> {
         let Some(entry @ Entry { image: before, .. }) = self.entries.get(&info.name) else { return Ok(false) };
+        let holes = &snapshot.compacted(info.color).holes;
         let is_same = if before.color == info.color {
             !was_rolled_back(before, image)
+        } else if info.color.is_wide() && !holes.is_empty() {
+            // It has no holes for the records that were removed before its move.
+            false
         } else {
             // Locate both, since it may have moved again after the cut.
             let (old, new) = (self.cluster.locate(before.color).await?, self.cluster.locate(info.color).await?);
@@ -275,9 +285,18 @@ impl Run<'_> {
         let last = entry.chunks.iter().rfind(|chunk| chunk.last < entry.settled);
         let Some(chunk) = last.filter(|chunk| is_same && Some(chunk.last) > image.trim) else { return Ok(is_same) };
         let now = snapshot.read(info.color, chunk.last, chunk.last.above()).next().await?.unwrap_or_default();
-        let may_be_gone = || image.tags.iter().any(|tag| tag.trim >= Some(chunk.last));
+        let may_be_gone = || holes.contains(chunk.last) || image.tags.iter().any(|tag| tag.trim >= Some(chunk.last));
         Ok(now.first().map_or_else(may_be_gone, |(_, record)| record.full_crc() == chunk.last_crc))
     }
+}
+
+/// Counts the records removed since `entry` was stored. Returns `None` if its color is to be stored afresh, so
+/// that backups follow the size of the live records.
+fn unless_mostly_removed(mut entry: Entry, now: &Compacted) -> Option<Entry> {
+    let new = now.holes.difference(&entry.compacted.holes);
+    entry.removed += now.extents.iter().map(|it| new.count_in(it.start..it.end.min(entry.settled))).sum::<u64>();
+    let stored: u64 = entry.chunks.iter().map(|chunk| chunk.records).sum();
+    (entry.removed <= stored / 2).then_some(entry)
 }
 
 /// Whether a color lacks numbers that it had: its cluster was started from older copies of its folders.

@@ -12,6 +12,7 @@ const LIST_NODES: &[u8] = br#""list""#;
 /// Likewise, the operations that ask whether the cluster is finalized.
 const IS_FINALIZED: &[u8] = br#""is-finalized""#;
 const IS_FULLY_FINALIZED: &[u8] = br#""is-fully-finalized""#;
+const ALLOWS_REMOVAL: &[u8] = br#""allows-removal""#;
 /// Likewise, the operation that asks for the number of tag slots.
 const TAG_LIMIT: &[u8] = br#""tag-limit""#;
 /// Likewise, the operation that asks for the alarms.
@@ -54,8 +55,9 @@ impl<'a> Requirement<'a> {
             | Request::ReadPrev { color, .. }
             | Request::SeekTime { color, .. }
             | Request::TagSlot { color, .. }
+            | Request::RemovedExtents { color, .. }
             | Request::Subscribe { color, .. } => Self::ById(Action::Read, color),
-            Request::Trim { color, .. } => Self::ById(Action::Trim, color),
+            Request::Trim { color, .. } | Request::Remove { color, .. } => Self::ById(Action::Trim, color),
             Request::ReleaseTags { color, .. } => Self::ById(Action::TrimTag, color),
             Request::Note { ref note, .. } => match *note {
                 Note::Decide { .. } | Note::Forget { .. } => Self::AnyColor(Action::Resolve, "decide"),
@@ -80,7 +82,8 @@ impl<'a> Requirement<'a> {
             AuxRequest::DeleteColor | AuxRequest::Malformed(AuxKind::DeleteColor) => Self::ById(Action::Delete, color),
             AuxRequest::Locate => Self::ById(Action::Describe, color),
             AuxRequest::Operation(json)
-                if [LIST_NODES, IS_FINALIZED, IS_FULLY_FINALIZED, TAG_LIMIT, ALARMS].contains(&&json[..]) =>
+                if [LIST_NODES, IS_FINALIZED, IS_FULLY_FINALIZED, ALLOWS_REMOVAL, TAG_LIMIT, ALARMS]
+                    .contains(&&json[..]) =>
             {
                 Self::AnyColor(Action::Describe, "status")
             }
@@ -194,6 +197,13 @@ mod tests {
             (aux(id, color, 200, None), ById(Manage, color)),
             (aux(id, color, 4, None), ById(Delete, color)),
         ]
+    }
+
+    #[test]
+    fn removing_records_needs_the_right_to_trim() {
+        let remove = internal::Request::Remove { id: 1, color: COLOR, ranges: Vec::new() };
+        assert_eq!(Requirement::of(&remove), ById(Trim, COLOR));
+        assert_eq!(Requirement::of(&internal::Request::RemovedExtents { id: 1, color: COLOR }), ById(Read, COLOR));
     }
 
     #[test]

@@ -44,6 +44,9 @@ impl Finalizer {
         if changes.wait_for(|_| self.catalog.tree().is_fully_finalized()).await.is_ok() {
             self.enable_second_level();
         }
+        if changes.wait_for(|_| self.catalog.tree().allows_removal()).await.is_ok() {
+            self.allow_removal();
+        }
     }
 
     /// Finalizes the cluster, and returns the processes that did not answer. They follow when they return.
@@ -73,6 +76,7 @@ impl Finalizer {
         }
         self.enable_compression();
         self.enable_second_level();
+        self.allow_removal();
         Ok(unchecked)
     }
 
@@ -95,6 +99,14 @@ impl Finalizer {
                 logging::error!(replica = %member.id(), %error, "cannot raise the store's version; restart this process");
             }
             member.enable_tag_journal(JOURNAL_CHUNK_BYTES);
+        }
+    }
+
+    fn allow_removal(&self) {
+        for member in self.driver.engine_mut().members_mut().iter_mut().filter(|member| member.failure().is_none()) {
+            if let Err(error) = member.store_mut().allow_removal() {
+                logging::error!(replica = %member.id(), %error, "cannot allow compaction; restart this process");
+            }
         }
     }
 
@@ -126,7 +138,7 @@ impl Finalizer {
         let builder = Client::builder().dialer(self.mode.dialer()?.for_client());
         let ask = async {
             let client = builder.clone().connect(address).await.ok()?;
-            Some(Cluster::new(client, builder).is_fully_finalized().await.ok()?.is_some())
+            Some(Cluster::new(client, builder).allows_removal().await.ok()?.is_some())
         };
         timeout(PROBE_TIMEOUT, ask).await.ok()?
     }

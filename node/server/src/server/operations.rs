@@ -122,6 +122,7 @@ impl Operations {
         match serde_json::from_slice(json) {
             Ok(UpgradeOperation::IsFinalized) => return reply(self.catalog.tree().is_finalized()),
             Ok(UpgradeOperation::IsFullyFinalized) => return reply(self.catalog.tree().is_fully_finalized()),
+            Ok(UpgradeOperation::AllowsRemoval) => return reply(self.catalog.tree().allows_removal()),
             Ok(UpgradeOperation::Finalize) => return reply(self.finalizer.finalize().await?),
             Err(_) => {}
         }

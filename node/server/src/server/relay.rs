@@ -200,6 +200,8 @@ impl<'a> Relays<'a> {
             | Request::Since { color, .. }
             | Request::SeekTime { color, .. }
             | Request::ReleaseTags { color, .. }
+            | Request::Remove { color, .. }
+            | Request::RemovedExtents { color, .. }
             | Request::TagSlot { color, .. }
             | Request::Subscribe { color, .. } => *color,
             Request::Aux { color, request, .. } => match request {

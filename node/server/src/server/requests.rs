@@ -163,6 +163,8 @@ impl Dispatcher {
                 | Request::Since { .. }
                 | Request::SeekTime { .. }
                 | Request::ReleaseTags { .. }
+                | Request::Remove { .. }
+                | Request::RemovedExtents { .. }
                 | Request::TagSlot { .. }
                 | Request::Subscribe { .. }
                 | Request::Credit { .. }
@@ -280,6 +282,11 @@ impl Dispatcher {
             Request::Aux { id, color, request: AuxRequest::SpentTags } if engine.has_members() => engine
                 .spent_tags(color)
                 .map_or(Answer::Aux { id, value: None }, |spent| Answer::SpentTags { id, spent }),
+            // An older member would stop at a hole among settled numbers.
+            Request::Remove { id, .. } if !self.catalog.tree().allows_removal() => {
+                let what = "removing records before the upgrade is finalized: run `flexlog cluster finalize`";
+                Answer::failed(id, Failure::Unsupported(what.to_owned()))
+            }
             // An older member would take a released tag for one without records.
             Request::ReleaseTags { id, .. } if !self.catalog.tree().is_fully_finalized() => {
                 let what = "releasing tags before the upgrade is finalized: run `flexlog cluster finalize`";

@@ -523,6 +523,20 @@ fn releases_keep_their_bytes_and_need_their_capability() {
 }
 
 #[test]
+fn removals_keep_their_bytes() {
+    let ranges: Vec<_> = std::iter::once(SeqNum::from_raw(5)..SeqNum::from_raw(7)).collect();
+    let requests = [
+        internal::Request::Remove { id: 1, color: Color(3), ranges: ranges.clone() },
+        internal::Request::RemovedExtents { id: 2, color: Color(3) },
+    ];
+    check_frames(include_str!("golden/removal_requests.hex"), &requests);
+    check_frames(
+        include_str!("golden/removed_extents.hex"),
+        &[internal::Answer::RemovedExtents { id: 2, extents: ranges }],
+    );
+}
+
+#[test]
 fn failure_codes_keep_their_bytes_and_override_the_text() {
     let why = Failure::NotReady("a".into());
     let failed = |code| internal::Answer::Failed { id: 1, code, why: why.clone() };

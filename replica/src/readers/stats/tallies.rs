@@ -3,6 +3,7 @@
 use std::collections::VecDeque;
 use std::ops::Range;
 
+use flexlog_protocol::holes::NumberSet;
 use flexlog_protocol::summary::Totals;
 use flexlog_protocol::{Color, SeqNum, UnixNanos};
 use rustc_hash::FxHashMap;
@@ -138,8 +139,9 @@ impl Chunks {
 #[derive(Debug, Default)]
 pub(crate) struct Tallies {
     colors: FxHashMap<Color, Chunks>,
-    /// The number of trims of tags so far.
+    /// The number of trims of tags and removals so far, and its value after the last removal.
     pub(super) tag_trims: u64,
+    pub(super) removed_at: u64,
     /// How often any query has discarded outdated sums.
     discards: u64,
     /// The sums of frozen counts by [`Count::frozen_at`], the most recently used first.
@@ -174,6 +176,17 @@ impl Tallies {
             }
         }
         self.tag_trims += 1;
+    }
+
+    /// Outdates the sums that may include these removed records.
+    pub(crate) fn remove(&mut self, color: Color, removed: &NumberSet) {
+        for Chunk { numbers, valid_upto, .. } in self.colors.get_mut(&color).into_iter().flat_map(|it| &mut it.0) {
+            if removed.overlapping(numbers.clone()).next().is_some() {
+                *valid_upto = self.tag_trims.min(*valid_upto);
+            }
+        }
+        self.tag_trims += 1;
+        self.removed_at = self.tag_trims;
     }
 
     /// Discards the sums that are too old for a count, and copies the rest once it is frozen.

@@ -249,3 +249,16 @@ fn a_stale_release_delays_its_color_until_the_next_check_or_a_deadline() {
         assert_eq!(outputs.contains(&outcome(true, Lsn(before.0 + 3))), is_checked_again);
     }
 }
+
+#[test]
+fn removals_stay_below_the_end_and_leave_space_for_appends() {
+    let written = |phase, end| {
+        let mut rig = Rig::with(RED, phase, n(3, end));
+        let before = rig.leader.status().last;
+        let ranges = (0..2000).map(|at| n(3, 2 * at)..n(3, 2 * at + 1)).collect();
+        rig.receive(A, ToLeader::Remove { color: RED, ranges });
+        rig.flush();
+        rig.leader.status().last.0 - before.0
+    };
+    assert_eq!([written(Open, 10), written(Open, 4000), written(Closed, 10)], [5, 512, 0]);
+}

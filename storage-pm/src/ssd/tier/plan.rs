@@ -86,7 +86,9 @@ impl Entry {
     fn is_due(&self, format: Format) -> bool {
         match self.file.meta() {
             // This costs a download and an upload.
-            FileMeta { archived: true, bytes, .. } => *bytes > 2 * self.live_bytes(),
+            FileMeta { archived: true, bytes, .. } => {
+                *bytes > 2 * self.live_bytes() || self.condition == Condition::Sparse
+            }
             _ => {
                 is_sparse(self.live_bytes(), self.file.local_bytes())
                     || self.condition == Condition::NeedsRewrite

@@ -11,6 +11,7 @@ use crate::ssd::catalog::Condition;
 use crate::ssd::dead::Removal;
 use crate::ssd::error::{Refusal, SsdError, lacks_descriptor};
 use crate::ssd::file::{BlockIndex, SsdFile, is_trimmed};
+use crate::ssd::manifest::FileMeta;
 use crate::ssd::rows::ALL_KEYS;
 
 /// One round of reclaiming ends after this many files, or this many freed bytes.
@@ -18,6 +19,13 @@ const MAX_FILES: usize = 64;
 const MAX_BYTES: u64 = 512 << 20;
 /// The number of blocks from which the removed share of a file is estimated.
 const SAMPLES: usize = 16;
+
+impl WriterState {
+    pub(super) fn note_compacted(&mut self, file: u64) {
+        self.unsampled.insert(file);
+        self.compacted.insert(file);
+    }
+}
 
 impl Tier {
     /// Reclaims the space of trimmed records: whole files if nothing else is in them, otherwise blocks. Works on a full
@@ -61,6 +69,12 @@ impl Tier {
             if let Removal::Tag { .. } = removal {
                 let end = tag_ends.entry(color).or_default();
                 *end = numbers.end.max(*end);
+            } else if let Removal::Numbers { numbers: removed, .. } = removal {
+                for run in self.catalog().overlapping(color, numbers) {
+                    if removed.overlapping(run.first..run.last.above()).next().is_some() {
+                        state.note_compacted(run.file);
+                    }
+                }
             } else if self.highest(color) >= Some(numbers.start) {
                 state.unsampled.extend(self.catalog().overlapping(color, numbers).map(|run| run.file));
             } else {
@@ -160,8 +174,28 @@ impl Tier {
         let is_due = entry.is_some_and(|entry| self.is_mostly_dead(&entry.file) == Some(true));
         if is_due {
             self.set_condition(id, Condition::NeedsRewrite);
+        } else {
+            state.compacted.remove(&id);
         }
         is_due
+    }
+
+    /// Like [`Self::sample`], for one of the archived files that `is_readable` accepts; `turn` selects it. It holds no
+    /// lock while it waits for the archive.
+    pub(super) fn sample_archived(&self, turn: usize, is_readable: impl Fn(&FileMeta) -> bool) {
+        let settings = self.0.settings.lock().clone();
+        let mut state = self.0.state.lock();
+        let files = state.compacted.iter().filter_map(|id| self.file(*id));
+        let files: Vec<_> = files.filter(|it| is_readable(it.meta()) && !settings.has_live_source(it.meta())).collect();
+        let Some(file) = files.get(turn % files.len().max(1)) else { return };
+        let id = file.meta().id;
+        state.compacted.remove(&id);
+        drop(state);
+        match self.is_mostly_dead(file) {
+            Some(true) => self.set_condition(id, Condition::Sparse),
+            Some(false) => {}
+            None => _ = self.0.state.lock().compacted.insert(id),
+        }
     }
 
     fn is_mostly_dead(&self, file: &SsdFile) -> Option<bool> {

@@ -36,6 +36,8 @@ pub(super) struct Rewrite {
     sizes: Sizes,
     /// An estimate of the bytes that it writes.
     bytes: u64,
+    /// The count of compactions whose records it leaves out.
+    compactions: u64,
     /// It runs in place of a move that did not fit, so no append could use the reserve.
     pub(super) may_use_reserve: bool,
 }
@@ -145,6 +147,7 @@ impl Rewrite {
             inputs,
             large,
             may_use_reserve: false,
+            compactions: if sourced.is_none() { tier.dead().compactions } else { 0 },
             sizes,
             bytes: plan.inputs.iter().map(Entry::live_bytes).sum(),
         })
@@ -187,7 +190,13 @@ impl Rewrite {
             Ok(pieces) => match self.write(tier, state, pieces) {
                 Ok(()) if self.merge.is_done() => {
                     drop(self.merge);
-                    return tier.publish(state, self.outputs.into(), &self.inputs).map(|_| None);
+                    let outputs = tier.publish(state, self.outputs.into(), &self.inputs)?;
+                    if tier.dead().compactions > self.compactions {
+                        for meta in outputs {
+                            state.note_compacted(meta.id);
+                        }
+                    }
+                    return Ok(None);
                 }
                 Ok(()) => return Ok(Some(self)),
                 Err(error) => Err(error),

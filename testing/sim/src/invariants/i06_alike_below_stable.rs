@@ -70,7 +70,7 @@ pub(crate) fn told_stable(history: &mut History, color: Color, upto: SeqNum) {
 /// A shard says that a number below the color's stable is on another one.
 pub(crate) fn told_elsewhere(history: &mut History, shard: usize, color: Color, number: SeqNum) -> Checked {
     let home = history.color(color).home(number);
-    check(color.is_wide() && home != Some(shard), I6, || {
+    check(color.is_wide() && (home != Some(shard) || history.is_removed(color, number)), I6, || {
         format!("{color}/{number} is told to be on another shard than {shard}, and is on {home:?}")
     })?;
     told_stable(history, color, number.above());

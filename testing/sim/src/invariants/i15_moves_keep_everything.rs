@@ -8,7 +8,7 @@ use flexlog_protocol::transfer::{Phase, Placement};
 use flexlog_protocol::{Append, Color, SeqNum, Token};
 
 use super::i05_stays_readable::is_same;
-use super::{Checked, Invariant, check};
+use super::{Checked, Invariant, check, i26_removed_stays_gone as i26};
 use crate::client::nth_tag;
 use crate::history::History;
 use crate::ledger::numbers;
@@ -48,6 +48,7 @@ pub(crate) fn switched(history: &History, done: &Move) -> Checked {
             format!("{done:?}: shard {shard} has it {phase:?} and trimmed up to {point:?}, not {trim:?}")
         })?;
     }
+    i26::copied(history, target, old.removed.keys().copied())?;
     let waits = old.waiting.keys().find(|number| Some(**number) > trim);
     check(waits.is_none(), I15, || format!("{done:?}: {waits:?} waits for a decision"))?;
     // A wide color knows nothing of tags but what its records say.
@@ -70,6 +71,8 @@ pub(crate) fn switched(history: &History, done: &Move) -> Checked {
 
 /// A restored color gets its name.
 pub(crate) fn restored(history: &History, backup: &Contents, color: Color) -> Checked {
+    let numbers = history.colors.get(&color).into_iter().flat_map(|truth| truth.records.keys().copied());
+    i26::copied(history, color, numbers.filter(|number| backup.is_hole(*number)))?;
     let mut kept = backup.records.iter().filter(|(number, _)| Some(**number) > backup.trim);
     let missing = kept.find(|(number, record)| !is_same(history.record(color, **number), Some(record)));
     check(missing.is_none(), I15, || format!("the restored color {color} lacks {missing:?}"))

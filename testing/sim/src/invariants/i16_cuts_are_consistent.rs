@@ -53,6 +53,7 @@ pub(crate) fn taken(history: &History, images: &[Image]) -> Checked {
             let counts = match truth.named(number).and_then(|(token, _)| image_with(token, *color, number)) {
                 None => false,
                 Some(image) if Some(number) <= image.trim => continue,
+                Some(image) if is_hole(image, number) && history.is_removed(*color, number) => continue,
                 Some(image) if image.undecided.iter().any(|(range, _)| covers(range, number)) => {
                     images[shard_of(decision.shard)].commits.contains(decision)
                 }

@@ -29,6 +29,7 @@ pub(crate) mod i22_last_copy_is_kept;
 pub(crate) mod i23_placement_converges;
 pub(crate) mod i24_commits_are_not_discarded;
 pub(crate) mod i25_majority_stays_available;
+pub(crate) mod i26_removed_stays_gone;
 pub(crate) mod links;
 pub(crate) mod liveness;
 pub(crate) mod mended;
@@ -89,6 +90,8 @@ pub enum Invariant {
     CommitsAreNotDiscarded,
     /// I25: while a majority of the nodes reach one another, appends succeed within a bound, and failovers stop.
     MajorityStaysAvailable,
+    /// I26: only requested records are removed, and none comes back.
+    RemovedStaysGone,
     /// What clients of a color saw is the history of one log.
     History,
     /// What the client's core tells an application is so.
@@ -135,6 +138,7 @@ impl fmt::Display for Invariant {
             Self::PlacementConverges => "I23 (placement converges)",
             Self::CommitsAreNotDiscarded => "I24 (commits are not discarded)",
             Self::MajorityStaysAvailable => "I25 (a majority stays available)",
+            Self::RemovedStaysGone => "I26 (removed stays gone)",
             Self::Links => "links",
             Self::History => "history",
             Self::OutsideServesNobody => "outside serves nobody",

@@ -12,6 +12,7 @@ use flexlog_protocol::{Append, Color, Epoch, Note, Record, SeqNum, Token};
 
 use super::tool::{Port, Step, Stop, Taken, pause};
 use super::{Move, Stage};
+use crate::bug::Bug;
 use crate::invariants::Checked;
 use crate::invariants::i16_cuts_are_consistent::has_record;
 use crate::shape::{place_of, shard_id, shard_of};
@@ -58,6 +59,10 @@ pub(crate) struct Contents {
 }
 
 impl Contents {
+    pub(crate) fn is_hole(&self, number: SeqNum) -> bool {
+        self.images.iter().flat_map(|image| &image.holes).any(|hole| (hole.first..hole.end()).contains(&number))
+    }
+
     /// The latest epoch that they mention.
     pub(crate) fn epoch(&self) -> Epoch {
         self.end.max(self.trim.unwrap_or_default()).epoch()
@@ -115,6 +120,7 @@ impl Mover {
         if port.one_in(2).await {
             let snapshots = take_snapshots(&self.port, source, from).await?;
             self.fill(&read(port, source, &snapshots, false).await?).await?;
+            port.remove(from[0], move |world, member, id| world.draw_removal(member, source, id)).await?;
             port.release(&snapshots).await;
         }
         port.command(&port.members(from).await, self.enter(source, Phase::Closed)).await?;
@@ -129,10 +135,25 @@ impl Mover {
 
     async fn fill_with_tags(&self, contents: &Contents) -> Step<Vec<ColorImage>> {
         let copies = self.fill(contents).await?;
+        for (shard, _) in self.plan.onto.iter().zip(&copies).filter(|(_, copy)| copy.phase == Phase::Importing) {
+            self.copy_removals(*shard, contents.clone()).await?;
+        }
         if let ([image], [copy]) = (&contents.images[..], &copies[..]) {
             self.set_tags(image, copy).await?;
         }
         Ok(copies)
+    }
+
+    /// Removes the records that the source has lost since they were copied to this shard.
+    async fn copy_removals(&self, shard: usize, source: Contents) -> Step {
+        let target = self.plan.target;
+        let removal = move |world: &mut World, _, id| {
+            let truth = world.history.color(target);
+            let here = truth.records.keys().copied().filter(|number| truth.is_at(shard, *number));
+            let stale: Vec<_> = here.filter(|number| source.is_hole(*number)).collect();
+            if world.is_bug(Bug::MoveKeepsRemoved) { None } else { world.removal_of(target, &stale, id) }
+        };
+        self.port.remove(shard, removal).await
     }
 
     /// Opens the target, which continues in the epoch `next`.

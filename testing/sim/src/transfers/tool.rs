@@ -9,11 +9,13 @@ use std::rc::Rc;
 use std::task::{Context, Poll, Waker};
 
 use flexlog_protocol::api::{Answer, Request, RequestId};
+use flexlog_protocol::holes::{PackedHoles, counted};
 use flexlog_protocol::transfer::{Ask, ColorImage, Command, Image, Scope, ShardRequest};
-use flexlog_protocol::{Color, Record, SeqNum};
+use flexlog_protocol::{Color, Record, SeqNum, internal};
 use flexlog_replica::ConnId;
 
 use crate::invariants::{Checked, Violation};
+use crate::net::{Packet, Stream};
 use crate::shape::shard_id;
 use crate::world::{Owner, World};
 
@@ -192,9 +194,38 @@ impl Port {
         let answers = self.ask(members, Ask::Image { id, offset: 0 }).await?;
         let taken = |(&member, answer): (&usize, Answer)| {
             let Answer::Aux { value, .. } = answer else { return None };
-            Some(Taken { member, id, image: Image::from_bytes(value.unwrap_or_default()).ok()? })
+            let mut bytes = value.unwrap_or_default();
+            let packed = PackedHoles::take_prefix(&mut bytes)?;
+            let mut image = Image::from_bytes(bytes).ok()?;
+            for color in &mut image.colors {
+                if let Some(compacted) = packed.0.get(&color.color) {
+                    color.holes.extend(compacted.holes.iter().map(counted));
+                }
+            }
+            Some(Taken { member, id, image })
         };
         members.iter().zip(answers).map(taken).collect::<Option<_>>().ok_or(Stop::GivesUp)
+    }
+
+    /// Sends a member of a shard the removal that `request` returns for it, if any, and waits until it is committed.
+    pub(super) async fn remove(
+        &self,
+        shard: usize,
+        request: impl FnOnce(&mut World, usize, RequestId) -> Option<internal::Request> + 'static,
+    ) -> Step {
+        let conn = self.conn;
+        let sent = self.with(move |world| {
+            let member = world.chooser.fork().pick(&world.history.shards[shard].view);
+            let id = world.transfers.fresh_id();
+            let request = request(world, member, id)?;
+            world.net.push(Stream::Request { conn, member }, Packet::InternalRequest(request));
+            Some(id)
+        });
+        let Some(id) = sent.await else { return Ok(()) };
+        match self.answer(|answer| id_of(answer) == Some(id)).await? {
+            Answer::Noted { .. } => Ok(()),
+            _ => Err(Stop::GivesUp),
+        }
     }
 
     /// Nobody waits for the answers.

@@ -108,6 +108,9 @@ fn broken_by(bug: Bug) -> &'static [Invariant] {
         Bug::DigestsDropped | Bug::CompareTimesDropped => &[I::OneNumberOneRecord],
         Bug::RetryMatchedByToken | Bug::AcknowledgedToTwin | Bug::ExpiredTakenForNotStored => &[I::ClientTellsTheTruth],
         Bug::StaleRelease => &[I::ConditionsAlike],
+        // Void numbers are among the lost holes.
+        Bug::CheckpointLosesRemovals | Bug::LearnerLosesRemovals => &[I::RemovedStaysGone, I::ConditionsAlike],
+        Bug::MoveKeepsRemoved => &[I::RemovedStaysGone],
         Bug::TakesBehindRefused => &[I::InTheirOrder],
         // What was committed is written over, or the members pass by what the new leader writes in its place, or see
         // what is missing in their log, and stop.

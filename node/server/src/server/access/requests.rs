@@ -79,6 +79,9 @@ fn detail_of(request: &Request) -> Option<String> {
         Request::Trim { upto, .. } | Request::Note { note: Note::TrimTag { upto, .. }, .. } => {
             Some(format!("up to {upto}"))
         }
+        Request::Remove { ranges, .. } => {
+            Some(format!("removed {} ranges from {}", ranges.len(), ranges.first()?.start))
+        }
         Request::ReleaseTags { upto, .. } => Some(format!("released up to {upto}")),
         Request::Subscribe { from, .. } => Some(format!("subscribed from {from}")),
         Request::Lookup { retention, .. } if !retention.is_nothing() => Some("retention".to_owned()),

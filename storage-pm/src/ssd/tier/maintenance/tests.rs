@@ -193,6 +193,7 @@ impl Harness {
         let is_trimmed = |own: &Tag| removals().any(|it| matches!(it, Removal::Tag { tag, .. } if tag == own));
         self.trims.get(&color) < Some(&number)
             && !removals().any(|removal| matches!(removal, Removal::Void { .. }))
+            && !removals().any(|it| matches!(it, Removal::Numbers { numbers, .. } if numbers.contains(number)))
             && (record.tags().is_empty() || !record.tags().iter().all(is_trimmed))
     }
 

@@ -135,6 +135,23 @@ fn trims_of_tags_free_their_space() {
 }
 
 #[test]
+fn removed_records_free_their_space_also_during_a_rewrite() {
+    for moves in [5, 50] {
+        let mut log = large_files(moves, true);
+        for (from, upto) in [(0, 5), (5, 9)] {
+            let tens = (0..moves * PER_MOVE).step_by(10);
+            let numbers = tens.map(|at| key(1, at + from).1..key(1, at + upto).1).collect();
+            log.remove(Removal::Numbers { color: Color(1), numbers });
+            log.step();
+        }
+        log.settle();
+        assert_little_is_dead(&log);
+        assert!(log.tier.usage().files < u64::from(moves), "the small files are merged");
+        log.check(&[tag(9)]).unwrap();
+    }
+}
+
+#[test]
 fn a_damaged_or_missing_tag_file_is_built_again() {
     let mut log = large_files(SIZES[0], true);
     let tag_files = |log: &Harness| -> Vec<String> {

@@ -1,0 +1,58 @@
+//! Removes records from within a color: the log's part of compaction by key.
+
+use std::ops::{Range, RangeInclusive};
+use std::sync::Arc;
+
+use flexlog_protocol::SeqNum;
+use flexlog_protocol::api::Failure;
+use flexlog_protocol::holes::MAX_REMOVED_RANGES;
+use flexlog_protocol::internal::{Answer, Request};
+
+use crate::core::moves::ColorLocation;
+use crate::error::{CallError, ReadError, TrimError};
+use crate::log::Log;
+
+impl Log {
+    /// Turns the records in `ranges` into holes, for good. The ranges are ascending, disjoint, below the tail, and each
+    /// within one epoch. They may contain holes. The last numbers of tags stay as they are.
+    ///
+    /// # Errors
+    /// [`TrimError`]; `Unsupported` until the cluster is finalized. Some records may be removed. Retrying is safe.
+    #[doc(hidden)]
+    pub async fn remove_records(&self, ranges: &[Range<SeqNum>]) -> Result<(), TrimError> {
+        let Some(upto) = ranges.iter().filter_map(|numbers| numbers.end.below()).max() else { return Ok(()) };
+        // A member would wait for later numbers, and remove records that the caller has never seen.
+        self.require_below_tail(upto).await?;
+        for some in ranges.chunks(MAX_REMOVED_RANGES) {
+            let removed = self.following(|location| self.remove_at(location, some));
+            removed.await.map_err(|error| self.trim_error(error, upto))?;
+        }
+        Ok(())
+    }
+
+    async fn remove_at(&self, location: Arc<ColorLocation>, ranges: &[Range<SeqNum>]) -> Result<(), CallError> {
+        let color = location.color;
+        let request = |id| Request::Remove { id, color, ranges: ranges.to_vec() };
+        for answer in self.ask_all(&location, self.handle().deadline(), request).await {
+            let Answer::Noted { .. } = answer? else { return Err(CallError::Unexpected) };
+        }
+        Ok(())
+    }
+
+    /// For each epoch of a narrow color, its lowest and highest removed record, until both are trimmed. It reflects
+    /// every removal that an earlier read has shown.
+    ///
+    /// # Errors
+    /// [`ReadError`].
+    #[doc(hidden)]
+    pub async fn removed_extents(&self) -> Result<Vec<RangeInclusive<SeqNum>>, ReadError> {
+        match self.ask(0, |id, color| Request::RemovedExtents { id, color }).await {
+            Ok(Answer::RemovedExtents { extents, .. }) => {
+                Ok(extents.into_iter().filter_map(|extent| Some(extent.start..=extent.end.below()?)).collect())
+            }
+            // Nothing is removed while a cluster has an older node.
+            Err(CallError::Failed(Failure::Unsupported(_))) => Ok(Vec::new()),
+            other => Err(self.read_error(CallError::of(other), "the extents of the removed records")),
+        }
+    }
+}
