@@ -1,5 +1,6 @@
 //! Removes records from within a color: the log's part of compaction by key.
 
+use std::collections::BTreeMap;
 use std::ops::{Range, RangeInclusive};
 use std::sync::Arc;
 
@@ -39,20 +40,34 @@ impl Log {
         Ok(())
     }
 
-    /// For each epoch of a narrow color, its lowest and highest removed record, until both are trimmed. It reflects
+    /// For each epoch, its lowest and highest removed record, until both are trimmed. It reflects
     /// every removal that an earlier read has shown.
     ///
     /// # Errors
     /// [`ReadError`].
     #[doc(hidden)]
     pub async fn removed_extents(&self) -> Result<Vec<RangeInclusive<SeqNum>>, ReadError> {
-        match self.ask(0, |id, color| Request::RemovedExtents { id, color }).await {
-            Ok(Answer::RemovedExtents { extents, .. }) => {
-                Ok(extents.into_iter().filter_map(|extent| Some(extent.start..=extent.end.below()?)).collect())
+        let extents = self.following(|location| self.extents_at(location)).await;
+        extents.map_err(|error| self.read_error(error, "the extents of the removed records"))
+    }
+
+    async fn extents_at(&self, location: Arc<ColorLocation>) -> Result<Vec<RangeInclusive<SeqNum>>, CallError> {
+        let color = location.color;
+        let mut by_epoch = BTreeMap::new();
+        for answer in
+            self.ask_all(&location, self.handle().deadline(), |id| Request::RemovedExtents { id, color }).await
+        {
+            let extents = match answer {
+                Ok(Answer::RemovedExtents { extents, .. }) => extents,
+                // Nothing is removed while a cluster has an older node.
+                Err(CallError::Failed(Failure::Unsupported(_))) => continue,
+                other => return Err(CallError::of(other)),
+            };
+            for Range { start, end } in extents {
+                let known = by_epoch.entry(start.epoch()).or_insert(start..end);
+                *known = start.min(known.start)..end.max(known.end);
             }
-            // Nothing is removed while a cluster has an older node.
-            Err(CallError::Failed(Failure::Unsupported(_))) => Ok(Vec::new()),
-            other => Err(self.read_error(CallError::of(other), "the extents of the removed records")),
         }
+        Ok(by_epoch.into_values().filter_map(|extent| Some(extent.start..=extent.end.below()?)).collect())
     }
 }

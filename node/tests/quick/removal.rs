@@ -54,6 +54,7 @@ async fn removed_records_stay_gone_across_incremental_backups_restarts_and_moves
         server.run(&["color", "move", "table", "--width", "2"]);
         open(&server).await.remove_records(&every_fifth(1)).await.unwrap();
         assert_has(&server, |at| (2..4).contains(&(at % 5))).await;
+        assert_eq!(open(&server).await.removed_extents().await.unwrap(), [n(0)..=n(COUNT - 1)], "wide");
         server.run(&["color", "move", "table", "--width", "1"]);
         assert_has(&server, |at| (2..4).contains(&(at % 5))).await;
         assert_eq!(open(&server).await.removed_extents().await.unwrap(), [n(0)..=n(COUNT - 1)], "{name}");
