@@ -2,22 +2,42 @@
 
 import socket
 import subprocess
+import threading
 import time
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
-from nodes import Node, free_address, up
+from confluent_kafka.admin import AdminClient
+
+from nodes import Node, free_address, serve, up
 
 PATIENCE = 120
+# `free_address` is not thread-safe.
+STARTING = threading.Lock()
 
 
 @contextmanager
 def broker(folder: Path, *options: str | Path) -> Iterator[tuple[Node, str]]:
     """A `flexlog up`, and the address of its Kafka port."""
-    address = free_address()
-    with up(folder, "--kafka", address, *options) as node:
+    with ExitStack() as running:
+        with STARTING:
+            address = free_address()
+            node = running.enter_context(up(folder, "--kafka", address, *options))
         yield node, address
+
+
+@contextmanager
+def three_brokers(folder: Path) -> Iterator[tuple[list[Node], str, AdminClient]]:
+    """A cluster, the addresses of its Kafka ports, and a client."""
+    addresses = [free_address() for _ in range(3)]
+    brokers = ",".join(addresses)
+    options = [["--kafka", address] for address in addresses]
+    with serve(folder, ["a", "b", "c"], options) as nodes:
+        nodes[0].command("cluster", "init", "--timeout", "3m")
+        admin = AdminClient({"bootstrap.servers": brokers, "log_level": 0})
+        until("all brokers are listed", lambda: len(admin.list_topics(timeout=60).brokers) == 3)
+        yield nodes, brokers, admin
 
 
 def kcat(address: str, *words: str, stdin: str = "") -> str:

@@ -8,11 +8,9 @@ from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
-from confluent_kafka.admin import AdminClient
 from confluent_kafka.cimpl import NewTopic
 
-from brokers import kcat, until
-from nodes import free_address, serve
+from brokers import kcat, three_brokers, until
 
 CLIENTS = ["kcat", "confluent-kafka", "kafka-python", "aiokafka", "kafkajs"]
 PARTITIONS = 3
@@ -109,13 +107,7 @@ def advance(applications: list[Application], phase: str) -> None:
 
 
 def test_nothing_is_lost_doubled_or_reordered(tmp_path: Path) -> None:
-    addresses = [free_address() for _ in range(3)]
-    brokers = ",".join(addresses)
-    options = [["--kafka", address] for address in addresses]
-    with serve(tmp_path, ["a", "b", "c"], options) as nodes, ExitStack() as running:
-        nodes[0].command("cluster", "init", "--timeout", "3m")
-        admin = AdminClient({"bootstrap.servers": brokers, "log_level": 0})
-        until("all brokers are listed", lambda: len(admin.list_topics(timeout=60).brokers) == 3)
+    with three_brokers(tmp_path) as (nodes, brokers, admin), ExitStack() as running:
         for created in admin.create_topics([NewTopic(client, PARTITIONS) for client in CLIENTS]).values():
             created.result()
         applications = [Application(client, brokers, tmp_path, running) for client in CLIENTS]

@@ -6,21 +6,43 @@ import subprocess
 import warnings
 from collections.abc import Iterator
 from concurrent.futures import Future, ThreadPoolExecutor
-from contextlib import contextmanager
 from pathlib import Path
+from tempfile import TemporaryDirectory
+from typing import NamedTuple
 
 import pytest
 
 from brokers import broker
 
-# These make no request in quick mode. They take longest, so they start first.
-FULL = "0102 0018 0026 0050 0089 0122 0132"
+# Quick mode leaves out all or most of these. They take longest, so they start first.
+FULL = "0077 0102 0018 0026 0050 0082 0089 0122 0132"
 QUICK = """
-0001 0002 0003 0005 0007 0008 0012 0013 0014 0015 0017 0020 0021 0022 0029 0030 0031 0033 0034 0035 0036 0039 0040 0041
-0042 0044 0051 0054 0056 0057 0059 0060 0063 0065 0067 0069 0070 0073 0083 0084 0085 0086 0090 0091 0093 0099 0112 0114
-0118 0123 0125 0127 0130 0137 0140
+0001 0002 0003 0005 0007 0008 0011 0012 0013 0014 0015 0016 0017 0019 0020 0021 0022 0029 0030 0031 0033 0034 0035 0036
+0038 0039 0040 0041 0042 0044 0045 0048 0051 0053 0054 0056 0057 0059 0060 0063 0064 0065 0067 0069 0070 0073 0083
+0084 0085 0086 0090 0091 0093 0099 0110 0112 0113 0114 0118 0123 0125 0127 0130 0137 0140
 """
-TESTS = f"{FULL} {QUICK}".split()
+# These break or delay their own connections.
+SOCKEM = "0049 0068 0075 0076 0088 0094"
+NO_AUTO_CREATE = "0045 0107 0111"
+# The parts of 0081 that need no ACLs, SCRAM or broker settings.
+ADMIN = """
+unclean_destroy CreateTopics DeleteTopics CreatePartitions DescribeConfigs DeleteRecords ListConsumerGroups
+DescribeConsumerGroups DescribeTopics DescribeCluster DeleteGroups DeleteConsumerGroupOffsets ListOffsets
+AlterConsumerGroupOffsets ListConsumerGroupOffsets
+"""
+
+
+class Case(NamedTuple):
+    number: str
+    scenario: str = "default"
+    part: str = ""
+
+
+TESTS = {
+    **{number: Case(number) for number in f"{FULL} {SOCKEM} {QUICK}".split()},
+    **{f"{number}-noautocreate": Case(number, "noautocreate") for number in NO_AUTO_CREATE.split()},
+    **{f"0081-{part}": Case("0081", part=f"do_test_{part}") for part in ADMIN.split()},
+}
 AT_ONCE = 8
 # What a test prints when it fails with a correct broker.
 RACES = (
@@ -33,49 +55,49 @@ RACES = (
 Run = subprocess.CompletedProcess[str]
 
 
-def run(test: str, folder: Path) -> Run:
+def run(case: Case, folder: Path) -> Run:
+    """Each test has its own broker, because some list all groups or topics."""
     source = Path(os.environ["LIBRDKAFKA"])
-    variables = {"TESTS": test, "LD_LIBRARY_PATH": f"{source}/src:{source}/src-cpp", "PATH": os.environ["PATH"]}
-    words = [str(source / "tests/test-runner"), "-p1", "-L", "-E", *([] if test in FULL else ["-Q"])]
-    return subprocess.run(
-        words,
-        cwd=folder,
-        env=variables,
-        stdout=subprocess.PIPE,
-        stderr=subprocess.STDOUT,
-        encoding="utf-8",
-        errors="replace",
-        timeout=500,
-        check=False,
-    )
-
-
-@contextmanager
-def configured_broker(folder: Path) -> Iterator[None]:
-    """A broker for the tests that run in this folder."""
-    with broker(folder, "--kafka-partitions", "4") as (_, address):
-        (folder / "test.conf").write_text(f"bootstrap.servers={address}\ntest.timeout.multiplier=4\n")
-        yield
+    words = [str(source / "tests/test-runner"), "-p1", "-L", "-V", "3.9.0", "-s", case.scenario]
+    words += [] if case.number in FULL else ["-Q"]
+    words += [] if case.number in SOCKEM else ["-E"]
+    # 0053 reads ../src/statistics_schema.json.
+    for name in ("bin", "tests"):
+        (folder / name).mkdir(parents=True)
+    (folder / "src").symlink_to(source / "src")
+    (folder / "bin/kafka-topics.sh").symlink_to(Path(__file__).with_name("kafka_topics.py"))
+    options = ["--kafka-partitions", "4", "--kafka-auto-create", "true" if case.scenario == "default" else "false"]
+    with TemporaryDirectory(dir=folder) as data, broker(Path(data), *options) as (_, address):
+        (folder / "tests/test.conf").write_text(f"bootstrap.servers={address}\ntest.timeout.multiplier=4\n")
+        variables = {"TESTS": case.number, "SUBTESTS": case.part, "KAFKA_PATH": str(folder), "BROKERS": address}
+        return subprocess.run(
+            words,
+            cwd=folder / "tests",
+            env=variables | {"LD_LIBRARY_PATH": f"{source}/src:{source}/src-cpp", "PATH": os.environ["PATH"]},
+            stdout=subprocess.PIPE,
+            stderr=subprocess.STDOUT,
+            encoding="utf-8",
+            errors="replace",
+            timeout=500,
+            check=False,
+        )
 
 
 def run_with_repeats(test: str, folder: Path) -> Run:
-    """Repeats a test that has lost one of the `RACES`, at most twice, each time with an empty broker."""
-    done = run(test, folder)
+    """Repeats a test that has lost one of the `RACES`, at most twice."""
+    done = run(TESTS[test], folder / test)
     for repeat in (1, 2):
         if done.returncode == 0 or not any(race in done.stdout for race in RACES):
             break
         warnings.warn(f"test {test} is repeated: {done.stdout[-1000:]}", stacklevel=1)
-        own = folder / f"{test}-{repeat}"
-        own.mkdir()
-        with configured_broker(own):
-            done = run(test, own)
+        done = run(TESTS[test], folder / f"{test}-{repeat}")
     return done
 
 
 @pytest.fixture(scope="module")
 def runs(tmp_path_factory: pytest.TempPathFactory, request: pytest.FixtureRequest) -> Iterator[dict[str, Future[Run]]]:
     folder = tmp_path_factory.mktemp("librdkafka")
-    with configured_broker(folder), ThreadPoolExecutor(AT_ONCE) as pool:
+    with ThreadPoolExecutor(AT_ONCE) as pool:
         selected = {item.name for item in request.session.items}
         yield {it: pool.submit(run_with_repeats, it, folder) for it in TESTS if f"test_passes[{it}]" in selected}
 
@@ -84,4 +106,6 @@ def runs(tmp_path_factory: pytest.TempPathFactory, request: pytest.FixtureReques
 def test_passes(runs: dict[str, Future[Run]], test: str) -> None:
     done = runs[test].result()
     assert done.returncode == 0, done.stdout[-6000:]
-    assert re.search(rf" {test}_\w+ +\| +PASSED", done.stdout), f"it was skipped: {done.stdout[-3000:]}"
+    number, _, part = TESTS[test]
+    assert not part or re.search(rf"{part}:.*: PASS", done.stdout), f"the part was skipped: {done.stdout[-3000:]}"
+    assert re.search(rf" {number}_\w+ +\| +PASSED", done.stdout), f"it was skipped: {done.stdout[-3000:]}"

@@ -1,0 +1,30 @@
+"""Sums each key's amounts in a Quix Streams store: quix_sums.py BROKERS FOLDER. See test_frameworks.py."""
+
+import sys
+
+from quixstreams import Application, State
+
+brokers, folder = sys.argv[1:]
+app = Application(
+    brokers,
+    consumer_group="sums",
+    auto_offset_reset="earliest",
+    commit_interval=0.5,
+    state_dir=folder,
+    consumer_extra_config={"session.timeout.ms": 10_000},
+)
+
+
+def add(order: dict[str, int], state: State[str, list[int]]) -> dict[str, int]:
+    serial, total = state.get("sum", [0, 0])
+    if order["amount"] < 0:
+        state.delete("sum")
+        total = 0
+    elif order["amount"] > 0 and order["serial"] > serial:
+        total += order["amount"]
+        state.set("sum", [order["serial"], total])
+    return {"serial": order["serial"], "total": total}
+
+
+app.dataframe(app.topic("orders")).apply(add, stateful=True).to_topic(app.topic("totals"))
+app.run()
