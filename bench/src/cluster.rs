@@ -232,7 +232,12 @@ pub(crate) fn run(args: &[&str]) -> Outcome<()> {
 
 /// The standard output of a `flexlog` command that succeeds.
 pub(crate) fn output(args: &[&str]) -> Outcome<String> {
-    let output = again(&["flexlog"])?.args(args).output()?;
+    output_of(again(&["flexlog"])?, args)
+}
+
+/// As [`output`], with this `flexlog` command.
+pub(crate) fn output_of(mut flexlog: std::process::Command, args: &[&str]) -> Outcome<String> {
+    let output = flexlog.args(args).output()?;
     if output.status.success() {
         return Ok(String::from_utf8_lossy(&output.stdout).into_owned());
     }

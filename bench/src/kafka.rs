@@ -1,5 +1,9 @@
 //! `kafka`: librdkafka's `rdkafka_performance` against the Kafka port, beside the native client against the same node.
+//! With `--baseline` or `--only` it runs the [`parts`] on three nodes instead.
 
+mod catch_up;
+mod parts;
+mod rig;
 pub(crate) mod wire;
 
 use std::path::{Path, PathBuf};
@@ -33,6 +37,15 @@ pub(crate) struct KafkaArgs {
     /// Also measure the Kafka broker at this address. It must have the topic `bench`, or create it.
     #[arg(long, value_name = "ADDR")]
     peer: Option<String>,
+    /// Measure three `serve` nodes, in turns with three of this other `flexlog` program.
+    #[arg(long, value_name = "PROGRAM", conflicts_with_all = ["peer", "pipelined"])]
+    baseline: Option<PathBuf>,
+    /// Measure three `serve` nodes, and only these parts.
+    #[arg(long, value_name = "PART", value_delimiter = ',', conflicts_with_all = ["peer", "pipelined"])]
+    only: Vec<parts::Part>,
+    /// Megabytes of values in a turn on three nodes.
+    #[arg(long, default_value_t = 100, value_parser = clap::value_parser!(u32).range(1..))]
+    megabytes: u32,
     /// Pipelined records of each size in a turn.
     #[arg(long, default_value_t = 300_000, value_parser = clap::value_parser!(u32).range(1..))]
     pipelined: u32,
@@ -148,6 +161,9 @@ fn kafka_latency(args: &KafkaArgs, address: &str, is_idempotent: bool, file: &Pa
 }
 
 pub(crate) fn run(args: &KafkaArgs) -> Outcome<()> {
+    if args.baseline.is_some() || !args.only.is_empty() {
+        return parts::run(args);
+    }
     let folder = folder_in(&args.dir)?;
     let (data, any_port) = (folder.path().join("data"), "127.0.0.1:0");
     let mut server = servers::start(&[

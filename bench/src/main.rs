@@ -138,7 +138,7 @@ enum What {
     Writer(writer::WriterArgs),
     /// Appends by the C library and the Go package, beside the Rust client.
     Clients(clients::ClientsArgs),
-    /// Produces by librdkafka's `rdkafka_performance`, beside appends of the native client.
+    /// The Kafka port with librdkafka: beside the native client, or on three nodes beside another program.
     Kafka(kafka::KafkaArgs),
     /// Functions that run exactly once, beside Restate, DBOS, and a runtime that logs everything.
     Functions(functions::FunctionsArgs),

@@ -1,6 +1,6 @@
 //! Clusters of `flexlog serve` nodes, each node this program again as the `flexlog` command.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
@@ -37,6 +37,12 @@ pub(crate) struct Nodes {
     pub(crate) certificates: Option<PathBuf>,
     pub(crate) folder: TempDir,
     configure: Box<Configure>,
+    program: Option<PathBuf>,
+}
+
+/// The `flexlog` command of another program, or else of this one.
+fn flexlog(program: Option<&Path>) -> Outcome<Command> {
+    program.map_or_else(|| again(&["flexlog"]), |program| Ok(Command::new(program)))
 }
 
 impl Nodes {
@@ -52,14 +58,32 @@ impl Nodes {
         uses_tls: bool,
         configure: impl Fn(usize, &mut Command) + Send + Sync + 'static,
     ) -> Outcome<Self> {
+        Self::launch_program(None, parent, endpoints, uses_tls, configure)
+    }
+
+    /// As [`Nodes::launch_with`]. The nodes and their operator use `program`, if there is one.
+    pub(crate) fn launch_program(
+        program: Option<&Path>,
+        parent: &str,
+        endpoints: Vec<Endpoint>,
+        uses_tls: bool,
+        configure: impl Fn(usize, &mut Command) + Send + Sync + 'static,
+    ) -> Outcome<Self> {
         let folder = folder_in(parent)?;
         let certificates = uses_tls.then(|| folder.path().join("certs"));
         if let Some(dir) = &certificates {
             cluster::issue_certificates(dir, &["node".to_owned()])?;
         }
         let http = free_addresses(endpoints.len());
-        let nodes =
-            Self { group: Group::default(), endpoints, http, certificates, folder, configure: Box::new(configure) };
+        let nodes = Self {
+            group: Group::default(),
+            endpoints,
+            http,
+            certificates,
+            folder,
+            configure: Box::new(configure),
+            program: program.map(Path::to_owned),
+        };
         for endpoint in &nodes.endpoints {
             nodes.spawn(nodes.group.add_slot(&endpoint.listen))?;
         }
@@ -73,7 +97,8 @@ impl Nodes {
     /// Starts a stopped node, without waiting until it serves.
     pub(crate) fn spawn(&self, node: usize) -> Outcome<()> {
         let Endpoint { listen, advertised } = &self.endpoints[node];
-        let mut command = again(&["flexlog", "serve", "--listen", listen, "--advertise", advertised])?;
+        let mut command = flexlog(self.program.as_deref())?;
+        command.args(["serve", "--listen", listen, "--advertise", advertised]);
         command.args(["--peers", &self.addresses(), "--http", &self.http[node]]);
         command.arg("--dir").arg(self.folder_of(node));
         (self.configure)(node, &mut command);
@@ -117,7 +142,7 @@ impl Nodes {
         if let Some(dir) = &self.certificates {
             options.extend(["--certs".to_owned(), utf8(dir)?.to_owned()]);
         }
-        Ok(Operator { options })
+        Ok(Operator { options, program: self.program.clone() })
     }
 }
 
@@ -152,6 +177,7 @@ impl Connect for Excluded {
 /// Runs `flexlog` commands against one cluster. Its calls block.
 pub(crate) struct Operator {
     options: Vec<String>,
+    program: Option<PathBuf>,
 }
 
 impl Operator {
@@ -177,7 +203,7 @@ impl Operator {
     pub(crate) fn retry(&self, command: &[&str], is_done: impl Fn(&str) -> bool) -> Outcome<()> {
         let mut words = command.to_vec();
         words.extend(self.options.iter().map(String::as_str));
-        let attempt = || match cluster::output(&words)? {
+        let attempt = || match cluster::output_of(flexlog(self.program.as_deref())?, &words)? {
             output if is_done(&output) => Outcome::Ok(()),
             output => Err(format!("`flexlog {}` still prints: {output}", command.join(" ")).into()),
         };
