@@ -30,8 +30,22 @@ pub type Sequence = (i64, i16, i32);
 pub const NO_PRODUCER: Sequence = (-1, -1, -1);
 
 /// A batch of these values and timestamps.
-pub fn timed_batch((id, epoch, first): Sequence, records: impl IntoIterator<Item = (String, i64)>) -> Bytes {
-    let record = |(index, (value, timestamp)): (i32, (String, i64))| Record {
+pub fn timed_batch(sequence: Sequence, records: impl IntoIterator<Item = (String, i64)>) -> Bytes {
+    encode_batch(sequence, records.into_iter().map(|(value, timestamp)| (None, Some(value), timestamp)))
+}
+
+/// A key, and a value or a tombstone.
+pub type Keyed = (String, Option<String>);
+
+pub fn keyed_batch(sequence: Sequence, records: &[Keyed]) -> Bytes {
+    encode_batch(sequence, records.iter().map(|(key, value)| (Some(key.clone()), value.clone(), 1)))
+}
+
+/// A key, a value and a timestamp.
+type Fields = (Option<String>, Option<String>, i64);
+
+fn encode_batch((id, epoch, first): Sequence, records: impl Iterator<Item = Fields>) -> Bytes {
+    let record = |(index, (key, value, timestamp)): (i32, Fields)| Record {
         transactional: false,
         control: false,
         delete_horizon: false,
@@ -42,8 +56,8 @@ pub fn timed_batch((id, epoch, first): Sequence, records: impl IntoIterator<Item
         offset: index.into(),
         sequence: first + index,
         timestamp,
-        key: None,
-        value: Some(value.into()),
+        key: key.map(Bytes::from),
+        value: value.map(Bytes::from),
         headers: Default::default(),
     };
     let records: Vec<Record> = (0..).zip(records).map(record).collect();
@@ -140,7 +154,7 @@ pub fn records_of(response: &FetchResponse) -> Result<Vec<(i64, String)>, i16> {
     or_code(partition.error_code, records.collect())
 }
 
-fn or_code<T>(code: i16, value: T) -> Result<T, i16> {
+pub fn or_code<T>(code: i16, value: T) -> Result<T, i16> {
     if code == 0 { Ok(value) } else { Err(code) }
 }
 
@@ -171,7 +185,20 @@ impl Kafka {
 
     /// Reads a response, which must have exactly the fields of its version.
     pub fn receive<R: Request>(&mut self, version: i16) -> R::Response {
-        let mut frame = self.read_frame().unwrap();
+        Self::decode::<R>(self.read_frame().unwrap(), version)
+    }
+
+    /// `None` if the connection is closed.
+    pub fn try_receive<R: Request>(&mut self, version: i16) -> Option<R::Response> {
+        Some(Self::decode::<R>(self.read_frame().ok()?, version))
+    }
+
+    pub fn try_call<R: Request>(&mut self, version: i16, request: &R) -> Option<R::Response> {
+        self.write_frame(&encode(version, request)).ok()?;
+        self.try_receive::<R>(version)
+    }
+
+    fn decode<R: Request>(mut frame: Bytes, version: i16) -> R::Response {
         let header = ResponseHeader::decode(&mut frame, R::Response::header_version(version)).unwrap();
         let response = R::Response::decode(&mut frame, version).unwrap();
         assert_eq!((header.correlation_id, frame.len()), (7, 0), "API {}, version {version}", R::KEY);

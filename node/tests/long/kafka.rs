@@ -2,6 +2,9 @@
 
 #[path = "../common/kafka.rs"]
 pub(crate) mod client;
+mod gateways;
+mod model;
+mod seeded;
 
 use flexlog_testkit::nodes::{Nodes, Plan};
 use flexlog_testkit::{Server, free_addresses, json_lines, memory_folder, turn, until};

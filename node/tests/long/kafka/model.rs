@@ -1,0 +1,183 @@
+//! A model of one Kafka partition and one group. It decides whether Kafka could have given a sequence of answers.
+//!
+//! Offsets may have gaps. Tombstones never expire, and a failed batch is resolved before anything is read.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::client::Keyed;
+
+pub type Records = Vec<(i64, Keyed)>;
+
+#[derive(Clone, Debug)]
+pub enum Event {
+    /// The topic is new, or was deleted and created again.
+    Created {
+        is_compacted: bool,
+    },
+    Produced {
+        offset: i64,
+        batch: Vec<Keyed>,
+    },
+    /// The answer to a repeat of the idempotent batch that is stored at `first`.
+    Repeated {
+        first: i64,
+        offset: i64,
+    },
+    /// The records of batches whose outcome is unknown, and what precedes the next acknowledged batch.
+    Resolved {
+        failed: Vec<Keyed>,
+        found: Records,
+    },
+    /// A consumer at `from` got these records, and continues at `next`.
+    Fetched {
+        from: i64,
+        records: Records,
+        next: i64,
+    },
+    OutOfRange {
+        from: i64,
+    },
+    Bounds {
+        start: i64,
+        end: i64,
+    },
+    Trimmed {
+        below: i64,
+    },
+    /// These records are old enough for retention.
+    Aged {
+        below: i64,
+    },
+    Committed(i64),
+    /// The group's offset, as it was read.
+    Resumed(i64),
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Violation {
+    Skipped,
+    /// A record at an offset that is not its own, twice, or after its removal.
+    Doubled,
+    StaleOffset,
+}
+
+fn require(holds: bool, otherwise: Violation) -> Result<(), Violation> {
+    if holds { Ok(()) } else { Err(otherwise) }
+}
+
+#[derive(Clone, Default)]
+pub struct Model {
+    pub is_compacted: bool,
+    /// Without those that compaction is known to have removed.
+    pub records: BTreeMap<i64, Keyed>,
+    /// The offset after the last record.
+    pub end: i64,
+    /// The highest end that was reported.
+    reported_end: i64,
+    /// Records below this must be gone.
+    pub trimmed: i64,
+    /// Records below this may be gone.
+    aged: i64,
+    committed: Option<i64>,
+}
+
+impl Model {
+    /// The offsets of the records that compaction may remove.
+    pub fn superseded(&self) -> BTreeSet<i64> {
+        let mut keys = BTreeSet::new();
+        let newest_first = self.records.range(self.trimmed..).rev();
+        newest_first.filter(|(_, (key, _))| self.is_compacted && !keys.insert(key.clone())).map(|(at, _)| *at).collect()
+    }
+
+    fn append(&mut self, offset: i64, record: &Keyed) -> Result<(), Violation> {
+        require(offset >= self.end.max(self.reported_end), Violation::StaleOffset)?;
+        self.records.insert(offset, record.clone());
+        self.end = offset + 1;
+        Ok(())
+    }
+
+    fn fetched(&mut self, from: i64, records: &Records, next: i64) -> Result<(), Violation> {
+        require(records.is_sorted_by(|a, b| a.0 < b.0), Violation::Doubled)?;
+        for (offset, record) in records {
+            require(*offset >= self.trimmed && self.records.get(offset) == Some(record), Violation::Doubled)?;
+        }
+        // Only compaction removes records without telling the consumer.
+        let superseded = self.superseded();
+        for offset in from..next.min(self.end) {
+            if records.binary_search_by_key(&offset, |record| record.0).is_err() {
+                require(self.records.remove(&offset).is_none() || superseded.contains(&offset), Violation::Skipped)?;
+            }
+        }
+        self.reported_end = self.reported_end.max(next);
+        Ok(())
+    }
+
+    pub fn apply(&mut self, event: &Event) -> Result<(), Violation> {
+        match *event {
+            Event::Created { is_compacted } => *self = Self { is_compacted, ..Self::default() },
+            Event::Produced { offset, ref batch } => {
+                for (offset, record) in (offset..).zip(batch) {
+                    self.append(offset, record)?;
+                }
+            }
+            Event::Repeated { first, offset } => require(offset == first, Violation::Doubled)?,
+            Event::Resolved { ref failed, ref found } => {
+                let mut candidates = failed.iter();
+                for (offset, record) in found {
+                    require(candidates.any(|candidate| candidate == record), Violation::Doubled)?;
+                    self.append(*offset, record)?;
+                }
+            }
+            Event::Fetched { from, ref records, next } => self.fetched(from, records, next)?,
+            Event::OutOfRange { from } => require(from < self.trimmed.max(self.aged), Violation::Skipped)?,
+            Event::Bounds { start, end } => {
+                let kept = self.records.range(self.trimmed.max(self.aged)..).next();
+                require(start <= kept.map_or(end, |(offset, _)| *offset), Violation::Skipped)?;
+                require(start >= self.trimmed && end >= self.end, Violation::StaleOffset)?;
+                self.reported_end = self.reported_end.max(end);
+            }
+            Event::Trimmed { below } => self.trimmed = self.trimmed.max(below),
+            Event::Aged { below } => self.aged = below,
+            Event::Committed(offset) => self.committed = Some(offset),
+            Event::Resumed(offset) => require(offset == self.committed.unwrap_or(-1), Violation::StaleOffset)?,
+        }
+        Ok(())
+    }
+
+    /// Wrong answers in the place of a right one, each with a name and the violation that it must cause.
+    fn planted(&self, event: &Event) -> Vec<(&'static str, Event, Violation)> {
+        match *event {
+            Event::Fetched { from, ref records, next } if next == self.end && from >= self.trimmed.max(self.aged) => {
+                let Some(((last, record), rest)) = records.split_last() else { return Vec::new() };
+                let with = |records| Event::Fetched { from, records, next };
+                let again = |offset: i64| with([records.clone(), vec![(offset, record.clone())]].concat());
+                vec![
+                    ("skipped record", with(rest.to_vec()), Violation::Skipped),
+                    ("delivered twice", again(*last), Violation::Doubled),
+                    ("stored twice", again(next), Violation::Doubled),
+                    ("needless reset", Event::OutOfRange { from }, Violation::Skipped),
+                ]
+            }
+            Event::Produced { ref batch, .. } => {
+                let reused = Event::Produced { offset: self.end - 1, batch: batch.clone() };
+                vec![("reused offset", reused, Violation::StaleOffset)]
+            }
+            Event::Resumed(-1) => vec![("offset of a deleted topic", Event::Resumed(1), Violation::StaleOffset)],
+            Event::Resumed(offset) => vec![("older commit", Event::Resumed(offset - 1), Violation::StaleOffset)],
+            _ => Vec::new(),
+        }
+    }
+}
+
+/// Plants wrong answers throughout a right history, and asserts that the model rejects each.
+pub fn assert_planted_answers_are_caught(history: &[Event]) {
+    let (mut model, mut caught) = (Model::default(), BTreeSet::new());
+    for event in history {
+        for (name, wrong, violation) in model.planted(event) {
+            assert_eq!(model.clone().apply(&wrong), Err(violation), "{name}: {wrong:?}");
+            caught.insert(name);
+        }
+        model.apply(event).unwrap();
+    }
+    assert_eq!(caught.len(), 7, "{caught:?}");
+}
