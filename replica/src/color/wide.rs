@@ -45,8 +45,7 @@ impl Wide {
         Ok(())
     }
 
-    /// Marks `count` numbers, starting at `first`, as a hole. They may lie before or after this log's other numbers,
-    /// since numbers that another shard's leader lost can become a hole in any log.
+    /// Marks `count` numbers, starting at `first`, as a hole.
     pub(crate) fn hole(&mut self, first: SeqNum, count: u32) -> Result<(), OutOfOrder> {
         self.add_range(first, count)?;
         if self.settled.trim.is_none_or(|trim| trim < last_of(first, count)) {

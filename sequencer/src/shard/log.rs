@@ -43,6 +43,8 @@ pub(super) struct ShardLog {
     unsent: Vec<Arc<Entry>>,
     /// Entries above the commit, in order.
     uncommitted: VecDeque<Arc<Entry>>,
+    /// Those among them that this leader wrote to remove records.
+    removals: VecDeque<Lsn>,
     sent_commit: Lsn,
     /// Exclusive ends of the wide colors' numbers committed since the last `take_settled`. A color's later element
     /// overrides earlier ones.
@@ -117,6 +119,12 @@ impl ShardLog {
         self.push(body)
     }
 
+    /// Appends an entry that removes records. Unlike any other hole, it settles no number.
+    pub(super) fn remove(&mut self, color: Color, Range { first, count }: Range) {
+        let lsn = self.append(Body::Hole { color, first, count });
+        self.removals.push_back(lsn);
+    }
+
     /// Writes numbers for a token, together with others of the same batch.
     pub(super) fn assign(&mut self, assign: Assign) {
         push_assign(&mut self.runs, assign);
@@ -171,10 +179,14 @@ impl ShardLog {
         let count = self.uncommitted.partition_point(|entry| entry.lsn <= self.commit);
         let committed: Vec<_> = self.uncommitted.drain(..count).collect();
         // Entries of earlier incarnations are settled with the answer to a seal.
-        let own = committed.iter().filter(|entry| entry.epoch == self.epoch);
-        for run in own.flat_map(|entry| runs(entry)).filter(|run| run.color.is_wide()) {
-            self.settled.pop_if(|(last, _)| *last == run.color);
-            self.settled.push((run.color, run.end()));
+        for entry in committed.iter().filter(|entry| entry.epoch == self.epoch) {
+            if self.removals.pop_front_if(|lsn| *lsn == entry.lsn).is_some() {
+                continue;
+            }
+            for (color, range) in ranges(entry).filter(|(color, _)| color.is_wide()) {
+                self.settled.pop_if(|(last, _)| *last == color);
+                self.settled.push((color, range.end()));
+            }
         }
         if let Some((_, retained)) = &mut self.retained {
             retained.extend_from_slice(&committed);
@@ -357,5 +369,16 @@ mod tests {
         assert!(planted(|log| log.uncommitted.clear()).is_err(), "an entry is gone");
         assert!(planted(|log| log.retained = Some((Lsn(9), vec![]))).is_err(), "a gap for the learner");
         assert!(planted(|log| log.sent_commit = Lsn(11)).is_err(), "a commit that is announced early");
+    }
+
+    #[test]
+    fn a_hole_settles_its_numbers_and_a_removal_settles_none() {
+        let n = |counter| SeqNum::new(Epoch(3), counter);
+        let mut log = log();
+        log.append(Body::Hole { color: RED, first: n(5), count: 2 });
+        log.remove(RED, Range { first: n(1), count: 1 });
+        log.take_unsent();
+        (0..3).for_each(|member| assert!(log.ack(member, Lsn(12)).is_some()));
+        assert_eq!((log.take_settled(), log.removals.len()), (vec![(RED, n(7))], 0));
     }
 }

@@ -8,7 +8,7 @@ use std::ops::Range;
 
 use flexlog_protocol::holes::{MAX_REMOVED_RANGES, are_runs, counted};
 use flexlog_protocol::transfer::Phase;
-use flexlog_protocol::{Body, Color, SeqNum, peer};
+use flexlog_protocol::{Color, SeqNum};
 
 use super::Leading;
 use crate::shard::context::Context;
@@ -39,8 +39,7 @@ impl Leading {
             if matches!(self.commands.phase(color), Phase::Open | Phase::Importing)
                 && numbers.end <= self.numbering.end(color)
             {
-                let peer::Range { first, count } = counted(numbers);
-                self.log.append(Body::Hole { color, first, count });
+                self.log.remove(color, counted(numbers));
             }
         }
     }
