@@ -283,6 +283,11 @@ impl Colors {
         self.holes < limits::MAX_HOLES && self.packed_bytes < MAX_PACKED_BYTES + MAX_PACKED_BYTES / 4
     }
 
+    /// The percentage of their limit that the packed holes take, once it deserves a warning.
+    pub(crate) fn packed_percent_if_high(&self) -> Option<usize> {
+        Some(self.packed_bytes / (MAX_PACKED_BYTES / 100)).filter(|percent| *percent >= 75)
+    }
+
     /// Whether there is space for these holes. At the limit, they must join as many others as they add.
     pub(crate) fn has_space_to_remove(&self, color: Color, ranges: &[Range<SeqNum>]) -> bool {
         let holes = self.holes(color);
@@ -357,5 +362,11 @@ mod tests {
         assert!(colors.has_space_for_holes());
         colors.forget(color);
         assert_eq!(colors.holes, limits::MAX_HOLES - 2);
+    }
+
+    #[test]
+    fn a_warning_precedes_the_limit_of_packed_holes() {
+        let colors = |quarters: usize| Colors { packed_bytes: MAX_PACKED_BYTES / 4 * quarters, ..Colors::default() };
+        assert_eq!([2, 3, 4].map(|it| colors(it).packed_percent_if_high()), [None, Some(75), Some(100)]);
     }
 }

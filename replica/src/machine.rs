@@ -747,6 +747,18 @@ Input::JournalReady { is_damaged } => self.on_journal_ready(is_damaged),
         narrow.map_or(Some(upto), |state| state.prev_record(upto))
     }
 
+    /// A warning, if the gaps between the records of compacted colors are near their limit.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn gap_warning(&self) -> Option<String> {
+        let percent = self.state.colors.packed_percent_if_high()?;
+        Some(format!(
+            "the gaps in the compacted colors of shard {} take {percent} % of their limit, at which compaction stops: \
+             trim such a color, or move it to another shard",
+            self.shard()
+        ))
+    }
+
     /// Whether a committed entry has made `number` a hole. That may be forgotten once it is trimmed.
     #[doc(hidden)]
     #[must_use]

@@ -149,6 +149,7 @@ impl StatusReporter {
                 .chain(self.monitor.advisories())
                 .chain(tag_warning)
                 .chain(compaction_warning)
+                .chain(engine.current_member().and_then(flexlog_replica::Replica::gap_warning))
                 .chain(holder.into_iter().flat_map(|holder| holder.roster().drain_warnings(self.mode.is_node())))
                 .chain(transfers.iter().filter(|_| holds_root).map(transfer_warning))
                 .chain(reservations.iter().filter(|_| holds_root).map(reservation_warning))
