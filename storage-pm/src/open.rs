@@ -577,9 +577,7 @@ impl<D: Device> Advanced<D> {
         found.damaged_entries.append(&mut replayed.damaged_entries);
         found.damaged_entries.sort_unstable();
         replayed.find_lost_repairs(tier.as_ref(), &found.damaged_entries);
-        if superblock.version < superblock::WITH_REMOVED_RECORDS {
-            found.damaged_entries.extend(replayed.find_absent(tier.as_ref()));
-        }
+        found.damaged_entries.extend(replayed.find_absent(tier.as_ref()));
         for at in &found.damaged_entries {
             // A staged record cannot be repaired: it has no number by which to ask another member for it.
             if replayed.staged.values().any(|(_, staged, _)| staged.entry == *at) {

@@ -1,6 +1,7 @@
 //! Replay of the log's entries when a store opens: which records are staged, which are numbered and where, and which
 //! are damaged.
 
+use flexlog_protocol::holes::PackedHoles;
 use flexlog_protocol::media::{Device, Query};
 use flexlog_protocol::peer::Staged;
 use flexlog_protocol::{Body, Color, Entry, Incarnation, Lsn, Marks, SeqNum, Tag, Token};
@@ -56,6 +57,8 @@ pub(crate) struct Replayed {
     moved_appends: Vec<MovedAppend>,
     /// The trim points in the log. The index learns them later, from the replica.
     trimmed: FxHashMap<Color, SeqNum>,
+    /// The holes in the log and the packed ones of its checkpoint, which cover all removed records.
+    holes: PackedHoles,
 }
 
 /// An append that the area lacks. It was numbered by the entry at the area offset `at`, in the segment `entry_slot`.
@@ -91,6 +94,8 @@ impl Replayed {
         }
         if let Some((_, checkpoint)) = &found.checkpoint {
             replayed.fence = checkpoint.fence;
+            // The replica reports a malformed state.
+            replayed.holes = PackedHoles::of_checkpoint(&checkpoint.state).unwrap_or_default();
             for (color, upto) in &checkpoint.trims {
                 replayed.index.trim(*color, *upto);
             }
@@ -179,7 +184,7 @@ impl Replayed {
         }
     }
 
-    /// The `records` numbers from `first` on that are neither trimmed, nor in the index, nor in SSD files.
+    /// The `records` numbers from `first` on that are not trimmed, removed, in the index or in SSD files.
     fn missing(&self, tier: Option<&Tier>, color: Color, first: SeqNum, records: u32) -> Vec<(u32, SeqNum)> {
         let mut moved = Vec::new();
         let query =
@@ -203,6 +208,7 @@ impl Replayed {
             trimmed.is_none_or(|point| point < number)
                 && moved.binary_search_by_key(&number, |(number, _)| *number).is_err()
                 && self.index.find(color, number).is_none()
+                && !self.holes.of(color).contains(number)
         };
         (0..records).filter_map(|nth| Some((nth, first.plus(nth).filter(|number| is_missing(*number))?))).collect()
     }
@@ -277,6 +283,7 @@ impl Replayed {
         let segment = self.segments.get_mut(entry_slot);
         segment.lsn = segment.lsn.max(entry.lsn);
         let is_above = upto.is_none_or(|upto| entry.lsn > upto);
+        self.holes.note(&entry.body);
         if let Body::Trim { color, upto } = entry.body {
             let point = self.trimmed.entry(color).or_insert(upto);
             *point = upto.max(*point);

@@ -24,6 +24,7 @@ use std::mem;
 use std::sync::Arc;
 
 use flexlog_protocol::api::{AppendRequest, Failure, ReplicaStatus, SpentTags};
+use flexlog_protocol::holes::has_removal;
 use flexlog_protocol::internal::{Answer, AuxRequest, NodeMessage, Request, ToLeader};
 use flexlog_protocol::media::{Background, LogStore, Room};
 use flexlog_protocol::peer::Peer;
@@ -121,6 +122,8 @@ pub struct Engine<S> {
     searches: VecDeque<(usize, Fetch)>,
     large_records: large_records::LargeRecords,
     searched: usize,
+    /// See [`Engine::may_send_removals`].
+    may_send_removals: bool,
     /// Appends held until there is space, oldest first, and their total bytes.
     held: VecDeque<(ConnId, Arc<AppendRequest>)>,
     held_bytes: usize,
@@ -168,6 +171,7 @@ impl<S: LogStore> Engine<S> {
             searches: VecDeque::new(),
             large_records: large_records::LargeRecords::default(),
             searched: 0,
+            may_send_removals: false,
             held: VecDeque::new(),
             held_bytes: 0,
             dispatched_bytes: 0,
@@ -397,6 +401,7 @@ impl<S: LogStore> Engine<S> {
                 }
             }
             NodeMessage::ToLeader { shard, from, message } => {
+                self.may_send_removals |= has_removal(&message.message);
                 if matches!(message.message, ToLeader::Persisted(_)) {
                     self.trace(Mark::Heard);
                 }

@@ -4,6 +4,7 @@
 use std::mem;
 use std::sync::Arc;
 
+use flexlog_protocol::holes::has_removal;
 use flexlog_protocol::internal::{NodeMessage, PeerMessage, ToLeader, ToMember};
 use flexlog_protocol::media::LogStore;
 use flexlog_protocol::peer::{LeaderEnvelope, Peer};
@@ -84,7 +85,16 @@ impl<S: LogStore> Engine<S> {
         }
     }
 
+    /// Whether its messages may have entries that remove records. They must not reach an older program, which would
+    /// take such an entry for the end of its color.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn may_send_removals(&self) -> bool {
+        self.may_send_removals
+    }
+
     fn send_to_leader(&mut self, shard: ShardId, from: ReplicaId, message: LeaderEnvelope<ToLeader>) {
+        self.may_send_removals |= has_removal(&message.message);
         match message.message {
             ToLeader::Persisted(_) => self.trace(Mark::Staged),
             ToLeader::Acked(_) => self.trace(Mark::Acked),

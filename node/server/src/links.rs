@@ -91,6 +91,8 @@ pub struct Links {
 struct Shared {
     process: Uuid,
     dial: Dial,
+    /// See [`Links::require_removal`].
+    requires_removal: Cell<bool>,
     /// The peers that this process hosts.
     here: RefCell<BTreeSet<Peer>>,
     addresses: RefCell<BTreeMap<Peer, String>>,
@@ -127,6 +129,8 @@ struct Link {
     down: RefCell<Option<String>>,
     /// Those of the latest connection.
     capabilities: Cell<Capabilities>,
+    /// That connection lacks a required one, so it gets no messages.
+    is_outdated: Cell<bool>,
     /// Writes frames while there is a connection.
     writer: Writer<LinkFrame>,
     /// Signals that the connection must be dropped, and reopened unless the peer is forgotten.
@@ -138,7 +142,13 @@ struct Link {
 
 impl Link {
     fn write(&self) {
-        self.writer.write_now(|batch| self.outgoing.borrow_mut().take(batch));
+        self.writer.write_now(|batch| self.take(batch));
+    }
+
+    fn take(&self, batch: &mut Vec<LinkFrame>) {
+        if !self.is_outdated.get() {
+            self.outgoing.borrow_mut().take(batch);
+        }
     }
 }
 
@@ -195,6 +205,7 @@ impl Links {
         let shared = Shared {
             process,
             dial,
+            requires_removal: Cell::new(false),
             here: RefCell::new(here.into_iter().collect()),
             addresses: RefCell::new(addresses.into_iter().collect()),
             forgotten: RefCell::default(),
@@ -224,6 +235,20 @@ impl Links {
     /// Whether `peer` is known to lack a capability.
     pub(crate) fn lacks(&self, peer: Peer, needed: Capabilities) -> bool {
         self.shared.links.borrow().get(&peer).is_some_and(|link| !link.capabilities.get().has(needed))
+    }
+
+    /// From now on, a peer that cannot remove records gets no message, and counts as down.
+    #[doc(hidden)]
+    pub fn require_removal(&self) {
+        if self.shared.requires_removal.replace(true) {
+            return;
+        }
+        for link in self.shared.links.borrow().values() {
+            if !link.capabilities.get().has(Capabilities::REMOVAL) {
+                link.is_outdated.set(true);
+                link.reconnect.notify_one();
+            }
+        }
     }
 
     /// Ends the backoff of the link to `peer`, if it has no connection.
@@ -315,6 +340,7 @@ impl Links {
             lost: Cell::new(false),
             down: RefCell::new(Some("not connected yet".into())),
             capabilities: Cell::new(Capabilities::ALL),
+            is_outdated: Cell::new(false),
             writer: Writer::default(),
             reconnect: Notify::new(),
             retry: Notify::new(),
@@ -444,12 +470,16 @@ impl Shared {
         let handshake = timeout(OPEN_TIMEOUT, self.handshake(link, &mut *sender, &mut *receiver)).await;
         handshake.map_err(|_| format!("{} did not answer within {} s", link.peer, OPEN_TIMEOUT.as_secs()))??;
         link.capabilities.set(sender.capabilities());
+        link.is_outdated.set(self.requires_removal.get() && !sender.capabilities().has(Capabilities::REMOVAL));
+        if link.is_outdated.get() {
+            return Err(format!("{} runs a program without compaction, which is in use: upgrade it", link.peer));
+        }
         link.down.replace(None);
         self.inbox.push(InternalEvent::Up(link.peer), 0);
         link.writer.open(sender);
         select! {
             biased;
-            error = link.writer.write(|batch| link.outgoing.borrow_mut().take(batch)) => Err(error.to_string()),
+            error = link.writer.write(|batch| link.take(batch)) => Err(error.to_string()),
             ended = read_acks(link, &mut *receiver, acks) => ended,
             why = stall(link, acks) => Err(why),
         }

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use flexlog_protocol::holes::{PackedHoles, counted};
 use flexlog_protocol::media::Device;
 use flexlog_protocol::peer::Staged;
 use flexlog_protocol::{Assign, Body, Color, Entry, Incarnation, Lsn, SeqNum, Token};
@@ -89,6 +90,8 @@ pub(super) struct Log {
     absent: RunSet,
     /// Numbers of appends with conditions or tags, whose records may be removed without a trim.
     marked: RunSet,
+    /// The holes in the log and the packed ones of its checkpoint, which cover all removed records.
+    holes: PackedHoles,
     trims: BTreeMap<Color, SeqNum>,
     fence: Option<Incarnation>,
     pub(super) last: Lsn,
@@ -143,10 +146,6 @@ pub(super) fn log<D: Device>(device: &D, superblock: &Superblock, tier: &Tier, l
     log.moved.sort();
     log.repaired.sort();
     log.absent.sort();
-    if superblock.version >= superblock::WITH_REMOVED_RECORDS {
-        // Only the replica's state says which records were removed.
-        log.marked.add_all(log.absent.each().chain(log.moved.each()));
-    }
     log.marked.sort();
     // Collect the numbers that have more than one copy.
     log.duplicated.add_all(log.copied.sort());
@@ -184,6 +183,7 @@ impl<D: Device> Walk<'_, D> {
         self.report.truncations.clone_from(&self.found.truncations);
         if let Some((name, checkpoint)) = &self.found.checkpoint {
             self.log.fence = checkpoint.fence;
+            self.log.holes = PackedHoles::of_checkpoint(&checkpoint.state).unwrap_or_default();
             let journal = checkpoint.journal.clone().unwrap_or_default();
             let journal_bytes =
                 journal.files.iter().map(|file| file.len).fold(journal.tail.len() as u64, u64::saturating_add);
@@ -327,6 +327,7 @@ impl<D: Device> Walk<'_, D> {
         }
         self.last = Some(entry.lsn);
         self.log.last = self.log.last.max(entry.lsn);
+        self.log.holes.note(&entry.body);
         match &entry.body {
             Body::Assign(assigns) => {
                 for (nth, assign) in assigns.iter().enumerate() {
@@ -439,6 +440,11 @@ impl Log {
     pub(super) fn check_against(&self, tier: &Tier, report: &mut Report) -> RunSet {
         let mut present = tier.numbers.clone();
         present.add_all(self.copied.each().chain(self.marked.each()));
+        for (color, run) in self.absent.each().chain(self.moved.each()) {
+            for hole in self.holes.of(color).overlapping(run.first..run.last.above()).map(counted) {
+                present.add(color, Run::new(hole.first, hole.count, run.at));
+            }
+        }
         present.sort();
         let report_lost = |report: &mut Report, set: &RunSet, present: &RunSet, what: &str| {
             for (color, run) in self.untrimmed(set) {

@@ -129,12 +129,14 @@ impl<D: Device> ReplicaStore<D> {
 
 #[cfg(test)]
 mod tests {
+    use flexlog_protocol::holes::{PackedHoles, run_of};
     use flexlog_protocol::media::{LogStore, Query};
     use flexlog_protocol::{ClusterId, Epoch, ReplicaId, StoreId, Time};
     use uuid::Uuid;
 
     use super::*;
     use crate::device::{SimDevice, SimMedia};
+    use crate::inspect::{Depth, examine};
     use crate::ssd::SimFolder;
     use crate::{Closed, Options, Owner};
 
@@ -192,6 +194,19 @@ mod tests {
 
     #[test]
     fn removed_records_neither_move_nor_count_as_damaged() {
+        for checkpointed in [0, 5, 10] {
+            assert_eq!(reopen_after_removals(checkpointed, 10), (true, true), "{checkpointed}");
+        }
+    }
+
+    #[test]
+    fn a_missing_record_is_noticed_among_removed_ones() {
+        assert_eq!(reopen_after_removals(5, 9), (false, false));
+    }
+
+    /// Discards ten runs of records. The checkpoint names the last `checkpointed` of them, and entries name more, up to
+    /// `named` in all. Returns whether an inspection, and whether an opening, finds the store intact.
+    fn reopen_after_removals(checkpointed: u32, named: u32) -> (bool, bool) {
         let (media, ssd) = (SimMedia::new(1 << 20), SimFolder::new());
         let mut store = open(&media, &ssd);
         let n = |at| SeqNum::new(Epoch(1), at);
@@ -203,20 +218,30 @@ mod tests {
         }
         let run = Assign { tokens: 40, ..Assign::one(Token { seq: 1, ..Token::default() }, COLOR, n(0), 1) };
         store.append(&Entry { lsn: Lsn(1), epoch: Epoch(1), body: Body::Assign(vec![run]) }).unwrap();
-        store.remove_records(COLOR, (0..10).map(|at| n(4 * at)..n(4 * at + 3)).collect());
+        store.remove_records(COLOR, (0..10).map(|at| run_of(n(4 * at), 3)).collect());
         sync(&mut store);
         for _ in 0..20 {
             store.background(Time(0), Lsn(1)).unwrap().into_iter().for_each(|work| work());
         }
         assert!((1..=10).contains(&store.usage().ssd_records));
-        store.checkpoint(Lsn(1), b"state").unwrap();
+        let hole = |nth: u32| Body::Hole { color: COLOR, first: n(36 - 4 * nth), count: 3 };
+        let mut packed = PackedHoles::default();
+        (0..checkpointed).for_each(|nth| packed.note(&hole(nth)));
+        let mut state = vec![8, 6];
+        packed.put(&mut state);
+        store.checkpoint(Lsn(1), &state).unwrap();
+        for (lsn, nth) in (2..).zip(checkpointed..named) {
+            store.append(&Entry { lsn: Lsn(lsn), epoch: Epoch(1), body: hole(nth) }).unwrap();
+        }
         sync(&mut store);
         drop(store);
+        let is_sound = examine(&media.device(), "sim", Some(&ssd), Depth::Everything).is_sound();
 
         let store = open(&media, &ssd);
         let mut found = Vec::new();
-        store.read_through(Query::new(COLOR, SeqNum::MIN..SeqNum::MAX).limit(99, usize::MAX), &mut found).unwrap();
+        store.read_through(Query::new(COLOR, n(3)..SeqNum::MAX).limit(99, usize::MAX), &mut found).unwrap();
         assert_eq!(found.iter().filter(|(number, _)| number.counter() % 4 == 3).count(), 10);
-        assert!(found.len() < 40 && store.damaged().is_empty());
+        assert!(found.len() < 37);
+        (is_sound, store.damaged().is_empty())
     }
 }

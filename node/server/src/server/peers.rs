@@ -58,6 +58,9 @@ impl Peers {
     pub(super) fn send(&self, now: Time, engine: &mut Engine, catalog: &Catalog, driver: &Driver) {
         let mut readers_must_ask = false;
         let links = &self.links;
+        if engine.may_send_removals() {
+            links.require_removal();
+        }
         let mut piggyback = self.piggyback.borrow_mut();
         for (peer, messages) in engine.remote_messages_internal() {
             for message in messages.iter() {
