@@ -182,6 +182,7 @@ impl Shared {
     /// Must be called on a tokio runtime. The seed nodes before `first` could not be reached.
     pub(super) fn new(config: Config, first: NodeId) -> Self {
         let addresses: Vec<_> = config.seed_nodes.iter().map(|node| node.address()).collect();
+        let address = addresses.get(first.0 as usize).cloned().unwrap_or_default();
         let mut core = Core::new(uuid::Uuid::new_v4(), &addresses)
             .with_shard_connections()
             .following_moves()
@@ -209,7 +210,7 @@ impl Shared {
             has_moves: false.into(),
             has_extensions: false.into(),
             config,
-            address: addresses.get(first.0 as usize).cloned().unwrap_or_default(),
+            address,
             start: Instant::now(),
             runtime: tokio::runtime::Handle::current(),
         }
