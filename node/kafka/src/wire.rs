@@ -189,15 +189,13 @@ pub(crate) struct Writer {
     bytes: Vec<u8>,
     pub version: i16,
     pub is_flexible: bool,
-    /// The tagged fields of the structure that is about to end.
-    tagged: Vec<(u8, Vec<u8>)>,
     /// Bytes that were not copied, each with its place among the others.
     pub shared: Vec<(usize, Bytes)>,
 }
 
 impl Writer {
     pub fn new(version: i16, is_flexible: bool) -> Self {
-        Self { bytes: Vec::with_capacity(128), version, is_flexible, tagged: Vec::new(), shared: Vec::new() }
+        Self { bytes: Vec::with_capacity(128), version, is_flexible, shared: Vec::new() }
     }
 
     pub fn finish(self) -> Decoded<Vec<u8>> {
@@ -281,26 +279,10 @@ impl Writer {
         self
     }
 
-    /// Adds a tagged field that exists from the flexible `version` on. Such fields come after all others of their
-    /// structure, in the order of their tags.
-    pub fn tagged(&mut self, version: i16, tag: u8, write: impl FnOnce(&mut Self) -> &mut Self) -> &mut Self {
-        if self.version >= version {
-            let mut field = Self::new(self.version, true);
-            write(&mut field);
-            self.tagged.push((tag, field.bytes));
-        }
-        self
-    }
-
     /// Ends a structure.
     pub fn tagged_fields(&mut self) -> &mut Self {
         if self.is_flexible {
-            put_varint(&mut self.bytes, self.tagged.len() as u64);
-            for (tag, field) in self.tagged.drain(..) {
-                put_varint(&mut self.bytes, tag.into());
-                put_varint(&mut self.bytes, field.len() as u64);
-                self.bytes.extend_from_slice(&field);
-            }
+            self.bytes.push(0);
         }
         self
     }
@@ -351,13 +333,6 @@ mod tests {
             assert_eq!(reader.topics(Reader::i32), Ok(vec![("é".into(), vec![1, -2])]));
             assert_eq!(reader.i8(), Err(TRUNCATED));
         }
-    }
-
-    #[test]
-    fn a_tagged_field_ends_its_own_structure_from_its_version_on() {
-        let mut writer = Writer::new(1, true);
-        writer.array([1, 2], |w, version| w.i8(9).tagged(version, 5, |w| w.i16(7))).tagged_fields();
-        assert_eq!(writer.finish().unwrap(), [3, 9, 1, 5, 2, 0, 7, 9, 0, 0]);
     }
 
     #[test]
