@@ -21,6 +21,8 @@ use crate::record::{KEY, NULL_VALUE};
 
 /// The label of a topic that a Kafka client has created. Its value is random.
 pub(crate) const ID_LABEL: &str = "kafka.id";
+/// The label with the codec that producers use. A topic without it is fetched uncompressed.
+pub(crate) const CODEC_LABEL: &str = "kafka.codec";
 /// The space that settings leave for the value of each label that nodes must write later.
 const RESERVED_BYTES: usize = 48;
 
@@ -34,6 +36,8 @@ pub(crate) struct TopicConfig {
     native: Values,
     /// Whether no Kafka client has created the color, which then keeps its records by default.
     is_plain: bool,
+    /// Its consumers may date from a release that never compressed, so fetches do not until a client sets the codec.
+    stays_uncompressed: bool,
     /// The color's policy, which may name other headers than Kafka's.
     policy: Option<Compaction>,
 }
@@ -74,7 +78,12 @@ fn check_space(labels: &Labels) -> Result<()> {
 impl TopicConfig {
     pub fn of(Definition { labels, retention }: &Definition) -> Self {
         let policy = Compaction::of(labels).ok().flatten();
-        let mut config = Self { is_plain: !labels.contains_key(ID_LABEL), policy: policy.clone(), ..Self::default() };
+        let mut config = Self {
+            is_plain: !labels.contains_key(ID_LABEL),
+            stays_uncompressed: !labels.contains_key(CODEC_LABEL),
+            policy: policy.clone(),
+            ..Self::default()
+        };
         for (label, value) in labels {
             if let Some(Ok((name, ..))) = label.strip_prefix(SETTING_PREFIX).map(settings::find) {
                 config.given.insert(name, value.clone());
@@ -122,6 +131,7 @@ impl TopicConfig {
         self.given.remove(name);
         if let Some(value) = value.map(str::trim) {
             settings::check(known, value)?;
+            self.stays_uncompressed &= name != COMPRESSION;
             self.given.insert(name, value.to_owned());
         }
         Ok(())
@@ -147,7 +157,11 @@ impl TopicConfig {
     }
 
     fn default_of(&self, name: &str) -> &'static str {
-        if self.is_plain && name == RETENTION_MS { "-1" } else { settings::find(name).map_or("", |known| known.1) }
+        match name {
+            RETENTION_MS if self.is_plain => "-1",
+            COMPRESSION if self.stays_uncompressed => CODECS[0],
+            _ => settings::find(name).map_or("", |known| known.1),
+        }
     }
 
     fn value(&self, name: &str) -> &str {
@@ -158,7 +172,8 @@ impl TopicConfig {
         SETTINGS.iter().map(|&(name, default, _)| {
             // A tool that copies a topic omits defaults, and must not give a plain color's copy an expiry.
             let value = self.value(name);
-            Setting { name, value: value.to_owned(), is_default: self.own(name).is_none() && value == default }
+            let is_default = self.own(name).is_none() && (name != RETENTION_MS || value == default);
+            Setting { name, value: value.to_owned(), is_default }
         })
     }
 
@@ -178,6 +193,9 @@ impl TopicConfig {
 
     /// The number of the codec for fetches; `None` for the producers'.
     pub fn codec(&self) -> Option<u8> {
+        if self.stays_uncompressed {
+            return Some(0);
+        }
         CODECS.iter().position(|codec| *codec == self.value(COMPRESSION)).map(|number| number as u8)
     }
 
@@ -215,6 +233,9 @@ impl TopicConfig {
         }
         *retention = if self.cleans_by("delete") { self.bounds() } else { Retention::default() };
         compaction::set(labels, self.compaction().as_ref());
+        if !self.stays_uncompressed {
+            labels.entry(CODEC_LABEL.to_owned()).or_insert_with(|| CODECS[0].to_owned());
+        }
         labels.retain(|label, _| !label.starts_with(SETTING_PREFIX));
         labels.extend(self.given.iter().map(|(name, value)| (format!("{SETTING_PREFIX}{name}"), value.clone())));
         if check_space(labels).is_err() {
@@ -233,7 +254,7 @@ mod tests {
 
     fn topic() -> Definition {
         Definition {
-            labels: [(ID_LABEL.to_owned(), "1".to_owned())].into(),
+            labels: [(ID_LABEL.to_owned(), "1".to_owned()), (CODEC_LABEL.to_owned(), CODECS[0].to_owned())].into(),
             retention: TopicConfig::default().bounds(),
         }
     }
@@ -271,6 +292,20 @@ mod tests {
             assert_eq!(Compaction::of(&saved.labels).unwrap().map(|policy| policy.dirty_percent), percent);
             assert_eq!(TopicConfig::of(&saved).value(RETENTION_MS), "1500");
             assert_eq!(replaced(saved, &[]).unwrap(), topic());
+        }
+    }
+
+    #[test]
+    fn an_older_topic_is_fetched_uncompressed_until_its_codec_is_set() {
+        let codec = |definition: &Definition| TopicConfig::of(definition).codec();
+        assert_eq!(codec(&crate::topics::define(1, &TopicConfig::default()).unwrap()), None);
+        let mut older = topic();
+        older.labels.remove(CODEC_LABEL);
+        older.labels.insert(format!("{SETTING_PREFIX}{COMPRESSION}"), "zstd".to_owned());
+        for older in [older, Definition::default()] {
+            assert_eq!(codec(&older), Some(0));
+            let changes = [(CLEANUP_POLICY, "compact"), (COMPRESSION, "producer"), (COMPRESSION, "zstd")];
+            assert_eq!(changes.map(|it| codec(&replaced(older.clone(), &[it]).unwrap())), [Some(0), None, Some(4)]);
         }
     }
 

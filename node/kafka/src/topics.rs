@@ -19,10 +19,10 @@ use tokio::time::{sleep, timeout};
 use uuid::Uuid;
 
 use self::store::Store;
-use self::topic::{CODEC_LABEL, ORIGIN_LABEL};
+use self::topic::ORIGIN_LABEL;
 pub(crate) use self::topic::{Topic, check_count, check_name};
 use crate::Node;
-use crate::config::{CODECS, ID_LABEL, TopicConfig};
+use crate::config::{CODEC_LABEL, CODECS, ID_LABEL, TopicConfig};
 use crate::error::{Code, Error, Result};
 use crate::partition::Partition;
 
@@ -188,7 +188,7 @@ impl Topics {
     /// Notes the codec of a produced batch, which fetches at all gateways then use.
     pub fn note_codec(self: &Rc<Self>, topic: &Topic, codec: u8) {
         let (known, seen) = topic.shared.codec.get();
-        if codec != known && known != 0 && seen.elapsed() < KEEP_CODEC {
+        if topic.fixed_codec.is_some() || codec != known && known != 0 && seen.elapsed() < KEEP_CODEC {
             return;
         }
         let Some(name) = CODECS.get(usize::from(codec)) else { return };

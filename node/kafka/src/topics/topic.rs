@@ -10,15 +10,13 @@ use flexlog_protocol::labels::MAX_KAFKA_PARTITIONS as MAX_PARTITIONS;
 use flexlog_protocol::topic::{DELETING_LABEL, TopicRecord, is_partition, partitions};
 use uuid::{Builder, Uuid};
 
-use crate::config::{CODECS, ID_LABEL, TopicConfig};
+use crate::config::{CODEC_LABEL, CODECS, ID_LABEL, TopicConfig};
 use crate::error::{Code, Result};
 use crate::internal;
 use crate::partition::Partition;
 
 /// The label that keeps the id of a plain color across moves and restores.
 pub(super) const ORIGIN_LABEL: &str = "kafka.origin";
-/// The label with the codec that producers use.
-pub(super) const CODEC_LABEL: &str = "kafka.codec";
 /// Kafka's limit. It leaves room for the suffix of a partition.
 const MAX_NAME_BYTES: usize = 249;
 
@@ -63,7 +61,7 @@ pub(crate) struct Topic {
     count: u32,
     max_batch_bytes: u64,
     is_compacted: bool,
-    fixed_codec: Option<u8>,
+    pub(super) fixed_codec: Option<u8>,
 }
 
 impl Topic {
