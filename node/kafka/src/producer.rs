@@ -72,20 +72,26 @@ struct Mark {
     stored: u32,
     /// The number of the batch's first record; `None` in its first append, which cannot know it.
     first: Option<SeqNum>,
+    /// The sequence number at which the producer has recently started without a predecessor, unless that is 0. Older
+    /// releases cannot read it, and only compacted topics have it.
+    start: Option<i32>,
 }
 
 impl fmt::Display for Mark {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Sequence { producer, epoch, first, count } = self.batch;
         write!(f, "{producer} {epoch} {first} {count} {}", self.stored)?;
-        self.first.map_or(Ok(()), |first| write!(f, " {first}"))
+        self.first.map_or(Ok(()), |first| write!(f, " {first}"))?;
+        self.start.map_or(Ok(()), |start| write!(f, ";{start}"))
     }
 }
 
 impl Mark {
     /// The mark on the record with this number, with its `first` filled in.
     fn of(number: SeqNum, record: &Record) -> Option<Self> {
-        let mut fields = str::from_utf8(record.header(PRODUCER)?).ok()?.split(' ');
+        let mut halves = str::from_utf8(record.header(PRODUCER)?).ok()?.split(';');
+        let mut fields = halves.next()?.split(' ');
+        let start = halves.next().and_then(|start| start.parse().ok());
         let (producer, epoch) = (fields.next()?.parse().ok()?, fields.next()?.parse().ok()?);
         let (first, count) = (fields.next()?.parse().ok()?, fields.next()?.parse().ok()?);
         let stored = fields.next()?.parse().ok().filter(|stored| (1..=count).contains(stored))?;
@@ -94,7 +100,7 @@ impl Mark {
             Some(first) => first.parse().ok()?,
             None => SeqNum::new(number.epoch(), number.counter().checked_sub(stored - 1)?),
         };
-        Some(Self { batch, stored, first: Some(first) })
+        Some(Self { batch, stored, first: Some(first), start })
     }
 
     /// The batch's first number if it ends at `last` without a gap. Otherwise no base offset describes its records.
@@ -155,6 +161,15 @@ fn judge(mark: Option<Mark>, batch: Sequence, follows_failure: bool) -> Verdict 
 fn is_skipped(older: Mark, batch: Sequence) -> bool {
     let next = Sequence { first: older.batch.next(), ..older.batch };
     older.batch.epoch < batch.epoch || older.batch == batch || next.first == batch.first || next.precedes(batch)
+}
+
+/// [`Mark::start`] for the append of `batch` after `previous`.
+fn start_of(batch: Sequence, previous: Option<Mark>) -> Option<i32> {
+    match previous.filter(|it| it.batch == batch || (it.batch.epoch, it.batch.next()) == (batch.epoch, batch.first)) {
+        // It is dropped before sequence numbers wrap around to it.
+        Some(mark) => mark.start.filter(|&first| first == batch.first || Sequence { first, ..batch }.precedes(batch)),
+        None => (batch.first != 0).then_some(batch.first),
+    }
 }
 
 /// A producer's state, and when it was last confirmed. The lock serves batches in the order of their arrival.
@@ -247,7 +262,8 @@ impl IdempotentAppend<'_> {
     fn part(&self, from: usize, previous: Option<Mark>) -> Result<(Part, Mark)> {
         let mut part = Part::after(self.parts, from).ok_or(Code::OUT_OF_ORDER_SEQUENCE_NUMBER)?;
         let first = previous.filter(|_| from > 0).and_then(|mark| mark.first);
-        let mark = Mark { batch: self.batch, stored: (from + part.records.len()) as u32, first };
+        let start = start_of(self.batch, previous).filter(|_| self.target.is_compacted);
+        let mark = Mark { batch: self.batch, stored: (from + part.records.len()) as u32, first, start };
         if let Some(last) = part.records.last_mut() {
             let text = mark.to_string();
             let headers = last.headers().chain([(PRODUCER, Some(text.as_bytes()))]);
@@ -292,26 +308,37 @@ impl IdempotentAppend<'_> {
         })
     }
 
+    /// Whether compaction can explain that the batch has no mark. The topic's policy does not tell: it may have
+    /// changed, and a partition's color may have its own.
+    async fn may_be_removed(&self, start: Option<i32>) -> Result<bool> {
+        let is_overtaken = start.is_some_and(|first| self.batch.precedes(Sequence { first, ..self.batch }));
+        Ok(!is_overtaken && !self.target.partition.log.removed_extents().await?.is_empty())
+    }
+
     /// Finds the numbers of a batch that precedes the producer's last. On `OUT_OF_ORDER_SEQUENCE_NUMBER` a client sends
     /// the batch again in a new epoch, so one that was stored must never get that.
     async fn find_duplicate(&self, mut state: State) -> Result<Option<SeqNum>> {
+        let start = state.mark.and_then(|mark| mark.start);
         for _ in 0..MAX_LOOKBACK {
             let Some((mark, last)) = state.mark.zip(state.last) else { break };
             if mark.batch == self.batch && mark.stored == self.batch.count {
                 return Ok(mark.first_if_consecutive(last));
             }
             if mark.batch.epoch != self.batch.epoch || !self.batch.precedes(mark.batch) {
-                if self.target.is_compacted && is_skipped(mark, self.batch) {
+                if is_skipped(mark, self.batch) && self.may_be_removed(start).await? {
                     break;
                 }
                 return Err(Code::OUT_OF_ORDER_SEQUENCE_NUMBER.into());
             }
             state = match self.last_upto(last.below().unwrap_or_default()).await? {
                 PrevOutcome::Record { number, record } => State::at(number, &record),
-                PrevOutcome::Nothing if !self.target.is_compacted => {
+                PrevOutcome::Nothing => {
+                    if self.may_be_removed(start).await? {
+                        break;
+                    }
                     return Err(Code::OUT_OF_ORDER_SEQUENCE_NUMBER.into());
                 }
-                PrevOutcome::Trimmed { .. } | PrevOutcome::Nothing => break,
+                PrevOutcome::Trimmed { .. } => break,
             };
         }
         // Clients take this for success without an offset.
@@ -332,7 +359,9 @@ mod tests {
     #[test]
     fn batches_are_judged_by_epoch_and_sequence() {
         let out_of_order = || Verdict::Refuse(Code::OUT_OF_ORDER_SEQUENCE_NUMBER);
-        let after = |last: Sequence, stored, next| judge(Some(Mark { batch: last, stored, first: None }), next, false);
+        let after = |last: Sequence, stored, next| {
+            judge(Some(Mark { batch: last, stored, first: None, start: None }), next, false)
+        };
         let last = batch(3, 10, 5);
         assert_eq!(after(last, 5, batch(3, 15, 1)), Verdict::Append(0));
         assert_eq!(after(last, 5, last), Verdict::Stored);
@@ -357,7 +386,8 @@ mod tests {
 
     #[test]
     fn a_removed_mark_is_told_from_a_batch_with_other_bounds() {
-        let after = |older: Sequence| is_skipped(Mark { batch: older, stored: 1, first: None }, batch(3, 10, 5));
+        let after =
+            |older: Sequence| is_skipped(Mark { batch: older, stored: 1, first: None, start: None }, batch(3, 10, 5));
         assert_eq!([batch(3, 5, 5), batch(3, 0, 5), batch(2, 50, 5), batch(3, 10, 5)].map(after), [true; 4]);
         assert_eq!([batch(3, 10, 4), batch(3, 8, 5)].map(after), [false; 2]);
     }
@@ -365,7 +395,12 @@ mod tests {
     #[test]
     fn the_largest_mark_fits_and_round_trips() {
         let batch = Sequence { producer: i64::MAX, epoch: i16::MAX, first: i32::MAX, count: 200_000 };
-        let mark = Mark { batch, stored: 200_000, first: Some(SeqNum::new(Epoch(u32::MAX), u32::MAX - 1)) };
+        let mark = Mark {
+            batch,
+            stored: 200_000,
+            first: Some(SeqNum::new(Epoch(u32::MAX), u32::MAX - 1)),
+            start: Some(i32::MAX),
+        };
         let plain = Record::new("").unwrap();
         let marked = plain.clone().with_headers([(PRODUCER, Some(mark.to_string()))]).unwrap();
         let marked = marked.with_tag(batch.tag().unwrap()).unwrap();

@@ -131,16 +131,42 @@ fn a_rate_limit_admits_whole_batches_and_drops_those_of_closed_connections() {
     assert!(patient.read_all("t") == dense(0, large().chain(["kept".to_owned()])));
 }
 
-#[test]
-fn a_compacted_topic_names_the_records_without_keys() {
+fn with_compacted_topic(up: &Up) -> Kafka {
     use create_topics_request::{CreatableTopic, CreatableTopicConfig};
 
-    let up = Up::start();
     let mut kafka = up.connect();
     let policy = CreatableTopicConfig::default().with_name(s("cleanup.policy")).with_value(Some(s("compact")));
     let topic = CreatableTopic::default().with_name(s("t")).with_num_partitions(1).with_replication_factor(-1);
     let create = CreateTopicsRequest::default().with_topics(vec![topic.with_configs(vec![policy])]);
     assert_eq!(kafka.call(5, &create).topics[0].error_code, 0);
+    kafka
+}
+
+#[test]
+fn only_a_batch_whose_records_were_removed_is_a_duplicate_without_a_mark() {
+    let duplicate = Err(46);
+    for is_compacted in [true, false] {
+        let up = Up::start();
+        let mut kafka = if is_compacted { with_compacted_topic(&up) } else { up.with_topic() };
+        let mut send = |n: i32| kafka.produce("t", keyed_batch((9, 0, n), &[(n.to_string(), Some(String::new()))]));
+        assert_eq!([1, 2, 0].map(&mut send), [Ok(0), Ok(1), Err(OUT_OF_ORDER_SEQUENCE_NUMBER)]);
+        tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(async {
+            let client = flexlog_client::Client::connect(&up.server.address).await.unwrap();
+            let log = client.existing_color("t").await.unwrap();
+            let last = log.tail().await.unwrap().below().unwrap();
+            log.remove_records(std::slice::from_ref(&(last.below().unwrap()..last))).await.unwrap();
+        });
+        assert_eq!(send(1), duplicate);
+        if is_compacted {
+            assert_eq!(send(0), Err(OUT_OF_ORDER_SEQUENCE_NUMBER));
+        }
+    }
+}
+
+#[test]
+fn a_compacted_topic_names_the_records_without_keys() {
+    let up = Up::start();
+    let mut kafka = with_compacted_topic(&up);
     let response = kafka.call(11, &produce_request("t", batch(NO_PRODUCER, 0..2)));
     let partition = &response.responses[0].partition_responses[0];
     let named = Vec::from_iter(partition.record_errors.iter().map(|error| error.batch_index));
