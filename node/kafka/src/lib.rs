@@ -38,6 +38,8 @@ use flexlog_client::Client;
 
 pub use flexlog_protocol::labels::MAX_KAFKA_PARTITIONS as MAX_PARTITIONS;
 pub use gateway::serve;
+#[doc(hidden)]
+pub use unsaved::trim_unsaved_offsets;
 
 /// The gateway's access to the log. Errors are texts for the operator or the client.
 #[async_trait]

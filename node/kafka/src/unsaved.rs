@@ -68,14 +68,21 @@ pub(crate) async fn keep_trimmed(client: &Client) -> Infallible {
     let mut old_tail = SeqNum::MIN;
     loop {
         sleep(TRIM_EVERY).await;
-        match trim_below(client, old_tail).await {
+        match trim_unsaved_offsets(client, old_tail).await {
             Ok(tail) => old_tail = tail,
-            Err(error) => tracing::warn!(error = error.message, "cannot trim '{UNSAVED_OFFSETS}' now; will retry"),
+            Err(error) => tracing::warn!(%error, "cannot trim '{UNSAVED_OFFSETS}' now; will retry"),
         }
     }
 }
 
 /// Trims the records below `end` if at most half are needed, and appends those again first. Returns the tail.
+///
+/// # Errors
+/// The log or the metadata is unavailable.
+pub async fn trim_unsaved_offsets(client: &Client, end: SeqNum) -> Result<SeqNum, String> {
+    trim_below(client, end).await.map_err(|error| error.message)
+}
+
 async fn trim_below(client: &Client, end: SeqNum) -> Result<SeqNum> {
     let Some(rows) = internal::open(client, UNSAVED_OFFSETS).await? else { return Ok(SeqNum::MIN) };
     let (mut from, mut last, mut count) = (SeqNum::MIN, None, 0);

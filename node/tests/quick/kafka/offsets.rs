@@ -116,3 +116,27 @@ fn statistics_and_searches_by_time_read_little_after_a_restart() {
     let read = bytes_read() - before;
     assert!(read < 500_000, "{read} bytes were read");
 }
+
+#[test]
+fn a_trim_of_the_unsaved_rows_keeps_only_those_that_no_label_has() {
+    use flexlog_client::{Client, ColorSpec, SeqNum, Tag};
+
+    let up = Up::start();
+    tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(async {
+        let client = Client::connect(&up.server.address).await.unwrap();
+        client.ensure_color(ColorSpec::new("kafka.unsaved-offsets").label("kafka.internal", "1")).await.unwrap();
+        let rows = client.existing_color("kafka.unsaved-offsets").await.unwrap();
+        let cases = [("unsaved", true), ("saved", false), ("deleted", false)];
+        for (name, _) in cases {
+            let color = client.color(name).await.unwrap().color();
+            rows.tag(Tag::new(name).unwrap()).append(format!("{} 1.0 0", color.0)).await.unwrap();
+        }
+        up.server.run(&["color", "labels", "saved", "--set", "kafka.offsets=1.0=0"]);
+        up.server.run(&["color", "delete", "deleted", "--yes"]);
+        let tail = flexlog_kafka::trim_unsaved_offsets(&client, SeqNum::MAX).await.unwrap();
+        for (name, is_kept) in cases {
+            assert_eq!(rows.tag(Tag::new(name).unwrap()).last().await.unwrap().is_some(), is_kept, "{name}");
+        }
+        assert_eq!(flexlog_kafka::trim_unsaved_offsets(&client, tail).await, Ok(tail), "nothing is carried again");
+    });
+}
