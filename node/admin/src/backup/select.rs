@@ -9,7 +9,7 @@ use flexlog_tree_config::ColorName;
 use flexlog_tree_config::access::composed;
 
 use super::manifest::{Entry, Manifest};
-use super::topics::partition_suffixes;
+use super::topics::{empty_partitions, partition_suffixes};
 use super::{Error, Remarks, Repository, RestoreOptions};
 
 /// The id of the newest backup of `preferred`, or of any cluster if that has none. Says which it chose if the
@@ -44,6 +44,19 @@ fn resolve(known: &BTreeSet<String>, name: &str) -> Option<String> {
     known.get(name).or_else(|| known.iter().find(|other| composed(other) == normal)).cloned()
 }
 
+/// The partitions that the `named` topics, or all, lacked at the cut, which may fall within a topic's creation.
+fn absent_partitions<'a>(
+    entries: &'a [Entry],
+    elsewhere: impl Iterator<Item = &'a String>,
+    named: &[String],
+) -> Vec<Entry> {
+    let known: BTreeSet<String> =
+        entries.iter().map(|it| &it.name).chain(elsewhere).map(|name| composed(name)).collect();
+    let named: BTreeSet<String> = named.iter().map(|name| composed(name)).collect();
+    let topics = entries.iter().filter(|entry| named.is_empty() || named.contains(&composed(&entry.name)));
+    topics.flat_map(empty_partitions).filter(|entry| !known.contains(&composed(&entry.name))).collect()
+}
+
 /// The entries to restore, under the names that they are to get.
 pub(super) async fn entries(
     repository: &Repository,
@@ -53,6 +66,11 @@ pub(super) async fn entries(
 ) -> Result<Vec<Entry>, Error> {
     let Manifest { summary, mut entries, lost, omitted } = manifest;
     let id = summary.id;
+    let elsewhere = omitted.iter().chain(lost.colors.iter().map(|lost| &lost.name));
+    for entry in absent_partitions(&entries, elsewhere, &options.names) {
+        remark(&format!("the Kafka partition '{}' did not exist at backup {id}, so it counts as empty", entry.name));
+        entries.push(entry);
+    }
     let present: BTreeSet<String> = entries.iter().map(|entry| entry.name.clone()).collect();
     // Of two lost colors with one name, the later one wins.
     let older: BTreeMap<String, u64> = lost.colors.into_iter().map(|lost| (lost.name, lost.backup)).collect();

@@ -142,12 +142,15 @@ async fn fetch_group(session: &Session, w: &mut Writer, group: &str, wanted: Opt
         let topics = offsets.iter().filter(|(_, partitions)| !partitions.is_empty());
         topics.map(|(topic, partitions)| (topic.clone(), partitions.keys().copied().collect())).collect()
     });
+    // Java's consumer ignores leaders below a commit's epoch, which may come from another cluster or clock.
+    let current_epoch = session.brokers().epoch;
+    let known = |epoch: i32| if Some(epoch) <= current_epoch { epoch } else { NO_LEADER_EPOCH };
     let none = Committed::new(NO_OFFSET, String::new());
     w.array(wanted, |w, (topic, indexes)| {
         let allowed = found.clone().and_then(|()| session.authorize(Right::Describe, "kafka-describe", &topic));
         w.string(&topic).array(indexes, |w, index| {
             let committed = offsets.get(&topic).and_then(|partitions| partitions.get(&index)).unwrap_or(&none);
-            w.i32(index).i64(committed.offset).since(5, |w| w.i32(committed.leader_epoch));
+            w.i32(index).i64(committed.offset).since(5, |w| w.i32(known(committed.leader_epoch)));
             w.string(&committed.metadata).code(&allowed)
         })
     });

@@ -93,6 +93,10 @@ fn offsets_and_their_epochs_belong_to_a_topic_id() {
     up.server.run(&["restore", &backups, "--color", "t"]);
     let found = kafka.call(7, &committed_request("g", "t")).topics.remove(0).partitions.remove(0);
     assert_eq!((id_of(&mut kafka, "t"), found.committed_offset, found.committed_leader_epoch), (id, 1, 7));
+
+    commit.topics[0].partitions[0].committed_leader_epoch = i32::MAX;
+    assert_eq!(kafka.commit(&commit), Ok(()));
+    assert_eq!(kafka.call(7, &committed_request("g", "t")).topics[0].partitions[0].committed_leader_epoch, -1);
 }
 
 #[test]
@@ -119,4 +123,19 @@ fn a_backup_and_a_restore_of_a_topic_take_all_its_partitions() {
     assert_eq!(listed(&mut kafka), ["copy 3", "part 1", "t 3"]);
     assert_ne!(id_of(&mut kafka, "copy"), id_of(&mut kafka, "t"));
     assert_eq!((&*up.server.run(&["read", "copy/2"]), kafka.read_all("part")), ("last\n", dense(0, ["last"])));
+}
+
+#[test]
+fn a_restore_completes_a_topic_that_was_being_created() {
+    let up = Up::start();
+    let mut kafka = up.with_topic();
+    up.server.run(&["color", "labels", "t", "--set", "kafka.partitions=3"]);
+    let backups = up.folder.path().join("backups").display().to_string();
+    up.server.run(&["backup", &backups, "--color", "t"]);
+    up.server.run(&["restore", &backups, "--color", "t", "--rename", "copy"]);
+    let mut request = produce_request("copy", batch(NO_PRODUCER, ["x"]));
+    request.topic_data[0].partition_data[0].index = 2;
+    kafka.send(9, &request);
+    assert_eq!(kafka.produced(), Ok(0));
+    assert_eq!(listed(&mut kafka), ["copy 3", "t 3"]);
 }
