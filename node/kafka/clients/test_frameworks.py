@@ -57,10 +57,12 @@ class Sums:
             lines += f"{key}={json.dumps({'serial': serial, 'amount': amount})}\n"
         kcat(self.brokers, "-P", "-E", "-t", "orders", "-K=", "-X", "enable.idempotence=true", stdin=lines)
         ends = {int(index): int(offset) + 1 for index, offset in map(str.split, self.read("orders", "%p %o"))}
+        # An older client may have cached a coordinator that is dead.
+        admin = AdminClient({"bootstrap.servers": self.brokers, "log_level": 0})
 
         def has_committed() -> bool:
             assert self.process.poll() is None, "the application has ended"
-            group = self.admin.list_consumer_group_offsets([ConsumerGroupTopicPartitions("sums")])["sums"]
+            group = admin.list_consumer_group_offsets([ConsumerGroupTopicPartitions("sums")])["sums"]
             offsets = [] if group.exception() else group.result().topic_partitions
             return {it.partition: it.offset for it in offsets if it.topic == "orders"} == ends
 

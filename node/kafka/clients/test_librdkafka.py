@@ -58,7 +58,7 @@ Run = subprocess.CompletedProcess[str]
 def run(case: Case, folder: Path) -> Run:
     """Each test has its own broker, because some list all groups or topics."""
     source = Path(os.environ["LIBRDKAFKA"])
-    words = [str(source / "tests/test-runner"), "-p1", "-L", "-V", "3.9.0", "-s", case.scenario]
+    words = [str(source / "tests/test-runner"), "-p1", "-L", "-s", case.scenario]
     words += [] if case.number in FULL else ["-Q"]
     words += [] if case.number in SOCKEM else ["-E"]
     # 0053 reads ../src/statistics_schema.json.
@@ -70,6 +70,7 @@ def run(case: Case, folder: Path) -> Run:
     with TemporaryDirectory(dir=folder) as data, broker(Path(data), *options) as (_, address):
         (folder / "tests/test.conf").write_text(f"bootstrap.servers={address}\ntest.timeout.multiplier=4\n")
         variables = {"TESTS": case.number, "SUBTESTS": case.part, "KAFKA_PATH": str(folder), "BROKERS": address}
+        variables["TEST_KAFKA_VERSION"] = "3.9.0"
         return subprocess.run(
             words,
             cwd=folder / "tests",
