@@ -37,9 +37,11 @@ class Sums:
     @contextmanager
     def running(self, parent: Path) -> Iterator[None]:
         """Starts it without local state, and ends it with SIGKILL."""
-        words = [f"{os.environ['STREAMS']}/bin/python", str(self.script), self.brokers, mkdtemp(dir=parent)]
+        folder = mkdtemp(dir=parent)
+        words = [f"{os.environ['STREAMS']}/bin/python", str(self.script), self.brokers, folder]
         with subprocess.Popen(words, cwd=parent) as self.process:
             try:
+                until("it takes records", lambda: Path(folder, "ready").exists() or self.process.poll() is not None)
                 yield
             finally:
                 self.process.kill()

@@ -1,6 +1,8 @@
 """Sums each key's amounts in a Faust table: faust_sums.py BROKERS FOLDER. See test_frameworks.py."""
 
+import asyncio
 import sys
+from pathlib import Path
 
 import faust
 from faust.types import StreamT
@@ -32,5 +34,11 @@ async def add(orders: StreamT[dict[str, int]]) -> None:
         await totals.send(value={"serial": order["serial"], "total": total})
 
 
+async def announce() -> None:
+    """Faust clears its queues at the end of a recovery, and can drop records that it has fetched by then."""
+    await asyncio.to_thread(Path(folder, "ready").touch)
+
+
+app.task(announce)
 sys.argv[1:] = ["worker", "--loglevel", "warn"]
 app.main()

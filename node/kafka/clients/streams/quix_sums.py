@@ -1,6 +1,7 @@
 """Sums each key's amounts in a Quix Streams store: quix_sums.py BROKERS FOLDER. See test_frameworks.py."""
 
 import sys
+from pathlib import Path
 
 from quixstreams import Application, State
 
@@ -27,4 +28,5 @@ def add(order: dict[str, int], state: State[str, list[int]]) -> dict[str, int]:
 
 
 app.dataframe(app.topic("orders")).apply(add, stateful=True).to_topic(app.topic("totals"))
+Path(folder, "ready").touch()
 app.run()
