@@ -229,6 +229,31 @@ fn pages_have_every_record_once_across_holes_epochs_trims_and_shards() {
 }
 
 #[test]
+fn streamed_pages_keep_their_bounds_and_hide_what_single_reads_hide() {
+    let Some(folder) = place() else { return };
+    let node = Node::up(folder.path(), &[]);
+    for (tag, first) in [("kept", 0), ("gone", 50), ("kept", 100)] {
+        let lines = Vec::from_iter((first..first + 50).map(|n: u32| n.to_string())).join("\n");
+        node.post(&format!("/v1/colors/a/lines?tag={tag}"), &lines).ok();
+    }
+    node.post("/v1/colors/a/lines?if_tail=0.0", "void\nvoid").problem("condition_failed");
+    node.post("/v1/colors/a/trim?upto=1.99&tag=gone", "").ok();
+    node.post("/v1/colors/a/trim?upto=1.4", "").ok();
+    for (range, count) in [("from=1.0", 95), ("from=1.5", 95), ("from=1.5&to=1.110", 56), ("from=1.50&to=1.99", 0)] {
+        let page = |size: &str| node.get(&format!("/v1/colors/a/records?{range}&{size}=1000")).ok();
+        let (streamed, single) = (page("limit"), page("last"));
+        assert_eq!((column(&streamed, "data").len(), &streamed["more"]), (count, &json!(false)), "{range}");
+        assert_eq!((&streamed["records"], &streamed["trimmed"]), (&single["records"], &single["trimmed"]), "{range}");
+    }
+    node.post("/v1/colors/large/lines", ("x".repeat(30_000) + "\n").repeat(40)).ok();
+    for (limit, count) in [(32, 32), (1000, 35)] {
+        let page = node.get(&format!("/v1/colors/large/records?limit={limit}")).ok();
+        assert_eq!((column(&page, "number").len(), &page["more"]), (count, &json!(true)));
+        assert_eq!(page["next"], format!("1.{count}"));
+    }
+}
+
+#[test]
 fn a_follower_misses_nothing_across_reconnections_and_a_restart() {
     let Some(folder) = place() else { return };
     let node = Node::up(folder.path(), &[]);
