@@ -27,8 +27,9 @@ use self::target::Target;
 use crate::error::{Code, Error, Result};
 use crate::record::PRODUCER;
 
-/// An upper bound of what the tag and the header add to a record.
-pub(crate) const MARK_BYTES: usize = 160;
+/// Upper bounds of what the headers add to a record, without and with the tag.
+pub(crate) const MARK_HEADER_BYTES: usize = 160;
+const MARK_BYTES: usize = 192;
 /// How many appends back a duplicate finds its offset. Clients have at most five batches in flight.
 const MAX_LOOKBACK: usize = 256;
 /// The most producers of a partition whose state stays cached while they are idle.
@@ -72,8 +73,8 @@ struct Mark {
     stored: u32,
     /// The number of the batch's first record; `None` in its first append, which cannot know it.
     first: Option<SeqNum>,
-    /// The sequence number at which the producer has recently started without a predecessor, unless that is 0. Older
-    /// releases cannot read it, and only compacted topics have it.
+    /// The sequence number at which the producer has recently started without a predecessor, unless that is 0. It is
+    /// an earlier header of the same name, which older releases neither read nor show.
     start: Option<i32>,
 }
 
@@ -81,17 +82,16 @@ impl fmt::Display for Mark {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Sequence { producer, epoch, first, count } = self.batch;
         write!(f, "{producer} {epoch} {first} {count} {}", self.stored)?;
-        self.first.map_or(Ok(()), |first| write!(f, " {first}"))?;
-        self.start.map_or(Ok(()), |start| write!(f, ";{start}"))
+        self.first.map_or(Ok(()), |first| write!(f, " {first}"))
     }
 }
 
 impl Mark {
     /// The mark on the record with this number, with its `first` filled in.
     fn of(number: SeqNum, record: &Record) -> Option<Self> {
-        let mut halves = str::from_utf8(record.header(PRODUCER)?).ok()?.split(';');
-        let mut fields = halves.next()?.split(' ');
-        let start = halves.next().and_then(|start| start.parse().ok());
+        let mut fields = str::from_utf8(record.header(PRODUCER)?).ok()?.split(' ');
+        let mut own = record.headers().filter(|(name, _)| *name == PRODUCER);
+        let start = own.find_map(|(_, value)| str::from_utf8(value?).ok()?.parse::<i32>().ok());
         let (producer, epoch) = (fields.next()?.parse().ok()?, fields.next()?.parse().ok()?);
         let (first, count) = (fields.next()?.parse().ok()?, fields.next()?.parse().ok()?);
         let stored = fields.next()?.parse().ok().filter(|stored| (1..=count).contains(stored))?;
@@ -101,6 +101,13 @@ impl Mark {
             None => SeqNum::new(number.epoch(), number.counter().checked_sub(stored - 1)?),
         };
         Some(Self { batch, stored, first: Some(first), start })
+    }
+
+    /// The record with this mark and its producer's tag.
+    fn put_on(self, record: &Record) -> Result<Record> {
+        let texts = [self.start.map(|start| start.to_string()), Some(self.to_string())];
+        let own = texts.iter().flatten().map(|text| (PRODUCER, Some(text.as_bytes())));
+        Ok(record.clone().with_headers(record.headers().chain(own))?.with_tag(self.batch.tag()?)?)
     }
 
     /// The batch's first number if it ends at `last` without a gap. Otherwise no base offset describes its records.
@@ -262,12 +269,10 @@ impl IdempotentAppend<'_> {
     fn part(&self, from: usize, previous: Option<Mark>) -> Result<(Part, Mark)> {
         let mut part = Part::after(self.parts, from).ok_or(Code::OUT_OF_ORDER_SEQUENCE_NUMBER)?;
         let first = previous.filter(|_| from > 0).and_then(|mark| mark.first);
-        let start = start_of(self.batch, previous).filter(|_| self.target.is_compacted);
+        let start = start_of(self.batch, previous);
         let mark = Mark { batch: self.batch, stored: (from + part.records.len()) as u32, first, start };
         if let Some(last) = part.records.last_mut() {
-            let text = mark.to_string();
-            let headers = last.headers().chain([(PRODUCER, Some(text.as_bytes()))]);
-            *last = last.clone().with_headers(headers)?.with_tag(self.batch.tag()?)?;
+            *last = mark.put_on(last)?;
         }
         Ok((part, mark))
     }
@@ -310,9 +315,8 @@ impl IdempotentAppend<'_> {
 
     /// Whether compaction can explain that the batch has no mark. The topic's policy does not tell: it may have
     /// changed, and a partition's color may have its own.
-    async fn may_be_removed(&self, start: Option<i32>) -> Result<bool> {
-        let is_overtaken = start.is_some_and(|first| self.batch.precedes(Sequence { first, ..self.batch }));
-        Ok(!is_overtaken && !self.target.partition.log.removed_extents().await?.is_empty())
+    async fn may_be_removed(&self) -> Result<bool> {
+        Ok(!self.target.partition.log.removed_extents().await?.is_empty())
     }
 
     /// Finds the numbers of a batch that precedes the producer's last. On `OUT_OF_ORDER_SEQUENCE_NUMBER` a client sends
@@ -325,7 +329,7 @@ impl IdempotentAppend<'_> {
                 return Ok(mark.first_if_consecutive(last));
             }
             if mark.batch.epoch != self.batch.epoch || !self.batch.precedes(mark.batch) {
-                if is_skipped(mark, self.batch) && self.may_be_removed(start).await? {
+                if is_skipped(mark, self.batch) && self.may_be_removed().await? {
                     break;
                 }
                 return Err(Code::OUT_OF_ORDER_SEQUENCE_NUMBER.into());
@@ -333,13 +337,17 @@ impl IdempotentAppend<'_> {
             state = match self.last_upto(last.below().unwrap_or_default()).await? {
                 PrevOutcome::Record { number, record } => State::at(number, &record),
                 PrevOutcome::Nothing => {
-                    if self.may_be_removed(start).await? {
+                    if self.may_be_removed().await? {
                         break;
                     }
                     return Err(Code::OUT_OF_ORDER_SEQUENCE_NUMBER.into());
                 }
                 PrevOutcome::Trimmed { .. } => break,
             };
+        }
+        // A later batch has overtaken it while the producer had no record, so nothing shows that it was stored.
+        if start.is_some_and(|first| self.batch.precedes(Sequence { first, ..self.batch })) {
+            return Err(Code::OUT_OF_ORDER_SEQUENCE_NUMBER.into());
         }
         // Clients take this for success without an offset.
         Err(Code::DUPLICATE_SEQUENCE_NUMBER.into())
@@ -402,8 +410,9 @@ mod tests {
             start: Some(i32::MAX),
         };
         let plain = Record::new("").unwrap();
-        let marked = plain.clone().with_headers([(PRODUCER, Some(mark.to_string()))]).unwrap();
-        let marked = marked.with_tag(batch.tag().unwrap()).unwrap();
+        let marked = mark.put_on(&plain).unwrap();
+        assert_eq!(marked.header(PRODUCER), Some(mark.to_string().as_bytes()), "what older releases read");
+        assert!(marked.encoded_headers().len() <= MARK_HEADER_BYTES);
         assert!(marked.encoded_len() - plain.encoded_len() <= MARK_BYTES);
         assert_eq!(Mark::of(SeqNum::MIN, &marked), Some(mark));
     }

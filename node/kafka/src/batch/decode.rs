@@ -8,7 +8,7 @@ use flexlog_protocol::limits::MAX_RECORD_BYTES;
 use super::compression::Compression;
 use super::{CRC_END, FORMAT, FORMAT_AT, HEADER_BYTES, LENGTH_END, MAX_BATCH_BYTES, batch_too_large};
 use crate::error::{Code, Error, Malformed, Result};
-use crate::producer::{MARK_BYTES, Sequence};
+use crate::producer::{MARK_HEADER_BYTES, Sequence};
 use crate::record::RecordBuilder;
 use crate::wire::{Decoded, Reader, varint};
 
@@ -97,7 +97,7 @@ impl Batch {
             Some(compression) => compression.decompress(&self.body)?.into(),
             None => self.body,
         };
-        let limit = MAX_RECORD_BYTES - if self.sequence.is_some() { MARK_BYTES } else { 0 };
+        let limit = MAX_RECORD_BYTES - if self.sequence.is_some() { MARK_HEADER_BYTES } else { 0 };
         let mut rest = &body[..];
         let mut builder = RecordBuilder::default();
         let mut records = Vec::with_capacity(self.count.min(body.len()));

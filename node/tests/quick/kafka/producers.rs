@@ -157,9 +157,10 @@ fn only_a_batch_whose_records_were_removed_is_a_duplicate_without_a_mark() {
             log.remove_records(std::slice::from_ref(&(last.below().unwrap()..last))).await.unwrap();
         });
         assert_eq!(send(1), duplicate);
-        if is_compacted {
-            assert_eq!(send(0), Err(OUT_OF_ORDER_SEQUENCE_NUMBER));
-        }
+        assert_eq!(send(0), Err(OUT_OF_ORDER_SEQUENCE_NUMBER));
+        let trimmed = up.connect().call(2, &delete_records_request("t", 1));
+        assert_eq!(trimmed.topics[0].partitions[0].low_watermark, 1);
+        assert_eq!([1, 0].map(&mut send), [duplicate, Err(OUT_OF_ORDER_SEQUENCE_NUMBER)]);
     }
 }
 
