@@ -51,6 +51,15 @@ pub struct TopicRecord {
     pub definition: Definition,
 }
 
+/// A topic's settings as its partitions have them.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Description {
+    /// With the lowest bounds of any partition, and the policy of the first compacted one.
+    pub definition: Definition,
+    /// The partitions whose retention or compaction differs from the first's.
+    pub differing: Vec<u32>,
+}
+
 /// A part of the list of topics.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct TopicPage {
@@ -71,9 +80,9 @@ pub enum TopicOperation {
     /// Replies with a [`TopicPage`].
     #[serde(rename = "list-topics")]
     List { after: Option<String> },
-    /// Replies with the lowest bounds of any partition, as a [`Retention`].
-    #[serde(rename = "topic-retention")]
-    ShortestRetention(TopicRecord),
+    /// Replies with a [`Description`].
+    #[serde(rename = "describe-topic")]
+    Describe(TopicRecord),
     /// Replies with the [`TopicRecord`] of this name, which may be another creator's.
     #[serde(rename = "create-topic")]
     Create { name: String, definition: Definition },
@@ -89,6 +98,6 @@ impl TopicOperation {
     /// Whether it only reads.
     #[must_use]
     pub fn is_read(&self) -> bool {
-        matches!(self, Self::Get(_) | Self::Peek(_) | Self::List { .. } | Self::ShortestRetention(_))
+        matches!(self, Self::Get(_) | Self::Peek(_) | Self::List { .. } | Self::Describe(_))
     }
 }

@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 use flexlog_client::Client;
 use flexlog_protocol::labels::KAFKA_PARTITIONS;
 pub(crate) use flexlog_protocol::topic::color_of;
-use flexlog_protocol::topic::{Definition, TopicOperation, TopicPage, TopicRecord};
+use flexlog_protocol::topic::{Definition, Description, TopicOperation, TopicPage, TopicRecord};
 use tokio::sync::Mutex;
 use tokio::task::spawn_local;
 use tokio::time::{sleep, timeout};
@@ -280,14 +280,11 @@ impl Topics {
         self.names.borrow_mut().retain(|id, name| cached.get(name.as_str()).is_some_and(|topic| topic.id() == *id));
     }
 
-    /// The settings to describe. If a partition's color was given a shorter retention, they have that.
-    pub async fn describe(&self, topic: &Topic) -> Result<TopicConfig> {
-        let mut definition = topic.record.definition.clone();
-        if topic.partitions() > 1 {
-            let operation = TopicOperation::ShortestRetention(topic.record.clone());
-            definition.retention = self.store.send(&topic.name, operation).await?;
+    pub async fn describe(&self, topic: &Topic) -> Result<Description> {
+        if topic.partitions() == 1 {
+            return Ok(Description { definition: topic.record.definition.clone(), differing: Vec::new() });
         }
-        Ok(TopicConfig::of(&definition))
+        self.store.send(&topic.name, TopicOperation::Describe(topic.record.clone())).await
     }
 
     /// Returns the topic of this name, and whether it is new.

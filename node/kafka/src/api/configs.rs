@@ -2,7 +2,7 @@
 
 use std::collections::HashSet;
 
-use flexlog_protocol::topic::Definition;
+use flexlog_protocol::topic::{Definition, Description};
 
 use super::each;
 use crate::Right;
@@ -20,6 +20,8 @@ const SET: i8 = 0;
 const DELETE: i8 = 1;
 const APPEND: i8 = 2;
 const SUBTRACT: i8 = 3;
+/// Lists the partitions that were changed on their own, if any. As a read-only default, tools do not copy it.
+const DIFFERING: &str = "flexlog.differing.partitions";
 
 /// Where a value comes from: the default, or the topic's own configuration.
 pub(super) fn source_of(setting: &Setting) -> i8 {
@@ -42,8 +44,10 @@ async fn settings(session: &Session, kind: i8, name: &str) -> Result<Vec<Setting
         TOPIC => {
             session.authorize(Right::Describe, "kafka-describe", name)?;
             let topic = gateway.topics.load(name).await?;
-            let config = gateway.topics.describe(&topic).await?;
-            Ok(config.settings().collect())
+            let Description { definition, differing } = gateway.topics.describe(&topic).await?;
+            let value = Vec::from_iter(differing.iter().map(u32::to_string)).join(",");
+            let differing = (!value.is_empty()).then_some(Setting { name: DIFFERING, value, is_default: true });
+            Ok(TopicConfig::of(&definition).settings().chain(differing).collect())
         }
         BROKER => {
             let values = [
@@ -68,7 +72,7 @@ pub(super) async fn describe(session: &Session, r: &mut Reader, w: &mut Writer) 
     });
     w.throttle(0).array(described.await, |w, (kind, name, found)| {
         w.code(&found).message(&found).i8(kind).string(&name).array(found.unwrap_or_default(), |w, setting| {
-            w.string(setting.name).string(&setting.value).bool(kind != TOPIC);
+            w.string(setting.name).string(&setting.value).bool(kind != TOPIC || setting.name == DIFFERING);
             let source = if w.version == 0 { setting.is_default.into() } else { source_of(&setting) };
             // Not sensitive, without synonyms, of unknown type, and undocumented.
             w.i8(source).bool(false).since(1, |w| w.length(Some(0))).since(3, |w| w.i8(0).nullable_string(None))
@@ -98,7 +102,7 @@ async fn configure(
         if !is_incremental {
             config.reset();
         }
-        for (name, operation, value) in &changes {
+        for (name, operation, value) in changes.iter().filter(|(name, ..)| name != DIFFERING) {
             match (*operation, value.as_deref()) {
                 (SET, value) => config.set(name, value)?,
                 (DELETE, _) => config.set(name, None)?,

@@ -9,9 +9,10 @@ use std::slice;
 use std::time::Duration;
 
 use bytes::Bytes;
-use flexlog_protocol::api::{Failure, Retention};
+use flexlog_protocol::api::Failure;
+use flexlog_protocol::compaction::POLICY_LABEL;
 use flexlog_protocol::topic::{
-    Definition, OFFSETS_LABEL, TopicOperation, TopicPage, TopicRecord, is_partition, partitions,
+    Definition, Description, OFFSETS_LABEL, TopicOperation, TopicPage, TopicRecord, is_partition, partitions,
 };
 use flexlog_protocol::{Color, Labels, labels};
 use flexlog_tree_config::operations::topics::{self, First, Unfinished};
@@ -73,7 +74,7 @@ impl Topics {
             TopicOperation::Get(name) => reply(self.get(color_name(&name)?).await?),
             TopicOperation::Peek(name) => reply(self.peek(color_name(&name)?).await?),
             TopicOperation::List { after } => reply(self.list(after.as_deref().map(color_name).transpose()?).await?),
-            TopicOperation::ShortestRetention(topic) => reply(self.shortest_retention(&topic).await?),
+            TopicOperation::Describe(topic) => reply(self.describe(&topic).await?),
             TopicOperation::Create { name, definition } => {
                 reply(self.create(&color_name(&name)?.composed(), &definition).await?)
             }
@@ -125,15 +126,24 @@ impl Topics {
         Ok(TopicPage { topics, next })
     }
 
-    async fn shortest_retention(&self, topic: &TopicRecord) -> Result<Retention, Failure> {
+    async fn describe(&self, topic: &TopicRecord) -> Result<Description, Failure> {
         self.names.catch_up().await?;
-        let mut shortest = topic.definition.retention;
-        for name in names_of(&topic.name, 1..partitions(&topic.definition.labels))? {
-            let own = self.names.get(&name).await?.map(|record| record.retention).unwrap_or_default();
-            shortest.max_age_secs = shortest.max_age_secs.into_iter().chain(own.max_age_secs).min();
-            shortest.max_bytes = shortest.max_bytes.into_iter().chain(own.max_bytes).min();
+        let first = &topic.definition;
+        let (mut definition, mut differing) = (first.clone(), Vec::new());
+        for (index, name) in (1..).zip(names_of(&topic.name, 1..partitions(&first.labels))?) {
+            let Some(own) = self.names.get(&name).await?.map(|record| record.definition()) else { continue };
+            let policy = own.labels.get(POLICY_LABEL);
+            if (own.retention, policy) != (first.retention, first.labels.get(POLICY_LABEL)) {
+                differing.push(index);
+            }
+            if let Some(policy) = policy {
+                definition.labels.entry(POLICY_LABEL.to_owned()).or_insert_with(|| policy.clone());
+            }
+            let shortest = &mut definition.retention;
+            shortest.max_age_secs = shortest.max_age_secs.into_iter().chain(own.retention.max_age_secs).min();
+            shortest.max_bytes = shortest.max_bytes.into_iter().chain(own.retention.max_bytes).min();
         }
-        Ok(shortest)
+        Ok(Description { definition, differing })
     }
 
     /// Checks that these partitions can be created. Returns the version of the cluster's record for which that holds.

@@ -42,10 +42,14 @@ fn id_of(kafka: &mut Kafka, name: &str) -> u128 {
 }
 
 fn retention(kafka: &mut Kafka, name: &str) -> String {
+    setting(kafka, name, "retention.ms").unwrap()
+}
+
+fn setting(kafka: &mut Kafka, name: &str, key: &str) -> Option<String> {
     let resource = describe_configs_request::DescribeConfigsResource::default().with_resource_type(2);
-    let resource = resource.with_resource_name(s(name)).with_configuration_keys(Some(vec![s("retention.ms")]));
+    let resource = resource.with_resource_name(s(name)).with_configuration_keys(Some(vec![s(key)]));
     let described = kafka.call(4, &DescribeConfigsRequest::default().with_resources(vec![resource]));
-    described.results[0].configs[0].value.as_ref().unwrap().to_string()
+    described.results[0].configs.first().map(|config| config.value.as_ref().unwrap().to_string())
 }
 
 #[test]
@@ -100,14 +104,19 @@ fn offsets_and_their_epochs_belong_to_a_topic_id() {
 }
 
 #[test]
-fn no_partition_has_a_shorter_retention_than_is_described() {
+fn a_description_shows_what_was_set_on_single_partitions() {
     let up = Up::start();
     let mut kafka = up.connect();
     assert_eq!(create(&mut kafka, "t", 70), 0);
     up.server.run(&["color", "set", "t/69", "--max-age", "1h"]);
     assert_eq!(retention(&mut kafka, "t"), "3600000");
+    up.server.run(&["color", "set", "t/2", "--max-age", "none"]);
+    up.server.run(&["color", "labels", "t/1", "--set", "flexlog.compaction=key_header=id"]);
+    let keys = ["cleanup.policy", "flexlog.differing.partitions"];
+    assert_eq!(keys.map(|key| setting(&mut kafka, "t", key).unwrap()), ["compact,delete", "1,2,69"]);
     up.server.run(&["color", "set", "t", "--max-age", "none"]);
     assert_eq!(retention(&mut kafka, "t"), "-1");
+    assert_eq!(keys.map(|key| setting(&mut kafka, "t", key)), [Some("delete".to_owned()), None]);
 }
 
 #[test]
