@@ -187,6 +187,9 @@ struct ColorBytes {
     own: Vec<u64>,
     #[prost(uint32, repeated, tag = "12")]
     own_counts: Vec<u32>,
+    /// The start and the end of each of [`Settled::trimmed_holes`]. Older releases ignore them.
+    #[prost(fixed64, repeated, tag = "13")]
+    trimmed_holes: Vec<u64>,
 }
 
 /// Encodes all of a state but its tags.
@@ -306,7 +309,9 @@ fn encode_color(color: Color, state: &ColorState) -> ColorBytes {
     let (holes, hole_counts) = state.settled().listed_holes().map(|hole| (hole.first.to_raw(), hole.count)).unzip();
     let stable = state.stable().to_raw();
     let trim = state.trim_point().map(SeqNum::to_raw);
-    let bytes = ColorBytes { color: color.0, stable, trim, holes, hole_counts, ..ColorBytes::default() };
+    let bounds = state.settled().trimmed_holes.iter().flat_map(|hole| [hole.start, hole.end]);
+    let trimmed_holes = bounds.map(SeqNum::to_raw).collect();
+    let bytes = ColorBytes { color: color.0, stable, trim, holes, hole_counts, trimmed_holes, ..ColorBytes::default() };
     match state {
         ColorState::Narrow(state) => {
             let spans = state.spans.iter().flat_map(|s| [s.epoch.0, s.end, u32::from(s.closed)]).collect();
@@ -334,7 +339,9 @@ fn decode_color(bytes: ColorBytes, packed: Option<Compacted>) -> Result<ColorSta
         holes.insert(run_of(SeqNum::from_raw(first), count));
     }
     let trim = bytes.trim.map(SeqNum::from_raw);
-    let settled = Settled { stable: SeqNum::from_raw(bytes.stable), trim, holes, removed_extents };
+    let bounds = bytes.trimmed_holes.as_chunks::<2>().0.iter();
+    let trimmed_holes = bounds.map(|&[start, end]| SeqNum::from_raw(start)..SeqNum::from_raw(end)).collect();
+    let settled = Settled { stable: SeqNum::from_raw(bytes.stable), trim, holes, removed_extents, trimmed_holes };
     if Color(bytes.color).is_wide() {
         let ends = bytes.ends.into_iter().map(SeqNum::from_raw).zip(bytes.nexts.into_iter().map(Epoch)).collect();
         let own = bytes.own.into_iter().map(SeqNum::from_raw).zip(bytes.own_counts).collect();
@@ -446,6 +453,7 @@ mod tests {
             for at in 0..count {
                 state.colors.update(color, |known| known.remove(&run_of(n(2 * at), 1)));
             }
+            assert!(state.commit_trim(color, n(2)));
             let bytes = without_tags(&state, false, Vec::new());
             assert!(bytes.len() < count as usize * 5 / 4 && bytes.starts_with(&[8, 6]));
             let mut decoder = Decoder::default();

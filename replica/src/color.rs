@@ -17,6 +17,9 @@ use rustc_hash::FxHashMap;
 pub(crate) use narrow::{Narrow, Span};
 pub(crate) use wide::Wide;
 
+/// The most [`Settled::trimmed_holes`] of a wide color, whose shards cannot tell which of them follow its last record.
+const MAX_TRIMMED_HOLES: usize = 256;
+
 /// The status of a sequence number of a color, as this replica knows it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum NumberStatus {
@@ -59,6 +62,8 @@ pub(crate) struct Settled {
     pub(crate) holes: NumberSet,
     /// See [`Compacted::extents`].
     pub(crate) removed_extents: NumberSet,
+    /// The last ranges that had no record when they were trimmed, ascending. They may span epochs.
+    pub(crate) trimmed_holes: Vec<Range<SeqNum>>,
 }
 
 impl Settled {
@@ -199,6 +204,38 @@ impl ColorState {
         }
     }
 
+    /// [`Settled::trimmed_holes`], and a wide color's next holes, since a trim may reach its other shards first.
+    pub(crate) fn holes_near_trim(&self) -> Vec<Range<SeqNum>> {
+        let Settled { trim, holes, trimmed_holes, .. } = self.settled();
+        let from = trim.map_or(SeqNum::MIN, SeqNum::above);
+        let count = if self.narrow().is_some() { 0 } else { MAX_TRIMMED_HOLES };
+        let next = holes.runs_from(from).take(count).map(|hole| hole.start.max(from)..hole.end);
+        trimmed_holes.iter().cloned().chain(next).collect()
+    }
+
+    /// Updates [`Settled::trimmed_holes`] before a trim up to `upto`.
+    pub(crate) fn note_trimmed_holes(&mut self, upto: SeqNum) {
+        let trimmed = self.trim_point().map_or(SeqNum::MIN, SeqNum::above)..upto.above();
+        let (found, limit) = match self {
+            Self::Narrow(state) => {
+                let after_records = state.prev_record(upto).map_or(trimmed.start, SeqNum::above)..trimmed.end;
+                (vec![after_records], 1)
+            }
+            Self::Wide(state) => (state.last_holes_below(trimmed.end), MAX_TRIMMED_HOLES),
+        };
+        let (Self::Narrow(Narrow { settled, .. }) | Self::Wide(Wide { settled, .. })) = self;
+        let kept = &mut settled.trimmed_holes;
+        let clipped = found.into_iter().map(|hole| hole.start.max(trimmed.start)..hole.end.min(trimmed.end));
+        for hole in clipped.filter(|hole| !hole.is_empty()) {
+            match kept.last_mut() {
+                Some(last) if last.end == hole.start => last.end = hole.end,
+                _ => kept.push(hole),
+            }
+        }
+        kept.drain(..kept.len().saturating_sub(limit));
+        kept.shrink_to_fit();
+    }
+
     /// Trims up to and including `upto`. Returns whether the trim point moved.
     pub(crate) fn trim(&mut self, upto: SeqNum) -> bool {
         match self {
@@ -336,6 +373,28 @@ mod tests {
         assert_eq!((state.status_of(n(4)), state.end()), (NumberStatus::Record, Some((n(9), false))));
         state.trim(n(7));
         assert!(!state.settled().is_compacted());
+    }
+
+    #[test]
+    fn trimmed_holes_are_bounded_and_join_across_trims_and_epochs() {
+        let next = SeqNum::first_of(Epoch(3));
+        for count in [300, 3000] {
+            let kinds = [(ColorState::new(Color(1)), 1), (ColorState::Wide(Wide::default()), MAX_TRIMMED_HOLES)];
+            for (mut state, limit) in kinds {
+                for at in 0..count {
+                    state.assign(n(3 * at), 1).unwrap();
+                    state.hole(n(3 * at + 1), 2).unwrap();
+                }
+                state.end_epoch(n(3 * count), Epoch(3)).unwrap();
+                state.hole(next, 2).unwrap();
+                for upto in [n(3 * count - 2), next, n(1)] {
+                    state.note_trimmed_holes(upto);
+                    state.trim(upto);
+                }
+                let kept = &state.settled().trimmed_holes;
+                assert_eq!((kept.len(), kept.last()), (limit, Some(&(n(3 * count - 2)..next.above()))));
+            }
+        }
     }
 
     #[test]

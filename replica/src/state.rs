@@ -292,6 +292,10 @@ impl State {
 
     /// Applies a committed trim. Returns whether the trim point moved.
     pub(crate) fn commit_trim(&mut self, color: Color, upto: SeqNum) -> bool {
+        // An import makes holes of the records that its source has trimmed.
+        if self.phases.committed(color) != Phase::Importing {
+            self.colors.entry(color).note_trimmed_holes(upto);
+        }
         let has_moved = self.colors.update(color, |state| state.trim(upto));
         if has_moved {
             self.undecided.trim(color, upto);

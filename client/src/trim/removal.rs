@@ -13,6 +13,13 @@ use crate::core::moves::ColorLocation;
 use crate::error::{CallError, ReadError, TrimError};
 use crate::log::Log;
 
+/// What a color's shards know of the numbers that have no record any more.
+#[derive(Default)]
+struct Gone {
+    extents: Vec<Range<SeqNum>>,
+    trimmed_holes: Vec<Range<SeqNum>>,
+}
+
 impl Log {
     /// Turns the records in `ranges` into holes, for good. The ranges are ascending, disjoint, below the tail, and each
     /// within one epoch. They may contain holes. The last numbers of tags stay as they are.
@@ -47,27 +54,51 @@ impl Log {
     /// [`ReadError`].
     #[doc(hidden)]
     pub async fn removed_extents(&self) -> Result<Vec<RangeInclusive<SeqNum>>, ReadError> {
-        let extents = self.following(|location| self.extents_at(location)).await;
-        extents.map_err(|error| self.read_error(error, "the extents of the removed records"))
+        let mut by_epoch = BTreeMap::new();
+        for Range { start, end } in self.gone().await?.extents {
+            let known = by_epoch.entry(start.epoch()).or_insert(start..end);
+            *known = start.min(known.start)..end.max(known.end);
+        }
+        Ok(by_epoch.into_values().filter_map(|extent| Some(extent.start..=extent.end.below()?)).collect())
     }
 
-    async fn extents_at(&self, location: Arc<ColorLocation>) -> Result<Vec<RangeInclusive<SeqNum>>, CallError> {
+    /// Whether these numbers, which end at the trim point, are known to have had no record when they were trimmed.
+    ///
+    /// # Errors
+    /// [`ReadError`].
+    #[doc(hidden)]
+    pub async fn were_holes(&self, mut numbers: Range<SeqNum>) -> Result<bool, ReadError> {
+        let mut holes = self.gone().await?.trimmed_holes;
+        holes.sort_unstable_by_key(|hole| hole.start);
+        for hole in holes {
+            if hole.contains(&numbers.start) {
+                numbers.start = hole.end;
+            }
+        }
+        Ok(numbers.is_empty())
+    }
+
+    async fn gone(&self) -> Result<Gone, ReadError> {
+        let gone = self.following(|location| self.gone_at(location)).await;
+        gone.map_err(|error| self.read_error(error, "the extents of the removed records"))
+    }
+
+    async fn gone_at(&self, location: Arc<ColorLocation>) -> Result<Gone, CallError> {
         let color = location.color;
-        let mut by_epoch = BTreeMap::new();
+        let mut gone = Gone::default();
         for answer in
             self.ask_all(&location, self.handle().deadline(), |id| Request::RemovedExtents { id, color }).await
         {
-            let extents = match answer {
-                Ok(Answer::RemovedExtents { extents, .. }) => extents,
+            match answer {
+                Ok(Answer::RemovedExtents { extents, trimmed_holes, .. }) => {
+                    gone.extents.extend(extents);
+                    gone.trimmed_holes.extend(trimmed_holes);
+                }
                 // Nothing is removed while a cluster has an older node.
-                Err(CallError::Failed(Failure::Unsupported(_))) => continue,
+                Err(CallError::Failed(Failure::Unsupported(_))) => {}
                 other => return Err(CallError::of(other)),
-            };
-            for Range { start, end } in extents {
-                let known = by_epoch.entry(start.epoch()).or_insert(start..end);
-                *known = start.min(known.start)..end.max(known.end);
             }
         }
-        Ok(by_epoch.into_values().filter_map(|extent| Some(extent.start..=extent.end.below()?)).collect())
+        Ok(gone)
     }
 }

@@ -322,6 +322,17 @@ impl Partition {
         Ok(Bounds { first: untrimmed, start, end: end.max(start) })
     }
 
+    /// The bounds for a fetch. They start at `offset` if that is trimmed, but no record at or above it is.
+    pub async fn bounds_for(&self, offset: i64) -> Result<Bounds> {
+        let bounds = self.bounds().await?;
+        let skipped = self.table.borrow().number_of(offset)..bounds.first;
+        let is_trimmed = (0..bounds.start).contains(&offset) && !skipped.is_empty();
+        if is_trimmed && self.observe(self.log.were_holes(skipped).await)? {
+            return Ok(Bounds { start: offset, ..bounds });
+        }
+        Ok(bounds)
+    }
+
     /// The number from which to read an offset within `bounds`.
     pub fn number_of(&self, offset: i64, bounds: &Bounds) -> SeqNum {
         self.table.borrow().number_of(offset).max(bounds.first)

@@ -54,7 +54,8 @@ extend_enum! {
         SpentTags { id: RequestId, spent: SpentTags },
         Labels { id: RequestId, reply: LabelReply },
         /// See [`Compacted::extents`](crate::holes::Compacted::extents).
-        RemovedExtents { id: RequestId, extents: Vec<Range<SeqNum>> },
+        /// `trimmed_holes` are ranges near the trim point in which no trim deletes or has deleted a record.
+        RemovedExtents { id: RequestId, extents: Vec<Range<SeqNum>>, trimmed_holes: Vec<Range<SeqNum>> },
         /// `count` is 0 except for [`QuotaRequest::Tags`].
         Quota { id: RequestId, count: u64 },
     }

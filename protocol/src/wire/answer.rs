@@ -38,8 +38,9 @@ impl Message for internal::Answer {
                 }
                 Self::Appended(appended) => (0, Kind::Appended(appended.to_wire())),
                 // Only a client with the capability asks for it.
-                Self::RemovedExtents { id, extents } => {
-                    (*id, Kind::RemovedExtents(proto::RemovedExtents { bounds: extents.to_wire() }))
+                Self::RemovedExtents { id, extents, trimmed_holes } => {
+                    let (bounds, trimmed_holes) = (extents.to_wire(), trimmed_holes.to_wire());
+                    (*id, Kind::RemovedExtents(proto::RemovedExtents { bounds, trimmed_holes }))
                 }
                 other => match other.clone().into_released() {
                     Some(released) => Answer::to_wire(&released),
@@ -97,9 +98,11 @@ fn decode(frame: &Bytes, message: &[u8]) -> Result<internal::Answer, WireError> 
         Kind::Failed(why) if code != FailureCode::Unspecified => {
             internal::Answer::Failed { id, code, why: Wire::from_wire(why.kind)? }
         }
-        Kind::RemovedExtents(proto::RemovedExtents { bounds }) => {
-            internal::Answer::RemovedExtents { id, extents: Wire::from_wire(bounds)? }
-        }
+        Kind::RemovedExtents(proto::RemovedExtents { bounds, trimmed_holes }) => internal::Answer::RemovedExtents {
+            id,
+            extents: Wire::from_wire(bounds)?,
+            trimmed_holes: Wire::from_wire(trimmed_holes)?,
+        },
         released => match (Answer::from_wire((id, released))?, code) {
             (Answer::AppendRefused { token, member, why }, FailureCode::SessionShared) => {
                 internal::Answer::SessionShared { token, member, why }

@@ -246,6 +246,9 @@ pub struct Remove {
 pub struct RemovedExtents {
     #[prost(fixed64, repeated, tag = "1")]
     pub bounds: ::prost::alloc::vec::Vec<u64>,
+    /// The bounds of ranges near the trim point in which no trim deletes or has deleted a record.
+    #[prost(fixed64, repeated, tag = "2")]
+    pub trimmed_holes: ::prost::alloc::vec::Vec<u64>,
 }
 /// Needs the capability 64. Frees the slots of those tags that have no number above `upto`. Answered by `noted`.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

@@ -119,6 +119,24 @@ impl Wide {
         true
     }
 
+    /// The gaps between the epochs below `end`, and this log's holes near each gap and near `end`, ascending.
+    pub(super) fn last_holes_below(&self, end: SeqNum) -> Vec<std::ops::Range<SeqNum>> {
+        /// Bounds the work, since a compacted color may have millions of holes.
+        const NEAR: u32 = 1 << 16;
+        let before = |end: SeqNum| {
+            self.settled.holes.overlapping(SeqNum::new(end.epoch(), end.counter().saturating_sub(NEAR))..end)
+        };
+        let mut found = Vec::new();
+        for (&closed, &next) in self.ends.range(..end) {
+            found.extend(before(closed));
+            found.push(closed..SeqNum::first_of(next));
+        }
+        if found.last().is_none_or(|gap| gap.end < end) {
+            found.extend(before(end));
+        }
+        found
+    }
+
     /// Whether `n` is in one of this log's holes.
     pub(crate) fn is_hole(&self, n: SeqNum) -> bool {
         self.settled.holes.contains(n)

@@ -194,6 +194,7 @@ impl Query {
             QueryKind::RemovedExtents => Verdict::Answer(Answer::RemovedExtents {
                 id,
                 extents: color.settled().removed_extents.iter().collect(),
+                trimmed_holes: color.holes_near_trim(),
             }),
             QueryKind::Stats(Count { upto, .. }) => match tail.map(|tail| tail.min(upto)) {
                 None => Verdict::NeedTail,

@@ -136,7 +136,7 @@ async fn open(session: &Session, key: &TopicKey, name: &str, wanted: &Wanted, ve
         Some(kept) => kept,
         None => {
             let served = earlier.and_then(|kept| kept.served);
-            let bounds = Box::pin(partition.bounds()).await?;
+            let bounds = Box::pin(partition.bounds_for(wanted.offset)).await?;
             let (reader, now) = (PartitionReader::new(&partition, wanted.offset, &bounds)?, Instant::now());
             Kept { reader, used: now, busy: now, polled: now, served }
         }
@@ -173,7 +173,8 @@ async fn finish(session: &Session, part: Part, is_response_empty: bool, now: Ins
     }
     let partition = Rc::clone(&kept.reader.partition);
     session.readers.borrow_mut().0.insert(partition.serial, kept);
-    Ok(Fetched { start: partition.known_start(), end: partition.known_end().max(least_end), batches: Vec::new() })
+    let end = partition.known_end().max(least_end);
+    Ok(Fetched { start: partition.known_start().min(end), end, batches: Vec::new() })
 }
 
 /// Encodes the parts' batches while their ends are read.

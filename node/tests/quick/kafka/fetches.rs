@@ -28,7 +28,38 @@ fn void_numbers_around_a_trim_leave_the_next_offset_in_range() {
     assert_eq!((kafka.offset("t", EARLIEST), kafka.fetch("t", 0)), (1, Err(OFFSET_OUT_OF_RANGE)));
     assert_eq!(kafka.read_all("t"), dense(3, ["new"]));
     kafka.call(2, &delete_records_request("t", 2));
-    assert_eq!((kafka.offset("t", EARLIEST), kafka.fetch("t", 1)), (2, Err(OFFSET_OUT_OF_RANGE)));
+    assert_eq!((kafka.offset("t", EARLIEST), kafka.fetch("t", 1)), (2, Ok(dense(3, ["new"]))));
+}
+
+#[test]
+fn an_offset_is_out_of_range_only_if_a_record_at_or_above_it_was_trimmed() {
+    for width in ["1", "2"] {
+        let (folder, address) = (memory_folder(), free_addresses(1).remove(0));
+        let options = ["--kafka", &address, "--http", "none", "--shards", "2", "--segment", "8MiB"];
+        let start = || Server::start_at(&folder.path().join("data"), "127.0.0.1:0", &options);
+        let server = start();
+        server.run(&["color", "create", "t", "--width", width]);
+        assert_eq!(Kafka::connect(&address).produce("t", batch(NO_PRODUCER, ["old"])), Ok(0));
+        tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(async {
+            use flexlog_client::{Client, Condition, Record, SeqNum};
+
+            let client = Client::connect(&server.address).await.unwrap();
+            let log = client.existing_color("t").await.unwrap();
+            for _ in 0..4 {
+                let void = vec![Record::new("void").unwrap()];
+                log.submit_if(void, Condition::Tail(SeqNum::MIN)).await.unwrap().await.unwrap_err();
+            }
+            let new = log.append("new").await.unwrap();
+            log.trim(new.below().unwrap()).await.unwrap();
+        });
+        server.kill();
+        let server = start();
+        let request = |offset| fetch_request("t", offset).with_max_wait_ms(60_000);
+        let fetch = |offset| records_of(&Kafka::connect(&address).call(12, &request(offset)));
+        assert_eq!([0, 1].map(fetch), [Err(OFFSET_OUT_OF_RANGE), Ok(dense(5, ["new"]))], "width {width}");
+        server.run(&["color", "move", "t", "--width", if width == "1" { "2" } else { "1" }]);
+        assert_eq!(fetch(0), Err(OFFSET_OUT_OF_RANGE), "an import's holes hide no trimmed record");
+    }
 }
 
 #[test]

@@ -532,7 +532,7 @@ fn removals_keep_their_bytes() {
     check_frames(include_str!("golden/removal_requests.hex"), &requests);
     check_frames(
         include_str!("golden/removed_extents.hex"),
-        &[internal::Answer::RemovedExtents { id: 2, extents: ranges }],
+        &[internal::Answer::RemovedExtents { id: 2, extents: ranges, trimmed_holes: Vec::new() }],
     );
 }
 
