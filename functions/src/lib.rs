@@ -49,6 +49,7 @@ pub use crate::names::{Fun, Keyed, Named, Table, Target};
 pub use crate::shell::deployments::*;
 pub use crate::shell::edge::{Edge, EdgeReply};
 pub use crate::shell::functions::{Functions, Start};
+pub use crate::shell::log_store::LogStore;
 #[cfg(feature = "postgres")]
 pub use crate::shell::postgres::Postgres;
 pub use crate::shell::redb::Redb;

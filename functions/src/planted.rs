@@ -52,6 +52,12 @@ pub(crate) enum Bug {
     NoFrom,
     /// A worker accepts a store that lacks trimmed writes.
     AnyStore,
+    /// The store in the log accepts a commit that was planned before the last one.
+    CommitsLate,
+    /// A copy of a cell does not replace another value with the same version.
+    CopyLosesTie,
+    /// A replay of the store in the log accepts puts below the floor until its first commit.
+    ReplayForgetsFloor,
     /// A series of unlogged operations is never interrupted by a barrier record.
     NoBarrier,
     /// Deadlock detection looks only at a call's own chain of callers.

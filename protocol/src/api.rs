@@ -19,7 +19,7 @@ use crate::internal::FailureCode;
 use crate::record::{Append, Record, Tag};
 use crate::wire::legacy::text::NO_REPLICA;
 
-pub use colors::{DeleteColor, StatsQuery, StatsReport, Tally, cursors_of};
+pub use colors::{DeleteColor, StatsQuery, StatsReport, Tally, cursors_of, functions_state_of};
 pub use status::{
     LinkStatus, PositionInfo, PositionStatus, ReplicaInfo, ReplicaStatus, ShardPlace, ShardStatus, Status, TreeInfo,
 };

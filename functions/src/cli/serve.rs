@@ -46,13 +46,20 @@ pub(crate) struct Serve {
     data: Option<PathBuf>,
     /// The cluster that holds the log of several workers: HOST:PORT, or several with commas [default with --store:
     /// FLEXLOG_CLUSTER].
-    #[arg(long, value_name = "ADDRESS", requires = "store", value_parser = parse_addresses)]
+    #[arg(long, value_name = "ADDRESS", value_parser = parse_addresses)]
     cluster: Option<String>,
     #[command(flatten)]
     credentials: CredentialArgs,
-    /// The store that the workers share: postgresql://… or redis://…
+    /// A database for the workers' state: postgresql://… or redis://… [default: the cluster's log].
     #[arg(long, env = "FLEXLOG_STORE", hide_env_values = true, value_name = "URL")]
     store: Option<String>,
+    /// The folder of this worker's copy of the state, with --cluster and no --store. It may be lost between starts.
+    #[arg(long, default_value = "functions-cache", value_name = "DIR")]
+    cache: PathBuf,
+    /// Replace the application's lost store by this empty one, from a log that was never trimmed. The writes of
+    /// log-reads tables, and calls that have waited for a minute, are lost.
+    #[arg(long, conflicts_with = "data")]
+    rebuild_store: bool,
     /// The application's name in the cluster and in the store.
     #[arg(long, default_value = "functions")]
     application: String,
@@ -70,6 +77,9 @@ impl Serve {
         *http = self.listener.apply(http.clone())?;
         if let Some(admin) = &self.admin {
             worker = worker.admin(admin);
+        }
+        if self.rebuild_store {
+            worker = worker.rebuild_store();
         }
         let ready = |address| {
             // It serves even if its output is closed.
@@ -92,11 +102,15 @@ impl Serve {
     async fn worker(&self) -> Outcome<Worker> {
         let store = match (&self.data, &self.store) {
             (Some(folder), _) => return Ok(Worker::local(folder)),
+            (None, None) if self.cluster.is_some() => {
+                let client = self.credentials.builder(CONNECT_TIMEOUT)?.connect(self.cluster()).await?;
+                return Ok(Worker::cluster(client, &self.application, &self.cache));
+            }
             (None, None) => {
                 if std::env::var_os(CLUSTER_VARIABLE).is_some_and(|value| !value.is_empty()) {
                     tracing::warn!(
                         "this worker keeps its own log in ./{DEFAULT_DATA}, although {CLUSTER_VARIABLE} is set: give \
-                         --store to use that cluster's log, or --data to confirm a local one"
+                         --store or --cluster to use that cluster's log, or --data to confirm a local one"
                     );
                 }
                 return Ok(Worker::local(DEFAULT_DATA));

@@ -2,6 +2,7 @@
 
 pub(crate) mod admin;
 mod attempt;
+mod binding;
 pub(crate) mod calling;
 mod collect;
 pub(crate) mod context;
@@ -13,6 +14,7 @@ mod journal;
 pub(crate) mod json;
 mod lanes;
 pub(crate) mod limits;
+pub(crate) mod log_store;
 mod metrics;
 pub(crate) mod modes;
 mod outage;

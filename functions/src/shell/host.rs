@@ -15,6 +15,13 @@ pub(super) fn now() -> u64 {
     u64::try_from(since.as_millis()).unwrap_or(u64::MAX)
 }
 
+/// A value that no other worker draws.
+pub(super) fn random() -> u128 {
+    // Clones of a memory snapshot share the thread's generator, and would give different calls the same id.
+    let drawn = ring::rand::generate::<[u8; 16]>(&ring::rand::SystemRandom::new());
+    drawn.map_or_else(|_| rand::random(), |bytes| u128::from_le_bytes(bytes.expose()))
+}
+
 /// The real [`Host`]. It owns a worker's tasks, and aborts them when the worker stops.
 pub(super) struct System(Mutex<Option<JoinSet<()>>>);
 
@@ -46,8 +53,6 @@ impl Host for System {
     }
 
     fn random(&self) -> u128 {
-        // Clones of a memory snapshot share the thread's generator, and would give different calls the same id.
-        let drawn = ring::rand::generate::<[u8; 16]>(&ring::rand::SystemRandom::new());
-        drawn.map_or_else(|_| rand::random(), |bytes| u128::from_le_bytes(bytes.expose()))
+        random()
     }
 }

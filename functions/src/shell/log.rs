@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use async_trait::async_trait;
 use flexlog_client::{AppendError, Client, Condition, Event, PrevOutcome, Record};
-use flexlog_protocol::api::AppendRefusal;
+use flexlog_protocol::api::{AppendRefusal, functions_state_of};
 use flexlog_protocol::{RecordError, SeqNum, Tag};
 use futures::StreamExt;
 use futures::future::BoxFuture;
@@ -87,6 +87,9 @@ impl Color {
         };
         if log.name() == self.log.name() {
             return Err(format!("color '{name}' holds the application's journals: append to another one"));
+        }
+        if log.name() == functions_state_of(self.log.name()) {
+            return Err(format!("color '{name}' holds the application's state: append to another one"));
         }
         let mut others = self.others.lock();
         if others.len() >= MAX_OTHER_COLORS {

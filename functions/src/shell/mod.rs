@@ -10,6 +10,7 @@ mod http;
 #[cfg(feature = "local")]
 mod local;
 mod log;
+pub(crate) mod log_store;
 mod openapi;
 #[cfg(any(feature = "postgres", feature = "valkey"))]
 mod ordered;

@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 use std::future::Future;
 use std::net::SocketAddr;
-#[cfg(feature = "local")]
 use std::path::PathBuf;
 use std::sync::Arc;
 
@@ -24,20 +23,23 @@ use crate::core::context::Ctx;
 use crate::core::engine::{Config, Engine, Handler, Timing};
 use crate::core::json::encode;
 use crate::core::record::Answer;
-use crate::{Error, Limit, Named, Stuck};
+use crate::{Error, Limit, LogStore, Named, Stuck};
 
 enum Backend {
     /// Log and store in a folder.
     #[cfg(feature = "local")]
     Folder(PathBuf),
+    /// A cluster's log, which also holds the state, and the folder of that state's cache.
+    Log { client: Client, application: String, cache: PathBuf },
     /// A cluster's log, and a store that all workers of the application share.
     Cluster { client: Client, application: String, store: Arc<dyn Store> },
 }
 
-/// Configures and starts a worker. Create it with `Worker::local` or [`Worker::new`].
+/// Configures and starts a worker. Create it with `Worker::local`, [`Worker::cluster`] or [`Worker::new`].
 #[must_use = "it does nothing until it is started"]
 pub struct Worker {
     backend: Backend,
+    may_rebuild_store: bool,
     pub(super) config: Config,
     pub(super) version: Option<u32>,
     pub(super) access: access::Options,
@@ -62,6 +64,7 @@ impl Worker {
     fn at(backend: Backend) -> Self {
         Self {
             backend,
+            may_rebuild_store: false,
             config: Config::default(),
             version: None,
             access: access::Options::default(),
@@ -81,6 +84,18 @@ impl Worker {
     #[cfg(feature = "local")]
     pub fn local(folder: impl Into<PathBuf>) -> Self {
         Self::at(Backend::Folder(folder.into()))
+    }
+
+    /// One of any number of workers that keep everything in a cluster: their calls in the color named `application`,
+    /// and their state in a [`LogStore`]. The folder `cache` gets a copy of that state, and may be lost between starts.
+    pub fn cluster(client: Client, application: &str, cache: impl Into<PathBuf>) -> Self {
+        Self::at(Backend::Log { client, application: application.to_owned(), cache: cache.into() })
+    }
+
+    /// Lets an empty store take the place of the application's lost one, if the log was never trimmed. The writes of
+    /// `log-reads` tables, and calls that have waited for a minute, are lost. Stop all other workers first.
+    pub fn rebuild_store(self) -> Self {
+        Self { may_rebuild_store: true, ..self }
     }
 
     /// One of any number of workers that share the store, and the color named `application`.
@@ -197,6 +212,10 @@ impl Worker {
         let access = Arc::new(access::Access::start(self.access).await?);
         let (client, application, store, resources) = match self.backend {
             Backend::Cluster { client, application, store } => (client, application, store, None),
+            Backend::Log { client, application, cache } => {
+                let store = LogStore::open(&client, &application, &cache).await.map_err(Error::of)?;
+                (client, application, Arc::new(store) as Arc<dyn Store>, None)
+            }
             #[cfg(feature = "local")]
             Backend::Folder(folder) => {
                 let (client, store, cluster) = super::local::open(folder).await.map_err(Error::of)?;
@@ -206,6 +225,9 @@ impl Worker {
         let log = client.color(&application).await.map_err(Error::of)?;
         let world = (Arc::new(System::new()) as _, Arc::new(Color::new(client.clone(), log, self.delay)) as _, store);
         let engine = Engine::new(world, Config { alone: resources.is_some(), ..self.config }, Timing::default())?;
+        if resources.is_none() {
+            engine.bind_store(self.may_rebuild_store).await.map_err(Error::of)?;
+        }
         let life = Arc::new(Life { engine: Arc::clone(&engine), _resources: resources });
         let serving = Arc::new(Serving::new(self.serving, traces::start(&engine, &application, self.traces)?));
         engine.launch().await.map_err(Error::of)?;

@@ -15,6 +15,8 @@ mod chaos;
 #[cfg(feature = "local")]
 mod handlers;
 #[cfg(feature = "local")]
+mod log_store;
+#[cfg(feature = "local")]
 mod on_serve;
 #[cfg(feature = "local")]
 mod operators;

@@ -12,6 +12,8 @@ mod cells;
 mod handlers;
 #[cfg(feature = "local")]
 mod http;
+#[cfg(feature = "local")]
+mod log_store;
 mod redb;
 #[cfg(feature = "local")]
 mod runtime;

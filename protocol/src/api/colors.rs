@@ -99,3 +99,10 @@ impl Failure {
 pub fn cursors_of(name: &str) -> String {
     format!("{name}.cursors")
 }
+
+/// The name of the color that holds the state of the functions whose calls are in the color `name`.
+#[doc(hidden)]
+#[must_use]
+pub fn functions_state_of(name: &str) -> String {
+    format!("{name}.functions-state")
+}

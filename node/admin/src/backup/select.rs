@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use flexlog_protocol::ClusterId;
-use flexlog_protocol::api::cursors_of;
+use flexlog_protocol::api::{cursors_of, functions_state_of};
 use flexlog_protocol::labels::TRANSIENT;
 use flexlog_tree_config::ColorName;
 use flexlog_tree_config::access::composed;
@@ -84,7 +84,8 @@ pub(super) async fn entries(
         let name = resolve(&known, name).ok_or_else(unknown)?;
         let partitions =
             entries.iter().filter(|entry| entry.name == name).flat_map(|it| partition_suffixes(&it.labels));
-        for suffix in partitions.chain([String::new()]).flat_map(|suffix| [cursors_of(&suffix), suffix]) {
+        let colors = partitions.chain([String::new(), functions_state_of("")]);
+        for suffix in colors.flat_map(|suffix| [cursors_of(&suffix), suffix]) {
             let found =
                 if suffix.is_empty() { Some(name.clone()) } else { resolve(&known, &format!("{name}{suffix}")) };
             suffixes.extend(found.map(|found| (found, suffix)));

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::time::{Duration, Instant, SystemTime};
 
-use flexlog_protocol::api::cursors_of;
+use flexlog_protocol::api::{cursors_of, functions_state_of};
 use flexlog_protocol::holes::Compacted;
 use flexlog_protocol::transfer::{ColorImage, SNAPSHOT_IDLE_MICROS};
 use flexlog_protocol::{Color, Labels, SeqNum};
@@ -173,7 +173,8 @@ impl Run<'_> {
 
     /// Takes a cut, and updates the entries of its colors.
     async fn copy_cut(&mut self, names: &[String]) -> Result<Copied, Error> {
-        let chosen: Vec<String> = names.iter().flat_map(|name| [name.clone(), cursors_of(name)]).collect();
+        let chosen: Vec<String> =
+            names.iter().flat_map(|name| [name.clone(), cursors_of(name), functions_state_of(name)]).collect();
         let (cut, gaps) = Cut::take_available(self.cluster, (!names.is_empty()).then_some(&chosen), self.wait).await?;
         let time = SystemTime::now();
         let colors: BTreeSet<String> = cut.colors.iter().map(|color| color.info.name.clone()).collect();
