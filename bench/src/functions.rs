@@ -12,6 +12,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use clap::Args;
+use flexlog_client::Client;
 use flexlog_functions::{Ctx, Error, Keyed, Table, Worker};
 use serde::Serialize;
 use serde_json::json;
@@ -31,9 +32,12 @@ pub(crate) struct FunctionsArgs {
     /// Print the p50 and the calls a second of one system as multiples of another's.
     #[arg(long, num_args = 2, value_names = ["NAME", "BASELINE"])]
     compare: Vec<String>,
-    /// Leave out the system "FlexLog", whose function is Rust in the log's process.
+    /// Leave out the systems whose function is Rust, unless --postgres compares them.
     #[arg(long, requires = "peer")]
     no_rust: bool,
+    /// Compare a worker whose state is in the log with one whose state is in this database, which keeps it.
+    #[arg(long, value_name = "URL", hide = cfg!(not(feature = "postgres")))]
+    postgres: Option<String>,
     /// A folder on the disk to measure. It is created if necessary.
     #[arg(long, default_value = "target")]
     disk: PathBuf,
@@ -50,6 +54,16 @@ pub(crate) struct FunctionsArgs {
     output: Output,
 }
 
+/// Arguments of the worker that `bench functions` starts.
+#[derive(Args)]
+pub(crate) struct WorkerArgs {
+    folder: PathBuf,
+    cluster: Option<String>,
+    postgres: Option<String>,
+}
+
+const IN_LOG: &str = "FlexLog, state in the log";
+const IN_POSTGRES: &str = "FlexLog, state in PostgreSQL";
 const VALUES: Table<String> = Table::new("values");
 const OUTSTANDING: usize = 64;
 
@@ -65,11 +79,29 @@ async fn steps(ctx: Ctx, count: u32) -> Result<String, Error> {
     Ok("done".to_owned())
 }
 
-pub(crate) fn serve(folder: &str) -> Outcome<()> {
+impl WorkerArgs {
+    async fn worker(&self) -> Outcome<Worker> {
+        let Some(cluster) = &self.cluster else { return Ok(Worker::local(&self.folder)) };
+        let client = Client::connect(cluster).await?;
+        // A database may have the state of earlier runs.
+        let application = format!("bench-{}", client.cluster());
+        match &self.postgres {
+            None => Ok(Worker::cluster(client, &application, &self.folder)),
+            #[cfg(feature = "postgres")]
+            Some(url) => {
+                Ok(Worker::new(client, &application, flexlog_functions::Postgres::open(url, &application).await?))
+            }
+            #[cfg(not(feature = "postgres"))]
+            Some(_) => Err("this build has no PostgreSQL: build it with --features postgres".into()),
+        }
+    }
+}
+
+pub(crate) fn serve(args: &WorkerArgs) -> Outcome<()> {
     rustix::process::set_parent_process_death_signal(Some(rustix::process::Signal::KILL))?;
-    let worker = Worker::local(folder).on(Keyed::new("steps"), steps);
-    Ok(tokio::runtime::Runtime::new()?
-        .block_on(worker.serve_and("127.0.0.1:0", |at| servers::ready(&at.to_string())))?)
+    let runtime = tokio::runtime::Runtime::new()?;
+    let worker = runtime.block_on(args.worker())?.on(Keyed::new("steps"), steps);
+    Ok(runtime.block_on(worker.serve_and("127.0.0.1:0", |at| servers::ready(&at.to_string())))?)
 }
 
 #[derive(Serialize)]
@@ -117,19 +149,43 @@ fn comparisons<'a>(rows: &[Row<'a>], pairs: &[[String; 2]]) -> Vec<Comparison<'a
 pub(crate) fn run(args: &FunctionsArgs) -> Outcome<()> {
     std::fs::create_dir_all(&args.disk)?;
     let folder = folder_in(&args.disk)?;
-    let data = folder.path().to_string_lossy();
-    let worker = if args.no_rust { None } else { Some(servers::start(&["functions-worker", &data])?) };
+    let root = folder.path().to_string_lossy();
+    let mut processes = Vec::new();
     let mut systems: Vec<[String; 4]> = Vec::new();
-    if let Some(worker) = &worker {
+    let mut pairs: Vec<[String; 2]> = args.compare.as_chunks().0.to_vec();
+    if !args.no_rust {
+        let data = format!("{root}/local");
+        let worker = servers::start(&["functions-worker", &data])?;
         systems.push(["FlexLog", worker.address(), "/steps/KEY", &data].map(str::to_owned));
+        processes.push(worker);
     }
+
+    // Each of these has a log of three replicas in another process, and only that log's bytes are counted.
+    let mut stores = Vec::new();
+    if !args.no_rust || args.postgres.is_some() {
+        stores.push((IN_LOG, None));
+    }
+    if let Some(url) = &args.postgres {
+        stores.push((IN_POSTGRES, Some(url.as_str())));
+        pairs.push([IN_LOG, IN_POSTGRES].map(str::to_owned));
+    }
+    for (nth, (name, url)) in stores.into_iter().enumerate() {
+        let (data, cache) = (format!("{root}/log-{nth}"), format!("{root}/cache"));
+        let log = servers::up(Path::new(&data), 1)?;
+        let mut words = vec!["functions-worker", cache.as_str(), log.address()];
+        words.extend(url);
+        let worker = servers::start(&words)?;
+        systems.push([name, worker.address(), "/steps/KEY", &data].map(str::to_owned));
+        processes.extend([worker, log]);
+    }
+
     systems.extend_from_slice(args.peer.as_chunks().0);
     if let Some(unknown) = args.compare.iter().find(|name| systems.iter().all(|system| system[0] != **name)) {
         return Err(format!("--compare names '{unknown}', which is not measured: add it with --peer").into());
     }
     let rows = runtime()?.block_on(measure(&systems, args))?;
-    drop(worker);
-    let comparisons = comparisons(&rows, args.compare.as_chunks().0);
+    drop(processes);
+    let comparisons = comparisons(&rows, &pairs);
     let ratios =
         if args.no_ratios { Vec::new() } else { tokio::runtime::Runtime::new()?.block_on(ratios::measure())? };
     let report = json!({ "runs": args.runs, "calls": rows, "comparisons": comparisons, "ratios": ratios });

@@ -148,7 +148,7 @@ enum What {
     Edge(edge::EdgeArgs),
     /// The worker that `functions` calls.
     #[command(hide = true)]
-    FunctionsWorker { folder: String },
+    FunctionsWorker(functions::WorkerArgs),
     /// Memory of the server while a gigabyte is written.
     Memory(memory::MemoryArgs),
     /// The flexlog command, for the server processes that are measured.
@@ -213,7 +213,7 @@ fn main() -> ExitCode {
         What::Clients(args) => clients::run(&args),
         What::Kafka(args) => kafka::run(&args),
         What::Functions(args) => functions::run(&args),
-        What::FunctionsWorker { folder } => functions::serve(&folder),
+        What::FunctionsWorker(args) => functions::serve(&args),
         What::Cache(args) => cache::run(&args),
         What::Edge(args) => edge::run(&args),
         What::Memory(args) => memory::run(&args),
