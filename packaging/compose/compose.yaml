@@ -58,6 +58,22 @@ services:
     command: [cluster, init, --timeout=5m]
     environment: *admin-variables
     depends_on: [node1, node2, node3]
+  # Workers of functions, with `--profile workers`. Their state is in the log, and their volumes are only caches.
+  worker:
+    <<: *container
+    profiles: [workers]
+    entrypoint: [/usr/bin/flexlog-functions]
+    command: [serve, "--cluster=node1:7480,node2:7480,node3:7480", "--listen=0.0.0.0:8080", "--admin=127.0.0.1:8081", --auth]
+    environment:
+      FLEXLOG_TOKEN_FILE: /run/secrets/secret
+      FLEXLOG_SIGNING_KEY: ${FLEXLOG_SIGNING_KEY:-}
+    deploy: {replicas: 2}
+    restart: unless-stopped
+    # Longer than the 25 seconds of a drain.
+    stop_grace_period: 30s
+    ulimits: {nofile: 65536}
+    ports: ["127.0.0.1::8080"]
+    depends_on: {init: {condition: service_completed_successfully}}
 
 volumes:
   node1:

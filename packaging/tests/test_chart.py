@@ -141,6 +141,7 @@ def test_the_chart_passes_lint_and_names_this_version() -> None:
         ("access=none", "access"),
         ("tls.existingSecret=a,tls.issuerRef.name=b", "exclude each other"),
         ("serviceMonitor.enabled=true", "serviceMonitor.tokenSecret"),
+        ("workers.bank.replicas=1", "workers.bank.tokenSecret"),
     ],
 )
 def test_wrong_values_are_refused(setting: str, message: str) -> None:
@@ -164,6 +165,7 @@ def test_the_api_server_accepts_every_option(api: ControlPlane) -> None:
         "serviceMonitor": {"enabled": True, "labels": {"release": "prometheus"}},
         "env": [{"name": "FLEXLOG_LOG", "value": "info"}],
         "envFrom": [{"secretRef": {"name": "bucket"}}],
+        "workers": {"bank": {"replicas": 3, "tokenSecret": "bank", "args": ["--drain=5s"]}},
         "serviceAccountName": "archive",
         "priorityClassName": "high",
         "podAnnotations": {"note": "a: 'b'"},
@@ -181,7 +183,7 @@ def test_the_api_server_accepts_every_option(api: ControlPlane) -> None:
         "--filename=-",
     ]
     kinds = sorted(line.split("/")[0].split(".")[0] for line in api.kubectl(*create, stdin=objects).splitlines())
-    assert kinds == ["job", "poddisruptionbudget", "service", "service", "servicemonitor", "statefulset"]
+    assert kinds == ["deployment", "job", "poddisruptionbudget", *["service"] * 3, "servicemonitor", "statefulset"]
 
 
 def test_a_cluster_is_installed_updated_repaired_and_scaled_under_load(

@@ -59,8 +59,8 @@ app.kubernetes.io/managed-by: {{ .Release.Service }}
 helm.sh/chart: {{ .Chart.Name }}-{{ .Chart.Version }}
 {{- end -}}
 
-{{/* The part of a pod's spec that nodes and jobs share. */}}
-{{- define "flexlog.pod" -}}
+{{/* The part of a pod's spec that all pods share. */}}
+{{- define "flexlog.podSettings" -}}
 # Kubernetes would set variables such as FLEXLOG_PORT, and the prefix is that of the program's options.
 enableServiceLinks: false
 automountServiceAccountToken: false
@@ -73,6 +73,11 @@ imagePullSecrets: {{ toJson . }}
 {{ $key }}: {{ toJson . }}
 {{- end }}
 {{- end }}
+{{- end -}}
+
+{{/* The part of a pod's spec that nodes and jobs share. */}}
+{{- define "flexlog.pod" -}}
+{{ include "flexlog.podSettings" . }}
 volumes:
   - name: secret
     secret:
@@ -93,8 +98,8 @@ volumes:
   {{- end }}
 {{- end -}}
 
-{{/* The part of a container that nodes and jobs share. It ends in the list of mounts, which a node continues. */}}
-{{- define "flexlog.container" -}}
+{{/* The part of a container that all pods share. */}}
+{{- define "flexlog.image" -}}
 {{- $repository := required "image.repository is not set: name the image that you built and pushed" .Values.image.repository -}}
 image: {{ printf "%s:%s" $repository (.Values.image.tag | default .Chart.AppVersion) | quote }}
 imagePullPolicy: {{ .Values.image.pullPolicy }}
@@ -104,6 +109,11 @@ securityContext:
   allowPrivilegeEscalation: false
   capabilities:
     drop: [ALL]
+{{- end -}}
+
+{{/* The part of a container that nodes and jobs share. It ends in the list of mounts, which a node continues. */}}
+{{- define "flexlog.container" -}}
+{{ include "flexlog.image" . }}
 volumeMounts:
   - {name: secret, mountPath: /etc/flexlog/secret, readOnly: true}
   {{- if include "flexlog.tlsSecretName" . }}
