@@ -3,8 +3,9 @@
 use std::time::Duration;
 
 use clap::Args;
+use flexlog_client::ConnectError;
 use flexlog_functions::Worker;
-use flexlog_service::connect::{CLUSTER_VARIABLE, CONNECT_TIMEOUT, CredentialArgs, parse_addresses};
+use flexlog_service::connect::{CLUSTER_VARIABLE, CONNECT_TIMEOUT, CredentialArgs, parse_addresses, wait_for_log};
 use flexlog_text::amount;
 
 use crate::Outcome;
@@ -35,14 +36,22 @@ fn parse_time(text: &str) -> Result<Duration, String> {
 
 impl AccessArgs {
     /// `cluster` and `credentials` are the options for connecting to the log.
-    pub fn apply(&self, mut worker: Worker, cluster: Option<&str>, credentials: &CredentialArgs) -> Outcome<Worker> {
+    pub async fn apply(
+        &self,
+        mut worker: Worker,
+        cluster: Option<&str>,
+        credentials: &CredentialArgs,
+    ) -> Outcome<Worker> {
         if let Some(named) = &self.auth {
             let variable = || parse_addresses(&std::env::var(CLUSTER_VARIABLE).ok()?).ok();
             let addresses = named.as_deref().or(cluster).map(str::to_owned).or_else(variable).ok_or(
                 "--auth needs a cluster to check tokens, and a local worker's own log has none: start one with \
                  `flexlog up`, run `flexlog rights enable`, and write --auth HOST:PORT",
             )?;
-            worker = worker.require_tokens(credentials.builder(CONNECT_TIMEOUT)?, &addresses);
+            let builder = credentials.builder(CONNECT_TIMEOUT)?;
+            // A refusal shows that the cluster is up, too. The worker's start reports it if it matters.
+            _ = wait_for_log(|| builder.clone().connect(&addresses), ConnectError::is_retryable).await;
+            worker = worker.require_tokens(builder, &addresses);
         }
         if let Some(url) = &self.otlp {
             worker = worker.export_traces(url);

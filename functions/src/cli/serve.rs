@@ -4,10 +4,10 @@ use std::path::PathBuf;
 
 use clap::Args;
 use clap::error::ErrorKind;
-use flexlog_client::ClientBuilder;
+use flexlog_client::{Client, ClientBuilder, ColorError, ConnectError};
 use flexlog_functions::Worker;
 use flexlog_service::connect::{
-    CLUSTER_VARIABLE, CONNECT_TIMEOUT, CredentialArgs, ignore_blank_credential, parse_addresses,
+    CLUSTER_VARIABLE, CONNECT_TIMEOUT, CredentialArgs, ignore_blank_credential, parse_addresses, wait_for_log,
 };
 use flexlog_service::http::options::ListenerArgs;
 use flexlog_service::lifecycle;
@@ -71,8 +71,15 @@ impl Serve {
     pub async fn run(&self) -> Outcome<()> {
         self.log.init("flexlog-functions", "warn");
         lifecycle::raise_open_file_limit();
-        let worker = self.handlers.apply(self.worker().await?)?;
-        let mut worker = self.access.apply(worker, self.cluster.as_deref(), &self.credentials)?;
+        let mut stopped = Box::pin(lifecycle::shutdown_signal()?);
+        let connected = async {
+            let worker = self.handlers.apply(self.worker().await?)?;
+            self.access.apply(worker, self.cluster.as_deref(), &self.credentials).await
+        };
+        let mut worker = tokio::select! {
+            worker = connected => worker?,
+            () = &mut stopped => return Ok(()),
+        };
         let http = worker.http_config();
         *http = self.listener.apply(http.clone())?;
         if let Some(admin) = &self.admin {
@@ -86,7 +93,7 @@ impl Serve {
             _ = say(&format!("ready {address}"));
             lifecycle::notify_ready();
         };
-        Ok(worker.serve_until(&self.listen, ready, lifecycle::shutdown_signal()?).await?)
+        Ok(worker.serve_until(&self.listen, ready, stopped).await?)
     }
 
     /// The variable is read here and not by clap: it is often set for `flexlog`, and must not affect a local worker.
@@ -99,11 +106,20 @@ impl Serve {
         })
     }
 
+    /// Waits while the log is unreachable. Refused credentials fail at once.
+    async fn connect(&self, builder: &ClientBuilder, cluster: &str) -> Outcome<Client> {
+        let client = wait_for_log(|| builder.clone().connect(cluster), ConnectError::is_retryable).await?;
+        // A log may accept connections before it can serve.
+        let log = wait_for_log(|| client.color(&self.application), ColorError::is_retryable).await?;
+        wait_for_log(|| log.tail(), |error| error.is_retryable()).await?;
+        Ok(client)
+    }
+
     async fn worker(&self) -> Outcome<Worker> {
         let store = match (&self.data, &self.store) {
             (Some(folder), _) => return Ok(Worker::local(folder)),
             (None, None) if self.cluster.is_some() => {
-                let client = self.credentials.builder(CONNECT_TIMEOUT)?.connect(self.cluster()).await?;
+                let client = self.connect(&self.credentials.builder(CONNECT_TIMEOUT)?, &self.cluster()).await?;
                 return Ok(Worker::cluster(client, &self.application, &self.cache));
             }
             (None, None) => {
@@ -126,12 +142,12 @@ impl Serve {
         match store {
             #[cfg(feature = "postgres")]
             _ if store.starts_with("postgres") || store.contains('=') && !store.contains("://") => {
-                let client = builder.connect(cluster).await?;
+                let client = self.connect(&builder, &cluster).await?;
                 Ok(Worker::new(client, application, flexlog_functions::Postgres::open(store, application).await?))
             }
             #[cfg(feature = "valkey")]
             _ if store.starts_with("redis") || store.starts_with("valkey") => {
-                let client = builder.connect(cluster).await?;
+                let client = self.connect(&builder, &cluster).await?;
                 Ok(Worker::new(client, application, flexlog_functions::Valkey::open(store, application).await?))
             }
             _ => Err("this build has no such store: write it as postgresql://… or redis://…, and install the command \

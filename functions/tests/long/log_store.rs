@@ -11,7 +11,7 @@ use flexlog_protocol::SeqNum;
 use flexlog_testkit::nodes::Nodes;
 use flexlog_testkit::process::{Process, Signal};
 use flexlog_testkit::wait::{eventually, soon};
-use flexlog_testkit::{exclusive_turn, memory_folder, program, until};
+use flexlog_testkit::{exclusive_turn, free_addresses, memory_folder, program, until};
 use tokio::runtime::Runtime;
 
 use crate::support::ask;
@@ -191,4 +191,23 @@ fn the_command_needs_only_a_cluster() {
         let store = LogStore::open(&client, "functions", &folder.path().join("own")).await.unwrap();
         eventually("the floor moves", async || store.get("t", "").await.unwrap().1 > SeqNum::MIN).await;
     });
+}
+
+#[test]
+fn the_command_waits_for_its_log_until_a_signal() {
+    let folder = memory_folder();
+    let address = free_addresses(1).remove(0);
+    let [mut stopped, mut patient] = [(); 2].map(|()| {
+        let mut command = Command::new(program("flexlog-functions"));
+        command.env_clear().current_dir(folder.path());
+        command.args(["serve", "--listen", "127.0.0.1:0", "--cluster", &address]);
+        let worker = Process::launch(command);
+        assert!(worker.logs(|line| line.contains("waiting for the log")), "{}", worker.log());
+        worker
+    });
+    assert_eq!(stopped.end(Signal::TERM).0.code(), Some(0));
+    let mut up = Command::new(flexlog_testkit::binary());
+    up.args(["up", "--shards", "1", "--http", "none", "--listen", &address, "--dir"]).arg(folder.path().join("log"));
+    let _log = Process::start(up);
+    patient.wait_until_ready();
 }
