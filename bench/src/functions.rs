@@ -6,6 +6,7 @@
 #[path = "../../examples/applications.rs"]
 mod applications;
 mod ratios;
+mod sleepers;
 
 use std::cell::RefCell;
 use std::path::{Path, PathBuf};
@@ -50,6 +51,12 @@ pub(crate) struct FunctionsArgs {
     /// Leave out the paper's ratios.
     #[arg(long)]
     no_ratios: bool,
+    /// Measure only the memory and the restart of a worker with this many sleeping calls.
+    #[arg(long, value_name = "COUNT", conflicts_with = "peer")]
+    sleepers: Option<u64>,
+    /// The size of each sleeping call's journal.
+    #[arg(long, default_value_t = 20_000, value_name = "BYTES")]
+    journal_bytes: usize,
     #[command(flatten)]
     output: Output,
 }
@@ -100,7 +107,8 @@ impl WorkerArgs {
 pub(crate) fn serve(args: &WorkerArgs) -> Outcome<()> {
     rustix::process::set_parent_process_death_signal(Some(rustix::process::Signal::KILL))?;
     let runtime = tokio::runtime::Runtime::new()?;
-    let worker = runtime.block_on(args.worker())?.on(Keyed::new("steps"), steps);
+    let worker =
+        runtime.block_on(args.worker())?.on(Keyed::new("steps"), steps).on(sleepers::SLEEPER, sleepers::sleeper);
     Ok(runtime.block_on(worker.serve_and("127.0.0.1:0", |at| servers::ready(&at.to_string())))?)
 }
 
@@ -150,6 +158,9 @@ pub(crate) fn run(args: &FunctionsArgs) -> Outcome<()> {
     std::fs::create_dir_all(&args.disk)?;
     let folder = folder_in(&args.disk)?;
     let root = folder.path().to_string_lossy();
+    if let Some(count) = args.sleepers {
+        return sleepers::run(&root, count, args.journal_bytes, &args.output);
+    }
     let mut processes = Vec::new();
     let mut systems: Vec<[String; 4]> = Vec::new();
     let mut pairs: Vec<[String; 2]> = args.compare.as_chunks().0.to_vec();

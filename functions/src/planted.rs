@@ -88,4 +88,14 @@ pub(crate) enum Bug {
     QueuesByArrival,
     /// A worker that starts after a trim does not know the recent passes of rate limits.
     ForgetsPasses,
+    /// A record in the journal of a parked call does not load it.
+    StaysParked,
+    /// A call is parked without the end of its sleep.
+    ParksForever,
+    /// A replay compares only the names of effects.
+    ComparesNames,
+    /// A cancellation stays observed when the branch that received it loses a race.
+    LoserKeepsCancel,
+    /// The end of a call interrupts the tries that are executing.
+    CutsTries,
 }

@@ -36,7 +36,16 @@ impl Command {
             Self::Deploy { url } => admin.ask(Method::POST, "deployments", json!({ "url": url })).await?,
             Self::Deployments => admin.ask(Method::GET, "deployments", Value::Null).await?,
             Self::Undeploy { version, force } => {
-                admin.ask(Method::DELETE, &format!("deployments/{version}?force={force}"), Value::Null).await?
+                // A listing that fails must not prevent the removal.
+                let warnings = trigger_warnings(admin, *version)
+                    .await
+                    .unwrap_or_else(|error| vec![format!("cannot tell whether a trigger needs this version: {error}")]);
+                let answer =
+                    admin.ask(Method::DELETE, &format!("deployments/{version}?force={force}"), Value::Null).await?;
+                for warning in warnings {
+                    writeln!(io::stderr(), "warning: {warning}")?;
+                }
+                answer
             }
         };
         if admin.json {
@@ -49,6 +58,27 @@ impl Command {
         };
         lines.iter().try_for_each(|line| say(line))
     }
+}
+
+/// Names the schedules and consumers whose function only this deployment has.
+async fn trigger_warnings(admin: &Admin, version: u32) -> Outcome<Vec<String>> {
+    let deployments: Vec<Deployment> =
+        serde_json::from_value(admin.ask(Method::GET, "deployments", Value::Null).await?)?;
+    let mut warnings = Vec::new();
+    for kind in ["schedule", "consumer"] {
+        let triggers = admin.ask(Method::GET, &format!("{kind}s"), Value::Null).await?;
+        for trigger in triggers.as_array().into_iter().flatten() {
+            let name = trigger["name"].as_str().unwrap_or_default();
+            let function = trigger[kind]["function"].as_str().unwrap_or_default();
+            let serving = deployments.iter().filter(|deployment| deployment.functions.iter().any(|it| it == function));
+            if serving.map(|deployment| deployment.version).eq([version]) {
+                warnings.push(format!(
+                    "{kind} '{name}' calls '{function}', which no deployment has now: deploy it, or remove the {kind}"
+                ));
+            }
+        }
+    }
+    Ok(warnings)
 }
 
 fn mode(deployment: &Deployment) -> &'static str {

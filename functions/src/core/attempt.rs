@@ -12,6 +12,7 @@
 mod admission;
 mod cancellation;
 mod function;
+mod parking;
 mod replay;
 mod scheduler;
 mod task;
@@ -99,6 +100,9 @@ pub(super) struct Attempt {
     status: Status,
     replay: Replay,
     scheduler: Scheduler,
+    began: u64,
+    /// The last record of the journal when the call was found unable to park.
+    unable_to_park: Option<u64>,
 }
 
 impl Attempt {
@@ -108,7 +112,7 @@ impl Attempt {
         let scheduler = Scheduler::new(&journal, ctx.trace(), status.clone());
         let replay = Replay::new(&journal, ctx);
         let feed = Feed { journal, events, got_turn: false, pinned_at: Some(engine.host.now()) };
-        Self { engine, feed, status, replay, scheduler }
+        Self { began: engine.host.now(), engine, feed, status, replay, scheduler, unable_to_park: None }
     }
 
     /// Replays a journal without any effect, to check that the code matches it.
@@ -125,6 +129,9 @@ impl Attempt {
     /// Runs the function until its end is in the journal, it is stuck, or another attempt has taken over.
     pub async fn run(mut self) -> Stop {
         let Err(stop) = self.run_steps().await;
+        if self.replay.result().is_some() && matches!(stop, Stop::Ended(_)) {
+            self.scheduler.finish_tries();
+        }
         let Stop::Stuck(why) = stop else { return stop };
         let why = preview(&why, 1000);
         loop {
@@ -263,8 +270,12 @@ impl Attempt {
             let why = "it awaits something other than its context's operations: move external work into `ctx.run`";
             return Err(Stop::Stuck(why.to_owned()));
         };
+        let park_at = self.park_due();
+        if park_at.is_some_and(|time| time <= self.engine.host.now()) {
+            return self.park(waiting).boxed().await;
+        }
         self.status.set_waiting(Activity::Waiting, waiting);
-        self.wait(None).await
+        self.wait(park_at).await
     }
 
     /// Waits for a task, an event, the next pin, or until this time.

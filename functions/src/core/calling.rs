@@ -195,6 +195,7 @@ impl Engine {
 
     /// Starts a call unless one with its id exists. `is_new` says that the id is random.
     pub async fn call(&self, call: NewCall, is_new: bool, after: Option<Duration>) -> Result<Started, CallError> {
+        self.wait_for_parking().await;
         self.check(&call)?;
         let (id, at) = (call.id, self.host.now());
         let mut init = Init { is_new, ..self.init(call, after, false) };

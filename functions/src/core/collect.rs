@@ -218,6 +218,9 @@ impl Engine {
     }
 
     fn needs_pin(&self, index: &Index, id: Id, call: &Call) -> bool {
+        if call.parked_until.is_some() {
+            return false;
+        }
         let is_pinned = matches!(call.pin, Some((_, None)));
         let timing = if is_pinned { self.timing.pin_again } else { self.timing.pin };
         let is_due = call.pinned_at + timing.as_millis() as u64 <= self.host.now()

@@ -21,7 +21,7 @@ pub use self::operations::{Call, Either, Op, Run, first};
 pub(crate) use super::effect::{Effect, Try, TryError};
 pub use super::effect::{EffectError, Retry};
 use super::journal::Journal;
-use super::json::{decode, encode};
+use super::json::{decode, encode, encode_exactly};
 use super::outside::Host;
 use super::record::{Id, hash};
 pub use super::request::Outgoing;
@@ -168,7 +168,7 @@ impl Ctx {
             Box::pin(async move {
                 let value = outcome.await.map_err(|EffectError(error)| error)?;
                 // The effect has happened, so it must not be repeated for a result that cannot be stored.
-                encode(&value).map_err(|error| TryError::Final(error.to_string()))
+                encode_exactly(&value).map_err(|error| TryError::Final(error.to_string()))
             })
         });
         Run::new(self, name, effect, Retry::default())

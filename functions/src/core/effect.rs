@@ -3,6 +3,7 @@
 use std::panic::AssertUnwindSafe;
 use std::pin::pin;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use flexlog_planted::planted_bug;
@@ -11,7 +12,7 @@ use futures::future::{BoxFuture, Either, select};
 
 use super::attempt::Task;
 use super::journal::Stop;
-use super::record::{Answer, Progress, bounded};
+use super::record::{Answer, Progress, bounded, preview};
 use crate::Error;
 
 /// The retry policy of an effect.
@@ -113,6 +114,22 @@ pub(super) fn panic_message(panic: &(dyn std::any::Any + Send)) -> &str {
     text.or_else(|| panic.downcast_ref::<&str>().copied()).unwrap_or("no message")
 }
 
+/// The answer of an effect that was stopped between two tries.
+fn stopped(task: &Task, last_error: Option<String>) -> Answer {
+    match last_error {
+        Some(why) if task.has_returned => bounded("an effect's error", Err(Error::Failed(why))),
+        _ => Err(Error::Cancelled),
+    }
+}
+
+fn with_advice(why: &str, position: u32) -> String {
+    format!(
+        "{}. A plain retry repeats the effect: if it has taken place, give its result with `retry ID --from {position} \
+         --answer JSON`",
+        preview(why, 800)
+    )
+}
+
 /// An effect that an attempt runs.
 pub(super) struct Tries {
     pub effect: Effect,
@@ -141,16 +158,19 @@ impl Tries {
         }
         let mut pause = Duration::from_millis(not_before.saturating_sub(engine.host.now()));
         let mut failures = count;
+        let mut last_error = None;
         loop {
-            if !std::mem::take(&mut self.is_started) && !task.pause_before_try(pause).await {
-                return Ok(Err(Error::Cancelled));
+            if !std::mem::take(&mut self.is_started) && !task.pause_before_try(pause, count > 0).await {
+                return Ok(stopped(&task, last_error));
             }
             let in_flight = engine.track_try();
             count += 1;
             if is_counted {
                 task.record(Progress::Tries { count, not_before: 0 }).await;
             }
+            task.executing.fetch_add(1, Ordering::Relaxed);
             let outcome = self.try_once(&task, count).await;
+            task.executing.fetch_sub(1, Ordering::Relaxed);
             drop(in_flight);
             if failures > 0 {
                 task.status.set_note(None);
@@ -163,7 +183,7 @@ impl Tries {
                     if is_counted != was_sent {
                         task.record(Progress::Tries { count: count - u32::from(!was_sent), not_before: 0 }).await;
                     }
-                    return Err(Stop::Stuck(why));
+                    return Err(Stop::Stuck(if was_sent { with_advice(&why, task.position) } else { why }));
                 }
                 Err(TryError::NotSent(why)) => {
                     count -= 1;
@@ -179,6 +199,10 @@ impl Tries {
                     return Ok(bounded("an effect's error", Err(Error::Failed(why))));
                 }
             };
+            last_error = Some(why.clone());
+            if task.is_stopped(count > 0) {
+                return Ok(stopped(&task, last_error));
+            }
             failures = failures.saturating_add(1);
             pause = after.unwrap_or_else(|| self.retry.pause(failures));
             engine.metrics.retries.inc();

@@ -4,6 +4,7 @@ mod follower;
 mod handlers;
 mod heartbeat;
 mod ownership;
+mod parking;
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
@@ -131,6 +132,8 @@ pub(crate) struct Engine {
     handlers: RwLock<Handlers>,
     heartbeat: Mutex<Heartbeat>,
     tries_in_flight: AtomicUsize,
+    /// The attempts that are writing the snapshot with which they park.
+    parking: AtomicUsize,
     /// The highest floor that any worker has seen.
     floor: AtomicU64,
 }
@@ -155,6 +158,7 @@ impl Engine {
             lanes: Mutex::default(),
             heartbeat: Mutex::default(),
             tries_in_flight: AtomicUsize::new(0),
+            parking: AtomicUsize::new(0),
             floor: AtomicU64::new(0),
         }))
     }
@@ -169,6 +173,8 @@ impl Engine {
         self.host.spawn(Arc::clone(self).send_heartbeats().boxed());
         self.host.spawn(Collector::new(Arc::clone(self)).run().boxed());
         self.host.spawn(Arc::clone(self).maintain().boxed());
+        self.host.spawn(Arc::clone(self).load_due_calls().boxed());
+        self.host.spawn(Arc::clone(self).renew_parked_pins().boxed());
         self.reach(SeqNum::MIN).await
     }
 

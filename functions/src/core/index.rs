@@ -7,7 +7,7 @@ mod deadlock;
 mod gates;
 mod workers;
 
-use std::collections::{BTreeMap, HashMap, HashSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::sync::Arc;
 
 use flexlog_planted::planted_bug;
@@ -18,7 +18,7 @@ use self::gates::Gates;
 use self::workers::Workers;
 use super::limits::{self, Gate, Numbered, Pass};
 use super::modes::Modes;
-use super::record::{Beat, Entry, Event, Id, Init, Pin, Waiting, WorkerId};
+use super::record::{Beat, Entry, Event, Id, Init, Parked, Pin, Waiting, WorkerId};
 use super::settings::Space;
 
 /// An unfinished call.
@@ -42,9 +42,26 @@ pub(crate) struct Call {
     pub stuck: Option<String>,
     /// Its last [`Event::Pin`], and the first record of its journal after that.
     pub pin: Option<(SeqNum, Option<SeqNum>)>,
+    /// See [`Pin::snapshot`].
+    snapshot: u64,
+    /// See [`Parked::until`]. Any record after the pin resets it.
+    pub parked_until: Option<u64>,
 }
 
 impl Call {
+    /// Its last pin, if it is parked.
+    pub fn parked_pin(&self) -> Option<Pin> {
+        Some(Pin {
+            parked: Some(Parked { until: self.parked_until?, waiting: self.waits.clone()? }),
+            number: self.number.to_raw(),
+            at: self.at,
+            init: self.init.clone(),
+            stuck: None,
+            snapshot: self.snapshot,
+            entered: self.entered.iter().map(|number| number.to_raw()).collect(),
+        })
+    }
+
     /// Its last pin, or else its first record. Its journal is read from there on.
     pub fn anchor(&self) -> SeqNum {
         self.pin.map_or(self.number, |(pin, _)| pin)
@@ -68,7 +85,12 @@ pub(crate) struct Index {
     pub upto: Option<SeqNum>,
     /// A call may have lost its owner since this was last reset.
     pub may_have_orphans: bool,
-    calls: BTreeMap<Id, Call>,
+    /// Boxed, because a third of the tree's slots are empty.
+    calls: BTreeMap<Id, Box<Call>>,
+    /// The parked calls that [`Index::take_due`] has not returned, by [`Call::parked_until`].
+    timers: BTreeSet<(u64, Id)>,
+    /// The calls that were parked until the last record.
+    unparked: Vec<Id>,
     /// The queue of each key. The first call holds it.
     turns: HashMap<u128, BTreeMap<SeqNum, Id>>,
     /// The calls that each call waits for.
@@ -104,9 +126,16 @@ impl Index {
             Event::End { caller, .. } => caller.map(|(caller, _)| caller),
             _ => None,
         };
+        self.unparked.clear();
         for id in [Some(id), caller].into_iter().flatten() {
-            if let Some(Call { pin: Some((_, after_pin)), .. }) = self.calls.get_mut(&id) {
+            let Some(call) = self.calls.get_mut(&id) else { continue };
+            if let Some((_, after_pin)) = &mut call.pin {
                 after_pin.get_or_insert(number);
+            }
+            planted_bug!(StaysParked => continue);
+            if let Some(until) = call.parked_until.take() {
+                self.timers.remove(&(until, id));
+                self.unparked.push(id);
             }
         }
         match (&entry.event, self.calls.get_mut(&id)) {
@@ -141,8 +170,8 @@ impl Index {
         None
     }
 
-    fn add(&mut self, id: Id, Pin { number, at, init, entered, .. }: Pin) -> &mut Call {
-        self.may_have_orphans |= !self.workers.has_owner(&init);
+    fn add(&mut self, id: Id, Pin { number, at, init, entered, snapshot, parked, .. }: Pin) -> &mut Call {
+        self.may_have_orphans |= parked.is_none() && !self.workers.has_owner(&init);
         self.calls.entry(id).or_insert_with(|| {
             let number = SeqNum::from_raw(number);
             let queue = init.queue();
@@ -153,10 +182,23 @@ impl Index {
                 self.callees.entry(caller.id).or_default().insert(id);
             }
             let entered = entered.into_iter().map(SeqNum::from_raw).collect();
-            let (waits, stuck, pin) = Default::default();
-            let call = Call { number, at, init, queue, entered, waits, pinned_at: at, was_queued: false, stuck, pin };
+            let (waits, stuck, pin, parked_until) = Default::default();
+            let call = Call {
+                number,
+                at,
+                init,
+                queue,
+                entered,
+                waits,
+                pinned_at: at,
+                was_queued: false,
+                stuck,
+                pin,
+                snapshot,
+                parked_until,
+            };
             call.memberships().for_each(|(gate, number)| self.gates.join(gate, number, id));
-            call
+            Box::new(call)
         })
     }
 
@@ -170,6 +212,25 @@ impl Index {
         call.was_queued = false;
         call.pin = Some((number, None));
         call.pinned_at = at;
+        call.snapshot = pin.snapshot;
+        if let Some(Parked { until, waiting }) = &pin.parked {
+            call.parked_until = Some(*until);
+            call.waits = Some(waiting.clone());
+            self.timers.insert((*until, id));
+        }
+    }
+
+    /// The calls that were parked until the last record. That may have ended them, or parked them again.
+    pub fn take_unparked(&mut self) -> Vec<Id> {
+        std::mem::take(&mut self.unparked)
+    }
+
+    /// The next parked call with a sleep that ends by this time.
+    pub fn take_due(&mut self, time: u64) -> Option<Id> {
+        if self.timers.first()?.0 > time {
+            return None;
+        }
+        self.timers.pop_first().map(|(_, id)| id)
     }
 
     fn on_admitted(&mut self, id: Id, gate: usize, passes: &[Pass], number: SeqNum, at: u64) {
@@ -214,7 +275,9 @@ impl Index {
         self.may_have_orphans |= self.workers.on_beat(beat);
         self.gates.expire(at);
         for (id, waits) in &beat.waits {
-            if let Some(call) = self.calls.get_mut(id).filter(|call| call.stuck.is_none()) {
+            if let Some(call) =
+                self.calls.get_mut(id).filter(|call| call.stuck.is_none() && call.parked_until.is_none())
+            {
                 call.waits = Some(waits.clone());
             }
         }
@@ -326,16 +389,17 @@ impl Index {
             Some((_, after_pin)) => after_pin,
             None => Some(call.number),
         };
-        self.calls.values().filter_map(needed).min().into_iter().chain(self.upto).min()
+        self.calls().filter_map(|(_, call)| needed(call)).min().into_iter().chain(self.upto).min()
     }
 
     /// The first record that a new worker must find in the log.
     pub fn oldest(&self) -> Option<SeqNum> {
         planted_bug!(TrimsPins => {
-            return self.calls.values().filter(|call| call.pin.is_none()).map(Call::anchor).chain(self.upto).min()
+            let unpinned = self.calls.values().filter(|call| call.pin.is_none());
+            return unpinned.map(|call| call.anchor()).chain(self.upto).min()
         });
-        planted_bug!(TrimsToFloor => return self.calls.values().map(Call::anchor).chain([SeqNum::MAX]).min());
-        self.calls.values().map(Call::anchor).chain(self.upto).min()
+        planted_bug!(TrimsToFloor => return self.calls.values().map(|call| call.anchor()).chain([SeqNum::MAX]).min());
+        self.calls.values().map(|call| call.anchor()).chain(self.upto).min()
     }
 
     /// The call directly ahead of this one in the queue of its key.
@@ -355,15 +419,15 @@ impl Index {
     }
 
     pub fn call(&self, id: Id) -> Option<&Call> {
-        self.calls.get(&id)
+        self.calls.get(&id).map(|call| &**call)
     }
 
     pub fn calls(&self) -> impl ExactSizeIterator<Item = (&Id, &Call)> {
-        self.calls.iter()
+        self.calls.iter().map(|(id, call)| (id, &**call))
     }
 
     pub fn calls_in(&self, ids: std::ops::RangeInclusive<Id>) -> impl Iterator<Item = (&Id, &Call)> {
-        self.calls.range(ids)
+        self.calls.range(ids).map(|(id, call)| (id, &**call))
     }
 
     pub fn workers(&self) -> usize {

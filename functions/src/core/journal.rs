@@ -13,7 +13,7 @@ pub(super) use self::snapshot::{Input, Snapshot, Step};
 use super::engine::Engine;
 use super::outside::{Cell, NotAppended};
 use super::record::{
-    Answer, Entry, Event, Id, Pin, Signature, Summary, TimelineItem, WorkerId, numbers, preview, tags,
+    Answer, Entry, Event, Id, Parked, Pin, Signature, Summary, TimelineItem, WorkerId, numbers, preview, tags,
 };
 use super::state::CALLS;
 use crate::Error;
@@ -37,6 +37,8 @@ pub(crate) enum Stop {
     Taken,
     /// The call needs an operator.
     Stuck(String),
+    /// The call only waits, and leaves memory.
+    Parked,
 }
 
 pub(super) struct Journal {
@@ -115,6 +117,20 @@ impl Journal {
         self.base.is_none()
     }
 
+    pub fn is_parked(&self) -> bool {
+        self.is_pinned() && self.head.parked.is_some()
+    }
+
+    /// Applies the records since the last one, for a reader that does not run the call. `false`: some are trimmed.
+    pub async fn refresh(&mut self) -> bool {
+        let from = SeqNum::from_raw(self.body.last).above();
+        let Ok((entries, false)) = self.engine.entries(&tags::journal(self.id), from).await else { return false };
+        for (number, entry) in entries {
+            self.apply(number, entry);
+        }
+        true
+    }
+
     /// The time of the last logged answer, or else of the first record.
     pub fn last_answer_time(&self) -> u64 {
         self.body.steps().filter_map(|step| step.logged).last().map_or(self.head.at, |(_, at)| at)
@@ -131,7 +147,7 @@ impl Journal {
 
     /// A step that belongs to no operation: [`TURN`] or [`BARRIER`].
     pub fn marker(&self, position: u32, what: &str) -> Entry {
-        let signature = Signature { what: what.to_owned(), arguments: 0 };
+        let signature = Signature { what: what.to_owned(), arguments: 0, fingerprint: 0 };
         self.entry(Event::Step { position, signature, answer: Ok("null".to_owned()) })
     }
 
@@ -246,8 +262,18 @@ impl Journal {
 
     /// Puts the snapshot into the store, and appends a pin. Returns as [`Journal::append`].
     pub async fn pin(&mut self, owner: WorkerId, stuck: Option<String>) -> Result<bool, Stop> {
-        let mut pin = Pin { stuck, ..self.head.clone() };
+        let parked = if self.is_parked() && stuck.is_none() { self.head.parked.clone() } else { None };
+        let mut pin = Pin { stuck, parked, ..self.head.clone() };
         pin.init.owner = owner;
+        self.append_pin(pin).await
+    }
+
+    /// As [`Journal::pin`], for a call that only waits.
+    pub async fn park(&mut self, parked: Parked) -> Result<bool, Stop> {
+        self.append_pin(Pin { parked: Some(parked), ..self.head.clone() }).await
+    }
+
+    async fn append_pin(&mut self, mut pin: Pin) -> Result<bool, Stop> {
         if !self.is_pinned() {
             pin.snapshot = self.body.last;
             self.save().await?;

@@ -1,22 +1,40 @@
 //! Users' values as JSON: exact encoding, and comparison by value.
 
-mod finite;
+mod shape;
 
 use std::fmt;
+use std::mem::discriminant;
 
 use serde::de::{DeserializeOwned, MapAccess, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize};
 
 use crate::Error;
 
-/// Encodes a value. Refuses NaN and infinity, which serde_json would write as `null`.
+/// Encodes a value. Refuses NaN, infinity and `Some(None)`, which serde_json would write as `null`.
 pub(crate) fn encode<T: Serialize + ?Sized>(value: &T) -> Result<String, Error> {
     let refuse = |error| Error::Failed(format!("this value cannot be written as JSON: {error}"));
     let json = serde_json::to_string(value).map_err(refuse)?;
     if json.contains("null") {
-        value.serialize(finite::Check).map_err(refuse)?;
+        shape::of(value).map_err(refuse)?;
     }
     Ok(json)
+}
+
+/// As [`encode`], and refuses a value that is read back as another, such as the wrong variant of an untagged enum.
+pub(crate) fn encode_exactly<T: Serialize + DeserializeOwned>(value: &T) -> Result<String, Error> {
+    let json = encode(value)?;
+    // JSON that cannot be read at all is kept, and the operation reports that error.
+    let Ok(read) = serde_json::from_str::<T>(&json) else { return Ok(json) };
+    // `Cow` changes its variant, and `Some(Value::Null)` too, without a change of meaning.
+    let is_same_variant = discriminant(value) == discriminant(&read)
+        || json == "null"
+        || std::any::type_name::<T>().starts_with("alloc::borrow::Cow<");
+    if is_same_variant && shape::of(value).ok() == shape::of(&read).ok() {
+        return Ok(json);
+    }
+    Err(Error::Failed(format!(
+        "{json:.200} would be read back as another value: give its enums a tag, and do not nest `Option`s"
+    )))
 }
 
 pub(crate) fn decode<T: DeserializeOwned>(json: &str) -> Result<T, Error> {
@@ -154,6 +172,34 @@ mod tests {
             &deeper,
         ];
         assert_eq!(values.iter().map(|json| value_hash(json) as u32).collect::<HashSet<_>>().len(), values.len());
+    }
+
+    #[test]
+    fn a_value_that_is_read_back_as_another_is_refused() {
+        #[derive(Serialize, Deserialize)]
+        struct Approved {
+            limit: Option<Option<u32>>,
+        }
+        #[derive(Serialize, Deserialize)]
+        struct Declined {}
+        #[derive(Serialize, Deserialize)]
+        #[serde(untagged)]
+        enum Verdict {
+            Approved(Approved),
+            Declined(Declined),
+        }
+        assert!(encode_exactly(&[Verdict::Approved(Approved { limit: Some(Some(1)) })]).is_ok());
+        assert!(encode_exactly(&(0..100).collect::<HashSet<u32>>()).is_ok());
+        assert!(encode_exactly(&Some(serde_json::Value::Null)).is_ok());
+        assert!(encode_exactly(&std::borrow::Cow::Borrowed("text")).is_ok());
+        for refused in [
+            encode_exactly(&[Verdict::Declined(Declined {})]),
+            encode_exactly(&Approved { limit: Some(None) }),
+            encode(&[Some(None::<u32>)]),
+            encode(&Some(())),
+        ] {
+            assert!(refused.unwrap_err().to_string().contains("would be read back as"));
+        }
     }
 
     #[test]

@@ -19,6 +19,7 @@ mod metrics;
 pub(crate) mod modes;
 mod outage;
 pub(crate) mod outside;
+pub(crate) mod promises;
 pub(crate) mod record;
 mod request;
 mod scan;

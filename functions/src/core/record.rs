@@ -2,9 +2,11 @@
 //!
 //! An application is one color, divided by [`tags`]. A payload is the format's number, then an [`Entry`] in postcard.
 //! postcard has no optional fields, so any change to these types needs a new format; [`legacy`] reads the older ones.
+//! Fields that older programs may ignore are in a [`trailer`].
 
 mod legacy;
 pub(crate) mod tags;
+mod trailer;
 
 use std::fmt;
 use std::str::FromStr;
@@ -108,6 +110,9 @@ pub(crate) struct Signature {
     pub what: String,
     /// A hash of the arguments.
     pub arguments: u32,
+    /// Of an effect: a hash of its arguments, or 0 if they are unknown.
+    #[serde(skip)]
+    pub fingerprint: u32,
 }
 
 /// The operation that started a call.
@@ -157,7 +162,14 @@ pub(crate) enum Event {
     /// The modes of the tables change.
     Mode { before: Modes, after: Modes },
     /// The state of an operation that has no answer yet. The function does not see it.
-    Progress { position: u32, signature: Signature, progress: Progress },
+    Progress {
+        position: u32,
+        signature: Signature,
+        progress: Progress,
+        /// The function no longer waits for this promise.
+        #[serde(skip)]
+        is_dropped: bool,
+    },
     /// The call only waits, so it was not the reason why earlier workers stopped.
     Idle,
     /// The call has its key, has passed all gates before this one, and joins this one's queue.
@@ -288,6 +300,16 @@ pub(crate) struct Pin {
     pub snapshot: u64,
     /// The number at which it joined each gate's queue, and one more once it has passed them all.
     pub entered: Vec<u64>,
+    #[serde(skip)]
+    pub parked: Option<Parked>,
+}
+
+/// A pinned call that needs no attempt until its journal has another record, or a sleep ends.
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+pub(crate) struct Parked {
+    /// The end of its first sleep; `u64::MAX` without one.
+    pub until: u64,
+    pub waiting: Waiting,
 }
 
 impl Pin {
@@ -296,7 +318,7 @@ impl Pin {
         let number = number.to_raw();
         let is_at_gate = init.key.is_none() && !init.options.gates.is_empty();
         let entered = if is_at_gate { vec![number] } else { Vec::new() };
-        Self { number, at, init, stuck: None, snapshot: 0, entered }
+        Self { number, at, init, stuck: None, snapshot: 0, entered, parked: None }
     }
 }
 
@@ -358,11 +380,13 @@ impl Entry {
             list.push(tags::index());
         }
         // postcard fails only for types that it does not support, and an entry has none.
-        let payload = postcard::to_extend(self, vec![FORMAT]).map(Bytes::from).unwrap_or_default();
+        let payload = postcard::to_extend(self, vec![FORMAT]);
+        let payload =
+            payload.and_then(|bytes| trailer::append(&self.event, bytes)).map(Bytes::from).unwrap_or_default();
         Appended { tags: list, payload }
     }
 
-    /// The size of its payload.
+    /// The size of its payload, without a trailer.
     pub fn encoded_len(&self) -> usize {
         1 + postcard::serialize_with_flavor(self, postcard::ser_flavors::Size::default()).unwrap_or_default()
     }
@@ -370,7 +394,7 @@ impl Entry {
     /// Decodes a payload.
     pub fn of(payload: &[u8]) -> Result<Self, String> {
         let decoded = match payload.split_first() {
-            Some((&FORMAT, entry)) => postcard::from_bytes(entry),
+            Some((&FORMAT, entry)) => trailer::decode(entry),
             Some((1 | 2, entry)) => legacy::decode(entry),
             Some((format, _)) => {
                 return Err(format!(

@@ -59,6 +59,8 @@ pub(crate) enum Request {
         retry: Retry,
         /// A handler has already begun the first try.
         is_started: bool,
+        /// See [`Signature::fingerprint`].
+        fingerprint: u32,
     },
     Call {
         function: String,
@@ -153,7 +155,8 @@ impl Request {
             Self::Ask => (ASK.to_owned(), 0),
             Self::Invalid(_) => ("invalid operation".to_owned(), 0),
         };
-        Signature { what, arguments: arguments as u32 }
+        let fingerprint = if let Self::Run { fingerprint, .. } = self { *fingerprint } else { 0 };
+        Signature { what, arguments: arguments as u32, fingerprint }
     }
 }
 

@@ -1,11 +1,13 @@
 //! The runtime under the seeded scheduler: random runs, and scripted executions that break naive protocols.
 
 pub(super) mod checker;
+mod combinators;
 mod deployments;
 mod executions;
 mod limits;
 mod operations;
 mod operators;
+mod parking;
 mod random;
 mod repairs;
 mod rig;

@@ -36,6 +36,14 @@ pub(super) struct Options {
 }
 
 impl Worker {
+    /// Adds a host name under which the worker is reached, as `serve --http-host` does. Without tokens, browsers get
+    /// the admin routes on loopback only under such names, `localhost` and IP addresses. Once a name is given,
+    /// [`Worker::serve`] refuses all requests for others.
+    pub fn http_host(mut self, name: &str) -> Self {
+        self.http_config().policy.hosts.get_or_insert_default().push(name.to_owned());
+        self
+    }
+
     /// Makes [`Functions::routes`] and [`Functions::admin_routes`] require a token of the cluster at `addresses`, which
     /// must have rights on. `builder` supplies the transport and the certificates; its own token is not used. This is
     /// usually the cluster that holds the log, but a local worker can name one too.
@@ -94,6 +102,25 @@ impl Action {
 pub(super) struct Caller {
     /// `None`: the worker requires no tokens.
     principal: Option<Arc<Principal>>,
+    /// See [`is_rebound`].
+    is_rebound: bool,
+}
+
+/// Marks the requests to a listener on loopback.
+#[derive(Clone)]
+pub(super) struct OnLoopback;
+
+/// Whether a browser has reached a listener on loopback under an unknown name, as it does after DNS rebinding.
+fn is_rebound(request: &Parts, policy: &Policy) -> bool {
+    let has = |name: &str| request.headers.contains_key(name);
+    // A GET of the page's own origin over plain HTTP has neither `Origin` nor `Sec-Fetch-Site`.
+    let is_mozilla =
+        request.headers.get(header::USER_AGENT).is_some_and(|agent| agent.as_bytes().starts_with(b"Mozilla/"));
+    let is_browser = has("origin") || has("sec-fetch-site") || is_mozilla && has("accept-language");
+    if !is_browser || request.extensions.get::<OnLoopback>().is_none() {
+        return false;
+    }
+    Policy { hosts: Some(policy.hosts.clone().unwrap_or_default()), origins: None }.check(request).is_err()
 }
 
 impl FromRequestParts<Functions> for Caller {
@@ -101,8 +128,10 @@ impl FromRequestParts<Functions> for Caller {
 
     async fn from_request_parts(request: &mut Parts, functions: &Functions) -> Result<Self, Refusal> {
         check_origin(request, &functions.http.policy)?;
-        let Some(tokens) = &functions.access.tokens else { return Ok(Self { principal: None }) };
-        Ok(Self { principal: Some(tokens.principal(&token(&request.headers)?).await?) })
+        let Some(tokens) = &functions.access.tokens else {
+            return Ok(Self { principal: None, is_rebound: is_rebound(request, &functions.http.policy) });
+        };
+        Ok(Self { principal: Some(tokens.principal(&token(&request.headers)?).await?), is_rebound: false })
     }
 }
 
@@ -124,6 +153,11 @@ impl Caller {
     }
 
     pub fn require_admin(&self, functions: &Functions, method: &Method) -> Result<(), Refusal> {
+        if self.is_rebound {
+            let why = "a browser asked for the admin routes under an unknown host name: use localhost or an address, \
+                       allow the name with `serve --http-host NAME` or `Worker::http_host`, or require tokens";
+            return Err(Refusal::new(StatusCode::FORBIDDEN, why));
+        }
         let roles: &[_] = if method.is_safe() { &["read", "append"] } else { &["append"] };
         self.require(roles, &format!("{}/admin/", functions.application))
     }

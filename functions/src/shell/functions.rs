@@ -15,7 +15,7 @@ use crate::core::calling::{CallError, Listener, NewCall};
 use crate::core::context::PromiseId;
 use crate::core::engine::Engine;
 use crate::core::json::encode;
-use crate::core::record::{Event, Id, hash};
+use crate::core::record::{Answer, Event, Id, hash};
 use crate::core::trace::Trace;
 use crate::{CallInfo, Error, Filter, JournalInfo, Stuck, Table, Target};
 
@@ -118,6 +118,14 @@ pub(super) fn decode_result<O: DeserializeOwned>(json: &str) -> Result<O, CallEr
     Ok(serde_json::from_str(json).map_err(mismatch)?)
 }
 
+fn encode_answer<T: Serialize>(answer: Result<T, Error>) -> Result<Answer, CallError> {
+    match answer.map(|value| encode(&value)) {
+        Ok(Ok(json)) => Ok(Ok(json)),
+        Ok(Err(error)) => Err(CallError::Input { function: "answer".to_owned(), why: error.to_string() }),
+        Err(error) => Ok(Err(error)),
+    }
+}
+
 impl Functions {
     /// Calls a function.
     pub fn call<I: Serialize, O>(&self, target: impl Into<Target<I, O>>, input: &I) -> Start<O> {
@@ -143,13 +151,18 @@ impl Functions {
     /// # Errors
     /// [`CallError`].
     pub async fn answer<T: Serialize>(&self, promise: PromiseId, answer: Result<T, Error>) -> Result<(), CallError> {
-        let json = answer.map(|value| encode(&value));
-        let answer = match json {
-            Ok(Ok(json)) => Ok(json),
-            Ok(Err(error)) => return Err(CallError::Input { function: "answer".to_owned(), why: error.to_string() }),
-            Err(error) => Err(error),
-        };
+        let answer = encode_answer(answer)?;
         self.engine.signal(promise.id, Event::Answered { position: promise.position, answer }).await.map(|_| ())
+    }
+
+    /// As [`Functions::answer`], but refuses an answer that has no effect.
+    ///
+    /// # Errors
+    /// [`CallError::Conflict`] if the promise has another answer, does not exist, or is no longer awaited.
+    pub async fn resolve<T: Serialize>(&self, promise: PromiseId, answer: Result<T, Error>) -> Result<(), CallError> {
+        let answer = encode_answer(answer)?;
+        let Some(ignored) = self.engine.resolve(promise, answer).await? else { return Ok(()) };
+        Err(CallError::Conflict(format!("the answer to {promise} is ignored: {}", ignored.why())))
     }
 
     /// Cancels a call: the operation that it waits for returns [`Error::Cancelled`], and it can undo its work.

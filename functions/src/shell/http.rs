@@ -25,6 +25,7 @@ use super::access::{Action, Caller};
 use super::functions::{Functions, Start};
 use super::openapi;
 use crate::core::calling::{CallError, Listener};
+use crate::core::promises::Ignored;
 use crate::core::record::Id;
 use crate::{BlockerKind, Error, PromiseId};
 
@@ -197,34 +198,49 @@ async fn cancel(
     Ok(accepted(&functions, id))
 }
 
-async fn resolve(functions: &Functions, caller: Caller, promise: PromiseId, body: String) -> Result<(), Refusal> {
+async fn resolve(
+    functions: &Functions,
+    caller: Caller,
+    promise: PromiseId,
+    body: String,
+) -> Result<Option<Ignored>, Refusal> {
     caller.require_for_call(functions, Action::ResolvePromise, promise.id).await?;
     let outcome = match serde_json::from_str(&body) {
-        Ok(Ended::Done(value)) => Ok(value),
+        Ok(Ended::Done(value)) => Ok(value.get().to_owned()),
         Ok(Ended::Fail(why)) => Err(Error::Failed(why)),
         Err(error) => {
             return Err(bad(format!("invalid body ({error}): send {{\"done\": VALUE}} or {{\"fail\": \"why\"}}")));
         }
     };
-    if functions.engine.ended_with(promise.id).await?.is_some() {
+    let ignored = functions.engine.resolve(promise, outcome).await?;
+    if ignored == Some(Ignored::Ended) {
         let why = format!("call {} has ended, so its promise cannot be resolved", promise.id);
         return Err(Refusal::new(StatusCode::CONFLICT, why));
     }
-    Ok(functions.answer(promise, outcome).await?)
+    Ok(ignored)
 }
 
 async fn promise(
     State(functions): State<Functions>,
     caller: Caller,
     path: Segments<String>,
+    uri: Uri,
     body: Body,
-) -> Result<StatusCode, Refusal> {
-    let promise = path?.0.parse().map_err(bad)?;
+) -> Result<Response, Refusal> {
+    let promise: PromiseId = path?.0.parse().map_err(bad)?;
+    let is_strict = request::is_strict(&uri)?;
     let resolved = async move {
         let body = json_body(body).await?;
         functions.or_unavailable(resolve(&functions, caller, promise, body)).await
     };
-    detached(resolved).await.map(|()| StatusCode::NO_CONTENT)
+    match detached(resolved).await?.map(Ignored::why) {
+        None => Ok(StatusCode::NO_CONTENT.into_response()),
+        Some(why) if is_strict => {
+            let why = format!("the answer to {promise} is ignored: {why}. See `flexlog-functions show {}`", promise.id);
+            Err(Refusal::new(StatusCode::CONFLICT, why).with_kind("ignored"))
+        }
+        Some(why) => Ok((StatusCode::NO_CONTENT, [("flexlog-ignored", why)]).into_response()),
+    }
 }
 
 /// Describes the functions that the caller may call.

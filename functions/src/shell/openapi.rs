@@ -54,7 +54,11 @@ pub(super) fn describe(functions: &BTreeMap<String, bool>, version: u32, require
         "/promises/{id}".to_owned(),
         json!({ "post": {
         "summary": "Resolves a promise. Only the first answer is used.",
-        "parameters": [{ "name": "id", "in": "path", "required": true, "schema": promise }],
+        "parameters": [
+            { "name": "id", "in": "path", "required": true, "schema": promise },
+            { "name": "strict", "in": "query", "schema": { "type": "string", "enum": ["yes", "no"] },
+              "description": "An ignored answer gets 409, instead of 204 with the header FlexLog-Ignored." },
+        ],
         "requestBody": { "required": true, "content": content(json!({
             "oneOf": [only_field("done", json!({})), only_field("fail", json!({ "type": "string" }))],
         })) },

@@ -153,6 +153,20 @@ impl Postgres {
         Ok(store)
     }
 
+    /// As [`Postgres::open`], but waits while the server is unreachable or starting.
+    ///
+    /// # Errors
+    /// The address is invalid, or the server refuses the client or has unsafe settings.
+    pub async fn open_when_up(database: &str, application: &str) -> Result<Self, StoreError> {
+        if let Ok(address) = Address::parse(database) {
+            let location = address.location.clone();
+            if let Ok(pool) = Pool::new(address) {
+                stores::wait_for_server(&location, || pool.outage()).await;
+            }
+        }
+        Self::open(database, application).await
+    }
+
     /// Creates the tables and the application's row if they are missing, and returns the stored format.
     async fn initialize(&self) -> Result<i32, StoreError> {
         self.pool.transact(CREATE_TABLES, &[], Duration::ZERO).await.map_err(|why| self.error(why))?;

@@ -13,6 +13,8 @@ use super::{host, stores};
 use crate::core::{Cell, Store, StoreError};
 
 const FORMAT: u64 = 1;
+/// With the default of 1 GiB, the snapshots of parked calls would stay in memory. The page cache serves the rest.
+const CACHE_BYTES: usize = 32 << 20;
 
 /// The format and the floor.
 const ABOUT: TableDefinition<&str, u64> = TableDefinition::new("flexlog-functions");
@@ -91,7 +93,7 @@ fn open(path: &Path) -> Result<Database, Failed> {
     if fs::metadata(path).map_or(true, |file| file.len() == 0) {
         create(path)?;
     }
-    let database = Database::open(path)?;
+    let database = Database::builder().set_cache_size(CACHE_BYTES).open(path)?;
     let format = match database.begin_read()?.open_table(ABOUT) {
         Ok(about) => about.get("format")?.map(|format| format.value()),
         Err(redb::TableError::Storage(error)) => return Err(error.into()),

@@ -5,9 +5,9 @@ mod signals;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use axum::Router;
 use axum::extract::State;
 use axum::serve::ListenerExt as _;
+use axum::{Extension, Router};
 use flexlog_protocol::SeqNum;
 use flexlog_service::http::health;
 use flexlog_service::http::server::{self, Config};
@@ -15,6 +15,7 @@ use futures::FutureExt;
 use tokio::net::TcpListener;
 use tokio::sync::{OnceCell, Semaphore};
 
+use super::access::OnLoopback;
 use super::functions::Functions;
 use super::http::waiting::BlockerCache;
 use super::http::{call_route, not_allowed};
@@ -105,6 +106,11 @@ pub(super) async fn listen(address: &str) -> Result<(TcpListener, SocketAddr), E
     Ok((listener, address))
 }
 
+fn mark_loopback(listener: &TcpListener, routes: Router) -> Router {
+    let is_loopback = listener.local_addr().is_ok_and(|address| address.ip().is_loopback());
+    if is_loopback { routes.layer(Extension(OnLoopback)) } else { routes }
+}
+
 impl Functions {
     /// Prepares this worker for its exit. It refuses new calls, lets running effects finish and journals their results,
     /// for at most [`Worker::drain_timeout`], and hands its calls to the other workers or to its next start. Clients
@@ -138,6 +144,7 @@ impl Functions {
     /// # Errors
     /// The worker has stopped.
     pub async fn serve_on(&self, listener: TcpListener, routes: Router) -> Result<(), Error> {
+        let routes = mark_loopback(&listener, routes);
         // A failure only adds latency.
         let listener = listener.tap_io(|stream| _ = stream.set_nodelay(true));
         let (shut_down, shutdown) = tokio::sync::oneshot::channel::<()>();
@@ -163,6 +170,7 @@ impl Functions {
         routes: Router,
         stopped: impl Future<Output = ()>,
     ) -> Result<(), Error> {
+        let routes = mark_loopback(&listener, routes);
         let mut result = Ok(());
         let drained = async {
             tokio::select! {

@@ -166,6 +166,19 @@ impl Valkey {
         Ok(store)
     }
 
+    /// As [`Valkey::open`], but waits while the server is unreachable or loading its data.
+    ///
+    /// # Errors
+    /// The address is invalid, or the server refuses the client or has unsafe settings.
+    pub async fn open_when_up(server: &str, application: &str) -> Result<Self, StoreError> {
+        if let Ok(address) = Address::parse(server) {
+            let location = address.location.clone();
+            let connection = Connection::new(address);
+            stores::wait_for_server(&location, || connection.outage()).await;
+        }
+        Self::open(server, application).await
+    }
+
     fn error(&self, why: impl ToString) -> StoreError {
         StoreError { store: self.name.clone(), why: why.to_string() }
     }

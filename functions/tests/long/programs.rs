@@ -336,3 +336,39 @@ async fn every_worker_serves_a_deployment() {
     run(here, &format!("flexlog-functions --worker {} undeploy 1", later.address));
     until("no worker serves it", || !second.ask("GET /openapi.json", "").contains("\"/run\""));
 }
+
+#[test]
+fn a_browser_gets_the_admin_routes_on_loopback_only_under_a_known_name() {
+    let folder = tempfile::tempdir().unwrap();
+    let program = "Host: other.example\r\n";
+    let post = format!("{program}Origin: http://other.example\r\n");
+    let get = format!("{program}User-Agent: Mozilla/5.0\r\nAccept-Language: en\r\n");
+    let worker = Running::start(folder.path(), SERVE).unwrap();
+    for headers in [&post, &get] {
+        let response = worker.ask("GET /_/calls", headers);
+        assert!(response.starts_with("HTTP/1.1 403") && response.contains("--http-host"), "{response}");
+    }
+    for headers in [program, "Host: localhost\r\nOrigin: http://localhost\r\n"] {
+        assert!(worker.ask("GET /_/calls", headers).starts_with("HTTP/1.1 200"), "{headers}");
+    }
+    worker.stop(Signal::TERM);
+    let worker = Running::start(folder.path(), &format!("{SERVE} --http-host other.example")).unwrap();
+    assert!(worker.ask("GET /_/calls", &post).starts_with("HTTP/1.1 200"));
+}
+
+#[test]
+fn a_worker_waits_for_its_log_and_its_store() {
+    let folder = tempfile::tempdir().unwrap();
+    let here = folder.path();
+    let address = format!("127.0.0.1:{}", free_port());
+    let mut worker = Process::launch(command(here, &format!("{SERVE} --cluster {address}")));
+    assert!(worker.logs(|line| line.contains("waiting for the log")));
+    let _log = Running::start(here, &UP.replace("127.0.0.1:0", &address)).unwrap();
+    worker.wait_until_ready();
+    for scheme in ["redis"].into_iter().chain(cfg!(feature = "postgres").then_some("postgresql")) {
+        let line = format!("{SERVE} --cluster {address} --store {scheme}://ann@127.0.0.1:{}", free_port());
+        let mut worker = Process::launch(command(here, &line));
+        assert!(worker.logs(|line| line.contains("waiting for the store")), "{scheme}");
+        assert_eq!(worker.end(Signal::TERM).0.code(), Some(0));
+    }
+}

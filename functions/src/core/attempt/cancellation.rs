@@ -1,7 +1,11 @@
 //! The state of a call's cancellation.
 
+use std::collections::BTreeSet;
+use std::ops::Range;
+
 /// ```text
 /// NotAsked ──the first Cancel record──▶ Pending ──the function receives an error──▶ Observed
+///                                          ▲───────that branch loses a race───────────┘
 /// ```
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Cancellation {
@@ -11,4 +15,37 @@ pub(super) enum Cancellation {
     Pending,
     /// Operations work again, so that the function can compensate.
     Observed,
+}
+
+/// Tells the branches of a function that have received its cancellation from those that are *unaware* of it.
+///
+/// A branch is unaware while it runs on the success of an operation that is older than the error, or that an unaware
+/// branch has made. If it then drops another branch's operation, it has won a race, and the error is lost.
+#[derive(Default)]
+pub(super) struct Branches {
+    /// The first position after the function received the error.
+    observed_at: u32,
+    /// The open operations that unaware branches have made since.
+    unaware: BTreeSet<u32>,
+    is_unaware_turn: bool,
+}
+
+impl Branches {
+    pub fn new(observed_at: u32) -> Self {
+        Self { observed_at, ..Self::default() }
+    }
+
+    pub fn on_answer(&mut self, position: u32, is_success: bool) {
+        self.is_unaware_turn = (self.unaware.remove(&position) || position < self.observed_at) && is_success;
+    }
+
+    /// Takes in the operations that a turn has made, and the awaited ones that it has dropped. Returns whether the
+    /// cancellation is lost.
+    pub fn end_turn(&mut self, made: Range<u32>, losers: &[u32], saw_error: bool) -> bool {
+        if !std::mem::take(&mut self.is_unaware_turn) || saw_error {
+            return false;
+        }
+        self.unaware.extend(made);
+        losers.iter().any(|position| !self.unaware.contains(position))
+    }
 }

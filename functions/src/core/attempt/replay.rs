@@ -8,12 +8,12 @@ use std::task::Waker;
 use flexlog_planted::planted_bug;
 use flexlog_protocol::SeqNum;
 
-use super::cancellation::Cancellation;
+use super::cancellation::{Branches, Cancellation};
 use super::function::{Function, Turn};
 use crate::Error;
 use crate::core::context::{Ctx, Delivery, Requested};
 use crate::core::journal::{Input, Journal, Snapshot, Step, Stop, TURN};
-use crate::core::record::{Answer, Signature, Waiting, preview};
+use crate::core::record::{Answer, Progress, Signature, Waiting, preview};
 use crate::core::request::Request;
 
 /// The most answers that a handler is offered in advance.
@@ -35,10 +35,14 @@ pub(super) enum Command {
     Drop(u32),
     /// This effect or call is cancelled. Its answer still comes through the journal.
     Cancel(u32),
+    /// An answer to this promise would be ignored from now on.
+    ClosePromise(u32),
+    /// The function has returned, so its effects get no retries.
+    StopRetries,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum WaitKind {
+pub(super) enum WaitKind {
     Sleep,
     Promise,
     Effect,
@@ -73,6 +77,7 @@ pub(super) struct Replay {
     /// How many of them are calls.
     calls: usize,
     cancellation: Cancellation,
+    branches: Branches,
     /// The number of effects so far, by the hash of their name.
     effects: HashMap<u32, u32>,
     commands: Vec<Command>,
@@ -109,6 +114,7 @@ impl Replay {
             waits: BTreeMap::new(),
             calls: 0,
             cancellation: Cancellation::NotAsked,
+            branches: Branches::default(),
             effects: HashMap::new(),
             commands: Vec::new(),
         }
@@ -138,6 +144,36 @@ impl Replay {
 
     pub fn read_point(&self) -> SeqNum {
         self.read_point
+    }
+
+    pub fn read_time(&self) -> u64 {
+        self.read_time
+    }
+
+    /// The kind of the oldest wait, and the number of waits.
+    pub fn first_wait(&self) -> Option<(WaitKind, usize)> {
+        self.waits.values().next().map(|wait| (wait.kind, self.waits.len()))
+    }
+
+    pub fn awaits_calls(&self) -> bool {
+        self.calls > 0
+    }
+
+    pub fn unload_above(&self) -> usize {
+        self.ctx.mailbox().unload_above
+    }
+
+    /// Until when only a record can make the function continue. `None`: a wait needs this attempt.
+    pub fn parked_until(&self, body: &Snapshot) -> Option<u64> {
+        let mut first = u64::MAX;
+        for (position, wait) in &self.waits {
+            match (wait.kind, body.progress.get(position)) {
+                (WaitKind::Sleep, Some(Progress::Sleep { until })) => first = first.min(*until),
+                (WaitKind::Sleep | WaitKind::Effect, _) => return None,
+                _ => {}
+            }
+        }
+        Some(first)
     }
 
     pub fn unlogged_in_a_row(&self) -> usize {
@@ -203,16 +239,31 @@ impl Replay {
         let mut mailbox = self.ctx.mailbox();
         let requested = std::mem::take(&mut mailbox.requested);
         let dropped = std::mem::take(&mut mailbox.dropped);
-        if mailbox.saw_cancellation && self.cancellation == Cancellation::Pending {
-            self.cancellation = Cancellation::Observed;
+        let losers = std::mem::take(&mut mailbox.losers);
+        let saw_error = std::mem::take(&mut mailbox.saw_cancellation);
+        if std::mem::take(&mut mailbox.has_returned) {
+            self.commands.push(Command::StopRetries);
         }
         drop(mailbox);
+        let made = self.next_position..self.next_position + requested.len() as u32;
+        let is_lost = self.branches.end_turn(made, &losers, saw_error);
+        planted_bug!(LoserKeepsCancel => let is_lost = false);
+        match self.cancellation {
+            Cancellation::Pending if saw_error => {
+                self.cancellation = Cancellation::Observed;
+                self.branches = Branches::new(self.next_position);
+            }
+            Cancellation::Observed if is_lost => self.cancellation = Cancellation::Pending,
+            _ => {}
+        }
         let mut has_delivered = false;
         for requested in requested {
             has_delivered |= self.register(requested, body)?;
         }
         for position in dropped {
-            self.end_wait(position);
+            if self.end_wait(position).is_some_and(|wait| wait.kind == WaitKind::Promise) && self.result().is_none() {
+                self.commands.push(Command::ClosePromise(position));
+            }
         }
         Ok(has_delivered)
     }
@@ -227,7 +278,7 @@ impl Replay {
         let signature = request.signature();
         let journaled = body.signatures.get(&position);
         if let Some(journaled) = journaled
-            && *journaled != signature
+            && (journaled.what != signature.what || journaled.arguments != signature.arguments)
             && *journaled != request.legacy_signature()
         {
             let how = if journaled.what == signature.what { " with other arguments" } else { "" };
@@ -236,14 +287,28 @@ impl Replay {
                 journaled.what, signature.what
             )));
         }
+        let fingerprint = signature.fingerprint;
+        planted_bug!(ComparesNames => let fingerprint = 0);
+        if fingerprint != 0 && body.fingerprints.get(&position).is_some_and(|known| *known != fingerprint) {
+            return Err(mismatch(format_args!(
+                "its operation {position} was '{0}', and is '{0}' now with other arguments, so it would get another \
+                 effect's result. Make effects in a fixed order, and give inputs no generated defaults",
+                signature.what
+            )));
+        }
         let once =
             if let Request::Run { name, .. } = &request { self.idempotency_key(name, position) } else { String::new() };
         if request.is_wait() {
             planted_bug!(NoShield => let is_shielded = false);
-            // Formats 1 and 2 cancelled fewer waits, so their journals may have this one.
-            if self.cancellation == Cancellation::Pending && !is_shielded && journaled.is_none() {
-                self.hand_over(position, Err(Error::Cancelled), None, true);
-                return Ok(true);
+            if self.cancellation == Cancellation::Pending && !is_shielded {
+                if journaled.is_none() {
+                    self.hand_over(position, Err(Error::Cancelled), None, true);
+                    return Ok(true);
+                }
+                // Formats 1 and 2 cancelled fewer waits. Otherwise an older release took the error as observed.
+                if !self.is_legacy {
+                    self.cancellation = Cancellation::Observed;
+                }
             }
             let (kind, what) = match &request {
                 Request::Sleep(duration) => (WaitKind::Sleep, format!("sleep {duration:?}")),
@@ -331,6 +396,7 @@ impl Replay {
 
     fn answer(&mut self, position: u32, answer: Answer, now: Option<u64>) {
         let wait = self.end_wait(position);
+        self.branches.on_answer(position, answer.is_ok());
         // Any failure stands for the cancellation, since the compensation that follows it must work.
         let is_cancellation =
             self.cancellation == Cancellation::Pending && answer.is_err() && wait.is_some_and(|wait| !wait.is_shielded);
@@ -352,6 +418,9 @@ impl Replay {
         self.cancellation = Cancellation::Pending;
         let exposed = self.waits.iter().filter(|(_, wait)| !wait.is_shielded);
         for (position, kind) in exposed.map(|(position, wait)| (*position, wait.kind)).collect::<Vec<_>>() {
+            if kind == WaitKind::Promise {
+                self.commands.push(Command::ClosePromise(position));
+            }
             // An effect finishes its try first, and a callee its compensation.
             let ends_later = matches!(kind, WaitKind::Effect | WaitKind::Call);
             planted_bug!(CancelsAtOnce => let ends_later = kind == WaitKind::Effect);

@@ -7,7 +7,9 @@
 //! ```
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
+use std::future::poll_fn;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
@@ -66,6 +68,17 @@ struct Running {
     is_effect: bool,
 }
 
+impl Running {
+    fn stop_retries(&mut self) {
+        if self.is_effect
+            && let Some(stop) = self.stop.take()
+        {
+            // The task may have ended.
+            _ = stop.send(());
+        }
+    }
+}
+
 pub(super) struct Scheduler {
     engine: Arc<Engine>,
     id: Id,
@@ -81,6 +94,10 @@ pub(super) struct Scheduler {
     /// The tasks whose answers the function wants.
     running: HashMap<u32, Running>,
     tasks: FuturesUnordered<BoxFuture<'static, Result<Outcome, Stop>>>,
+    /// See [`Task::executing`].
+    executing: Arc<AtomicUsize>,
+    /// See [`Command::StopRetries`].
+    stops_retries: bool,
     /// Appends to other colors run one at a time, so that they keep their order.
     appending: Option<u32>,
     queued_appends: VecDeque<(u32, Operation)>,
@@ -111,6 +128,8 @@ impl Scheduler {
             pending: BTreeMap::new(),
             running: HashMap::new(),
             tasks: FuturesUnordered::new(),
+            executing: Arc::default(),
+            stops_retries: false,
             appending: None,
             queued_appends: VecDeque::new(),
             cancelled_calls: BTreeSet::new(),
@@ -143,6 +162,27 @@ impl Scheduler {
 
     pub fn has_effects(&self) -> bool {
         self.running.values().any(|running| running.is_effect)
+    }
+
+    /// Whether ending the attempt would interrupt nothing but timers. The try of a dropped effect still has a task.
+    pub fn only_sleeps(&self) -> bool {
+        self.is_finished() && !self.has_effects() && self.tasks.len() == self.running.len()
+    }
+
+    /// Lets the tries that are executing when the call ends run to their end, without retries.
+    pub fn finish_tries(&mut self) {
+        planted_bug!(CutsTries => return);
+        if self.executing.load(Ordering::Relaxed) == 0 {
+            return;
+        }
+        self.running.clear();
+        let mut tasks = std::mem::take(&mut self.tasks);
+        let executing = Arc::clone(&self.executing);
+        let finished = poll_fn(move |context| {
+            while let Poll::Ready(Some(_)) = tasks.poll_next_unpin(context) {}
+            if executing.load(Ordering::Relaxed) == 0 { Poll::Ready(()) } else { Poll::Pending }
+        });
+        self.engine.host.spawn(finished.boxed());
     }
 
     /// Whether everything that must precede the call's end has been taken for the journal.
@@ -191,7 +231,23 @@ impl Scheduler {
                     self.running.remove(&position);
                 }
                 Command::Cancel(position) => self.cancel(position),
+                Command::ClosePromise(position) => self.close_promise(position, journal),
+                Command::StopRetries if self.stops_retries => {}
+                Command::StopRetries => {
+                    self.stops_retries = true;
+                    for running in self.running.values_mut() {
+                        running.stop_retries();
+                    }
+                }
             }
+        }
+    }
+
+    fn close_promise(&mut self, position: u32, journal: &Journal) {
+        if let Some(signature) = journal.body.signatures.get(&position).cloned()
+            && !journal.body.dropped.contains(&position)
+        {
+            self.log(Event::Progress { position, signature, progress: Progress::Promise, is_dropped: true });
         }
     }
 
@@ -280,7 +336,7 @@ impl Scheduler {
                     self.spawn(position, operation, journal);
                 }
                 Request::Promise if !has_returned && !journal.body.progress.contains_key(&position) => {
-                    self.log(Event::Progress { position, signature, progress: Progress::Promise });
+                    self.log(Event::Progress { position, signature, progress: Progress::Promise, is_dropped: false });
                 }
                 _ => {}
             }
@@ -334,6 +390,8 @@ impl Scheduler {
             signature: signature.clone(),
             recorder: self.recorder.clone(),
             stopped,
+            has_returned: self.stops_retries,
+            executing: Arc::clone(&self.executing),
         };
         let answer = match request {
             Request::Run { effect, retry, is_started, .. } => {
@@ -364,7 +422,7 @@ impl Scheduler {
             until = recorded;
         } else if until >= self.engine.host.now() + millis(RECORDED_SLEEP) {
             let (position, signature) = (task.position, task.signature.clone());
-            self.log(Event::Progress { position, signature, progress: Progress::Sleep { until } });
+            self.log(Event::Progress { position, signature, progress: Progress::Sleep { until }, is_dropped: false });
         }
         async move {
             // Timers do not follow the wall clock, so a long sleep checks it every hour.

@@ -1,6 +1,6 @@
 //! The state that a function and its attempt share: requests go one way, and answers the other.
 
-use std::collections::{HashMap, VecDeque};
+use std::collections::{BTreeSet, HashMap, VecDeque};
 use std::task::{Poll, Waker};
 
 use crate::core::record::Answer;
@@ -39,6 +39,14 @@ pub(in crate::core) struct Mailbox {
     /// The requests and the drops since the attempt last took them.
     pub requested: Vec<Requested>,
     pub dropped: Vec<u32>,
+    /// Those of the drops that the function was awaiting.
+    pub losers: Vec<u32>,
+    /// A handler's function has returned, and waits only for its effects.
+    pub has_returned: bool,
+    /// The parked call stays in memory unless its worker has more attempts than this.
+    pub unload_above: usize,
+    /// If a handler decides whether it has seen a cancellation: the positions of the errors that were taken for it.
+    pub forwarded_cancellations: Option<BTreeSet<u32>>,
     /// The function has received a [`Delivery`] with `is_cancellation`.
     pub saw_cancellation: bool,
     pub now: u64,
@@ -79,8 +87,10 @@ impl Mailbox {
     }
 
     pub fn abandon(&mut self, position: u32) {
-        if self.slots.remove(&position).is_some() {
-            self.dropped.push(position);
+        let Some(slot) = self.slots.remove(&position) else { return };
+        self.dropped.push(position);
+        if matches!(slot, Slot::Open(Some(_))) {
+            self.losers.push(position);
         }
     }
 
@@ -110,7 +120,12 @@ impl Mailbox {
 
     pub fn poll(&mut self, position: u32, waker: &Waker) -> Poll<Answer> {
         if let Some(Slot::Answered(delivery)) = self.slots.remove(&position) {
-            self.saw_cancellation |= delivery.is_cancellation;
+            if delivery.is_cancellation {
+                match &mut self.forwarded_cancellations {
+                    Some(positions) => _ = positions.insert(position),
+                    None => self.saw_cancellation = true,
+                }
+            }
             return Poll::Ready(delivery.answer);
         }
         self.slots.insert(position, Slot::Open(Some(waker.clone())));

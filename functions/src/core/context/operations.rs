@@ -7,11 +7,12 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use futures::future;
+use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::{Ctx, Effect, Request, Retry};
 use crate::Error;
-use crate::core::json::decode;
+use crate::core::json::{decode, encode, value_hash};
 use crate::core::record::Id;
 
 type Decode<T> = fn(&str) -> Result<T, Error>;
@@ -72,13 +73,20 @@ pub struct Run<T> {
     name: String,
     effect: Effect,
     retry: Retry,
+    fingerprint: Result<u32, Error>,
     ctx: Ctx,
     begun: Option<Op<T>>,
 }
 
 impl<T> Run<T> {
     pub(super) fn new(ctx: &Ctx, name: &str, effect: Effect, retry: Retry) -> Self {
-        Self { name: name.to_owned(), effect, retry, ctx: ctx.clone(), begun: None }
+        Self { name: name.to_owned(), effect, retry, fingerprint: Ok(0), ctx: ctx.clone(), begun: None }
+    }
+
+    /// Names the values that tell this effect from others of its name, since a replay cannot see what a closure has
+    /// captured. With other values a replay is stuck, and does not receive this effect's result.
+    pub fn arguments(self, arguments: &(impl Serialize + ?Sized)) -> Self {
+        Self { fingerprint: encode(arguments).map(|json| (value_hash(&json) as u32).max(1)), ..self }
     }
 
     /// Sets the retry policy.
@@ -90,11 +98,17 @@ impl<T> Run<T> {
 impl<T: DeserializeOwned> Future for Run<T> {
     type Output = Result<T, Error>;
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
-        let Self { name, effect, retry, ctx, begun } = &mut *self;
+        let Self { name, effect, retry, fingerprint, ctx, begun } = &mut *self;
         let op = begun.get_or_insert_with(|| {
             let name = std::mem::take(name);
-            let request = Request::Run { name, effect: Arc::clone(effect), retry: *retry, is_started: false };
-            Op::new(ctx, Ok(request), decode)
+            let request = |fingerprint| Request::Run {
+                name,
+                effect: Arc::clone(effect),
+                retry: *retry,
+                is_started: false,
+                fingerprint,
+            };
+            Op::new(ctx, fingerprint.clone().map(request), decode)
         });
         Pin::new(op).poll(context)
     }

@@ -66,6 +66,32 @@ impl Ctx {
         self.mailbox().saw_cancellation = true;
     }
 
+    /// From now on only [`Ctx::observe_cancellation`] does so, and not the completion of an [`Op`].
+    pub(crate) fn forward_cancellations(&self) {
+        self.mailbox().forwarded_cancellations.get_or_insert_default();
+    }
+
+    /// Whether the [`Op`] at this position has completed with an error that stands for the cancellation.
+    pub(crate) fn take_forwarded_cancellation(&self, position: u32) -> bool {
+        self.mailbox().forwarded_cancellations.as_mut().is_some_and(|positions| positions.remove(&position))
+    }
+
+    /// Ends each effect after its running or first try.
+    pub(crate) fn stop_retries(&self) {
+        self.mailbox().has_returned = true;
+    }
+
+    /// Keeps the call in memory while it is parked, unless its worker has more attempts than this.
+    pub(crate) fn unload_above(&self, attempts: usize) {
+        self.mailbox().unload_above = attempts;
+    }
+
+    /// Sets a note for operators that is not a failure, so callers keep waiting.
+    pub(crate) fn remark_setter(&self) -> impl Fn(Option<String>) + Send + Sync + use<> {
+        let status = self.call.status.clone();
+        move |note| status.set_note(note)
+    }
+
     /// The next answer to a submitted operation.
     pub(crate) async fn next_delivery(&self) -> Delivery {
         poll_fn(|context| {

@@ -79,6 +79,7 @@ impl Engine {
         let record = || WorkerEvent::Record(number, Box::new(entry.clone()));
         state.notify(id, record);
         let is_whole = state.partial_until.is_none();
+        let is_take = matches!(entry.event, Event::Take { .. });
         match &entry.event {
             Event::End { answer, caller, .. } => {
                 caller.iter().for_each(|(caller, _)| state.notify(*caller, record));
@@ -110,6 +111,12 @@ impl Engine {
                 }
             }
             _ => {}
+        }
+        for id in state.index.take_unparked() {
+            // After a takeover by an operator's request, the search for orphans finds the call.
+            if is_whole && !is_take {
+                self.adopt(state, id);
+            }
         }
         while let Some(first) =
             state.watchers.first_entry().filter(|first| state.partial_until.is_none() && *first.key() <= number)

@@ -20,7 +20,10 @@ use crate::core::status::{Activity, Status};
 impl Engine {
     /// Whether this worker is to run a call, and does not.
     fn is_orphan(&self, state: &State, id: Id, call: &Call) -> bool {
-        call.stuck.is_none() && !state.running.contains_key(&id) && state.index.owner(id, call) == Some(self.me)
+        call.stuck.is_none()
+            && !self.stays_parked(call)
+            && !state.running.contains_key(&id)
+            && state.index.owner(id, call) == Some(self.me)
     }
 
     pub(super) fn adopt(self: &Arc<Self>, state: &mut State, id: Id) {
@@ -69,6 +72,7 @@ impl Engine {
     async fn take_over(self: &Arc<Self>, id: Id, status: &Status) -> Result<Journal, Stop> {
         let mut journal = Journal::load(self, id).await.ok_or(Stop::Taken)?;
         journal.check_unfinished()?;
+        let was_parked_here = journal.head.parked.is_some() && journal.head.init.owner == self.me;
         let init = &mut journal.head.init;
         let version = self.newest(&init.function).filter(|_| init.options.is_unbound).map(|(version, _)| version);
         init.version = version.unwrap_or(init.version);
@@ -92,18 +96,24 @@ impl Engine {
             return Err(Stop::Taken);
         }
         while !journal.append(&[journal.entry(Event::Take { owner: self.me, version })]).await? {}
-        self.metrics.takeovers.inc();
-        tracing::info!("taken over");
+        if !was_parked_here {
+            self.metrics.takeovers.inc();
+            tracing::info!("taken over");
+        }
         Ok(journal)
     }
 
-    fn on_attempt_end(&self, id: Id, status: &Status, (function, began): (String, u64), stop: Stop) {
+    fn on_attempt_end(self: &Arc<Self>, id: Id, status: &Status, (function, began): (String, u64), stop: Stop) {
         let mut state = self.state.lock();
         if state.running.get(&id).is_some_and(|running| running.status.is(status)) {
             state.running.remove(&id);
         }
         // The call may still be this worker's, or have been retried already.
-        state.index.may_have_orphans |= !matches!(stop, Stop::Ended(_));
+        state.index.may_have_orphans |= !matches!(stop, Stop::Ended(_) | Stop::Parked);
+        // A record after the pin may have gone to the attempt that was ending.
+        if stop == Stop::Parked && state.partial_until.is_none() {
+            self.adopt(&mut state, id);
+        }
         drop(state);
         match stop {
             Stop::Ended(answer) => {
@@ -120,7 +130,7 @@ impl Engine {
                     hook(Stuck { id, function, why });
                 }
             }
-            Stop::Taken => {}
+            Stop::Taken | Stop::Parked => {}
         }
     }
 }

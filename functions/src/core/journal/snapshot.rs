@@ -1,6 +1,6 @@
 //! The content of a journal, which the store keeps as JSON at a pin. The renamed fields keep their stored names.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use flexlog_planted::planted_bug;
 use serde::{Deserialize, Serialize};
@@ -37,6 +37,12 @@ pub(in crate::core) struct Snapshot {
     /// The operation at each position.
     #[serde(rename = "asked")]
     pub signatures: HashMap<u32, Signature>,
+    /// The known [fingerprints](Signature::fingerprint), which the JSON of a signature lacks.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub fingerprints: BTreeMap<u32, u32>,
+    /// The promises that the function no longer waits for.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub dropped: BTreeSet<u32>,
     /// The callee at each position.
     pub callees: HashMap<u32, Id>,
     /// The state of operations that have no answer.
@@ -87,7 +93,7 @@ impl Snapshot {
             }
             Event::Step { position: BARRIER, .. } => Some(Input::Barrier),
             Event::Step { position, signature, answer } => {
-                self.signatures.insert(position, signature);
+                self.sign(position, signature);
                 self.progress.remove(&position);
                 Some(Input::Answer(position, answer))
             }
@@ -95,8 +101,11 @@ impl Snapshot {
                 self.signatures.insert(position, signature);
                 Some(Input::Answer(position, Ok("null".to_owned())))
             }
-            Event::Progress { position, signature, progress } => {
-                self.signatures.insert(position, signature);
+            Event::Progress { position, signature, progress, is_dropped } => {
+                self.sign(position, signature);
+                if is_dropped {
+                    self.dropped.insert(position);
+                }
                 self.progress.insert(position, progress);
                 None
             }
@@ -113,10 +122,20 @@ impl Snapshot {
         }
     }
 
+    fn sign(&mut self, position: u32, signature: Signature) {
+        if signature.fingerprint != 0 {
+            self.fingerprints.insert(position, signature.fingerprint);
+        }
+        self.signatures.insert(position, signature);
+    }
+
     fn forget_from(&mut self, first: u32) {
         let stays = |position: u32| position < first || position == TURN;
         let is_kept = |step: &Step| !matches!(step.input, Input::Answer(at, _) | Input::Promised(at, _) if !stays(at));
         self.signatures.retain(|position, _| stays(*position));
+        self.fingerprints.retain(|position, _| stays(*position));
+        // The replay records again which promises it drops.
+        self.dropped.clear();
         self.callees.retain(|position, _| stays(*position));
         self.progress.retain(|position, _| stays(*position));
         self.undelivered.retain(|_, step| is_kept(step));

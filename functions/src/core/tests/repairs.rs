@@ -111,6 +111,9 @@ fn an_emptied_store_is_restored_from_the_log_and_a_lost_snapshot_is_reported() {
             rig.ask(async |engine| Ok(engine.get_any("t", "a").await.0.and_then(|cell| cell.value)))?.as_deref(),
             Some("1"),
         )?;
+        // The call is parked, so nothing reads its snapshot before this.
+        rig.signal(id, Event::Cancel)?;
+        rig.advance(1500);
         is_stuck(rig, id, "the store has lost")?;
         rig.ask(async move |engine| engine.kill(id).await)
     });

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use flexlog_planted::plant;
-use futures::FutureExt;
 use futures::future::{BoxFuture, ready};
+use futures::{FutureExt, StreamExt};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
@@ -39,6 +39,18 @@ pub enum Do {
     Seq(Vec<Do>),
     Join(Vec<Do>),
     First(Box<(Do, Do)>),
+    /// `join_all`, which also waits after an error.
+    Settle(Vec<Do>),
+    /// `select_all`.
+    Any(Vec<Do>),
+    /// `select_ok`.
+    AnyOk(Vec<Do>),
+    /// `buffer_unordered` with this many at once. The numbers are in the order of completion.
+    Unordered(usize, Vec<Do>),
+    /// An effect whose argument differs in each replay.
+    Reordered,
+    /// As a handler does when its function has returned.
+    StopRetries,
     /// Runs the second program if the first fails.
     Else(Box<(Do, Do)>),
     /// Runs the first program in version 1, and the second in other versions.
@@ -102,6 +114,20 @@ fn function(key: Option<char>) -> (&'static str, Option<String>) {
 pub type Ended = Result<Vec<i64>, Error>;
 pub type Checked<T = ()> = Result<T, String>;
 
+fn combine<'a>(how: &Do, parts: Vec<BoxFuture<'a, Ended>>) -> BoxFuture<'a, Ended> {
+    fn concat(all: Vec<Ended>) -> Ended {
+        Ok(all.into_iter().collect::<Result<Vec<_>, Error>>()?.concat())
+    }
+    match how {
+        Do::Any(_) => futures::future::select_all(parts).map(|(ended, ..)| ended).boxed(),
+        Do::AnyOk(_) => futures::future::select_ok(parts).map(|ended| ended.map(|(found, _)| found)).boxed(),
+        Do::Unordered(limit, _) => {
+            futures::stream::iter(parts).buffer_unordered(*limit).collect::<Vec<_>>().map(concat).boxed()
+        }
+        _ => futures::future::join_all(parts).map(concat).boxed(),
+    }
+}
+
 #[derive(Clone)]
 struct Code {
     world: World,
@@ -140,8 +166,12 @@ impl Code {
                 let effect = move |once| {
                     code.visit(id, &format!("key {once}"));
                     code.visit(id, "effects");
-                    let world = code.world.clone();
-                    async move { world.sleep(1000 * millis).await }.map(Ok::<_, String>)
+                    let code = code.clone();
+                    async move {
+                        code.world.sleep(1000 * millis).await;
+                        code.visit(id, "finished");
+                        Ok::<_, String>(())
+                    }
                 };
                 ctx.run("effect", effect).await?;
             }
@@ -163,6 +193,15 @@ impl Code {
                 let (Either::First(ended) | Either::Second(ended)) = first(part(0, &two.0), part(1, &two.1)).await;
                 found = ended?;
             }
+            Do::Settle(all) | Do::Any(all) | Do::AnyOk(all) | Do::Unordered(_, all) => {
+                let parts: Vec<_> = all.iter().enumerate().map(|(nth, what)| part(nth, what)).collect();
+                found = combine(what, parts).await?;
+            }
+            Do::Reordered => {
+                let customer = i64::from(self.visit(ctx.id(), place));
+                found.push(ctx.run("fetch", move |_| ready(Ok::<_, String>(customer))).arguments(&customer).await?);
+            }
+            Do::StopRetries => ctx.stop_retries(),
             Do::Else(two) => match part(0, &two.0).await {
                 Ok(ended) => found = ended,
                 Err(_) => found = part(1, &two.1).await?,
@@ -267,6 +306,7 @@ impl Rig {
             let handlers = [None, Some('a')].map(|key| {
                 let code = Code { version: self.version, ..self.code.clone() };
                 let start = move |ctx: Ctx, input: String| {
+                    code.visit(ctx.id(), "begun");
                     let (code, what) = (code.clone(), serde_json::from_str(&input).unwrap());
                     async move { Ok(format!("{:?}", code.run(&ctx, &what, String::new()).await?)) }.boxed()
                 };
@@ -367,6 +407,11 @@ impl Rig {
 
     pub fn effects(&self, id: Id) -> u32 {
         self.code.visits.lock().get(&(id, "effects".to_owned())).copied().unwrap_or_default()
+    }
+
+    /// How often a call has reached a place in its program, or has `"begun"`, or has `"finished"` an effect.
+    pub fn visits(&self, id: Id, place: &str) -> u32 {
+        self.code.visits.lock().get(&(id, place.to_owned())).copied().unwrap_or_default()
     }
 
     /// The number of different idempotency keys that a call's effects have received.

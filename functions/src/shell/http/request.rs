@@ -57,6 +57,13 @@ impl Parameters {
     }
 }
 
+/// Whether the query has `strict=yes`. Other parameters are allowed, since webhooks add their own.
+pub(super) fn is_strict(uri: &Uri) -> Result<bool, Refusal> {
+    let value = uri.query().unwrap_or_default().split('&').find_map(|pair| pair.strip_prefix("strict="));
+    let Some(value) = value else { return Ok(false) };
+    amount::flag(value).ok_or_else(|| bad(format!("invalid strict={value}: expected yes or no")))
+}
+
 pub(super) fn idempotency_key(headers: &HeaderMap) -> Result<Option<&str>, Refusal> {
     let mut values = headers.get_all("idempotency-key").iter();
     let Some(value) = values.next() else { return Ok(None) };

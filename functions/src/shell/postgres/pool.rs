@@ -96,6 +96,19 @@ impl Pool {
         Err(why)
     }
 
+    /// Why the server is not up. `None` also if it refuses this client, which waiting does not change.
+    pub async fn outage(&self) -> Option<String> {
+        match timeout(self.checkout_timeout, self.connections.get()).await {
+            Err(_) => Some(no_response(self.checkout_timeout)),
+            Ok(Err(PoolError::Backend(error))) => {
+                let is_starting = error.code() == Some(&SqlState::CANNOT_CONNECT_NOW);
+                let is_down = error.is_closed() || io_cause(&error).is_some_and(stores::is_transient);
+                (is_starting || is_down).then(|| explain(&error))
+            }
+            Ok(_) => None,
+        }
+    }
+
     async fn checkout(&self) -> Result<Client, String> {
         let client = timeout(self.checkout_timeout, self.connections.get()).await;
         client.map_err(|_| no_response(self.checkout_timeout))?.map_err(|error| match error {

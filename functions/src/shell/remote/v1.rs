@@ -9,6 +9,7 @@ mod operations;
 mod transcript;
 
 use std::collections::{HashSet, VecDeque};
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -29,6 +30,8 @@ use crate::{Ctx, Error};
 const PAUSE: Duration = Duration::from_millis(500);
 /// The times after which a clock that counts milliseconds or seconds has moved.
 const CLOCK_TICKS: [Duration; 2] = [Duration::from_millis(2), Duration::from_secs(1)];
+/// A replay costs a request for each step, so parked calls stay in memory until a worker has this many attempts.
+const UNLOAD_ABOVE: usize = 1000;
 
 /// Whether a text is a result of the function; if not, why.
 type CheckResult = fn(&str) -> Result<(), String>;
@@ -46,6 +49,8 @@ struct Call {
     ledger: Ledger,
     /// The errors among the answers that are more than a text.
     special_errors: Vec<Error>,
+    /// The answers that stand for the cancellation, and that the function has not reacted to.
+    unobserved: Vec<Range<Point>>,
     last_reply: Instant,
     /// There was a pause or an outage since the code was last tested for a change.
     has_paused: bool,
@@ -56,6 +61,7 @@ struct Call {
 pub(super) async fn run(endpoint: Arc<Endpoint>, check_result: CheckResult, ctx: Ctx, input: String) -> Answer {
     let transcript = Arc::new(Transcript::new(endpoint, &ctx, &input));
     drop(input);
+    ctx.unload_above(UNLOAD_ABOVE);
     let mut operations = Operations::new(ctx.clone());
     let mut call = Call {
         ctx: ctx.clone(),
@@ -63,6 +69,7 @@ pub(super) async fn run(endpoint: Arc<Endpoint>, check_result: CheckResult, ctx:
         transcript: Arc::clone(&transcript),
         ledger: Ledger::default(),
         special_errors: Vec::new(),
+        unobserved: Vec::new(),
         last_reply: Instant::now(),
         has_paused: false,
         has_varying_arguments: false,
@@ -83,8 +90,12 @@ pub(super) async fn run(endpoint: Arc<Endpoint>, check_result: CheckResult, ctx:
             None => {}
         }
         is_quiet = true;
-        for (op, answer) in operations.next_answers().await {
+        for (op, answer, is_cancellation) in operations.next_answers().await {
+            let before = transcript.end();
             let answer = call.answer(op, &answer);
+            if is_cancellation {
+                call.unobserved.push(before..transcript.end());
+            }
             is_quiet = is_quiet && quiet.pop_front() == Some(answer);
         }
         if !is_quiet {
@@ -118,7 +129,30 @@ impl Call {
             }
             self.has_paused = false;
         }
+        if let Progress::Operations(new) = &progress
+            && !new.is_empty()
+            && !self.unobserved.is_empty()
+        {
+            self.test_reaction(new).await?;
+        }
         Ok(progress)
+    }
+
+    /// The function has observed its cancellation unless it would make these operations without the errors too, as it
+    /// does if they went to the losers of a race.
+    async fn test_reaction(&mut self, new: &[(Json, Written)]) -> Result<(), String> {
+        let errors = std::mem::take(&mut self.unobserved);
+        let reply = self.post_question(self.transcript.end(), Question::Without(&errors)).await?;
+        let open = self.ledger.open_count() + errors.len();
+        if let Reply::Do(listed) = reply
+            && listed.len() == open + new.len()
+            && listed[open..].iter().zip(new).all(|(without, (with, _))| messages::is_same_kind(without, with))
+        {
+            self.unobserved = errors;
+        } else {
+            self.ctx.observe_cancellation();
+        }
+        Ok(())
     }
 
     /// Repeats an earlier request, and fails if the reply shows that the code has changed.
@@ -128,6 +162,7 @@ impl Call {
         if is_in_arguments && !self.has_varying_arguments && self.has_third_reply(checkpoint, &reply).await? {
             tracing::warn!(call = %self.ctx.id(), why, "a handler's arguments vary, so a replay of this call gets stuck");
             self.has_varying_arguments = true;
+            self.ctx.unload_above(usize::MAX);
         }
         if is_in_arguments && self.has_varying_arguments { Ok(()) } else { Err(self.stuck(&why)) }
     }
@@ -152,11 +187,15 @@ impl Call {
         format!("the handler at {}: {why}", self.transcript.endpoint.name)
     }
 
-    /// Repeats a request until it has a reply.
     async fn post(&mut self, point: Point) -> Result<Reply, String> {
+        self.post_question(point, Question::Next(&[])).await
+    }
+
+    /// Repeats a request until it has a reply.
+    async fn post_question(&mut self, point: Point, question: Question<'_>) -> Result<Reply, String> {
         let mut outage = Outage::default();
         loop {
-            let reply = self.transcript.post(point, Question::Next(&[])).await;
+            let reply = self.transcript.post(point, question).await;
             match reply.and_then(|body| Reply::parse(&body).map_err(Fault::Invalid)) {
                 Ok(reply) => {
                     self.has_paused |= outage.has_begun() || self.last_reply.elapsed() >= PAUSE;

@@ -11,6 +11,7 @@ mod connection;
 mod lines;
 mod messages;
 mod session;
+mod silence;
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -22,6 +23,7 @@ use parking_lot::Mutex;
 use self::connection::Connection;
 use self::messages::{Action, AttemptId, Ending};
 use self::session::{Exchange, RunningAttempt, Turn};
+use self::silence::Remark;
 use super::endpoint::{Endpoint, Fault};
 use super::fields::Json;
 use super::outage::{EffectOutage, Outage, Outcome};
@@ -44,6 +46,7 @@ pub(in crate::shell) struct Function {
 struct Shared {
     function: Arc<Function>,
     traceparent: Option<String>,
+    remark: Remark,
     state: Mutex<State>,
 }
 
@@ -82,7 +85,12 @@ impl Function {
         let mut message: Arc<str> = messages::start(&ctx, &self.name, self.version, &input).into();
         drop(input);
         let state = Mutex::new(State { history: Vec::new(), is_streaming: self.is_streaming, stream: None });
-        let shared = Arc::new(Shared { function: self, traceparent: ctx.traceparent(), state });
+        let shared = Arc::new(Shared {
+            function: self,
+            traceparent: ctx.traceparent(),
+            remark: Arc::new(ctx.remark_setter()),
+            state,
+        });
         let mut call = Call { ctx, shared, operations: 0, ahead: VecDeque::new(), may_look_ahead: true };
         loop {
             let turn = call.take_turn(&message).await;
@@ -144,7 +152,12 @@ impl Call {
     fn apply(&mut self, message: Arc<str>, turn: Turn) -> Result<Option<Answer>, String> {
         let Turn { replies, actions, mut started, ending } = turn;
         let result = match ending {
-            Ending::Idle => None,
+            Ending::Idle { has_returned } => {
+                if has_returned {
+                    self.ctx.stop_retries();
+                }
+                None
+            }
             Ending::End(answer) => Some(answer),
             Ending::Stuck(why) => return Err(why),
             Ending::Manifest(_) => return Err(self.violation("it sent its manifest within a call")),
@@ -159,7 +172,7 @@ impl Call {
         for action in actions {
             match action {
                 Action::Submit { op, request, is_shielded } => self.submit(op, request, is_shielded)?,
-                Action::Effect { op, name, retry, is_shielded, is_started } => {
+                Action::Effect { op, name, retry, is_shielded, is_started, fingerprint } => {
                     let started = if is_started { started.pop_front() } else { None };
                     let effect = RemoteEffect {
                         shared: Arc::clone(&self.shared),
@@ -169,7 +182,8 @@ impl Call {
                         started: Mutex::new(started),
                         outage: EffectOutage::new(&self.ctx, &self.shared.function.endpoint.name, &retry),
                     };
-                    self.submit(op, Request::Run { name, effect: effect.into(), retry, is_started }, is_shielded)?;
+                    let request = Request::Run { name, effect: effect.into(), retry, is_started, fingerprint };
+                    self.submit(op, request, is_shielded)?;
                 }
                 Action::Drop(op) if op < self.operations => self.ctx.abandon(op),
                 Action::Drop(op) => return Err(self.violation(&format!("it dropped the unknown operation {op}"))),
@@ -196,7 +210,7 @@ impl Call {
 
 impl Shared {
     fn open(&self, request: connection::Unopened) {
-        request.open(&self.function.endpoint, self.traceparent.as_deref());
+        request.open(&self.function.endpoint, self.traceparent.as_deref(), Some(Arc::clone(&self.remark)));
     }
 
     /// Sends messages that follow the history, on the open stream if there is one.
@@ -306,7 +320,7 @@ async fn manifest_from(turns: impl Future<Output = Option<Result<Vec<Turn>, Faul
 pub(in crate::shell) async fn describe(endpoint: &Arc<Endpoint>) -> Result<Json, Fault> {
     let (connection, unopened) = Connection::new(false, &[]);
     let turns = connection.turns(vec![messages::DESCRIBE.into()]);
-    unopened.open(endpoint, None);
+    unopened.open(endpoint, None, None);
     manifest_from(turns).await
 }
 
@@ -315,7 +329,7 @@ pub(in crate::shell) async fn can_stream(endpoint: &Arc<Endpoint>) -> bool {
     let (connection, unopened) = Connection::new(true, &[]);
     let describe = || manifest_from(connection.turns(vec![messages::DESCRIBE.into()]));
     let first = describe();
-    unopened.open(endpoint, None);
+    unopened.open(endpoint, None, None);
     // Some proxies stop forwarding the request once the response has begun.
     let both = async { first.await.is_ok() && describe().await.is_ok() };
     tokio::time::timeout(PROBE_TIMEOUT, both).await.unwrap_or(false)

@@ -11,6 +11,25 @@ use crate::core::Cell;
 /// The default of the parameter `request_timeout`.
 pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
+/// Waits while `outage` gives a reason why the server is not up.
+pub async fn wait_for_server<F: Future<Output = Option<String>>>(location: &str, outage: impl Fn() -> F) {
+    const PAUSE: Duration = Duration::from_millis(250);
+    const TRIES_PER_WARNING: u64 = 120;
+    let mut tries = 0_u64;
+    while let Some(why) = outage().await {
+        if tries.is_multiple_of(TRIES_PER_WARNING) {
+            tracing::warn!("waiting for the store at {location}: {why}");
+        }
+        tries += 1;
+        tokio::time::sleep(PAUSE).await;
+    }
+}
+
+/// Whether an I/O error may pass by itself, unlike one of TLS.
+pub fn is_transient(error: &io::Error) -> bool {
+    !matches!(error.kind(), io::ErrorKind::InvalidData | io::ErrorKind::InvalidInput | io::ErrorKind::PermissionDenied)
+}
+
 /// Parses the parameter `request_timeout`.
 pub fn parse_request_timeout(seconds: &str) -> Result<Duration, String> {
     let seconds = seconds.parse().ok().filter(|seconds| (0.1..=3600.0).contains(seconds));

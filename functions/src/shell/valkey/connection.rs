@@ -72,6 +72,19 @@ impl Connection {
         }
     }
 
+    /// Why the server is not up. `None` also if it refuses this client, which waiting does not change.
+    pub async fn outage(&self) -> Option<String> {
+        let limit = self.server.address.request_timeout;
+        let ping = async {
+            let mut connection = self.server.connect(None).await?;
+            redis::cmd("PING").query_async::<()>(&mut connection).await.map_err(Failure::Redis)
+        };
+        match timeout(limit, ping).await {
+            Err(_) => Some(no_response(limit)),
+            Ok(outcome) => outcome.err().filter(Failure::is_outage).map(|failure| failure.to_string()),
+        }
+    }
+
     async fn try_run<T: FromRedisValue>(&self, script: &ScriptInvocation<'_>, limit: Duration) -> Result<T, Failure> {
         let link = Arc::clone(&self.current.lock());
         let request = async {
@@ -127,6 +140,12 @@ impl Failure {
         }
     }
 
+    fn is_outage(&self) -> bool {
+        let Self::Redis(error) = self else { return false };
+        matches!(error.code(), Some("LOADING" | "BUSY" | "CLUSTERDOWN"))
+            || error.is_io_error() && io_cause(error).is_none_or(stores::is_transient)
+    }
+
     pub fn is_out_of_memory(&self) -> bool {
         self.code() == Some("OOM")
     }
@@ -139,14 +158,16 @@ impl Failure {
     }
 }
 
+fn io_cause(error: &RedisError) -> Option<&io::Error> {
+    error.source()?.downcast_ref::<Arc<dyn Error + Send + Sync>>()?.downcast_ref::<io::Error>()
+}
+
 impl fmt::Display for Failure {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         let error = match self {
             Self::Redis(error) => error,
             Self::Other(why) => return formatter.write_str(why),
         };
-        let io_cause = error.source().and_then(|cause| cause.downcast_ref::<Arc<dyn Error + Send + Sync>>());
-        let io_cause = io_cause.and_then(|cause| cause.downcast_ref::<io::Error>());
         let next_step = match error.code() {
             Some("OOM") => "raise the server's maxmemory",
             Some("READONLY") => "the server is a replica: connect to its primary",
@@ -159,7 +180,7 @@ impl fmt::Display for Failure {
             _ if error.is_connection_dropped() && !error.is_connection_refusal() => {
                 "check that the server is running, and whether it needs rediss:// or a client certificate"
             }
-            _ if error.is_io_error() => io_cause.map_or(CHECK_THE_SERVER, stores::next_step),
+            _ if error.is_io_error() => io_cause(error).map_or(CHECK_THE_SERVER, stores::next_step),
             _ => "check the URL and the server's log",
         };
         // A server echoes the arguments of a command that it does not know, and those of AUTH include the password.

@@ -126,3 +126,14 @@ async fn a_deployment_that_cannot_work_is_refused_with_the_reason() {
         assert_has(&Worker::local(folder.path()).signing_key(key).start().await.err().unwrap().to_string(), &[why]);
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn undeploying_the_last_version_of_a_scheduled_function_warns() {
+    let served = start(|worker| worker).await;
+    for mock in [Mock::start(false).await, Mock::start(false).await] {
+        deploy(&served, &mock.url());
+    }
+    served.functions.set_schedule("report", Schedule::new("0 0 1 1 *", Fun::<Tick, Value>::new("run"))).await.unwrap();
+    assert_eq!(served.command(&["undeploy", "2"], 0).trim(), "undeployed version 2");
+    assert_has(&served.command(&["undeploy", "1"], 0), &["warning: schedule 'report' calls 'run'"]);
+}

@@ -329,6 +329,37 @@ async fn a_shielded_promise_outlasts_a_cancellation() {
     assert_eq!(result(&served, &id), (200, json!(7)));
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn a_cancellation_stays_pending_unless_the_function_depends_on_its_error() {
+    // The input says whether the function waits for the first promise, or has left it behind in a race.
+    let url = version_1(|request| {
+        let answer = |op: u64| answers(&request).iter().find(|answer| answer["op"] == op);
+        let (Some(exposed), Some(shielded)) = (answer(0), answer(1)) else {
+            return json!({ "do": ["promise", { "promise": {}, "shield": true }] }).to_string();
+        };
+        if request.get("run").is_some() {
+            return json!({ "done": "ran" }).to_string();
+        }
+        if let Some(last) = answer(4) {
+            return json!({ "done": last.get("done").unwrap_or(&last["fail"]) }).to_string();
+        }
+        let open = [(2, exposed), (3, shielded)].into_iter().filter(|(op, _)| answer(*op).is_none());
+        let mut open: Vec<_> = open.map(|(_, promise)| json!({ "await": promise["done"] })).collect();
+        if answer(3).is_some() && (answer(2).is_some() || request["input"] == "race") {
+            open.push(run("next"));
+        }
+        json!({ "do": open }).to_string()
+    });
+    let served = start_with(&url.await).await;
+    for (input, expected) in [("race", "it was cancelled"), ("join", "ran")] {
+        let id = begin(&served, "run", &json!(input));
+        listed(&served, &format!("promise {id}-2"));
+        served.functions.cancel(id.parse().unwrap()).await.unwrap();
+        assert_eq!(served.ask(&format!("POST /promises/{id}-2"), &[], r#"{"done": 7}"#).0, 204);
+        assert_eq!(result(&served, &id), (200, json!(expected)));
+    }
+}
+
 /// The positions in the journal of a call that waits for `count` timers, and makes a `sync` after `trigger` answers.
 /// Also the number of requests.
 async fn fan_out(count: usize, trigger: usize) -> (Vec<u64>, usize) {

@@ -197,3 +197,32 @@ async fn an_unreadable_reply_makes_the_call_stuck_at_once() {
         assert_eq!(mock.state.lock().count("start"), starts + 1);
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_replay_compares_the_fingerprints_that_both_runs_have() {
+    let mock = Mock::start(false).await;
+    let served = start(|worker| worker.deployment(&mock.url())).await;
+    let fetch = |arguments: Option<u32>| Some(json!([{ "effect": { "name": "fetch", "arguments": arguments } }]));
+    for (before, after, status) in [(None, Some(2), 200), (Some(1), None, 200), (Some(1), Some(2), 500)] {
+        mock.state.lock().prelude = fetch(before);
+        let id = begin(&served, "run", &json!([[{ "promise": {} }]]));
+        listed(&served, &format!("promise {id}-1"));
+        mock.state.lock().prelude = fetch(after);
+        served.ask(&format!("POST /promises/{id}-1"), &[], r#"{"done": 7}"#);
+        assert_eq!(result(&served, &id).0, status, "{before:?} {after:?}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_response_to_an_ignored_answer_says_so() {
+    let mock = Mock::start(true).await;
+    let served = start(|worker| worker.deployment(&mock.url())).await;
+    let id = begin(&served, "run", &json!([[{ "promise": {} }], [{ "promise": {} }]]));
+    listed(&served, &format!("promise {id}-0"));
+    let request = format!("POST /promises/{id}-0");
+    for (body, is_ignored) in [(r#"{"done": true}"#, false), (r#"{"done": false}"#, true)] {
+        let response = flexlog_testkit::http::request(&served.address, &request, "", body.as_bytes()).unwrap();
+        assert_eq!((response.status, response.head.contains("flexlog-ignored")), (204, is_ignored));
+    }
+    served.refuses(&format!("{request}?strict=yes"), &[], r#"{"done": false}"#, 409, &["another answer"]);
+}

@@ -64,6 +64,10 @@ impl Ledger {
         self.open.remove(&op);
     }
 
+    pub fn open_count(&self) -> usize {
+        self.open.len()
+    }
+
     pub fn has_open(&self) -> bool {
         !self.open.is_empty()
     }

@@ -39,6 +39,7 @@ pub(super) struct Operations {
 
 impl Operations {
     pub fn new(ctx: Ctx) -> Self {
+        ctx.forward_cancellations();
         let (open, positions, promises) = Default::default();
         Self { ctx, next_position: 0, open, positions, open_reads: 0, promises }
     }
@@ -71,7 +72,7 @@ impl Operations {
                 Operation::Run { name, retry } => {
                     let outage = EffectOutage::new(&ctx, &transcript.endpoint.name, &retry);
                     let effect = RemoteEffect::new(transcript, op, &name, outage).into();
-                    self.request(&ctx, op, Request::Run { name, effect, retry, is_started: false });
+                    self.request(&ctx, op, Request::Run { name, effect, retry, is_started: false, fingerprint: 0 });
                 }
                 Operation::Promise => {
                     let (id, value) = ctx.promise();
@@ -109,8 +110,9 @@ impl Operations {
         self.open.push(ready((op, None, answer)).boxed());
     }
 
-    /// Waits for the answers of the next request. Those of all open reads are among them.
-    pub async fn next_answers(&mut self) -> Vec<(u32, Answer)> {
+    /// Waits for the answers of the next request. Those of all open reads are among them. Each has its
+    /// operation, and whether it stands for the call's cancellation.
+    pub async fn next_answers(&mut self) -> Vec<(u32, Answer, bool)> {
         let mut answers = Vec::new();
         poll_fn(|context| {
             let earlier = answers.len();
@@ -118,9 +120,10 @@ impl Operations {
                 if let Some((_, true)) = position.and_then(|position| self.positions.remove(&position)) {
                     self.open_reads -= 1;
                 }
-                answers.push((op, answer));
+                let is_cancellation = position.is_some_and(|position| self.ctx.take_forwarded_cancellation(position));
+                answers.push((op, answer, is_cancellation));
             }
-            answers[earlier..].sort_by_key(|(op, _)| *op);
+            answers[earlier..].sort_by_key(|(op, ..)| *op);
             if answers.is_empty() || self.open_reads > 0 { Poll::Pending } else { Poll::Ready(()) }
         })
         .await;

@@ -1,6 +1,7 @@
 //! The requests of version 1. Each has the call's input, and its answers up to some point.
 
 use std::fmt::Write as _;
+use std::ops::Range;
 use std::sync::Arc;
 
 use axum::body::Body;
@@ -47,6 +48,8 @@ impl AnswerText {
 pub(super) enum Question<'a> {
     /// What the function does next, if it also gets these answers.
     Next(&'a [AnswerText]),
+    /// What it would do next if these answers, in order, had not come yet.
+    Without(&'a [Range<Point>]),
     /// An attempt of an effect.
     Run { op: u32, name: &'a str, once: &'a str },
 }
@@ -84,7 +87,16 @@ impl Transcript {
         let now = more.last().map_or(point.now, |answer| answer.now);
         let mut body = format!(r#"{{{},"now":{now},"answers":["#, self.head);
         let (text, _) = &*self.answers.lock();
-        let parts = [&text[..point.bytes]].into_iter().chain(more.iter().map(|answer| &*answer.text));
+        let mut kept = Vec::new();
+        let mut from = 0;
+        if let Question::Without(omitted) = question {
+            for answer in omitted {
+                kept.push(&text[from..answer.start.bytes]);
+                from = answer.end.bytes;
+            }
+        }
+        kept.push(&text[from..point.bytes]);
+        let parts = kept.into_iter().chain(more.iter().map(|answer| &*answer.text));
         let mut parts = parts.filter(|part| !part.is_empty());
         body.extend(parts.next().map(|first| first.trim_start_matches(',')));
         body.extend(parts);
@@ -100,7 +112,9 @@ impl Transcript {
         let _slot = self.endpoint.slot().await;
         let exchange = self.exchange(self.body(point, question));
         match question {
-            Question::Next(_) => tokio::time::timeout(TURN_TIMEOUT, exchange).await.map_err(|_| Fault::timed_out())?,
+            Question::Next(_) | Question::Without(_) => {
+                tokio::time::timeout(TURN_TIMEOUT, exchange).await.map_err(|_| Fault::timed_out())?
+            }
             Question::Run { .. } => exchange.await,
         }
     }

@@ -22,8 +22,9 @@ use tokio::time::{Instant, sleep_until, timeout};
 use super::lines::{self, Splitter};
 use super::messages::AttemptId;
 use super::session::{Command, Exchange, RunningAttempt, Session, Turn};
+use super::silence::{Remark, Silence};
 use crate::shell::host;
-use crate::shell::remote::endpoint::{Endpoint, Fault, TURN_TIMEOUT};
+use crate::shell::remote::endpoint::{Endpoint, Fault};
 use crate::shell::remote::signature::{self, LineSigner};
 use crate::shell::remote::slots::Slot;
 
@@ -98,12 +99,12 @@ impl Connection {
 }
 
 impl Unopened {
-    pub fn open(self, endpoint: &Arc<Endpoint>, traceparent: Option<&str>) {
+    pub fn open(self, endpoint: &Arc<Endpoint>, traceparent: Option<&str>, remark: Option<Remark>) {
         let request = endpoint.post(CONTENT_TYPE, traceparent);
-        tokio::spawn(self.run(Arc::clone(endpoint), request));
+        tokio::spawn(self.run(Arc::clone(endpoint), request, remark));
     }
 
-    async fn run(mut self, endpoint: Arc<Endpoint>, mut request: request::Builder) {
+    async fn run(mut self, endpoint: Arc<Endpoint>, mut request: request::Builder, remark: Option<Remark>) {
         let mut acquire = pin!(endpoint.slot());
         let mut slot = loop {
             tokio::select! {
@@ -130,8 +131,18 @@ impl Unopened {
         };
         let mut chunks = pin!(respond(&endpoint, request, body).try_flatten_stream().fuse());
         let now = Instant::now();
-        let mut open =
-            Open { commands, session, has_stalled, writer, signer, bytes: 0, last_progress: now, last_write: now };
+        let silence = Silence::new(Arc::clone(&endpoint), remark);
+        let mut open = Open {
+            commands,
+            session,
+            silence,
+            has_stalled,
+            writer,
+            signer,
+            bytes: 0,
+            last_progress: now,
+            last_write: now,
+        };
         let ended = open.exchange(&mut chunks, &mut slot).await;
         let is_reusable = ended.is_ok();
         open.close(ended);
@@ -163,6 +174,7 @@ struct Open {
     commands: mpsc::UnboundedReceiver<Command>,
     session: Session,
     has_stalled: Arc<AtomicBool>,
+    silence: Silence,
     /// The body of a streaming request. It holds no more than the call's history.
     writer: Option<futures::channel::mpsc::UnboundedSender<Result<Bytes, Infallible>>>,
     signer: Option<LineSigner>,
@@ -236,6 +248,8 @@ impl Open {
     }
 
     fn on_chunk(&mut self, splitter: &mut Splitter, mut chunk: &[u8]) -> Result<(), String> {
+        // A process that was blocked answers the keep-alive lines first, and needs time for the turn behind them.
+        let was_blocked = self.silence.end();
         let bytes_before = self.bytes;
         while !self.session.is_over
             && let Some(line) = splitter.next_line(&mut chunk)?
@@ -245,7 +259,7 @@ impl Open {
                 self.session.on_line(line)?;
             }
         }
-        if self.bytes > bytes_before {
+        if was_blocked || self.bytes > bytes_before {
             self.last_progress = Instant::now();
         }
         Ok(())
@@ -262,10 +276,11 @@ impl Open {
                 return Ok(None);
             }
             next = next.min(suspend_at);
-        } else if self.session.expects_turn() && now >= self.last_progress + TURN_TIMEOUT {
+        } else if self.session.expects_turn() && self.silence.has_timed_out(&self.session, now - self.last_progress) {
             return Err(Fault::timed_out());
         }
-        if now >= self.last_write + KEEP_ALIVE {
+        if self.writer.is_some() && now >= self.last_write + KEEP_ALIVE {
+            self.silence.on_keep_alive(now);
             self.write(Bytes::from_static(b"\n"));
         }
         Ok(Some(next))

@@ -23,7 +23,7 @@ pub(super) fn start(ctx: &Ctx, function: &str, version: u32, input: &str) -> Str
     let trace = ctx.traceparent().map(|parent| format!(r#","traceparent":{}"#, quoted(&parent))).unwrap_or_default();
     let triggered = if ctx.is_triggered() { r#","triggered":true"# } else { "" };
     on_one_line(format!(
-        r#"{{"start":{{"function":{function},"version":{version},"id":"{id}","key":{key},"input":{input},"now":{now}{trace}{triggered}}}}}"#
+        r#"{{"start":{{"function":{function},"version":{version},"id":"{id}","key":{key},"input":{input},"now":{now},"revision":1{trace}{triggered}}}}}"#
     ))
 }
 
@@ -50,6 +50,10 @@ pub(super) fn eager(message: &str) -> String {
     format!(r#"{},"eager":true}}}}"#, message.strip_suffix("}}").unwrap_or(message))
 }
 
+pub(super) fn is_eager(message: &str) -> bool {
+    message.ends_with(r#","eager":true}}"#)
+}
+
 /// Identifies an attempt within a call.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct AttemptId {
@@ -70,19 +74,21 @@ pub(super) enum Reply {
     Action(Action),
     Ending(Ending),
     Attempted(AttemptId, Result<String, TryError>),
+    /// The response ends, and the attempts without a report have not begun.
+    Stopping,
 }
 
 /// Something that the function does within a turn.
 pub(super) enum Action {
     Submit { op: u32, request: Request, is_shielded: bool },
-    Effect { op: u32, name: String, retry: Retry, is_shielded: bool, is_started: bool },
+    Effect { op: u32, name: String, retry: Retry, is_shielded: bool, is_started: bool, fingerprint: u32 },
     Drop(u32),
     Observed,
 }
 
 /// The last message of a turn.
 pub(super) enum Ending {
-    Idle,
+    Idle { has_returned: bool },
     End(Answer),
     Stuck(String),
     Manifest(Json),
@@ -122,6 +128,7 @@ enum Message {
         retry: Option<RetryPolicy>,
         shield: Option<bool>,
         started: Option<bool>,
+        arguments: Option<u32>,
     },
     Sleep {
         op: u32,
@@ -149,7 +156,10 @@ enum Message {
         op: u32,
     },
     Observed {},
-    Idle {},
+    Idle {
+        returned: Option<bool>,
+    },
+    Stopping {},
     End {
         done: Option<Json>,
         fail: Option<Failure>,
@@ -250,12 +260,13 @@ impl Reply {
             }
             Message::Call(callee) => callee.submit(true),
             Message::Send(callee) => callee.submit(false),
-            Message::Effect { op, name, retry, shield, started } => Self::Action(Action::Effect {
+            Message::Effect { op, name, retry, shield, started, arguments } => Self::Action(Action::Effect {
                 op,
                 name,
                 retry: check_retry(retry.unwrap_or_default().into()).map_err(|why| unreadable(&why))?,
                 is_shielded: shield == Some(true),
                 is_started: started == Some(true),
+                fingerprint: arguments.unwrap_or_default(),
             }),
             Message::Sleep { op, seconds, until, shield } => match (seconds, until) {
                 (Some(seconds), None) => submit(op, Request::Sleep(duration(seconds)), shield),
@@ -273,7 +284,8 @@ impl Reply {
             Message::Sync { op } => submit(op, Request::Sync, None),
             Message::Drop { op } => Self::Action(Action::Drop(op)),
             Message::Observed {} => Self::Action(Action::Observed),
-            Message::Idle {} => Self::Ending(Ending::Idle),
+            Message::Idle { returned } => Self::Ending(Ending::Idle { has_returned: returned == Some(true) }),
+            Message::Stopping {} => Self::Stopping,
             Message::End { fail: Some(failure), .. } => Self::Ending(Ending::End(Err(failure.into()))),
             Message::End { done, fail: None } => Self::Ending(Ending::End(Ok(json_text(done)))),
             Message::Stuck { message } => Self::Ending(Ending::Stuck(message)),
@@ -289,24 +301,26 @@ impl Reply {
     }
 }
 
-/// Checks that a line of a replay means the same as the line that the handler sent before.
-pub(super) fn check_replayed(before: &str, now: &str) -> Result<(), String> {
-    let meaning = |line: &str| {
-        let mut message: Value = serde_json::from_str(line).ok()?;
-        // A replay is never eager, and a new retry policy changes no answer.
-        if let Some(Value::Object(effect)) = message.get_mut("effect") {
-            effect.remove("started");
-            effect.remove("retry");
-        }
-        Some(message)
-    };
-    if before == now || meaning(before).is_some_and(|before| Some(before) == meaning(now)) {
-        return Ok(());
+/// The part of a line that a replay must repeat, and an effect's fingerprint, which an older SDK lacks.
+fn meaning(line: &str) -> Option<(Value, Option<u64>)> {
+    let mut message: Value = serde_json::from_str(line).ok()?;
+    let mut fingerprint = None;
+    // A replay is never eager, and a new retry policy changes no answer.
+    if let Some(Value::Object(effect)) = message.get_mut("effect") {
+        effect.remove("started");
+        effect.remove("retry");
+        fingerprint = effect.remove("arguments").and_then(|value| value.as_u64());
     }
-    Err(match Reply::parse(now)? {
-        Reply::Ending(Ending::Stuck(why)) => why,
-        _ => {
-            format!("its code has changed, or is not deterministic: a replay sent {now:.200} in place of {before:.200}")
-        }
-    })
+    if let Some(Value::Object(idle)) = message.get_mut("idle") {
+        idle.remove("returned");
+    }
+    Some((message, fingerprint))
+}
+
+/// Whether a line of a replay means the same as the line that the handler sent before.
+pub(super) fn is_repeated(before: &str, now: &str) -> bool {
+    before == now
+        || meaning(before)
+            .zip(meaning(now))
+            .is_some_and(|((before, old), (now, new))| before == now && (old == new || old.is_none() || new.is_none()))
 }

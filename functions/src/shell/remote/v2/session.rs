@@ -75,6 +75,7 @@ impl Drop for RunningAttempt {
 /// Turns that were requested, and have not all ended.
 struct DueTurns {
     count: usize,
+    is_eager: bool,
     ended: Vec<Turn>,
     reply: oneshot::Sender<Result<Vec<Turn>, Fault>>,
 }
@@ -102,6 +103,8 @@ pub(super) struct Session {
     held: BTreeMap<AttemptId, Arc<str>>,
     /// The function has ended, or is stuck.
     pub is_over: bool,
+    /// See [`Reply::Stopping`].
+    is_stopping: bool,
 }
 
 impl Session {
@@ -117,12 +120,23 @@ impl Session {
             attempts: BTreeMap::new(),
             held: BTreeMap::new(),
             is_over: false,
+            is_stopping: false,
         }
     }
 
     /// Whether a reply is due that needs no effect. Without streaming, a replay's replies may come with the attempt's.
     pub fn expects_turn(&self) -> bool {
         self.due.is_some() || self.is_streaming && !self.replay.is_empty()
+    }
+
+    /// Whether the handler was told to make an attempt, and has not reported it.
+    pub fn has_attempts(&self) -> bool {
+        self.attempts.len() > self.held.len()
+    }
+
+    /// Whether the handler may start effects in the turn that is due.
+    pub fn is_eager(&self) -> bool {
+        self.due.as_ref().is_some_and(|due| due.is_eager)
     }
 
     pub fn is_idle(&self) -> bool {
@@ -133,7 +147,8 @@ impl Session {
         match command {
             Command::Turns { messages, reply } => {
                 debug_assert!(self.due.is_none(), "a function waits for its turns before it requests more");
-                self.due = Some(DueTurns { count: messages.len(), ended: Vec::new(), reply });
+                let is_eager = messages.first().is_some_and(|message| messages::is_eager(message));
+                self.due = Some(DueTurns { count: messages.len(), is_eager, ended: Vec::new(), reply });
                 self.outbox.extend(messages);
             }
             Command::Attempt { id, message, reply } => {
@@ -156,7 +171,20 @@ impl Session {
     pub fn on_line(&mut self, line: &str) -> Result<(), String> {
         if let Some(exchange) = self.replay.front() {
             let before = exchange.replies[self.replayed_bytes..].split('\n').next().unwrap_or_default();
-            messages::check_replayed(before, line)?;
+            if !messages::is_repeated(before, line) {
+                match Reply::parse(line)? {
+                    Reply::Action(Action::Observed) => {}
+                    Reply::Stopping => self.is_stopping = true,
+                    Reply::Ending(Ending::Stuck(why)) => return Err(why),
+                    _ => {
+                        return Err(format!(
+                            "its code has changed, or is not deterministic: a replay sent {line:.200} in place of \
+                             {before:.200}"
+                        ));
+                    }
+                }
+                return Ok(());
+            }
             self.replayed_bytes += before.len() + 1;
             if self.replayed_bytes >= exchange.replies.len() {
                 self.end_replayed_turn();
@@ -170,10 +198,14 @@ impl Session {
                     _ = reply.send(Ok(outcome));
                 }
             }
+            Reply::Stopping => self.is_stopping = true,
             Reply::Ending(Ending::Stuck(why)) if self.due.is_none() => return Err(why),
             _ if self.due.is_none() => {
                 return Err(format!("it sent {line:.200} outside a turn: a function may only await its context"));
             }
+            // Releases of the SDKs differ in when they send it, so it is not compared in replays.
+            Reply::Action(Action::Observed) if matches!(self.turn.actions.last(), Some(Action::Observed)) => {}
+            Reply::Action(Action::Observed) => self.turn.actions.push(Action::Observed),
             Reply::Action(action) => {
                 self.record(line)?;
                 if let Action::Effect { op, is_started: true, .. } = action {
@@ -185,7 +217,7 @@ impl Session {
                 self.turn.actions.push(action);
             }
             Reply::Ending(ending) => {
-                if matches!(ending, Ending::Idle) {
+                if matches!(ending, Ending::Idle { .. }) {
                     self.record(line)?;
                 }
                 self.end_turn(ending);
@@ -230,8 +262,8 @@ impl Session {
             _ = due.reply.send(if due.ended.is_empty() { Err(fault.clone()) } else { Ok(due.ended) });
         }
         for (id, reply) in self.attempts {
-            let is_unread =
-                matches!(fault, Fault::Rejected { is_unread: true, .. } | Fault::Busy { is_unread: true, .. });
+            let is_unread = self.is_stopping
+                || matches!(fault, Fault::Rejected { is_unread: true, .. } | Fault::Busy { is_unread: true, .. });
             let fault =
                 if is_unread || self.held.contains_key(&id) { fault.clone().before_attempt() } else { fault.clone() };
             _ = reply.send(Err(fault));
