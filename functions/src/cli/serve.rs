@@ -143,12 +143,14 @@ impl Serve {
             #[cfg(feature = "postgres")]
             _ if store.starts_with("postgres") || store.contains('=') && !store.contains("://") => {
                 let client = self.connect(&builder, &cluster).await?;
-                Ok(Worker::new(client, application, flexlog_functions::Postgres::open(store, application).await?))
+                let store = flexlog_functions::Postgres::open_when_up(store, application).await?;
+                Ok(Worker::new(client, application, store))
             }
             #[cfg(feature = "valkey")]
             _ if store.starts_with("redis") || store.starts_with("valkey") => {
                 let client = self.connect(&builder, &cluster).await?;
-                Ok(Worker::new(client, application, flexlog_functions::Valkey::open(store, application).await?))
+                let store = flexlog_functions::Valkey::open_when_up(store, application).await?;
+                Ok(Worker::new(client, application, store))
             }
             _ => Err("this build has no such store: write it as postgresql://… or redis://…, and install the command \
                       with `--features postgres,valkey`"
