@@ -43,6 +43,7 @@ pub use crate::core::history::*;
 pub use crate::core::limits::Limit;
 pub use crate::core::modes::Mode;
 pub use crate::core::record::{Id, NoId};
+pub use crate::core::signals::Recipient;
 pub use crate::core::{Cell, Store, StoreError};
 pub use crate::error::Error;
 pub use crate::names::{Fun, Keyed, Named, Table, Target};

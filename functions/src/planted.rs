@@ -88,6 +88,14 @@ pub(crate) enum Bug {
     QueuesByArrival,
     /// A worker that starts after a trim does not know the recent passes of rate limits.
     ForgetsPasses,
+    /// A replay looks the recipient of a signal up again.
+    ForgetsRecipient,
+    /// A later signal replaces an earlier one of its name.
+    LastSignalWins,
+    /// A consumer's failed call ends without a dead letter.
+    DropsDeadLetters,
+    /// A consumer of a topic resumes without the positions in its checkpoint.
+    ForgetsCheckpoint,
     /// A record in the journal of a parked call does not load it.
     StaysParked,
     /// A call is parked without the end of its sleep.

@@ -228,6 +228,14 @@ impl Client {
         Ok(Log::new(Arc::clone(&self.handle), color.color, color.name.clone(), shards))
     }
 
+    /// A client with connections of its own, since each carries a limited number of subscriptions. Their window is
+    /// about `window` bytes.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn for_subscriptions(&self, window: u64) -> Self {
+        Self { handle: self.handle.fork_with_window(window) }
+    }
+
     /// The [`Log::tail`] of each log, in order, requested concurrently.
     ///
     /// # Errors

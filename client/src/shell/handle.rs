@@ -92,6 +92,13 @@ impl Handle {
         Self::start(self.shared.config.clone(), None)
     }
 
+    /// Like [`Handle::fork`], with another window for each subscription.
+    pub(super) fn fork_with_window(&self, bytes: u64) -> Arc<Self> {
+        let mut config = self.shared.config.clone();
+        config.settings.subscription_window = bytes.max(64 << 10).min(config.settings.subscription_window);
+        Self::start(config, None)
+    }
+
     /// Stops this handle from keeping the client open.
     fn release(&self) {
         if self.is_inherited() {

@@ -12,6 +12,7 @@ use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
 use crate::admin::Admin;
+use crate::rerun::Rerun;
 use crate::{Outcome, say};
 
 #[derive(Subcommand)]
@@ -51,6 +52,18 @@ pub(crate) enum Command {
         /// Give the operation at that position this answer instead of performing it.
         #[arg(long, value_name = "JSON", requires = "from", conflicts_with = "filter", allow_hyphen_values = true)]
         answer: Option<String>,
+    },
+    /// Run a call that failed or was killed again, from its beginning; or many.
+    Rerun(Rerun),
+    /// Send a named signal to a call.
+    Signal {
+        /// The call's id, or FUNCTION/KEY for the oldest unfinished call with that key.
+        call: String,
+        /// The signal's name.
+        name: String,
+        /// Its value.
+        #[arg(value_name = "JSON", default_value = "null", allow_negative_numbers = true)]
+        value: String,
     },
     /// Replay the unfinished calls on a version, without effects, and name those that would get stuck.
     Check { version: u32 },
@@ -119,12 +132,16 @@ pub(crate) struct History {
     limit: u32,
 }
 
-fn encode(text: &str) -> impl std::fmt::Display {
+pub(crate) fn encode(text: &str) -> impl std::fmt::Display {
     utf8_percent_encode(text, NON_ALPHANUMERIC)
 }
 
 /// Prints the reply as JSON, or the lines that describe it.
-fn print<T: DeserializeOwned>(admin: &Admin, reply: Value, lines: impl FnOnce(T) -> Vec<String>) -> Outcome<()> {
+pub(crate) fn print<T: DeserializeOwned>(
+    admin: &Admin,
+    reply: Value,
+    lines: impl FnOnce(T) -> Vec<String>,
+) -> Outcome<()> {
     if admin.json {
         return Ok(writeln!(io::stdout(), "{reply}")?);
     }
@@ -204,6 +221,15 @@ impl Command {
                     action["retry"]["answer"] = json!(answer);
                 }
                 selection.run(admin, action, "retrying", true).await
+            }
+            Self::Rerun(rerun) => rerun.run(admin).await,
+            Self::Signal { call, name, value } => {
+                let body = match call.split_once('/') {
+                    Some((function, key)) => json!({ "function": function, "key": key, "name": name, "value": value }),
+                    None => json!({ "id": call, "name": name, "value": value }),
+                };
+                let reply = admin.ask(Method::POST, "signals", body).await?;
+                print(admin, reply, |reply: Value| vec![format!("sent to {}", reply["id"].as_str().unwrap_or(call))])
             }
             Self::Check { version } => check(admin, *version).await,
             Self::Switch { table, mode } => {

@@ -5,6 +5,7 @@ mod access;
 mod admin;
 mod calls;
 mod deployments;
+mod rerun;
 mod serve;
 mod triggers;
 

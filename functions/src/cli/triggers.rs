@@ -21,7 +21,7 @@ pub(crate) enum Command {
     /// Call a function at the ticks of a cron expression.
     #[command(subcommand)]
     Schedule(Action<SetSchedule>),
-    /// Call a function for the records of a color.
+    /// Call a function for the records of a color or a Kafka topic.
     #[command(subcommand)]
     Consumer(Action<SetConsumer>),
     /// Limit the concurrency or the rate of a function's calls.
@@ -76,8 +76,11 @@ pub(crate) struct SetConsumer {
     /// The consumer's name.
     name: String,
     /// The color to read.
-    #[arg(long)]
-    color: String,
+    #[arg(long, required_unless_present = "topic")]
+    color: Option<String>,
+    /// The Kafka topic to read: all its partitions, with keys and headers. A keyed function gets --order key.
+    #[arg(long, conflicts_with_all = ["color", "tag"])]
+    topic: Option<String>,
     /// The function to call.
     #[arg(long)]
     function: String,
@@ -90,8 +93,8 @@ pub(crate) struct SetConsumer {
     /// Pass arrays of up to this many records, instead of single records.
     #[arg(long, value_name = "RECORDS", value_parser = amount::count)]
     batch: Option<u64>,
-    /// Run calls in order for each record's first tag, or all in order. Needs a keyed function [default: none].
-    #[arg(long, value_parser = ["none", "tag", "total"])]
+    /// Run calls in order for each record's first tag or Kafka key, or all. Needs a keyed function [default: none].
+    #[arg(long, value_parser = ["none", "tag", "total", "key"])]
     order: Option<String>,
     /// The most unfinished calls [default: 100].
     #[arg(long, value_name = "CALLS", value_parser = amount::count)]
@@ -99,6 +102,12 @@ pub(crate) struct SetConsumer {
     /// Stop where records may have been lost, instead of reporting that and continuing.
     #[arg(long)]
     stop_at_gap: bool,
+    /// Append the records of calls that fail, throw or are killed to this color.
+    #[arg(long, value_name = "COLOR")]
+    dead_letter: Option<String>,
+    /// With --dead-letter: the tries of an effect that has no limit of its own [default: 10].
+    #[arg(long, value_name = "N", requires = "dead_letter")]
+    attempts: Option<u32>,
 }
 
 #[derive(Args)]
@@ -223,6 +232,7 @@ impl Definition for SetConsumer {
         let body = json!({
             "color": self.color, "function": self.function, "tag": self.tag, "from": self.from, "batch": self.batch,
             "order": self.order, "max_in_flight": self.max_in_flight, "stop_at_gap": self.stop_at_gap,
+            "topic": self.topic, "dead_letter": self.dead_letter, "attempts": self.attempts,
         });
         (&self.name, without_nulls(body))
     }
@@ -232,12 +242,15 @@ impl Definition for SetConsumer {
         let tag = consumer.tag.as_ref().map(|tag| format!(" (tag {tag})")).unwrap_or_default();
         let batch = consumer.batch.map(|batch| format!(", batches of {batch}")).unwrap_or_default();
         let lag = info.lag_records.map_or_else(|| "unknown".to_owned(), |records| format!("{records} records"));
+        let place =
+            info.partitions.map_or_else(|| format!("next {}", info.next), |count| format!("{count} partitions"));
         let age = info.lag_seconds.map(|seconds| format!(", {seconds:.1} s")).unwrap_or_default();
         let mut lines = vec![
             format!("{name}  {}{tag} -> {}  order: {}{batch}", consumer.color, consumer.function, word(consumer.order)),
-            format!("  next {}, lag {lag}{age}", info.next),
+            format!("  {place}, lag {lag}{age}"),
             format!("  {} records in {} calls, {}", info.records, info.calls, in_flight(info.in_flight, info.stuck)),
         ];
+        lines.extend(consumer.dead_letter.as_ref().map(|color| format!("  dead letters go to {color}")));
         if info.omitted > 0 {
             lines.push(format!("  {} records were too large, and were passed without their payloads", info.omitted));
         }

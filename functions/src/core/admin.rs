@@ -283,7 +283,15 @@ impl Engine {
         let killed = Err(Error::failed("it was killed"));
         loop {
             let mut journal = self.unfinished(id).await?;
-            match journal.append(&[journal.end(killed.clone())]).await {
+            // The index must know whether its consumer wants a dead letter.
+            if journal.head.init.options.is_triggered {
+                self.catch_up().await?;
+            }
+            let appended = match journal.ending(killed.clone()) {
+                Ok(ending) => journal.append(&ending).await,
+                Err(stop) => Err(stop),
+            };
+            match appended {
                 Err(Stop::Ended(answer)) if answer == killed => return Ok(()),
                 Err(Stop::Stuck(why)) => return Err(CallError::Refused(why)),
                 // Its owner keeps appending. A takeover stops that attempt.
@@ -368,5 +376,7 @@ impl Engine {
 }
 
 pub(crate) fn has_ended(id: Id) -> CallError {
-    CallError::Conflict(format!("call {id} has ended: `flexlog-functions show {id}` shows its result"))
+    CallError::Conflict(format!(
+        "call {id} has ended: `flexlog-functions show {id}` shows its result, and `rerun` repeats a failed call"
+    ))
 }

@@ -38,6 +38,8 @@ use super::journal::{BARRIER, Journal, Stop};
 use super::record::{Entry, Event, WorkerId, preview};
 use super::status::Activity;
 pub(super) use super::status::Status;
+use super::triggers::dead_letter::Policy;
+use crate::Error;
 
 /// After this many unlogged answers in a row a barrier is logged, so that the call can be pinned.
 const MAX_UNLOGGED: usize = 1000;
@@ -135,12 +137,22 @@ impl Attempt {
         let Stop::Stuck(why) = stop else { return stop };
         let why = preview(&why, 1000);
         loop {
-            match self.feed.journal.pin(WorkerId::NOBODY, Some(why.clone())).await {
+            match self.give_up(&why).await {
                 Ok(true) => return Stop::Stuck(why),
                 Ok(false) => {}
                 Err(stop) => return stop,
             }
         }
+    }
+
+    /// Makes the call stuck. It fails instead if its code has crashed on a record that can become a dead letter.
+    async fn give_up(&mut self, why: &str) -> Result<bool, Stop> {
+        let journal = &mut self.feed.journal;
+        if self.status.has_crashed() && Policy::of(journal)?.is_some() {
+            let ending = journal.ending(Err(Error::failed(why)))?;
+            return journal.append(&ending).await;
+        }
+        journal.pin(WorkerId::NOBODY, Some(why.to_owned())).await
     }
 
     async fn run_steps(&mut self) -> Result<Infallible, Stop> {
@@ -245,8 +257,10 @@ impl Attempt {
         let mut batch = self.scheduler.take_batch();
         if self.scheduler.has_unlogged() {
             batch.entries.push(journal.marker(BARRIER, "barrier"));
-        } else if let Some(result) = self.replay.result().filter(|_| self.scheduler.is_finished()) {
-            batch.entries.push(journal.end(result.clone()));
+        } else if let Some(result) = self.replay.result().filter(|_| self.scheduler.is_finished())
+            && (result.is_ok() || batch.has_space_for_failure())
+        {
+            batch.entries.extend(journal.ending(result.clone())?);
         }
         if batch.entries.is_empty() {
             return self.wait_for_operations().await;
@@ -263,7 +277,7 @@ impl Attempt {
 
     async fn wait_for_operations(&mut self) -> Result<(), Stop> {
         if !self.scheduler.is_finished() {
-            self.status.set(Activity::Working, "an append to another color", self.engine.host.now());
+            self.status.set(Activity::Working, "an append to another color, or a signal", self.engine.host.now());
             return self.wait(None).await;
         }
         let Some(waiting) = self.replay.describe_waits() else {

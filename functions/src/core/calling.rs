@@ -20,6 +20,7 @@ use super::outside::{Cell, NotAppended};
 use super::record::{Answer, Entry, Event, Id, Init, Options, Pin, WorkerId, check_size, hash, preview, tags};
 use super::state::RESULTS;
 use super::trace::Trace;
+use super::triggers::dead_letter::{DEAD_LETTER, DEAD_LETTER_VERSION};
 use crate::{Error, Target};
 
 /// The built-in function that sleeps, and then calls another.
@@ -91,11 +92,11 @@ pub(crate) struct Started {
 
 /// The input of [`AFTER`].
 #[derive(Serialize, Deserialize)]
-struct After {
+pub(super) struct After {
     millis: u64,
-    function: String,
-    key: Option<String>,
-    input: Box<RawValue>,
+    pub function: String,
+    pub key: Option<String>,
+    pub input: Box<RawValue>,
 }
 
 pub(super) async fn after(ctx: Ctx, input: String) -> Answer {
@@ -146,8 +147,11 @@ impl Engine {
         if let Some(limits) = self.with_index(|index| index.limits(&function)) {
             options.gates = gates(&limits, &function, key.as_deref(), &input);
         }
-        let local =
-            if function == AFTER { Some(self.version()) } else { self.newest(&function).map(|newest| newest.0) };
+        let local = match function.as_str() {
+            AFTER => Some(self.version()),
+            DEAD_LETTER => Some(DEAD_LETTER_VERSION),
+            _ => self.newest(&function).map(|newest| newest.0),
+        };
         let spread = spread || !options.gates.is_empty() || self.is_draining();
         let state = self.state.lock();
         let version = local.or_else(|| state.index.newest(&function));
@@ -177,6 +181,9 @@ impl Engine {
                 "the application has {MAX_UNFINISHED} unfinished calls, its limit: try again later; \
                  `flexlog-functions ls` shows what they wait for"
             )));
+        }
+        if function == DEAD_LETTER {
+            return Err(CallError::NoFunction(function.clone()));
         }
         let refuse = |why: String| Err(CallError::Input { function: function.clone(), why });
         let Some((_, handler)) = self.newest(function) else {

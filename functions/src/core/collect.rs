@@ -19,6 +19,7 @@ use super::limits::Pass;
 use super::modes::Mode;
 use super::outside::{Cell, Followed, StoreError};
 use super::record::{Entry, Event, Id, WorkerId};
+use super::rerun::FAILED;
 use super::settings::STRIPES;
 use super::state::{CALLS, MODES, RESULTS};
 
@@ -127,7 +128,7 @@ impl Collector {
                         let is_new = cells
                             .insert((table.to_owned(), key), Cell { value, version: (number, 0), expires })
                             .is_none();
-                        self.tags += u64::from(is_new && !table.starts_with("flexlog."));
+                        self.tags += u64::from(is_new && (table == FAILED || !table.starts_with("flexlog.")));
                     });
                 }
             }
@@ -173,6 +174,7 @@ pub(super) fn parse_pass(key: &str) -> Option<u128> {
 /// Writes a record's cells, with `put(table, key, value, expires)`.
 fn write_cells(number: SeqNum, entry: Entry, mut put: impl FnMut(&str, String, Option<String>, u64)) {
     match entry.event {
+        Event::Write { table, key, value, .. } if table == FAILED => put(FAILED, key, value, entry.at + RESULT_MILLIS),
         Event::Write { table, key, value, .. } => put(&table, key, value, 0),
         Event::Mode { after, .. } => put(MODES, String::new(), serde_json::to_string(&after).ok(), 0),
         Event::Set { space, name, value } => {

@@ -26,6 +26,7 @@ use super::outside::Host;
 use super::record::{Id, hash};
 pub use super::request::Outgoing;
 pub(crate) use super::request::Request;
+use super::signals::Recipient;
 use super::status::Status;
 use super::trace::Trace;
 use crate::{Error, Table, Target};
@@ -197,6 +198,18 @@ impl Ctx {
         (PromiseId { id: self.call.id, position }, Op::at(self, position, decode))
     }
 
+    /// Waits for the signal with this name, which may have come already. Every wait for a name gets its first value.
+    pub fn signal<T: DeserializeOwned>(&self, name: &str) -> Op<T> {
+        Op::new(self, Ok(Request::Signal(name.to_owned())), decode)
+    }
+
+    /// Sends a signal, even if this is not awaited. It fails if there is no such unfinished call, or if that has
+    /// another value for the name.
+    pub fn send_signal<T: Serialize>(&self, to: impl Into<Recipient>, name: &str, value: &T) -> Op<()> {
+        let send = |value| Request::SendSignal { to: to.into(), name: name.to_owned(), value };
+        Op::new(self, encode(value).map(send), ignore)
+    }
+
     /// Appends 1 to 1,000 records to a color of the application's cluster, exactly once and as one batch. A missing
     /// color is created. A call's appends keep their order, and take place even if they are not awaited.
     pub fn append(&self, color: &str, records: impl IntoIterator<Item = Outgoing>) -> Op<()> {
@@ -239,6 +252,11 @@ impl Ctx {
     /// Whether a schedule or a consumer started this call.
     pub(crate) fn is_triggered(&self) -> bool {
         self.call.is_triggered
+    }
+
+    /// Notes that the function's own code is why the call is about to be stuck: it threw, or refused its input.
+    pub(crate) fn mark_crashed(&self) {
+        self.call.status.mark_crashed();
     }
 
     /// Logs that an operation is invalid, since a function that does not await it never sees the error.

@@ -139,6 +139,8 @@ pub(super) struct Tries {
     pub is_started: bool,
     /// The first failure is recorded, to show that the effect does not kill its worker.
     pub is_suspect: bool,
+    /// The most tries if `retry` has no limit. They are not recorded, so a takeover may add some.
+    pub default_limit: u32,
 }
 
 impl Tries {
@@ -146,13 +148,13 @@ impl Tries {
     pub async fn run(mut self, mut task: Task) -> Result<Answer, Stop> {
         let engine = Arc::clone(&task.engine);
         let is_counted = self.retry.tries != u32::MAX;
-        let limit = self.retry.tries.max(1);
+        let limit = if is_counted { self.retry.tries.max(1) } else { self.default_limit };
         let (mut count, not_before) = match task.progress {
             Some(Progress::Tries { count, not_before }) => (count, not_before),
             _ => (0, 0),
         };
         planted_bug!(ForgetsTries => count = 0);
-        if count >= limit {
+        if is_counted && count >= limit {
             let why = format!("its worker stopped during try {count} of {limit}, so the outcome is unknown");
             return Ok(Err(Error::Failed(why)));
         }

@@ -18,8 +18,9 @@ use self::gates::Gates;
 use self::workers::Workers;
 use super::limits::{self, Gate, Numbered, Pass};
 use super::modes::Modes;
-use super::record::{Beat, Entry, Event, Id, Init, Parked, Pin, Waiting, WorkerId};
+use super::record::{Beat, Entry, Event, Id, Init, Parked, Pin, Waiting, WorkerId, queue_of};
 use super::settings::Space;
+use super::triggers::dead_letter::Policy;
 
 /// An unfinished call.
 #[derive(Clone, Debug)]
@@ -106,6 +107,8 @@ pub(crate) struct Index {
     /// Each setting, and the record that set it.
     settings: BTreeMap<String, (SeqNum, String)>,
     limits: HashMap<String, Vec<Numbered>>,
+    /// By the name of the consumer's setting.
+    dead_letters: BTreeMap<String, Policy>,
     /// The reads and writes of the tables in the mode `auto`.
     usage: HashMap<String, (u64, u64)>,
 }
@@ -300,6 +303,10 @@ impl Index {
             let quotas = self.limits.iter().flat_map(|(function, list)| limits::quotas(list, function));
             self.gates.set_quotas(quotas.collect());
         }
+        match value.as_deref().and_then(|json| Policy::parse(name, json)) {
+            Some(policy) => self.dead_letters.insert(name.to_owned(), policy),
+            None => self.dead_letters.remove(name),
+        };
         match value {
             Some(value) => self.settings.insert(name.to_owned(), (number, value)),
             None => self.settings.remove(name),
@@ -318,6 +325,10 @@ impl Index {
 
     pub fn limits(&self, function: &str) -> Option<Vec<Numbered>> {
         self.limits.get(function).cloned()
+    }
+
+    pub fn dead_letter_policy(&self, call: Id) -> Option<&Policy> {
+        self.dead_letters.values().find(|policy| policy.ids.contains(&call))
     }
 
     pub fn usage(&self, table: &str) -> (u64, u64) {
@@ -413,6 +424,12 @@ impl Index {
         self.turns.get(&call.queue?)?.range(..call.number).next().map(|(_, id)| *id)
     }
 
+    /// The oldest unfinished call of a function with this key.
+    pub fn oldest_with_key(&self, function: &str, key: &str) -> Option<Id> {
+        let mut queued = self.turns.get(&queue_of(function, key))?.values().copied();
+        queued.find(|id| self.call(*id).is_some_and(|call| call.init.function == function))
+    }
+
     /// The calls that a call waits for.
     pub fn callees(&self, id: Id) -> impl Iterator<Item = Id> {
         self.callees.get(&id).into_iter().flatten().copied()
@@ -432,6 +449,11 @@ impl Index {
 
     pub fn workers(&self) -> usize {
         self.workers.count()
+    }
+
+    /// Whether a live worker is of a release without signals and dead letters.
+    pub fn has_older_workers(&self) -> bool {
+        self.workers.has_older()
     }
 
     /// Whether a call holds its key, or has none.

@@ -15,12 +15,14 @@ use super::outside::{Cell, NotAppended};
 use super::record::{
     Answer, Entry, Event, Id, Parked, Pin, Signature, Summary, TimelineItem, WorkerId, numbers, preview, tags,
 };
+use super::rerun;
 use super::state::CALLS;
+use super::triggers::dead_letter;
 use crate::Error;
 
 /// The position of the step at which a call got its key and passed its limits.
 pub(super) const TURN: u32 = u32::MAX;
-/// The position of steps that only move the read point.
+/// The position of steps that only move the read point, and of the records that come with a failure.
 pub(super) const BARRIER: u32 = u32::MAX - 1;
 /// The most operations in a summary, and the most bytes of each text there.
 const SUMMARY_OPERATIONS: usize = 32;
@@ -147,12 +149,25 @@ impl Journal {
 
     /// A step that belongs to no operation: [`TURN`] or [`BARRIER`].
     pub fn marker(&self, position: u32, what: &str) -> Entry {
-        let signature = Signature { what: what.to_owned(), arguments: 0, fingerprint: 0 };
+        let signature = Signature::of_runtime(what);
         self.entry(Event::Step { position, signature, answer: Ok("null".to_owned()) })
     }
 
-    /// The last record.
-    pub fn end(&self, answer: Answer) -> Entry {
+    /// The last records, which must be appended together.
+    pub fn ending(&self, answer: Answer) -> Result<Vec<Entry>, Stop> {
+        let mut entries = Vec::new();
+        if let Err(error) = &answer
+            && self.repeats.is_none()
+            && !self.is_lost
+        {
+            entries.extend(rerun::keep_input(self));
+            entries.extend(dead_letter::start(self, error)?);
+        }
+        entries.push(self.end(answer));
+        Ok(entries)
+    }
+
+    fn end(&self, answer: Answer) -> Entry {
         let Pin { init, number, .. } = &self.head;
         self.entry(Event::End {
             caller: init.caller.as_ref().filter(|caller| caller.waits).map(|caller| (caller.id, caller.position)),
@@ -217,7 +232,8 @@ impl Journal {
     /// Applies a record that another writer has appended, unless it is known.
     pub fn on_record(&mut self, number: SeqNum, entry: Entry) -> Result<(), Stop> {
         if number.to_raw() > self.body.last {
-            if !matches!(entry.event, Event::End { .. } | Event::Answered { .. } | Event::Cancel) {
+            let is_ending = matches!(entry.event, Event::End { .. } | Event::Write { position: BARRIER, .. });
+            if !is_ending && !matches!(entry.event, Event::Answered { .. } | Event::Signal { .. } | Event::Cancel) {
                 return Err(Stop::Taken);
             }
             self.apply(number, entry);

@@ -22,8 +22,10 @@ pub(crate) mod outside;
 pub(crate) mod promises;
 pub(crate) mod record;
 mod request;
+mod rerun;
 mod scan;
 pub(crate) mod settings;
+pub(crate) mod signals;
 #[cfg(test)]
 mod sim;
 mod state;

@@ -24,6 +24,8 @@ use crate::Error;
 
 /// The format that this program writes.
 const FORMAT: u8 = 3;
+/// The same with signals. Only their records have it, so that older workers can read all others.
+const SIGNAL_FORMAT: u8 = 4;
 /// The maximum size of a value with its key, an input or a result: 1 MiB, less space for the rest of the record.
 pub(crate) const MAX_VALUE_BYTES: usize = flexlog_protocol::limits::MAX_RECORD_BYTES - 4096;
 
@@ -115,6 +117,13 @@ pub(crate) struct Signature {
     pub fingerprint: u32,
 }
 
+impl Signature {
+    /// That of a record which belongs to no operation of the function.
+    pub fn of_runtime(what: &str) -> Self {
+        Self { what: what.to_owned(), arguments: 0, fingerprint: 0 }
+    }
+}
+
 /// The operation that started a call.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(crate) struct Caller {
@@ -180,6 +189,8 @@ pub(crate) enum Event {
     },
     /// A setting or a cursor changes.
     Set { space: Space, name: String, value: Option<String> },
+    /// The call gets a signal. The value is JSON.
+    Signal { name: String, value: String },
 }
 
 /// The part of an open operation's state that must survive a takeover.
@@ -191,8 +202,10 @@ pub(crate) enum Progress {
     Tries { count: u32, not_before: u64 },
     /// An append to another color commits if this lane still ends at this number.
     Append { lane: u128, last: Option<u64> },
-    /// A promise was created.
+    /// A promise was created, or a wait for a signal has begun.
     Promise,
+    /// A signal goes to this call.
+    Signal { to: Id },
 }
 
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
@@ -228,11 +241,15 @@ pub(crate) struct Options {
     pub gates: Vec<Gate>,
 }
 
+/// The queue of a key. Functions whose names are equal up to the last dot share their queues.
+pub(crate) fn queue_of(function: &str, key: &str) -> u128 {
+    hash(&[function.rsplit_once('.').map_or(function, |(object, _)| object), key])
+}
+
 impl Init {
-    /// The queue of its key. Functions whose names are equal up to the last dot share their queues.
+    /// The queue of its key.
     pub fn queue(&self) -> Option<u128> {
-        let object = self.function.rsplit_once('.').map_or(&*self.function, |(object, _)| object);
-        self.key.as_ref().map(|key| hash(&[object, key]))
+        self.key.as_ref().map(|key| queue_of(&self.function, key))
     }
 
     /// Applies an [`Event::Take`] or an [`Event::Retry`].
@@ -380,10 +397,17 @@ impl Entry {
             list.push(tags::index());
         }
         // postcard fails only for types that it does not support, and an entry has none.
-        let payload = postcard::to_extend(self, vec![FORMAT]);
+        let payload = postcard::to_extend(self, vec![self.format()]);
         let payload =
             payload.and_then(|bytes| trailer::append(&self.event, bytes)).map(Bytes::from).unwrap_or_default();
         Appended { tags: list, payload }
+    }
+
+    fn format(&self) -> u8 {
+        match self.event {
+            Event::Signal { .. } | Event::Progress { progress: Progress::Signal { .. }, .. } => SIGNAL_FORMAT,
+            _ => FORMAT,
+        }
     }
 
     /// The size of its payload, without a trailer.
@@ -394,11 +418,11 @@ impl Entry {
     /// Decodes a payload.
     pub fn of(payload: &[u8]) -> Result<Self, String> {
         let decoded = match payload.split_first() {
-            Some((&FORMAT, entry)) => trailer::decode(entry),
+            Some((&(FORMAT | SIGNAL_FORMAT), entry)) => trailer::decode(entry),
             Some((1 | 2, entry)) => legacy::decode(entry),
             Some((format, _)) => {
                 return Err(format!(
-                    "the log has records of format {format}, and this program knows {FORMAT}: use a newer one"
+                    "the log has records of format {format}, and this program knows {SIGNAL_FORMAT}: use a newer one"
                 ));
             }
             None => return Err("the application's color has an empty record: does another program use it?".to_owned()),
@@ -440,6 +464,8 @@ mod tests {
         assert!(matches!(beat, Event::Beat(Beat { alone: true, floor: 0, .. })), "{beat:?}");
         let init = Entry::of(&[2, 9, 7, 0, 1, b'f', 1, 0, 1, b'5', 8, 0, 1]).unwrap().event;
         assert!(matches!(init, Event::Init(Init { options: Options { is_legacy: true, .. }, .. })), "{init:?}");
-        assert!(Entry::of(&[4, 0]).unwrap_err().contains("format 4, and this program knows 3: use a newer one"));
+        let signal = Entry { event: Event::Signal { name: "a".into(), value: "5".into() }, ..end };
+        assert_eq!(&*signal.record(false).payload, [4, 9, 7, 15, 1, b'a', 1, b'5']);
+        assert!(Entry::of(&[5, 0]).unwrap_err().contains("format 5, and this program knows 4: use a newer one"));
     }
 }

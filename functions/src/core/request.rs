@@ -9,24 +9,26 @@ use flexlog_protocol::limits::{BASE_TAGS, MAX_RECORD_BYTES, MAX_TAG_BYTES};
 use super::effect::{Effect, Retry};
 use super::json::value_hash;
 use super::record::{Id, Signature, check_size, hash};
+use super::signals::{self, Recipient};
 use crate::Error;
 
 /// The most entries in a page of a scan.
 const MAX_SCAN: u32 = 1000;
 /// The most records in one append to another color.
-const MAX_APPENDED: usize = 1000;
+pub(super) const MAX_APPENDED: usize = 1000;
 
 /// A record that a function appends to a color.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Outgoing {
     pub(crate) payload: Bytes,
     pub(crate) tags: Vec<String>,
+    pub(crate) headers: Vec<(String, Option<Vec<u8>>)>,
 }
 
 impl Outgoing {
     /// A record with this payload and no tags.
     pub fn new(payload: impl Into<Bytes>) -> Self {
-        Self { payload: payload.into(), tags: Vec::new() }
+        Self { payload: payload.into(), tags: Vec::new(), headers: Vec::new() }
     }
 
     /// Adds a tag of 1 to 64 bytes. A record may have seven.
@@ -73,6 +75,13 @@ pub(crate) enum Request {
     /// Milliseconds since 1970.
     SleepUntil(u64),
     Promise,
+    /// Waits for the signal with this name.
+    Signal(String),
+    SendSignal {
+        to: Recipient,
+        name: String,
+        value: String,
+    },
     Append {
         color: String,
         records: Vec<Outgoing>,
@@ -105,14 +114,16 @@ impl Request {
             }
             Self::Append { color, records } => check_records(records)
                 .map_err(|why| Error::Failed(format!("cannot append to color '{color:.300}': {why}"))),
+            Self::Signal(name) => signals::check_name(name),
+            Self::SendSignal { name, value, .. } => signals::check(name, value),
             _ => Ok(()),
         }
     }
 
     /// Whether the function can drop it, and a cancellation can end it.
     pub fn is_wait(&self) -> bool {
-        use Request::{Call, Promise, Run, Sleep, SleepUntil};
-        matches!(self, Sleep(_) | SleepUntil(_) | Promise | Run { .. } | Call { waits: true, .. })
+        use Request::{Call, Promise, Run, Signal, Sleep, SleepUntil};
+        matches!(self, Sleep(_) | SleepUntil(_) | Promise | Signal(_) | Run { .. } | Call { waits: true, .. })
     }
 
     /// The part that must be the same in a replay.
@@ -149,6 +160,14 @@ impl Request {
                     format!("{payload} {}", record.tags.join(" "))
                 });
                 (format!("append {color}"), hash(&[&hashes.collect::<String>()]))
+            }
+            Self::Signal(name) => (format!("signal {name}"), 0),
+            Self::SendSignal { to, name, value } => {
+                let to = match to {
+                    Recipient::Call(id) => id.0,
+                    Recipient::Key { function, key } => hash(&[function, key]),
+                };
+                (format!("notify {name}"), to ^ hash(&[&digest(value)]))
             }
             Self::Cancel(id) => ("cancel".to_owned(), id.0),
             Self::Sync => ("sync".to_owned(), 0),

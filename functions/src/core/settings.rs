@@ -77,6 +77,19 @@ impl Engine {
         value: Option<String>,
         calls: Vec<NewCall>,
     ) -> Result<Option<Stored>, CallError> {
+        self.swap_stored_with(space, name, before, value, None, calls).await
+    }
+
+    /// As [`Engine::swap_stored`], and also sets a second name, which must change only together with the first.
+    pub async fn swap_stored_with(
+        &self,
+        space: Space,
+        name: &str,
+        before: &Stored,
+        value: Option<String>,
+        second: Option<(String, Option<String>)>,
+        calls: Vec<NewCall>,
+    ) -> Result<Option<Stored>, CallError> {
         self.check_running()?;
         let refuse = |why: String| CallError::Refused(why);
         check_size(name, name.len() + value.as_ref().map_or(0, String::len))
@@ -90,6 +103,9 @@ impl Engine {
         let at = self.host.now();
         let mut entries =
             vec![Entry { at, id: Id(0), event: Event::Set { space, name: name.to_owned(), value: value.clone() } }];
+        if let Some((name, value)) = second {
+            entries.push(Entry { at, id: Id(0), event: Event::Set { space, name, value } });
+        }
         for call in calls {
             let (id, mut init) = (call.id, self.init(call, None, true));
             init.options.is_triggered = true;

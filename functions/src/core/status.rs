@@ -25,6 +25,8 @@ struct Inner {
     activity: Activity,
     /// No heartbeat has carried the description yet.
     is_new: bool,
+    /// The function threw, or refused its input.
+    has_crashed: bool,
 }
 
 impl Inner {
@@ -73,6 +75,14 @@ impl Status {
         inner.failing_since = note.as_ref().map(|_| inner.failing_since.unwrap_or(now));
         drop(inner);
         self.set_note(note);
+    }
+
+    pub(super) fn mark_crashed(&self) {
+        self.0.lock().has_crashed = true;
+    }
+
+    pub(super) fn has_crashed(&self) -> bool {
+        self.0.lock().has_crashed
     }
 
     pub(super) fn activity(&self) -> Activity {

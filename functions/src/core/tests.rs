@@ -11,4 +11,5 @@ mod parking;
 mod random;
 mod repairs;
 mod rig;
+mod signals;
 mod triggers;

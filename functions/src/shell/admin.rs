@@ -19,7 +19,7 @@ use super::host;
 use super::http::request::{Parameters, invalid_json};
 use super::http::waiting::{Patience, unless};
 use super::http::{Refusal, bad, call_route};
-use crate::{Bulk, BulkReport, CallError, CallInfo, EndedCalls, Filter, JournalInfo, Mode, Search, Stuck};
+use crate::{Bulk, BulkReport, CallError, CallInfo, EndedCalls, Filter, JournalInfo, Mode, Recipient, Search, Stuck};
 
 const SEARCH_PARAMETERS: [&str; 8] = ["function", "key", "outcome", "since", "until", "id", "limit", "cursor"];
 
@@ -29,7 +29,19 @@ const SEARCH_PARAMETERS: [&str; 8] = ["function", "key", "outcome", "since", "un
 enum Action {
     Cancel,
     Kill,
+    Rerun,
     Retry { version: Option<u32>, from: Option<u32>, answer: Option<String> },
+}
+
+/// A signal for the call `id`, or for that of `function` with `key`. The value is JSON text.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Signal {
+    id: Option<String>,
+    function: Option<String>,
+    key: Option<String>,
+    name: String,
+    value: String,
 }
 
 type JsonBody<T> = Result<Json<T>, JsonRejection>;
@@ -65,12 +77,13 @@ async fn act(
     State(functions): State<Functions>,
     Path(id): Path<String>,
     action: JsonBody<Action>,
-) -> Result<StatusCode, Refusal> {
+) -> Result<Response, Refusal> {
     let engine = &functions.engine;
     let id = id.parse().map_err(bad)?;
     match parsed(action)? {
         Action::Cancel => engine.cancel_unfinished(id).await?,
         Action::Kill => engine.kill(id).await?,
+        Action::Rerun => return Ok(Json(engine.rerun(id).await?).into_response()),
         Action::Retry { from: None, answer: Some(_), .. } => {
             return Err(bad("an answer needs its position: give 'from' too"));
         }
@@ -81,7 +94,19 @@ async fn act(
             engine.retry(id, version, from.map(|from| (from, answer))).await?;
         }
     }
-    Ok(StatusCode::NO_CONTENT)
+    Ok(StatusCode::NO_CONTENT.into_response())
+}
+
+async fn signal(State(functions): State<Functions>, body: JsonBody<Signal>) -> Result<Response, Refusal> {
+    let Signal { id, function, key, name, value } = parsed(body)?;
+    let to = match (id, function, key) {
+        (Some(id), None, None) => Recipient::Call(id.parse().map_err(bad)?),
+        (None, Some(function), Some(key)) => Recipient::Key { function, key },
+        _ => return Err(bad("the signal has no recipient: give either 'id', or 'function' and 'key'")),
+    };
+    let value: Box<RawValue> = serde_json::from_str(&value).map_err(|error| invalid_json("the value", &error))?;
+    let id = functions.engine.send_signal(&to, &name, value.get()).await?;
+    Ok(Json(serde_json::json!({ "id": id.to_string() })).into_response())
 }
 
 async fn act_on_many(State(functions): State<Functions>, bulk: JsonBody<Bulk>) -> Result<Json<BulkReport>, Refusal> {
@@ -197,6 +222,8 @@ impl Functions {
     /// | `GET /_/calls/ID` | [`Functions::journal`] |
     /// | `POST /_/calls/ID` | `"cancel"`, `"kill"`, or `{"retry": {"version": 2, "from": 3, "answer": "JSON"}}` |
     /// | `POST /_/calls` | [`Functions::bulk`] |
+    /// | `POST /_/calls/ID` with `"rerun"` | [`Functions::rerun`] |
+    /// | `POST /_/signals` | [`Functions::signal`] |
     /// | `POST /_/check` | [`Functions::check`] of the version in the body |
     /// | `PUT /_/tables/NAME` | [`Functions::switch`] to `"log-writes"` or `"log-reads"` |
     ///
@@ -205,6 +232,7 @@ impl Functions {
         Router::new()
             .route("/_/calls", get(list).post(act_on_many))
             .route("/_/calls/{id}", get(show).post(act))
+            .route("/_/signals", post(signal))
             .route("/_/ended", get(ended))
             .route("/_/check", post(check))
             .route("/_/tables/{table}", put(switch))

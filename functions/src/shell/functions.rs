@@ -17,7 +17,7 @@ use crate::core::engine::Engine;
 use crate::core::json::encode;
 use crate::core::record::{Answer, Event, Id, hash};
 use crate::core::trace::Trace;
-use crate::{CallInfo, Error, Filter, JournalInfo, Stuck, Table, Target};
+use crate::{CallInfo, Error, Filter, JournalInfo, Recipient, Stuck, Table, Target};
 
 /// A resource that must outlive the worker.
 pub(super) type Resources = Box<dyn std::any::Any + Send + Sync>;
@@ -163,6 +163,25 @@ impl Functions {
         let answer = encode_answer(answer)?;
         let Some(ignored) = self.engine.resolve(promise, answer).await? else { return Ok(()) };
         Err(CallError::Conflict(format!("the answer to {promise} is ignored: {}", ignored.why())))
+    }
+
+    /// Sends a signal, for which the call may [wait](crate::Ctx::signal) now or later. Returns the call's id.
+    ///
+    /// # Errors
+    /// [`CallError`]; `Conflict` if there is no such unfinished call, or if it has another value for the name.
+    pub async fn signal<T: Serialize>(&self, to: impl Into<Recipient>, name: &str, value: &T) -> Result<Id, CallError> {
+        let invalid = |error: Error| CallError::Input { function: "signal".to_owned(), why: error.to_string() };
+        let value = encode(value).map_err(invalid)?;
+        self.engine.send_signal(&to.into(), name, &value).await
+    }
+
+    /// Runs a call that failed, was killed or was cancelled again, from its beginning and on the newest version.
+    /// Returns the id of the new call, which is the same if this is repeated.
+    ///
+    /// # Errors
+    /// [`CallError`]; `Conflict` if it is unfinished, has succeeded, or was awaited by another call.
+    pub async fn rerun(&self, id: Id) -> Result<Id, CallError> {
+        Ok(self.engine.rerun(id).await?.id)
     }
 
     /// Cancels a call: the operation that it waits for returns [`Error::Cancelled`], and it can undo its work.

@@ -27,7 +27,7 @@ use super::openapi;
 use crate::core::calling::{CallError, Listener};
 use crate::core::promises::Ignored;
 use crate::core::record::Id;
-use crate::{BlockerKind, Error, PromiseId};
+use crate::{BlockerKind, Error, PromiseId, Recipient};
 
 /// The characters that are percent-encoded in a path segment.
 const RESERVED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
@@ -243,6 +243,40 @@ async fn promise(
     }
 }
 
+async fn signal(
+    State(functions): State<Functions>,
+    caller: Caller,
+    path: Segments<(String, String, String)>,
+    body: Body,
+) -> Result<Response, Refusal> {
+    let Path((function, key, name)) = path?;
+    let to = match key.parse::<Id>() {
+        Ok(id) if function == "calls" => Recipient::Call(id),
+        Err(error) if function == "calls" && functions.engine.is_keyed("calls").is_none() => return Err(bad(error)),
+        _ => Recipient::Key { function, key },
+    };
+    let sent = async move {
+        let value = json_body(body).await?;
+        functions.or_unavailable(send_signal(&functions, caller, to, name, value)).await
+    };
+    let id = detached(sent).await?;
+    Ok(Json(json!({ "id": id.to_string() })).into_response())
+}
+
+async fn send_signal(
+    functions: &Functions,
+    caller: Caller,
+    to: Recipient,
+    name: String,
+    value: String,
+) -> Result<Id, Refusal> {
+    match &to {
+        Recipient::Call(id) => caller.require_for_call(functions, Action::ResolvePromise, *id).await?,
+        Recipient::Key { function, .. } => caller.require_for_function(functions, Action::ResolvePromise, function)?,
+    }
+    Ok(functions.engine.send_signal(&to, &name, &value).await?)
+}
+
 /// Describes the functions that the caller may call.
 async fn describe(State(functions): State<Functions>, caller: Caller) -> Response {
     let mut served = functions.engine.functions();
@@ -259,6 +293,7 @@ impl Functions {
     /// | `GET /calls/ID` | waits for a call's result |
     /// | `POST /calls/ID/cancel` | cancels a call |
     /// | `POST /promises/ID` | resolves a promise, with `{"done": VALUE}` or `{"fail": "why"}` |
+    /// | `POST /calls/ID/signals/NAME`, `POST /FUNCTION/KEY/signals/NAME` | sends the JSON body as a signal |
     /// | `GET /openapi.json` | describes these routes and their parameters in OpenAPI 3.1 |
     ///
     /// Names and keys are percent-encoded. An error has the body `{"error": "why"}`.
@@ -280,6 +315,7 @@ impl Functions {
             .route("/{function}", post(plain))
             .route("/{function}/", post(plain))
             .route("/{function}/{key}", post(keyed))
+            .route("/{function}/{key}/signals/{name}", post(signal))
             .route("/calls/{id}", get(result).post(calls))
             .route("/calls/{id}/cancel", post(cancel))
             .route("/_/{*rest}", any(not_an_admin_route))

@@ -104,7 +104,8 @@ fn records_of(foreign: &Foreign, lane: &Tag) -> Result<Vec<Record>, RecordError>
     let records = foreign.records.iter().enumerate().map(|(nth, outgoing)| {
         let mut tags = outgoing.tags.iter().map(|tag| Tag::new(tag.clone())).collect::<Result<Vec<_>, _>>()?;
         tags.extend((nth + 1 == foreign.records.len()).then(|| lane.clone()));
-        let record = Record::with_tags(outgoing.payload.clone(), tags)?;
+        let headers = outgoing.headers.iter().map(|(name, value)| (name, value.as_ref()));
+        let record = Record::with_tags(outgoing.payload.clone(), tags)?.with_headers(headers)?;
         Ok(match foreign.trace.and_then(Trace::context) {
             Some(context) => record.with_trace_context(context),
             None => record,

@@ -65,6 +65,21 @@ pub(super) fn describe(functions: &BTreeMap<String, bool>, version: u32, require
         "responses": { "204": { "description": "The answer is in the call's journal." }, "4XX": error, "5XX": error },
     } }),
     );
+    let text = |name: &str| json!({ "name": name, "in": "path", "required": true, "schema": { "type": "string" } });
+    for (path, parameters) in [
+        ("/calls/{id}/signals/{name}", vec![id, text("name")]),
+        ("/{function}/{key}/signals/{name}", vec![text("function"), text("key"), text("name")]),
+    ] {
+        let recipient = content(only_field("id", refer("schemas", "Id")));
+        let sent = json!({ "description": "This call has the signal.", "content": recipient });
+        let send = json!({
+            "summary": "Sends a signal to an unfinished call. Only the first value of a name counts.",
+            "parameters": parameters,
+            "requestBody": { "description": "The signal's value; null if omitted.", "content": any() },
+            "responses": { "200": sent, "4XX": error, "5XX": error },
+        });
+        paths.insert(path.to_owned(), json!({ "post": send }));
+    }
     let mut document = json!({
         "openapi": "3.1.0",
         "info": { "title": "Functions that run exactly once", "version": version.to_string() },

@@ -15,6 +15,7 @@ use super::worker::Worker;
 use crate::core::engine::Engine;
 pub use crate::core::triggers::auto::TableInfo;
 pub use crate::core::triggers::consumer::{ConsumedRecord, Consumer, ConsumerInfo, Order};
+pub use crate::core::triggers::input::Header;
 pub use crate::core::triggers::schedule::{Missed, Schedule, ScheduleInfo, Tick};
 use crate::core::triggers::{Triggers, Unserved};
 use crate::{CallError, Error, Limit, Mode, Table};

@@ -115,6 +115,16 @@ async fn functions_are_called_by_http() {
     let (_, described) = served.ask("GET /openapi.json", &[], "");
     let paths: Vec<_> = described["paths"].as_object().unwrap().keys().map(String::as_str).collect();
     let odd = "/a%2Fb%20%7Bc%7D%20%F0%9F%A6%80";
-    let expected = [odd, "/account.add/{key}", "/ask", "/calls/{id}", "/calls/{id}/cancel", "/greet", "/promises/{id}"];
+    let expected = [
+        odd,
+        "/account.add/{key}",
+        "/ask",
+        "/calls/{id}",
+        "/calls/{id}/cancel",
+        "/calls/{id}/signals/{name}",
+        "/greet",
+        "/promises/{id}",
+        "/{function}/{key}/signals/{name}",
+    ];
     assert_eq!(paths, expected);
 }

@@ -1,5 +1,7 @@
 //! Schedules, consumers, limits and mode `auto` on a real log: in Rust, by their routes, and by the command.
 
+mod signals;
+mod topics;
 mod waits;
 
 use std::process::Command;

@@ -71,6 +71,7 @@ impl Function {
             self.signal.is_woken.store(false, Ordering::SeqCst);
             let poll = AssertUnwindSafe(|| future.poll_unpin(&mut Context::from_waker(&waker)));
             let poll = std::panic::catch_unwind(poll)
+                .inspect_err(|_| ctx.mark_crashed())
                 .map_err(|panic| Stop::Stuck(format!("it panicked: {}", panic_message(&*panic))))?;
             if let Poll::Ready(answer) = poll {
                 self.finish(answer);

@@ -45,6 +45,7 @@ pub(super) enum Command {
 pub(super) enum WaitKind {
     Sleep,
     Promise,
+    Signal,
     Effect,
     Call,
 }
@@ -314,6 +315,7 @@ impl Replay {
                 Request::Sleep(duration) => (WaitKind::Sleep, format!("sleep {duration:?}")),
                 Request::SleepUntil(time) => (WaitKind::Sleep, format!("sleep until {}", timestamp(*time))),
                 Request::Promise => (WaitKind::Promise, format!("promise {}-{position}", self.ctx.id())),
+                Request::Signal(_) => (WaitKind::Signal, signature.what.clone()),
                 Request::Run { .. } => (WaitKind::Effect, signature.what.clone()),
                 _ => (WaitKind::Call, signature.what.clone()),
             };

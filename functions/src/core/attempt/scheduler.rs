@@ -36,8 +36,10 @@ use crate::core::outside::{Cell, Foreign};
 use crate::core::record::{Answer, Caller, Entry, Event, Id, Init, Progress, Signature};
 use crate::core::request::Request;
 use crate::core::scan::ScanCache;
+use crate::core::signals::send_once;
 use crate::core::status::{Activity, Status};
 use crate::core::trace::Trace;
+use crate::core::triggers::dead_letter::Policy;
 
 /// The most requests of one attempt that are in flight at the store.
 const MAX_IN_FLIGHT: usize = 64;
@@ -56,6 +58,11 @@ pub(super) struct Batch {
 }
 
 impl Batch {
+    /// Whether the three records that may end a failed call fit into the same append.
+    pub fn has_space_for_failure(&self) -> bool {
+        self.entries.iter().map(|entry| 1024 + entry.encoded_len()).sum::<usize>() < MAX_TOKEN_BYTES / 8
+    }
+
     pub fn acknowledge(self) {
         // A task that was dropped no longer waits.
         self.waiters.into_iter().flatten().for_each(|waiter| _ = waiter.send(()));
@@ -98,7 +105,9 @@ pub(super) struct Scheduler {
     executing: Arc<AtomicUsize>,
     /// See [`Command::StopRetries`].
     stops_retries: bool,
-    /// Appends to other colors run one at a time, so that they keep their order.
+    /// The waits for signals that the journal lacks, each with the name.
+    signal_waits: BTreeMap<u32, (String, Signature)>,
+    /// Appends to other colors, and signals, run one at a time, so that they keep their order.
     appending: Option<u32>,
     queued_appends: VecDeque<(u32, Operation)>,
     /// The positions whose callees are to be cancelled, even if the function has dropped them since.
@@ -130,6 +139,7 @@ impl Scheduler {
             tasks: FuturesUnordered::new(),
             executing: Arc::default(),
             stops_retries: false,
+            signal_waits: BTreeMap::new(),
             appending: None,
             queued_appends: VecDeque::new(),
             cancelled_calls: BTreeSet::new(),
@@ -228,6 +238,7 @@ impl Scheduler {
                 Command::Start(position, operation) => self.enqueue(position, operation),
                 Command::Drop(position) => {
                     self.pending.remove(&position);
+                    self.signal_waits.remove(&position);
                     self.running.remove(&position);
                 }
                 Command::Cancel(position) => self.cancel(position),
@@ -331,7 +342,21 @@ impl Scheduler {
                     self.log(Event::Step { position, signature, answer: null() });
                 }
                 Request::Sync => self.log(Event::Step { position, signature, answer: null() }),
-                Request::Append { .. } => self.queued_appends.push_back((position, operation)),
+                Request::Signal(name) if !has_returned => {
+                    if !journal.body.signals.contains_key(&name) && !journal.body.progress.contains_key(&position) {
+                        let signature = signature.clone();
+                        self.log(Event::Progress {
+                            position,
+                            signature,
+                            progress: Progress::Promise,
+                            is_dropped: false,
+                        });
+                    }
+                    self.signal_waits.insert(position, (name, signature));
+                }
+                Request::Append { .. } | Request::SendSignal { .. } => {
+                    self.queued_appends.push_back((position, operation))
+                }
                 Request::Sleep(_) | Request::SleepUntil(_) | Request::Run { .. } if !has_returned => {
                     self.spawn(position, operation, journal);
                 }
@@ -342,6 +367,7 @@ impl Scheduler {
             }
         }
         self.resumes_legacy = false;
+        self.answer_signal_waits(journal);
         if self.appending.is_none()
             && let Some((position, operation)) = self.queued_appends.pop_front()
         {
@@ -360,6 +386,20 @@ impl Scheduler {
             self.engine.append(&cancel, None, false).await.map_err(|error| Stop::Stuck(error.to_string()))?;
         }
         Ok(())
+    }
+
+    /// Answers the waits whose signals have come, in the order of those.
+    fn answer_signal_waits(&mut self, journal: &Journal) {
+        let mut answered = BTreeMap::new();
+        for (position, (name, signature)) in &self.signal_waits {
+            if let Some(signal) = journal.body.signals.get(name) {
+                answered.insert((signal.number, *position), (signature.clone(), signal.value.clone()));
+            }
+        }
+        for ((_, position), (signature, value)) in answered {
+            self.signal_waits.remove(&position);
+            self.log(Event::Step { position, signature, answer: Ok(value) });
+        }
     }
 
     /// Returns the cancelled callees that have begun. Those whose first record is still outgoing never begin.
@@ -396,11 +436,13 @@ impl Scheduler {
         let answer = match request {
             Request::Run { effect, retry, is_started, .. } => {
                 let is_suspect = journal.takeovers >= SUSPECT_AFTER;
-                Tries { effect, retry, once, is_started, is_suspect }.run(task).boxed()
+                let default_limit = Policy::of(journal).ok().flatten().map_or(u32::MAX, |policy| policy.attempts);
+                Tries { effect, retry, once, is_started, is_suspect, default_limit }.run(task).boxed()
             }
             Request::Append { color, records } => {
                 append_once(task, Foreign { color, records, trace: self.trace }).map(Ok).boxed()
             }
+            Request::SendSignal { to, name, value } => send_once(task, to, name, value).boxed(),
             Request::SleepUntil(until) => self.sleep(task, until).boxed(),
             Request::Sleep(duration) => {
                 let counts_from_last_record = self.resumes_legacy;

@@ -12,6 +12,7 @@ use crate::core::calling::{AFTER, after, key_mismatch};
 use crate::core::context::Ctx;
 use crate::core::journal::Stop;
 use crate::core::record::{Answer, Init};
+use crate::core::triggers::dead_letter::{self, DEAD_LETTER, DEAD_LETTER_VERSION};
 
 type Start = Arc<dyn Fn(Ctx, String) -> BoxFuture<'static, Answer> + Send + Sync>;
 
@@ -51,6 +52,14 @@ impl Engine {
         handlers.iter().flat_map(|(name, versions)| versions.keys().map(|version| (name.clone(), *version))).collect()
     }
 
+    /// The same for a heartbeat, with the built-in function that older workers lack.
+    pub(super) fn announced(&self) -> Vec<(String, u32)> {
+        let mut served = self.served();
+        served.push((DEAD_LETTER.to_owned(), DEAD_LETTER_VERSION));
+        served.sort();
+        served
+    }
+
     /// The newest version of a function that this worker serves.
     pub(in crate::core) fn newest(&self, function: &str) -> Option<(u32, Handler)> {
         let handlers = self.handlers.read();
@@ -81,7 +90,7 @@ impl Engine {
     }
 
     pub(super) fn serves(&self, init: &Init) -> bool {
-        init.function == AFTER || self.handler(init).is_some()
+        init.function == AFTER || init.function == DEAD_LETTER || self.handler(init).is_some()
     }
 
     /// Creates the future of a call's function.
@@ -94,13 +103,16 @@ impl Engine {
         if init.function == AFTER {
             return Ok(after(ctx, input.to_owned()).boxed());
         }
+        if init.function == DEAD_LETTER && init.options.is_triggered {
+            return Ok(dead_letter::run(ctx, input.to_owned()).boxed());
+        }
         let missing =
             || Stop::Stuck(format!("this worker has no function '{}' in version {}", init.function, init.version));
         let handler = self.handler(init).ok_or_else(missing)?;
         // A failure would use up the record or the tick, and all that follow.
         if init.options.is_triggered {
             let mismatch = (handler.is_keyed != ctx.has_key()).then(|| key_mismatch(handler.is_keyed).to_owned());
-            if let Some(why) = mismatch.or_else(|| (handler.check)(input).err()) {
+            if let Some(why) = mismatch.or_else(|| (handler.check)(input).inspect_err(|_| ctx.mark_crashed()).err()) {
                 return Err(Stop::Stuck(format!("its schedule or consumer does not fit the function: {why}")));
             }
         }

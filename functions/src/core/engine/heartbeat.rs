@@ -79,7 +79,7 @@ impl Engine {
             worker: self.me,
             nth,
             alone: self.config.alone,
-            serves: self.served(),
+            serves: self.announced(),
             floor: self.floor().to_raw(),
             waits,
             phase: self.phase(),

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, HashMap};
 
 use crate::core::calling::AFTER;
 use crate::core::record::{Beat, Id, Init, Phase, WorkerId, hash};
+use crate::core::triggers::dead_letter::{DEAD_LETTER, DEAD_LETTER_VERSION};
 
 /// A worker is dead once another has sent this many heartbeats since its last.
 const DEAD_AFTER: u32 = 5;
@@ -48,6 +49,10 @@ impl Workers {
 
     pub fn count(&self) -> usize {
         self.0.len()
+    }
+
+    pub fn has_older(&self) -> bool {
+        self.0.values().any(|worker| !worker.serves(DEAD_LETTER, DEAD_LETTER_VERSION))
     }
 
     pub fn first(&self) -> Option<WorkerId> {

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{BARRIER, TURN};
 use crate::Error;
-use crate::core::record::{Answer, Entry, Event, Id, Init, Progress, Signature, TimelineItem, preview};
+use crate::core::record::{Answer, Caller, Entry, Event, Id, Init, Progress, Signature, TimelineItem, preview};
 use crate::core::request::ASK;
 
 /// Something that a function receives.
@@ -28,6 +28,13 @@ pub(in crate::core) struct Step {
     pub logged: Option<(u64, u64)>,
     #[serde(rename = "given")]
     pub input: Input,
+}
+
+#[derive(Clone, Serialize, Deserialize)]
+pub(in crate::core) struct Signal {
+    /// The number of its record.
+    pub number: u64,
+    pub value: String,
 }
 
 #[derive(Clone, Default, Serialize, Deserialize)]
@@ -55,6 +62,9 @@ pub(in crate::core) struct Snapshot {
     #[serde(rename = "past")]
     pub delivered: Vec<Step>,
     pub input: String,
+    /// The first signal of each name. The function receives it by a step of each wait.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub signals: BTreeMap<String, Signal>,
 }
 
 impl Snapshot {
@@ -81,6 +91,14 @@ impl Snapshot {
     pub(super) fn apply(&mut self, id: Id, number: u64, entry: Entry) {
         self.last = number;
         let input = match entry.event {
+            // These come with the end of a failed call.
+            Event::Write { position: BARRIER, .. }
+            | Event::Init(Init { caller: Some(Caller { position: BARRIER, .. }), .. }) => None,
+            Event::Signal { name, value } => {
+                planted_bug!(LastSignalWins => drop(self.signals.remove(&name)));
+                self.signals.entry(name).or_insert(Signal { number, value });
+                None
+            }
             Event::Init(Init { caller: Some(caller), .. }) if caller.id == id => {
                 self.signatures.insert(caller.position, caller.signature);
                 self.callees.insert(caller.position, entry.id);

@@ -35,6 +35,10 @@ pub enum Do {
     /// An effect that takes this long.
     Run(u64),
     Promise,
+    /// Waits for the signal with this name.
+    Signal(char),
+    /// Sends the call with this key a signal: its name and value.
+    Notify(char, char, i64),
     Call(Option<char>, Box<Do>),
     Seq(Vec<Do>),
     Join(Vec<Do>),
@@ -176,6 +180,11 @@ impl Code {
                 ctx.run("effect", effect).await?;
             }
             Do::Promise => found.push(ctx.promise().1.await?),
+            Do::Signal(name) => found.push(ctx.signal(&name.to_string()).await?),
+            Do::Notify(key, name, value) => {
+                let (function, key) = function(Some(*key));
+                ctx.send_signal(Target::<(), ()>::named(function, key), &name.to_string(), value).await?;
+            }
             Do::Call(key, what) => {
                 let (function, key) = function(*key);
                 found = ctx.call(Target::named(function, key), what).await?;

@@ -5,4 +5,5 @@ mod consumers;
 mod fleet;
 mod schedules;
 mod source;
+mod topics;
 mod unconditional;

@@ -11,18 +11,22 @@ use futures::{FutureExt, StreamExt};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use super::consuming::{self, Progress};
+use super::consuming;
 use super::cursor::{Halt, Trigger};
 use super::definition::{self, Definition, LISTED_AT_ONCE, Listed, Setting, check_name, encode};
 use super::environment::{Backlog, Source};
+use super::input::Header;
+use super::positions::{Position, Positions, Progress};
 use super::{MAX_NAME_BYTES, Triggers, Unserved, invalid};
 use crate::core::calling::CallError;
 use crate::{Error, Named};
 
 const MAX_BATCH: usize = 10_000;
 const MAX_IN_FLIGHT: usize = 10_000;
+/// How many partitions are looked up at once.
+pub(super) const PARTITIONS_AT_ONCE: usize = 64;
 
-/// Calls a function for each record of a color, or for each batch of records.
+/// Calls a function for each record of a color or a Kafka topic, or for each batch of records.
 ///
 /// ```
 /// use flexlog_functions::{ConsumedRecord, Consumer, Keyed, Order};
@@ -34,8 +38,12 @@ const MAX_IN_FLIGHT: usize = 10_000;
 #[serde(deny_unknown_fields)]
 #[non_exhaustive]
 pub struct Consumer {
-    /// The color to read.
+    /// The color to read. For a topic it is that of partition 0, and may be left out.
+    #[serde(default)]
     pub color: String,
+    /// The Kafka topic to read.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub topic: Option<String>,
     /// The function to call.
     pub function: String,
     /// Only records with this tag are read.
@@ -54,6 +62,12 @@ pub struct Consumer {
     /// Whether it stops where records may have been lost, instead of reporting that and continuing.
     #[serde(default)]
     pub stop_at_gap: bool,
+    /// The color that gets the records of failed calls.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub dead_letter: Option<String>,
+    /// With `dead_letter`: the tries of an effect that has no limit of its own; 10 by default.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub attempts: Option<u32>,
 }
 
 fn default_from() -> String {
@@ -77,6 +91,8 @@ pub enum Order {
     Tag,
     /// One call at a time. The function's key is the consumer's name.
     Total,
+    /// The function's key is the record's Kafka key, or empty if it has none. A batch has the records of one key.
+    Key,
 }
 
 /// The input of a consumer's call. Exactly one of `text`, `base64` and `omitted` is set.
@@ -100,6 +116,24 @@ pub struct ConsumedRecord {
     /// The size in bytes of a payload that is too large for an input.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub omitted: Option<usize>,
+    /// The topic's name. Only a topic's consumer sets this and the following fields.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub topic: Option<String>,
+    /// Its partition.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub partition: Option<u32>,
+    /// Its Kafka key, if that is UTF-8.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub key: Option<String>,
+    /// Any other key that is not null.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub key_base64: Option<String>,
+    /// Its headers, in order.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub headers: Option<Vec<Header>>,
+    /// Its value is null, and not only empty.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub tombstone: bool,
 }
 
 impl ConsumedRecord {
@@ -128,6 +162,12 @@ impl ConsumedRecord {
             .map_err(|error| self.error(&format!("is not the expected JSON: {error}")))
     }
 
+    /// The value of the last header with this name, if that is text.
+    #[must_use]
+    pub fn header(&self, name: &str) -> Option<&str> {
+        self.headers.as_ref()?.iter().rfind(|header| header.name == name)?.text.as_deref()
+    }
+
     fn error(&self, what: &str) -> Error {
         Error::Failed(format!("record {} of color '{}' {what}", self.number, self.color))
     }
@@ -141,7 +181,10 @@ pub struct ConsumerInfo {
     pub name: String,
     /// Its definition.
     pub consumer: Consumer,
-    /// The number at which it continues.
+    /// The number of its topic's partitions, if it has a topic that can be read.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub partitions: Option<u32>,
+    /// The number at which it continues; for a topic, in partition 0.
     pub next: String,
     /// Records for which it has started calls.
     pub records: u64,
@@ -184,7 +227,28 @@ impl Consumer {
             order: Order::None,
             max_in_flight: default_in_flight(),
             stop_at_gap: false,
+            topic: None,
+            dead_letter: None,
+            attempts: None,
         }
+    }
+
+    /// Reads its color as a Kafka topic: all partitions, with keys and headers.
+    #[must_use]
+    pub fn topic(self) -> Self {
+        Self { topic: Some(self.color.clone()), ..self }
+    }
+
+    /// Appends the records of each call that fails, panics or is killed to this color, exactly once.
+    #[must_use]
+    pub fn dead_letter(self, color: &str) -> Self {
+        Self { dead_letter: Some(color.to_owned()), ..self }
+    }
+
+    /// With [`Consumer::dead_letter`]: an effect without a limit of its own fails after this many tries.
+    #[must_use]
+    pub fn attempts(self, attempts: u32) -> Self {
+        Self { attempts: Some(attempts), ..self }
     }
 
     /// Reads only the records with this tag.
@@ -245,10 +309,43 @@ impl Consumer {
         if !(1..=MAX_IN_FLIGHT).contains(&self.max_in_flight) {
             return Err(format!("invalid number of calls in flight {}: use 1 to {MAX_IN_FLIGHT}", self.max_in_flight));
         }
+        self.check_topic()?;
+        self.check_dead_letter(application)
+    }
+
+    fn check_topic(&self) -> Result<(), String> {
+        let Some(topic) = &self.topic else { return Ok(()) };
+        if *topic != self.color || self.tag.is_some() {
+            return Err(format!("a consumer of topic '{topic:.40}' reads all of it: give no color and no tag"));
+        }
+        if !matches!(self.from.as_str(), "beginning" | "end") {
+            return Err(format!("invalid start '{:.40}' for a topic: use 'beginning' or 'end'", self.from));
+        }
         Ok(())
     }
 
-    fn selected_tag(&self) -> Result<Option<Tag>, CallError> {
+    fn check_dead_letter(&self, application: &str) -> Result<(), String> {
+        if self.attempts.is_some_and(|attempts| attempts == 0 || self.dead_letter.is_none()) {
+            return Err("invalid attempts: give at least 1, and a dead-letter color".to_owned());
+        }
+        let Some(color) = &self.dead_letter else { return Ok(()) };
+        if color.is_empty() || color.len() > MAX_NAME_BYTES || color.contains(char::is_control) {
+            return Err(format!("invalid dead-letter color '{color:.40}': use 1 to {MAX_NAME_BYTES} bytes"));
+        }
+        let is_partition = color
+            .rsplit_once('/')
+            .is_some_and(|(topic, index)| self.topic.as_deref() == Some(topic) && index.parse::<u32>().is_ok());
+        if color == application || *color == self.color || is_partition {
+            return Err(format!("the consumer or its application reads '{color}': choose another dead-letter color"));
+        }
+        Ok(())
+    }
+
+    pub(super) fn color_of(&self, partition: u32) -> String {
+        if partition == 0 { self.color.clone() } else { format!("{}/{partition}", self.color) }
+    }
+
+    pub(super) fn selected_tag(&self) -> Result<Option<Tag>, CallError> {
         let Some(text) = &self.tag else { return Ok(None) };
         let too_long = |_| invalid(format!("invalid tag '{text:.80}': use at most {MAX_TAG_BYTES} bytes"));
         Tag::new(text.clone().into_bytes()).map(Some).map_err(too_long)
@@ -258,7 +355,7 @@ impl Consumer {
 impl Definition for Consumer {
     const KIND: &'static str = "consumer";
     const PLURAL: &'static str = "consumers";
-    /// Each takes one of the 256 subscriptions of the first worker's connection.
+    /// That of a color takes one of the 256 subscriptions of the first worker's connection.
     const MAX: usize = 100;
     type Progress = Progress;
 
@@ -272,24 +369,44 @@ pub(super) fn missing_color(color: &str) -> String {
 }
 
 impl Triggers {
-    pub(super) async fn source(&self, consumer: &Consumer) -> Result<Option<Box<dyn Source>>, CallError> {
-        self.environment.source(&consumer.color, consumer.selected_tag()?).await
+    pub(super) async fn source(
+        &self,
+        consumer: &Consumer,
+        partition: u32,
+    ) -> Result<Option<Box<dyn Source>>, CallError> {
+        self.environment.source(&consumer.color_of(partition), consumer.selected_tag()?).await
+    }
+
+    pub(super) async fn partitions(&self, consumer: &Consumer) -> Result<u32, CallError> {
+        match &consumer.topic {
+            Some(topic) => self.environment.partitions(topic).await,
+            None => Ok(1),
+        }
     }
 
     /// Creates or replaces a consumer. One that is replaced keeps its position.
-    pub async fn set_consumer(&self, name: &str, consumer: Consumer, unserved: Unserved) -> Result<(), CallError> {
+    pub async fn set_consumer(&self, name: &str, mut consumer: Consumer, unserved: Unserved) -> Result<(), CallError> {
         check_name::<Consumer>(name)?;
+        if let Some(topic) = &consumer.topic {
+            if consumer.color.is_empty() {
+                consumer.color.clone_from(topic);
+            }
+            if consumer.order == Order::None && self.engine.is_keyed(&consumer.function) == Some(true) {
+                consumer.order = Order::Key;
+            }
+        }
         consumer.check(self.environment.application()).map_err(invalid)?;
         self.check_function(&consumer, unserved)?;
         let initial = self.initial_progress(&consumer).await?;
         let update = |current: Option<Setting<Consumer>>| {
             let definition = consumer.clone();
             let Some(current) = current else { return Ok(Setting::new(&self.engine, definition, initial.clone())) };
-            let Consumer { color, tag, from, .. } = &current.definition;
-            if (color, tag, from) != (&definition.color, &definition.tag, &definition.from) {
+            let Consumer { color, topic, tag, from, .. } = &current.definition;
+            if (color, topic, tag, from) != (&definition.color, &definition.topic, &definition.tag, &definition.from) {
+                let kind = if topic.is_some() { "topic" } else { "color" };
                 let tag = tag.as_ref().map_or_else(|| "all tags".to_owned(), |tag| format!("the tag '{tag}'"));
                 return Err(CallError::Conflict(format!(
-                    "consumer '{name}' reads {tag} of color '{color}' from '{from}', and these cannot change: choose \
+                    "consumer '{name}' reads {tag} of {kind} '{color}' from '{from}', and these cannot change: choose \
                      another name, or first run `flexlog-functions consumer rm {name}`, which drops its position"
                 )));
             }
@@ -300,7 +417,7 @@ impl Triggers {
 
     /// Refuses a function that would fail every call: one for single records that gets batches, for example.
     fn check_function(&self, consumer: &Consumer, unserved: Unserved) -> Result<(), CallError> {
-        let sample = ConsumedRecord {
+        let mut sample = ConsumedRecord {
             color: consumer.color.clone(),
             number: "1.0".to_owned(),
             tags: vec![consumer.tag.clone().unwrap_or_default()],
@@ -308,14 +425,23 @@ impl Triggers {
             // The function's own type may require either.
             text: Some(String::new()),
             base64: Some(String::new()),
-            omitted: None,
+            ..ConsumedRecord::default()
         };
+        if consumer.topic.is_some() {
+            sample.topic.clone_from(&consumer.topic);
+            sample.partition = Some(0);
+            sample.key = Some(String::new());
+            sample.key_base64 = Some(String::new());
+            sample.headers = Some(Vec::new());
+        }
         let input = if consumer.batch.is_some() { encode(&[sample])? } else { encode(&sample)? };
         let function = &consumer.function;
         let is_ordered = consumer.order != Order::None;
         let Some(why) = self.mismatch(function, is_ordered.then_some("key"), &input, unserved)? else { return Ok(()) };
         Err(invalid(match (self.engine.is_keyed(function), consumer.batch) {
-            (Some(true), _) if !is_ordered => format!("'{function}' is keyed: choose the order 'tag' or 'total'"),
+            (Some(true), _) if !is_ordered => {
+                format!("'{function}' is keyed: choose the order 'tag' or 'total', or 'key'")
+            }
             (Some(false), _) if is_ordered => format!("an order needs a keyed function: make '{function}' one"),
             (_, Some(_)) => {
                 format!("'{function}' does not take an array of records ({why}): change it, or set no batch size")
@@ -325,7 +451,18 @@ impl Triggers {
     }
 
     async fn initial_progress(&self, consumer: &Consumer) -> Result<Progress, CallError> {
-        let source = self.source(consumer).await?;
+        let partitions = 0..self.partitions(consumer).await?;
+        let reads: Vec<_> = partitions.map(|partition| self.initial_position(consumer, partition)).collect();
+        let found: Vec<_> = futures::stream::iter(reads).buffered(PARTITIONS_AT_ONCE).collect().await;
+        let mut positions = Positions::default();
+        for (partition, position) in (0..).zip(found) {
+            positions.set(partition, position?);
+        }
+        Ok(positions.progress)
+    }
+
+    async fn initial_position(&self, consumer: &Consumer, partition: u32) -> Result<Position, CallError> {
+        let source = self.source(consumer, partition).await?;
         let extent = match &source {
             Some(source) => source.extent().await?,
             None => SeqNum::MIN..SeqNum::MIN,
@@ -343,7 +480,7 @@ impl Triggers {
                 consumer.color, extent.end
             )));
         }
-        Ok(Progress { next: next.to_raw(), color: source.map(|source| source.id().0), ..Progress::default() })
+        Ok(Position { next, color: source.map(|source| source.id().0) })
     }
 
     pub async fn remove_consumer(&self, name: &str) -> Result<bool, CallError> {
@@ -359,20 +496,40 @@ impl Triggers {
         Ok(futures::stream::iter(infos).buffered(LISTED_AT_ONCE).collect().await)
     }
 
-    async fn backlog(&self, consumer: &Consumer, from: SeqNum) -> Result<Backlog, String> {
-        let source = self.source(consumer).await.map_err(|error| error.to_string())?;
-        let source = source.ok_or_else(|| missing_color(&consumer.color))?;
-        source.backlog(from).await.map_err(|error| error.to_string())
+    /// The number of partitions, and their backlog.
+    async fn backlog(&self, name: &str, consumer: &Consumer, progress: Progress) -> Result<(u32, Backlog), CallError> {
+        let positions = Positions::load(&self.engine, name, progress).await?;
+        let partitions = self.partitions(consumer).await?;
+        let reads: Vec<_> = (0..partitions)
+            .map(|partition| self.backlog_of(consumer, partition, positions.get(partition).next))
+            .collect();
+        let mut parts = futures::stream::iter(reads).buffered(PARTITIONS_AT_ONCE);
+        let mut sum = Backlog::default();
+        while let Some(part) = parts.next().await {
+            let part = part?;
+            sum.records += part.records;
+            sum.oldest = sum.oldest.into_iter().chain(part.oldest).min();
+        }
+        Ok((partitions, sum))
+    }
+
+    async fn backlog_of(&self, consumer: &Consumer, partition: u32, from: SeqNum) -> Result<Backlog, CallError> {
+        match self.source(consumer, partition).await? {
+            Some(source) => source.backlog(from).await,
+            None if partition == 0 => Err(CallError::Conflict(missing_color(&consumer.color))),
+            None => Ok(Backlog::default()),
+        }
     }
 
     async fn consumer_info(&self, Listed { name, setting, cursor, in_flight }: Listed<Consumer>) -> ConsumerInfo {
         let consumer = setting.definition;
         let progress = cursor.progress;
-        let backlog = self.backlog(&consumer, progress.next()).await;
-        let lag = backlog.as_ref().ok().copied();
+        let backlog = self.backlog(&name, &consumer, progress.clone()).await.map_err(|error| error.to_string());
+        let (partitions, lag) = backlog.as_ref().ok().copied().unzip();
         let age = |time: u64| self.engine.host.now().saturating_sub(time) as f64 / 1000.0;
         ConsumerInfo {
             name,
+            partitions: consumer.topic.as_ref().and(partitions),
             next: progress.next().to_string(),
             records: progress.records,
             calls: progress.calls,

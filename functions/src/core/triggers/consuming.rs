@@ -1,122 +1,249 @@
-//! The task of a consumer: it follows a color, and starts the calls for its records round by round.
+//! The task of a consumer: it follows a color or a topic's partitions, and starts the calls for their records round by
+//! round.
 
+use std::collections::VecDeque;
 use std::convert::Infallible;
+use std::ops::Range;
+use std::sync::Arc;
 use std::time::Duration;
 
-use flexlog_protocol::{Color, Record, SeqNum};
+use flexlog_protocol::{Color, Record, SeqNum, Tag};
 use futures::future::{BoxFuture, Either, select};
-use futures::stream::BoxStream;
+use futures::stream::{self, BoxStream, SelectAll};
 use futures::{FutureExt, StreamExt};
-use serde::{Deserialize, Serialize};
 
-use super::consumer::{Consumer, missing_color};
+use super::Triggers;
+use super::consumer::{Consumer, PARTITIONS_AT_ONCE, missing_color};
 use super::cursor::{Halt, Trigger};
-use super::environment::{Source, SourceEvent};
+use super::environment::{Environment, Source, SourceEvent};
+use super::positions::{Position, Positions};
 use super::round::Round;
+use crate::core::calling::{CallError, NewCall};
+use crate::core::index::Index;
 use crate::core::trace::Trace;
 
+/// How often a consumer of a topic looks for new partitions.
+const DISCOVERY_INTERVAL: Duration = Duration::from_secs(1);
+/// Below the log's limit of subscriptions on a connection.
+const PARTITIONS_PER_CONNECTION: u32 = 200;
+/// The bytes that the subscriptions of a topic buffer together, unless that leaves too little for each.
+const TOPIC_WINDOW: u64 = 16 << 20;
 /// How often a consumer of a tag passes other tags' records, so that a trim of those is not mistaken for a gap.
 const SKIP_INTERVAL: Duration = Duration::from_secs(2);
 /// The longest pause between two checks for a call that has ended.
 const MAX_CAPACITY_PAUSE: Duration = Duration::from_millis(50);
 
-#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
-pub(super) struct Progress {
-    /// Every record below this number has started a call, or lies in a reported gap.
-    pub next: u64,
-    /// The id of the color that `next` belongs to. `None` until the color exists.
-    pub color: Option<u64>,
-    pub records: u64,
-    pub calls: u64,
-    pub omitted: u64,
-    pub gaps: u64,
-    pub last_gap: Option<String>,
+enum Event {
+    /// An event of this partition.
+    Source(u32, SourceEvent),
+    /// The topic has this many partitions.
+    Partitions(u32),
 }
 
-impl Progress {
-    pub fn next(&self) -> SeqNum {
-        SeqNum::from_raw(self.next)
-    }
-
-    fn reach(&mut self, next: SeqNum) {
-        self.next = self.next.max(next.to_raw());
-    }
-}
+type Events = BoxStream<'static, Result<Event, String>>;
 
 pub(super) async fn run(trigger: &mut Trigger<Consumer>) -> Result<Infallible, Halt> {
+    let triggers = trigger.triggers.clone();
     let consumer = trigger.setting.definition.clone();
-    let source = trigger.triggers.source(&consumer).await?;
+    let source = triggers.source(&consumer, 0).await?;
     let source = source.ok_or_else(|| Halt::Problem(missing_color(&consumer.color)))?;
+    let partitions = triggers.partitions(&consumer).await?;
+    let name = trigger.name().to_owned();
+    let progress = trigger.progress().clone();
+    let positions = Positions::load(&triggers.engine, &name, progress).await?;
+    let mut events = SelectAll::new();
+    if let Some(topic) = &consumer.topic {
+        events.push(discover(triggers, topic.clone()));
+    }
     let mut task = Task {
-        name: trigger.name().to_owned(),
-        progress: trigger.progress().clone(),
         trigger,
+        name,
         consumer,
-        events: futures::stream::empty().boxed(),
+        positions,
+        partitions,
+        missing: VecDeque::new(),
+        connections: Vec::new(),
+        events,
         pending: None,
         skip: None,
     };
-    task.attach(&*source).await?;
+    task.check_workers()?;
+    task.attach((0..partitions).collect()).await?;
     loop {
         match task.next_event(&*source).await? {
-            SourceEvent::Record(number, record) => task.start_round(number, record).await?,
-            SourceEvent::Trimmed(point) => task.pass_trim(point).await?,
-            SourceEvent::Progress(upto) => task.progress.reach(upto),
+            Event::Source(partition, SourceEvent::Record(number, record)) => {
+                task.start_round(partition, number, record).await?
+            }
+            Event::Source(partition, SourceEvent::Trimmed(point)) => {
+                if let Some(gap) = task.pass_trim(partition, point) {
+                    task.report_gap(gap)?;
+                    task.commit(Vec::new()).await?;
+                }
+            }
+            Event::Source(partition, SourceEvent::Progress(upto)) => task.positions.reach(partition, upto),
+            Event::Partitions(count) => task.grow(count).await?,
         }
     }
+}
+
+/// Reports the number of partitions. It is a stream beside the records, so that those do not wait for the metadata.
+fn discover(triggers: Triggers, topic: String) -> Events {
+    let counts = stream::unfold((triggers, topic), |(triggers, topic)| async move {
+        let count = loop {
+            triggers.engine.host.sleep(DISCOVERY_INTERVAL).await;
+            match triggers.environment.partitions(&topic).await {
+                Err(CallError::Unavailable(why)) => tracing::warn!(topic, why, "cannot look for new partitions"),
+                count => break count,
+            }
+        };
+        Some((count.map(Event::Partitions).map_err(|error| error.to_string()), (triggers, topic)))
+    });
+    counts.boxed()
+}
+
+/// A partition's color.
+struct Found {
+    source: Box<dyn Source>,
+    extent: Range<SeqNum>,
+    /// The consumer's position is not that of an earlier color with its name.
+    is_same: bool,
+}
+
+async fn look_up(
+    environment: Arc<dyn Environment>,
+    color: String,
+    tag: Option<Tag>,
+    saved: Option<u64>,
+) -> Result<Option<Found>, CallError> {
+    let Some(source) = environment.source(&color, tag).await? else { return Ok(None) };
+    let extent = source.extent().await?;
+    let is_same = match saved {
+        Some(saved) => source.is_same(Color(saved)).await?,
+        None => true,
+    };
+    Ok(Some(Found { source, extent, is_same }))
 }
 
 struct Task<'a> {
     trigger: &'a mut Trigger<Consumer>,
     name: String,
     consumer: Consumer,
-    /// Ahead of the committed progress only by numbers that start no call.
-    progress: Progress,
-    events: BoxStream<'static, Result<SourceEvent, String>>,
+    /// Ahead of the committed ones only by numbers that start no call.
+    positions: Positions,
+    partitions: u32,
+    /// The partitions whose colors do not exist yet.
+    missing: VecDeque<u32>,
+    /// Those of a topic's subscriptions.
+    connections: Vec<Arc<dyn Environment>>,
+    events: SelectAll<Events>,
     /// The event that ended the last round.
-    pending: Option<Result<SourceEvent, String>>,
+    pending: Option<Result<Event, String>>,
     /// Ends when other tags' records are next to be passed. It outlasts events, which need not commit anything.
     skip: Option<BoxFuture<'static, ()>>,
 }
 
 impl Task<'_> {
-    /// Checks the cursor against the color, and subscribes.
-    async fn attach(&mut self, source: &dyn Source) -> Result<(), Halt> {
-        let extent = source.extent().await?;
-        let is_same = match self.progress.color.replace(source.id().0) {
-            Some(saved) => source.is_same(Color(saved)).await?,
-            None if self.progress.next() > extent.end => {
-                let (color, next) = (&self.consumer.color, self.progress.next());
-                return Err(Halt::Problem(format!(
-                    "color '{color}' has not reached {next}: the consumer waits for it"
-                )));
-            }
-            None => true,
-        };
-        let next = self.progress.next();
-        if !is_same || next > extent.end {
-            // A new color's numbers are above the old one's, and a restored one keeps them, so `next` stays valid.
-            // Only a position from another cluster can be above the tail.
-            let resume = if next > extent.end { extent.start } else { next.max(extent.start) };
-            let color = &self.consumer.color;
-            let gap =
-                format!("color '{color}' was recreated or restored: its earlier records from {next} on may be lost");
-            self.pass_gap(gap, resume).await?;
-        } else if let Some(point) = extent.start.below() {
-            self.pass_trim(point).await?;
+    fn check_workers(&self) -> Result<(), Halt> {
+        if self.consumer.dead_letter.is_some() && self.trigger.triggers.engine.with_index(Index::has_older_workers) {
+            return Err(Halt::Problem("a worker of an older release writes no dead letters: upgrade it".to_owned()));
         }
-        self.trigger.commit(self.progress.clone(), Vec::new()).await?;
-        self.events = source.follow(self.progress.next());
         Ok(())
     }
 
-    /// Waits for the next event, and meanwhile passes the records of other tags.
-    async fn next_event(&mut self, source: &dyn Source) -> Result<SourceEvent, Halt> {
+    async fn commit(&mut self, calls: Vec<NewCall>) -> Result<(), Halt> {
+        let checkpoint = self.positions.take_checkpoint(&self.trigger.triggers.engine)?;
+        self.trigger.commit_with(self.positions.progress.clone(), checkpoint, calls).await
+    }
+
+    fn connection(&mut self, partition: u32) -> Arc<dyn Environment> {
+        let shared = &self.trigger.triggers.environment;
+        if self.consumer.topic.is_none() {
+            return Arc::clone(shared);
+        }
+        let nth = (partition / PARTITIONS_PER_CONNECTION) as usize;
+        while self.connections.len() <= nth {
+            self.connections.push(shared.connect(TOPIC_WINDOW / u64::from(self.partitions)));
+        }
+        Arc::clone(&self.connections[nth])
+    }
+
+    /// Begins again if the count has changed, which divides the window anew. Else looks for missing colors.
+    async fn grow(&mut self, count: u32) -> Result<(), Halt> {
+        if count != self.partitions {
+            return Err(Halt::Conflict);
+        }
+        if self.missing.is_empty() {
+            return Ok(());
+        }
+        let due = self.missing.len().min(PARTITIONS_AT_ONCE);
+        let partitions = self.missing.drain(..due).collect();
+        self.attach(partitions).await
+    }
+
+    /// Checks the positions in these partitions against their colors, and subscribes.
+    async fn attach(&mut self, partitions: Vec<u32>) -> Result<(), Halt> {
+        let mut lookups = Vec::new();
+        for &partition in &partitions {
+            let color = self.consumer.color_of(partition);
+            let saved = self.positions.get(partition).color;
+            lookups.push(look_up(self.connection(partition), color, self.consumer.selected_tag()?, saved).boxed());
+        }
+        let mut lookups = stream::iter(lookups).buffered(PARTITIONS_AT_ONCE).boxed();
+        let mut gaps = Vec::new();
+        for partition in partitions {
+            match lookups.next().await.transpose()?.flatten() {
+                Some(found) => {
+                    gaps.extend(self.resume(partition, &found)?);
+                    self.subscribe(partition, &*found.source);
+                }
+                None if partition == 0 => return Err(Halt::Problem(missing_color(&self.consumer.color))),
+                None => self.missing.push_back(partition),
+            }
+            if self.consumer.stop_at_gap && !gaps.is_empty() {
+                break;
+            }
+        }
+        match gaps.as_slice() {
+            [] => {}
+            [gap] => self.report_gap(gap.clone())?,
+            [gap, others @ ..] => self.report_gap(format!("{gap}; {} more partitions have gaps", others.len()))?,
+        }
+        self.commit(Vec::new()).await
+    }
+
+    /// Moves a position into its color. Returns the gap that this leaves.
+    fn resume(&mut self, partition: u32, Found { source, extent, is_same }: &Found) -> Result<Option<String>, Halt> {
+        let Position { next, color: saved } = self.positions.get(partition);
+        let name = self.consumer.color_of(partition);
+        if saved.is_none() && next > extent.end {
+            return Err(Halt::Problem(format!("color '{name}' has not reached {next}: the consumer waits for it")));
+        }
+        let color = Some(source.id().0);
+        if *is_same && next <= extent.end {
+            self.positions.set(partition, Position { next, color });
+            return Ok(extent.start.below().and_then(|point| self.pass_trim(partition, point)));
+        }
+        // A new color's numbers are above the old one's, and a restored one keeps them, so `next` stays valid.
+        // Only a position from another cluster can be above the tail.
+        let resume = if next > extent.end { extent.start } else { next.max(extent.start) };
+        self.positions.set(partition, Position { next: resume, color });
+        Ok(Some(format!("color '{name}' was recreated or restored: its earlier records from {next} on may be lost")))
+    }
+
+    fn subscribe(&mut self, partition: u32, source: &dyn Source) {
+        let color = self.consumer.color_of(partition);
+        let ended = Err(format!("the subscription to color '{color}' has ended, and is opened again"));
+        let events = source.follow(self.positions.get(partition).next).chain(stream::iter([ended]));
+        self.events.push(events.map(move |event| event.map(|event| Event::Source(partition, event))).boxed());
+    }
+
+    /// Waits for the next event, and meanwhile passes holes, and the records of other tags in `source`.
+    async fn next_event(&mut self, source: &dyn Source) -> Result<Event, Halt> {
         let event = loop {
             if let Some(event) = self.pending.take() {
                 break Some(event);
             }
-            if self.consumer.tag.is_none() && self.progress == *self.trigger.progress() {
+            if self.consumer.tag.is_none() && self.positions.progress == *self.trigger.progress() {
                 break self.events.next().await;
             }
             let skip = self.skip.get_or_insert_with(|| self.trigger.triggers.engine.host.sleep(SKIP_INTERVAL));
@@ -126,36 +253,37 @@ impl Task<'_> {
             self.skip = None;
             // A subscription reports only thousands of those at once. The trim point is read last, since a trim hides
             // records.
-            let (next, end) = (self.progress.next(), source.extent().await?.end);
-            if end > next && source.backlog(next).await?.records == 0 && source.extent().await?.start <= next {
-                self.progress.reach(end);
+            if self.consumer.tag.is_some() {
+                let (next, end) = (self.positions.get(0).next, source.extent().await?.end);
+                if end > next && source.backlog(next).await?.records == 0 && source.extent().await?.start <= next {
+                    self.positions.reach(0, end);
+                }
             }
-            self.trigger.commit(self.progress.clone(), Vec::new()).await?;
+            self.commit(Vec::new()).await?;
         };
-        let ended =
-            || Err(format!("the subscription to color '{}' has ended, and is opened again", self.consumer.color));
-        event.unwrap_or_else(ended).map_err(Halt::Problem)
+        event.ok_or(Halt::Conflict)?.map_err(Halt::Problem)
     }
 
-    async fn pass_trim(&mut self, point: SeqNum) -> Result<(), Halt> {
-        let next = self.progress.next();
+    /// Moves a position above a trim point. Returns the gap that this leaves.
+    fn pass_trim(&mut self, partition: u32, point: SeqNum) -> Option<String> {
+        let next = self.positions.get(partition).next;
         if point < next {
-            return Ok(());
+            return None;
         }
-        let color = &self.consumer.color;
-        let gap = format!("color '{color}' was trimmed from {next} to {point} before the consumer read that part");
-        self.pass_gap(gap, point.above()).await
+        self.positions.reach(partition, point.above());
+        let color = self.consumer.color_of(partition);
+        Some(format!("color '{color}' was trimmed from {next} to {point} before the consumer read that part"))
     }
 
-    async fn pass_gap(&mut self, gap: String, resume: SeqNum) -> Result<(), Halt> {
+    /// Counts a gap, or halts before the position after it is committed.
+    fn report_gap(&mut self, gap: String) -> Result<(), Halt> {
         if self.consumer.stop_at_gap {
             return Err(Halt::Problem(format!("{gap}. To continue, set the consumer again without stopping at gaps")));
         }
         tracing::error!(consumer = self.name, gap, "a consumer continues after a gap");
-        self.progress.next = resume.to_raw();
-        self.progress.gaps += 1;
-        self.progress.last_gap = Some(gap);
-        self.trigger.commit(self.progress.clone(), Vec::new()).await
+        self.positions.progress.gaps += 1;
+        self.positions.progress.last_gap = Some(gap);
+        Ok(())
     }
 
     /// Waits until a call may start, and returns how many may.
@@ -172,16 +300,17 @@ impl Task<'_> {
     }
 
     /// Starts the calls for this record, and for as many of the records that have already arrived as fit.
-    async fn start_round(&mut self, number: SeqNum, record: Record) -> Result<(), Halt> {
+    async fn start_round(&mut self, partition: u32, number: SeqNum, record: Record) -> Result<(), Halt> {
         let capacity = self.capacity().await;
+        self.check_workers()?;
         let mut round = Round::new(&self.name, &self.consumer, capacity);
-        let mut arrived = Some(Ok(SourceEvent::Record(number, record)));
-        loop {
-            match &arrived {
-                Some(Ok(SourceEvent::Record(number, record))) if round.add(*number, record)? => {
-                    self.progress.reach(number.above());
+        let mut arrived = Some(Ok(Event::Source(partition, SourceEvent::Record(number, record))));
+        while let Some(Ok(Event::Source(partition, event))) = &arrived {
+            match event {
+                SourceEvent::Record(number, record) if round.add(*partition, *number, record)? => {
+                    self.positions.reach(*partition, number.above());
                 }
-                Some(Ok(SourceEvent::Progress(upto))) => self.progress.reach(*upto),
+                SourceEvent::Progress(upto) => self.positions.reach(*partition, *upto),
                 _ => break,
             }
             arrived = self.events.next().now_or_never().flatten();
@@ -194,9 +323,10 @@ impl Task<'_> {
         for number in &round.omitted {
             tracing::warn!(consumer = self.name, %number, "a record is too large, and is passed without its payload");
         }
-        self.progress.records += round.records;
-        self.progress.calls += calls.len() as u64;
-        self.progress.omitted += round.omitted.len() as u64;
-        self.trigger.commit(self.progress.clone(), calls).await
+        let progress = &mut self.positions.progress;
+        progress.records += round.records;
+        progress.calls += calls.len() as u64;
+        progress.omitted += round.omitted.len() as u64;
+        self.commit(calls).await
     }
 }

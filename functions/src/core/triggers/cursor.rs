@@ -7,7 +7,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 
 use super::Triggers;
-use super::definition::{Cursor, Definition, Setting, decode, encode, prefix};
+use super::definition::{Cursor, Definition, Setting, checkpoint_name, decode, encode, prefix};
 use crate::core::calling::{CallError, MAX_UNFINISHED, NewCall};
 use crate::core::settings::{Space, Stored};
 use crate::core::trace::Trace;
@@ -21,7 +21,7 @@ const PROBLEM_PAUSE: Duration = Duration::from_secs(1);
 
 /// Why a task has to begin again from the stored cursor.
 pub(super) enum Halt {
-    /// The cursor or the definition has changed.
+    /// The cursor, the definition or the number of partitions has changed.
     Conflict,
     /// Something that an operator should see.
     Problem(String),
@@ -143,25 +143,47 @@ impl<D: Definition> Trigger<D> {
 
     /// Stores the progress and starts the calls, atomically. Clears the problem.
     pub async fn commit(&mut self, progress: D::Progress, calls: Vec<NewCall>) -> Result<(), Halt> {
-        self.swap(Cursor { generation: self.setting.generation, progress, problem: None }, calls).await
+        self.commit_with(progress, None, calls).await
+    }
+
+    /// As [`Trigger::commit`], and also replaces the checkpoint if one is given.
+    pub async fn commit_with(
+        &mut self,
+        progress: D::Progress,
+        checkpoint: Option<String>,
+        calls: Vec<NewCall>,
+    ) -> Result<(), Halt> {
+        self.swap(Cursor { generation: self.setting.generation, progress, problem: None }, checkpoint, calls).await
     }
 
     /// Stores the problem in the cursor, so that every worker can list it.
     pub async fn set_problem(&mut self, problem: Option<String>) -> Result<(), Halt> {
-        self.swap(Cursor { problem, ..self.cursor.clone() }, Vec::new()).await
+        self.swap(Cursor { problem, ..self.cursor.clone() }, None, Vec::new()).await
     }
 
-    async fn swap(&mut self, cursor: Cursor<D::Progress>, calls: Vec<NewCall>) -> Result<(), Halt> {
+    async fn swap(
+        &mut self,
+        cursor: Cursor<D::Progress>,
+        checkpoint: Option<String>,
+        calls: Vec<NewCall>,
+    ) -> Result<(), Halt> {
         if cursor == self.cursor {
             debug_assert!(calls.is_empty(), "every call moves the cursor");
             return Ok(());
         }
         let engine = &self.triggers.engine;
         let value = Some(encode(&cursor)?);
+        let checkpoint = checkpoint.map(|json| (checkpoint_name(&self.stored_name), Some(json)));
         let turn = self.stripe.lock().await;
         loop {
-            let swapped =
-                engine.swap_stored(Space::Cursors, &self.stored_name, &self.stored, value.clone(), calls.clone());
+            let swapped = engine.swap_stored_with(
+                Space::Cursors,
+                &self.stored_name,
+                &self.stored,
+                value.clone(),
+                checkpoint.clone(),
+                calls.clone(),
+            );
             if let Some(stored) = swapped.await? {
                 self.stored = stored;
                 break;

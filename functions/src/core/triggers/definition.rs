@@ -89,13 +89,13 @@ impl<D: Definition> Setting<D> {
     }
 
     /// The ids of this trigger's calls. They are adjacent in the index, so every worker can count them without a scan.
-    fn ids(&self) -> RangeInclusive<Id> {
+    pub fn ids(&self) -> RangeInclusive<Id> {
         let first = u128::from(self.generation) << RANDOM_BITS;
         Id(first)..=Id(first | ((1 << RANDOM_BITS) - 1))
     }
 
     pub fn new_id(&self, engine: &Engine) -> Id {
-        Id(self.ids().start().0 | (engine.host.random() % (1 << RANDOM_BITS)))
+        random_id(&self.ids(), engine)
     }
 
     /// `None` while this worker's index is incomplete.
@@ -107,6 +107,16 @@ impl<D: Definition> Setting<D> {
             })
         })
     }
+}
+
+/// A new id among those of a trigger.
+pub(super) fn random_id(ids: &RangeInclusive<Id>, engine: &Engine) -> Id {
+    Id(ids.start().0 | (engine.host.random() % (1 << RANDOM_BITS)))
+}
+
+/// The name of the large part of a cursor, which is written rarely. No trigger's name has a slash.
+pub(super) fn checkpoint_name(cursor: &str) -> String {
+    format!("{cursor}/checkpoint")
 }
 
 pub(super) fn decode<T: DeserializeOwned>(name: &str, json: &str) -> Result<T, CallError> {
@@ -174,7 +184,10 @@ pub(super) async fn remove<D: Definition>(engine: &Engine, name: &str) -> Result
         let stored = engine.read_stored(Space::Cursors, &name).await?;
         let setting = engine.read_stored(Space::Settings, &name).await?;
         let is_in_use = setting.value.is_some() && generation_of(&setting.value) == generation_of(&stored.value);
-        if is_in_use || engine.swap_stored(Space::Cursors, &name, &stored, None, Vec::new()).await?.is_some() {
+        let checkpoint = Some((checkpoint_name(&name), None));
+        if is_in_use
+            || engine.swap_stored_with(Space::Cursors, &name, &stored, None, checkpoint, Vec::new()).await?.is_some()
+        {
             return Ok(existed);
         }
     }

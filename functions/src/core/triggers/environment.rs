@@ -1,6 +1,7 @@
 //! What triggers need from outside the core: time zones, and the colors that consumers read.
 
 use std::ops::Range;
+use std::sync::Arc;
 
 use async_trait::async_trait;
 use flexlog_protocol::{Color, Record, SeqNum, Tag};
@@ -25,6 +26,12 @@ pub(crate) trait Environment: Send + Sync + 'static {
 
     /// The records of a color, or those with one tag. `None` if there is no such color.
     async fn source(&self, color: &str, tag: Option<Tag>) -> Result<Option<Box<dyn Source>>, CallError>;
+
+    /// The number of a topic's partitions: 1 for a plain color, or if there is none.
+    async fn partitions(&self, topic: &str) -> Result<u32, CallError>;
+
+    /// The same environment over new connections, whose subscriptions each buffer about `window` bytes.
+    fn connect(&self, window: u64) -> Arc<dyn Environment>;
 }
 
 /// The records that a consumer reads.

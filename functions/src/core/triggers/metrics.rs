@@ -16,7 +16,7 @@ use super::schedule::{Schedule, ScheduleInfo};
 use crate::core::calling::CallError;
 use crate::core::modes::Mode;
 
-/// The pause between two refreshes. It grows with the number of triggers, since each costs a few reads.
+/// The pause between two refreshes. It grows with the number of triggers and partitions, since each costs a few reads.
 const PAUSE: Duration = Duration::from_secs(1);
 const PAUSE_PER_TRIGGER: Duration = Duration::from_millis(20);
 
@@ -105,10 +105,11 @@ impl Metrics {
     }
 
     pub async fn refresh(self, triggers: Triggers) {
+        let mut further_partitions = 0;
         loop {
             let count = triggers.count::<Schedule>() + triggers.count::<Consumer>() + triggers.count::<Auto>();
-            triggers.engine.host.sleep(PAUSE + PAUSE_PER_TRIGGER * count as u32).await;
-            let snapshot = snapshot(&triggers).await.unwrap_or_else(|error| {
+            triggers.engine.host.sleep(PAUSE + PAUSE_PER_TRIGGER * (count as u32 + further_partitions)).await;
+            let snapshot = snapshot(&triggers, &mut further_partitions).await.unwrap_or_else(|error| {
                 tracing::warn!(%error, "the metrics of schedules, consumers and tables are missing");
                 Vec::new()
             });
@@ -123,9 +124,10 @@ impl Triggers {
     }
 }
 
-async fn snapshot(triggers: &Triggers) -> Result<Vec<MetricFamily>, CallError> {
+async fn snapshot(triggers: &Triggers, further_partitions: &mut u32) -> Result<Vec<MetricFamily>, CallError> {
     let schedules = triggers.schedules(None).await?;
     let consumers = triggers.consumers(None).await?;
+    *further_partitions = consumers.iter().filter_map(|info| info.partitions).map(|count| count - 1).sum();
     let tables = triggers.engine.tables().await?;
     let all = [
         families("schedule", SCHEDULES, &schedules.iter().map(|info| (&*info.name, info)).collect::<Vec<_>>()),

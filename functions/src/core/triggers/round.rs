@@ -2,13 +2,11 @@
 
 use std::collections::HashMap;
 
-use base64::Engine as _;
-use base64::engine::general_purpose::STANDARD;
-use flexlog_protocol::{Record, SeqNum, Tag, TraceContext};
+use flexlog_protocol::quota::KEY_PREFIX;
+use flexlog_protocol::{Record, SeqNum, TraceContext};
 
-use super::consumer::{ConsumedRecord, Consumer, Order};
-use super::definition::encode;
-use super::environment::time_of;
+use super::consumer::{Consumer, Order};
+use super::input::{input_of, kafka_key, tags_of};
 use crate::core::calling::CallError;
 use crate::core::record::MAX_VALUE_BYTES;
 
@@ -17,10 +15,7 @@ const MAX_CALLS: usize = 500;
 const MAX_BYTES: usize = 2 << 20;
 /// An upper bound for what a call takes besides its input: its function's name, its key and its header.
 const CALL_OVERHEAD_BYTES: usize = 1024;
-const MAX_INPUT_BYTES: usize = MAX_VALUE_BYTES - CALL_OVERHEAD_BYTES;
-
-/// Begins the tag that [`Ctx::append`](crate::Ctx::append) adds for its own purposes.
-const LANE_PREFIX: &[u8] = b"flexlog.lane.";
+pub(super) const MAX_INPUT_BYTES: usize = MAX_VALUE_BYTES - CALL_OVERHEAD_BYTES;
 
 /// One call of a round.
 pub(super) struct Batch {
@@ -63,7 +58,7 @@ impl<'a> Round<'a> {
     }
 
     /// Adds the next record. Returns `false` if it has to wait for the next round.
-    pub fn add(&mut self, number: SeqNum, record: &Record) -> Result<bool, CallError> {
+    pub fn add(&mut self, partition: u32, number: SeqNum, record: &Record) -> Result<bool, CallError> {
         let key = self.key_of(record);
         let max_records = self.consumer.batch.unwrap_or(1);
         let open = self.last.get(&key).copied().filter(|at| self.batches[*at].records < max_records);
@@ -71,7 +66,7 @@ impl<'a> Round<'a> {
         if open.is_none() && is_full {
             return Ok(false);
         }
-        let (json, is_omitted) = input_of(&self.consumer.color, number, record)?;
+        let (json, is_omitted) = input_of(self.consumer, partition, number, record)?;
         let open = open.filter(|at| self.batches[*at].json.len() + json.len() < MAX_INPUT_BYTES);
         let bytes = self.bytes + json.len() + if open.is_some() { 1 } else { CALL_OVERHEAD_BYTES };
         if bytes > MAX_BYTES || (open.is_none() && is_full) {
@@ -97,9 +92,10 @@ impl<'a> Round<'a> {
         match self.consumer.order {
             Order::None => None,
             Order::Total => Some(self.name.to_owned()),
+            Order::Key => Some(kafka_key(record)),
             Order::Tag => {
                 let selected = self.consumer.tag.as_ref();
-                let other = tags_of(record).find(|tag| Some(tag) != selected);
+                let other = tags_of(record).find(|tag| Some(tag) != selected && !tag.starts_with(KEY_PREFIX));
                 Some(other.or_else(|| selected.cloned()).unwrap_or_default())
             }
         }
@@ -116,52 +112,12 @@ impl<'a> Round<'a> {
     }
 }
 
-/// The tags that the record's writer chose. Invalid bytes are escaped, so that binary tags stay different keys.
-fn tags_of(record: &Record) -> impl Iterator<Item = String> {
-    let text = |tag: &Tag| {
-        tag.as_bytes()
-            .utf8_chunks()
-            .map(|chunk| format!("{}{}", chunk.valid(), chunk.invalid().escape_ascii()))
-            .collect()
-    };
-    record.tags().iter().filter(|tag| !tag.as_bytes().starts_with(LANE_PREFIX)).map(text)
-}
-
-/// A record as JSON that fits into an input, and whether its payload had to be left out.
-fn input_of(color: &str, number: SeqNum, record: &Record) -> Result<(String, bool), CallError> {
-    let payload = record.payload();
-    let mut input = ConsumedRecord {
-        color: color.to_owned(),
-        number: number.to_string(),
-        tags: tags_of(record).collect(),
-        time: time_of(record),
-        text: std::str::from_utf8(payload).ok().map(str::to_owned),
-        base64: None,
-        omitted: None,
-    };
-    if input.text.is_some() {
-        let json = encode(&input)?;
-        if json.len() <= MAX_INPUT_BYTES {
-            return Ok((json, false));
-        }
-    }
-    // JSON takes six bytes for a control character, so base64 may fit where text does not.
-    input.text = None;
-    input.base64 = Some(STANDARD.encode(payload));
-    let json = encode(&input)?;
-    if json.len() <= MAX_INPUT_BYTES {
-        return Ok((json, false));
-    }
-    input.base64 = None;
-    input.omitted = Some(payload.len());
-    Ok((encode(&input)?, true))
-}
-
 #[cfg(test)]
 mod tests {
-    use flexlog_protocol::Epoch;
+    use flexlog_protocol::{Epoch, Tag};
 
     use super::*;
+    use crate::ConsumedRecord;
 
     fn record(payload: &[u8], tags: &[&[u8]]) -> Record {
         Record::with_tags(payload.to_vec(), tags.iter().map(|tag| Tag::new(tag.to_vec()).unwrap()).collect()).unwrap()
@@ -171,7 +127,7 @@ mod tests {
     fn round(consumer: &Consumer, capacity: usize, records: &[Record]) -> Vec<(String, Vec<ConsumedRecord>)> {
         let mut round = Round::new("name", consumer, capacity);
         for (counter, record) in (0..).zip(records) {
-            if !round.add(SeqNum::new(Epoch(1), counter), record).unwrap() {
+            if !round.add(0, SeqNum::new(Epoch(1), counter), record).unwrap() {
                 break;
             }
         }
@@ -196,6 +152,25 @@ mod tests {
         assert_eq!(outline(&round(&consumer, 3, &records)), ["a:02", "b:1", ":3"]);
         assert_eq!(outline(&round(&consumer.clone().tag("a"), 9, &records[..3])), ["a:0", "b:12"]);
         assert_eq!(outline(&round(&consumer.order(Order::Total), 2, &records)), ["name:01", "name:23"]);
+    }
+
+    #[test]
+    fn the_tags_of_the_gateways_are_not_keys() {
+        let records = [
+            record(b"", &[b"kafka.leader"]),
+            record(b"", &[]),
+            record(b"", &[b"idempotency-key:kafka:7", b"idempotency-key:=x"]),
+        ];
+        assert_eq!(outline(&round(&Consumer::named("color", "f").batch(9).order(Order::Tag), 9, &records)), [":012"]);
+    }
+
+    #[test]
+    fn kafka_keys_of_any_size_stay_different_and_fit() {
+        let keys = [vec![0xff], vec![0xfe], vec![1; 900_000], vec![1; 900_001]];
+        let records = keys.map(|key| record(b"", &[]).with_headers([("kafka.key", Some(key))]).unwrap());
+        let calls = round(&Consumer::named("t", "f").topic().batch(9).order(Order::Key), 9, &records);
+        assert_eq!(calls.iter().map(|(key, _)| key.len()).collect::<Vec<_>>(), [4, 4, 291, 291]);
+        assert_eq!((calls[0].1[0].key_base64.as_deref(), calls[2].1[0].omitted), (Some("/w=="), Some(0)));
     }
 
     #[test]

@@ -61,6 +61,6 @@ impl TryFrom<WrittenRecord> for Record {
             (None, Some(base64)) => STANDARD.decode(base64).map_err(|error| format!("invalid base64: {error}"))?,
             _ => return Err("a record has either 'text' or 'base64'".to_owned()),
         };
-        Ok(Self(Outgoing { payload: payload.into(), tags: record.tags.unwrap_or_default() }))
+        Ok(Self(Outgoing { payload: payload.into(), tags: record.tags.unwrap_or_default(), headers: Vec::new() }))
     }
 }

@@ -159,7 +159,10 @@ impl Call {
                 None
             }
             Ending::End(answer) => Some(answer),
-            Ending::Stuck(why) => return Err(why),
+            Ending::Stuck(why) => {
+                self.ctx.mark_crashed();
+                return Err(why);
+            }
             Ending::Manifest(_) => return Err(self.violation("it sent its manifest within a call")),
         };
         let turns = {

@@ -1,9 +1,11 @@
 //! The real environment of triggers: the system's time zones, and the cluster's colors.
 
 use std::ops::Range;
+use std::sync::Arc;
 
 use async_trait::async_trait;
 use flexlog_client::{Client, Event, FeedOptions, Log, NextOutcome, PrevOutcome, ReadError};
+use flexlog_protocol::labels::{KAFKA_PARTITIONS, MAX_KAFKA_PARTITIONS};
 use flexlog_protocol::{Color, SeqNum, Tag};
 use flexlog_text::spelling::nearest;
 use futures::StreamExt;
@@ -55,6 +57,23 @@ impl Environment for Cluster {
 
     fn root_trace(&self, call: Id) -> Trace {
         traces::root(call)
+    }
+
+    async fn partitions(&self, topic: &str) -> Result<u32, CallError> {
+        let labels = match self.client.existing_color(topic).await {
+            Ok(log) => log.labels().await,
+            Err(error) => Err(error),
+        };
+        let count = match labels {
+            Ok(labels) => labels.get(KAFKA_PARTITIONS).and_then(|count| count.parse::<u32>().ok()),
+            Err(error) if error.is_no_such_color() => None,
+            Err(error) => return Err(failure(error.is_retryable(), &error)),
+        };
+        Ok(count.unwrap_or(1).clamp(1, MAX_KAFKA_PARTITIONS))
+    }
+
+    fn connect(&self, window: u64) -> Arc<dyn Environment> {
+        Arc::new(Self { client: self.client.for_subscriptions(window), application: self.application.clone() })
     }
 
     async fn source(&self, color: &str, tag: Option<Tag>) -> Result<Option<Box<dyn Source>>, CallError> {

@@ -14,7 +14,7 @@ use crate::{ConsumedRecord, Consumer, ConsumerInfo, Order};
 
 const TAGS: [&[&str]; 6] = [&["a"], &["b"], &["c"], &["a", "b"], &["b", "a"], &[]];
 
-fn records_of(call: &Started) -> Vec<ConsumedRecord> {
+pub fn records_of(call: &Started) -> Vec<ConsumedRecord> {
     serde_json::from_str(&call.input).unwrap_or_else(|_| vec![serde_json::from_str(&call.input).unwrap()])
 }
 
@@ -23,12 +23,12 @@ fn positions_of(call: &Started) -> Vec<usize> {
 }
 
 impl Fleet<'_> {
-    fn set_consumer(&mut self, consumer: &Consumer) -> Checked {
+    pub fn set_consumer(&mut self, consumer: &Consumer) -> Checked {
         let consumer = consumer.clone();
         self.ask(async |triggers| triggers.set_consumer("c", consumer, Unserved::Accept).await)
     }
 
-    fn consumer(&mut self) -> Checked<ConsumerInfo> {
+    pub fn consumer(&mut self) -> Checked<ConsumerInfo> {
         self.ask(async |triggers| triggers.consumers(None).await)?.pop().ok_or_else(|| "no consumer".to_owned())
     }
 
@@ -76,6 +76,7 @@ impl Fleet<'_> {
                 let key = match consumer.order {
                     Order::None => None,
                     Order::Tag => Some(tag.unwrap_or_default()),
+                    Order::Key => Some(String::new()),
                     Order::Total => Some("c".to_owned()),
                 };
                 same(&call.key, &key)?;

@@ -9,20 +9,33 @@ use futures::FutureExt;
 use super::source::Cluster;
 use super::unconditional::{Unconditional, UnconditionalSwap};
 use crate::core::engine::{Config, Engine, Handler};
-use crate::core::record::{Entry, Event};
+use crate::core::record::{Answer, Entry, Event};
 use crate::core::sim::{TIMING, World};
 use crate::core::tests::rig::{Checked, Rig};
 use crate::core::trace::Trace;
 use crate::core::triggers::Triggers;
-use crate::{CallError, Ctx};
+use crate::{CallError, Ctx, Error};
 
 /// Two functions that take any input, and a short while.
 pub const PLAIN: &str = "plain";
 pub const KEYED: &str = "keyed";
 
+/// Their code. It fails in the way that its input names.
+async fn run(ctx: Ctx, input: String) -> Answer {
+    ctx.sleep(Duration::from_millis(ctx.random() % 30)).await?;
+    if input.contains("panics") {
+        std::panic::resume_unwind(Box::new("a scripted failure"));
+    }
+    if input.contains("retries") {
+        ctx.run("effect", |_| async { Err::<(), _>("busy") }).await?;
+    }
+    if input.contains("fails") { Err(Error::failed("a scripted failure")) } else { Ok("0".into()) }
+}
+
 /// A call, as the log has it. `began` and `ended` are positions in the log.
 #[derive(Debug)]
 pub struct Started {
+    pub function: String,
     pub at: u64,
     pub key: Option<String>,
     pub input: String,
@@ -67,10 +80,7 @@ impl<'a> Fleet<'a> {
         self.workers.retain(|(process, _)| self.rig.world.is_alive(*process));
         while self.workers.len() < self.wanted {
             let handlers = [PLAIN, KEYED].map(|function| {
-                let start = |ctx: Ctx, _| {
-                    async move { ctx.sleep(Duration::from_millis(ctx.random() % 30)).await.map(|()| "0".into()) }
-                        .boxed()
-                };
+                let start = |ctx: Ctx, input: String| run(ctx, input).boxed();
                 let handler = Handler {
                     is_keyed: function == KEYED,
                     is_replaced: false,
@@ -172,7 +182,15 @@ impl<'a> Fleet<'a> {
                 Event::Init(init) => {
                     by_id.insert(id, calls.len());
                     let trace = init.options.trace;
-                    calls.push(Started { at, key: init.key, input: init.input, trace, began: position, ended: None });
+                    calls.push(Started {
+                        function: init.function,
+                        at,
+                        key: init.key,
+                        input: init.input,
+                        trace,
+                        began: position,
+                        ended: None,
+                    });
                 }
                 Event::End { .. } => calls[by_id[&id]].ended = Some(position),
                 _ => {}

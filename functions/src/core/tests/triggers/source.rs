@@ -19,6 +19,9 @@ use crate::core::sim::World;
 use crate::core::trace::Trace;
 use crate::core::triggers::environment::{Backlog, Environment, Source, SourceEvent, time_of};
 
+/// The payload that stands for a record which compaction has removed.
+pub const REMOVED: &str = "removed";
+
 /// Bugs that the color plants by what it tells a consumer.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum SourceBug {
@@ -38,6 +41,8 @@ pub struct State {
     pub trimmed: usize,
     pub is_forbidden: bool,
     followers: Vec<Waker>,
+    /// The further partitions of the topic with its name.
+    pub partitions: Vec<Cluster>,
 }
 
 /// The cluster, which has one color besides the application's.
@@ -72,6 +77,10 @@ impl Cluster {
         self.change(|state| state.records.push(record));
     }
 
+    pub fn partition(&self, index: usize) -> Option<Self> {
+        if index == 0 { Some(self.clone()) } else { self.state.lock().partitions.get(index - 1).cloned() }
+    }
+
     async fn delay(&self) {
         self.world.sleep(self.world.random_below(2000)).await;
     }
@@ -91,13 +100,24 @@ impl Environment for Cluster {
         Trace { trace_id: call.0.to_be_bytes(), parent_id: Trace::span_of(call), flags: 1 }
     }
 
-    async fn source(&self, _: &str, tag: Option<Tag>) -> Result<Option<Box<dyn Source>>, CallError> {
+    async fn partitions(&self, _: &str) -> Result<u32, CallError> {
         self.delay().await;
-        let state = self.state.lock();
+        Ok(1 + self.state.lock().partitions.len() as u32)
+    }
+
+    fn connect(&self, _: u64) -> Arc<dyn Environment> {
+        Arc::new(self.clone())
+    }
+
+    async fn source(&self, color: &str, tag: Option<Tag>) -> Result<Option<Box<dyn Source>>, CallError> {
+        self.delay().await;
+        let index = color.split_once('/').map_or(0, |(_, index)| index.parse().unwrap());
+        let Some(cluster) = self.partition(index) else { return Ok(None) };
+        let state = cluster.state.lock();
         if state.is_forbidden {
             return Err(CallError::Conflict("no right to read".to_owned()));
         }
-        Ok(state.id.map(|id| Box::new(Records { cluster: self.clone(), id, tag }) as _))
+        Ok(state.id.map(|id| Box::new(Records { cluster: cluster.clone(), id, tag }) as _))
     }
 }
 
@@ -110,7 +130,7 @@ struct Records {
 
 impl Records {
     fn selects(&self, record: &Record) -> bool {
-        self.tag.as_ref().is_none_or(|tag| record.has_tag(tag))
+        record.payload() != REMOVED && self.tag.as_ref().is_none_or(|tag| record.has_tag(tag))
     }
 
     fn poll_event(&self, next: &mut usize, waker: &Waker) -> Poll<Result<SourceEvent, String>> {

@@ -6,7 +6,7 @@ use serde_json::Value;
 use crate::core::context::{Delivery, Request, Try, TryError};
 use crate::core::record::Answer;
 use crate::shell::remote::fields::{Json, Record, SCAN_LIMIT, attempt_error, check_retry, duration, json_text, quoted};
-use crate::{Ctx, Error, Retry};
+use crate::{Ctx, Error, Recipient, Retry};
 
 pub(super) const DESCRIBE: &str = r#"{"describe":{}}"#;
 
@@ -139,6 +139,19 @@ enum Message {
     Promise {
         op: u32,
         shield: Option<bool>,
+    },
+    Signal {
+        op: u32,
+        name: String,
+        shield: Option<bool>,
+    },
+    Notify {
+        op: u32,
+        name: String,
+        value: Option<Json>,
+        id: Option<String>,
+        function: Option<String>,
+        key: Option<String>,
     },
     Append {
         op: u32,
@@ -274,6 +287,16 @@ impl Reply {
                 _ => return Err(unreadable(&"a sleep has either 'seconds' or 'until'")),
             },
             Message::Promise { op, shield } => submit(op, Request::Promise, shield),
+            Message::Signal { op, name, shield } => submit(op, Request::Signal(name), shield),
+            Message::Notify { op, name, value, id, function, key } => {
+                let to = match (id, function, key) {
+                    (Some(id), None, None) => id.parse().map(Recipient::Call).map_err(Error::of),
+                    (None, Some(function), Some(key)) => Ok(Recipient::Key { function, key }),
+                    _ => Err(Error::failed("a signal has no recipient: give a call's id, or a function and a key")),
+                };
+                let send = |to| Request::SendSignal { to, name, value: json_text(value) };
+                submit(op, to.map_or_else(Request::Invalid, send), None)
+            }
             Message::Append { op, color, records } => {
                 let records = records.into_iter().map(|Record(record)| record).collect();
                 submit(op, Request::Append { color, records }, None)

@@ -1,0 +1,80 @@
+//! Running a failed call again. Its last append writes its whole input to a table, for as long as its result.
+
+use serde::{Deserialize, Serialize};
+use serde_json::value::RawValue;
+
+use super::admin::as_text;
+use super::calling::{AFTER, After, CallError, NewCall};
+use super::collect::RESULT_MILLIS;
+use super::engine::Engine;
+use super::journal::{BARRIER, Journal};
+use super::record::{Entry, Event, Id, MAX_VALUE_BYTES, Signature, hash};
+use super::triggers::dead_letter::DEAD_LETTER;
+
+/// The store's table of failed calls, by id.
+pub(super) const FAILED: &str = "flexlog.failed";
+/// An input, and half of the space that a record has beside it.
+const MAX_KEPT_BYTES: usize = MAX_VALUE_BYTES + 2048;
+
+#[derive(Serialize, Deserialize)]
+struct Failed {
+    ended: u64,
+    function: String,
+    key: Option<String>,
+    input: Box<RawValue>,
+}
+
+/// The call that repeats a failed one.
+#[derive(Serialize)]
+pub(crate) struct Rerun {
+    #[serde(with = "as_text")]
+    pub id: Id,
+    /// Whether this request started it.
+    pub started: bool,
+}
+
+/// The record that keeps a failed call's input. An awaited callee has none, since its caller has got the failure.
+pub(super) fn keep_input(journal: &Journal) -> Option<Entry> {
+    let init = &journal.head.init;
+    if init.caller.as_ref().is_some_and(|caller| caller.waits) || init.function == DEAD_LETTER {
+        return None;
+    }
+    let ended = journal.engine.host.now();
+    let failed = if init.function == AFTER {
+        let After { function, key, input, .. } = serde_json::from_str(&journal.body.input).ok()?;
+        Failed { ended, function, key, input }
+    } else {
+        let input = serde_json::from_str(&journal.body.input).ok()?;
+        Failed { ended, function: init.function.clone(), key: init.key.clone(), input }
+    };
+    let json = serde_json::to_string(&failed).ok().filter(|json| json.len() <= MAX_KEPT_BYTES)?;
+    Some(journal.entry(Event::Write {
+        position: BARRIER,
+        signature: Signature::of_runtime("keep the input"),
+        table: FAILED.to_owned(),
+        key: journal.id.to_string(),
+        value: Some(json),
+    }))
+}
+
+impl Engine {
+    /// Starts a call with the function, key and input of a failed one. Its id is derived, so it starts once.
+    pub async fn rerun(&self, id: Id) -> Result<Rerun, CallError> {
+        let refuse = |why: &str| CallError::Conflict(format!("call {id} cannot be run again: {why}"));
+        match self.ended_with(id).await? {
+            None => return Err(refuse("it is unfinished. Use `retry`, or `kill` it first")),
+            Some(Ok(_)) => return Err(refuse("it has succeeded. Start a new call")),
+            Some(Err(_)) => {}
+        }
+        let json = self.read_now(FAILED, &id.to_string()).await.map_err(|_| refuse("its input cannot be read"))?;
+        let failed = json.and_then(|json| serde_json::from_str::<Failed>(&json).ok());
+        // Later, the result of an earlier rerun may be gone.
+        let Some(failed) = failed.filter(|failed| self.host.now() < failed.ended + RESULT_MILLIS) else {
+            return Err(refuse("its input is not kept. If a caller awaited it, rerun that; else start a new call"));
+        };
+        let Failed { ended, function, key, input } = failed;
+        let id = Id(hash(&["rerun", &id.to_string(), &ended.to_string()]));
+        let call = NewCall { id, function, key, input: input.get().to_owned(), trace: None };
+        Ok(Rerun { id, started: self.call(call, false, None).await?.is_now })
+    }
+}

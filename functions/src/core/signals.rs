@@ -1,0 +1,167 @@
+//! Named signals: values that are sent to a call, before or after it waits for them.
+//!
+//! A signal is a record in the recipient's journal. The first of each name counts, and answers every wait for it.
+//! So sending is safe to repeat, and a wait that has lost a race takes nothing from a later one.
+
+use std::sync::Arc;
+
+use flexlog_planted::planted_bug;
+use flexlog_protocol::SeqNum;
+
+use super::admin::has_ended;
+use super::attempt::Task;
+use super::calling::{AFTER, CallError};
+use super::engine::Engine;
+use super::index::Index;
+use super::journal::{Journal, Stop};
+use super::json::value_hash;
+use super::record::{Answer, Event, Id, Progress, check_size, tags};
+use crate::{Error, Target};
+
+const MAX_NAME_BYTES: usize = 256;
+/// The most signals of one call, and their bytes.
+const MAX_SIGNALS: usize = 10_000;
+const MAX_BYTES: usize = 16 << 20;
+
+/// The call that gets a signal: an [`Id`], or a [`Target`] with a key.
+#[derive(Clone, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub enum Recipient {
+    /// The call with this id.
+    Call(Id),
+    /// The oldest unfinished call of a function with this key.
+    Key {
+        /// The function's name.
+        function: String,
+        /// The key.
+        key: String,
+    },
+}
+
+impl From<Id> for Recipient {
+    fn from(id: Id) -> Self {
+        Self::Call(id)
+    }
+}
+
+impl<I, O> From<Target<I, O>> for Recipient {
+    fn from(target: Target<I, O>) -> Self {
+        Self::Key { function: target.function.into_owned(), key: target.key.unwrap_or_default() }
+    }
+}
+
+pub(super) fn check_name(name: &str) -> Result<(), Error> {
+    if (1..=MAX_NAME_BYTES).contains(&name.len()) {
+        return Ok(());
+    }
+    Err(Error::Failed(format!("invalid signal name '{name:.40}': use 1 to {MAX_NAME_BYTES} bytes")))
+}
+
+pub(super) fn check(name: &str, value: &str) -> Result<(), Error> {
+    check_name(name)?;
+    check_size("a signal's value", value.len())
+}
+
+impl Engine {
+    /// Sends a signal, and returns the call that has it.
+    pub async fn send_signal(self: &Arc<Self>, to: &Recipient, name: &str, value: &str) -> Result<Id, CallError> {
+        check(name, value).map_err(|error| CallError::Input { function: "signal".into(), why: error.to_string() })?;
+        let id = self.find_recipient(to).await?;
+        self.signal_call(id, name, value).await.map(|()| id)
+    }
+
+    async fn find_recipient(&self, to: &Recipient) -> Result<Id, CallError> {
+        self.catch_up().await?;
+        let found = self.with_whole_index(|index| find(index, to));
+        found.unwrap_or_else(|| Err(CallError::Unavailable("this worker is catching up: send it again".to_owned())))
+    }
+
+    async fn signal_call(self: &Arc<Self>, id: Id, name: &str, value: &str) -> Result<(), CallError> {
+        // The append has no condition, which a busy call would always fail. The second pass reads which signal won.
+        let first = loop {
+            let Some(journal) = Journal::load(self, id).await.filter(|journal| journal.ended.is_none()) else {
+                break self.signal_of_ended(id, name).await?;
+            };
+            let signals = &journal.body.signals;
+            if let Some(signal) = signals.get(name) {
+                break signal.value.clone();
+            }
+            let bytes: usize = signals.values().map(|signal| signal.value.len()).sum();
+            if signals.len() >= MAX_SIGNALS || bytes + value.len() > MAX_BYTES {
+                return Err(CallError::Conflict(format!(
+                    "call {id} is at its limit of {MAX_SIGNALS} signals or {MAX_BYTES} bytes: continue in a new call"
+                )));
+            }
+            let entries = [journal.entry(Event::Signal { name: name.to_owned(), value: value.to_owned() })];
+            self.append(&entries, None, false).await.map_err(|error| CallError::Refused(error.to_string()))?;
+        };
+        if value_hash(&first) == value_hash(value) {
+            return Ok(());
+        }
+        Err(CallError::Conflict(format!(
+            "call {id} already has the signal '{name}' with another value, and only the first counts: use a new name"
+        )))
+    }
+
+    /// The value that an ended call had got, while the log has it.
+    async fn signal_of_ended(&self, id: Id, wanted: &str) -> Result<String, CallError> {
+        let (entries, _) = self.entries(&tags::journal(id), SeqNum::MIN).await?;
+        for (_, entry) in entries {
+            match entry.event {
+                Event::Signal { name, value } if name == wanted => return Ok(value),
+                Event::End { .. } if entry.id == id => break,
+                _ => {}
+            }
+        }
+        self.ended_with(id).await?;
+        Err(has_ended(id))
+    }
+}
+
+fn find(index: &Index, to: &Recipient) -> Result<Id, CallError> {
+    if index.has_older_workers() {
+        return Err(CallError::Unavailable("a worker of an older release cannot read signals: upgrade it".to_owned()));
+    }
+    match to {
+        // A delayed call runs its function as a callee.
+        Recipient::Call(id) if index.call(*id).is_some_and(|call| call.init.function == AFTER) => {
+            let why = || format!("call {id} is delayed: send the signal while its function runs");
+            index.callees(*id).next().ok_or_else(|| CallError::Conflict(why()))
+        }
+        Recipient::Call(id) => Ok(*id),
+        Recipient::Key { function, key } => index.oldest_with_key(function, key).ok_or_else(|| {
+            CallError::Conflict(format!("'{function:.256}' has no unfinished call for '{key:.256}': start one first"))
+        }),
+    }
+}
+
+/// Sends a function's signal. The recipient is journaled first, since a key may have another call in a replay.
+pub(super) async fn send_once(task: Task, to: Recipient, name: String, value: String) -> Result<Answer, Stop> {
+    let engine = &task.engine;
+    let journaled = if let Some(Progress::Signal { to }) = task.progress { Some(to) } else { None };
+    planted_bug!(ForgetsRecipient => let journaled = None);
+    let sent = loop {
+        let found = match journaled {
+            Some(id) => Ok(id),
+            None => engine.find_recipient(&to).await,
+        };
+        match found {
+            Ok(id) => {
+                task.status.set_note(None);
+                if journaled.is_none() {
+                    task.record(Progress::Signal { to: id }).await;
+                }
+                break engine.signal_call(id, &name, &value).await;
+            }
+            Err(CallError::Unavailable(why)) => {
+                task.status.set_note(Some(why));
+                engine.host.sleep(engine.timing.heartbeat).await;
+            }
+            Err(error) => break Err(error),
+        }
+    };
+    match sent {
+        Err(CallError::Stopped(_)) => Err(Stop::Taken),
+        sent => Ok(sent.map(|()| "null".to_owned()).map_err(Error::of)),
+    }
+}

@@ -1,0 +1,162 @@
+//! Consumers of topics, and dead letters.
+
+use std::collections::BTreeMap;
+
+use flexlog_protocol::Record;
+
+use super::consumers::records_of;
+use super::fleet::{Fleet, KEYED, rig};
+use super::source::{Cluster, REMOVED};
+use crate::core::record::{Entry, Event};
+use crate::core::sim::World;
+use crate::core::tests::rig::{Checked, holds, same};
+use crate::planted::Bug;
+use crate::{Consumer, ConsumerInfo};
+
+/// The payloads of each key, in order.
+type ByKey = BTreeMap<String, Vec<String>>;
+
+impl Fleet<'_> {
+    fn grow(&self, partitions: usize) {
+        self.cluster.change(|state| state.partitions.resize_with(partitions - 1, || Cluster::new(&self.rig.world)));
+    }
+
+    /// Appends a record after a hole.
+    fn produce(&self, sent: &mut ByKey, partition: u64, word: &str) {
+        let key = format!("{partition}-{}", self.random_below(2));
+        let payloads = sent.entry(key.clone()).or_default();
+        let payload = format!("{key} {} {word}", payloads.len());
+        payloads.push(payload.clone());
+        let record = Record::new(payload).unwrap().with_headers([("kafka.key", Some(key))]).unwrap();
+        let color = self.cluster.partition(partition as usize).unwrap();
+        color.change(|state| state.records.extend([Record::new(REMOVED).unwrap(), record]));
+    }
+
+    /// Waits until all calls have ended, and checks that those of each key did so in the order of `sent`.
+    fn has_consumed(&mut self, sent: &ByKey) -> Checked<ConsumerInfo> {
+        let info = self.until(|fleet| {
+            let info = fleet.consumer()?;
+            same((info.lag_records, &info.problem), (Some(0), &None))?;
+            same(fleet.calls().iter().all(|call| call.ended.is_some()), true).map(|()| info)
+        })?;
+        let mut calls = self.calls();
+        calls.sort_by_key(|call| call.ended);
+        let mut got = ByKey::new();
+        for call in calls.iter().filter(|call| call.function == KEYED) {
+            let payloads = records_of(call).into_iter().filter_map(|record| record.text);
+            got.entry(call.key.clone().unwrap()).or_default().extend(payloads);
+        }
+        same(&got, sent).map(|()| info)
+    }
+}
+
+#[test]
+fn a_growing_compacted_topic_is_read_once_and_in_order_for_each_key() {
+    holds(
+        |seed| rig(World::new(seed)),
+        6,
+        &[],
+        |rig| {
+            let mut fleet = Fleet::new(rig);
+            let mut sent = ByKey::new();
+            fleet.set_consumer(&Consumer::named("color", KEYED).topic().batch(3).max_in_flight(8))?;
+            for partitions in [3, 40] {
+                fleet.grow(partitions as usize);
+                fleet.pass_with(5000, |fleet| {
+                    fleet.disturb();
+                    if fleet.random_below(15) == 0 {
+                        fleet.produce(&mut sent, fleet.random_below(partitions), "");
+                    }
+                });
+            }
+            let info = fleet.has_consumed(&sent)?;
+            same((info.partitions, info.gaps), (Some(40), 0))
+        },
+    );
+}
+
+#[test]
+fn positions_survive_in_a_checkpoint_and_a_recreated_topic_is_one_gap() {
+    holds(
+        |seed| rig(World::new(seed).reliable()),
+        2,
+        &[Bug::ForgetsCheckpoint],
+        |rig| {
+            let mut fleet = Fleet::new(rig);
+            let mut sent = ByKey::new();
+            fleet.grow(40);
+            fleet.produce(&mut ByKey::new(), 39, "before its start");
+            fleet.set_consumer(&Consumer::named("color", KEYED).topic().start_at_end())?;
+            fleet.pass(3000);
+            fleet.outage(1000);
+            fleet.produce(&mut sent, 39, "");
+            same(fleet.has_consumed(&sent)?.gaps, 0)?;
+            for partition in 0..40 {
+                let color = fleet.cluster.partition(partition).unwrap();
+                color.change(|state| (state.id, state.trimmed) = (Some(2), state.records.len()));
+            }
+            fleet.grow(5);
+            fleet.produce(&mut sent, 4, "");
+            same(fleet.has_consumed(&sent)?.gaps, 1)
+        },
+    );
+}
+
+#[test]
+fn a_round_writes_no_more_for_ten_times_the_partitions() {
+    holds(
+        |seed| rig(World::new(seed).reliable()),
+        1,
+        &[],
+        |rig| {
+            let mut fleet = Fleet::new(rig);
+            let mut sent = ByKey::new();
+            fleet.set_consumer(&Consumer::named("color", KEYED).topic())?;
+            for partitions in [100, 1000] {
+                fleet.grow(partitions);
+                fleet.pass(5000);
+                let (_, before) = fleet.rig.world.extent();
+                fleet.produce(&mut sent, partitions as u64 - 1, "");
+                fleet.has_consumed(&sent)?;
+                let mut bytes = 0;
+                for (_, payload) in &fleet.rig.world.log()[before..] {
+                    if matches!(Entry::of(payload)?.event, Event::Set { .. }) {
+                        bytes += payload.len();
+                    }
+                }
+                same(bytes, bytes.clamp(1, 300))?;
+            }
+            Ok(())
+        },
+    );
+}
+
+#[test]
+fn each_failing_record_becomes_one_dead_letter_whatever_fails() {
+    holds(
+        |seed| rig(World::new(seed)),
+        10,
+        &[Bug::DropsDeadLetters],
+        |rig| {
+            let mut fleet = Fleet::new(rig);
+            let mut sent = ByKey::new();
+            fleet.grow(2);
+            fleet.set_consumer(
+                &Consumer::named("color", KEYED).topic().dead_letter("dead").attempts(2).max_in_flight(4),
+            )?;
+            fleet.pass_with(6000, |fleet| {
+                fleet.disturb();
+                if fleet.random_below(30) == 0 {
+                    let word = ["works", "fails", "panics", "retries"][fleet.random_below(4) as usize];
+                    fleet.produce(&mut sent, fleet.random_below(2), word);
+                }
+            });
+            fleet.has_consumed(&sent)?;
+            let (letters, _) = fleet.rig.world.foreign();
+            let mut letters: Vec<_> =
+                letters.iter().map(|payload| String::from_utf8_lossy(payload).into_owned()).collect();
+            letters.sort_by_key(|payload| payload[..3].to_owned());
+            same(letters, sent.into_values().flatten().filter(|payload| !payload.ends_with("works")).collect())
+        },
+    );
+}

@@ -1,0 +1,56 @@
+//! Signals and reruns, by their routes and by the command.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use flexlog_functions::{Ctx, Error, Fun, Keyed};
+use serde_json::json;
+
+use crate::served::{assert_has, start};
+
+const ORDER: Keyed<(), Vec<i64>> = Keyed::new("order");
+const APPROVE: Fun<String, ()> = Fun::new("approve");
+const MEASURE: Fun<String, usize> = Fun::new("measure");
+
+async fn order(ctx: Ctx, (): ()) -> Result<Vec<i64>, Error> {
+    let mut values = Vec::new();
+    for name in ["a", "b", "c", "d"] {
+        values.push(ctx.signal(name).await?);
+    }
+    Ok(values)
+}
+
+async fn approve(ctx: Ctx, key: String) -> Result<(), Error> {
+    ctx.send_signal(ORDER.key(key), "a", &1).await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn signals_come_by_http_by_the_command_and_from_functions() {
+    let served = start(|worker| worker.on(ORDER, order).on(APPROVE, approve)).await;
+    served.refuses("POST /order/ann/signals/a", &[], "1", 409, &["no unfinished call"]);
+    let id = served.begin("/order/ann", &[], "");
+    assert_eq!(served.ask(&format!("POST /calls/{id}/signals/d"), &[], "4"), (200, json!({ "id": id })));
+    assert_eq!(served.ask("POST /order/ann/signals/c", &[], "3"), (200, json!({ "id": id })));
+    served.refuses("POST /order/ann/signals/c", &[], "5", 409, &["only the first counts"]);
+    served.refuses("POST /calls/7/signals/c", &[], "5", 400, &["invalid call id"]);
+    assert_has(&served.command(&["signal", "order/ann", "b", "-2"], 0), &[&id]);
+    assert_eq!(served.ask("POST /approve", &[], "\"ann\"").0, 200);
+    assert_eq!(served.ask(&format!("GET /calls/{id}"), &[], ""), (200, json!([1, -2, 3, 4])));
+    assert_has(&served.command(&["signal", &id, "e"], 1), &["has ended"]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_command_runs_a_failed_call_again_once() {
+    static IS_FIXED: AtomicBool = AtomicBool::new(false);
+    let measure = |_: Ctx, text: String| async move {
+        if IS_FIXED.load(Ordering::SeqCst) { Ok(text.len()) } else { Err(Error::failed("broken")) }
+    };
+    let served = start(|worker| worker.on(MEASURE, measure)).await;
+    let id = served.begin("/measure", &[], &json!("x".repeat(1_000_000)).to_string());
+    served.refuses(&format!("GET /calls/{id}"), &[], "", 422, &["broken"]);
+    IS_FIXED.store(true, Ordering::SeqCst);
+    assert_has(&served.command(&["rerun", "--function", "measure"], 1), &["matching calls: 1", "--yes"]);
+    assert_has(&served.command(&["rerun", "--function", "measure", "--yes"], 0), &["runs again as"]);
+    let again = served.functions.rerun(id.parse().unwrap()).await.unwrap().to_string();
+    assert_has(&served.command(&["rerun", &id], 0), &["already", &again]);
+    assert_eq!(served.ask(&format!("GET /calls/{again}"), &[], ""), (200, json!(1_000_000)));
+}
