@@ -2,12 +2,15 @@
 
 use std::fs;
 use std::io::ErrorKind;
+use std::mem::take;
 use std::path::Path;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
 use async_trait::async_trait;
 use flexlog_protocol::{SeqNum, disk};
-use redb::{Database, ReadableDatabase, ReadableTable, TableDefinition};
+use parking_lot::Mutex;
+use redb::{Database, ReadableDatabase, ReadableTable, TableDefinition, WriteTransaction};
+use tokio::sync::oneshot;
 
 use super::{host, stores};
 use crate::core::{Cell, Store, StoreError};
@@ -15,6 +18,9 @@ use crate::core::{Cell, Store, StoreError};
 const FORMAT: u64 = 1;
 /// With the default of 1 GiB, the snapshots of parked calls would stay in memory. The page cache serves the rest.
 const CACHE_BYTES: usize = 32 << 20;
+/// After a crash redb reads the whole file, unless the last commit has saved the allocator's state. That costs a second
+/// sync, so only files above this size pay for it.
+const FULL_REPAIR_BYTES: u64 = 128 << 20;
 
 /// The format and the floor.
 const ABOUT: TableDefinition<&str, u64> = TableDefinition::new("flexlog-functions");
@@ -28,7 +34,20 @@ type Leftover<'a> = (u64, u64, u32, &'a str, &'a str);
 #[derive(Clone, Debug)]
 pub struct Redb {
     database: Arc<Database>,
-    name: Arc<str>,
+    path: Arc<Path>,
+    full_repair_bytes: u64,
+    /// The batch that waits for its transaction, if there is one.
+    next_batch: Arc<Mutex<Weak<Batch>>>,
+}
+
+/// Puts that share a transaction.
+type Batch = Mutex<Vec<Put>>;
+
+struct Put {
+    table: String,
+    key: String,
+    cell: Cell,
+    reply: oneshot::Sender<Result<bool, StoreError>>,
 }
 
 /// A cell's stored form: value, sequence number, count and expiry.
@@ -51,20 +70,73 @@ impl Redb {
     /// # Errors
     /// The file cannot be opened, is in use by another process, or is not a state store. It is left unchanged.
     pub fn open(path: &Path) -> Result<Self, StoreError> {
-        let name: Arc<str> = path.display().to_string().into();
-        let database = open(path).map_err(|Failed(why)| StoreError { store: name.to_string(), why })?;
-        Ok(Self { database: Arc::new(database), name })
+        let database = open(path).map_err(|Failed(why)| StoreError { store: path.display().to_string(), why })?;
+        Ok(Self {
+            database: Arc::new(database),
+            path: path.into(),
+            full_repair_bytes: FULL_REPAIR_BYTES,
+            next_batch: Arc::default(),
+        })
+    }
+
+    fn error(&self, Failed(why): Failed) -> StoreError {
+        StoreError { store: self.path.display().to_string(), why }
+    }
+
+    fn commit(&self, mut write: WriteTransaction) -> Result<(), Failed> {
+        let is_small = fs::metadata(&self.path).is_ok_and(|file| file.len() <= self.full_repair_bytes);
+        write.set_quick_repair(!is_small);
+        Ok(write.commit()?)
+    }
+
+    fn enqueue(&self, put: Put) {
+        let mut next_batch = self.next_batch.lock();
+        if let Some(batch) = next_batch.upgrade() {
+            batch.lock().push(put);
+            return;
+        }
+        let batch = Arc::new(Mutex::new(vec![put]));
+        *next_batch = Arc::downgrade(&batch);
+        let store = self.clone();
+        tokio::task::spawn_blocking(move || store.write_batch(&batch));
+    }
+
+    fn write_batch(self, batch: &Batch) {
+        // The batch grows until the previous transaction ends.
+        let write = self.database.begin_write().map_err(Failed::from);
+        *self.next_batch.lock() = Weak::new();
+        let puts = take(&mut *batch.lock());
+        let outcomes = write.and_then(|write| self.put_all(write, &puts)).map_err(|why| self.error(why));
+        // A caller that has its reply may close the file, and open it again.
+        drop(self);
+        for (nth, put) in puts.into_iter().enumerate() {
+            _ = put.reply.send(outcomes.as_ref().map(|outcomes| outcomes[nth]).map_err(StoreError::clone));
+        }
+    }
+
+    fn put_all(&self, write: WriteTransaction, puts: &[Put]) -> Result<Vec<bool>, Failed> {
+        let floor = floor(&write.open_table(ABOUT)?)?;
+        let mut writing = Writing::new(&write)?;
+        let mut outcomes = Vec::with_capacity(puts.len());
+        for Put { table, key, cell, .. } in puts {
+            outcomes.push(cell.version.0 >= floor && writing.put_newer(table, key, cell)?);
+        }
+        drop(writing);
+        if outcomes.contains(&true) {
+            self.commit(write)?;
+        }
+        Ok(outcomes)
     }
 
     /// Runs file operations on a blocking thread.
     async fn blocking<T: Send + 'static>(
         &self,
-        work: impl FnOnce(&Database) -> Result<T, Failed> + Send + 'static,
+        work: impl FnOnce(&Self) -> Result<T, Failed> + Send + 'static,
     ) -> Result<T, StoreError> {
-        let database = Arc::clone(&self.database);
-        let done = tokio::task::spawn_blocking(move || work(&database)).await;
+        let store = self.clone();
+        let done = tokio::task::spawn_blocking(move || work(&store)).await;
         let done = done.unwrap_or_else(|error| Err(Failed(error.to_string())));
-        done.map_err(|Failed(why)| StoreError { store: self.name.to_string(), why })
+        done.map_err(|why| self.error(why))
     }
 }
 
@@ -137,7 +209,7 @@ struct Writing<'a> {
 }
 
 impl<'a> Writing<'a> {
-    fn new(write: &'a redb::WriteTransaction) -> Result<Self, Failed> {
+    fn new(write: &'a WriteTransaction) -> Result<Self, Failed> {
         Ok(Self { cells: write.open_table(CELLS)?, leftovers: write.open_table(LEFTOVERS)? })
     }
 
@@ -196,13 +268,13 @@ impl Store for Redb {
             let cell = read.open_table(CELLS)?.get((table, key))?.map(|bytes| decode(bytes.value()));
             Ok((cell.transpose()?, floor(&read.open_table(ABOUT)?)?))
         };
-        read().map_err(|Failed(why)| StoreError { store: self.name.to_string(), why })
+        read().map_err(|why| self.error(why))
     }
 
     async fn list(&self, table: &str, after: &str, limit: usize) -> Result<(Vec<(String, Cell)>, SeqNum), StoreError> {
         let (table, after) = (table.to_owned(), after.to_owned());
-        self.blocking(move |database| {
-            let read = database.begin_read()?;
+        self.blocking(move |store| {
+            let read = store.database.begin_read()?;
             let mut found = Vec::new();
             for entry in read.open_table(CELLS)?.range((&*table, &*after)..)? {
                 let (at, bytes) = entry?;
@@ -220,23 +292,15 @@ impl Store for Redb {
     }
 
     async fn put(&self, table: &str, key: &str, cell: Cell) -> Result<bool, StoreError> {
-        let (table, key) = (table.to_owned(), key.to_owned());
-        self.blocking(move |database| {
-            let write = database.begin_write()?;
-            let is_below_floor = cell.version.0 < floor(&write.open_table(ABOUT)?)?;
-            let is_written = !is_below_floor && Writing::new(&write)?.put_newer(&table, &key, &cell)?;
-            if is_written {
-                write.commit()?;
-            }
-            Ok(is_written)
-        })
-        .await
+        let (reply, replied) = oneshot::channel();
+        self.enqueue(Put { table: table.to_owned(), key: key.to_owned(), cell, reply });
+        replied.await.map_err(|_| self.error(Failed("a write was interrupted: repeat it".to_owned())))?
     }
 
     async fn advance(&self, from: SeqNum, to: SeqNum, cells: Vec<(String, String, Cell)>) -> Result<bool, StoreError> {
         let now = host::now();
-        self.blocking(move |database| {
-            let write = database.begin_write()?;
+        self.blocking(move |store| {
+            let write = store.database.begin_write()?;
             {
                 let mut about = write.open_table(ABOUT)?;
                 if floor(&about)? != from {
@@ -249,9 +313,53 @@ impl Store for Redb {
                 }
                 writing.remove_obsolete(to, now, stores::removal_limit(cells.len()))?;
             }
-            write.commit()?;
+            store.commit(write)?;
             Ok(true)
         })
         .await
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures::FutureExt;
+    use futures::future::join_all;
+
+    use super::*;
+
+    fn cell(count: u32) -> Cell {
+        Cell { value: Some("1".to_owned()), version: (SeqNum::MIN, count), expires: 0 }
+    }
+
+    #[tokio::test]
+    async fn only_a_small_file_is_read_whole_after_a_crash() {
+        let folder = tempfile::tempdir().unwrap();
+        let (path, copy) = (folder.path().join("store"), folder.path().join("copy"));
+        let needs_repair = || {
+            fs::copy(&path, &copy).unwrap();
+            Database::builder().set_repair_callback(redb::RepairSession::abort).open(&copy).is_err()
+        };
+        let mut store = Redb::open(&path).unwrap();
+        assert_eq!(store.put("t", "a", cell(1)).await, Ok(true));
+        assert!(needs_repair());
+        store.full_repair_bytes = 0;
+        assert_eq!(store.put("t", "a", cell(2)).await, Ok(true));
+        assert!(!needs_repair());
+        assert_eq!(store.advance(SeqNum::MIN, SeqNum::MIN.above(), Vec::new()).await, Ok(true));
+        assert!(!needs_repair());
+    }
+
+    #[tokio::test]
+    async fn waiting_puts_share_a_transaction() {
+        let folder = tempfile::tempdir().unwrap();
+        let store = Redb::open(&folder.path().join("store")).unwrap();
+        let previous = store.database.begin_write().unwrap();
+        let mut puts = [2, 1, 3].map(|count| store.put("t", "a", cell(count)));
+        for put in &mut puts {
+            assert_eq!(put.now_or_never(), None);
+        }
+        assert_eq!(store.next_batch.lock().upgrade().unwrap().lock().len(), 3);
+        drop(previous);
+        assert_eq!(join_all(puts).await, [Ok(true), Ok(false), Ok(true)]);
     }
 }
