@@ -4,6 +4,7 @@ use std::fs;
 use std::path::Path;
 use std::sync::Arc;
 
+use parking_lot::Mutex;
 use redb::{Database, DatabaseError, Durability, ReadableDatabase, ReadableTable, TableDefinition};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -64,12 +65,17 @@ fn read<T: DeserializeOwned>(
 fn in_file<T>(path: &Path, work: impl FnOnce() -> Result<T, Failed>) -> Result<T, Failed> {
     work().map_err(|Failed(why)| {
         let path = path.display();
-        Failed(format!("cannot use its cache {path}: {why}: check that disk, delete the file, and restart the worker"))
+        Failed(format!("cannot use its cache {path}: {why}: free space, or delete the file and restart the worker"))
     })
 }
 
+fn open_file(path: &Path) -> Result<Database, DatabaseError> {
+    Database::builder().set_cache_size(MEMORY_BYTES).create(path)
+}
+
 pub(super) struct Cache {
-    database: Database,
+    /// `None` from a failure until the file is open again.
+    database: Mutex<Option<Arc<Database>>>,
     path: Arc<Path>,
 }
 
@@ -81,25 +87,41 @@ impl Cache {
         fs::create_dir_all(folder).map_err(|error| unusable(error.to_string()))?;
         for nth in 0..MAX_FILES {
             let path = folder.join(format!("{:016x}-v{FORMAT}-{nth}.redb", hash(&[color]) as u64));
-            let open = || Database::builder().set_cache_size(MEMORY_BYTES).create(&path);
-            let database = match open() {
+            let database = match open_file(&path) {
                 Ok(database) => database,
                 Err(DatabaseError::DatabaseAlreadyOpen | DatabaseError::LockProtocolMismatch) => continue,
                 Err(error) => {
                     fs::remove_file(&path).map_err(|_| unusable(error.to_string()))?;
                     tracing::warn!(%error, path = %path.display(), "the state's cache is unreadable, and is replaced");
-                    open().map_err(|error| unusable(error.to_string()))?
+                    open_file(&path).map_err(|error| unusable(error.to_string()))?
                 }
             };
-            return Ok(Self { database, path: path.into() });
+            return Ok(Self { database: Mutex::new(Some(Arc::new(database))), path: path.into() });
         }
         Err(unusable(format!("{MAX_FILES} other workers use it")))
+    }
+
+    fn database(&self) -> Result<Arc<Database>, Failed> {
+        self.database.lock().clone().ok_or_else(|| Failed("an earlier write has failed".to_owned()))
+    }
+
+    /// Opens the file again after an I/O error, such as a full disk, since redb refuses all writes until then. Like a
+    /// crash, that takes the cache back to an earlier record.
+    pub fn recover(&self) -> Result<(), Failed> {
+        if self.database().is_ok_and(|database| database.begin_write().is_ok()) {
+            return Ok(());
+        }
+        *self.database.lock() = None;
+        let database = in_file(&self.path, || Ok(open_file(&self.path)?))?;
+        *self.database.lock() = Some(Arc::new(database));
+        Ok(())
     }
 
     /// Removes all cells.
     pub fn reset(&self, state: State) -> Result<(), Failed> {
         in_file(&self.path, || {
-            let write = self.database.begin_write()?;
+            let mut write = self.database()?.begin_write()?;
+            write.set_quick_repair(true);
             write.delete_table(CELLS)?;
             write.delete_table(HOMES)?;
             write.delete_table(LEFTOVERS)?;
@@ -118,7 +140,7 @@ impl Cache {
         mut decided: impl FnMut(u64, Option<Vec<bool>>),
     ) -> Result<State, Failed> {
         in_file(&self.path, || {
-            let mut write = self.database.begin_write()?;
+            let mut write = self.database()?.begin_write()?;
             if is_durable {
                 // Or a start after a crash would read the whole file.
                 write.set_quick_repair(true);
@@ -139,7 +161,7 @@ impl Cache {
     /// Fails before the first [`Cache::reset`].
     pub fn snapshot(&self) -> Result<Snapshot, Failed> {
         in_file(&self.path, || {
-            let transaction = self.database.begin_read()?;
+            let transaction = self.database()?.begin_read()?;
             let state: Option<State> = read(&transaction.open_table(STATE)?, "")?;
             let state = state.ok_or_else(|| Failed("it has no position".to_owned()))?;
             Ok(Snapshot { state, transaction, path: Arc::clone(&self.path) })
@@ -254,5 +276,65 @@ impl Snapshot {
             });
             self.state.compaction(oldest, sizes)
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io;
+    use std::sync::atomic::{AtomicBool, Ordering};
+
+    use redb::backends::FileBackend;
+    use redb::{BackendError, StorageBackend};
+
+    use super::*;
+
+    #[derive(Debug)]
+    struct Disk {
+        file: FileBackend,
+        is_full: Arc<AtomicBool>,
+    }
+
+    impl StorageBackend for Disk {
+        fn len(&self) -> Result<u64, BackendError> {
+            self.file.len()
+        }
+
+        fn read(&self, offset: u64, out: &mut [u8]) -> Result<(), BackendError> {
+            self.file.read(offset, out)
+        }
+
+        fn set_len(&self, len: u64) -> Result<(), BackendError> {
+            self.file.set_len(len)
+        }
+
+        fn sync_data(&self) -> Result<(), BackendError> {
+            self.file.sync_data()
+        }
+
+        fn write(&self, offset: u64, data: &[u8]) -> Result<(), BackendError> {
+            if self.is_full.load(Ordering::Relaxed) {
+                return Err(io::Error::from(io::ErrorKind::StorageFull).into());
+            }
+            self.file.write(offset, data)
+        }
+    }
+
+    #[test]
+    fn it_continues_after_a_full_disk() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let is_full = Arc::new(AtomicBool::new(false));
+        let disk = Disk { file: FileBackend::new(file.reopen().unwrap()), is_full: Arc::clone(&is_full) };
+        let database = Database::builder().create_with_backend(disk).unwrap();
+        let cache = Cache { database: Mutex::new(Some(Arc::new(database))), path: file.path().into() };
+        let state = State::replaying(7, State::default().start);
+        cache.reset(state).unwrap();
+        for has_no_space in [true, false] {
+            is_full.store(has_no_space, Ordering::Relaxed);
+            assert!(cache.reset(State::default()).is_err());
+        }
+        cache.recover().unwrap();
+        assert_eq!(cache.snapshot().unwrap().state, state);
+        cache.reset(State::default()).unwrap();
     }
 }

@@ -29,6 +29,8 @@ pub(super) async fn run(shared: Arc<Shared>) {
 }
 
 async fn follow(shared: &Arc<Shared>) -> Result<Infallible, Failed> {
+    let recovering = Arc::clone(shared);
+    spawn_blocking(move || recovering.cache.recover()).await??;
     // The cache may be new, far behind, of another cluster, or ahead of a restored log.
     let cached = shared.cache.snapshot().map(|snapshot| snapshot.state).unwrap_or_default();
     if let Some((number, nonce)) = cached.last
