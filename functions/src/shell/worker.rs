@@ -210,6 +210,7 @@ impl Worker {
             return Err(Error::Failed(why));
         }
         let access = Arc::new(access::Access::start(self.access).await?);
+        let is_in_log = matches!(self.backend, Backend::Log { .. });
         let (client, application, store, resources) = match self.backend {
             Backend::Cluster { client, application, store } => (client, application, store, None),
             Backend::Log { client, application, cache } => {
@@ -226,7 +227,7 @@ impl Worker {
         let world = (Arc::new(System::new()) as _, Arc::new(Color::new(client.clone(), log, self.delay)) as _, store);
         let engine = Engine::new(world, Config { alone: resources.is_some(), ..self.config }, Timing::default())?;
         if resources.is_none() {
-            engine.bind_store(self.may_rebuild_store).await.map_err(Error::of)?;
+            engine.bind_store(is_in_log, self.may_rebuild_store).await.map_err(Error::of)?;
         }
         let life = Arc::new(Life { engine: Arc::clone(&engine), _resources: resources });
         let serving = Arc::new(Serving::new(self.serving, traces::start(&engine, &application, self.traces)?));

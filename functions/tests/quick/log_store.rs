@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use async_trait::async_trait;
 use flexlog_client::{Client, Log};
 use flexlog_functions::conformance::{self, Fixture};
-use flexlog_functions::{Cell, LogStore, Redb, Store, StoreError, Worker};
+use flexlog_functions::{Cell, LogStore, Mode, Redb, Store, StoreError, Table, Worker};
 use flexlog_protocol::SeqNum;
 use flexlog_server::embedded::{Embedded, Options};
 use flexlog_testkit::memory_folder;
@@ -166,6 +166,30 @@ async fn a_worker_refuses_an_empty_store_if_the_application_has_another() {
         let second = worker(name, !is_in_log).rebuild_store().start().await.unwrap();
         assert_eq!(second.call(ADD.key("ann"), &1).await.unwrap(), 6);
     }
+}
+
+#[tokio::test]
+async fn a_database_takes_the_place_of_another_only_if_nothing_is_lost() {
+    const UNLOGGED: Table<u64> = Table::new("unlogged");
+    let cluster = Cluster::start().await;
+    let [one, other] = [(); 2].map(|()| Redb::open(&cluster.new_path()).unwrap());
+    let worker = |store: &Redb| Worker::new(cluster.client.clone(), "shop", store.clone()).on(ADD, add);
+
+    let first = worker(&one).start().await.unwrap();
+    assert_eq!(first.call(ADD.key("ann"), &5).await.unwrap(), 5);
+    assert_has(&worker(&other).start().await.err().unwrap().to_string(), &["running workers"]);
+    first.drain().await;
+    drop(first);
+
+    let second = worker(&other).start().await.unwrap();
+    assert_eq!(second.call(ADD.key("ann"), &1).await.unwrap(), 6);
+    second.switch(&UNLOGGED, Mode::LogReads).await.unwrap();
+    second.drain().await;
+    drop(second);
+
+    assert_has(&worker(&one).start().await.err().unwrap().to_string(), &["log-reads", "--rebuild-store"]);
+    let third = worker(&one).rebuild_store().start().await.unwrap();
+    assert_eq!(third.call(ADD.key("ann"), &1).await.unwrap(), 7);
 }
 
 /// A store that gets no id, as under earlier releases.
