@@ -102,7 +102,7 @@ pub(crate) struct SetConsumer {
     /// Stop where records may have been lost, instead of reporting that and continuing.
     #[arg(long)]
     stop_at_gap: bool,
-    /// Append the records of calls that fail, throw or are killed to this color.
+    /// Append the records of calls that fail, throw or are killed to this color. A batch then has one record.
     #[arg(long, value_name = "COLOR")]
     dead_letter: Option<String>,
     /// With --dead-letter: the tries of an effect that has no limit of its own [default: 10].

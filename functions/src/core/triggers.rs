@@ -13,6 +13,7 @@ pub(crate) mod dead_letter;
 mod definition;
 pub(crate) mod environment;
 pub(crate) mod input;
+mod merge;
 mod metrics;
 mod positions;
 mod round;

@@ -5,10 +5,11 @@ import os
 import re
 import shutil
 import subprocess
+import time
 import urllib.request
 from collections.abc import Iterator
 from concurrent.futures import Future
-from contextlib import ExitStack
+from contextlib import ExitStack, contextmanager
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -175,27 +176,61 @@ def test_tls_tokens_and_rights_apply(tmp_path: Path) -> None:
         assert ("other", "kafka-group", "billing", "denied", "127.0.0.1") in seen
 
 
+@contextmanager
+def listening(words: list[str], folder: Path, address: str) -> Iterator[None]:
+    variables = os.environ | {"FLEXLOG_SIGNING_KEY": "k" * 64, "PYTHONPATH": str(ROOT / "functions/python/src")}
+    with ExitStack() as running:
+        running.callback(running.enter_context(subprocess.Popen(words, cwd=folder, env=variables)).kill)
+        until(f"{words[0]} listens", partial(is_listening, address))
+        yield
+
+
+@contextmanager
+def worker_of(node: Node, folder: Path, *flags: str) -> Iterator[str]:
+    handler, listen = free_address(), free_address()
+    uvicorn = ["uvicorn", "doubler:app", "--port", handler.split(":")[1], "--log-level", "warning"]
+    worker = ["flexlog-functions", "serve", "--cluster", node.address, *flags]
+    worker += ["--listen", listen, "--deployment", f"http://{handler}"]
+    with listening(uvicorn, Path(__file__).parent, handler), listening(worker, folder, listen):
+        yield listen
+
+
+def set_consumer(worker: str, *flags: str) -> None:
+    words = ["flexlog-functions", "consumer", "set", "all", *flags, "--worker", worker]
+    until("the worker serves", lambda: subprocess.run(words, capture_output=True, check=False).returncode == 0)
+
+
 def test_a_producer_triggers_a_function(started: tuple[Node, str], tmp_path: Path) -> None:
     node, address = started
-    handler = free_address()
-    variables = os.environ | {"FLEXLOG_SIGNING_KEY": "k" * 64, "PYTHONPATH": str(ROOT / "functions/python/src")}
-    uvicorn = ["uvicorn", "doubler:app", "--port", handler.split(":")[1], "--log-level", "warning"]
-    store, listen = free_address(), free_address()
+    store = free_address()
     redis = [shutil.which("valkey-server") or "redis-server", "--bind", "127.0.0.1", "--port", store.split(":")[1]]
     redis += ["--appendonly", "yes", "--appendfsync", "always", "--loglevel", "warning"]
-    worker = ["flexlog-functions", "serve", "--cluster", node.address, "--store", f"redis://{store}"]
-    worker += ["--listen", listen, "--deployment", f"http://{handler}"]
-    with ExitStack() as running:
-        programs = [(redis, tmp_path, store), (uvicorn, Path(__file__).parent, handler), (worker, tmp_path, listen)]
-        for words, folder, own in programs:
-            running.callback(running.enter_context(subprocess.Popen(words, cwd=folder, env=variables)).kill)
-            until(f"{words[0]} listens", partial(is_listening, own))
-        consumer = ["flexlog-functions", "consumer", "set", "all", "--color", "numbers", "--function", "double"]
-        consumer += ["--worker", listen]
-        until("the worker serves", lambda: subprocess.run(consumer, capture_output=True, check=False).returncode == 0)
+    with listening(redis, tmp_path, store), worker_of(node, tmp_path, "--store", f"redis://{store}") as listen:
+        set_consumer(listen, "--color", "numbers", "--function", "double")
         kcat(address, "-P", "-t", "numbers", "-K:", stdin="a:1\nb:20\n")
         until("the function has run", lambda: "doubled" in node.command("colors"))
         assert sorted(kcat(address, "-C", "-t", "doubled", "-c", "2").split()) == ["2", "40"]
+
+
+def test_a_function_reads_a_grown_topic_in_order(started: tuple[Node, str], settings: Settings, tmp_path: Path) -> None:
+    node, address = started
+    admin = AdminClient(settings)
+    only(admin.create_topics([NewTopic("sales", 2)]))
+    now = int(time.time() * 1000)
+    values = [*map(str, range(10)), "poison", *map(str, range(10, 20))]
+    records: list[Settings] = [
+        {"key": "ann", "value": value, "headers": {"shop": "a"}, "timestamp": now + n} for n, value in enumerate(values)
+    ]
+    produce(settings, "sales", [record | {"partition": 1} for record in records[:15]])
+    only(admin.create_partitions([NewPartitions("sales", 4)]))
+    produce(settings, "sales", [record | {"partition": 3} for record in records[15:]])
+    with worker_of(node, tmp_path, "--application", "shop", "--cache", "cache") as listen:
+        set_consumer(listen, "--topic", "sales", "--function", "book", "--batch", "9", "--dead-letter", "refused")
+        until("both have records", lambda: all(name in node.command("colors") for name in ["booked", "refused"]))
+        assert kcat(address, "-C", "-t", "booked", "-c", "20").split() == [f"ann/a/{n}" for n in range(20)]
+        [letter] = consume(settings, "refused", 1)
+        assert (letter.key(), letter.value()) == (b"ann", b"poison")
+        assert {"shop", "flexlog.error"} <= dict(letter.headers() or []).keys()
 
 
 def test_the_tutorial_prints_what_it_says(tmp_path: Path) -> None:

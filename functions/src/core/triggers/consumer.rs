@@ -240,6 +240,7 @@ impl Consumer {
     }
 
     /// Appends the records of each call that fails, panics or is killed to this color, exactly once.
+    /// A batch then has one record, so that a bad one takes no others with it.
     #[must_use]
     pub fn dead_letter(self, color: &str) -> Self {
         Self { dead_letter: Some(color.to_owned()), ..self }

@@ -13,9 +13,10 @@ use futures::stream::{self, BoxStream, SelectAll};
 use futures::{FutureExt, StreamExt};
 
 use super::Triggers;
-use super::consumer::{Consumer, PARTITIONS_AT_ONCE, missing_color};
+use super::consumer::{Consumer, Order, PARTITIONS_AT_ONCE, missing_color};
 use super::cursor::{Halt, Trigger};
 use super::environment::{Environment, Source, SourceEvent};
+use super::merge::{Partition, merge};
 use super::positions::{Position, Positions};
 use super::round::Round;
 use crate::core::calling::{CallError, NewCall};
@@ -33,14 +34,14 @@ const SKIP_INTERVAL: Duration = Duration::from_secs(2);
 /// The longest pause between two checks for a call that has ended.
 const MAX_CAPACITY_PAUSE: Duration = Duration::from_millis(50);
 
-enum Event {
+pub(super) enum Event {
     /// An event of this partition.
     Source(u32, SourceEvent),
     /// The topic has this many partitions.
     Partitions(u32),
 }
 
-type Events = BoxStream<'static, Result<Event, String>>;
+pub(super) type Events = BoxStream<'static, Result<Event, String>>;
 
 pub(super) async fn run(trigger: &mut Trigger<Consumer>) -> Result<Infallible, Halt> {
     let triggers = trigger.triggers.clone();
@@ -107,21 +108,25 @@ struct Found {
     extent: Range<SeqNum>,
     /// The consumer's position is not that of an earlier color with its name.
     is_same: bool,
+    /// It has unread records, which must be merged with those of other partitions.
+    has_backlog: bool,
 }
 
 async fn look_up(
     environment: Arc<dyn Environment>,
     color: String,
     tag: Option<Tag>,
-    saved: Option<u64>,
+    position: Position,
+    is_merged: bool,
 ) -> Result<Option<Found>, CallError> {
     let Some(source) = environment.source(&color, tag).await? else { return Ok(None) };
     let extent = source.extent().await?;
-    let is_same = match saved {
+    let is_same = match position.color {
         Some(saved) => source.is_same(Color(saved)).await?,
         None => true,
     };
-    Ok(Some(Found { source, extent, is_same }))
+    let has_backlog = is_merged && position.next < extent.end && source.backlog(position.next).await?.records > 0;
+    Ok(Some(Found { source, extent, is_same, has_backlog }))
 }
 
 struct Task<'a> {
@@ -182,19 +187,26 @@ impl Task<'_> {
 
     /// Checks the positions in these partitions against their colors, and subscribes.
     async fn attach(&mut self, partitions: Vec<u32>) -> Result<(), Halt> {
+        let is_merged = self.partitions > 1 && !matches!(self.consumer.order, Order::None);
+        let is_late = partitions.first() != Some(&0);
         let mut lookups = Vec::new();
         for &partition in &partitions {
             let color = self.consumer.color_of(partition);
-            let saved = self.positions.get(partition).color;
-            lookups.push(look_up(self.connection(partition), color, self.consumer.selected_tag()?, saved).boxed());
+            let position = self.positions.get(partition);
+            lookups.push(
+                look_up(self.connection(partition), color, self.consumer.selected_tag()?, position, is_merged).boxed(),
+            );
         }
         let mut lookups = stream::iter(lookups).buffered(PARTITIONS_AT_ONCE).boxed();
         let mut gaps = Vec::new();
+        let mut subscribed = Vec::new();
         for partition in partitions {
             match lookups.next().await.transpose()?.flatten() {
+                // Its records must not overtake the backlog of the others.
+                Some(_) if is_merged && is_late => return Err(Halt::Conflict),
                 Some(found) => {
                     gaps.extend(self.resume(partition, &found)?);
-                    self.subscribe(partition, &*found.source);
+                    subscribed.push(self.subscribe(partition, found));
                 }
                 None if partition == 0 => return Err(Halt::Problem(missing_color(&self.consumer.color))),
                 None => self.missing.push_back(partition),
@@ -203,6 +215,7 @@ impl Task<'_> {
                 break;
             }
         }
+        self.events.push(merge(Arc::clone(&self.trigger.triggers.engine.host), subscribed));
         match gaps.as_slice() {
             [] => {}
             [gap] => self.report_gap(gap.clone())?,
@@ -212,7 +225,11 @@ impl Task<'_> {
     }
 
     /// Moves a position into its color. Returns the gap that this leaves.
-    fn resume(&mut self, partition: u32, Found { source, extent, is_same }: &Found) -> Result<Option<String>, Halt> {
+    fn resume(
+        &mut self,
+        partition: u32,
+        Found { source, extent, is_same, .. }: &Found,
+    ) -> Result<Option<String>, Halt> {
         let Position { next, color: saved } = self.positions.get(partition);
         let name = self.consumer.color_of(partition);
         if saved.is_none() && next > extent.end {
@@ -230,11 +247,13 @@ impl Task<'_> {
         Ok(Some(format!("color '{name}' was recreated or restored: its earlier records from {next} on may be lost")))
     }
 
-    fn subscribe(&mut self, partition: u32, source: &dyn Source) {
+    fn subscribe(&self, partition: u32, Found { source, extent, has_backlog, .. }: Found) -> Partition {
         let color = self.consumer.color_of(partition);
         let ended = Err(format!("the subscription to color '{color}' has ended, and is opened again"));
-        let events = source.follow(self.positions.get(partition).next).chain(stream::iter([ended]));
-        self.events.push(events.map(move |event| event.map(|event| Event::Source(partition, event))).boxed());
+        let next = self.positions.get(partition).next;
+        let events = source.follow(next).chain(stream::iter([ended]));
+        let events = events.map(move |event| event.map(|event| Event::Source(partition, event))).boxed();
+        Partition { source, events, backlog: if has_backlog { next..extent.end } else { next..next } }
     }
 
     /// Waits for the next event, and meanwhile passes holes, and the records of other tags in `source`.

@@ -60,7 +60,8 @@ impl<'a> Round<'a> {
     /// Adds the next record. Returns `false` if it has to wait for the next round.
     pub fn add(&mut self, partition: u32, number: SeqNum, record: &Record) -> Result<bool, CallError> {
         let key = self.key_of(record);
-        let max_records = self.consumer.batch.unwrap_or(1);
+        // A failed batch cannot be split and run again: that would repeat what it has done for its good records.
+        let max_records = if self.consumer.dead_letter.is_some() { 1 } else { self.consumer.batch.unwrap_or(1) };
         let open = self.last.get(&key).copied().filter(|at| self.batches[*at].records < max_records);
         let is_full = self.batches.len() == self.capacity;
         if open.is_none() && is_full {
@@ -152,6 +153,12 @@ mod tests {
         assert_eq!(outline(&round(&consumer, 3, &records)), ["a:02", "b:1", ":3"]);
         assert_eq!(outline(&round(&consumer.clone().tag("a"), 9, &records[..3])), ["a:0", "b:12"]);
         assert_eq!(outline(&round(&consumer.order(Order::Total), 2, &records)), ["name:01", "name:23"]);
+    }
+
+    #[test]
+    fn a_record_that_may_become_a_dead_letter_has_its_own_call() {
+        let consumer = Consumer::named("color", "f").batch(9).dead_letter("dead");
+        assert_eq!(outline(&round(&consumer, 9, &[record(b"", &[]), record(b"", &[])])), [":0", ":1"]);
     }
 
     #[test]

@@ -1,6 +1,7 @@
 //! Consumers of topics, and dead letters.
 
 use std::collections::BTreeMap;
+use std::time::{Duration, UNIX_EPOCH};
 
 use flexlog_protocol::Record;
 
@@ -157,6 +158,38 @@ fn each_failing_record_becomes_one_dead_letter_whatever_fails() {
                 letters.iter().map(|payload| String::from_utf8_lossy(payload).into_owned()).collect();
             letters.sort_by_key(|payload| payload[..3].to_owned());
             same(letters, sent.into_values().flatten().filter(|payload| !payload.ends_with("works")).collect())
+        },
+    );
+}
+
+#[test]
+fn a_key_that_moves_to_another_partition_during_a_lag_keeps_its_order() {
+    holds(
+        |seed| rig(World::new(seed).reliable()),
+        2,
+        &[],
+        |rig| {
+            let mut fleet = Fleet::new(rig);
+            fleet.set_consumer(&Consumer::named("color", KEYED).topic().max_in_flight(1))?;
+            let mut payloads = Vec::new();
+            for (partitions, partition, records) in [(1, 0, 150), (3, 2, 10), (4, 1, 10)] {
+                fleet.grow(partitions);
+                let color = fleet.cluster.partition(partition).unwrap();
+                for _ in 0..records {
+                    let time = UNIX_EPOCH + Duration::from_millis(1 + payloads.len() as u64);
+                    let payload = payloads.len().to_string();
+                    let record =
+                        Record::new(payload.clone()).unwrap().with_headers([("kafka.key", Some("k".to_owned()))]);
+                    color.change(|state| {
+                        state.records.extend([record.unwrap().with_time(time), Record::new(REMOVED).unwrap()])
+                    });
+                    payloads.push(payload);
+                }
+                if partitions == 1 {
+                    fleet.pass(500);
+                }
+            }
+            fleet.has_consumed(&ByKey::from([("k".to_owned(), payloads)])).map(drop)
         },
     );
 }
