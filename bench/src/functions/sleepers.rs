@@ -21,13 +21,13 @@ const SETTLING: Duration = Duration::from_secs(3);
 const EFFECTS: usize = 4;
 
 pub(super) async fn sleeper(ctx: Ctx, bytes: usize) -> Result<(), Error> {
-    for _ in 0..EFFECTS {
+    for nth in 0..EFFECTS {
         // Random digits, since the log would compress a repeated text to nothing.
         let draft = move |_: String| async move {
             let parts = (0..bytes / EFFECTS / 32).map(|_| uuid::Uuid::new_v4().simple().to_string());
             Ok::<_, Error>(parts.collect::<String>())
         };
-        ctx.run("draft", draft).await?;
+        ctx.run("draft", draft).arguments(&nth).await?;
     }
     ctx.sleep(Duration::from_secs(30 * 86_400)).await
 }

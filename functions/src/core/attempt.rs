@@ -35,7 +35,8 @@ pub(super) use self::task::Task;
 use super::context::Ctx;
 use super::engine::Engine;
 use super::journal::{BARRIER, Journal, Stop};
-use super::record::{Entry, Event, WorkerId, preview};
+use super::json::value_hash;
+use super::record::{Answer, Entry, Event, WorkerId, preview};
 use super::status::Activity;
 pub(super) use super::status::Status;
 use super::triggers::dead_letter::Policy;
@@ -45,6 +46,8 @@ use crate::Error;
 const MAX_UNLOGGED: usize = 1000;
 /// After this many takeovers without progress, a call that only waits logs that it is harmless.
 const SUSPECT_AFTER: u32 = 3;
+/// Two entries of a `HashSet` keep their order in all of this many replays once in 65,536 calls.
+const VERIFYING_REPLAYS: usize = 16;
 
 /// A worker's message to one of its attempts.
 pub(super) enum WorkerEvent {
@@ -117,15 +120,29 @@ impl Attempt {
         Self { began: engine.host.now(), engine, feed, status, replay, scheduler, unable_to_park: None }
     }
 
-    /// Replays a journal without any effect, to check that the code matches it.
-    pub async fn check(journal: Journal) -> Result<(), Stop> {
+    /// Replays a journal without any effect, to check that the code matches it. Returns the function's result.
+    pub async fn check(journal: Journal) -> Result<Option<Answer>, Stop> {
         let (_sender, events) = mpsc::unbounded();
         let mut attempt = Self::new(journal, events, Status::default());
         attempt.scheduler.is_dry = true;
         attempt.load_modes().await?;
         attempt.replay.deliver_turn(&mut attempt.feed.journal.body)?;
         attempt.deliver_all().await?;
-        attempt.check_complete()
+        attempt.check_complete()?;
+        Ok(attempt.replay.result().cloned())
+    }
+
+    /// Checks that replays of a journal end with this result.
+    async fn verify(journal: Journal, result: Answer) -> Result<(), Stop> {
+        for _ in 0..VERIFYING_REPLAYS {
+            let replayed = Self::check(journal.clone()).await?;
+            if replayed.is_none_or(|other| other.as_deref().map(value_hash) != result.as_deref().map(value_hash)) {
+                let why = "a replay has another result: loop in a fixed order, give inputs no generated defaults, and \
+                           move clocks and randomness into `ctx.run`";
+                return Err(Stop::Stuck(why.to_owned()));
+            }
+        }
+        Ok(())
     }
 
     /// Runs the function until its end is in the journal, it is stuck, or another attempt has taken over.
@@ -167,6 +184,13 @@ impl Attempt {
             if !self.scheduler.has_outgoing() && self.replay.result().is_none() && self.is_pin_due() {
                 self.pin().await?;
             } else {
+                // Without an operation, the function may not have run.
+                if self.engine.config.verifies_replays && self.replay.next_position() > 0 {
+                    let result = self.replay.result().cloned();
+                    if let Some(result) = result {
+                        Self::verify(self.feed.journal.clone(), result).boxed().await?;
+                    }
+                }
                 self.start_operations().await?;
                 self.append_or_wait().await?;
             }

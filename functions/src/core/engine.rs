@@ -75,6 +75,8 @@ pub(crate) struct Config {
     pub on_end: Option<EndHook>,
     /// No other worker can exist.
     pub alone: bool,
+    /// Each call is replayed before it ends, and must have the same result.
+    pub verifies_replays: bool,
 }
 
 /// A worker's handle of an attempt. Dropping it ends the attempt.

@@ -361,6 +361,12 @@ impl Index {
         (!self.gates.is_at_front(gate, number)).then_some(gate)
     }
 
+    /// Whether a call can do nothing until it gets its key or moves up at a gate. One in a cycle of slots must fail.
+    pub fn is_queued(&self, id: Id) -> bool {
+        self.call(id)
+            .is_some_and(|call| self.before(call).is_some() || self.queued_at(call).is_some() && !self.is_deadlock(id))
+    }
+
     /// If a call is queued at a gate, the calls that hold its slots, oldest first.
     pub fn slot_holders(&self, call: &Call) -> impl Iterator<Item = Id> {
         self.queued_at(call).map(|gate| gate.queue).into_iter().flat_map(|queue| self.gates.holders(queue))

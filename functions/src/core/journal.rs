@@ -43,6 +43,7 @@ pub(crate) enum Stop {
     Parked,
 }
 
+#[derive(Clone)]
 pub(super) struct Journal {
     pub engine: Arc<Engine>,
     pub id: Id,
@@ -216,6 +217,7 @@ impl Journal {
                 self.head.stuck = None;
             }
             Event::End { answer, .. } if entry.id == self.id => self.ended = Some(answer.clone()),
+            Event::Answered { .. } if self.ended.is_some() => return,
             Event::Admitted { .. } => {
                 self.head.entered.push(number.to_raw());
                 self.takeovers = 0;

@@ -19,6 +19,8 @@ const RECORD_PAUSE: Duration = Duration::from_millis(50);
 const RECORD_PAUSES: usize = 20;
 /// While the store is unavailable, an answer is accepted without a verdict after this time.
 const LOAD_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long an answer waits for the function's reaction to a timeout just before it.
+const NEAR_TIE_MILLIS: u64 = 1000;
 
 /// Why an answer has no effect.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -50,8 +52,29 @@ fn verdict(body: &Snapshot, position: u32, answer: &Answer) -> Option<Ignored> {
     let first = body.steps().find_map(|step| match &step.input {
         Input::Promised(at, first) if *at == position => Some(first),
         _ => None,
-    })?;
+    });
+    // A journal leaves out the answers after its end.
+    let Some(first) = first else { return Some(Ignored::Ended) };
     (first.as_deref().map(value_hash) != answer.as_deref().map(value_hash)).then_some(Ignored::Answered)
+}
+
+/// Whether the journal ends with this promise's answer, after a timeout or a cancellation since this time. The record
+/// that drops the promise may then still come.
+fn is_near_tie(body: &Snapshot, position: u32, since: u64) -> bool {
+    let mut has_rival = false;
+    for step in body.steps() {
+        let Some((number, time)) = step.logged else { continue };
+        has_rival |= match &step.input {
+            Input::Promised(at, _) if *at == position => return has_rival && number == body.last,
+            _ if time < since => false,
+            Input::Answer(at, _) => {
+                body.signatures.get(at).is_some_and(|signature| signature.what.starts_with("sleep"))
+            }
+            Input::Cancel => true,
+            Input::Promised(..) | Input::Barrier => false,
+        };
+    }
+    false
 }
 
 impl Engine {
@@ -64,7 +87,18 @@ impl Engine {
         }
         let Some(mut journal) = journal else { return Ok(None) };
         // Of two concurrent answers, only the log's order tells the first.
-        Ok(if journal.refresh().await { verdict(&journal.body, position, &answer) } else { None })
+        for _ in 0..RECORD_PAUSES {
+            if !journal.refresh().await {
+                break;
+            }
+            let ignored = verdict(&journal.body, position, &answer);
+            let since = self.host.now().saturating_sub(NEAR_TIE_MILLIS);
+            if ignored.is_some() || !is_near_tie(&journal.body, position, since) {
+                return Ok(ignored);
+            }
+            self.host.sleep(RECORD_PAUSE).await;
+        }
+        Ok(None)
     }
 
     async fn journal_with(self: &Arc<Self>, PromiseId { id, position }: PromiseId) -> Option<Journal> {

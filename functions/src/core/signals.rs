@@ -2,6 +2,8 @@
 //!
 //! A signal is a record in the recipient's journal. The first of each name counts, and answers every wait for it.
 //! So sending is safe to repeat, and a wait that has lost a race takes nothing from a later one.
+//!
+//! A delayed call runs its function as a callee. That copies the signals so far, and their senders pass on later ones.
 
 use std::sync::Arc;
 
@@ -77,14 +79,35 @@ impl Engine {
     }
 
     async fn signal_call(self: &Arc<Self>, id: Id, name: &str, value: &str) -> Result<(), CallError> {
+        let (mut first, callee) = self.append_signal(id, name, value).await?;
+        if let Some(callee) = callee {
+            first = self.append_signal(callee, name, &first).await?.0;
+        }
+        if value_hash(&first) == value_hash(value) {
+            return Ok(());
+        }
+        Err(CallError::Conflict(format!(
+            "call {id} already has the signal '{name}' with another value, and only the first counts: use a new name"
+        )))
+    }
+
+    /// Returns the first value of the name, and the callee of a delayed call whose delay is over.
+    async fn append_signal(
+        self: &Arc<Self>,
+        id: Id,
+        name: &str,
+        value: &str,
+    ) -> Result<(String, Option<Id>), CallError> {
         // The append has no condition, which a busy call would always fail. The second pass reads which signal won.
-        let first = loop {
+        loop {
             let Some(journal) = Journal::load(self, id).await.filter(|journal| journal.ended.is_none()) else {
-                break self.signal_of_ended(id, name).await?;
+                return Ok((self.signal_of_ended(id, name).await?, None));
             };
             let signals = &journal.body.signals;
             if let Some(signal) = signals.get(name) {
-                break signal.value.clone();
+                let is_delayed = journal.head.init.function == AFTER;
+                let callee = if is_delayed { journal.body.callees.values().next().copied() } else { None };
+                return Ok((signal.value.clone(), callee));
             }
             let bytes: usize = signals.values().map(|signal| signal.value.len()).sum();
             if signals.len() >= MAX_SIGNALS || bytes + value.len() > MAX_BYTES {
@@ -94,13 +117,7 @@ impl Engine {
             }
             let entries = [journal.entry(Event::Signal { name: name.to_owned(), value: value.to_owned() })];
             self.append(&entries, None, false).await.map_err(|error| CallError::Refused(error.to_string()))?;
-        };
-        if value_hash(&first) == value_hash(value) {
-            return Ok(());
         }
-        Err(CallError::Conflict(format!(
-            "call {id} already has the signal '{name}' with another value, and only the first counts: use a new name"
-        )))
     }
 
     /// The value that an ended call had got, while the log has it.
@@ -123,16 +140,31 @@ fn find(index: &Index, to: &Recipient) -> Result<Id, CallError> {
         return Err(CallError::Unavailable("a worker of an older release cannot read signals: upgrade it".to_owned()));
     }
     match to {
-        // A delayed call runs its function as a callee.
-        Recipient::Call(id) if index.call(*id).is_some_and(|call| call.init.function == AFTER) => {
-            let why = || format!("call {id} is delayed: send the signal while its function runs");
-            index.callees(*id).next().ok_or_else(|| CallError::Conflict(why()))
-        }
         Recipient::Call(id) => Ok(*id),
         Recipient::Key { function, key } => index.oldest_with_key(function, key).ok_or_else(|| {
             CallError::Conflict(format!("'{function:.256}' has no unfinished call for '{key:.256}': start one first"))
         }),
     }
+}
+
+/// The delayed call whose function this call runs.
+pub(super) fn delayed_caller(journal: &Journal) -> Option<Id> {
+    let id = journal.head.init.caller.as_ref()?.id;
+    journal.engine.with_index(|index| (index.call(id)?.init.function == AFTER).then_some(id))
+}
+
+/// Copies the signals of a delayed call to its callee, in their order.
+pub(super) async fn inherit(journal: &mut Journal, delayed: Id) -> Result<(), Stop> {
+    let Some(delayed) = Journal::load(&journal.engine, delayed).await else { return Ok(()) };
+    let mut signals: Vec<_> = delayed.body.signals.into_iter().collect();
+    signals.sort_by_key(|(_, signal)| signal.number);
+    for (name, signal) in signals {
+        let entries = [journal.entry(Event::Signal { name: name.clone(), value: signal.value })];
+        while !journal.body.signals.contains_key(&name) {
+            journal.append(&entries).await?;
+        }
+    }
+    Ok(())
 }
 
 /// Sends a function's signal. The recipient is journaled first, since a key may have another call in a replay.

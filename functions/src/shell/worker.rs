@@ -25,6 +25,9 @@ use crate::core::json::encode;
 use crate::core::record::Answer;
 use crate::{Error, Limit, LogStore, Named, Stuck};
 
+/// A replay cannot compare a Rust input or what a closure captures, so only a worker with more attempts unloads calls.
+const UNLOAD_ABOVE: usize = 256;
+
 enum Backend {
     /// Log and store in a folder.
     #[cfg(feature = "local")]
@@ -121,6 +124,13 @@ impl Worker {
         self
     }
 
+    /// For tests: replays each call several times before it ends, without effects. It gets stuck if a replay has other
+    /// operations or another result, as after a loop over a `HashSet`, or with a random default in its input.
+    pub fn verify_replays(mut self) -> Self {
+        self.config.verifies_replays = true;
+        self
+    }
+
     /// Calls `hook` for each call that gets stuck at this worker.
     pub fn on_stuck(mut self, hook: impl Fn(Stuck) + Send + Sync + 'static) -> Self {
         self.config.on_stuck = Some(Box::new(hook));
@@ -167,6 +177,7 @@ impl Worker {
         let handler = Arc::new(handler);
         self.serves(&function, move |ctx, input| {
             let handler = Arc::clone(&handler);
+            ctx.unload_above(UNLOAD_ABOVE);
             async move {
                 let input: I = serde_json::from_str(&input)
                     .map_err(|error| Error::Failed(format!("its input is invalid: {error}")))?;

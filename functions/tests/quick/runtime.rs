@@ -1,5 +1,6 @@
 //! Scans, limits and appends in Rust, on a real log and store.
 
+use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
@@ -78,5 +79,32 @@ async fn an_append_that_cannot_work_fails_with_the_reason() {
     for (color, count, part) in [("orders", 1001, "1001"), ("functions", 1, "journals")] {
         let Err(CallError::Ended(Error::Failed(why))) = append(color, count).await else { panic!("{color} {count}") };
         assert_has(&why, &[part]);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn verified_replays_catch_an_unordered_loop_and_a_generated_default() {
+    #[derive(serde::Deserialize)]
+    struct Order {
+        #[serde(default = "rand::random")]
+        id: u64,
+        customers: HashSet<u64>,
+    }
+    const BILL: Fun<Order, (u64, BTreeMap<u64, u64>)> = Fun::new("bill");
+    let bill = async |ctx: Ctx, order: Order| {
+        let mut invoices = BTreeMap::new();
+        for customer in order.customers {
+            invoices.insert(customer, ctx.run("fetch", move |_| async move { Ok::<_, String>(customer) }).await?);
+        }
+        Ok((order.id, invoices))
+    };
+    let (sender, mut reasons) = tokio::sync::mpsc::unbounded_channel();
+    let served =
+        start(|worker| worker.on(BILL, bill).verify_replays().on_stuck(move |call| _ = sender.send(call.why))).await;
+    assert_eq!(served.ask("POST /bill", &[], r#"{"id": 1, "customers": [1]}"#).0, 200);
+    for input in [r#"{"id": 1, "customers": [1, 2, 3, 4, 5]}"#, r#"{"customers": [1]}"#] {
+        served.begin("/bill", &[], input);
+        let why = tokio::time::timeout(Duration::from_secs(60), reasons.recv()).await.unwrap().unwrap();
+        assert_has(&why, &["a replay has another result"]);
     }
 }

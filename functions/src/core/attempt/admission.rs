@@ -1,6 +1,7 @@
 //! The wait before a function begins: for its key, then at the gate of each limit.
 
 use flexlog_planted::planted_bug;
+use futures::FutureExt;
 
 use super::Attempt;
 use crate::Error;
@@ -8,6 +9,7 @@ use crate::core::index::Admission;
 use crate::core::journal::{Stop, TURN};
 use crate::core::millis;
 use crate::core::record::{Answer, Event, Waiting};
+use crate::core::signals;
 use crate::core::status::Activity;
 
 /// A cycle that forms after a call has joined a queue is broken by the call that closes it. One that lasts this long
@@ -25,6 +27,9 @@ impl Attempt {
         }
         if journal.body.has_begun() {
             return Ok(());
+        }
+        if let Some(delayed) = signals::delayed_caller(journal) {
+            signals::inherit(&mut self.feed.journal, delayed).boxed().await?;
         }
         let mut result = self.stored_result().await;
         if result.is_none() {
@@ -82,7 +87,8 @@ impl Attempt {
     async fn pass_gates(&mut self) -> Result<Option<Answer>, Stop> {
         let id = self.feed.journal.id;
         let gates = self.feed.journal.head.init.options.gates.clone();
-        let mut fails_from = Some(0);
+        // A call that was parked has joined its queue long ago, so it has not closed a cycle.
+        let mut fails_from = self.feed.journal.head.parked.is_none().then_some(0);
         // A call with a key joins the first queue by a record of its own, once it has the key.
         while !gates.is_empty() && self.feed.journal.head.entered.len() <= gates.len() {
             let entered = &self.feed.journal.head.entered;
@@ -131,10 +137,10 @@ impl Attempt {
         if self.feed.journal.body.is_cancelled() {
             return Ok(Some(Err(Error::Cancelled)));
         }
+        let waiting = Waiting { only_calls: until.is_none(), ..Waiting::new(what, self.feed.journal.head.at) };
         if self.is_pin_due() {
-            self.pin().await?;
+            self.pin_in_queue(waiting).boxed().await?;
         } else {
-            let waiting = Waiting { only_calls: until.is_none(), ..Waiting::new(what, self.feed.journal.head.at) };
             self.status.set_waiting(Activity::Waiting, waiting);
             self.wait(until).await?;
         }

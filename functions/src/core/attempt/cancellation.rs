@@ -20,7 +20,8 @@ pub(super) enum Cancellation {
 /// Tells the branches of a function that have received its cancellation from those that are *unaware* of it.
 ///
 /// A branch is unaware while it runs on the success of an operation that is older than the error, or that an unaware
-/// branch has made. If it then drops another branch's operation, it has won a race, and the error is lost.
+/// branch has made. If it then drops another branch's operation, or stops polling it, it has won a race, and the error
+/// is lost.
 #[derive(Default)]
 pub(super) struct Branches {
     /// The first position after the function received the error.
@@ -33,6 +34,10 @@ pub(super) struct Branches {
 impl Branches {
     pub fn new(observed_at: u32) -> Self {
         Self { observed_at, ..Self::default() }
+    }
+
+    pub fn is_after_error(&self, position: u32) -> bool {
+        position >= self.observed_at
     }
 
     pub fn on_answer(&mut self, position: u32, is_success: bool) {

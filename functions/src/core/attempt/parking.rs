@@ -30,6 +30,19 @@ impl Attempt {
         Some(self.began.max(self.replay.read_time()) + millis(idle))
     }
 
+    /// Pins a call that waits for its key or at a gate. Loading it again slows its queue, so only a crowd is parked.
+    pub(super) async fn pin_in_queue(&mut self, waiting: Waiting) -> Result<(), Stop> {
+        let id = self.feed.journal.id;
+        if self.engine.attempt_count() <= CROWDED || !self.engine.with_index(|index| index.is_queued(id)) {
+            return self.pin().await;
+        }
+        if !self.feed.journal.park(Parked { until: 0, waiting }).await? {
+            return Ok(());
+        }
+        self.load_modes().await?;
+        Err(Stop::Parked)
+    }
+
     /// Ends the attempt, if the call can park. All operations must have started.
     pub(super) async fn park(&mut self, waiting: Waiting) -> Result<(), Stop> {
         let journal = &mut self.feed.journal;

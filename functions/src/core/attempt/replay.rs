@@ -18,6 +18,8 @@ use crate::core::request::Request;
 
 /// The most answers that a handler is offered in advance.
 const MAX_UPCOMING: usize = 4096;
+/// The most waits that one turn of a cancelled function tests for being polled.
+const MAX_PROBED: usize = 64;
 
 /// An operation that has no answer in the journal.
 pub(super) struct Operation {
@@ -79,6 +81,8 @@ pub(super) struct Replay {
     calls: usize,
     cancellation: Cancellation,
     branches: Branches,
+    /// Set by each answer after a cancellation, so that a replay probes at the same points.
+    is_probe_due: bool,
     /// The number of effects so far, by the hash of their name.
     effects: HashMap<u32, u32>,
     commands: Vec<Command>,
@@ -116,6 +120,7 @@ impl Replay {
             calls: 0,
             cancellation: Cancellation::NotAsked,
             branches: Branches::default(),
+            is_probe_due: false,
             effects: HashMap::new(),
             commands: Vec::new(),
         }
@@ -210,7 +215,37 @@ impl Replay {
             && is_exhausted
             && self.next_position >= self.horizon
             && self.cancellation != Cancellation::Pending;
-        self.function.poll(journal, &self.ctx, task)
+        let turn = self.function.poll(journal, &self.ctx, task)?;
+        if matches!(turn, Turn::Blocked) && std::mem::take(&mut self.is_probe_due) {
+            return self.probe_losers(journal, task);
+        }
+        Ok(turn)
+    }
+
+    /// Finds the losers of a race that the function keeps: they are woken, and yet not polled.
+    fn probe_losers(&mut self, journal: &Journal, task: &Waker) -> Result<Turn, Stop> {
+        let mut probed = Vec::new();
+        for (position, wait) in self.waits.iter().rev().take(MAX_PROBED) {
+            // The others are ending, and a function may compensate for one before it polls the next.
+            if !wait.is_shielded && !self.branches.is_after_error(*position) {
+                continue;
+            }
+            let waker = self.ctx.mailbox().take_waker(*position);
+            if let Some(waker) = waker {
+                waker.wake();
+                probed.push(*position);
+            }
+        }
+        if probed.is_empty() {
+            return Ok(Turn::Blocked);
+        }
+        let turn = self.function.poll(journal, &self.ctx, task)?;
+        if matches!(turn, Turn::Blocked) {
+            let mut mailbox = self.ctx.mailbox();
+            probed.retain(|position| mailbox.is_unpolled(*position));
+            mailbox.losers.extend(probed);
+        }
+        Ok(turn)
     }
 
     /// Shows a handler the answers that would come next if it made no unlogged operation.
@@ -262,7 +297,7 @@ impl Replay {
             has_delivered |= self.register(requested, body)?;
         }
         for position in dropped {
-            if self.end_wait(position).is_some_and(|wait| wait.kind == WaitKind::Promise) && self.result().is_none() {
+            if self.end_wait(position).is_some_and(|wait| wait.kind == WaitKind::Promise) {
                 self.commands.push(Command::ClosePromise(position));
             }
         }
@@ -380,6 +415,9 @@ impl Replay {
             Input::Answer(position, answer) => self.answer(position, answer, now),
             Input::Promised(position, answer) => {
                 if self.waits.get(&position).is_some_and(|wait| wait.kind == WaitKind::Promise) {
+                    if self.result().is_some() {
+                        self.commands.push(Command::ClosePromise(position));
+                    }
                     self.answer(position, answer, now);
                 }
             }
@@ -408,6 +446,7 @@ impl Replay {
     fn hand_over(&mut self, position: u32, answer: Answer, now: Option<u64>, is_cancellation: bool) {
         let mut mailbox = self.ctx.mailbox();
         planted_bug!(CancelIsLost => mailbox.saw_cancellation |= is_cancellation);
+        self.is_probe_due = self.cancellation != Cancellation::NotAsked && mailbox.forwarded_cancellations.is_none();
         let now = now.unwrap_or(mailbox.now);
         let waker = mailbox.deliver(Delivery { position, answer, now, is_cancellation });
         drop(mailbox);

@@ -39,12 +39,14 @@ pub(in crate::core) struct Mailbox {
     /// The requests and the drops since the attempt last took them.
     pub requested: Vec<Requested>,
     pub dropped: Vec<u32>,
-    /// Those of the drops that the function was awaiting.
+    /// The operations that the function was awaiting, and has dropped or no longer polls.
     pub losers: Vec<u32>,
     /// A handler's function has returned, and waits only for its effects.
     pub has_returned: bool,
     /// The parked call stays in memory unless its worker has more attempts than this.
     pub unload_above: usize,
+    /// The names of the effects whose closures have captured values that no fingerprint covers.
+    opaque_effects: BTreeSet<String>,
     /// If a handler decides whether it has seen a cancellation: the positions of the errors that were taken for it.
     pub forwarded_cancellations: Option<BTreeSet<u32>>,
     /// The function has received a [`Delivery`] with `is_cancellation`.
@@ -86,12 +88,28 @@ impl Mailbox {
         position
     }
 
+    /// A replay could swap the results of two such effects with one name unnoticed, so their call is never unloaded.
+    pub fn add_opaque_effect(&mut self, name: &str) {
+        if self.unload_above != usize::MAX && !self.opaque_effects.insert(name.to_owned()) {
+            self.unload_above = usize::MAX;
+        }
+    }
+
     pub fn abandon(&mut self, position: u32) {
         let Some(slot) = self.slots.remove(&position) else { return };
         self.dropped.push(position);
         if matches!(slot, Slot::Open(Some(_))) {
             self.losers.push(position);
         }
+    }
+
+    /// Takes the waker of an awaited operation. It is [unpolled](Mailbox::is_unpolled) until the next poll.
+    pub fn take_waker(&mut self, position: u32) -> Option<Waker> {
+        if let Some(Slot::Open(waker)) = self.slots.get_mut(&position) { waker.take() } else { None }
+    }
+
+    pub fn is_unpolled(&self, position: u32) -> bool {
+        matches!(self.slots.get(&position), Some(Slot::Open(None)))
     }
 
     /// Whether an answer for this position would reach the function, now or once it has made the operation.

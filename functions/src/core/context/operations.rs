@@ -101,6 +101,10 @@ impl<T: DeserializeOwned> Future for Run<T> {
         let Self { name, effect, retry, fingerprint, ctx, begun } = &mut *self;
         let op = begun.get_or_insert_with(|| {
             let name = std::mem::take(name);
+            // A closure without a size has captured nothing.
+            if matches!(fingerprint, Ok(0)) && size_of_val(&**effect) > 0 {
+                ctx.mailbox().add_opaque_effect(&name);
+            }
             let request = |fingerprint| Request::Run {
                 name,
                 effect: Arc::clone(effect),

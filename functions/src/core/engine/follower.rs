@@ -72,9 +72,11 @@ impl Engine {
         let id = entry.id;
         if let Some(next) = state.index.apply(number, &entry) {
             state.notify(next, || WorkerEvent::Turn);
+            self.adopt_parked(state, next);
         }
         for moved_up in state.index.take_moved_up() {
             state.notify(moved_up, || WorkerEvent::Gate);
+            self.adopt_parked(state, moved_up);
         }
         let record = || WorkerEvent::Record(number, Box::new(entry.clone()));
         state.notify(id, record);

@@ -21,7 +21,7 @@ impl Engine {
     /// Whether this worker is to run a call, and does not.
     fn is_orphan(&self, state: &State, id: Id, call: &Call) -> bool {
         call.stuck.is_none()
-            && !self.stays_parked(call)
+            && !self.stays_parked(state, id, call)
             && !state.running.contains_key(&id)
             && state.index.owner(id, call) == Some(self.me)
     }

@@ -26,8 +26,15 @@ impl Engine {
         self.host.now() + 2 * millis(self.timing.flush)
     }
 
-    pub(super) fn stays_parked(&self, call: &Call) -> bool {
-        call.parked_until.is_some_and(|until| until > self.load_horizon())
+    pub(super) fn stays_parked(&self, state: &State, id: Id, call: &Call) -> bool {
+        call.parked_until.is_some_and(|until| until > self.load_horizon() || state.index.is_queued(id))
+    }
+
+    /// Starts an attempt for a parked call, if it is this worker's and can go on.
+    pub(super) fn adopt_parked(self: &Arc<Self>, state: &mut State, id: Id) {
+        if state.partial_until.is_none() && state.index.call(id).is_some_and(|call| call.parked_until.is_some()) {
+            self.adopt(state, id);
+        }
     }
 
     pub(in crate::core) fn attempt_count(&self) -> usize {
@@ -84,7 +91,7 @@ impl Engine {
         let state = self.state.lock();
         let switch = state.index.switch();
         let is_due = |call: &Call| call.pinned_at + interval <= now || Some(call.anchor()) < switch;
-        let due = state.index.calls().filter(|(id, call)| is_due(call) && self.renews(&state, **id, call));
+        let due = state.index.calls().filter(|(_, call)| call.parked_until.is_some() && is_due(call));
         due.map(|(id, _)| *id).collect()
     }
 
@@ -94,14 +101,16 @@ impl Engine {
             return false;
         }
         match state.index.owner(id, call) {
-            Some(owner) => owner == self.me && self.stays_parked(call),
+            Some(owner) => owner == self.me && self.stays_parked(state, id, call),
             None => state.index.is_first(self.me),
         }
     }
 
-    async fn renew(&self, id: Id) {
+    async fn renew(self: &Arc<Self>, id: Id) {
         let last = {
-            let state = self.state.lock();
+            let mut state = self.state.lock();
+            // A lowered limit can put a queued call into a cycle without any event for it.
+            self.adopt_parked(&mut state, id);
             let call = state.index.call(id).filter(|call| self.renews(&state, id, call));
             call.and_then(|call| Some((call.anchor(), call.parked_pin()?)))
         };

@@ -102,10 +102,13 @@ fn e38_the_loser_of_a_race_does_not_absorb_a_cancellation() {
         let handles_error = Else((Promise, Promise).into());
         for loser in [holds_error, handles_error] {
             let pack = seq([Run(1000), Write('a', 1)]);
-            let id = rig.start(None, seq([Any(vec![loser, pack]), Run(1)]))?;
-            rig.advance(100);
-            rig.signal(id, Event::Cancel)?;
-            same((rig.end(id)?, rig.effects(id)), (Err(Error::Cancelled), 1))?;
+            let keeps = Do::KeepsLoser((loser.clone(), pack.clone(), Run(1)).into());
+            for program in [seq([Any(vec![loser, pack]), Run(1)]), keeps] {
+                let id = rig.start(None, program)?;
+                rig.advance(100);
+                rig.signal(id, Event::Cancel)?;
+                same((rig.end(id)?, rig.effects(id)), (Err(Error::Cancelled), 1))?;
+            }
         }
         // A join hands the error on, so the compensation works, also with a race of its own.
         let refund = seq([First((Run(1), Promise).into()), Run(1)]);

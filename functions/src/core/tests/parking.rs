@@ -1,11 +1,15 @@
 //! Calls that only wait, and answers to their promises.
 
-use super::rig::Do::{First, Promise, Read, Run, Sleep};
-use super::rig::{call, same, scripted, seq, untrimmed};
+use std::time::Duration;
+
+use super::rig::Do::{Add, Consult, First, Promise, Read, Run, Sleep};
+use super::rig::{Rig, call, holds, same, scripted, seq, untrimmed};
+use crate::core::engine::Timing;
 use crate::core::promises::Ignored;
 use crate::core::record::Event;
+use crate::core::sim::{TIMING, World};
 use crate::planted::Bug;
-use crate::{Error, Mode, PromiseId};
+use crate::{Error, Limit, Mode, PromiseId};
 
 #[test]
 fn e36_a_parked_call_is_replayed_only_for_its_next_event() {
@@ -62,5 +66,59 @@ fn an_ignored_answer_is_reported() {
             same(rig.ask(async move |engine| engine.resolve(PromiseId { id, position }, answer).await)?, expected)?;
         }
         rig.ends(id, &[2, 4])
+    });
+}
+
+#[test]
+fn an_answer_near_a_timeout_is_accepted_only_if_it_wins() {
+    untrimmed(&[], |rig| {
+        for millis in 30..55 {
+            let id = rig.start(None, seq([First((Promise, Sleep(50)).into()), Consult(20)]))?;
+            rig.returns(Sleep(millis), &[])?;
+            let answer = Ok("7".to_owned());
+            let ignored = rig.ask(async move |engine| engine.resolve(PromiseId { id, position: 0 }, answer).await)?;
+            same(rig.end(id)? == Ok(vec![7]), ignored.is_none())?;
+        }
+        Ok(())
+    });
+}
+
+#[test]
+fn calls_in_a_long_queue_leave_memory_and_get_their_turns() {
+    let timing = Timing { pin_again: Duration::from_secs(4), ..TIMING };
+    holds(
+        |seed| Rig::new(World::new(seed).reliable(), timing),
+        1,
+        &[],
+        |rig| {
+            rig.ask(async move |engine| engine.set_limits("do", &[Limit::concurrency(1)]).await)?;
+            let mut holders = Vec::new();
+            let mut queued = Vec::new();
+            for (key, counter) in [(Some('k'), 'a'), (None, 'b')] {
+                holders.push((rig.start(key, Promise)?, counter));
+            }
+            for _ in 0..150 {
+                queued.extend([rig.start('k', Add('a', 1))?, rig.start(None, Add('b', 1))?]);
+            }
+            rig.advance(5000);
+            same(rig.workers[0].1.attempt_count() <= 256, true)?;
+            rig.kill_workers();
+            for (holder, _) in &holders {
+                rig.signal(*holder, Event::Cancel)?;
+            }
+            for id in queued {
+                rig.ends(id, &[])?;
+            }
+            holders.into_iter().try_for_each(|(_, counter)| rig.returns(Read(counter), &[150]))
+        },
+    );
+}
+
+#[test]
+fn a_call_whose_effects_a_replay_could_confuse_stays_in_memory() {
+    scripted(&[], |rig| {
+        let id = rig.start(None, seq([Run(1), Run(1), Sleep(3000)]))?;
+        rig.ends(id, &[])?;
+        same(rig.visits(id, "begun"), 1)
     });
 }

@@ -43,6 +43,8 @@ pub enum Do {
     Seq(Vec<Do>),
     Join(Vec<Do>),
     First(Box<(Do, Do)>),
+    /// Races two programs, and keeps the loser while it runs the third.
+    KeepsLoser(Box<(Do, Do, Do)>),
     /// `join_all`, which also waits after an error.
     Settle(Vec<Do>),
     /// `select_all`.
@@ -201,6 +203,10 @@ impl Code {
             Do::First(two) => {
                 let (Either::First(ended) | Either::Second(ended)) = first(part(0, &two.0), part(1, &two.1)).await;
                 found = ended?;
+            }
+            Do::KeepsLoser(three) => {
+                let (ended, _loser) = futures::future::select(part(0, &three.0), part(1, &three.1)).await.into_inner();
+                found = [ended?, part(2, &three.2).await?].concat();
             }
             Do::Settle(all) | Do::Any(all) | Do::AnyOk(all) | Do::Unordered(_, all) => {
                 let parts: Vec<_> = all.iter().enumerate().map(|(nth, what)| part(nth, what)).collect();

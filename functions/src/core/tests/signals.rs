@@ -1,5 +1,7 @@
 //! Named signals, and failed calls that are run again.
 
+use std::time::Duration;
+
 use super::rig::Do::{Changed, Die, Fail, First, Notify, Put, Signal, Sleep};
 use super::rig::{Checked, Rig, same, scripted, seq, untrimmed};
 use crate::core::record::{Event, Id};
@@ -79,5 +81,22 @@ fn failed_and_killed_calls_run_again_once_with_their_whole_inputs() {
             same(rerun(rig, again).is_err_and(|why| why.contains("succeeded")), true)?;
         }
         Ok(())
+    });
+}
+
+#[test]
+fn a_delayed_call_gets_signals_from_before_and_after_its_start() {
+    scripted(&[], |rig| {
+        let id = Id(77);
+        let program = seq([Signal('a'), Signal('b'), Signal('c')]);
+        rig.ask(|engine| Rig::begin(engine, id, None, program, Some(Duration::from_secs(2))))?;
+        send(rig, id, "a", "1")?;
+        rig.advance(1900 + rig.world.random_below(150));
+        send(rig, id, "b", "2")?;
+        rig.kill_workers();
+        same(send(rig, id, "a", "9").is_err_and(|why| why.contains("only the first counts")), true)?;
+        rig.advance(5000);
+        send(rig, id, "c", "3")?;
+        rig.ends(id, &[1, 2, 3])
     });
 }
