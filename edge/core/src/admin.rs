@@ -42,6 +42,9 @@ pub enum AdminCall {
     FinishImport(u128, Option<Code>),
     /// Deletes those of these keys that have expired at this time since 1970. The leader makes this call.
     DeleteExpired(Vec<Key>, Duration),
+    /// Gives those of up to 256 named alarms that have failed all their attempts again. Replies with their number, as
+    /// a `u64` in postcard.
+    RetryAlarms(Vec<String>),
 }
 
 /// An item of a domain's data, as it is exported and imported.
@@ -110,6 +113,7 @@ impl AdminCall {
         match self {
             Self::List { prefix, after } => body = list(run, &prefix, after.as_deref())?,
             Self::Snapshot => {}
+            Self::RetryAlarms(names) => body = encode(&retry_alarms(run, &names)?),
             Self::BeginImport(id) => body = begin_import(run, id)?,
             Self::Import(id, entries) => {
                 require_running(read_as(run, IMPORT)?, id)?;
@@ -212,6 +216,19 @@ fn list<S: Source>(run: &mut Run<S>, prefix: &str, after: Option<&str>) -> Resul
     }
     let page = run.read_page(&Listing { after, ..Listing::new(prefix, PAGE_KEYS) })?;
     Ok(encode(&page.entries.into_iter().map(|(key, _)| key).collect::<Vec<_>>()))
+}
+
+fn retry_alarms<S: Source>(run: &mut Run<S>, names: &[String]) -> Result<u64, Stop> {
+    refuse_during_import(run, 409)?;
+    let mut retried = 0;
+    for name in names {
+        // It may have been retried, replaced or cancelled since it was listed.
+        if let Some(Alarm { function, time, payload, .. }) = run.alarm(name)?.filter(Alarm::has_failed) {
+            run.set_alarm(name, Some(&Alarm::new(function, time, payload)))?;
+            retried += 1;
+        }
+    }
+    Ok(retried)
 }
 
 fn begin_import<S: Source>(run: &mut Run<S>, id: u128) -> Result<Value, Stop> {

@@ -43,7 +43,7 @@ impl Alarm {
         Self { function, time, payload, failures: 0, error: None, due: time }
     }
 
-    /// Whether all attempts have failed. It then stays in the data until it is replaced or cancelled.
+    /// Whether all attempts have failed. It then stays in the data until it is retried, replaced or cancelled.
     #[must_use]
     pub fn has_failed(&self) -> bool {
         self.failures >= ALARM_ATTEMPTS

@@ -118,6 +118,8 @@ pub struct Data {
     expiry_schedule: Schedule,
     /// The alarms that have not failed, by their next attempt.
     alarm_schedule: Schedule,
+    /// The number of alarms, pending or failed.
+    alarms: usize,
 }
 
 /// Keys, ordered by a time in milliseconds since 1970.
@@ -159,6 +161,13 @@ impl Data {
 
     pub(crate) fn alarm_schedule(&self) -> &Schedule {
         &self.alarm_schedule
+    }
+
+    /// The number of alarms whose attempts have all failed.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn failed_alarms(&self) -> usize {
+        self.alarms - self.alarm_schedule.len()
     }
 
     /// The number of keys that have a value.
@@ -208,6 +217,7 @@ impl Data {
     }
 
     fn schedule_alarm(&mut self, key: &Key, value: Option<&Value>) {
+        self.alarms = self.alarms + usize::from(value.is_some()) - usize::from(self.values.contains_key(key));
         let due = |value: Option<&Value>| Alarm::decode(value?)?.due();
         if let Some(old) = due(self.get(key).value.as_ref()) {
             self.alarm_schedule.remove(&(old, key.clone()));

@@ -1,16 +1,18 @@
 //! Storing a module in parts, deploying it, and keeping the last deployments for a rollback.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
+use crate::callers::Callers;
 use crate::data::{Data, Key, Value};
 use crate::limits::MODULE_BYTES;
 use crate::run::{Run, Source, Stop};
 use crate::system::{CODE, Code, PART_BYTES, PARTS, decode, encode, failed, read_as};
 
 const HISTORY: &str = "~deployments";
-/// The number of deployments whose modules are kept, including the current one.
+/// The number of modules that are kept, including the current one.
 const HISTORY_LENGTH: usize = 4;
 /// The maximum number of stored parts: those of the history, and of three deployments in progress.
 const MAX_PARTS: usize = (HISTORY_LENGTH + 3) * MODULE_BYTES / PART_BYTES;
@@ -41,10 +43,17 @@ fn repair(mut history: Vec<Deployment>, current: Option<Code>, parts: &[Key]) ->
     history
 }
 
+/// Keeps the last deployment of each module. The previous one stays even if only its fuel differs, for a rollback.
 fn put_first(history: &mut Vec<Deployment>, deployment: Deployment) {
-    history.retain(|other| other.code.hash != deployment.code.hash);
-    history.insert(0, deployment);
-    history.truncate(HISTORY_LENGTH);
+    let mut modules = BTreeSet::from([deployment.code.hash]);
+    let earlier = std::mem::replace(history, vec![deployment]);
+    for other in earlier.into_iter().filter(|other| other.code != deployment.code) {
+        let is_previous = history.len() == 1;
+        let is_another_module = modules.insert(other.code.hash);
+        if (is_previous || is_another_module) && modules.len() <= HISTORY_LENGTH {
+            history.push(other);
+        }
+    }
 }
 
 fn stored<T: Default + for<'a> Deserialize<'a>>(data: &Data, key: &str) -> T {
@@ -73,7 +82,8 @@ pub fn staged(data: &Data) -> Option<Code> {
 }
 
 fn parts_of(history: &[Deployment]) -> Vec<Key> {
-    history.iter().flat_map(|deployment| deployment.code.parts()).collect()
+    let modules = history.chunk_by(|one, next| one.code.hash == next.code.hash);
+    modules.flat_map(|deployments| deployments[0].code.parts()).collect()
 }
 
 /// The history, and the keys of all stored parts.
@@ -107,9 +117,10 @@ pub(crate) fn put_part<S: Source>(run: &mut Run<S>, code: &Code, nth: u32, bytes
 
 pub(crate) fn deploy<S: Source>(run: &mut Run<S>, code: Code, time: Duration) -> Result<(), Stop> {
     let found: Vec<_> = code.parts().map(|key| run.read(key)).collect::<Result<_, _>>()?;
-    if code.join(found.into_iter().flatten()).is_none() {
+    let Some(module) = code.join(found.into_iter().flatten()) else {
         return Err(failed(409, "a concurrent deployment has deleted parts of this module: deploy again"));
-    }
+    };
+    let callers = Callers::in_module(&module).map_err(|why| failed(422, why))?;
     let (mut history, parts) = read_history(run)?;
     put_first(&mut history, Deployment { code, time });
     let in_use = parts_of(&history);
@@ -118,7 +129,7 @@ pub(crate) fn deploy<S: Source>(run: &mut Run<S>, code: Code, time: Duration) ->
     }
     run.write(PARTS.into(), Some(encode(&in_use)))?;
     run.write(HISTORY.into(), Some(encode(&history)))?;
-    run.write(CODE.into(), Some(encode(&code)))
+    run.write(CODE.into(), Some(callers.encode_after(&code).into()))
 }
 
 /// Leaves the domain without a module. The current one stays in the history.
@@ -126,4 +137,27 @@ pub(crate) fn undeploy<S: Source>(run: &mut Run<S>) -> Result<(), Stop> {
     let (history, _) = read_history(run)?;
     run.write(HISTORY.into(), Some(encode(&history)))?;
     run.write(CODE.into(), None)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_second_entry_is_what_ran_before_the_last_change() {
+        // All sequences of four deployments after a full history, of five modules with two fuels.
+        for sequence in 0..10_000 {
+            let mut history: Vec<Deployment> = Vec::new();
+            let mut previous = None;
+            for digit in format!("0246{sequence:04}").bytes() {
+                let code = Code { hash: [digit / 2; 32], bytes: 1, fuel: u64::from(digit % 2) };
+                if let Some(live) = history.first().filter(|live| live.code != code) {
+                    previous = Some(live.code);
+                }
+                put_first(&mut history, Deployment { code, time: Duration::ZERO });
+                assert_eq!((history[0].code, history.get(1).map(|second| second.code)), (code, previous));
+            }
+            assert_eq!(parts_of(&history).len(), HISTORY_LENGTH);
+        }
+    }
 }

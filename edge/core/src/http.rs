@@ -1,12 +1,13 @@
 //! The layout of an HTTP request in a call's [`Input`].
 //!
 //! ```text
-//! u64 time | u64 seed | STRING method | LIST arguments | LIST query | LIST headers | STRING body | Origin
+//! u64 time | u64 seed | STRING method | LIST arguments | LIST query | LIST headers | STRING body | Origin | random
 //! ```
 //!
 //! Numbers are little-endian. A STRING is a `u32` length and that many bytes; a LIST is a `u32` count and that many
 //! STRINGs. Everything up to the body is what a module gets as its input. The [`Origin`], in postcard, is missing from
-//! the calls of edges that know only format 1, and is not sent to such primaries.
+//! the calls of edges that know only format 1, and is not sent to such primaries. Edges of format 3 add 32
+//! random bytes, which older primaries ignore.
 
 use std::time::Duration;
 
@@ -41,6 +42,8 @@ pub struct HttpRequest<'a> {
     pub body: &'a [u8],
     /// Details of the request that are not part of the module's input.
     pub origin: Origin<'a>,
+    /// Secret random bits for the function; `None` if an edge of an earlier release took the request.
+    pub random: Option<[u8; 32]>,
 }
 
 /// Details of a request that are not part of the module's input. All are `None` if an edge of an earlier release took
@@ -80,6 +83,9 @@ impl<'a> HttpRequest<'a> {
             return None;
         }
         bytes.extend(to_bytes(&self.origin));
+        if let Some(random) = self.random {
+            bytes.extend(random);
+        }
         // Earlier releases keep a reply under exactly this key, and it must be found in both directions.
         let target = self.origin.target.unwrap_or_default();
         let once = idempotency_key.map(|key| once_key([key, self.method.as_bytes(), target.as_bytes(), self.body]));
@@ -99,6 +105,7 @@ impl<'a> HttpRequest<'a> {
             headers: take_pairs(rest)?,
             body: take_string(rest)?,
             origin: Origin::decode(rest),
+            random: random_after_origin(rest),
         })
     }
 
@@ -128,6 +135,21 @@ pub fn split(bytes: &[u8]) -> Option<(&[u8], &[u8])> {
     }
     take_string(&mut rest)?;
     Some(bytes.split_at(bytes.len() - rest.len()))
+}
+
+fn random_after_origin(bytes: &[u8]) -> Option<[u8; 32]> {
+    let (_, rest) = postcard::take_from_bytes::<Origin<'_>>(bytes).ok()?;
+    rest.first_chunk().copied()
+}
+
+/// The random bits of a call, which its edge has chosen. An alarm has none, and neither has the call of an older edge,
+/// which cannot run a module that asks for them. Only a primary runs those, and derives the bits from its `secret` and
+/// the input, which the time and the seed make unique.
+#[doc(hidden)]
+#[must_use]
+pub fn random_bits(input: &Input, secret: &[u8; 32]) -> [u8; 32] {
+    let chosen = split(&input.bytes).and_then(|(_, origin)| random_after_origin(origin));
+    chosen.unwrap_or_else(|| blake3::keyed_hash(secret, &input.bytes).into())
 }
 
 /// A call as an edge of format 1 makes it. A primary of that format would pass the origin on to the module.
@@ -184,4 +206,21 @@ pub fn take_list<'a>(bytes: &mut &'a [u8]) -> Option<Vec<&'a str>> {
 
 fn take_pairs<'a>(bytes: &mut &'a [u8]) -> Option<Vec<(&'a str, &'a str)>> {
     (0..take_count(bytes)? / 2).map(|_| Some((take_text(bytes)?, take_text(bytes)?))).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn random_bits_are_the_edges_or_else_depend_on_a_secret() {
+        let origin = Origin { target: Some("/"), ..Origin::default() };
+        let request = |seed, random| HttpRequest { seed, origin, random, ..HttpRequest::default() };
+        let input = request(1, Some([7; 32])).input("f", None).unwrap();
+        assert_eq!(HttpRequest::parse(&input.bytes), Some(request(1, Some([7; 32]))));
+        assert_eq!(random_bits(&input, &[1; 32]), [7; 32]);
+        let derived = |seed, secret| random_bits(&request(seed, None).input("f", None).unwrap(), &[secret; 32]);
+        assert_ne!(derived(1, 1), derived(1, 2));
+        assert_ne!(derived(1, 1), derived(2, 1));
+    }
 }

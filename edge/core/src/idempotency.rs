@@ -5,7 +5,7 @@
 //!
 //! | key, a hash of | value |
 //! |---|---|
-//! | idempotency key, method, raw target, body: [`Input::once`] | time, reply, [`Fingerprint`] |
+//! | idempotency key, method, raw target, body: [`Input::once`] | time, reply, [`Fingerprint`], any [`Callers`] |
 //! | idempotency key, method, function, arguments: the index | time, the key above |
 //!
 //! Nodes of format 1 know only the first key, and neither write nor read the fingerprint. The index finds the reply
@@ -17,18 +17,21 @@ use std::time::Duration;
 
 use self::fingerprint::Fingerprint;
 use crate::call::{Input, Reply};
-use crate::data::Key;
+use crate::callers::{self, Callers};
+use crate::data::{Data, Key, Versions};
 use crate::http::{self, HttpRequest, IDEMPOTENCY_KEY};
 use crate::record::to_bytes;
+use crate::reserved::FORMAT_3_KEY;
 use crate::run::{Run, Source, Stop};
-use crate::system::{self, once_key};
+use crate::system::{self, CODE, Code, ONCE, once_key};
 
 /// A call that has an idempotency key.
-pub(crate) struct Idempotent {
-    time: Duration,
+pub(crate) struct Idempotent<'a> {
+    input: &'a Input,
     reply_key: Key,
     /// `None` for an intent that a primary of format 1 has accepted: it must be finished by that format's rules.
-    index: Option<(Key, Fingerprint)>,
+    index: Option<(Key, Box<HttpRequest<'a>>)>,
+    callers: Callers,
 }
 
 /// Whether a value of `~once/` was written before a time.
@@ -46,13 +49,33 @@ pub(crate) fn index_key(function: &str, request: &HttpRequest<'_>) -> Key {
     once_key(fields.map(str::as_bytes))
 }
 
-impl Idempotent {
-    pub(crate) fn new(input: &Input, reply_key: Key) -> Self {
+/// Whether an edge of format 2 has guessed a caller that the deployment or the kept reply names. `reads` are current.
+pub(crate) fn has_ignored_callers(input: &Input, reads: &Versions, data: &Data) -> bool {
+    if input.once.is_none() || reads.contains_key(FORMAT_3_KEY) {
+        return false;
+    }
+    let value = |key: &str| data.get(key).value;
+    if reads.contains_key(CODE) {
+        return value(CODE).is_some_and(|code| callers::follow::<Code>(&code));
+    }
+    let mut kept = reads.keys().filter(|key| key.starts_with(ONCE));
+    kept.any(|key| value(key).is_some_and(|reply| callers::follow::<(Duration, Reply, Fingerprint)>(&reply)))
+}
+
+impl<'a> Idempotent<'a> {
+    pub(crate) fn new(input: &'a Input, reply_key: Key) -> Self {
         let has_origin = http::split(&input.bytes).is_some_and(|(_, origin)| !origin.is_empty());
         let request = if has_origin { HttpRequest::parse(&input.bytes) } else { None };
-        let index =
-            request.map(|request| (index_key(&input.function, &request), Fingerprint::of(&input.function, &request)));
-        Self { time: input.time, reply_key, index }
+        let index = request.map(|request| (index_key(&input.function, &request), Box::new(request)));
+        Self { input, reply_key, index, callers: Callers::default() }
+    }
+
+    /// Identifies the caller of a first call by the deployment's names.
+    pub(crate) fn identify_by<S: Source>(&mut self, run: &mut Run<S>, callers: Callers) {
+        if !callers.is_empty() {
+            run.require_format_3();
+        }
+        self.callers = callers;
     }
 
     /// The keys that [`Idempotent::store_reply`] may write.
@@ -76,24 +99,30 @@ impl Idempotent {
         let ((_, reply), rest) = system::decode_front::<(Duration, Reply)>(&stored)?;
         if let Some((_, retry)) = &self.index
             && !rest.is_empty()
-            && let Err(why) = system::decode::<Fingerprint>(rest)?.check_retry(retry)
         {
-            return Ok(Some(Reply::refusal(422, &why)));
+            // The names of the first call apply: its module has decided whom the reply is for.
+            let (first, callers) = callers::decode_after::<Fingerprint>(rest)?;
+            if !callers.is_empty() {
+                run.require_format_3();
+            }
+            if let Err(why) = first.check_retry(&Fingerprint::of(&self.input.function, retry, &callers)) {
+                return Ok(Some(Reply::refusal(422, &why)));
+            }
         }
         Ok(Some(reply))
     }
 
     /// Adds the reply to the call's writes.
     pub(crate) fn store_reply<S: Source>(self, run: &mut Run<S>, reply: &Reply) -> Result<(), Stop> {
-        let mut value = to_bytes(&(self.time, reply));
-        let Some((index_key, fingerprint)) = self.index else { return run.write(self.reply_key, Some(value.into())) };
+        let mut value = to_bytes(&(self.input.time, reply));
+        let Some((index_key, request)) = self.index else { return run.write(self.reply_key, Some(value.into())) };
         // A rejected caller may retry with other credentials.
         if matches!(reply.status, 401 | 403) && !run.has_written() {
             return Ok(());
         }
         run.allow_system_bytes();
-        value.extend(to_bytes(&fingerprint));
-        run.write(index_key, Some(system::encode(&(self.time, &self.reply_key))))?;
+        value.extend(self.callers.encode_after(&Fingerprint::of(&self.input.function, &request, &self.callers)));
+        run.write(index_key, Some(system::encode(&(self.input.time, &self.reply_key))))?;
         run.write(self.reply_key, Some(value.into()))
     }
 }

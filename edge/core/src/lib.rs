@@ -7,6 +7,8 @@
 pub mod admin;
 pub mod alarm;
 mod call;
+#[doc(hidden)]
+pub mod callers;
 mod data;
 mod deployment;
 pub mod edge;

@@ -32,8 +32,8 @@ pub const ALARM_ATTEMPTS: u32 = 7;
 /// The bytes that the system may add to an input or to a call's writes. It is derived from the request's head, of 64
 /// KiB at most.
 pub(crate) const SYSTEM_BYTES: usize = 96 << 10;
-/// The keys of a call: those of its function, `~code`, `~format`, and three for its idempotency key.
-pub(crate) const KEYS_OF_CALL: usize = KEYS + 5;
+/// The keys of a call: those of its function, `~code`, `~format`, `~format3`, and three for its idempotency key.
+pub(crate) const KEYS_OF_CALL: usize = KEYS + 6;
 /// The longest key in a call's reads: that of a page contains both ends of its range.
 pub(crate) const READ_KEY_BYTES: usize = 2 * KEY_BYTES + 32;
 /// The writes of a call: those of its function, and the fingerprint that is kept with its reply.

@@ -21,7 +21,7 @@ const RESERVED_END: &str = "\x7f";
 pub struct Listing<'a> {
     /// The key prefix; may be empty.
     pub prefix: &'a str,
-    /// The page begins after this key, in the order of the listing.
+    /// The page begins after this key, in the order of the listing. A run takes an empty one as `None`.
     pub after: Option<&'a str>,
     /// The maximum number of entries in the page: 1 to [`PAGE_KEYS`].
     pub limit: usize,

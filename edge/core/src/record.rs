@@ -3,14 +3,18 @@
 use serde::{Deserialize, Serialize};
 
 use crate::call::{Exec, Input, Reply};
+use crate::callers;
 use crate::data::{Keys, Place, Versions, Writes};
-use crate::reserved::{DATE, needs_format_2};
+use crate::reserved::{DATE, FORMAT_3_KEY, needs_format_2};
+use crate::system::{CODE, Code};
 
 /// The version of messages, and of the records and checkpoint parts that every release can read.
 pub const FORMAT: u8 = 1;
 /// The version of records and checkpoint parts that involve listings, alarms, expiring keys or an import. Their layout
 /// is the same, but a primary that does not know those must refuse them.
 pub const FORMAT_2: u8 = 2;
+/// As [`FORMAT_2`], for named callers and random bits.
+pub const FORMAT_3: u8 = 3;
 
 /// A record's number in its color. Numbers rise, with gaps.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -76,6 +80,8 @@ impl Body {
     /// The lowest format in which it may be written.
     pub(crate) fn format(&self) -> u8 {
         let needs_format_2 = match self {
+            Self::Intent(intent) if intent.needs_format_3() => return FORMAT_3,
+            Self::Commit(commit) if commit.names_callers() => return FORMAT_3,
             Self::Intent(intent) => intent.needs_format_2(),
             Self::Commit(commit) => commit.writes.keys().any(|key| needs_format_2(key)),
             Self::Lead(_) | Self::Beat | Self::Checkpoint(_) | Self::Moved(_) => false,
@@ -98,6 +104,10 @@ pub struct Intent {
 }
 
 impl Intent {
+    pub(crate) fn needs_format_3(&self) -> bool {
+        self.reads.contains_key(FORMAT_3_KEY)
+    }
+
     pub(crate) fn needs_format_2(&self) -> bool {
         self.reads.keys().chain(&self.keys).any(|key| needs_format_2(key))
     }
@@ -115,6 +125,10 @@ pub struct Commit {
 }
 
 impl Commit {
+    fn names_callers(&self) -> bool {
+        matches!(self.writes.get(CODE), Some(Some(code)) if callers::follow::<Code>(code))
+    }
+
     /// The date in milliseconds since 1970, if this commit is an expiry mark.
     pub(crate) fn expiry_mark(&self) -> Option<u64> {
         postcard::from_bytes(self.writes.get(DATE)?.as_ref()?).ok()
@@ -138,7 +152,7 @@ pub struct Checkpoint {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum FormatError {
     /// A later release wrote them.
-    #[error("has format {0}, and this program knows only {FORMAT} and {FORMAT_2}: update it")]
+    #[error("has format {0}, and this program knows only {FORMAT} to {FORMAT_3}: update it")]
     Newer(u8),
     /// Another program wrote them.
     #[error(
@@ -168,12 +182,12 @@ pub(crate) fn encode_as(format: u8, value: &impl Serialize) -> Vec<u8> {
 /// [`FormatError`].
 pub fn decode<'a, T: Deserialize<'a>>(bytes: &'a [u8]) -> Result<T, FormatError> {
     match bytes {
-        [FORMAT | FORMAT_2, rest @ ..] => match postcard::take_from_bytes(rest) {
+        [FORMAT | FORMAT_2 | FORMAT_3, rest @ ..] => match postcard::take_from_bytes(rest) {
             Ok((value, [])) => Ok(value),
             _ => Err(FormatError::Foreign),
         },
         // Text begins with a higher byte.
-        [format @ 3..32, ..] => Err(FormatError::Newer(*format)),
+        [format @ 4..32, ..] => Err(FormatError::Newer(*format)),
         _ => Err(FormatError::Foreign),
     }
 }

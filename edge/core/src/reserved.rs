@@ -21,6 +21,11 @@ pub(crate) const FORMAT: &str = "~format";
 /// The result of a read of [`FORMAT`].
 pub(crate) const FORMAT_2: Versioned = Versioned { version: Place(2), value: None };
 
+/// As [`FORMAT`], for format 3. It also shows the leader that a run has applied the deployment's named callers.
+pub(crate) const FORMAT_3_KEY: &str = "~format3";
+/// The result of a read of [`FORMAT_3_KEY`].
+pub(crate) const FORMAT_3_READ: Versioned = Versioned { version: Place(3), value: None };
+
 /// Whether a primary that knows only format 1 would misread a record with this key.
 pub(crate) fn needs_format_2(key: &str) -> bool {
     key.starts_with('~') && [ALARM, EXPIRY, IMPORT, RANGE, DATE, FORMAT].iter().any(|prefix| key.starts_with(prefix))

@@ -9,6 +9,7 @@ use flexlog_planted::planted_bug;
 use crate::admin;
 use crate::alarm::{self, Alarm};
 use crate::call::{Input, Reply};
+use crate::callers;
 use crate::data::{Data, Key, Keys, Value, Versioned, Versions, Writes, bytes_of};
 use crate::idempotency::Idempotent;
 use crate::limits::{
@@ -16,7 +17,7 @@ use crate::limits::{
     WRITE_BYTES_OF_CALL,
 };
 use crate::listing::{Listing, Page, Scan};
-use crate::reserved::{FORMAT, FORMAT_2, expiry_key, lock_key, millis};
+use crate::reserved::{FORMAT, FORMAT_2, FORMAT_3_KEY, FORMAT_3_READ, expiry_key, lock_key, millis};
 use crate::system::{self, CODE, Code};
 use crate::view::View;
 
@@ -27,6 +28,12 @@ pub trait Source {
 
     /// The run has finished reading, and writes only `keys`. Returns whether it should continue.
     fn declare(&mut self, reads: &Versions, keys: &Keys) -> bool;
+
+    /// Whether the run finishes an intent, and so must repeat its edge's run.
+    #[doc(hidden)]
+    fn finishes_intent(&self) -> bool {
+        false
+    }
 }
 
 /// A primary's [`Source`].
@@ -38,6 +45,7 @@ pub struct Snapshot {
     pub(crate) date: u64,
     /// The keys that the call has locked; `None` for all.
     pub(crate) held: Option<Keys>,
+    pub(crate) finishes_intent: bool,
 }
 
 impl Source for Snapshot {
@@ -47,6 +55,10 @@ impl Source for Snapshot {
 
     fn declare(&mut self, _: &Versions, keys: &Keys) -> bool {
         self.held.as_ref().is_none_or(|held| keys.is_subset(held))
+    }
+
+    fn finishes_intent(&self) -> bool {
+        self.finishes_intent
     }
 }
 
@@ -134,6 +146,8 @@ pub struct Run<S> {
     /// The keys that were written or declared.
     keys: Keys,
     is_declared: bool,
+    /// Whether the run is validated only at its end, so that it never becomes an intent.
+    defers_validation: bool,
     touched: Keys,
     read_bytes: usize,
     write_bytes: usize,
@@ -156,6 +170,12 @@ impl<S: Source> Run<S> {
     /// timers: such a primary would accept their writes and then ignore them.
     pub fn require_format_2(&mut self) {
         self.reads.insert(FORMAT.into(), FORMAT_2);
+    }
+
+    /// Keeps a primary of format 1 or 2 from validating the run, and from finishing its intent.
+    #[doc(hidden)]
+    pub fn require_format_3(&mut self) {
+        self.reads.insert(FORMAT_3_KEY.into(), FORMAT_3_READ);
     }
 
     /// The value of a key. Only the run's own writes change it during the run.
@@ -208,6 +228,12 @@ impl<S: Source> Run<S> {
         if !(1..=PAGE_KEYS).contains(&listing.limit) {
             return Err(Stop::trap(format_args!("listed {} keys: a page has 1 to {PAGE_KEYS}", listing.limit)));
         }
+        // No key is empty, so this asks for the first page. Nodes of format 2 find an empty page instead. Their intents
+        // are finished that way, and they are given no intent that they would finish differently.
+        if listing.is_reverse && listing.after == Some("") && !self.source.finishes_intent() {
+            self.defers_validation = true;
+            return self.read_page(&Listing { after: None, ..*listing });
+        }
         self.read_page(listing)
     }
 
@@ -255,7 +281,11 @@ impl<S: Source> Run<S> {
             };
             self.keys.insert(key);
         }
-        if self.source.declare(&versions(&self.reads), &self.keys) { Ok(()) } else { Err(Stop::Incomplete) }
+        if self.defers_validation || self.source.declare(&versions(&self.reads), &self.keys) {
+            Ok(())
+        } else {
+            Err(Stop::Incomplete)
+        }
     }
 
     fn touch(&mut self, key: &str) -> Result<Key, Stop> {
@@ -366,6 +396,7 @@ pub fn execute<S: Source>(
         writes: Writes::new(),
         keys: Keys::new(),
         is_declared: false,
+        defers_validation: false,
         touched: Keys::new(),
         read_bytes: 0,
         write_bytes: 0,
@@ -387,13 +418,13 @@ pub fn execute<S: Source>(
     outcome
 }
 
-enum Dispatch {
+enum Dispatch<'a> {
     /// The call needs no function.
     Answered(Reply),
-    Function(Code, Option<Idempotent>),
+    Function(Code, Option<Idempotent<'a>>),
 }
 
-fn begin<S: Source>(run: &mut Run<S>, input: &Input) -> Result<Dispatch, Stop> {
+fn begin<'a, S: Source>(run: &mut Run<S>, input: &'a Input) -> Result<Dispatch<'a>, Stop> {
     let mut idempotent = None;
     if let Some(key) = alarm::fired_by(input) {
         run.firing = system::read_as::<S, Alarm>(run, key)?.filter(|alarm| alarm.is_fired_by(input));
@@ -410,14 +441,18 @@ fn begin<S: Source>(run: &mut Run<S>, input: &Input) -> Result<Dispatch, Stop> {
         }
         run.keys.extend(call.keys());
     }
-    let Some(code) = system::read_as(run, CODE)? else {
+    let Some(deployed) = run.read(CODE.into())? else {
         admin::refuse_during_import(run, 503)?;
         return Err(system::failed(404, "this domain has no module: `flexlog-edge deploy` gives it one"));
     };
+    let (code, callers) = callers::decode_after::<Code>(&deployed)?;
+    if let Some(call) = &mut idempotent {
+        call.identify_by(run, callers);
+    }
     Ok(Dispatch::Function(code, idempotent))
 }
 
-fn finish<S: Source>(run: &mut Run<S>, idempotent: Option<Idempotent>, reply: Reply) -> Result<Reply, Stop> {
+fn finish<S: Source>(run: &mut Run<S>, idempotent: Option<Idempotent<'_>>, reply: Reply) -> Result<Reply, Stop> {
     if reply.bytes() > REPLY_BYTES {
         return Err(Stop::trap(format_args!("replied with more than {REPLY_BYTES} bytes: reply in pages")));
     }
@@ -425,4 +460,61 @@ fn finish<S: Source>(run: &mut Run<S>, idempotent: Option<Idempotent>, reply: Re
         idempotent.store_reply(run, &reply)?;
     }
     Ok(reply)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::data::Place;
+    use crate::http::HttpRequest;
+    use crate::idempotency::has_ignored_callers;
+
+    fn apply(data: &mut Data, writes: Writes) {
+        for (key, value) in writes {
+            data.set(key, Versioned::written(value, Place(1)));
+        }
+    }
+
+    fn deploy(data: &mut Data, headers: &[&str]) {
+        let code = callers::Callers::new(headers, &[]).unwrap().encode_after(&Code::of(b"", 1));
+        apply(data, Writes::from([(CODE.into(), Some(code.into()))]));
+    }
+
+    #[test]
+    fn an_empty_after_gives_the_first_page_except_in_an_older_edges_intent() {
+        let mut data = Data::default();
+        deploy(&mut data, &[]);
+        apply(&mut data, Writes::from([("a".into(), Some(Value::default()))]));
+        let input = HttpRequest::default().input("f", None).unwrap();
+        for finishes_intent in [false, true] {
+            // It holds no key, so a declaration that reaches it ends the run.
+            let snapshot = Snapshot { data: data.clone(), date: 0, held: Some(Keys::new()), finishes_intent };
+            let outcome = execute(snapshot, &input, |mut run, _| {
+                let page = run.list(&Listing { after: Some(""), is_reverse: true, ..Listing::new("", 9) }).unwrap();
+                assert_eq!(page.entries.is_empty(), finishes_intent);
+                let end = run.will_write(["b"]).map(|()| Reply::new(200, Value::default()));
+                (run, end)
+            });
+            assert_eq!(outcome.end == Err(Stop::Incomplete), finishes_intent);
+        }
+    }
+
+    #[test]
+    fn an_older_edges_run_is_invalid_exactly_if_named_callers_apply() {
+        let input = HttpRequest::default().input("f", Some(&b"key"[..])).unwrap();
+        for headers in [&[][..], &["x-uid"]] {
+            let mut data = Data::default();
+            deploy(&mut data, headers);
+            for step in ["the first call", "a retry after a deployment without names"] {
+                let snapshot = Snapshot { data: data.clone(), date: 0, held: None, finishes_intent: false };
+                let outcome = execute(snapshot, &input, |run, _| (run, Ok(Reply::new(200, Value::default()))));
+                let mut reads = outcome.versions();
+                assert!(!has_ignored_callers(&input, &reads, &data), "{step}");
+                reads.remove(FORMAT_3_KEY);
+                assert_eq!(has_ignored_callers(&input, &reads, &data), !headers.is_empty(), "{step}");
+                apply(&mut data, outcome.writes);
+                deploy(&mut data, &[]);
+            }
+        }
+    }
 }

@@ -2,7 +2,7 @@
 //!
 //! | key | value |
 //! |---|---|
-//! | `~code` | the [`Code`] that is deployed |
+//! | `~code` | the [`Code`] that is deployed, and the headers and cookies that identify its callers |
 //! | `~deployments` | the last [`Deployment`]s, the newest first |
 //! | `~part/HASH/N` | a part of a module |
 //! | `~parts` | the keys of all parts; the one that was stored last is at the end |
@@ -10,7 +10,7 @@
 //! | `~alarm/NAME` | an [`Alarm`](crate::alarm::Alarm) |
 //! | `~ttl/KEY` | when a key expires, in milliseconds since 1970 |
 //! | `~import` | the id and state of the last import |
-//! | `~range/…`, `~format`, `~date` | never stored; they appear among a call's reads, and `~date` in expiry marks |
+//! | `~range/…`, `~format`, `~format3`, `~date` | never stored; among a call's reads, and `~date` in expiry marks |
 
 use std::time::Duration;
 

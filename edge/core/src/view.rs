@@ -2,7 +2,7 @@
 
 use crate::data::{Data, Key, Place, Versioned, Versions, bytes_of};
 use crate::listing::{self, Scan};
-use crate::reserved::{FORMAT, FORMAT_2};
+use crate::reserved::{FORMAT, FORMAT_2, FORMAT_3_KEY, FORMAT_3_READ};
 
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct View<'a> {
@@ -18,6 +18,9 @@ impl View<'_> {
         }
         if key == FORMAT {
             return FORMAT_2;
+        }
+        if key == FORMAT_3_KEY {
+            return FORMAT_3_READ;
         }
         if self.data.is_expired(key, self.date) { Versioned::default() } else { self.data.get(key) }
     }

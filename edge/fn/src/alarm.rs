@@ -23,6 +23,7 @@ pub struct Alarm {
     pub(crate) error: Option<String>,
     pub(crate) fired_at: Duration,
     pub(crate) seed: u64,
+    pub(crate) random: Option<[u8; 32]>,
 }
 
 impl Alarm {
@@ -47,6 +48,12 @@ impl Alarm {
     #[must_use]
     pub fn with_json<T: Serialize + ?Sized>(self, value: &T) -> Self {
         self.with_payload(crate::db::to_json(value))
+    }
+
+    /// For tests: sets the random bits, which are 0 otherwise.
+    #[must_use]
+    pub fn with_random(self, random: [u8; 32]) -> Self {
+        Self { random: Some(random), ..self }
     }
 
     /// The key by which [`Db::will_write`](crate::Db::will_write) names the alarm with this name.
@@ -93,7 +100,7 @@ impl Alarm {
         self.failures
     }
 
-    /// Whether all attempts have failed. It is not retried until it is set again.
+    /// Whether all attempts have failed. It then waits until it is set again, or an operator retries it.
     #[must_use]
     pub fn has_failed(&self) -> bool {
         self.has_failed
@@ -115,5 +122,11 @@ impl Alarm {
     #[must_use]
     pub fn seed(&self) -> u64 {
         self.seed
+    }
+
+    /// In its function: 256 secret bits for this attempt, as [`Call::random`](crate::Call::random).
+    #[must_use]
+    pub fn random(&self) -> [u8; 32] {
+        crate::random(self.random)
     }
 }

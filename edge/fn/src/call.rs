@@ -16,9 +16,10 @@ pub struct Call {
     pub(crate) query: Vec<(String, String)>,
     pub(crate) headers: Vec<(String, String)>,
     pub(crate) body: Vec<u8>,
-    /// Only tests set these two. A module asks its host, so that it imports them only if it uses them.
+    /// Only tests set these three. A module asks its host, so that it imports them only if it uses them.
     pub(crate) target: String,
     pub(crate) client: Option<IpAddr>,
+    pub(crate) random: Option<[u8; 32]>,
 }
 
 impl Call {
@@ -76,6 +77,12 @@ impl Call {
     #[must_use]
     pub fn with_seed(self, seed: u64) -> Self {
         Self { seed, ..self }
+    }
+
+    /// For tests: sets the random bits, which are 0 otherwise.
+    #[must_use]
+    pub fn with_random(self, random: [u8; 32]) -> Self {
+        Self { random: Some(random), ..self }
     }
 
     /// For tests: sets the time since 1970, which is 0 otherwise.
@@ -198,10 +205,17 @@ impl Call {
         serde_json::from_slice(&self.body)
     }
 
-    /// A random number, generated when the request arrived.
+    /// A random number, generated when the request arrived. It is too short for a token: see [`Call::random`].
     #[must_use]
     pub fn seed(&self) -> u64 {
         self.seed
+    }
+
+    /// 256 bits from a cryptographic generator, for tokens, keys and UUIDs. Neither the request nor the seed reveals
+    /// them. A call has one such value, however often it asks: split or hash it to get several.
+    #[must_use]
+    pub fn random(&self) -> [u8; 32] {
+        crate::random(self.random)
     }
 
     /// The request's time of arrival, since 1970, by the clock of its edge.

@@ -64,6 +64,7 @@ pub(crate) mod module {
             pub(super) safe fn cancel_alarm(name: *const u8, len: usize);
             pub(super) safe fn target() -> i32;
             pub(super) safe fn client() -> i32;
+            pub(super) safe fn random() -> i32;
         }
 
         // SAFETY: the host checks the type, and touches no memory.
@@ -104,6 +105,10 @@ pub(crate) mod module {
     pub(crate) fn client() -> Option<IpAddr> {
         let address: SocketAddr = str::from_utf8(&take(imports::client())?).ok()?.parse().ok()?;
         Some(address.ip())
+    }
+
+    pub(crate) fn random() -> [u8; 32] {
+        decoded(&take(imports::random()).unwrap_or_default(), |bytes| bytes.try_into().ok())
     }
 
     /// Simulates work in benchmarks. Nodes refuse a module that uses it, unless they have `--allow-pause`.

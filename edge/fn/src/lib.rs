@@ -47,6 +47,7 @@
 //! | `cancel_alarm(name_ptr, name_len)` | cancels an alarm |
 //! | `target() -> len` | finds the raw path and query |
 //! | `client() -> len` | finds the client's `IP:PORT`; −1 if it is not known |
+//! | `random() -> len` | finds the call's 32 secret random bytes |
 //!
 //! The imports from `list` on are newer than the others: a module that has one runs only on nodes that have them.
 //!
@@ -91,6 +92,15 @@ pub fn log(text: impl AsRef<str>) {
     host::module::log(text.as_ref());
     #[cfg(not(target_arch = "wasm32"))]
     memory::log(text.as_ref());
+}
+
+/// The bits that a test has set, or else the host's.
+fn random(of_test: Option<[u8; 32]>) -> [u8; 32] {
+    #[cfg(target_arch = "wasm32")]
+    if of_test.is_none() {
+        return host::module::random();
+    }
+    of_test.unwrap_or_default()
 }
 
 fn millis(time: std::time::Duration) -> u64 {

@@ -18,10 +18,12 @@ impl<'a> Listing<'a> {
         Self { prefix, after: None, limit: 100, is_reverse: false }
     }
 
-    /// Begins after this key, which need not exist; usually [`Page::next_after`]. `None` begins at the start.
+    /// Begins after this key, which need not exist; usually [`Page::next_after`]. `None` or an empty key begins at
+    /// the start.
     #[must_use]
     pub fn after(self, key: impl Into<Option<&'a str>>) -> Self {
-        Self { after: key.into(), ..self }
+        let key: Option<&str> = key.into();
+        Self { after: key.filter(|key| !key.is_empty()), ..self }
     }
 
     /// Returns at most this many entries: 1 to 1,000.

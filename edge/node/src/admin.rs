@@ -1,5 +1,6 @@
 //! The commands that operate domains. They reach primaries as an edge does.
 
+mod alarms;
 mod archive;
 pub(crate) mod deploy;
 mod session;
@@ -11,17 +12,17 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
-use flexlog_edge::admin::{AdminCall, Entry};
-use flexlog_edge::limits::{ALARM_ATTEMPTS, VALUE_BYTES};
+use flexlog_edge::admin::AdminCall;
+use flexlog_edge::limits::VALUE_BYTES;
 use flexlog_edge::primary::Status;
 use flexlog_edge::system::SystemCall;
 use flexlog_edge::{Key, Value};
 use serde_json::json;
 
-use self::deploy::ModuleFile;
+use self::deploy::{CallerArgs, ModuleFile};
 use self::session::{Session, find};
 use crate::edge::{Primaries, PrimaryList};
-use crate::net::{AdminRequest, ExportPart, Selection};
+use crate::net::{AdminRequest, no_such_domain};
 use crate::{Result, say};
 
 /// One to five seconds of work.
@@ -43,19 +44,24 @@ pub(crate) enum Command {
         #[arg(long, value_name = "N", default_value_t = FUEL,
               value_parser = clap::value_parser!(u64).range(1..=MAX_FUEL))]
         fuel: u64,
+        #[command(flatten)]
+        callers: CallerArgs,
         /// For a new domain, the sequencer of the log that numbers its records.
         #[arg(long, value_name = "POSITION")]
         owner: Option<String>,
         #[arg(long, hide = true)]
         allow_pause: bool,
     },
-    /// Deploy the previous module again. The data stays as it is.
+    /// Undo the last deployment that changed the module, its fuel or its callers. The data stays as it is.
     Rollback {
         #[command(flatten)]
         target: Target,
         /// Another of the modules that `status` shows, or the start of its name.
         #[arg(long, value_name = "MODULE", value_parser = clap::builder::NonEmptyStringValueParser::new())]
         to: Option<String>,
+        /// The fuel of one call [default: that of the module's last deployment].
+        #[arg(long, value_name = "N", requires = "to", value_parser = clap::value_parser!(u64).range(1..=MAX_FUEL))]
+        fuel: Option<u64>,
     },
     /// Set the value of a key.
     Put {
@@ -91,6 +97,9 @@ pub(crate) enum Command {
     Alarms {
         #[command(flatten)]
         target: Target,
+        /// Make the failed alarms due again, each with all its attempts, and print only their number.
+        #[arg(long)]
+        retry: bool,
         /// One JSON object for each alarm.
         #[arg(long)]
         json: bool,
@@ -232,40 +241,31 @@ async fn list(target: &Target, prefix: &str, as_json: bool) -> Result {
     }
 }
 
-async fn alarms(target: &Target, as_json: bool) -> Result {
-    let print = |part| {
-        let ExportPart::Entries(entries) = part else { return Ok(()) };
-        for entry in entries {
-            let Entry::Alarm { name, function, time, failures, error, .. } = entry else { continue };
-            let has_failed = failures >= ALARM_ATTEMPTS;
-            if as_json {
-                say(json!({
-                    "name": name,
-                    "function": function,
-                    "time_ms": archive::millis(time),
-                    "failures": failures,
-                    "failed": has_failed,
-                    "error": error,
-                }));
-                continue;
-            }
-            let state = if has_failed { "has failed".to_owned() } else { format!("at {}", timestamp(time)) };
-            let error = error.map(|error| format!(", {failures} failures: {}", error.trim_end())).unwrap_or_default();
-            say(printable(&format!("{name}: {function} {state}{error}")));
-        }
-        Ok(())
+async fn delete_domain(primaries: Primaries, domain: &str) -> Result {
+    let has_existed = find(primaries.admin_request(&AdminRequest::Report).await?, domain).is_ok();
+    let Err(why) = primaries.admin_request(&AdminRequest::Delete { domain: domain.to_owned() }).await else {
+        return Ok(());
     };
-    transfer::fetch(&target.primaries()?, &target.domain, Selection::Alarms, print).await
+    // A primary may have deleted it without answering in time, and the next one then finds nothing to delete.
+    if !(has_existed && session::confirm_deletion(primaries, domain).await) {
+        return Err(why.into());
+    }
+    if why != no_such_domain(domain) {
+        eprintln!("the deletion has taken effect despite an error: {why}");
+    }
+    Ok(())
 }
 
 pub(crate) async fn run(command: Command) -> Result {
     match command {
-        Command::Deploy { target, file, fuel, owner, allow_pause } => {
+        Command::Deploy { target, file, fuel, callers, owner, allow_pause } => {
             let primaries = target.primaries()?;
-            let module = ModuleFile::read(&file, allow_pause).await?;
+            let module = ModuleFile::read(&file, &callers, allow_pause).await?;
             say(module.deploy(primaries, &target.domain, fuel, owner).await?);
         }
-        Command::Rollback { target, to } => say(deploy::roll_back(target.primaries()?, &target.domain, to).await?),
+        Command::Rollback { target, to, fuel } => {
+            say(deploy::roll_back(target.primaries()?, &target.domain, to, fuel).await?)
+        }
         Command::Put { target, key, value } => {
             let mut bytes = value.clone().unwrap_or_default().into_bytes();
             if value.is_none() {
@@ -286,7 +286,8 @@ pub(crate) async fn run(command: Command) -> Result {
             target.call_on_key(&key, SystemCall::Put(key.as_str().into(), None)).await?;
         }
         Command::List { target, prefix, json } => list(&target, &prefix, json).await?,
-        Command::Alarms { target, json } => alarms(&target, json).await?,
+        Command::Alarms { target, retry: false, json } => alarms::print(&target, json).await?,
+        Command::Alarms { target, retry: true, json } => alarms::retry(&target, json).await?,
         Command::Export { target, file } => transfer::export(&target.primaries()?, &target.domain, &file).await?,
         Command::Import { target, file, owner, allow_pause } => {
             say(transfer::import(target.primaries()?, &target.domain, &file, owner, allow_pause).await?);
@@ -298,7 +299,7 @@ pub(crate) async fn run(command: Command) -> Result {
                     format!("this deletes '{domain}' with all its data, and cannot be undone: add --yes").into()
                 );
             }
-            target.primaries()?.admin_request(&AdminRequest::Delete { domain }).await?;
+            delete_domain(target.primaries()?, &domain).await?;
             say(format_args!("{} is deleted", target.domain));
         }
         Command::Move { target, to, owner } => relocate(target, to, owner).await?,

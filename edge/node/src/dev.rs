@@ -9,7 +9,7 @@ use clap::Args;
 use flexlog_client::Client;
 use flexlog_server::embedded::{Embedded, Options};
 
-use crate::admin::deploy::ModuleFile;
+use crate::admin::deploy::{CallerArgs, ModuleFile};
 use crate::edge::{self, Primaries, RunningEdge};
 use crate::metrics::Metrics;
 use crate::net::{self, Transport};
@@ -37,6 +37,8 @@ pub(crate) struct DevArgs {
     #[arg(long, value_name = "ADDR", default_value = net::PRIMARY)]
     primary: String,
     #[command(flatten)]
+    callers: CallerArgs,
+    #[command(flatten)]
     edge: edge::Options,
     #[command(flatten)]
     at_primary: primary::Options,
@@ -48,7 +50,7 @@ pub(crate) struct DevArgs {
 pub(crate) async fn run(mut args: DevArgs) -> Result {
     let watcher = FileWatcher::new(&args.file);
     let allow_pause = args.edge.runs.allow_pause;
-    let module = ModuleFile::read(&args.file, allow_pause).await?;
+    let module = ModuleFile::read(&args.file, &args.callers, allow_pause).await?;
     let from_file = || admin::name(&args.file.file_stem().unwrap_or_default().to_string_lossy());
     let domain = args.domain.map_or_else(from_file, Ok).map_err(|why| format!("{why}, and give it with --domain"))?;
     args.edge.runs.runs_twice = true;
@@ -85,7 +87,7 @@ pub(crate) async fn run(mut args: DevArgs) -> Result {
     announce_ready(&addresses.join(" "), &metrics);
     tokio::select! {
         () = stopped => {}
-        _ = redeploy(watcher, &primaries, &domain, allow_pause) => {}
+        _ = redeploy(watcher, &primaries, &domain, &args.callers, allow_pause) => {}
     }
     metrics.set_ready(false);
     futures::future::join_all(edges.into_iter().map(RunningEdge::stop)).await;
@@ -93,11 +95,20 @@ pub(crate) async fn run(mut args: DevArgs) -> Result {
     Ok(tokio::task::spawn_blocking(|| log.stop()).await?)
 }
 
-async fn redeploy(mut watcher: FileWatcher, primaries: &Primaries, domain: &str, allow_pause: bool) -> Infallible {
+async fn redeploy(
+    mut watcher: FileWatcher,
+    primaries: &Primaries,
+    domain: &str,
+    callers: &CallerArgs,
+    allow_pause: bool,
+) -> Infallible {
     loop {
         let file = watcher.changed().await;
         let deploy = async {
-            ModuleFile::read(file, allow_pause).await?.deploy(primaries.clone(), domain, admin::FUEL, None).await
+            ModuleFile::read(file, callers, allow_pause)
+                .await?
+                .deploy(primaries.clone(), domain, admin::FUEL, None)
+                .await
         };
         match deploy.await {
             Ok(line) => eprintln!("{line}"),

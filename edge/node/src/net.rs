@@ -9,6 +9,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 use clap::Args;
 use flexlog_edge::Value;
 use flexlog_edge::admin::Entry;
+use flexlog_edge::callers::Callers;
 use flexlog_edge::message::{Answer, Request};
 use flexlog_edge::primary::Status;
 use flexlog_edge::record::{self, FormatError};
@@ -49,6 +50,8 @@ pub(crate) enum ToPrimary {
         domain: String,
         selection: Selection,
     },
+    /// Answered by [`FromPrimary::Details`], from format 3 on.
+    Details,
 }
 
 /// A request that is answered by a [`Report`].
@@ -79,6 +82,8 @@ pub(crate) enum FromPrimary {
     /// For each domain its last deployments, the current one first.
     Deployments(BTreeMap<String, Vec<Deployed>>),
     Export(ExportPart),
+    /// By domain.
+    Details(BTreeMap<String, Details>),
 }
 
 /// The domains as one primary sees them.
@@ -101,6 +106,13 @@ pub(crate) struct Deployed {
     pub(crate) code: Code,
     /// The time of the deployment, since 1970. Older primaries did not record it.
     pub(crate) time: Option<Duration>,
+}
+
+/// The part of a domain's status that older primaries do not report.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+pub(crate) struct Details {
+    pub(crate) callers: Callers,
+    pub(crate) failed_alarms: usize,
 }
 
 /// A part of one snapshot of a domain.

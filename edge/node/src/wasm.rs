@@ -114,6 +114,8 @@ pub(crate) struct Functions {
     pub(crate) modules: Arc<Modules>,
     call_slots: Arc<Semaphore>,
     finish_slots: Arc<Semaphore>,
+    /// The key for the random bits of calls that bring none. It never leaves this process.
+    secret: [u8; 32],
     runs_twice: bool,
     metrics: Arc<Metrics>,
     supervisor: Supervisor,
@@ -127,6 +129,7 @@ impl Functions {
             engine,
             call_slots: Arc::new(Semaphore::new(args.runs.into())),
             finish_slots: Arc::new(Semaphore::new(args.runs.into())),
+            secret: rand::random(),
             runs_twice: args.runs_twice,
             supervisor: Supervisor::new(domain, Some(metrics.clone())),
             metrics,
@@ -236,7 +239,7 @@ impl Functions {
                 return (run, Err(Stop::Incomplete));
             };
             let fuel = code.fuel.saturating_mul(1 + u64::from(is_finish));
-            let ended = host::call(&module, &linked, run, &input, fuel, cancel);
+            let ended = host::call(&module, &linked, run, &input, &self.secret, fuel, cancel);
             let function = if module.has(&input.function) { &input.function } else { OTHER };
             let end = match &ended.end {
                 Ok(_) => "replied",

@@ -7,7 +7,7 @@ use flexlog_edge::alarm::Alarm;
 use flexlog_edge::listing::Listing;
 use flexlog_edge::run::{self, Outcome, Run, Source, Stop};
 use flexlog_edge::system::Code;
-use flexlog_edge::{Input, Reply, Value};
+use flexlog_edge::{Input, Reply, Value, http};
 use flexlog_testkit::simulation::Dice;
 
 /// The status of a run that has seen two values of a key.
@@ -15,7 +15,7 @@ pub(crate) const TORN: u16 = 599;
 
 pub(crate) const KEYS: [&str; 12] = ["a", "b", "ab", "ba", "c", "ac", "bb", "d", "aa", "bc", "e", "f"];
 const PREFIXES: [&str; 4] = ["", "", "a", "b"];
-const ALARMS: [&str; 3] = ["x", "y", "z"];
+pub(crate) const ALARMS: [&str; 3] = ["x", "y", "z"];
 
 /// An index into [`KEYS`]; `None` for a key that depends on what was read before.
 type Target = Option<usize>;
@@ -29,6 +29,8 @@ pub(crate) struct Workload {
     pub(crate) listings: u64,
     pub(crate) expiries: u64,
     pub(crate) alarms: u64,
+    /// Whether deployments name callers, functions use random bits, and operators retry alarms.
+    pub(crate) uses_format_3: bool,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -160,7 +162,12 @@ impl Program {
         has_module: impl FnOnce(&Code) -> bool,
     ) -> Outcome {
         run::execute(source, input, |mut run, code| {
-            let seed = mix(mix(mix(0, &code.hash), &input.bytes), &input.time.as_millis().to_le_bytes());
+            let mut seed = mix(mix(mix(0, &code.hash), &input.bytes), &input.time.as_millis().to_le_bytes());
+            // Calls with an idempotency key use none, so that an edge of format 2 can run them.
+            if self.workload.uses_format_3 && (input.once.is_none() || run.firing().is_some()) {
+                run.require_format_3();
+                seed = mix(mix(0, &code.hash), &http::random_bits(input, &[0; 32]));
+            }
             let trap = if self.needs_deep_stack { trap } else { StackOverflow::Never };
             let end = match run.firing().cloned() {
                 _ if !has_module(code) => Err(Stop::Incomplete),

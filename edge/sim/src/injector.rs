@@ -5,13 +5,16 @@ mod log;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use flexlog_edge::admin::AdminCall;
+use flexlog_edge::alarm::Alarm;
 use flexlog_edge::edge::End;
+use flexlog_edge::http::HttpRequest;
 use flexlog_edge::listing::{self, Scan};
 use flexlog_edge::message::{Answer, Call, Request, Then, Verdict};
 use flexlog_edge::primary::{Config, Connection, Event, Job};
-use flexlog_edge::record::Number;
+use flexlog_edge::record::{Number, to_bytes};
 use flexlog_edge::run::{Outcome, Source};
-use flexlog_edge::system::CODE;
+use flexlog_edge::system::{CODE, Code};
 use flexlog_edge::{CallId, Data, Edge, Exec, Input, Key, Keys, Place, Value, Versioned, Versions, Writes, alarm};
 
 pub(crate) use self::log::LogInjector;
@@ -46,6 +49,8 @@ pub(crate) struct InjectedSource<S> {
     unexpired: Option<Data>,
     /// This module seems to be deployed.
     code: Option<Versioned>,
+    /// The deployment seems to name no callers.
+    pub(crate) hides_callers: bool,
 }
 
 impl<S> InjectedSource<S> {
@@ -56,7 +61,12 @@ impl<S> InjectedSource<S> {
 
 impl<S: Source> Source for InjectedSource<S> {
     fn get(&mut self, key: &Key) -> Option<Versioned> {
-        let read = self.source.get(key)?;
+        let mut read = self.source.get(key)?;
+        if self.hides_callers && **key == *CODE {
+            // The size and the fuel of every simulated module take one byte each.
+            let length = to_bytes(&Code::of(b"", 1)).len();
+            read.value = read.value.map(|code| Value::from(&code[..length]));
+        }
         let is_index = key.starts_with("~once/") && self.only_reply.as_ref().is_some_and(|reply| reply != key);
         Some(match (&self.code, &self.unexpired) {
             (Some(code), _) if **key == *CODE => code.clone(),
@@ -68,6 +78,10 @@ impl<S: Source> Source for InjectedSource<S> {
 
     fn declare(&mut self, reads: &Versions, keys: &Keys) -> bool {
         self.source.declare(reads, keys)
+    }
+
+    fn finishes_intent(&self) -> bool {
+        self.source.finishes_intent()
     }
 }
 
@@ -86,6 +100,14 @@ impl Injector {
 
     /// Changes a run of the primary, for the checker too.
     pub(crate) fn tamper_with_run(&self, input: &Input, outcome: &mut Outcome) {
+        if self.has(Planted::StaleAlarmRetry) && matches!(AdminCall::of(input), Some(AdminCall::RetryAlarms(_))) {
+            for (key, read) in &outcome.reads {
+                if let Some(Alarm { function, time, payload, .. }) = read.value.as_deref().and_then(Alarm::decode) {
+                    outcome.keys.insert(key.clone());
+                    outcome.writes.insert(key.clone(), Some(to_bytes(&Alarm::new(function, time, payload)).into()));
+                }
+            }
+        }
         if self.has(Planted::AlarmTwice) {
             outcome.writes.retain(|key, value| value.is_some() || Some(key) != alarm::fired_by(input));
         }
@@ -101,7 +123,7 @@ impl Injector {
         let hidden = input.once.clone().filter(|_| self.is(Bug::RetryRunsAgain));
         let code = current.filter(|_| self.is(Bug::NewCode)).map(|data| data.get(CODE));
         let only_reply = input.once.clone().filter(|_| self.has(Planted::ReencodedRetry));
-        InjectedSource { source, hidden, only_reply, unexpired: None, code }
+        InjectedSource { source, hidden, only_reply, unexpired: None, code, hides_callers: false }
     }
 
     /// Called before an edge learns that its run has ended.
@@ -140,6 +162,9 @@ impl World {
     pub(crate) fn tamper_with_event(&mut self, at: usize, mut event: Event) -> Event {
         if let Event::Request(_, Request::Call(call)) = &mut event {
             self.tamper_with_ranges(call);
+            if self.injector.has(Planted::GuessedCaller) {
+                call.reads.insert("~format3".into(), Place(3));
+            }
         }
         match (self.injector.bug(), &mut event) {
             (Some(bug), Event::Request(connection, Request::Call(call))) => {
@@ -202,6 +227,11 @@ impl World {
 
     /// The job that a primary's host runs instead of this one.
     pub(crate) fn tamper_with_job(&self, mut job: Job) -> Job {
+        if self.injector.has(Planted::LocalRandom) && job.is_finish {
+            let random = HttpRequest::parse(&job.input.bytes).and_then(|request| request.random);
+            let length = job.input.bytes.len() - random.map_or(0, |bits| bits.len());
+            job.input.bytes = Value::from(&job.input.bytes[..length]);
+        }
         match self.injector.bug() {
             Some(Bug::MovedInput) if job.is_finish => job.snapshot.data = self.checker.data().clone(),
             Some(Bug::SlowFinish) => job.is_finish = false,

@@ -22,6 +22,12 @@ pub enum Planted {
     OtherCaller,
     /// The log does not record that a call has found a key expired.
     UnloggedExpiry,
+    /// An operator's retry also resets an alarm that is pending by then.
+    StaleAlarmRetry,
+    /// A primary finishes an intent with random bits of its own.
+    LocalRandom,
+    /// The run of an edge that ignores named callers is valid.
+    GuessedCaller,
 }
 
 impl Planted {
@@ -35,6 +41,9 @@ impl Planted {
             Self::ReencodedRetry,
             Self::OtherCaller,
             Self::UnloggedExpiry,
+            Self::StaleAlarmRetry,
+            Self::LocalRandom,
+            Self::GuessedCaller,
         ];
         Bug::ALL.into_iter().map(Self::Core).chain(later)
     }

@@ -9,8 +9,8 @@ use flexlog_edge::record::Home;
 use flexlog_edge::system::{SystemCall, deployments};
 use flexlog_testkit::simulation::Dice;
 
-use crate::function::{KEYS, Program, Workload};
-use crate::requests::RequestContent;
+use crate::function::{ALARMS, KEYS, Program, Workload};
+use crate::requests::{RequestContent, named_callers};
 use crate::world::World;
 use crate::{Checked, Time};
 
@@ -60,7 +60,7 @@ pub(crate) struct Setup {
 }
 
 impl Setup {
-    pub(crate) fn generate(rng: &mut Dice) -> Self {
+    pub(crate) fn generate(rng: &mut Dice, uses_format_3: bool) -> Self {
         use Fault::{Deploy, Disconnect, Freeze, HandOver, Kill, KillEdge, Move, Partition, Stall};
         let millis = Duration::from_millis;
         let takeover = rng.pick(&[250, 500]);
@@ -110,6 +110,7 @@ impl Setup {
                 listings: rng.pick(&[0, 15, 50]),
                 expiries: rng.pick(&[0, 0, 30]),
                 alarms: rng.pick(&[0, 0, 15]),
+                uses_format_3,
             },
             calls: rng.pick(&[60, 150, 300]),
             idempotent: rng.pick(&[0, 10, 40]),
@@ -165,6 +166,9 @@ impl World {
             let key = KEYS[self.rng.below(self.setup.workload.keys)].into();
             let value = self.rng.percent(70).then(|| self.calls.len().to_string().into_bytes().into());
             let input = match self.rng.below(6) {
+                0 if self.setup.workload.uses_format_3 => {
+                    AdminCall::RetryAlarms(ALARMS.map(str::to_owned).into()).input()
+                }
                 0 | 1 => SystemCall::Get(key).input(),
                 2 | 3 => SystemCall::Put(key, value).input(),
                 4 => AdminCall::List { prefix: String::new(), after: None }.input(),
@@ -194,10 +198,17 @@ impl World {
 
     /// Deploys a new module, or rolls back to the oldest that is kept.
     fn deploy(&mut self) {
-        let module = self.rng.number().to_le_bytes();
+        let mut module = self.rng.number().to_le_bytes().to_vec();
+        if self.setup.workload.uses_format_3 {
+            named_callers().append_to(&mut module);
+        }
         let site = self.rng.below(self.edges.len());
         if let Some(oldest) = deployments(self.checker.data()).last().filter(|_| self.rng.percent(30)) {
-            self.call_system(site, SystemCall::Deploy(oldest.code).input(), None);
+            let mut code = oldest.code;
+            if self.setup.workload.uses_format_3 {
+                code.fuel = self.rng.pick(&[1, 2]);
+            }
+            self.call_system(site, SystemCall::Deploy(code).input(), None);
         } else if let [part, deploy] = &SystemCall::deployment(&module, 1)[..] {
             self.call_system(site, part.input(), Some(deploy.input()));
         }

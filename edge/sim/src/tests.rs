@@ -85,6 +85,28 @@ found_by_seed! {
     other_caller: Planted::OtherCaller, 0, "N11";
 }
 
+#[test]
+fn local_random() {
+    assert_bug_is_found(
+        Planted::LocalRandom,
+        0,
+        "N6",
+        |setup| setup.workload.uses_format_3 = true,
+        World::run_with_faults,
+    );
+}
+
+#[test]
+fn guessed_caller() {
+    assert_bug_is_found(
+        Planted::GuessedCaller,
+        0,
+        "N6",
+        |setup| setup.workload.uses_format_3 = true,
+        World::run_with_faults,
+    );
+}
+
 /// A leader is partitioned from the log while it finishes an intent, and reconnects just when its successor has
 /// finished it too.
 #[test]

@@ -41,7 +41,7 @@ pub(crate) struct World {
 impl World {
     pub(crate) fn new(seed: u64, is_traced: bool) -> Self {
         let mut rng = Dice::new(seed);
-        let setup = Setup::generate(&mut rng);
+        let setup = Setup::generate(&mut rng, seed % 10 == 9);
         Self {
             now: 0,
             is_fault_free: true,

@@ -1,12 +1,14 @@
 //! Decides whether a request under a known idempotency key is a retry by the same caller.
 //!
-//! A function may take its caller from any header, and gets all headers at once. So every header is compared, except
-//! those that are known to change between retries. A wrong guess then refuses a retry, and does not disclose a reply.
+//! A deployment may name the headers and cookies that identify a caller. Otherwise a function may take its caller from
+//! any header, so all are compared, except those that usually change between retries. The lists below are fixed: nodes
+//! of different releases must agree on them.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
+use crate::callers::Callers;
 use crate::http::HttpRequest;
 
 /// Never compared, although they contain a part of [`CREDENTIALS`].
@@ -184,12 +186,12 @@ impl Fields {
 pub(super) struct Fingerprint {
     /// The digest of the routed host, the function, the arguments, the query and the body.
     request: Digest,
-    /// The digest of the values of each header that is not volatile.
+    /// The digest of the values of each named header and cookie, or else of each header that is not volatile.
     headers: BTreeMap<String, Digest>,
 }
 
 impl Fingerprint {
-    pub(super) fn of(function: &str, request: &HttpRequest<'_>) -> Self {
+    pub(super) fn of(function: &str, request: &HttpRequest<'_>, callers: &Callers) -> Self {
         let mut fields = Fields::default();
         // Behind such a route the host may name the tenant. Otherwise it only names the edge.
         fields.add(request.origin.routed_host.unwrap_or_default());
@@ -202,13 +204,14 @@ impl Fingerprint {
             Some(boundary) => add_multipart(&mut fields, request.body, boundary),
             None => fields.add(request.body),
         }
-        let names: BTreeSet<&str> = request.headers.iter().map(|(name, _)| *name).collect();
-        let headers = names.into_iter().filter(|name| kind(name) != HeaderKind::Volatile).map(|name| {
-            let mut values = Fields::default();
-            request.header(name).for_each(|value| values.add(value));
-            (name.to_owned(), values.digest())
-        });
-        Self { request: fields.digest(), headers: headers.collect() }
+        let names: BTreeSet<&str> = if callers.is_empty() {
+            request.headers.iter().map(|(name, _)| *name).filter(|name| kind(name) != HeaderKind::Volatile).collect()
+        } else {
+            callers.headers.iter().map(String::as_str).collect()
+        };
+        let headers = names.into_iter().map(|name| (name.to_owned(), digest_of(request.header(name))));
+        let cookies = callers.cookies.iter().map(|name| (format!("cookie: {name}"), cookie_digest(request, name)));
+        Self { request: fields.digest(), headers: headers.chain(cookies).collect() }
     }
 
     /// Checks that `retry` may have the reply to this request.
@@ -227,6 +230,20 @@ impl Fingerprint {
         }
         Ok(())
     }
+}
+
+fn digest_of<'a>(values: impl Iterator<Item = &'a str>) -> Digest {
+    let mut fields = Fields::default();
+    for value in values {
+        fields.add(value);
+    }
+    fields.digest()
+}
+
+/// Covers all cookies of this name, in order, since a function may take any of them.
+fn cookie_digest(request: &HttpRequest<'_>, name: &str) -> Digest {
+    let pairs = request.header("cookie").flat_map(|header| header.split(';')).map(str::trim_ascii);
+    digest_of(pairs.filter(|pair| pair.split('=').next().map(str::trim_ascii) == Some(name)))
 }
 
 fn multipart_boundary(content_type: &str) -> Option<&str> {
@@ -265,7 +282,23 @@ mod tests {
             body: body.as_bytes(),
             ..HttpRequest::default()
         };
-        Fingerprint::of("book", &request)
+        Fingerprint::of("book", &request, &Callers::default())
+    }
+
+    #[test]
+    fn only_named_headers_and_cookies_identify_a_caller() {
+        let callers = Callers::new(&["X-Forwarded-Uid"], &["sid"]).unwrap();
+        let named = |headers: &[(&str, &str)]| {
+            Fingerprint::of("book", &HttpRequest { headers: headers.to_vec(), ..HttpRequest::default() }, &callers)
+        };
+        let first = named(&[("cookie", "_ga=1; sid=a=b"), ("dpop", "1")]);
+        let retry = named(&[("cookie", "xsid=2"), ("cookie", "sid=a=b;_ga=2"), ("x-signature", "2")]);
+        assert_eq!(first.check_retry(&retry), Ok(()));
+        for cookie in ["sid=a=c", "sid=a=b; sid=c", "SID=a=b", "x=sid=a=b", ""] {
+            assert!(first.check_retry(&named(&[("cookie", cookie)])).unwrap_err().contains("cookie: sid"), "{cookie}");
+        }
+        let with_uid = named(&[("cookie", "sid=a=b"), ("x-forwarded-uid", "")]);
+        assert!(first.check_retry(&with_uid).is_err() && with_uid.check_retry(&first).is_err());
     }
 
     /// Whether the retry is admitted if the header has changed, is gone, and is new.

@@ -13,9 +13,10 @@ use super::chain::retry;
 use super::host::{Host, Last, LogError, Read};
 use crate::admin;
 use crate::call::Exec;
+use crate::callers::Callers;
 use crate::data::{Data, Key, Keys, Place, Value, Versioned};
 use crate::listing::Scan;
-use crate::record::{self, Checkpoint, FORMAT, FORMAT_2, FormatError, Home, Intent, Number};
+use crate::record::{self, Checkpoint, FORMAT, FORMAT_2, FORMAT_3, FormatError, Home, Intent, Number};
 use crate::reserved::{ALARM, expiry_key};
 use crate::state::{CommitSummary, Head, OpenIntent, State};
 use crate::system::Code;
@@ -74,6 +75,9 @@ fn needed_keys(open: &OpenIntent, current: &Data) -> Keys {
 /// The lowest format in which a state may be written.
 fn format(state: &State) -> u8 {
     let data = &state.data;
+    if !Callers::in_data(data).is_empty() || state.intents.values().any(|open| open.intent.needs_format_3()) {
+        return FORMAT_3;
+    }
     let has_alarms = data.above(Bound::Included(ALARM.into())).next().is_some_and(|(key, _)| key.starts_with(ALARM));
     let needs_format_2 = has_alarms
         || !data.expiry_schedule().is_empty()

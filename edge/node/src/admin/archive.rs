@@ -14,6 +14,7 @@ use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use flexlog_edge::Value;
 use flexlog_edge::admin::Entry;
+use flexlog_edge::callers::Callers;
 use serde::{Deserialize, Serialize};
 
 const FORMAT: &str = "flexlog-edge-export";
@@ -35,6 +36,9 @@ struct Header {
 enum Line {
     Module {
         fuel: u64,
+        /// Repeats the names in the module, so that a release that would ignore them refuses the file.
+        #[serde(default, skip_serializing_if = "Vec::is_empty")]
+        callers: Vec<String>,
         bytes: Bytes,
     },
     Value {
@@ -111,7 +115,8 @@ impl<W: Write> Writer<W> {
     }
 
     pub(super) fn module(&mut self, fuel: u64, bytes: &[u8]) -> io::Result<()> {
-        self.write(&Line::Module { fuel, bytes: Bytes::new(bytes) })
+        let callers = Callers::in_module(bytes).map_err(io::Error::other)?.lines();
+        self.write(&Line::Module { fuel, callers, bytes: Bytes::new(bytes) })
     }
 
     pub(super) fn entry(&mut self, entry: Entry) -> io::Result<()> {
@@ -187,7 +192,7 @@ impl<R: BufRead> Reader<R> {
             return Err("the file ends early, or the line is too long".to_owned());
         }
         let entry = match serde_json::from_slice(line).map_err(|error| error.to_string())? {
-            Line::Module { fuel, bytes } if self.lines == 2 && (1..=super::MAX_FUEL).contains(&fuel) => {
+            Line::Module { fuel, bytes, .. } if self.lines == 2 && (1..=super::MAX_FUEL).contains(&fuel) => {
                 return Ok(Item::Module { fuel, bytes: bytes.decode()? });
             }
             Line::Module { .. } => return Err("the module is misplaced, or its fuel is out of range".to_owned()),

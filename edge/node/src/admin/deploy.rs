@@ -4,28 +4,45 @@ use std::collections::BTreeMap;
 use std::io::Read;
 use std::path::Path;
 
+use clap::Args;
+use flexlog_edge::callers::Callers;
 use flexlog_edge::limits::MODULE_BYTES;
 use flexlog_edge::system::{CODE, Code, SystemCall};
 
+use super::alarms;
 use super::session::Session;
 use crate::edge::Primaries;
-use crate::net::{AdminRequest, Deployed, FromPrimary, ToPrimary};
+use crate::net::{AdminRequest, Deployed, Details, FromPrimary, ToPrimary};
 use crate::{Result, wasm};
+
+#[derive(Args)]
+pub(crate) struct CallerArgs {
+    /// A header that identifies the caller of a request with an Idempotency-Key; repeatable. Only the named headers and
+    /// cookies must then be equal in a retry [default: guessed from the headers' names].
+    #[arg(long, value_name = "NAME", value_delimiter = ',')]
+    caller_header: Vec<String>,
+    /// A cookie that identifies the caller; repeatable.
+    #[arg(long, value_name = "NAME", value_delimiter = ',')]
+    caller_cookie: Vec<String>,
+}
 
 /// A module that has passed [`wasm::check`].
 pub(crate) struct ModuleFile {
     bytes: Vec<u8>,
     functions: Vec<String>,
+    callers: Callers,
 }
 
 impl ModuleFile {
-    pub(crate) async fn read(file: &Path, allow_pause: bool) -> Result<Self> {
+    pub(crate) async fn read(file: &Path, callers: &CallerArgs, allow_pause: bool) -> Result<Self> {
         let mut bytes = Vec::new();
         let limit = MODULE_BYTES as u64 + 1;
         let read = std::fs::File::open(file).and_then(|open| open.take(limit).read_to_end(&mut bytes));
         read.map_err(|error| format!("cannot read {}: {error}. Name the module's .wasm file", file.display()))?;
+        Callers::new(&callers.caller_header, &callers.caller_cookie)?.append_to(&mut bytes);
         let functions = wasm::check(&bytes, allow_pause).await.map_err(|why| format!("{} {why}", file.display()))?;
-        Ok(Self { bytes, functions })
+        let callers = Callers::in_module(&bytes).map_err(|why| format!("{}: {why}", file.display()))?;
+        Ok(Self { bytes, functions, callers })
     }
 
     /// Creates the domain if necessary. Returns a line of output that names the live module.
@@ -38,10 +55,39 @@ impl ModuleFile {
     ) -> Result<String> {
         primaries.admin_request(&AdminRequest::Create { domain: domain.to_owned(), owner }).await?;
         let session = Session::for_deployment(primaries, domain);
+        let mut before = None;
         for step in SystemCall::deployment(&self.bytes, fuel) {
+            if matches!(step, SystemCall::Deploy(_)) {
+                before = check_leader(&session, &self.callers).await?;
+            }
             session.call(step.input()).await?;
         }
+        // The leader may have changed.
+        let after = check_leader(&session, &self.callers).await;
+        let after = after.map_err(|why| format!("{why}. The module is live, perhaps without them: deploy it again"))?;
+        print_notes(domain, before, after);
         Ok(format!("{domain} runs module {}: {}", Code::of(&self.bytes, fuel).name(), self.functions.join(", ")))
+    }
+}
+
+/// The leader's details, if it reports them. One that does not would ignore named callers, which is an error.
+pub(super) async fn check_leader(session: &Session, callers: &Callers) -> Result<Option<Details>, String> {
+    match session.details().await {
+        Err(why) if !callers.is_empty() => Err(format!("cannot name the callers of {why}")),
+        details => Ok(details.ok()),
+    }
+}
+
+/// Tells the operator what needs attention after a deployment.
+fn print_notes(domain: &str, before: Option<Details>, after: Option<Details>) {
+    let Some(Details { callers, failed_alarms }) = after else { return };
+    if !callers.is_empty() {
+        eprintln!("{domain} identifies callers by {callers}");
+    } else if let Some(Details { callers, .. }) = before.filter(|before| !before.callers.is_empty()) {
+        eprintln!("{domain} no longer identifies callers by {callers}: deploy with --caller-header or --caller-cookie");
+    }
+    if failed_alarms > 0 {
+        eprintln!("{}", alarms::advice(domain, failed_alarms));
     }
 }
 
@@ -52,7 +98,12 @@ pub(super) async fn history(primaries: &Primaries) -> Result<BTreeMap<String, Ve
 }
 
 /// Returns a line of output that names the live module.
-pub(super) async fn roll_back(primaries: Primaries, domain: &str, to: Option<String>) -> Result<String> {
+pub(super) async fn roll_back(
+    primaries: Primaries,
+    domain: &str,
+    to: Option<String>,
+    fuel: Option<u64>,
+) -> Result<String> {
     let session = Session::open(primaries.clone(), domain).await?;
     let live = session.call(SystemCall::Get(CODE.into()).input()).await;
     let live: Code = postcard::from_bytes(&live.map_err(|why| format!("cannot read the module of {why}"))?)?;
@@ -63,19 +114,27 @@ pub(super) async fn roll_back(primaries: Primaries, domain: &str, to: Option<Str
         return Err(format!("'{domain}' was deployed or has changed its leader meanwhile: try again").into());
     }
     let codes: Vec<Code> = deployments.iter().map(|deployed| deployed.code).collect();
-    let code = match &to {
+    let mut modules = codes.clone();
+    modules.dedup_by_key(|code| code.hash);
+    let mut code = match &to {
         None => *codes.get(1).ok_or_else(|| format!("'{domain}' has no earlier module: deploy the one you want"))?,
-        Some(start) => match codes.iter().filter(|code| code.name().starts_with(start)).collect::<Vec<_>>()[..] {
+        Some(start) => match modules.iter().filter(|code| code.name().starts_with(start)).collect::<Vec<_>>()[..] {
             [code] => *code,
             _ => {
-                let names = codes.iter().map(Code::name).collect::<Vec<_>>().join(", ");
+                let names = modules.iter().map(Code::name).collect::<Vec<_>>().join(", ");
                 return Err(
                     format!("'{}' is not one module of '{domain}': choose from {names}", start.escape_debug()).into()
                 );
             }
         },
     };
+    code.fuel = fuel.unwrap_or(code.fuel);
+    let before = session.details().await.ok();
     let deployed = Session::for_deployment(primaries, domain).call(SystemCall::Deploy(code).input()).await;
-    deployed.map_err(|why| format!("{why} (to repeat it, add --to {})", code.name()))?;
+    deployed.map_err(|why| format!("{why} (to repeat it, add --to {} --fuel {})", code.name(), code.fuel))?;
+    if code.hash == live.hash {
+        eprintln!("{domain} keeps its module; its fuel was {} and is {}", live.fuel, code.fuel);
+    }
+    print_notes(domain, before, session.details().await.ok());
     Ok(format!("{domain} runs module {}", code.name()))
 }

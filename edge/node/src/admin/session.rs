@@ -10,13 +10,16 @@ use tokio::time::Instant;
 
 use crate::Result;
 use crate::edge::{Link, Primaries};
-use crate::net::{AdminRequest, Report, no_such_domain};
+use crate::net::{AdminRequest, Details, Report, no_such_domain};
 
 /// A deployment waits for its compilation, and perhaps for others before it. The primary bounds each of them.
 const DEPLOY_TIMEOUT: Duration = Duration::from_secs(3600);
+/// How long a deletion whose answer was an error may take to show.
+const DELETION_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub(super) struct Session {
     domain: String,
+    primaries: Primaries,
     link: Arc<Link>,
 }
 
@@ -39,7 +42,7 @@ impl Session {
     }
 
     fn start(primaries: Primaries, domain: &str, call_timeout: Duration) -> Self {
-        Self { domain: domain.to_owned(), link: Link::for_command(domain, primaries, call_timeout) }
+        Self { domain: domain.to_owned(), link: Link::for_command(domain, primaries.clone(), call_timeout), primaries }
     }
 
     /// Returns the body of a successful reply. The error begins with the domain's name.
@@ -73,6 +76,13 @@ impl Session {
         Err(format!("{}: {}", self.domain, self.why_no_leader()))
     }
 
+    /// Asks the leader, since a standby may lag. Fails if it does not know format 3.
+    pub(super) async fn details(&self) -> Result<Details, String> {
+        let leader = Primaries { addresses: vec![self.find_leader().await?], ..self.primaries.clone() };
+        let mut all = super::status::details(&leader).await.map_err(|why| format!("{}: {why}", self.domain))?;
+        all.remove(&self.domain).ok_or_else(|| no_such_domain(&self.domain))
+    }
+
     fn why_no_leader(&self) -> String {
         self.link.last_error().unwrap_or_else(|| "no primary leads it: see `flexlog-edge status`".to_owned())
     }
@@ -85,6 +95,12 @@ impl Session {
             seconds_without = if self.link.is_connected() { 0 } else { seconds_without + 1 };
         }
     }
+}
+
+/// Whether a primary soon confirms that the domain does not exist.
+pub(super) async fn confirm_deletion(primaries: Primaries, domain: &str) -> bool {
+    let session = Session::start(primaries, domain, DELETION_TIMEOUT);
+    tokio::time::timeout(DELETION_TIMEOUT, session.link.deleted()).await.is_ok()
 }
 
 /// The status of a domain, or `None` while it is being loaded.

@@ -136,7 +136,7 @@ async fn receive(receiver: &mut dyn Receiver<Frame<FromPrimary>>, answers: Outbo
                 FromPrimary::Elsewhere(leader) => return Ended::Redirected(leader),
                 FromPrimary::Refused(why) => return Ended::Lost(why),
                 FromPrimary::Report(_) => return Ended::Deleted,
-                FromPrimary::Deployments(_) | FromPrimary::Export(_) => {}
+                FromPrimary::Deployments(_) | FromPrimary::Export(_) | FromPrimary::Details(_) => {}
             }
         }
     }

@@ -33,7 +33,7 @@ fn decode_parameter(text: &str) -> String {
     percent_decode_str(&text.replace('+', " ")).decode_utf8_lossy().into_owned()
 }
 
-/// The time and the seed are chosen here, once, so that every run sees the same values.
+/// The time, the seed and the random bits are chosen here, once, so that every run sees the same values.
 pub(super) fn input(head: &Parts, client: SocketAddr, target: &Target<'_>, body: &[u8]) -> Result<Input, Reply> {
     let args = target.args.iter().map(|arg| decode(arg)).collect::<Result<Vec<_>, _>>()?;
     let idempotency_key = head.headers.get(IDEMPOTENCY_KEY).map(HeaderValue::as_bytes);
@@ -51,6 +51,8 @@ pub(super) fn input(head: &Parts, client: SocketAddr, target: &Target<'_>, body:
     let mut request = HttpRequest::default();
     request.time = crate::date();
     request.seed = rand::random();
+    // The thread's generator is cryptographic, and the operating system seeds it.
+    request.random = Some(rand::random());
     request.method = head.method.as_str();
     request.args = args.iter().map(String::as_str).collect();
     request.query = query.iter().map(|(name, value)| (name.as_str(), value.as_str())).collect();

@@ -176,7 +176,7 @@ impl Link {
         *self.phase.borrow() == Phase::Deleted
     }
 
-    pub(super) async fn deleted(&self) {
+    pub(crate) async fn deleted(&self) {
         self.reaches(Phase::Deleted).await;
     }
 

@@ -5,10 +5,11 @@ use std::ops::Bound;
 use std::sync::Arc;
 
 use flexlog_edge::admin::{self, AdminCall};
+use flexlog_edge::callers::Callers;
 use flexlog_edge::system::{self, CODE, Code, PARTS, SystemCall};
 use flexlog_edge::{Data, Input, Key, Value, Versioned};
 
-use crate::net::Deployed;
+use crate::net::{Deployed, Details};
 use crate::wasm::{Compilation, Modules};
 
 const PART_PREFIX: &str = "~part/";
@@ -22,12 +23,14 @@ pub(super) struct Catalog {
     pub(super) live: Option<Code>,
     pub(super) deployments: Vec<Deployed>,
     pub(super) is_importing: bool,
+    pub(super) details: Details,
 }
 
 impl Catalog {
     /// Starts compiling the deployed module, and one that is about to be deployed.
     pub(super) fn update(&mut self, data: &Data, modules: &Arc<Modules>) {
         self.is_importing = admin::is_importing(data);
+        self.details.failed_alarms = data.failed_alarms();
         let current = Some([CODE, PARTS].map(|key| data.get(key)));
         if current == self.extracted_at {
             return;
@@ -38,6 +41,7 @@ impl Catalog {
         let parts = data.above(Bound::Excluded(PART_PREFIX.into())).take_while(|(key, _)| key.starts_with(PART_PREFIX));
         self.parts = parts.filter_map(|(key, part)| Some((key.clone(), part.value.clone()?))).collect();
         self.live = Code::in_data(data);
+        self.details.callers = Callers::in_data(data);
         let deployments = system::deployments(data).into_iter();
         self.deployments = deployments
             .map(|entry| Deployed { code: entry.code, time: (!entry.time.is_zero()).then_some(entry.time) })

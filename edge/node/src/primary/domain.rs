@@ -18,7 +18,7 @@ use super::peer::Peer;
 use super::registry::Registry;
 use super::{Node, host, poll_until};
 use crate::metrics::Metrics;
-use crate::net::{AcceptedConnection, Deployed, DomainReport, Frame, FromPrimary, ToPrimary};
+use crate::net::{AcceptedConnection, Deployed, Details, DomainReport, Frame, FromPrimary, ToPrimary};
 use crate::outbox::{self, Drain};
 use crate::panics::{self, Supervisor};
 use crate::wasm::{Cancel, Compilation, Functions, Task};
@@ -135,6 +135,10 @@ impl Domain {
 
     pub(super) fn deployments(&self) -> Vec<Deployed> {
         self.catalog.lock().deployments.clone()
+    }
+
+    pub(super) fn details(&self) -> Details {
+        self.catalog.lock().details.clone()
     }
 
     fn live_module(&self) -> Option<Compilation> {

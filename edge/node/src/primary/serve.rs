@@ -66,6 +66,10 @@ async fn respond(
             let domains = registry.domains();
             FromPrimary::Deployments(domains.iter().map(|domain| (domain.name.clone(), domain.deployments())).collect())
         }
+        ToPrimary::Details => {
+            let domains = registry.domains();
+            FromPrimary::Details(domains.iter().map(|domain| (domain.name.clone(), domain.details())).collect())
+        }
         ToPrimary::Export { domain, selection } => {
             export::send(&*registry.require(&domain).await?, selection, connection).await?
         }

@@ -25,6 +25,8 @@ const LIST_FUEL: u64 = 50_000;
 const ALARM_EXPORT: &str = "edge1-alarm:";
 /// The imports that nodes of format 1 lack.
 const FORMAT_2_IMPORTS: [&str; 7] = ["list", "put_for", "set_alarm", "get_alarm", "cancel_alarm", "target", "client"];
+/// The import that nodes of format 2 lack too.
+const RANDOM_IMPORT: &str = "random";
 
 pub(super) struct AnySource(pub(super) Box<dyn Source + Send>);
 
@@ -36,6 +38,10 @@ impl Source for AnySource {
     fn declare(&mut self, reads: &Versions, keys: &Keys) -> bool {
         self.0.declare(reads, keys)
     }
+
+    fn finishes_intent(&self) -> bool {
+        self.0.finishes_intent()
+    }
 }
 
 pub(super) struct Context {
@@ -46,6 +52,8 @@ pub(super) struct Context {
     /// The request's encoded [`Origin`]; `None` for an alarm.
     origin: Option<Value>,
     time: Duration,
+    /// The call's random bits, if the module imports them.
+    random: Option<Value>,
     /// The bytes that `take` copies.
     found: Value,
     reply: Option<Reply>,
@@ -159,6 +167,9 @@ fn link_call(linker: &mut Linker<Context>) -> wasmtime::Result<()> {
             let client = context.origin()?.client.map(|client| client.as_bytes().into());
             Ok(context.find(client))
         })
+    })?;
+    linker.func_wrap("edge1", RANDOM_IMPORT, |mut caller: HostCaller<'_>| {
+        import(&mut caller, 0, |_, context| Ok(context.find(context.random.clone())))
     })?;
     linker.func_wrap("edge1", "take", |mut caller: HostCaller<'_>, at: u32| {
         let length = caller.data().found.len();
@@ -304,6 +315,7 @@ pub(super) fn call(
     linked: &InstancePre<Context>,
     mut run: Run<AnySource>,
     input: &Input,
+    secret: &[u8; 32],
     fuel: u64,
     cancel: Cancel,
 ) -> Ended {
@@ -314,6 +326,11 @@ pub(super) fn call(
     if module.linked.module().imports().any(|import| FORMAT_2_IMPORTS.contains(&import.name())) {
         run.require_format_2();
     }
+    let mut random = None;
+    if module.linked.module().imports().any(|import| import.name() == RANDOM_IMPORT) {
+        run.require_format_3();
+        random = Some(Value::from(&http::random_bits(input, secret)[..]));
+    }
     let context = Context {
         // An alarm has nobody to reply to.
         reply: run.firing().map(|_| Reply::new(200, Value::default())),
@@ -322,6 +339,7 @@ pub(super) fn call(
         input: module_input,
         origin,
         time: input.time,
+        random,
         found: Value::default(),
         stop: None,
         lines: Vec::new(),

@@ -1,10 +1,15 @@
 //! The commands that list, export, import, roll back and delete, and the reloading of `dev`.
 
+use std::collections::BTreeSet;
+use std::io::{self, Read, Write};
+use std::net::{Shutdown, TcpListener, TcpStream};
+use std::sync::atomic::{AtomicBool, Ordering};
+
 use flexlog_client::Client;
 use flexlog_testkit::outcome;
 use serde_json::{Value, json};
 
-use crate::fixture::{Fixture, command, edge, greeter, request, run, status, until};
+use crate::fixture::{ANY, Fixture, command, deploy, edge, greeter, request, run, status, until};
 
 /// Runs a command at a primary. Its words are separated by spaces.
 fn admin(primary: &str, words: &str) -> Result<String, String> {
@@ -132,6 +137,94 @@ fn rollback_deploys_an_earlier_module_and_keeps_the_data() {
     admin(at, &format!("rollback d --to {}", &modules[2][..12])).unwrap();
     edge.post("/d/hello").assert_matches(200, "one");
     assert_eq!(admin(at, "get d key").unwrap(), "value");
+
+    // The second of these changes nothing, so the rollback undoes the first.
+    for _ in 0..2 {
+        deploy(at, "d", fixture.folder.path().join("one.wasm"), &["--fuel", "1"]).unwrap();
+    }
+    edge.post("/d/hello").assert_matches(500, "fuel");
+    admin(at, "rollback d").unwrap();
+    edge.post("/d/hello").assert_matches(200, "one");
+    admin(at, &format!("rollback d --to {}", modules[2])).unwrap();
+    edge.post("/d/hello").assert_matches(200, "one");
+}
+
+#[test]
+fn named_callers_follow_rollbacks_and_exports() {
+    let fixture = Fixture::new();
+    let primary = fixture.primary(&[]);
+    let at = primary.address();
+    let edge = edge(at, &[]);
+    let send = |path: &str, uid: u8, sid: u8, noise: u8| {
+        let caller = format!("x-forwarded-uid: {uid}\r\ncookie: _ga={noise}; sid={sid}\r\ndpop: {noise}\r\n");
+        let headers = format!("idempotency-key: 0123456789abcdef\r\n{caller}");
+        request(edge.address(), &format!("POST {path}"), &headers, b"").unwrap()
+    };
+    let check = |path: &str| {
+        let first = send(path, 1, 1, 1);
+        first.assert_matches(200, "");
+        assert_eq!(send(path, 1, 1, 2).body, first.body);
+        send(path, 2, 1, 1).assert_matches(422, "x-forwarded-uid");
+        send(path, 1, 2, 1).assert_matches(422, "cookie: sid");
+    };
+    let file = fixture.file("d.wasm", &greeter("hi", 0));
+    deploy(at, "d", &file, &["--caller-header", "X-Forwarded-Uid", "--caller-cookie", "sid"]).unwrap();
+    assert_eq!(status(at)["callers"], json!(["header x-forwarded-uid", "cookie sid"]));
+    edge.warm("/d/hello");
+    check("/d/echo/1");
+    deploy(at, "d", &file, &[]).unwrap();
+    assert_eq!(status(at)["callers"], json!([]));
+    check("/d/echo/1");
+    admin(at, "rollback d").unwrap();
+    check("/d/echo/2");
+    import(at, "copy", &admin(at, "export d").unwrap()).unwrap();
+    until("the edge finds the copy", || edge.post("/copy/hello").status == 200);
+    check("/copy/echo/3");
+}
+
+/// The function and the alarm function `token` store their random bits under a key made of five bits of each byte.
+const TOKENS: &str = r#"(module
+    (import "edge1" "random" (func $random (result i32)))
+    (import "edge1" "take" (func $take (param i32)))
+    (import "edge1" "put" (func $put (param i32 i32 i32 i32)))
+    (import "edge1" "reply" (func $reply (param i32 i32)))
+    (memory (export "memory") 1)
+    (data (i32.const 0) "\c8\00\00\00\00\00\00\00\20\00\00\00")
+    (func (export "edge1:token") (export "edge1-alarm:token") (local $at i32)
+        (local.set $at (call $random))
+        (call $take (i32.const 100))
+        (loop $next
+            (i32.store8 offset=11 (local.get $at)
+                (i32.or (i32.const 64) (i32.and (i32.const 31) (i32.load8_u offset=99 (local.get $at)))))
+            (br_if $next (local.tee $at (i32.sub (local.get $at) (i32.const 1)))))
+        (call $put (i32.const 12) (i32.const 32) (i32.const 100) (i32.const 32))
+        (call $reply (i32.const 0) (i32.const 44))))"#;
+
+#[test]
+fn retried_alarms_fire_once_and_each_call_has_its_own_random_bits() {
+    let fixture = Fixture::new();
+    let primary = fixture.primary(&[]);
+    let at = primary.address();
+    // More alarms, and more bytes, than one call may write.
+    let failed = |nth: usize| {
+        let payload = "p".repeat(if nth < 10 { 64 << 10 } else { 0 });
+        json!({
+            "type": "alarm", "name": nth.to_string(), "function": "token", "time_ms": nth, "payload": payload,
+            "failures": 7, "error": "panicked",
+        })
+    };
+    import(at, "d", &export_of(&(0..280).map(failed).collect::<Vec<_>>())).unwrap();
+    let file = fixture.file("d.wasm", &wat::parse_str(TOKENS).unwrap());
+    let deployed = command(&["deploy", "d", file.to_str().unwrap(), "--primary", at]).output().unwrap();
+    assert!(String::from_utf8_lossy(&deployed.stderr).contains("failed alarms: 280"), "{deployed:?}");
+    assert_eq!(admin(at, "alarms d --retry").unwrap(), "d retries 280 of its alarms\n");
+    assert_eq!(admin(at, "alarms d --retry --json").unwrap(), "{\"retried\":0}\n");
+    until("all alarms fire", || admin(at, "alarms d").is_ok_and(|alarms| alarms.is_empty()));
+    assert_eq!(admin(at, "list d").unwrap().lines().count(), 280);
+
+    let edge = edge(at, &[]);
+    let tokens = BTreeSet::from([edge.post("/d/token").body, edge.warm("/d/token").body, edge.post("/d/token").body]);
+    assert_eq!(admin(at, "list d").unwrap().lines().filter(|key| tokens.contains(*key)).count(), 3);
 }
 
 #[test]
@@ -160,6 +253,45 @@ fn a_deleted_domain_leaves_nothing_and_its_name_is_free() {
     edge.post("/d/hello").assert_matches(200, "new");
     assert!(admin(at, "get d key").unwrap_err().contains("has no value"));
     edge.post("/d-2/hello").assert_matches(200, "other");
+}
+
+/// Copies bytes until `passes` refuses some, and then ends the connection.
+fn relay(mut from: &TcpStream, mut to: &TcpStream, passes: impl Fn(&[u8]) -> bool) -> io::Result<()> {
+    let mut buffer = [0; 4096];
+    while let Ok(length @ 1..) = from.read(&mut buffer)
+        && passes(&buffer[..length])
+    {
+        to.write_all(&buffer[..length])?;
+    }
+    to.shutdown(Shutdown::Both)
+}
+
+#[test]
+fn a_deletion_whose_answer_is_lost_succeeds() {
+    let fixture = Fixture::new();
+    let primary = fixture.primary(&[]);
+    let at = primary.address().to_owned();
+    until("the domain is created", || import(&at, "doomed", &export_of(&[])));
+    // The first address loses the answer to each request that names the domain.
+    let lossy = TcpListener::bind(ANY).unwrap();
+    let both = format!("{},{at}", lossy.local_addr().unwrap());
+    std::thread::spawn(move || {
+        while let Ok((client, _)) = lossy.accept()
+            && let Ok(server) = TcpStream::connect(&at)
+        {
+            let is_named = AtomicBool::new(false);
+            let note = |request: &[u8]| {
+                is_named.fetch_or(request.ends_with(b"doomed"), Ordering::SeqCst);
+                true
+            };
+            std::thread::scope(|scope| {
+                scope.spawn(|| relay(&client, &server, note));
+                _ = relay(&server, &client, |_| !is_named.load(Ordering::SeqCst));
+            });
+        }
+    });
+    assert_eq!(admin(&both, "delete-domain doomed --yes").unwrap(), "doomed is deleted\n");
+    assert_eq!(admin(primary.address(), "status").unwrap(), "");
 }
 
 #[test]

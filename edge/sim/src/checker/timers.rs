@@ -37,8 +37,12 @@ impl Checker {
             if committed.time < fired.time.as_millis() as Time {
                 return Err(format!("N9: {id:?} has fired {fired:?} early"));
             }
-            if !attempts.insert((fired.payload.to_vec(), fired.time, fired.failures)) {
+            let round = self.exhausted_rounds(key, &fired, committed.time);
+            if !attempts.insert((fired.payload.to_vec(), fired.time, round, fired.failures)) {
                 return Err(format!("N9: {id:?} has fired {fired:?} a second time"));
+            }
+            if fired.has_failed() {
+                return Err(format!("N9: {id:?} has fired {fired:?} without a retry"));
             }
             let has_failed = committed.commit.reply.as_ref().is_some_and(|reply| reply.status >= 500);
             let writes = &committed.commit.writes;
@@ -48,6 +52,13 @@ impl Checker {
             }
         }
         Ok(())
+    }
+
+    /// How often this alarm has failed all its attempts before a time. Only then may a retry give it new ones.
+    fn exhausted_rounds(&self, key: &str, alarm: &Alarm, before: Time) -> usize {
+        let earlier = self.history(key).iter().filter(|write| write.time < before);
+        let stored = earlier.filter_map(|write| Alarm::decode(write.value.as_ref()?));
+        stored.filter(|other| other.has_failed() && other.payload == alarm.payload && other.time == alarm.time).count()
     }
 
     /// N10: the leader deletes a user's key only when it has expired.

@@ -7,13 +7,13 @@ use flexlog_edge::edge::End;
 use flexlog_edge::limits::ALARM_ATTEMPTS;
 use flexlog_edge::listing::{self, Listing, Scan};
 use flexlog_edge::primary::Read;
-use flexlog_edge::record::{FORMAT, FORMAT_2, Number};
+use flexlog_edge::record::{FORMAT, FORMAT_2, FORMAT_3, Number};
 use flexlog_edge::system::{Code, SystemCall, deployments, staged};
 use flexlog_edge::{Input, Reply, Value};
 
 use crate::function::{Program, Workload};
 use crate::log::{Operation, Response};
-use crate::requests::RequestContent;
+use crate::requests::{RequestContent, named_callers};
 use crate::scenario::Scenario;
 use crate::world::World;
 use crate::{Checked, Planted, run_scenario};
@@ -162,8 +162,30 @@ fn an_alarm_that_always_fails_is_reported_once_and_kept() {
     assert_eq!(reports, 1);
 }
 
+/// A retry gives a failed alarm all its attempts again, also at the next leader. A second retry finds it pending.
 #[test]
-fn only_records_with_new_features_have_format_2() {
+fn stale_alarm_retry() {
+    let scenario: Scenario = |world| {
+        let retry = || AdminCall::RetryAlarms(vec!["x".to_owned(), "absent".to_owned()]).input();
+        let has_failed = |world: &World| world.checker.data().failed_alarms() == 1;
+        world.run_function(Program::setting_an_alarm("x", u8::MAX))?;
+        assert!(world.wait(80_000, has_failed)?);
+        assert_eq!(*world.run_system(retry())?.body, [1]);
+        let leader = world.checker.leader;
+        world.kill(leader);
+        world.start(leader)?;
+        assert!(!world.wait(10_000, has_failed)?);
+        assert_eq!(*world.run_system(retry())?.body, [0]);
+        assert!(world.wait(80_000, has_failed)?);
+        Ok(())
+    };
+    assert_eq!(run_without_faults("alarms failed", scenario), 2);
+    let violation = run_scenario(world_with_high_limits(), scenario, Some(Planted::StaleAlarmRetry)).violation;
+    assert!(violation.as_ref().is_some_and(|violation| violation.starts_with("N9:")), "{violation:?}");
+}
+
+#[test]
+fn only_records_with_new_features_have_a_newer_format() {
     run_without_faults("", |world| {
         let keyed = world.call_function(0, RequestContent::new(Some(0)), Program::declaring_a_write());
         world.end_of(keyed)?;
@@ -171,6 +193,13 @@ fn only_records_with_new_features_have_format_2() {
         assert!(world.record_formats().iter().all(|format| *format == FORMAT));
         world.run_function(Program::setting_an_alarm("x", 0))?;
         assert!(world.record_formats().contains(&FORMAT_2));
+        assert!(!world.record_formats().contains(&FORMAT_3));
+        let mut module = vec![0; 8];
+        named_callers().append_to(&mut module);
+        for step in SystemCall::deployment(&module, 1) {
+            world.run_system(step.input())?;
+        }
+        assert!(world.record_formats().contains(&FORMAT_3));
         Ok(())
     });
 }

@@ -80,8 +80,8 @@ impl Leader<'_> {
                 && let Some(alarm) = self.stored_alarm(key).filter(Alarm::has_failed)
             {
                 self.notice(Notice::Trouble(format!(
-                    "the alarm '{}' has failed {} times, and is not retried ({}): fix its function '{}', and set the \
-                     alarm again; `flexlog-edge alarms` lists all failed alarms",
+                    "the alarm '{}' has failed {} times, and is not retried ({}): fix its function '{}', and run \
+                     `flexlog-edge alarms DOMAIN --retry`",
                     name.escape_debug(),
                     alarm.failures,
                     alarm.error.unwrap_or_default().replace(char::is_control, " "),

@@ -157,7 +157,10 @@ impl Leader<'_> {
             if outcome.reply().is_some() && view.has_versions(&outcome.versions()) {
                 return self.commit_run(exec, outcome);
             }
-        } else if view.has_versions(&entry.reads) && (!is_full || entry.claim.writes.is_empty()) {
+        } else if view.has_versions(&entry.reads)
+            && (!is_full || entry.claim.writes.is_empty())
+            && !idempotency::has_ignored_callers(&entry.input, &entry.reads, view.data)
+        {
             match &mut entry.then {
                 Then::Keys(keys) if keys.is_empty() => return self.decide(exec, Writes::new()),
                 Then::Keys(keys) => {
@@ -183,7 +186,7 @@ impl Leader<'_> {
         }
         let held = (!entry.claim.is_global).then(|| entry.claim.writes.clone());
         let input = entry.input.clone();
-        let snapshot = Snapshot { data: view.data.clone(), date: view.date, held };
+        let snapshot = Snapshot { data: view.data.clone(), date: view.date, held, finishes_intent: false };
         let id = self.start_run(exec, input, snapshot, false);
         self.calls.entry(exec).and_modify(|entry| entry.running = Some((id, held_by_others)));
     }

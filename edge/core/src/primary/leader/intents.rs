@@ -68,7 +68,8 @@ impl Leader<'_> {
         let is_with_edge = self.intents.get(&exec).is_some_and(|open| matches!(open.stage, Stage::WithEdge));
         let Some(open) = self.state.intents.get(&exec).filter(|_| is_with_edge) else { return };
         let input = open.intent.input.clone();
-        let snapshot = Snapshot { data: open.snapshot.clone(), date: open.view().date, held: None };
+        let snapshot =
+            Snapshot { data: open.snapshot.clone(), date: open.view().date, held: None, finishes_intent: true };
         let id = self.start_run(exec, input, snapshot, true);
         self.intents.entry(exec).and_modify(|open| open.stage = Stage::Running(id));
     }
