@@ -135,12 +135,11 @@ async def test_the_example_of_the_specification() -> None:
 
 
 @in_loop
-async def test_an_eager_effect_shares_the_write_of_its_turn_unless_its_attempts_are_limited() -> None:
-    assert await Request().exchange(start("greet", "ann", eager=True, traceparent="trace")) == [
-        {"effect": {"op": 0, "name": "mail", "started": True}},
-        IDLE,
-        {"attempted": {"op": 0, "number": 1, "done": f"{CALL}-ec90e52e-0 trace"}},
-    ]
+async def test_an_eager_effect_begins_once_its_turn_is_sent_unless_its_attempts_are_limited() -> None:
+    request = Request()
+    turn = await request.exchange(start("greet", "ann", eager=True, traceparent="trace"))
+    assert turn == [{"effect": {"op": 0, "name": "mail", "started": True}}, IDLE]
+    assert await request.read() == [{"attempted": {"op": 0, "number": 1, "done": f"{CALL}-ec90e52e-0 trace"}}]
     retry = {"attempts": 2, "first": 0.1, "factor": 2, "longest": 60, "timeout": 600}
     replies = await Request().exchange(start("limited", eager=True))
     assert replies == [{"effect": {"op": 0, "name": "mail", "retry": retry}}, IDLE]
@@ -362,3 +361,78 @@ async def test_a_triggered_call_is_stuck_if_its_input_has_another_type() -> None
     assert "fail" in (await reply({}))["end"]
     assert "lone surrogate" in (await reply(["\ud800"], triggered=True))["end"]["fail"]["message"]
     assert await reply(["a"], triggered=True) == {"end": {"done": 1}}
+
+
+@pytest.mark.parametrize("revision", [0, 1])
+@pytest.mark.parametrize("is_dropped", [False, True])
+@in_loop
+async def test_a_running_attempt_outlasts_its_function(revision: int, is_dropped: bool) -> None:
+    own = App(signing_keys=KEY)
+    may_end = asyncio.Event()
+    has_ended = asyncio.Event()
+
+    async def transfer() -> None:
+        await may_end.wait()
+        has_ended.set()
+        raise OSError("down")
+
+    @own.function()
+    async def main(ctx: Context) -> int:
+        effect = ctx.run("transfer", transfer)
+        await ctx.promise()
+        if is_dropped:
+            effect.cancel()
+        return 7
+
+    request = Request(own)
+    await request.exchange(start("main", eager=True, revision=revision))
+    replies = await request.exchange(answer(1))
+    if is_dropped:
+        request.input.put_nowait({"type": "http.disconnect"})
+    may_end.set()
+    if not is_dropped:
+        assert replies == [{"idle": {"returned": True}} if revision else IDLE]
+        assert await request.read() == [{"attempted": {"op": 0, "number": 1, "fail": "OSError: down", "final": True}}]
+        replies = await request.exchange(answer(0, fail={"kind": "failed", "message": "down"}))
+    assert replies[-1] == {"end": {"done": 7}}
+    await request.task
+    assert has_ended.is_set()
+
+
+@in_loop
+async def test_a_drain_tells_a_worker_that_understands_it() -> None:
+    request = Request()
+    await request.exchange(start("undo", revision=1))
+    drain_of_loop().begin()
+    assert await request.read() == [{"stopping": {}}]
+
+
+@in_loop
+async def test_a_reaction_does_not_let_an_earlier_wait_of_its_turn_through() -> None:
+    own = App(signing_keys=KEY)
+
+    @own.function()
+    async def main(ctx: Context) -> None:
+        lost = ctx.promise()
+        await ctx.sync()
+        ctx.run("ship", identify)
+        try:
+            await lost
+        finally:
+            await ctx.sync()
+
+    failure = answer(0, fail={"kind": "cancelled", "message": "cancelled"}, cancellation=True)
+    replies = await Request(own).exchange(start("main"), failure, answer(1))
+    assert replies[-3:] == [{"effect": {"op": 2, "name": "ship"}}, {"sync": {"op": 3}}, IDLE]
+
+
+@pytest.mark.parametrize(("instant_seconds", "lines"), [(0, 2), (3600, 3)])
+@in_loop
+async def test_only_an_instant_effect_shares_the_write_of_its_turn(
+    instant_seconds: float, lines: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("flexlog_functions._session._INSTANT_SECONDS", instant_seconds)
+    first = Request()
+    await first.exchange(start("greet", "ann", eager=True))
+    await first.read()
+    assert len(await Request().exchange(start("greet", "ann", eager=True, revision=1))) == lines

@@ -11,7 +11,7 @@ from ._effects import Attempt, current_attempt
 from ._errors import Cancelled, Deadlock, Error, Failed, Refused, RetryAfter, Stuck, Unavailable
 from ._names import Function, Keyed, Table
 from ._run import Operation, Promise
-from ._values import Limit, NewRecord, Page, Record, Retry
+from ._values import Header, KafkaRecord, Limit, NewRecord, Page, Record, Retry
 
 __all__ = [
     "App",
@@ -24,6 +24,8 @@ __all__ = [
     "Error",
     "Failed",
     "Function",
+    "Header",
+    "KafkaRecord",
     "Keyed",
     "Limit",
     "NewRecord",

@@ -55,6 +55,7 @@ async def _serve_http(open_session: Open, scope: Message, receive: Receive, send
             body = await session.next_output()
             has_more = not session.is_finished
             await send({"type": "http.response.body", "body": body, "more_body": has_more})
+        await session.finish_attempts()
     finally:
         drain.sessions.remove(session)
         session.close()
@@ -80,4 +81,4 @@ async def _read(session: Session, receive: Receive) -> None:
             session.feed(message.get("body", b""), is_last=not message.get("more_body", False))
             await session.wait_for_space()
     finally:
-        session.close()
+        session.on_disconnect()

@@ -14,8 +14,8 @@ from typing import Any, TypeVar, overload
 from urllib.parse import quote, urlsplit
 
 from ._errors import KINDS, Failed, Refused, Stuck, Unavailable
-from ._json import Decoder, dumps, from_json, to_json
-from ._names import Function, In, Out, check_callable
+from ._json import Decoder, dumps, from_json, to_json_for
+from ._names import Function, In, Out, check_callable, signal_target
 from ._values import Duration, seconds_of
 
 T = TypeVar("T")
@@ -50,7 +50,7 @@ def _start(
     query = "wait=yes" if waits else "wait=no"
     if after is not None and seconds_of(after) > 0:
         query += f"&after={math.ceil(seconds_of(after))}s"
-    body = to_json(input, f"the input for {function.name!r}")
+    body = function._encode_input(input)
     headers = {"Idempotency-Key": idempotency_key, "traceparent": traceparent}
 
     def decode(value: Any) -> Any:
@@ -64,8 +64,18 @@ def _result(call: str, returns: Any) -> _Request:
     return _Request("GET", _path("calls", call), decode=lambda value: from_json(value, returns, subject))
 
 
-def _settle(promise: str, outcome: str, value: object) -> _Request:
-    return _Request("POST", _path("promises", promise), {outcome: to_json(value, "the promise's value")})
+def _settle(promise: str, outcome: str, value: object, is_strict: bool) -> _Request:
+    path = _path("promises", promise) + ("?strict=yes" if is_strict else "")
+    return _Request("POST", path, {outcome: to_json_for(value, Any, "the promise's value")})
+
+
+def _signal(call: str | Function[Any, Any], name: str, value: object) -> _Request:
+    target = signal_target(call)
+    parts = ["calls", target["id"]] if "id" in target else [target["function"], target["key"]]
+    if not all([*parts, name]):
+        raise ValueError("a signal's name, call or key is empty, which a URL cannot express: use another")
+    body = to_json_for(value, Any, f"the value of the signal {name!r}")
+    return _Request("POST", _path(*parts, "signals", name), body, decode=lambda reply: reply["id"])
 
 
 def _cancel(call: str) -> _Request:
@@ -222,13 +232,20 @@ class Client(_Endpoint):
         """Waits for the result of the call with this id."""
         return self._exchange(_result(call, returns))
 
-    def resolve(self, promise: str, value: object) -> None:
-        """Supplies the value of the promise with this id."""
-        self._exchange(_settle(promise, "done", value))
+    def resolve(self, promise: str, value: object, *, strict: bool = False) -> None:
+        """Supplies the value of the promise with this id. With `strict`, an ignored answer raises `Refused`."""
+        self._exchange(_settle(promise, "done", value, strict))
 
-    def reject(self, promise: str, message: str) -> None:
+    def reject(self, promise: str, message: str, *, strict: bool = False) -> None:
         """Makes the promise with this id raise `Failed`."""
-        self._exchange(_settle(promise, "fail", message))
+        self._exchange(_settle(promise, "fail", message, strict))
+
+    def signal(self, call: str | Function[Any, Any], name: str, value: object = None) -> str:
+        """Signals the call with this id, or the oldest unfinished call of `function.key(KEY)`, and returns its id.
+
+        Only by id is it safe to repeat: by key, a repetition may reach the next call.
+        """
+        return str(self._exchange(_signal(call, name, value)))
 
     def cancel(self, call: str) -> None:
         """Cancels the call with this id. It can undo its changes before it ends."""
@@ -290,13 +307,17 @@ class AsyncClient(_Endpoint):
         """See `Client.result`."""
         return await self._exchange(_result(call, returns))
 
-    async def resolve(self, promise: str, value: object) -> None:
+    async def resolve(self, promise: str, value: object, *, strict: bool = False) -> None:
         """See `Client.resolve`."""
-        await self._exchange(_settle(promise, "done", value))
+        await self._exchange(_settle(promise, "done", value, strict))
 
-    async def reject(self, promise: str, message: str) -> None:
+    async def reject(self, promise: str, message: str, *, strict: bool = False) -> None:
         """See `Client.reject`."""
-        await self._exchange(_settle(promise, "fail", message))
+        await self._exchange(_settle(promise, "fail", message, strict))
+
+    async def signal(self, call: str | Function[Any, Any], name: str, value: object = None) -> str:
+        """See `Client.signal`."""
+        return str(await self._exchange(_signal(call, name, value)))
 
     async def cancel(self, call: str) -> None:
         """See `Client.cancel`."""

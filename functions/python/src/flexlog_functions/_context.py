@@ -2,6 +2,7 @@
 
 import asyncio
 import collections.abc
+import contextvars
 import typing
 import uuid
 from collections.abc import AsyncIterator, Awaitable, Callable
@@ -10,8 +11,10 @@ from typing import TYPE_CHECKING, Any, Literal, TypeVar, overload
 
 from ._effects import Effect, idempotency_key, result_hint
 from ._errors import Misuse
-from ._json import Decoder, check_text, from_json, from_outside, to_json, to_json_exactly
-from ._names import Function, In, Out, Table, check_callable
+from ._fingerprint import fingerprint
+from ._json import Decoder, check_text, from_json, to_json, to_json_exactly, to_json_for
+from ._names import Function, In, Out, Table, check_callable, signal_target
+from ._results import restore
 from ._run import Operation, Promise, Run
 from ._values import Duration, NewRecord, Page, Retry, milliseconds_of, seconds_of, time_of
 
@@ -32,8 +35,8 @@ _MAX_PAGE = 1000
 class Context:
     """A call's access to tables, other functions, time and the outside world.
 
-    Each operation begins when its method is called, and is awaited for its result. Writes, sends, appends and calls
-    take place even if the function ends without awaiting them.
+    Each operation begins when its method is called, and is awaited for its result. Writes, sends, appends, calls
+    and an effect's first attempt take place even if the function ends without awaiting them.
     """
 
     def __init__(self, run: Run, effect_counts: dict[int, int], is_shielded: bool = False) -> None:
@@ -81,7 +84,7 @@ class Context:
         """The key's value, or None. A call sees its own writes, and all that were made before it began."""
 
         def decode(value: Any) -> Any:
-            return None if value is None else from_json(value, table._hints[0], _cell(table, key))
+            return None if value is None else self._run.read(value, table._hints[0], _cell(table, key))
 
         return self._begin("read", _address(table, key), decode)
 
@@ -108,7 +111,9 @@ class Context:
             fields["after"] = check_text(after, "the key `after`")
 
         def decode(page: Any) -> Page[T]:
-            entries = [(key, from_json(value, table._hints[0], _cell(table, key))) for key, value in page["entries"]]
+            entries = [
+                (key, self._run.read(value, table._hints[0], _cell(table, key))) for key, value in page["entries"]
+            ]
             return Page(entries, page["next"])
 
         return self._begin("scan", fields, decode)
@@ -132,7 +137,7 @@ class Context:
         """Calls a function, at once or `after` a time, for its result."""
         fields = _call(function, input, after) | self._shield
         subject = f"the result of {function.name!r}"
-        return self._begin("call", fields, lambda value: from_json(value, function._hints[1], subject))
+        return self._begin("call", fields, lambda value: self._run.read(value, function._hints[1], subject))
 
     def send(self, function: Function[In, Out], input: In, *, after: Duration | None = None) -> Operation[str]:
         """Starts a call that runs on its own, at once or `after` a time. The result is its id."""
@@ -186,12 +191,22 @@ class Context:
             hint = (Any, *typing.get_args(hint))[-1]
         if retry:
             fields["retry"] = retry._to_json()
-        if run.eager_effects is not None and not (retry and retry.attempts):
+        if run.revision >= 1 and (digest := fingerprint(effect, arguments, run.code)):
+            fields["arguments"] = digest
+        eager_effects = None if retry and retry.attempts else run.eager_effects
+        if eager_effects is not None:
             fields["started"] = True
-            run.eager_effects.append(run.operations)
-        key = idempotency_key(run.id, name, self._effect_counts)
-        run.effects[run.operations] = Effect(name, effect, arguments, hint, key)
-        return self._begin("effect", fields, lambda value: from_json(value, hint, f"the result of the effect {name!r}"))
+        position = run.operations
+        subject = f"the result of the effect {name!r}"
+        operation = self._begin("effect", fields, lambda value: restore(value, hint, subject, run.read))
+        was_sent = run.operations > position
+        if was_sent:
+            key = idempotency_key(run.id, name, self._effect_counts)
+            timeout = seconds_of((retry or Retry).timeout)
+            run.effects[position] = Effect(name, effect, arguments, hint, key, timeout, contextvars.copy_context())
+            if eager_effects is not None:
+                eager_effects.append(position)
+        return operation
 
     def sleep(self, duration: Duration) -> Operation[None]:
         """Waits, for months if need be. No process holds the call meanwhile."""
@@ -211,9 +226,36 @@ class Context:
         """A value that is supplied from outside, by the promise's `id`. One of another type raises `Failed`."""
 
         def decode(value: Any) -> Any:
-            return from_outside(value, returns, "the promise's value")
+            return self._run.read_from_outside(value, returns, "the promise's value")
 
         return self._run.submit("promise", self._shield, decode, Promise)
+
+    @overload
+    def signal(self, name: str, returns: type[T]) -> Operation[T]: ...
+
+    @overload
+    def signal(self, name: str, returns: Any = ...) -> Operation[Any]: ...
+
+    def signal(self, name: str, returns: Any = Any) -> Operation[Any]:
+        """The first value that this call is sent under the name, before or after. Another type raises `Failed`."""
+        fields = self._signal_name(name) | self._shield
+        subject = f"the value of the signal {name!r}"
+        return self._begin("signal", fields, lambda value: self._run.read_from_outside(value, returns, subject))
+
+    def send_signal(self, call: str | Function[Any, Any], name: str, value: object = None) -> Operation[None]:
+        """Signals the call with this id, or the oldest unfinished call of `function.key(KEY)`.
+
+        It raises `Failed` if there is no such unfinished call, or the name already has another value.
+        """
+        encoded = to_json_for(value, Any, f"the value of the signal {name!r}")
+        return self._begin("notify", self._signal_name(name) | {"value": encoded} | signal_target(call))
+
+    def _signal_name(self, name: str) -> dict[str, Any]:
+        if self._run.revision < 1:
+            error = Misuse("signals need a newer worker: upgrade all workers, and retry the call")
+            self._run.loop.fault = self._run.loop.fault or error
+            raise error
+        return {"name": check_text(name, "the signal's name")}
 
     def append(self, color: str, *records: str | bytes | NewRecord) -> Operation[None]:
         """Appends records to a color of the log, exactly once."""
@@ -262,7 +304,7 @@ def _cell(table: Table[Any], key: str) -> str:
 
 def _call(function: Function[Any, Any], input: object, after: Duration | None) -> dict[str, Any]:
     check_callable(function)
-    fields = {"function": function.name, "input": to_json(input, f"the input for {function.name!r}")}
+    fields = {"function": function.name, "input": function._encode_input(input)}
     if function._key is not None:
         fields["key"] = function._key
     if after is not None:

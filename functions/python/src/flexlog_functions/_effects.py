@@ -14,7 +14,7 @@ from types import CodeType
 from typing import Any
 
 from ._errors import Error, Misuse, RetryAfter, summary
-from ._json import to_json_exactly
+from ._results import record
 
 log = logging.getLogger("flexlog_functions")
 
@@ -95,7 +95,7 @@ def _resolve(annotation: str, names: dict[str, Any]) -> Any:
     # The parameters' annotations are left out: they may name classes that only type checkers import.
     holder = type("Holder", (), {"__annotations__": {"result": annotation}})
     try:
-        return typing.get_type_hints(holder, names, {})["result"]
+        return typing.get_type_hints(holder, names, {}, include_extras=True)["result"]
     except NameError:
         return Any
 
@@ -107,6 +107,9 @@ class Effect:
     arguments: tuple[Any, ...]
     hint: Any
     idempotency_key: str
+    timeout: float
+    context: contextvars.Context
+    """That of the code that called `ctx.run`. Each attempt gets a copy."""
 
     async def attempt(self, attempt: Attempt, threads: Executor) -> dict[str, Any]:
         """The outcome, as fields of `attempted`. Raises if the effect has a bug that no further attempt can repair."""
@@ -124,8 +127,7 @@ class Effect:
                 raise
             log.warning("attempt %d of the effect %r failed", attempt.number, self.name, exc_info=error)
             return {"fail": summary(error)}
-        advice = "annotate the effect's return type, or pass `returns=`"
-        return {"done": to_json_exactly(result, self.hint, f"the result of the effect {self.name!r}", advice)}
+        return {"done": record(result, self.hint)}
 
     async def _call(self, threads: Executor) -> Any:
         if inspect.iscoroutinefunction(self.code):

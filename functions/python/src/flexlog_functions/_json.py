@@ -4,18 +4,30 @@ import collections.abc
 import dataclasses
 import enum
 import functools
+import importlib
 import json
 import math
 import reprlib
-import types
 import typing
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from datetime import date, datetime
 from decimal import Decimal
 from typing import Any
 from uuid import UUID
 
-from ._errors import Failed
+from ._shapes import (
+    UNIONS,
+    alternatives,
+    cached_by_identity,
+    fields_of,
+    find_change,
+    has_secret,
+    hints_in,
+    is_model,
+    json_keys,
+    parts_of,
+    with_json,
+)
 
 Decoder = Callable[[Any], Any]
 
@@ -30,17 +42,18 @@ _FROM_TEXT: dict[type, Decoder] = {
     Decimal: Decimal,
     UUID: UUID,
 }
-_MAX_DECODERS = 4096
-_decoders: dict[int, tuple[Any, Decoder]] = {}
+_QUALIFIERS = ("Required", "NotRequired", "ReadOnly", "Final")
+# What Pydantic writes in place of a secret.
+_MASK = "**********"
 
 
 class Mismatch(TypeError):
     """A value does not fit JSON or its type hint. `path` grows as the exception passes the enclosing values."""
 
-    def __init__(self, reason: str) -> None:
+    def __init__(self, reason: str, subject: str = "the value", path: Sequence[str | int] = ()) -> None:
         super().__init__(reason)
-        self.subject = "the value"
-        self.path: list[str | int] = []
+        self.subject = subject
+        self.path = list(path)
 
     def __str__(self) -> str:
         place = "".join(f"[{part!r}]" for part in reversed(self.path))
@@ -67,17 +80,40 @@ def from_json(value: Any, hint: Any, subject: str) -> Any:
         raise
 
 
-def from_outside(value: Any, hint: Any, subject: str) -> Any:
-    """`from_json` for what a caller supplies. A wrong value is the caller's fault, so it raises `Failed`."""
+def check_from_outside(value: Any, subject: str) -> None:
     try:
-        try:
-            dumps(value).encode()
-        except ValueError:
-            # JSON's text can spell a lone surrogate, or a number beyond a float. This names the place.
-            to_json(value, subject)
-        return from_json(value, hint, subject)
-    except Mismatch as mismatch:
-        raise Failed(str(mismatch)) from None
+        dumps(value).encode()
+    except ValueError:
+        # JSON's text can spell a lone surrogate, or a number beyond a float. This names the place.
+        to_json(value, subject)
+
+
+def to_json_for(value: object, hint: Any, subject: str) -> Any:
+    """`to_json` for a value that its receiver reads by `hint`, and must not mistake for another."""
+    encoded = to_json(value, subject)
+    if encoded != value and _MASK in dumps(encoded) and has_secret(value):
+        raise Mismatch(
+            "has a secret, which would arrive as asterisks: pass its name, and load it in an effect", subject
+        )
+    if hint is Any:
+        return encoded
+    try:
+        decoded = from_json(encoded, hint, subject)
+    except (TypeError, NameError):
+        # A receiver that uses this hint refuses the value itself.
+        return encoded
+    if alternatives(hint) or value != encoded or value != decoded:
+        _check_unchanged(value, decoded, hint, subject)
+    return encoded
+
+
+def _check_unchanged(value: object, decoded: object, hint: Any, subject: str) -> None:
+    if change := find_change(value, decoded, alternatives(hint)):
+        advice = "make the class read what it writes"
+        if type(change.before) is not type(change.after):
+            advice = "declare its class, and tell the classes of a union apart by a `Literal` field"
+        reason = f"is {change.before!r:.100}, but would read back as {change.after!r:.100}: {advice}"
+        raise Mismatch(reason, subject, change.path)
 
 
 def to_json_exactly(value: object, hint: Any, subject: str, advice: str) -> Any:
@@ -86,6 +122,8 @@ def to_json_exactly(value: object, hint: Any, subject: str, advice: str) -> Any:
     decoded = from_json(encoded, hint, subject)
     if decoded != value:
         raise TypeError(f"{subject} is {reprlib.repr(value)}, but would read back as {reprlib.repr(decoded)}: {advice}")
+    if decoded is not value and alternatives(hint):
+        _check_unchanged(value, decoded, hint, subject)
     return encoded
 
 
@@ -142,7 +180,9 @@ def _encode_object(value: Any) -> Any:
         if dataclasses.is_dataclass(value):
             return _encode({field.name: getattr(value, field.name) for field in _fields(value)})
         if hasattr(value, "model_dump"):
-            return _encode(value.model_dump(mode="json", by_alias=True, round_trip=True))
+            return _encode_model(value)
+        if hasattr(type(value), "__get_pydantic_core_schema__"):
+            return _encode(_adapter(type(value)).dump_python(value, mode="json"))
     advice = "use a dict, a list, a dataclass or a Pydantic model"
     if isinstance(value, set | frozenset):
         advice = "use sorted(), since the order of a set differs between replays"
@@ -151,6 +191,40 @@ def _encode_object(value: Any) -> Any:
     elif isinstance(value, collections.abc.Awaitable):
         advice = "await it"
     raise Mismatch(f"has the type {type(value).__name__}, which JSON lacks: {advice}")
+
+
+def _encode_model(model: Any) -> Any:
+    encoded = _encode(model.model_dump(mode="json", by_alias=True, round_trip=True))
+    if _has_sets(type(model)):
+        for part, items in with_json(model, encoded):
+            # Only numbers have the same hash, and thus the same order, in every process.
+            is_unordered = isinstance(part, set | frozenset) and not all(isinstance(each, int | float) for each in part)
+            if is_unordered and isinstance(items, list):
+                items.sort(key=dumps)
+    return encoded
+
+
+@cached_by_identity
+def _has_sets(kind: Any) -> bool:
+    return any(hint is set or hint is frozenset for hint in hints_in(kind))
+
+
+@cached_by_identity
+def _adapter(hint: Any) -> Any:
+    try:
+        return importlib.import_module("pydantic").TypeAdapter(hint)
+    except ImportError:
+        raise TypeError(f"the constraints of {hint!r} cannot be checked: install pydantic") from None
+
+
+def _pydantic_decoder(hint: Any) -> Decoder:
+    validate = _adapter(hint).validate_json
+    return lambda value: _construct("value", validate, dumps(value))
+
+
+def _is_for_pydantic(metadata: Any) -> bool:
+    packages = {base.__module__.partition(".")[0] for base in type(metadata).__mro__}
+    return bool(packages & {"pydantic", "annotated_types"}) or hasattr(metadata, "__get_pydantic_core_schema__")
 
 
 def _fields(dataclass: Any) -> list[dataclasses.Field[Any]]:
@@ -174,18 +248,8 @@ def _construct(name: str, construct: Decoder, value: Any) -> Any:
         raise Mismatch(f"is not a valid {name}: {error}") from error
 
 
+@cached_by_identity
 def _decoder(hint: Any) -> Decoder:
-    # By identity: some hints are not hashable, and unions are equal in any order, although their order matters here.
-    # Each entry keeps its hint alive, so that no other gets its id.
-    entry = _decoders.get(id(hint))
-    if entry is None:
-        if len(_decoders) >= _MAX_DECODERS:
-            _decoders.clear()
-        entry = _decoders[id(hint)] = hint, _make_decoder(hint)
-    return entry[1]
-
-
-def _make_decoder(hint: Any) -> Decoder:
     origin = typing.get_origin(hint) or hint
     arguments = typing.get_args(hint)
     if hint is Any or hint is object or isinstance(hint, typing.TypeVar):
@@ -195,13 +259,16 @@ def _make_decoder(hint: Any) -> Decoder:
     if hint is float:
         return lambda value: _construct("float", float, value) if type(value) is int else _expect(float, value)
     if origin is typing.Annotated:
+        return _pydantic_decoder(hint) if any(map(_is_for_pydantic, arguments[1:])) else _decoder(arguments[0])
+    if arguments and getattr(origin, "_name", None) in _QUALIFIERS:
         return _decoder(arguments[0])
     if hasattr(hint, "__supertype__"):  # NewType
         return _decoder(hint.__supertype__)
     if type(hint).__name__ == "TypeAliasType":  # It may be recursive, so it is resolved when needed.
         return lambda value: _decoder(hint.__value__)(value)
-    if origin in (typing.Union, types.UnionType):
-        return functools.partial(_decode_union, hint, [_decoder(argument) for argument in arguments])
+    if origin in UNIONS:
+        has_choice = sum(argument not in (*_SCALARS, float) for argument in arguments) > 1
+        return functools.partial(_decode_union, hint, [_decoder(argument) for argument in arguments], has_choice)
     if origin is typing.Literal:
         return functools.partial(_decode_literal, arguments)
     if origin in _LISTS:
@@ -211,32 +278,56 @@ def _make_decoder(hint: Any) -> Decoder:
     if origin in _DICTS:
         key, item = map(_decoder, arguments or (Any, Any))
         return lambda value: {key(name): _at(name, item, each) for name, each in _expect(dict, value).items()}
-    if isinstance(origin, type) and (decoder := _class_decoder(origin)):
+    if isinstance(origin, type) and (decoder := _class_decoder(origin, hint)):
         return decoder
     raise TypeError(f"JSON cannot be read as {hint!r}: use JSON's types, a dataclass, a TypedDict or a Pydantic model")
 
 
-def _class_decoder(kind: Any) -> Decoder | None:
+def _class_decoder(kind: Any, hint: Any) -> Decoder | None:
     if kind in _FROM_TEXT:
         return lambda value: _construct(kind.__name__, _FROM_TEXT[kind], _expect(str, value))
     if issubclass(kind, enum.Enum):
         return functools.partial(_construct, kind.__name__, kind)
-    if hasattr(kind, "model_validate_json"):
+    if is_model(kind):
         return lambda value: _construct(kind.__name__, kind.model_validate_json, dumps(value))
     if dataclasses.is_dataclass(kind) or hasattr(kind, "__required_keys__"):
-        return functools.partial(_decode_fields, kind)
+        return functools.partial(_decode_fields, kind, hint)
+    if hasattr(kind, "__get_pydantic_core_schema__"):
+        return _pydantic_decoder(hint)
     return None
 
 
-def _decode_union(hint: Any, members: list[Decoder], value: Any) -> Any:
+def _decode_union(hint: Any, members: list[Decoder], has_choice: bool, value: Any) -> Any:
+    """The first of the members that ignore the fewest fields, and then add the fewest."""
     mismatches = []
+    candidates = []
     for member in members:
         try:
-            return member(value)
+            decoded = member(value)
         except Mismatch as mismatch:
             mismatches.append(mismatch)
+            continue
+        distance = _distance(decoded, value) if has_choice else (0, 0)
+        if distance == (0, 0):
+            return decoded
+        candidates.append((distance, decoded))
+    if candidates:
+        return min(candidates, key=lambda candidate: candidate[0])[1]
     deepest = max(mismatches, key=lambda mismatch: len(mismatch.path))
     raise deepest if deepest.path else _unexpected(value, f"of the type {hint}")
+
+
+def _distance(decoded: Any, value: Any) -> tuple[int, int]:
+    """How many of the JSON's fields were ignored, and how many defaults were added."""
+    ignored = added = 0
+    for part, members in with_json(decoded, value):
+        if isinstance(members, dict) and (names := parts_of(part)) is not None:
+            used = len(names)
+            if fields := fields_of(type(part)):
+                used = sum(any(key in members for key in json_keys(name, fields.get(name))) for name in names)
+            ignored += len(members) - used
+            added += len(names) - used
+    return ignored, added
 
 
 def _decode_literal(choices: tuple[Any, ...], value: Any) -> Any:
@@ -259,10 +350,22 @@ def _decode_tuple(hints: tuple[Any, ...], value: Any) -> tuple[Any, ...]:
     return tuple(_at(index, _decoder(hint), value[index]) for index, hint in enumerate(hints))
 
 
-@functools.lru_cache(maxsize=_MAX_DECODERS)
-def _layout(kind: Any) -> list[tuple[str, Decoder, bool]]:
+def _substitute(hint: Any, variables: dict[Any, Any]) -> Any:
+    if isinstance(hint, typing.TypeVar):
+        return variables.get(hint, hint)
+    if variables and typing.get_origin(hint) and (parameters := getattr(hint, "__parameters__", ())):
+        return hint[tuple(variables.get(each, each) for each in parameters)]
+    return hint
+
+
+@cached_by_identity
+def _layout(declared: Any) -> list[tuple[str, Decoder, bool]]:
     """The name and the decoder of each field, and whether it is required."""
-    hints = typing.get_type_hints(kind)
+    kind: Any = typing.get_origin(declared) or declared
+    variables = dict(zip(getattr(kind, "__parameters__", ()), typing.get_args(declared), strict=False))
+    # A dataclass of Pydantic applies its constraints itself.
+    generic = typing.get_type_hints(kind, include_extras=not hasattr(kind, "__pydantic_fields__"))
+    hints = {name: _substitute(hint, variables) for name, hint in generic.items()}
     if not dataclasses.is_dataclass(kind):
         return [(name, _decoder(hint), name in kind.__required_keys__) for name, hint in hints.items()]
     absent = dataclasses.MISSING
@@ -272,11 +375,11 @@ def _layout(kind: Any) -> list[tuple[str, Decoder, bool]]:
     ]
 
 
-def _decode_fields(kind: Any, value: Any) -> Any:
+def _decode_fields(kind: Any, hint: Any, value: Any) -> Any:
     """Reads a dataclass or a TypedDict. Unknown fields are ignored, so that a newer writer can add some."""
     _expect(dict, value)
     fields = {}
-    for name, decoder, is_required in _layout(kind):
+    for name, decoder, is_required in _layout(hint):
         if name in value:
             fields[name] = _at(name, decoder, value[name])
         elif is_required:

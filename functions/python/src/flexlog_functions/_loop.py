@@ -3,12 +3,14 @@
 import asyncio
 import contextlib
 import inspect
+import itertools
 import sys
 from collections import deque
-from collections.abc import AsyncGenerator, Callable
+from collections.abc import AsyncGenerator, Callable, Generator, Iterable
 from contextvars import Context
 from typing import Any, NoReturn, Protocol
 
+from ._cancellation import Cancellation
 from ._errors import Misuse
 from ._values import seconds_of
 
@@ -44,16 +46,36 @@ class _Future(asyncio.Future[Any]):
 class _Task(asyncio.Task[Any]):
     def __init__(self, coroutine: Any, loop: "Loop", **options: Any) -> None:
         self._hash = loop.next_hash()
+        self._cancellation = loop.cancellation
+        self._cancellation.on_new_task(self)
         super().__init__(coroutine, loop=loop, **options)
 
     def __hash__(self) -> int:
         return self._hash
+
+    def __await__(self) -> Generator[Any, None, Any]:
+        self._cancellation.on_retrieval(self)
+        return super().__await__()
+
+    def result(self) -> Any:
+        self._cancellation.on_retrieval(self)
+        return super().result()
+
+    def exception(self) -> BaseException | None:
+        self._cancellation.on_retrieval(self)
+        return super().exception()
+
+    def cancel(self, msg: Any = None) -> bool:
+        self._cancellation.on_cancel(self)
+        return super().cancel(msg)
 
 
 class Loop(asyncio.AbstractEventLoop):
     def __init__(self, seed: int, clock: Clock) -> None:
         self.fault: BaseException | None = None
         """The first bug that must make the call stuck even if the function catches it."""
+        self.cancellation = Cancellation()
+        self.gather_hashes = itertools.count()
         self._hash = seed
         self._clock = clock
         self._ready: deque[asyncio.Handle] = deque()
@@ -127,6 +149,8 @@ class Loop(asyncio.AbstractEventLoop):
         self._tasks.clear()
 
     def call_soon(self, callback: Callable[..., object], *args: Any, context: Context | None = None) -> asyncio.Handle:  # type: ignore[override]
+        if self.cancellation.errors and args and isinstance(args[0], asyncio.Future):
+            self.cancellation.on_callback(callback, args[0])
         handle = asyncio.Handle(callback, args, self, context)
         self._ready.append(handle)
         return handle
@@ -200,6 +224,35 @@ class Loop(asyncio.AbstractEventLoop):
 
 async def _close(generator: AsyncGenerator[Any, Any]) -> None:
     await generator.aclose()
+
+
+def _set_of_awaitables(awaitables: Iterable[Any] = ()) -> set[Any]:
+    loop = asyncio._get_running_loop()
+    if not isinstance(loop, Loop):
+        return set(awaitables)
+    if isinstance(awaitables, set | frozenset):
+        if len(awaitables) > 1 and not all(map(asyncio.isfuture, awaitables)):
+            error = Misuse("a set of coroutines has another order in each replay: pass a list")
+            loop.fault = loop.fault or error
+            raise error
+        return set(awaitables)
+    return {asyncio.ensure_future(each) for each in dict.fromkeys(awaitables)}
+
+
+def _hash_of_gather(future: Any) -> int:
+    loop = future.get_loop()
+    if not isinstance(loop, Loop):
+        return object.__hash__(future)
+    if not hasattr(future, "_hash"):
+        future._hash = next(loop.gather_hashes)
+    return int(future._hash)
+
+
+# `as_completed` and `wait` put coroutines and the futures of `gather` into sets, which order them by address, and a
+# loop has no hook for that. Replacing the two functions would miss modules that have already imported them. On any
+# other loop these replacements do what the originals do.
+vars(asyncio.tasks)["set"] = _set_of_awaitables
+vars(asyncio.tasks)["_GatheringFuture"].__hash__ = _hash_of_gather
 
 
 def _refusal(method: str) -> Callable[..., NoReturn]:

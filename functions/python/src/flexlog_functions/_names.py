@@ -5,7 +5,8 @@ import typing
 from collections.abc import Callable
 from typing import Any, Generic, TypeVar
 
-from ._json import check_text
+from ._errors import Misuse
+from ._json import check_text, to_json_for
 
 T = TypeVar("T")
 In = TypeVar("In")
@@ -27,6 +28,13 @@ class _Named:
         """Found on first use, when the classes that annotations name exist."""
         return self._find_hints()
 
+    def _hint_if_known(self, index: int) -> Any:
+        """For writing a value, which is possible without its hint."""
+        try:
+            return self._hints[index]
+        except Misuse:
+            return Any
+
     def __repr__(self) -> str:
         return f"{type(self).__name__}({self.name!r})"
 
@@ -43,6 +51,9 @@ class Function(_Named, Generic[In, Out]):
 
     _key: str | None = None
 
+    def _encode_input(self, input: object) -> Any:
+        return to_json_for(input, self._hint_if_known(0), f"the input for {self.name!r}")
+
 
 class Keyed(_Named, Generic[In, Out]):
     """A function whose calls run one at a time for each key, together with those whose name differs after the last dot.
@@ -56,6 +67,14 @@ class Keyed(_Named, Generic[In, Out]):
         function._key = check_text(key, f"the key for {self.name!r}")
         function._hints = self._hints
         return function
+
+
+def signal_target(call: "str | Function[Any, Any]") -> dict[str, str]:
+    if isinstance(call, str):
+        return {"id": check_text(call, "the id of the call to signal")}
+    if not isinstance(call, Function) or call._key is None:
+        raise TypeError(f"{call!r} names no call: pass a call's id, or a keyed function with `.key(KEY)`")
+    return {"function": call.name, "key": call._key}
 
 
 def check_callable(function: object) -> None:

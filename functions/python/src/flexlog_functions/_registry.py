@@ -10,8 +10,9 @@ from typing import Any
 
 from ._context import Context
 from ._errors import Misuse
-from ._json import Mismatch, from_json, from_outside, to_json
+from ._json import Mismatch, to_json_for
 from ._names import Function, Keyed
+from ._run import Run
 from ._values import Limit
 
 SDK = "python/0.1.1"
@@ -33,18 +34,19 @@ class Definition:
     takes_input: bool
     limits: Sequence[Limit]
 
-    async def main(self, context: Context, input: Any, is_triggered: bool) -> Any:
+    async def main(self, run: Run, input: Any, is_triggered: bool) -> Any:
         """Runs the function from JSON to JSON."""
         name = self.handle.name
-        arguments = [self._decode(input, is_triggered)] if self.takes_input else []
-        return to_json(await self.code(context, *arguments), f"the result of {name!r}")
+        arguments = [self._decode(run, input, is_triggered)] if self.takes_input else []
+        result = await self.code(Context(run, {}), *arguments)
+        return to_json_for(result, self.handle._hint_if_known(1), f"the result of {name!r}")
 
-    def _decode(self, input: Any, is_triggered: bool) -> Any:
+    def _decode(self, run: Run, input: Any, is_triggered: bool) -> Any:
         subject = f"the input of {self.handle.name!r}"
         if not is_triggered:
-            return from_outside(input, self.handle._hints[0], subject)
+            return run.read_from_outside(input, self.handle._hints[0], subject)
         try:
-            return from_json(from_outside(input, Any, subject), self.handle._hints[0], subject)
+            return run.read(run.read_from_outside(input, Any, subject), self.handle._hints[0], subject)
         except Mismatch as mismatch:
             # A failure would use up the records or ticks without anybody noticing.
             raise Misuse(
@@ -63,6 +65,8 @@ class Registry:
     def __init__(self, version: int | None, threads: int) -> None:
         self.version = version
         self.definitions: dict[str, Definition] = {}
+        self.is_instant: dict[tuple[str, str], bool] = {}
+        """By function and effect: whether the last attempt took less time than sending a turn does."""
         self.threads = ThreadPoolExecutor(threads, thread_name_prefix="flexlog-effect")
 
     def add(self, handle: Function[Any, Any] | Keyed[Any, Any], code: Code, limits: Sequence[Limit]) -> None:
@@ -77,7 +81,7 @@ class Registry:
 
         def find_hints() -> tuple[Any, Any]:
             try:
-                hints = typing.get_type_hints(code)
+                hints = typing.get_type_hints(code, include_extras=True)
             except NameError as error:
                 raise Misuse(
                     f"the annotations of {name!r} cannot be resolved: {error}; import it at run time"

@@ -3,19 +3,21 @@
 import asyncio
 import hashlib
 import logging
+import uuid
 from collections.abc import Callable, Coroutine, Generator
 from typing import Any, TypeVar
 
+from ._defaults import read_repeatably
 from ._effects import Effect
-from ._errors import Error, Failed, Misuse, error_from_json, error_to_json, inner_errors, located_summary
-from ._json import Decoder, dumps
+from ._errors import Cancelled, Error, Failed, Misuse, error_from_json, error_to_json, inner_errors, located_summary
+from ._json import Decoder, Mismatch, check_from_outside, dumps
 from ._loop import Loop
 
 T = TypeVar("T")
 
 log = logging.getLogger("flexlog_functions")
 
-_DROPPABLE = frozenset(["sleep", "promise", "effect", "call"])
+_DROPPABLE = frozenset(["sleep", "promise", "signal", "effect", "call"])
 # The worker's limit. Without it here, a loop that never awaits its operations would fill the memory.
 MAX_TURN_LENGTH = 64 * 2**20
 _MAX_LINE_BYTES = 8 * 2**20 - 256
@@ -40,7 +42,6 @@ class Operation(asyncio.Future[T]):
         self._kind = kind
         self._decode = decode
         self._position = run.operations
-        self._cancellation: Error | None = None
 
     def __hash__(self) -> int:
         return self._hash
@@ -54,18 +55,15 @@ class Operation(asyncio.Future[T]):
         return self.result()
 
     def result(self) -> T:
-        self._note_retrieval()
+        self._run.loop.cancellation.on_retrieval(self)
         return super().result()
 
     def exception(self) -> BaseException | None:
-        self._note_retrieval()
+        self._run.loop.cancellation.on_retrieval(self)
         return super().exception()
 
-    def _note_retrieval(self) -> None:
-        if self._cancellation:
-            self._run.cancellation_retrieved = self
-
     def cancel(self, msg: Any = None) -> bool:
+        self._run.loop.cancellation.on_cancel(self)
         was_waiting = super().cancel(msg)
         if was_waiting and self._kind in _DROPPABLE:
             self._run.drop(self._position)
@@ -87,7 +85,10 @@ Kind = TypeVar("Kind", bound=Operation[Any])
 class Run:
     """Takes a turn for the start and for each answer, and passes the lines of its messages to `emit`."""
 
-    def __init__(self, start: dict[str, Any], emit: Callable[[str], None]) -> None:
+    def __init__(self, start: dict[str, Any], emit: Callable[[str], None], code: object, is_streamed: bool) -> None:
+        self.code = code
+        self.revision: int = start.get("revision", 0)
+        """Of the worker's protocol."""
         self.id: str = start["id"]
         self.function: str = start["function"]
         self.key: str | None = start.get("key")
@@ -101,14 +102,44 @@ class Run:
         self.eager_effects: list[int] | None = None
         """The effects that the last turn has marked as started; None if it may mark none."""
         self.dropped: set[int] = set()
-        self.cancellation_retrieved: Operation[Any] | None = None
-        """An operation whose error carries the call's cancellation, and was looked at in this turn."""
         self.is_over = False
+        self._end_line: str | None = None
+        # Otherwise nothing could stop the retries: an attempt's request lacks the turn in which the function returned.
+        self._awaits_effects = is_streamed or self.revision >= 1
+        self._generated = 0
         self._emit = emit
         self._waiting: dict[int, Operation[Any]] = {}
         self._failed: list[Operation[Any]] = []
+        self._cancellable_in_turn: set[int] = set()
         self._draws = 0
         self._turn_length = 0
+
+    @property
+    def has_returned(self) -> bool:
+        """The function has its outcome. The call ends once the open effects are answered."""
+        return self._end_line is not None
+
+    def read(self, encoded: Any, hint: Any, subject: str) -> Any:
+        """`from_json`, with the same result in every replay."""
+        if hint is Any or hint is type(encoded):
+            return encoded
+        try:
+            return read_repeatably(encoded, hint, subject, self.now, self._generate_uuid)
+        except Misuse as error:
+            self.loop.fault = self.loop.fault or error
+            raise
+
+    def read_from_outside(self, encoded: Any, hint: Any, subject: str) -> Any:
+        """A wrong value is the caller's fault, so it raises `Failed`."""
+        try:
+            check_from_outside(encoded, subject)
+            return self.read(encoded, hint, subject)
+        except Mismatch as mismatch:
+            raise Failed(str(mismatch)) from None
+
+    def _generate_uuid(self) -> uuid.UUID:
+        self._generated += 1
+        return uuid.UUID(bytes=self._digest(f"default {self._generated}")[:16], version=4)
 
     def _digest(self, purpose: str) -> bytes:
         return hashlib.sha256(f"{self.id} {purpose}".encode()).digest()
@@ -130,10 +161,19 @@ class Run:
         """Begins an operation. In a discarded run it is never sent and never answered."""
         self.check_caller()
         operation = make(self, kind, decode)
-        if self.is_over:
+        if self.is_over or self.has_returned:
             return operation
-        if self.cancellation_retrieved:
-            self._observe_cancellation(self.cancellation_retrieved)
+        cancellation = self.loop.cancellation
+        is_cancellable = kind in _DROPPABLE and "shield" not in fields
+        if cancellation.errors:
+            # The worker applies `observed` to the whole turn, so it would also let an earlier wait through.
+            if not self._cancellable_in_turn and cancellation.observe(self._main):
+                self._emit('{"observed":{}}')
+            if is_cancellable and cancellation.is_owed(self._main):
+                cancelled = Cancelled("it was cancelled")
+                cancellation.add_observed(cancelled)
+                self._fail(operation, cancelled)
+                return operation
         line = dumps({kind: {"op": self.operations, **fields}})
         self._turn_length += len(line)
         if self._turn_length > MAX_TURN_LENGTH:
@@ -145,6 +185,8 @@ class Run:
             return operation
         self._emit(line)
         self._waiting[self.operations] = operation
+        if is_cancellable:
+            self._cancellable_in_turn.add(self.operations)
         self.operations += 1
         return operation
 
@@ -161,16 +203,12 @@ class Run:
         return self.submit("sleep", fields, None, Operation)
 
     def drop(self, position: int) -> None:
-        if not self.is_over and position in self._waiting:
+        if not self.is_over and not self.has_returned and position in self._waiting:
             del self._waiting[position]
             self.effects.pop(position, None)
+            self._cancellable_in_turn.discard(position)
             self.dropped.add(position)
             self._emit(dumps({"drop": {"op": position}}))
-
-    def _observe_cancellation(self, operation: Operation[Any]) -> None:
-        self.cancellation_retrieved = None
-        operation._cancellation = None
-        self._emit('{"observed":{}}')
 
     def start(self, main: Coroutine[Any, Any, Any], is_eager: bool) -> None:
         """`main` returns the call's result as JSON."""
@@ -179,7 +217,13 @@ class Run:
 
     def answer(self, answer: dict[str, Any]) -> None:
         self.now = answer["now"]
-        self.effects.pop(answer["op"], None)
+        effect = self.effects.pop(answer["op"], None)
+        if self.has_returned:
+            if effect and "fail" in answer:
+                self._log_lost(error_from_json(answer["fail"]))
+            self.eager_effects = None
+            self._end_after_effects()
+            return
         operation = self._waiting.pop(answer["op"], None)
         if operation is not None and not operation.done():
             self._settle(operation, answer)
@@ -190,7 +234,7 @@ class Run:
         if "fail" in answer:
             error = error_from_json(answer["fail"])
             if answer.get("cancellation"):
-                operation._cancellation = error
+                self.loop.cancellation.add(error)
         else:
             value = answer["done"]
             try:
@@ -207,12 +251,8 @@ class Run:
     def _take_turn(self, is_eager: bool) -> None:
         self.eager_effects = [] if is_eager else None
         self._turn_length = 0
+        self._cancellable_in_turn.clear()
         self.loop.run_until_idle()
-        # `gather` also retrieves errors only to discard them. One that was raised has a traceback.
-        retrieved = self.cancellation_retrieved
-        if retrieved and retrieved._cancellation and retrieved._cancellation.__traceback__:
-            self._observe_cancellation(retrieved)
-        self.cancellation_retrieved = None
         if self.loop.fault:
             self._report_bug(self.loop.fault)
         elif self._main.done():
@@ -238,13 +278,25 @@ class Run:
             outcome = {"fail": error_to_json(errors[0])}
         unnoticed += [lost for each in self._failed if each._log_traceback and (lost := each.exception())]
         for ignored in unnoticed:
-            if not isinstance(ignored, Error) or ignored.kind != "cancelled":
-                log.warning(LOST_ERROR, self.id, self.function, ignored)
+            self._log_lost(ignored)
         line = dumps({"end": outcome})
         if excess := find_excess(line, f"the result of {self.function!r}"):
             line = dumps({"end": {"fail": error_to_json(Failed(excess))}})
-        self._emit(line)
-        self.discard()
+        self._end_line = line
+        self.loop.discard()
+        self._end_after_effects()
+
+    def _end_after_effects(self) -> None:
+        assert self._end_line
+        if self.effects and self._awaits_effects:
+            self._emit('{"idle":{"returned":true}}' if self.revision >= 1 else '{"idle":{}}')
+        else:
+            self._emit(self._end_line)
+            self.discard()
+
+    def _log_lost(self, error: BaseException) -> None:
+        if not isinstance(error, Cancelled):
+            log.warning(LOST_ERROR, self.id, self.function, error)
 
     def _report_bug(self, error: BaseException) -> None:
         log.error("call %s of %r is stuck", self.id, self.function, exc_info=error)

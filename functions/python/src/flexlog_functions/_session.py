@@ -3,9 +3,9 @@
 import asyncio
 import json
 import logging
-from typing import Any
+import time
+from typing import Any, NamedTuple
 
-from ._context import Context
 from ._effects import Attempt, Effect
 from ._errors import Misuse, located_summary, summary
 from ._json import dumps
@@ -16,22 +16,34 @@ from ._run import Run, find_excess
 log = logging.getLogger("flexlog_functions")
 
 MAX_UNSENT_LENGTH = 64 * 2**20
+_INSTANT_SECONDS = 0.0005
+_MAX_TIMED_EFFECTS = 4096
 _DROPPED = {"fail": "the function has dropped the effect"}
+_RETURNED = {"fail": "the function has returned, so the effect is not attempted again", "final": True}
+
+
+class _Running(NamedTuple):
+    attempt: Attempt
+    task: asyncio.Task[None]
+    deadline: float
 
 
 class Session:
     """Takes the request's body in chunks, and collects the response, so that one write carries all that is ready."""
 
-    def __init__(self, registry: Registry, lines: Lines, is_streaming: bool) -> None:
+    def __init__(self, registry: Registry, lines: Lines, is_streaming: bool, is_whole: bool = True) -> None:
+        """`is_streaming`: the handler can stream. `is_whole`: this request is not a stream."""
+        self._is_whole = is_whole
         self._registry = registry
         self._lines = lines
         self._is_streaming = is_streaming
         self._run: Run | None = None
-        self._attempts: dict[tuple[int, int], tuple[Attempt, asyncio.Task[None]]] = {}
+        self._attempts: dict[tuple[int, int], _Running] = {}
         self._output: list[str] = []
         self._unsent_length = 0
         self._changed = asyncio.Event()
         self._output_taken = asyncio.Event()
+        self._turns_sent = asyncio.Event()
         self._is_draining = False
         self._has_input_ended = False
         self._is_closed = False
@@ -42,10 +54,14 @@ class Session:
         return self._is_closed or (self._has_input_ended and not self._attempts)
 
     async def next_output(self) -> bytes:
-        """Waits for lines of the response, or for its end."""
+        """Waits for lines of the response, or for its end. The caller has sent the earlier lines."""
         while not self._output and not self.is_finished:
+            self._turns_sent.set()
             self._changed.clear()
             await self._changed.wait()
+        if self._is_draining and self.is_finished and not self._is_closed and self._run and self._run.revision >= 1:
+            self._emit('{"stopping":{}}')
+            self.close()
         text = "\n".join([*self._output, ""])
         self._output.clear()
         self._unsent_length = 0
@@ -60,6 +76,8 @@ class Session:
             await self._output_taken.wait()
 
     def _emit(self, line: str) -> None:
+        if self._is_closed:
+            return
         self._output.append(line)
         self._unsent_length += len(line) + 1
 
@@ -81,6 +99,7 @@ class Session:
             parts = [await self.next_output()]
             while not self.is_finished:
                 parts.append(await self.next_output())
+            await self.finish_attempts()
             return b"".join(parts)
         finally:
             self.close()
@@ -97,7 +116,7 @@ class Session:
             self._report_stuck(str(error))
         except (ValueError, LookupError, TypeError, AttributeError, RecursionError) as error:
             self._report_stuck(f"the request cannot be read ({summary(error)}): check the worker's version")
-        # After the effects' tasks were scheduled, so that the outcome of a quick one shares the turn's write.
+        # After the effects' tasks were scheduled, so that the outcome of an instant one shares the turn's write.
         self._changed.set()
 
     def _read(self, chunk: bytes) -> None:
@@ -121,8 +140,8 @@ class Session:
             self._emit(dumps({"manifest": self._registry.manifest(self._is_streaming)}))
         elif kind == "start" and not run:
             definition = self._registry.find(fields)
-            self._run = run = Run(fields, self._emit)
-            main = definition.main(Context(run, {}), fields["input"], fields.get("triggered", False))
+            self._run = run = Run(fields, self._emit, definition.code, not self._is_whole)
+            main = definition.main(run, fields["input"], fields.get("triggered", False))
             run.start(main, fields.get("eager", False))
             self._finish_turn(run)
         elif kind == "answer" and run:
@@ -136,8 +155,9 @@ class Session:
             raise BadLine(f"unexpected message {kind!r:.100}: check that the SDK is as new as the worker")
 
     def _finish_turn(self, run: Run) -> None:
+        self._turns_sent.clear()
         if run.is_over:
-            self.close()
+            self._end_response()
             return
         for position in run.eager_effects or ():
             if effect := run.effects.get(position):
@@ -148,7 +168,9 @@ class Session:
     def _on_attempt(self, run: Run, fields: dict[str, Any]) -> None:
         position = fields["op"]
         effect = run.effects.get(position)
-        if effect and fields.get("name", effect.name) == effect.name:
+        if effect and run.has_returned and run.revision == 0 and fields["number"] > 1:
+            self._report_attempt(position, fields["number"], _RETURNED)
+        elif effect and fields.get("name", effect.name) == effect.name:
             self._begin_attempt(position, effect, Attempt(fields["once"], fields["number"], run.traceparent))
         elif position in run.dropped:
             self._report_attempt(position, fields["number"], _DROPPED)
@@ -161,18 +183,40 @@ class Session:
     def _begin_attempt(self, position: int, effect: Effect, attempt: Attempt) -> None:
         which = position, attempt.number
         self._abort(which)
-        self._attempts[which] = attempt, asyncio.create_task(self._attempt(position, effect, attempt))
+        loop = asyncio.get_running_loop()
+        task = effect.context.run(loop.create_task, self._attempt(position, effect, attempt))
+        self._attempts[which] = _Running(attempt, task, loop.time() + effect.timeout)
 
     async def _attempt(self, position: int, effect: Effect, attempt: Attempt) -> None:
         try:
-            outcome = await effect.attempt(attempt, self._registry.threads)
+            outcome = await self._call_after_turn(effect, attempt)
         except Exception as error:
             if not attempt.is_aborted:
                 self._report_stuck(located_summary(error))
             return
         if not attempt.is_aborted:
             del self._attempts[position, attempt.number]
+            if "fail" in outcome and self._run and self._run.has_returned:
+                outcome = {"fail": outcome["fail"], "final": True}
             self._report_attempt(position, attempt.number, outcome)
+
+    async def _call_after_turn(self, effect: Effect, attempt: Attempt) -> dict[str, Any]:
+        """An effect that blocks the loop before its turn is sent makes the turn time out, and is repeated.
+
+        An instant one shares the turn's write instead. Should it block after all, a worker of revision 1 waits for it.
+        """
+        assert self._run
+        is_instant = self._registry.is_instant
+        which = self._run.function, effect.name
+        if self._run.revision < 1 or not is_instant.get(which):
+            await self._turns_sent.wait()
+        began = time.perf_counter()
+        try:
+            return await effect.attempt(attempt, self._registry.threads)
+        finally:
+            if len(is_instant) >= _MAX_TIMED_EFFECTS:
+                is_instant.clear()
+            is_instant[which] = time.perf_counter() - began < _INSTANT_SECONDS
 
     def _report_attempt(self, position: int, number: int, outcome: dict[str, Any]) -> None:
         which = {"op": position, "number": number}
@@ -184,20 +228,34 @@ class Session:
 
     def _abort(self, which: tuple[int, int]) -> None:
         if running := self._attempts.pop(which, None):
-            attempt, task = running
-            attempt.is_aborted = True
-            task.cancel()
+            running.attempt.is_aborted = True
+            running.task.cancel()
 
     def _report_stuck(self, message: str) -> None:
         log.error("a request is answered with `stuck`: %s", message)
         self._emit(dumps({"stuck": {"message": message}}))
-        self.close()
+        self._end_response()
+
+    def _end_response(self) -> None:
+        self._is_closed = True
+        if self._run:
+            self._run.discard()
+        self._turns_sent.set()
+        self._changed.set()
+
+    async def finish_attempts(self) -> None:
+        """Lets the attempts that outlast the response run to their end or their timeout."""
+        for which, running in sorted(self._attempts.items(), key=lambda entry: entry[1].deadline):
+            await asyncio.wait([running.task], timeout=running.deadline - asyncio.get_running_loop().time())
+            self._abort(which)
+
+    def on_disconnect(self) -> None:
+        """The worker repeats the attempts of a request that breaks off, so they must stop here."""
+        if not self._is_closed:
+            self.close()
 
     def close(self) -> None:
         """Discards the run, and aborts its attempts."""
-        self._is_closed = True
         for which in list(self._attempts):
             self._abort(which)
-        if self._run:
-            self._run.discard()
-        self._changed.set()
+        self._end_response()

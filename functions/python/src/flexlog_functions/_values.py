@@ -3,7 +3,7 @@
 import base64
 import math
 from collections.abc import Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from datetime import datetime, timedelta, timezone
 from typing import Any, Generic, TypeVar
 
@@ -147,3 +147,46 @@ class Record:
                 "check `omitted`, and read such a record from the log in an effect"
             )
         return base64.b64decode(self.base64 or "") if self.text is None else self.text.encode()
+
+
+def _bytes_of(text: str | None, encoded: str | None) -> bytes | None:
+    if text is not None:
+        return text.encode()
+    return None if encoded is None else base64.b64decode(encoded)
+
+
+@dataclass(frozen=True)
+class Header:
+    """A header of a Kafka record."""
+
+    name: str
+    text: str | None = None
+    """The value, if it is UTF-8."""
+    base64: str | None = None
+    """The value otherwise."""
+
+    @property
+    def data(self) -> bytes | None:
+        """The value, whichever way it was sent; None if it is null."""
+        return _bytes_of(self.text, self.base64)
+
+
+@dataclass(frozen=True, kw_only=True)
+class KafkaRecord(Record):
+    """The input of a function that consumes a topic."""
+
+    topic: str
+    partition: int
+    key: str | None = None
+    """The key, if it is UTF-8."""
+    key_base64: str | None = None
+    """The key otherwise."""
+    headers: list[Header] = field(default_factory=list)
+    """In their order. A name may repeat."""
+    tombstone: bool = False
+    """The value is null, and `data` is empty."""
+
+    @property
+    def key_data(self) -> bytes | None:
+        """The key, whichever way it was sent; None if it is null."""
+        return _bytes_of(self.key, self.key_base64)

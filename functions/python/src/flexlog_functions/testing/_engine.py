@@ -4,6 +4,7 @@ import functools
 import hashlib
 import heapq
 import itertools
+import json
 import logging
 import math
 import warnings
@@ -14,7 +15,7 @@ from typing import Any
 
 from .._app import App
 from .._effects import idempotency_key
-from .._errors import Stuck
+from .._errors import Refused, Stuck
 from .._names import Keyed
 from .._run import LOST_ERROR, log
 from .._values import Retry
@@ -29,7 +30,7 @@ _MAX_TIMERS_FOR_RESULT = 10_000
 _CANCELLED = {"fail": {"kind": "cancelled", "message": "it was cancelled"}}
 _DEADLOCK = {"fail": {"kind": "deadlock", "message": "the call would wait for itself"}}
 _NULL = {"done": None}
-_WAITS = ("sleep", "promise", "effect", "call")
+_WAITS = ("sleep", "promise", "signal", "effect", "call")
 
 Step = Callable[[], Awaitable[None]]
 
@@ -40,13 +41,14 @@ def failure(message: str) -> Message:
 
 @dataclass(eq=False)
 class Wait:
-    """A sleep, promise, effect or call that has no answer yet."""
+    """A sleep, promise, signal, effect or call that has no answer yet."""
 
     call: "CallState"
     kind: str
     fields: Message
     callee: "CallState | None" = None
     once: str = ""
+    last_failure: str | None = None
 
     @property
     def is_open(self) -> bool:
@@ -66,6 +68,8 @@ class CallState:
     effect_counts: dict[int, int] = field(default_factory=dict)
     is_cancelling: bool = False
     """It was cancelled, and the function has not observed that yet."""
+    signals: dict[str, Any] = field(default_factory=dict)
+    has_returned: bool = False
     outcome: Message | None = None
     refusals: dict[int, str] = field(default_factory=dict)
     """Why operations were refused whose answers the function has not received yet."""
@@ -124,7 +128,7 @@ class Engine:
             await self.run_until(due)
         if not call.outcome:
             waits = ", ".join(f"a {wait.kind}" for wait in call.waits.values()) or "its key"
-            raise Stuck(f"{call.function!r} does not end, but waits for {waits}: resolve the open promises first")
+            raise Stuck(f"{call.function!r} does not end, but waits for {waits}: supply its promises and signals first")
 
     def find_key_mismatch(self, fields: Message) -> str | None:
         """Says why the key of a `call` or `send` does not fit its function. Raises if the test lacks the function."""
@@ -170,7 +174,7 @@ class Engine:
     async def _begin(self, call: CallState) -> None:
         version = call.app._registry.version or 1
         start = {"function": call.function, "version": version, "id": call.id, "key": call.key, "input": call.input}
-        call.replayer = Replayer(call.app, start | {"now": self.now})
+        call.replayer = Replayer(call.app, start | {"now": self.now, "revision": 1})
         await self._take_turn(call, None)
 
     async def _take_turn(self, call: CallState, answer: Message | None) -> None:
@@ -187,9 +191,7 @@ class Engine:
         for message in messages:
             [(kind, fields)] = message.items()
             if kind == "end":
-                # Test runners show warnings, but hide the log of a test that passes.
-                for text in lost.texts | {LOST_ERROR % (call.id, call.function, why) for why in call.refusals.values()}:
-                    warnings.warn(text, RuntimeWarning, stacklevel=1)
+                lost.texts |= {LOST_ERROR % (call.id, call.function, why) for why in call.refusals.values()}
                 self._end(call, _refuse_if_large("a result", fields.get("done")) or fields)
             elif kind == "observed":
                 call.is_cancelling = False
@@ -197,6 +199,19 @@ class Engine:
                 self._drop(call.waits.pop(fields["op"], None))
             elif kind != "idle":
                 self._operate(call, kind, fields)
+            elif fields.get("returned"):
+                self._stop_retries(call)
+        self._deliver_signals(call)
+        if call.outcome:
+            # Test runners show warnings, but hide the log of a test that passes.
+            for text in lost.texts:
+                warnings.warn(text, RuntimeWarning, stacklevel=1)
+
+    def _stop_retries(self, call: CallState) -> None:
+        call.has_returned = True
+        for wait in list(call.waits.values()):
+            if wait.last_failure is not None:
+                self.settle(wait, failure(wait.last_failure))
 
     def _drop(self, wait: Wait | None) -> None:
         if wait and wait.callee and not wait.callee.replayer and wait.fields.get("after"):
@@ -215,11 +230,46 @@ class Engine:
         if refusal := find_refusal(kind, fields) or ("function" in fields and self.find_key_mismatch(fields)):
             call.refusals[fields["op"]] = refusal
             self._answer(call, fields, failure(refusal))
+        elif kind == "notify":
+            try:
+                self.notify(fields)
+                self._answer(call, fields, _NULL)
+            except Refused as error:
+                call.refusals[fields["op"]] = str(error)
+                self._answer(call, fields, failure(str(error)))
         elif kind in _WAITS:
             wait = call.waits[fields["op"]] = Wait(call, kind, fields)
             self._begin_wait(wait)
         else:
             self._answer(call, fields, {"done": self._apply(kind, fields)})
+
+    def notify(self, fields: Message) -> str:
+        """Sends a signal, and returns the id of the call that has it."""
+        name, value = fields["name"], fields["value"]
+        call = self._find_receiver(fields)
+        if call.outcome and name not in call.signals:
+            raise Refused(f"call {call.id} has ended, so it takes no signal", 409)
+        first = call.signals.setdefault(name, value)
+        if json.dumps(first, sort_keys=True) != json.dumps(value, sort_keys=True):
+            raise Refused(f"the signal {name!r} of call {call.id} has another value: use a new name", 409)
+        self._deliver_signals(call)
+        return call.id
+
+    def _find_receiver(self, fields: Message) -> CallState:
+        if "id" in fields:
+            if fields["id"] not in self.calls:
+                raise Refused(f"there is no call {fields['id']!r}: check the id", 404)
+            return self.calls[fields["id"]]
+        for call in self.calls.values():
+            if not call.outcome and (call.function, call.key) == (fields["function"], fields["key"]):
+                return call
+        raise Refused(f"{fields['function']!r} has no unfinished call for the key {fields['key']!r}: start one", 409)
+
+    def _deliver_signals(self, call: CallState) -> None:
+        for name, value in call.signals.items():
+            for wait in list(call.waits.values()):
+                if wait.kind == "signal" and wait.fields["name"] == name:
+                    self.settle(wait, {"done": value})
 
     def _apply(self, kind: str, fields: Message) -> Any:
         match kind:
@@ -265,11 +315,12 @@ class Engine:
         outcome = await wait.call.replayer.attempt(attempt, retry["timeout"])
         if "done" in outcome:
             self.settle(wait, _refuse_if_large("an effect's result", outcome["done"]) or {"done": outcome["done"]})
-        elif outcome.get("final") or number == retry.get("attempts"):
+        elif outcome.get("final") or number == retry.get("attempts") or wait.call.has_returned:
             self.settle(wait, failure(outcome["fail"]))
         elif number == _MAX_UNLIMITED_ATTEMPTS and "attempts" not in retry:
             raise Stuck(f"the effect {name!r} has failed {number} times, and would go on: {outcome['fail']}")
         else:
+            wait.last_failure = outcome["fail"]
             pause = min(retry["first"] * retry["factor"] ** min(number - 1, 64), retry["longest"])
             self._schedule(functools.partial(self._attempt, wait, number + 1), outcome.get("after", pause), wait)
 

@@ -9,6 +9,7 @@ from ._replay import Message
 _MAX_VALUE_BYTES = 1_044_480
 _MAX_RECORDS = 1000
 _MAX_APPEND_BYTES = 2**20
+_MAX_SIGNAL_NAME_BYTES = 256
 _MAX_TAGS = 7
 _MAX_TAG_BYTES = 64
 
@@ -22,6 +23,10 @@ def find_refusal(kind: str, fields: Message) -> str | None:
     """Says why a worker would refuse an operation."""
     if fields.get("table", "").startswith("flexlog."):
         return "table names that begin with 'flexlog.' are reserved"
+    if kind in ("signal", "notify"):
+        if not 1 <= len(fields["name"].encode()) <= _MAX_SIGNAL_NAME_BYTES:
+            return f"give a signal a name of 1 to {_MAX_SIGNAL_NAME_BYTES} bytes"
+        return find_large("the value of a signal", fields.get("value"), fields["name"])
     if kind == "write":
         return find_large("the value of a write", fields["value"], fields["key"])
     if "input" in fields:

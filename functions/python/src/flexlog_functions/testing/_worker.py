@@ -9,8 +9,8 @@ from typing import Any, Generic, TypeVar
 
 from .._app import App
 from .._errors import Refused, error_from_json
-from .._json import from_json, to_json
-from .._names import Function, In, Out, Table, check_callable
+from .._json import from_json, to_json, to_json_for
+from .._names import Function, In, Out, Table, check_callable, signal_target
 from .._values import Duration, Record, milliseconds_of, seconds_of, time_of
 from ._engine import CallState, Engine, failure
 from ._limits import find_refusal
@@ -55,7 +55,7 @@ class Worker:
     def start(self, function: Function[In, Out], input: In) -> "Call[Out]":
         """Starts a call, and runs it until it waits or ends."""
         check_callable(function)
-        encoded = to_json(input, f"the input for {function.name!r}")
+        encoded = function._encode_input(input)
         fields = {"function": function.name, "key": function._key, "input": encoded}
         if mismatch := self._engine.find_key_mismatch(fields):
             raise Refused(mismatch, 400)
@@ -77,7 +77,7 @@ class Worker:
 
     def resolve(self, promise: str, value: object) -> None:
         """Supplies the value of a promise."""
-        self._settle(promise, {"done": to_json(value, "the promise's value")})
+        self._settle(promise, {"done": to_json_for(value, Any, "the promise's value")})
 
     def reject(self, promise: str, message: str) -> None:
         """Makes a promise raise `Failed`."""
@@ -90,6 +90,15 @@ class Worker:
         self._engine.settle(self._engine.calls[call].waits[int(position)], outcome)
         self.advance(0)
 
+    def signal(self, call: str | Function[Any, Any], name: str, value: object = None) -> str:
+        """See `Client.signal`."""
+        fields = {"name": name, "value": to_json_for(value, Any, f"the value of the signal {name!r}")}
+        if refusal := find_refusal("notify", fields):
+            raise Refused(refusal, 400)
+        receiver = self._engine.notify(fields | signal_target(call))
+        self.advance(0)
+        return receiver
+
     def cancel(self, call: str) -> None:
         """Cancels the call with this id."""
         if call not in self._engine.calls:
@@ -99,7 +108,7 @@ class Worker:
 
     def write(self, table: Table[T], key: str, value: T) -> None:
         """Sets a value, as a function would."""
-        self._engine.tables[table.name][key] = to_json(value, f"the value of {key!r}")
+        self._engine.tables[table.name][key] = to_json_for(value, table._hints[0], f"the value of {key!r}")
 
     def table(self, table: Table[T]) -> dict[str, T]:
         """A copy of the table's contents."""
@@ -123,6 +132,10 @@ class Call(Generic[Out]):
     @property
     def has_ended(self) -> bool:
         return self._state.outcome is not None
+
+    def signal(self, name: str, value: object = None) -> None:
+        """Sends this call a signal."""
+        self._worker.signal(self.id, name, value)
 
     def result(self) -> Out:
         """Lets virtual time pass until the call ends, and returns its result or raises its error."""

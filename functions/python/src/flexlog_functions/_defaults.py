@@ -1,0 +1,124 @@
+"""Reads JSON so that every replay gets the same value, although classes generate defaults.
+
+Recording the generated values would take an operation, which the journals of calls in progress lack. So a
+`default_factory` runs with the call's clock and UUIDs, and a value that still differs between two readings is refused.
+"""
+
+import datetime
+import functools
+import reprlib
+import time
+import types
+import uuid
+from collections.abc import Callable
+from typing import Any
+
+from ._errors import Misuse
+from ._json import Mismatch, from_json, to_json_for
+from ._shapes import fields_of, find_change, is_model, json_keys, with_json
+
+# A factory may reach the clock through this many functions, modules and classes.
+_MAX_DEPTH = 5
+
+
+def read_repeatably(encoded: Any, hint: Any, subject: str, now: int, new_uuid: Callable[[], uuid.UUID]) -> Any:
+    value = from_json(encoded, hint, subject)
+    if value is encoded or (type(value) in (dict, list) and value == encoded):
+        return value
+    sources = _Sources(now, new_uuid)
+    try:
+        if sources.fill_in(value, encoded):
+            value = from_json(encoded, hint, subject)
+    except Mismatch as mismatch:
+        raise Misuse(f"a generated default in {subject} cannot be kept for replays: {mismatch}") from None
+    if change := find_change(value, from_json(encoded, hint, subject)):
+        advice = "have the sender supply it, or generate it in the function, with `ctx.uuid` or `ctx.run`"
+        both = f"{reprlib.repr(change.before)} and then as {reprlib.repr(change.after)}"
+        raise Misuse(str(Mismatch(f"reads as {both}, so it would change in a replay: {advice}", subject, change.path)))
+    return value
+
+
+class _Sources:
+    """The call's clock and UUIDs, in place of the system's."""
+
+    def __init__(self, now: int, new_uuid: Callable[[], uuid.UUID]) -> None:
+        self._now = now
+        self._new_uuid = new_uuid
+
+    def fill_in(self, value: Any, encoded: Any) -> bool:
+        """Adds the generated defaults to the JSON, so that validators see them. Returns whether there were any."""
+        has_changed = False
+        for part, members in with_json(value, encoded):
+            for name, field, factory in _factories(part, members):
+                key = json_keys(name, field)[0]
+                if isinstance(factory, type) and fields_of(factory):
+                    inner: dict[str, Any] = {}
+                    if self.fill_in(getattr(part, name), inner):
+                        members[key] = inner
+                        has_changed = True
+                elif (repeatable := self._replace(factory, (), _MAX_DEPTH)) is not factory:
+                    members[key] = to_json_for(repeatable(), Any, f"the default of {name!r}")
+                    has_changed = True
+        return has_changed
+
+    @functools.cached_property
+    def _replacements(self) -> dict[Any, Callable[..., Any]]:
+        seconds = self._now / 1000
+
+        def now(tz: datetime.tzinfo | None = None) -> datetime.datetime:
+            return datetime.datetime.fromtimestamp(seconds, tz)
+
+        return {
+            uuid.uuid4: self._new_uuid,
+            time.time: lambda: seconds,
+            time.time_ns: lambda: self._now * 10**6,
+            datetime.datetime.now: now,
+            datetime.datetime.today: now,
+            datetime.datetime.utcnow: lambda: now(datetime.timezone.utc).replace(tzinfo=None),
+            datetime.date.today: lambda: now().date(),
+        }
+
+    def _replace(self, target: Any, names: tuple[str, ...], depth: int) -> Any:
+        """A copy that uses these sources, or `target` itself if it uses none. `names` are the attributes in use."""
+        if isinstance(target, types.FunctionType | types.BuiltinFunctionType) and target in self._replacements:
+            return self._replacements[target]
+        if depth == 0:
+            return target
+        if isinstance(target, functools.partial):
+            inner = self._replace(target.func, (), depth - 1)
+            return target if inner is target.func else functools.partial(inner, *target.args, **target.keywords)
+        if isinstance(target, types.FunctionType):
+            code = target.__code__
+            if replaced := self._replace_among(target.__globals__, code.co_names, depth):
+                scope = target.__globals__ | replaced
+                function = types.FunctionType(code, scope, None, target.__defaults__, target.__closure__)
+                function.__kwdefaults__ = target.__kwdefaults__
+                return function
+        elif isinstance(target, types.ModuleType) or target is datetime.datetime or target is datetime.date:
+            members = {name: getattr(target, name) for name in names if hasattr(target, name)}
+            if replaced := self._replace_among(members, names, depth):
+                # A class stays callable.
+                stand_in = functools.partial(target) if callable(target) else types.SimpleNamespace()
+                vars(stand_in).update(members | replaced)
+                return stand_in
+        return target
+
+    def _replace_among(self, scope: dict[str, Any], names: tuple[str, ...], depth: int) -> dict[str, Any]:
+        copies = {name: self._replace(scope[name], names, depth - 1) for name in names if name in scope}
+        return {name: each for name, each in copies.items() if each is not scope[name]}
+
+
+def _factories(value: Any, members: Any) -> list[tuple[str, Any, Callable[[], Any]]]:
+    """The fields that a factory without arguments has filled, because the JSON lacks them."""
+    kind = type(value)
+    if not isinstance(members, dict):
+        return []
+    found = []
+    for name, field in (getattr(kind, "__pydantic_fields__", None) or fields_of(kind) or {}).items():
+        factory = field.default_factory
+        if not callable(factory) or getattr(field, "default_factory_takes_validated_data", False):
+            continue
+        is_set = is_model(kind) and name in value.model_fields_set
+        if not is_set and json_keys(name, field)[0] not in members:
+            found.append((name, field, factory))
+    return found

@@ -1,0 +1,225 @@
+"""Looks into values and type hints, and compares values. Pydantic is recognized without importing it."""
+
+import dataclasses
+import enum
+import functools
+import itertools
+import types
+import typing
+from collections.abc import Callable, Iterator
+from datetime import datetime
+from typing import Any, TypeVar
+
+T = TypeVar("T")
+
+MAX_CACHED = 4096
+UNIONS = (typing.Union, types.UnionType)
+SCALARS = frozenset([type(None), bool, int, float, str])
+
+
+def cached_by_identity(compute: Callable[[Any], T]) -> Callable[[Any], T]:
+    """Some hints are not hashable, and unions are equal in any order, although their order matters."""
+    # Each entry keeps its argument alive, so that no other gets its id.
+    entries: dict[int, tuple[Any, T]] = {}
+
+    @functools.wraps(compute)
+    def look_up(argument: Any) -> T:
+        entry = entries.get(id(argument))
+        if entry is None:
+            if len(entries) >= MAX_CACHED:
+                entries.clear()
+            entry = entries[id(argument)] = argument, compute(argument)
+        return entry[1]
+
+    return look_up
+
+
+def is_model(kind: Any) -> bool:
+    return hasattr(kind, "model_validate_json")
+
+
+@cached_by_identity
+def fields_of(kind: Any) -> dict[str, Any] | None:
+    """The declared fields, if the class is a Pydantic model or a dataclass."""
+    if is_model(kind):
+        return dict(getattr(kind, "model_fields", {}))
+    if dataclasses.is_dataclass(kind):
+        return {field.name: field for field in dataclasses.fields(kind)}
+    return None
+
+
+def parts_of(value: Any) -> dict[Any, Any] | None:
+    """The members of a dict, list, tuple, dataclass or model, by their keys, indexes or names."""
+    kind = type(value)
+    if kind in SCALARS:
+        return None
+    if issubclass(kind, dict):
+        return typing.cast(dict[Any, Any], value)
+    if issubclass(kind, list | tuple):
+        return dict(enumerate(value))
+    fields = fields_of(kind)
+    if fields is None:
+        return None
+    parts = {name: getattr(value, name, None) for name in fields}
+    return parts | (getattr(value, "__pydantic_extra__", None) or {})
+
+
+def with_json(value: Any, encoded: Any) -> Iterator[tuple[Any, Any]]:
+    """The value and its members at any depth, each with its part of the JSON, which the caller may change."""
+    if not isinstance(encoded, dict | list):
+        return
+    if getattr(value, "__pydantic_root_model__", False):
+        yield from with_json(value.root, encoded)
+        return
+    yield value, encoded
+    fields = fields_of(type(value)) or {}
+    members = parts_of(encoded) or {}
+    for name, part in (parts_of(value) or {}).items():
+        for key in (*json_keys(name, fields.get(name)), str(name)):
+            if key in members:
+                yield from with_json(part, members[key])
+                break
+
+
+def json_keys(name: Any, field: Any) -> list[Any]:
+    """The keys that a field may have in JSON. The first is always accepted."""
+    alias = getattr(field, "validation_alias", None)
+    return [*(choice for choice in getattr(alias, "choices", [alias]) if isinstance(choice, str)), name]
+
+
+@cached_by_identity
+def hints_in(hint: Any) -> list[Any]:
+    """The hint and all that it refers to, also through fields."""
+    found: dict[int, Any] = {}
+    pending = [hint]
+    while pending:
+        each = pending.pop()
+        if id(each) not in found:
+            found[id(each)] = each
+            pending += _inner_hints(each)
+    return list(found.values())
+
+
+def _inner_hints(hint: Any) -> list[Any]:
+    if origin := typing.get_origin(hint):
+        return [origin, *typing.get_args(hint)]
+    if not isinstance(hint, type):
+        return [getattr(hint, name) for name in ("__supertype__", "__value__") if hasattr(hint, name)]
+    if is_model(hint):
+        return [field.annotation for field in (fields_of(hint) or {}).values()]
+    try:
+        has_fields = dataclasses.is_dataclass(hint) or hasattr(hint, "__required_keys__")
+        return list(typing.get_type_hints(hint).values()) if has_fields else []
+    except NameError:
+        # Reading such a class fails, and says why.
+        return []
+
+
+def _classes(hint: Any) -> list[Any]:
+    """The classes that a value of this hint can have."""
+    origin = typing.get_origin(hint)
+    if origin is typing.Literal:
+        return [type(choice) for choice in typing.get_args(hint)]
+    if origin is typing.Annotated:
+        return _classes(typing.get_args(hint)[0])
+    if origin in UNIONS:
+        return [kind for member in typing.get_args(hint) for kind in _classes(member)]
+    if origin or isinstance(hint, type):
+        return [dict if hasattr(hint, "__required_keys__") else origin or hint]
+    return [kind for inner in _inner_hints(hint) for kind in _classes(inner)]
+
+
+@cached_by_identity
+def alternatives(hint: Any) -> set[tuple[Any, ...]]:
+    """The pairs of classes between which a union in the hint chooses."""
+    pairs: set[tuple[Any, ...]] = set()
+    for each in hints_in(hint):
+        if typing.get_origin(each) in UNIONS:
+            members = [_classes(member) for member in typing.get_args(each)]
+            # In `list[A] | list[B]` the choice is between the items.
+            members += [_classes(item) for member in typing.get_args(each) for item in typing.get_args(member)]
+            pairs.update(itertools.permutations({kind for kinds in members for kind in kinds} - {type(None)}, 2))
+    return pairs
+
+
+@dataclasses.dataclass
+class Change:
+    before: Any
+    after: Any
+    path: list[Any] = dataclasses.field(default_factory=list)
+    """From the inside out."""
+
+
+def find_change(before: Any, after: Any, choices: set[tuple[Any, ...]] | None = None) -> Change | None:
+    """The first place where two values differ, in content or in class.
+
+    With `choices`, the `alternatives` of a hint, conversions that the hint asks for are no change: a tuple becomes a
+    list under `Any`, and a dict becomes the dataclass that is declared.
+    """
+    return _find_change(before, after, choices, ())
+
+
+def _find_change(
+    before: Any, after: Any, choices: set[tuple[Any, ...]] | None, outer: tuple[int, ...]
+) -> Change | None:
+    # A constructor may give a member a reference to its owner.
+    if before is after or id(before) in outer:
+        return None
+    kinds = type(before), type(after)
+    is_converted = kinds[0] is not kinds[1] and not _are_interchangeable(before, after)
+    if is_converted:
+        is_sliced = fields_of(kinds[1]) is not None and issubclass(*kinds)
+        if choices is None or kinds in choices or is_sliced or after is None:
+            return Change(before, after)
+    old, new = parts_of(before), parts_of(after)
+    if old is None or new is None:
+        return None if is_converted or _are_equal(before, after) else Change(before, after)
+    if not is_converted and len(old) != len(new) and (choices is None or not isinstance(before, dict)):
+        return Change(before, after)
+    if choices is None and fields_of(kinds[0]) is not None:
+        old, new = _attributes(before) | old, _attributes(after) | new
+    outer = (*outer, id(before))
+    for key, part in old.items():
+        if key not in new and isinstance(before, dict) and not isinstance(key, str) and not is_converted:
+            return Change(before, after)
+        # Validators may normalize the plain values that a model is made from.
+        if key not in new or (is_converted and type(part) in SCALARS):
+            continue
+        if change := _find_change(part, new[key], choices, outer):
+            change.path.append(key)
+            return change
+    return None
+
+
+def _attributes(value: Any) -> dict[str, Any]:
+    return {**getattr(value, "__dict__", {}), **(getattr(value, "__pydantic_private__", None) or {})}
+
+
+def _are_interchangeable(before: Any, after: Any) -> bool:
+    if isinstance(before, enum.Enum) or isinstance(after, enum.Enum):
+        return False
+    if is_model(type(before)) and is_model(type(after)):
+        return _unparametrized(type(before)) is _unparametrized(type(after))
+    return any(
+        isinstance(before, base) and isinstance(after, base) for base in (int | float, str, dict, list, datetime)
+    )
+
+
+def _unparametrized(model: Any) -> Any:
+    return getattr(model, "__pydantic_generic_metadata__", {}).get("origin") or model
+
+
+def _are_equal(before: Any, after: Any) -> bool:
+    if isinstance(before, datetime) and before.isoformat() == after.isoformat():
+        # In the hour that a clock change repeats, a time equals none in another zone.
+        return True
+    kind: Any = type(before)
+    if kind.__eq__ is object.__eq__ and not isinstance(before, enum.Enum):
+        # A lock or a client that a class makes for itself.
+        return True
+    # NaN does not equal itself, and arrays compare item by item.
+    return (before == after) is not False or (before != before and after != after)
+
+
+def has_secret(value: Any) -> bool:
+    return hasattr(value, "get_secret_value") or any(map(has_secret, (parts_of(value) or {}).values()))

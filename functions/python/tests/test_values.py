@@ -1,0 +1,267 @@
+"""A value reaches a function as it was sent and is the same in each replay, or the call says why not."""
+
+import datetime as dt
+import functools
+import itertools
+import secrets
+import time
+import uuid
+from collections.abc import Awaitable, Callable
+from dataclasses import dataclass, field, make_dataclass
+from decimal import Decimal
+from typing import Annotated, Any, Generic, NamedTuple, TypeVar
+
+import pydantic
+import pytest
+from pydantic import BaseModel, Field, HttpUrl, PositiveInt, SecretStr
+
+from flexlog_functions import App, Context, Failed, Function, KafkaRecord, Stuck, Table
+from flexlog_functions._fingerprint import fingerprint
+from flexlog_functions.testing import Nondeterminism, Worker
+from programs import Approved, Declined, Line, Size
+from test_functions import run
+
+T = TypeVar("T")
+NOON = dt.datetime(2030, 1, 1, 12, tzinfo=dt.timezone.utc)
+DECLINED = Declined(order="17", reasons={"fraud"})
+
+
+class Withdrawn(Approved): ...
+
+
+class Login(BaseModel):
+    password: SecretStr
+
+
+class Counts(BaseModel):
+    by_id: dict[int | str, int]
+
+
+class Doubled(BaseModel):
+    cents: Annotated[int, pydantic.AfterValidator(lambda cents: cents * 2)]
+
+
+@dataclass
+class Box(Generic[T]):
+    item: T
+
+
+@dataclass
+class Payment:
+    amount: PositiveInt
+
+
+class Row(NamedTuple):
+    id: int
+    at: dt.datetime
+
+
+def receive(value: Any, hint: Any, is_raw: bool = False) -> list[Any]:
+    """The input of a callee in each of its replays."""
+    app = App()
+    seen = []
+
+    async def callee(ctx: Context, input: Any) -> None:
+        seen.append(input)
+        await ctx.sync()
+
+    callee.__annotations__["input"] = hint
+    function = app.function()(callee)
+
+    async def main(ctx: Context) -> None:
+        await ctx.call(Function("callee") if is_raw else function, value)
+
+    run(main, app)
+    return seen
+
+
+def receive_result(value: Any, hint: Any) -> list[Any]:
+    async def main(ctx: Context) -> Any:
+        return value
+
+    main.__annotations__["return"] = hint
+    return [run(main)]
+
+
+@pytest.mark.parametrize("transfer", [receive, receive_result])
+@pytest.mark.parametrize(
+    ("value", "hint"),
+    [
+        (DECLINED, Approved | Declined),
+        ([DECLINED], list[Approved] | list[Declined]),
+        (Box(DECLINED), Box[Approved | Declined | None]),
+        (HttpUrl("https://example.com/"), HttpUrl),
+        (Payment(5), Payment),
+    ],
+)
+def test_a_value_arrives_unchanged(transfer: Callable[..., Any], value: Any, hint: Any) -> None:
+    assert transfer(value, hint)[0] == value
+
+
+@pytest.mark.parametrize("transfer", [receive, receive_result])
+@pytest.mark.parametrize(
+    ("value", "hint"),
+    [
+        (Withdrawn(order="17"), Approved | Withdrawn),
+        (Withdrawn(order="17"), Approved),
+        (Box(NOON), Box[str | dt.datetime]),
+        (Size.SMALL, str | Size),
+        ("1.0", Decimal | str),
+        (Login(password=SecretStr("sesame")), Login),
+        ([Login(password=SecretStr("sesame"))], Any),
+        (Counts(by_id={1: 2}), Counts),
+        (Doubled(cents=1), Doubled),
+        (2**53 + 1, float),
+    ],
+)
+def test_a_value_that_would_change_is_not_sent(transfer: Callable[..., Any], value: Any, hint: Any) -> None:
+    with pytest.raises(Stuck, match=r"would read back|asterisks"):
+        transfer(value, hint)
+
+
+@pytest.mark.parametrize(
+    ("value", "hint"),
+    [(-5, PositiveInt), ([-5], list[Annotated[int, Field(gt=0)]]), ({"amount": -5}, Payment | None)],
+)
+def test_constraints_hold(value: Any, hint: Any) -> None:
+    with pytest.raises(Failed, match="greater than 0"):
+        receive(value, hint)
+
+
+def new_id() -> str:
+    return f"order-{uuid.uuid4().hex}"
+
+
+def classes_with(hint: Any, factory: Callable[[], Any]) -> list[Any]:
+    model = pydantic.create_model("Order", made=(hint, Field(default_factory=factory, alias="Made")))
+    plain = make_dataclass("Order", [("made", hint, field(default_factory=factory))])
+    outer = pydantic.create_model("Outer", order=(model, Field(default_factory=model)))
+    return [model, plain, outer, pydantic.dataclasses.dataclass(plain)]
+
+
+@pytest.mark.parametrize(
+    ("hint", "factory", "part"),
+    [
+        (uuid.UUID, uuid.uuid4, "UUID"),
+        (str, lambda: new_id().upper(), "ORDER-"),
+        (dt.datetime, lambda: dt.datetime.now(dt.timezone.utc) + dt.timedelta(days=1), "2030, 1, 2"),
+        (dt.datetime, functools.partial(dt.datetime.now, dt.timezone.utc), "2030, 1, 1"),
+        (int, lambda: int(time.time()), "1893456000"),
+        (list[int], list, "[]"),
+    ],
+)
+def test_a_generated_default_has_one_value(hint: Any, factory: Callable[[], Any], part: str) -> None:
+    for kind in classes_with(hint, factory):
+        first, *replays = receive([{}, {}], list[kind])  # type: ignore[valid-type]
+        assert replays == [first, first]
+        assert part in repr(first)
+        assert (first[0] != first[1]) == (hint in (uuid.UUID, str))
+
+
+def test_a_default_that_cannot_be_repeated_never_reaches_the_function() -> None:
+    class Private(BaseModel):
+        _made: str = pydantic.PrivateAttr(default_factory=secrets.token_hex)
+
+    for kind in [*classes_with(str, secrets.token_hex), Private]:
+        with pytest.raises(Stuck, match=r"made'\] reads as .* would change in a replay"):
+            receive({}, kind, is_raw=True)
+
+
+def test_a_stored_row_that_lacks_a_generated_field_has_one_value() -> None:
+    kind = classes_with(uuid.UUID, uuid.uuid4)[0]
+
+    async def main(ctx: Context) -> Any:
+        await ctx.write(Table[Any]("t"), "k", {})
+        return await ctx.read(Table[kind]("t"), "k")  # type: ignore[valid-type]
+
+    assert uuid.UUID(run(main)["Made"]).version == 4
+
+
+@pytest.mark.parametrize(
+    "value",
+    [
+        DECLINED,
+        {"id": 7, "at": NOON, 5: (b"\xff", float("nan"))},
+        [Row(7, NOON), Box(Line(Size.SMALL, Decimal("1.10")))],
+        Size.SMALL,
+        {"flexlog.python": ["json", 1]},
+    ],
+)
+def test_an_effect_without_a_hint_returns_what_it_made(value: Any) -> None:
+    async def main(ctx: Context) -> str:
+        return repr(await ctx.run("make", lambda: value))
+
+    assert run(main) == repr(value)
+
+
+def test_a_result_that_cannot_be_recorded_matters_only_if_it_is_used() -> None:
+    app = App()
+    posts = itertools.count(1)
+
+    @app.function()
+    async def main(ctx: Context, uses: bool) -> int:
+        number, response = await ctx.run("post", lambda: (next(posts), object()))
+        return 0 if uses and response else number
+
+    assert Worker(app).call(main, False) == 1
+    with pytest.raises(Stuck, match=r"could not be recorded.*--answer"):
+        Worker(app).call(main, True)
+    assert next(posts) == 3
+
+
+def fetcher(customer: str) -> Callable[[], str]:
+    return lambda: customer
+
+
+@pytest.mark.parametrize(
+    "fetch",
+    [
+        lambda ctx, customer: ctx.run("fetch", str, customer),
+        lambda ctx, customer: ctx.run("fetch", str, [{"box": Box(customer)}]),
+        lambda ctx, customer: ctx.run("fetch", lambda: customer),
+        lambda ctx, customer: ctx.run("fetch", lambda bound=customer: bound),
+        lambda ctx, customer: ctx.run("fetch", functools.partial(str, object=customer)),
+        lambda ctx, customer: ctx.run("fetch", Approved(order=customer).model_dump),
+        lambda ctx, customer: ctx.run("fetch", fetcher(customer)),
+    ],
+)
+def test_effects_that_change_places_are_noticed(fetch: Callable[[Context, str], Awaitable[Any]]) -> None:
+    customers = ["ann", "bob"]
+
+    async def main(ctx: Context) -> None:
+        customers.reverse()
+        for customer in customers:
+            await fetch(ctx, customer)
+
+    with pytest.raises(Nondeterminism, match="arguments"):
+        run(main)
+
+
+def test_state_that_outlives_the_call_is_not_compared() -> None:
+    sent: list[int] = []
+
+    async def helper(ctx: Context) -> None:
+        await ctx.run("a", lambda: sent.append(1))
+
+    async def main(ctx: Context) -> None:
+        client = object()
+        await helper(ctx)
+        await ctx.run("b", lambda spy, _: spy.append(2), sent, client)
+
+    run(main)
+    assert sent == [1, 2]
+
+
+def test_the_fingerprint_is_fixed_and_bounded() -> None:
+    cycle: list[Any] = []
+    cycle += [cycle] * 1000
+    # Calls in progress depend on this very number.
+    assert fingerprint(str, ("é", 1, 1.5, NOON, DECLINED.model_copy(), Size.SMALL, cycle), None) == 1187677035
+
+
+def test_a_kafka_record_has_its_key_and_headers() -> None:
+    headers = [{"name": "a", "text": "é"}, {"name": "a", "base64": "/w=="}, {"name": "b"}]
+    sent = {"color": "c", "number": "1.0", "tags": [], "text": "v", "topic": "t", "partition": 3, "headers": headers}
+    record = receive(sent | {"key_base64": "/w=="}, KafkaRecord)[0]
+    assert (record.data, record.key_data, record.partition) == (b"v", b"\xff", 3)
+    assert [header.data for header in record.headers] == ["é".encode(), b"\xff", None]
