@@ -1,6 +1,14 @@
 // A client of a worker's HTTP API.
 
-import { type CallArguments, type CallId, type Target, checkTarget } from "./definitions.js";
+import {
+  type CallArguments,
+  type CallId,
+  type Recipient,
+  type Target,
+  checkRecipient,
+  checkSignalName,
+  checkTarget,
+} from "./definitions.js";
 import { type Duration, toSeconds } from "./duration.js";
 import { Failure } from "./errors.js";
 import { type Returned, encode, encodeText, findInexact } from "./json.js";
@@ -27,6 +35,11 @@ export interface StartOptions extends RequestOptions {
   after?: Duration | undefined;
   /** The W3C trace context that the call continues. */
   traceparent?: string | undefined;
+}
+
+export interface SettleOptions extends RequestOptions {
+  /** Throws a `WorkerError` with the status 409 if the answer is ignored, for example because another came first. */
+  strict?: boolean | undefined;
 }
 
 export const START_OPTIONS = ["idempotencyKey", "after", "traceparent", "signal"];
@@ -67,11 +80,15 @@ function segment(text: string, what: string): string {
   return encodeURIComponent(text);
 }
 
+function pathOf({ name, key }: Target<never, unknown>): string {
+  const path = `/${segment(name, "the name of a function")}`;
+  return key === null ? path : `${path}/${segment(key, "a key")}`;
+}
+
 function startRequest(target: Target<never, unknown>, input: unknown, options: StartOptions, waits: boolean) {
   checkTarget(target);
   checkOptions(options, START_OPTIONS, "a call");
-  let path = `/${segment(target.name, "the name of a function")}`;
-  if (target.key !== null) path += `/${segment(target.key, "a key")}`;
+  let path = pathOf(target);
   const query = waits ? [] : ["wait=no"];
   const after = Math.ceil(toSeconds(options.after ?? 0, "the option 'after'"));
   if (after > 0) query.push(`after=${after}s`);
@@ -153,18 +170,29 @@ export class Client {
   }
 
   /** Resolves a promise of `ctx.promise()`. */
-  async resolve(id: string, value?: unknown, options?: RequestOptions): Promise<void> {
+  async resolve(id: string, value?: unknown, options?: SettleOptions): Promise<void> {
     await this.#settle(id, `{"done":${encode(value ?? null, "the value of a promise")}}`, options);
   }
 
   /** Makes a promise of `ctx.promise()` fail. */
-  async reject(id: string, message: string, options?: RequestOptions): Promise<void> {
+  async reject(id: string, message: string, options?: SettleOptions): Promise<void> {
     await this.#settle(id, `{"fail":${encodeText(message, "the message")}}`, options);
   }
 
-  #settle(id: string, body: string, options: RequestOptions | undefined): Promise<unknown> {
-    const path = `/promises/${segment(id, "a promise's id")}`;
-    return this.#request({ method: "POST", path, body, signal: signalOf(options) });
+  #settle(id: string, body: string, options: SettleOptions | undefined): Promise<unknown> {
+    checkOptions(options, ["signal", "strict"], "a request");
+    const path = `/promises/${segment(id, "a promise's id")}${options?.strict ? "?strict=yes" : ""}`;
+    return this.#request({ method: "POST", path, body, signal: options?.signal });
+  }
+
+  /** Sends a signal for `ctx.signal(name)`, and returns the id of the call that got it. By id it is safe to repeat. */
+  async signal(to: Recipient, name: string, value?: unknown, options?: RequestOptions): Promise<CallId> {
+    checkRecipient(to);
+    checkSignalName(name);
+    const call = typeof to === "string" ? `/calls/${segment(to, "a call's id")}` : pathOf(to);
+    const path = `${call}/signals/${segment(name, "the name of a signal")}`;
+    const body = encode(value ?? null, `the value of signal '${name}'`);
+    return ((await this.#request({ method: "POST", path, body, signal: signalOf(options) })) as { id: string }).id;
   }
 
   async #request({ method, path, headers, body, signal }: WorkerRequest): Promise<unknown> {

@@ -1,8 +1,17 @@
 // The API that a function sees. It checks and encodes arguments; `Execution` numbers the operations.
 
-import { type CallArguments, type CallId, type Table, type Target, checkTarget } from "./definitions.js";
+import {
+  type CallArguments,
+  type CallId,
+  type Recipient,
+  type Table,
+  type Target,
+  checkRecipient,
+  checkSignalName,
+  checkTarget,
+} from "./definitions.js";
 import { type Duration, toSeconds } from "./duration.js";
-import type { Attempt, Effect } from "./effect.js";
+import { type Attempt, type Effect, captureContext } from "./effect.js";
 import type { Execution } from "./execution.js";
 import { type Returned, encode, encodeText } from "./json.js";
 import { type Operation, Pending } from "./operation.js";
@@ -94,6 +103,10 @@ export interface Context {
   /** Sleeps until a date, or until a time in milliseconds since 1970. */
   sleepUntil(time: Date | number): Operation<void>;
   promise<T = unknown>(): DurablePromise<T>;
+  /** Waits for this call's signal of that name. Its first value counts, and every wait gets it, before or after. */
+  signal<T = unknown>(name: string): Operation<T>;
+  /** Sends a signal. It fails if there is no such unfinished call, or if the signal has another value. */
+  sendSignal(to: Recipient, name: string, value?: unknown): Operation<void>;
   /** Waits for the first operation to settle, and drops the others. Of those already settled, the first listed wins. */
   race<T extends readonly Operation<unknown>[]>(
     operations: T,
@@ -177,15 +190,14 @@ export class CallContext implements Context {
   readonly key: string | null;
   readonly traceparent: string | undefined;
   readonly #execution: Execution;
-  /** The field that shields an operation, or nothing. */
-  readonly #shield: string;
+  readonly #isShielded: boolean;
 
   constructor(execution: Execution, isShielded: boolean) {
     this.id = execution.start.id;
     this.key = execution.start.key ?? null;
     this.traceparent = execution.start.traceparent ?? undefined;
     this.#execution = execution;
-    this.#shield = isShielded ? ',"shield":true' : "";
+    this.#isShielded = isShielded;
   }
 
   read<T>(table: Table<T>, key: string): Operation<T | null> {
@@ -233,7 +245,7 @@ export class CallContext implements Context {
   }
 
   call<I, O>(target: Target<I, O>, ...[input, options]: CallArguments<I, CallOptions>): Operation<Returned<O>> {
-    return this.#execution.submit("call", callFields(target, input, options) + this.#shield);
+    return this.#execution.submit("call", callFields(target, input, options), this.#isShielded);
   }
 
   send<I, O>(target: Target<I, O>, ...[input, options]: CallArguments<I, CallOptions>): Operation<CallId<O>> {
@@ -255,12 +267,12 @@ export class CallContext implements Context {
       throw new TypeError(`effect '${name}' must be a function, as in ctx.run("${name}", () => send())`);
     }
     if (retry !== undefined) fields += retryField(retry, name);
-    const effect: Effect = { name, code, isLimited: Number.isFinite(retry?.attempts) };
-    return this.#execution.submit("effect", fields + this.#shield, effect);
+    const effect: Effect = { name, code, isLimited: Number.isFinite(retry?.attempts), inContext: captureContext() };
+    return this.#execution.submit("effect", fields, this.#isShielded, effect);
   }
 
   sleep(duration: Duration): Operation<void> {
-    return this.#execution.submit("sleep", `,"seconds":${toSeconds(duration, "a sleep's length")}${this.#shield}`);
+    return this.#execution.submit("sleep", `,"seconds":${toSeconds(duration, "a sleep's length")}`, this.#isShielded);
   }
 
   sleepUntil(time: Date | number): Operation<void> {
@@ -269,12 +281,30 @@ export class CallContext implements Context {
     if (!Number.isSafeInteger(until)) {
       throw new TypeError(`cannot sleep until ${String(time)}: pass a valid Date, or milliseconds since 1970`);
     }
-    return this.#execution.submit("sleep", `,"until":${until}${this.#shield}`);
+    return this.#execution.submit("sleep", `,"until":${until}`, this.#isShielded);
   }
 
   promise<T>(): DurablePromise<T> {
     const id = `${this.id}-${this.#execution.nextOp}`;
-    return Object.assign(this.#execution.submit<T>("promise", this.#shield), { id });
+    return Object.assign(this.#execution.submit<T>("promise", "", this.#isShielded), { id });
+  }
+
+  signal<T>(name: string): Operation<T> {
+    return this.#execution.submit("signal", this.#signalField(name), this.#isShielded);
+  }
+
+  sendSignal(to: Recipient, name: string, value?: unknown): Operation<void> {
+    checkRecipient(to);
+    const recipient = JSON.stringify(typeof to === "string" ? { id: to } : { function: to.name, key: to.key });
+    const fields = `${this.#signalField(name)},"value":${encode(value ?? null, `the value of signal '${name}'`)}`;
+    return this.#execution.submit("notify", `${fields},${recipient.slice(1, -1)}`);
+  }
+
+  #signalField(name: string): string {
+    checkSignalName(name);
+    if (this.#execution.revision < 1)
+      this.#execution.abandon("signals need a newer worker: upgrade it, and retry the call");
+    return `,"name":${JSON.stringify(name)}`;
   }
 
   race(operations: readonly Operation<unknown>[] | Record<string, Operation<unknown>>): Operation<never> {

@@ -49,6 +49,9 @@ export interface Implementation {
 /** The id of a call whose result has the type `O`. Any string can be used as one. */
 export type CallId<O = unknown> = string & { readonly [types]?: () => O };
 
+/** Where a signal goes: a call's id, or `f.key(KEY)` for the oldest unfinished call of `f` with that key. */
+export type Recipient = string | Target<never, unknown>;
+
 /** The arguments after a target. The input may be left out if the function takes none. */
 export type CallArguments<I, Options> = undefined extends I
   ? [input?: I, options?: Options]
@@ -68,12 +71,12 @@ export interface FunctionOptions<I> {
   limits?: readonly Limit[];
   /**
    * Checks the input before the function runs, as a schema's `parse` does. If it throws, the call fails, or is stuck
-   * if a schedule or consumer started it.
+   * if a schedule or consumer started it. It runs in every replay, so it must not generate random values.
    */
   parse?: (input: unknown) => I;
 }
 
-/** The input of a function that consumes a color. A batch is an array of these. */
+/** The input of a function that consumes a color or a Kafka topic. A batch is an array of these. */
 export interface ColorRecord {
   color: string;
   /** The record's sequence number, such as `1.5`. */
@@ -87,6 +90,23 @@ export interface ColorRecord {
   base64?: string;
   /** The size in bytes of a payload that is too large for an input. Read it from the log by its number. */
   omitted?: number;
+  /** This and the following members are set only by a consumer of a topic. */
+  topic?: string;
+  partition?: number;
+  /** The key, if it is UTF-8. A null key has neither this nor `key_base64`. */
+  key?: string;
+  key_base64?: string;
+  /** In their order. A name may repeat. */
+  headers?: RecordHeader[];
+  /** Set if the value is null. `text` is then empty. */
+  tombstone?: boolean;
+}
+
+/** A header of a Kafka record. A null value has neither `text` nor `base64`. */
+export interface RecordHeader {
+  name: string;
+  text?: string;
+  base64?: string;
 }
 
 function checkName(name: string, what: string): string {
@@ -157,6 +177,17 @@ export function keyed(
 /** Names a table. It needs no other declaration. */
 export function table<T>(name: string): Table<T> {
   return { name: checkName(name, "table") };
+}
+
+export function checkSignalName(name: string): void {
+  checkName(name, "signal");
+  if (new TextEncoder().encode(name).length > 256)
+    throw new TypeError("the name of a signal may have at most 256 bytes");
+}
+
+export function checkRecipient(to: Recipient): void {
+  if (typeof to === "string") encodeText(to, "a call's id");
+  else if (typeof to?.key !== "string") throw new TypeError("a signal goes to a call's id, or to f.key(KEY)");
 }
 
 /** Refuses what only untyped code can pass as a target. */

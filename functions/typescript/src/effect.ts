@@ -1,8 +1,8 @@
 // One attempt of an effect.
 
 import { RetryAfter, asFailure } from "./errors.js";
-import { encode } from "./json.js";
 import { type AttemptOrder, encodeMessage, findExcess } from "./protocol.js";
+import { recordResult } from "./recorded.js";
 import { messageOf } from "./shared/causes.js";
 
 /** The argument of an effect. */
@@ -20,6 +20,30 @@ export interface Effect {
   code: (attempt: Attempt) => unknown;
   /** Whether the attempts are limited. The worker then has to record each one before it starts. */
   isLimited: boolean;
+  /** The attempt that runs in this request. */
+  running?: RunningAttempt;
+  /** Runs a task in the asynchronous context of `ctx.run`. */
+  inContext: (task: () => void) => void;
+}
+
+/**
+ * Captures the values of every `AsyncLocalStorage`. A promise's callback runs in the context that registered it, so
+ * this needs no module of Node.js.
+ */
+export function captureContext(): Effect["inContext"] {
+  const tasks: (() => void)[] = [];
+  let wake: () => void;
+  function wait(): void {
+    void new Promise<void>((resolve) => (wake = resolve)).then(() => {
+      wait();
+      for (const task of tasks.splice(0)) task();
+    });
+  }
+  wait();
+  return (task) => {
+    tasks.push(task);
+    wake();
+  };
 }
 
 export class RunningAttempt implements Attempt {
@@ -46,22 +70,19 @@ export function finalFailure(message: string): string {
   return `"fail":${encodeMessage(message)},"final":true`;
 }
 
-/**
- * Runs an attempt, and returns the outcome's fields for `attempted`. It rejects if the result is not JSON: the effect
- * has then taken place, so it may neither be repeated nor be reported as failed.
- */
-export async function runAttempt({ name, code }: Effect, attempt: Attempt): Promise<string> {
+/** Runs an attempt, and returns the outcome's fields for `attempted`. */
+export async function runAttempt({ name, code }: Effect, attempt: Attempt, mayRetry: () => boolean): Promise<string> {
   let result: unknown;
   try {
     result = await code(attempt);
   } catch (error) {
     const failure = asFailure(error);
     if (failure !== undefined) return finalFailure(String(failure.message));
+    if (!mayRetry()) return finalFailure(messageOf(error));
     const fields = `"fail":${encodeMessage(messageOf(error))}`;
     return error instanceof RetryAfter ? `${fields},"after":${error.seconds}` : fields;
   }
-  const what = `the result of effect '${name}'`;
-  const json = encode(result ?? null, what);
-  const excess = findExcess(json, what);
+  const json = recordResult(result ?? null);
+  const excess = findExcess(json, `the result of effect '${name}'`);
   return excess === undefined ? `"done":${json}` : finalFailure(excess);
 }

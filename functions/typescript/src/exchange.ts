@@ -4,11 +4,10 @@
 
 import type { Catalog } from "./catalog.js";
 import { RunningAttempt, finalFailure, runAttempt } from "./effect.js";
-import { asFailure, describeBug } from "./errors.js";
+import { describeBug } from "./errors.js";
 import { Execution } from "./execution.js";
 import type { AttemptOrder, Message } from "./protocol.js";
 import { MAX_REQUEST_LINE_BYTES, ProtocolError, decodeLine, encodeMessage } from "./protocol.js";
-import { messageOf } from "./shared/causes.js";
 import { LineSplitter } from "./shared/lines.js";
 import type { LineVerifier } from "./signature.js";
 import { defer, runTurn } from "./turns.js";
@@ -19,11 +18,17 @@ const MAX_BACKLOG_BYTES = 1 << 20;
 const MAX_BATCH_CHARACTERS = 1 << 16;
 /** With more unsent bytes, the request is not read further. A proxy may read only after it has sent everything. */
 export const MAX_UNSENT_BYTES = 64 << 20;
+/** How long a draining handler waits for a message that may be in flight. */
+const IN_FLIGHT_MILLISECONDS = 2000;
 
 /** The body of the response. */
 export interface Output {
   write(text: string): void;
   end(text: string): void;
+}
+
+function isDueWhileDraining(message: Message, { revision, nextOp }: Execution): boolean {
+  return message.type === "abort" || (message.type === "attempt" && revision < 1 && message.body.op < nextOp);
 }
 
 export class Exchange {
@@ -41,6 +46,10 @@ export class Exchange {
   #execution: Execution | undefined;
   /** By operation and attempt number. */
   readonly #attempts = new Map<string, RunningAttempt>();
+  /** The effects with limited attempts whose last attempt has succeeded. */
+  readonly #succeeded = new Set<number>();
+  /** Set once the handler drains. */
+  #drainTimer: ReturnType<typeof setTimeout> | undefined;
 
   #unsent = "";
   #isFlushScheduled = false;
@@ -72,11 +81,24 @@ export class Exchange {
     if (!this.#hasInputEnded && this.#splitter.hasPartialLine) {
       this.#onError(new ProtocolError("its last line does not end with a newline"));
     }
-    this.drain();
+    this.#ignoreInput();
   }
 
-  /** Ignores further input, and ends the response once the running effects have been reported. */
+  /** Takes no further turn, and ends the response once the running effects have been reported. */
   drain(): void {
+    if (this.#isClosed || this.#hasInputEnded) return;
+    this.#drainTimer ??= setTimeout(() => this.#ignoreInput(), IN_FLIGHT_MILLISECONDS);
+    if (this.#processing === undefined) this.#flush();
+  }
+
+  /** Whether an attempt may be in flight that would count as failed, because the worker does not know `stopping`. */
+  #expectsAttempt(): boolean {
+    const execution = this.#execution;
+    if (execution === undefined) return true;
+    return execution.revision < 1 && execution.limitedEffects().some((op) => !this.#succeeded.has(op));
+  }
+
+  #ignoreInput(): void {
     this.#hasInputEnded = true;
     if (this.#processing === undefined) this.#flush();
   }
@@ -84,6 +106,7 @@ export class Exchange {
   /** The connection is lost, so no result can reach the worker. */
   close(): void {
     this.#isClosed = true;
+    clearTimeout(this.#drainTimer);
     for (const attempt of this.#attempts.values()) attempt.abort();
     this.#attempts.clear();
   }
@@ -102,8 +125,10 @@ export class Exchange {
             continue;
           }
           const json = this.#verify(line);
+          const draining = this.#drainTimer === undefined ? undefined : this.#execution;
           for (const message of decodeLine(typeof json === "string" ? json : await json)) {
             if (this.#isClosed) return;
+            if (draining !== undefined && !isDueWhileDraining(message, draining)) continue;
             await this.#handle(message);
             if (this.#unsent.length > MAX_BATCH_CHARACTERS) this.#flush();
           }
@@ -113,9 +138,7 @@ export class Exchange {
       this.#onError(error);
     }
     this.#processing = undefined;
-    // An effect that needs no I/O is reported in the same write as the turn that started it.
-    if (this.#attempts.size > 0) this.#scheduleFlush();
-    else this.#flush();
+    this.#flush();
   }
 
   #handle(message: Message): Promise<void> | void {
@@ -134,7 +157,7 @@ export class Exchange {
     const execution = this.#execution;
     if (execution === undefined) throw new ProtocolError(`it has '${message.type}' before 'start'`);
     if (message.type === "answer") return this.#turn(execution, () => execution.deliver(message.body));
-    if (message.type === "attempt") return this.#startAttempt(execution, message.body);
+    if (message.type === "attempt") return this.#startAttempts(execution, [message.body]);
     const name = `${message.body.op}.${message.body.number}`;
     this.#attempts.get(name)?.abort();
     this.#attempts.delete(name);
@@ -150,23 +173,27 @@ export class Exchange {
             this.#onError(error);
           }
         },
-        () => {
-          this.#endTurn(execution);
-          resolve();
-        },
-        (error) => {
-          // The function may still await a failed helper.
-          if (asFailure(error) === undefined) this.#stuck(describeBug(error), error);
-        },
+        () => resolve(this.#endTurn(execution)),
+        (error) => execution.onUnhandledRejection(error),
+        execution.cancellation.hasArrived ? () => execution.cancellation.release() : undefined,
       );
     });
   }
 
-  #endTurn(execution: Execution): void {
+  #endTurn(execution: Execution): Promise<void> | void {
     const { text, hasEnded, started } = execution.endTurn();
     if (hasEnded) return this.#end(text);
     this.#unsent += text;
-    for (const order of started) this.#startAttempt(execution, order);
+    if (started.length > 0) return this.#startAttempts(execution, started);
+  }
+
+  /** An effect may block the process. The turns before it leave first, or the worker would time them out. */
+  async #startAttempts(execution: Execution, orders: AttemptOrder[]): Promise<void> {
+    if (this.#unsent !== "") {
+      this.#flush();
+      await new Promise<void>(defer);
+    }
+    for (const order of orders) this.#startAttempt(execution, order);
   }
 
   #startAttempt(execution: Execution, order: AttemptOrder): void {
@@ -175,21 +202,22 @@ export class Exchange {
       this.#unsent += `{"attempted":{"op":${order.op},"number":${order.number},${outcome}}}\n`;
     };
     const effect = execution.effect(order);
-    if (effect === undefined) return report(finalFailure("the function no longer waits for this effect"));
+    if (typeof effect === "string") return report(finalFailure(effect));
     const name = `${order.op}.${order.number}`;
     if (this.#attempts.has(name)) return;
     const attempt = new RunningAttempt(order);
     this.#attempts.set(name, attempt);
-    runAttempt(effect, attempt).then(
-      (outcome) => {
-        if (!this.#attempts.delete(name)) return;
-        report(outcome);
-        this.#scheduleFlush();
-      },
-      (error: unknown) => {
-        if (this.#attempts.delete(name)) this.#stuck(`${messageOf(error)}. Fix the effect and retry the call`);
-      },
-    );
+    effect.running = attempt;
+    const onOutcome = (outcome: string) => {
+      if (effect.running === attempt) effect.running = undefined;
+      if (!this.#attempts.delete(name)) return;
+      if (effect.isLimited && outcome.startsWith('"done"')) this.#succeeded.add(order.op);
+      report(outcome);
+      this.#scheduleFlush();
+    };
+    effect.inContext(() => {
+      runAttempt(effect, attempt, () => !execution.hasReturned).then(onOutcome, (error) => this.#onError(error));
+    });
   }
 
   #scheduleFlush(): void {
@@ -202,7 +230,11 @@ export class Exchange {
   }
 
   #flush(): void {
-    if (this.#hasInputEnded && this.#processing === undefined && this.#attempts.size === 0) return this.#end("");
+    if (this.#processing === undefined && this.#attempts.size === 0) {
+      const isDraining = this.#drainTimer !== undefined;
+      if (isDraining && this.#execution?.revision) return this.#end('{"stopping":{}}\n');
+      if (this.#hasInputEnded || (isDraining && !this.#expectsAttempt())) return this.#end("");
+    }
     if (this.#isClosed || this.#unsent === "") return;
     this.#output.write(this.#unsent);
     this.#unsent = "";

@@ -3,15 +3,19 @@
 // The function acts only between `begin` or `deliver` and the following `endTurn`. Since each turn brings one answer,
 // its operations follow from the input and the order of the answers, whatever combinators it uses.
 
+import { Cancellation } from "./cancellation.js";
 import { CallContext } from "./context.js";
 import type { Implementation } from "./definitions.js";
 import type { Effect } from "./effect.js";
 import { Failure, asFailure, describeBug } from "./errors.js";
+import { parseInput } from "./input.js";
 import { encode } from "./json.js";
 import { type Owner, Pending } from "./operation.js";
 import { type Answer, type AttemptOrder, type Start, ProtocolError, encodeMessage, findExcess } from "./protocol.js";
 import { Random, fnv1a, hex32 } from "./random.js";
+import { restoreResult } from "./recorded.js";
 import { messageOf } from "./shared/causes.js";
+import { defer } from "./turns.js";
 
 const OUTSIDE_TURN =
   "the function acted outside its turn. Either an effect uses ctx or awaits an operation: move that out of ctx.run(). " +
@@ -20,12 +24,17 @@ const WAITS_FOR_NOTHING =
   "the function awaits a promise that is not from ctx, such as fetch() or a timer, or an operation that was dropped. " +
   "Move I/O into ctx.run(), and use ctx.sleep() to wait";
 
-const DROPPABLE = new Set(["sleep", "promise", "effect", "call"]);
+/** The operations that can be dropped, cancelled and shielded. */
+export const WAITS = new Set(["sleep", "promise", "signal", "effect", "call"]);
+
+/** In place of an operation's number, for a cancellation's error of which the worker needs no report. */
+const ALREADY_OBSERVED = -1;
 
 /** An operation without an answer. */
 interface Open {
   operation: Pending<unknown>;
   effect: Effect | undefined;
+  isShielded: boolean;
 }
 
 /** An effect of the current turn that could start without the worker's order. */
@@ -52,19 +61,24 @@ export function warnOfLostError(call: Pick<Start, "id" | "function">, message: s
 
 export class Execution implements Owner {
   readonly start: Start;
+  readonly revision: number;
+  readonly cancellation = new Cancellation();
   now: number;
   nextOp = 0;
   readonly #onBug: OnBug;
   readonly #open = new Map<number, Open>();
   #openEffects = 0;
-  /** Operations that failed before anything awaited them. */
-  readonly #failed: [operation: Pending<unknown>, message: string][] = [];
+  /** Operations that failed before anything awaited them, and errors that came after the function's end. */
+  readonly #failed: [operation: Pending<unknown> | undefined, message: string][] = [];
   readonly #effectsByHash = new Map<number, number>();
-  /** Operations below this number were made before the function last observed a cancellation. */
-  #observedBelow = 0;
+  /** Exceptions of async helpers that the function has not awaited so far. */
+  readonly #unhandled = new Set<{ error: unknown }>();
+  #inputFingerprint: number | undefined;
   #random: Random | undefined;
   /** The fields of `end`, once the function has returned. */
   #result: string | undefined;
+  /** Operations from this number on come from helpers that have outlived the function's last turn. */
+  #lateFrom = Infinity;
 
   #isInTurn = false;
   #isEager = false;
@@ -74,8 +88,13 @@ export class Execution implements Owner {
   /** `onBug` makes the call stuck. It may be called at any time, and more than once. */
   constructor(start: Start, onBug: OnBug) {
     this.start = start;
+    this.revision = start.revision ?? 0;
     this.now = start.now;
     this.#onBug = onBug;
+  }
+
+  get hasReturned(): boolean {
+    return this.#result !== undefined;
   }
 
   /** Begins the first turn. */
@@ -84,7 +103,9 @@ export class Execution implements Owner {
     this.#isEager = this.start.eager === true;
     this.#run(implementation, inputError).then(
       (result) => {
-        if (this.mayAct()) this.#result = result;
+        if (!this.mayAct()) return;
+        this.cancellation.onAction(this.nextOp, false, this.#lines);
+        this.#result = result;
       },
       (error: unknown) => this.#onBug(describeBug(error), error),
     );
@@ -94,7 +115,7 @@ export class Execution implements Owner {
     const name = this.start.function;
     let input: unknown = this.start.input ?? null;
     try {
-      if (inputError === undefined && parse !== undefined) input = parse(input);
+      if (inputError === undefined && parse !== undefined) input = this.#parse(parse, input);
     } catch (error) {
       inputError = messageOf(error);
       // A failure would use up the records or ticks without anybody noticing.
@@ -119,6 +140,24 @@ export class Execution implements Owner {
     }
   }
 
+  #parse(parse: (input: unknown) => unknown, input: unknown): unknown {
+    const { value, fingerprint, unstablePath } = parseInput(parse, input, this.start.now);
+    if (unstablePath !== undefined) {
+      this.abandon(
+        `the option 'parse' of '${this.start.function}' gives ${unstablePath} another value each time, so the input ` +
+          "would change in a replay. Let the caller send it, or make it in the function with ctx.uuid() or ctx.now()",
+      );
+    }
+    this.#inputFingerprint = fingerprint;
+    return value;
+  }
+
+  /** Makes the call stuck, even if the function catches the exception. */
+  abandon(message: string): never {
+    this.#onBug(message);
+    throw new Error(message);
+  }
+
   /** Begins a later turn. */
   deliver({ op, now, done, fail, cancellation, eager }: Answer): void {
     if (op >= this.nextOp) {
@@ -127,11 +166,39 @@ export class Execution implements Owner {
     this.#isInTurn = true;
     this.#isEager = eager === true;
     this.now = now;
-    const cancelledOp = cancellation ? op : undefined;
-    const operation = this.#close(op);
-    if (fail && fail.kind !== "cancelled" && operation?.isWatched === false)
+    const open = this.#close(op);
+    const bringsError = cancellation === true || (fail?.kind === "cancelled" && this.cancellation.hasArrived);
+    this.cancellation.beginTurn(bringsError, open?.operation.followsCancellation === true);
+    if (open === undefined) return;
+    const { operation, effect } = open;
+    if (!fail) return operation.settle({ value: effect ? this.#restore(op, effect.name, done) : done });
+
+    if (effect !== undefined && this.hasReturned) {
+      if (fail.kind !== "cancelled") this.#failed.push([undefined, `effect '${effect.name}': ${fail.message}`]);
+      // A helper's own retry loop would keep the call from ending.
+      if (op >= this.#lateFrom) return;
+    } else if (fail.kind !== "cancelled" && !operation.isWatched) {
       this.#failed.push([operation, fail.message]);
-    operation?.settle(fail ? { kind: fail.kind, message: fail.message, cancelledOp } : { value: done });
+    }
+    const cancelledOp = cancellation ? op : ALREADY_OBSERVED;
+    operation.settle({ kind: fail.kind, message: fail.message, cancelledOp: bringsError ? cancelledOp : undefined });
+  }
+
+  #restore(op: number, name: string, recorded: unknown): unknown {
+    return restoreResult(recorded, (what) => {
+      return this.abandon(
+        `the function uses ${what} from effect '${name}', which could not be recorded. Return plain data from the ` +
+          "effect. It has taken place, so supply its result with " +
+          `\`flexlog-functions retry ${this.start.id} --from ${op} --answer JSON\``,
+      );
+    });
+  }
+
+  /** An async helper has failed. That is a bug only if the function never awaits it, which the result reports. */
+  onUnhandledRejection(error: unknown): () => void {
+    const rejection = { error };
+    if (asFailure(error) === undefined) this.#unhandled.add(rejection);
+    return () => void this.#unhandled.delete(rejection);
   }
 
   /** Ends the turn, once the function can make no more progress. */
@@ -147,19 +214,32 @@ export class Execution implements Owner {
     this.#lines = [];
     this.#candidates = [];
 
-    if (this.#result === undefined && this.#open.size === 0) this.#onBug(WAITS_FOR_NOTHING);
-    const hasEnded = this.#result !== undefined && this.#openEffects === 0;
-    if (hasEnded) this.#warnOfLostErrors();
-    lines.push(hasEnded ? `{"end":{${this.#result}}}\n` : '{"idle":{}}\n');
+    if (this.hasReturned) this.#lateFrom = Math.min(this.#lateFrom, this.nextOp);
+    const hasEnded = this.hasReturned && this.#openEffects === 0;
+    if (hasEnded || this.#open.size === 0) {
+      for (const { error } of this.#unhandled) this.#onBug(describeBug(error), error);
+      if (!hasEnded) this.#onBug(WAITS_FOR_NOTHING);
+    }
+    if (hasEnded) {
+      this.#warnOfLostErrors();
+      lines.push(`{"end":{${this.#result}}}\n`);
+    } else {
+      lines.push(this.hasReturned && this.revision >= 1 ? '{"idle":{"returned":true}}\n' : '{"idle":{}}\n');
+    }
     return { text: lines.join(""), hasEnded, started };
   }
 
   #warnOfLostErrors(): void {
-    for (const [operation, message] of this.#failed) if (!operation.isWatched) warnOfLostError(this.start, message);
+    for (const [operation, message] of this.#failed) if (!operation?.isWatched) warnOfLostError(this.start, message);
   }
 
-  /** The effect of an operation, unless it was answered or dropped. */
-  effect({ op, name }: AttemptOrder): Effect | undefined {
+  /** The open effects whose attempts the worker counts. */
+  limitedEffects(): number[] {
+    return [...this.#open].filter(([, { effect }]) => effect?.isLimited).map(([op]) => op);
+  }
+
+  /** The effect to run, or the reason why this attempt must not take place. */
+  effect({ op, name, number }: AttemptOrder): Effect | string {
     const open = this.#open.get(op);
     if (op >= this.nextOp || (open !== undefined && open.effect === undefined)) {
       throw new ProtocolError(`operation ${op} of the function is not an effect: has its code changed?`);
@@ -170,6 +250,11 @@ export class Execution implements Owner {
         `operation ${op} was the effect '${name}', and is now '${effect.name}': restore the code`,
       );
     }
+    if (effect === undefined) return "the function no longer waits for this effect";
+    if (op >= this.#lateFrom && !open?.isShielded) return "it was not begun, because the function had ended";
+    // A newer worker stops the retries itself.
+    if (this.revision < 1 && this.hasReturned && number > 1)
+      return "it was not retried, because the function had ended";
     return effect;
   }
 
@@ -179,15 +264,27 @@ export class Execution implements Owner {
   }
 
   /** Makes an operation. Each of `fields` begins with a comma. */
-  submit<T>(kind: string, fields: string, effect?: Effect): Pending<T> {
+  submit<T>(kind: string, fields: string, isShielded = false, effect?: Effect): Pending<T> {
     // An exception could come up in a timer's callback and end the process, so the operation just never settles.
     if (!this.mayAct()) return new Pending(this);
     const excess = findExcess(fields, `the operation '${kind}'`);
     if (excess !== undefined) return this.refuse(excess);
+    const isWait = WAITS.has(kind);
+    if (isWait && !isShielded && this.cancellation.refusesWaits) {
+      const cancelled = new Pending<T>(this);
+      cancelled.settle({ kind: "cancelled", message: "it was cancelled", cancelledOp: ALREADY_OBSERVED });
+      return cancelled;
+    }
     const op = this.nextOp++;
-    const operation = new Pending<T>(this, DROPPABLE.has(kind) ? () => this.#drop(op) : undefined);
-    this.#open.set(op, { operation, effect });
-    if (effect !== undefined) this.#addEffect(op, effect);
+    this.cancellation.onAction(op, isWait && !isShielded, this.#lines);
+    const operation = new Pending<T>(this, isWait ? () => this.#drop(op) : undefined);
+    operation.followsCancellation = this.cancellation.isKnown;
+    this.#open.set(op, { operation, effect, isShielded });
+    if (isShielded) fields += ',"shield":true';
+    if (effect !== undefined) {
+      this.#addEffect(op, effect);
+      fields += this.#argumentsField(effect);
+    }
     this.#lines.push(`{"${kind}":{"op":${op}${fields}}}\n`);
     return operation;
   }
@@ -200,33 +297,44 @@ export class Execution implements Owner {
     return refused;
   }
 
+  /** A closure's variables are invisible, but the parsed input is among what it may use. */
+  #argumentsField({ code }: Effect): string {
+    const fingerprint = this.start.comparesSource ? fnv1a(`${this.#inputFingerprint} ${code}`) : this.#inputFingerprint;
+    return fingerprint && this.revision >= 1 ? `,"arguments":${fingerprint}` : "";
+  }
+
   #addEffect(op: number, effect: Effect): void {
     this.#openEffects++;
     const hash = fnv1a(effect.name);
     const count = this.#effectsByHash.get(hash) ?? 0;
     this.#effectsByHash.set(hash, count + 1);
-    if (!this.#isEager || effect.isLimited) return;
+    if (!this.#isEager || effect.isLimited || op >= this.#lateFrom) return;
     const order = { op, number: 1, once: `${this.start.id}-${hex32(hash)}-${count}` };
     this.#candidates.push({ order, lineIndex: this.#lines.length });
   }
 
-  #close(op: number): Pending<unknown> | undefined {
+  #close(op: number): Open | undefined {
     const open = this.#open.get(op);
     this.#open.delete(op);
     if (open?.effect !== undefined) this.#openEffects--;
-    return open?.operation;
+    return open;
   }
 
   #drop(op: number): boolean {
-    this.#close(op);
+    const running = this.#close(op)?.effect?.running;
+    // Its listeners belong to the effect, so they run outside the turn.
+    if (running !== undefined) defer(() => running.abort());
     this.#lines.push(`{"drop":{"op":${op}}}\n`);
     return true;
   }
 
-  observeCancellation(op: number): void {
-    if (op < this.#observedBelow) return;
-    this.#observedBelow = this.nextOp;
-    this.#lines.push('{"observed":{}}\n');
+  onAwait(): boolean {
+    this.cancellation.onAction(this.nextOp, false, this.#lines);
+    return this.cancellation.isKnown;
+  }
+
+  throwCancellation(op: number, reject: () => void): void {
+    this.cancellation.throwError(op, reject, this.#lines);
   }
 
   random(): Random {

@@ -1,5 +1,5 @@
 export { Client, WorkerError } from "./client.js";
-export type { ClientOptions, RequestOptions, StartOptions } from "./client.js";
+export type { ClientOptions, RequestOptions, SettleOptions, StartOptions } from "./client.js";
 export type {
   CallOptions,
   Context,
@@ -20,6 +20,8 @@ export type {
   FunctionOptions,
   Keyed,
   Limit,
+  Recipient,
+  RecordHeader,
   Table,
   Target,
 } from "./definitions.js";

@@ -3,14 +3,40 @@
 import { INEXACT } from "./shared/inexact.js";
 
 const MAX_DEPTH = 1000;
+/** A worker's limit. */
+export const MAX_VALUE_BYTES = 1_044_480;
 
-/** The type of a result after it has passed through JSON, where `undefined` becomes `null`. */
-export type Returned<T> = T extends undefined ? null : T;
+type Primitive = string | number | boolean | bigint | symbol | null | undefined | void;
+type Data = Primitive | readonly Data[] | { readonly [key: string]: Data };
+
+// prettier-ignore
+type Converted<T> =
+  unknown extends T ? T
+  : T extends { toJSON(): infer Json } ? Json
+  : T extends Data | Function ? T
+  : T extends Map<infer Key, infer Value> ? Map<Converted<Key>, Converted<Value>>
+  : T extends Set<infer Item> ? Set<Converted<Item>>
+  : { [Name in keyof T]: Converted<T[Name]> };
+
+/** The type of a recorded result: `undefined` becomes `null`, and `toJSON` is applied, so a `Date` becomes a string. */
+export type Returned<T> = T extends undefined ? null : Converted<T>;
+
+export type Path = (string | number)[];
+
+export function hasToJson(value: unknown): value is { toJSON(): unknown } {
+  return typeof value === "object" && typeof (value as { toJSON?: unknown } | null)?.toJSON === "function";
+}
+
+export function isPlain(value: object): boolean {
+  // Not a comparison with Object.prototype, since some test runners load modules in another realm.
+  const prototype: unknown = Object.getPrototypeOf(value);
+  return prototype === null || Object.getPrototypeOf(prototype) === null;
+}
 
 interface Flaw {
   problem: string;
   /** From the flawed value outwards. */
-  path: (string | number)[];
+  path: Path;
 }
 
 function flaw(problem: string): Flaw {
@@ -46,9 +72,7 @@ function findFlawInObject(value: object, ancestors: object[]): Flaw | undefined 
       if (found) return (found.path.push(index), found);
     }
   } else {
-    // Not a comparison with Object.prototype, since some test runners load modules in another realm.
-    const prototype: unknown = Object.getPrototypeOf(value);
-    if (prototype !== null && Object.getPrototypeOf(prototype) !== null) {
+    if (!isPlain(value)) {
       const name = value.constructor?.name || "a class";
       return flaw(`an instance of ${name}: convert it to plain objects, arrays, strings and numbers`);
     }
@@ -67,10 +91,14 @@ function formatStep(step: string | number): string {
   return typeof step === "string" && /^[A-Za-z_$][\w$]*$/.test(step) ? `.${step}` : `[${JSON.stringify(step)}]`;
 }
 
+export function formatPath(path: Path): string {
+  return `$${path.map(formatStep).join("")}`;
+}
+
 /** Says where and why {@link encode} would refuse a value. */
 export function describeFlaw(value: unknown): string | undefined {
   const found = findFlaw(value, []);
-  return found && `$${found.path.toReversed().slice(0, 32).map(formatStep).join("")} is ${found.problem}`;
+  return found && `${formatPath(found.path.toReversed().slice(0, 32))} is ${found.problem}`;
 }
 
 /** Writes a value as JSON. Throws a TypeError with `what` and the path if the value would read back changed. */

@@ -3,7 +3,6 @@
 import { once } from "node:events";
 import { type IncomingMessage, type ServerResponse, createServer } from "node:http";
 import type { AddressInfo } from "node:net";
-import { Readable } from "node:stream";
 import { buffer } from "node:stream/consumers";
 
 import { type Duration, toMilliseconds } from "./duration.js";
@@ -36,10 +35,12 @@ export interface Served {
   close(): Promise<void>;
 }
 
+/** How long a server that closes still answers requests, with {@link DRAINING}. */
+const REFUSING_MILLISECONDS = 250;
 const DRAINING = refusal(503, "the handler is shutting down: send the request again");
 const BODY_TAKEN = refusal(500, "a middleware has read the request's body: mount the handler before body parsers");
 
-function pipeRequest(request: Readable, response: ServerResponse, exchange: Exchange): void {
+function pipeRequest(request: IncomingMessage, response: ServerResponse, exchange: Exchange): void {
   let hasInput = false;
   const resume = () => void request.resume();
   request.on("data", (chunk: Buffer) => {
@@ -61,6 +62,29 @@ function pipeRequest(request: Readable, response: ServerResponse, exchange: Exch
   });
 }
 
+/** What node:http adds to a socket without documenting it. */
+interface HttpSocket {
+  server?: { requestTimeout?: number };
+  parser?: { remove?: () => void } | null;
+}
+
+/**
+ * A server's `requestTimeout`, five minutes by default, would cut a stream and its effects. Node.js has no setting for
+ * one request, so a long one is taken off the server's list, which it joins again when its body ends.
+ */
+function exemptFromTimeout(request: IncomingMessage, response: ServerResponse): void {
+  const socket = request.socket as HttpSocket | undefined;
+  const timeout = socket?.server?.requestTimeout;
+  if (!timeout) return;
+  const exempt = () => {
+    if (request.complete) return;
+    if (socket.parser?.remove) socket.parser.remove();
+    else process.emitWarning(`the server's requestTimeout cuts effects after ${timeout} ms: set it to 0`);
+  };
+  const timer = setTimeout(exempt, Math.min(timeout / 10, 30_000));
+  response.on("close", () => clearTimeout(timer));
+}
+
 function listenerOf(endpoint: Endpoint): NodeHandler {
   const exchanges = new Set<Exchange>();
   let drained: Promise<void> | undefined;
@@ -75,7 +99,7 @@ function listenerOf(endpoint: Endpoint): NodeHandler {
     if (typeof admitted === "function" && request.readableDidRead) admitted = BODY_TAKEN;
     // nginx stops forwarding a request once the response has begun, so one that does not stream is read first.
     const readsFirst = typeof admitted === "function" && request.headers["content-length"] !== undefined;
-    const body = readsFirst ? Readable.from([await buffer(request)]) : request;
+    const body = readsFirst ? await buffer(request) : undefined;
     if (drained !== undefined) admitted = DRAINING;
     if (typeof admitted !== "function") {
       response.writeHead(admitted.status, admitted.headers).end(admitted.body);
@@ -90,7 +114,13 @@ function listenerOf(endpoint: Endpoint): NodeHandler {
       exchanges.delete(exchange);
       if (exchanges.size === 0) onDrained?.();
     });
-    pipeRequest(body, response, exchange);
+    if (body !== undefined) {
+      void exchange.receive(body);
+      exchange.endInput();
+      return;
+    }
+    exemptFromTimeout(request, response);
+    pipeRequest(request, response, exchange);
   }
 
   const listener = (request: IncomingMessage, response: ServerResponse) => {
@@ -106,7 +136,7 @@ function listenerOf(endpoint: Endpoint): NodeHandler {
   return Object.assign(listener, { drain });
 }
 
-/** Serves functions in a server of your own. Set its `requestTimeout` to 0, since a request lasts as long as a call. */
+/** Serves functions in a server of your own. */
 export function nodeHandler(options: HandlerOptions): NodeHandler {
   return listenerOf(new Endpoint(options));
 }
@@ -127,9 +157,12 @@ export async function serve(options: ServeOptions): Promise<Served> {
   let closed: Promise<void> | undefined;
   async function shutDown(): Promise<void> {
     process.off("SIGTERM", onSignal).off("SIGINT", onSignal);
+    const drained = handler.drain();
+    // An attempt in flight counts as failed if its connection closes, but not if it is refused.
+    await new Promise((resolve) => setTimeout(resolve, Math.min(REFUSING_MILLISECONDS, graceMilliseconds)));
     const stopped = new Promise((resolve) => server.close(resolve));
     const deadline = setTimeout(() => server.closeAllConnections(), graceMilliseconds);
-    await handler.drain();
+    await drained;
     // Closing a socket with unread input resets it, which could discard the last replies. So the worker closes first.
     clearTimeout(deadline);
     server.closeIdleConnections();

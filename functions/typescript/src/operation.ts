@@ -22,16 +22,21 @@ export type Outcome =
 export interface Owner {
   /** Whether the function may act now. Otherwise this makes the call stuck. */
   mayAct(): boolean;
-  observeCancellation(op: number): void;
+  /** Code awaits an operation. Returns whether that code knows of a cancellation. */
+  onAwait(): boolean;
+  /** Calls `reject` within this turn. */
+  throwCancellation(op: number, reject: () => void): void;
 }
 
 function ignore(): void {}
 
 /**
- * An operation's state. It is not a native promise, because it must know whether code awaits it: only then is a
- * cancellation observed, and only then can a failure be a rejection.
+ * An operation's state. It is not a native promise, because it must know whether code awaits it: only then can a
+ * cancellation be observed, and only then can a failure be a rejection.
  */
 export class Pending<T> implements Operation<T> {
+  /** Whether code that knows of a cancellation has made or awaited it. */
+  followsCancellation = false;
   readonly #owner: Owner;
   /** Stops the work, and says whether that is possible. */
   readonly #release: (() => boolean) | undefined;
@@ -94,11 +99,15 @@ export class Pending<T> implements Operation<T> {
   #awaited(): Promise<T> {
     if (!this.#owner.mayAct()) return new Promise(ignore);
     if (this.#isDropped) return Promise.reject(droppedError());
+    if (this.#owner.onAwait()) this.followsCancellation = true;
+    // An earlier waiter may have ignored the cancellation, so it is thrown anew for this one.
+    if (this.#outcome && "kind" in this.#outcome && this.#outcome.cancelledOp !== undefined) this.#promise = undefined;
     return (this.#promise ??= new Promise((resolve, reject) => {
       this.#watch((outcome) => {
         if ("value" in outcome) return resolve(outcome.value as T);
-        if (outcome.cancelledOp !== undefined) this.#owner.observeCancellation(outcome.cancelledOp);
-        reject(new Failure(outcome.message, { kind: outcome.kind }));
+        const fail = () => reject(new Failure(outcome.message, { kind: outcome.kind }));
+        if (outcome.cancelledOp === undefined) fail();
+        else this.#owner.throwCancellation(outcome.cancelledOp, fail);
       });
     }));
   }

@@ -25,6 +25,10 @@ export interface Start {
   traceparent?: string | null;
   /** Whether a schedule or consumer started the call. */
   triggered?: boolean | null;
+  /** From 1 on, the worker knows `arguments`, `returned`, `stopping` and signals. */
+  revision?: number | null;
+  /** Set by the test worker, whose replays run the same build: an effect's source text identifies it too. */
+  comparesSource?: boolean;
   eager?: boolean | null;
 }
 

@@ -6,7 +6,8 @@
 import { asFailure } from "./errors.js";
 
 type Task = () => void;
-type OnRejection = (error: unknown) => void;
+/** Returns what to call if the rejection is handled after all. */
+type OnRejection = (error: unknown) => Task;
 type Emit = (event: string, ...values: unknown[]) => boolean;
 
 /** The globals that only some runtimes have. */
@@ -34,14 +35,15 @@ export function defer(task: Task): void {
   schedule(task);
 }
 
-/** Calls `begin`, and then `end` once all promise callbacks that follow from it have run. */
-export function runTurn(begin: Task, end: Task, onUnhandledRejection: OnRejection): void {
+/** Calls `begin`, `resume` and `end`, each once all promise callbacks that follow from the one before have run. */
+export function runTurn(begin: Task, end: Task, onUnhandledRejection: OnRejection, resume?: Task): void {
   if (!isNode) {
     openTurns++;
     begin();
     schedule(() => {
       openTurns--;
-      end();
+      if (resume === undefined) end();
+      else runTurn(resume, end, onUnhandledRejection);
     });
     return;
   }
@@ -51,6 +53,7 @@ export function runTurn(begin: Task, end: Task, onUnhandledRejection: OnRejectio
     currentTurn = onUnhandledRejection;
     begin();
   });
+  if (resume !== undefined) schedule(resume);
   schedule(() => {
     currentTurn = undefined;
     end();
@@ -60,12 +63,14 @@ export function runTurn(begin: Task, end: Task, onUnhandledRejection: OnRejectio
 // A listener would not do, because other listeners end the process: those of AWS Lambda and of many applications.
 function containInNode(process: { emit: Emit }): void {
   const { emit } = process;
-  const contained = new WeakSet<object>();
+  const contained = new WeakMap<object, Task>();
   process.emit = (event, ...values) => {
-    if (event === "rejectionHandled" && contained.has(values[0] as object)) return true;
+    if (event === "rejectionHandled" && contained.has(values[0] as object)) {
+      contained.get(values[0] as object)?.();
+      return true;
+    }
     if (event !== "unhandledRejection" || currentTurn === undefined) return emit.call(process, event, ...values);
-    contained.add(values[1] as object);
-    currentTurn(values[0]);
+    contained.set(values[1] as object, currentTurn(values[0]));
     return true;
   };
 }

@@ -29,6 +29,13 @@ test("the client sends its options, and tells failures from other errors", async
   await assert.rejects(client.call(add.key("k"), NaN), /\$ is NaN/);
   await assert.rejects(client.result("7", { signal: AbortSignal.abort() }), { name: "AbortError" });
 
+  assert.equal(await client.signal(add.key("k"), "a/b", 1), "7");
+  assert.equal(seen[0], "/base/counter.add/k/signals/a%2Fb");
+  await client.signal("7", "go");
+  assert.equal(seen[0], "/base/calls/7/signals/go");
+  await client.resolve("7-0", 1, { strict: true });
+  assert.equal(seen[0], "/base/promises/7-0?strict=yes");
+
   reply = [422, '{"error":"declined"}'];
   await assert.rejects(client.result("7"), new Failure("declined"));
   reply = [409, '{"error":"a cycle","kind":"deadlock"}'];

@@ -122,10 +122,10 @@ test("an effect may use the test's worker", async () => {
   assert.deepEqual(await worker.call(f), ["yes", 0]);
 });
 
-test("a function waits for effects that it did not await, and its calls go on", async () => {
+test("an effect that is not awaited gets one attempt, and calls go on", async () => {
   let mails = 0;
   const { f, worker } = setUp((ctx) => {
-    ctx.run("mail", ({ number }) => (number < 3 ? assert.fail("down") : void mails++));
+    ctx.run("mail", () => assert.fail(`down ${++mails}`));
     ctx.call(add.key("k"), 5, { after: { days: 1 } });
     ctx.sleep({ days: 7 });
     // None of these failures is an unhandled rejection.
@@ -135,7 +135,7 @@ test("a function waits for effects that it did not await, and its calls go on", 
     return "done";
   });
   assert.equal(await worker.call(f), "done");
-  assert.deepEqual([mails, worker.now], [1, 300]);
+  assert.deepEqual([mails, worker.now], [1, 0]);
   await worker.advance({ days: 1 });
   assert.equal(worker.read(counters, "k"), 5);
 });
@@ -268,7 +268,6 @@ test("values that JSON would change are refused with their path", async () => {
       () => value,
       (ctx) => void ctx.write(cells, "k", value),
       (ctx) => ctx.call(fn("echo"), value),
-      (ctx) => ctx.run("e", () => value),
     ];
     for (const use of uses) {
       await assert.rejects(

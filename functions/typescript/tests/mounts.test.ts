@@ -2,6 +2,7 @@
 
 import assert from "node:assert/strict";
 import { once } from "node:events";
+import { writeFile } from "node:fs/promises";
 import { type IncomingMessage, createServer } from "node:http";
 import type { AddressInfo } from "node:net";
 import { text } from "node:stream/consumers";
@@ -13,7 +14,7 @@ import { lambdaHandler } from "flexlog-functions/lambda";
 import { type ServeOptions, nodeHandler, serve } from "flexlog-functions/node";
 
 import { echo } from "./programs/functions.js";
-import { ENVIRONMENT, PACKAGE, launch, run } from "./support/processes.js";
+import { ENVIRONMENT, PACKAGE, launch, newFolder, run } from "./support/processes.js";
 import { RUNTIMES, program } from "./support/runtimes.js";
 import { IDLE, KEY, Signer, Stream, TYPE, answer, attempt, gate, parseLines, post, start } from "./support/wire.js";
 
@@ -132,6 +133,46 @@ test("SIGTERM lets a running effect finish, and ends waiting calls' requests", a
   assert.deepEqual(await running.take(), [{ attempted: { op: 0, number: 1, done: "finished" } }]);
   assert.deepEqual(await waiting.take(), []);
   assert.deepEqual(await exited, [0, null]);
+});
+
+test("a draining handler says that it stops, or runs the attempt that an older worker has counted", async (t) => {
+  let runs = 0;
+  const pay = fn("pay", (ctx) => ctx.run("pay", () => ++runs, { attempts: 1 }));
+  const served = await serveHere(t, { functions: [pay] });
+  using older = new Stream(served.url);
+  using newer = new Stream(served.url);
+  await older.send(start("pay")).take(2);
+  await newer.send(start("pay", null, { revision: 1 })).take(2);
+  void served.close();
+  const replies = await Promise.all([older, newer].map((stream) => stream.send(attempt(0)).take()));
+  assert.deepEqual(replies, [[{ attempted: { op: 0, number: 1, done: 1 } }], [{ stopping: {} }]]);
+  assert.equal(runs, 1);
+});
+
+test("a turn is sent before its effect blocks the process", async (t) => {
+  const pipe = `${newFolder()}/pipe`;
+  await run("mkfifo", [pipe]);
+  using stream = new Stream((await launch(t, process.execPath, [program("node")])).address);
+  assert.deepEqual((await stream.send(start("blocks", pipe, { eager: true })).take(2))[1], IDLE);
+  await writeFile(pipe, "go");
+  assert.equal((await stream.take(1))[0].attempted.done, "go");
+});
+
+test("a server's requestTimeout cuts other requests, but no effect", async (t) => {
+  const [released, release] = gate();
+  const handler = nodeHandler({ functions: [fn("long", (ctx) => ctx.run("e", () => released))], signingKey: KEY });
+  const server = createServer({ requestTimeout: 1000, connectionsCheckingInterval: 500 }, (request, response) => {
+    if (request.url === "/") handler(request, response);
+  });
+  await once(server.listen(0, "127.0.0.1"), "listening");
+  t.after(() => server.close().closeAllConnections());
+  const url = `http://127.0.0.1:${(server.address() as AddressInfo).port}`;
+  using stream = new Stream(url);
+  await stream.send(start("long"), attempt(0)).take(2);
+  using other = new Stream(`${url}/other`);
+  assert.equal((await other.response).statusCode, 408);
+  release();
+  assert.deepEqual(await stream.take(1), [{ attempted: { op: 0, number: 1, done: null } }]);
 });
 
 test("closing gives up on an effect after the grace period", async (t) => {

@@ -1,8 +1,8 @@
 // An in-memory worker for the tests of functions.
 
 import { START_OPTIONS, type StartOptions, WorkerError } from "../client.js";
-import type { CallArguments, CallId, ColorRecord, Definition, Table, Target } from "../definitions.js";
-import { checkTarget } from "../definitions.js";
+import type { CallArguments, CallId, ColorRecord, Definition, Recipient, Table, Target } from "../definitions.js";
+import { checkRecipient, checkSignalName, checkTarget } from "../definitions.js";
 import { type Duration, toMilliseconds, toSeconds } from "../duration.js";
 import { Failure } from "../errors.js";
 import { type Returned, encode } from "../json.js";
@@ -88,7 +88,11 @@ export class TestWorker {
     let timers = 0;
     while (timers < MAX_TIMERS && (await this.#scheduler.step(Infinity, () => call.result !== undefined))) timers++;
     if (call.result === undefined) {
-      const waits = [...call.open.values()].map(({ request }) => `${request.type} ${id}-${request.op}`).join(", ");
+      const waits = [...call.open.values()]
+        .map(({ request }) =>
+          request.type === "signal" ? `signal '${request.name}'` : `${request.type} ${id}-${request.op}`,
+        )
+        .join(", ");
       const name = call.request.function;
       throw new Error(`call ${id} of '${name}' cannot end: it waits for ${waits || "its key"}. Resolve or cancel that`);
     }
@@ -131,6 +135,21 @@ export class TestWorker {
 
   async reject(id: string, message: string): Promise<void> {
     await this.#settle(id, { fail: { kind: "failed", message } });
+  }
+
+  /** Sends a signal, and returns the id of the call that got it. */
+  async signal(to: Recipient, name: string, value?: unknown): Promise<CallId> {
+    checkRecipient(to);
+    checkSignalName(name);
+    const what = `the value of signal '${name}'`;
+    const copy: unknown = JSON.parse(encode(value ?? null, what));
+    const excess = findLarge(copy, what);
+    if (excess !== undefined) throw new WorkerError(excess, 413);
+    const recipient = typeof to === "string" ? { id: this.#find(to).id } : { function: to.name, key: to.key };
+    const call = this.#runtime.signal({ ...recipient, name, value: copy });
+    if (typeof call === "string") throw new WorkerError(call, 409);
+    await this.#scheduler.settle();
+    return call.id;
   }
 
   async #settle(id: string, result: Result): Promise<void> {

@@ -20,6 +20,8 @@ export interface Retry {
   timeout?: number;
 }
 
+export type Signal = { name: string; value: unknown } & ({ id: string } | { function: string; key: string | null });
+
 export type OperationRequest = { op: number; shield?: boolean } & (
   | { type: "read" | "delete"; table: string; key: string }
   | { type: "write"; table: string; key: string; value: unknown }
@@ -28,6 +30,8 @@ export type OperationRequest = { op: number; shield?: boolean } & (
   | { type: "effect"; name: string; retry?: Retry }
   | { type: "sleep"; seconds?: number; until?: number }
   | { type: "append"; color: string; records: { text?: string; base64?: string; tags: string[] }[] }
+  | { type: "signal"; name: string }
+  | ({ type: "notify" } & Signal)
   | { type: "cancel"; id: string }
   | { type: "promise" | "sync" }
 );
@@ -39,7 +43,7 @@ export type Reply =
   | Attempted
   | { type: "drop"; op: number }
   | { type: "observed" }
-  | { type: "idle" }
+  | { type: "idle"; returned?: boolean }
   | ({ type: "end" } & Result)
   | { type: "stuck"; message: string };
 
@@ -106,7 +110,10 @@ export class Journal {
     if (index >= 0) {
       throw this.stuck(
         `the function is not deterministic. It first sent ${known[index]?.slice(0, 500)}, and in a replay ` +
-          `${lines[index]?.slice(0, 500)}. Move clocks, randomness and shared variables into ctx.run()`,
+          `${lines[index]?.slice(0, 500)}. Move clocks, randomness and shared variables into ctx.run()` +
+          (known[index]?.includes('"arguments":')
+            ? ". 'arguments' stands for an effect's code and the parsed input"
+            : ""),
       );
     }
     const added = lines.slice(known.length).map(decodeReply);

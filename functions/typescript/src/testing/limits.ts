@@ -1,8 +1,8 @@
 // The limits of a real worker (docs/reference/limits.md).
 
+import { MAX_VALUE_BYTES } from "../json.js";
 import type { OperationRequest, Result } from "./journal.js";
 
-const MAX_VALUE_BYTES = 1_044_480;
 const MAX_RECORDS = 1000;
 const MAX_APPEND_BYTES = 1 << 20;
 const MAX_TAGS = 7;
@@ -28,6 +28,7 @@ export function findRefusal(request: OperationRequest): string | undefined {
     return "table names that begin with 'flexlog.' are reserved";
   }
   if (request.type === "write") return findLarge(request.value, "the value of a write", request.key);
+  if (request.type === "notify") return findLarge(request.value, "the value of a signal");
   if ("input" in request) return findLarge(request.input, `the input of '${request.function}'`);
   if (request.type !== "append") return undefined;
   const { records } = request;

@@ -14,6 +14,8 @@ export class Retries {
   readonly #onEnd: (result: Result) => void;
   #number = 0;
   #isCancelled = false;
+  #mayRetry = true;
+  #lastFailure: Result | undefined;
   #isStopped = false;
   #removeTimer: (() => void) | undefined;
   /** Set while an attempt runs. */
@@ -36,6 +38,12 @@ export class Retries {
   cancel(): void {
     this.#isCancelled = true;
     if (this.#abort === undefined) this.#end(CANCELLED);
+  }
+
+  /** The function has returned: the current or first attempt is the last. */
+  forbidRetries(): void {
+    this.#mayRetry = false;
+    if (this.#abort === undefined && this.#lastFailure !== undefined) this.#end(this.#lastFailure);
   }
 
   stop(): void {
@@ -76,7 +84,8 @@ export class Retries {
     this.#endAttempt();
     const { attempts, first = 0.1, factor = 2, longest = 60 } = this.#effect.retry;
     if (outcome.fail === undefined) return this.#end({ done: outcome.done });
-    if (outcome.final || number === attempts) return this.#end({ fail: { kind: "failed", message: outcome.fail } });
+    this.#lastFailure = { fail: { kind: "failed", message: outcome.fail } };
+    if (outcome.final || number === attempts || !this.#mayRetry) return this.#end(this.#lastFailure);
     if (this.#isCancelled) return this.#end(CANCELLED);
     if (attempts === undefined && number === MAX_ATTEMPTS) {
       const why = `effect '${this.#effect.name}' has failed ${number} times, last with: ${outcome.fail}`;

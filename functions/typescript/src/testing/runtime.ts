@@ -4,9 +4,9 @@ import { createHash } from "node:crypto";
 
 import type { Definition } from "../definitions.js";
 import { Endpoint } from "../endpoint.js";
-import { warnOfLostError } from "../execution.js";
+import { WAITS, warnOfLostError } from "../execution.js";
 import { fnv1a, hex32 } from "../random.js";
-import { Journal, type OperationRequest, type Reply, type Result, StuckError } from "./journal.js";
+import { Journal, type OperationRequest, type Reply, type Result, type Signal, StuckError } from "./journal.js";
 import { failure, findRefusal, limitResult } from "./limits.js";
 import { CANCELLED, Retries } from "./retries.js";
 import type { Scheduler } from "./scheduler.js";
@@ -14,7 +14,6 @@ import { Store } from "./store.js";
 
 const DONE: Result = { done: null };
 const DEADLOCK: Result = { fail: { kind: "deadlock", message: "the call would wait for a key that its caller holds" } };
-const CANCELLABLE = new Set(["sleep", "promise", "effect", "call"]);
 
 export interface NewCall {
   function: string;
@@ -30,6 +29,7 @@ interface Open {
   request: OperationRequest;
   isAnswered: boolean;
   callee?: Call;
+  retries?: Retries;
   /** Why the operation was refused, if it was. */
   refusal?: string | undefined;
   /** Called when the operation is dropped or answered. */
@@ -43,6 +43,8 @@ export class Call {
   readonly request: NewCall;
   readonly open = new Map<number, Open>();
   readonly effectsByHash = new Map<number, number>();
+  /** The values as JSON, in the order of their arrival. */
+  readonly signals = new Map<string, string>();
   /** The calls that share this one's key, in order. The first one holds it. */
   queue: Call[] | undefined;
   /** Set once the call has begun. */
@@ -123,7 +125,7 @@ export class Runtime {
     if (call.result !== undefined) return;
     const { function: name, key = null, input, traceparent } = call.request;
     const start = { function: name, version: 1, id: call.id, key, input, now: this.#scheduler.clock.now, traceparent };
-    call.journal = new Journal(this.#endpoint, start);
+    call.journal = new Journal(this.#endpoint, { ...start, revision: 1, comparesSource: true });
     await this.#apply(call, call.journal, await call.journal.step());
   }
 
@@ -144,8 +146,11 @@ export class Runtime {
 
   async #apply(call: Call, journal: Journal, replies: Reply[]): Promise<void> {
     for (const reply of replies) {
-      if (reply.type === "idle" || reply.type === "attempted" || reply.type === "stuck") continue;
-      if (reply.type === "observed") {
+      if (reply.type === "attempted" || reply.type === "stuck") continue;
+      if (reply.type === "idle") {
+        if (reply.returned) for (const { retries } of call.open.values()) retries?.forbidRetries();
+        this.#answerSignals(call);
+      } else if (reply.type === "observed") {
         call.isCancelling = false;
       } else if (reply.type === "drop") {
         call.open.get(reply.op)?.stop?.();
@@ -172,7 +177,7 @@ export class Runtime {
     const { request } = open;
     const { clock } = this.#scheduler;
     const answer = (result: Result) => this.answer(call, request.op, result);
-    open.refusal = findRefusal(request) ?? ("function" in request ? this.findKeyMismatch(request) : undefined);
+    open.refusal = findRefusal(request) ?? ("input" in request ? this.findKeyMismatch(request) : undefined);
     if (open.refusal !== undefined) return failure(open.refusal);
     switch (request.type) {
       case "read":
@@ -206,6 +211,7 @@ export class Runtime {
         const retries = new Retries(this.#scheduler, journal, effect, (result) => {
           answer(limitResult(result, "an effect's result"));
         });
+        open.retries = retries;
         open.stop = () => retries.stop();
         open.cancel = () => retries.cancel();
         return undefined;
@@ -223,8 +229,41 @@ export class Runtime {
       }
       case "sync":
         return DONE;
+      case "notify": {
+        const recipient = this.signal(request);
+        if (typeof recipient !== "string") return DONE;
+        open.refusal = recipient;
+        return failure(recipient);
+      }
+      case "signal":
       case "promise":
         return undefined;
+    }
+  }
+
+  /** Returns the call that has got the signal, or the reason why none has. */
+  signal(signal: Signal): Call | string {
+    const call =
+      "id" in signal
+        ? this.calls.get(signal.id)
+        : [...this.calls.values()].find(({ request, result }) => {
+            return result === undefined && request.function === signal.function && request.key === signal.key;
+          });
+    const json = JSON.stringify(signal.value);
+    if (call?.signals.get(signal.name) === json) return call;
+    if (call === undefined || call.result !== undefined)
+      return `there is no unfinished call for signal '${signal.name}'`;
+    if (call.signals.has(signal.name)) return `signal '${signal.name}' of call ${call.id} has another value`;
+    call.signals.set(signal.name, json);
+    this.#answerSignals(call);
+    return call;
+  }
+
+  #answerSignals(call: Call): void {
+    for (const [name, json] of call.signals) {
+      for (const [op, { request }] of call.open) {
+        if (request.type === "signal" && request.name === name) this.answer(call, op, { done: JSON.parse(json) });
+      }
     }
   }
 
@@ -254,5 +293,5 @@ export class Runtime {
 }
 
 function isCancellable(request: OperationRequest): boolean {
-  return CANCELLABLE.has(request.type) && !request.shield;
+  return WAITS.has(request.type) && !request.shield;
 }

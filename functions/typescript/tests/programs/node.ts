@@ -1,4 +1,5 @@
 import { once } from "node:events";
+import { readFileSync } from "node:fs";
 
 import { fn } from "flexlog-functions";
 import { serve } from "flexlog-functions/node";
@@ -7,4 +8,6 @@ import { functions } from "./functions.js";
 
 const untilSignal = fn("untilSignal", (ctx) => ctx.run("wait", () => once(process, "SIGTERM").then(() => "finished")));
 
-await serve({ functions: [...functions, untilSignal], port: 0 });
+const blocks = fn("blocks", (ctx, pipe: string) => ctx.run("read", () => readFileSync(pipe, "utf8")));
+
+await serve({ functions: [...functions, untilSignal, blocks], port: 0 });

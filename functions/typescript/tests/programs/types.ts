@@ -16,6 +16,9 @@ export async function accepted(ctx: Context, client: Client): Promise<void> {
   (await ctx.run("e", async () => ({ id: 1 }))).id satisfies number;
   (await Promise.all([ctx.read(balance, "ann"), ctx.promise<boolean>()])) satisfies [number | null, boolean];
   (await client.result(await client.send(add.key("ann"), 1))) satisfies number;
+  const row = await ctx.run("e", () => ({ at: new Date(), rest: [{ at: new Date() as Date | null, id: 1n }] }));
+  row satisfies { at: string; rest: { at: string | null; id: bigint }[] };
+  (await ctx.signal<boolean>("approval")) satisfies boolean;
   for await (const entry of ctx.entries(balance)) entry satisfies [string, number];
   const first = await ctx.race({ approval: ctx.promise<boolean>(), timeout: ctx.sleep({ days: 1 }) });
   if (first.winner === "approval") first.value satisfies boolean;

@@ -1,0 +1,161 @@
+// The results of effects. The effect has taken place, so every result is recorded, as far as that is possible.
+//
+// Plain data, and what `toJSON` turns into it, is ordinary JSON. Any other result is {"$flexlog": ["result", VALUE]},
+// and each special value within it is {"$flexlog": [KIND, CONTENT]}. Stored calls depend on this format.
+// What cannot be recorded comes back as a stand-in, whose use makes the call stuck.
+
+import { MAX_VALUE_BYTES, describeFlaw, hasToJson, isPlain } from "./json.js";
+import { messageOf } from "./shared/causes.js";
+
+const TAG = "$flexlog";
+/** Each level may take five levels of JSON. */
+const MAX_DEPTH = 190;
+
+type Entries = [key: string, value: unknown][];
+type Special =
+  | [kind: "result", value: unknown]
+  | [kind: "undefined"]
+  | [kind: "bigint" | "number" | "string" | "lost", text: string]
+  | [kind: "Map" | "Set", items: unknown[]]
+  | [kind: "object", entries: Entries]
+  | [kind: "instance", entries: Entries, what: string];
+
+function isTagged(value: unknown): value is { [TAG]: Special } {
+  return typeof value === "object" && value !== null && Object.hasOwn(value, TAG);
+}
+
+class Recorder {
+  hasSpecial = false;
+  readonly #ancestors = new Set<object>();
+  #count = 0;
+
+  #special(...special: Special): object {
+    this.hasSpecial = true;
+    return { [TAG]: special };
+  }
+
+  convert(original: unknown, isInInstance: boolean): unknown {
+    if (++this.#count > MAX_VALUE_BYTES) throw new RangeError("it is too large");
+    if (original instanceof Date && Number.isNaN(original.getTime())) return this.#special("lost", "an invalid Date");
+    const value = hasToJson(original) ? original.toJSON() : original;
+    switch (typeof value) {
+      case "boolean":
+        return value;
+      case "string":
+        return value.isWellFormed() ? value : this.#special("string", JSON.stringify(value));
+      case "number":
+        return Number.isFinite(value) ? value : this.#special("number", String(value));
+      case "bigint":
+        return this.#special("bigint", String(value));
+      case "undefined":
+        return this.#special("undefined");
+      case "object": {
+        if (value === null) return null;
+        if (this.#ancestors.has(value)) return this.#special("lost", "a circular reference");
+        if (this.#ancestors.size >= MAX_DEPTH) return this.#special("lost", "a value that is nested too deeply");
+        this.#ancestors.add(value);
+        const converted = this.#convertObject(value, isInInstance);
+        this.#ancestors.delete(value);
+        return converted;
+      }
+      default:
+        return this.#special("lost", `a ${typeof value}`);
+    }
+  }
+
+  #convertObject(value: object, isInInstance: boolean): unknown {
+    const items = (list: Iterable<unknown>) => Array.from(list, (item) => this.convert(item, isInInstance));
+    if (Array.isArray(value)) return items(value);
+    if (value instanceof Map) return this.#special("Map", items(value));
+    if (value instanceof Set) return this.#special("Set", items(value));
+    if (isPlain(value)) {
+      const entries = this.#entries(value, isInInstance);
+      return isTagged(value) ? this.#special("object", entries) : Object.fromEntries(entries);
+    }
+    const what = `an instance of ${value.constructor?.name || "a class"}`;
+    // Instances within instances lead to sockets and connection pools.
+    if (isInInstance || ArrayBuffer.isView(value)) return this.#special("lost", what);
+    return this.#special("instance", this.#entries(value, true), what);
+  }
+
+  #entries(value: object, isInInstance: boolean): Entries {
+    const entries: Entries = [];
+    for (const [key, member] of Object.entries(value)) {
+      if (!key.isWellFormed()) throw new TypeError("a key has a lone surrogate");
+      if (member !== undefined || isInInstance) entries.push([key, this.convert(member, isInInstance)]);
+    }
+    return entries;
+  }
+}
+
+/** Writes any result as JSON. */
+export function recordResult(result: unknown): string {
+  const wrap = (value: unknown) => JSON.stringify({ [TAG]: ["result", value] });
+  try {
+    if (!isTagged(result) && describeFlaw(result) === undefined) return JSON.stringify(result);
+    const recorder = new Recorder();
+    const converted = recorder.convert(result, false);
+    if (!recorder.hasSpecial) return JSON.stringify(converted);
+    const json = wrap(converted);
+    if (new TextEncoder().encode(json).length > MAX_VALUE_BYTES) throw new RangeError("it is too large");
+    return json;
+  } catch (error) {
+    return wrap({ [TAG]: ["lost", `a value (${messageOf(error).slice(0, 200).toWellFormed()})`] });
+  }
+}
+
+/** Called with a description of what the function needs and the journal lacks. */
+type OnLost = (what: string) => never;
+
+/** An object that has only the given fields. Every question about anything else is refused, since it has no answer. */
+function standIn(what: string, fields: object | undefined, onLost: OnLost): object {
+  const refuse = (name: string | symbol) => onLost(`'${String(name)}' of ${what}`);
+  return new Proxy(fields ?? {}, {
+    get: (target, name) => {
+      if (Object.hasOwn(target, name)) return Reflect.get(target, name);
+      // Promises and JSON.stringify look for these in every value.
+      return name === "then" || name === "toJSON" ? undefined : refuse(name);
+    },
+    has: (target, name) => Object.hasOwn(target, name) || refuse(name),
+    ownKeys: (target) => (fields === undefined ? onLost(what) : Reflect.ownKeys(target)),
+    getPrototypeOf: () => onLost(what),
+  });
+}
+
+function restore(value: unknown, onLost: OnLost): unknown {
+  if (typeof value !== "object" || value === null) return value;
+  const items = (list: unknown[]) => list.map((item) => restore(item, onLost));
+  const object = (entries: Entries) => Object.fromEntries(items(entries) as Entries);
+  if (Array.isArray(value)) return items(value);
+  if (!isTagged(value)) return object(Object.entries(value));
+  const special = value[TAG];
+  switch (special[0]) {
+    case "result":
+      return restore(special[1], onLost);
+    case "undefined":
+      return undefined;
+    case "bigint":
+      return BigInt(special[1]);
+    case "number":
+      return Number(special[1]);
+    case "string":
+      return JSON.parse(special[1]);
+    case "Map":
+      return new Map(items(special[1]) as Entries);
+    case "Set":
+      return new Set(items(special[1]));
+    case "object":
+      return object(special[1]);
+    case "instance":
+      return standIn(special[2], object(special[1]), onLost);
+    case "lost":
+      return standIn(special[1], undefined, onLost);
+    default:
+      return standIn("a value from a newer version of this package", undefined, onLost);
+  }
+}
+
+/** Reads what {@link recordResult} has written. */
+export function restoreResult(recorded: unknown, onLost: OnLost): unknown {
+  return isTagged(recorded) && recorded[TAG]?.[0] === "result" ? restore(recorded, onLost) : recorded;
+}

@@ -1,0 +1,219 @@
+// Ordinary JavaScript gives the right result, or a stuck call that says why.
+
+import assert from "node:assert/strict";
+import { AsyncLocalStorage } from "node:async_hooks";
+import { randomUUID } from "node:crypto";
+import { test } from "node:test";
+
+import { type Context, Failure, fn, keyed } from "flexlog-functions";
+import { TestWorker } from "flexlog-functions/testing";
+
+import { IDLE, attempt, replies, start } from "./support/wire.js";
+
+function call<O, I>(run: (ctx: Context, input: I) => Promise<O> | O, parse?: (input: unknown) => I) {
+  return new TestWorker({ functions: [fn("f", run, { parse })], now: 0 }).call(fn<object, O>("f"), {});
+}
+
+const isStuck = (message: RegExp) => ({ name: "StuckError", message });
+const ignore = () => {};
+
+test("effects of one name that change places in a replay are detected", async () => {
+  const effects = [() => "ann", () => "bob"];
+  const swaps = call(async (ctx) => {
+    effects.push(effects.shift() ?? assert.fail());
+    await Promise.all(effects.map((effect) => ctx.run("invoice", effect)));
+  });
+  await assert.rejects(swaps, isStuck(/not deterministic.*an effect's code/));
+});
+
+test("a default from the clock is the call's start, and a random one is refused before any effect", async () => {
+  const later = (ctx: Context, input: { at: Date; now: number }) => ctx.sleep(5).then(() => [+input.at, input.now]);
+  assert.deepEqual(await call(later, () => ({ at: new Date(), now: Date.now() })), [0, 0]);
+  assert.ok(Date.now() > 0);
+
+  let runs = 0;
+  const charge = (ctx: Context) => ctx.run("charge", () => runs++);
+  const parsers: ((input: unknown) => unknown)[] = [
+    () => ({ id: randomUUID() }),
+    () => ({ id: new Set([Math.random()]) }),
+    () => ({ id: new URL(`id:${randomUUID()}`) }),
+    (input) => Object.assign(input as object, { id: randomUUID(), ...(input as object) }),
+  ];
+  for (const parse of parsers) await assert.rejects(call(charge, parse), isStuck(/gives \$\.id.* another value/));
+  assert.equal(runs, 0);
+});
+
+test("a default that changes only later changes the fingerprint of effects", async () => {
+  let region = "east";
+  const parse = () => ({ region });
+  const moves = (ctx: Context) => ctx.run("move", () => (region = "west"));
+  const fingerprint = async (revision?: number) =>
+    (await replies(fn("f", moves, { parse }), start("f", {}, { revision })))[0].effect.arguments;
+  const before = await fingerprint(1);
+  assert.equal(await fingerprint(1), before);
+  await assert.rejects(call(moves, parse), isStuck(/the parsed input/));
+  assert.notEqual(await fingerprint(1), before);
+  assert.equal(await fingerprint(), undefined);
+});
+
+test("an effect's result comes back unchanged, or as its toJSON", async () => {
+  const unchanged = [
+    1n,
+    NaN,
+    "\ud800",
+    [undefined],
+    new Map([[{ a: 1 }, new Set([-Infinity])]]),
+    { $flexlog: ["result", 1] },
+  ];
+  await call(async (ctx) => {
+    for (const value of [...unchanged, unchanged]) assert.deepEqual(await ctx.run("e", () => value), value);
+    assert.deepEqual(await ctx.run("e", () => ({ at: new Date(0) })), { at: "1970-01-01T00:00:00.000Z" });
+  });
+});
+
+test("what cannot be recorded of a result makes the call stuck only if it is used", async () => {
+  class Declined {
+    rows = [{ id: 7 }];
+    owner = this;
+  }
+  const unwritable = { toJSON: () => assert.fail("no") };
+  for (const value of [new Response("ok"), new Declined(), ignore, Symbol("s"), unwritable]) {
+    let runs = 0;
+    assert.equal(await call((ctx) => ctx.run("e", () => (runs++, value)).then(() => runs)), 1);
+  }
+  assert.deepEqual(await call(async (ctx) => (await ctx.run("e", () => new Declined())).rows), [{ id: 7 }]);
+  const uses: ((ctx: Context) => Promise<unknown>)[] = [
+    async (ctx) => (await ctx.run("e", () => new Response("ok"))).ok,
+    async (ctx) => (await ctx.run("e", () => new Declined())) instanceof Declined,
+    async (ctx) => (await ctx.run("e", () => new Declined())).owner.rows,
+  ];
+  for (const use of uses)
+    await assert.rejects(
+      call((ctx) => use(ctx).catch(ignore)),
+      isStuck(/--from 0 --answer/),
+    );
+});
+
+/** Runs an order that is cancelled during its step "pack", and returns the steps that ran. */
+async function cancelledOrder(order: (ctx: Context, step: (name: string) => Promise<unknown>) => Promise<unknown>) {
+  const steps: string[] = [];
+  const f = fn("f", (ctx) => {
+    return order(ctx, (name) =>
+      ctx.run(name, async () => {
+        steps.push(name);
+        if (name === "pack") await worker.cancel(ctx.id);
+      }),
+    );
+  });
+  const worker: TestWorker = new TestWorker({ functions: [f] });
+  await assert.rejects(worker.call(f), { kind: "cancelled" });
+  return steps;
+}
+
+test("no loser of a race swallows a cancellation", async () => {
+  const losers: ((ctx: Context) => Promise<unknown>)[] = [
+    (ctx) => ctx.sleep(1000),
+    (ctx) => ctx.sleep(1000).catch(ignore),
+    (ctx) => ctx.sleep(1000).finally(() => ctx.sync()),
+    (ctx) => ctx.promise().catch(() => ctx.sleep(1000)),
+    (ctx) => ctx.race([ctx.signal("stop"), ctx.sleep(1000)]),
+  ];
+  for (const lose of losers) {
+    for (const racesAgain of ["never", "before", "with"]) {
+      const steps = await cancelledOrder(async (ctx, step) => {
+        const [quote, loser] = [step("quote"), lose(ctx)];
+        await Promise.race([quote, loser]);
+        await step("pack");
+        if (racesAgain === "before") await Promise.race([quote, loser]);
+        await (racesAgain === "with" ? Promise.all([step("ship"), loser]) : step("ship"));
+      });
+      assert.deepEqual(steps, ["quote", "pack"], `${lose}, ${racesAgain}`);
+    }
+  }
+});
+
+test("code that has caught a cancellation can undo its steps", async () => {
+  for (const isLate of [false, true]) {
+    const steps = await cancelledOrder(async (ctx, step) => {
+      const [pack, timer] = [step("pack"), ctx.sleep(1000)];
+      if (isLate) await pack;
+      try {
+        await timer;
+      } finally {
+        await pack;
+        await step("unpack");
+        await step("refund");
+      }
+    });
+    assert.deepEqual(steps, ["pack", "unpack", "refund"]);
+  }
+});
+
+test("after the function's end no effect is retried, and only shielded ones begin", async (t) => {
+  const warn = t.mock.method(console, "warn", ignore);
+  const steps: string[] = [];
+  const down = () => assert.fail(`down ${steps.push("down")}`);
+  assert.equal(await call((ctx) => Promise.race([ctx.run("e", down), ctx.sleep(150).then(() => "late")])), "late");
+  assert.equal(steps.splice(0).length, 2);
+  assert.match(String(warn.mock.calls[0]?.arguments[0]), /effect 'e': down 2/);
+
+  const fails = call((ctx) => {
+    const insist = (): Promise<unknown> => ctx.run("e", down).catch(insist);
+    const step = (name: string) => ctx.shielded().run(name, () => steps.push(name));
+    return Promise.all([insist(), step("debit").then(() => step("credit")), Promise.reject(new Failure("no"))]);
+  });
+  await assert.rejects(fails, new Failure("no"));
+  assert.deepEqual(steps, ["down", "debit", "credit"]);
+
+  const older = await replies(
+    fn("f", (ctx) => void ctx.run("e", down)),
+    start("f"),
+    attempt(0, 2),
+  );
+  assert.deepEqual([older[1], older[2].attempted.final, steps.length], [IDLE, true, 3]);
+});
+
+test("each attempt sees the asynchronous context of its ctx.run", async () => {
+  const tenant = new AsyncLocalStorage<string>();
+  const query = (ctx: Context) =>
+    Promise.all(["a", "b"].map((name) => tenant.run(name, () => ctx.run("e", () => tenant.getStore()))));
+  assert.deepEqual(await call(query), ["a", "b"]);
+  const sent = await replies(fn("f", query), start("f", null, { eager: true }), attempt(0, 2), attempt(0, 3));
+  assert.deepEqual(
+    sent.slice(3).map(({ attempted }) => attempted.done),
+    ["a", "b", "a", "a"],
+  );
+});
+
+test("a helper's own exception is a bug only if it is never caught", async (t) => {
+  t.mock.method(console, "error", ignore);
+  const run = (catches: boolean) =>
+    call(async (ctx) => {
+      const helper = ctx.sync().then(() => assert.fail("out of stock"));
+      await ctx.sleep(1);
+      return catches && helper.catch((error: Error) => error.message);
+    });
+  assert.equal(await run(true), "out of stock");
+  await assert.rejects(run(false), isStuck(/out of stock/));
+});
+
+test("every wait gets a signal's first value, sent before or after", async () => {
+  const order = keyed("order", async (ctx) => {
+    await ctx.race([ctx.signal("paid"), ctx.sleep(0)]);
+    return [await ctx.signal("approval"), await ctx.signal("paid"), await ctx.signal("paid")];
+  });
+  const approve = fn("approve", (ctx) => ctx.sendSignal(order.key("k"), "approval", true));
+  const worker = new TestWorker({ functions: [order, approve] });
+  const id = await worker.send(order.key("k"));
+  assert.equal(await worker.signal(order.key("k"), "paid", 5), id);
+  await worker.signal(id, "paid", 5);
+  await assert.rejects(worker.signal(id, "paid", 6), { status: 409 });
+  await assert.rejects(worker.result(id), /waits for signal 'approval'/);
+  await worker.call(approve);
+  assert.deepEqual(await worker.result(id), [true, 5, 5]);
+  await assert.rejects(worker.call(approve), { name: "Failure", message: /no unfinished call/ });
+
+  const [{ notify }] = await replies(approve, start("approve", null, { revision: 1 }));
+  assert.deepEqual(notify, { op: 0, name: "approval", value: true, function: "order", key: "k" });
+  assert.match((await replies(approve, start("approve")))[0].stuck.message, /need a newer worker/);
+});
