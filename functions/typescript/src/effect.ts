@@ -66,6 +66,24 @@ export class RunningAttempt implements Attempt {
   }
 }
 
+const INSTANT_MILLISECONDS = 5;
+const MAX_INSTANT_EFFECTS = 1000;
+
+/** The effects whose last attempt in this process took next to no time. */
+export class InstantEffects {
+  readonly #names = new Set<string>();
+
+  has(functionName: string, { name }: AttemptOrder): boolean {
+    return this.#names.has(`${functionName} ${name}`);
+  }
+
+  note(functionName: string, { name }: Effect, milliseconds: number): void {
+    if (this.#names.size >= MAX_INSTANT_EFFECTS) this.#names.clear();
+    if (milliseconds < INSTANT_MILLISECONDS) this.#names.add(`${functionName} ${name}`);
+    else this.#names.delete(`${functionName} ${name}`);
+  }
+}
+
 export function finalFailure(message: string): string {
   return `"fail":${encodeMessage(message)},"final":true`;
 }

@@ -3,7 +3,7 @@
 // Lines and their messages are processed strictly in order, each turn to its end. Only effects run beside that.
 
 import type { Catalog } from "./catalog.js";
-import { RunningAttempt, finalFailure, runAttempt } from "./effect.js";
+import { InstantEffects, RunningAttempt, finalFailure, runAttempt } from "./effect.js";
 import { describeBug } from "./errors.js";
 import { Execution } from "./execution.js";
 import type { AttemptOrder, Message } from "./protocol.js";
@@ -20,6 +20,8 @@ const MAX_BATCH_CHARACTERS = 1 << 16;
 export const MAX_UNSENT_BYTES = 64 << 20;
 /** How long a draining handler waits for a message that may be in flight. */
 const IN_FLIGHT_MILLISECONDS = 2000;
+
+const instantEffects = new InstantEffects();
 
 /** The body of the response. */
 export interface Output {
@@ -138,7 +140,9 @@ export class Exchange {
       this.#onError(error);
     }
     this.#processing = undefined;
-    this.#flush();
+    // An instant effect is reported in the same write as the turn that started it.
+    if (this.#attempts.size > 0) this.#scheduleFlush();
+    else this.#flush();
   }
 
   #handle(message: Message): Promise<void> | void {
@@ -187,9 +191,12 @@ export class Exchange {
     if (started.length > 0) return this.#startAttempts(execution, started);
   }
 
-  /** An effect may block the process. The turns before it leave first, or the worker would time them out. */
+  /**
+   * An effect may block the process, so the turns before it leave first, and cannot time out. For an instant effect that
+   * write would add half to a step's cost. If one blocks after all, a worker with a revision notices that, and waits.
+   */
   async #startAttempts(execution: Execution, orders: AttemptOrder[]): Promise<void> {
-    if (this.#unsent !== "") {
+    if (this.#unsent !== "" && !orders.every((order) => instantEffects.has(execution.start.function, order))) {
       this.#flush();
       await new Promise<void>(defer);
     }
@@ -208,7 +215,9 @@ export class Exchange {
     const attempt = new RunningAttempt(order);
     this.#attempts.set(name, attempt);
     effect.running = attempt;
+    const began = performance.now();
     const onOutcome = (outcome: string) => {
+      instantEffects.note(execution.start.function, effect, performance.now() - began);
       if (effect.running === attempt) effect.running = undefined;
       if (!this.#attempts.delete(name)) return;
       if (effect.isLimited && outcome.startsWith('"done"')) this.#succeeded.add(order.op);

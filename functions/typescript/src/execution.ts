@@ -194,7 +194,7 @@ export class Execution implements Owner {
     });
   }
 
-  /** An async helper has failed. That is a bug only if the function never awaits it, which the result reports. */
+  /** An async helper has failed. That is a bug unless the function awaits it later: call the result then. */
   onUnhandledRejection(error: unknown): () => void {
     const rejection = { error };
     if (asFailure(error) === undefined) this.#unhandled.add(rejection);
@@ -309,7 +309,7 @@ export class Execution implements Owner {
     const count = this.#effectsByHash.get(hash) ?? 0;
     this.#effectsByHash.set(hash, count + 1);
     if (!this.#isEager || effect.isLimited || op >= this.#lateFrom) return;
-    const order = { op, number: 1, once: `${this.start.id}-${hex32(hash)}-${count}` };
+    const order = { op, name: effect.name, number: 1, once: `${this.start.id}-${hex32(hash)}-${count}` };
     this.#candidates.push({ order, lineIndex: this.#lines.length });
   }
 
