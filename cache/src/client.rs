@@ -119,6 +119,22 @@ impl Cache {
         Ok(hold)
     }
 
+    /// Waits until the cache is connected and has the site's copy of a name or prefix, also of a created one.
+    ///
+    /// # Errors
+    /// [`Stop::Denied`], [`Stop::TooLarge`], [`Stop::Invalid`], [`Stop::Closed`].
+    pub async fn synced(&self, name: &str) -> Result<(), Stop> {
+        let scope = Scope::try_from(name)?;
+        let mut hold = Hold::new(&self.shared, false);
+        hold.scopes.push(self.shared.with_core(|inner, now| Ok(inner.core.hold(now, &scope)))?);
+        let synced = self.shared.wait_until(|inner| match inner.core.is_synced(&scope) {
+            _ if inner.is_closed => Some(Err(Stop::Closed)),
+            Ok(false) => None,
+            outcome => Some(outcome.map(drop)),
+        });
+        synced.await
+    }
+
     /// Holds a text, and returns a live document of it.
     ///
     /// # Errors

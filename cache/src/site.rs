@@ -16,6 +16,7 @@ mod jwt;
 mod metered;
 mod metrics;
 mod monitor;
+mod relay;
 
 use std::net::SocketAddr;
 use std::sync::Arc;

@@ -8,6 +8,7 @@ mod interest;
 mod journal;
 mod keys;
 mod link;
+mod losses;
 mod outbox;
 mod presence;
 mod replies;
@@ -24,6 +25,7 @@ use self::interest::Interests;
 use self::journal::Journal;
 pub use self::journal::{LoadError, Save};
 use self::link::Links;
+use self::losses::Losses;
 use self::outbox::Outbox;
 pub use self::presence::PresenceId;
 use self::presence::Presences;
@@ -144,6 +146,13 @@ pub enum Event {
         /// The name.
         name: Name,
     },
+    /// A concurrent deletion has removed content that this cache had added to a text.
+    Lost {
+        /// The text.
+        name: Name,
+        /// The Yjs updates of the whole text as the cache had it before the deletion.
+        updates: Vec<Blob>,
+    },
 }
 
 /// The state of a cache's connection, queue and disk.
@@ -181,6 +190,7 @@ pub struct CacheCore {
     outbox: Outbox,
     calls: Calls,
     presences: Presences,
+    losses: Losses,
     tabs: Tabs,
     author: Author,
     reports_keys: bool,
@@ -222,6 +232,7 @@ impl CacheCore {
             interests: Interests::new(&state, config.capacity),
             author: Author { id: config.seed.number(b"author"), serial: 0 },
             presences: Presences::default(),
+            losses: Losses::default(),
             tabs: Tabs::default(),
             reports_keys: false,
             run,
@@ -262,6 +273,13 @@ impl CacheCore {
         self.request_created(now);
         self.send_transactions(now);
         self.send_presences(now);
+        self.expire_peers(now);
+        self.queued_outputs()
+    }
+
+    /// Returns the outputs so far, such as a commit's events, and leaves saving and sending to [`CacheCore::outputs`].
+    #[doc(hidden)]
+    pub fn queued_outputs(&mut self) -> Vec<Output> {
         std::mem::take(&mut self.outputs)
     }
 
@@ -271,7 +289,8 @@ impl CacheCore {
         if self.tabs.is_following {
             return Millis::MAX;
         }
-        let retries = [self.journal.retry_at(), self.outbox.retry_at(), self.presence_deadline()];
+        let retries =
+            [self.journal.retry_at(), self.outbox.retry_at(), self.presence_deadline(), self.presences.expire_at];
         retries.into_iter().flatten().fold(self.links.deadline(self.config.sites), Millis::min)
     }
 

@@ -1,11 +1,11 @@
-//! The messages of presence: JSON state that lasts as long as a connection, and is never stored.
+//! The messages of presence: JSON state that lasts while its cache is connected, and is in no history.
 //!
 //! They share a connection with those of [`message`](crate::message), and begin with a byte that none of those does.
 
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use crate::{Json, Name, Stop, frame};
+use crate::{Json, Millis, Name, Stop, frame};
 
 const TAG: u8 = 100;
 
@@ -13,6 +13,10 @@ const TAG: u8 = 100;
 pub const MAX_STATE_BYTES: usize = 8 << 10;
 /// The presences of one cache.
 pub const MAX_PRESENCES: usize = 256;
+/// The presences of an [identified](Request::Identify) cache are shown for this long after its last message.
+pub(crate) const LEASE: Millis = 8000;
+/// Negotiates [`Request::Identify`], in the same way as [`EXTENSIONS`](crate::message::EXTENSIONS).
+pub(crate) const IDENTITY: [u8; 8] = *b"identity";
 
 /// From a cache to a site. The cache numbers its presences.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -22,13 +26,21 @@ pub enum Request {
     Set(u32, Name, Option<Json>),
     /// Ends a presence.
     Leave(u32),
+    /// Precedes a connection's other requests. Its presences then replace those of the cache's earlier connections, at
+    /// any site, and are shown only while the cache keeps sending messages.
+    Identify {
+        /// Random, and the same for all connections of the cache.
+        cache: u64,
+        /// Higher for each connection.
+        epoch: u32,
+    },
 }
 
 /// From a site to a cache.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum Notice {
-    /// A presence of another connection has a new state.
+    /// A presence of another cache has a new state.
     Set(Name, Peer),
     /// The presence with this [`Peer::id`] has no state any more.
     Gone(Name, u64),
@@ -40,7 +52,7 @@ pub enum Notice {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Peer {
-    /// Unique under its name, and below 2^53. It changes when either cache reconnects.
+    /// Unique under its name, and below 2^53. It may change when either cache reconnects.
     pub id: u64,
     /// The user, as the site has verified it.
     pub who: String,

@@ -377,7 +377,8 @@ impl SiteCore {
     fn problems(&self, now: Millis) -> Vec<String> {
         let is_full = self.ledger.bytes() > self.config.limits.site_bytes;
         let full = is_full.then(|| "the site is full: remove objects, or raise its limit".to_owned());
-        let own = [self.history.problem(), self.pruning.problem(), full].into_iter().flatten();
+        let own =
+            [self.history.problem(), self.pruning.problem(), self.presences.problem(now), full].into_iter().flatten();
         let unknown = self.unknown_site().map(|site| {
             format!(
                 "caches wait for what they have seen of site {site}, which this one does not know: if it is lost, \

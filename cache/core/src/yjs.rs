@@ -8,12 +8,14 @@
 
 mod json;
 mod merge;
+mod orphans;
 mod read;
 mod resolve;
 #[cfg(test)]
 mod tests;
 
 pub use self::merge::merge;
+pub(crate) use self::orphans::orphans_content;
 use self::read::{CONTENT_BITS, Id, Kind, Part, read_update};
 
 /// How deep arrays and objects may nest within one value. Yjs recurses, and overflows the stack of V8 a little later.

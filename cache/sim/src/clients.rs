@@ -50,7 +50,7 @@ pub(crate) struct Client {
     /// Whether its read of every permitted name after the fault phase is outstanding.
     pub(crate) needs_final_read: bool,
     pub(crate) app: Option<Box<App>>,
-    incarnation: u32,
+    pub(crate) incarnation: u32,
 }
 
 /// The state that a crash loses.

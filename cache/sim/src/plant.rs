@@ -1,4 +1,4 @@
-//! The naive versions of the 41 executions in `docs/internals/cache-protocol.md`: bugs of the cores, and of what drives
+//! The naive versions of the 43 executions in `docs/internals/cache-protocol.md`: bugs of the cores, and of what drives
 //! them.
 
 use flexlog_cache_core::planted::Bug;
@@ -36,6 +36,10 @@ pub enum DriverBug {
     NoUpgradeGate = 40,
     /// A writer appends only the first part of a long record, and reports success.
     FirstPartOnly = 41,
+    /// A presence belongs to its connection, and not to its cache.
+    NoIdentity = 42,
+    /// The presences of other sites last until their end is relayed.
+    NoExpiry = 43,
 }
 
 /// A bug to plant.
@@ -94,6 +98,8 @@ impl Plant {
             Driver(NoDepartures),
             Driver(NoUpgradeGate),
             Driver(FirstPartOnly),
+            Driver(NoIdentity),
+            Driver(NoExpiry),
         ];
         all.into_iter().find(|plant| plant.number() == number)
     }

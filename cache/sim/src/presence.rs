@@ -1,14 +1,15 @@
 //! Presence in the workload: caches join names, change their states and leave.
 
-use flexlog_cache_core::Json;
 use flexlog_cache_core::client::PresenceId;
 use flexlog_cache_core::frame;
 use flexlog_cache_core::presence::{self, Notice, Request};
 use flexlog_cache_core::site::SessionId;
+use flexlog_cache_core::{Json, Millis};
 
 use crate::DriverBug;
 use crate::invariants::{Check, rights};
 use crate::network::Packet;
+use crate::sites::Process;
 use crate::users::NAMES;
 use crate::world::{Event, World};
 
@@ -25,6 +26,9 @@ pub(crate) struct Presence {
 pub(crate) struct Publication {
     pub(crate) user: usize,
     pub(crate) name: usize,
+    /// The client, and its incarnation.
+    pub(crate) cache: (usize, u32),
+    pub(crate) presence: PresenceId,
 }
 
 impl World {
@@ -36,6 +40,7 @@ impl World {
         let client = self.rng.below(self.clients.len());
         let name = self.rng.pick(&ROOMS);
         let user = self.clients[client].user;
+        let cache = (client, self.clients[client].incarnation);
         let Some(app) = &mut self.clients[client].app else { return Ok(()) };
         match app.presences.get_mut(&name) {
             None => {
@@ -48,7 +53,7 @@ impl World {
             }
             Some(presence) => {
                 presence.state = self.rng.percent(85).then(|| self.publications.len().to_string().into());
-                self.publications.push(Publication { user, name });
+                self.publications.push(Publication { user, name, cache, presence: presence.id });
                 assert_eq!(app.core.set_presence(presence.id, presence.state.clone()), Ok(()));
             }
         }
@@ -57,6 +62,9 @@ impl World {
 
     pub(crate) fn on_presence_request(&mut self, socket: usize, request: Request, length: usize) -> Check {
         let Some(process) = self.sockets[socket].process else { return Ok(()) };
+        if self.is_planted(DriverBug::NoIdentity) && matches!(request, Request::Identify { .. }) {
+            return Ok(());
+        }
         // The inbox of a paused process holds only inputs, so the connection is lost instead.
         if self.now < self.processes[process].paused {
             return self.drop_session(socket);
@@ -66,6 +74,36 @@ impl World {
             core.handle_presence(self.now, SessionId(socket as u64), request, length);
         }
         self.deliver(process, Vec::new())
+    }
+
+    /// Sends a process's next presence record to those that follow its site. Outages and partitions lose it.
+    pub(crate) fn relay_presences(&mut self, process: usize) {
+        let Process { site, core: Some(core), .. } = &mut self.processes[process] else { return };
+        let site = *site;
+        let Some(record) = core.presence_record(self.now) else { return };
+        if self.now < self.sites[site].outage || self.log_fails() {
+            return;
+        }
+        for reader in &mut self.processes {
+            let is_cut = self.cuts.get(&(site, reader.site)).is_some_and(|until| self.now < *until);
+            for (stream, source, _) in reader.streams.values() {
+                if *source == site && reader.core.is_some() && !is_cut {
+                    reader.relayed.push((stream.site, record.clone()));
+                }
+            }
+        }
+        self.count("presences relayed");
+    }
+
+    pub(crate) fn read_presence_records(&mut self, process: usize) {
+        if self.processes[process].relayed.is_empty() || self.is_fault_phase() && self.rng.percent(self.plan.stalls) {
+            return;
+        }
+        let now = if self.is_planted(DriverBug::NoExpiry) { Millis::MAX / 2 } else { self.now };
+        let Process { core: Some(core), relayed, .. } = &mut self.processes[process] else { return };
+        for (site, record) in relayed.drain(..) {
+            core.handle_presence_record(now, site, &record);
+        }
     }
 
     pub(crate) fn send_notices(&mut self, process: usize) -> Check {

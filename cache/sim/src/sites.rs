@@ -50,7 +50,9 @@ pub(crate) struct Process {
     /// The inputs that arrived while it was paused.
     inbox: Vec<Input>,
     /// Replication streams, each with its source site and next position.
-    streams: BTreeMap<SiteId, (Stream, usize, Position)>,
+    pub(crate) streams: BTreeMap<SiteId, (Stream, usize, Position)>,
+    /// The presence records of other sites that are on their way to it.
+    pub(crate) relayed: Vec<(SiteId, Vec<u8>)>,
     /// The history's dots after its last append, once it has tried one. Further dots in its ledger may never commit.
     pub(crate) logged: Option<Vector>,
     /// Its ledger's dots and stable dots when they were last checked.
@@ -105,6 +107,7 @@ impl World {
             paused: 0,
             inbox,
             streams,
+            relayed: Vec::new(),
             logged: None,
             checked,
             known_peers,
@@ -144,6 +147,7 @@ impl World {
         let mut inputs = vec![Input::Day(day)];
         if may_read {
             self.read_peers(process, &mut inputs);
+            self.read_presence_records(process);
         }
         self.after(TICK, Event::Tick { process });
         self.deliver(process, inputs)
@@ -232,7 +236,9 @@ impl World {
         k_safe::check_site(self, process)?;
         convergent::check(self, process)?;
         outputs.into_iter().try_for_each(|output| self.execute_site_output(process, output))?;
-        self.send_notices(process)
+        self.send_notices(process)?;
+        self.relay_presences(process);
+        Ok(())
     }
 
     fn execute_site_output(&mut self, process: usize, output: Output) -> Check {
@@ -295,7 +301,7 @@ impl World {
         Ok(())
     }
 
-    fn log_fails(&mut self) -> bool {
+    pub(crate) fn log_fails(&mut self) -> bool {
         self.is_fault_phase() && self.rng.percent(self.plan.log_failures)
     }
 

@@ -46,6 +46,7 @@ const FILES: &[(&str, &[u8])] = files![
     "js/packing.js",
     "js/parts.js",
     "js/presence.js",
+    "js/provider.js",
     "js/react-readers.js",
     "js/react-sources.js",
     "js/react.js",

@@ -29,6 +29,13 @@ pub enum Event {
     Rewound,
     /// This many events were dropped because they were not received in time: reread what is shown.
     Lagged(u64),
+    /// A concurrent deletion has removed content that this cache had added to a text.
+    Lost {
+        /// The text.
+        name: String,
+        /// The Yjs updates of the whole text as the cache had it before the deletion.
+        updates: Vec<Vec<u8>>,
+    },
 }
 
 /// The events of a cache. Up to 1,024 wait to be taken.

@@ -14,7 +14,7 @@ use crate::txn::{from_json, to_json};
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Peer {
-    /// Unique under its name. It changes when the peer reconnects.
+    /// Unique under its name. It may change when the peer reconnects.
     pub id: u64,
     /// The user, as the site has verified it.
     pub who: String,
@@ -22,7 +22,7 @@ pub struct Peer {
     pub state: Value,
 }
 
-/// A state that the others under its name at the same site see while the cache is connected. Dropping it leaves.
+/// A state that the others under its name see while the cache is connected. Dropping it leaves.
 #[must_use = "it leaves when it is dropped"]
 pub struct Presence {
     shared: Arc<Shared>,

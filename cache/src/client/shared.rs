@@ -188,7 +188,13 @@ impl Shared {
     pub(super) fn close(self: &Arc<Self>) {
         let mut inner = self.inner.lock();
         if !std::mem::replace(&mut inner.is_closed, true) {
-            std::mem::take(&mut inner.sockets).into_values().for_each(|(_, task)| task.abort());
+            // Without its sender, a socket tells the site that the cache has left.
+            for (_, task) in std::mem::take(&mut inner.sockets).into_values() {
+                self.runtime.spawn(async move {
+                    tokio::time::sleep(socket::CLOSE_TIMEOUT).await;
+                    task.abort();
+                });
+            }
             inner.calls.clear();
             inner.events = None;
             inner.changes.close();
@@ -268,6 +274,9 @@ impl Shared {
         if let core::Event::Refused { names, why } = &event {
             tracing::warn!(?names, "{why}");
         }
+        if let core::Event::Lost { name, .. } = &event {
+            tracing::warn!("edits of the text '{name}' are lost to a deletion: `Event::Lost` has their content");
+        }
         let Some(events) = inner.events.as_ref().filter(|events| events.receiver_count() > 0) else { return };
         let texts = |names: Vec<Name>| names.iter().map(ToString::to_string).collect();
         // Its last receiver may have gone just now.
@@ -276,6 +285,10 @@ impl Shared {
             core::Event::Refused { names, why } => Event::Refused { names: texts(names), why },
             core::Event::Moved { site } => Event::Moved { site: self.dialer.site(site).to_owned() },
             core::Event::Rewound => Event::Rewound,
+            core::Event::Lost { name, updates } => Event::Lost {
+                name: name.to_string(),
+                updates: updates.iter().map(|update| update.0.to_vec()).collect(),
+            },
             _ => return,
         });
     }

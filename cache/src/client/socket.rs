@@ -18,6 +18,8 @@ use super::shared::Shared;
 
 /// A site closes a socket without a token after 10 s, so after a token that took longer than this, another is opened.
 const MAX_TOKEN_WAIT_ON_SOCKET: Duration = Duration::from_secs(3);
+/// How long the socket of a closed cache may take to close.
+pub(super) const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 
 type Socket = WebSocketStream<MaybeTlsStream<TcpStream>>;
 
@@ -93,6 +95,10 @@ async fn exchange_frames(
             if frames.is_empty() {
                 sink.flush().await?;
             }
+        }
+        // Without a close frame, the site keeps the cache's presences for its next connection.
+        if shared.inspect(|inner| inner.is_closed) {
+            sink.close().await?;
         }
         Ok::<(), Error>(())
     };

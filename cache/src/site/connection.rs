@@ -37,13 +37,15 @@ const MIN_BYTES: usize = 256;
 const USER_OUTBOUND_BYTES: usize = MAX_REPLY_BYTES;
 const OUTBOUND_BYTES: usize = 2000 << 20;
 const GUARANTEED_USER_BYTES: usize = 1 << 20;
+/// The WebSocket close code of a cache that connects again at once.
+const RECONNECTING: u16 = 4000;
 const EXPIRED: &str = "the token has expired: get a new one";
 
 /// From a connection to the driver.
 pub(super) enum Request {
     Enter(SessionId, User, Outbox),
     Message(SessionId, Inbound, usize, OwnedSemaphorePermit),
-    Leave(SessionId),
+    Leave { session: SessionId, is_final: bool },
 }
 
 /// A message from a cache.
@@ -116,7 +118,10 @@ impl Outboxes {
             Request::Message(session, Inbound::Presence(request), length, _permit) => {
                 return core.handle_presence(now, session, request, length);
             }
-            Request::Leave(session) => {
+            Request::Leave { session, is_final } => {
+                if is_final {
+                    core.end_presences(session);
+                }
                 let who = self.all.remove(&session).map(|(_, who)| who).unwrap_or_default();
                 self.users.get_mut(&who).into_iter().for_each(|(sessions, _)| *sessions -= 1);
                 if self.users.get(&who).is_some_and(|(sessions, _)| *sessions == 0) {
@@ -186,7 +191,7 @@ impl Acceptor {
     ) {
         let (sink, stream) = socket.split();
         let mut writer = Writer(sink);
-        let mut reader = Reader { stream, assembler: Assembler::default() };
+        let mut reader = Reader { stream, assembler: Assembler::default(), has_left: false };
         let last_message =
             match timeout(HANDSHAKE_TIMEOUT, self.authenticate(&mut reader, &mut writer)).await.unwrap_or(Err(None)) {
                 Ok((user, until)) => {
@@ -284,7 +289,7 @@ impl Acceptor {
             () = signals.overflow.notified() => None,
         };
         // A driver that has ended knows no sessions.
-        let _ = self.requests.send(Request::Leave(session)).await;
+        let _ = self.requests.send(Request::Leave { session, is_final: reader.has_left }).await;
         last_message
     }
 
@@ -333,6 +338,8 @@ impl Acceptor {
 struct Reader<S> {
     stream: SplitStream<WebSocketStream<S>>,
     assembler: Assembler,
+    /// Whether the cache has closed the connection, and not in order to reconnect.
+    has_left: bool,
 }
 
 impl<S: AsyncRead + AsyncWrite + Unpin> Reader<S> {
@@ -354,6 +361,10 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Reader<S> {
                 }
                 Ok(Some(Ok(Message::Text(_)))) => {
                     return Err(bye("it takes only a cache's binary messages: use the package flexlog-cache"));
+                }
+                Ok(Some(Ok(Message::Close(close)))) => {
+                    self.has_left = close.is_none_or(|close| u16::from(close.code) != RECONNECTING);
+                    return Err(None);
                 }
                 _ => return Err(None),
             };

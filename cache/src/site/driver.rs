@@ -7,7 +7,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use flexlog_cache_core::message::ToCache;
 use flexlog_cache_core::site::{End, Input, Output, Position, Report, SiteCore, Stream, TICK};
 use flexlog_cache_core::{Blob, Day, Millis, SiteId};
-use flexlog_client::{self as log, Condition, Event, Log};
+use flexlog_client::{self as log, Client, Condition, Event, Log};
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use futures::stream::{FuturesUnordered, StreamExt};
@@ -16,10 +16,9 @@ use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::{Instant, MissedTickBehavior};
 
 use super::colors::{Colors, for_log, number, position, snapshot_name};
-use super::config::Dial;
 use super::connection::{Outbound, Outboxes, Request};
 use super::metrics::Metrics;
-use super::{SiteConfig, SiteError};
+use super::{SiteConfig, SiteError, relay};
 
 /// How many records of this site's history, and of all others, may wait for the core.
 const QUEUED_RECORDS: usize = 64;
@@ -99,6 +98,9 @@ struct Driver<'a> {
     /// Results of this site's tasks. `None` means that the history was trimmed during a read.
     own: mpsc::Sender<Option<Input>>,
     peers: mpsc::Sender<Input>,
+    /// The presence records of other sites, and of this one once it follows another.
+    relayed: mpsc::Sender<(SiteId, Vec<u8>)>,
+    publisher: Option<mpsc::Sender<Vec<u8>>>,
     /// Texts are compacted one at a time.
     compacting: Arc<Semaphore>,
 }
@@ -114,6 +116,7 @@ impl<'a> Driver<'a> {
     ) -> End {
         let (own, mut from_own) = mpsc::channel(QUEUED_RECORDS);
         let (peers, mut from_peers) = mpsc::channel(QUEUED_RECORDS);
+        let (relayed, mut from_relays) = mpsc::channel::<(SiteId, Vec<u8>)>(QUEUED_RECORDS);
         let outboxes = Outboxes::default();
         let tasks = JoinSet::new();
         let compacting = Arc::new(Semaphore::new(1));
@@ -127,6 +130,8 @@ impl<'a> Driver<'a> {
             streams: BTreeMap::new(),
             own,
             peers,
+            relayed,
+            publisher: None,
             compacting,
         };
         let mut ticks = tokio::time::interval(Duration::from_millis(TICK));
@@ -141,6 +146,7 @@ impl<'a> Driver<'a> {
                 Some(outcome) = driver.appending.next() => inputs.push(Input::Appended(outcome)),
                 _ = from_own.recv_many(&mut own_inputs, BATCH) => {}
                 _ = from_peers.recv_many(&mut inputs, BATCH), if driver.core.has_room() => {}
+                Some((site, record)) = from_relays.recv() => driver.core.handle_presence_record(now(), site, &record),
                 1.. = requests.recv_many(&mut cache_requests, BATCH) => {}
                 () = tokio::task::yield_now(), if driver.core.is_busy() => {}
                 () = resign.notified(), if !has_resigned => {
@@ -176,10 +182,47 @@ impl<'a> Driver<'a> {
                     return end;
                 }
             }
-            for (session, notice) in driver.core.notices(now()) {
-                driver.outboxes.send(session, Outbound::Presence(notice));
-            }
+            driver.send_presence();
         }
+    }
+
+    fn send_presence(&mut self) {
+        for (session, notice) in self.core.notices(now()) {
+            self.outboxes.send(session, Outbound::Presence(notice));
+        }
+        // While the log is slow, the changes wait in the core, which keeps only the newest.
+        if let Some(publisher) = &self.publisher
+            && let Ok(permit) = publisher.try_reserve()
+            && let Some(record) = self.core.presence_record(now())
+        {
+            permit.send(record);
+        }
+    }
+
+    /// Reads another site's history and presences. A site publishes its own only once it has such a peer.
+    fn follow_site(&mut self, stream: Stream, address: String, from: Position) {
+        let name = self.config.name.clone();
+        if self.publisher.is_none() {
+            let (publisher, records) = mpsc::channel(1);
+            self.publisher = Some(publisher);
+            self.tasks.spawn(relay::publish(self.config.client.clone(), name.clone(), records));
+        }
+        let dial = self.config.dial.clone();
+        let peers = self.peers.clone();
+        let relayed = self.relayed.clone();
+        let metrics = self.config.metrics.clone();
+        let task = self.tasks.spawn(async move {
+            let outcome = match dial(address).await {
+                Ok(client) => tokio::select! {
+                    outcome = follow(&client, &name, stream, from, &peers, &metrics) => outcome,
+                    never = relay::follow(&client, &name, stream.site, &relayed) => match never {},
+                },
+                Err(why) => Err(why),
+            };
+            let why = outcome.err().unwrap_or_else(|| "its stream has ended".to_owned());
+            _ = peers.send(Input::PeerFailed(stream, why)).await;
+        });
+        self.streams.insert(stream.site, task).iter().for_each(AbortHandle::abort);
     }
 
     /// Runs a job, and passes its outcome to the core.
@@ -204,20 +247,7 @@ impl<'a> Driver<'a> {
                 let appending = async move { metrics.time_append(bytes, append(&history, at, records)).await };
                 self.appending.push(appending.boxed());
             }
-            Output::Follow(stream, address, from) => {
-                let dial = self.config.dial.clone();
-                let name = self.config.name.clone();
-                let peers = self.peers.clone();
-                let metrics = self.config.metrics.clone();
-                let task = self.tasks.spawn(async move {
-                    let why = follow(dial, address, &name, stream, from, &peers, &metrics)
-                        .await
-                        .err()
-                        .unwrap_or_else(|| "its stream has ended".to_owned());
-                    _ = peers.send(Input::PeerFailed(stream, why)).await;
-                });
-                self.streams.insert(stream.site, task).iter().for_each(AbortHandle::abort);
-            }
+            Output::Follow(stream, address, from) => self.follow_site(stream, address, from),
             Output::Unfollow(site) => self.streams.remove(&site).iter().for_each(AbortHandle::abort),
             Output::Snapshot(at, ledger) => {
                 let colors = self.colors.clone();
@@ -310,15 +340,13 @@ async fn append(history: &Log, at: Position, records: Vec<Arc<[u8]>>) -> Result<
 }
 
 async fn follow(
-    dial: Dial,
-    address: String,
+    client: &Client,
     name: &str,
     stream: Stream,
     from: Position,
     peers: &mpsc::Sender<Input>,
     metrics: &Metrics,
 ) -> Result<(), String> {
-    let client = dial(address).await?;
     let mut records = client.existing_color(name).await.map_err(|error| error.to_string())?.subscribe(number(from));
     while let Some(event) = records.next().await {
         if let Event::Record { number, record } = event.map_err(|error| error.to_string())? {

@@ -1,4 +1,4 @@
-//! Presence between caches at one site.
+//! Presence between caches.
 
 use flexlog_cache::{Presence, Stop, Value, json};
 use flexlog_testkit::proxy::Wire;
@@ -37,4 +37,23 @@ async fn a_state_reaches_the_others_ends_with_its_connection_and_is_restored() {
     assert!(matches!(watcher.set("x".repeat(9000)), Err(Stop::TooLarge(_))));
     let denied = async { bob.presence("other")?.changed().await };
     assert_eq!(with_timeout("a refusal", denied).await, Err(Stop::Denied("other".into())));
+}
+
+#[tokio::test]
+async fn caches_at_different_sites_see_each_other_and_a_presence_moves_with_its_cache() {
+    let rig = Rig::new(2).await;
+    let (mover, other) = (rig.cache(&[0, 1]).await, rig.cache(&[1]).await);
+    let (mut moving, mut watcher) = (mover.presence("room").unwrap(), other.presence("room").unwrap());
+    moving.set(1).unwrap();
+    watcher.set(2).unwrap();
+    wait_for_peers(&mut watcher, json!([["ann", 1]])).await;
+    wait_for_peers(&mut moving, json!([["ann", 2]])).await;
+    let id = watcher.peers().unwrap()[0].id;
+
+    rig.sites[0].site_proxy.set(Wire::Closed);
+    moving.set(3).unwrap();
+    wait_for_peers(&mut watcher, json!([["ann", 3]])).await;
+    assert_eq!(watcher.peers().unwrap()[0].id, id);
+    drop(moving);
+    wait_for_peers(&mut watcher, json!([])).await;
 }

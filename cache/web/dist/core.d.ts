@@ -60,6 +60,10 @@ export class Core {
      */
     diskLost(now: number): void;
     /**
+     * Passes the outputs so far to the driver, without beginning to save or send.
+     */
+    drain(driver: import('../js/driver.js').Outputs): void;
+    /**
      * Passes the outputs to the driver, and returns the time at which to call this again.
      */
     drive(now: number, driver: import('../js/driver.js').Outputs): number;
@@ -103,6 +107,10 @@ export class Core {
      * Whether the token belongs to another user than the disk.
      */
     isLocked(): boolean;
+    /**
+     * Whether the cache is connected, and has the site's copy of a held scope.
+     */
+    isSynced(held: string): boolean;
     /**
      * Up to `count` items of the list from an index on, as objects with `id` and `value`.
      */
@@ -268,6 +276,7 @@ export interface InitOutput {
     readonly core_create: (a: number, b: number, c: number) => [number, number];
     readonly core_delete: (a: number, b: number, c: number) => [number, number];
     readonly core_diskLost: (a: number, b: number) => void;
+    readonly core_drain: (a: number, b: any) => void;
     readonly core_drive: (a: number, b: number, c: any) => number;
     readonly core_edit: (a: number, b: number, c: number, d: number, e: number) => [number, number];
     readonly core_entries: (a: number, b: number, c: number, d: number) => [number, number, number, number];
@@ -279,6 +288,7 @@ export interface InitOutput {
     readonly core_indexOf: (a: number, b: number, c: number, d: number, e: number) => [number, number, number];
     readonly core_insert: (a: number, b: number, c: number, d: number, e: number, f: number) => [number, number, number, number];
     readonly core_isLocked: (a: number) => number;
+    readonly core_isSynced: (a: number, b: number, c: number) => [number, number, number];
     readonly core_items: (a: number, b: number, c: number, d: number, e: number) => [number, number, number, number];
     readonly core_join: (a: number, b: number, c: number) => [number, number, number];
     readonly core_lead: (a: number, b: number, c: number) => [number, number];
@@ -313,12 +323,12 @@ export interface InitOutput {
     readonly core_updates: (a: number, b: number, c: number) => [number, number, number, number];
     readonly saves_new: () => number;
     readonly saves_push: (a: number, b: number, c: number) => void;
-    readonly __wbindgen_free: (a: number, b: number, c: number) => void;
     readonly __wbindgen_externrefs: WebAssembly.Table;
+    readonly __externref_drop_slice: (a: number, b: number) => void;
+    readonly __wbindgen_free: (a: number, b: number, c: number) => void;
     readonly __externref_table_dealloc: (a: number) => void;
     readonly __wbindgen_malloc: (a: number, b: number) => number;
     readonly __wbindgen_realloc: (a: number, b: number, c: number, d: number) => number;
-    readonly __externref_drop_slice: (a: number, b: number) => void;
     readonly __wbindgen_start: () => void;
 }
 

@@ -184,6 +184,13 @@ export class Core {
         wasm.core_diskLost(this.__wbg_ptr, now);
     }
     /**
+     * Passes the outputs so far to the driver, without beginning to save or send.
+     * @param {import('../js/driver.js').Outputs} driver
+     */
+    drain(driver) {
+        wasm.core_drain(this.__wbg_ptr, driver);
+    }
+    /**
      * Passes the outputs to the driver, and returns the time at which to call this again.
      * @param {number} now
      * @param {import('../js/driver.js').Outputs} driver
@@ -396,6 +403,20 @@ export class Core {
     isLocked() {
         const ret = wasm.core_isLocked(this.__wbg_ptr);
         return ret !== 0;
+    }
+    /**
+     * Whether the cache is connected, and has the site's copy of a held scope.
+     * @param {string} held
+     * @returns {boolean}
+     */
+    isSynced(held) {
+        const ptr0 = passStringToWasm0(held, wasm.__wbindgen_malloc, wasm.__wbindgen_realloc);
+        const len0 = WASM_VECTOR_LEN;
+        const ret = wasm.core_isSynced(this.__wbg_ptr, ptr0, len0);
+        if (ret[2]) {
+            throw takeFromExternrefTable0(ret[1]);
+        }
+        return ret[0] !== 0;
     }
     /**
      * Up to `count` items of the list from an index on, as objects with `id` and `value`.
@@ -967,6 +988,11 @@ function __wbg_get_imports() {
         },
         __wbg_keys_b60f63fd060f3015: function(arg0, arg1, arg2, arg3, arg4) {
             arg0.keys(getStringFromWasm0(arg1, arg2), getStringFromWasm0(arg3, arg4));
+        },
+        __wbg_lost_8108a07141183fc9: function(arg0, arg1, arg2, arg3, arg4) {
+            var v0 = getArrayJsValueFromWasm0(arg3, arg4);
+            wasm.__wbindgen_free(arg3, arg4 * 4, 4);
+            arg0.lost(getStringFromWasm0(arg1, arg2), v0);
         },
         __wbg_moved_4f08f224e0938764: function(arg0, arg1) {
             arg0.moved(arg1 >>> 0);

@@ -9,6 +9,9 @@ export type Json = null | boolean | number | string | readonly Json[] | { readon
 /** A value to write. A property that is `undefined` needs the option `omitUndefined`. */
 export type JsonInput = Json | readonly JsonInput[] | { readonly [key: string]: JsonInput | undefined };
 
+/** What may be written to an object of `T`, as in `tx.list<Todo>(name)`. Nothing checks what others have written. */
+export type Input<T> = [Json] extends [T] ? JsonInput : T;
+
 /** A signed 64-bit integer. Reads return a bigint only beyond 2^53. */
 export type Integer = number | bigint;
 
@@ -92,50 +95,50 @@ export interface Max {
 }
 
 /** Holds one value. If writes are concurrent, one of them wins. */
-export interface Register {
-  get(): Json | undefined;
-  put(value: JsonInput): void;
+export interface Register<T = Json> {
+  get(): T | undefined;
+  put(value: Input<T>): void;
 }
 
 /** An add wins over a concurrent remove. */
-export interface SharedSet {
+export interface SharedSet<T = Json> {
   /** Returns the members, sorted by their JSON. */
-  get(): Json[];
-  has(member: JsonInput): boolean;
-  add(member: JsonInput): void;
+  get(): T[];
+  has(member: Input<T>): boolean;
+  add(member: Input<T>): void;
   /** Returns whether the member was present. */
-  remove(member: JsonInput): boolean;
+  remove(member: Input<T>): boolean;
 }
 
 /** If puts to a key are concurrent, one of them wins. A put wins over a concurrent remove. */
-export interface SharedMap {
-  entries(): Map<string, Json>;
-  get(key: string): Json | undefined;
-  put(key: string, value: JsonInput): void;
+export interface SharedMap<T = Json> {
+  entries(): Map<string, T>;
+  get(key: string): T | undefined;
+  put(key: string, value: Input<T>): void;
   /** Returns whether the key was present. */
   remove(key: string): boolean;
 }
 
-export interface Item {
+export interface Item<T = Json> {
   /** Stays the same when the item is moved or updated, and is never reused. */
   id: string;
-  value: Json;
+  value: T;
 }
 
 /** If moves or updates of an item are concurrent, one of them wins. A removal wins over both. */
-export interface SharedList {
-  get(): Item[];
+export interface SharedList<T = Json> {
+  get(): Item<T>[];
   length(): number;
   /** One item, without reading the others. */
-  at(index: number): Item | undefined;
+  at(index: number): Item<T> | undefined;
   indexOf(id: string): number | undefined;
   /** `index` is at most the length. Returns the new item's id. */
-  insert(index: number, value: JsonInput): string;
+  insert(index: number, value: Input<T>): string;
   /** Appends an item, and returns its id. */
-  push(value: JsonInput): string;
+  push(value: Input<T>): string;
   /** `index` is the item's index afterwards. `move`, `update` and `remove` return whether the item was in the list. */
   move(id: string, index: number): boolean;
-  update(id: string, value: JsonInput): boolean;
+  update(id: string, value: Input<T>): boolean;
   remove(id: string): boolean;
 }
 
@@ -143,10 +146,10 @@ export interface SharedList {
 export interface Transaction {
   counter(name: string): Counter;
   max(name: string): Max;
-  register(name: string): Register;
-  set(name: string): SharedSet;
-  map(name: string): SharedMap;
-  list(name: string): SharedList;
+  register<T = Json>(name: string): Register<T>;
+  set<T = Json>(name: string): SharedSet<T>;
+  map<T = Json>(name: string): SharedMap<T>;
+  list<T = Json>(name: string): SharedList<T>;
   /**
    * Lets this and later transactions use a name without waiting for a site. If the cache lacks it, it reads as empty
    * until it arrives, and writes made in the meantime are merged with the site's state.
@@ -164,18 +167,18 @@ export interface Transaction {
 export interface View {
   counter(name: string): Integer;
   max(name: string): Integer | undefined;
-  register(name: string): Json | undefined;
-  set(name: string): Json[];
-  map(name: string): Map<string, Json>;
+  register<T = Json>(name: string): T | undefined;
+  set<T = Json>(name: string): T[];
+  map<T = Json>(name: string): Map<string, T>;
   /** One member of a set, without reading the others. */
-  has(name: string, member: JsonInput): boolean;
+  has<T = Json>(name: string, member: Input<T>): boolean;
   /** One key of a map, without reading the others. */
-  get(name: string, key: string): Json | undefined;
-  list(name: string): Item[];
+  get<T = Json>(name: string, key: string): T | undefined;
+  list<T = Json>(name: string): Item<T>[];
   /** The length of a list. */
   length(name: string): number;
   /** One item of a list, without reading the others. */
-  at(name: string, index: number): Item | undefined;
+  at<T = Json>(name: string, index: number): Item<T> | undefined;
   indexOf(name: string, id: string): number | undefined;
   names(scope: string): string[];
   need(...scopes: string[]): void;
@@ -194,23 +197,35 @@ export interface Changed {
 /** `changed` takes one of `names`, and is valid while the listener runs. */
 export type Listener = (view: View, names: string[], changed: (name: string) => Changed) => void;
 
+export interface ListenerOptions {
+  /**
+   * Calls the listener before `transact` returns, for up to eight transactions in a row. Within an `input` event of
+   * the page, this is done for all listeners and transactions.
+   */
+  immediate?: boolean;
+  /** Called when the scope cannot be read: stop showing it. Once it can, the listener is called as at first. */
+  onError?: (error: CacheError) => void;
+}
+
 /** Another presence that has a state. */
-export interface Peer {
-  /** Unique under its name. It changes when the peer reconnects. */
+export interface Peer<T = Json> {
+  /** Unique under its name. It may change when the peer reconnects. */
   id: number;
   /** The user, as authenticated by the site. */
   who: string;
-  state: Json;
+  state: T;
 }
 
-/** State that peers with the same name and site see while the cache is connected. It is never stored. */
-export interface Presence {
+/** State that peers with the same name see, at any site, while the cache is connected. */
+export interface Presence<T = Json> {
   /** At most 8 KiB of JSON. `null` withdraws the state, and the presence only watches. */
-  set(state: JsonInput): void;
+  set(state: Input<T> | null): void;
   /** Returns the peers, including those in the same cache. The array keeps its identity until they change. */
-  get(): Peer[];
-  /** Calls the listener after each change of `get()`. Returns a function that unsubscribes. */
-  subscribe(listener: (peers: Peer[]) => void): () => void;
+  get(): Peer<T>[];
+  /** Why the presence is not accepted. */
+  readonly error?: CacheError | undefined;
+  /** Calls the listener after each change of `get()` or `error`. Returns a function that unsubscribes. */
+  subscribe(listener: (peers: Peer<T>[]) => void): () => void;
   leave(): void;
 }
 
@@ -253,6 +268,11 @@ export interface Status {
 export interface Events {
   /** A transaction of any tab was rolled back; or edits of a text could not be committed. */
   refused: { names: string[]; error: CacheError; writes: RefusedWrite[] };
+  /**
+   * A concurrent deletion has removed content that this cache had added to a text. Apply `updates` to a new `Y.Doc`
+   * to get the whole text as the cache had it before.
+   */
+  lost: { name: string; updates: Uint8Array[] };
   /** The cache is connected to another site, or to its first. */
   moved: { site: string };
   /** Sites were lost, and with them some writes that the cache had already shown. */
@@ -285,7 +305,9 @@ export interface Cache extends CacheEventTarget {
    * Holds a scope, and calls the listener with all of its names once it is cached, and then with the changed names.
    * After a cache miss the object is fetched and the listener is called again. Returns a function that unsubscribes.
    */
-  on(scope: string, listener: Listener): () => void;
+  on(scope: string, listener: Listener, options?: ListenerOptions): () => void;
+  /** Resolves once the cache is connected and has the site's copy of a scope, also of a created name. */
+  synced(scope: string, options?: { signal?: AbortSignal }): Promise<void>;
   /** Runs a procedure at the home site, after everything that this cache has seen and written. */
   call(procedure: string, input?: JsonInput): Promise<Json>;
   /**
@@ -295,7 +317,7 @@ export interface Cache extends CacheEventTarget {
    */
   text(name: string, options?: { create?: boolean }): Promise<Doc>;
   /** Joins a name, at first without a state. If the site refuses the presence, the cache emits `error`. */
-  presence(name: string): Presence;
+  presence<T = Json>(name: string): Presence<T>;
   readonly status: Status;
   /** Reconnects immediately, with a new token from this tab. */
   reconnect(): void;

@@ -2,7 +2,7 @@
 // `react.js` can be bundled without `y-protocols`.
 
 import { isObject, sanitize } from "./awareness-states.js";
-import { CacheError, messageOf } from "./error.js";
+import { CacheError, messageOf, report } from "./error.js";
 
 /** @import { Awareness } from "y-protocols/awareness" */
 /** @import { Doc } from "yjs" */
@@ -130,10 +130,7 @@ export function bridge(AwarenessClass, cache, name, doc) {
   const send = createSender(awareness, presence, (cause) => {
     if (cache.status.closed) return;
     const message = `the awareness state of '${name}' is not sent (${messageOf(cause)}): limit it to 8 KiB of JSON`;
-    const error = new CacheError(cause instanceof CacheError ? cause.code : "invalid", message, { cause });
-    const isUnhandled = cache.dispatchEvent(new CustomEvent("error", { detail: error, cancelable: true }));
-    // oxlint-disable-next-line no-console -- like the cache's other unhandled errors
-    if (isUnhandled) console.error(error);
+    report(cache, new CacheError(cause instanceof CacheError ? cause.code : "invalid", message, { cause }));
   });
   const remotes = new RemoteStates(awareness);
   const unsubscribe = presence.subscribe((peers) => remotes.update(peers));

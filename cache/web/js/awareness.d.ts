@@ -16,3 +16,21 @@ export type CacheAwareness = Awareness & {
  * A local state that cannot be sent, such as one above 8 KiB, is reported as the cache's `error` event.
  */
 export function createAwareness(cache: Cache, name: string, doc: Doc): CacheAwareness;
+
+/** For editor bindings that ask for a Yjs provider. It ends with the document, or at its own `destroy()`. */
+export interface Provider {
+  readonly doc: Doc;
+  readonly awareness: CacheAwareness;
+  /** Whether the cache is connected, and the document has the site's copy. */
+  readonly synced: boolean;
+  /**
+   * `sync` is emitted whenever `synced` changes, and `synced` whenever it becomes true. A listener that is added while
+   * it is true is also called, in a microtask.
+   */
+  on(type: "sync" | "synced", listener: (synced: boolean) => void): void;
+  off(type: "sync" | "synced", listener: (synced: boolean) => void): void;
+  destroy(): void;
+}
+
+/** Returns a provider, with a new awareness, for the document of `cache.text(name)`. */
+export function createProvider(cache: Cache, name: string, doc: Doc): Provider;

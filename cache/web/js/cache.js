@@ -2,7 +2,7 @@
 
 import { runOnce, transaction } from "./draft.js";
 import { Driver } from "./driver.js";
-import { invalid } from "./error.js";
+import { invalid, report } from "./error.js";
 import { Holds } from "./holds.js";
 import { Part } from "./parts.js";
 import { Presences } from "./presence.js";
@@ -12,7 +12,7 @@ import { canonical, canonicalWithoutUndefined, checkName, checkText } from "./va
 import { Watchers } from "./watchers.js";
 
 /** @import { Core } from "../dist/core.js" */
-/** @import { CacheEventTarget, Commit, Disk, JsonInput, Listener, Transaction } from "./api.js" */
+/** @import { CacheEventTarget, Commit, Disk, JsonInput, Listener, ListenerOptions, Presence, Transaction } from "./api.js" */
 /** @import { Emit } from "./driver.js" */
 /** @import { Settings } from "./index.js" */
 
@@ -72,6 +72,7 @@ export class Cache extends Target {
         this.close().catch(() => {});
       };
     }
+    this.addEventListener("status", ({ detail }) => this.#watchers.statusChanged(detail));
     const options = { signal: this.#globalListeners.signal };
     const onNetworkChange = () => this.#driver.tabs?.isFollowing || this.reconnect();
     for (const type of ["online", "offline"]) globalThis.addEventListener?.(type, onNetworkChange, options);
@@ -81,11 +82,14 @@ export class Cache extends Target {
     }
   }
 
-  /** Destroys documents and fails listeners once a site reports that the token belongs to another user. */
+  /** Destroys documents, and fails listeners and presences, once a site reports that the token belongs to another user. */
   #hideIfLocked() {
     const isLocked = this.#driver.isOpen && this.#driver.core.isLocked();
     if (isLocked && !this.#isLocked) this.#texts.discardAll();
-    if (isLocked !== this.#isLocked && this.#driver.isOpen) this.#watchers.restart();
+    if (isLocked !== this.#isLocked && this.#driver.isOpen) {
+      this.#watchers.restart();
+      this.#presences.changedAll();
+    }
     this.#isLocked = isLocked;
   }
 
@@ -111,9 +115,8 @@ export class Cache extends Target {
 
   /** @type {Emit} */
   #emit = (type, detail) => {
-    const isUnhandled = this.dispatchEvent(new CustomEvent(type, { detail, cancelable: type === "error" }));
-    // oxlint-disable-next-line no-console -- there is no listener
-    if (type === "error" && isUnhandled) console.error(detail);
+    if (type === "error") report(this, detail);
+    else this.dispatchEvent(new CustomEvent(type, { detail }));
   };
 
   /**
@@ -131,7 +134,10 @@ export class Cache extends Target {
         const outcome = runOnce(driver.core, (core) => this.#run(run, transaction(core, this.#encode, driver)));
         if ("value" in outcome) {
           const { value, ticket } = outcome;
-          if (ticket > 0) driver.schedule();
+          if (ticket > 0) {
+            driver.schedule();
+            this.#watchers.committed();
+          }
           return { value, saved: () => driver.saved(ticket), durable: () => driver.durable(ticket) };
         }
         holds.add(outcome.needs);
@@ -175,11 +181,33 @@ export class Cache extends Target {
 
   /**
    * @param {string} scope
-   * @param {Listener} listener
+   * @param {{ signal?: AbortSignal }} [options]
    */
-  on(scope, listener) {
+  async synced(scope, { signal } = {}) {
+    const driver = this.#driver;
+    const holds = new Holds(driver);
+    const wake = () => driver.schedule();
+    try {
+      signal?.addEventListener("abort", wake);
+      holds.add([checkName(scope)]);
+      await driver.until(() => {
+        signal?.throwIfAborted();
+        return driver.core.isSynced(scope) && driver.status.site !== null;
+      });
+    } finally {
+      signal?.removeEventListener("abort", wake);
+      holds.release();
+    }
+  }
+
+  /**
+   * @param {string} scope
+   * @param {Listener} listener
+   * @param {ListenerOptions} [options]
+   */
+  on(scope, listener, options) {
     if (typeof listener !== "function") throw invalid("on expects a listener: pass (view, names) => ...");
-    return this.#watchers.add(checkName(scope), listener);
+    return this.#watchers.add(checkName(scope), listener, { ...options });
   }
 
   /**
@@ -192,9 +220,12 @@ export class Cache extends Target {
     return this.#driver.call(checkText(procedure, "the procedure"), this.#encode(input));
   }
 
-  /** @param {string} name */
+  /**
+   * @template T
+   * @param {string} name
+   */
   presence(name) {
-    return this.#presences.join(checkName(name));
+    return /** @type {Presence<T>} */ (/** @type {unknown} */ (this.#presences.join(checkName(name))));
   }
 
   /**

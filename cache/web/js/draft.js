@@ -4,7 +4,7 @@ import { invalid } from "./error.js";
 import { checkIndex, checkName, checkText, fromInteger, toInteger } from "./values.js";
 
 /** @import { Core } from "../dist/core.js" */
-/** @import { Item, Json, Transaction, View } from "./api.js" */
+/** @import { Item, Transaction, View } from "./api.js" */
 /** @import { Encode } from "./values.js" */
 
 /** @typedef {() => Core} Access Returns the core, or throws once the user's function has returned. */
@@ -44,10 +44,7 @@ export function runOnce(core, run) {
   return { needs: JSON.parse(missed) };
 }
 
-/**
- * @param {string | undefined} json
- * @returns {Json | undefined}
- */
+/** @param {string | undefined} json */
 const parse = (json) => (json === undefined ? undefined : JSON.parse(json));
 
 /**
@@ -56,7 +53,7 @@ const parse = (json) => (json === undefined ? undefined : JSON.parse(json));
  * @returns {View}
  */
 export function view(core, encode) {
-  /** @type {(name: string, from: number, count: number) => Item[]} */
+  /** @type {<T>(name: string, from: number, count: number) => Item<T>[]} */
   const items = (name, from, count) => JSON.parse(core().items(checkName(name), checkIndex(from), count));
   return {
     counter: (name) => fromInteger(core().counter(checkName(name))),
@@ -76,7 +73,7 @@ export function view(core, encode) {
     get: (name, key) => parse(core().get(checkName(name), true, checkText(key, "the key"))),
     list: (name) => items(name, 0, 2 ** 31),
     length: (name) => core().listLength(checkName(name)),
-    at: (name, index) => items(name, index, 1)[0],
+    at: (name, index) => /** @type {Item<never>[]} */ (items(name, index, 1))[0],
     indexOf: (name, id) => core().indexOf(checkName(name), checkText(id, "the id")),
     names: (scope) => JSON.parse(core().names(checkName(scope))),
     need(...scopes) {

@@ -27,6 +27,7 @@ import { Sockets } from "./sockets.js";
  * @property {() => void} rewound
  * @property {(name: string, update: Uint8Array) => void} edited
  * @property {(name: string) => void} discarded
+ * @property {(name: string, updates: Uint8Array[]) => void} lost
  * @property {(call: number, value: string) => void} answered
  * @property {(call: number, error: CacheError) => void} failed
  * @property {(unsent: number, undurable: number, saved: number, durable: number, isSaved: boolean) => void} progress
@@ -161,7 +162,7 @@ export class Driver {
     return {
       dial: (connection, site) => this.sockets.dial(connection, site),
       send: (connection, frame) => this.sockets.send(connection, frame),
-      close: (connection) => this.sockets.close(connection),
+      close: (connection) => this.sockets.close(connection, this.isOpen && !this.tabs?.isFollowing),
       save: (bytes, isWhole) => void this.#save(bytes, isWhole),
       changed: (names) => owner.changed?.(names),
       keys: (name, keys) => owner.keys?.(name, keys),
@@ -173,6 +174,7 @@ export class Driver {
       rewound: () => emit("rewound", null),
       edited: (name, update) => owner.edited?.(name, update),
       discarded: (name) => owner.discarded?.(name),
+      lost: (name, updates) => emit("lost", { name, updates }),
       undone: (...write) => void undone.push(refusedWrite(...write)),
       refused: (ticket, error) => {
         const writes = undone.splice(0);
@@ -259,6 +261,11 @@ export class Driver {
     if (this.#isScheduled) return;
     this.#isScheduled = true;
     void Promise.resolve().then(this.#flush);
+  }
+
+  /** Executes the outputs so far. Saving, sending and delivering are left to the round that is scheduled. */
+  drain() {
+    this.#core.drain(this.#outputs);
   }
 
   #flush = () => {

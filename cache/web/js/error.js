@@ -26,3 +26,15 @@ export const closed = () => new CacheError("closed", "the cache is closed: open 
 
 /** @param {unknown} error */
 export const messageOf = (error) => (error instanceof Error ? error.message || error.name : String(error));
+
+/**
+ * Emits an error that has no caller, and logs it unless a listener prevents that.
+ *
+ * @param {EventTarget} cache
+ * @param {unknown} error
+ */
+export function report(cache, error) {
+  const isUnhandled = cache.dispatchEvent(new CustomEvent("error", { detail: error, cancelable: true }));
+  // oxlint-disable-next-line no-console -- there is no listener
+  if (isUnhandled) console.error(error);
+}

@@ -6,6 +6,7 @@ import { CacheError, invalid, messageOf } from "./error.js";
 import { loadModule, startCore } from "./module.js";
 import { unpack } from "./packing.js";
 import { joinPart } from "./parts.js";
+import { importYjs } from "./texts.js";
 
 /** @import * as api from "./api.js" */
 
@@ -99,7 +100,8 @@ async function checkDurable(name) {
 export async function open(options) {
   const settings = parseOptions(options);
   const { disk, wasm } = options;
-  await loadModule(wasm);
+  // Bundlers make Yjs a separate file, which a page cannot fetch once it is offline. Only texts report its absence.
+  await Promise.all([loadModule(wasm), "location" in globalThis && importYjs().catch(() => {})]);
   if (typeof disk === "string") return openInBrowser(settings, disk);
   try {
     const saves = disk && (await unpack(await disk.load()));

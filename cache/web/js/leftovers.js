@@ -140,7 +140,7 @@ export class Leftovers {
   async #drain(part, saves, signal) {
     const driver = new Driver(startCore(this.#settings, saves), this.#settings, part, {
       emit: (type, detail) => {
-        if (type === "refused") this.#emit(type, detail);
+        if (type === "refused" || type === "lost") this.#emit(type, detail);
       },
     });
     const wake = () => driver.schedule();

@@ -12,7 +12,9 @@ let loading;
 export function loadModule(wasm) {
   loading ??= instantiate(wasm).catch((cause) => {
     loading = undefined;
-    const advice = "serve flexlog-cache/core.wasm, and pass its URL as the option wasm";
+    const advice =
+      "serve flexlog-cache/core.wasm, and pass its URL as the option wasm; " +
+      'before Vite 8, set optimizeDeps: { exclude: ["flexlog-cache"] }';
     const message = `the WebAssembly module cannot be loaded (${messageOf(cause)}): ${advice}`;
     throw new CacheError("setup", message, { cause });
   });

@@ -15,7 +15,7 @@ import { CacheError, invalid } from "./error.js";
  * @property {string} json The peers as the core last serialized them.
  * @property {Peer[]} peers The same array as long as `json` is the same.
  * @property {Peer[] | undefined} reported The peers that were last passed to the listeners.
- * @property {string | undefined} problem The message of the last error that was emitted.
+ * @property {CacheError | undefined} problem The last error that was emitted.
  */
 
 /** @param {number} id */
@@ -53,8 +53,12 @@ export class Presences {
     this.#members.add(member);
     member.reported = this.#read(member);
     driver.tabs?.request(keyOf(id), { name });
+    if (driver.core.isLocked()) this.changed(name);
     driver.schedule();
     return {
+      get error() {
+        return member.problem;
+      },
       set: (state) => {
         const json = state === null ? undefined : this.#encode(state);
         driver.core.setPresence(id, json);
@@ -77,7 +81,8 @@ export class Presences {
   /** @param {Member} member */
   #read(member) {
     const fromLeader = this.#driver.tabs?.views.get(keyOf(member.id))?.peers;
-    const json = this.#driver.isOpen ? (fromLeader ?? this.#driver.core.peers(member.id)) : "[]";
+    const isShown = this.#driver.isOpen && !this.#driver.core.isLocked();
+    const json = isShown ? (fromLeader ?? this.#driver.core.peers(member.id)) : "[]";
     if (json !== member.json) {
       const flat = JSON.parse(json);
       member.json = json;
@@ -94,6 +99,10 @@ export class Presences {
     this.#changed.add(name);
   }
 
+  changedAll() {
+    for (const member of this.#members) this.changed(member.name);
+  }
+
   deliver() {
     if (this.#changed.size === 0) return;
     const changed = this.#changed;
@@ -104,13 +113,23 @@ export class Presences {
   }
 
   /** @param {Member} member */
-  #report(member) {
+  #problemOf(member) {
+    if (this.#driver.core.isLocked()) {
+      const advice = "give each user a cache and a disk";
+      return new CacheError("denied", `no right to '${member.name}' with another user's token: ${advice}`);
+    }
     const fromLeader = this.#driver.tabs?.views.get(keyOf(member.id))?.problem;
-    const problem = fromLeader ? new CacheError(...fromLeader) : this.#driver.core.presenceProblem(member.id);
-    if (problem && problem.message !== member.problem) this.#emit("error", problem);
-    member.problem = problem?.message;
+    return fromLeader ? new CacheError(...fromLeader) : this.#driver.core.presenceProblem(member.id);
+  }
+
+  /** @param {Member} member */
+  #report(member) {
+    const problem = this.#problemOf(member);
+    const isSameProblem = problem?.message === member.problem?.message;
+    member.problem = problem;
+    if (problem && !isSameProblem) this.#emit("error", problem);
     const peers = this.#read(member);
-    if (peers === member.reported) return;
+    if (peers === member.reported && isSameProblem) return;
     member.reported = peers;
     for (const listener of member.listeners) {
       try {

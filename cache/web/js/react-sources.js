@@ -2,8 +2,9 @@
 
 import { bridge } from "./awareness-bridge.js";
 import { CacheError, closed, messageOf } from "./error.js";
+import { TextProvider } from "./provider.js";
 
-/** @import { Cache, JsonInput, Peer, Status } from "./api.js" */
+/** @import { Cache, JsonInput, Listener, Peer, Presence, Status } from "./api.js" */
 /** @import { LiveText, Result } from "./react.js" */
 /** @import { Reader } from "./react-readers.js" */
 
@@ -68,7 +69,8 @@ export const viewSource = (scope, read) => (cache, publish) => {
   let isStopped = false;
   /** @type {Result<T>} */
   let latest = LOADING;
-  const unlisten = cache.on(scope, (view, _, changed) => {
+  /** @type {Listener} */
+  const listener = (view, _, changed) => {
     if (isStopped) return;
     try {
       latest = ready(read(view, latest.value, changed));
@@ -78,23 +80,16 @@ export const viewSource = (scope, read) => (cache, publish) => {
       latest = failed(error);
     }
     publish(latest);
-  });
-
-  // Only a hold reports why a scope does not arrive; a listener does not.
-  const probe = async () => {
-    try {
-      (await cache.hold(scope)).release();
-      if (!isStopped && !latest.loading) publish(latest);
-    } catch (error) {
-      if (!isStopped) publish(failed(error));
-    }
   };
-  void probe();
-  const unwatch = onConnectOrClose(cache, () => void probe());
+  /** @param {Error} error */
+  const onError = (error) => {
+    latest = failed(error);
+    if (!isStopped) publish(latest);
+  };
+  const unlisten = cache.on(scope, listener, { immediate: true, onError });
 
   return () => {
     isStopped = true;
-    unwatch();
     // React starts the next source right after this. If that has the same scope, nothing is evicted in between.
     queueMicrotask(unlisten);
   };
@@ -125,11 +120,11 @@ export const statusSource = (field) => (cache, publish) => {
  * @returns {Source<readonly Peer[]>}
  */
 export const presenceSource = (name, own) => (cache, publish) => {
-  /** @type {ReturnType<Cache["presence"]> | undefined} */
+  /** @type {Presence | undefined} */
   let presence;
   /** @type {Result<never> | undefined} */
   let failure;
-  const show = () => publish(failure ?? ready(presence?.get() ?? []));
+  const show = () => publish(failure ?? (presence?.error ? failed(presence.error) : ready(presence?.get() ?? [])));
   const send = () => {
     try {
       if (!presence) {
@@ -153,7 +148,7 @@ export const presenceSource = (name, own) => (cache, publish) => {
   };
 };
 
-async function importAwareness() {
+export async function importAwareness() {
   // Within `try`, bundlers tolerate an import that they cannot resolve.
   try {
     return (await import("y-protocols/awareness")).Awareness;
@@ -183,7 +178,8 @@ export const textSource = (name, create) => (cache, publish) => {
       if (isStopped) return;
       doc = await cache.text(name, { create });
       if (isStopped) return doc.destroy();
-      text = { doc, awareness: bridge(Awareness, cache, name, doc) };
+      const awareness = bridge(Awareness, cache, name, doc);
+      text = { doc, awareness, provider: new TextProvider(cache, name, awareness) };
       doc.on("destroy", reopen);
       publish(ready(text));
     } catch (error) {

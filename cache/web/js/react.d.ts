@@ -4,7 +4,7 @@ import type { DependencyList, ReactElement, ReactNode } from "react";
 // @ts-ignore Yjs is optional; without it `Doc` is `any`.
 import type { Doc } from "yjs";
 import type { Cache, Integer, Item, Json, JsonInput, Peer, Status, View } from "./api.js";
-import type { CacheAwareness } from "./awareness.js";
+import type { CacheAwareness, Provider } from "./awareness.js";
 
 /**
  * A hook's result, which keeps its identity until it changes. It is `loading` on the server, in the first render, and
@@ -34,14 +34,14 @@ export function useQuery<T>(scope: string, read: (view: View) => T, deps?: Depen
 
 export function useCounter(name: string): Result<Integer>;
 export function useMax(name: string): Result<Integer | undefined>;
-export function useRegister(name: string): Result<Json | undefined>;
-export function useSet(name: string): Result<readonly Json[]>;
+export function useRegister<T = Json>(name: string): Result<T | undefined>;
+export function useSet<T = Json>(name: string): Result<readonly T[]>;
 /** Sorted by key. After a change it reads only the changed keys, and the other values keep their identity. */
-export function useMap(name: string): Result<ReadonlyMap<string, Json>>;
+export function useMap<T = Json>(name: string): Result<ReadonlyMap<string, T>>;
 /** One key of a map, without reading the others. */
-export function useMapValue(name: string, key: string): Result<Json | undefined>;
+export function useMapValue<T = Json>(name: string, key: string): Result<T | undefined>;
 /** Unchanged items keep their identity, also when they move. */
-export function useList(name: string): Result<readonly Item[]>;
+export function useList<T = Json>(name: string): Result<readonly Item<T>[]>;
 
 /** The cache's status, or `undefined` until it is open. With a field, changes to other fields cause no render. */
 export function useStatus(): Status | undefined;
@@ -49,14 +49,16 @@ export function useStatus<K extends keyof Status>(field: K): Status[K] | undefin
 
 /** The peers under a name. They see `state` while the component is mounted; without a state it only watches. */
 export function usePresence(name: string, state?: JsonInput): Result<readonly Peer[]>;
+export function usePresence<T>(name: string, state?: T | null): Result<readonly Peer<T>[]>;
 
 export interface LiveText {
   doc: Doc;
   awareness: CacheAwareness;
+  provider: Provider;
 }
 
 /**
- * A live document and its awareness, which need the packages `yjs` and `y-protocols`. Both are destroyed on unmount,
+ * A live document with its awareness and provider, which need `yjs` and `y-protocols`. They are destroyed on unmount,
  * and replaced if the cache destroys the document. `create` works as in `Cache.text`.
  */
 export function useText(name: string, options?: { create?: boolean }): Result<LiveText>;

@@ -14,12 +14,24 @@ import {
 } from "react";
 import { invalid } from "./error.js";
 import { readList, readMap, readQuery } from "./react-readers.js";
-import { failed, LOADING, presenceSource, ready, statusSource, textSource, viewSource } from "./react-sources.js";
+import {
+  failed,
+  importAwareness,
+  LOADING,
+  presenceSource,
+  ready,
+  statusSource,
+  textSource,
+  viewSource,
+} from "./react-sources.js";
 
 /** @import { DependencyList } from "react" */
-/** @import { Cache, Status } from "./api.js" */
+/** @import { Cache, JsonInput, Status } from "./api.js" */
 /** @import * as api from "./react.js" */
 /** @import { OwnPresence, Source } from "./react-sources.js" */
+
+// Bundlers make it a separate file, which a page cannot fetch once it is offline. Only `useText` reports its absence.
+if ("document" in globalThis) importAwareness().catch(() => {});
 
 const Context = createContext(/** @type {api.Result<Cache> | undefined} */ (undefined));
 
@@ -116,21 +128,24 @@ export const useRegister = (name) => useQuery(name, (view) => view.register(name
 /** @type {typeof api.useSet} */
 export const useSet = (name) => useQuery(name, (view) => view.set(name));
 
-/** @type {typeof api.useMap} */
-export const useMap = (name) => useSource(viewSource(name, readMap(name)), [name]);
+export const useMap = /** @type {typeof api.useMap} */ ((name) => useSource(viewSource(name, readMap(name)), [name]));
 
 /** @type {typeof api.useMapValue} */
 export const useMapValue = (name, key) => useQuery(name, (view) => view.get(name, key), [key]);
 
-/** @type {typeof api.useList} */
-export const useList = (name) => useSource(viewSource(name, readList(name)), [name]);
+export const useList = /** @type {typeof api.useList} */ (
+  (name) => useSource(viewSource(name, readList(name)), [name])
+);
 
 /** @param {keyof Status} [field] */
 export function useStatus(field) {
   return useSource(statusSource(field), [field]).value;
 }
 
-/** @type {typeof api.usePresence} */
+/**
+ * @param {string} name
+ * @param {JsonInput} state
+ */
 export function usePresence(name, state = null) {
   const own = useRef(/** @type {OwnPresence} */ ({ state: null, send: undefined })).current;
   // Compared by content, since the state is usually a new object in each render.

@@ -17,6 +17,8 @@ import { messageOf } from "./error.js";
 
 /** A site closes a socket that sends no token for 10 s, so a new one is opened if the token takes longer than this. */
 const SLOW_TOKEN_MS = 3000;
+/** The close code that asks the site to keep the cache's presences for its next connection. */
+const RECONNECTING = 4000;
 const CONNECTION_FAILED = "the connection has failed: check the address, and that the site is up";
 
 /** The claims that differ between two tokens with the same user and rights. */
@@ -148,10 +150,10 @@ export class Sockets {
   }
 
   /** @param {number} connection */
-  close(connection) {
+  close(connection, willReconnect = false) {
     const socket = this.#sockets.get(connection);
     if (this.#sockets.delete(connection)) this.wasRejected = this.#reached.delete(connection);
-    socket?.close();
+    socket?.close(willReconnect && !this.isOff ? RECONNECTING : undefined);
   }
 
   closeAll() {

@@ -17,7 +17,7 @@ const MAX_BATCH_BYTES = 256 << 10;
 const MAX_MERGE_INPUTS = 32;
 
 /** @returns {Promise<Yjs>} */
-async function importYjs() {
+export async function importYjs() {
   // Within `try`, bundlers tolerate an import that they cannot resolve.
   try {
     return await import("yjs");

@@ -1,11 +1,11 @@
-// The listeners of `cache.on`. Each is called at most once for a round of outputs, with all that has changed since its
-// last call.
+// The listeners of `cache.on`. Each is called once for a round of outputs, with all that has changed since its last
+// call, and also directly after a commit if a text field may depend on that.
 
 import { runOnce, view } from "./draft.js";
-import { CacheError } from "./error.js";
+import { CacheError, messageOf } from "./error.js";
 import { Holds } from "./holds.js";
 
-/** @import { Changed, Listener, View } from "./api.js" */
+/** @import { Changed, Listener, ListenerOptions, Status, View } from "./api.js" */
 /** @import { Encode } from "./values.js" */
 /** @import { Driver, Emit } from "./driver.js" */
 
@@ -13,13 +13,20 @@ import { Holds } from "./holds.js";
  * @typedef {object} Watcher
  * @property {string} scope
  * @property {Listener} listener
+ * @property {ListenerOptions} options
  * @property {Holds} hold
  * @property {Holds} missed The scopes that its last call missed.
  * @property {Set<string> | undefined} names The changed names; `undefined` before the first call, which gets all.
  * @property {Map<string, string[]>} keys The changed keys by name, as JSON. They are parsed only on demand.
  * @property {boolean} isChanged Whether the scope changed since the last call, which may make `missed` obsolete.
- * @property {boolean} isFailing Set once a failure is reported, so that it is not reported again.
+ * @property {string | undefined} failure The message of the error that was reported since its last call.
  */
+
+/** Further commits of a round are delivered together, so that a loop does not reread a list for each of its writes. */
+const MAX_IMMEDIATE_COMMITS = 8;
+
+/** React resets a text field, and with it the caret, unless the new value is known when the field's event ends. */
+const isInInputEvent = () => globalThis.event?.type === "input";
 
 /**
  * @param {View} currentView
@@ -60,6 +67,11 @@ export class Watchers {
   #byScope = new Map();
   /** @type {Set<Watcher>} */
   #due = new Set();
+  #immediateWatchers = 0;
+  #immediateCommits = 0;
+  #isDelivering = false;
+  /** @type {string | null} */
+  #site = null;
 
   /**
    * @param {Driver} driver
@@ -75,8 +87,9 @@ export class Watchers {
   /**
    * @param {string} scope
    * @param {Watcher["listener"]} listener
+   * @param {ListenerOptions} options
    */
-  add(scope, listener) {
+  add(scope, listener, options) {
     const hold = new Holds(this.#driver);
     const missed = new Holds(this.#driver);
     hold.add([scope]);
@@ -84,18 +97,21 @@ export class Watchers {
     const watcher = {
       scope,
       listener,
+      options,
       hold,
       missed,
       names: undefined,
       keys: new Map(),
       isChanged: true,
-      isFailing: false,
+      failure: undefined,
     };
     const watchers = this.#byScope.get(scope) ?? new Set();
     this.#byScope.set(scope, watchers.add(watcher));
     this.#due.add(watcher);
+    if (options.immediate) this.#immediateWatchers += 1;
     return () => {
       if (!watchers.delete(watcher)) return;
+      if (options.immediate) this.#immediateWatchers -= 1;
       if (watchers.size === 0) this.#byScope.delete(scope);
       if (this.#byScope.size === 0) this.#driver.ifOpen((core) => core.reportKeys(false));
       this.#due.delete(watcher);
@@ -154,10 +170,44 @@ export class Watchers {
     }
   }
 
-  deliver() {
-    for (const watcher of this.#due) {
-      if (this.#isReady(watcher)) this.#call(watcher);
+  /**
+   * A new connection may lack the right to a scope, and if that is empty, no name changes.
+   *
+   * @param {Status} status
+   */
+  statusChanged({ site, closed }) {
+    const hasConnected = site !== null && site !== this.#site;
+    this.#site = site;
+    if (!hasConnected && !closed) return;
+    for (const watchers of this.#byScope.values()) {
+      for (const watcher of watchers) {
+        if (watcher.options.onError && !this.#isReady(watcher)) this.#due.add(watcher);
+      }
     }
+  }
+
+  /** Calls the listeners that cannot wait for the end of the round. */
+  committed() {
+    if (this.#isDelivering || this.#byScope.size === 0) return;
+    const isForAll = isInInputEvent();
+    if (!isForAll && (this.#immediateWatchers === 0 || this.#immediateCommits >= MAX_IMMEDIATE_COMMITS)) return;
+    this.#immediateCommits += 1;
+    this.#driver.drain();
+    this.#callDue(isForAll);
+  }
+
+  deliver() {
+    this.#immediateCommits = 0;
+    this.#callDue(true);
+  }
+
+  /** @param {boolean} isForAll */
+  #callDue(isForAll) {
+    this.#isDelivering = true;
+    for (const watcher of this.#due) {
+      if ((isForAll || watcher.options.immediate) && this.#isReady(watcher)) this.#call(watcher);
+    }
+    this.#isDelivering = false;
   }
 
   /** @param {Watcher} watcher */
@@ -166,18 +216,33 @@ export class Watchers {
       return watcher.hold.areCached() && (watcher.isChanged || watcher.missed.areCached());
     } catch (error) {
       // A connection or a new token may make the scope available later, so the listener keeps waiting.
-      const isExpected = error instanceof CacheError && ["offline", "closed"].includes(error.code);
-      if (watcher.isFailing || isExpected) return false;
-      watcher.isFailing = true;
-      this.#emit("error", error);
+      if (watcher.failure !== messageOf(error)) this.#fail(watcher, error);
       return false;
+    }
+  }
+
+  /**
+   * @param {Watcher} watcher
+   * @param {unknown} error
+   */
+  #fail(watcher, error) {
+    watcher.failure = messageOf(error);
+    const isExpected = error instanceof CacheError && ["offline", "closed"].includes(error.code);
+    if (!isExpected) this.#emit("error", error);
+    if (!watcher.options.onError || !(error instanceof CacheError)) return;
+    // The application drops what it has shown, so the next call is like the first.
+    watcher.names = undefined;
+    try {
+      watcher.options.onError(error);
+    } catch (thrown) {
+      this.#emit("error", thrown);
     }
   }
 
   /** @param {Watcher} watcher */
   #call(watcher) {
     watcher.isChanged = false;
-    watcher.isFailing = false;
+    watcher.failure = undefined;
     try {
       const outcome = runOnce(this.#driver.core, (core) => {
         // Not enabled before the first call, which needs no keys from the core, and may follow a large fetch.

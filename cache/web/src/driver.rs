@@ -3,10 +3,12 @@
 
 use flexlog_cache_core::client::{Event, Output, Status};
 use flexlog_cache_core::{Blob, ChangedKey, Effect, Name, Stop, Write};
+use wasm_bindgen::JsValue;
 use wasm_bindgen::prelude::wasm_bindgen;
 
 use crate::error::CacheError;
 use crate::json;
+use crate::txn::byte_arrays;
 
 #[wasm_bindgen]
 extern "C" {
@@ -39,6 +41,8 @@ extern "C" {
     fn edited(this: &Driver, name: &str, update: &[u8]);
     #[wasm_bindgen(method)]
     fn discarded(this: &Driver, name: &str);
+    #[wasm_bindgen(method)]
+    fn lost(this: &Driver, name: &str, updates: Vec<JsValue>);
     #[wasm_bindgen(method)]
     fn answered(this: &Driver, call: u32, value: &str);
     #[wasm_bindgen(method)]
@@ -84,6 +88,7 @@ impl Driver {
             Output::Event(Event::Presence { name }) => self.presence(name.as_str()),
             Output::Event(Event::Moved { site }) => self.moved(site),
             Output::Event(Event::Rewound) => self.rewound(),
+            Output::Event(Event::Lost { name, updates }) => self.lost(name.as_str(), byte_arrays(&updates)),
             Output::Event(_) => {}
             Output::Edited(name, update) => self.edited(name.as_str(), &update.0),
             Output::Discarded(name) => self.discarded(name.as_str()),

@@ -186,6 +186,13 @@ impl Core {
         self.core.deadline() as f64
     }
 
+    /// Passes the outputs so far to the driver, without beginning to save or send.
+    pub fn drain(&mut self, driver: &Driver) {
+        for output in self.core.queued_outputs() {
+            driver.perform(output);
+        }
+    }
+
     /// Passes the status to the driver.
     pub fn report(&self, driver: &Driver) {
         driver.report_status(&self.core.status());
@@ -199,6 +206,12 @@ impl Core {
     /// Whether a held scope has arrived.
     pub fn has(&self, held: &str) -> Result<bool, CacheError> {
         Ok(self.core.has(&Scope::try_from(held)?)?)
+    }
+
+    /// Whether the cache is connected, and has the site's copy of a held scope.
+    #[wasm_bindgen(js_name = isSynced)]
+    pub fn is_synced(&self, held: &str) -> Result<bool, CacheError> {
+        Ok(self.core.is_synced(&Scope::try_from(held)?)?)
     }
 
     /// Ends a hold.

@@ -17,6 +17,10 @@ fn text(value: Option<Json>) -> JsValue {
     value.map_or(JsValue::UNDEFINED, |value| JsValue::from_str(&value))
 }
 
+pub(crate) fn byte_arrays(updates: &[Blob]) -> Vec<JsValue> {
+    updates.iter().map(|update| Box::<[u8]>::from(&*update.0).into()).collect()
+}
+
 fn push_item(json: &mut String, item: Item) {
     json.push_str("{\"id\":");
     json::push_string(json, &item.id);
@@ -191,7 +195,7 @@ impl Core {
     /// The Yjs updates that make up the text.
     #[wasm_bindgen(unchecked_return_type = "Uint8Array[]")]
     pub fn updates(&mut self, name: &str) -> Result<Vec<JsValue>, CacheError> {
-        Ok(self.txn().updates(name)?.iter().map(|update| Box::<[u8]>::from(&*update.0).into()).collect())
+        Ok(byte_arrays(&self.txn().updates(name)?))
     }
 
     /// Adds a Yjs update to the text.

@@ -2,10 +2,10 @@
 
 import assert from "node:assert/strict";
 import { after, test } from "node:test";
-import { createAwareness } from "flexlog-cache/awareness";
+import { createAwareness, createProvider } from "flexlog-cache/awareness";
 import { Awareness } from "y-protocols/awareness";
 import * as Y from "yjs";
-import { next, openFor } from "./support/caches.js";
+import { next, openFor, waitForStatus } from "./support/caches.js";
 import { eventually, startDemo } from "./support/processes.js";
 
 /** @import { TestContext } from "node:test" */
@@ -115,4 +115,49 @@ test("a claimed client id replaces no state, and malformed fields are dropped", 
   assert.deepEqual(statesOf(ann.awareness, "eve"), [...malformed.map(() => ({ user: {}, cursor: null })), intact]);
   assert.deepEqual(ann.awareness.getLocalState(), { user: { name: "ann" } });
   assert.deepEqual(ann.awareness.getStates().get(bob.id), { user: { name: "bob" } });
+});
+
+test("a provider is synced once the site's copy has arrived, so a template is inserted once", async (t) => {
+  for (const user of ["ann", "bob", "eve"]) {
+    const cache = await connect(t, user);
+    const doc = await cache.text("list/5", { create: true });
+    const provider = createProvider(cache, "list/5", doc);
+    assert.equal(provider.synced, false);
+    /** @type {boolean[]} */
+    const changes = [];
+    provider.on("sync", (synced) => changes.push(synced));
+    provider.on("synced", () => doc.getText().length === 0 && doc.getText().insert(0, "Agenda"));
+    const removed = t.mock.fn();
+    provider.on("synced", removed);
+    provider.off("synced", removed);
+    await eventually(() => provider.synced);
+    await new Promise((resolve) => provider.on("synced", resolve));
+
+    cache.disconnect();
+    await eventually(() => !provider.synced);
+    cache.connect();
+    await eventually(() => provider.synced && cache.status.saved && cache.status.undurable === 0);
+    assert.deepEqual([doc.getText().toJSON(), changes, removed.mock.callCount()], ["Agenda", [true, false, true], 0]);
+    await assert.rejects(cache.synced("private/5"), { code: "denied" });
+  }
+});
+
+test("nobody leaves when a token is renewed or a cache reconnects", async (t) => {
+  const token = t.mock.fn(() => demo.token("user=ann&seconds=3"));
+  const cache = await openFor(t, { sites: demo.sites, token });
+  const presences = [cache, await connect(t, "bob")].map((each) => each.presence("list/6"));
+  /** @param {number} state */
+  const exchange = (state) => {
+    for (const presence of presences) presence.set(state);
+    return eventually(() => presences.every((presence) => presence.get()[0]?.state === state));
+  };
+  await exchange(1);
+  const counts = new Set();
+  for (const presence of presences) presence.subscribe((peers) => counts.add(peers.length));
+  await eventually(() => token.mock.callCount() > 1);
+  await waitForStatus(cache, (status) => status.site);
+  await exchange(2);
+  cache.reconnect();
+  await exchange(3);
+  assert.deepEqual([...counts], [1]);
 });

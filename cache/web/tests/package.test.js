@@ -49,7 +49,19 @@ async function title(t, file) {
 }
 
 test("its types check without Yjs and Node", async () => {
-  write("typed.ts", `${program("typed")}\n// @ts-expect-error\ncache.transact((tx) => tx.counter("n").add("1"));`);
+  const checks = `
+    // @ts-expect-error
+    cache.transact((tx) => tx.counter("n").add("1"));
+    interface Todo { title: string }
+    declare const todo: Todo;
+    cache.transact((tx) => [tx.list<Todo>("l").push(todo), tx.map<Todo>("m").get("k")?.title.length]);
+    cache.transact((tx) => tx.register("r").put({ optional: undefined }));
+    cache.on("l", (view) => view.list<Todo>("l").map((item) => item.value.title));
+    cache.presence<Todo>("p").set(todo);
+    // @ts-expect-error
+    cache.transact((tx) => tx.list<Todo>("l").push({ title: 1 }));
+  `;
+  write("typed.ts", program("typed") + checks);
   const flags = ["--strict", "--noEmit", "--skipDefaultLibCheck", "--target", "es2022", "--module", "nodenext"];
   await tool("tsc", ...flags, "typed.ts");
 });

@@ -3,6 +3,7 @@
 import { CacheError, open } from "flexlog-cache";
 import * as hooks from "flexlog-cache/react";
 import { createElement, StrictMode, useEffect, version } from "react";
+import { flushSync } from "react-dom";
 import { createRoot, hydrateRoot } from "react-dom/client";
 import { renderToString } from "react-dom/server";
 
@@ -40,10 +41,11 @@ async function becomes(get, expected) {
 /** @param {{ error: Error | undefined } | undefined} result */
 const codeOf = (result) => (result?.error instanceof CacheError ? result.error.code : result?.error?.message);
 
-/** @param {string} user */
+/** @param {string | (() => string)} user Further parameters of the token may follow the name. */
 async function connect(user) {
   const sites = await (await fetch("/sites")).json();
-  const cache = await open({ sites, token: await (await fetch(`/token?user=${user}`)).text(), wasm: "/core.wasm" });
+  const token = async () => (await fetch(`/token?user=${typeof user === "string" ? user : user()}`)).text();
+  const cache = await open({ sites, token, wasm: "/core.wasm" });
   cleanups.push(() => cache.close());
   return cache;
 }
@@ -66,10 +68,10 @@ function observe(cache) {
     };
   };
   cache.hold = async (scope) => ({ release: counted((await hold(scope)).release) });
-  cache.on = (scope, listener) => {
+  cache.on = (scope, listener, options) => {
     /** @type {typeof listener} */
     const spy = (view, ...rest) => listener({ ...view, map: (name) => (counts.mapReads++, view.map(name)) }, ...rest);
-    return counted(on(scope, spy));
+    return counted(on(scope, spy, options));
   };
   return counts;
 }
@@ -199,6 +201,71 @@ export const cases = {
     await opening.catch(() => {});
     const unopened = mount(opening, () => hooks.useCounter("list/count"));
     await becomes(() => codeOf(unopened.last()), "invalid");
+  },
+
+  async "a hook has a write when transact returns, and a loop's reads do not grow with its length"(prefix) {
+    const name = `${prefix}n`;
+    const cache = await connect("ann");
+    let reads = 0;
+    const probe = mount(cache, () => hooks.useQuery(name, (view) => (reads++, view.counter(name))).value);
+    const add = () => void cache.transact((tx) => tx.counter(name).add(1));
+    await becomes(probe.last, 0);
+    flushSync(add);
+    equal(probe.last(), 1);
+
+    const costs = [];
+    for (const count of [100, 1000]) {
+      await becomes(() => cache.status.undurable, 0);
+      reads = 0;
+      for (let done = 0; done < count; done++) add();
+      await Promise.resolve();
+      costs.push(reads);
+    }
+    equal(costs, [9, 9]);
+    await becomes(probe.last, 1101);
+  },
+
+  async "within an input event, a plain listener has every write at once"(prefix) {
+    const name = `${prefix}n`;
+    const cache = await connect("ann");
+    let shown = -1;
+    cache.on(name, (view) => void (shown = Number(view.counter(name))));
+    await becomes(() => shown, 0);
+    const field = document.createElement("input");
+    field.addEventListener("input", () => {
+      for (let done = 0; done < 20; done++) void cache.transact((tx) => tx.counter(name).add(1));
+    });
+    field.dispatchEvent(new Event("input"));
+    equal(shown, 20);
+  },
+
+  async "every hook is denied with another user's token or without the right, and recovers"(prefix) {
+    const name = `${prefix}all`;
+    let user = "ann";
+    const [cache, other] = await Promise.all([connect(() => user), connect("bob")]);
+    cache.addEventListener("error", (event) => event.preventDefault());
+    (await cache.text(`${prefix}text`)).getText().insert(0, "private");
+    const map = mount(cache, () => hooks.useMap(name).value);
+    const probe = mount(cache, () => [
+      hooks.useMap(name),
+      hooks.useList(`${prefix}empty`),
+      hooks.useQuery(prefix, (view) => view.names(prefix)),
+      hooks.usePresence(name, 1),
+      hooks.useText(`${prefix}text`),
+    ]);
+    const states = () => probe.last()?.map((result) => (result.value ? "ready" : codeOf(result)));
+    for (const denied of ["bob", "ann&read=list/0/"]) {
+      await (await other.transact((tx) => tx.map(name).put("key", 1))).durable();
+      await becomes(() => [map.last(), cache.status.undurable], [[["key", 1]], 0]);
+      user = denied;
+      cache.reconnect();
+      await becomes(states, Array(5).fill("denied"));
+      await (await other.transact((tx) => tx.map(name).remove("key"))).durable();
+      user = "ann";
+      cache.reconnect();
+      await becomes(states, Array(5).fill("ready"));
+      await becomes(map.last, []);
+    }
   },
 
   async "a presence follows its state, and leaves on unmount"(prefix) {

@@ -147,3 +147,65 @@ test("another user's token destroys documents and fails listeners, until the own
   cache.reconnect();
   await eventually(() => calls > 1);
 });
+
+/** @param {Y.Doc} doc */
+const paragraphsOf = (doc) => /** @type {Y.Array<Y.Text>} */ (doc.getArray("paragraphs"));
+
+/**
+ * Returns the paragraphs of each text that a cache hands back from now on.
+ *
+ * @param {Cache} cache
+ */
+function recordLosses(cache) {
+  /** @type {unknown[]} */
+  const losses = [];
+  cache.addEventListener("lost", ({ detail }) => {
+    const draft = new Y.Doc();
+    for (const update of detail.updates) Y.applyUpdate(draft, update);
+    losses.push(paragraphsOf(draft).toJSON());
+  });
+  return losses;
+}
+
+for (const deleted of ["the text", "its paragraph", "another paragraph"]) {
+  // The site sends a short text's missed writes, and a long one whole, once it is merged.
+  for (const length of [1, 200_000]) {
+    test(`offline typing is handed back only if it is lost, when ${deleted} is deleted (${length})`, async (t) => {
+      const name = `list/3/${deleted}/${length}`;
+      const disk = new MemoryDisk();
+      const [writer, deleter] = await Promise.all([openCache(t, { disk }), openCache(t)]);
+      const paragraphs = paragraphsOf(await writer.text(name));
+      paragraphs.push([new Y.Text("Plan: "), new Y.Text("x".repeat(length))]);
+      await untilDurable(writer);
+      writer.disconnect();
+      paragraphs.get(0).insert(6, "an hour of work");
+      await writer.close();
+      if (deleted === "the text") await deleter.transact((tx) => tx.delete(name));
+      else paragraphsOf(await deleter.text(name)).delete(deleted === "its paragraph" ? 0 : 1);
+      await untilDurable(deleter);
+
+      const reloaded = await openCache(t, { disk });
+      const losses = recordLosses(reloaded);
+      await untilDurable(reloaded);
+      assert.deepEqual(losses, deleted === "another paragraph" ? [] : [["Plan: an hour of work", "x".repeat(length)]]);
+    });
+  }
+}
+
+test("durable typing is handed back only if the deleter had not seen it", async (t) => {
+  const [writer, deleter] = await Promise.all([openCache(t), openCache(t)]);
+  const losses = [writer, deleter].map(recordLosses);
+  for (const name of ["list/4/seen", "list/4/unseen"]) {
+    const doc = await writer.text(name);
+    paragraphsOf(doc).push([new Y.Text("Plan: ")]);
+    await untilDurable(writer);
+    await deleter.hold(name);
+    deleter.disconnect();
+    if (name.endsWith("unseen")) paragraphsOf(doc).get(0).insert(6, "more");
+    await untilDurable(writer);
+    await deleter.transact((tx) => tx.delete(name));
+    deleter.connect();
+    await Promise.all([untilDestroyed(doc), untilDurable(deleter)]);
+  }
+  assert.deepEqual(losses, [[["Plan: more"]], []]);
+});

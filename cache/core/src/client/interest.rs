@@ -168,6 +168,18 @@ impl CacheCore {
         }
     }
 
+    /// Whether the cache is connected, and has the site's copy of a held scope. Being created is not enough.
+    ///
+    /// # Errors
+    /// As [`CacheCore::has`], except for [`Stop::Offline`].
+    #[doc(hidden)]
+    pub fn is_synced(&self, held: &Scope) -> Result<bool, Stop> {
+        match self.has(held) {
+            Ok(_) | Err(Stop::Offline(_)) => Ok(self.day().is_some() && self.state.covering(held.as_str()).is_some()),
+            Err(stop) => Err(stop),
+        }
+    }
+
     /// Ends a hold. The scope stays until its space is needed.
     pub fn release(&mut self, held: &Scope) {
         let Some(interest) = self.interests.all.get_mut(held) else { return };

@@ -273,7 +273,12 @@ impl CacheCore {
             // Also those without a day: another tab may have given them one, and sent them.
             runs: runs.iter().map(|run| run.secret).collect(),
             scopes: self.interests.scopes().take(MAX_RESUMED_SCOPES.0).take_while(fits).cloned().collect(),
-            hashes: hashes.iter().take(MAX_RESUMED_OBJECTS).map(|(hash, _)| *hash).chain([EXTENSIONS]).collect(),
+            hashes: hashes
+                .iter()
+                .take(MAX_RESUMED_OBJECTS)
+                .map(|(hash, _)| *hash)
+                .chain([EXTENSIONS, presence::IDENTITY])
+                .collect(),
         };
         if let Some(link) = &mut self.links.main {
             link.phase = Phase::Resuming(hashes);
@@ -286,7 +291,8 @@ impl CacheCore {
         let Some(link) = self.links.find(connection) else { return };
         link.received_at = now;
         // Prompted by the site, since a browser slows the timers of a hidden tab.
-        if now >= link.sent_at + PING_INTERVAL {
+        let ping_interval = if self.presences.needs_lease() { presence::LEASE / 4 } else { PING_INTERVAL };
+        if now >= link.sent_at + ping_interval {
             link.send(now, &ToSite::Ping, &mut self.outputs);
         }
         let message = match link.assembler.push_bytes(frame, MAX_REPLY_BYTES) {

@@ -1,11 +1,13 @@
 //! A cache's presences, and their peers.
 
 use super::{CacheCore, Event, Output};
-use crate::presence::{self, MAX_PRESENCES, Notice, Peer, Request};
+use crate::presence::{self, LEASE, MAX_PRESENCES, Notice, Peer, Request};
 use crate::{Json, Millis, Name, Stop};
 
 /// Changes of state are sent at most this often. Only the newest state is sent.
 const SEND_INTERVAL: Millis = 30;
+/// How long a new connection has to confirm the peers of the last one.
+const CONFIRM_TIMEOUT: Millis = 2000;
 
 /// One of a cache's presences.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -20,16 +22,37 @@ struct LocalPresence {
     problem: Option<Stop>,
 }
 
+#[derive(Debug)]
+struct RemotePresence {
+    name: Name,
+    peer: Peer,
+    /// Whether the current connection has reported it. The others stay briefly, so that a reconnection goes unnoticed.
+    is_confirmed: bool,
+}
+
 #[derive(Debug, Default)]
 pub(super) struct Presences {
     own: Vec<LocalPresence>,
-    /// The presences of other connections.
-    peers: Vec<(Name, Peer)>,
+    /// The presences of other caches.
+    peers: Vec<RemotePresence>,
+    has_unconfirmed: bool,
+    /// When the unconfirmed peers are dropped.
+    pub(super) expire_at: Option<Millis>,
     last_id: u32,
     send_at: Millis,
+    /// Whether the site of the last welcome knows [`Request::Identify`].
+    pub(super) may_identify: bool,
+    /// Whether the current connection has sent it.
+    is_identified: bool,
+    epoch: u32,
 }
 
 impl Presences {
+    /// Whether the site hides a state of this cache if it falls silent.
+    pub(super) fn needs_lease(&self) -> bool {
+        self.is_identified && self.own.iter().any(|own| own.state.is_some())
+    }
+
     fn find(&mut self, id: u32) -> Option<&mut LocalPresence> {
         self.own.iter_mut().find(|own| own.id == id)
     }
@@ -79,10 +102,10 @@ impl CacheCore {
         self.presences.send_at = 0;
         self.send_presences(now);
         if self.links.is_site_current() {
-            self.send(now, &presence::tagged(&Request::Leave(id.0)));
+            self.send_request(now, &Request::Leave(id.0));
         }
         if self.presences.own.iter().all(|own| own.name != name) {
-            self.presences.peers.retain(|(other, _)| *other != name);
+            self.presences.peers.retain(|other| other.name != name);
         }
         self.announce_presence(name);
     }
@@ -97,7 +120,7 @@ impl CacheCore {
         for other in own.iter().filter(|other| other.id != id.0 && other.name == *name) {
             all.extend(other.state.clone().map(|state| Peer { id: other.id.into(), who: who.to_owned(), state }));
         }
-        all.extend(peers.iter().filter(|(other, _)| other == name).map(|(_, peer)| peer.clone()));
+        all.extend(peers.iter().filter(|other| other.name == *name).map(|other| other.peer.clone()));
         all
     }
 
@@ -129,11 +152,23 @@ impl CacheCore {
             let id = own.id;
             let request = Request::Set(id, own.name.clone(), own.state.clone());
             if self.links.is_site_current() {
-                self.send(now, &presence::tagged(&request));
+                self.send_request(now, &request);
             } else {
                 self.on_notice(Notice::Refused(id, Stop::Invalid("the site has no presence: update it".to_owned())));
             }
         }
+    }
+
+    fn send_request(&mut self, now: Millis, request: &Request) {
+        let presences = &mut self.presences;
+        if presences.may_identify && !presences.is_identified {
+            presences.is_identified = true;
+            presences.epoch = presences.epoch.saturating_add(1);
+            presences.expire_at = presences.has_unconfirmed.then_some(now + CONFIRM_TIMEOUT);
+            let identify = Request::Identify { cache: self.config.seed.number(b"presence"), epoch: presences.epoch };
+            self.send(now, &presence::tagged(&identify));
+        }
+        self.send(now, &presence::tagged(request));
     }
 
     pub(super) fn on_notice(&mut self, notice: Notice) {
@@ -150,23 +185,48 @@ impl CacheCore {
         let Presences { own, peers, .. } = &mut self.presences;
         // The notice may have been in flight when the last presence left.
         if own.iter().any(|own| own.name == name) {
-            match (peers.iter().position(|(other, peer)| peer.id == id && *other == name), peer) {
-                (Some(at), Some(peer)) => peers[at].1 = peer,
+            let peer = peer.map(|peer| RemotePresence { name: name.clone(), peer, is_confirmed: true });
+            match (peers.iter().position(|other| other.peer.id == id && other.name == name), peer) {
+                (Some(at), Some(peer)) => peers[at] = peer,
                 (Some(at), None) => _ = peers.remove(at),
-                (None, peer) => peers.extend(peer.map(|peer| (name.clone(), peer))),
+                (None, peer) => peers.extend(peer),
             }
             self.announce_presence(name);
         }
     }
 
     pub(super) fn disconnect_presences(&mut self) {
-        for own in &mut self.presences.own {
+        let presences = &mut self.presences;
+        for own in &mut presences.own {
             own.is_sent = false;
-            own.problem = None;
-            if self.presences.peers.iter().any(|(name, _)| *name == own.name) {
+            if own.problem.take().is_some() {
                 self.outputs.push(Output::Event(Event::Presence { name: own.name.clone() }));
             }
         }
-        self.presences.peers.clear();
+        for peer in &mut presences.peers {
+            peer.is_confirmed = false;
+        }
+        presences.has_unconfirmed = !presences.peers.is_empty();
+        presences.is_identified = false;
+    }
+
+    /// Drops the peers of earlier connections once no confirmation can be expected.
+    pub(super) fn expire_peers(&mut self, now: Millis) {
+        // An older site gives the same peers other ids.
+        let may_confirm =
+            self.presences.may_identify && !(self.is_offline() || self.is_locked || self.tabs.is_following);
+        let Presences { own, peers, has_unconfirmed, expire_at, .. } = &mut self.presences;
+        if *has_unconfirmed && may_confirm && now < *expire_at.get_or_insert(now + LEASE) {
+            return;
+        }
+        *expire_at = None;
+        if std::mem::take(has_unconfirmed) {
+            for own in own {
+                if peers.iter().any(|peer| !peer.is_confirmed && peer.name == own.name) {
+                    self.outputs.push(Output::Event(Event::Presence { name: own.name.clone() }));
+                }
+            }
+            peers.retain(|peer| peer.is_confirmed);
+        }
     }
 }

@@ -10,6 +10,7 @@ use super::tabs::Note;
 use super::{CacheCore, Event, Output, Ticket};
 use crate::limits::{MAX_RESUMED_OBJECTS, RUN_DAYS};
 use crate::message::{Body, EXTENSIONS, Update, Welcome};
+use crate::presence::IDENTITY;
 use crate::reserved::{self, Key};
 use crate::{Access, Day, Millis, Name, Object, ObjectMap, Op, Refusal, RunId, Stamp, Stop, Write, gather};
 
@@ -38,6 +39,7 @@ impl CacheCore {
         self.evict_unlisted();
         // Objects that differ are emptied first, so that those which the site does not send are gone.
         self.links.has_extensions = !stale.contains(&EXTENSIONS);
+        self.presences.may_identify = !stale.contains(&IDENTITY);
         let sent = std::mem::take(&mut update.objects);
         let mut stale_names = BTreeSet::new();
         for (at, (hash, name)) in hashes.into_iter().enumerate() {
@@ -67,6 +69,7 @@ impl CacheCore {
         // An object that other writes have restored to its old state is not sent, yet local writes leave its overlay.
         let settled: Vec<Entry> = self.state.stable_by(&update).cloned().collect();
         let names = self.announce_removal(&settled);
+        self.losses.is_catching_up = true;
         self.updated(now, Box::new(update));
         self.announce_changed(names);
         self.fail_lost_call(&taken, day);
@@ -153,6 +156,7 @@ impl CacheCore {
     pub(super) fn updated(&mut self, now: Millis, mut update: Box<Update>) {
         self.tabs.note(|| Note::Change(Change::Updated(update.clone())));
         self.links.set_day(update.day);
+        self.announce_losses(&update);
         if !update.runs.is_empty() {
             // Transactions of other tabs may become stable before earlier ones of this queue.
             let later = self.state.queue.range(self.state.stable_by(&update).count()..);
@@ -280,7 +284,7 @@ fn is_deletion(op: &Op) -> bool {
 }
 
 /// Whether an object that replaces the cache's copy has a deletion of its text that the cache has not applied.
-fn has_new_text_deletion(store: &ObjectMap, name: &Name, new: &Object) -> bool {
+pub(super) fn has_new_text_deletion(store: &ObjectMap, name: &Name, new: &Object) -> bool {
     let Some(old) = store.get(name.as_str()) else { return false };
     let own = store.patch(name.as_str()).map(|patch| &patch.added);
     let mut markers = new.puts_from(reserved::TEXT_CLOCKS).take_while(|(slot, _)| &*slot.1 == reserved::TEXT_CLOCKS);

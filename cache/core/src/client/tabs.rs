@@ -356,6 +356,7 @@ impl CacheCore {
             Note::Change(_) => {}
             Note::Welcomed { access, day, taken, discarded } => {
                 self.set_access(access, day);
+                self.losses.is_catching_up = true;
                 if let Some(discarded) = discarded {
                     let queued = self.tabs.queued.clone();
                     self.take_back(&|entry| (!queued.has(entry)).then_some(Refusal::Lost));

@@ -1,16 +1,26 @@
-//! The presences of a site's connections. They are kept in memory only, and other sites do not learn of them.
+//! The presences of a site's connections: their limits, their leases, and the rate at which their states are forwarded.
+//!
+//! A cache that has identified itself keeps its presences until its lease ends, even without a connection, so that its
+//! next connection can take them over. Those of an older cache last exactly as long as their connection.
+
+mod relay;
+mod rooms;
+#[cfg(test)]
+mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use self::relay::{Batch, Relay};
+use self::rooms::{Applied, Change, Origin, Owner, Rooms};
 use super::{SessionId, SiteCore};
-use crate::presence::{MAX_PRESENCES, Notice, Peer, Request, check_state};
-use crate::{Json, Millis, Name, Stop};
+use crate::presence::{LEASE, MAX_PRESENCES, Notice, Request, check_state};
+use crate::{Json, Millis, Name, Secret, SiteId, Stop, frame, ids};
 
 /// One user's presences under one name.
 const MAX_PER_USER_AND_NAME: usize = 32;
 /// One user's presences at the site.
 const MAX_PER_USER: usize = 1024;
-/// The memory of all presences, each with its state and [`PRESENCE_BYTES`].
+/// The memory of all presences, each with its state and [`PRESENCE_BYTES`]. Other sites' may take as much again.
 const MAX_SITE_BYTES: usize = 256 << 20;
 const PRESENCE_BYTES: usize = 1 << 10;
 /// A changed state is forwarded at most this often. Only the newest is.
@@ -19,6 +29,12 @@ const FORWARD_INTERVAL: Millis = 20;
 const USER_BYTES_PER_MILLI: usize = 2 << 10;
 /// The overhead of a notice.
 const NOTICE_BYTES: usize = 256;
+/// The other sites count as this many receivers, so that one user takes only a small share of the relay.
+const RELAY_RECEIVERS: usize = 16;
+/// How often leases and relayed states are checked.
+const SWEEP_INTERVAL: Millis = 500;
+/// The time that a new connection has to take over the presences of the last one.
+const TAKEOVER_TIMEOUT: Millis = 1000;
 
 type Key = (SessionId, u32);
 
@@ -26,10 +42,26 @@ type Key = (SessionId, u32);
 struct Presence {
     id: u64,
     name: Name,
-    who: String,
+    owner: Owner,
     state: Option<Json>,
-    /// The state that was last forwarded.
-    forwarded: Option<Json>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Phase {
+    Live,
+    /// Its lease has ended, so its states are hidden. It may only be slow.
+    Silent,
+    /// It has ended, and its lease has not.
+    Ended,
+}
+
+/// A connection that has used presence.
+#[derive(Debug)]
+struct Connection {
+    owner: Owner,
+    phase: Phase,
+    /// The end of its lease. An older cache has none.
+    expires_at: Option<Millis>,
 }
 
 #[derive(Debug, Default)]
@@ -47,18 +79,17 @@ pub(super) struct Presences {
     users: BTreeMap<String, Usage>,
     /// Users with changes to forward.
     waiting: BTreeSet<String>,
-    joined: u64,
+    connections: BTreeMap<SessionId, Connection>,
+    /// The keys of `connections`, by user.
+    sessions: BTreeSet<(String, SessionId)>,
+    rooms: Rooms,
+    /// Only while there are other sites.
+    relay: Option<Relay>,
+    sweep_at: Millis,
+    /// Until then, the site reports that a relayed state did not fit.
+    overfull_until: Millis,
     state_bytes: usize,
     notices: Vec<(SessionId, Notice)>,
-}
-
-impl Presence {
-    fn notice(&self) -> Notice {
-        match self.forwarded.clone() {
-            Some(state) => Notice::Set(self.name.clone(), Peer { id: self.id, who: self.who.clone(), state }),
-            None => Notice::Gone(self.name.clone(), self.id),
-        }
-    }
 }
 
 fn length_of(state: Option<&Json>) -> usize {
@@ -73,31 +104,113 @@ impl Presences {
         used - freed + PRESENCE_BYTES + length_of(state) <= MAX_SITE_BYTES
     }
 
-    /// Returns the bytes of the states that it is sent.
-    fn join(&mut self, key: Key, who: &str, name: &Name) -> Result<usize, Stop> {
-        let others: Vec<(&Key, &Presence)> =
-            self.by_name.get(name).into_iter().flatten().filter_map(|key| self.all.get_key_value(key)).collect();
-        let is_full = others.iter().filter(|(_, other)| other.who == who).count() >= MAX_PER_USER_AND_NAME
+    fn keys_of(&self, session: SessionId) -> Vec<Key> {
+        self.all.range((session, 0)..=(session, u32::MAX)).map(|(key, _)| *key).collect()
+    }
+
+    fn sessions_of(&self, who: &str) -> Vec<SessionId> {
+        let range = (who.to_owned(), SessionId(0))..=(who.to_owned(), SessionId(u64::MAX));
+        self.sessions.range(range).map(|(_, session)| *session).collect()
+    }
+
+    fn under(&self, name: &Name) -> impl Iterator<Item = (&Key, &Presence)> {
+        self.by_name.get(name).into_iter().flatten().filter_map(|key| self.all.get_key_value(key))
+    }
+
+    fn phase(&self, session: SessionId) -> Phase {
+        self.connections.get(&session).map_or(Phase::Ended, |connection| connection.phase)
+    }
+
+    fn connect(&mut self, now: Millis, session: SessionId, owner: Owner, has_lease: bool) {
+        // The cache may have left some names while it had no connection.
+        for earlier in self.sessions_of(&owner.who) {
+            if let Some(Connection { owner: other, expires_at: Some(at), .. }) = self.connections.get_mut(&earlier)
+                && other.cache == owner.cache
+                && other.epoch < owner.epoch
+            {
+                *at = (now + TAKEOVER_TIMEOUT).min(*at);
+            }
+        }
+        self.sessions.insert((owner.who.clone(), session));
+        let expires_at = has_lease.then_some(now + LEASE);
+        self.connections.insert(session, Connection { owner, phase: Phase::Live, expires_at });
+    }
+
+    /// Extends a connection's lease, after any message of it.
+    pub(super) fn renew(&mut self, now: Millis, session: SessionId) {
+        let Some(Connection { phase, expires_at: Some(at), .. }) = self.connections.get_mut(&session) else { return };
+        if *phase == Phase::Ended {
+            return;
+        }
+        *at = now + LEASE;
+        if std::mem::replace(phase, Phase::Live) == Phase::Silent {
+            for key in self.keys_of(session) {
+                self.mark_changed(key);
+            }
+        }
+    }
+
+    /// Keeps the presences of a connection that has ended for the rest of its lease.
+    pub(super) fn disconnect(&mut self, session: SessionId) {
+        let has_presences = !self.keys_of(session).is_empty();
+        match self.connections.get_mut(&session) {
+            Some(Connection { phase, expires_at: Some(_), .. }) if has_presences && *phase != Phase::Silent => {
+                *phase = Phase::Ended;
+            }
+            _ => self.end_session(session),
+        }
+    }
+
+    fn end_session(&mut self, session: SessionId) {
+        for key in self.keys_of(session) {
+            self.leave(key);
+        }
+        if let Some(connection) = self.connections.remove(&session) {
+            self.sessions.remove(&(connection.owner.who, session));
+        }
+    }
+
+    fn is_at_limit(&self, who: &str, name: &Name) -> bool {
+        self.under(name).filter(|(_, other)| other.owner.who == who).count() >= MAX_PER_USER_AND_NAME
             || self.users.get(who).is_some_and(|usage| usage.presences >= MAX_PER_USER)
-            || self.all.range((key.0, 0)..=(key.0, u32::MAX)).count() >= MAX_PRESENCES;
-        if is_full {
+    }
+
+    /// Returns the bytes of the states that it is sent.
+    fn join(&mut self, key: Key, name: &Name) -> Result<usize, Stop> {
+        let Some(owner) = self.connections.get(&key.0).map(|connection| connection.owner.clone()) else { return Ok(0) };
+        let who = &owner.who;
+        // Below 2^53, and above the ids that a cache uses for its own presences.
+        let id = (1 << 52) | (ids::hash(&(owner.cache, key.1)) >> 12);
+
+        // A presence that is taken over needs no further space. Otherwise those without a connection give way.
+        let is_earlier = |other: &Owner| other.cache == owner.cache && other.epoch < owner.epoch;
+        let earlier = self.under(name).find(|(_, other)| other.id == id && is_earlier(&other.owner));
+        let earlier = earlier.map(|(key, _)| *key);
+        if earlier.is_none() && self.is_at_limit(who, name) {
+            for session in self.sessions_of(who) {
+                if self.phase(session) == Phase::Ended {
+                    self.end_session(session);
+                }
+            }
+        }
+        if earlier.is_none() && self.is_at_limit(who, name) || self.keys_of(key.0).len() >= MAX_PRESENCES {
             let limits = format!("at most {MAX_PER_USER_AND_NAME} under '{name}', and {MAX_PER_USER} in all");
             return Err(Stop::Invalid(format!("'{who}' has too many presences ({limits}): leave some")));
         }
+        if let Some(earlier) = earlier {
+            self.remove(earlier);
+        }
+
         let mut bytes = 0;
-        if others.iter().all(|(other, _)| other.0 != key.0) {
-            for (_, other) in others {
-                let Some(state) = &other.forwarded else { continue };
-                bytes += NOTICE_BYTES + state.len();
+        if self.under(name).all(|(other, _)| other.0 != key.0) {
+            for other in self.rooms.under(name).filter(|other| other.owner.cache != owner.cache) {
+                bytes += other.size();
                 self.notices.push((key.0, other.notice()));
             }
         }
-        self.joined += 1;
-        // A cache uses the ids below 2^32 for its own presences.
-        let id = (1 << 32) + self.joined;
-        self.all.insert(key, Presence { id, name: name.clone(), who: who.to_owned(), state: None, forwarded: None });
         self.by_name.entry(name.clone()).or_default().insert(key);
-        self.users.entry(who.to_owned()).or_default().presences += 1;
+        self.users.entry(who.clone()).or_default().presences += 1;
+        self.all.insert(key, Presence { id, name: name.clone(), owner, state: None });
         Ok(bytes)
     }
 
@@ -106,47 +219,121 @@ impl Presences {
         self.state_bytes += length_of(state.as_ref());
         self.state_bytes -= length_of(presence.state.as_ref());
         presence.state = state;
-        let usage = self.users.entry(presence.who.clone()).or_default();
-        if presence.state != presence.forwarded && !usage.changed.contains(&key) {
+        self.mark_changed(key);
+    }
+
+    fn mark_changed(&mut self, key: Key) {
+        let Some(Presence { owner, .. }) = self.all.get(&key) else { return };
+        let usage = self.users.entry(owner.who.clone()).or_default();
+        if !usage.changed.contains(&key) {
             usage.changed.push(key);
-            self.waiting.insert(presence.who.clone());
+            self.waiting.insert(owner.who.clone());
         }
     }
 
-    /// Sends a presence's state to the other connections under its name, and returns the bytes.
+    /// Sends a presence's state to the other caches and sites, and returns the bytes.
     fn forward(&mut self, key: Key) -> usize {
-        let Some(presence) = self.all.get_mut(&key).filter(|presence| presence.state != presence.forwarded) else {
-            return 0;
+        let Some(Presence { id, name, owner, state }) = self.all.get(&key) else { return 0 };
+        let state = if self.phase(key.0) == Phase::Silent { None } else { state.clone() };
+        let change = Change { name: name.clone(), id: *id, owner: owner.clone(), state };
+        let mut receivers = match self.rooms.apply(&change, Origin::Local { repeat_at: 0 }) {
+            Applied::Unchanged | Applied::NoSpace => return 0,
+            Applied::Moved => 0,
+            Applied::Changed => self.notify(&change),
         };
-        presence.forwarded.clone_from(&presence.state);
-        let receivers = self.by_name.get(&presence.name).into_iter().flatten().map(|(session, _)| *session);
-        let receivers: BTreeSet<SessionId> = receivers.filter(|session| *session != key.0).collect();
-        self.notices.extend(receivers.iter().map(|session| (*session, presence.notice())));
-        receivers.len() * (NOTICE_BYTES + length_of(presence.state.as_ref()))
+        if let Some(relay) = &mut self.relay {
+            relay.push(&change);
+            receivers += RELAY_RECEIVERS;
+        }
+        receivers * change.size()
+    }
+
+    /// Sends a change to the other caches under its name, and returns their number.
+    fn notify(&mut self, change: &Change) -> usize {
+        let others = self.under(&change.name).filter(|(_, other)| other.owner.cache != change.owner.cache);
+        let receivers: BTreeSet<SessionId> =
+            others.map(|(key, _)| key.0).filter(|session| self.phase(*session) != Phase::Ended).collect();
+        self.notices.extend(receivers.iter().map(|session| (*session, change.notice())));
+        receivers.len()
     }
 
     /// Returns the bytes that it sends to others.
     fn leave(&mut self, key: Key) -> usize {
-        let Some(presence) = self.all.get_mut(&key) else { return 0 };
-        self.state_bytes -= length_of(presence.state.take().as_ref());
+        self.set(key, None);
         let bytes = self.forward(key);
-        let Some(Presence { name, who, .. }) = self.all.remove(&key) else { return bytes };
-        if self.by_name.get_mut(&name).is_some_and(|keys| keys.remove(&key) && keys.is_empty()) {
-            self.by_name.remove(&name);
-        }
-        if let Some(usage) = self.users.get_mut(&who) {
-            usage.presences -= 1;
-            usage.changed.retain(|other| *other != key);
-            // The user's rate must outlast its last presence.
-            self.waiting.insert(who);
-        }
+        self.remove(key);
         bytes
     }
 
-    pub(super) fn end_session(&mut self, session: SessionId) {
-        let keys: Vec<Key> = self.all.range((session, 0)..=(session, u32::MAX)).map(|(key, _)| *key).collect();
-        for key in keys {
-            self.leave(key);
+    /// Forgets a presence without telling anyone.
+    fn remove(&mut self, key: Key) {
+        let Some(Presence { name, owner, state, .. }) = self.all.remove(&key) else { return };
+        self.state_bytes -= length_of(state.as_ref());
+        if self.by_name.get_mut(&name).is_some_and(|keys| keys.remove(&key) && keys.is_empty()) {
+            self.by_name.remove(&name);
+        }
+        if let Some(usage) = self.users.get_mut(&owner.who) {
+            usage.presences -= 1;
+            usage.changed.retain(|other| *other != key);
+            // The user's rate must outlast its last presence.
+            self.waiting.insert(owner.who);
+        }
+    }
+
+    fn on_batch(&mut self, now: Millis, batch: &Batch) {
+        let origin = Origin::Relayed { expires_at: now.saturating_add(batch.lifetime) };
+        for change in &batch.changes {
+            match self.rooms.apply(change, origin) {
+                Applied::Unchanged | Applied::Moved => {}
+                Applied::Changed => _ = self.notify(change),
+                Applied::NoSpace => self.overfull_until = now + LEASE,
+            }
+        }
+    }
+
+    fn next_record(&mut self, now: Millis, site: SiteId) -> Option<Vec<u8>> {
+        self.relay.as_mut()?.next_record(now, site, &mut self.rooms)
+    }
+
+    pub(super) fn problem(&self, now: Millis) -> Option<String> {
+        let is_overloaded = now < self.overfull_until || self.relay.as_ref().is_some_and(Relay::is_full);
+        is_overloaded.then(|| "some presences are not shown at all sites: use fewer or smaller states".to_owned())
+    }
+
+    fn take_notices(&mut self, now: Millis) -> Vec<(SessionId, Notice)> {
+        if now >= self.sweep_at {
+            self.sweep_at = now + SWEEP_INTERVAL;
+            self.end_leases(now);
+            for end in self.rooms.expire(now) {
+                self.notify(&end);
+            }
+            if let Some(relay) = &mut self.relay {
+                for change in self.rooms.due(now) {
+                    relay.push(change);
+                }
+            }
+        }
+        self.forward_due(now);
+        std::mem::take(&mut self.notices)
+    }
+
+    fn end_leases(&mut self, now: Millis) {
+        let mut expired = Vec::new();
+        for (session, connection) in &mut self.connections {
+            if connection.phase != Phase::Silent && connection.expires_at.is_some_and(|at| now >= at) {
+                if connection.phase == Phase::Live {
+                    connection.phase = Phase::Silent;
+                }
+                expired.push(*session);
+            }
+        }
+        for session in expired {
+            if self.phase(session) == Phase::Ended {
+                self.end_session(session);
+            }
+            for key in self.keys_of(session) {
+                self.forward(key);
+            }
         }
     }
 
@@ -158,7 +345,9 @@ impl Presences {
                 while bytes < USER_BYTES_PER_MILLI * FORWARD_INTERVAL as usize && !usage.changed.is_empty() {
                     bytes += self.forward(usage.changed.remove(0));
                 }
-                usage.forward_at = now + FORWARD_INTERVAL.max((bytes / USER_BYTES_PER_MILLI) as Millis);
+                if bytes > 0 {
+                    usage.forward_at = now + FORWARD_INTERVAL.max((bytes / USER_BYTES_PER_MILLI) as Millis);
+                }
             }
             let is_waiting = !usage.changed.is_empty() || usage.presences == 0 && now < usage.forward_at;
             if is_waiting {
@@ -176,7 +365,19 @@ impl SiteCore {
     pub fn handle_presence(&mut self, now: Millis, session: SessionId, request: Request, length: usize) {
         let Some(access) = self.sessions.all.get(&session).map(|session| &session.access) else { return };
         let presences = &mut self.presences;
+        if !presences.connections.contains_key(&session) {
+            // Each connection of an older cache counts as another cache.
+            let (cache, epoch, unique) = match request {
+                Request::Identify { cache, epoch } => (cache, epoch, None),
+                _ => (session.0, 0, Some(self.config.writer)),
+            };
+            let key = Secret(self.mark.group.key.derive(b"presence"));
+            let cache = key.number(&frame::encode(&(&access.who, cache, unique)));
+            presences.connect(now, session, Owner { who: access.who.clone(), cache, epoch }, unique.is_none());
+        }
+        presences.renew(now, session);
         let sent = match request {
+            Request::Identify { .. } => 0,
             Request::Leave(number) => presences.leave((session, number)),
             Request::Set(number, name, state) => {
                 let key = (session, number);
@@ -187,7 +388,7 @@ impl SiteCore {
                         "the site has no memory for the presence under '{name}': set it again later"
                     ))),
                     Ok(()) if presences.all.contains_key(&key) => Ok(0),
-                    Ok(()) => presences.join(key, &access.who, &name),
+                    Ok(()) => presences.join(key, &name),
                 };
                 match &joined {
                     Ok(_) => presences.set(key, state),
@@ -201,32 +402,34 @@ impl SiteCore {
 
     /// The presence messages to send, after those of [`SiteCore::outputs`]. Call it whenever that is called.
     pub fn notices(&mut self, now: Millis) -> Vec<(SessionId, Notice)> {
-        self.presences.forward_due(now);
-        std::mem::take(&mut self.presences.notices)
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::presence::MAX_STATE_BYTES;
-
-    #[test]
-    fn the_memory_of_all_presences_is_bounded_and_freed_when_they_leave() {
-        let mut presences = Presences::default();
-        let state = Json::from("1".repeat(MAX_STATE_BYTES));
-        let fitting = (MAX_SITE_BYTES / (PRESENCE_BYTES + MAX_STATE_BYTES)) as u64;
-        for session in 0..fitting {
-            let key = (SessionId(session), 0);
-            let name = Name::try_from(session.to_string().as_str()).unwrap();
-            assert!(presences.has_space(key, Some(&state)));
-            presences.join(key, name.as_str(), &name).unwrap();
-            presences.set(key, Some(state.clone()));
+        if self.peers.is_empty() {
+            self.presences.relay = None;
+        } else {
+            self.presences.relay.get_or_insert_default();
         }
-        let next = (SessionId(fitting), 0);
-        assert!(!presences.has_space(next, Some(&state)));
-        assert!(presences.has_space((SessionId(0), 0), Some(&state)), "a state can still be replaced");
-        presences.end_session(SessionId(0));
-        assert!(presences.has_space(next, Some(&state)));
+        self.presences.take_notices(now)
+    }
+
+    /// Ends a connection's presences without waiting for its lease, since its cache will not reconnect.
+    #[doc(hidden)]
+    pub fn end_presences(&mut self, session: SessionId) {
+        self.presences.end_session(session);
+    }
+
+    /// The next record for the other sites. Call it after [`SiteCore::notices`], whenever one can be sent.
+    #[doc(hidden)]
+    pub fn presence_record(&mut self, now: Millis) -> Option<Vec<u8>> {
+        self.presences.next_record(now, self.mark.site)
+    }
+
+    /// Takes a [`SiteCore::presence_record`] of another site. Records of other formats and writers are not for it.
+    #[doc(hidden)]
+    pub fn handle_presence_record(&mut self, now: Millis, from: SiteId, record: &[u8]) {
+        if let Some(batch) = Batch::decode(record)
+            && batch.site == from
+            && self.peers.contains_key(&from)
+        {
+            self.presences.on_batch(now, &batch);
+        }
     }
 }

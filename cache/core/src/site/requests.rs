@@ -43,7 +43,7 @@ impl SiteCore {
     }
 
     pub(super) fn forget_session(&mut self, id: SessionId) {
-        self.presences.end_session(id);
+        self.presences.disconnect(id);
         self.sessions.remove(id).into_iter().for_each(|session| self.users.leave(&session.access.who));
     }
 
@@ -65,6 +65,7 @@ impl SiteCore {
 
     pub(super) fn on_message(&mut self, now: Millis, id: SessionId, message: ToSite, length: usize) {
         self.charge(now, id, MESSAGE_BYTES + length);
+        self.presences.renew(now, id);
         let sessions = &mut self.sessions;
         let group = &self.mark.group;
         let Some(session) = sessions.all.get_mut(&id).filter(|_| self.end.is_none()) else { return };

@@ -10,6 +10,7 @@ use super::users::MESSAGE_BYTES;
 use super::{Output, SessionId, SiteCore, legacy};
 use crate::limits::{HEARTBEAT, MAX_FOLLOWED_BYTES};
 use crate::message::{EXTENSIONS, Point, Resume, ToCache, Update, Welcome};
+use crate::presence::IDENTITY;
 use crate::{Blob, Millis, Name, Object, Op, Scope, SiteId, Stop, Vector};
 
 /// After scanning this many bytes of objects for caches, the core yields to marks and heartbeats.
@@ -201,6 +202,7 @@ impl SiteCore {
         let access = session.access.clone();
         let mut stale: BTreeSet<[u8; 8]> = resume.hashes.into_iter().collect();
         let has_extensions = stale.remove(&EXTENSIONS);
+        stale.remove(&IDENTITY);
         session.has_extensions = has_extensions;
         let Some(mut update) = self.update(now, id, self.mark.group.sign(self.ledger.stable())) else { return };
         let is_rewound = !self.durable.covers(&seen);

@@ -1,4 +1,4 @@
-//! The 41 executions of `docs/internals/cache-protocol.md`: a seed finds the naive version of each, and passes without
+//! The 43 executions of `docs/internals/cache-protocol.md`: a seed finds the naive version of each, and passes without
 //! it.
 
 use flexlog_cache_core::planted::Bug::*;
@@ -12,7 +12,7 @@ use crate::run;
 const SEARCHED: u64 = 3000;
 
 /// The execution, its planted bug, a seed that is known to find it, and by which invariant.
-const EXECUTIONS: [(usize, Plant, u64, Invariant); 41] = [
+const EXECUTIONS: [(usize, Plant, u64, Invariant); 43] = [
     (1, Core(NoAlias), 9, Once),
     (2, Core(FirstDotOnly), 11, Convergent),
     (3, Core(NoRelay), 4, Closed),
@@ -54,6 +54,8 @@ const EXECUTIONS: [(usize, Plant, u64, Invariant); 41] = [
     (39, Driver(NoDepartures), 27, Present),
     (40, Driver(NoUpgradeGate), 16, Compatible),
     (41, Driver(FirstPartOnly), 56, KSafe),
+    (42, Driver(NoIdentity), 7, Present),
+    (43, Driver(NoExpiry), 7, Present),
 ];
 
 #[test]

@@ -33,7 +33,7 @@ fn all_invariants_hold_and_rare_events_occur() {
     }
     let rare = "aliases, calls answered, catch-ups, compactions, deferrals, tolerated losses, recoveries, \
                 refused as denied, refused as dependent, refused as expired, refused as lost, rewinds, \
-                sites added, erasures, presences forwarded, records in parts, \
+                sites added, erasures, presences forwarded, presences relayed, records in parts, \
                 tabs, throttles, trims, writers deposed";
     rare.split(", ").for_each(|what| assert!(happened.contains(what), "no {what}"));
 }
