@@ -12,7 +12,8 @@ import { canonical, canonicalWithoutUndefined, checkName, checkText } from "./va
 import { Watchers } from "./watchers.js";
 
 /** @import { Core } from "../dist/core.js" */
-/** @import { CacheEventTarget, Commit, Disk, JsonInput, Listener, ListenerOptions, Presence, Transaction } from "./api.js" */
+/** @import { CacheEventTarget, Commit, Disk, JsonInput, Presence, Transaction } from "./api.js" */
+/** @import { Listener, ListenerOptions } from "./api.js" */
 /** @import { Emit } from "./driver.js" */
 /** @import { Settings } from "./index.js" */
 
@@ -82,7 +83,7 @@ export class Cache extends Target {
     }
   }
 
-  /** Destroys documents, and fails listeners and presences, once a site reports that the token belongs to another user. */
+  /** Destroys documents, and fails listeners and presences, once a site reports another user's token. */
   #hideIfLocked() {
     const isLocked = this.#driver.isOpen && this.#driver.core.isLocked();
     if (isLocked && !this.#isLocked) this.#texts.discardAll();
