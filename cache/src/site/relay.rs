@@ -7,7 +7,8 @@ use std::convert::Infallible;
 use std::time::Duration;
 
 use flexlog_cache_core::SiteId;
-use flexlog_client::{Client, Event, PrevOutcome, SeqNum};
+use flexlog_cache_core::site::SiteCore;
+use flexlog_client::{Client, Condition, Event, PrevOutcome, Record, SeqNum};
 use tokio::sync::mpsc;
 use tokio::time::MissedTickBehavior;
 
@@ -36,17 +37,23 @@ pub(super) async fn publish(client: Client, history: String, mut records: mpsc::
     let color = color_name(&history);
     let mut last_failure = String::new();
     while let Err(error) = append_and_trim(&client, &color, &mut records).await {
-        let failure = format!("other sites miss this site's presences ({error}): check its rights to color '{color}'");
+        let failure = format!(
+            "other sites miss this site's presences ({error}): check its rights to color '{color}', and that no other \
+             program uses that color"
+        );
         pause_after(failure, &mut last_failure).await;
     }
 }
 
+/// An application may have a color of this name, so this never appends after a foreign record, and never trims one.
 async fn append_and_trim(client: &Client, color: &str, records: &mut mpsc::Receiver<Vec<u8>>) -> Result<(), SiteError> {
     let log = client.color(color).await.map_err(failed)?;
+    let mut tail = log.tail().await.map_err(failed)?;
     // The last record of the current interval, and of the one before. An earlier process may have left some.
     let mut newest = None;
     let mut expired = match log.read_prev(SeqNum::MAX).await.map_err(failed)? {
-        PrevOutcome::Record { number, .. } => Some(number),
+        PrevOutcome::Record { number, record } if SiteCore::is_presence_record(record.payload()) => Some(number),
+        PrevOutcome::Record { .. } => return Err(failed("its last record is not a presence")),
         PrevOutcome::Trimmed { .. } | PrevOutcome::Nothing => None,
     };
     let mut trims = tokio::time::interval(TRIM_INTERVAL);
@@ -62,7 +69,10 @@ async fn append_and_trim(client: &Client, color: &str, records: &mut mpsc::Recei
             }
             record = records.recv() => {
                 let Some(record) = record else { return Ok(()) };
-                newest = Some(log.append(record).await.map_err(failed)?);
+                let record = Record::with_tags(record, Vec::new()).map_err(failed)?;
+                let numbers = log.append_batch_if(vec![record], &[Condition::Tail(tail)]).await.map_err(failed)?;
+                newest = Some(numbers.start);
+                tail = numbers.end;
             }
         }
     }

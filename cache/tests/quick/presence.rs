@@ -1,6 +1,7 @@
 //! Presence between caches.
 
 use flexlog_cache::{Presence, Stop, Value, json};
+use flexlog_client::{PrevOutcome, SeqNum};
 use flexlog_testkit::proxy::Wire;
 
 use crate::rig::{Rig, token, with_timeout};
@@ -56,4 +57,19 @@ async fn caches_at_different_sites_see_each_other_and_a_presence_moves_with_its_
     assert_eq!(watcher.peers().unwrap()[0].id, id);
     drop(moving);
     wait_for_peers(&mut watcher, json!([])).await;
+}
+
+#[tokio::test]
+async fn an_applications_color_with_the_relays_name_is_left_alone() {
+    let mut rig = Rig::new(1).await;
+    let log = rig.sites[0].client.color("cache.presence").await.unwrap();
+    let foreign = log.append("ann is online").await.unwrap();
+    rig.add(0).await;
+    let (here, there) = (rig.cache(&[0]).await, rig.cache(&[1]).await);
+    let (mut watcher, other) = (here.presence("room").unwrap(), there.presence("room").unwrap());
+    watcher.set(1).unwrap();
+    other.set(2).unwrap();
+    wait_for_peers(&mut watcher, json!([["ann", 2]])).await;
+    let last = log.read_prev(SeqNum::MAX).await.unwrap();
+    assert!(matches!(last, PrevOutcome::Record { number, .. } if number == foreign), "{last:?}");
 }

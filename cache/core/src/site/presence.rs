@@ -422,6 +422,13 @@ impl SiteCore {
         self.presences.next_record(now, self.mark.site)
     }
 
+    /// Whether the bytes are a [`SiteCore::presence_record`] of any site.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_presence_record(record: &[u8]) -> bool {
+        Batch::decode(record).is_some()
+    }
+
     /// Takes a [`SiteCore::presence_record`] of another site. Records of other formats and writers are not for it.
     #[doc(hidden)]
     pub fn handle_presence_record(&mut self, now: Millis, from: SiteId, record: &[u8]) {

@@ -94,6 +94,7 @@ fn the_bytes_of_a_record_are_fixed() {
     relay.push(&Change { name: "r".try_into().unwrap(), id: 5, owner: owner("a", 6, 7), state: Some("1".into()) });
     let record = relay.next_record(0, SiteId(9), &mut Rooms::default()).unwrap();
     assert_eq!(record, [1, 9, 0, 0, 0, 0, 0, 0, 0, 0xe0, 0x5d, 1, 1, b'r', 5, 1, b'a', 6, 7, 1, 1, b'1']);
+    assert!(SiteCore::is_presence_record(&record) && !SiteCore::is_presence_record(&record[..9]));
 }
 
 #[test]
