@@ -6,6 +6,7 @@ import { h } from "./dom.js";
 export const UNKNOWN = "–";
 
 const whole = new Intl.NumberFormat("en");
+const conjunction = new Intl.ListFormat("en-GB");
 const short = new Intl.NumberFormat("en", { notation: "compact", maximumSignificantDigits: 3 });
 
 /** @param {number | null | undefined} value */
@@ -16,6 +17,11 @@ export function count(value) {
 /** @param {number} value @param {string} noun */
 export function counted(value, noun) {
   return `${count(value)} ${noun}${value === 1 ? "" : "s"}`;
+}
+
+/** Such as "shards 1, 2 and 3". @param {string} noun @param {(number | string)[]} ids */
+export function listed(noun, ids) {
+  return `${noun}${ids.length === 1 ? "" : "s"} ${conjunction.format(ids.map(String))}`;
 }
 
 /** @param {number} value */

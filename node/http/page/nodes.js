@@ -8,7 +8,10 @@ import { count, UNKNOWN } from "./format.js";
 /** The notice about nodes that do not answer. @param {ClusterNode[]} nodes */
 export function unreachable(nodes) {
   const down = nodes.filter((node) => node.away).map((node) => node.name);
-  const step = "Start them, or remove those that are lost with `flexlog node remove`.";
+  const step =
+    down.length === 1
+      ? "Start it, or remove it with `flexlog node remove` if it is lost."
+      : "Start them, or remove those that are lost with `flexlog node remove`.";
   return down.length > 0 && notice("bad", `No answer from ${down.join(", ")}.`, step);
 }
 

@@ -3,6 +3,7 @@
 import { get, Problem } from "./api.js";
 import * as cluster from "./cluster.js";
 import { badge, h, notice, update } from "./dom.js";
+import { listed } from "./format.js";
 import { lags } from "./kafka.js";
 import { nodes } from "./nodes.js";
 import { clusterRates, note, ownRates } from "./rates.js";
@@ -50,7 +51,7 @@ export function overview(view) {
     update(troubles, ...cluster.troubles(status));
     const section = (/** @type {string} */ title, /** @type {Node[]} */ ...content) =>
       h("section", { class: "stack" }, h("h2", {}, title), ...content);
-    const own = `Rates at ${status.process}, for shard ${recent.shards.join(" and ")}`;
+    const own = `Rates at ${status.process}, for ${listed("shard", recent.shards)}`;
     const layout = [section("Sequencers", cluster.tree(status)), section("Shards", ...status.shards.map(cluster.shard))];
     update(tree, ...(status.nodes ? layout : []));
     update(

@@ -169,6 +169,7 @@ def test_nodes_come_first_and_the_tree_on_request(page: Page, tmp_path: Path) ->
         nodes[2].kill()
         expect(rows.last).to_contain_text("down")
         expect(page.get_by_text("No answer from node-3.")).to_be_visible()
+        expect(page.locator(".notice", has_text="No answer from node-3.")).to_contain_text("Start it,")
         expect(page.get_by_role("status")).to_have_text("Needs attention")
         expect(page.locator(".tree")).to_be_visible()
         check_looks(page, "nodes")
