@@ -135,7 +135,10 @@ async fn read_one(stream: &Stream, number: SeqNum, output: &mut Output) -> Resul
     Err(Stop::Failed(match stream.log.read(number).await? {
         ReadOutcome::Record(record) => return output.record(&stream.label, number, &record),
         ReadOutcome::Hole => {
-            format!("{color} has no record at {number}: the number was given up, or is behind the end of its epoch")
+            format!(
+                "{color} has no record at {number}: the number was given up, or is behind the end of its epoch, or \
+                 compaction has removed the record"
+            )
         }
         ReadOutcome::Trimmed { point } => {
             format!("{number} of {color} is Trimmed, with all up to {point}: read on with `--from {}`", point.above())

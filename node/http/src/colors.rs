@@ -183,7 +183,8 @@ pub(crate) async fn create(call: Call) -> Result<Response, Problem> {
             spec.owner.clone_from(&settings.owner);
             spec.labels = settings.labels.clone().unwrap_or_default();
             labels::change_key_lifetime(&mut spec.labels, settings.key_lifetime_secs);
-            if let PolicyChange::Replace(policy) = &settings.compaction {
+            if let PolicyChange::Replace(given) = &settings.compaction {
+                let policy = given.as_ref().map(|it| it.policy(&spec.labels));
                 flexlog_protocol::compaction::set(&mut spec.labels, policy.as_ref());
             }
             (StatusCode::CREATED, client.ensure_color(spec).await?)
@@ -211,7 +212,9 @@ pub(crate) async fn set_retention(call: Call) -> Result<Response, Problem> {
     let client = &call.caller.reader.client;
     let info = client.set_retention(call.color(), settings.retention()).await?;
     client.log(&info)?.change_key_lifetime(settings.key_lifetime_secs).await?;
-    if let PolicyChange::Replace(policy) = &settings.compaction {
+    if let PolicyChange::Replace(given) = &settings.compaction {
+        let labels = client.labels_of(&info.name, info.color).await?;
+        let policy = given.as_ref().map(|it| it.policy(&labels));
         client.log(&info)?.set_compaction(policy.as_ref()).await?;
     }
     call.answer(&with_labels(client, &info).await?)

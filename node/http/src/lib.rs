@@ -36,7 +36,7 @@ use axum::Router;
 use flexlog_client::Client;
 
 #[doc(hidden)]
-pub use compaction::compaction_json;
+pub use compaction::{compaction_json, default_compaction};
 pub use problem::Problem;
 pub use server::serve;
 

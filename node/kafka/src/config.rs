@@ -199,9 +199,9 @@ impl TopicConfig {
         CODECS.iter().position(|codec| *codec == self.value(COMPRESSION)).map(|number| number as u8)
     }
 
-    /// Whether it is compacted by Kafka's keys.
-    pub fn needs_keys(&self) -> bool {
-        self.compaction().is_some_and(|policy| policy.key_header == KEY)
+    /// The header by which it is compacted.
+    pub fn key_header(&self) -> Option<String> {
+        self.compaction().map(|policy| policy.key_header)
     }
 
     /// The retention under the policy `delete`. Ages are rounded up to seconds.
@@ -314,7 +314,7 @@ mod tests {
         let mut config = TopicConfig::default();
         for (adds, expected) in [(true, "delete,compact"), (true, "delete,compact"), (false, "delete")] {
             config.edit_list(CLEANUP_POLICY, "compact", adds).unwrap();
-            assert_eq!((config.value(CLEANUP_POLICY), config.needs_keys()), (expected, adds));
+            assert_eq!((config.value(CLEANUP_POLICY), config.key_header().as_deref()), (expected, adds.then_some(KEY)));
         }
     }
 

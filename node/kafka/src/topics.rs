@@ -251,6 +251,19 @@ impl Topics {
         self.open(&*self.with_partition(name, index).await?, index as u32).await
     }
 
+    /// Runs `query` on a partition, and again if the cached one was deleted: a new topic may have its name.
+    pub async fn query<T, F: Future<Output = Result<T>>>(
+        self: &Rc<Self>,
+        name: &str,
+        index: i32,
+        query: impl Fn(Rc<Partition>) -> F,
+    ) -> Result<T> {
+        match query(self.partition(name, index).await?).await {
+            Err(error) if error.is_unknown_topic() => query(self.partition(name, index).await?).await,
+            outcome => outcome,
+        }
+    }
+
     pub async fn open(&self, topic: &Topic, index: u32) -> Result<Rc<Partition>> {
         topic.check_index(index as i32)?;
         if let Some(partition) = topic.shared.open.borrow().get(&index) {

@@ -7,6 +7,19 @@ use flexlog_testkit::wait::{eventually, until};
 use flexlog_testkit::{Server, free_addresses, http, json_lines, memory_folder, text};
 
 #[test]
+fn a_kafka_topic_is_compacted_by_its_keys_by_default() {
+    let folder = memory_folder();
+    let address = free_addresses(1).remove(0);
+    let server = Server::start_at(&folder.path().join("data"), "127.0.0.1:0", &["--http", &address]);
+    server.run(&["color", "create", "t", "--label", "kafka.id=1"]);
+    assert!(server.run(&["color", "set", "t", "--compact"]).contains("by the header kafka.key"));
+    for (body, header) in [(r#"{"compaction":{"key_header":"key"}}"#, "key"), (r#"{"compaction":{}}"#, "kafka.key")] {
+        let color = text(&http::request(&address, "PATCH /v1/colors/t", "", body.as_bytes()).unwrap().body);
+        assert!(color.contains(&format!("key_header={header},tombstone_header=kafka.null")), "{color}");
+    }
+}
+
+#[test]
 fn the_command_and_http_set_a_policy_and_the_last_values_stay() {
     let folder = memory_folder();
     let address = free_addresses(1).remove(0);

@@ -16,7 +16,7 @@ pub(super) async fn end_offsets(session: &Session, r: &mut Reader, w: &mut Write
     let found = each_partition(wanted, authorize, async |topic, allowed, (index, epoch)| {
         let end = async {
             allowed.clone()?;
-            session.gateway.topics.partition(topic, index).await?.end().await
+            session.gateway.topics.query(topic, index, |it| async move { it.end().await }).await
         };
         let end: Result<i64> = end.await;
         (index, epoch, end)

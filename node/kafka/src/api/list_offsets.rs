@@ -1,5 +1,6 @@
 //! `ListOffsets`: a partition's first and end offsets, and offsets by time.
 
+use std::rc::Rc;
 use std::time::Duration;
 
 use tokio::time::{Instant, timeout_at};
@@ -8,6 +9,7 @@ use super::each_partition;
 use super::metadata::NO_LEADER_EPOCH;
 use crate::Right;
 use crate::error::{Code, Error, Result};
+use crate::partition::Partition;
 use crate::record::NO_TIMESTAMP;
 use crate::session::Session;
 use crate::times::{self, Wanted};
@@ -23,8 +25,7 @@ const LATEST_TIERED: i64 = -5;
 const TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The offset and its timestamp.
-async fn find(session: &Session, topic: &str, index: i32, timestamp: i64) -> Result<(i64, i64)> {
-    let partition = session.gateway.topics.partition(topic, index).await?;
+async fn find(session: &Session, topic: &str, partition: Rc<Partition>, timestamp: i64) -> Result<(i64, i64)> {
     let wanted = match timestamp {
         LATEST => return Ok((partition.end().await?, NO_TIMESTAMP)),
         LATEST_TIERED => return Ok((-1, NO_TIMESTAMP)),
@@ -52,7 +53,8 @@ pub(super) async fn list_offsets(session: &Session, r: &mut Reader, w: &mut Writ
         let found = async {
             allowed.clone()?;
             session.check_epoch(topic, index, leader_epoch)?;
-            let found = timeout_at(deadline, find(session, topic, index, timestamp)).await;
+            let search = |partition| find(session, topic, partition, timestamp);
+            let found = timeout_at(deadline, session.gateway.topics.query(topic, index, search)).await;
             found
                 .map_err(|_| Error::unavailable("an offset was not found within 20 s: a retry continues the search"))?
         };

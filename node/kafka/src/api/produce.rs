@@ -18,7 +18,7 @@ use crate::error::{Code, Error, Malformed, Result};
 use crate::producer::parts::Part;
 use crate::producer::target::{Source, Target, Terms};
 use crate::producer::{IdempotentAppend, plain, throttle};
-use crate::record::KEY;
+use crate::record::{KEY, NULL_VALUE};
 use crate::session::Session;
 use crate::wire::{ByTopic, Decoded, Reader, Writer};
 
@@ -218,9 +218,9 @@ impl Entry<'_> {
         if let Some(memory) = &mut memory {
             memory.shrink_to(bytes + TASK_BYTES);
         }
-        let is_compacted = topic.is_compacted();
-        if is_compacted {
-            self.require_keys(&parts)?;
+        let is_compacted = topic.key_header().is_some();
+        if let Some(header) = topic.key_header() {
+            self.require_keys(&parts, header)?;
         }
         gateway.topics.note_codec(&topic, codec);
         if terms.admission.is_some() {
@@ -231,15 +231,24 @@ impl Entry<'_> {
         Ok(Prepared { target, parts, memory })
     }
 
-    fn require_keys(&mut self, parts: &[Part]) -> Result<()> {
+    /// Compaction by another header than Kafka's key allows records without any key, but none whose key it would ignore.
+    fn require_keys(&mut self, parts: &[Part], header: &str) -> Result<()> {
         let records = (0..).zip(parts.iter().flat_map(|part| &part.records));
-        let keyless = records.filter(|(_, record)| record.header(KEY).is_none());
+        let keyless =
+            records.filter(|(_, it)| it.header(header).is_none() && (header == KEY || it.header(KEY).is_some()));
         self.keyless = keyless.map(|(index, _)| index).take(MAX_RECORD_ERRORS).collect();
         if self.keyless.is_empty() {
             return Ok(());
         }
-        Err(Code::INVALID_RECORD
-            .because(format_args!("the topic '{}' is compacted: give each record a key", self.topic)))
+        let topic = self.topic;
+        Err(Code::INVALID_RECORD.because(if header == KEY {
+            format!("the topic '{topic}' is compacted: give each record a key")
+        } else {
+            format!(
+                "the topic '{topic}' is compacted by the header '{header}', not by Kafka's keys: send that header, or \
+                 run `flexlog color set {topic} --compact --key-header {KEY} --tombstone-header {NULL_VALUE}`"
+            )
+        }))
     }
 }
 

@@ -210,8 +210,8 @@ pub(super) async fn delete(session: &Session, r: &mut Reader, w: &mut Writer) ->
 
 /// Trims the records below an offset, and returns the new first offset.
 async fn trim(session: &Session, topic: &str, index: i32, offset: i64) -> Result<i64> {
-    let partition = session.gateway.topics.partition(topic, index).await?;
-    let bounds = partition.bounds().await?;
+    let topics = &session.gateway.topics;
+    let (bounds, partition) = topics.query(topic, index, |it| async move { Ok((it.bounds().await?, it)) }).await?;
     let offset = if offset == i64::from(DEFAULT) { bounds.end } else { offset };
     if !(0..=bounds.end).contains(&offset) {
         return Err(Code::OFFSET_OUT_OF_RANGE.into());

@@ -60,7 +60,7 @@ pub(crate) struct Topic {
     id: Uuid,
     count: u32,
     max_batch_bytes: u64,
-    is_compacted: bool,
+    key_header: Option<String>,
     pub(super) fixed_codec: Option<u8>,
 }
 
@@ -91,7 +91,7 @@ impl Topic {
             id: Builder::from_random_bytes(std::array::from_fn(|at| hash.as_bytes()[at])).into_uuid(),
             count: partitions(labels),
             max_batch_bytes: config.max_batch_bytes(),
-            is_compacted: config.needs_keys(),
+            key_header: config.key_header(),
             fixed_codec: config.codec(),
             shared: Rc::new(shared),
             name,
@@ -127,9 +127,9 @@ impl Topic {
         self.max_batch_bytes
     }
 
-    /// Whether it is compacted by Kafka's keys.
-    pub fn is_compacted(&self) -> bool {
-        self.is_compacted
+    /// The header by which it is compacted.
+    pub fn key_header(&self) -> Option<&str> {
+        self.key_header.as_deref()
     }
 
     /// Kafka's number of the codec for fetches.

@@ -5,6 +5,7 @@ use super::*;
 const UNKNOWN_TOPIC: i16 = 3;
 const TOPIC_ALREADY_EXISTS: i16 = 36;
 const POLICY_VIOLATION: i16 = 44;
+const INVALID_RECORD: i16 = 87;
 
 fn create(kafka: &mut Kafka, name: &str, partitions: i32) -> i16 {
     let topic = create_topics_request::CreatableTopic::default().with_name(s(name)).with_num_partitions(partitions);
@@ -147,4 +148,29 @@ fn a_restore_completes_a_topic_that_was_being_created() {
     kafka.send(9, &request);
     assert_eq!(kafka.produced(), Ok(0));
     assert_eq!(listed(&mut kafka), ["copy 3", "t 3"]);
+}
+
+#[test]
+fn the_first_request_after_a_recreation_elsewhere_finds_the_new_topic() {
+    let up = Up::start();
+    let mut kafka = up.with_topic();
+    assert_eq!(kafka.offset("t", LATEST), 0);
+    let recreate = || {
+        up.server.run(&["color", "delete", "t", "--yes"]);
+        up.server.run_with(&["append", "t"], b"new\n");
+    };
+    recreate();
+    let found = kafka.call(7, &list_offsets_request("t", LATEST)).topics.remove(0).partitions.remove(0);
+    assert_eq!((found.error_code, found.offset), (0, 1));
+    recreate();
+    assert_eq!(kafka.call(2, &delete_records_request("t", 1)).topics[0].partitions[0].error_code, 0);
+}
+
+#[test]
+fn a_key_that_compaction_would_ignore_is_refused() {
+    let up = Up::start();
+    up.server.run(&["color", "create", "t", "--compact"]);
+    let mut kafka = up.with_topic();
+    assert_eq!(kafka.produce("t", keyed_batch(NO_PRODUCER, &[("k".to_owned(), None)])), Err(INVALID_RECORD));
+    assert_eq!(kafka.produce("t", batch(NO_PRODUCER, ["no key"])), Ok(0));
 }
