@@ -11,6 +11,7 @@ from typing import Any
 import pytest
 
 from flexlog_functions import App, Cancelled, Context, Failed, Refused, current_attempt
+from flexlog_functions._loop import check_asyncio
 from flexlog_functions.testing import Worker
 from test_functions import run, start
 
@@ -25,6 +26,25 @@ def test_as_completed_starts_coroutines_in_their_order() -> None:
         return [await each for each in as_completed(map(one, range(20)))]
 
     assert run(main) == list(range(20))
+
+
+def test_an_asyncio_that_ignores_the_replacements_is_refused(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.delattr(asyncio.tasks, "set")
+    with pytest.raises(ImportError, match="cannot replay calls"):
+        check_asyncio()
+
+
+def test_other_loops_keep_their_behavior() -> None:
+    async def echo(number: int) -> int:
+        return number
+
+    async def main() -> set[int]:
+        check_asyncio()
+        gathered = asyncio.gather(echo(0))
+        assert hash(gathered) == object.__hash__(gathered)
+        return {*await gathered, *[await each for each in as_completed({echo(1), echo(2)})]}
+
+    assert asyncio.run(main()) == {0, 1, 2}
 
 
 async def waits(ctx: Context) -> None:

@@ -158,13 +158,25 @@ def test_a_generated_default_has_one_value(hint: Any, factory: Callable[[], Any]
         assert (first[0] != first[1]) == (hint in (uuid.UUID, str))
 
 
-def test_a_default_that_cannot_be_repeated_never_reaches_the_function() -> None:
+def test_a_default_that_cannot_be_repeated_matters_only_if_it_is_used() -> None:
     class Private(BaseModel):
         _made: str = pydantic.PrivateAttr(default_factory=secrets.token_hex)
 
     for kind in [*classes_with(str, secrets.token_hex), Private]:
-        with pytest.raises(Stuck, match=r"made'\] reads as .* would change in a replay"):
-            receive({}, kind, is_raw=True)
+        assert len(receive([{}, {}], list[kind], is_raw=True)) == 3  # type: ignore[valid-type]
+
+
+@pytest.mark.parametrize("is_in_effect", [False, True])
+@pytest.mark.parametrize("use", [repr, lambda order: order, lambda order: "#" + order.made, lambda order: {order.made}])
+def test_using_a_default_that_cannot_be_repeated_is_stuck(use: Callable[[Any], Any], is_in_effect: bool) -> None:
+    async def main(ctx: Context) -> Any:
+        await ctx.write(Table[Any]("t"), "k", {})
+        order = await ctx.read(Table[kind]("t"), "k")  # type: ignore[valid-type]
+        return await ctx.run("use", use, order) if is_in_effect else use(order)
+
+    for kind in classes_with(str, secrets.token_hex)[:2]:  # noqa: B007
+        with pytest.raises(Stuck, match=r"made'\] reads as .* would change in a replay|could not be recorded"):
+            run(main)
 
 
 def test_a_stored_row_that_lacks_a_generated_field_has_one_value() -> None:
@@ -250,6 +262,40 @@ def test_state_that_outlives_the_call_is_not_compared() -> None:
 
     run(main)
     assert sent == [1, 2]
+
+
+def test_what_a_call_makes_once_for_its_effects_is_not_compared() -> None:
+    async def main(ctx: Context) -> list[str]:
+        await ctx.sync()
+        token = secrets.token_hex()
+        began = time.time()
+        log: list[object] = []
+
+        async def post(customer: str) -> str:
+            log.append((token, began))
+            return customer
+
+        return [await ctx.run("post", post, customer) for customer in ("ann", "bob")]
+
+    assert run(main) == ["ann", "bob"]
+
+
+def test_variables_that_tell_effects_apart_are_compared() -> None:
+    numbers = itertools.count()
+
+    async def in_loop(ctx: Context) -> None:
+        for _ in range(2):
+            number = next(numbers)
+            await ctx.run("post", lambda: number)  # noqa: B023
+
+    async def changed(ctx: Context) -> None:
+        body = {}
+        body["number"] = next(numbers)
+        await ctx.run("post", lambda: body)
+
+    for main in in_loop, changed:
+        with pytest.raises(Nondeterminism, match="arguments"):
+            run(main)
 
 
 def test_the_fingerprint_is_fixed_and_bounded() -> None:

@@ -1,12 +1,13 @@
 """Reads JSON so that every replay gets the same value, although classes generate defaults.
 
 Recording the generated values would take an operation, which the journals of calls in progress lack. So a
-`default_factory` runs with the call's clock and UUIDs, and a value that still differs between two readings is refused.
+`default_factory` runs with the call's clock and UUIDs, and a field that still differs between two readings makes the
+call stuck if it is used.
 """
 
 import datetime
+import enum
 import functools
-import reprlib
 import time
 import types
 import uuid
@@ -15,7 +16,8 @@ from typing import Any
 
 from ._errors import Misuse
 from ._json import Mismatch, from_json, to_json_for
-from ._shapes import fields_of, find_change, is_model, json_keys, with_json
+from ._results import Unrecorded
+from ._shapes import Change, fields_of, find_change, is_model, json_keys, parts_of, with_json
 
 # A factory may reach the clock through this many functions, modules and classes.
 _MAX_DEPTH = 5
@@ -31,11 +33,37 @@ def read_repeatably(encoded: Any, hint: Any, subject: str, now: int, new_uuid: C
             value = from_json(encoded, hint, subject)
     except Mismatch as mismatch:
         raise Misuse(f"a generated default in {subject} cannot be kept for replays: {mismatch}") from None
-    if change := find_change(value, from_json(encoded, hint, subject)):
-        advice = "have the sender supply it, or generate it in the function, with `ctx.uuid` or `ctx.run`"
-        both = f"{reprlib.repr(change.before)} and then as {reprlib.repr(change.after)}"
-        raise Misuse(str(Mismatch(f"reads as {both}, so it would change in a replay: {advice}", subject, change.path)))
+    again = from_json(encoded, hint, subject)
+    if find_change(value, again):
+        _withhold_changes(value, again, encoded, subject)
+        if change := find_change(value, again):
+            raise Misuse(_describe(change, subject))
     return value
+
+
+def _describe(change: Change, subject: str) -> str:
+    advice = "have the sender supply it, or generate it in the function, with `ctx.uuid` or `ctx.run`"
+    reason = f"reads as another value each time, so it would change in a replay: {advice}"
+    return str(Mismatch(reason, subject, change.path))
+
+
+def _withhold_changes(value: Any, again: Any, encoded: Any, subject: str) -> None:
+    """Gives both readings the same stand-in for each field in which they differ, the innermost first."""
+    pairs = list(zip(with_json(value, encoded), with_json(again, encoded), strict=False))
+    for (first, _), (second, _) in reversed(pairs):
+        if type(first) is not type(second) or fields_of(type(first)) is None:
+            continue
+        private = getattr(first, "__pydantic_private__", None) or {}
+        for name, part in (getattr(first, "__dict__", {}) | (parts_of(first) or {}) | private).items():
+            other = getattr(second, name, None)
+            # No stand-in can refuse a comparison with `is`.
+            if type(part) is not type(other) or issubclass(type(part), bool | enum.Enum):
+                continue
+            if change := find_change(part, other):
+                change.path.append(name)
+                stand_in = Unrecorded(_describe(change, f"{type(first).__name__} in {subject}"))
+                for owner in first, second:
+                    (setattr if name in private else object.__setattr__)(owner, name, stand_in)
 
 
 class _Sources:

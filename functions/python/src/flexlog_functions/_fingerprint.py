@@ -7,6 +7,8 @@ other state that outlives the call. Its cost is bounded. Calls in progress depen
 import dis
 import enum
 import functools
+import inspect
+import itertools
 import sys
 import zlib
 from collections.abc import Callable, Iterator
@@ -86,7 +88,11 @@ class _Scope:
         if not owners:
             return []
         cells = zip(code.co_freevars, effect.__closure__ or (), strict=True)
-        captured = [_contents(cell) for name, cell in cells if any(name in names for names in owners)]
+        compared = set().union(*owners)
+        main = getattr(inspect.unwrap(self._function), "__code__", None)
+        if main and id(code) in _owned_variables(main):
+            compared -= _variables_for_effects(main)
+        captured = [_contents(cell) for name, cell in cells if name in compared]
         return [*captured, *(effect.__defaults__ or ()), *(effect.__kwdefaults__ or {}).values()]
 
 
@@ -110,6 +116,36 @@ def _owned_variables(root: CodeType) -> dict[int, set[str]]:
                 owned[id(code)] = names - assigned
                 pending.append((code, names | set(code.co_cellvars)))
     return owned
+
+
+@cached_by_identity
+def _variables_for_effects(main: CodeType) -> set[str]:
+    """Those that a call assigns once and never reads itself, such as a token. All its effects see the same one."""
+    steps = [each for each in dis.get_instructions(main) if each.opname != "EXTENDED_ARG"]
+    # An exception's handler may lie at the end and jump back, which errs on the side of comparing.
+    loops = [
+        range(each.argval, each.offset)
+        for before, each in itertools.pairwise(steps)
+        if "JUMP" in each.opname and before.opname != "CLEANUP_THROW" and each.argval < each.offset
+    ]
+    assigned: set[str] = set()
+    others = set(main.co_varnames[: main.co_argcount + main.co_kwonlyargcount])
+    for before, each in itertools.pairwise(steps):
+        if each.opname == "STORE_DEREF":
+            is_repeated = each.argval in assigned or any(each.offset in loop for loop in loops)
+            is_unpacked = before.opname.startswith(("UNPACK", "STORE"))
+            (others if is_repeated or is_unpacked else assigned).add(each.argval)
+    pending = [main]
+    while pending:
+        code = pending.pop()
+        pending += [each for each in code.co_consts if isinstance(each, CodeType)]
+        if code is not main:
+            others.update(code.co_cellvars)
+        is_effect = code is not main and "run" not in code.co_names and not code.co_name.endswith(("comp>", "expr>"))
+        for each in dis.get_instructions(code):
+            if (each.opname == "LOAD_DEREF" and not is_effect) or (each.opname == "STORE_DEREF" and code is not main):
+                others.add(each.argval)
+    return assigned - others
 
 
 def _text(value: Any, budget: int) -> str:

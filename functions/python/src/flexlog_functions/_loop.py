@@ -8,7 +8,7 @@ import sys
 from collections import deque
 from collections.abc import AsyncGenerator, Callable, Generator, Iterable
 from contextvars import Context
-from typing import Any, NoReturn, Protocol
+from typing import Any, NoReturn, Protocol, cast
 
 from ._cancellation import Cancellation
 from ._errors import Misuse
@@ -252,7 +252,8 @@ def _hash_of_gather(future: Any) -> int:
 # loop has no hook for that. Replacing the two functions would miss modules that have already imported them. On any
 # other loop these replacements do what the originals do.
 vars(asyncio.tasks)["set"] = _set_of_awaitables
-vars(asyncio.tasks)["_GatheringFuture"].__hash__ = _hash_of_gather
+if _gathering := vars(asyncio.tasks).get("_GatheringFuture"):
+    _gathering.__hash__ = _hash_of_gather
 
 
 def _refusal(method: str) -> Callable[..., NoReturn]:
@@ -267,3 +268,35 @@ def _refusal(method: str) -> Callable[..., NoReturn]:
 for _method, _ in inspect.getmembers(asyncio.AbstractEventLoop, inspect.isfunction):
     if not _method.startswith("_") and _method not in vars(Loop):
         setattr(Loop, _method, _refusal(_method))
+
+
+async def _has_known_internals() -> bool:
+    started = []
+
+    async def note(number: int) -> None:
+        started.append(number)
+
+    for each in asyncio.as_completed([note(number) for number in range(32)]):
+        await each
+    gathered = asyncio.gather(note(32))
+    await gathered
+    hash(gathered)
+    needed: list[tuple[object, str]] = [(gathered, name) for name in ("_hash", "_children", "_exception")]
+    if sys.version_info >= (3, 11):
+        needed += [(asyncio.TaskGroup(), name) for name in ("_parent_task", "_exiting")]
+    return started == list(range(33)) and all(hasattr(owner, name) for owner, name in needed)
+
+
+def check_asyncio() -> None:
+    """With other internals, replays could swap results and lose cancellations without any error."""
+    loop = Loop(0, cast(Clock, None))  # type: ignore[abstract]
+    probe = loop.create_task(_has_known_internals())
+    loop.run_until_idle()
+    if not probe.done() or probe.exception() or not probe.result():
+        raise ImportError(
+            f"flexlog_functions cannot replay calls with the asyncio of Python {sys.version.split()[0]}: "
+            "upgrade the package, or use an earlier Python"
+        )
+
+
+check_asyncio()

@@ -38,7 +38,7 @@ def record(result: Any, hint: Any) -> Any:
 
 
 def _is_marked(encoded: Any) -> bool:
-    return isinstance(encoded, dict) and _MARK in encoded
+    return isinstance(encoded, dict) and len(encoded) == 1 and isinstance(encoded.get(_MARK), list)
 
 
 def _is_enough(result: Any, encoded: Any, hint: Any) -> bool:
@@ -118,8 +118,8 @@ def restore(recorded: Any, hint: Any, subject: str, read: Read) -> Any:
             case ["fields", name, fields] if (kind := _find_class(name, hint)) and _field_names(kind) is not None:
                 return kind(**{field: build(item) for field, item in fields.items()})
             case ["class" | "fields", name, _]:
-                return _Unrecorded(f"{subject} has the class {name}, which no loaded module has: pass `returns=`")
-        return _Unrecorded(
+                return Unrecorded(f"{subject} has the class {name}, which no loaded module has: pass `returns=`")
+        return Unrecorded(
             f"{subject} is used, but could not be recorded ({node[-1]}). The effect has run: correct it, and supply "
             "this call's result with `retry ID --from OPERATION --answer JSON`"
         )
@@ -139,19 +139,23 @@ def _find_class(name: str, hint: Any) -> Any:
     return found if isinstance(found, type) else None
 
 
-class _Unrecorded:
+class Unrecorded:
     """Stands for a value such as an HTTP response. The function may ignore it, and is stuck if it uses it."""
 
     def __init__(self, why: str) -> None:
         self.why = why
 
 
-def _refuse_use(value: _Unrecorded, *_arguments: object) -> NoReturn:
+def _refuse_use(value: Unrecorded, *_arguments: object) -> NoReturn:
     error = Misuse(object.__getattribute__(value, "why"))
     if isinstance(loop := asyncio._get_running_loop(), Loop):
         loop.fault = loop.fault or error
     raise error
 
 
-for _use in ("getattribute", "bool", "eq", "lt", "gt", "str", "format", "len", "iter", "getitem", "contains", "call"):
-    setattr(_Unrecorded, f"__{_use}__", _refuse_use)
+_USES = (
+    "getattribute bool eq lt le gt ge hash str repr format len iter getitem contains call "
+    "index float add radd sub rsub mul rmul"
+)
+for _use in _USES.split():
+    setattr(Unrecorded, f"__{_use}__", _refuse_use)
