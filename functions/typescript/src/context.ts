@@ -13,7 +13,7 @@ import {
 import { type Duration, toSeconds } from "./duration.js";
 import { type Attempt, type Effect, captureContext } from "./effect.js";
 import type { Execution } from "./execution.js";
-import { type Returned, encode, encodeText } from "./json.js";
+import { type IfConverted, type Recorded, type Returned, encode, encodeText } from "./json.js";
 import { type Operation, Pending } from "./operation.js";
 import { checkOptions } from "./shared/options.js";
 
@@ -34,6 +34,11 @@ export interface RetryPolicy {
   longest?: Duration | undefined;
   /** How long an attempt may take. Ten minutes by default. */
   timeout?: Duration | undefined;
+}
+
+export interface RunOptions extends RetryPolicy {
+  /** JSON that tells this effect from others of its name. A replay with another value makes the call stuck. */
+  arguments?: unknown;
 }
 
 export interface ScanOptions {
@@ -97,7 +102,13 @@ export interface Context {
    * Runs an external effect, and records its result. An exception causes another attempt unless it is a `Failure`.
    * An effect may run more than once, so pass its idempotency key to the other side.
    */
-  run<T>(name: string, effect: (attempt: Attempt) => PromiseLike<T> | T, retry?: RetryPolicy): Operation<Returned<T>>;
+  run<T>(
+    name: string,
+    effect: ((attempt: Attempt) => PromiseLike<T> | T) & ((attempt: Attempt) => IfConverted<T>),
+    options?: RunOptions,
+  ): Operation<Recorded<T>>;
+  /** Runs an external effect, and records its result. It may run more than once, so pass on its idempotency key. */
+  run<T>(name: string, effect: (attempt: Attempt) => PromiseLike<T> | T, options?: RunOptions): Operation<Returned<T>>;
 
   sleep(duration: Duration): Operation<void>;
   /** Sleeps until a date, or until a time in milliseconds since 1970. */
@@ -130,7 +141,7 @@ export interface KeyedContext extends Context {
 }
 
 const CALL_OPTIONS = ["after"];
-const RETRY_OPTIONS = ["attempts", "first", "factor", "longest", "timeout"];
+const RUN_OPTIONS = ["attempts", "first", "factor", "longest", "timeout", "arguments"];
 const SCAN_OPTIONS = ["prefix", "after", "limit"];
 const RECORD_MEMBERS = ["text", "base64", "tags"];
 const MAX_PAGE = 1000;
@@ -153,12 +164,12 @@ function callFields(target: Target<never, unknown>, input: unknown, options: Cal
   return fields;
 }
 
-function retryField(retry: RetryPolicy, name: string): string {
-  checkOptions(retry, RETRY_OPTIONS, `effect '${name}'`);
+function retryField(retry: RunOptions, name: string): string {
+  checkOptions(retry, RUN_OPTIONS, `effect '${name}'`);
   const encoded: Record<string, number> = {};
   for (const [option, value] of Object.entries(retry) as [string, Duration | undefined][]) {
     const what = `the retry option '${option}' of effect '${name}'`;
-    if (value === undefined || (option === "attempts" && value === Infinity)) continue;
+    if (value === undefined || option === "arguments" || (option === "attempts" && value === Infinity)) continue;
     if (option === "first" || option === "longest" || option === "timeout") {
       encoded[option] = toSeconds(value, what);
       if (encoded.timeout === 0) throw new TypeError(`${what} must be positive, or every attempt would time out`);
@@ -261,13 +272,15 @@ export class CallContext implements Context {
     return this.#execution.submit("append", `,"color":${encodeText(color, "a color")},"records":${list}`);
   }
 
-  run<T>(name: string, code: (attempt: Attempt) => PromiseLike<T> | T, retry?: RetryPolicy): Operation<Returned<T>> {
+  run(name: string, code: (attempt: Attempt) => unknown, options?: RunOptions): Operation<never> {
     let fields = `,"name":${encodeText(name, "the name of an effect")}`;
     if (typeof code !== "function") {
       throw new TypeError(`effect '${name}' must be a function, as in ctx.run("${name}", () => send())`);
     }
-    if (retry !== undefined) fields += retryField(retry, name);
-    const effect: Effect = { name, code, isLimited: Number.isFinite(retry?.attempts), inContext: captureContext() };
+    if (options !== undefined) fields += retryField(options, name);
+    const effect: Effect = { name, code, isLimited: Number.isFinite(options?.attempts), inContext: captureContext() };
+    if (options?.arguments !== undefined)
+      effect.arguments = encode(options.arguments, `the arguments of effect '${name}'`);
     return this.#execution.submit("effect", fields, this.#isShielded, effect);
   }
 

@@ -18,6 +18,8 @@ export interface Attempt {
 export interface Effect {
   name: string;
   code: (attempt: Attempt) => unknown;
+  /** As JSON. */
+  arguments?: string;
   /** Whether the attempts are limited. The worker then has to record each one before it starts. */
   isLimited: boolean;
   /** The attempt that runs in this request. */

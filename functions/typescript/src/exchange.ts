@@ -196,7 +196,8 @@ export class Exchange {
    * write would add half to a step's cost. If one blocks after all, a worker with a revision notices that, and waits.
    */
   async #startAttempts(execution: Execution, orders: AttemptOrder[]): Promise<void> {
-    if (this.#unsent !== "" && !orders.every((order) => instantEffects.has(execution.start.function, order))) {
+    const isInstant = (order: AttemptOrder) => instantEffects.has(execution.start.function, order);
+    if (this.#unsent !== "" && (execution.revision < 1 || !orders.every(isInstant))) {
       this.#flush();
       await new Promise<void>(defer);
     }

@@ -141,13 +141,12 @@ export class Execution implements Owner {
   }
 
   #parse(parse: (input: unknown) => unknown, input: unknown): unknown {
-    const { value, fingerprint, unstablePath } = parseInput(parse, input, this.start.now);
-    if (unstablePath !== undefined) {
-      this.abandon(
+    const { value, fingerprint } = parseInput(parse, input, this.start.now, (unstablePath) => {
+      return this.abandon(
         `the option 'parse' of '${this.start.function}' gives ${unstablePath} another value each time, so the input ` +
           "would change in a replay. Let the caller send it, or make it in the function with ctx.uuid() or ctx.now()",
       );
-    }
+    });
     this.#inputFingerprint = fingerprint;
     return value;
   }
@@ -298,8 +297,10 @@ export class Execution implements Owner {
   }
 
   /** A closure's variables are invisible, but the parsed input is among what it may use. */
-  #argumentsField({ code }: Effect): string {
-    const fingerprint = this.start.comparesSource ? fnv1a(`${this.#inputFingerprint} ${code}`) : this.#inputFingerprint;
+  #argumentsField(effect: Effect): string {
+    let fingerprint = this.#inputFingerprint;
+    if (effect.arguments !== undefined) fingerprint = fnv1a(`${fingerprint} ${effect.arguments}`) || 1;
+    if (this.start.comparesSource) fingerprint = fnv1a(`${fingerprint} ${effect.code}`);
     return fingerprint && this.revision >= 1 ? `,"arguments":${fingerprint}` : "";
   }
 

@@ -8,6 +8,7 @@ export type {
   NewRecord,
   Page,
   RetryPolicy,
+  RunOptions,
   ScanOptions,
   Winner,
 } from "./context.js";
@@ -31,5 +32,5 @@ export type { HandlerOptions } from "./endpoint.js";
 export { Failure, RetryAfter } from "./errors.js";
 export type { FailureKind } from "./errors.js";
 export { fetchHandler } from "./fetch.js";
-export type { Returned } from "./json.js";
+export type { Recorded, Returned } from "./json.js";
 export type { Operation } from "./operation.js";

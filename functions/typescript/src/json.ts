@@ -19,7 +19,13 @@ type Converted<T> =
   : { [Name in keyof T]: Converted<T[Name]> };
 
 /** The type of a recorded result: `undefined` becomes `null`, and `toJSON` is applied, so a `Date` becomes a string. */
-export type Returned<T> = T extends undefined ? null : Converted<T>;
+export type Recorded<T> = T extends undefined ? null : Converted<T>;
+
+/** Accepts a value only if recording may change `T`. For a type parameter it stays unresolved, and accepts nothing. */
+export type IfConverted<T> = [T] extends [Converted<T>] ? never : unknown;
+
+/** The type of a result after it has passed through JSON, where `undefined` becomes `null`. */
+export type Returned<T> = T extends undefined ? null : T;
 
 export type Path = (string | number)[];
 

@@ -10,6 +10,8 @@ import { messageOf } from "./shared/causes.js";
 const TAG = "$flexlog";
 /** Each level may take five levels of JSON. */
 const MAX_DEPTH = 190;
+/** A longer property of an array, such as the `input` of a match, must not crowd out its elements. */
+const MAX_PROPERTY_CHARACTERS = 1 << 14;
 
 type Entries = [key: string, value: unknown][];
 type Special =
@@ -17,11 +19,23 @@ type Special =
   | [kind: "undefined"]
   | [kind: "bigint" | "number" | "string" | "lost", text: string]
   | [kind: "Map" | "Set", items: unknown[]]
+  | [kind: "array", items: unknown[], properties: Entries]
   | [kind: "object", entries: Entries]
   | [kind: "instance", entries: Entries, what: string];
 
 function isTagged(value: unknown): value is { [TAG]: Special } {
   return typeof value === "object" && value !== null && Object.hasOwn(value, TAG);
+}
+
+/** Such as the `count` of a query's rows. Own keys list the indexes first, and then `length`. */
+function propertiesOf(array: unknown[]): string[] {
+  const names = Object.getOwnPropertyNames(array);
+  return names.slice(names.lastIndexOf("length") + 1).filter((name) => typeof Reflect.get(array, name) !== "function");
+}
+
+function hasArrayProperties(value: unknown): boolean {
+  if (typeof value !== "object" || value === null) return false;
+  return (Array.isArray(value) && propertiesOf(value).length > 0) || Object.values(value).some(hasArrayProperties);
 }
 
 class Recorder {
@@ -65,7 +79,10 @@ class Recorder {
 
   #convertObject(value: object, isInInstance: boolean): unknown {
     const items = (list: Iterable<unknown>) => Array.from(list, (item) => this.convert(item, isInInstance));
-    if (Array.isArray(value)) return items(value);
+    if (Array.isArray(value)) {
+      const properties: Entries = propertiesOf(value).map((name) => [name, this.#property(value, name)]);
+      return properties.length > 0 ? this.#special("array", items(value), properties) : items(value);
+    }
     if (value instanceof Map) return this.#special("Map", items(value));
     if (value instanceof Set) return this.#special("Set", items(value));
     if (isPlain(value)) {
@@ -76,6 +93,12 @@ class Recorder {
     // Instances within instances lead to sockets and connection pools.
     if (isInInstance || ArrayBuffer.isView(value)) return this.#special("lost", what);
     return this.#special("instance", this.#entries(value, true), what);
+  }
+
+  #property(array: unknown[], name: string): unknown {
+    const converted = this.convert(Reflect.get(array, name), true);
+    const fits = JSON.stringify(converted).length <= MAX_PROPERTY_CHARACTERS;
+    return fits ? converted : this.#special("lost", `the large property '${name}' of an array`);
   }
 
   #entries(value: object, isInInstance: boolean): Entries {
@@ -92,7 +115,8 @@ class Recorder {
 export function recordResult(result: unknown): string {
   const wrap = (value: unknown) => JSON.stringify({ [TAG]: ["result", value] });
   try {
-    if (!isTagged(result) && describeFlaw(result) === undefined) return JSON.stringify(result);
+    if (!isTagged(result) && describeFlaw(result) === undefined && !hasArrayProperties(result))
+      return JSON.stringify(result);
     const recorder = new Recorder();
     const converted = recorder.convert(result, false);
     if (!recorder.hasSpecial) return JSON.stringify(converted);
@@ -140,6 +164,14 @@ function restore(value: unknown, onLost: OnLost): unknown {
       return Number(special[1]);
     case "string":
       return JSON.parse(special[1]);
+    case "array": {
+      // They are not enumerable, so that the array equals one with the same elements.
+      const array = items(special[1]);
+      for (const [name, member] of items(special[2]) as Entries) {
+        Object.defineProperty(array, name, { value: member, writable: true, configurable: true });
+      }
+      return array;
+    }
     case "Map":
       return new Map(items(special[1]) as Entries);
     case "Set":
@@ -157,5 +189,6 @@ function restore(value: unknown, onLost: OnLost): unknown {
 
 /** Reads what {@link recordResult} has written. */
 export function restoreResult(recorded: unknown, onLost: OnLost): unknown {
-  return isTagged(recorded) && recorded[TAG]?.[0] === "result" ? restore(recorded, onLost) : recorded;
+  const isWrapped = isTagged(recorded) && recorded[TAG]?.[0] === "result" && Object.keys(recorded).length === 1;
+  return isWrapped ? restore(recorded, onLost) : recorded;
 }

@@ -26,13 +26,13 @@ test("effects of one name that change places in a replay are detected", async ()
   await assert.rejects(swaps, isStuck(/not deterministic.*an effect's code/));
 });
 
-test("a default from the clock is the call's start, and a random one is refused before any effect", async () => {
+test("a default from the clock is the call's start, and a random one is refused where it is used", async () => {
   const later = (ctx: Context, input: { at: Date; now: number }) => ctx.sleep(5).then(() => [+input.at, input.now]);
   assert.deepEqual(await call(later, () => ({ at: new Date(), now: Date.now() })), [0, 0]);
   assert.ok(Date.now() > 0);
 
   let runs = 0;
-  const charge = (ctx: Context) => ctx.run("charge", () => runs++);
+  const charge = (ctx: Context, input: unknown) => ctx.run(`charge ${JSON.stringify(input)}`, () => runs++);
   const parsers: ((input: unknown) => unknown)[] = [
     () => ({ id: randomUUID() }),
     () => ({ id: new Set([Math.random()]) }),
@@ -41,6 +41,25 @@ test("a default from the clock is the call's start, and a random one is refused 
   ];
   for (const parse of parsers) await assert.rejects(call(charge, parse), isStuck(/gives \$\.id.* another value/));
   assert.equal(runs, 0);
+  for (const parse of parsers) assert.equal(await call((ctx) => ctx.run("e", () => 7), parse), 7);
+});
+
+test("arguments tell apart effects of one name and one code", async () => {
+  const customers = ["ann", "bob"];
+  const invoices = (ctx: Context) =>
+    Promise.all(customers.map((customer) => ctx.run("invoice", () => customer, { arguments: customer })));
+  assert.deepEqual(await call(invoices), customers);
+  const swaps = call((ctx) => (customers.push(customers.shift() ?? assert.fail()), invoices(ctx)));
+  await assert.rejects(swaps, isStuck(/not deterministic.*option 'arguments'/));
+});
+
+test("an array from an effect keeps its properties", async () => {
+  const found = await call(async (ctx) => {
+    const { rows } = await ctx.run("e", () => ({ rows: Object.defineProperty([7], "count", { value: 3 }) }));
+    const match = await ctx.run("e", () => /(?<id>\d)/.exec("a5".padEnd(2 ** 21)));
+    return [rows, Reflect.get(rows, "count"), match?.index, match?.groups?.id];
+  });
+  assert.deepEqual(found, [[7], 3, 1, "5"]);
 });
 
 test("a default that changes only later changes the fingerprint of effects", async () => {

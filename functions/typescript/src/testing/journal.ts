@@ -112,7 +112,7 @@ export class Journal {
         `the function is not deterministic. It first sent ${known[index]?.slice(0, 500)}, and in a replay ` +
           `${lines[index]?.slice(0, 500)}. Move clocks, randomness and shared variables into ctx.run()` +
           (known[index]?.includes('"arguments":')
-            ? ". 'arguments' stands for an effect's code and the parsed input"
+            ? ". 'arguments' stands for an effect's code, its option 'arguments' and the parsed input"
             : ""),
       );
     }

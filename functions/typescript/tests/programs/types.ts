@@ -1,6 +1,6 @@
 // Checked against the installed package, and never run.
 
-import { Client, type ColorRecord, type Context, fn, keyed, table } from "flexlog-functions";
+import { Client, type ColorRecord, type Context, type Returned, fn, keyed, table } from "flexlog-functions";
 
 const balance = table<number>("balance");
 const add = keyed("account.add", async (ctx, amount: number) => ((await ctx.read(balance, ctx.key)) ?? 0) + amount);
@@ -22,6 +22,15 @@ export async function accepted(ctx: Context, client: Client): Promise<void> {
   for await (const entry of ctx.entries(balance)) entry satisfies [string, number];
   const first = await ctx.race({ approval: ctx.promise<boolean>(), timeout: ctx.sleep({ days: 1 }) });
   if (first.winner === "approval") first.value satisfies boolean;
+}
+
+export async function generic<T>(ctx: Context, effect: () => Promise<T>): Promise<T | null> {
+  ctx.run("e", effect) satisfies Promise<Returned<T>>;
+  (await ctx.run("e", async () => ({ value: await effect() }))) satisfies { value: T };
+  (await ctx.run("e", async ({ number }) => (number > 1 ? [await effect()] : []))) satisfies T[];
+  (await ctx.run("e", async ({ number }) => new Date(number))) satisfies string;
+  (await ctx.call(fn<null, T[]>("list"), null)) satisfies T[];
+  return ctx.run("e", effect);
 }
 
 export async function refused(ctx: Context, client: Client): Promise<void> {
