@@ -24,6 +24,9 @@ pub(crate) struct CallerArgs {
     /// A cookie that identifies the caller; repeatable.
     #[arg(long, value_name = "NAME", value_delimiter = ',')]
     caller_cookie: Vec<String>,
+    /// Return to guessing the caller in a domain that has named headers or cookies.
+    #[arg(long, conflicts_with_all = ["caller_header", "caller_cookie"])]
+    guess_callers: bool,
 }
 
 /// A module that has passed [`wasm::check`].
@@ -31,6 +34,7 @@ pub(crate) struct ModuleFile {
     bytes: Vec<u8>,
     functions: Vec<String>,
     callers: Callers,
+    may_drop_callers: bool,
 }
 
 impl ModuleFile {
@@ -41,8 +45,9 @@ impl ModuleFile {
         read.map_err(|error| format!("cannot read {}: {error}. Name the module's .wasm file", file.display()))?;
         Callers::new(&callers.caller_header, &callers.caller_cookie)?.append_to(&mut bytes);
         let functions = wasm::check(&bytes, allow_pause).await.map_err(|why| format!("{} {why}", file.display()))?;
+        let may_drop_callers = callers.guess_callers;
         let callers = Callers::in_module(&bytes).map_err(|why| format!("{}: {why}", file.display()))?;
-        Ok(Self { bytes, functions, callers })
+        Ok(Self { bytes, functions, callers, may_drop_callers })
     }
 
     /// Creates the domain if necessary. Returns a line of output that names the live module.
@@ -59,6 +64,9 @@ impl ModuleFile {
         for step in SystemCall::deployment(&self.bytes, fuel) {
             if matches!(step, SystemCall::Deploy(_)) {
                 before = check_leader(&session, &self.callers).await?;
+                if self.callers.is_empty() && !self.may_drop_callers {
+                    check_no_callers(&session, domain, before.as_ref()).await?;
+                }
             }
             session.call(step.input()).await?;
         }
@@ -76,6 +84,23 @@ pub(super) async fn check_leader(session: &Session, callers: &Callers) -> Result
         Err(why) if !callers.is_empty() => Err(format!("cannot name the callers of {why}")),
         details => Ok(details.ok()),
     }
+}
+
+/// Fails if the live module names its callers: with guessed ones, a caller might get another's reply.
+async fn check_no_callers(session: &Session, domain: &str, details: Option<&Details>) -> Result {
+    let names = match details {
+        Some(details) if details.callers.is_empty() => return Ok(()),
+        Some(details) => details.callers.to_string(),
+        // The leader is older, or has not answered. Any names follow the code.
+        None => match session.call(SystemCall::Get(CODE.into()).input()).await {
+            Ok(live) if postcard::take_from_bytes::<Code>(&live)?.1.is_empty() => return Ok(()),
+            Ok(_) => "named headers or cookies".to_owned(),
+            Err(why) if why.ends_with("it has no value") => return Ok(()),
+            Err(why) => return Err(format!("cannot read the module of {why}").into()),
+        },
+    };
+    let advice = "repeat --caller-header and --caller-cookie, or give --guess-callers";
+    Err(format!("'{domain}' identifies callers by {names}, and this deployment names none: {advice}").into())
 }
 
 /// Tells the operator what needs attention after a deployment.

@@ -172,7 +172,10 @@ fn named_callers_follow_rollbacks_and_exports() {
     assert_eq!(status(at)["callers"], json!(["header x-forwarded-uid", "cookie sid"]));
     edge.warm("/d/hello");
     check("/d/echo/1");
-    deploy(at, "d", &file, &[]).unwrap();
+    let refusal = deploy(at, "d", &file, &[]).unwrap_err();
+    assert!(refusal.contains("header x-forwarded-uid, cookie sid") && refusal.contains("--guess-callers"), "{refusal}");
+    check("/d/echo/4");
+    deploy(at, "d", &file, &["--guess-callers"]).unwrap();
     assert_eq!(status(at)["callers"], json!([]));
     check("/d/echo/1");
     admin(at, "rollback d").unwrap();
