@@ -37,14 +37,23 @@ impl Cluster {
     }
 }
 
-/// Merges the warnings of one node's servers that differ only in the ids of replicas and shards.
+/// Merges the warnings of one node's servers that differ only in the ids of replicas and shards. Of the forecasts of
+/// full storage, the earliest stays.
 ///
 /// Takes pairs of a server's name and a text. Returns the index of each warning that stays, and its new text.
 #[must_use]
 pub fn once_per_node(warnings: &[(&str, &str)]) -> Vec<(usize, String)> {
     let mut firsts: BTreeMap<String, usize> = BTreeMap::new();
     let mut kept: BTreeMap<usize, Vec<&str>> = BTreeMap::new();
+    let forecasts =
+        warnings.iter().enumerate().filter_map(|(index, (_, text))| Some((seconds_until_full(text)?, index)));
+    let earliest = forecasts.min().map(|(_, index)| index);
     for (index, &(server, text)) in warnings.iter().enumerate() {
+        if let Some(earliest) = earliest.filter(|_| seconds_until_full(text).is_some()) {
+            let others = kept.entry(earliest).or_default();
+            others.extend((server != warnings[earliest].0).then_some(server));
+            continue;
+        }
         let first = *firsts.entry(without_ids(text)).or_insert(index);
         let (first_server, first_text) = warnings[first];
         if server == first_server {
@@ -59,6 +68,18 @@ pub fn once_per_node(warnings: &[(&str, &str)]) -> Vec<(usize, String)> {
         (index, if others.is_empty() { text.to_owned() } else { format!("{text} (also at {})", others.join(", ")) })
     };
     kept.into_iter().map(merge).collect()
+}
+
+/// The time in a forecast of full storage. Servers send their warnings only as text.
+fn seconds_until_full(text: &str) -> Option<u64> {
+    let mut words = text.split_once(" is full in about ")?.1.split(' ');
+    let count: u64 = words.next()?.parse().ok()?;
+    match words.next()? {
+        "s" => Some(count),
+        "min" => count.checked_mul(60),
+        "h" => count.checked_mul(3600),
+        _ => None,
+    }
 }
 
 fn without_ids(text: &str) -> String {
@@ -79,11 +100,20 @@ mod tests {
     #[test]
     fn only_ids_may_differ_between_merged_warnings() {
         for (first, second, expected) in [
-            ("replica 1 is full in about 20 h", "replica 2 is full in about 2 h", 2),
+            ("replica 1 has waited 20 s", "replica 2 has waited 2 s", 2),
             ("color 'a1' moves", "color 'a2' moves", 2),
             ("replica 1 of shard 1: 2 h", "replica 20 of shard 10: 2 h", 1),
         ] {
             assert_eq!(once_per_node(&[("r1", first), ("r2", second)]).len(), expected, "{second}");
+        }
+    }
+
+    #[test]
+    fn only_the_earliest_forecast_stays() {
+        let texts = ["2 h", "100 s", "3 min"].map(|time| format!("replica 1 is full in about {time} at this rate"));
+        for (servers, suffix) in [(["r1", "r2", "r3"], " (also at r1, r3)"), (["root"; 3], "")] {
+            let warnings = Vec::from_iter(servers.into_iter().zip(texts.iter().map(String::as_str)));
+            assert_eq!(once_per_node(&warnings), [(1, format!("{}{suffix}", texts[1]))]);
         }
     }
 

@@ -143,6 +143,10 @@ async fn enable(common: &Common, delivery: &Delivery, keep_open: bool, force: bo
     for (name, prepared) in processes.ask::<Prepared>(common.builder(OTHERS_TIMEOUT)?, Command::Prepare).await? {
         let why = match prepared {
             Ok(other) if other.fingerprint == own.fingerprint => continue,
+            Ok(_) if has_nodes(&client.status().await?.tree) => format!(
+                "'{name}' and '{}' share no secret: restart all nodes with the same --secret-file",
+                processes.own
+            ),
             Ok(other) => format!(
                 "'{name}' has another node key: copy {} of '{}' over its {}",
                 own.key_file, processes.own, other.key_file

@@ -229,7 +229,8 @@ impl Findings {
         for (replica, lasts) in shard.full_in.iter().filter(|(_, lasts)| *lasts < FILLING_WITHIN) {
             let lasts = roughly(*lasts);
             let detail = format!(
-                "replica {replica} is full in about {lasts} at the present rate: trim colors, or give it more space"
+                "replica {replica} is full in about {lasts} at the present rate: give it more space, or check whether \
+                 colors or other programs' files are growing, and trim or remove those"
             );
             self.add(Severity::Warning, "filling", detail);
         }

@@ -23,10 +23,11 @@ pub(super) struct CompactionArgs {
         "compact", "key_header", "tombstone_header", "delete_retention", "min_lag", "max_lag", "dirty_percent",
     ])]
     no_compact: bool,
-    /// With --compact: the header that has a record's key [default: key].
+    /// With --compact: the header that has a record's key [default: key; on a Kafka topic, kafka.key].
     #[arg(long, value_name = "NAME", requires = "compact")]
     key_header: Option<String>,
-    /// With --compact: the header that makes an empty record delete its key [default: tombstone].
+    /// With --compact: the header that makes an empty record delete its key [default: tombstone; on a Kafka topic,
+    /// kafka.null].
     #[arg(long, value_name = "NAME", requires = "compact")]
     tombstone_header: Option<String>,
     /// With --compact: how long a tombstone stays after the earlier records of its key are gone [default: 1d].
