@@ -352,6 +352,7 @@ impl CacheCore {
 
     /// Reports a write that is about to be applied to live documents and key listeners.
     fn announce(&mut self, write: &Write) {
+        self.losses.note_write(write);
         self.announce_write(write);
         self.announce_edits(&write.name, write.edits());
         if write.ops.iter().any(Op::deletes_text) {

@@ -152,6 +152,13 @@ test("another user's token destroys documents and fails listeners, until the own
 const paragraphsOf = (doc) => /** @type {Y.Array<Y.Text>} */ (doc.getArray("paragraphs"));
 
 /**
+ * @param {Y.Array<Y.Text>} paragraphs
+ * @param {number} length
+ */
+const untilLength = (paragraphs, length) =>
+  new Promise((resolve) => paragraphs.observe(() => paragraphs.length === length && resolve(length)));
+
+/**
  * Returns the paragraphs of each text that a cache hands back from now on.
  *
  * @param {Cache} cache
@@ -191,6 +198,24 @@ for (const deleted of ["the text", "its paragraph", "another paragraph"]) {
     });
   }
 }
+
+test("a connected writer gets typing back only if the deleter of its paragraph had not seen it", async (t) => {
+  const [writer, deleter] = await Promise.all([openCache(t), openCache(t)]);
+  const losses = [writer, deleter].map(recordLosses);
+  const mine = paragraphsOf(await writer.text("list/5/online"));
+  const theirs = paragraphsOf(await deleter.text("list/5/online"));
+  for (const [seen = "", unseen = ""] of [["Plan: ", ""], ["Plan: ", "more"], ["", "first words"]]) {
+    mine.push([new Y.Text(seen)]);
+    await untilLength(theirs, 1);
+    deleter.disconnect();
+    mine.get(0).insert(seen.length, unseen);
+    await untilDurable(writer);
+    theirs.delete(0);
+    deleter.connect();
+    await Promise.all([untilLength(mine, 0), untilDurable(deleter)]);
+  }
+  assert.deepEqual(losses, [[["Plan: more"], ["first words"]], []]);
+});
 
 test("durable typing is handed back only if the deleter had not seen it", async (t) => {
   const [writer, deleter] = await Promise.all([openCache(t), openCache(t)]);

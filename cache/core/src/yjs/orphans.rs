@@ -1,6 +1,6 @@
 //! Finds content that is lost because the shared type around it, such as a paragraph, was deleted concurrently.
 
-use std::collections::BinaryHeap;
+use std::collections::{BTreeSet, BinaryHeap};
 
 use super::read::{Id, Kind, Parent, Part, read_update};
 use crate::Blob;
@@ -52,6 +52,38 @@ impl Deleted {
     fn covers(&self, start: Id, end: Id) -> bool {
         last_from(&self.0, start).is_some_and(|range| end <= range.end)
     }
+}
+
+/// The nested types of a text that have had content. Only the deletion of one can orphan any.
+#[derive(Debug, Default)]
+pub(crate) struct Parents(BTreeSet<Id>);
+
+impl Parents {
+    pub(crate) fn add(&mut self, update: &Blob) {
+        read_update(&update.0, &mut |part| {
+            if let Part::Struct(item, _) = part
+                && let Some(Parent::Type(parent)) = item.parent
+            {
+                self.0.insert(parent);
+            }
+        });
+    }
+
+    pub(crate) fn any_deleted_by(&self, update: &Blob) -> bool {
+        let mut is_deleted = false;
+        read_update(&update.0, &mut |part| {
+            if let Part::Deletion(range) = part {
+                is_deleted |= self.0.range(range.start..).next().is_some_and(|parent| *parent < range.end);
+            }
+        });
+        is_deleted
+    }
+}
+
+pub(crate) fn has_deletion(update: &Blob) -> bool {
+    let mut is_found = false;
+    read_update(&update.0, &mut |part| is_found |= matches!(part, Part::Deletion(_)));
+    is_found
 }
 
 /// Whether `incoming` deletes a type of `text` that has content of `clients`. The time is O(n log n).
