@@ -75,6 +75,7 @@ struct Shared {
     id: Id,
     key: Option<String>,
     is_triggered: bool,
+    secret: Arc<std::sync::OnceLock<String>>,
     /// The context that this call hands on.
     trace: Option<Trace>,
     status: Status,
@@ -98,6 +99,7 @@ impl Ctx {
                 id,
                 key: head.init.key.clone(),
                 is_triggered: head.init.options.is_triggered,
+                secret: Arc::clone(&engine.secret),
                 trace,
                 status,
                 host,
@@ -247,6 +249,11 @@ impl Ctx {
 
     pub(crate) fn has_key(&self) -> bool {
         self.call.key.is_some()
+    }
+
+    /// The same in every replay, and not predictable from the call's id.
+    pub(crate) fn seed(&self) -> Option<u128> {
+        self.call.secret.get().map(|secret| hash(&["seed", secret.as_str(), &self.call.id.to_string()]))
     }
 
     /// Whether a schedule or a consumer started this call.

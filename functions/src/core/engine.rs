@@ -122,6 +122,8 @@ impl State {
 
 pub(crate) struct Engine {
     pub me: WorkerId,
+    /// See [`Engine::load_secret`].
+    pub(super) secret: Arc<std::sync::OnceLock<String>>,
     pub host: Arc<dyn Host>,
     pub log: Arc<dyn Log>,
     pub store: Arc<dyn Store>,
@@ -148,6 +150,7 @@ impl Engine {
     ) -> Result<Arc<Self>, Error> {
         Ok(Arc::new(Self {
             me: WorkerId(host.random()),
+            secret: Arc::default(),
             host,
             log,
             store,

@@ -18,6 +18,7 @@ pub(super) const STRIPES: &str = "flexlog.stripes";
 const CURSOR_STRIPES: u16 = 2048;
 /// Every worker keeps all settings in memory.
 const MAX_SETTINGS: usize = 20_000;
+const SECRET: &str = "secret";
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(crate) enum Space {
@@ -95,7 +96,7 @@ impl Engine {
         check_size(name, name.len() + value.as_ref().map_or(0, String::len))
             .map_err(|error| refuse(error.to_string()))?;
         let is_added = space == Space::Settings && before.value.is_none() && value.is_some();
-        if is_added && self.with_index(|index| index.setting_count()) >= MAX_SETTINGS {
+        if is_added && name != SECRET && self.with_index(|index| index.setting_count()) >= MAX_SETTINGS {
             return Err(refuse(format!(
                 "the application has {MAX_SETTINGS} deployments, schedules, consumers and limits: remove some"
             )));
@@ -140,6 +141,19 @@ impl Engine {
             if let Some(after) = after {
                 return self.reach(after.number.unwrap_or(SeqNum::MIN)).await;
             }
+        }
+    }
+
+    /// Reads the random value from which the seeds of calls follow. The application's first worker draws it.
+    pub async fn load_secret(&self) -> Result<(), CallError> {
+        loop {
+            let stored = self.read_stored(Space::Settings, SECRET).await?;
+            if let Some(secret) = &stored.value {
+                self.secret.get_or_init(|| secret.clone());
+                return Ok(());
+            }
+            let drawn = format!("\"{:032x}\"", self.host.random());
+            self.swap_stored(Space::Settings, SECRET, &stored, Some(drawn), Vec::new()).await?;
         }
     }
 

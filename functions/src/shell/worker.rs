@@ -243,6 +243,7 @@ impl Worker {
         let life = Arc::new(Life { engine: Arc::clone(&engine), _resources: resources });
         let serving = Arc::new(Serving::new(self.serving, traces::start(&engine, &application, self.traces)?));
         engine.launch().await.map_err(Error::of)?;
+        engine.load_secret().await.map_err(Error::of)?;
         for (function, limits) in &self.limits {
             engine.set_limits(function, limits).await.map_err(Error::of)?;
         }

@@ -336,7 +336,12 @@ impl Replay {
             if let Request::Run { name, .. } = &request { self.idempotency_key(name, position) } else { String::new() };
         if request.is_wait() {
             planted_bug!(NoShield => let is_shielded = false);
-            if self.cancellation == Cancellation::Pending && !is_shielded {
+            let is_cancelled = match self.cancellation {
+                Cancellation::NotAsked => false,
+                Cancellation::Pending => true,
+                Cancellation::Observed => self.ctx.mailbox().unaware.remove(&position),
+            };
+            if is_cancelled && !is_shielded {
                 if journaled.is_none() {
                     self.hand_over(position, Err(Error::Cancelled), None, true);
                     return Ok(true);

@@ -51,6 +51,8 @@ pub(in crate::core) struct Mailbox {
     pub forwarded_cancellations: Option<BTreeSet<u32>>,
     /// The function has received a [`Delivery`] with `is_cancellation`.
     pub saw_cancellation: bool,
+    /// The requests of code that has not received the cancellation, although other code has.
+    pub unaware: BTreeSet<u32>,
     pub now: u64,
     pub draws: u64,
     /// The answers to submitted operations, in order.

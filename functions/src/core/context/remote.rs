@@ -66,6 +66,11 @@ impl Ctx {
         self.mailbox().saw_cancellation = true;
     }
 
+    /// The cancellation is still pending for the wait that is about to be submitted at this position.
+    pub(crate) fn mark_unaware(&self, position: u32) {
+        self.mailbox().unaware.insert(position);
+    }
+
     /// From now on only [`Ctx::observe_cancellation`] does so, and not the completion of an [`Op`].
     pub(crate) fn forward_cancellations(&self) {
         self.mailbox().forwarded_cancellations.get_or_insert_default();

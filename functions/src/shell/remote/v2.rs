@@ -191,6 +191,7 @@ impl Call {
                 Action::Drop(op) if op < self.operations => self.ctx.abandon(op),
                 Action::Drop(op) => return Err(self.violation(&format!("it dropped the unknown operation {op}"))),
                 Action::Observed => self.ctx.observe_cancellation(),
+                Action::Unaware => self.ctx.mark_unaware(self.operations),
             }
         }
         Ok(result)

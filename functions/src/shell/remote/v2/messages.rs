@@ -9,6 +9,8 @@ use crate::shell::remote::fields::{Json, Record, SCAN_LIMIT, attempt_error, chec
 use crate::{Ctx, Error, Recipient, Retry};
 
 pub(super) const DESCRIBE: &str = r#"{"describe":{}}"#;
+/// How the SDKs begin a result that JSON cannot express. An SDK that would take it for data refuses `encoded_answer`.
+const ENVELOPES: [&str; 2] = [r#"{"$flexlog":["result","#, r#"{"flexlog.python":["#];
 
 /// Line breaks in JSON are white space, and would end the line of the request.
 fn on_one_line(message: String) -> String {
@@ -21,9 +23,10 @@ pub(super) fn start(ctx: &Ctx, function: &str, version: u32, input: &str) -> Str
     let key = if ctx.has_key() { quoted(ctx.key()) } else { "null".to_owned() };
     let now = crate::shell::remote::now(ctx);
     let trace = ctx.traceparent().map(|parent| format!(r#","traceparent":{}"#, quoted(&parent))).unwrap_or_default();
+    let seed = ctx.seed().map(|seed| format!(r#","seed":"{seed:032x}""#)).unwrap_or_default();
     let triggered = if ctx.is_triggered() { r#","triggered":true"# } else { "" };
     on_one_line(format!(
-        r#"{{"start":{{"function":{function},"version":{version},"id":"{id}","key":{key},"input":{input},"now":{now},"revision":1{trace}{triggered}}}}}"#
+        r#"{{"start":{{"function":{function},"version":{version},"id":"{id}","key":{key},"input":{input},"now":{now},"revision":1{seed}{trace}{triggered}}}}}"#
     ))
 }
 
@@ -32,7 +35,10 @@ pub(super) fn answer(delivery: &Delivery) -> String {
     let cancellation = if delivery.is_cancellation { r#","cancellation":true"# } else { "" };
     let head = format_args!(r#""op":{position},"now":{now}{cancellation}"#);
     match &delivery.answer {
-        Ok(json) => on_one_line(format!(r#"{{"answer":{{{head},"done":{json}}}}}"#)),
+        Ok(json) => {
+            let kind = if ENVELOPES.iter().any(|start| json.starts_with(*start)) { "encoded_answer" } else { "answer" };
+            on_one_line(format!(r#"{{"{kind}":{{{head},"done":{json}}}}}"#))
+        }
         Err(error) => {
             let kind = match error {
                 Error::Failed(_) => "failed",
@@ -84,6 +90,7 @@ pub(super) enum Action {
     Effect { op: u32, name: String, retry: Retry, is_shielded: bool, is_started: bool, fingerprint: u32 },
     Drop(u32),
     Observed,
+    Unaware,
 }
 
 /// The last message of a turn.
@@ -169,6 +176,7 @@ enum Message {
         op: u32,
     },
     Observed {},
+    Unaware {},
     Idle {
         returned: Option<bool>,
     },
@@ -307,6 +315,7 @@ impl Reply {
             Message::Sync { op } => submit(op, Request::Sync, None),
             Message::Drop { op } => Self::Action(Action::Drop(op)),
             Message::Observed {} => Self::Action(Action::Observed),
+            Message::Unaware {} => Self::Action(Action::Unaware),
             Message::Idle { returned } => Self::Ending(Ending::Idle { has_returned: returned == Some(true) }),
             Message::Stopping {} => Self::Stopping,
             Message::End { fail: Some(failure), .. } => Self::Ending(Ending::End(Err(failure.into()))),
@@ -346,4 +355,21 @@ pub(super) fn is_repeated(before: &str, now: &str) -> bool {
         || meaning(before)
             .zip(meaning(now))
             .is_some_and(|((before, old), (now, new))| before == now && (old == new || old.is_none() || new.is_none()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_an_envelope_is_an_encoded_answer() {
+        for (json, kind) in [
+            (r#"{"$flexlog":["result",1]}"#, "encoded_answer"),
+            (r#"{"flexlog.python":["bytes",""]}"#, "encoded_answer"),
+            ("[\t\t\t 1]", "answer"),
+        ] {
+            let delivery = Delivery { position: 0, answer: Ok(json.to_owned()), now: 0, is_cancellation: false };
+            assert_eq!(answer(&delivery), format!(r#"{{"{kind}":{{"op":0,"now":0,"done":{json}}}}}"#));
+        }
+    }
 }

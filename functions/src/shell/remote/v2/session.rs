@@ -173,7 +173,7 @@ impl Session {
             let before = exchange.replies[self.replayed_bytes..].split('\n').next().unwrap_or_default();
             if !messages::is_repeated(before, line) {
                 match Reply::parse(line)? {
-                    Reply::Action(Action::Observed) => {}
+                    Reply::Action(Action::Observed | Action::Unaware) => {}
                     Reply::Stopping => self.is_stopping = true,
                     Reply::Ending(Ending::Stuck(why)) => return Err(why),
                     _ => {
@@ -203,9 +203,12 @@ impl Session {
             _ if self.due.is_none() => {
                 return Err(format!("it sent {line:.200} outside a turn: a function may only await its context"));
             }
-            // Releases of the SDKs differ in when they send it, so it is not compared in replays.
-            Reply::Action(Action::Observed) if matches!(self.turn.actions.last(), Some(Action::Observed)) => {}
+            // Releases of the SDKs differ in when they send these, so they are not compared in replays.
+            Reply::Action(Action::Observed)
+                if matches!(self.turn.actions.last(), Some(Action::Observed | Action::Unaware)) => {}
             Reply::Action(Action::Observed) => self.turn.actions.push(Action::Observed),
+            Reply::Action(Action::Unaware) if matches!(self.turn.actions.last(), Some(Action::Unaware)) => {}
+            Reply::Action(Action::Unaware) => self.turn.actions.push(Action::Unaware),
             Reply::Action(action) => {
                 self.record(line)?;
                 if let Action::Effect { op, is_started: true, .. } = action {
