@@ -174,6 +174,8 @@ async def run(job: Job) -> list[Turn]:
     cancelled_at = None if is_released else dice.randrange(30)
     is_cancelling = False
     message = start("main", {"seed": job["seed"], "is_released": is_released}, revision=int(not is_released))
+    message["start"]["seed"] = "secret"
+    is_unaware = False
     turns: list[Turn] = []
     waiting: dict[int, tuple[str, Message]] = {}
     while True:
@@ -187,14 +189,15 @@ async def run(job: Job) -> list[Turn]:
                 del waiting[fields["op"]]
             elif kind == "observed":
                 is_cancelling = False
-            elif kind != "idle":
-                waiting[fields["op"]] = kind, fields
+            elif kind not in ("idle", "unaware"):
+                waiting[fields["op"]] = kind, fields | {"is_unaware": is_unaware}
+            is_unaware = kind == "unaware"
         is_cancelling = is_cancelling or len(turns) == cancelled_at
         kind, fields = waiting.pop(dice.choice(list(waiting)))
         if len(turns) <= len(job["journal"]):
             message = job["journal"][len(turns) - 1]
         else:
-            outcome = await perform(stream, kind, fields, is_cancelling)
+            outcome = await perform(stream, kind, fields, is_cancelling or fields["is_unaware"])
             message = {"answer": {"op": fields["op"], "now": NOW + len(turns), **outcome}}
 
 

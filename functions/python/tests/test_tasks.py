@@ -10,8 +10,10 @@ from typing import Any
 
 import pytest
 
+import wire
 from flexlog_functions import App, Cancelled, Context, Failed, Refused, current_attempt
 from flexlog_functions._loop import check_asyncio
+from flexlog_functions._run import Run
 from flexlog_functions.testing import Worker
 from test_functions import run, start
 
@@ -180,3 +182,46 @@ def test_every_wait_gets_the_first_value_of_a_signal() -> None:
     assert call.result() == [True, True, 1]
     with pytest.raises(Failed, match="no unfinished call"):
         worker.call(approve, "17")
+
+
+@pytest.mark.parametrize("is_bounded", [False, True])
+@pytest.mark.parametrize("channel", ["event", "queue", "lock"])
+def test_a_message_passes_a_cancellation_on_and_a_lock_does_not(channel: str, is_bounded: bool) -> None:
+    async def main(ctx: Context) -> str:
+        event, lock, queue = asyncio.Event(), asyncio.Lock(), asyncio.Queue[int]()
+
+        async def watch() -> None:
+            async with lock:
+                await handles(ctx)
+            event.set()
+            queue.put_nowait(1)
+
+        watcher = asyncio.create_task(watch())
+        await ctx.sync()
+        waits: dict[str, Any] = {"event": event.wait, "queue": queue.get, "lock": lock.acquire}
+        await asyncio.wait_for(waits[channel](), 60 if is_bounded else None)
+        assert watcher.done()
+        with contextlib.suppress(Cancelled):
+            return await ctx.run("next", str, "ran")
+        return "cancelled"
+
+    worker, call = start(main)
+    worker.cancel(call.id)
+    assert call.result() == ("cancelled" if channel == "lock" else "ran")
+
+
+@pytest.mark.parametrize("revision", [0, 1])
+def test_a_call_finishes_whose_cancellation_an_earlier_sdk_has_lost(revision: int) -> None:
+    async def main(ctx: Context) -> str:
+        await asyncio.wait([asyncio.create_task(cleans_up(ctx)), ctx.sync()], return_when=asyncio.FIRST_COMPLETED)
+        await ctx.shielded().promise()
+        return await ctx.run("ship", str)
+
+    lines: list[str] = []
+    replay = Run(wire.start("f", revision=revision)["start"], lines.append, main, True)
+    replay.start(main(Context(replay, {})), False)
+    cancelled = wire.answer(1, fail={"kind": "cancelled", "message": ""}, cancellation=True)
+    for message in wire.answer(0), cancelled, wire.answer(3, 0), wire.answer(2), wire.answer(4, "shipped"):
+        replay.answer(message["answer"])
+    assert lines.count('{"unaware":{}}') == revision
+    assert lines[-1] == '{"end":{"done":"shipped"}}'

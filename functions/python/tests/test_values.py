@@ -1,5 +1,6 @@
 """A value reaches a function as it was sent and is the same in each replay, or the call says why not."""
 
+import asyncio
 import datetime as dt
 import functools
 import itertools
@@ -17,9 +18,12 @@ from pydantic import BaseModel, Field, HttpUrl, PositiveInt, SecretStr
 
 from flexlog_functions import App, Context, Failed, Function, KafkaRecord, Stuck, Table
 from flexlog_functions._fingerprint import fingerprint
+from flexlog_functions._results import record
+from flexlog_functions._run import Run
 from flexlog_functions.testing import Nondeterminism, Worker
 from programs import Approved, Declined, Line, Size
 from test_functions import run
+from wire import start
 
 T = TypeVar("T")
 NOON = dt.datetime(2030, 1, 1, 12, tzinfo=dt.timezone.utc)
@@ -195,7 +199,7 @@ def test_a_stored_row_that_lacks_a_generated_field_has_one_value() -> None:
         DECLINED,
         {"id": 7, "at": NOON, 5: (b"\xff", float("nan"))},
         [Row(7, NOON), Box(Line(Size.SMALL, Decimal("1.10")))],
-        Size.SMALL,
+        (Size.SMALL,),
         {"flexlog.python": ["json", 1]},
     ],
 )
@@ -292,6 +296,7 @@ def test_variables_that_tell_effects_apart_are_compared() -> None:
         body = {}
         body["number"] = next(numbers)
         await ctx.run("post", lambda: body)
+        await ctx.run("post", lambda: body)
 
     for main in in_loop, changed:
         with pytest.raises(Nondeterminism, match="arguments"):
@@ -311,3 +316,55 @@ def test_a_kafka_record_has_its_key_and_headers() -> None:
     record = receive(sent | {"key_base64": "/w=="}, KafkaRecord)[0]
     assert (record.data, record.key_data, record.partition) == (b"v", b"\xff", 3)
     assert [header.data for header in record.headers] == ["é".encode(), b"\xff", None]
+
+
+def test_a_result_that_earlier_sdks_accept_stays_plain() -> None:
+    assert record(Size.SMALL, Any) == Size.SMALL.value
+    assert record({"sizes": [Size.SMALL]}, dict[str, Any]) == {"sizes": [Size.SMALL.value]}
+    assert "flexlog.python" in record(Size.SMALL, str | Size)
+
+
+def test_a_generated_uuid_needs_the_seed() -> None:
+    kind = classes_with(uuid.UUID, uuid.uuid4)[1]
+
+    def made(seed: str | None) -> Any:
+        return Run(start("f", seed=seed)["start"], print, None, True).read({}, kind, "it").made
+
+    assert made("a") == made("a") != made("b")
+    assert type(made(None)) is not uuid.UUID
+
+
+def test_the_only_effect_of_a_name_may_take_fresh_arguments() -> None:
+    def post(customer: str, *_fresh: object) -> str:
+        return customer
+
+    async def helper(ctx: Context) -> str:
+        return await ctx.run("mail", post, "b", time.time_ns())
+
+    async def main(ctx: Context) -> list[str]:
+        done = [await ctx.run("charge", post, "a", secrets.token_hex()), await asyncio.create_task(helper(ctx))]
+        return done + [await ctx.run(f"post {each}", post, each, secrets.token_hex()) for each in "cd"]
+
+    assert run(main) == list("abcd")
+
+
+def test_the_first_of_several_effects_is_compared() -> None:
+    numbers = itertools.count()
+
+    async def one(ctx: Context) -> None:
+        await ctx.run("post", int, next(numbers))
+
+    async def twice(ctx: Context) -> None:
+        await one(ctx)
+        await one(ctx)
+
+    async def together(ctx: Context) -> None:
+        await asyncio.gather(*map(one, [ctx, ctx]))
+
+    async def in_turn(ctx: Context) -> None:
+        for _ in range(2):
+            await asyncio.create_task(one(ctx))
+
+    for main in twice, together, in_turn:
+        with pytest.raises(Nondeterminism, match='"op":0,'):
+            run(main)

@@ -4,7 +4,7 @@
 // that can make no other progress. Whatever the function then does in that turn, the error has caused it.
 //
 // The code that reacts may be only a helper. Code that resumes from an older operation has then not seen the error, and
-// the worker no longer fails its waits, so that is done here.
+// its waits are marked `unaware`. The worker fails them, unless its journal shows that an earlier SDK has let them run.
 
 export class Cancellation {
   /** Whether an error has arrived. Each later turn needs {@link release}. */

@@ -3,7 +3,7 @@
 // Lines and their messages are processed strictly in order, each turn to its end. Only effects run beside that.
 
 import type { Catalog } from "./catalog.js";
-import { InstantEffects, RunningAttempt, finalFailure, runAttempt } from "./effect.js";
+import { type Effect, InstantEffects, RunningAttempt, finalFailure, runAttempt } from "./effect.js";
 import { describeBug } from "./errors.js";
 import { Execution } from "./execution.js";
 import type { AttemptOrder, Message } from "./protocol.js";
@@ -34,6 +34,8 @@ function isDueWhileDraining(message: Message, { revision, nextOp }: Execution): 
 }
 
 export class Exchange {
+  /** Lets the test worker see each effect as it is made. */
+  onEffect: ((effect: Effect) => void) | undefined;
   readonly #catalog: Catalog;
   readonly #verify: LineVerifier;
   readonly #output: Output;
@@ -154,7 +156,7 @@ export class Exchange {
       if (this.#execution !== undefined) throw new ProtocolError("it has a second 'start'");
       const implementation = this.#catalog.find(message.body);
       if (typeof implementation === "string") return this.#stuck(implementation);
-      const execution = new Execution(message.body, (why, error) => this.#stuck(why, error));
+      const execution = new Execution(message.body, (why, error) => this.#stuck(why, error), this.onEffect);
       this.#execution = execution;
       return this.#turn(execution, () => execution.begin(implementation, message.inputError));
     }

@@ -66,6 +66,7 @@ export class Execution implements Owner {
   now: number;
   nextOp = 0;
   readonly #onBug: OnBug;
+  readonly #onEffect: ((effect: Effect) => void) | undefined;
   readonly #open = new Map<number, Open>();
   #openEffects = 0;
   /** Operations that failed before anything awaited them, and errors that came after the function's end. */
@@ -86,7 +87,8 @@ export class Execution implements Owner {
   #candidates: Candidate[] = [];
 
   /** `onBug` makes the call stuck. It may be called at any time, and more than once. */
-  constructor(start: Start, onBug: OnBug) {
+  constructor(start: Start, onBug: OnBug, onEffect?: (effect: Effect) => void) {
+    this.#onEffect = onEffect;
     this.start = start;
     this.revision = start.revision ?? 0;
     this.now = start.now;
@@ -269,19 +271,16 @@ export class Execution implements Owner {
     const excess = findExcess(fields, `the operation '${kind}'`);
     if (excess !== undefined) return this.refuse(excess);
     const isWait = WAITS.has(kind);
-    if (isWait && !isShielded && this.cancellation.refusesWaits) {
-      const cancelled = new Pending<T>(this);
-      cancelled.settle({ kind: "cancelled", message: "it was cancelled", cancelledOp: ALREADY_OBSERVED });
-      return cancelled;
-    }
+    const isUnaware = isWait && !isShielded && this.revision >= 1 && this.cancellation.refusesWaits;
     const op = this.nextOp++;
     this.cancellation.onAction(op, isWait && !isShielded, this.#lines);
     const operation = new Pending<T>(this, isWait ? () => this.#drop(op) : undefined);
     operation.followsCancellation = this.cancellation.isKnown;
     this.#open.set(op, { operation, effect, isShielded });
+    if (isUnaware) this.#lines.push('{"unaware":{}}\n');
     if (isShielded) fields += ',"shield":true';
     if (effect !== undefined) {
-      this.#addEffect(op, effect);
+      this.#addEffect(op, effect, isUnaware);
       fields += this.#argumentsField(effect);
     }
     this.#lines.push(`{"${kind}":{"op":${op}${fields}}}\n`);
@@ -304,12 +303,13 @@ export class Execution implements Owner {
     return fingerprint && this.revision >= 1 ? `,"arguments":${fingerprint}` : "";
   }
 
-  #addEffect(op: number, effect: Effect): void {
+  #addEffect(op: number, effect: Effect, isUnaware: boolean): void {
+    this.#onEffect?.(effect);
     this.#openEffects++;
     const hash = fnv1a(effect.name);
     const count = this.#effectsByHash.get(hash) ?? 0;
     this.#effectsByHash.set(hash, count + 1);
-    if (!this.#isEager || effect.isLimited || op >= this.#lateFrom) return;
+    if (!this.#isEager || isUnaware || effect.isLimited || op >= this.#lateFrom) return;
     const order = { op, name: effect.name, number: 1, once: `${this.start.id}-${hex32(hash)}-${count}` };
     this.#candidates.push({ order, lineIndex: this.#lines.length });
   }

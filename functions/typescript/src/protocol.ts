@@ -2,6 +2,7 @@
 
 import { type FailureKind, printable } from "./errors.js";
 import { describeFlaw, findInexact, mayHaveFlaw } from "./json.js";
+import { attachNote, revealNotes } from "./notes.js";
 import { messageOf } from "./shared/causes.js";
 import { markInexact } from "./shared/inexact.js";
 
@@ -72,6 +73,7 @@ function isObject(value: unknown): value is Record<string, unknown> {
 }
 
 function decodeMessage(message: unknown): Message {
+  if (isObject(message) && "encoded_answer" in message) return decodeMessage({ answer: message.encoded_answer });
   const [type, extra] = isObject(message) ? Object.keys(message) : [];
   if (type === undefined || extra !== undefined) throw new ProtocolError("a message must be an object with one member");
   const fields = REQUIRED_FIELDS.get(type);
@@ -85,6 +87,7 @@ function decodeMessage(message: unknown): Message {
   if (type === "answer") {
     const isValid = isObject(body.fail) ? typeof body.fail.message === "string" : "done" in body && !body.fail;
     if (!isValid) throw new ProtocolError("an answer needs 'done', or 'fail' with a message");
+    attachNote(body);
   }
   return { type, body } as unknown as Message;
 }
@@ -104,7 +107,7 @@ export function decodeLine(json: string): Message[] {
   const marked = markInexact(json);
   let parsed: unknown;
   try {
-    parsed = JSON.parse(marked);
+    parsed = JSON.parse(revealNotes(marked));
   } catch (error) {
     throw new ProtocolError(`a line is not JSON: ${messageOf(error)}`);
   }

@@ -2,20 +2,24 @@
 //
 // Plain data, and what `toJSON` turns into it, is ordinary JSON. Any other result is {"$flexlog": ["result", VALUE]},
 // and each special value within it is {"$flexlog": [KIND, CONTENT]}. Stored calls depend on this format.
+// If only the properties of arrays are special, the result is ordinary JSON, and they are in a note.
 // What cannot be recorded comes back as a stand-in, whose use makes the call stuck.
 
 import { MAX_VALUE_BYTES, describeFlaw, hasToJson, isPlain } from "./json.js";
+import { TAG, addNote } from "./notes.js";
 import { messageOf } from "./shared/causes.js";
 
-const TAG = "$flexlog";
 /** Each level may take five levels of JSON. */
 const MAX_DEPTH = 190;
 /** A longer property of an array, such as the `input` of a match, must not crowd out its elements. */
 const MAX_PROPERTY_CHARACTERS = 1 << 14;
+const SHORT_PROPERTY_CHARACTERS = 64;
 
 type Entries = [key: string, value: unknown][];
+type Note = [path: string[], properties: Entries][];
 type Special =
   | [kind: "result", value: unknown]
+  | [kind: "noted", value: unknown, note: string]
   | [kind: "undefined"]
   | [kind: "bigint" | "number" | "string" | "lost", text: string]
   | [kind: "Map" | "Set", items: unknown[]]
@@ -41,7 +45,12 @@ function hasArrayProperties(value: unknown): boolean {
 class Recorder {
   hasSpecial = false;
   readonly #ancestors = new Set<object>();
+  readonly #propertyLimit: number;
   #count = 0;
+
+  constructor(propertyLimit = MAX_PROPERTY_CHARACTERS) {
+    this.#propertyLimit = propertyLimit;
+  }
 
   #special(...special: Special): object {
     this.hasSpecial = true;
@@ -95,9 +104,19 @@ class Recorder {
     return this.#special("instance", this.#entries(value, true), what);
   }
 
+  /** The properties of all arrays within plain data. */
+  note(value: unknown, path: string[]): Note {
+    if (typeof value !== "object" || value === null) return [];
+    const members = Object.entries(Array.isArray(value) ? [...value] : value);
+    const inner = members.flatMap(([key, member]) => this.note(member, [...path, key]));
+    if (!Array.isArray(value)) return inner;
+    const properties: Entries = propertiesOf(value).map((name) => [name, this.#property(value, name)]);
+    return properties.length > 0 ? [[path, properties], ...inner] : inner;
+  }
+
   #property(array: unknown[], name: string): unknown {
     const converted = this.convert(Reflect.get(array, name), true);
-    const fits = JSON.stringify(converted).length <= MAX_PROPERTY_CHARACTERS;
+    const fits = JSON.stringify(converted).length <= this.#propertyLimit;
     return fits ? converted : this.#special("lost", `the large property '${name}' of an array`);
   }
 
@@ -115,8 +134,15 @@ class Recorder {
 export function recordResult(result: unknown): string {
   const wrap = (value: unknown) => JSON.stringify({ [TAG]: ["result", value] });
   try {
-    if (!isTagged(result) && describeFlaw(result) === undefined && !hasArrayProperties(result))
-      return JSON.stringify(result);
+    if (!isTagged(result) && describeFlaw(result) === undefined) {
+      const plain = JSON.stringify(result);
+      if (!hasArrayProperties(result)) return plain;
+      const room = (MAX_VALUE_BYTES - new TextEncoder().encode(plain).length) / 8 - 1;
+      for (const limit of [MAX_PROPERTY_CHARACTERS, SHORT_PROPERTY_CHARACTERS]) {
+        const note = new Recorder(limit).note(result, []);
+        if (new TextEncoder().encode(JSON.stringify(note)).length < room) return addNote(plain, note);
+      }
+    }
     const recorder = new Recorder();
     const converted = recorder.convert(result, false);
     if (!recorder.hasSpecial) return JSON.stringify(converted);
@@ -146,6 +172,14 @@ function standIn(what: string, fields: object | undefined, onLost: OnLost): obje
   });
 }
 
+/** They are not enumerable, so that the array equals one with the same elements. */
+function withProperties(array: unknown, properties: Entries): unknown {
+  if (!Array.isArray(array)) return array;
+  for (const [name, value] of properties)
+    Object.defineProperty(array, name, { value, writable: true, configurable: true });
+  return array;
+}
+
 function restore(value: unknown, onLost: OnLost): unknown {
   if (typeof value !== "object" || value === null) return value;
   const items = (list: unknown[]) => list.map((item) => restore(item, onLost));
@@ -164,14 +198,14 @@ function restore(value: unknown, onLost: OnLost): unknown {
       return Number(special[1]);
     case "string":
       return JSON.parse(special[1]);
-    case "array": {
-      // They are not enumerable, so that the array equals one with the same elements.
-      const array = items(special[1]);
-      for (const [name, member] of items(special[2]) as Entries) {
-        Object.defineProperty(array, name, { value: member, writable: true, configurable: true });
+    case "array":
+      return withProperties(items(special[1]), items(special[2]) as Entries);
+    case "noted":
+      for (const [path, properties] of JSON.parse(special[2]) as Note) {
+        const array = path.reduce((outer, key) => Object.getOwnPropertyDescriptor(outer, key)?.value, special[1]);
+        withProperties(array, items(properties) as Entries);
       }
-      return array;
-    }
+      return special[1];
     case "Map":
       return new Map(items(special[1]) as Entries);
     case "Set":

@@ -236,3 +236,34 @@ test("every wait gets a signal's first value, sent before or after", async () =>
   assert.deepEqual(notify, { op: 0, name: "approval", value: true, function: "order", key: "k" });
   assert.match((await replies(approve, start("approve")))[0].stuck.message, /need a newer worker/);
 });
+
+test("an earlier SDK reads an array with properties as its elements", async () => {
+  const f = fn("f", (ctx) => ctx.run("e", () => ({ match: /(é)/.exec("aé") })));
+  assert.deepEqual((await replies(f, start("f"), attempt(0, 1)))[2].attempted.done, { match: ["é", "é"] });
+});
+
+test("effects that differ only in what they capture cannot change places", async () => {
+  const customers = [{ id: "ann" }, { id: "bob" }];
+  const swaps = call((ctx) => {
+    customers.push(customers.shift() ?? assert.fail());
+    return Promise.all(customers.map((customer) => ctx.run("invoice", () => customer.id)));
+  });
+  await assert.rejects(swaps, isStuck(/values of 'customer' in another order/));
+});
+
+test("a call finishes whose cancellation an earlier SDK has lost", async () => {
+  const f = fn("f", async (ctx) => {
+    void ctx.promise().catch(() => ctx.sync());
+    await ctx.shielded().promise();
+    return String(await ctx.run("ship", () => 7n));
+  });
+  const answers = [
+    { answer: { op: 0, now: 0, cancellation: true, fail: { kind: "cancelled", message: "" } } },
+    { answer: { op: 1, now: 0, done: null } },
+    { encoded_answer: { op: 3, now: 0, done: { $flexlog: ["result", { $flexlog: ["bigint", "7"] }] } } },
+  ];
+  for (const revision of [0, 1]) {
+    const sent = await replies(f, start("f", null, { revision }), ...answers);
+    assert.deepEqual([sent.filter((each) => each.unaware).length, sent.at(-1)], [revision, { end: { done: "7" } }]);
+  }
+});

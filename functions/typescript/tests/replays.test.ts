@@ -44,6 +44,7 @@ async function runLive(release: typeof sdk, input: Program, cancelAt: number, pa
 
   const open = new Map<number, { kind: string; isCancellable: boolean; isCancelled: boolean }>();
   let isCancelling = false;
+  let isUnaware = false;
   const steps = [await send(start("random", input, { revision: input.isPlain ? undefined : 1 }))];
   for (;;) {
     for (const [kind, { op, shield, done }] of steps.at(-1)?.replies.flatMap(Object.entries<Json>) ?? []) {
@@ -55,7 +56,9 @@ async function runLive(release: typeof sdk, input: Program, cancelAt: number, pa
       }
       if (kind === "observed") isCancelling = false;
       else if (kind === "drop") open.delete(op);
-      else if (kind !== "idle") open.set(op, { kind, isCancellable, isCancelled: isCancellable && isCancelling });
+      else if (kind !== "idle" && kind !== "unaware")
+        open.set(op, { kind, isCancellable, isCancelled: isCancellable && (isCancelling || isUnaware) });
+      isUnaware = kind === "unaware";
     }
     if (steps.length === cancelAt) {
       isCancelling = true;

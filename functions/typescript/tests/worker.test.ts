@@ -147,3 +147,25 @@ test("an effect that runs while its handler stops is recorded, and does not run 
   t.after(() => next.close());
   assert.deepEqual([await client.result(id), runs], [[1, "sent"], 1]);
 });
+
+test("a worker keeps the note and the envelope of a result", withWorker, async (t) => {
+  const f = fn("f", async (ctx) => {
+    const match = await ctx.run("match", () => /(?<id>é)/.exec("aé"));
+    return [match?.index, match?.groups?.id, String(await ctx.run("count", () => 7n))];
+  });
+  const { client, deploy } = await startWorker(t);
+  await deploy([f]);
+  assert.deepEqual(await client.call(f), [1, "é", "7"]);
+});
+
+test("a worker fails the wait of code that a cancellation has not reached", withWorker, async (t) => {
+  const [cleaned, onClean] = gate<void>();
+  const f = fn("f", async (ctx) => {
+    void ctx.promise().catch(() => ctx.run("clean", () => onClean()));
+    await ctx.shielded().run("pack", () => client.cancel(ctx.id).then(() => cleaned));
+    return ctx.run("ship", () => "shipped").catch(() => ctx.run("unpack", () => "unpacked"));
+  });
+  const { client, deploy } = await startWorker(t);
+  await deploy([f]);
+  assert.equal(await client.call(f), "unpacked");
+});

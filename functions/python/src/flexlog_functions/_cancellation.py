@@ -1,12 +1,14 @@
 """Follows the error of a call's cancellation from task to task.
 
-A task is *informed* once it has received that error, or the outcome of an informed task. The worker keeps the
-cancellation pending until an informed task makes an operation. That may be a task that nothing waits for, so until the
-main task is informed, the waits of uninformed tasks fail here.
+A task is *informed* once it has received that error or the outcome of an informed task, or such a task has woken it
+through an event, a queue or a future. The worker keeps the cancellation pending until an informed task makes an
+operation. That may be a task that nothing waits for, so until the main task is informed, the waits of uninformed tasks
+are marked `unaware`. The worker fails them, unless its journal shows that an earlier SDK has let them run.
 """
 
 import asyncio
 import sys
+from types import FrameType
 from typing import Any
 
 from ._errors import Error, inner_errors
@@ -24,8 +26,14 @@ class Cancellation:
     def add(self, error: BaseException) -> None:
         self.errors[error] = len(self.errors) + 1
 
-    def add_observed(self, error: BaseException) -> None:
-        self.errors[error] = self._observed
+    def on_result(self, future: asyncio.Future[Any], setter: FrameType) -> None:
+        """The current task wakes another. Releasing a lock, or working off a queue, tells that one nothing."""
+        if self.errors and asyncio._get_running_loop() is future.get_loop():
+            owner: Any = setter.f_locals.get("self")
+            makes_room = isinstance(owner, asyncio.Queue) and setter.f_locals.get("waiters") is vars(owner)["_putters"]
+            is_join = setter.f_back and setter.f_back.f_code is asyncio.Queue.task_done.__code__
+            if not makes_room and not is_join and not isinstance(owner, asyncio.Lock | asyncio.Semaphore):
+                self._inform(future, self._current_number())
 
     def on_cancel(self, future: asyncio.Future[Any]) -> None:
         """Code that cancels a task and then awaits it discards the outcome."""

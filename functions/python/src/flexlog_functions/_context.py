@@ -14,6 +14,7 @@ from ._errors import Misuse
 from ._fingerprint import fingerprint
 from ._json import Decoder, check_text, from_json, to_json, to_json_exactly, to_json_for
 from ._names import Function, In, Out, Table, check_callable, signal_target
+from ._recurrence import may_recur
 from ._results import restore
 from ._run import Operation, Promise, Run
 from ._values import Duration, NewRecord, Page, Retry, milliseconds_of, seconds_of, time_of
@@ -191,8 +192,10 @@ class Context:
             hint = (Any, *typing.get_args(hint))[-1]
         if retry:
             fields["retry"] = retry._to_json()
-        if run.revision >= 1 and (digest := fingerprint(effect, arguments, run.code)):
+        is_compared = run.revision >= 1 and (name in run.effect_names or may_recur(name, arguments, run.loop.origins))
+        if is_compared and (digest := fingerprint(effect, arguments, run.code)):
             fields["arguments"] = digest
+        run.effect_names.add(name)
         eager_effects = None if retry and retry.attempts else run.eager_effects
         if eager_effects is not None:
             fields["started"] = True
@@ -204,7 +207,7 @@ class Context:
             key = idempotency_key(run.id, name, self._effect_counts)
             timeout = seconds_of((retry or Retry).timeout)
             run.effects[position] = Effect(name, effect, arguments, hint, key, timeout, contextvars.copy_context())
-            if eager_effects is not None:
+            if eager_effects is not None and "started" in fields:
                 eager_effects.append(position)
         return operation
 

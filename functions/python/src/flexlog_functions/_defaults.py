@@ -22,8 +22,10 @@ from ._shapes import Change, fields_of, find_change, is_model, json_keys, parts_
 # A factory may reach the clock through this many functions, modules and classes.
 _MAX_DEPTH = 5
 
+_NewUuid = Callable[[], uuid.UUID]
 
-def read_repeatably(encoded: Any, hint: Any, subject: str, now: int, new_uuid: Callable[[], uuid.UUID]) -> Any:
+
+def read_repeatably(encoded: Any, hint: Any, subject: str, now: int, new_uuid: _NewUuid | None) -> Any:
     value = from_json(encoded, hint, subject)
     if value is encoded or (type(value) in (dict, list) and value == encoded):
         return value
@@ -69,7 +71,7 @@ def _withhold_changes(value: Any, again: Any, encoded: Any, subject: str) -> Non
 class _Sources:
     """The call's clock and UUIDs, in place of the system's."""
 
-    def __init__(self, now: int, new_uuid: Callable[[], uuid.UUID]) -> None:
+    def __init__(self, now: int, new_uuid: _NewUuid | None) -> None:
         self._now = now
         self._new_uuid = new_uuid
 
@@ -85,7 +87,11 @@ class _Sources:
                         members[key] = inner
                         has_changed = True
                 elif (repeatable := self._replace(factory, (), _MAX_DEPTH)) is not factory:
-                    members[key] = to_json_for(repeatable(), Any, f"the default of {name!r}")
+                    default = repeatable()
+                    # An older worker sends no seed, so a factory that mixes the clock with a UUID is still random.
+                    if not self._new_uuid and find_change(default, repeatable()):
+                        continue
+                    members[key] = to_json_for(default, Any, f"the default of {name!r}")
                     has_changed = True
         return has_changed
 
@@ -97,7 +103,7 @@ class _Sources:
             return datetime.datetime.fromtimestamp(seconds, tz)
 
         return {
-            uuid.uuid4: self._new_uuid,
+            uuid.uuid4: self._new_uuid or uuid.uuid4,
             time.time: lambda: seconds,
             time.time_ns: lambda: self._now * 10**6,
             datetime.datetime.now: now,

@@ -12,6 +12,7 @@ from typing import Any, NoReturn, Protocol, cast
 
 from ._cancellation import Cancellation
 from ._errors import Misuse
+from ._recurrence import Origins
 from ._values import seconds_of
 
 # A function that spins on `asyncio.sleep(0)` would otherwise block the whole process.
@@ -37,7 +38,12 @@ class _Timer(asyncio.TimerHandle):
 class _Future(asyncio.Future[Any]):
     def __init__(self, loop: "Loop") -> None:
         self._hash = loop.next_hash()
+        self._cancellation = loop.cancellation
         super().__init__(loop=loop)
+
+    def set_result(self, result: Any) -> None:
+        self._cancellation.on_result(self, sys._getframe(1))
+        super().set_result(result)
 
     def __hash__(self) -> int:
         return self._hash
@@ -75,6 +81,7 @@ class Loop(asyncio.AbstractEventLoop):
         self.fault: BaseException | None = None
         """The first bug that must make the call stuck even if the function catches it."""
         self.cancellation = Cancellation()
+        self.origins = Origins()
         self.gather_hashes = itertools.count()
         self._hash = seed
         self._clock = clock
@@ -195,6 +202,7 @@ class Loop(asyncio.AbstractEventLoop):
 
     def create_task(self, coro: Any, **options: Any) -> asyncio.Task[Any]:
         task = _Task(coro, self, **options)
+        self.origins.on_new_task(task)
         self._tasks[task] = None
         task.add_done_callback(self._forget)
         return task

@@ -50,6 +50,9 @@ def _is_enough(result: Any, encoded: Any, hint: Any) -> bool:
     except Mismatch:
         # The function is stuck when it reads this, and goes on once the hint is corrected.
         return is_plain
+    # Earlier SDKs write and read such a result, as an `IntEnum` without a hint, in this form.
+    if result == decoded and not find_change(result, decoded, alternatives(hint)):
+        return True
     if decoded is encoded:
         return is_plain
     return not find_change(result, decoded, alternatives(hint) if is_plain else None)

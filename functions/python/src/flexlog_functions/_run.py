@@ -101,11 +101,13 @@ class Run:
         """The effects that the function waits for, by position."""
         self.eager_effects: list[int] | None = None
         """The effects that the last turn has marked as started; None if it may mark none."""
+        self.effect_names: set[str] = set()
         self.dropped: set[int] = set()
         self.is_over = False
         self._end_line: str | None = None
         # Otherwise nothing could stop the retries: an attempt's request lacks the turn in which the function returned.
         self._awaits_effects = is_streamed or self.revision >= 1
+        self._seed: str | None = start.get("seed")
         self._generated = 0
         self._emit = emit
         self._waiting: dict[int, Operation[Any]] = {}
@@ -124,7 +126,7 @@ class Run:
         if hint is Any or hint is type(encoded):
             return encoded
         try:
-            return read_repeatably(encoded, hint, subject, self.now, self._generate_uuid)
+            return read_repeatably(encoded, hint, subject, self.now, self._generate_uuid if self._seed else None)
         except Misuse as error:
             self.loop.fault = self.loop.fault or error
             raise
@@ -139,7 +141,7 @@ class Run:
 
     def _generate_uuid(self) -> uuid.UUID:
         self._generated += 1
-        return uuid.UUID(bytes=self._digest(f"default {self._generated}")[:16], version=4)
+        return uuid.UUID(bytes=self._digest(f"default {self._seed} {self._generated}")[:16], version=4)
 
     def _digest(self, purpose: str) -> bytes:
         return hashlib.sha256(f"{self.id} {purpose}".encode()).digest()
@@ -165,15 +167,14 @@ class Run:
             return operation
         cancellation = self.loop.cancellation
         is_cancellable = kind in _DROPPABLE and "shield" not in fields
+        is_unaware = False
         if cancellation.errors:
             # The worker applies `observed` to the whole turn, so it would also let an earlier wait through.
             if not self._cancellable_in_turn and cancellation.observe(self._main):
                 self._emit('{"observed":{}}')
-            if is_cancellable and cancellation.is_owed(self._main):
-                cancelled = Cancelled("it was cancelled")
-                cancellation.add_observed(cancelled)
-                self._fail(operation, cancelled)
-                return operation
+            is_unaware = is_cancellable and self.revision >= 1 and cancellation.is_owed(self._main)
+        if is_unaware:
+            fields.pop("started", None)
         line = dumps({kind: {"op": self.operations, **fields}})
         self._turn_length += len(line)
         if self._turn_length > MAX_TURN_LENGTH:
@@ -183,6 +184,8 @@ class Run:
         if kind != "effect" and (excess := find_excess(line, f"the operation {kind!r}")):
             self._fail(operation, Failed(excess))
             return operation
+        if is_unaware:
+            self._emit('{"unaware":{}}')
         self._emit(line)
         self._waiting[self.operations] = operation
         if is_cancellable:

@@ -144,7 +144,7 @@ class Session:
             main = definition.main(run, fields["input"], fields.get("triggered", False))
             run.start(main, fields.get("eager", False))
             self._finish_turn(run)
-        elif kind == "answer" and run:
+        elif kind in ("answer", "encoded_answer") and run:
             run.answer(fields)
             self._finish_turn(run)
         elif kind == "attempt" and run:

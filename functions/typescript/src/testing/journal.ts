@@ -2,8 +2,10 @@
 
 import { type Endpoint, collectInto } from "../endpoint.js";
 import type { Exchange } from "../exchange.js";
+import { attachNote, revealNotes } from "../notes.js";
 import type { Answer, AttemptOrder, Fail, Start } from "../protocol.js";
 import { skipMacs } from "../signature.js";
+import { Captures } from "./captures.js";
 
 /** A call is stuck: its function has a bug, or is not deterministic. */
 export class StuckError extends Error {
@@ -43,12 +45,14 @@ export type Reply =
   | Attempted
   | { type: "drop"; op: number }
   | { type: "observed" }
+  | { type: "unaware" }
   | { type: "idle"; returned?: boolean }
   | ({ type: "end" } & Result)
   | { type: "stuck"; message: string };
 
 function decodeReply(line: string): Reply {
-  const [[type, fields]] = Object.entries(JSON.parse(line) as object) as [[string, object]];
+  const [[type, fields]] = Object.entries(JSON.parse(revealNotes(line)) as object) as [[string, object]];
+  attachNote(fields);
   return { ...fields, type } as Reply;
 }
 
@@ -59,6 +63,7 @@ export class Journal {
   readonly #messages: string[];
   /** All that the handler has replied to them. */
   #replies: string[] = [];
+  #captures = new Captures();
 
   constructor(endpoint: Endpoint, start: Start) {
     this.#endpoint = endpoint;
@@ -73,8 +78,11 @@ export class Journal {
   /** Replays the function, delivers `answer` if there is one, and returns the replies that are new. */
   async step(answer?: Answer): Promise<Reply[]> {
     if (answer !== undefined) this.#messages.push(JSON.stringify({ answer }));
-    const lines = await this.#request(this.#messages).lines;
+    const request = this.#request(this.#messages);
+    const lines = await request.lines;
     const added = this.#compare(lines);
+    this.#refuseSwap(request.captures);
+    this.#captures = request.captures;
     this.#replies = lines;
     return added;
   }
@@ -82,19 +90,24 @@ export class Journal {
   /** Replays the function, and runs an attempt. Its outcome is undefined if it was aborted. */
   attempt(attempt: AttemptOrder): { outcome: Promise<Attempted | undefined>; abort: () => void } {
     const known = this.#replies;
-    const { lines, abort } = this.#request([...this.#messages, JSON.stringify({ attempt })]);
+    const { lines, abort, captures } = this.#request([...this.#messages, JSON.stringify({ attempt })]);
     const outcome = lines.then((all) => {
-      return all.length === 0 ? undefined : this.#compare(all, known).find((reply) => reply.type === "attempted");
+      if (all.length === 0) return undefined;
+      const added = this.#compare(all, known);
+      this.#refuseSwap(captures);
+      return added.find((reply) => reply.type === "attempted");
     });
     return { outcome, abort };
   }
 
-  #request(messages: string[]): { lines: Promise<string[]>; abort: () => void } {
+  #request(messages: string[]): { lines: Promise<string[]>; abort: () => void; captures: Captures } {
+    const captures = new Captures();
     let exchange: Exchange;
     let finish: (body: string) => void;
     const body = new Promise<string>((resolve) => {
       finish = resolve;
       exchange = this.#endpoint.open(skipMacs, collectInto(resolve));
+      exchange.onEffect = (effect) => captures.add(effect);
       for (const message of messages) void exchange.receive(new TextEncoder().encode(`[${message}]\n`));
       exchange.endInput();
     });
@@ -102,7 +115,13 @@ export class Journal {
       exchange.close();
       finish("");
     };
-    return { lines: body.then((text) => text.split("\n").slice(0, -1)), abort };
+    return { lines: body.then((text) => text.split("\n").slice(0, -1)), abort, captures };
+  }
+
+  #refuseSwap(captures: Captures): void {
+    const swap = captures.findSwap(this.#captures);
+    if (swap === undefined) return;
+    throw this.stuck(`the function is not deterministic: ${swap}. Sort them, or move their source into ctx.run()`);
   }
 
   #compare(lines: string[], known = this.#replies): Reply[] {

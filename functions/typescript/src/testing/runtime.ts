@@ -32,6 +32,7 @@ interface Open {
   retries?: Retries;
   /** Why the operation was refused, if it was. */
   refusal?: string | undefined;
+  isUnaware: boolean;
   /** Called when the operation is dropped or answered. */
   stop?: () => void;
   /** Called when the call is cancelled. Without it, the operation fails at once. */
@@ -138,14 +139,15 @@ export class Runtime {
     open.stop?.();
     this.#scheduler.add(async () => {
       if (!call.open.delete(op)) return;
-      const cancellation = "fail" in result && call.isCancelling && isCancellable(open.request);
+      const cancellation = "fail" in result && (call.isCancelling || open.isUnaware) && isCancellable(open.request);
       const answer = { op, now: this.#scheduler.clock.now, cancellation, ...result };
       await this.#apply(call, journal, await journal.step(answer));
     });
   }
 
   async #apply(call: Call, journal: Journal, replies: Reply[]): Promise<void> {
-    for (const reply of replies) {
+    for (const [index, reply] of replies.entries()) {
+      if (reply.type === "unaware") continue;
       if (reply.type === "attempted" || reply.type === "stuck") continue;
       if (reply.type === "idle") {
         if (reply.returned) for (const { retries } of call.open.values()) retries?.forbidRetries();
@@ -164,9 +166,12 @@ export class Runtime {
         }
         this.#end(call, limitResult(result, "the result"));
       } else {
-        const open = { request: reply, isAnswered: false };
+        const open = { request: reply, isAnswered: false, isUnaware: replies[index - 1]?.type === "unaware" };
         call.open.set(reply.op, open);
-        const result = call.isCancelling && isCancellable(reply) ? CANCELLED : this.#perform(call, journal, open);
+        const result =
+          (call.isCancelling || open.isUnaware) && isCancellable(reply)
+            ? CANCELLED
+            : this.#perform(call, journal, open);
         if (result !== undefined) this.answer(call, reply.op, result);
       }
     }

@@ -174,7 +174,7 @@ class Engine:
     async def _begin(self, call: CallState) -> None:
         version = call.app._registry.version or 1
         start = {"function": call.function, "version": version, "id": call.id, "key": call.key, "input": call.input}
-        call.replayer = Replayer(call.app, start | {"now": self.now, "revision": 1})
+        call.replayer = Replayer(call.app, start | {"now": self.now, "revision": 1, "seed": "test"})
         await self._take_turn(call, None)
 
     async def _take_turn(self, call: CallState, answer: Message | None) -> None:
@@ -188,6 +188,7 @@ class Engine:
             messages = await call.replayer.turn(answer and answer | {"now": self.now})
         finally:
             log.removeFilter(lost)
+        is_unaware = False
         for message in messages:
             [(kind, fields)] = message.items()
             if kind == "end":
@@ -195,8 +196,15 @@ class Engine:
                 self._end(call, _refuse_if_large("a result", fields.get("done")) or fields)
             elif kind == "observed":
                 call.is_cancelling = False
+            elif kind == "unaware":
+                is_unaware = True
             elif kind == "drop":
                 self._drop(call.waits.pop(fields["op"], None))
+            elif is_unaware:
+                is_unaware = False
+                if kind == "effect":
+                    idempotency_key(call.id, fields["name"], call.effect_counts)
+                self._answer(call, fields, _CANCELLED | {"cancellation": True})
             elif kind != "idle":
                 self._operate(call, kind, fields)
             elif fields.get("returned"):
