@@ -7,6 +7,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use flexlog_protocol::SeqNum;
 use futures::FutureExt;
 use futures::future::{Either, select};
 use serde::{Deserialize, Serialize};
@@ -292,7 +293,10 @@ impl Engine {
                 Err(stop) => Err(stop),
             };
             match appended {
-                Err(Stop::Ended(answer)) if answer == killed => return Ok(()),
+                // A listing that follows must not show the call.
+                Err(Stop::Ended(answer)) if answer == killed => {
+                    return self.reach(SeqNum::from_raw(journal.body.last)).await;
+                }
                 Err(Stop::Stuck(why)) => return Err(CallError::Refused(why)),
                 // Its owner keeps appending. A takeover stops that attempt.
                 _ => _ = self.signal(id, Event::Take { owner: self.me, version: None }).await?,
