@@ -106,6 +106,8 @@ pub(super) struct Attempt {
     replay: Replay,
     scheduler: Scheduler,
     began: u64,
+    /// How long the function's code has run in this attempt, as an estimate of the next replay.
+    code_millis: u64,
     /// The last record of the journal when the call was found unable to park.
     unable_to_park: Option<u64>,
 }
@@ -117,7 +119,7 @@ impl Attempt {
         let scheduler = Scheduler::new(&journal, ctx.trace(), status.clone());
         let replay = Replay::new(&journal, ctx);
         let feed = Feed { journal, events, got_turn: false, pinned_at: Some(engine.host.now()) };
-        Self { began: engine.host.now(), engine, feed, status, replay, scheduler, unable_to_park: None }
+        Self { began: engine.host.now(), engine, feed, status, replay, scheduler, code_millis: 0, unable_to_park: None }
     }
 
     /// Replays a journal without any effect, to check that the code matches it. Returns the function's result.
@@ -210,7 +212,9 @@ impl Attempt {
     /// Runs the function as far as it gets without another record.
     async fn deliver_all(&mut self) -> Result<(), Stop> {
         loop {
+            let began = self.engine.host.now();
             self.run_function().await?;
+            self.code_millis += self.engine.host.now().saturating_sub(began);
             let has_delivered = self.replay.take_requests(&self.feed.journal.body)?;
             self.scheduler.apply(self.replay.take_commands(), &self.feed.journal);
             if has_delivered {

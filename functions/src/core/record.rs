@@ -324,7 +324,8 @@ pub(crate) struct Pin {
 /// A pinned call that needs no attempt until its journal has another record, or a sleep ends.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub(crate) struct Parked {
-    /// The end of its first sleep; `u64::MAX` without one. A queued call has 0, and is due once it moves up.
+    /// The end of its first sleep, less the expected time of its replay; `u64::MAX` without a sleep.
+    /// A queued call has 0, and is due once it moves up.
     pub until: u64,
     pub waiting: Waiting,
 }

@@ -47,7 +47,8 @@ impl Attempt {
     pub(super) async fn park(&mut self, waiting: Waiting) -> Result<(), Stop> {
         let journal = &mut self.feed.journal;
         let soon = self.engine.load_horizon() + millis(self.engine.timing.pin);
-        let until = match self.replay.parked_until(&journal.body) {
+        let before_replay = |end: u64| if end == u64::MAX { end } else { end.saturating_sub(self.code_millis) };
+        let until = match self.replay.parked_until(&journal.body).map(before_replay) {
             Some(until) if until > soon && self.scheduler.only_sleeps() => until,
             _ => {
                 self.unable_to_park = Some(journal.body.last);
