@@ -56,6 +56,8 @@ pub(super) struct Journal {
     pub base: Option<SeqNum>,
     /// The takeovers since its last progress.
     pub takeovers: u32,
+    /// The last known record of an operation, or the end. The function had received all records before it.
+    pub last_reaction: u64,
     /// The store lacks the snapshot that the pin names.
     pub is_lost: bool,
     pub ended: Option<Answer>,
@@ -81,6 +83,7 @@ impl Journal {
             anchor,
             base,
             takeovers: 0,
+            last_reaction: 0,
             is_lost: false,
             ended: None,
             repeats: None,
@@ -202,6 +205,14 @@ impl Journal {
 
     fn apply(&mut self, number: SeqNum, entry: Entry) {
         self.base.get_or_insert(number);
+        let is_reaction = match entry.event {
+            Event::Step { .. } | Event::Write { .. } | Event::Progress { .. } | Event::Init(_) => true,
+            Event::End { .. } => entry.id == self.id,
+            _ => false,
+        };
+        if is_reaction {
+            self.last_reaction = number.to_raw();
+        }
         match &entry.event {
             Event::Pin(pin) => {
                 self.head = pin.clone();

@@ -58,14 +58,15 @@ fn verdict(body: &Snapshot, position: u32, answer: &Answer) -> Option<Ignored> {
     (first.as_deref().map(value_hash) != answer.as_deref().map(value_hash)).then_some(Ignored::Answered)
 }
 
-/// Whether the journal ends with this promise's answer, after a timeout or a cancellation since this time. The record
-/// that drops the promise may then still come.
-fn is_near_tie(body: &Snapshot, position: u32, since: u64) -> bool {
+/// Whether this promise's answer follows a timeout or a cancellation since this time, and the function has not reacted
+/// yet. The record that drops the promise may then still come.
+fn is_near_tie(journal: &Journal, position: u32, since: u64) -> bool {
+    let body = &journal.body;
     let mut has_rival = false;
     for step in body.steps() {
         let Some((number, time)) = step.logged else { continue };
         has_rival |= match &step.input {
-            Input::Promised(at, _) if *at == position => return has_rival && number == body.last,
+            Input::Promised(at, _) if *at == position => return has_rival && number > journal.last_reaction,
             _ if time < since => false,
             Input::Answer(at, _) => {
                 body.signatures.get(at).is_some_and(|signature| signature.what.starts_with("sleep"))
@@ -93,7 +94,7 @@ impl Engine {
             }
             let ignored = verdict(&journal.body, position, &answer);
             let since = self.host.now().saturating_sub(NEAR_TIE_MILLIS);
-            if ignored.is_some() || !is_near_tie(&journal.body, position, since) {
+            if ignored.is_some() || !is_near_tie(&journal, position, since) {
                 return Ok(ignored);
             }
             self.host.sleep(RECORD_PAUSE).await;
