@@ -605,8 +605,8 @@ pub enum Failure {
     /// There is no such shard here.
     #[error("there is no shard {0} here")]
     NoSuchShard(ShardId),
-    /// This version does not support the request.
-    #[error("this version does not support {0}")]
+    /// This version does not support the request, or a setting in it is invalid.
+    #[error("{}", describe_unsupported(.0))]
     Unsupported(String),
     /// A record cannot be read.
     #[error("{0}")]
@@ -620,6 +620,11 @@ pub enum Failure {
     /// The node cannot do this now; try again.
     #[error("the node is not ready: {0}")]
     NotReady(String),
+}
+
+/// No version supports an invalid setting, so its message must not suggest an upgrade.
+fn describe_unsupported(what: &str) -> String {
+    if what.starts_with("invalid ") { what.to_owned() } else { format!("this version does not support {what}") }
 }
 
 impl Failure {

@@ -102,7 +102,7 @@ impl Compaction {
         } else {
             return Ok(());
         };
-        Err(Failure::Unsupported(format!("compaction with {what}")))
+        Err(Failure::Unsupported(format!("invalid compaction policy with {what}")))
     }
 
     fn apply(&mut self, setting: &str) -> Option<()> {
@@ -140,7 +140,7 @@ impl FromStr for Compaction {
         for setting in text.split_terminator(',') {
             policy.apply(setting).ok_or_else(|| {
                 Failure::Unsupported(format!(
-                    "the compaction setting {setting:?}: write key_header=NAME, tombstone_header=NAME, \
+                    "invalid compaction setting {setting:?}: write key_header=NAME, tombstone_header=NAME, \
                      delete_retention_ms=N, min_lag_ms=N, max_lag_ms=N or dirty_percent=N"
                 ))
             })?;
@@ -218,7 +218,7 @@ impl FromStr for TombstoneHorizon {
             |(below, version): (&str, &str)| Some(Self { below: below.parse().ok()?, version: version.parse().ok()? });
         text.split_once('@').and_then(parse).ok_or_else(|| {
             Failure::Unsupported(format!(
-                "the tombstone horizon {text:?}: leave the label {HORIZON_LABEL} to the nodes"
+                "invalid tombstone horizon {text:?}: leave the label {HORIZON_LABEL} to the nodes"
             ))
         })
     }
@@ -240,7 +240,8 @@ mod tests {
     fn invalid_policies_are_refused() {
         let settings = ["on", "keep=2", "key_header=", "key_header=tombstone", "min_lag_ms=-1", "dirty_percent=101"];
         for text in settings.into_iter().chain(["min_lag_ms=2,max_lag_ms=1"]) {
-            assert!(text.parse::<Compaction>().is_err(), "{text}");
+            let message = text.parse::<Compaction>().unwrap_err().to_string();
+            assert!(message.starts_with("invalid compaction "), "{text}: {message}");
         }
     }
 
