@@ -116,6 +116,16 @@ impl Attributes {
         (len_of(*flags) == bytes.len()).then_some(attributes)
     }
 
+    /// The time of a stored record whose attributes are known to be valid.
+    #[inline]
+    pub(super) fn time_in(stored: &[u8]) -> Option<UnixNanos> {
+        let (&flags, rest) = stored.split_first()?;
+        if flags & !TRACE != (PRESENT | TIME) {
+            return None;
+        }
+        UnixNanos::from_raw(u64::from_le_bytes(*rest.first_chunk()?))
+    }
+
     /// Splits a stored record into its encoded attributes and its own encoded form.
     #[must_use]
     #[inline]
@@ -156,6 +166,14 @@ mod tests {
         let mut bytes = Vec::new();
         record.attributes().encode(|piece| bytes.extend_from_slice(piece));
         [&bytes[..], b"\0", record.payload()].concat()
+    }
+
+    #[test]
+    fn the_time_is_found_without_decoding() {
+        for attributes in all() {
+            let record = Record::new("longer than a time").unwrap().with_attributes(attributes);
+            assert_eq!(Attributes::time_in(&stored(&record)), record.attributes().time);
+        }
     }
 
     #[test]

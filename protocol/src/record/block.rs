@@ -145,7 +145,7 @@ impl<'a> RecordRef<'a> {
     #[must_use]
     #[inline]
     pub fn time(self) -> Option<UnixNanos> {
-        self.attributes().time
+        Attributes::time_in(self.head())
     }
 
     #[must_use]
