@@ -1,9 +1,10 @@
 //! The JSON encoding of records.
 
 use std::fmt;
+use std::io::{self, Write as _};
 use std::time::{Duration, SystemTime};
 
-use base64::Engine as _;
+use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use flexlog_client::{Record, SeqNum};
@@ -35,17 +36,54 @@ pub(crate) fn parse_time(json: &RawValue) -> Option<SystemTime> {
     Some(SystemTime::UNIX_EPOCH + Duration::from_nanos(time.as_nanosecond().try_into().ok()?))
 }
 
+/// Encodes like [`STANDARD`], with vector instructions if the processor has them.
+#[cfg(any(target_arch = "x86_64", all(target_arch = "aarch64", target_feature = "neon")))]
+fn encoder() -> &'static impl Engine {
+    use std::sync::OnceLock;
+
+    use base64::engine::{Simd, general_purpose};
+
+    static ENCODER: OnceLock<Simd> = OnceLock::new();
+    ENCODER.get_or_init(|| Simd::standard(general_purpose::PAD))
+}
+
+#[cfg(not(any(target_arch = "x86_64", all(target_arch = "aarch64", target_feature = "neon"))))]
+fn encoder() -> &'static impl Engine {
+    &STANDARD
+}
+
 /// Arbitrary bytes: a string if they are text, otherwise `{"base64": …}`.
 pub(crate) struct Data(pub(crate) Bytes);
 
+impl Data {
+    fn as_text(&self) -> Option<&str> {
+        let text = std::str::from_utf8(&self.0).ok()?;
+        // Without an early exit, the compiler checks many bytes at once.
+        let is_printable_ascii = self.0.iter().fold(true, |all, byte| all & matches!(*byte, b' '..=b'~'));
+        let is_binary = |c: char| c.is_control() && !matches!(c, '\t' | '\n' | '\r');
+        (is_printable_ascii || !text.contains(is_binary)).then_some(text)
+    }
+
+    fn write(&self, into: &mut Vec<u8>) -> io::Result<()> {
+        if let Some(text) = self.as_text() {
+            return Ok(serde_json::to_writer(into, text)?);
+        }
+        into.extend_from_slice(br#"{"base64":""#);
+        let start = into.len();
+        into.resize(start + self.0.len().div_ceil(3) * 4, 0);
+        encoder().encode_slice(&self.0, &mut into[start..]).map_err(io::Error::other)?;
+        into.extend_from_slice(br#""}"#);
+        Ok(())
+    }
+}
+
 impl Serialize for Data {
     fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
-        let is_plain = |text: &&str| !text.contains(|c: char| c.is_control() && !matches!(c, '\t' | '\n' | '\r'));
-        if let Some(text) = std::str::from_utf8(&self.0).ok().filter(is_plain) {
+        if let Some(text) = self.as_text() {
             return to.serialize_str(text);
         }
         let mut object = to.serialize_map(Some(1))?;
-        object.serialize_entry("base64", &STANDARD.encode(&self.0))?;
+        object.serialize_entry("base64", &encoder().encode(&self.0))?;
         object.end()
     }
 }
@@ -127,6 +165,27 @@ impl StoredRecord {
             traceparent: record.trace_context().map(|context| context.to_string()),
         }
     }
+
+    /// Appends the same JSON as [`Serialize`], but does not search names, times and base64 for characters to escape.
+    pub(crate) fn write(&self, into: &mut Vec<u8>) -> io::Result<()> {
+        let Self { number: Number(number), time, data, tags, headers, traceparent } = self;
+        match time {
+            Some(time) => write!(into, r#"{{"number":"{number}","time":"{time}","data":"#)?,
+            None => write!(into, r#"{{"number":"{number}","time":null,"data":"#)?,
+        }
+        data.write(into)?;
+        into.extend_from_slice(br#","tags":"#);
+        serde_json::to_writer(&mut *into, tags)?;
+        if !headers.is_empty() {
+            into.extend_from_slice(br#","headers":"#);
+            serde_json::to_writer(&mut *into, headers)?;
+        }
+        if let Some(traceparent) = traceparent {
+            write!(into, r#","traceparent":"{traceparent}""#)?;
+        }
+        into.push(b'}');
+        Ok(())
+    }
 }
 
 /// A record to append. It accepts every field of [`StoredRecord`].
@@ -143,4 +202,29 @@ pub(crate) struct NewRecord {
     _number: IgnoredAny,
     /// Any JSON is accepted here unless the time is to be kept.
     pub(crate) time: Option<Box<RawValue>>,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_written_record_equals_a_serialized_one() {
+        for payload in ["", "a\"b", "é\n", "\x7f", "\u{85}", "\0ab"] {
+            let data = || Data(Bytes::from_static(payload.as_bytes()));
+            for is_full in [false, true] {
+                let record = StoredRecord {
+                    number: Number(SeqNum::MIN),
+                    time: is_full.then_some(SystemTime::UNIX_EPOCH).and_then(time),
+                    data: data(),
+                    tags: Vec::from_iter(is_full.then(data)),
+                    headers: Vec::from_iter(is_full.then(|| Header { name: "a".to_owned(), value: Some(data()) })),
+                    traceparent: is_full.then(|| "00-01".to_owned()),
+                };
+                let mut written = Vec::new();
+                record.write(&mut written).unwrap();
+                assert_eq!(written, serde_json::to_vec(&record).unwrap(), "{payload:?}");
+            }
+        }
+    }
 }

@@ -52,7 +52,9 @@ impl Events {
     pub(super) fn record(&mut self, number: SeqNum, record: &Record) {
         // A large record would otherwise fill the buffer exactly, and its last fields would double it.
         self.0.reserve(record.read_len() + 256);
-        self.push(None, Some(number), &StoredRecord::new(number, record));
+        let _ = write!(self.0, "id: {number}\ndata: ");
+        let _ = StoredRecord::new(number, record).write(&mut self.0);
+        self.0.extend_from_slice(b"\n\n");
     }
 
     pub(super) fn problem(&mut self, problem: &Problem) {
