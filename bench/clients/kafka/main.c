@@ -211,7 +211,8 @@ static struct usage longest_pause(void) {
 static struct usage observe(void) {
     struct usage start = begin();
     puts("ready");
-    has_input(-1);
+    /* The line may arrive in pieces, and its writer fails if this process exits before the last. */
+    for (int byte = 0; byte != '\n' && byte != EOF;) byte = getchar();
     return since(start);
 }
 
