@@ -3,7 +3,7 @@
 
 use std::ops::Range;
 
-use flexlog_protocol::holes::NumberSet;
+use flexlog_protocol::holes::{NumberSet, Probe};
 use flexlog_protocol::{Color, SeqNum, Tag};
 use rustc_hash::FxHashMap;
 
@@ -114,10 +114,43 @@ impl Dead {
         self.removed.get(&color).is_some_and(|removed| removed.voids.contains(number))
     }
 
-    /// Whether a record is void, or trimmed under all of its tags.
-    pub(super) fn is_removed(&self, key @ (color, number): Key, encoded: &[u8]) -> bool {
+    /// [`Self::is_void`] for each key. If they ascend, it decodes the holes among them only once.
+    pub(super) fn are_void(&self, keys: impl Iterator<Item = Key>) -> Vec<bool> {
+        let mut probed = None;
+        let mut probe: Option<Probe<'_>> = None;
+        let mut flags = Vec::new();
+        for (color, number) in keys {
+            if probed.replace(color) != Some(color) {
+                probe = self.removed.get(&color).map(|removed| removed.voids.probe());
+            }
+            flags.push(probe.as_mut().is_some_and(|probe| probe.contains(number)));
+        }
+        flags
+    }
+
+    /// Whether a record has tags, and is trimmed under all of them.
+    pub(super) fn is_trimmed_by_tags(&self, (color, number): Key, encoded: &[u8]) -> bool {
         let Some(removed) = self.removed.get(&color) else { return false };
         let is_trimmed = |tag: &[u8]| removed.tags.get(tag).is_some_and(|point| number <= *point);
-        self.is_void(key) || Sums::of(encoded).is_some_and(|(sums, mut tags)| sums.tagged > 0 && tags.all(is_trimmed))
+        Sums::of(encoded).is_some_and(|(sums, mut tags)| sums.tagged > 0 && tags.all(is_trimmed))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_key_is_looked_up_in_the_holes_of_its_color() {
+        let n = SeqNum::from_raw;
+        let mut dead = Dead::default();
+        for step in [2, 3] {
+            let numbers = (0..1000).map(|at| n(step * at)..n(step * at + 1)).collect();
+            dead.remove(&Removal::Numbers { color: Color(step), numbers });
+        }
+        let keys = || (1..=4).flat_map(|color| (0..3100).map(move |at| (Color(color), n(at))));
+        let flags = dead.are_void(keys());
+        assert_eq!(flags.iter().filter(|is_void| **is_void).count(), 2000);
+        assert!(keys().map(|key| dead.is_void(key)).eq(flags));
     }
 }

@@ -119,10 +119,13 @@ impl Merge {
                 Head::Parsed(row, block, 0)
             }
             Head::Parsed(row, block, mut next) => {
-                while let Some(slot) = block.slots.get(next).filter(|slot| slot.keys.start <= limit) {
+                let slots = &block.slots[next..];
+                let keys = slots.iter().map(|slot| slot.keys.start).take_while(|key| *key <= limit);
+                let voids = tier.dead().are_void(keys);
+                for (slot, is_void) in slots.iter().zip(voids) {
                     let key = slot.keys.start;
                     match block.intact(slot) {
-                        Some((_, encoded)) if Some(key) <= self.last || self.is_dead(tier, key, encoded) => {}
+                        Some((_, encoded)) if Some(key) <= self.last || self.is_dead(tier, key, encoded, is_void) => {}
                         Some((crc, encoded)) => {
                             self.last = Some(key);
                             pieces.push(Piece::Record(key, crc, block.bytes.slice_ref(encoded)));
@@ -148,10 +151,10 @@ impl Merge {
             && file.is_intact(row, stored)
     }
 
-    fn is_dead(&mut self, tier: &Tier, key @ (color, number): Key, encoded: &[u8]) -> bool {
+    fn is_dead(&mut self, tier: &Tier, key @ (color, number): Key, encoded: &[u8], is_void: bool) -> bool {
         let dead = tier.dead();
         let point = dead.trim_point(color);
-        let is_removed = self.drops_removed && dead.is_removed(key, encoded);
+        let is_removed = self.drops_removed && (is_void || dead.is_trimmed_by_tags(key, encoded));
         drop(dead);
         planted_bug!(RewriteDropsFirstLiveRecord => let point = point.map(SeqNum::above));
         // A damaged copy has no readable tags. Without this one, readers would take it for a live record.

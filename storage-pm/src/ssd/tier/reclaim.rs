@@ -206,11 +206,12 @@ impl Tier {
         for ordinal in (stride / 2..blocks).step_by(stride) {
             let block = file.block(&index.nth(file, ordinal).ok()??.1).ok()?;
             let dead = self.dead();
-            for slot in &block.slots {
+            let voids = dead.are_void(block.slots.iter().map(|slot| slot.keys.start));
+            for (slot, is_void) in block.slots.iter().zip(voids) {
                 let Some((_, encoded)) = block.intact(slot) else { continue };
                 let key = slot.keys.start;
                 total += encoded.len() as u64;
-                if dead.trim_point(key.0) < Some(key.1) && !dead.is_removed(key, encoded) {
+                if dead.trim_point(key.0) < Some(key.1) && !is_void && !dead.is_trimmed_by_tags(key, encoded) {
                     live += encoded.len() as u64;
                 }
             }
