@@ -17,7 +17,7 @@ use crate::servers::anonymous_bytes;
 const NODES: usize = 3;
 const COLOR: &str = "table";
 const BATCH: u64 = 1000;
-const TIMEOUT: Duration = Duration::from_secs(1200);
+const TIMEOUT: Duration = Duration::from_secs(3600);
 /// The files count as settled once their size has not changed for this long.
 const SETTLED_AFTER: Duration = Duration::from_secs(20);
 const PROBE_EVERY: Duration = Duration::from_millis(5);
