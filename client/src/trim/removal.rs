@@ -31,7 +31,8 @@ impl Log {
         let Some(upto) = ranges.iter().filter_map(|numbers| numbers.end.below()).max() else { return Ok(()) };
         // A member would wait for later numbers, and remove records that the caller has never seen.
         self.require_below_tail(upto).await?;
-        for some in ranges.chunks(MAX_REMOVED_RANGES) {
+        // The appends of the shard wait while its members apply a request, so keep each short.
+        for some in ranges.chunks(MAX_REMOVED_RANGES / 4) {
             let removed = self.following(|location| self.remove_at(location, some));
             removed.await.map_err(|error| self.trim_error(error, upto))?;
         }
