@@ -15,8 +15,8 @@ mod changes;
 mod clients;
 mod cluster;
 mod cluster_append;
-#[cfg(feature = "peers")]
 mod compaction;
+#[cfg(feature = "peers")]
 mod consensus;
 mod echo;
 mod edge;
