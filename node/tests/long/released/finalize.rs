@@ -33,7 +33,7 @@ fn assert_refused(command: Command, folder: &Path, why: &str) {
 fn is_compressing(store: &Path) -> bool {
     let mut inspect = Command::new(binary());
     inspect.args(["inspect", "--json"]).arg(store);
-    outcome(inspect, "").is_ok_and(|report| report.contains(r#""version":11"#))
+    outcome(inspect, "").is_ok_and(|report| report.contains(r#""version":12"#))
 }
 
 #[test]

@@ -106,7 +106,8 @@ fn a_released_producer_leaves_no_gap_in_the_offsets() {
 
     assert_eq!(kafka.produce("t", batch((9, 0, 700), [7])), Err(OUT_OF_ORDER_SEQUENCE_NUMBER));
     kafka.call(2, &delete_records_request("t", LATEST));
-    assert_eq!(kafka.produce("t", batch((9, 0, 100), 100..200)), Ok(100));
+    // The first connection would take this batch for one that overtakes the refused one.
+    assert_eq!(up.connect().produce("t", batch((9, 0, 100), 100..200)), Ok(100));
 }
 
 #[test]

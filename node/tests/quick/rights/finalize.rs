@@ -8,7 +8,7 @@ use super::*;
 fn is_compressing(data: &Path) -> bool {
     let mut inspect = Command::new(binary());
     inspect.args(["inspect", "--json"]).arg(data);
-    flexlog_testkit::outcome(inspect, "").unwrap().contains(r#""version":11"#)
+    flexlog_testkit::outcome(inspect, "").unwrap().contains(r#""version":12"#)
 }
 
 fn finalized(user: &User) -> serde_json::Value {
