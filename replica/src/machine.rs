@@ -522,6 +522,8 @@ Input::JournalReady { is_damaged } => self.on_journal_ready(is_damaged),
         self.repair().tick(None);
         self.reads().expire();
         self.exports.expire(&mut self.io);
+        self.releases.expire(&mut self.io);
+        self.removals.expire(&mut self.io);
         self.donor.snapshots.tick(self.journal.chunk_bytes(), &mut self.io);
         self.puller.tick(&mut self.state, &mut self.io);
         self.step_learner(Learner::tick);

@@ -80,7 +80,7 @@ impl Releases {
     /// Takes the steps that the state allows. Call it after every input.
     pub(crate) fn advance(&mut self, state: &State, io: &mut Io) {
         self.waiting.retain_mut(|waiting| {
-            if let Some(answer) = waiting.answer(state, io.now) {
+            if let Some(answer) = waiting.answer(state) {
                 io.answer(waiting.caller.0, answer);
                 return false;
             }
@@ -94,6 +94,14 @@ impl Releases {
             }
             true
         });
+    }
+
+    /// Fails the requests whose deadlines have passed.
+    pub(crate) fn expire(&mut self, io: &mut Io) {
+        let now = io.now;
+        for waiting in self.waiting.extract_if(.., |waiting| waiting.deadline <= now) {
+            io.fail(waiting.caller, Failure::NotReady("the shard did not release the tags in time: try again".into()));
+        }
     }
 
     pub(crate) fn next_deadline(&self) -> Option<Time> {
@@ -121,15 +129,12 @@ impl Waiting {
     }
 
     /// The client's answer, if the request has ended.
-    fn answer(&self, state: &State, now: Time) -> Option<Answer> {
+    fn answer(&self, state: &State) -> Option<Answer> {
         let Self { caller: (_, id), color, .. } = *self;
         let why = match self.step {
             Step::Written(last) if last <= state.log.commit() => return Some(Answer::Noted { id, commit: true }),
             _ if state.phases.committed(color) == Phase::Dropped => Failure::deleted(color),
             _ if !state.phases.is_open(color) => Failure::NotReady("the color is being moved: try again".into()),
-            _ if self.deadline <= now => {
-                Failure::NotReady("the shard did not release the tags in time: try again".into())
-            }
             _ => return None,
         };
         Some(Answer::failed(id, why))

@@ -73,6 +73,17 @@ impl Removals {
         });
     }
 
+    /// Fails the requests whose deadlines have passed.
+    pub(crate) fn expire(&mut self, io: &mut Io) {
+        let now = io.now;
+        for waiting in self.0.extract_if(.., |waiting| waiting.deadline <= now) {
+            io.fail(
+                waiting.caller,
+                Failure::NotReady("the shard did not remove the records in time: try again".into()),
+            );
+        }
+    }
+
     pub(crate) fn next_deadline(&self) -> Option<Time> {
         self.0.first().map(|waiting| waiting.deadline)
     }
@@ -94,9 +105,6 @@ impl Waiting {
         let phase = state.phases.committed(color);
         match phase {
             Phase::Dropped => return Err(Failure::deleted(color)),
-            _ if self.deadline <= io.now => {
-                return Err(Failure::NotReady("the shard did not remove the records in time: try again".into()));
-            }
             Phase::Closing | Phase::Closed => {
                 return Err(Failure::NotReady("the color is being moved: try again".into()));
             }
