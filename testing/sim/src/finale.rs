@@ -29,6 +29,8 @@ pub(crate) const JOIN_MICROS: u64 = 1_000_000;
 const MEND_ROUNDS: usize = 3;
 /// Longer than a leader waits for the last members to report a token.
 const ROUND_MICROS: u64 = 60_000;
+/// Longer than a member pauses between the steps of a long task.
+const STEP_MICROS: u64 = 1_000;
 
 impl World {
     pub(crate) fn finale(&mut self) -> Checked {
@@ -249,6 +251,21 @@ impl World {
         self.rest()
     }
 
+    /// Like [`Self::wait`], but does not jump over the members' short pauses. A donor pauses before each chunk of its
+    /// state, so it sends only one for each jump of the clock.
+    fn wait_in_steps(&mut self, mut micros: u64) -> Checked {
+        while micros > STEP_MICROS && self.is_member_due_within(STEP_MICROS) {
+            self.wait(STEP_MICROS)?;
+            micros -= STEP_MICROS;
+        }
+        self.wait(micros)
+    }
+
+    fn is_member_due_within(&self, micros: u64) -> bool {
+        let mut members = self.machines.iter().filter_map(Machine::up);
+        members.any(|member| member.engine.next_deadline().is_some_and(|due| due <= self.now.after(micros)))
+    }
+
     /// Trims everything in every tenth round of waiting, because a store may be full.
     pub(crate) fn make_room(&mut self, round: usize) {
         if round % 10 == 9 && !self.kind.small_areas {
@@ -265,7 +282,12 @@ impl World {
                 Some(why) => last = why,
             }
             self.make_room(round);
-            self.wait(JOIN_MICROS)?;
+            // Jumps are cheaper, and enough for all but the largest states.
+            if round < JOIN_ROUNDS / 2 {
+                self.wait(JOIN_MICROS)?;
+            } else {
+                self.wait_in_steps(JOIN_MICROS)?;
+            }
         }
         let usage: Vec<_> = self.machines.iter().filter_map(Machine::up).map(|member| member.store().usage()).collect();
         Err(liveness::stuck(format!("with every replica there, not all are in the view: {last}; {usage:?}")))
