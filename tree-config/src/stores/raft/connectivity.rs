@@ -68,7 +68,11 @@ impl Member {
 
     /// The other voters that accept a new connection from this one.
     pub(super) async fn dialable(&self) -> BTreeSet<Id> {
-        let within = self.locator.dial_timeout();
+        let mut within = self.locator.dial_timeout();
+        // Pings of a lost leader are not measured. An outdated delay would make every answer too late for the survey.
+        if self.lost_leader.borrow().is_some() {
+            within = within.min(self.locator.dial_timeout_without_pings());
+        }
         let mut dials = Vec::new();
         for (id, voter) in self.other_voters() {
             dials.push(async move { self.locator.is_dialable(&voter, within).await.then_some(id) });

@@ -198,6 +198,11 @@ impl Locator {
         self.detect + pace.delay(self.detect) + pace.dial_time()
     }
 
+    /// Like [`Locator::dial_timeout`], but from recent dials alone.
+    pub(super) fn dial_timeout_without_pings(&self) -> Duration {
+        self.detect + 2 * self.pace.lock().dial_time()
+    }
+
     /// A silent host is pinged after this time, and disconnected after twice this time.
     pub(super) fn silence(&self) -> Duration {
         self.detect + self.dial_timeout()

@@ -101,6 +101,17 @@ fn a_broken_link_moves_the_leader_once() {
 }
 
 #[test]
+fn a_link_that_was_slow_before_it_broke_moves_the_leader() {
+    with_three(async |world, [leader, one, _]| {
+        world.slow_down(one, DETECT / 2);
+        world.pass(4 * SECOND).await;
+        world.block_dials(one, leader, false);
+        world.slow_down(one, Duration::ZERO);
+        check(world, &[one], 25 * SECOND).await.unwrap();
+    });
+}
+
+#[test]
 fn slow_syncs_keep_the_leader_and_allow_elections() {
     for sync in [SECOND, 2 * SECOND] {
         with_three(async |world, all @ [leader, ..]| {

@@ -171,14 +171,18 @@ async fn one_fault(world: &Arc<World>) {
     sleep(Duration::from_millis(world.below(1000))).await;
 }
 
-/// `is_planted`: all disks lose what was written during the faults.
+/// `is_planted`: the only fault is that all disks lose what the clients wrote.
 fn run(seed: u64, is_planted: bool) -> Vec<String> {
     simulated(async {
         let (world, history) = (World::start(VOTERS, seed).await, History::default());
         let earlier = Vec::from_iter((0..VOTERS).map(|at| world.journal(at)));
         let trouble = async {
             for _ in 0..FAULTS {
-                one_fault(&world).await;
+                if is_planted {
+                    world.pass(Duration::from_secs(1)).await;
+                } else {
+                    one_fault(&world).await;
+                }
                 // No intact journal is ever refused.
                 history
                     .faults
