@@ -369,6 +369,7 @@ impl Scheduler {
         self.resumes_legacy = false;
         self.answer_signal_waits(journal);
         if self.appending.is_none()
+            && !self.would_signal_overtake_call()
             && let Some((position, operation)) = self.queued_appends.pop_front()
         {
             self.appending = Some(position);
@@ -386,6 +387,17 @@ impl Scheduler {
             self.engine.append(&cancel, None, false).await.map_err(|error| Stop::Stuck(error.to_string()))?;
         }
         Ok(())
+    }
+
+    /// Whether the queue begins with a signal, and the log still lacks an earlier callee, which may be its recipient.
+    fn would_signal_overtake_call(&self) -> bool {
+        let Some((position, Operation { request: Request::SendSignal { .. }, .. })) = self.queued_appends.front()
+        else {
+            return false;
+        };
+        self.outgoing.iter().any(|(entry, _)| {
+            matches!(&entry.event, Event::Init(Init { caller: Some(caller), .. }) if caller.position < *position)
+        })
     }
 
     /// Answers the waits whose signals have come, in the order of those.

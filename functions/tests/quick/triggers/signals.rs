@@ -39,6 +39,22 @@ async fn signals_come_by_http_by_the_command_and_from_functions() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_signal_reaches_a_callee_that_was_made_in_the_same_step() {
+    const PLACE: Fun<String, String> = Fun::new("place");
+    async fn place(ctx: Ctx, key: String) -> Result<String, Error> {
+        let callee = ctx.call(ORDER.key(key.clone()), &()).send();
+        for name in ["a", "b", "c", "d"] {
+            ctx.send_signal(ORDER.key(key.clone()), name, &1).await?;
+        }
+        Ok(callee.await?.to_string())
+    }
+    let served = start(|worker| worker.on(ORDER, order).on(PLACE, place)).await;
+    let (status, id) = served.ask("POST /place", &[], "\"ann\"");
+    assert_eq!(status, 200, "{id}");
+    assert_eq!(served.ask(&format!("GET /calls/{}", id.as_str().unwrap()), &[], ""), (200, json!([1, 1, 1, 1])));
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn the_command_runs_a_failed_call_again_once() {
     static IS_FIXED: AtomicBool = AtomicBool::new(false);
     let measure = |_: Ctx, text: String| async move {
