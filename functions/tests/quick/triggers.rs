@@ -326,6 +326,8 @@ async fn bad_definitions_are_refused_with_a_next_step() {
     served.functions.set_consumer("c", Consumer::new("orders", RECEIVE)).await.unwrap();
     for (change, status, part) in [
         (json!({"color": "functions"}), 400, "the application's own color"),
+        (json!({"color": "functions.functions-state"}), 400, "the application's own color"),
+        (json!({"dead_letter": "functions.functions-state"}), 400, "choose another dead-letter color"),
         (json!({"color": "other"}), 409, "consumer rm c"),
         (json!({"from": "end"}), 409, "from 'beginning', and these cannot change"),
         (json!({"from": "now"}), 400, "use 'beginning', 'end' or a number"),

@@ -4,6 +4,7 @@ use std::convert::Infallible;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use flexlog_protocol::api::functions_state_of;
 use flexlog_protocol::limits::MAX_TAG_BYTES;
 use flexlog_protocol::{SeqNum, Tag};
 use futures::future::BoxFuture;
@@ -298,9 +299,10 @@ impl Consumer {
         if self.color.is_empty() || self.color.len() > MAX_NAME_BYTES {
             return Err(format!("invalid color name '{:.40}': use 1 to {MAX_NAME_BYTES} bytes", self.color));
         }
-        if self.color == application {
+        let color = &self.color;
+        if color == application || *color == functions_state_of(application) {
             return Err(format!(
-                "'{application}' is the application's own color, where each call would trigger more: consume another \
+                "'{color}' is the application's own color, where each call would trigger more: consume another \
                  color, to which functions can append"
             ));
         }
@@ -336,7 +338,7 @@ impl Consumer {
         let is_partition = color
             .rsplit_once('/')
             .is_some_and(|(topic, index)| self.topic.as_deref() == Some(topic) && index.parse::<u32>().is_ok());
-        if color == application || *color == self.color || is_partition {
+        if color == application || *color == functions_state_of(application) || *color == self.color || is_partition {
             return Err(format!("the consumer or its application reads '{color}': choose another dead-letter color"));
         }
         Ok(())
