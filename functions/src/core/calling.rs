@@ -204,8 +204,14 @@ impl Engine {
     pub async fn call(&self, call: NewCall, is_new: bool, after: Option<Duration>) -> Result<Started, CallError> {
         self.wait_for_parking().await;
         self.check(&call)?;
-        let (id, at) = (call.id, self.host.now());
-        let mut init = Init { is_new, ..self.init(call, after, false) };
+        let id = call.id;
+        let init = Init { is_new, ..self.init(call, after, false) };
+        self.append_init(id, init).await
+    }
+
+    /// Appends the first record of a checked call, unless one with its id exists.
+    pub(super) async fn append_init(&self, id: Id, mut init: Init) -> Result<Started, CallError> {
+        let (is_new, at) = (init.is_new, self.host.now());
         if !is_new {
             init.options.input_hash = input_hash(&init);
             // While the store is unavailable the call is accepted, and its attempt looks for a result.

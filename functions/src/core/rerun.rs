@@ -8,8 +8,9 @@ use super::calling::{AFTER, After, CallError, NewCall};
 use super::collect::RESULT_MILLIS;
 use super::engine::Engine;
 use super::journal::{BARRIER, Journal};
-use super::record::{Entry, Event, Id, MAX_VALUE_BYTES, Signature, hash};
+use super::record::{Entry, Event, Id, Init, MAX_VALUE_BYTES, Signature, hash};
 use super::triggers::dead_letter::DEAD_LETTER;
+use super::triggers::definition::sibling_id;
 
 /// The store's table of failed calls, by id.
 pub(super) const FAILED: &str = "flexlog.failed";
@@ -22,6 +23,8 @@ struct Failed {
     function: String,
     key: Option<String>,
     input: Box<RawValue>,
+    #[serde(default)]
+    is_triggered: bool,
 }
 
 /// The call that repeats a failed one.
@@ -40,12 +43,13 @@ pub(super) fn keep_input(journal: &Journal) -> Option<Entry> {
         return None;
     }
     let ended = journal.engine.host.now();
+    let is_triggered = init.options.is_triggered;
     let failed = if init.function == AFTER {
         let After { function, key, input, .. } = serde_json::from_str(&journal.body.input).ok()?;
-        Failed { ended, function, key, input }
+        Failed { ended, function, key, input, is_triggered }
     } else {
         let input = serde_json::from_str(&journal.body.input).ok()?;
-        Failed { ended, function: init.function.clone(), key: init.key.clone(), input }
+        Failed { ended, function: init.function.clone(), key: init.key.clone(), input, is_triggered }
     };
     let json = serde_json::to_string(&failed).ok().filter(|json| json.len() <= MAX_KEPT_BYTES)?;
     Some(journal.entry(Event::Write {
@@ -72,9 +76,15 @@ impl Engine {
         let Some(failed) = failed.filter(|failed| self.host.now() < failed.ended + RESULT_MILLIS) else {
             return Err(refuse("its input is not kept. If a caller awaited it, rerun that; else start a new call"));
         };
-        let Failed { ended, function, key, input } = failed;
-        let id = Id(hash(&["rerun", &id.to_string(), &ended.to_string()]));
+        let Failed { ended, function, key, input, is_triggered } = failed;
+        let derived = hash(&["rerun", &id.to_string(), &ended.to_string()]);
+        // It stays its consumer's call, so a record that crashes again is a dead letter and does not block its key.
+        let id = if is_triggered { sibling_id(id, derived) } else { Id(derived) };
         let call = NewCall { id, function, key, input: input.get().to_owned(), trace: None };
-        Ok(Rerun { id, started: self.call(call, false, None).await?.is_now })
+        self.wait_for_parking().await;
+        self.check(&call)?;
+        let mut init = Init { is_new: false, ..self.init(call, None, false) };
+        init.options.is_triggered = is_triggered;
+        Ok(Rerun { id, started: self.append_init(id, init).await?.is_now })
     }
 }

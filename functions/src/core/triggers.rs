@@ -10,7 +10,7 @@ pub(crate) mod consumer;
 mod consuming;
 mod cursor;
 pub(crate) mod dead_letter;
-mod definition;
+pub(super) mod definition;
 pub(crate) mod environment;
 pub(crate) mod input;
 mod merge;

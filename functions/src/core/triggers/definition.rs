@@ -114,6 +114,12 @@ pub(super) fn random_id(ids: &RangeInclusive<Id>, engine: &Engine) -> Id {
     Id(ids.start().0 | (engine.host.random() % (1 << RANDOM_BITS)))
 }
 
+/// An id of the trigger that started `call`, with the low bits of `hash`.
+pub(crate) fn sibling_id(call: Id, hash: u128) -> Id {
+    let mask: u128 = (1 << RANDOM_BITS) - 1;
+    Id((call.0 & !mask) | (hash & mask))
+}
+
 /// The name of the large part of a cursor, which is written rarely. No trigger's name has a slash.
 pub(super) fn checkpoint_name(cursor: &str) -> String {
     format!("{cursor}/checkpoint")

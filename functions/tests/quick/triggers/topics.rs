@@ -63,6 +63,11 @@ async fn a_dead_letter_has_the_records_key_and_headers_and_the_error() {
     assert_eq!((letter.header("a"), letter.header("flexlog.color")), (Some("b"), Some("orders")));
     assert!(letter.header("flexlog.error").unwrap().contains("is not the expected JSON"));
     consumer_when(&functions, |info| (info.records, info.in_flight) == (3, 0)).await;
+    // A rerun that fails is a dead letter too.
+    let failed = letter.header("flexlog.call").unwrap().parse().unwrap();
+    let again = functions.rerun(failed).await.unwrap();
+    assert_eq!(next(&mut received).await.header("flexlog.call"), Some(again.to_string().as_str()));
+    assert_eq!(functions.rerun(failed).await.unwrap(), again);
     let circular = Consumer::new("orders", PARSE).topic().dead_letter("orders/1");
     assert!(functions.set_consumer("a", circular).await.unwrap_err().to_string().contains("choose another"));
 }
