@@ -286,8 +286,13 @@ impl Brokers {
 
     fn apply(&self, announcement: &Announcement) {
         let mut roster = self.roster.borrow_mut();
+        let epoch = roster.epoch;
         if !roster.apply(announcement) {
             return;
+        }
+        if self.has_joined() {
+            // A delayed heartbeat changes leaders without knowing it. Only a starting gateway sees joins that are none.
+            roster.epoch = roster.epoch.max(epoch.saturating_add(1));
         }
         let before = self.view.replace(Rc::new(roster.view(&self.own)));
         if !self.has_joined() {

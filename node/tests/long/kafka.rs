@@ -18,12 +18,13 @@ const NOT_COORDINATOR: i16 = 16;
 /// A cluster, and the addresses of its Kafka ports.
 fn cluster(count: usize) -> (Nodes, Vec<String>) {
     let (nodes, addresses) = (Plan::new(count).prepare(), free_addresses(count));
+    let secret = nodes.secret_file().display().to_string();
     for (node, address) in addresses.iter().enumerate() {
-        nodes.add_options(node, &["--kafka", address]);
+        nodes.add_options(node, &["--kafka", address, "--secret-file", &secret]);
         nodes.restart(node);
     }
     nodes.all().for_each(|node| nodes.wait_until_listening(node));
-    nodes.run(&["cluster", "init", "--timeout", "5m"]);
+    nodes.run(&["cluster", "init", "--timeout", "5m", "--token-file", &secret]);
     nodes.wait_until_settled();
     for address in &addresses {
         until("all brokers are known", || {

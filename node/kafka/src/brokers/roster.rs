@@ -63,8 +63,8 @@ pub(super) struct Roster {
     members: BTreeMap<i32, Member>,
     /// The id of each node's last broker. It names the replicas of a node that is down.
     ids: BTreeMap<String, i32>,
-    /// The highest epoch of any announcement.
-    epoch: i32,
+    /// At least the highest epoch of any announcement.
+    pub epoch: i32,
     /// Leaders have changed since the epoch last rose.
     pub needs_epoch: bool,
     position: u64,

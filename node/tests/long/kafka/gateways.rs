@@ -37,7 +37,8 @@ pub struct Gateways {
 impl Gateways {
     pub fn start() -> Self {
         let (nodes, addresses) = cluster(3);
-        let admin_token = nodes.run(&["rights", "enable"]).trim().to_owned();
+        let secret = nodes.secret_file().display().to_string();
+        let admin_token = nodes.run(&["rights", "enable", "--token-file", &secret]).trim().to_owned();
         let run = |line: &str| {
             let words = Vec::from_iter(line.split(' ').chain(["--token", admin_token.as_str()]));
             until(line, || nodes.try_run(&words))
