@@ -205,7 +205,7 @@ fn damage_is_named_and_no_color_is_made_of_it() {
 
     let whole = fs::read(&manifest).unwrap();
     let mut newer = whole[..whole.len() - 4].to_vec();
-    newer[8] = 4;
+    newer[8] = 5;
     newer.extend(crc32c(&newer).to_le_bytes());
     fs::write(&manifest, &newer).unwrap();
     for args in [&["restore", backups][..], &["backup", backups], &["backup", backups, "--keep", "1"]] {
