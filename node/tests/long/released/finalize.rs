@@ -65,7 +65,7 @@ fn a_released_folder_goes_back_until_it_is_finalized() {
     }
     assert_whole(&server.address, "up.expected.tsv");
     server.terminate();
-    assert_refused(up(&old), &data, "format 11");
+    assert_refused(up(&old), &data, "format 12");
     assert_whole(&start(new).address, "up.expected.tsv");
 }
 
