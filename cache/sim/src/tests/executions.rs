@@ -54,8 +54,8 @@ const EXECUTIONS: [(usize, Plant, u64, Invariant); 43] = [
     (39, Driver(NoDepartures), 27, Present),
     (40, Driver(NoUpgradeGate), 16, Compatible),
     (41, Driver(FirstPartOnly), 56, KSafe),
-    (42, Driver(NoIdentity), 7, Present),
-    (43, Driver(NoExpiry), 7, Present),
+    (42, Driver(NoIdentity), 27, Present),
+    (43, Driver(NoExpiry), 47, Present),
 ];
 
 #[test]
