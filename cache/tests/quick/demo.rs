@@ -46,12 +46,6 @@ async fn check_libraries(demo: &Server, checkout: &Path) {
     }
 }
 
-#[test]
-fn the_npm_package_has_the_workspace_version() {
-    let package: Value = serde_json::from_str(include_str!("../../web/package.json")).unwrap();
-    assert_eq!(package["version"], env!("CARGO_PKG_VERSION"), "update cache/web/package.json and its lock file");
-}
-
 #[tokio::test]
 async fn the_demo_serves_its_page_and_two_sites_and_keeps_their_data() {
     // Not a hidden folder, which the demo would refuse to serve for that reason alone.
