@@ -29,14 +29,14 @@ const MAX_GROUP_BYTES: u64 = 64 << 10;
 /// Arguments of `flexlog append`.
 #[derive(Args)]
 pub struct AppendArgs {
-    /// The color; it is created if there is none of this name. With JSON input it may be left out: each record then goes to the color
-    /// that its line names, as in what `tail --json` prints of several.
+    /// The color, which is created if it does not exist. Optional with JSON input whose lines name their colors, such
+    /// as the output of `tail --json --names`.
     #[arg(required_unless_present_any = ["json", "input"], required_if_eq_any = [("input", "bytes"), ("input", "text")])]
     color: Option<String>,
     /// Read from this file instead of standard input.
     #[arg(long, value_name = "F")]
     file: Option<PathBuf>,
-    /// Append the whole input as one record, byte for byte: `read --raw` gives it back. Without this each line is a record.
+    /// Append the whole input as one record, byte for byte, instead of one record per line.
     #[arg(long, requires = "color")]
     raw: bool,
     /// How lines become records. The default is text, or json if --json is given and the input starts like that; each
@@ -46,21 +46,21 @@ pub struct AppendArgs {
     /// Fail if the color does not exist.
     #[arg(long)]
     no_create: bool,
-    /// Give every record this tag; up to 64 times.
+    /// Add this tag to every record; may be repeated up to 64 times.
     #[arg(long = "tag", value_name = "TAG", value_parser = tags::known)]
     tags: Vec<Tag>,
-    /// Give every record this header; may be repeated, also with one name.
+    /// Add this header to every record; may be repeated, even with the same name.
     #[arg(long = "header", value_name = "NAME=VALUE", value_parser = header)]
     headers: Vec<Header>,
     #[command(flatten)]
     keys: KeyArgs,
-    /// Print no numbers.
+    /// Do not print the record numbers.
     #[arg(long, short)]
     quiet: bool,
-    /// Show no progress bar. A long append has one on a terminal, unless its numbers are printed there.
+    /// Hide the progress bar. A long append shows one on a terminal, unless its numbers are printed there.
     #[arg(long)]
     no_progress: bool,
-    /// How long a record may wait for the cluster, as through a restart.
+    /// How long a record may wait for the cluster, for example during a restart.
     #[arg(long, value_name = "TIME", default_value = "30s", value_parser = |text: &str| amount::wait(text, 86_400))]
     timeout: Duration,
     #[command(flatten)]

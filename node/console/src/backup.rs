@@ -22,26 +22,26 @@ const NAMES_SHOWN: usize = 10;
 #[command(group(clap::ArgGroup::new("job").args(["color", "list", "verify", "keep"])))]
 #[command(group(clap::ArgGroup::new("offline").args(["list", "verify", "keep"])))]
 pub struct BackupArgs {
-    /// Where the backups are: a folder, or s3://BUCKET/PREFIX (also gs:// and az://).
+    /// The backup location: a folder, or s3://BUCKET/PREFIX (also gs:// and az://).
     #[arg(value_name = "DEST")]
     destination: String,
     /// Only this color and its cursors; may be repeated.
     #[arg(long, value_name = "NAME")]
     color: Vec<String>,
-    /// Take none, and list those that are there.
+    /// List the existing backups instead of taking one.
     #[arg(long)]
     list: bool,
-    /// Take none, and check every byte that the newest one needs.
+    /// Verify the newest backup instead of taking one.
     #[arg(long)]
     verify: bool,
-    /// With --verify: this backup.
+    /// With --verify: the id of the backup to verify.
     #[arg(long, value_name = "N", requires = "verify", conflicts_with_all = ["color", "list", "keep"],
           value_parser = amount::within::<u64>(1, u64::MAX))]
     id: Option<u64>,
-    /// Take none, and drop all but the newest N.
+    /// Delete all but the newest N backups instead of taking one.
     #[arg(long, value_name = "N", value_parser = amount::within::<usize>(1, u32::MAX.into()))]
     keep: Option<usize>,
-    /// With --list, --verify or --keep: only the backups of the cluster whose id starts like this.
+    /// With --list, --verify or --keep: only the backups of the cluster with this id prefix.
     #[arg(long, value_name = "ID", requires = "offline", conflicts_with_all = ["id", "color"])]
     of: Option<String>,
     /// How long to wait for an unavailable shard before backing up the other colors without it.
@@ -60,10 +60,10 @@ pub struct BackupArgs {
 /// Arguments of `flexlog restore`.
 #[derive(Args)]
 pub struct RestoreArgs {
-    /// Where the backups are: a folder, or s3://BUCKET/PREFIX (also gs:// and az://).
+    /// The backup location: a folder, or s3://BUCKET/PREFIX (also gs:// and az://).
     #[arg(value_name = "SRC")]
     source: String,
-    /// This backup, and not the newest.
+    /// The id of the backup to restore [default: the newest].
     #[arg(long, value_name = "N", value_parser = amount::within::<u64>(1, u64::MAX))]
     id: Option<u64>,
     /// Only this color and its cursors; may be repeated.
@@ -72,10 +72,10 @@ pub struct RestoreArgs {
     /// With one --color: restore it under this name.
     #[arg(long = "rename", value_name = "NAME", requires = "color")]
     new_name: Option<String>,
-    /// Only the colors that the cluster lacks, as after giving up a shard.
+    /// Restore only the colors that the cluster lacks, for example after giving up a shard.
     #[arg(long, conflicts_with = "new_name")]
     missing: bool,
-    /// The newest backup of the cluster whose id starts like this.
+    /// Restore the newest backup of the cluster with this id prefix.
     #[arg(long, value_name = "ID", conflicts_with = "id")]
     of: Option<String>,
     #[command(flatten)]

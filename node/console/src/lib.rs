@@ -74,7 +74,7 @@ pub struct Common {
     /// The token and certificates.
     #[command(flatten)]
     pub credentials: CredentialArgs,
-    /// Print one JSON object a line, payloads in base64.
+    /// Print one JSON object per line, with payloads in base64.
     #[arg(long)]
     pub json: bool,
 }

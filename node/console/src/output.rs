@@ -13,20 +13,19 @@ use super::{Stop, moment, note, printed};
 /// What is printed of a record.
 #[derive(Args, Clone, Copy, Default)]
 pub struct Shape {
-    /// Print the name of each record's color and a tab before it.
+    /// Prefix each record with its color's name and a tab.
     #[arg(long)]
     pub names: bool,
-    /// Print each record's number and a tab before it.
+    /// Prefix each record with its number and a tab.
     #[arg(long)]
     pub numbers: bool,
-    /// Print each record's time in UTC and a tab before it; `-` for one that has none. It is that of its writer's clock.
+    /// Prefix each record with its writer's timestamp in UTC, or `-` if it has none, and a tab.
     #[arg(long)]
     pub times: bool,
-    /// Print the bytes of the records alone, without a newline behind each: a file that was appended with --raw comes out as
-    /// it went in.
+    /// Print only the payloads, without newlines. This reproduces a file that was appended with --raw.
     #[arg(long, conflicts_with_all = ["names", "numbers", "times", "json", "text"])]
     pub raw: bool,
-    /// With --json, give the payload and the tags of a record as text if they are UTF-8. The field `encoding` says which it is.
+    /// With --json: print payloads and tags as text if they are UTF-8. The field `encoding` names the form.
     #[arg(long, requires = "json")]
     pub text: bool,
 }

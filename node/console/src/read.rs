@@ -20,12 +20,12 @@ use super::{Common, Running, Stop, amount, at_once, note, number, tags, terminal
 pub struct ReadArgs {
     /// The color.
     color: String,
-    /// The number of one record, epoch.counter; all records are printed without it.
+    /// The number of a single record, as EPOCH.COUNTER [default: all records].
     #[arg(value_parser = number, allow_negative_numbers = true, conflicts_with_all = ["from", "after", "to", "limit", "tag"])]
     number: Option<SeqNum>,
     #[command(flatten)]
     start: Start,
-    /// Stop behind this number.
+    /// Stop after this number.
     #[arg(long, value_name = "N", value_parser = number)]
     to: Option<SeqNum>,
     /// Stop after this many records.
@@ -46,7 +46,7 @@ struct Start {
     /// Start at this number.
     #[arg(long, value_name = "N", value_parser = number)]
     from: Option<SeqNum>,
-    /// Start behind this number, such as the last one that was printed.
+    /// Start after this number, such as the last one printed.
     #[arg(long, value_name = "N", value_parser = number, conflicts_with = "from")]
     after: Option<SeqNum>,
 }

@@ -13,16 +13,16 @@ use super::{CONNECT_TIMEOUT, Common, Stop, amount, count, note};
 /// Arguments of `flexlog audit`.
 #[derive(Args)]
 pub(crate) struct AuditArgs {
-    /// Only what began at this time or later: an age such as 2h, or a date.
+    /// Show only entries since this time: an age such as 2h, or a date.
     #[arg(long, value_name = "TIME", value_parser = moment::past)]
     since: Option<Moment>,
-    /// Only what this principal did.
+    /// Show only entries of this principal.
     #[arg(long, value_name = "NAME")]
     principal: Option<String>,
-    /// Only what was refused or delayed.
+    /// Show only refused or delayed requests.
     #[arg(long)]
     refused: bool,
-    /// The newest so many entries.
+    /// Show the newest N entries.
     #[arg(long, value_name = "N", default_value_t = 100, value_parser = amount::within::<usize>(1, MAX_ENTRIES as u64))]
     last: usize,
     #[command(flatten)]

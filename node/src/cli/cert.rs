@@ -33,11 +33,11 @@ const MAX_DAYS: u64 = 36_524;
 /// Commands of `flexlog cert`.
 #[derive(Subcommand)]
 pub(crate) enum CertCommand {
-    /// Make the CA of a cluster. Whoever has its key, ca.key, can admit others: keep it away from the nodes.
+    /// Create a cluster's certificate authority (CA). Its key, ca.key, can admit anyone: do not store it on the nodes.
     Init(InitArgs),
-    /// Make certificates for nodes and clients, signed by the CA.
+    /// Issue certificates for nodes and clients, signed by the CA.
     Issue(IssueArgs),
-    /// List the certificates of a folder, and whether they are valid.
+    /// List the certificates in a folder and check their validity.
     Show(ShowArgs),
 }
 
@@ -50,7 +50,7 @@ pub(crate) struct InitArgs {
     /// The name of the CA, for messages.
     #[arg(long, value_name = "CLUSTER", default_value = "FlexLog")]
     name: String,
-    /// How many days the CA is valid: ten years by default.
+    /// The CA's validity in days.
     #[arg(long, value_name = "N", default_value_t = 3652, value_parser = amount::within::<i64>(1, MAX_DAYS))]
     days: i64,
 }
@@ -58,20 +58,20 @@ pub(crate) struct InitArgs {
 /// Arguments of `flexlog cert issue`.
 #[derive(Args)]
 pub(crate) struct IssueArgs {
-    /// Who it is for: the name of a node or a client, and of its files.
+    /// The names of the nodes or clients, which also name the files.
     #[arg(required = true)]
     names: Vec<String>,
-    /// The folder with the CA; the certificates are put there too.
+    /// The CA's folder, where the certificates are written too.
     #[arg(long, value_name = "DIR")]
     dir: PathBuf,
-    /// A host name or IP address at which the node is reached, without a port; may be given several times
-    /// [default: localhost, 127.0.0.1 and ::1, or with --renew the hosts of the old certificate].
+    /// A host name or IP address of the node, without a port; may be repeated [default: localhost, 127.0.0.1 and ::1,
+    /// or with --renew the hosts of the old certificate].
     #[arg(long = "host", value_name = "ADDRESS")]
     hosts: Vec<String>,
-    /// Make certificates for clients only: they name no host, and cannot join a cluster as a node.
+    /// Issue client certificates, which name no host and cannot join a cluster as a node.
     #[arg(long, conflicts_with = "hosts")]
     client: bool,
-    /// How long the certificates are valid; never longer than the CA is.
+    /// The certificates' validity in days, limited by the CA's.
     #[arg(long, value_name = "N", default_value_t = 365, value_parser = amount::within::<i64>(1, MAX_DAYS))]
     days: i64,
     /// Replace existing certificates.
@@ -82,10 +82,10 @@ pub(crate) struct IssueArgs {
 /// Arguments of `flexlog cert show`.
 #[derive(Args)]
 pub(crate) struct ShowArgs {
-    /// The folder.
+    /// The folder with the certificates.
     #[arg(long, value_name = "DIR")]
     dir: PathBuf,
-    /// Print one JSON object a line.
+    /// Print one JSON object per line.
     #[arg(long)]
     json: bool,
 }

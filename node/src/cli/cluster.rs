@@ -36,15 +36,15 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(15);
 /// What is done with a whole cluster.
 #[derive(Subcommand)]
 pub(crate) enum ClusterCommand {
-    /// Create the cluster of `flexlog serve` nodes that wait for one. It is safe to repeat.
+    /// Create a cluster from waiting `flexlog serve` nodes. Safe to repeat.
     Init(init::InitArgs),
-    /// Print or change the settings of a cluster of `flexlog serve` nodes.
+    /// Show or change the settings of a cluster of `flexlog serve` nodes.
     Set(set::SetArgs),
-    /// Run every process of the cluster on this machine until this command is stopped. An address for HTTP is the first replica's.
+    /// Run all processes of a topology file on this machine. --http applies to the first replica.
     Up {
-        /// The file that describes the cluster.
+        /// The topology file.
         file: PathBuf,
-        /// As the option of `flexlog sequencer`.
+        /// The maximum count of numbers per color and epoch. Small values test epoch rollover.
         #[arg(long, value_name = "N", hide = true)]
         numbers_per_epoch: Option<u32>,
         #[command(flatten)]
@@ -52,13 +52,13 @@ pub(crate) enum ClusterCommand {
         #[command(flatten)]
         http: HttpArgs,
     },
-    /// Change a running cluster to what the file describes: shards, replicas, sequencers, standbys, addresses.
+    /// Apply a changed topology file to a running cluster: shards, replicas, sequencers, standbys and addresses.
     Apply(apply::ApplyArgs),
-    /// Have the cluster spread colors over shards, or leaders over hosts, by their load.
+    /// Balance colors across shards, or leaders across hosts, by load.
     Balance(balance::BalanceArgs),
-    /// Continue a cluster of `flexlog serve` nodes that has lost most of its voters, from the nodes that remain.
+    /// Recover a cluster of `flexlog serve` nodes that has lost its majority of voters.
     Recover(recover::RecoverArgs),
-    /// Give up a shard that has lost all replicas: delete its colors, so that they can be restored, and remove it.
+    /// Remove a shard that has lost all replicas, and delete its colors so that they can be restored.
     GiveUp(give_up::GiveUpArgs),
     /// Finish an upgrade: compress SSD files from now on. The cluster can no longer be rolled back.
     Finalize(finalize::FinalizeArgs),

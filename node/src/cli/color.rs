@@ -29,13 +29,13 @@ use super::{Common, Stop, amount, forget, note, number, tags};
 pub(crate) struct TrimArgs {
     /// The color.
     color: String,
-    /// The last number to forget, epoch.counter.
+    /// The last number to delete, as EPOCH.COUNTER.
     #[arg(value_parser = number, allow_negative_numbers = true)]
     number: SeqNum,
-    /// Forget only what has this tag. A record with several goes once it is forgotten under each of them.
+    /// Trim only this tag. A record with several tags is deleted once it is trimmed under each.
     #[arg(long, value_name = "TAG", value_parser = tags::known)]
     tag: Option<Tag>,
-    /// Have all tags forgotten, too, whose records are trimmed then: see `flexlog forget`.
+    /// Also free the slots of all tags whose records are trimmed: see `flexlog forget`.
     #[arg(long, conflicts_with = "tag")]
     forget_tags: bool,
     #[command(flatten)]
@@ -45,15 +45,15 @@ pub(crate) struct TrimArgs {
 /// What `flexlog color` does.
 #[derive(Subcommand)]
 pub(crate) enum ColorCommand {
-    /// Create a color, and say where it goes and how long its records are kept.
+    /// Create a color, optionally with its placement and retention.
     Create(CreateArgs),
-    /// Change how long a color's records and idempotency keys are kept, and its compaction.
+    /// Change a color's retention, key lifetime or compaction.
     Set(SetArgs),
     /// Show or change a color's labels.
     Labels(labels::LabelsArgs),
     /// Move a color to another owner or other shards while it is in use. It keeps its records and numbers.
     Move(relocate::MoveArgs),
-    /// Delete a color with its records, tags and cursors, for good.
+    /// Permanently delete a color with its records, tags and cursors.
     Delete(delete::DeleteArgs),
     /// List the colors, as `flexlog colors` does.
     List(Common),
@@ -62,13 +62,13 @@ pub(crate) enum ColorCommand {
 /// How long records are kept.
 #[derive(Args)]
 struct Bounds {
-    /// Forget records that are older: 90s, 15m (minutes), 12h, 7d, 6mo, 1y, or none. A month has 30 days, a year 365.
+    /// Delete records older than this: 90s, 15m (minutes), 12h, 7d, 6mo, 1y, or none. A month is 30 days, a year 365.
     #[arg(long, value_name = "AGE", value_parser = amount::age)]
     max_age: Option<BoundChange>,
-    /// Keep the newest records with so many bytes, and forget older ones: 64MiB, 10GiB, 10G, or none.
+    /// Keep this many bytes of the newest records, and delete older ones: 64MiB, 10GiB, 10G, or none.
     #[arg(long, value_name = "SIZE", value_parser = amount::size)]
     max_bytes: Option<BoundChange>,
-    /// Release idempotency keys that are older, and keep their records: 15m, 24h, 7d, or none. With none, a key lasts
+    /// Release idempotency keys older than this, and keep their records: 15m, 24h, 7d, or none. With none, a key lasts
     /// until its records are trimmed.
     #[arg(long, value_name = "AGE", value_parser = parse_key_lifetime)]
     key_lifetime: Option<BoundChange>,
@@ -117,13 +117,13 @@ impl Bounds {
 pub(crate) struct CreateArgs {
     /// The color.
     color: String,
-    /// The position of the tree that counts for it [default: the cluster chooses].
+    /// The sequencer position that numbers its records [default: the cluster chooses].
     #[arg(long, value_name = "POSITION")]
     owner: Option<String>,
-    /// How many shards it is on [default: 1].
+    /// The number of shards to spread it across [default: 1].
     #[arg(long, value_name = "N", value_parser = amount::within::<u32>(1, u32::MAX.into()))]
     width: Option<u32>,
-    /// Give it this label; may be repeated.
+    /// Add this label; may be repeated.
     #[arg(long = "label", value_name = "NAME=VALUE", value_parser = labels::parse)]
     labels: Vec<(String, String)>,
     #[command(flatten)]

@@ -20,7 +20,7 @@ use super::{Stop, count};
 /// Arguments of `flexlog config`.
 #[derive(Subcommand)]
 pub(crate) enum ConfigCommand {
-    /// Check the file that describes a cluster, and print the tree that it describes. Starts and changes nothing.
+    /// Validate a topology file and print its tree, without starting or changing anything.
     Check {
         /// The topology file.
         #[arg(value_name = "FILE")]

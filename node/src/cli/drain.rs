@@ -13,7 +13,7 @@ use super::{Common, Stop};
 pub(crate) struct DrainArgs {
     /// The process: a sequencer's name, NAME-standby-N or replica-ID.
     process: String,
-    /// Take a drained replica in again without restarting it.
+    /// Return a drained replica to service without restarting it.
     #[arg(long)]
     undo: bool,
     #[command(flatten)]

@@ -23,13 +23,13 @@ const MAX_LATE: u32 = 250;
 pub(crate) struct ForgetArgs {
     /// The color.
     color: String,
-    /// Tags to forget; without any, all of the color whose records are trimmed.
+    /// The tags to forget [default: all tags whose records are trimmed].
     #[arg(value_name = "TAG", value_parser = tags::known)]
     tags: Vec<Tag>,
-    /// Read more tags from this file, one a line.
+    /// Read more tags from this file, one per line.
     #[arg(long, value_name = "F")]
     file: Option<PathBuf>,
-    /// Forget the tags that are named also if they have records, and these under them.
+    /// Forget the named tags even if they have records, and trim those records under them.
     #[arg(long)]
     records: bool,
     /// Only release the slots of the named tags. Their records stay readable, and conditions treat the tags as unused.

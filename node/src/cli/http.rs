@@ -38,8 +38,8 @@ fn place(text: &str) -> Result<HttpAddress, String> {
 #[derive(Args, Clone)]
 #[command(next_help_heading = "HTTP")]
 pub(super) struct HttpArgs {
-    /// Where to serve the HTTP API, the page and the metrics, or `none` [default: 127.0.0.1, at the node's port + 1000 if that is
-    /// free, else at any].
+    /// The address of the HTTP API, web page and metrics, or `none` [default: 127.0.0.1, at the node's port + 1000, or
+    /// at any free port if that is taken].
     #[arg(long = "http", env = "FLEXLOG_HTTP", value_name = "ADDR", value_parser = place)]
     pub(super) place: Option<HttpAddress>,
     /// Accept requests for this host name, besides localhost and IP addresses. May be repeated [default: no other name
@@ -49,8 +49,8 @@ pub(super) struct HttpArgs {
     /// Let web pages of this origin use the API (CORS), such as `https://app.example.com`. May be repeated.
     #[arg(long = "http-origin", value_name = "ORIGIN", value_parser = parse_origin)]
     origins: Vec<String>,
-    /// Serve HTTPS with this certificate chain in PEM, such as NAME.pem or NAME.crt. Its key is beside it as NAME.key,
-    /// NAME-key.pem, privkey.pem or key.pem, or in the same file. Both are read again when they change.
+    /// Serve HTTPS with this PEM certificate chain, such as NAME.pem or NAME.crt. The key is in the same file, or next
+    /// to it as NAME.key, NAME-key.pem, privkey.pem or key.pem. Both are reloaded when they change.
     #[arg(long = "http-cert", env = "FLEXLOG_HTTP_CERT", value_name = "FILE")]
     certificate: Option<PathBuf>,
 }

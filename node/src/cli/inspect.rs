@@ -16,10 +16,10 @@ use super::{Stop, absolute};
 /// What `inspect` and `verify` are asked to look at.
 #[derive(Args)]
 pub(crate) struct Folders {
-    /// A replica's folder, or the data folder of a cluster: then all its replicas.
+    /// A replica's folder, or a cluster's data folder for all its replicas.
     #[arg(value_name = "DIR")]
     dir: PathBuf,
-    /// Where the SSD files are, if not beside the area: what `up --ssd` was given.
+    /// The folder of the SSD files, if the node was started with --ssd.
     #[arg(long, value_name = "DIR")]
     ssd: Option<PathBuf>,
     /// Print JSON.
@@ -74,7 +74,7 @@ pub(crate) fn unreadable(error: InspectError) -> Stop {
 pub(crate) struct InspectArgs {
     #[command(flatten)]
     folders: Folders,
-    /// List every entry of the log, too.
+    /// Also list every log entry.
     #[arg(long)]
     entries: bool,
     #[command(flatten)]

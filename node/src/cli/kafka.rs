@@ -21,20 +21,20 @@ use super::{Stop, address, amount};
 #[derive(Args)]
 #[command(next_help_heading = "Kafka")]
 pub(super) struct KafkaArgs {
-    /// Where to serve Kafka's protocol, such as 127.0.0.1:9092 [default: nowhere].
+    /// The address for Kafka clients, such as 127.0.0.1:9092 [default: nowhere].
     #[arg(id = "kafka", long = "kafka", env = "FLEXLOG_KAFKA", value_name = "ADDR", value_parser = with_port)]
     listen: Option<String>,
-    /// The address at which Kafka's clients reach this node [default: that of --kafka].
+    /// The address that Kafka clients are told to connect to [default: same as --kafka].
     #[arg(long, env = "FLEXLOG_KAFKA_ADVERTISE", value_name = "ADDR", value_parser = with_port, requires = "kafka")]
     kafka_advertise: Option<String>,
-    /// Serve Kafka's protocol with TLS, with a certificate as for --http-cert.
+    /// Serve Kafka over TLS with this certificate, in the format of --http-cert.
     #[arg(long, env = "FLEXLOG_KAFKA_CERT", value_name = "FILE", requires = "kafka")]
     kafka_cert: Option<PathBuf>,
-    /// How many partitions a topic gets if its creator names no number.
+    /// The default number of partitions of a new topic.
     #[arg(long, env = "FLEXLOG_KAFKA_PARTITIONS", value_name = "N", default_value = "1")]
     #[arg(value_parser = amount::within::<u32>(1, MAX_PARTITIONS.into()))]
     kafka_partitions: u32,
-    /// Whether a Kafka client creates a missing topic by using it.
+    /// Whether a missing topic is created on first use.
     #[arg(long, env = "FLEXLOG_KAFKA_AUTO_CREATE", value_name = "BOOL", default_value = "true", action = ArgAction::Set)]
     #[arg(value_parser = BoolishValueParser::new())]
     kafka_auto_create: bool,

@@ -24,7 +24,7 @@ pub(crate) struct ManArgs {
     /// The command whose page to print, such as `color create`. Read it with `flexlog man tail | man -l -`.
     #[arg(value_name = "COMMAND")]
     words: Vec<String>,
-    /// Write its page and those of all commands below it into this folder, which is made if need be.
+    /// Write the pages of the command and its subcommands to this folder; created if necessary.
     #[arg(long, value_name = "DIR")]
     dir: Option<PathBuf>,
 }

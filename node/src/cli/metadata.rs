@@ -23,36 +23,36 @@ const ASK_EVERY: Duration = Duration::from_millis(100);
 /// What is done with the metadata of a cluster.
 #[derive(Subcommand)]
 pub(crate) enum MetadataCommand {
-    /// Say which voter leads, and how far each is. Exits with 1 unless all of them vote.
+    /// Show the leader and each voter's progress. Exits with 1 unless all of them vote.
     Status(ClusterArgs),
-    /// Replicate the metadata over the voters that the file names, while the cluster runs.
+    /// Replicate a running cluster's metadata across the voters in the topology file.
     Apply {
         #[command(flatten)]
         cluster: ClusterArgs,
-        /// Confirm a change to fewer voters. Without this, a terminal asks first.
+        /// Reduce the number of voters without asking for confirmation.
         #[arg(long, short)]
         yes: bool,
     },
-    /// Write the newest of some voters' copies as metadata that a node or the root can start from, for when most copies are lost.
+    /// Export the newest surviving copy of the metadata, so that a node or the root can start after most are lost.
     Export {
-        /// The folders `metadata` of voters, or copies of them. They are only read.
+        /// The voters' `metadata` folders, or copies of them. They are not modified.
         #[arg(required = true, value_name = "FOLDER")]
         from: Vec<PathBuf>,
-        /// The new folder.
+        /// The output folder, which is created.
         #[arg(long, value_name = "DIR")]
         to: PathBuf,
     },
-    /// Say what an earlier copy of a stopped cluster's metadata lacks, and with --yes bring it up to its replicas.
+    /// Compare an old copy of a stopped cluster's metadata with its replicas, and update it with --yes.
     Forward(forward::ForwardArgs),
 }
 
 /// Which cluster, and how to print.
 #[derive(Args)]
 pub(crate) struct ClusterArgs {
-    /// The file that describes the cluster.
+    /// The topology file.
     #[arg(long, value_name = "FILE", default_value = "cluster.toml")]
     config: PathBuf,
-    /// The process whose certificate to show, with QUIC [default: the root].
+    /// With QUIC: the process whose certificate to present [default: the root].
     #[arg(long = "as", value_name = "NAME")]
     name: Option<String>,
     /// Print one JSON object for each voter.

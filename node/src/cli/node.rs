@@ -19,10 +19,10 @@ const POLL_EVERY: Duration = Duration::from_millis(500);
 /// Subcommands of `flexlog node`.
 #[derive(Subcommand)]
 pub(crate) enum NodeCommand {
-    /// List the nodes, with their state and their share of the work.
+    /// List the nodes with their state, replicas and leaders.
     #[command(visible_alias = "list")]
     Ls(Common),
-    /// Move the replicas and votes of some nodes to the others, and remove them. They may be running or lost.
+    /// Remove running or lost nodes, after moving their replicas and votes to the others.
     Remove(RemoveArgs),
 }
 
@@ -41,7 +41,7 @@ pub(crate) struct RemoveArgs {
     /// Stop waiting after this time, and exit with 1. The removal continues [default: no limit].
     #[arg(long, value_name = "TIME", value_parser = |text: &str| amount::wait(text, 7 * 86_400))]
     timeout: Option<Duration>,
-    /// Keep nodes whose removal has not finished.
+    /// Cancel an unfinished removal.
     #[arg(long, conflicts_with = "timeout")]
     cancel: bool,
     #[command(flatten)]

@@ -20,10 +20,10 @@ use super::{Stop, logging};
 /// Where the cluster is described.
 #[derive(Args)]
 pub(crate) struct FileArgs {
-    /// The file that describes the cluster: see `flexlog config check`.
+    /// The topology file: see `flexlog config check`.
     #[arg(long, value_name = "FILE", default_value = "cluster.toml")]
     config: PathBuf,
-    /// The most numbers of a color in one epoch: small ones are for trying what happens at the end of an epoch.
+    /// The maximum count of numbers per color and epoch. Small values test epoch rollover.
     #[arg(long, value_name = "N", default_value_t = SeqNum::MAX_COUNT, hide = true,
           value_parser = clap::value_parser!(u32).range(1..))]
     numbers_per_epoch: u32,
@@ -34,9 +34,9 @@ pub(crate) struct FileArgs {
 /// Arguments of `flexlog sequencer`.
 #[derive(Args)]
 pub(crate) struct SequencerArgs {
-    /// Its name in the file.
+    /// The sequencer's name in the topology file.
     name: String,
-    /// Run its Nth standby, which takes over when the process that holds the position is gone.
+    /// Run its Nth standby, which takes over if the active sequencer fails.
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..))]
     standby: Option<u16>,
     #[command(flatten)]
@@ -51,11 +51,11 @@ pub(crate) struct SequencerArgs {
 pub(crate) struct ReplicaArgs {
     #[command(subcommand)]
     command: Option<ReplicaCommand>,
-    /// Its number in the file. Several replicas, each of another shard, run on a thread each.
+    /// The replica's id in the topology file. Several replicas of different shards run on one thread each.
     #[arg(required = true, value_name = "ID")]
     ids: Vec<u32>,
-    /// Go on with metadata that is an earlier copy, where no newer one is left. Colors whose names are lost are called `lost-`
-    /// and their id.
+    /// Start from an old copy of the metadata if no newer one survives. Colors whose names are lost are named
+    /// `lost-ID`.
     #[arg(long)]
     rebuild_metadata: bool,
     #[command(flatten)]
@@ -68,12 +68,12 @@ pub(crate) struct ReplicaArgs {
 
 #[derive(Subcommand)]
 enum ReplicaCommand {
-    /// Put a new replica in the place of one whose store is lost, or that is to go. The file has the new one by now, and the
-    /// old one no more. Start the new one's process then; the shard takes it in by itself.
+    /// Replace a lost or retired replica. First replace it in the topology file, then run this command, then start the
+    /// new replica, which joins its shard automatically.
     Replace {
-        /// The number of the replica that goes. It never comes back.
+        /// The id of the replica to remove permanently.
         old: u32,
-        /// The number of the new one, which no replica had before.
+        /// The id of the new replica, which must never have been used.
         new: u32,
         #[command(flatten)]
         file: FileArgs,

@@ -25,14 +25,14 @@ const OTHERS_TIMEOUT: Duration = Duration::from_secs(2);
 /// How `flexlog up` guards its cluster.
 #[derive(Args)]
 pub(crate) struct SecurityArgs {
-    /// Who may use the cluster. Choose one for an address beyond loopback, unless rights are on already.
+    /// The access mode. Required for a non-loopback address, unless access control is already enabled.
     #[arg(long, env = "FLEXLOG_ACCESS", value_enum, value_name = "MODE", ignore_case = true)]
     access: Option<Mode>,
     /// Encrypt connections, with the certificate `root` in this folder: see `flexlog cert`.
     #[cfg(feature = "quic")]
     #[arg(long, value_name = "DIR")]
     certs: Option<PathBuf>,
-    /// The encrypted transport, with --certs [default: quic]. Clients find it out by themselves.
+    /// With --certs: the encrypted transport, which clients detect automatically [default: quic].
     #[cfg(feature = "quic")]
     #[arg(long, value_enum, value_name = "NAME", ignore_case = true, requires = "certs")]
     transport: Option<EncryptedTransport>,
@@ -49,9 +49,9 @@ enum EncryptedTransport {
 
 #[derive(Clone, Copy, ValueEnum)]
 pub(super) enum Mode {
-    /// Turn rights on. The first token is made with the node key in the folder.
+    /// Enable access control. Create the first token with the node key in the data folder.
     Rights,
-    /// While rights are off, everybody who reaches the address may do everything.
+    /// Give full access to anyone who can connect, while access control is disabled.
     Open,
 }
 
@@ -91,12 +91,12 @@ impl SecurityArgs {
 /// Commands of `flexlog rights`.
 #[derive(Subcommand)]
 pub(crate) enum RightsCommand {
-    /// Turn rights on, and print a token of the principal `admin`.
+    /// Enable access control, and print a token for the principal `admin`.
     Enable {
-        /// Let everybody go on reading, appending and trimming, until the roles of `anyone` are revoked.
+        /// Let anyone read, append and trim until the roles of `anyone` are revoked.
         #[arg(long)]
         keep_open: bool,
-        /// Go on although a process does not answer. It must be of this version when it is back.
+        /// Continue even if a process is unreachable. It must run this version when it returns.
         #[arg(long)]
         force: bool,
         #[command(flatten)]
@@ -104,9 +104,9 @@ pub(crate) enum RightsCommand {
         #[command(flatten)]
         common: Common,
     },
-    /// Turn rights off: everybody who can connect may do everything. Tokens, roles and limits are kept.
+    /// Disable access control: anyone who can connect has full access. Tokens, roles and limits are kept.
     Disable(Common),
-    /// Say whether rights are on, who you are, and what you may do.
+    /// Show whether access control is enabled, and your principal and roles.
     Show(Common),
 }
 

@@ -15,23 +15,23 @@ use super::{Common, Stop, rights};
 /// Commands of `flexlog role`.
 #[derive(Subcommand)]
 pub(crate) enum RoleCommand {
-    /// Give a principal roles on the colors of a prefix.
+    /// Grant a principal roles on the colors with a prefix.
     Grant(GrantArgs),
-    /// Take roles back that were given on this prefix. The principal's connections are closed.
+    /// Revoke roles that were granted on this prefix, and close the principal's connections.
     Revoke(GrantArgs),
-    /// List who has which roles.
+    /// List the granted roles.
     List(Common),
 }
 
 /// Arguments of `flexlog role grant` and `revoke`.
 #[derive(Args)]
 pub(crate) struct GrantArgs {
-    /// The name of a token or in a certificate; `anyone` for everybody, also without a token.
+    /// The principal of a token or certificate, or `anyone` for all clients, even without a token.
     principal: String,
-    /// read, append, trim or admin; several with commas between them.
+    /// A comma-separated list of read, append, trim and admin.
     #[arg(value_parser = roles)]
     roles: BTreeSet<Role>,
-    /// What the colors' names begin with, such as shop/; '*' for all colors.
+    /// The prefix of the color names, such as shop/; '*' for all colors.
     #[arg(value_parser = prefix)]
     prefix: String,
     #[command(flatten)]
@@ -103,7 +103,7 @@ pub(crate) async fn run(command: RoleCommand) -> Result<(), Stop> {
 /// Commands of `flexlog limit`.
 #[derive(Subcommand)]
 pub(crate) enum LimitCommand {
-    /// Bound what a principal, or all users of a prefix together, may take of each process. Bounds that are not given stay.
+    /// Set per-process limits for a principal, or for all users of a prefix together. Omitted limits are unchanged.
     Set {
         #[command(flatten)]
         of: SubjectArgs,
@@ -112,7 +112,7 @@ pub(crate) enum LimitCommand {
         #[command(flatten)]
         common: Common,
     },
-    /// Remove all bounds of a principal or a prefix.
+    /// Remove all limits of a principal or a prefix.
     Remove {
         #[command(flatten)]
         of: SubjectArgs,
@@ -127,10 +127,10 @@ pub(crate) enum LimitCommand {
 #[derive(Args)]
 #[group(required = true, multiple = false)]
 pub(crate) struct SubjectArgs {
-    /// A principal, with all of its connections.
+    /// The principal, across all its connections.
     #[arg(long, value_name = "NAME")]
     principal: Option<String>,
-    /// The colors whose names begin with this; '*' for all.
+    /// The prefix of the color names; '*' for all colors.
     #[arg(long, value_parser = prefix)]
     prefix: Option<String>,
 }
@@ -145,16 +145,16 @@ impl SubjectArgs {
 #[derive(Args)]
 #[group(required = true)]
 pub(crate) struct Bounds {
-    /// Records appended, and other requests, a second.
+    /// The maximum number of appended records and other requests per second.
     #[arg(long, value_name = "N", value_parser = |text: &str| positive(amount::count(text)))]
     rate: Option<NonZeroU64>,
-    /// Bytes appended a second, such as 10MiB.
+    /// The maximum bytes appended per second, such as 10MiB.
     #[arg(long, value_name = "SIZE", value_parser = |text: &str| positive(amount::bytes(text)))]
     bytes: Option<NonZeroU64>,
-    /// Connections of a principal at once [default: half of those that the others leave at a node].
+    /// A principal's maximum concurrent connections [default: half of those that others leave free at a node].
     #[arg(long, value_name = "N", value_parser = |text: &str| positive(amount::count(text)))]
     connections: Option<NonZeroU64>,
-    /// Sessions of a principal at a shard; a client that appends has one [default: 32768].
+    /// A principal's maximum sessions per shard; each appending client uses one [default: 32768].
     #[arg(long, value_name = "N", value_parser = |text: &str| positive(amount::count(text)))]
     sessions: Option<NonZeroU64>,
 }

@@ -35,20 +35,20 @@ pub(crate) struct ServeArgs {
     /// The folder for this node's data; created if necessary.
     #[arg(long, value_name = "DIR", default_value = "./flexlog-data")]
     dir: PathBuf,
-    /// Make the folder of a stopped `flexlog up` that of a cluster's first node, with its data. It cannot be undone.
+    /// Convert the folder of a stopped `flexlog up` into a cluster's first node, with its data. Cannot be undone.
     #[arg(long)]
     convert: bool,
     /// Where to listen for clients and other nodes.
     #[arg(long, value_name = "ADDR", default_value_t = format!("127.0.0.1:{DEFAULT_PORT}"), value_parser = address)]
     listen: String,
-    /// The address at which clients and other nodes reach this node [default: that of --listen].
+    /// The address at which clients and other nodes reach this node [default: same as --listen].
     #[arg(long, value_name = "ADDR", value_parser = address)]
     advertise: Option<String>,
-    /// The addresses of all first nodes, including this one, separated by commas. To join a cluster, any of its nodes
+    /// The comma-separated addresses of all initial nodes, including this one. To join a cluster, any of its nodes
     /// [default: only this node].
     #[arg(long, value_name = "ADDR", value_parser = address)]
     peers: Vec<String>,
-    /// The node's name, which it keeps for life [default: its first advertised address].
+    /// The node's permanent name [default: its first advertised address].
     #[arg(long, value_name = "NAME")]
     name: Option<String>,
     /// The node's failure domain, such as a rack or an availability zone. Copies are spread over zones.
@@ -57,18 +57,17 @@ pub(crate) struct ServeArgs {
     /// How many cores this node contributes to the number of shards [default: all that it may use].
     #[arg(long, value_name = "N", value_parser = amount::within::<u32>(1, 65_536))]
     cores: Option<u32>,
-    /// Set the time for which any node of the cluster may be silent before others take its replicas and its vote.
+    /// How long any node of the cluster may be unreachable before its replicas and vote move to other nodes.
     #[arg(long, value_name = "TIME", value_parser = whole_seconds)]
     replace_after: Option<Duration>,
-    /// How long a leader may be silent before another node takes over. Above 300ms, a crash takes that long to
-    /// notice too.
+    /// How long a leader may be unreachable before another node takes over. Above 300ms, it also delays crash
+    /// detection.
     #[arg(long, value_name = "TIME", default_value = "300ms", value_parser = timeout)]
     detect: Duration,
-    /// How long a replica may make no progress before its shard continues without it. Above 1s, a crash takes that long
-    /// to notice too.
+    /// How long a replica may stall before its shard continues without it. Above 1s, it also delays crash detection.
     #[arg(long, value_name = "TIME", default_value = "1s", value_parser = timeout)]
     replica_timeout: Duration,
-    /// The longest time that the node hands over its duties after SIGTERM. A second signal ends it at once.
+    /// The timeout for handing work over to other nodes after SIGTERM. A second signal stops the node immediately.
     #[arg(long, value_name = "TIME", default_value = "20s", value_parser = timeout)]
     drain_timeout: Duration,
     #[command(flatten)]
@@ -86,13 +85,13 @@ pub(crate) struct ServeArgs {
 #[derive(Args)]
 #[command(next_help_heading = "Security")]
 struct SecurityArgs {
-    /// Who may use the cluster. Required for an address beyond loopback.
+    /// The access mode. Required for a non-loopback address.
     #[arg(long, value_enum, value_name = "MODE", ignore_case = true)]
     access: Option<Mode>,
     /// A file with a secret of 16 bytes or more that all nodes share. It admits nodes, and works as an admin's token.
     #[arg(long, value_name = "FILE")]
     secret_file: Option<PathBuf>,
-    /// Use TLS, with the certificate in this PEM file. It is read again when it changes.
+    /// Use TLS with the certificate in this PEM file. It is reloaded when it changes.
     #[arg(long, value_name = "FILE", requires_all = ["key", "ca"])]
     cert: Option<PathBuf>,
     /// The private key of the certificate.

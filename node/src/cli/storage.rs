@@ -14,7 +14,7 @@ use super::{absolute, amount};
 /// The memory budget for tags, which holds for the whole process.
 #[derive(Args)]
 pub(super) struct TagMemoryArg {
-    /// The most memory for each replica's tags and idempotency keys, at 128 bytes each. It is used only as needed.
+    /// The memory limit for each replica's tags and idempotency keys, at 128 bytes each. Allocated on demand.
     #[arg(long, value_name = "SIZE", default_value = amount::of_bytes(TAG_MEMORY_BYTES), value_parser = parse_tag_memory)]
     tag_memory: u64,
 }
@@ -38,13 +38,13 @@ impl TagMemoryArg {
 /// The settings of each replica's store.
 #[derive(Args)]
 pub(super) struct StorageArgs {
-    /// How large each replica's area may grow: bytes, or with a unit such as 4GiB.
+    /// The maximum size of each replica's area, such as 4GiB.
     #[arg(long, value_name = "SIZE", default_value = amount::of_bytes(AREA_LIMIT_BYTES), value_parser = amount::bytes)]
     area_limit: u64,
     /// The size of a segment of a new replica's area: a multiple of 4096 from 8 MiB to 1 GiB.
     #[arg(long, value_name = "SIZE", default_value = amount::of_bytes(SEGMENT_BYTES), value_parser = amount::bytes)]
     segment: u64,
-    /// What the areas are on [default: what suits the file system].
+    /// The storage device for the areas [default: detected from the file system].
     #[arg(long, value_enum, ignore_case = true)]
     device: Option<Device>,
     /// Where older records go when an area fills: a folder, `none`, or `beside` for a folder beside each area.
@@ -54,27 +54,26 @@ pub(super) struct StorageArgs {
     /// provider's environment variables.
     #[arg(long, value_name = "ADDRESS", value_parser = archive_address)]
     archive: Option<String>,
-    /// How much of each replica's SSD files stays on the disk, with --archive.
+    /// With --archive: the size of each replica's SSD files to keep on the local disk.
     #[arg(long, value_name = "SIZE", default_value = amount::of_bytes(SSD_LIMIT_BYTES), value_parser = amount::bytes,
           requires = "archive")]
     ssd_limit: u64,
     /// Percent of an area above which its oldest records move to SSD files [default: 50, and on a disk at most 256MiB].
     #[arg(long, value_name = "PERCENT", value_parser = amount::within::<u8>(1, 99))]
     high_mark: Option<u8>,
-    /// Memory in which each replica keeps records that were read.
+    /// The size of each replica's read cache.
     #[arg(long, value_name = "SIZE", default_value = amount::of_bytes(CACHE_BYTES), value_parser = amount::memory)]
     cache: u64,
-    /// Memory for what clients keep beside records; 0 for none. `up` divides it among its shards.
+    /// The memory for auxiliary values that clients attach to records; 0 disables them. `up` divides it among shards.
     #[arg(long, value_name = "SIZE", default_value = amount::of_bytes(AUX_CACHE_BYTES), value_parser = amount::memory)]
     aux: u64,
     #[command(flatten)]
     tags: TagMemoryArg,
-    /// MiB a second that are read of each replica's records to find what is damaged; 0 for none.
+    /// The rate at which each replica scans its records for corruption, in MiB per second; 0 disables scrubbing.
     #[arg(long, value_name = "N", default_value_t = SCRUB_MIB_S,
           value_parser = amount::within::<u32>(0, u32::MAX.into()))]
     scrub_mib_s: u32,
-    /// Go on with metadata that is an earlier copy, or none, where no newer one is left. Colors whose names are lost
-    /// are called `lost-` and their id.
+    /// Start from old or missing metadata if no newer copy survives. Colors whose names are lost are named `lost-ID`.
     #[arg(long)]
     rebuild_metadata: bool,
 }
@@ -104,7 +103,7 @@ impl StorageArgs {
 /// The devices, as they are named on the command line.
 #[derive(Clone, Copy, ValueEnum)]
 enum Device {
-    /// Memory on tmpfs: does not outlive the machine.
+    /// Memory on tmpfs: lost on reboot.
     Mmap,
     /// Any disk.
     File,

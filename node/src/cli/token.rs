@@ -16,11 +16,11 @@ use super::{Common, Stop, note, rights};
 /// Commands of `flexlog token`.
 #[derive(Subcommand)]
 pub(crate) enum TokenCommand {
-    /// Make a token that names a principal, and print it. It cannot be shown again.
+    /// Create a token for a principal and print it. It cannot be shown again.
     Create {
-        /// Whose it is. A principal is only a name: `flexlog role grant` says what it may do.
+        /// The principal that owns the token. Give it permissions with `flexlog role grant`.
         principal: String,
-        /// How long it is good, such as 12h or 90d [default: until it is revoked].
+        /// The token's lifetime, such as 12h or 90d [default: until it is revoked].
         #[arg(long, value_name = "AGE", value_parser = amount::seconds)]
         expires: Option<NonZeroU64>,
         #[command(flatten)]
@@ -28,14 +28,14 @@ pub(crate) enum TokenCommand {
         #[command(flatten)]
         common: Common,
     },
-    /// List the tokens by their ids.
+    /// List the tokens, without their secrets.
     List(Common),
-    /// Revoke a token. Connections that have shown it are closed.
+    /// Revoke a token, and close the connections that use it.
     Revoke {
-        /// Its id, as `flexlog token list` shows it; or the token itself.
+        /// The token's id from `flexlog token list`, or the token itself.
         #[arg(required_unless_present = "principal")]
         id: Option<String>,
-        /// All tokens of this principal.
+        /// Revoke all tokens of this principal.
         #[arg(long, value_name = "NAME", conflicts_with = "id")]
         principal: Option<String>,
         #[command(flatten)]
@@ -46,7 +46,7 @@ pub(crate) enum TokenCommand {
 /// Where a new token goes.
 #[derive(Args)]
 pub(crate) struct Delivery {
-    /// Write the token to this new file, which only you can read, in place of printing it.
+    /// Write the token to this new file, readable only by you, instead of printing it.
     #[arg(long, value_name = "FILE")]
     out: Option<PathBuf>,
 }

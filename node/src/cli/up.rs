@@ -19,17 +19,17 @@ use super::{Stop, address, amount, count, logging};
 /// Arguments of `flexlog up`.
 #[derive(Args)]
 pub(crate) struct UpArgs {
-    /// The folder that holds everything; made if need be.
+    /// The data folder; created if necessary.
     #[arg(long, value_name = "DIR", default_value = "./flexlog-data")]
     dir: PathBuf,
     /// Where to listen for clients.
     #[arg(long, value_name = "ADDR", default_value_t = format!("127.0.0.1:{DEFAULT_PORT}"), value_parser = address)]
     listen: String,
-    /// How many replicas each shard of a new cluster has [default: 3]; an existing one keeps its number.
+    /// The number of replicas per shard of a new cluster [default: 3]. An existing cluster keeps its number.
     #[arg(long, value_name = "N", value_parser = amount::within::<u32>(0, u32::MAX.into()))]
     replicas: Option<u32>,
-    /// How many shards the cluster has, each on a thread of its own. An existing one keeps its number, or grows to this one
-    /// [default for a new one: half the cores, at most 8, and no more than there is room for].
+    /// The number of shards, each on its own thread. An existing cluster can only grow [default for a new one: half the
+    /// cores, at most 8, limited by free space].
     #[arg(long, env = "FLEXLOG_SHARDS", value_name = "N", value_parser = amount::within::<u32>(1, MAX_LOCAL_SHARDS.into()))]
     shards: Option<u32>,
     #[command(flatten)]

@@ -16,7 +16,7 @@ use super::output::{Output, object};
 pub(crate) struct VerifyArgs {
     #[command(flatten)]
     folders: Folders,
-    /// Where archived files are: what `up --archive` was given. All of them are downloaded.
+    /// The archive location, as in the node's --archive. All archived files are downloaded.
     #[arg(long, value_name = "ADDRESS")]
     archive: Option<String>,
 }

@@ -18,31 +18,31 @@ const LAST: u64 = 10;
 /// Arguments of `flexlog tail`.
 #[derive(Args)]
 pub struct TailArgs {
-    /// The color, or several: then each record has its color's name and a tab before it. Each color keeps its order, and there
-    /// is none between them.
+    /// One or more colors. With several, each record is prefixed with its color's name and a tab. Records are ordered
+    /// within a color, but not across colors.
     #[arg(required = true, value_name = "COLOR")]
     colors: Vec<String>,
     #[command(flatten)]
     start: Start,
-    /// Start with what was appended after this time: 10m (ago), 2026-01-31 12:00 in this machine's time zone,
-    /// 2026-01-31T12:00:00Z, or seconds since 1970. Some from up to a tenth earlier may come too.
+    /// Start at this time: 10m (ago), 2026-01-31 12:00 (local time), 2026-01-31T12:00:00Z, or seconds since 1970.
+    /// Records up to a tenth older may be included.
     #[arg(long, value_name = "TIME", value_parser = moment::past, conflicts_with_all = ["from", "after", "last", "now"])]
     since: Option<Moment>,
-    /// Print only what is appended from now on, until interrupted.
+    /// Print only new records, until interrupted.
     #[arg(long, conflicts_with_all = ["from", "after", "last"])]
     now: bool,
-    /// How many of the last records of each color to print [default: 10].
+    /// The number of recent records to print for each color [default: 10].
     #[arg(long, short = 'n', value_name = "K", value_parser = amount::within::<u64>(0, u64::MAX),
           conflicts_with_all = ["from", "after"])]
     last: Option<u64>,
-    /// Go on where the last run with this name stopped; the cluster keeps the position. A new cursor starts at the first record,
-    /// or as --last, --since or --now say. --from and --after move it.
+    /// Resume from this named cursor, which the cluster stores. A new cursor starts at the first record, or at --last,
+    /// --since or --now. --from and --after move it.
     #[arg(long, value_name = "NAME", value_parser = cursor_name)]
     cursor: Option<String>,
     /// Print only records with this tag.
     #[arg(long, value_name = "TAG", value_parser = tags::known)]
     tag: Option<Tag>,
-    /// Go on with the records that come, until interrupted.
+    /// Keep printing new records until interrupted.
     #[arg(long, short)]
     follow: bool,
     #[command(flatten)]

@@ -19,18 +19,18 @@ const SAY_AFTER: Duration = Duration::from_millis(500);
 /// Arguments of `flexlog cluster apply`.
 #[derive(Args)]
 pub(crate) struct ApplyArgs {
-    /// The file that describes the cluster as it is to be.
+    /// The topology file with the desired state.
     file: PathBuf,
-    /// Only show the steps.
+    /// Show the steps without applying them.
     #[arg(long)]
     dry_run: bool,
-    /// Confirm the removal of shards, replicas and voters. Without this, a terminal asks first.
+    /// Remove shards, replicas and voters without asking for confirmation.
     #[arg(long, short)]
     yes: bool,
-    /// Give up when a step has waited so long, such as 90s or 10m [default: never].
+    /// The timeout for each step, such as 90s or 10m [default: never].
     #[arg(long, value_name = "TIME", value_parser = |text: &str| amount::wait(text, u32::MAX.into()))]
     timeout: Option<Duration>,
-    /// The process whose certificate to show, with QUIC [default: the root].
+    /// With QUIC: the process whose certificate to present [default: the root].
     #[arg(long = "as", value_name = "NAME")]
     name: Option<String>,
 }

@@ -11,9 +11,9 @@ use crate::cli::{Common, Stop, amount};
 /// Arguments of `flexlog cluster balance`.
 #[derive(Args)]
 pub(crate) struct BalanceArgs {
-    /// What to spread from now on. Without it, the command says what is spread.
+    /// What to balance. Omit it to show the current setting.
     what: Option<What>,
-    /// Over how long load is measured.
+    /// The interval over which load is measured.
     #[arg(long, value_name = "TIME", default_value = "60s", requires = "what",
           value_parser = |text: &str| amount::wait(text, 86_400))]
     every: Duration,
@@ -23,13 +23,13 @@ pub(crate) struct BalanceArgs {
 
 #[derive(Clone, Copy, PartialEq, Eq, ValueEnum)]
 enum What {
-    /// Colors over shards. A client of an earlier release loses a color that moves, and must look it up again.
+    /// Colors across shards. Clients of earlier releases must look up a moved color again.
     Colors,
-    /// The holders of positions over the hosts of their standbys.
+    /// Sequencer leaders across the hosts of their standbys.
     Leaders,
-    /// Both.
+    /// Both colors and leaders.
     All,
-    /// Nothing.
+    /// Disable balancing.
     Off,
 }
 

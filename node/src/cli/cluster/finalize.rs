@@ -9,7 +9,7 @@ use crate::cli::{Common, Stop, note};
 /// Arguments of `flexlog cluster finalize`.
 #[derive(Args)]
 pub(crate) struct FinalizeArgs {
-    /// Confirm that the cluster can no longer be rolled back. Without this, a terminal asks first.
+    /// Do not ask for confirmation. The cluster can no longer be rolled back.
     #[arg(long, short)]
     yes: bool,
     #[command(flatten)]

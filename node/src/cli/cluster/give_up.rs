@@ -21,7 +21,7 @@ pub(crate) struct GiveUpArgs {
     /// The folder of a stopped `flexlog up`, instead of a running cluster. The shard starts again empty.
     #[arg(long, value_name = "DIR")]
     dir: Option<PathBuf>,
-    /// Confirm that its colors are deleted. Without this, a terminal asks first.
+    /// Delete the shard's colors without asking for confirmation.
     #[arg(long, short)]
     yes: bool,
     #[command(flatten)]

@@ -29,14 +29,13 @@ const MAX_SECONDS: u64 = 365 * 86_400;
 /// Arguments of `flexlog cluster init`.
 #[derive(Args)]
 pub(crate) struct InitArgs {
-    /// How many nodes have a copy of each record, as far as there are so many [default: 3].
+    /// The number of copies of each record, limited by the number of nodes [default: 3].
     #[arg(long, value_name = "N", value_parser = amount::within::<u32>(1, MAX_REPLICAS.into()))]
     replicas: Option<u32>,
-    /// How many shards the cluster has [default: one for every 4 cores, from 1 to 8 for each node; it grows with the
-    /// nodes].
+    /// The number of shards [default: one per 4 cores, from 1 to 8 per node; grows as nodes join].
     #[arg(long, value_name = "N", value_parser = amount::within::<u32>(1, MAX_SHARDS.into()))]
     shards: Option<u32>,
-    /// How long a node may be silent before others take its replicas and its vote [default: 10m].
+    /// How long a node may be unreachable before its replicas and vote move to other nodes [default: 10m].
     #[arg(long, value_name = "TIME", value_parser = whole_seconds)]
     replace_after: Option<Duration>,
     /// How long to wait for the nodes to answer, and for the new cluster to serve.

@@ -28,10 +28,10 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(20);
 /// Arguments of `flexlog cluster recover`.
 #[derive(Args)]
 pub(crate) struct RecoverArgs {
-    /// Only show what remains, and what may be lost.
+    /// Show what remains and what may be lost, without changing anything.
     #[arg(long)]
     dry_run: bool,
-    /// Confirm that the missing nodes are lost for good. Without this, a terminal asks first.
+    /// Treat the missing nodes as permanently lost without asking for confirmation.
     #[arg(long, short)]
     yes: bool,
     /// How long to wait for the recovered cluster to serve.

@@ -13,13 +13,13 @@ use crate::cli::{Common, Stop, amount, count, node, removal};
 /// Arguments of `flexlog cluster set`.
 #[derive(Args)]
 pub(crate) struct SetArgs {
-    /// How many nodes have a copy of each record, if there are that many.
+    /// The number of copies of each record, limited by the number of nodes.
     #[arg(long, value_name = "N", value_parser = amount::within::<u32>(1, MAX_REPLICAS.into()))]
     replicas: Option<u32>,
-    /// How many shards the cluster has, whatever its cores. Existing shards are never removed.
+    /// The number of shards, regardless of cores. Existing shards are never removed.
     #[arg(long, value_name = "N", value_parser = amount::within::<u32>(1, MAX_SHARDS.into()))]
     shards: Option<u32>,
-    /// How long a node may be silent before others take its replicas and its vote.
+    /// How long a node may be unreachable before its replicas and vote move to other nodes.
     #[arg(long, value_name = "TIME", value_parser = whole_seconds)]
     replace_after: Option<Duration>,
     /// Do not ask before lowering the number of replicas.

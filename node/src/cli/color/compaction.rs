@@ -15,10 +15,10 @@ const NO_LIMIT: Duration = Duration::MAX;
 
 #[derive(Args)]
 pub(super) struct CompactionArgs {
-    /// Keep only the last record of each key. Settings that are not given stay as they are.
+    /// Keep only the last record of each key. Omitted settings are unchanged.
     #[arg(long)]
     compact: bool,
-    /// End the compaction.
+    /// Disable compaction.
     #[arg(long, conflicts_with_all = [
         "compact", "key_header", "tombstone_header", "delete_retention", "min_lag", "max_lag", "dirty_percent",
     ])]
@@ -30,10 +30,10 @@ pub(super) struct CompactionArgs {
     /// kafka.null].
     #[arg(long, value_name = "NAME", requires = "compact")]
     tombstone_header: Option<String>,
-    /// With --compact: how long a tombstone stays after the earlier records of its key are gone [default: 1d].
+    /// With --compact: how long a tombstone is kept after its key's earlier records are removed [default: 1d].
     #[arg(long, value_name = "TIME", requires = "compact", value_parser = time)]
     delete_retention: Option<Duration>,
-    /// With --compact: how long every record stays [default: 0].
+    /// With --compact: the minimum time that every record is kept [default: 0].
     #[arg(long, value_name = "TIME", requires = "compact", value_parser = time)]
     min_lag: Option<Duration>,
     /// With --compact: how long new records may wait for a compaction [default: none].

@@ -14,7 +14,7 @@ use crate::cli::{Common, Stop, terminal};
 pub(crate) struct DeleteArgs {
     /// The color.
     color: String,
-    /// Delete it even if it has records. Without this, a terminal asks first.
+    /// Delete a color that has records without asking for confirmation.
     #[arg(long, short)]
     yes: bool,
     #[command(flatten)]

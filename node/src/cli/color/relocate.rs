@@ -16,16 +16,16 @@ use crate::cli::{Common, Stop, amount};
 pub(crate) struct MoveArgs {
     /// The color.
     color: String,
-    /// The position of the tree that is to count for it.
+    /// The sequencer position that will number its records.
     #[arg(long, value_name = "POSITION")]
     owner: Option<String>,
-    /// How many shards it is to be on.
+    /// The number of shards to spread it across.
     #[arg(long, value_name = "N", value_parser = amount::within::<u32>(1, u32::MAX.into()))]
     width: Option<u32>,
-    /// A shard that it is to be on; may be repeated.
+    /// A target shard; may be repeated.
     #[arg(long, value_name = "N", value_parser = amount::within::<u32>(1, u32::MAX.into()))]
     shard: Vec<u32>,
-    /// Give up its move, or a restore of it that was interrupted.
+    /// Cancel the color's move or interrupted restore.
     #[arg(long, conflicts_with_all = ["owner", "width", "shard"])]
     cancel: bool,
     #[command(flatten)]

@@ -25,13 +25,13 @@ pub(super) struct RecordArgs {
     /// Print the records of one replica instead, as lines of JSON that `append --input json` accepts.
     #[arg(long, conflicts_with = "entries")]
     pub(super) records: bool,
-    /// With --records, only those of the color with this id. The lines then name no color.
+    /// With --records: print only the color with this id, and omit color names.
     #[arg(long, value_name = "ID", requires = "records")]
     color_id: Option<u64>,
     /// With --color-id, start at this number.
     #[arg(long, value_name = "NUMBER", requires = "color_id", value_parser = flexlog_console::number)]
     from: Option<SeqNum>,
-    /// With --records, where archived files are: what the node's --archive was given.
+    /// With --records: the archive location, as in the node's --archive.
     #[arg(long, value_name = "ADDRESS", requires = "records")]
     archive: Option<String>,
 }

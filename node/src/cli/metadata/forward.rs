@@ -31,13 +31,13 @@ const GIVEN_UP: &str = "given up, since only the newest metadata has it:
 /// Arguments of `flexlog metadata forward`.
 #[derive(Args)]
 pub(crate) struct ForwardArgs {
-    /// The folder with the copy of the metadata; or the data folder of `flexlog up`, which has its replicas too.
+    /// The folder with the old metadata, or the data folder of `flexlog up`, which includes its replicas.
     #[arg(value_name = "METADATA_FOLDER")]
     metadata: PathBuf,
-    /// Folders of stopped replicas, or folders that have such. They are only read.
+    /// The folders of stopped replicas, or their parent folders. They are not modified.
     #[arg(value_name = "REPLICA_FOLDER")]
     replicas: Vec<PathBuf>,
-    /// Write to the metadata. Without it nothing is changed.
+    /// Update the metadata instead of only reporting the differences.
     #[arg(long)]
     yes: bool,
 }

@@ -12,7 +12,8 @@ use crate::cli::Stop;
 pub(crate) struct RunArgs {
     /// A sequencer's name, NAME-standby-N, or replica-ID.
     name: String,
-    /// As the option of `flexlog replica`.
+    /// Start from an old copy of the metadata if no newer one survives. Colors whose names are lost are named
+    /// `lost-ID`.
     #[arg(long)]
     rebuild_metadata: bool,
     #[command(flatten)]
