@@ -62,7 +62,8 @@ impl CursorError {
 pub enum SaveError {
     /// Another consumer has saved under this name since it was loaded here. Nothing was saved.
     #[error(
-        "another consumer has taken over cursor '{name}' of color '{color}': stop, or load it again and go on from there"
+        "another consumer has taken over cursor '{name}' of color '{color}': stop, or load it again and resume from \
+         there"
     )]
     Lost {
         /// The cursor's name.

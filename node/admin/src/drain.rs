@@ -115,8 +115,8 @@ pub async fn check_majority(cluster: &Cluster, process: &str) -> Result<(), Erro
         return Ok(());
     }
     Err(Error::Impossible(format!(
-        "stopping {process} would leave the metadata {remaining} of its {total} voters, which is no majority ({}): \
-         bring the other voters back first",
+        "stopping {process} would leave the metadata {remaining} of its {total} voters, which is not a majority \
+         ({}): bring the other voters back first",
         unavailable.join(", ")
     )))
 }

@@ -12,7 +12,7 @@ pub enum Error {
     #[error(transparent)]
     NoAnswer(NoAnswer),
     /// The node at this address does not know the request.
-    #[error("the node at {0} is of an earlier release: update all processes first")]
+    #[error("the node at {0} runs an earlier release: update all processes first")]
     Outdated(String),
     /// A process cannot be reached.
     #[error(transparent)]
@@ -24,13 +24,16 @@ pub enum Error {
     #[error(transparent)]
     Append(#[from] AppendError),
     /// A shard refuses a command.
-    #[error("shard {0} has refused a step, since its leader has changed or another process does the same: try again")]
+    #[error(
+        "shard {0} refused a step, because its leader changed or another process is running the same operation: try \
+         again"
+    )]
     Refused(ShardId),
     /// The shards were not all held at one moment.
     #[error("no consistent cut was taken, as shard {0} does not answer in time: see `flexlog status`")]
     NoCut(ShardId),
     /// A replica lacks a record that its image has.
-    #[error("a replica of shard {shard} does not find the record {number}: try again, and check the replica's log")]
+    #[error("a replica of shard {shard} cannot find record {number}: try again, and check the replica's log")]
     Missing {
         /// The shard.
         shard: ShardId,

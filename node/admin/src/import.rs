@@ -68,7 +68,8 @@ impl Import {
     pub async fn begin(cluster: &Cluster, transfer: &Transfer) -> Result<Self, Error> {
         let color = transfer.to;
         let attempt = transfer.attempt;
-        let given_up = || Error::Impossible(format!("filling '{}' was given up by another process", transfer.name));
+        let given_up =
+            || Error::Impossible(format!("another process cancelled the move or restore of '{}'", transfer.name));
         let info = cluster.locate(color).await?.filter(|info| info.color == color).ok_or_else(given_up)?;
         let shards = shards_of(&info);
         let command = PhaseChange { color, attempt, phase: Phase::Importing };

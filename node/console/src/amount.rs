@@ -31,8 +31,9 @@ fn bound(text: &str, read: impl Fn(&str) -> Result<u64, String>) -> Result<Bound
         return Ok(BoundChange::Remove);
     }
     let bound = read(text).map_err(|why| format!("{why}; or write none"))?;
-    let nothing =
-        || format!("'{text}' would keep nothing: write none to keep everything, and use `flexlog trim` to forget");
+    let nothing = || {
+        format!("'{text}' would keep nothing: write none to keep everything, and use `flexlog trim` to remove records")
+    };
     NonZeroU64::new(bound).map(BoundChange::Set).ok_or_else(nothing)
 }
 

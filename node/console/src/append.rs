@@ -217,7 +217,8 @@ impl Colors<'_> {
         }
         let Some(name) = &item.color else {
             return Err(Stop::Failed(format!(
-                "line {} is no record with the name of its color: write `flexlog append COLOR`, or print the records with --names",
+                "line {} is not a JSON record that names its color: write `flexlog append COLOR`, or print the \
+                 records with --names",
                 item.line
             )));
         };
@@ -241,8 +242,8 @@ async fn one_append(input: &mut Input) -> Result<Vec<Record>, Stop> {
         records.extend(batch.into_iter().map(|item| item.record));
         if records.len() > MAX_RECORDS_PER_TOKEN || bytes > MAX_TOKEN_BYTES {
             return Err(Stop::Failed(format!(
-                "with a condition the input is one append, and that may have {MAX_RECORDS_PER_TOKEN} records and \
-                 {MAX_TOKEN_BYTES} bytes: nothing was appended"
+                "a conditional append is limited to {MAX_RECORDS_PER_TOKEN} records and {MAX_TOKEN_BYTES} bytes, so \
+                 nothing was appended: split the input, or omit the condition"
             )));
         }
     }
@@ -303,11 +304,13 @@ fn refused(color: &str, condition: &Condition, met: Option<SeqNum>, output: Outp
             let how = met.map_or_else(|| "without a condition".to_owned(), |met| format!("with --if-tail {met}"));
             (format!("next number of {color}"), Some(*tail), how)
         }
-        Condition::Decided(_) => return Err(Stop::Failed(format!("{color} did not take the append"))),
+        Condition::Decided(_) => {
+            return Err(Stop::Failed(format!("nothing was appended to {color}: its condition is false")));
+        }
     };
     let (is, not) = (or_none(met), or_none(asked));
     Err(Stop::Failed(format!(
-        "nothing was appended: the {what} is {is}, not {not}. See what came since, then append {how}"
+        "nothing was appended: the {what} is {is}, not {not}. Read the newer records, then append {how}"
     )))
 }
 

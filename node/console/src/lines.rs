@@ -58,9 +58,9 @@ impl Lines {
     /// Which lines are in, and how to go on behind them. Without a `color` each line has named its own.
     pub(super) fn where_to_go_on(&self, color: Option<&str>) -> String {
         let mut text = match self.list(Outcome::In) {
-            None => "No line is in".to_owned(),
-            Some((lines, true)) => format!("Line {lines} is in"),
-            Some((lines, false)) => format!("Lines {lines} are in"),
+            None => "No line was appended".to_owned(),
+            Some((lines, true)) => format!("Line {lines} was appended"),
+            Some((lines, false)) => format!("Lines {lines} were appended"),
         };
         if let Some(last) = self.last.filter(|_| self.runs.iter().filter(|run| run.0 == Outcome::In).count() == 1) {
             text += &format!(", the last as {last}");
@@ -72,16 +72,17 @@ impl Lines {
             };
             let lines = format!("{} {lines}", if is_one { "line" } else { "lines" });
             return format!(
-                "{text}. Whether {lines} got there, or will, is not known: see `flexlog {look}`, and go on behind that"
+                "{text}. The outcome of {lines} is unknown, and may still change: check `flexlog {look}` before you \
+                 resume"
             );
         }
         let last = self.runs.last().map_or(0, |(_, _, last)| *last);
         match self.runs.as_slice() {
-            [(Outcome::In, ..)] | [] => format!("{text}: go on from line {}", last + 1),
+            [(Outcome::In, ..)] | [] => format!("{text}: resume from line {}", last + 1),
             [(Outcome::Out, from, _)] | [(Outcome::In, ..), (Outcome::Out, from, _)] => {
-                format!("{text}: go on from line {from}")
+                format!("{text}: resume from line {from}")
             }
-            _ => format!("{text}: append only the others again, and what follows line {last}"),
+            _ => format!("{text}: retry only the other lines, then resume after line {last}"),
         }
     }
 
@@ -108,7 +109,7 @@ fn why(error: &AppendError) -> String {
             )
         }
         AppendError::Refused { color, why, .. } | AppendError::RefusedLater { color, why, .. } => {
-            format!("color '{color}' did not take all lines: {why}")
+            format!("color '{color}' refused some lines: {why}")
         }
         AppendError::NoSession { color, why, .. } => format!("cannot append to color '{color}': {why}"),
         AppendError::NotSent { source, .. } | AppendError::OutcomeUnknown { source, .. } => source.to_string(),
@@ -155,22 +156,28 @@ mod tests {
                  see `flexlog status`.";
         assert_eq!(trouble([number(0), number(1)]), "");
         let said = trouble([number(0), number(1), full(), full()]);
-        assert_eq!(said, format!("{room} Lines 1 to 2 are in, the last as 3.1: go on from line 3"));
-        assert_eq!(trouble([number(0), full()]), format!("{room} Line 1 is in, the last as 3.0: go on from line 2"));
-        assert_eq!(trouble([full(), full()]), format!("{room} No line is in: go on from line 1"));
+        assert_eq!(said, format!("{room} Lines 1 to 2 were appended, the last as 3.1: resume from line 3"));
+        assert_eq!(
+            trouble([number(0), full()]),
+            format!("{room} Line 1 was appended, the last as 3.0: resume from line 2")
+        );
+        assert_eq!(trouble([full(), full()]), format!("{room} No line was appended: resume from line 1"));
         let said = trouble([number(0), full(), number(1), full()]);
-        assert_eq!(said, format!("{room} Lines 1 and 3 are in: append only the others again, and what follows line 4"));
+        assert_eq!(
+            said,
+            format!("{room} Lines 1 and 3 were appended: retry only the other lines, then resume after line 4")
+        );
     }
 
     #[test]
     fn it_says_how_to_find_out_what_is_not_known() {
         let said = trouble([number(0), number(1), unknown(), unknown(), full()]);
-        let expected = "a did not answer within 30000 ms: it is away. Lines 1 to 2 are in, the last as 3.1. Whether lines 3 to 4 got \
-                        there, or will, is not known: see `flexlog read logs --from 3.2`, and go on behind that";
+        let expected = "a did not answer within 30000 ms: it is away. Lines 1 to 2 were appended, the last as 3.1. \
+                        The outcome of lines 3 to 4 is unknown, and may still change: check `flexlog read logs --from \
+                        3.2` before you resume";
         assert_eq!(said, expected);
-        assert!(
-            trouble([unknown(), full()])
-                .contains("No line is in. Whether line 1 got there, or will, is not known: see `flexlog tail logs`")
-        );
+        assert!(trouble([unknown(), full()]).contains(
+            "No line was appended. The outcome of line 1 is unknown, and may still change: check `flexlog tail logs`"
+        ));
     }
 }

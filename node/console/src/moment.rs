@@ -44,23 +44,23 @@ fn past_as_of(text: &str, now: Timestamp, zone: &TimeZone) -> Result<Moment, Str
     let found = match (amount::seconds(ago), date(trimmed, zone)) {
         (Ok(ago), _) => {
             let ago = now.checked_sub(Duration::from_secs(ago.get()));
-            at(ago.map_err(|_| format!("'{text}' is before all time: write a shorter one, such as 7d"))?)
+            at(ago.map_err(|_| format!("'{text}' is too long ago: write a shorter duration, such as 7d"))?)
         }
         (Err(_), Some(found)) => found,
         // `6M` can be read in two ways; what has the signs of a date is not meant as a span.
         (Err(why), None) if trimmed.starts_with(|c: char| c.is_ascii_digit()) && !trimmed.contains(['-', ':', '/']) => {
-            return Err(format!("{why}; or when it was, 2026-01-31T12:00:00Z"));
+            return Err(format!("{why}; or write a date, such as 2026-01-31T12:00:00Z"));
         }
         (Err(_), None) => {
             return Err(format!(
-                "'{text}' is not a time: write how long ago it was, 90s, 15m, 12h or 7d, or when, 2026-01-31, 2026-01-31 12:00 \
-                 or 2026-01-31T12:00:00Z, or the seconds since 1970"
+                "'{text}' is not a time: write an age (90s, 15m, 12h, 7d), a date (2026-01-31, 2026-01-31 12:00, \
+                 2026-01-31T12:00:00Z) or seconds since 1970"
             ));
         }
     };
     if found.time > system(latest) {
         let now = now.to_zoned_datetime(zone.clone());
-        return Err(format!("'{text}' is ahead of now, {}: write a time in the past", shown(&now)));
+        return Err(format!("'{text}' is in the future (it is now {}): write a time in the past", shown(&now)));
     }
     Ok(found)
 }
@@ -80,14 +80,14 @@ fn not_seconds(text: &str, seconds: i64, read: Option<Timestamp>, latest: Timest
     let finer = [("milliseconds", 1_000), ("microseconds", 1_000_000), ("nanoseconds", 1_000_000_000)];
     let finer = finer.into_iter().map(|(name, each)| (name, seconds / each)).find(|(_, seconds)| fits(seconds));
     let meant = match (day, finer) {
-        (Some(day), _) => format!("if the day is meant, write {day}"),
+        (Some(day), _) => format!("if you mean a date, write {day}"),
         (None, Some((name, seconds))) => format!("if those are {name}, write {seconds}"),
-        (None, None) => "write how long ago it was, such as 15m, or when, 2026-01-31T12:00:00Z".to_owned(),
+        (None, None) => "write an age such as 15m, or a date such as 2026-01-31T12:00:00Z".to_owned(),
     };
     let read = read.map_or_else(
-        || "far ahead of now".to_owned(),
+        || "far in the future".to_owned(),
         |read| {
-            let is = if read > latest { ", ahead of now" } else { "" };
+            let is = if read > latest { ", in the future" } else { "" };
             format!("{}{is}", read.strftime("%Y-%m-%d"))
         },
     );
@@ -199,13 +199,13 @@ mod tests {
     #[test]
     fn what_was_meant_otherwise_is_refused_with_how_it_was_read() {
         for (text, words) in [
-            ("1769857200000", &["seconds since 1970", "ahead of now", "milliseconds, write 1769857200"][..]),
-            ("1769857200000000", &["ahead of now", "microseconds, write 1769857200"]),
+            ("1769857200000", &["seconds since 1970", "in the future", "milliseconds, write 1769857200"][..]),
+            ("1769857200000000", &["in the future", "microseconds, write 1769857200"]),
             ("20260131", &["1970-08-23", "write 2026-01-31"]),
-            ("1769957200", &["2026-02-01, ahead of now"]),
+            ("1769957200", &["2026-02-01, in the future"]),
             ("7", &["1970-01-01", "15m"]),
-            ("99999999999999999999999", &["ahead of now"]),
-            ("2026-02-01", &["'2026-02-01' is ahead of now, 2026-01-31 13:00:00 +01:00"]),
+            ("99999999999999999999999", &["in the future"]),
+            ("2026-02-01", &["'2026-02-01' is in the future (it is now 2026-01-31 13:00:00 +01:00)"]),
             ("6M", &["6mo for months", "6min for minutes"]),
             ("", &["''", "15m"]),
             ("yesterday", &["'yesterday' is not a time", "15m"]),

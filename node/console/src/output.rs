@@ -158,7 +158,7 @@ impl Output {
             return self.object_of(color, json!({ "trimmed": point.to_string() }));
         }
         self.flush()?;
-        note(&format!("{}: all up to {point} is Trimmed; going on behind it", color.name));
+        note(&format!("{}: records up to {point} are Trimmed; continuing after them", color.name));
         Ok(())
     }
 

@@ -136,12 +136,15 @@ async fn read_one(stream: &Stream, number: SeqNum, output: &mut Output) -> Resul
         ReadOutcome::Record(record) => return output.record(&stream.label, number, &record),
         ReadOutcome::Hole => {
             format!(
-                "{color} has no record at {number}: the number was given up, or is behind the end of its epoch, or \
+                "{color} has no record at {number}: the number was skipped, or is past the end of its epoch, or \
                  compaction has removed the record"
             )
         }
         ReadOutcome::Trimmed { point } => {
-            format!("{number} of {color} is Trimmed, with all up to {point}: read on with `--from {}`", point.above())
+            format!(
+                "{number} of {color} is Trimmed, like all records up to {point}: continue with `--from {}`",
+                point.above()
+            )
         }
         ReadOutcome::NotYet { tail } => format!("{color} has no record at {number} yet: its next number is {tail}"),
     }))

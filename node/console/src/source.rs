@@ -149,7 +149,8 @@ fn read_bytes(name: &str, input: impl Read, additions: &Additions) -> Batch {
     input.take(MAX_RECORD_BYTES as u64 + 1).read_to_end(&mut bytes).map_err(|error| Fault::Read(error).about(name))?;
     if bytes.len() > MAX_RECORD_BYTES {
         return Err(format!(
-            "{name} is larger than a record may be, {MAX_RECORD_BYTES} bytes: split it, or append it line by line without --raw"
+            "{name} exceeds the record size limit of {MAX_RECORD_BYTES} bytes: split it, or append it line by line \
+             without --raw"
         ));
     }
     let record = additions.record(bytes, &[], &[]).map_err(|error| format!("{name}: {error}"))?;

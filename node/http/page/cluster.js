@@ -20,7 +20,7 @@ export function troubles(status) {
   return [
     status.outage ? notice("bad", "Outage:", status.outage) : silent,
     ...(status.alarms ?? []).map((alarm) => notice("bad", "Alarm:", alarm)),
-    status.metadata_away && notice("bad", "The metadata is away.", status.metadata_away),
+    status.metadata_away && notice("bad", "The metadata is unreachable.", status.metadata_away),
     ...status.warnings.map((warning) => notice("warn", "Warning:", warning)),
   ];
 }
@@ -42,7 +42,7 @@ export function totals(status) {
 
 /** @param {Position} position */
 function positionState(position) {
-  if (position.away) return badge("bad", "away");
+  if (position.away) return badge("bad", "unreachable");
   const state = position.state?.replace(/^epoch \d+, /, "") ?? "not known";
   return badge(state === "serving" ? "good" : "warn", state);
 }
@@ -60,7 +60,7 @@ export function tree(status) {
       : "no holder yet";
     const shards = status.shards.filter((shard) => shard.leaf === position.name);
     const standbys = position.standbys.map((it) =>
-      badge(it.away ? "warn" : "plain", `${it.name} ${it.away ? "is away" : it.state === "waiting" ? "stands by" : it.state}`),
+      badge(it.away ? "warn" : "plain", `${it.name} ${it.away ? "is unreachable" : it.state === "waiting" ? "stands by" : it.state}`),
     );
     const row = h(
       "div",
@@ -79,7 +79,7 @@ export function tree(status) {
 
 /** @param {Shard} shard @param {Replica} replica */
 function replicaState(shard, replica) {
-  if (replica.away) return badge("bad", "away");
+  if (replica.away) return badge("bad", "unreachable");
   if (replica.full) return badge("bad", "full");
   if (replica.state !== "ok") return badge("warn", replica.state ?? "not known");
   if (!shard.members.includes(replica.replica)) return badge("warn", "not in the view");
@@ -136,7 +136,7 @@ export function shard(shard) {
 /** @param {Process} process */
 function processState({ away, links }) {
   const down = (links ?? []).filter((link) => link.down).map((link) => link.to);
-  if (away) return h("div", {}, badge("bad", "away"), h("small", {}, away));
+  if (away) return h("div", {}, badge("bad", "unreachable"), h("small", {}, away));
   return down.length > 0 ? badge("warn", `no link to ${down.join(", ")}`) : badge("good", "up");
 }
 

@@ -294,7 +294,7 @@ impl<'a> Process<'a> {
             }
             #[cfg(not(feature = "quic"))]
             topology::Transport::Quic { .. } => {
-                return Err(built_without(topology, &format!("wants connections by QUIC for '{name}'"), "quic"));
+                return Err(built_without(topology, &format!("uses QUIC for '{name}'"), "quic"));
             }
         };
         let defaults = Settings::new(match role {
@@ -547,6 +547,6 @@ pub fn name_and_address(topology: &Topology, role: &ProcessRole) -> Result<(Stri
 pub fn built_without(topology: &Topology, needs: &str, feature: &str) -> StartError {
     let file = topology.file.display();
     StartError::Topology(format!(
-        "{file} {needs}, and this program was built without: build it with the feature {feature}"
+        "{file} {needs}, which this build does not support: build it with the feature {feature}"
     ))
 }

@@ -88,7 +88,7 @@ async fn disputed(server: &Server) -> StartError {
             let tree = operations::tree(server.metadata()).await;
             if tree.is_ok_and(|tree| tree.replicas.iter().all(|replica| replica.store == StoreState::Fresh)) {
                 return StartError::NewCluster(format!(
-                    "{metadata_name} is that of a new cluster, but the process at {peer} is of one that is there: \
+                    "{metadata_name} belongs to a new cluster, but the process at {peer} belongs to an existing one: \
                      '{name}' was started with another folder, or lost its own. Put the newest copy of the cluster's \
                      metadata there, or start '{name}' with the right folder. For a new cluster, stop the processes \
                      of the other one first"

@@ -269,7 +269,7 @@ pub async fn lacking<'a>(
     let missing = nameless_colors(metadata, shard, logs).await?;
     let lacks = |(color, path): (&Color, &&'a Path)| {
         let more = if missing.len() == 1 { String::new() } else { format!(", and {} others", missing.len() - 1) };
-        (*path, format!("it lacks the color with id {color}{more}, of which there are records"))
+        (*path, format!("it lacks the color with id {color}{more}, which has records"))
     };
     Ok(missing.first_key_value().map(lacks))
 }

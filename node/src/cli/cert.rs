@@ -101,13 +101,13 @@ pub(crate) fn run(command: CertCommand) -> Result<(), Stop> {
 fn init(args: &InitArgs) -> Result<(), Stop> {
     let dir = absolute(&args.dir);
     if args.name.is_empty() || args.name.len() > 64 || args.name.chars().any(char::is_control) {
-        return Err(Stop::Usage("a CA has a name of 1 to 64 bytes, without control characters".to_owned()));
+        return Err(Stop::Usage("the CA's name must have 1 to 64 bytes, without control characters".to_owned()));
     }
     let (certificate, key) = (dir.join(CA_FILE), dir.join(CA_KEY));
     for path in [&certificate, &key] {
         if path.exists() {
             return Err(Stop::Failed(format!(
-                "{} is there already, and certificates may have been issued by it: give another folder, or move it away",
+                "{} already exists, and may have issued certificates: choose another folder, or move it away",
                 path.display()
             )));
         }
@@ -155,7 +155,8 @@ fn ca(dir: &Path) -> Result<(Certificate, Issuer<'static, KeyPair>), Stop> {
     if !certificate.is_ca || certificate.until <= Moment::now() {
         let until = certificate.until;
         return Err(Stop::Failed(format!(
-            "{}: the CA '{}' may sign nothing (valid until {until}): make a new one in another folder (`flexlog cert init`)",
+            "{}: the CA '{}' cannot sign, because it has expired or is not a CA certificate (valid until {until}): \
+             create a new one in another folder (`flexlog cert init`)",
             path.display(),
             certificate.name
         )));
@@ -176,7 +177,7 @@ fn issue(args: &IssueArgs) -> Result<(), Stop> {
             && !args.renew
         {
             return Err(Stop::Failed(format!(
-                "{} is there already: --renew replaces it and its key, another name leaves it",
+                "{} already exists: add --renew to replace it and its key, or choose another name",
                 there.display()
             )));
         }

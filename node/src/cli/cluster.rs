@@ -107,8 +107,8 @@ fn check_certificates(topology: &Topology) -> Result<(), Stop> {
     let dir = certificates.display();
     let files: Vec<String> = missing.iter().map(|name| format!("{name}.pem")).collect();
     Err(Stop::Failed(format!(
-        "processes of {} have no certificate in {dir}: {} cannot be read. `flexlog cert issue {} --dir {dir}` makes them; \
-         --host is needed for one that is reached at another address than this machine's own",
+        "processes of {} have no certificate in {dir}: {} cannot be read. `flexlog cert issue {} --dir {dir}` \
+         creates them; add --host for a process whose address is not this machine's",
         topology.file.display(),
         files.join(", "),
         missing.join(" "),
@@ -177,10 +177,10 @@ pub(crate) async fn run(command: ClusterCommand) -> Result<(), Stop> {
             Event::Ended => {
                 relay(&format!("{name}: ended"));
                 if awaited.contains(&name) {
-                    break Err(Stop::Failed(format!("{name} ended before it served: its words are above")));
+                    break Err(Stop::Failed(format!("{name} exited before it was ready: see its output above")));
                 }
                 if children.iter_mut().all(|(_, child)| !matches!(child.try_wait(), Ok(None))) {
-                    break Err(Stop::Failed("every process has ended".to_owned()));
+                    break Err(Stop::Failed("all processes have exited: see their output above".to_owned()));
                 }
             }
         }

@@ -100,7 +100,7 @@ impl Bounds {
         if let Some(BoundChange::Set(age)) = self.max_age
             && let Some(minutes) = amount::of_seconds(age).strip_suffix('m')
         {
-            note(&format!("records of {color} are forgotten after {minutes} minutes (months are written {minutes}mo)"));
+            note(&format!("records of {color} are trimmed after {minutes} minutes (months are written {minutes}mo)"));
         }
     }
 
@@ -216,7 +216,7 @@ async fn create(args: CreateArgs) -> Result<(), Stop> {
     } else {
         return print(&args.common, &info, &labels);
     };
-    Err(Stop::Failed(format!("color '{}' is there already, {why}", info.name)))
+    Err(Stop::Failed(format!("color '{}' already exists, {why}", info.name)))
 }
 
 /// Whether a color is where it was asked for.

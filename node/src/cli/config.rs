@@ -77,20 +77,20 @@ fn check_start(topology: &Topology) -> Result<(), Stop> {
         super::note(&refusal.to_string());
     }
     if let (Transport::Quic { .. }, false) = (&topology.transport, cfg!(feature = "quic")) {
-        return lacks("wants connections by QUIC", "quic");
+        return lacks("uses QUIC", "quic");
     }
     if let (MetadataPlace::Etcd { .. }, false) = (&topology.metadata, cfg!(feature = "etcd")) {
         return lacks("keeps its metadata in etcd", "etcd");
     }
     if let (Some(Device::Pmem2), false) = (topology.storage.device, cfg!(feature = "pmem2")) {
-        return lacks("wants the device pmem2", "pmem2");
+        return lacks("uses the device pmem2", "pmem2");
     }
     #[cfg(feature = "quic")]
     if let Transport::Quic { certificates } = &topology.transport {
         let dir = certificates.display();
         if !certificates.exists() {
-            let advice = "`flexlog cert init` makes it";
-            super::note(&format!("{dir} is not here, and each process needs it to start: {advice}"));
+            let advice = "create it with `flexlog cert init`";
+            super::note(&format!("{dir} does not exist, and each process needs it to start: {advice}"));
             return Ok(());
         }
         let missing = super::cluster::missing_certificates(topology, certificates)?;

@@ -111,8 +111,8 @@ async fn named_tags(log: &Log, named: Vec<Tag>, with_records: bool) -> Result<us
         {
             let name = String::from_utf8_lossy(tag.as_bytes()).into_owned();
             return Err(Stop::Failed(format!(
-                "the tag {name} has records, the last is {number}: trim them first, or forget them with it (--records). No tag was \
-                 forgotten. To free its slot and keep the records, use --keep-records"
+                "the tag {name} has records, the last is {number}: trim them first, or add --records to trim them \
+                 now. No tag was forgotten. To free its slot and keep the records, use --keep-records"
             )));
         }
         found.extend(tags::also_meant(log, &tag).await?);

@@ -8,7 +8,7 @@ pub(super) use flexlog_service::logging::LogArgs;
 pub(super) fn start(args: &LogArgs) -> Option<Exporter> {
     args.init("flexlog", "warn");
     Exporter::start().unwrap_or_else(|why| {
-        tracing::warn!("no spans are sent: {why}");
+        tracing::warn!("span export is off: {why}");
         None
     })
 }

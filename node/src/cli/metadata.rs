@@ -106,9 +106,9 @@ pub(crate) async fn run(command: MetadataCommand) -> Result<(), Stop> {
     match (Voters::all_vote(&statuses), applies) {
         (true, _) => Ok(()),
         (false, false) => Err(Stop::Told),
-        (false, true) => {
-            Err(Stop::Failed("not all voters vote yet: start those that are away, and they join by themselves".into()))
-        }
+        (false, true) => Err(Stop::Failed(
+            "not all voters vote yet: start the unreachable ones, which then join automatically".into(),
+        )),
     }
 }
 

@@ -160,7 +160,9 @@ async fn enable(common: &Common, delivery: &Delivery, keep_open: bool, force: bo
     // The operator has the token before it is needed.
     let token = secret::new_token()?;
     delivery.deliver(common, &token, ADMIN).map_err(|stop| match stop {
-        Stop::OutputClosed => Stop::Failed("rights stay off, as nothing reads the token".to_owned()),
+        Stop::OutputClosed => {
+            Stop::Failed("rights stay off, because the token could not be printed: save it with --out FILE".to_owned())
+        }
         other => other,
     })?;
     let admin = common.builder(CONNECT_TIMEOUT)?.token(&token).connect(&common.address.cluster).await?;
@@ -196,10 +198,11 @@ async fn try_ask<T: DeserializeOwned>(client: &Client, command: &Command) -> Res
         return Err(Silence::Refused("a name in the command is far too long".to_owned()));
     }
     match client.administer(command.into()).await {
-        Ok(reply) => serde_json::from_slice(&reply)
-            .map_err(|error| Silence::Refused(format!("{address} is not understood ({error}): update this program"))),
+        Ok(reply) => serde_json::from_slice(&reply).map_err(|error| {
+            Silence::Refused(format!("cannot decode the reply of {address} ({error}): update this program"))
+        }),
         Err(StatusError::Failed { why: Failure::NoSuchColor(_), .. }) => {
-            Err(Silence::Refused(format!("the program at {address} knows no rights: update it")))
+            Err(Silence::Refused(format!("the program at {address} does not support rights: update it")))
         }
         Err(StatusError::Failed { why, .. }) => Err(Silence::Refused(why.to_string())),
         Err(StatusError::NoAnswer { source }) => Err(Silence::Away(source.to_string())),
@@ -215,7 +218,7 @@ pub(super) async fn ask<T: DeserializeOwned>(client: &Client, command: &Command)
 pub(super) async fn policy(common: &Common) -> Result<Policy, Stop> {
     let policy: Policy = ask(&common.connect().await?, &Command::Policy).await?;
     if !policy.is_on {
-        note("rights are off, so none of this counts: `flexlog rights enable` turns them on");
+        note("rights are off, so these settings have no effect: `flexlog rights enable` turns them on");
     }
     Ok(policy)
 }
@@ -228,7 +231,7 @@ pub(super) async fn change(common: &Common, change: Change) -> Result<u64, Stop>
     let version = ask(&client, &Command::Change(change)).await?;
     match processes {
         Ok(processes) => processes.confirm(common, version).await?,
-        Err(_) => note("the other processes were not asked whether they have heard of this"),
+        Err(_) => note("cannot confirm that the other processes have applied this change: see `flexlog status`"),
     }
     Ok(version)
 }
@@ -283,10 +286,10 @@ impl Processes {
         for (name, reply) in self.ask::<u64>(nobody, Command::Await(version)).await? {
             let why = match reply {
                 Ok(known) if known >= version => continue,
-                Ok(_) => "it has not heard from the metadata".to_owned(),
+                Ok(_) => "it has not received the change".to_owned(),
                 Err(silence) => silence.into_text(),
             };
-            note(&format!("'{name}' may go by the earlier rights until it reaches the metadata: {why}"));
+            note(&format!("'{name}' may enforce the previous rights until it reaches the metadata: {why}"));
         }
         Ok(())
     }

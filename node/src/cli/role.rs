@@ -48,7 +48,7 @@ fn roles(text: &str) -> Result<BTreeSet<Role>, String> {
 fn prefix(text: &str) -> Result<String, &'static str> {
     match text.strip_suffix('*').unwrap_or(text) {
         _ if text.trim().is_empty() => Err("it is empty: write '*' for all colors"),
-        prefix if prefix.contains('*') => Err("a prefix has no star but at its end"),
+        prefix if prefix.contains('*') => Err("'*' is allowed only at the end of a prefix"),
         prefix => Ok(prefix.to_owned()),
     }
 }

@@ -23,7 +23,7 @@ fn parse_tag_memory(text: &str) -> Result<u64, String> {
     let bytes = amount::memory(text)?;
     if bytes < TAG_SLOT_BYTES {
         return Err(format!(
-            "'{text}' admits no tag, since each takes {TAG_SLOT_BYTES} bytes: write a size such as 64MiB"
+            "'{text}' is too small for one tag, which takes {TAG_SLOT_BYTES} bytes: write a size such as 64MiB"
         ));
     }
     Ok(bytes)

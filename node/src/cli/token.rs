@@ -54,7 +54,7 @@ pub(crate) struct Delivery {
 impl Delivery {
     fn check(&self) -> Result<(), Stop> {
         match self.out.as_ref().filter(|file| !is_missing(file)) {
-            Some(file) => Err(Stop::Failed(format!("{} is there already: name another file", file.display()))),
+            Some(file) => Err(Stop::Failed(format!("{} already exists: name another file", file.display()))),
             None => Ok(()),
         }
     }
@@ -85,7 +85,9 @@ pub(crate) async fn run(command: TokenCommand) -> Result<(), Stop> {
             let (hash, lifetime) = (secret::hash(token.as_bytes()), expires.map(NonZeroU64::get));
             let id = token_id(&hash).to_owned();
             rights::change(&common, Change::CreateToken { hash, principal: principal.clone(), lifetime }).await?;
-            let lost = |_: &Stop| note(&format!("nobody has the new token: `flexlog token revoke {id}` removes it"));
+            let lost = |_: &Stop| {
+                note(&format!("the new token could not be delivered: remove it with `flexlog token revoke {id}`"));
+            };
             delivery.deliver(&common, &token, &principal).inspect_err(lost)?;
             note(&format!("made token {id} of '{principal}'; it cannot be shown again"));
             Ok(())

@@ -112,7 +112,7 @@ fn the_release_is_refused_clearly_where_there_are_rights_and_keeps_them_off_whil
     let data = folder.path().join("data");
     let server = up(&released, &data);
     let said = refusal(Path::new(binary()), &server.address, &["rights", "enable"]);
-    assert!(said.contains("knows no rights: update it"), "{said}");
+    assert!(said.contains("does not support rights: update it"), "{said}");
     ask(Path::new(binary()), &server.address, &["append", "a", "--token", "any"], "line\n");
     server.terminate();
 

@@ -155,7 +155,7 @@ fn when_storage_is_full_it_is_said_which_lines_are_in() {
     let (count, last) = (given.len(), given[given.len() - 1]);
     assert!(!output.status.success() && said.contains("storage is full"), "{said}");
     let expected =
-        format!("Lines 1 to {count} are in, the last as {}.{}: go on from line {}", last.0, last.1, count + 1);
+        format!("Lines 1 to {count} were appended, the last as {}.{}: resume from line {}", last.0, last.1, count + 1);
     assert!(said.contains(&expected), "{said} but not {expected}");
     assert!(server.run_with(&["read", "logs"], b"").stdout == joined(&lines[..count], true), "other lines are in");
 }

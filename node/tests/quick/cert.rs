@@ -83,14 +83,14 @@ fn nothing_is_overwritten_unasked() {
     works(certs, &["init", "--days", "30"]);
     let before = fs::read(certs.join("ca.key")).unwrap();
     let errors = fails(certs, &["init"], 1);
-    assert!(errors.contains("ca.pem is there already"), "{errors}");
+    assert!(errors.contains("ca.pem already exists"), "{errors}");
     assert_eq!(fs::read(certs.join("ca.key")).unwrap(), before);
 
     works(certs, &["issue", "a", "--host", "db1"]);
     let before = fs::read(certs.join("a.key")).unwrap();
     // Nothing at all is made when one of the names is taken.
     let errors = fails(certs, &["issue", "b", "a"], 1);
-    assert!(errors.contains("a.pem is there already") && errors.contains("--renew"), "{errors}");
+    assert!(errors.contains("a.pem already exists") && errors.contains("--renew"), "{errors}");
     assert!(!certs.join("b.pem").exists());
     assert_eq!(fs::read(certs.join("a.key")).unwrap(), before);
     works(certs, &["issue", "a", "a", "--renew", "--days", "400"]);
@@ -114,7 +114,7 @@ fn what_cannot_be_is_refused_in_words() {
         (&["issue", "a", "--host", "https://db1"], "without a port"),
         (&["issue", "a", "--days", "0"], "0 is not in"),
         (&["issue"], "required"),
-        (&["init", "--name", ""], "a CA has a name"),
+        (&["init", "--name", ""], "the CA's name must have"),
     ] {
         let errors = fails(certs, words, 2);
         assert!(errors.contains(said), "{words:?}: {errors}");

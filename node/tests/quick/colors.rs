@@ -50,7 +50,7 @@ fn a_color_says_who_counts_for_it_and_where_it_is() {
         let says = server.fails(&["color", "create", "b", args[0], args[1]], b"", 1);
         assert!(says.contains(word), "{says}");
         let says = server.fails(&["color", "create", "a", args[0], args[1]], b"", 1);
-        assert!(says.contains("is there already"), "{says}");
+        assert!(says.contains("already exists"), "{says}");
     }
     let listed = flexlog_testkit::json_lines(&server.run(&["colors", "--json"]));
     assert_eq!(listed.len(), 1);

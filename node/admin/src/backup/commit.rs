@@ -72,7 +72,9 @@ async fn check_not_overtaken(
     for id in ids.iter().filter(|id| **id > last_id && Some(**id) != own) {
         if repository.summary(*id).await?.cluster == cluster {
             let at = repository.location();
-            return Err(Error::Impossible(format!("another backup to {at} has ended meanwhile: run this one again")));
+            return Err(Error::Impossible(format!(
+                "another backup to {at} finished while this one was running: run this one again"
+            )));
         }
     }
     Ok(ids.into_iter().fold(last_id, u64::max))

@@ -134,7 +134,7 @@ impl Selection {
         } else if let Some(name) = self.pinned.get(&id) {
             remark(&format!("backup {id} stays too: it is the last with '{name}', whose shard was lost"));
         } else if is_base {
-            remark(&format!("backup {id} stays too: later ones are of chosen colors only"));
+            remark(&format!("backup {id} stays too: later ones cover only selected colors"));
         } else {
             return false;
         }

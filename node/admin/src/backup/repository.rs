@@ -212,7 +212,7 @@ impl Repository {
     /// Deletes a temporary object if possible. Credentials for backups often lack that right.
     pub(super) async fn discard(&self, name: String) {
         if let Err(error) = self.delete(name).await {
-            tracing::debug!(%error, "a temporary object stays");
+            tracing::debug!(%error, "cannot delete a temporary object");
         }
     }
 

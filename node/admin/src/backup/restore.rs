@@ -211,7 +211,9 @@ impl Run<'_> {
         let reserve = NameOperation::Reserve(names, choice.epoch);
         if retry(&Cell::default(), async || Ok(self.cluster.send_if_supported::<()>(&reserve).await?)).await?.is_none()
         {
-            (self.remark)("the node is of an earlier release, and reserves no names: start clients after the restore");
+            (self.remark)(
+                "the node runs an earlier release, which cannot reserve names: start clients after the restore",
+            );
         }
         if !choice.is_clock_behind {
             choice.record(self.repository, self.remark).await?;

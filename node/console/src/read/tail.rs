@@ -95,7 +95,8 @@ async fn tail_command(args: TailArgs) -> Result<(), Stop> {
     }
     if count > MAX_SUBSCRIPTIONS_PER_CONNECTION && args.follows() {
         return Err(Stop::Usage(format!(
-            "one command follows {MAX_SUBSCRIPTIONS_PER_CONNECTION} colors at most, and these are {count}: run several"
+            "one command follows {MAX_SUBSCRIPTIONS_PER_CONNECTION} colors at most, but {count} were given: run \
+             several commands"
         )));
     }
     if let Some(read_as) = args.since.as_ref().and_then(|since| since.read_as.as_ref()) {

@@ -180,9 +180,7 @@ fn is_blank_or_comment(line: &[u8]) -> bool {
 /// Refuses a time that the record would not keep.
 fn with_time(record: Record, time: Timestamp) -> Result<Record, String> {
     let nanos = u64::try_from(time.as_nanosecond()).map_err(|_| {
-        format!(
-            "a record's time is within the years 1970 to 2554, and {time} is not: write null for the time of the append"
-        )
+        format!("the time {time} is outside the years 1970 to 2554: write null for the time of the append")
     })?;
     Ok(record.with_time(SystemTime::UNIX_EPOCH + Duration::from_nanos(nanos)))
 }

@@ -131,9 +131,9 @@ def test_a_cluster_of_processes_shows_who_holds_what(page: Page, tmp_path: Path)
 
         nodes["east"].kill()
         nodes["replica-5"].kill()
-        expect(east).to_contain_text(re.compile("serving.*held by east-standby-1 at.*east is away"))
+        expect(east).to_contain_text(re.compile("serving.*held by east-standby-1 at.*east is unreachable"))
         expect(page.get_by_role("status")).to_have_text("Needs attention")
-        expect(page.locator(".shard tr", has_text="replica-5")).to_contain_text("away")
+        expect(page.locator(".shard tr", has_text="replica-5")).to_contain_text("unreachable")
         expect(figure(page, "Replicas serving")).to_have_text("5 of 6")
         check_looks(page, "cluster")
 

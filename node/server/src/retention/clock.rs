@@ -156,8 +156,8 @@ fn warning(wall: u64, time: u64, expected: Option<u64>, will_consult_wall: bool)
     let prefix = format!("the clock says {}", format_time(wall));
     match expected {
         Some(expected) if wall.abs_diff(expected) > FAR_SECS => Some(format!(
-            "{prefix}, and by the time that has passed since this node ran it would be {}. Records age by the time \
-             that passes; `tail --since` goes by the clock: if it is wrong, set it",
+            "{prefix}, but the time elapsed since this node last ran implies {}. Retention uses elapsed time, but \
+             `tail --since` uses the clock: if it is wrong, set it",
             format_time(expected)
         )),
         _ if time > wall + FAR_SECS => Some(format!(

@@ -245,9 +245,10 @@ impl Rights {
         if let Some(name) = self.names.borrow().get(&color) {
             return Ok(Some(Arc::clone(name)));
         }
-        let record = self.catalog.finder().any_version(color).await.map_err(|error| {
-            Failure::NotReady(format!("rights go by the color's name, which only the metadata knows: {error}"))
-        })?;
+        let record =
+            self.catalog.finder().any_version(color).await.map_err(|error| {
+                Failure::NotReady(format!("cannot look up the color's name to check rights: {error}"))
+            })?;
         let name: Option<Arc<str>> = record.map(|record| composed(record.name.as_str()).into());
         name.iter().for_each(|name| self.names.borrow_mut().insert(color, Arc::clone(name)));
         Ok(name)

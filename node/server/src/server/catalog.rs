@@ -38,7 +38,8 @@ impl NotServed {
             Self::Deleted => Failure::deleted(color),
             // A retryable failure, so that clients of every release try another member.
             Self::NotOnShard(shard) => Failure::NotReady(format!(
-                "its replica is of shard {shard}, which does not have the color with id {color}: ask one of the color's"
+                "its replica belongs to shard {shard}, which does not have the color with id {color}: ask one of the \
+                 color's replicas"
             )),
             Self::Unknown(error) => Failure::NotReady(format!("cannot check whether the color exists: {error}")),
         }

@@ -242,7 +242,7 @@ impl Server {
             // A health probe, or a client that tries several transports at once.
             Err(net::ConnectError::Broken(net::NetError::Closed { .. })) => return,
             Err(error) if self.connections.refusals.admits(&error.to_string()) => {
-                return logging::warn!(%error, "a connection was refused; the same is not logged again for a minute");
+                return logging::warn!(%error, "a connection was refused; repeats are not logged for a minute");
             }
             Err(_) => return,
         };
@@ -422,9 +422,9 @@ impl Server {
         {
             // Clients may vanish by the hundred each second.
             if self.connections.endings.admits(&reason) {
-                logging::info!(peer, reason, "a connection ends");
+                logging::info!(peer, reason, "a connection closed");
             } else {
-                logging::debug!(peer, reason, "a connection ends");
+                logging::debug!(peer, reason, "a connection closed");
             }
             ticket.until_evicted(net::internal::close(&mut *sender, &mut *receiver, reason)).await;
         }

@@ -141,7 +141,7 @@ impl Forgetter {
             if let Ok(Ok(process)) = timeout(PROBE_TIMEOUT, cluster.at(&address)).await
                 && !process.client().operate(PROBE.into()).await.is_ok_and(|reply| reply == "true")
             {
-                return Err(format!("the process at {address} is of an earlier release: update it").into());
+                return Err(format!("the process at {address} runs an earlier release: update it").into());
             }
         }
         Ok(operations::allow_forgetting(self.catalog.metadata()).await?)

@@ -272,7 +272,7 @@ impl Dispatcher {
             } if engine.has_members() => {
                 // The wire format enforces this limit, but clients in this process do not use it.
                 if set.as_ref().is_some_and(|value| value.len() > MAX_AUX_BYTES) {
-                    let why = Failure::Unsupported(format!("more than {MAX_AUX_BYTES} bytes beside a record"));
+                    let why = Failure::Unsupported(format!("auxiliary values over {MAX_AUX_BYTES} bytes"));
                     Answer::failed(id, why)
                 } else {
                     let trimmed = engine.trim_point(color);

@@ -60,7 +60,7 @@ impl Versions {
         let all = self.process_addresses().await.map_err(failure)?;
         if let Some(outdated) = self.older_than(WIRE_VERSION, &all).await {
             return Err(Failure::Metadata(format!(
-                "this needs all processes to be updated, and those at {outdated} are of an earlier release"
+                "this needs all processes to be updated, and those at {outdated} run an earlier release"
             )));
         }
         operations::prepare(self.catalog.metadata()).await.map_err(failure)

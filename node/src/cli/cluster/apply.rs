@@ -62,7 +62,9 @@ pub(super) async fn run(args: ApplyArgs) -> Result<(), Stop> {
     let removals = persist(args.timeout, async || apply.removals(&steps).await).await?;
     removals.iter().for_each(|removal| note(&format!("{file} {removal}")));
     if !removals.is_empty() && options.topology.revision().is_none() {
-        note(&format!("{file} has no `revision`, so it cannot be told from an outdated file: add `revision = 1`"));
+        note(&format!(
+            "{file} has no `revision`, so it cannot be distinguished from an outdated file: add `revision = 1`"
+        ));
     }
     if args.dry_run {
         return Ok(());
@@ -111,7 +113,7 @@ async fn persist<T>(timeout: Option<Duration>, act: impl AsyncFn() -> Result<T, 
             Err(error) => error,
         };
         if !error.is_retryable() || timeout.is_some_and(|timeout| begun.elapsed() > timeout) {
-            return Err(Stop::Failed(format!("{error}. The same command goes on from here")));
+            return Err(Stop::Failed(format!("{error}. Run the same command again to resume")));
         }
         if begun.elapsed() > SAY_AFTER && std::mem::replace(&mut said, error.to_string()) != said {
             note(&format!("waiting: {said}"));

@@ -223,8 +223,8 @@ async fn request<T: DeserializeOwned>(
     let client = builder.clone().connect(&addresses).await?;
     match Cluster::new(client, builder.clone()).operate_node(&NodeOperation::Recovery(operation)).await {
         Err(Error::Outdated(_) | Error::Failed(Failure::Unsupported(_))) => Err(Error::Impossible(format!(
-            "{address} is not a `flexlog serve` node, or is of an earlier release: update it, or see \"When most voters \
-             are lost\" in docs/operate/recovery.md"
+            "{address} is not a `flexlog serve` node, or runs an earlier release: update it, or see \"When most \
+             voters are lost\" in docs/operate/recovery.md"
         ))),
         reply => reply,
     }

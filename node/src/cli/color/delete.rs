@@ -40,7 +40,7 @@ fn not_known(error: ReadError) -> Stop {
         return Stop::Failed(format!("{error}. With --yes the color is deleted without reading it"));
     }
     let ReadError::Failed { color, why, .. } = error else { return error.into() };
-    Stop::Failed(format!("cannot tell whether color '{color}' has records: {why}. With --yes that is not asked"))
+    Stop::Failed(format!("cannot tell whether color '{color}' has records: {why}. Add --yes to skip this check"))
 }
 
 /// Asks at a terminal whether to delete something with its contents, and fails elsewhere.
@@ -48,7 +48,7 @@ pub(crate) async fn confirm(what: &str) -> Result<(), Stop> {
     if !io::stdin().is_terminal() || !io::stderr().is_terminal() {
         return Err(Stop::Failed(format!("{what}: add --yes to delete them with it. Nothing was deleted")));
     }
-    write!(io::stderr(), "{}", terminal::remark(&format!("{what}. Delete it with all of them, for good? [y/N] ")))?;
+    write!(io::stderr(), "{}", terminal::remark(&format!("{what}. Permanently delete it and its contents? [y/N] ")))?;
     let answer = tokio::task::spawn_blocking(|| io::stdin().lines().next().transpose()).await??;
     match answer.unwrap_or_default().trim().to_lowercase().as_str() {
         "y" | "yes" => Ok(()),

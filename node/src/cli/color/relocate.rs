@@ -71,10 +71,13 @@ async fn cancel(cluster: &Cluster, color: &str) -> Result<(), Stop> {
     if !is_move {
         return Ok(cluster.operate(&Operation::Abandon(transfer.to)).await?);
     }
-    let fail = Operation::Fail { to: transfer.to, attempt: u64::MAX, why: "an operator has cancelled that".to_owned() };
+    let fail =
+        Operation::Fail { to: transfer.to, attempt: u64::MAX, why: "an operator has cancelled the move".to_owned() };
     cluster.operate::<Option<Transfer>>(&fail).await?;
     match mover::wait(cluster, &transfer).await {
-        Ok(()) => Err(Stop::Failed(format!("color '{color}' was moved just before: move it back if need be"))),
+        Ok(()) => Err(Stop::Failed(format!(
+            "the move of color '{color}' has already finished: undo it with `flexlog color move`"
+        ))),
         Err(flexlog_admin::Error::Impossible(_)) => Ok(()),
         Err(error) => Err(error.into()),
     }

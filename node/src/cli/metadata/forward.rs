@@ -64,7 +64,7 @@ pub(super) async fn run(args: ForwardArgs) -> Result<(), Stop> {
     let folder = [given.join("metadata"), given.clone()].into_iter().find(|folder| folder.join("journal").is_file());
     let folder = folder.ok_or_else(no_metadata)?;
     if args.replicas.is_empty() && folder == given {
-        return Err(Stop::Usage("name the folders of the replicas behind that of the metadata".to_owned()));
+        return Err(Stop::Usage("no replica folders were given: list them after the metadata's folder".to_owned()));
     }
     let metadata = Embedded::open(&folder)?;
     let cluster = operations::cluster(&metadata).await?.ok_or_else(no_metadata)?;
@@ -85,13 +85,14 @@ pub(super) async fn run(args: ForwardArgs) -> Result<(), Stop> {
     output.lines(moved_away(&metadata, &all).await?)?;
     for transfer in cluster.transfers() {
         let name = transfer.name;
-        output
-            .line(&format!("the copy is from amid a move or restore of '{name}': check that color after the start"))?;
+        output.line(&format!(
+            "the copy was taken during a move or restore of '{name}': check that color after the start"
+        ))?;
     }
     let is_read = |replica| all.iter().any(|found| found.store.replica == replica);
     for record in tree.replicas.iter().filter(|record| !is_read(record.replica)) {
         output.line(&format!(
-            "replica {} was not read: before the start, this must have run for it too",
+            "replica {} was not read: run this command for it too before starting the cluster",
             record.replica
         ))?;
     }
@@ -104,7 +105,7 @@ pub(super) async fn run(args: ForwardArgs) -> Result<(), Stop> {
         output.line(if args.yes {
             "it was brought forward"
         } else {
-            "nothing was changed: add --yes to go on with this copy"
+            "nothing was changed: add --yes to continue with this copy"
         })?;
     }
     output.flush()
@@ -119,7 +120,9 @@ fn read(path: PathBuf, cluster: ClusterId, tree: &Tree) -> Result<Found, Stop> {
     let replica = store.replica;
     if store.cluster != cluster {
         let found = store.cluster;
-        return Err(refuse(format!("is of cluster {found}, and the metadata of {cluster}: name those of one cluster")));
+        return Err(refuse(format!(
+            "belongs to cluster {found}, but the metadata to {cluster}: name folders of the same cluster"
+        )));
     }
     let record = tree.replica(replica).ok_or_else(|| {
         refuse(format!(

@@ -309,7 +309,9 @@ impl Report {
     pub(super) fn tags_low(&self, shard: ShardId) -> Option<String> {
         let (tags, most) = (self.tags(shard), self.tag_limit(shard));
         (tags >= most / 2).then(|| {
-            format!("{tags} of {most} tags: have those forgotten that are over, before new ones are refused (`flexlog forget`)")
+            format!(
+                "{tags} of {most} tags: free the slots of finished tags before new ones are refused (`flexlog forget`)"
+            )
         })
     }
 

@@ -160,7 +160,7 @@ fn head(report: &Report) -> Lines {
         add(PLAIN, &format!("{name:<11}"), &words, &mut lines);
     }
     if let Some(why) = report.metadata_away() {
-        add(TROUBLE, "metadata   ", &format!("away: {why}. What follows is as '{process}' knew it last"), &mut lines);
+        add(TROUBLE, "metadata   ", &format!("away: {why}. Showing the last state known to '{process}'"), &mut lines);
     } else if tree.stale.is_some() {
         add(WARNING, "metadata   ", "slow: if that lasts, check the load, disks and network of the voters", &mut lines);
     }

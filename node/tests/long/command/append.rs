@@ -31,7 +31,7 @@ fn every_form_of_json_that_comes_out_goes_back_in() {
 
     let printed = from.run(&all);
     let says = to.fails(&["append", "--json", "--no-create"], printed.as_bytes(), 1);
-    assert!(says.contains("there is no color") && says.contains("No line is in"), "{says}");
+    assert!(says.contains("there is no color") && says.contains("No line was appended"), "{says}");
     let numbers = json_lines(&text(&to.run_with(&["append", "--json"], printed.as_bytes()).stdout));
     assert_eq!(numbers[1..3], [json!({ "color": "a", "number": "1.1" }), json!({ "color": "b", "number": "1.0" })]);
     assert!(records(to.run(&all)) == expected);
@@ -40,7 +40,7 @@ fn every_form_of_json_that_comes_out_goes_back_in() {
     // The line about the trim counts as a line.
     let nameless = from.run(&["read", "a", "--json", "--names"]) + &from.run(&["read", "a", "1.1", "--json"]);
     let says = to.fails(&["append", "--json"], nameless.as_bytes(), 1);
-    assert!(says.contains("line 4 is no record with the name") && says.contains("go on from line 4"), "{says}");
+    assert!(says.contains("line 4 is not a JSON record") && says.contains("resume from line 4"), "{says}");
     for more in [&["--raw"][..], &["--if-none", "ann"]] {
         assert!(to.fails(&[&["append", "--json"], more].concat(), b"", 2).contains("<COLOR>"));
     }
@@ -80,7 +80,7 @@ fn times_to_wait_have_units() {
     server.kill();
     input.write_all(b"two\n").unwrap();
     let says = std::io::read_to_string(&mut append.errors).unwrap();
-    assert!(says.contains("within 4000 ms") && says.contains("Line 1 is in, the last as 1.0"), "{says}");
+    assert!(says.contains("within 4000 ms") && says.contains("Line 1 was appended, the last as 1.0"), "{says}");
 }
 
 #[test]

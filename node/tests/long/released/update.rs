@@ -67,7 +67,7 @@ async fn update(fleet: &Fleet, backup: &Path) {
             if fleet.replicas_of(0)[..2].contains(&at) {
                 for outcome in changes(fleet, backup).await {
                     let said = outcome.unwrap_err();
-                    assert!(said.contains("of an earlier release") && said.contains("update"), "{said}");
+                    assert!(said.contains("an earlier release") && said.contains("update"), "{said}");
                 }
             }
             drained += usize::from(fleet.update(at).await);

@@ -122,7 +122,7 @@ fn the_last_members_of_a_shard_stay_until_new_ones_have_their_records() {
     rig.shards.insert(1, ("leaf-1", vec![2]));
     rig.write();
     let late = outcome(rig.apply(&["--timeout", "200ms"]), "").unwrap_err();
-    assert!(late.contains("replica-2 does not run") && late.contains("goes on from here"), "{late}");
+    assert!(late.contains("replica-2 does not run") && late.contains("again to resume"), "{late}");
     assert_eq!(rig.members(1), [1]);
     apply(&mut rig);
     rig.stop("replica-1");
