@@ -1,4 +1,4 @@
-//! The `flexlog` command: what it understands, how it says what went wrong, and how it ends.
+//! The `flexlog` command: its arguments, error reporting and exit codes.
 //!
 //! Exit codes: 0 done, 1 the request was refused (the message says what, and what to do), 2 wrong usage; `verify` has its own.
 
@@ -125,8 +125,8 @@ enum Command {
     Man(manual::ManArgs),
 }
 
-/// Gives what begins with a minus to the options that take an amount, a number or a time: `-5` is none, and their parsers say
-/// so. For all others it begins the next option.
+/// Lets options that take an amount, a number or a time accept a leading minus, so that their parsers can explain why
+/// `-5` is invalid. For all others, a minus begins the next option.
 fn with_minus(command: clap::Command) -> clap::Command {
     const AMOUNTS: [&str; 6] = ["N", "K", "SIZE", "AGE", "TIME", "PERCENT"];
     let takes_amount = |arg: &clap::Arg| {

@@ -3,7 +3,7 @@
 use std::process::ExitCode;
 
 fn main() -> ExitCode {
-    // What a fault has left half done must not be served, and the runtime would go on with the other tasks.
+    // A panic may leave inconsistent state, which the runtime's other tasks would go on serving.
     let report = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |panic| {
         report(panic);

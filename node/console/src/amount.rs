@@ -1,5 +1,5 @@
-//! Spans of time, sizes and counts on the command line, and how bounds are printed. How they are read is the matter of
-//! [`flexlog_text::amount`], as in the topology file.
+//! Durations, sizes and counts on the command line, and the formatting of limits. [`flexlog_text::amount`] parses them,
+//! as in the topology file.
 
 use std::num::NonZeroU64;
 use std::time::Duration;
@@ -37,7 +37,7 @@ fn bound(text: &str, read: impl Fn(&str) -> Result<u64, String>) -> Result<Bound
     NonZeroU64::new(bound).map(BoundChange::Set).ok_or_else(nothing)
 }
 
-/// A time to wait, of at most so many seconds: `500ms`, `2s`, `1m30s`.
+/// Parses a timeout of up to `most` seconds: `500ms`, `2s`, `1m30s`.
 pub fn wait(text: &str, most: u64) -> Result<Duration, String> {
     let wait = match text.trim().to_lowercase().strip_suffix("ms") {
         Some(millis) => amount::count(millis).map(Duration::from_millis),
@@ -49,7 +49,7 @@ pub fn wait(text: &str, most: u64) -> Result<Duration, String> {
         .ok_or_else(|| format!("write a time from 1ms to {most_in_words} with its unit, such as 500ms, 30s or 5m"))
 }
 
-/// As [`wait`], in milliseconds; a number alone is so many of them, and may be 0.
+/// Like [`wait`], in milliseconds. A number without a unit is milliseconds, and may be 0.
 pub fn millis(text: &str, most: u64) -> Result<u64, String> {
     let wait = match amount::count(text) {
         Ok(0) => return Ok(0),
@@ -61,7 +61,7 @@ pub fn millis(text: &str, most: u64) -> Result<u64, String> {
     wait.map(|wait| u64::try_from(wait.as_millis()).unwrap_or(u64::MAX))
 }
 
-/// Reads whole numbers in these bounds, the ends included.
+/// Returns a parser of integers in this inclusive range.
 pub fn within<T: TryFrom<u64>>(
     least: u64,
     most: u64,
@@ -73,12 +73,12 @@ pub fn within<T: TryFrom<u64>>(
     }
 }
 
-/// Seconds, in the largest unit that says them exactly.
+/// Formats seconds in the largest unit that divides them.
 pub fn of_seconds(seconds: NonZeroU64) -> String {
     in_units(seconds.get(), TIMES.iter())
 }
 
-/// Bytes, in the largest unit of 1024 that says them exactly.
+/// Formats bytes in the largest binary unit that divides them.
 pub fn of_bytes(bytes: impl Into<u64>) -> String {
     in_units(bytes.into(), SIZES.iter().filter(|(name, _)| name.contains('i') || *name == "B"))
 }

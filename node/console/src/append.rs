@@ -1,4 +1,4 @@
-//! `flexlog append`: records in, numbers out, in the order of the input. What the input may be is in the module `source`.
+//! `flexlog append`: appends records, and prints their numbers in input order. The module `source` parses the input.
 
 use std::collections::{HashMap, VecDeque};
 use std::io::{self, IsTerminal};
@@ -20,9 +20,9 @@ use super::progress::Progress;
 use super::source::{Additions, Form, Input, Item, KeyArgs, Keys, LineFormat, Source};
 use super::{CONNECT_TIMEOUT, Common, Running, Stop, amount, at_once, number, tags};
 
-/// Colors of an input that are remembered; others are looked up again.
+/// The number of colors that are cached; others are looked up again.
 const MAX_KNOWN_COLORS: usize = 4096;
-/// The most lines in one append, and their most bytes.
+/// The maximum lines and bytes in one append.
 const MAX_GROUP_LINES: usize = 64;
 const MAX_GROUP_BYTES: u64 = 64 << 10;
 
@@ -92,7 +92,7 @@ fn header(text: &str) -> Result<Header, String> {
 }
 
 fn if_last(text: &str) -> Result<Condition, String> {
-    // A tag may have the sign in it, a number has not.
+    // A tag may contain `=`, but a number cannot.
     let (name, last) =
         text.rsplit_once('=').ok_or("write the tag and the number of its last record: TAG=epoch.counter")?;
     Ok(Condition::Tag { tag: tags::known(name)?, last: Some(number(last)?) })
@@ -116,7 +116,7 @@ async fn append_command(args: AppendArgs) -> Result<(), Stop> {
     let builder = args.common.builder(CONNECT_TIMEOUT)?.append_timeout(args.timeout);
     let client = args.common.connect_with(builder).await?;
     let result = append(&client, source, &args).await;
-    // Also after an error: a session that is left open takes up a place at its shard.
+    // Also after an error: an open session occupies a slot at its shard.
     client.close().await;
     result
 }
@@ -135,14 +135,14 @@ async fn append(client: &Client, source: Source, args: &AppendArgs) -> Result<()
     for tag in &args.tags {
         tags::check_for_append(found.as_ref(), tag).await?;
     }
-    // A bar would be in the way of numbers on the same terminal, and of what is typed there.
+    // A bar would overwrite numbers and typed input on the same terminal.
     let is_alone = (args.quiet || !io::stdout().is_terminal()) && !source.is_terminal;
     let (has_bar, size) = (!args.no_progress && io::stderr().is_terminal() && is_alone, source.size);
     let keys = Keys::new(&args.keys, found.as_ref()).await?;
     let mut input = source.read(form, Additions { tags: args.tags.clone(), headers: args.headers.clone(), keys });
     let mut numbers = Numbers::new(args);
     if let Some(color) = &args.color {
-        // What cannot be appended leaves no color behind.
+        // Invalid input must not create a color.
         let condition = args.only.if_last.as_ref().or(args.only.if_none.as_ref()).or(args.only.if_tail.as_ref());
         let records = if condition.is_some() { one_append(&mut input).await? } else { Vec::new() };
         let conditions = match condition {
@@ -168,7 +168,7 @@ async fn append(client: &Client, source: Source, args: &AppendArgs) -> Result<()
     let bar = numbers.progress.clone().draw(size);
     let all = async {
         let result = append_all(&mut colors, &mut input, &mut numbers).await;
-        // What was appended before something went wrong is in the log, so its numbers are told.
+        // Records appended before a failure are in the log, so print their numbers.
         result.and(numbers.drain().await)
     };
     let result = tokio::select! {
@@ -195,7 +195,7 @@ struct Colors<'a> {
 }
 
 impl Colors<'_> {
-    /// `None` where it is yet to be created.
+    /// `None` if the color does not exist yet.
     async fn find(&self, name: &str) -> Result<Option<Log>, Stop> {
         match self.client.existing_color(name).await {
             Ok(log) => Ok(Some(log)),
@@ -279,7 +279,7 @@ fn is_full(status: &Status) -> bool {
     status.shards.iter().filter(is_full).count() >= status.tree.shards.len().max(1)
 }
 
-/// Whether a condition may hold for a color that is not there yet: its numbers begin with the epoch of some position.
+/// Whether a condition may hold for a new color, whose numbers begin with the epoch of some position.
 fn may_hold_anew(condition: &Condition, status: &Status) -> bool {
     match condition {
         Condition::Tag { last, .. } => last.is_none(),
@@ -288,7 +288,7 @@ fn may_hold_anew(condition: &Condition, status: &Status) -> bool {
     }
 }
 
-/// Says what a condition met in place of what it asks for, and how to go on.
+/// Reports a false condition: the actual number, and how to retry.
 fn refused(color: &str, condition: &Condition, met: Option<SeqNum>, output: Output) -> Result<(), Stop> {
     if output.is_json() {
         output.result(&json!({ "condition_failed": true, "met": met.map(|met| met.to_string()) }), [])?;
@@ -319,7 +319,7 @@ async fn append_all(colors: &mut Colors<'_>, input: &mut Input, numbers: &mut Nu
         let batch = tokio::select! {
             biased;
             batch = input.next() => batch?,
-            // A slow input must not keep back numbers that are known.
+            // Slow input must not delay the output of known numbers.
             printed = numbers.next(), if !numbers.pending.is_empty() => printed.map(|()| Some(Vec::new()))?,
         };
         let Some(batch) = batch else { break };
@@ -380,12 +380,12 @@ struct Sent {
     records: usize,
 }
 
-/// Appends under way, and where their numbers go.
+/// The appends in flight, and the output for their numbers.
 struct Numbers {
     pending: VecDeque<Sent>,
     /// The number and the size of each of their lines.
     in_flight: VecDeque<(u64, u64)>,
-    /// The line behind these, and why it did not get under way.
+    /// The line after these, and why it was not sent.
     not_taken: Option<(u64, AppendError)>,
     lines: Lines,
     output: Output,
@@ -413,7 +413,7 @@ impl Numbers {
         self.done(outcome)
     }
 
-    /// The oldest append has this outcome.
+    /// Handles the outcome of the oldest append.
     fn done(&mut self, outcome: Result<SeqNum, AppendError>) -> Result<(), Stop> {
         let Some(Sent { color, records, .. }) = self.pending.pop_front() else { return Ok(()) };
         let mut printed = Ok(());
@@ -446,7 +446,7 @@ impl Numbers {
         self.output.flush()
     }
 
-    /// Waits for all, and prints the numbers of those that are in.
+    /// Waits for all appends, and prints the numbers of those that succeeded.
     async fn drain(&mut self) -> Result<(), Stop> {
         let mut result = Ok(());
         while result.is_ok() && !self.pending.is_empty() {

@@ -45,16 +45,16 @@ pub fn block_on(command: Running) -> Result<(), Stop> {
     result
 }
 
-/// Why a command did not do what it was asked.
+/// Why a command failed.
 #[derive(Debug)]
 pub enum Stop {
     /// The message says what is wrong and what to do.
     Failed(String),
-    /// It was asked for something that cannot be done: the message says what.
+    /// Invalid usage.
     Usage(String),
-    /// What is wrong is on standard output already.
+    /// The failure is already reported on standard output.
     Told,
-    /// The reader of the output has gone away.
+    /// The reader has closed standard output.
     OutputClosed,
 }
 
@@ -100,12 +100,12 @@ impl Common {
         Ok(flexlog_admin::Cluster::new(self.connect().await?, self.builder(CONNECT_TIMEOUT)?))
     }
 
-    /// A client as the options say; an attempt of it to connect may take `timeout`.
+    /// A client builder with these options. `timeout` limits each connection attempt.
     pub fn builder(&self, timeout: Duration) -> Result<ClientBuilder, Stop> {
         Ok(self.credentials.builder(timeout)?)
     }
 
-    /// What is to be done about the certificates that this command shows.
+    /// Warnings about this command's own certificates.
     pub fn warnings(&self) -> Vec<String> {
         self.credentials.warnings()
     }
@@ -118,7 +118,7 @@ impl Common {
 
 /// A number on the command line.
 pub fn number(text: &str) -> Result<SeqNum, String> {
-    // Quotes are what `jq` leaves around it.
+    // `jq` leaves quotes around it.
     text.trim().trim_matches('"').parse::<SeqNum>().map_err(|error| error.to_string())
 }
 
@@ -139,7 +139,7 @@ pub fn count(n: impl TryInto<u8> + Display + Copy, noun: &str) -> String {
     format!("{n} {noun}{}", if matches!(n.try_into(), Ok(1)) { "" } else { "s" })
 }
 
-/// What `future` gives without waiting. It may be awaited afterwards.
+/// The output of `future`, if it is ready. Otherwise it may still be awaited.
 fn at_once<F: Future + Unpin>(future: &mut F) -> Option<F::Output> {
     match Pin::new(future).poll(&mut Context::from_waker(Waker::noop())) {
         Poll::Ready(output) => Some(output),

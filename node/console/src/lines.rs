@@ -1,4 +1,4 @@
-//! Which lines of an `append` are in the log, for a user whose input did not get there as a whole.
+//! Tracks which lines of an `append` are in the log, so that the user can resume after a partial failure.
 
 use flexlog_client::AppendError;
 use flexlog_protocol::SeqNum;
@@ -14,16 +14,16 @@ enum Outcome {
 /// The outcomes of the lines so far, in their order.
 #[derive(Debug, Default)]
 pub(super) struct Lines {
-    /// Neighbours that had the same fate: the first and the last.
+    /// Runs of lines with the same outcome, each with its first and last line.
     runs: Vec<(Outcome, u64, u64)>,
-    /// The number of the last line of the first run that is in.
+    /// The record number of the last line of the first appended run.
     last: Option<SeqNum>,
-    /// Why the first that is not in is not.
+    /// The first failure.
     failed: Option<AppendError>,
 }
 
 impl Lines {
-    /// The record of `line`, which is behind all that were added, has this number or none. Lines in between have no record.
+    /// Records the outcome of `line`, which follows all lines added so far. Lines in between have no record.
     pub(super) fn add(&mut self, line: u64, outcome: Result<SeqNum, AppendError>) {
         let fate = match &outcome {
             Ok(_) => Outcome::In,
@@ -41,12 +41,12 @@ impl Lines {
         }
     }
 
-    /// Whether some line is not in, as far as is known.
+    /// Whether any line has failed so far.
     pub(super) fn have_failed(&self) -> bool {
         self.failed.is_some()
     }
 
-    /// Why not all of the input is in `color`, and how to go on. `None`: nothing went wrong.
+    /// Describes the failure and how to resume; `None` if no line has failed.
     pub(super) fn trouble(&self, color: Option<&str>) -> Option<String> {
         let failed = self.failed.as_ref()?;
         if matches!(self.runs.as_slice(), [(_, 1, 1)]) {
@@ -55,7 +55,7 @@ impl Lines {
         Some(format!("{} {}", sentence(&why(failed)), self.where_to_go_on(color)))
     }
 
-    /// Which lines are in, and how to go on behind them. Without a `color` each line has named its own.
+    /// Describes which lines were appended and how to resume. Without a `color`, each line named its own.
     pub(super) fn where_to_go_on(&self, color: Option<&str>) -> String {
         let mut text = match self.list(Outcome::In) {
             None => "No line was appended".to_owned(),
@@ -86,7 +86,7 @@ impl Lines {
         }
     }
 
-    /// The lines that had this fate, and whether it is a single one.
+    /// The lines with this outcome, and whether there is only one.
     fn list(&self, fate: Outcome) -> Option<(String, bool)> {
         let runs: Vec<_> = self.runs.iter().filter(|run| run.0 == fate).collect();
         let one = |(_, first, last): &&(Outcome, u64, u64)| match first == last {
@@ -99,7 +99,7 @@ impl Lines {
     }
 }
 
-/// Why a line is not in, without a word on what is.
+/// The cause of a failure, without any claim about which lines were appended.
 fn why(error: &AppendError) -> String {
     match error {
         AppendError::Full { color, .. } => {
@@ -118,7 +118,7 @@ fn why(error: &AppendError) -> String {
     }
 }
 
-/// With a full stop, unless it has an end of its own.
+/// Adds a full stop, unless the text already ends a sentence.
 pub(super) fn sentence(text: &str) -> String {
     if text.ends_with(['.', '?', '!']) { text.to_owned() } else { format!("{text}.") }
 }

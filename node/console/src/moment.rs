@@ -1,4 +1,4 @@
-//! Moments on the command line: how long ago, a date, or seconds since 1970; and how records' times are printed.
+//! Parses times on the command line (an age, a date, or seconds since 1970), and formats records' times.
 
 use std::time::{Duration, SystemTime};
 
@@ -9,9 +9,9 @@ use jiff::{Timestamp, ZonedDateTime};
 
 use super::count;
 
-/// There was no log before 2000: an earlier number of seconds was meant otherwise.
+/// No log predates 2000, so a smaller number is not a Unix time.
 const YEAR_2000: i64 = 946_684_800;
-/// The clocks of machines differ, by this much at most if they are looked after.
+/// The tolerated clock skew between machines.
 const SLACK: Duration = Duration::from_secs(300);
 
 /// A moment, and how it was read where that depends on this machine's time zone.
@@ -47,7 +47,7 @@ fn past_as_of(text: &str, now: Timestamp, zone: &TimeZone) -> Result<Moment, Str
             at(ago.map_err(|_| format!("'{text}' is too long ago: write a shorter duration, such as 7d"))?)
         }
         (Err(_), Some(found)) => found,
-        // `6M` can be read in two ways; what has the signs of a date is not meant as a span.
+        // Report an ambiguous duration such as `6M`. Text with date separators is not a duration.
         (Err(why), None) if trimmed.starts_with(|c: char| c.is_ascii_digit()) && !trimmed.contains(['-', ':', '/']) => {
             return Err(format!("{why}; or write a date, such as 2026-01-31T12:00:00Z"));
         }
@@ -65,7 +65,7 @@ fn past_as_of(text: &str, now: Timestamp, zone: &TimeZone) -> Result<Moment, Str
     Ok(found)
 }
 
-/// Whole seconds; a fraction behind them does not count.
+/// Parses whole seconds, ignoring any fraction.
 fn seconds(text: &str) -> Option<i64> {
     let (whole, part) = text.split_once('.').unwrap_or((text, ""));
     let digits = |text: &str| text.bytes().all(|byte| byte.is_ascii_digit());
@@ -73,7 +73,7 @@ fn seconds(text: &str) -> Option<i64> {
         .then(|| whole.parse().unwrap_or(i64::MAX))
 }
 
-/// Why a number is not the seconds since 1970 of anything that a log may have, and what may have been meant.
+/// Explains why a number is not a plausible Unix time, and suggests a correction.
 fn not_seconds(text: &str, seconds: i64, read: Option<Timestamp>, latest: Timestamp) -> String {
     let fits = |seconds: &i64| (YEAR_2000..=latest.as_second()).contains(seconds);
     let day = (text.len() == 8).then(|| text.parse::<jiff::civil::Date>().ok()).flatten();

@@ -36,7 +36,7 @@ pub(crate) struct Label {
     pub(crate) style: Style,
 }
 
-/// Standard output, in the form that was asked for.
+/// Standard output, as text or JSON.
 pub struct Output {
     json: bool,
     shape: Shape,
@@ -115,7 +115,7 @@ impl Output {
         self.flush()
     }
 
-    /// One record: its bytes behind the fields that were asked for, or an object that `append --json` takes back.
+    /// Prints a record: the requested fields and then its bytes, or an object that `append --json` accepts.
     pub(crate) fn record(&mut self, color: &Label, number: SeqNum, record: &Record) -> Result<(), Stop> {
         let Shape { names, numbers, times, raw, text } = self.shape;
         if self.json {
@@ -152,7 +152,7 @@ impl Output {
         self.record(&Label { name: color.unwrap_or_default().to_owned(), style: PLAIN }, number, record)
     }
 
-    /// Says that a color's records are gone up to `point`.
+    /// Reports that a color is trimmed up to `point`.
     pub(crate) fn trimmed(&mut self, color: &Label, point: SeqNum) -> Result<(), Stop> {
         if self.json {
             return self.object_of(color, json!({ "trimmed": point.to_string() }));
@@ -169,7 +169,7 @@ impl Output {
         self.object(&object)
     }
 
-    /// Everything so far is to be seen now.
+    /// Flushes the buffered output.
     pub fn flush(&mut self) -> Result<(), Stop> {
         self.to.flush().map_err(closed)
     }

@@ -1,4 +1,4 @@
-//! Records as lines of JSON: what `read --json` and `tail --json` print, and `append --json` takes back.
+//! Records as lines of JSON: the output of `read --json` and `tail --json`, and the input of `append --json`.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -73,11 +73,11 @@ pub(crate) enum Printed {
         tags: Vec<Tag>,
         headers: Vec<Header>,
     },
-    /// What was before it is gone.
+    /// A trim point.
     Trimmed,
 }
 
-/// The same, as JSON has it. An object with anything else in it is not ours.
+/// The JSON form of a line. An object with unknown fields is not this command's output.
 #[derive(Deserialize)]
 #[serde(untagged, deny_unknown_fields)]
 enum Object {
@@ -116,7 +116,7 @@ impl HeaderObject {
 }
 
 impl Printed {
-    /// Reads a line; `None` where it is not one that is printed for a record.
+    /// Parses a line; `None` if it is not this command's output.
     pub(crate) fn read(line: &[u8]) -> Option<Self> {
         let is_number = |text: &str| text.parse::<SeqNum>().is_ok();
         match serde_json::from_slice(line).ok()? {

@@ -8,13 +8,13 @@ use std::time::Duration;
 use indicatif::{HumanCount, ProgressBar, ProgressStyle};
 use tokio::time::sleep;
 
-/// An append that is over by then shows no bar.
+/// An append that finishes within this time shows no bar.
 const SHOWN_AFTER: Duration = Duration::from_millis(500);
 const DRAWN_EVERY: Duration = Duration::from_millis(100);
-/// After so many drawings without an answer the bar says so.
+/// The number of redraws without a reply after which the bar reports a stall.
 const STALLED_AFTER: u32 = 20;
 
-/// How far an append has come. Clones count together.
+/// The progress of an append. Clones share the counters.
 #[derive(Clone, Default)]
 pub(super) struct Progress(Arc<Counts>);
 
@@ -22,7 +22,7 @@ pub(super) struct Progress(Arc<Counts>);
 struct Counts {
     sent: AtomicU64,
     answered: AtomicU64,
-    /// Of the input, for the records that were answered.
+    /// Input bytes of the records that were answered.
     bytes: AtomicU64,
 }
 
@@ -36,12 +36,12 @@ impl Drop for Bar {
 }
 
 impl Progress {
-    /// One more record is on its way.
+    /// Counts a record as in flight.
     pub(super) fn sent(&self) {
         self.0.sent.fetch_add(1, Relaxed);
     }
 
-    /// The record that was made of so many bytes of the input has its answer.
+    /// Counts a record as answered, with its size in the input.
     pub(super) fn answered(&self, bytes: u64) {
         self.0.answered.fetch_add(1, Relaxed);
         self.0.bytes.fetch_add(bytes, Relaxed);

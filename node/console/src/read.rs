@@ -122,7 +122,7 @@ async fn read_command(args: ReadArgs) -> Result<(), Stop> {
     } else {
         let tail = stream.log.tail().await?;
         args.start.check(&stream.log, tail).await?;
-        // What is asked for by number may be about to come; everything else ends where the color ends now.
+        // A record requested by number may be about to arrive; all other reads end at the current tail.
         let end = args.to.map_or(tail, |to| tail.min(to.above()));
         let span = Span { from: args.start.number().unwrap_or(SeqNum::MIN), end, limit: args.limit };
         span.walk(&stream, |event| stream.print(&mut output, event)).await?;
@@ -167,8 +167,8 @@ impl Span {
             return Ok(());
         }
         let mut subscription = stream.subscribe(next);
-        // A subscription to a sub-stream brings many records at once, but does not say at once that no more are below the end:
-        // so whenever it has nothing at hand, the next record is asked for.
+        // A subscription to a sub-stream delivers in bulk, but is slow to report that no records remain below the end.
+        // So whenever it has none ready, read the next record directly.
         let polled = stream.tagged.as_ref();
         while left > 0 && !is_over(next) {
             let at_hand = at_once(&mut pin!(subscription.next()));
@@ -187,7 +187,7 @@ impl Span {
                 }
             };
             next = match event {
-                // What was asked for comes by the subscription too.
+                // The subscription also delivers the record that was read directly.
                 Event::Record { number, .. } | Event::Trimmed { point: number }
                     if polled.is_some() && number < next =>
                 {

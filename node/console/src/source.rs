@@ -32,7 +32,7 @@ pub(crate) struct Item {
     pub(crate) color: Option<String>,
     /// The number of its line, from 1 up.
     pub(crate) line: u64,
-    /// How much of the input it took.
+    /// Its size in the input.
     pub(crate) bytes: u64,
 }
 
@@ -68,7 +68,7 @@ pub(crate) struct Input {
 }
 
 impl Input {
-    /// `None` at the end. Loses nothing when dropped.
+    /// `None` at the end. Cancel-safe.
     pub(crate) async fn next(&mut self) -> Result<Option<Vec<Item>>, Stop> {
         match self.peeked.take() {
             None => self.batches.recv().await.transpose().map_err(Stop::Failed),
@@ -82,7 +82,7 @@ impl Input {
     }
 }
 
-/// What the input is.
+/// The format of the input.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Form {
     /// One record, byte for byte.
@@ -97,14 +97,14 @@ pub(crate) enum Form {
 pub struct Source {
     name: String,
     input: Box<dyn Read + Send>,
-    /// Its bytes, if it is a file.
+    /// Its size, if it is a file.
     pub(crate) size: Option<u64>,
-    /// Whether somebody types it.
+    /// Whether the input is a terminal.
     pub(crate) is_terminal: bool,
 }
 
 impl Source {
-    /// The file, or standard input, which is called `-` too.
+    /// Opens the file, or standard input if there is none or it is `-`.
     pub fn open(file: Option<&Path>) -> Result<Self, Stop> {
         let Some(path) = file.filter(|file| *file != Path::new("-")) else {
             return Ok(Self::of("standard input".into(), io::stdin()));
@@ -172,7 +172,7 @@ fn send_lines(mut input: BufReader<impl Read>, mut lines: Parser, to: &mpsc::Sen
     loop {
         let more = lines.read(&mut input, &mut batch);
         let is_over = !matches!(more, Ok(true));
-        // Lines from a terminal or a pipe go on their way when no more are at hand.
+        // Send lines from a terminal or a pipe as soon as no more are buffered.
         if is_over || batch.len() == BATCH || !input.buffer().contains(&b'\n') {
             let full = std::mem::replace(&mut batch, Vec::with_capacity(BATCH));
             if !full.is_empty() && to.blocking_send(Ok(full)).is_err() {

@@ -1,4 +1,4 @@
-//! What a terminal gets and a pipe or a file does not: colours, and escapes for whatever in users' text would control it.
+//! Formatting for terminals only: styles, and escapes for control characters in users' text.
 
 use std::fmt::Write as _;
 use std::io::{self, IsTerminal};
@@ -16,7 +16,7 @@ pub const WARNING: Style = AnsiColor::Yellow.on_default();
 /// A failure.
 pub const TROUBLE: Style = AnsiColor::Red.on_default();
 
-/// Tells the `nth` of several names from its neighbours.
+/// A style that distinguishes the `nth` of several names from its neighbours.
 pub fn hue(nth: usize) -> Style {
     const HUES: [AnsiColor; 5] =
         [AnsiColor::Cyan, AnsiColor::Magenta, AnsiColor::Green, AnsiColor::Blue, AnsiColor::Yellow];
@@ -50,7 +50,7 @@ impl Terminal {
     }
 }
 
-/// A remark as standard error is to get it.
+/// Formats a remark for standard error.
 pub fn remark(message: &str) -> String {
     match Terminal::of(&io::stderr()) {
         Some(terminal) => format!("{} {}", terminal.show(BOLD, b"flexlog:"), terminal.show_lines(PLAIN, message)),
@@ -82,7 +82,7 @@ fn escaped(bytes: &[u8]) -> String {
 pub fn escaped_json(json: &str) -> String {
     json.chars().fold(String::with_capacity(json.len()), |mut text, c| {
         if controls(c) {
-            // A string takes all that is written.
+            // Writing to a string cannot fail.
             let _ = write!(text, "\\u{:04x}", u32::from(c));
         } else {
             text.push(c);

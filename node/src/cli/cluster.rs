@@ -1,6 +1,6 @@
 //! `flexlog cluster up`: every process of a cluster on this machine, started, watched, and stopped together.
 //!
-//! It is for trying things: a process that ends is not started again, so that the user who kills one sees what the others do.
+//! It is for experiments: a process that exits is not restarted, so that a user can kill one and watch the failover.
 
 mod apply;
 mod balance;
@@ -78,8 +78,7 @@ fn processes(topology: &Topology) -> Vec<(String, Vec<String>)> {
     all
 }
 
-/// Finds out before anything is started which certificates there are not, all of them at once. One that is no good is a
-/// fault.
+/// Lists all missing certificates before anything starts. An invalid certificate is an error.
 #[cfg(feature = "quic")]
 pub(super) fn missing_certificates(topology: &Topology, certificates: &Path) -> Result<Vec<String>, Stop> {
     use flexlog_protocol::net::quic::{Credentials, CredentialsError};
@@ -186,7 +185,7 @@ pub(crate) async fn run(command: ClusterCommand) -> Result<(), Stop> {
         }
     };
     stop(children).await;
-    // What they printed while they stopped; all of them have, so this ends.
+    // Relay their last output. All have exited, so this loop ends.
     drop(sender);
     while let Some((name, event)) = events.recv().await {
         if let Event::Line(line) = event {
@@ -204,7 +203,7 @@ fn start(name: &str, words: &[String], file: &Path, numbers: Option<u32>, events
     }
     command.env_remove(lifecycle::NOTIFY_SOCKET);
     command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped()).kill_on_drop(true);
-    // What a terminal sends to all of its programs is for this one, which stops the others in order.
+    // Only this process gets the terminal's signals; it stops the others in order.
     let mut child = command.process_group(0).spawn()?;
     let (name, out, err) = (name.to_owned(), child.stdout.take(), child.stderr.take());
     tokio::spawn(async move {
@@ -213,7 +212,7 @@ fn start(name: &str, words: &[String], file: &Path, numbers: Option<u32>, events
             Some(("http" | "https", _)) => Event::Ready(Some(line)),
             _ => Event::Line(line),
         };
-        // Its last lines come before its end.
+        // Report its last lines before its exit.
         tokio::join!(forward(out, &name, printed, &events), forward(err, &name, Event::Line, &events));
         let _ = events.send((name, Event::Ended)).await;
     });
@@ -241,7 +240,7 @@ async fn stop(children: Vec<(String, Child)>) {
     }
 }
 
-/// Whether it is read does not matter to the cluster.
+/// Ignores write errors: a closed output must not stop the cluster.
 fn relay(line: &str) {
     let _ = writeln!(io::stderr(), "{line}");
 }

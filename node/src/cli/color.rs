@@ -95,7 +95,7 @@ impl Bounds {
         }
     }
 
-    /// Says how an age in minutes was read, before anything is forgotten: `m` is months to some.
+    /// Reports that an age was read as minutes before anything is trimmed, since some users mean months by `m`.
     fn say_minutes(&self, color: &str) {
         if let Some(BoundChange::Set(age)) = self.max_age
             && let Some(minutes) = amount::of_seconds(age).strip_suffix('m')
@@ -189,7 +189,8 @@ async fn create(args: CreateArgs) -> Result<(), Stop> {
     args.bounds.warn_of_inactive_lifetime(&client).await;
     let change = args.bounds.change();
     let lifetime = args.bounds.key_lifetime.unwrap_or_default();
-    // An existing color that is as asked is fine, so that a script may run twice; any other must not lose records by mistake.
+    // Accept an existing color with the same settings, so that a script may run twice. Changing the settings could trim
+    // records by mistake.
     let info = match client.color_info(&args.color).await {
         Err(error) if error.is_no_such_color() => {
             let mut spec = ColorSpec::new(&args.color).width(args.width.and_then(NonZeroU32::new)).retention(change);

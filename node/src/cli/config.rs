@@ -1,4 +1,4 @@
-//! `flexlog config`: what a topology file says, and what is wrong with it.
+//! `flexlog config`: validates and describes a topology file.
 //!
 //! Exit codes: 0 the file is good, 1 it is not, or cannot be read.
 
@@ -64,7 +64,7 @@ fn warn_of_hosts(topology: &Topology) {
     }
 }
 
-/// What the processes of the file would refuse at their start, as far as it can be known here.
+/// Runs those startup checks of the file's processes that are possible on this machine.
 fn check_start(topology: &Topology) -> Result<(), Stop> {
     let lacks = |needs, feature| Err(built_without(topology, needs, feature).into());
     check_folder(&topology.data)?;
@@ -142,7 +142,7 @@ fn describe(topology: &Topology) -> Vec<String> {
     if topology.standbys().next().is_some() {
         lines.push(format!("a standby takes over after {} ms of silence", topology.detect_ms));
     }
-    // The tree may be deep, so those still to come are on a stack of our own.
+    // The tree may be deep, so this uses an explicit stack.
     let mut next = vec![(0, topology.root())];
     while let Some((depth, sequencer)) = next.pop() {
         let indent = "  ".repeat(depth);

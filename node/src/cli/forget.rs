@@ -1,4 +1,4 @@
-//! `flexlog forget`: room for new tags. A shard keeps the last number of each tag, also when its records are trimmed.
+//! `flexlog forget`: frees tag slots. A shard keeps the last number of each tag, even after its records are trimmed.
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -14,7 +14,7 @@ use super::color::needs_finalizing;
 use super::source::Source;
 use super::{Common, Stop, count, tags};
 
-/// How long to wait for a replica to hear of what was forgotten, and how often.
+/// How long, and how often, to wait for a replica to learn of forgotten tags.
 const RETRY_AFTER: Duration = Duration::from_millis(20);
 const MAX_LATE: u32 = 250;
 
@@ -70,9 +70,9 @@ pub(crate) async fn run(args: ForgetArgs) -> Result<(), Stop> {
     args.common.output().result(&json!({ "color": args.color, "forgotten": forgotten }), [line])
 }
 
-/// Has all tags forgotten whose records are trimmed.
+/// Forgets all tags whose records are trimmed.
 pub(super) async fn spent(log: &Log) -> Result<usize, Stop> {
-    // The replica that is asked may hear a little later of what was forgotten.
+    // The queried replica may lag, and still list forgotten tags.
     let (mut forgotten, mut late) = (BTreeSet::new(), 0);
     loop {
         let SpentTags { point, tags } = log.spent_tags().await?;

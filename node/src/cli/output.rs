@@ -17,7 +17,7 @@ macro_rules! object {
 }
 pub(super) use object;
 
-/// Prints what a server has to announce. Whether it is read does not matter to the server.
+/// Prints a server's announcement. Ignores write errors: a closed output must not stop the server.
 pub(super) fn announce(text: &str) {
     let mut out = io::stdout().lock();
     let _ = out.write_all(format!("{text}\n").as_bytes()).and_then(|()| out.flush());

@@ -138,9 +138,9 @@ fn start_http(args: &HttpArgs, topology: &Topology, roles: &[ProcessRole]) -> Re
     #[cfg(feature = "quic")]
     let builder = match &topology.transport {
         flexlog_tree_config::topology::Transport::Quic { certificates } => {
-            // What is wrong with the folder is told best of the process's own certificate.
+            // Loading the process's own certificate gives the clearest error about the folder.
             _names.iter().try_for_each(|name| flexlog_client::Credentials::load(certificates, name).map(drop))?;
-            // It shows no certificate, so a cluster that lets in only those who have one is not opened by this port.
+            // The port presents no certificate, so it cannot bypass a cluster's requirement for one.
             builder.tls(flexlog_client::Authority::load(&certificates.join("ca.pem"))?)
         }
         flexlog_tree_config::topology::Transport::Tcp => builder,

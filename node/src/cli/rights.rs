@@ -1,4 +1,4 @@
-//! `flexlog rights`, and what all commands for rights share: how they ask the cluster's processes.
+//! `flexlog rights`, and the requests to the cluster's processes that all commands for rights share.
 
 #[cfg(feature = "quic")]
 use std::path::PathBuf;
@@ -223,10 +223,10 @@ pub(super) async fn policy(common: &Common) -> Result<Policy, Stop> {
     Ok(policy)
 }
 
-/// Makes a change, and waits until every process goes by it. Gives the version of the policy.
+/// Makes a change, and waits until every process enforces it. Returns the policy's version.
 pub(super) async fn change(common: &Common, change: Change) -> Result<u64, Stop> {
     let client = common.connect().await?;
-    // Before: the change may take this command's own rights.
+    // List them first, since the change may revoke this command's own rights.
     let processes = Processes::of(&client).await;
     let version = ask(&client, &Command::Change(change)).await?;
     match processes {
@@ -280,7 +280,7 @@ impl Processes {
         Ok(replies)
     }
 
-    /// Waits until all go by the policy of this version, and names those that do not.
+    /// Waits until all enforce this version of the policy, and names those that do not.
     async fn confirm(&self, common: &Common, version: u64) -> Result<(), Stop> {
         let nobody = common.builder(OTHERS_TIMEOUT)?.token("");
         for (name, reply) in self.ask::<u64>(nobody, Command::Await(version)).await? {

@@ -44,7 +44,7 @@ fn roles(text: &str) -> Result<BTreeSet<Role>, String> {
     text.split(',').map(|word| role(word).ok_or_else(|| unknown(word))).collect()
 }
 
-/// A star at its end says nothing more.
+/// Parses a prefix. A trailing `*` is optional.
 fn prefix(text: &str) -> Result<String, &'static str> {
     match text.strip_suffix('*').unwrap_or(text) {
         _ if text.trim().is_empty() => Err("it is empty: write '*' for all colors"),

@@ -121,7 +121,7 @@ impl From<Device> for DeviceKind {
     }
 }
 
-/// A folder for SSD files. A word that says whether there are to be any is no folder, unless there is one of that name.
+/// Parses the folder for SSD files. A word that turns them on or off is not taken as a path.
 fn ssd_place(text: &str) -> Result<SsdPlace, String> {
     let is_beside = if text.trim().eq_ignore_ascii_case("beside") { Some(true) } else { amount::flag(text) };
     match (text, is_beside) {

@@ -1,4 +1,4 @@
-//! `flexlog token`. A token is drawn here, and only its hash goes to the cluster.
+//! `flexlog token`. A token is generated here, and only its hash goes to the cluster.
 
 use std::num::NonZeroU64;
 use std::path::PathBuf;
@@ -107,7 +107,7 @@ pub(crate) async fn run(command: TokenCommand) -> Result<(), Stop> {
         }
         TokenCommand::Revoke { id, principal, common } => {
             let id = id.as_deref().unwrap_or_default().trim();
-            // A token that has leaked is at hand, and its id is not.
+            // Accept the token itself: a user who finds a leaked one does not know its id.
             let id = if id.starts_with("flexlog_") { token_id(&secret::hash(id.as_bytes())).into() } else { id.into() };
             let (change, what) = match principal {
                 Some(name) => (Change::RevokeTokensOf(name.clone()), format!("all tokens of '{name}'")),

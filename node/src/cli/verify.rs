@@ -1,4 +1,4 @@
-//! `flexlog verify`: whether all of a folder is as it was written.
+//! `flexlog verify`: checks the integrity of a folder.
 //!
 //! Exit codes: 0 all is well, 1 there are faults, 2 the folder could not be read.
 

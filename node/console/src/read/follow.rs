@@ -1,7 +1,7 @@
-//! `flexlog tail --follow`: the records of some colors as they come.
+//! `flexlog tail --follow`: prints the records of some colors as they arrive.
 //!
-//! Whenever none is at hand the output is flushed, and only then are cursors saved: a run that is killed leaves records to be
-//! printed again, but none that was never printed.
+//! Whenever no record is ready, the output is flushed, and only then are cursors saved. After a kill, the next run may
+//! repeat records, but skips none.
 
 use std::convert::Infallible;
 use std::time::Duration;
@@ -18,7 +18,7 @@ use crate::{Stop, at_once, note};
 
 /// Cursors are saved no more often than this.
 const SAVE_EVERY: Duration = Duration::from_millis(250);
-/// After so long without a record the cluster is asked whether it is there.
+/// The idle time after which the cluster is probed.
 const ASK_AFTER: Duration = Duration::from_secs(2);
 /// Longer than a failover takes.
 const AWAY_AFTER: Duration = Duration::from_secs(3);
@@ -27,7 +27,7 @@ const AWAY_AFTER: Duration = Duration::from_secs(3);
 pub(super) struct Followed {
     pub(super) stream: Stream,
     pub(super) cursor: Option<Cursor>,
-    /// Where to go on.
+    /// Where to resume.
     pub(super) next: SeqNum,
 }
 
@@ -36,7 +36,7 @@ impl Followed {
         self.cursor.as_ref().is_some_and(|cursor| cursor.position() != Some(self.next))
     }
 
-    /// Moves its cursor, if it has one, behind what was printed.
+    /// Advances its cursor, if it has one, past the printed records.
     pub(super) async fn save(&mut self) -> Result<(), SaveError> {
         match (self.is_unsaved(), &mut self.cursor) {
             (true, Some(cursor)) => cursor.save(self.next).await,
@@ -71,7 +71,7 @@ pub(super) async fn follow(client: &Client, mut colors: Vec<Followed>, output: &
             }
         };
         let Some((nth, event)) = next else { return output.flush() };
-        // What came before a failure is printed.
+        // Print the records that arrived before a failure.
         let (color, event) = (&mut colors[nth], event.inspect_err(|_| _ = output.flush())?);
         if let Event::Record { number, .. } | Event::Trimmed { point: number } = event {
             presence.heard();
@@ -90,7 +90,7 @@ async fn explain_silence(colors: &[Followed]) -> Infallible {
     pending().await
 }
 
-/// A save that may succeed later is left to the next time.
+/// Ignores a transient failure, since the next save retries.
 async fn save_all(colors: &mut [Followed]) -> Result<(), SaveError> {
     for color in colors {
         color.save().await.or_else(|error| if error.is_retryable() { Ok(()) } else { Err(error) })?;
@@ -98,7 +98,7 @@ async fn save_all(colors: &mut [Followed]) -> Result<(), SaveError> {
     Ok(())
 }
 
-/// Says when the cluster goes away and when it is back. A subscription waits for it in silence.
+/// Reports when the cluster becomes unreachable and when it returns. A subscription retries silently.
 struct Presence<'a> {
     client: &'a Client,
     logs: Vec<Log>,
@@ -110,7 +110,7 @@ impl Presence<'_> {
         loop {
             sleep(ASK_AFTER).await;
             match timeout(AWAY_AFTER, self.client.tails(&self.logs)).await {
-                // A refusal is an answer too; what it means, the subscription says.
+                // A refusal also proves that the cluster is reachable; the subscription reports it.
                 Ok(_) => self.heard(),
                 Err(_) if self.is_away => {}
                 Err(_) => {

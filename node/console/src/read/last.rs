@@ -1,7 +1,7 @@
 //! The last records of a color or a sub-stream.
 //!
-//! Numbers may name nothing, and of a sub-stream only a few are: how far back a record is only the log knows. So stretches are
-//! read from the end on, each as a whole, that grow while they bring too little and shrink where they bring too much.
+//! Numbers have holes, and a sub-stream is sparse, so the start cannot be computed. Instead, ranges are read backwards
+//! from the tail. They grow while they yield too few records, and shrink when they yield too many.
 
 use std::collections::VecDeque;
 
@@ -10,16 +10,16 @@ use flexlog_protocol::{Record, SeqNum};
 
 use super::{Output, Span, Stop, Stream};
 
-/// Bytes of records that are kept until all are found; where there are more, they are read once more.
+/// The most bytes of records to buffer during the search. Beyond that, the records are read again.
 const KEEP_BYTES: usize = 32 << 20;
-/// How much a stretch grows or shrinks.
+/// The factor by which a range grows or shrinks.
 const STEP: u64 = 4;
 
-/// What was found so far: ascending, up to the end.
+/// The records found so far, in ascending order up to the tail.
 #[derive(Default)]
 pub(super) struct Last {
     numbers: VecDeque<SeqNum>,
-    /// Theirs, or none.
+    /// The records of those numbers, unless they exceeded the buffer.
     records: VecDeque<Record>,
     bytes: usize,
     dropped: bool,
@@ -34,7 +34,7 @@ impl Last {
             let missing = count - last.numbers.len() as u64;
             let Some(before) = from.below().filter(|_| missing > 0) else { return Ok(last) };
             if is_sparse || from.counter() == 0 {
-                // There may be any number of numbers in between, or an end of an epoch.
+                // The gap may be of any size, or span the end of an epoch.
                 let PrevOutcome::Record { number, record } = stream.read_prev(before).await? else { return Ok(last) };
                 last.put(vec![(number, record)], missing);
                 (from, is_sparse) = (number, false);
@@ -68,7 +68,7 @@ impl Last {
         }
     }
 
-    /// Puts the last `missing` of these before what is there.
+    /// Prepends the last `missing` of these records.
     fn put(&mut self, records: Vec<(SeqNum, Record)>, missing: u64) {
         for (number, record) in records.into_iter().rev().take(missing as usize) {
             self.numbers.push_front(number);
@@ -82,7 +82,7 @@ impl Last {
         }
     }
 
-    /// Prints what is at hand. Returns where to read on from.
+    /// Prints the buffered records. Returns the number to continue from.
     pub(super) fn print(self, stream: &Stream, tail: SeqNum, to: &mut Output) -> Result<SeqNum, Stop> {
         if self.dropped {
             return Ok(self.numbers.front().copied().unwrap_or(tail));

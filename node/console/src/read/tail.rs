@@ -1,4 +1,4 @@
-//! `flexlog tail`: the ends of some colors, one color after the other, and then what comes.
+//! `flexlog tail`: prints the last records of each color in turn, and optionally follows them.
 
 use clap::Args;
 use flexlog_client::{Client, Cursor};
@@ -12,7 +12,7 @@ use crate::moment::{self, Moment};
 use crate::output::{Output, Shape};
 use crate::{Common, Running, Stop, amount, note, tags};
 
-/// Records that are printed unless told otherwise.
+/// The default number of records to print.
 const LAST: u64 = 10;
 
 /// Arguments of `flexlog tail`.
@@ -60,7 +60,7 @@ impl TailArgs {
         self.follow || self.now
     }
 
-    /// Where to read on from. Of the last records it prints those that it has at hand.
+    /// Returns the number to continue from, after printing any of the last records that are buffered.
     async fn begin(
         &self,
         stream: &Stream,
@@ -105,14 +105,14 @@ async fn tail_command(args: TailArgs) -> Result<(), Stop> {
     let client = args.common.connect().await?;
     let result = tail(&client, &args).await;
     if args.cursor.is_some() {
-        // A session that is left open takes up a place at its shard.
+        // An open session occupies a slot at its shard.
         client.close().await;
     }
     result
 }
 
 async fn tail(client: &Client, args: &TailArgs) -> Result<(), Stop> {
-    // A name that is wrong shows before anything is printed.
+    // Fail on a wrong name before printing anything.
     let mut streams: Vec<Stream> = Vec::new();
     for color in &args.colors {
         let stream = Stream::open(client, color, args.tag.clone(), streams.len()).await?;

@@ -1,5 +1,5 @@
-//! Files that get into a folder together, or not at all: they are written and looked at beside it first, and what was put in
-//! place is taken back unless all of it was.
+//! Installs several files in a folder, all or none. They are written and validated in a staging folder first, and a
+//! partial installation is rolled back.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write as _};
@@ -10,15 +10,15 @@ use flexlog_server::rollback::check_folder;
 
 use super::super::Stop;
 
-/// What a file was: its bytes and its mode.
+/// A file's previous contents and mode.
 type Before = (Vec<u8>, u32);
 
-/// See the module. What is not [finished](Staging::finish) is undone.
+/// An installation, which is rolled back unless it is [finished](Staging::finish).
 pub(super) struct Staging {
     folder: PathBuf,
-    /// Beside the files, so that they can be moved.
+    /// Next to the destination, so that files can be renamed into place.
     stage: PathBuf,
-    /// What was put in place, and what was there before with its mode.
+    /// The installed files, each with the contents and mode that it replaced.
     placed: Vec<(PathBuf, Option<Before>)>,
 }
 
@@ -26,14 +26,14 @@ impl Staging {
     pub(super) fn new(folder: &Path) -> Result<Self, Stop> {
         check_folder(folder)?;
         let stage = folder.join(format!(".new-{}", std::process::id()));
-        // One that a crash left is of no use.
+        // Discard a staging folder left by a crash.
         let _ = fs::remove_dir_all(&stage);
         let made = fs::create_dir_all(folder).and_then(|()| fs::DirBuilder::new().mode(0o700).create(&stage));
         made.map_err(|error| cannot("write in", folder, &error))?;
         Ok(Self { folder: folder.to_owned(), stage, placed: Vec::new() })
     }
 
-    /// Where files are before they are put in place.
+    /// The staging folder.
     pub(super) fn stage(&self) -> &Path {
         &self.stage
     }
@@ -44,13 +44,13 @@ impl Staging {
         Stop::Failed(format!("{}. Nothing was changed", error.to_string().replace(&stage, &folder)))
     }
 
-    /// Writes a file beside its place.
+    /// Writes a file to the staging folder.
     pub(super) fn write(&self, name: &str, bytes: &[u8], mode: u32) -> Result<(), Stop> {
         let path = self.stage.join(name);
         write(&path, bytes, mode).map_err(|error| cannot("write", &path, &error))
     }
 
-    /// Puts the file `from` in place as `name`: of one that is there, if `replace` says so.
+    /// Installs the staged file `from` as `name`. Overwrites an existing file only with `replace`.
     pub(super) fn put(&mut self, from: &str, name: &str, replace: bool) -> Result<(), Stop> {
         let (from, to) = (self.stage.join(from), self.folder.join(name));
         let put = || {
@@ -68,7 +68,7 @@ impl Staging {
         Ok(())
     }
 
-    /// All is in place, and stays there.
+    /// Commits the installation.
     pub(super) fn finish(mut self) -> Result<(), Stop> {
         let synced = File::open(&self.folder).and_then(|folder| folder.sync_all());
         synced.map_err(|error| cannot("write in", &self.folder, &error))?;

@@ -12,7 +12,7 @@ use flexlog_tree_config::topology::Topology;
 use crate::cli::process::named::role_of;
 use crate::cli::{Stop, amount, count, note, removal};
 
-/// How often a step that waits is tried, and after how long it says what for.
+/// The retry interval of a blocked step, and the delay before its reason is printed.
 const TRY_EVERY: Duration = Duration::from_millis(100);
 const SAY_AFTER: Duration = Duration::from_millis(500);
 
@@ -104,7 +104,7 @@ fn afterwards(step: &Step) -> &'static str {
     }
 }
 
-/// Tries until it is done, and says what it waits for.
+/// Retries transient errors, and prints the reason for a long wait.
 async fn persist<T>(timeout: Option<Duration>, act: impl AsyncFn() -> Result<T, StepError>) -> Result<T, Stop> {
     let (begun, mut said) = (Instant::now(), String::new());
     loop {

@@ -1,4 +1,4 @@
-//! `flexlog color delete`. Records are not deleted without a yes.
+//! `flexlog color delete`. Deleting records needs confirmation.
 
 use std::io::{self, IsTerminal as _, Write as _};
 
@@ -30,7 +30,7 @@ pub(super) async fn run(args: DeleteArgs) -> Result<(), Stop> {
     {
         confirm(&format!("color '{color}' has records, the last is {number}")).await?;
     }
-    // It is gone, too, if another has deleted it meanwhile.
+    // A concurrent deletion also counts as success.
     client.delete_color(color).await?;
     args.common.output().result(&json!({ "color": color, "deleted": true }), [format!("deleted {color}")])
 }

@@ -1,4 +1,5 @@
-//! `flexlog metadata forward`: gives an earlier copy of the metadata what the replicas know, and says what they cannot tell.
+//! `flexlog metadata forward`: updates an earlier copy of the metadata from the replicas, and lists unrecoverable
+//! changes.
 //!
 //! It does offline what `--rebuild-metadata` does at a start. What one replica adds does not depend on the others, so it may be
 //! run for one at a time.
@@ -42,7 +43,7 @@ pub(crate) struct ForwardArgs {
     yes: bool,
 }
 
-/// A replica as its folder has it.
+/// A replica's state, read from its folder.
 struct Found {
     path: PathBuf,
     store: Superblock,
@@ -96,7 +97,7 @@ pub(super) async fn run(args: ForwardArgs) -> Result<(), Stop> {
             record.replica
         ))?;
     }
-    // Before it is written: a reader that has gone must not leave that half done.
+    // Flush first, so that a closed output cannot interrupt the update.
     output.flush()?;
     if !lacks.is_empty() {
         if args.yes {
