@@ -12,7 +12,8 @@
 //!   magic             0..8     "FLEXLOGS"
 //!   version           8..12    5; 6 after an append with an extended guard; 7 after a record with attributes;
 //!                              8 after a command; 9 after a record with headers or more than 8 tags;
-//!                              10 once SSD files may have format 2; 11 once tags may be released or in a journal
+//!                              10 once SSD files may have format 2; 11 once tags may be released or in a journal;
+//!                              12 once a `Hole` entry may remove records; 13 once removed records may be missing
 //!   zero             12..16
 //!   sequence         16..24    writes of the superblock; even ones go to copy 0
 //!   cluster          24..40
