@@ -23,6 +23,8 @@ use flexlog_protocol::StoreId;
 use flexlog_protocol::media::{AreaReader, Device, FenceId};
 use rustix::fs::{FlockOperation, flock};
 
+use crate::device::dax::Devdax;
+use crate::device::mmap::ReadMap;
 use crate::device::{AREA, AreaFile};
 use crate::open::{Owner, find_superblock};
 use crate::ssd::{Archive, DirFolder, Folder, Manifest, Reading, Remote, Writing};
@@ -50,7 +52,7 @@ pub enum InspectError {
         /// The folder.
         path: PathBuf,
     },
-    /// The area is a device.
+    /// The area is a device other than devdax.
     #[error("{} is a device, not a file: copy it into a file named `area` in a folder of its own, and look at that", path.display())]
     Device {
         /// The area.
@@ -248,9 +250,9 @@ impl ReadLock {
     }
 }
 
-/// A read-only area.
+/// A read-only area, with its mapping if it is a devdax device.
 #[derive(Debug)]
-struct Area(AreaFile);
+struct Area(AreaFile, Option<ReadMap>);
 
 impl Area {
     fn open(folder: &Path) -> Result<Self, InspectError> {
@@ -262,15 +264,20 @@ impl Area {
             }
             Err(source) => return Err(InspectError::Io { path, source }),
         };
-        Self(AreaFile { path, file: Arc::new(file), len: 0 }).refreshed()
+        Self(AreaFile { path, file: Arc::new(file), len: 0 }, None).refreshed()
     }
 
     /// The same area with its current length.
     fn refreshed(&self) -> Result<Self, InspectError> {
         let path = self.0.path.clone();
         match self.0.file.metadata() {
-            Ok(found) if found.is_file() => Ok(Self(AreaFile { len: found.len(), ..self.0.clone() })),
-            Ok(_) => Err(InspectError::Device { path }),
+            Ok(found) if found.is_file() => Ok(Self(AreaFile { len: found.len(), ..self.0.clone() }, None)),
+            Ok(_) => {
+                let Some(device) = Devdax::at(&path) else { return Err(InspectError::Device { path }) };
+                let map = ReadMap::of_length(&self.0.file, device.bytes);
+                let map = map.map_err(|source| InspectError::Io { path, source })?;
+                Ok(Self(AreaFile { len: device.bytes, ..self.0.clone() }, Some(map)))
+            }
             Err(source) => Err(InspectError::Io { path, source }),
         }
     }
@@ -314,7 +321,10 @@ impl Device for Area {
     }
 
     fn read(&self, at: u64, into: &mut [u8]) -> io::Result<()> {
-        self.0.read(at, into)
+        match &self.1 {
+            Some(map) => map.read(at, into),
+            None => self.0.read(at, into),
+        }
     }
 
     fn reader(&self) -> io::Result<Arc<dyn AreaReader>> {

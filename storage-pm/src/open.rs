@@ -21,6 +21,7 @@ use flexlog_protocol::{ClusterId, ReplicaId, StoreId, UnknownVersion, limits};
 use rustix::fs::{FlockOperation, flock};
 use uuid::Uuid;
 
+use crate::device::dax::{Devdax, is_dax_folder};
 use crate::device::{AREA, AnyDevice, DeviceKind, FileDevice, Mapping, MmapDevice, device_for, open_pmem2};
 use crate::journal::Journal;
 use crate::layout::{HEAD_BYTES, is_zero};
@@ -260,6 +261,10 @@ impl FolderLock {
     }
 }
 
+fn is_devdax_name(path: &Path) -> bool {
+    path.as_os_str().as_encoded_bytes().starts_with(b"/dev/dax")
+}
+
 fn not_writable(path: &Path, source: io::Error) -> OpenError {
     match source.kind() {
         io::ErrorKind::PermissionDenied | io::ErrorKind::ReadOnlyFilesystem => {
@@ -312,7 +317,7 @@ impl Closed<AnyDevice> {
         kind: Option<DeviceKind>,
         owner: Owner,
         fresh: StoreId,
-        options: Options,
+        mut options: Options,
     ) -> Result<Self, OpenError> {
         let io_error = |source| OpenError::Io { what: folder.display().to_string(), source };
         disk::make_folder(folder).map_err(|source| not_writable(folder, source))?;
@@ -322,6 +327,19 @@ impl Closed<AnyDevice> {
             None => device_for(folder).map_err(io_error)?,
         };
         let path = folder.join(AREA);
+        let bad_options = |why: String| OpenError::BadOptions { what: folder.display().to_string(), why };
+        if path.is_symlink() && !path.exists() && path.read_link().is_ok_and(|target| is_devdax_name(&target)) {
+            // Opening would create a file in /dev, which is volatile.
+            return Err(bad_options("its area links to a missing devdax device: enable that device".to_owned()));
+        }
+        let devdax = Devdax::at(&path);
+        if let Some(devdax) = &devdax {
+            if kind == DeviceKind::File {
+                return Err(bad_options("its area is a devdax device: use the mmap device, not file".to_owned()));
+            }
+            options.limit_bytes = devdax.bytes;
+        }
+        let is_dax = devdax.is_some() || (kind != DeviceKind::File && is_dax_folder(folder));
         let device = match kind {
             DeviceKind::Mmap => {
                 let mapping = Mapping { limit: options.limit_bytes, prefault: options.prefault };
@@ -330,11 +348,15 @@ impl Closed<AnyDevice> {
             DeviceKind::File => FileDevice::open(&path, options.limit_bytes).map(AnyDevice::File),
             DeviceKind::Pmem2 => open_pmem2(&path),
         };
-        let mut device = device.map_err(|source| not_writable(&path, source))?;
+        let mut device = device.map_err(|source| match source.kind() {
+            // The store is intact, and must not be replaced as a failed one is.
+            io::ErrorKind::Unsupported if is_dax => bad_options(source.to_string()),
+            _ => not_writable(&path, source),
+        })?;
         if options.prefault {
             device.grow(options.limit_bytes).map_err(|source| not_writable(&path, source))?;
         }
-        if kind == DeviceKind::File {
+        if kind == DeviceKind::File || is_dax {
             // The device syncs the file's contents, but its name needs a sync of the folder.
             disk::sync_folder(folder).map_err(io_error)?;
         }

@@ -142,6 +142,8 @@ pub struct Member<S> {
     pub(crate) refills: Refills,
     /// Rate limiting of the low-space warning.
     pub(crate) space_warning: SpaceWarning,
+    /// Problems of the store's location, which last while it is open.
+    pub(crate) warnings: Vec<String>,
     /// The store has background work in flight.
     pub(crate) working: bool,
     pub(crate) failed: Option<String>,
@@ -177,6 +179,7 @@ impl<S: LogStore> Member<S> {
             copy_refused: false,
             refills: Refills::default(),
             space_warning: SpaceWarning::default(),
+            warnings: Vec::new(),
             working: false,
             failed: None,
             scrub: Scrub::default(),
@@ -186,6 +189,13 @@ impl<S: LogStore> Member<S> {
             lost: 0,
             next_repair: None,
         }
+    }
+
+    /// Logs a problem of the store's location, and keeps it for the status.
+    #[doc(hidden)]
+    pub fn add_warning(&mut self, warning: String) {
+        tracing::warn!("{warning}");
+        self.warnings.push(warning);
     }
 
     /// The replica's id.

@@ -117,6 +117,12 @@ impl<S: LogStore> Engine<S> {
         (remaining, shared.or(own))
     }
 
+    /// Warnings about the locations of the members' stores, for the operator.
+    #[doc(hidden)]
+    pub fn location_warnings(&self) -> impl Iterator<Item = String> {
+        self.members.iter().flat_map(|member| member.warnings.iter().cloned())
+    }
+
     /// Warnings about the archives of the members' stores, for the operator.
     pub fn archive_warnings(&self) -> impl Iterator<Item = String> {
         self.members.iter().filter_map(|member| {

@@ -12,6 +12,7 @@
 
 mod controller;
 mod convert;
+mod devdax;
 mod discovery;
 mod diverged;
 mod folder;

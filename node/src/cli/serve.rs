@@ -35,6 +35,10 @@ pub(crate) struct ServeArgs {
     /// The folder for this node's data; created if necessary.
     #[arg(long, value_name = "DIR", default_value = "./flexlog-data")]
     dir: PathBuf,
+    /// Zeroed devdax devices for the areas of new replicas, one for each, separated by commas [default: areas are files
+    /// in --dir].
+    #[arg(long, value_name = "DEVICE")]
+    devdax: Vec<PathBuf>,
     /// Convert the folder of a stopped `flexlog up` into a cluster's first node, with its data. Cannot be undone.
     #[arg(long)]
     convert: bool,
@@ -140,6 +144,7 @@ impl ServeArgs {
         let available = || std::thread::available_parallelism().map_or(1, |cores| cores.get() as u32);
         Ok(Options {
             storage: self.storage.options(&self.dir),
+            devdax: self.devdax.iter().map(PathBuf::as_path).map(absolute).collect(),
             convert: self.convert,
             listen: self.listen.clone(),
             advertise: self.advertise.clone(),

@@ -30,7 +30,7 @@ use rustix::fs::{FallocateFlags, fallocate};
 use super::mmap::ReadMap;
 use super::space::{allocate, fill_holes, leaves_reserve, write_in_place};
 use super::spacing::Spacing;
-use super::{AreaFile, Failure};
+use super::{AreaFile, Failure, FsKind, fs_kind};
 use crate::layout::is_zero;
 use crate::log::is_full;
 
@@ -159,7 +159,7 @@ impl Shared {
     /// Reads through the mapping, and returns whether that worked. If not, a system call will report the cause.
     fn read_mapped(&self, at: u64, into: &mut [u8]) -> bool {
         let mut map = self.map.lock();
-        map.take_if(|map| !map.read(at, into));
+        map.take_if(|map| !map.copy(at, into));
         map.is_some()
     }
 
@@ -174,6 +174,7 @@ pub struct FileDevice {
     queue: Batch,
     in_flight: Option<Arc<Batch>>,
     spare: Batch,
+    is_dax: bool,
     started: u64,
     /// When the last fence was started, until the caller waits for it.
     started_at: Option<Instant>,
@@ -199,6 +200,7 @@ impl FileDevice {
     /// Those of the file system, and of starting a thread.
     pub fn open(path: &Path, limit: u64) -> io::Result<Self> {
         let area = AreaFile::open(path)?;
+        let is_dax = fs_kind(&area.file)? == FsKind::Dax;
         let len = area.len;
         if len == 0 {
             write_in_place(&area.file);
@@ -218,6 +220,7 @@ impl FileDevice {
             queue: Batch::default(),
             in_flight: None,
             spare: Batch::default(),
+            is_dax,
             started: 0,
             started_at: None,
             has_waited: false,
@@ -239,7 +242,8 @@ impl FileDevice {
 impl Device for FileDevice {
     fn describe(&self) -> String {
         let full = if self.shared.state.lock().full { ", which is full: writes wait for room" } else { "" };
-        format!("file on a disk (fdatasync){full}")
+        let medium = if self.is_dax { "a DAX file system" } else { "a disk" };
+        format!("file on {medium} (fdatasync){full}")
     }
 
     fn len(&self) -> u64 {

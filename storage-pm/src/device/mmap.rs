@@ -1,8 +1,12 @@
-//! The `mmap` device: an area on tmpfs, mapped into memory.
+//! The `mmap` device: an area on persistent memory or tmpfs, mapped into memory.
 //!
-//! It stands in for persistent memory, with the same instructions in the same order, but its data survives only the
-//! process, not the machine. The whole limit is mapped up front (address space, not memory), so growing never moves the
-//! mapping. Unallocated parts of the file are never touched, so a full tmpfs causes an error, not a signal.
+//! On persistent memory a write is durable once its cache lines are flushed and fenced, without a system call. A file
+//! there is mapped with `MAP_SYNC`: the kernel makes a page writable only once the metadata that leads to it, including
+//! the file's length, is durable. A devdax device has no metadata, and a fixed size. tmpfs gets the same instructions
+//! in the same order, but its data survives only the process.
+//!
+//! The whole limit is mapped up front (address space, not memory), so growing never moves the mapping. Unallocated
+//! parts of the file are never touched, so a full file system causes an error, not a signal.
 //!
 //! A write that ends on a cache line boundary, as all of the log's do, is streamed past the cache however short it is.
 //! A copy of its last line is kept, so that the next write can start in it without loading it: a plain store to a line
@@ -10,12 +14,16 @@
 //! back.
 //!
 //! If lines are written back by msync (`FLEXLOG_FLUSH=msync`, or an unknown processor), a fence can fail. That is
-//! final: the device then serves only reads. The same holds once a page of the area is lost (`sigbus.rs`).
+//! final: the device then serves only reads. The same holds once a page of the area is lost (`sigbus.rs`); on
+//! persistent memory, only once such a page is written.
 //!
 //! `ReadMap` is the mapping through which the `file` device reads, and `MappedFile` that of a small side file.
 #![allow(unsafe_code)]
 
+use std::fs::File;
 use std::io;
+use std::ops::Range;
+use std::os::fd::AsRawFd;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{Ordering, compiler_fence};
@@ -23,9 +31,10 @@ use std::sync::atomic::{Ordering, compiler_fence};
 use flexlog_protocol::media::{AreaReader, Device, FenceId};
 use memmap2::{Advice, MmapOptions, MmapRaw};
 
+use super::dax::{self, Devdax, OUTLIVES};
 use super::persist::{Flush, LINE, Persist};
 use super::sigbus::SigbusGuard;
-use super::space::{allocate, fill_holes, leaves_reserve};
+use super::space::{allocate, allocate_written, fill_holes, leaves_reserve};
 use super::{AreaFile, Failure, FsKind, fs_kind};
 
 /// Pages are faulted in this much at a time, so that no write waits for long.
@@ -45,10 +54,70 @@ pub struct Mapping {
     pub prefault: bool,
 }
 
-/// A device that maps a file on tmpfs. Its data survives the process, but not the machine.
+/// The memory that holds a mapped area.
+#[derive(PartialEq, Eq, Debug)]
+enum Medium {
+    Tmpfs,
+    DaxFile,
+    Devdax(Devdax),
+}
+
+impl Medium {
+    /// Refuses a medium on which `flush` and a memory fence do not make a write durable.
+    fn of(area: &AreaFile, flush: Flush) -> io::Result<Self> {
+        let why = if let Some(device) = Devdax::at(&area.path) {
+            if flush != Flush::Msync {
+                return Ok(Self::Devdax(device));
+            }
+            "is a devdax device, which msync cannot flush; unset FLEXLOG_FLUSH on x86-64, and use a build with the \
+             feature pmem2 on other processors"
+        } else if !area.file.metadata()?.is_file() {
+            "is neither a file nor a devdax device that /sys lists; correct the link, or mount /sys"
+        } else if fs_kind(&area.file)? == FsKind::Memory {
+            return Ok(Self::Tmpfs);
+        } else if supports_map_sync(&area.file) {
+            return Ok(Self::DaxFile);
+        } else {
+            "is not on tmpfs or ramfs, nor on a DAX file system with MAP_SYNC, so a mapping would not be durable at a \
+             memory fence; use the file device"
+        };
+        Err(io::Error::new(io::ErrorKind::Unsupported, format!("{} {why}", area.path.display())))
+    }
+}
+
+/// Without `MAP_SHARED_VALIDATE` the kernel would ignore a `MAP_SYNC` that it cannot honor.
+const SYNC_FLAGS: libc::c_int = libc::MAP_SHARED_VALIDATE | libc::MAP_SYNC;
+
+/// Whether flushing cache lines is enough to make a write to `file` durable. DAX alone does not imply it: virtio-pmem
+/// and virtiofs map the host's page cache.
+pub(super) fn supports_map_sync(file: &File) -> bool {
+    // SAFETY: the kernel chooses an unused address, and the mapping is removed without being accessed.
+    unsafe {
+        let at = libc::mmap(std::ptr::null_mut(), 1, libc::PROT_READ, SYNC_FLAGS, file.as_raw_fd(), 0);
+        at != libc::MAP_FAILED && libc::munmap(at, 1) == 0
+    }
+}
+
+/// Replaces a new mapping of `file` by one with `MAP_SYNC`, for which memmap2 has no option.
+fn with_map_sync(map: MmapRaw, file: &File) -> io::Result<MmapRaw> {
+    let access = libc::PROT_READ | libc::PROT_WRITE;
+    let flags = SYNC_FLAGS | libc::MAP_FIXED;
+    // SAFETY: `map` owns exactly this range, nothing refers to it yet, and it maps the same bytes afterwards.
+    let at = unsafe { libc::mmap(map.as_mut_ptr().cast(), map.len(), access, flags, file.as_raw_fd(), 0) };
+    if at == libc::MAP_FAILED {
+        let error = io::Error::last_os_error();
+        // The failed call may have freed the range, which another thread may own by now.
+        std::mem::forget(map);
+        return Err(error);
+    }
+    Ok(map)
+}
+
+/// A device that maps persistent memory, or a file on tmpfs, whose data survives the process but not the machine.
 #[derive(Debug)]
 pub struct MmapDevice {
     area: AreaFile,
+    medium: Medium,
     /// Declared before the mapping, so that it is dropped first.
     guard: SigbusGuard,
     map: MmapRaw,
@@ -72,7 +141,7 @@ impl MmapDevice {
     /// Opens or creates the area at `path`. The flush method is that of `FLEXLOG_FLUSH`, or else the processor's best.
     ///
     /// # Errors
-    /// `Unsupported` on a file system that is not in memory; a `FLEXLOG_FLUSH` that is unknown, or that the processor
+    /// `Unsupported` on a disk; a `FLEXLOG_FLUSH` that is unknown, or that the processor
     /// lacks; and those of the file system.
     pub fn open(path: &Path, options: Mapping) -> io::Result<Self> {
         Self::open_with(path, options, Flush::from_env()?)
@@ -84,26 +153,28 @@ impl MmapDevice {
     /// As [`MmapDevice::open`].
     pub fn open_with(path: &Path, options: Mapping, flush: Flush) -> io::Result<Self> {
         let persist = Persist::new(flush)?;
-        let area = AreaFile::open(path)?;
-        let kind = fs_kind(&area.file)?;
-        if kind != FsKind::Memory {
-            let why = if kind == FsKind::Dax {
-                "is on a DAX file system: mapping it safely needs MAP_SYNC, which this device lacks; use the pmem2 device, \
-                 in a build that has it, or the file device"
-            } else {
-                "is not on tmpfs or ramfs, so a mapping would not be durable at a memory fence; use the file device"
-            };
-            return Err(io::Error::new(io::ErrorKind::Unsupported, format!("{} {why}", path.display())));
-        }
+        let mut area = AreaFile::open(path)?;
+        let medium = Medium::of(&area, flush)?;
+        let mapped_bytes = if let Medium::Devdax(device) = &medium {
+            dax::lock(&area)?;
+            area.len = device.bytes;
+            usize::try_from(device.bytes).map_err(io::Error::other)?
+        } else {
+            // On a full medium, the first write to a hole would kill the process.
+            if area.len > 0 {
+                fill_holes(&area.file, area.len)?;
+            }
+            address_space(&area, options.limit)?
+        };
         let len = area.len;
-        // On a full medium, the first write to a hole would kill the process.
-        if len > 0 {
-            fill_holes(&area.file, len)?;
+        let mut map = MmapOptions::new().len(mapped_bytes).map_raw(&*area.file)?;
+        if medium == Medium::DaxFile {
+            map = with_map_sync(map, &area.file)?;
         }
-        let map = MmapOptions::new().len(address_space(&area, options.limit)?).map_raw(&*area.file)?;
         let guard = SigbusGuard::new(map.as_ptr(), map.len())?;
         let mut device = Self {
             area,
+            medium,
             guard,
             map,
             persist,
@@ -145,8 +216,15 @@ impl MmapDevice {
 
     /// Fails the device if a page of the area was lost, since writes to it are discarded.
     #[inline]
-    fn check_pages(&mut self) -> io::Result<()> {
-        if self.guard.any_lost() { Err(self.lost_pages()) } else { Ok(()) }
+    fn check_pages(&mut self, written: Range<u64>) -> io::Result<()> {
+        if !self.guard.any_lost() {
+            return Ok(());
+        }
+        // A bad block of persistent memory that is only read merely damages its records, which are then repaired.
+        if self.medium != Medium::Tmpfs && self.guard.lost(written).is_none() && self.check_medium().is_ok() {
+            return self.failed.check();
+        }
+        Err(self.lost_pages())
     }
 
     #[cold]
@@ -300,7 +378,12 @@ impl MappedFile {
 
 impl Device for MmapDevice {
     fn describe(&self) -> String {
-        format!("mmap on tmpfs, {} (does not outlive the machine)", self.persist.flush().name())
+        let (medium, guarantee) = match &self.medium {
+            Medium::Tmpfs => ("tmpfs", "does not outlive the machine"),
+            Medium::DaxFile => ("a DAX file", OUTLIVES),
+            Medium::Devdax(device) => ("a devdax device", device.guarantee()),
+        };
+        format!("mmap on {medium}, {} ({guarantee})", self.persist.flush().name())
     }
 
     fn len(&self) -> u64 {
@@ -322,9 +405,17 @@ impl Device for MmapDevice {
         }
         // Otherwise growing a truncated file would refill it with zeros unnoticed.
         self.check_medium()?;
-        allocate(&self.area.file, self.area.len, len)?;
         let from = self.area.len;
-        self.area.len = len;
+        if self.medium == Medium::DaxFile {
+            allocate_written(&self.area.file, from, len)?;
+            self.area.len = len;
+            // The superblock may record the new length before the log gets there. This page fault makes it durable.
+            self.write_copied(len - 1, &[&[0]], 1);
+            self.check_pages(from..len)?;
+        } else {
+            allocate(&self.area.file, from, len)?;
+            self.area.len = len;
+        }
         if self.prefault {
             self.fault_in(from, len);
         }
@@ -351,7 +442,7 @@ impl Device for MmapDevice {
         } else {
             self.write_copied(at, parts, total);
         }
-        self.check_pages()
+        self.check_pages(at..end)
     }
 
     #[inline]
@@ -361,7 +452,7 @@ impl Device for MmapDevice {
         if self.persist.flush() == Flush::Msync {
             self.msync()?;
         }
-        self.check_pages()?;
+        self.check_pages(0..0)?;
         self.fences += 1;
         Ok(FenceId(self.fences))
     }
@@ -374,6 +465,19 @@ impl Device for MmapDevice {
 
     fn wait(&mut self, _fence: FenceId) -> io::Result<()> {
         self.failed.check()
+    }
+
+    fn drop_caches(&mut self) -> io::Result<()> {
+        // A process that was killed between a store and its flush has left bytes that only the processor's cache has.
+        match self.medium {
+            Medium::Tmpfs => {}
+            // The kernel flushes every page that was mapped writable.
+            Medium::DaxFile => self.area.file.sync_all()?,
+            // SAFETY: the whole device is mapped.
+            Medium::Devdax(_) => unsafe { self.persist.write_back(self.map.as_ptr(), self.map.len()) },
+        }
+        let fence = self.fence()?;
+        self.wait(fence)
     }
 
     fn check_medium(&self) -> io::Result<()> {
@@ -396,7 +500,7 @@ impl Device for MmapDevice {
     }
 
     fn is_blank(&self, at: u64, len: u64) -> bool {
-        self.area.has_hole(at, len)
+        !matches!(self.medium, Medium::Devdax(_)) && self.area.has_hole(at, len)
     }
 
     fn will_read(&self, at: u64, len: u64) {
@@ -408,14 +512,17 @@ impl Device for MmapDevice {
     }
 
     fn reader(&self) -> io::Result<Arc<dyn AreaReader>> {
+        if let Medium::Devdax(device) = &self.medium {
+            return Ok(Arc::new(ReadMap::of_length(&self.area.file, device.bytes)?));
+        }
         // The file shares its pages with the mapping, and reading it is safe during concurrent writes.
         Ok(Arc::new(self.area.clone()))
     }
 }
 
-/// A read-only mapping of an area on a disk, so that reads from the page cache need no system call.
+/// A read-only mapping of an area. It saves a system call on a disk, and is the only way to read a devdax device.
 #[derive(Debug)]
-pub(super) struct ReadMap {
+pub(crate) struct ReadMap {
     /// Declared before the mapping, so that it is dropped first.
     guard: SigbusGuard,
     map: MmapRaw,
@@ -424,13 +531,18 @@ pub(super) struct ReadMap {
 impl ReadMap {
     /// Maps an area that may grow to `limit` bytes.
     pub(super) fn new(area: &AreaFile, limit: u64) -> io::Result<Self> {
-        let map = MmapOptions::new().len(address_space(area, limit)?).map_raw_read_only(&*area.file)?;
+        Self::of_length(&area.file, address_space(area, limit)? as u64)
+    }
+
+    /// Maps exactly `len` bytes.
+    pub(crate) fn of_length(file: &File, len: u64) -> io::Result<Self> {
+        let map = MmapOptions::new().len(usize::try_from(len).map_err(io::Error::other)?).map_raw_read_only(file)?;
         Ok(Self { guard: SigbusGuard::new(map.as_ptr(), map.len())?, map })
     }
 
     /// Copies bytes from `at`, and returns whether they are valid. If not, the mapping is unusable: the area has
     /// outgrown it, or an unreadable page was permanently replaced by zeros.
-    pub(super) fn read(&self, at: u64, into: &mut [u8]) -> bool {
+    pub(super) fn copy(&self, at: u64, into: &mut [u8]) -> bool {
         if at.saturating_add(into.len() as u64) > self.map.len() as u64 {
             return false;
         }
@@ -443,6 +555,17 @@ impl ReadMap {
     }
 }
 
+impl AreaReader for ReadMap {
+    fn read(&self, at: u64, into: &mut [u8]) -> io::Result<()> {
+        if at.saturating_add(into.len() as u64) > self.map.len() as u64 {
+            return Err(io::ErrorKind::UnexpectedEof.into());
+        }
+        // A bad block reads as zeros, which checksums report as damage to its records alone.
+        self.copy(at, into);
+        Ok(())
+    }
+}
+
 /// The number of bytes to map for an area that may grow to `limit`.
 fn address_space(area: &AreaFile, limit: u64) -> io::Result<usize> {
     usize::try_from(limit.max(area.len).saturating_add(EXTRA_ADDRESS_SPACE))
@@ -452,6 +575,19 @@ fn address_space(area: &AreaFile, limit: u64) -> io::Result<usize> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn map_sync_is_not_assumed_where_the_kernel_refuses_it() {
+        let file = tempfile::tempfile_in("/dev/shm").unwrap();
+        assert!(!supports_map_sync(&file));
+        assert!(with_map_sync(MmapOptions::new().len(4096).map_raw(&file).unwrap(), &file).is_err());
+    }
+
+    #[test]
+    fn a_character_device_is_not_mistaken_for_tmpfs() {
+        let error = MmapDevice::open(Path::new("/dev/null"), Mapping { limit: 1 << 20, prefault: false }).unwrap_err();
+        assert!(error.to_string().contains("neither a file nor a devdax device"), "{error}");
+    }
 
     #[test]
     fn a_failed_msync_is_final_except_for_reads() {

@@ -1,5 +1,5 @@
-//! The byte devices: [`mmap`] on tmpfs, [`mod@file`] on any disk, `pmem2` on persistent memory (in builds with that
-//! feature), and [`sim`], which can lose unfenced writes.
+//! The byte devices: [`mmap`] on persistent memory and tmpfs, [`mod@file`] on any disk, `pmem2` on persistent memory
+//! (in builds with that feature), and [`sim`], which can lose unfenced writes.
 //!
 //! Each implements [`flexlog_protocol::media::Device`] and passes the shared suite in `tests/quick/devices.rs`.
 //! [`device_for`] chooses the device for a folder.
@@ -15,6 +15,8 @@ use flexlog_protocol::media::{AreaReader, Device, FenceId};
 use rustix::fs::{AtFlags, Mode, OFlags, StatxAttributes, StatxFlags, open, openat, statx};
 
 mod area;
+#[doc(hidden)]
+pub mod dax;
 pub mod file;
 pub mod mmap;
 mod persist;
@@ -59,7 +61,7 @@ pub(crate) fn fs_kind(file: &File) -> io::Result<FsKind> {
 /// The kind of device that holds a folder's area.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum DeviceKind {
-    /// [`MmapDevice`]: memory, which does not outlive the machine.
+    /// [`MmapDevice`]: persistent memory, or tmpfs, which does not outlive the machine.
     Mmap,
     /// [`FileDevice`]: a disk.
     File,
@@ -70,8 +72,12 @@ pub enum DeviceKind {
 /// The name of an area in its folder.
 pub(crate) const AREA: &str = "area";
 
-/// The device that suits the existing `folder`: `Mmap` on tmpfs and ramfs; `Pmem2` if its area is (a link to) a
-/// character device, or on a DAX file system if this build supports it; otherwise `File`.
+/// The preferred device for persistent memory.
+const DAX_DEVICE: DeviceKind = if cfg!(feature = "pmem2") { DeviceKind::Pmem2 } else { DeviceKind::Mmap };
+
+/// The device that suits the existing `folder`: `Mmap` on tmpfs and ramfs, and `File` on a disk. Persistent memory (a
+/// DAX file system, or an area that links to a character device) gets `Pmem2` if this build has it, and otherwise
+/// `Mmap`. A DAX file system gets `File` if it lacks `MAP_SYNC`, or this build cannot flush the processor's cache.
 ///
 /// # Errors
 /// Those of the file system.
@@ -79,7 +85,7 @@ pub fn device_for(folder: &Path) -> io::Result<DeviceKind> {
     let area = folder.join(AREA);
     // Check the type before opening, because other special files may block.
     let file = match fs::metadata(&area) {
-        Ok(found) if found.file_type().is_char_device() => return Ok(DeviceKind::Pmem2),
+        Ok(found) if found.file_type().is_char_device() => return Ok(DAX_DEVICE),
         // `O_PATH` needs no read permission. Opening the device reports that later, with the file's name.
         Ok(found) if found.is_file() => open(&area, OFlags::PATH | OFlags::CLOEXEC, Mode::empty()).map(File::from)?,
         Ok(_) => File::open(folder)?,
@@ -88,8 +94,13 @@ pub fn device_for(folder: &Path) -> io::Result<DeviceKind> {
     };
     Ok(match fs_kind(&file)? {
         FsKind::Memory => DeviceKind::Mmap,
-        FsKind::Dax if cfg!(feature = "pmem2") => DeviceKind::Pmem2,
-        FsKind::Dax | FsKind::Disk => DeviceKind::File,
+        FsKind::Dax => {
+            let can_flush = cfg!(any(feature = "pmem2", target_arch = "x86_64"));
+            // An `O_PATH` descriptor cannot be mapped.
+            let file = File::open(&area).unwrap_or(file);
+            if can_flush && mmap::supports_map_sync(&file) { DAX_DEVICE } else { DeviceKind::File }
+        }
+        FsKind::Disk => DeviceKind::File,
     })
 }
 
@@ -130,7 +141,7 @@ pub(crate) fn open_pmem2(path: &Path) -> io::Result<AnyDevice> {
 /// Any of the devices that a folder can use.
 #[derive(Debug)]
 pub enum AnyDevice {
-    /// An area in memory.
+    /// An area in memory or persistent memory.
     Mmap(MmapDevice),
     /// An area on a disk.
     File(FileDevice),
@@ -237,10 +248,10 @@ mod tests {
     }
 
     #[test]
-    fn an_area_that_is_a_character_device_is_for_pmem2() {
+    fn an_area_that_is_a_character_device_is_mapped() {
         let folder = tempfile::tempdir_in("/dev/shm").unwrap();
         std::os::unix::fs::symlink("/dev/null", folder.path().join(AREA)).unwrap();
-        assert_eq!(device_for(folder.path()).unwrap(), DeviceKind::Pmem2);
+        assert_eq!(device_for(folder.path()).unwrap(), DAX_DEVICE);
     }
 
     #[cfg(not(feature = "pmem2"))]

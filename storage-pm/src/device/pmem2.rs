@@ -18,8 +18,8 @@ use std::ptr::{NonNull, null_mut};
 use std::sync::Arc;
 
 use flexlog_protocol::media::{AreaReader, Device, FenceId};
-use rustix::fs::{FallocateFlags, fallocate};
 
+use super::dax::{self, Devdax, OUTLIVES};
 use super::persist::LINE;
 use super::pmem2_sys as sys;
 use super::sigbus::SigbusGuard;
@@ -28,8 +28,6 @@ use super::{AreaFile, FsKind, fs_kind};
 /// The whole lines of a part are streamed if they exceed this size, which is libpmem2's own threshold. Everything else
 /// is copied, and written back together with its neighbours.
 const STREAMING_THRESHOLD: usize = 256;
-
-const OUTLIVES: &str = "outlives the machine";
 
 /// The size of the trial mapping of an empty file.
 const PROBE_BYTES: u64 = 4096;
@@ -275,7 +273,9 @@ impl Pmem2Device {
             return Err(io::Error::new(io::ErrorKind::Unsupported, what));
         }
         let len = if fixed { Source::new(file, &what)?.size(&what)? } else { metadata.len() };
-        if !fixed {
+        if fixed {
+            dax::lock(&area)?;
+        } else {
             // On a full medium, the first write to a hole would kill the process.
             if len == 0 {
                 allocate(file, 0, PROBE_BYTES, &what)?;
@@ -292,7 +292,7 @@ impl Pmem2Device {
                 }
             }
         })?;
-        let medium = medium(file, fixed, map.granularity)?;
+        let medium = medium(&area, map.granularity)?;
         let map = if len == 0 {
             drop(map);
             file.set_len(0)?;
@@ -323,26 +323,24 @@ impl Pmem2Device {
 }
 
 fn allocate(file: &File, from: u64, to: u64, what: &str) -> io::Result<()> {
-    fallocate(file, FallocateFlags::empty(), from, to - from).map_err(|error| {
-        let error = io::Error::from(error);
-        io::Error::new(error.kind(), format!("{what}: cannot allocate {to} bytes: {error}"))
-    })
+    super::space::allocate_written(file, from, to)
+        .map_err(|error| io::Error::new(error.kind(), format!("{what}: cannot allocate {to} bytes: {error}")))
 }
 
 /// Returns a human-readable description of the medium and its guarantee.
-fn medium(file: &File, is_device: bool, granularity: Granularity) -> io::Result<String> {
+fn medium(area: &AreaFile, granularity: Granularity) -> io::Result<String> {
     let granularity = match granularity {
         Granularity::Byte => "byte",
         Granularity::CacheLine => "cache line",
     };
     // This variable overrides what libpmem2 detects, and may be wrong.
     let forced = std::env::var_os("PMEM2_FORCE_GRANULARITY").is_some();
-    let (on, guarantee) = match (is_device, fs_kind(file)?) {
-        (true, _) => ("a devdax device", OUTLIVES),
-        (false, FsKind::Memory) => ("tmpfs", "does not outlive the machine"),
-        (false, FsKind::Disk) if forced => ("the page cache of a disk", "does not outlive the machine"),
+    let (on, guarantee) = match (Devdax::at(&area.path), fs_kind(&area.file)?) {
+        (Some(device), _) => ("a devdax device", device.guarantee()),
+        (None, FsKind::Memory) => ("tmpfs", "does not outlive the machine"),
+        (None, FsKind::Disk) if forced => ("the page cache of a disk", "does not outlive the machine"),
         // Older kernels do not report DAX, but a successful mapping with MAP_SYNC proves it.
-        (false, FsKind::Dax | FsKind::Disk) => ("a DAX file", OUTLIVES),
+        (None, FsKind::Dax | FsKind::Disk) => ("a DAX file", OUTLIVES),
     };
     let (forced, condition) = match (forced, guarantee) {
         (true, OUTLIVES) => (", forced by PMEM2_FORCE_GRANULARITY", " if that is true"),
@@ -377,11 +375,10 @@ impl Device for Pmem2Device {
         // Otherwise growing a truncated file would refill it with zeros unnoticed.
         self.check_medium()?;
         allocate(&self.area.file, self.area.len, len, &what)?;
-        // MAP_SYNC makes the block mapping durable, but not the file's length.
-        self.area.file.sync_data()?;
         self.map = Some(Arc::new(Map::new(&self.area.file, len, &what)?));
         self.area.len = len;
-        Ok(())
+        // The superblock may record the new length before the log gets there. This page fault makes it durable.
+        self.write(len - 1, &[&[0]])
     }
 
     fn write(&mut self, at: u64, parts: &[&[u8]]) -> io::Result<()> {
@@ -411,6 +408,17 @@ impl Device for Pmem2Device {
 
     fn wait(&mut self, _fence: FenceId) -> io::Result<()> {
         Ok(())
+    }
+
+    fn drop_caches(&mut self) -> io::Result<()> {
+        // A process that was killed between a store and its flush has left bytes that only the processor's cache has.
+        match &self.map {
+            // SAFETY: the whole device is mapped.
+            Some(map) if self.fixed => unsafe { map.write_back(0, self.area.len as usize) },
+            // The kernel flushes every page that was mapped writable.
+            _ => self.area.file.sync_all()?,
+        }
+        self.fence().map(drop)
     }
 
     fn check_medium(&self) -> io::Result<()> {

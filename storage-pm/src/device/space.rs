@@ -23,6 +23,13 @@ pub(super) fn allocate(file: &File, from: u64, to: u64) -> io::Result<()> {
     write_zeros(file, from, to).inspect_err(|_| drop(file.set_len(from)))
 }
 
+/// Like [`allocate`], for a file that is mapped with `MAP_SYNC`. The first page fault in each block that is allocated
+/// but unwritten commits the file system's journal. After the range is written, only one fault does.
+pub(super) fn allocate_written(file: &File, from: u64, to: u64) -> io::Result<()> {
+    // ext4 keeps a partial allocation, and with it a length that nothing has made durable.
+    allocate(file, from, to).and_then(|()| write_zeros(file, from, to)).inspect_err(|_| drop(file.set_len(from)))
+}
+
 /// Whether an area can grow from `from` to `to` allocated bytes without taking from its file system's reserve.
 pub(super) fn leaves_reserve(file: &File, from: u64, to: u64) -> bool {
     to <= from || Space::of(file).is_none_or(|space| to - from <= space.for_areas())

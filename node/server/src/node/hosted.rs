@@ -16,7 +16,8 @@ use flexlog_tree_config::record::{ReplicaRecord, StoreState};
 use flexlog_tree_config::{IdentityRefusal, Metadata};
 use uuid::Uuid;
 
-use super::{LocalNode, diverged, metadata_client};
+use super::folder::unwritable;
+use super::{LocalNode, devdax, diverged, metadata_client};
 use crate::access::Access;
 use crate::clustered::{Connector, links, open_store, read_tree, retry};
 use crate::commit_file;
@@ -38,6 +39,7 @@ pub(super) struct HostedServer {
     pub(super) assignment: Assignment,
     /// The node's folder.
     data: PathBuf,
+    devdax: Vec<PathBuf>,
     settings: Options,
     connector: Connector,
     locator: Arc<Locator>,
@@ -81,6 +83,7 @@ impl HostedServer {
         Self {
             assignment,
             data: folder.to_owned(),
+            devdax: node.options.devdax.clone(),
             settings: Options { directory, listen: None, ..node.options.storage.clone() },
             connector: node.connector.clone(),
             locator: Arc::clone(node.voter.locator()),
@@ -153,6 +156,15 @@ impl HostedServer {
         if let Some((id, _)) = *replica {
             here.push(Peer::Replica(id));
             stores = self.open_store(id, &*metadata, &tree).await?;
+            if !self.devdax.is_empty()
+                && self.settings.directory.join("area").is_file()
+                && let Some(member) = stores.members.first_mut()
+            {
+                member.add_warning(format!(
+                    "the area of replica {id} is a file in --dir, because no devdax device was free when it was \
+                     created: give --devdax a zeroed device for each replica, then remove this node and add it again"
+                ));
+            }
         }
         let shard = replica.map(|(_, shard)| shard);
         let bounds = retry(async || Ok(bounds_of(&*metadata, shard).await?)).await?;
@@ -185,6 +197,7 @@ impl HostedServer {
         if was_opened && is_missing(&folder.join("area")) {
             return Err(StartError::Replicas(format!("the store in {} is missing", folder.display())));
         }
+        devdax::assign(&self.devdax, &self.data, folder).map_err(|error| unwritable(folder, &error))?;
         let may_be_ahead = tree.replica(id).is_some_and(ReplicaRecord::may_be_ahead);
         let mut settings = self.settings.clone();
         settings.rebuild_metadata |= may_be_ahead;

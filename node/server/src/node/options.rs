@@ -18,6 +18,8 @@ use crate::transport::Transport;
 pub struct Options {
     /// The folder, and the settings of each replica.
     pub storage: crate::options::Options,
+    /// The devdax devices for the areas of new replicas.
+    pub devdax: Vec<PathBuf>,
     /// Whether the folder is that of a `flexlog up`, to be converted first.
     pub convert: bool,
     /// The address to listen on.
@@ -89,6 +91,7 @@ impl Options {
         if !is_segment(self.storage.segment_bytes) {
             return Err(StartError::Segment(self.storage.segment_bytes));
         }
+        super::devdax::check(&self.devdax, self.storage.segment_bytes)?;
         Archives::of(&self.storage).map(drop)
     }
 

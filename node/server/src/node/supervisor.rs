@@ -20,7 +20,7 @@ use tokio::task::{spawn_blocking, spawn_local};
 use tokio::time::{sleep, timeout};
 
 use super::hosted::{HostedServer, StoreFault};
-use super::{LocalNode, diverged};
+use super::{LocalNode, devdax, diverged};
 use crate::archive::Archives;
 use crate::error::StartError;
 use crate::logging;
@@ -295,12 +295,14 @@ async fn delete_store(node: &LocalNode, replica: ReplicaId) -> Result<(), String
     if identity.is_none() && archives.is_some() {
         logging::warn!(%replica, "keeping the archived files of a missing store; delete them once no copy needs them");
     }
+    let devices = node.options.devdax.clone();
     // The replica's own folder goes last, so that a deletion that is interrupted is found again.
     let delete = move || {
         if let Some((archives, (owner, store))) = archives.zip(identity) {
             archives.delete_store(owner, store);
         }
         // Before the file `commit`, without which the rest of a store would be kept.
+        devdax::release(&devices, &folder, identity.is_some())?;
         if area.is_file() {
             fs::remove_file(&area)?;
         }

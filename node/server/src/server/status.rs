@@ -154,6 +154,7 @@ impl StatusReporter {
                 .chain(transfers.iter().filter(|_| holds_root).map(transfer_warning))
                 .chain(reservations.iter().filter(|_| holds_root).map(reservation_warning))
                 .chain(engine.archive_warnings())
+                .chain(engine.location_warnings())
                 .collect(),
         }
     }
