@@ -13,6 +13,7 @@ use flexlog_protocol::media::{Recovered, StoreError, StoreIdentity};
 use flexlog_protocol::transfer::Phase;
 use flexlog_protocol::{ClusterId, Color, ReplicaId, ShardId, StoreId, View, limits};
 use flexlog_replica::{Damage, Replica};
+use flexlog_storage_pm::device::dax::{Devdax, is_dax_folder};
 use flexlog_storage_pm::device::{AnyDevice, is_on_disk};
 use flexlog_storage_pm::ssd::{DirFolder, Refusal, SsdError};
 use flexlog_storage_pm::{Closed, Intended, Mark, OpenError, Owner, ReplicaStore};
@@ -185,7 +186,7 @@ pub(crate) async fn open(
         let panicked = |_| StartError::Thread(format!("the recovery of replica {replica} failed"));
         let member = result.map_err(panicked)?.map_err(StartError::from).and_then(|(mut store, recovered)| {
             let core = member(replica, shards[index].shard, path, &mut store, recovered, &fenced[index])?;
-            let core = core.with_staged_limit(staged_limit(options, &shards[index]));
+            let core = core.with_staged_limit(staged_limit(options, &shards[index], path));
             Ok((core.with_fast_path(store.segment_bytes()), store))
         });
         match member {
@@ -221,19 +222,44 @@ pub(crate) async fn open(
         let damage = store.damaged().into_iter().map(Damage::from).collect();
         let member = Member::new(replica, core, store, path.display().to_string(), opened).with_damage(damage);
         let member = member.with_recorder(Some(commit_file::recorder(path)));
-        let member = member.with_free_bytes(|folder| free_bytes(Path::new(folder)));
+        let mut member = member.with_free_bytes(|folder| free_bytes(Path::new(folder)));
+        if let Some(warning) = ssd_warning(options, replica, path) {
+            member.add_warning(warning);
+        }
         all[index].members.push(member.with_scrub(u64::from(options.scrub_mib_s) << 20));
     }
     Ok(all)
 }
 
+/// The folder of the SSD files of the replica in `folder`.
+fn ssd_folder(options: &Options, replica: ReplicaId, folder: &Path) -> Option<PathBuf> {
+    match &options.ssd {
+        SsdPlace::Beside => Some(folder.join("ssd")),
+        SsdPlace::In(parent) => Some(replica_folder(parent, replica)),
+        SsdPlace::Nowhere => None,
+    }
+}
+
+/// The warning for SSD files that are on persistent memory.
+fn ssd_warning(options: &Options, replica: ReplicaId, folder: &Path) -> Option<String> {
+    if !is_dax_folder(&ssd_folder(options, replica, folder)?) {
+        return None;
+    }
+    let extent = if options.archive.is_some() { "up to their limit" } else { "as the log grows" };
+    Some(format!(
+        "the SSD files of replica {replica} are on persistent memory, and will fill it {extent}: stop the process, \
+         move each replica's SSD folder to DIR/replica-N on a disk, and start with --ssd DIR or leave a link to it"
+    ))
+}
+
 /// The most bytes of clients' appends that a replica keeps staged.
-fn staged_limit(options: &Options, shard: &LocalReplicas) -> u64 {
+fn staged_limit(options: &Options, shard: &LocalReplicas, folder: &Path) -> u64 {
+    let area_limit = Devdax::at(&folder.join("area")).map_or(options.area_limit, |device| device.bytes);
     let members = shard.members.max(1) as u64;
-    let mut limit = options.area_limit / (2 * members);
+    let mut limit = area_limit / (2 * members);
     if shard.here.len() < shard.members {
         // Members in different processes may stage different appends, and each needs space for those of all.
-        let segments = options.area_limit.saturating_sub(limits::AREA_HEAD_BYTES) / options.segment_bytes;
+        let segments = area_limit.saturating_sub(limits::AREA_HEAD_BYTES) / options.segment_bytes;
         let unreserved = segments.saturating_sub(limits::MIN_AREA_SEGMENTS - 1);
         limit = limit.min(unreserved * options.segment_bytes / (members + 1));
     }
@@ -365,12 +391,7 @@ async fn begin_opening(
         ..defaults
     };
     let mut closed = Closed::open_folder(path, options.device, owner, fresh, store_options)?;
-    let ssd = match &options.ssd {
-        SsdPlace::Beside => Some(path.join("ssd")),
-        SsdPlace::In(folder) => Some(replica_folder(folder, owner.replica)),
-        SsdPlace::Nowhere => None,
-    };
-    if let Some(ssd) = ssd {
+    if let Some(ssd) = ssd_folder(options, owner.replica, path) {
         check_folder(&ssd)?;
         disk::make_folder(&ssd).map_err(|source| StartError::Folder { path: ssd.clone(), source })?;
         closed = closed.with_ssd(Arc::new(DirFolder::new(ssd)));

@@ -103,7 +103,7 @@ impl StorageArgs {
 /// The devices, as they are named on the command line.
 #[derive(Clone, Copy, ValueEnum)]
 enum Device {
-    /// Memory on tmpfs: lost on reboot.
+    /// Persistent memory (DAX), or tmpfs, which does not outlive the machine.
     Mmap,
     /// Any disk.
     File,
