@@ -40,6 +40,7 @@ pub use crate::core::admin::*;
 pub use crate::core::calling::CallError;
 pub use crate::core::context::{Call, Ctx, EffectError, Either, Op, Outgoing, Page, PromiseId, Retry, Run, first};
 pub use crate::core::history::*;
+pub use crate::core::json::Exact;
 pub use crate::core::limits::Limit;
 pub use crate::core::modes::Mode;
 pub use crate::core::record::{Id, NoId};

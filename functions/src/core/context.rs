@@ -9,6 +9,7 @@ mod remote;
 
 use std::future::Future;
 use std::sync::Arc;
+use std::task::Poll;
 use std::time::{Duration, SystemTime};
 
 use parking_lot::Mutex;
@@ -75,6 +76,7 @@ struct Shared {
     id: Id,
     key: Option<String>,
     is_triggered: bool,
+    verifies_replays: bool,
     secret: Arc<std::sync::OnceLock<String>>,
     /// The context that this call hands on.
     trace: Option<Trace>,
@@ -99,6 +101,7 @@ impl Ctx {
                 id,
                 key: head.init.key.clone(),
                 is_triggered: head.init.options.is_triggered,
+                verifies_replays: engine.verifies_replays(),
                 secret: Arc::clone(&engine.secret),
                 trace,
                 status,
@@ -119,7 +122,7 @@ impl Ctx {
 
     /// Reads the value of a key.
     pub fn read<T: DeserializeOwned>(&self, table: &Table<T>, key: &str) -> Op<Option<T>> {
-        Op::new(self, Ok(Request::Read { table: table.name.into(), key: key.to_owned() }), decode)
+        Op::new(self, Ok(Request::Read { table: table.name.into(), key: key.to_owned() }), decode).audited()
     }
 
     /// Sets the value of a key. The write takes place before the call ends, even if it is not awaited.
@@ -144,6 +147,7 @@ impl Ctx {
     ) -> Op<Page<T>> {
         let after = after.map(str::to_owned);
         Op::new(self, Ok(Request::Scan { table: table.name.into(), prefix: prefix.to_owned(), after, limit }), decode)
+            .audited()
     }
 
     /// Runs an external effect until it succeeds or is out of tries, so it may run more than once. `effect` receives an
@@ -197,12 +201,12 @@ impl Ctx {
     /// Creates a promise, which [`Functions::answer`](crate::Functions::answer) resolves from outside.
     pub fn promise<T: DeserializeOwned>(&self) -> (PromiseId, Op<T>) {
         let position = self.mailbox().request(Request::Promise, self.is_shielded);
-        (PromiseId { id: self.call.id, position }, Op::at(self, position, decode))
+        (PromiseId { id: self.call.id, position }, Op::at(self, position, decode).audited())
     }
 
     /// Waits for the signal with this name, which may have come already. Every wait for a name gets its first value.
     pub fn signal<T: DeserializeOwned>(&self, name: &str) -> Op<T> {
-        Op::new(self, Ok(Request::Signal(name.to_owned())), decode)
+        Op::new(self, Ok(Request::Signal(name.to_owned())), decode).audited()
     }
 
     /// Sends a signal, even if this is not awaited. It fails if there is no such unfinished call, or if that has
@@ -264,6 +268,17 @@ impl Ctx {
     /// Notes that the function's own code is why the call is about to be stuck: it threw, or refused its input.
     pub(crate) fn mark_crashed(&self) {
         self.call.status.mark_crashed();
+    }
+
+    /// Runs a check if this is a test worker. If it fails, the call is stuck as soon as the function blocks.
+    pub(crate) fn verify(&self, check: impl FnOnce() -> Result<(), String>) -> Poll<()> {
+        if self.call.verifies_replays
+            && let Err(why) = check()
+        {
+            self.mailbox().failure = Some(why);
+            return Poll::Pending;
+        }
+        Poll::Ready(())
     }
 
     /// Logs that an operation is invalid, since a function that does not await it never sees the error.

@@ -1,5 +1,7 @@
 //! Users' values as JSON: exact encoding, and comparison by value.
 
+mod audit;
+mod exact;
 mod shape;
 
 use std::fmt;
@@ -8,6 +10,8 @@ use std::mem::discriminant;
 use serde::de::{DeserializeOwned, MapAccess, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize};
 
+pub(crate) use self::audit::audit;
+pub use self::exact::Exact;
 use crate::Error;
 
 /// Encodes a value. Refuses NaN, infinity and `Some(None)`, which serde_json would write as `null`.
@@ -188,6 +192,13 @@ mod tests {
             Approved(Approved),
             Declined(Declined),
         }
+        #[derive(Serialize, Deserialize)]
+        #[serde(untagged)]
+        enum Inline {
+            Approved { id: u32 },
+            Declined { id: u32, code: u32 },
+        }
+        assert!(encode_exactly(&[Inline::Approved { id: 1 }]).is_ok());
         assert!(encode_exactly(&[Verdict::Approved(Approved { limit: Some(Some(1)) })]).is_ok());
         assert!(encode_exactly(&(0..100).collect::<HashSet<u32>>()).is_ok());
         assert!(encode_exactly(&Some(serde_json::Value::Null)).is_ok());
@@ -197,6 +208,7 @@ mod tests {
             encode_exactly(&Approved { limit: Some(None) }),
             encode(&[Some(None::<u32>)]),
             encode(&Some(())),
+            encode_exactly(&[Inline::Declined { id: 1, code: 2 }]),
         ] {
             assert!(refused.unwrap_err().to_string().contains("would be read back as"));
         }

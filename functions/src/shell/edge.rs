@@ -10,6 +10,7 @@ use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::{Deserialize, Serialize};
 
 use super::remote::endpoint::{CONNECT_TIMEOUT, parse_url};
+use crate::core::json::value_hash;
 use crate::{Ctx, Error, Run};
 
 /// More than the largest reply of an edge.
@@ -59,8 +60,10 @@ impl Edge {
     pub fn call(&self, ctx: &Ctx, function: &str, args: &[&str], body: impl Into<Bytes>) -> Run<EdgeReply> {
         let path = [&function].into_iter().chain(args).map(|text| format!("/{}", utf8_percent_encode(text, ESCAPED)));
         let url = format!("{}{}", self.url, path.collect::<String>());
-        let (client, body) = (self.client.clone(), body.into());
-        ctx.run(function, move |once| post(client.clone(), url.clone(), once, body.clone()))
+        let client = self.client.clone();
+        let body: Bytes = body.into();
+        let arguments = (args, value_hash(&String::from_utf8_lossy(&body)));
+        ctx.run(function, move |once| post(client.clone(), url.clone(), once, body.clone())).arguments(&arguments)
     }
 }
 

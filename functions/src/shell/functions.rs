@@ -14,7 +14,7 @@ use serde::de::DeserializeOwned;
 use crate::core::calling::{CallError, Listener, NewCall};
 use crate::core::context::PromiseId;
 use crate::core::engine::Engine;
-use crate::core::json::encode;
+use crate::core::json::{audit, encode};
 use crate::core::record::{Answer, Event, Id, hash};
 use crate::core::trace::Trace;
 use crate::{CallInfo, Error, Filter, JournalInfo, Recipient, Stuck, Table, Target};
@@ -109,11 +109,15 @@ impl<O: DeserializeOwned + 'static> IntoFuture for Start<O> {
     type Output = Result<O, CallError>;
     type IntoFuture = Pin<Box<dyn Future<Output = Self::Output> + Send>>;
     fn into_future(self) -> Self::IntoFuture {
-        Box::pin(async { decode_result(&self.begin().await?.end().await?) })
+        let engine = Arc::clone(&self.engine);
+        Box::pin(async move { decode_result(&engine, &self.begin().await?.end().await?) })
     }
 }
 
-pub(super) fn decode_result<O: DeserializeOwned>(json: &str) -> Result<O, CallError> {
+pub(super) fn decode_result<O: DeserializeOwned>(engine: &Engine, json: &str) -> Result<O, CallError> {
+    if engine.verifies_replays() {
+        audit::<O>(json).map_err(Error::Failed)?;
+    }
     let mismatch = |error| Error::Failed(format!("the result {json:.200} does not have the expected type: {error}"));
     Ok(serde_json::from_str(json).map_err(mismatch)?)
 }

@@ -1,7 +1,7 @@
 //! [`Worker`]: the builder that configures and starts a worker.
 
 use std::collections::BTreeMap;
-use std::future::Future;
+use std::future::{Future, poll_fn};
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -21,7 +21,7 @@ use super::{access, deployments, traces, triggers};
 use crate::core::Store;
 use crate::core::context::Ctx;
 use crate::core::engine::{Config, Engine, Handler, Timing};
-use crate::core::json::encode;
+use crate::core::json::{audit, encode};
 use crate::core::record::Answer;
 use crate::{Error, Limit, LogStore, Named, Stuck};
 
@@ -125,7 +125,8 @@ impl Worker {
     }
 
     /// For tests: replays each call several times before it ends, without effects. It gets stuck if a replay has other
-    /// operations or another result, as after a loop over a `HashSet`, or with a random default in its input.
+    /// operations or another result, and on what a replay cannot compare: equally named effects that capture values
+    /// without [`arguments`](crate::Run::arguments), and untagged enums and defaults outside [`Exact`](crate::Exact).
     pub fn verify_replays(mut self) -> Self {
         self.config.verifies_replays = true;
         self
@@ -179,6 +180,7 @@ impl Worker {
             let handler = Arc::clone(&handler);
             ctx.unload_above(UNLOAD_ABOVE);
             async move {
+                poll_fn(|_| ctx.verify(|| audit::<I>(&input))).await;
                 let input: I = serde_json::from_str(&input)
                     .map_err(|error| Error::Failed(format!("its input is invalid: {error}")))?;
                 let output = handler(ctx, input).await?;

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use flexlog_functions::{CallError, Ctx, Error, Fun, Keyed, Limit, Outgoing, Table};
+use flexlog_functions::{CallError, Ctx, Error, Exact, Fun, Keyed, Limit, Outgoing, Table};
 use futures::future::try_join_all;
 
 use crate::served::{ADD, add, assert_has, start};
@@ -96,15 +96,48 @@ async fn verified_replays_catch_an_unordered_loop_and_a_generated_default() {
         for customer in order.customers {
             invoices.insert(customer, ctx.run("fetch", move |_| async move { Ok::<_, String>(customer) }).await?);
         }
-        Ok((order.id, invoices))
+        Ok((if order.id == 0 { rand::random::<u64>() } else { order.id }, invoices))
     };
     let (sender, mut reasons) = tokio::sync::mpsc::unbounded_channel();
     let served =
         start(|worker| worker.on(BILL, bill).verify_replays().on_stuck(move |call| _ = sender.send(call.why))).await;
     assert_eq!(served.ask("POST /bill", &[], r#"{"id": 1, "customers": [1]}"#).0, 200);
-    for input in [r#"{"id": 1, "customers": [1, 2, 3, 4, 5]}"#, r#"{"customers": [1]}"#] {
+    for (input, part) in [
+        (r#"{"id": 1, "customers": [1, 2, 3, 4, 5]}"#, "several effects named 'fetch'"),
+        (r#"{"customers": [1]}"#, "the field `id`"),
+        (r#"{"id": 0, "customers": [1]}"#, "a replay has another result"),
+    ] {
         served.begin("/bill", &[], input);
         let why = tokio::time::timeout(Duration::from_secs(60), reasons.recv()).await.unwrap().unwrap();
-        assert_has(&why, &["a replay has another result"]);
+        assert_has(&why, &[part]);
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn verified_replays_catch_an_untagged_enum_unless_it_is_exact() {
+    #[derive(PartialEq, Debug, serde::Serialize, serde::Deserialize)]
+    #[serde(untagged)]
+    enum Verdict {
+        Approved { id: u32 },
+        Declined { id: u32 },
+    }
+    const PLAIN: Fun<u32, Vec<Verdict>> = Fun::new("plain");
+    const EXACT: Fun<u32, Exact<Verdict>> = Fun::new("exact");
+    const CALLER: Fun<u32, usize> = Fun::new("caller");
+    let plain = async |_: Ctx, id: u32| Ok(vec![Verdict::Declined { id }]);
+    let exact =
+        async |_: Ctx, id: u32| Ok(Exact(if id == 1 { Verdict::Approved { id } } else { Verdict::Declined { id } }));
+    let caller = async |ctx: Ctx, id: u32| ctx.call(PLAIN, &id).await.map(|verdicts: Vec<Verdict>| verdicts.len());
+    let (sender, mut reasons) = tokio::sync::mpsc::unbounded_channel();
+    let served = start(|worker| {
+        let worker = worker.on(PLAIN, plain).on(EXACT, exact).on(CALLER, caller);
+        worker.verify_replays().on_stuck(move |call| _ = sender.send(call.why))
+    })
+    .await;
+    assert_eq!(served.functions.call(EXACT, &1).await, Ok(Exact(Verdict::Approved { id: 1 })));
+    assert_has(&served.functions.call(EXACT, &2).await.unwrap_err().to_string(), &["read back as another"]);
+    assert_has(&served.functions.call(PLAIN, &1).await.unwrap_err().to_string(), &["untagged enum `Verdict`"]);
+    served.begin("/caller", &[], "1");
+    let why = tokio::time::timeout(Duration::from_secs(60), reasons.recv()).await.unwrap().unwrap();
+    assert_has(&why, &["untagged enum `Verdict`"]);
 }

@@ -21,7 +21,8 @@ pub(super) enum Cancellation {
 ///
 /// A branch is unaware while it runs on the success of an operation that is older than the error, or that an unaware
 /// branch has made. If it then drops another branch's operation, or stops polling it, it has won a race, and the error
-/// is lost.
+/// is lost. A wait that is older than the error, and only no longer polled, proves nothing: a loop that compensates for
+/// each completion leaves the same trace as a kept loser. The call is then stuck at its next wait without a shield.
 #[derive(Default)]
 pub(super) struct Branches {
     /// The first position after the function received the error.
@@ -38,6 +39,10 @@ impl Branches {
 
     pub fn is_after_error(&self, position: u32) -> bool {
         position >= self.observed_at
+    }
+
+    pub fn is_unaware_turn(&self) -> bool {
+        self.is_unaware_turn
     }
 
     pub fn on_answer(&mut self, position: u32, is_success: bool) {

@@ -226,14 +226,11 @@ impl Replay {
     fn probe_losers(&mut self, journal: &Journal, task: &Waker) -> Result<Turn, Stop> {
         let mut probed = Vec::new();
         for (position, wait) in self.waits.iter().rev().take(MAX_PROBED) {
-            // The others are ending, and a function may compensate for one before it polls the next.
-            if !wait.is_shielded && !self.branches.is_after_error(*position) {
-                continue;
-            }
+            let is_ending = !wait.is_shielded && !self.branches.is_after_error(*position);
             let waker = self.ctx.mailbox().take_waker(*position);
             if let Some(waker) = waker {
                 waker.wake();
-                probed.push(*position);
+                probed.push((*position, is_ending));
             }
         }
         if probed.is_empty() {
@@ -242,8 +239,14 @@ impl Replay {
         let turn = self.function.poll(journal, &self.ctx, task)?;
         if matches!(turn, Turn::Blocked) {
             let mut mailbox = self.ctx.mailbox();
-            probed.retain(|position| mailbox.is_unpolled(*position));
-            mailbox.losers.extend(probed);
+            probed.retain(|(position, _)| mailbox.is_unpolled(*position));
+            for (position, is_ending) in probed {
+                if !is_ending {
+                    mailbox.losers.push(position);
+                } else if self.branches.is_unaware_turn() {
+                    mailbox.set_aside.insert(position);
+                }
+            }
         }
         Ok(turn)
     }
@@ -277,6 +280,9 @@ impl Replay {
         let dropped = std::mem::take(&mut mailbox.dropped);
         let losers = std::mem::take(&mut mailbox.losers);
         let saw_error = std::mem::take(&mut mailbox.saw_cancellation);
+        if saw_error {
+            mailbox.set_aside.clear();
+        }
         if std::mem::take(&mut mailbox.has_returned) {
             self.commands.push(Command::StopRetries);
         }
@@ -328,7 +334,8 @@ impl Replay {
         if fingerprint != 0 && body.fingerprints.get(&position).is_some_and(|known| *known != fingerprint) {
             return Err(mismatch(format_args!(
                 "its operation {position} was '{0}', and is '{0}' now with other arguments, so it would get another \
-                 effect's result. Make effects in a fixed order, and give inputs no generated defaults",
+                 effect's result. Make effects in a fixed order, without `select!`, and give inputs no generated \
+                 defaults",
                 signature.what
             )));
         }
@@ -351,6 +358,9 @@ impl Replay {
                     self.cancellation = Cancellation::Observed;
                 }
             }
+            if self.cancellation == Cancellation::Observed && !is_shielded && journaled.is_none() {
+                self.check_cancellation_is_known(&signature.what)?;
+            }
             let (kind, what) = match &request {
                 Request::Sleep(duration) => (WaitKind::Sleep, format!("sleep {duration:?}")),
                 Request::SleepUntil(time) => (WaitKind::Sleep, format!("sleep until {}", timestamp(*time))),
@@ -366,6 +376,19 @@ impl Replay {
             self.commands.push(Command::Start(position, Operation { request, signature, at: self.read_time, once }));
         }
         Ok(false)
+    }
+
+    /// Fails if the cancellation's error may lie in a kept loser. See [`Branches`].
+    fn check_cancellation_is_known(&self, what: &str) -> Result<(), Stop> {
+        let set_aside = self.ctx.mailbox().set_aside.first().copied();
+        match set_aside {
+            Some(position) if self.result().is_none() => Err(Stop::Stuck(format!(
+                "it goes on to '{what}' after its cancellation, whose error may be held by the future that waits for \
+                 operation {position} and is no longer polled: drop the loser of a race, or compensate through \
+                 `ctx.shielded()`, and retry"
+            ))),
+            _ => Ok(()),
+        }
     }
 
     /// An effect that was running when its worker died has no record. Its key does not depend on its position, so the

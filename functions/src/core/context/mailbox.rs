@@ -1,6 +1,6 @@
 //! The state that a function and its attempt share: requests go one way, and answers the other.
 
-use std::collections::{BTreeSet, HashMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use std::task::{Poll, Waker};
 
 use crate::core::record::Answer;
@@ -33,6 +33,16 @@ enum Slot {
 }
 
 #[derive(Default)]
+struct EffectCounts {
+    created: u32,
+    begun: u32,
+    /// The number of the last one that was created while another had yet to begin.
+    last_concurrent: u32,
+    /// One's closure has captured values that no fingerprint covers.
+    has_opaque: bool,
+}
+
+#[derive(Default)]
 pub(in crate::core) struct Mailbox {
     next_position: u32,
     slots: HashMap<u32, Slot>,
@@ -45,8 +55,10 @@ pub(in crate::core) struct Mailbox {
     pub has_returned: bool,
     /// The parked call stays in memory unless its worker has more attempts than this.
     pub unload_above: usize,
-    /// The names of the effects whose closures have captured values that no fingerprint covers.
-    opaque_effects: BTreeSet<String>,
+    /// The effects of a Rust function, by name.
+    effects: BTreeMap<String, EffectCounts>,
+    /// Waits that are older than the cancellation's error, and that an unaware branch has stopped polling.
+    pub set_aside: BTreeSet<u32>,
     /// If a handler decides whether it has seen a cancellation: the positions of the errors that were taken for it.
     pub forwarded_cancellations: Option<BTreeSet<u32>>,
     /// The function has received a [`Delivery`] with `is_cancellation`.
@@ -60,7 +72,7 @@ pub(in crate::core) struct Mailbox {
     pub receiver: Option<Waker>,
     /// The number of [`Ctx::consult`](super::Ctx::consult)s in progress.
     pub consulting: u32,
-    /// Why one of them has failed.
+    /// Why one of them, or a check of a test worker, has failed.
     pub failure: Option<String>,
     /// Whether the function waits for [`Mailbox::upcoming`].
     pub wants_upcoming: bool,
@@ -90,11 +102,32 @@ impl Mailbox {
         position
     }
 
+    /// Returns the number of a new effect among those of its name, from 1.
+    pub fn create_effect(&mut self, name: &str) -> u32 {
+        let counts = self.effects.entry(name.to_owned()).or_default();
+        if counts.created > counts.begun {
+            counts.last_concurrent = counts.created + 1;
+        }
+        counts.created += 1;
+        counts.created
+    }
+
+    /// Returns whether another order of polling could give this effect's position to another of its name.
+    pub fn begin_effect(&mut self, name: &str, number: u32) -> bool {
+        let Some(counts) = self.effects.get_mut(name) else { return false };
+        counts.begun += 1;
+        number <= counts.last_concurrent
+    }
+
     /// A replay could swap the results of two such effects with one name unnoticed, so their call is never unloaded.
-    pub fn add_opaque_effect(&mut self, name: &str) {
-        if self.unload_above != usize::MAX && !self.opaque_effects.insert(name.to_owned()) {
+    /// Returns whether there was one before.
+    pub fn add_opaque_effect(&mut self, name: &str) -> bool {
+        let Some(counts) = self.effects.get_mut(name) else { return false };
+        let is_repeated = std::mem::replace(&mut counts.has_opaque, true);
+        if is_repeated {
             self.unload_above = usize::MAX;
         }
+        is_repeated
     }
 
     pub fn abandon(&mut self, position: u32) {
@@ -139,6 +172,7 @@ impl Mailbox {
     }
 
     pub fn poll(&mut self, position: u32, waker: &Waker) -> Poll<Answer> {
+        self.set_aside.remove(&position);
         if let Some(Slot::Answered(delivery)) = self.slots.remove(&position) {
             if delivery.is_cancellation {
                 match &mut self.forwarded_cancellations {

@@ -12,7 +12,7 @@ use serde::de::DeserializeOwned;
 
 use super::{Ctx, Effect, Request, Retry};
 use crate::Error;
-use crate::core::json::{decode, encode, value_hash};
+use crate::core::json::{audit, decode, encode, value_hash};
 use crate::core::record::Id;
 
 type Decode<T> = fn(&str) -> Result<T, Error>;
@@ -29,6 +29,7 @@ pub struct Op<T> {
     ctx: Ctx,
     state: State,
     decode: Decode<T>,
+    audit: fn(&str) -> Result<(), String>,
 }
 
 impl<T> Op<T> {
@@ -38,11 +39,20 @@ impl<T> Op<T> {
             Ok(request) => State::Requested(ctx.mailbox().request(request, ctx.is_shielded)),
             Err(error) => State::Invalid(ctx.refuse(error)),
         };
-        Self { ctx: ctx.clone(), state, decode }
+        Self { ctx: ctx.clone(), state, decode, audit: |_| Ok(()) }
     }
 
     pub(super) fn at(ctx: &Ctx, position: u32, decode: Decode<T>) -> Self {
-        Self { ctx: ctx.clone(), state: State::Requested(position), decode }
+        Self { ctx: ctx.clone(), state: State::Requested(position), decode, audit: |_| Ok(()) }
+    }
+
+    /// Has a test worker check how the answer is read.
+    pub(super) fn audited(mut self) -> Self
+    where
+        T: DeserializeOwned,
+    {
+        self.audit = audit::<T>;
+        self
     }
 }
 
@@ -55,6 +65,9 @@ impl<T> Future for Op<T> {
             State::Finished => return Poll::Pending,
         };
         self.state = State::Finished;
+        if let Ok(json) = &answer {
+            ready!(self.ctx.verify(|| (self.audit)(json)));
+        }
         Poll::Ready(answer.and_then(|json| (self.decode)(&json)))
     }
 }
@@ -71,6 +84,8 @@ impl<T> Drop for Op<T> {
 #[must_use = "it does nothing until it is awaited"]
 pub struct Run<T> {
     name: String,
+    /// Its place among the effects of its name, in the order of their creation.
+    number: u32,
     effect: Effect,
     retry: Retry,
     fingerprint: Result<u32, Error>,
@@ -80,7 +95,8 @@ pub struct Run<T> {
 
 impl<T> Run<T> {
     pub(super) fn new(ctx: &Ctx, name: &str, effect: Effect, retry: Retry) -> Self {
-        Self { name: name.to_owned(), effect, retry, fingerprint: Ok(0), ctx: ctx.clone(), begun: None }
+        let number = ctx.mailbox().create_effect(name);
+        Self { name: name.to_owned(), number, effect, retry, fingerprint: Ok(0), ctx: ctx.clone(), begun: None }
     }
 
     /// Names the values that tell this effect from others of its name, since a replay cannot see what a closure has
@@ -98,12 +114,21 @@ impl<T> Run<T> {
 impl<T: DeserializeOwned> Future for Run<T> {
     type Output = Result<T, Error>;
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
-        let Self { name, effect, retry, fingerprint, ctx, begun } = &mut *self;
+        let Self { name, number, effect, retry, fingerprint, ctx, begun } = &mut *self;
         let op = begun.get_or_insert_with(|| {
             let name = std::mem::take(name);
-            // A closure without a size has captured nothing.
-            if matches!(fingerprint, Ok(0)) && size_of_val(&**effect) > 0 {
-                ctx.mailbox().add_opaque_effect(&name);
+            let is_concurrent = ctx.mailbox().begin_effect(&name, *number);
+            if matches!(fingerprint, Ok(0)) {
+                // A closure without a size has captured nothing.
+                let is_ambiguous = size_of_val(&**effect) > 0 && ctx.mailbox().add_opaque_effect(&name);
+                if is_ambiguous {
+                    // The new operation blocks the function.
+                    _ = ctx.verify(|| Err(ambiguous(&name)));
+                }
+                // `select!` creates its effects in a fixed order, and begins them in a random one.
+                if is_concurrent {
+                    *fingerprint = Ok(*number);
+                }
             }
             let request = |fingerprint| Request::Run {
                 name,
@@ -112,10 +137,17 @@ impl<T: DeserializeOwned> Future for Run<T> {
                 is_started: false,
                 fingerprint,
             };
-            Op::new(ctx, fingerprint.clone().map(request), decode)
+            Op::new(ctx, fingerprint.clone().map(request), decode).audited()
         });
         Pin::new(op).poll(context)
     }
+}
+
+fn ambiguous(name: &str) -> String {
+    format!(
+        "several effects named '{name}' capture values, so a replay could swap their results unnoticed: name the \
+         values with `.arguments(…)`"
+    )
 }
 
 /// A call of another function, which begins when it is awaited or [sent](Call::send).
@@ -153,7 +185,7 @@ impl<O: DeserializeOwned> Call<O> {
 impl<O: DeserializeOwned> Future for Call<O> {
     type Output = Result<O, Error>;
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
-        let op = self.begun.take().unwrap_or_else(|| Op::new(&self.ctx, self.request(true), decode));
+        let op = self.begun.take().unwrap_or_else(|| Op::new(&self.ctx, self.request(true), decode).audited());
         Pin::new(self.begun.insert(op)).poll(context)
     }
 }

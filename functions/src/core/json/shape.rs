@@ -15,7 +15,8 @@ struct Shape {
     is_field: bool,
 }
 
-/// A hash of the structs, variants and `Some`s in a value. Fails for what would become `null` without being empty.
+/// A hash of the structs, fields, variants and `Some`s in a value. Fails for what would become `null` without being
+/// empty.
 pub(super) fn of<T: Serialize + ?Sized>(value: &T) -> Result<u64> {
     let mut shape = Shape::default();
     value.serialize(&mut shape)?;
@@ -53,14 +54,20 @@ macro_rules! open {
 }
 
 macro_rules! compound {
-    ($($compound:ident: $($method:ident($($argument:ty),*) $is_field:literal),*;)*) => {$(
+    ($($compound:ident: $($method:ident($($name:ident)?) $is_field:literal),*;)*) => {$(
         impl ser::$compound for &mut Shape {
             type Ok = ();
             type Error = Error;
 
-            $(fn $method<T: Serialize + ?Sized>(&mut self, $(_: $argument,)* value: &T) -> Result<()> {
+            $(fn $method<T: Serialize + ?Sized>(&mut self, $($name: &'static str,)? value: &T) -> Result<()> {
+                $(self.add($name);)?
                 self.visit(value, $is_field)
             })*
+
+            $($(fn skip_field(&mut self, $name: &'static str) -> Result<()> {
+                self.add($name);
+                Ok(())
+            })?)*
 
             fn end(self) -> Result<()> {
                 Ok(())
@@ -142,6 +149,6 @@ compound! {
     SerializeTupleVariant: serialize_field() false;
     // A struct with a flattened field is written as a map.
     SerializeMap: serialize_key() false, serialize_value() true;
-    SerializeStruct: serialize_field(&'static str) true;
-    SerializeStructVariant: serialize_field(&'static str) true;
+    SerializeStruct: serialize_field(name) true;
+    SerializeStructVariant: serialize_field(name) true;
 }

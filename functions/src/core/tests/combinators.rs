@@ -17,7 +17,7 @@ use crate::planted::Bug;
 fn random_program(world: &World, depth: u32) -> Do {
     let part = || random_program(world, depth - 1);
     let parts = || vec![part(), part(), part()];
-    match if depth == 0 { world.random_below(8) } else { 8 + world.random_below(9) } {
+    match if depth == 0 { world.random_below(8) } else { 8 + world.random_below(11) } {
         0..=2 => Promise,
         3 => seq([Promise, Fail]),
         4 => seq([Run(0), Promise]),
@@ -32,6 +32,8 @@ fn random_program(world: &World, depth: u32) -> Do {
         13 => Any(parts()),
         14 => AnyOk(parts()),
         15 => Unordered(2, parts()),
+        16 => Do::KeepsLoser((part(), part(), seq([Promise, part()])).into()),
+        17 => seq([Promise, Do::Pair(false), Promise, part()]),
         _ => seq([part(), part()]),
     }
 }
@@ -90,6 +92,40 @@ fn e37_a_result_does_not_go_to_an_effect_with_other_arguments() {
             rig.advance(5000);
             let why = rig.client.1.info(id).and_then(|call| call.stuck);
             same(why.is_some_and(|why| why.contains("with other arguments")), true)?;
+        }
+        Ok(())
+    });
+}
+
+#[test]
+fn effects_without_arguments_that_begin_in_another_order_are_stuck() {
+    scripted(&[Bug::ComparesNames], |rig| {
+        rig.returns(seq([Do::Pair(false), Do::Die(1)]), &[2, 1])?;
+        let id = rig.start(None, seq([Do::Pair(true), Do::Die(1)]))?;
+        rig.repaired.push(id);
+        rig.advance(5000);
+        let why = rig.client.1.info(id).and_then(|call| call.stuck);
+        same(why.is_some_and(|why| why.contains("another effect's result")), true)
+    });
+}
+
+#[test]
+fn a_kept_loser_that_waits_for_an_older_effect_does_not_absorb_a_cancellation() {
+    scripted(&[], |rig| {
+        let cancel = |rig: &mut Rig, next: Do| {
+            let loser = Settle(vec![Promise, Run(3000)]);
+            let id = rig.start(None, Do::KeepsLoser((loser, Run(1000), next).into()))?;
+            rig.advance(100);
+            rig.signal(id, Event::Cancel).map(|_| id)
+        };
+        let id = cancel(rig, Shield(Run(1).into()))?;
+        same((rig.end(id)?, rig.effects(id)), (Ok(Vec::new()), 3))?;
+        for ship in [Run(1), seq([Write('a', 1), Run(1)])] {
+            let id = cancel(rig, ship)?;
+            rig.repaired.push(id);
+            rig.advance(5000);
+            let why = rig.client.1.info(id).and_then(|call| call.stuck);
+            same((why.is_some_and(|why| why.contains("drop the loser")), rig.effects(id)), (true, 2))?;
         }
         Ok(())
     });

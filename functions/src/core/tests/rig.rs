@@ -55,6 +55,8 @@ pub enum Do {
     Unordered(usize, Vec<Do>),
     /// An effect whose argument differs in each replay.
     Reordered,
+    /// Creates two effects with one name, and awaits the second first. If this is set, a replay awaits the other first.
+    Pair(bool),
     /// As a handler does when its function has returned.
     StopRetries,
     /// Runs the second program if the first fails.
@@ -215,6 +217,15 @@ impl Code {
             Do::Reordered => {
                 let customer = i64::from(self.visit(ctx.id(), place));
                 found.push(ctx.run("fetch", move |_| ready(Ok::<_, String>(customer))).arguments(&customer).await?);
+            }
+            Do::Pair(swaps) => {
+                let mut pair = [1_i64, 2].map(|nth| ctx.run("fetch", move |_| ready(Ok::<_, String>(nth))));
+                if !*swaps || self.visit(ctx.id(), place) == 1 {
+                    pair.reverse();
+                }
+                for effect in pair {
+                    found.push(effect.await?);
+                }
             }
             Do::StopRetries => ctx.stop_retries(),
             Do::Else(two) => match part(0, &two.0).await {

@@ -129,7 +129,7 @@ impl Functions {
             NoResult::Stuck(_, why) => CallError::Conflict(why),
             NoResult::Delayed(_, why) => CallError::Unavailable(why),
         })?;
-        decode_result(&json)
+        decode_result(&self.engine, &json)
     }
 
     pub(super) async fn wait_for(&self, call: Listener) -> Result<String, NoResult> {
