@@ -10,6 +10,7 @@ mod color;
 mod config;
 mod drain;
 mod forget;
+mod help;
 mod http;
 mod inspect;
 mod kafka;
@@ -35,7 +36,8 @@ use std::process::ExitCode;
 
 use clap::{CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
 use flexlog_console::{
-    Common, Running, Stop, amount, append, backup, count, moment, note, number, read, source, tags, terminal,
+    Common, Running, Stop, amount, append, backup, count, moment, note, number, perf, read, source, suggest, tags,
+    terminal,
 };
 use flexlog_service::connect::{CONNECT_TIMEOUT, parse_address as address};
 use flexlog_service::lifecycle;
@@ -50,78 +52,80 @@ struct Cli {
 
 #[derive(Subcommand)]
 enum Command {
-    /// Start a cluster in this process, or start the one in DIR again.
+    /// Run a whole cluster in one process.
     Up(up::UpArgs),
-    /// Run one node of a cluster. Start it on each machine, then run `flexlog cluster init` once.
+    /// Run one node of a cluster; start one per machine, then run `flexlog cluster init`.
     Serve(Box<serve::ServeArgs>),
-    /// Append each line of a file or of standard input to a color, and print the numbers.
+    /// Append lines from a file or standard input, and print their record numbers.
     Append(append::AppendArgs),
-    /// Print one record, or all from one number on.
+    /// Print one record or a range of records.
     Read(read::ReadArgs),
-    /// Print the last records of a color or of several, and with --follow those that come.
+    /// Print the latest records of one or more colors, or follow new ones.
     Tail(read::TailArgs),
-    /// Forget a color's records up to and including a number.
+    /// Delete a color's records up to and including a number.
     Trim(color::TrimArgs),
-    /// Have tags forgotten that are over, so that there is room for new ones.
+    /// Free the slots of finished tags.
     Forget(forget::ForgetArgs),
     /// List the colors.
     Colors(Common),
-    /// Say what a color holds: how many records and bytes, the first and the last.
+    /// Show a color's size, first and last record, and settings.
     Info(color::info::InfoArgs),
-    /// Create and delete colors, and say how long their records are kept.
+    /// Create, configure, move and delete colors.
     #[command(subcommand)]
     Color(color::ColorCommand),
-    /// Copy the colors of a running cluster to a folder or a bucket; list, check or drop such backups.
+    /// Back up a running cluster to a folder or bucket; list, verify or prune backups.
     Backup(backup::BackupArgs),
-    /// Bring the colors of a backup into a cluster that does not have them.
+    /// Restore colors from a backup into a cluster that does not have them.
     Restore(backup::RestoreArgs),
-    /// Say how the cluster is.
+    /// Show the cluster's status.
     Status(status::StatusArgs),
-    /// List the nodes of a cluster, or remove one.
+    /// Measure append and read performance on a temporary color.
+    Perf(perf::PerfArgs),
+    /// List or remove nodes.
     #[command(subcommand)]
     Node(node::NodeCommand),
-    /// Turn rights on or off, and say what you may do.
+    /// Enable or disable access control, or show your permissions.
     #[command(subcommand)]
     Rights(rights::RightsCommand),
-    /// Make, list and revoke the tokens that name principals.
+    /// Create, list and revoke access tokens.
     #[command(subcommand)]
     Token(token::TokenCommand),
-    /// Say what principals may do with the colors of a prefix.
+    /// Grant, list and revoke roles on color prefixes.
     #[command(subcommand)]
     Role(role::RoleCommand),
-    /// Bound the rate and the bytes of a principal or a prefix.
+    /// Manage rate and connection limits.
     #[command(subcommand)]
     Limit(role::LimitCommand),
-    /// Print who did what, and what was refused.
+    /// Print the audit log.
     Audit(audit::AuditArgs),
-    /// Say what is in the folder of a replica or a cluster, running or not. Changes nothing.
+    /// Show the contents of a data folder, even while it is in use (read-only).
     Inspect(inspect::InspectArgs),
-    /// Check every byte in the folder of a replica or a cluster that does not run. Changes nothing.
+    /// Check a stopped replica's or cluster's data folder for corruption (read-only).
     Verify(verify::VerifyArgs),
-    /// Run a position of the tree of a cluster, as its file describes it.
+    /// Run a sequencer from a topology file.
     Sequencer(process::SequencerArgs),
-    /// Run a replica of a cluster, or several, as its file describes it.
+    /// Run or replace replicas from a topology file.
     Replica(process::ReplicaArgs),
-    /// Run a sequencer, a standby or a replica by its name, as a systemd unit does.
+    /// Run a sequencer, standby or replica by name, for example from systemd.
     Run(process::named::RunArgs),
-    /// Free a process of its duties, so that stopping it makes no append wait.
+    /// Move work off a process, so that stopping it delays no append.
     Drain(drain::DrainArgs),
-    /// Create a cluster of nodes; run or change one that a topology file describes.
+    /// Create, configure, upgrade or recover a cluster.
     #[command(subcommand)]
     Cluster(cluster::ClusterCommand),
-    /// Replicate a cluster's metadata over some of its processes, say how they are, or bring an earlier copy forward.
+    /// Inspect, replicate or recover a cluster's metadata.
     #[command(subcommand)]
     Metadata(metadata::MetadataCommand),
-    /// Look at the file that describes a cluster.
+    /// Validate a topology file.
     #[command(subcommand)]
     Config(config::ConfigCommand),
-    /// Make and list the certificates by which the machines of a cluster know one another.
+    /// Create and list TLS certificates.
     #[cfg(feature = "quic")]
     #[command(subcommand)]
     Cert(cert::CertCommand),
-    /// Print the script by which a shell completes commands and options.
+    /// Print a shell completion script.
     Completions(manual::CompletionsArgs),
-    /// Print a page of the manual, or write all of them into a folder.
+    /// Print a man page, or write all pages to a folder.
     Man(manual::ManArgs),
 }
 
@@ -156,7 +160,7 @@ pub fn main_with(words: impl IntoIterator<Item = impl Into<OsString> + Clone>) -
 }
 
 fn parse_and_run(command: clap::Command, words: impl IntoIterator<Item = impl Into<OsString> + Clone>) -> ExitCode {
-    let matches = with_minus(command).get_matches_from(words);
+    let matches = help::decorate(with_minus(command)).get_matches_from(words);
     let cli = Cli::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
     lifecycle::raise_open_file_limit();
     flexlog_protocol::net::enable_address_cache();
@@ -185,6 +189,7 @@ fn start(command: Command) -> Running {
         Command::Backup(args) => backup::run(args),
         Command::Restore(args) => backup::run_restore(args),
         Command::Status(args) => Box::pin(status::run(args)),
+        Command::Perf(args) => perf::run(args),
         Command::Node(command) => Box::pin(node::run(command)),
         Command::Rights(command) => Box::pin(rights::run(command)),
         Command::Token(command) => Box::pin(token::run(command)),

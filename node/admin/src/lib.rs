@@ -27,6 +27,8 @@ pub mod operation;
 #[doc(hidden)]
 pub mod recovery;
 mod restore_epoch;
+#[doc(hidden)]
+pub mod similar;
 pub mod snapshot;
 mod space;
 pub mod steward;
@@ -37,3 +39,5 @@ pub mod upgrade;
 
 pub use cluster::Cluster;
 pub use error::Error;
+#[doc(hidden)]
+pub use space::spare_bytes;

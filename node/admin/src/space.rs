@@ -21,6 +21,11 @@ async fn members(cluster: &Cluster, shard: &ShardInfo) -> Vec<ReplicaStatus> {
     replicas.filter(|replica| replica.is_ok() && shard.view.members.contains(&replica.replica)).collect()
 }
 
+/// The bytes that the fullest replica of `color` can spare. `None` if no replica answers.
+pub async fn spare_bytes(cluster: &Cluster, color: &ColorInfo) -> Option<u64> {
+    Space::of(cluster, color).await.map(|space| space.bytes)
+}
+
 /// The space that a move may use on the fullest of its target shards.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Space {

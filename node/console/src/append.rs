@@ -18,7 +18,7 @@ use super::output::Output;
 use super::printed::Header;
 use super::progress::Progress;
 use super::source::{Additions, Form, Input, Item, KeyArgs, Keys, LineFormat, Source};
-use super::{CONNECT_TIMEOUT, Common, Running, Stop, amount, at_once, number, tags};
+use super::{CONNECT_TIMEOUT, Common, Running, Stop, amount, at_once, number, suggest, tags};
 
 /// The number of colors that are cached; others are looked up again.
 const MAX_KNOWN_COLORS: usize = 4096;
@@ -157,6 +157,7 @@ async fn append(client: &Client, source: Source, args: &AppendArgs) -> Result<()
                 if let Some(condition) = condition.filter(|it| !records.is_empty() && !may_hold_anew(it, &status)) {
                     return refused(color, condition, None, numbers.output);
                 }
+                suggest::before_creating(client, color).await;
                 colors.create(color, &status).await?
             }
         };
@@ -198,9 +199,8 @@ impl Colors<'_> {
     /// `None` if the color does not exist yet.
     async fn find(&self, name: &str) -> Result<Option<Log>, Stop> {
         match self.client.existing_color(name).await {
-            Ok(log) => Ok(Some(log)),
             Err(error) if error.is_no_such_color() && self.may_create => Ok(None),
-            Err(error) => Err(error.into()),
+            found => suggest::if_missing(self.client, name, found).await.map(Some),
         }
     }
 

@@ -10,7 +10,7 @@ use flexlog_objects::Location;
 use flexlog_protocol::ClusterId;
 use serde_json::{Value, json};
 
-use super::{Common, Running, Stop, amount, count, moment, note};
+use super::{Common, Running, Stop, amount, count, moment, note, suggest};
 
 /// How long `--keep` and `--verify`, which work without a cluster, wait for one to identify itself.
 const IDENTIFY_TIMEOUT: Duration = Duration::from_secs(5);
@@ -156,7 +156,11 @@ async fn backup_command(args: BackupArgs) -> Result<(), Stop> {
     if let Some(newest) = args.keep.and_then(NonZeroUsize::new) {
         return keep(&store, args.owner(&store).await?, newest, common).await;
     }
-    let taken = backup::take_available(&common.operator().await?, &store, &args.color, args.wait, &note).await?;
+    let cluster = common.operator().await?;
+    for name in &args.color {
+        suggest::existing_color(cluster.client(), name).await?;
+    }
+    let taken = backup::take_available(&cluster, &store, &args.color, args.wait, &note).await?;
     common.output().result(&as_json(&taken), [as_text(&taken)])?;
     let Some(lack) = describe_omitted(&taken) else { return Ok(()) };
     if args.allow_partial {

@@ -1,5 +1,5 @@
-//! The commands of `flexlog` that move records (`append`, `read`, `tail`, `backup` and `restore`), and the options and
-//! output that all its commands share.
+//! The commands of `flexlog` that move records (`append`, `read`, `tail`, `perf`, `backup` and `restore`), and the
+//! options and output that all its commands share.
 //!
 //! The profile `release` optimizes this crate, but not the other commands, which would take two more minutes to build.
 //! The body of an `async fn` is compiled in the crate that awaits it, so each command here returns a boxed future.
@@ -12,10 +12,12 @@ pub mod backup;
 mod lines;
 pub mod moment;
 pub mod output;
+pub mod perf;
 mod printed;
 mod progress;
 pub mod read;
 pub mod source;
+pub mod suggest;
 pub mod tags;
 pub mod terminal;
 

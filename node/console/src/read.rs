@@ -13,7 +13,7 @@ use flexlog_protocol::{SeqNum, Tag};
 
 pub use self::tail::{TailArgs, run as run_tail};
 use super::output::{Label, Output, Shape};
-use super::{Common, Running, Stop, amount, at_once, note, number, tags, terminal};
+use super::{Common, Running, Stop, amount, at_once, note, number, suggest, tags, terminal};
 
 /// Arguments of `flexlog read`.
 #[derive(Args)]
@@ -77,7 +77,7 @@ struct Stream {
 impl Stream {
     /// The `nth` that a command prints.
     async fn open(client: &Client, color: &str, tag: Option<Tag>, nth: usize) -> Result<Self, Stop> {
-        let log = client.existing_color(color).await?;
+        let log = suggest::existing_color(client, color).await?;
         let tagged = match tag {
             Some(tag) => Some(log.tag(tags::of(Some(&log), tag).await?)),
             None => None,

@@ -22,7 +22,7 @@ use self::compaction::CompactionArgs;
 use self::tails::Tails;
 use super::output::object;
 use super::terminal::BOLD;
-use super::{Common, Stop, amount, forget, note, number, tags};
+use super::{Common, Stop, amount, forget, note, number, suggest, tags};
 
 /// Arguments of `flexlog trim`.
 #[derive(Args)]
@@ -154,7 +154,8 @@ pub(crate) struct SetArgs {
 }
 
 pub(crate) async fn run_trim(args: TrimArgs) -> Result<(), Stop> {
-    let log = args.common.connect().await?.existing_color(&args.color).await?;
+    let client = args.common.connect().await?;
+    let log = suggest::existing_color(&client, &args.color).await?;
     let (color, output) = (&args.color, args.common.output());
     if let Some(tag) = args.tag {
         let (tag, point) = (tags::of(Some(&log), tag).await?, args.number);
@@ -236,7 +237,8 @@ fn place(info: &ColorInfo) -> String {
 async fn set(args: SetArgs) -> Result<(), Stop> {
     args.bounds.say_minutes(&args.color);
     let client = args.common.connect().await?;
-    let info = client.set_retention(&args.color, args.bounds.change()).await?;
+    let changed = client.set_retention(&args.color, args.bounds.change()).await;
+    let info = suggest::if_missing(&client, &args.color, changed).await?;
     client.log(&info)?.change_key_lifetime(args.bounds.key_lifetime.unwrap_or_default()).await?;
     args.compaction.apply(&client.log(&info)?).await?;
     args.bounds.warn_of_inactive_lifetime(&client).await;

@@ -12,7 +12,7 @@ use serde_json::json;
 
 use super::color::needs_finalizing;
 use super::source::Source;
-use super::{Common, Stop, count, tags};
+use super::{Common, Stop, count, suggest, tags};
 
 /// How long, and how often, to wait for a replica to learn of forgotten tags.
 const RETRY_AFTER: Duration = Duration::from_millis(20);
@@ -41,7 +41,7 @@ pub(crate) struct ForgetArgs {
 
 pub(crate) async fn run(args: ForgetArgs) -> Result<(), Stop> {
     let client = args.common.connect().await?;
-    let log = client.existing_color(&args.color).await?;
+    let log = suggest::existing_color(&client, &args.color).await?;
     let mut named = args.tags;
     if let Some(file) = &args.file {
         let text = Source::open(Some(file))?.text().await?;

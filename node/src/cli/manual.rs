@@ -6,7 +6,9 @@ use std::path::{Path, PathBuf};
 use clap::{Args, Command, CommandFactory as _};
 use clap_complete::Shell;
 use clap_mangen::Man;
+use clap_mangen::roff::{Roff, roman};
 
+use super::help::examples;
 use super::output::Output;
 use super::{Cli, Stop};
 
@@ -43,9 +45,7 @@ pub(crate) fn run_man(args: &ManArgs) -> Result<(), Stop> {
         || Stop::Usage(format!("there is no command `flexlog {}`: `flexlog help` lists them", args.words.join(" ")));
     let command = args.words.iter().try_fold(&all, Command::find_subcommand).ok_or_else(unknown)?;
     let Some(dir) = &args.dir else {
-        let mut text = Vec::new();
-        page(command).render(&mut text)?;
-        return print(&text);
+        return print(&render(command)?);
     };
     fs::create_dir_all(dir).and_then(|()| write_pages(command, dir)).map_err(|error| {
         Stop::Failed(format!("cannot write the manual to {}: {error}. Name another folder", dir.display()))
@@ -58,8 +58,21 @@ fn page(command: &Command) -> Man {
     man.source(concat!("flexlog ", env!("CARGO_PKG_VERSION"))).manual("FlexLog Manual")
 }
 
+/// The page with its examples. The generator would join them into one paragraph.
+fn render(command: &Command) -> std::io::Result<Vec<u8>> {
+    let mut text = Vec::new();
+    page(command).render(&mut text)?;
+    let mut section = Roff::new();
+    section.control("SH", ["EXAMPLES"]).control("nf", []);
+    for line in examples::of(command.get_bin_name().unwrap_or_default()) {
+        section.text([roman(line)]);
+    }
+    section.control("fi", []).to_writer(&mut text)?;
+    Ok(text)
+}
+
 fn write_pages(command: &Command, dir: &Path) -> std::io::Result<()> {
-    page(command).generate_to(dir)?;
+    fs::write(dir.join(page(command).get_filename()), render(command)?)?;
     command.get_subcommands().filter(|below| !below.is_hide_set()).try_for_each(|below| write_pages(below, dir))
 }
 

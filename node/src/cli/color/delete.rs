@@ -7,7 +7,7 @@ use flexlog_client::{PrevOutcome, ReadError};
 use flexlog_protocol::SeqNum;
 use serde_json::json;
 
-use crate::cli::{Common, Stop, terminal};
+use crate::cli::{Common, Stop, suggest, terminal};
 
 /// Arguments of `flexlog color delete`.
 #[derive(Args)]
@@ -23,7 +23,7 @@ pub(crate) struct DeleteArgs {
 
 pub(super) async fn run(args: DeleteArgs) -> Result<(), Stop> {
     let client = args.common.connect().await?;
-    let log = client.existing_color(&args.color).await?;
+    let log = suggest::existing_color(&client, &args.color).await?;
     let color = log.name();
     if !args.yes
         && let PrevOutcome::Record { number, .. } = log.read_prev(SeqNum::MAX).await.map_err(not_known)?

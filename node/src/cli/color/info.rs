@@ -10,7 +10,7 @@ use serde_json::json;
 
 use super::{place, with_key_lifetime, with_labels};
 use crate::cli::terminal::{DIM, PLAIN};
-use crate::cli::{Common, Stop, moment};
+use crate::cli::{Common, Stop, moment, suggest};
 
 /// Arguments of `flexlog info`.
 #[derive(Args)]
@@ -23,7 +23,7 @@ pub(crate) struct InfoArgs {
 
 pub(crate) async fn run(args: InfoArgs) -> Result<(), Stop> {
     let client = args.common.connect().await?;
-    let info = client.color_info(&args.color).await?;
+    let info = suggest::if_missing(&client, &args.color, client.color_info(&args.color).await).await?;
     let log = client.log(&info)?;
     // In this order, so that the tail is above the last record.
     let (stats, tail) = (log.stats().await?, log.tail().await?);

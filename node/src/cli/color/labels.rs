@@ -7,7 +7,7 @@ use flexlog_client::{Failure, LabelOutcome, Labels};
 use serde_json::json;
 
 use crate::cli::terminal::PLAIN;
-use crate::cli::{Common, Stop};
+use crate::cli::{Common, Stop, suggest};
 
 /// Arguments of `flexlog color labels`.
 #[derive(Args)]
@@ -68,7 +68,7 @@ impl LabelsArgs {
 pub(super) async fn run(args: LabelsArgs) -> Result<(), Stop> {
     check_distinct(args.set.iter().map(|(name, _)| name).chain(&args.remove))?;
     let client = args.common.connect().await?;
-    let log = client.existing_color(&args.color).await?;
+    let log = suggest::existing_color(&client, &args.color).await?;
     let color = log.name();
     let mut output = args.common.output();
     let mut current = client.labels_of(color, log.color()).await?;

@@ -8,7 +8,7 @@ use flexlog_protocol::api::Failure;
 use flexlog_tree_config::access::composed;
 use serde_json::json;
 
-use crate::cli::{Common, Stop, amount};
+use crate::cli::{Common, Stop, amount, suggest};
 
 /// Arguments of `flexlog color move`.
 #[derive(Args)]
@@ -46,6 +46,9 @@ pub(super) async fn run(args: MoveArgs) -> Result<(), Stop> {
     if let Err(flexlog_admin::Error::Failed(Failure::Placement(why))) = &requested {
         return Err(Stop::Failed(format!("color '{color}' cannot be moved there: {why}")));
     }
+    if let Err(flexlog_admin::Error::Failed(why @ Failure::NoSuchColor(_))) = &requested {
+        return Err(suggest::failure(cluster.client(), color, why.to_string()).await);
+    }
     if let Some(transfer) = requested? {
         mover::wait(&cluster, &transfer).await?;
     }
@@ -66,7 +69,10 @@ async fn cancel(cluster: &Cluster, color: &str) -> Result<(), Stop> {
     let transfer = match found {
         Some(transfer) => transfer,
         None if was_reserved => return Ok(()),
-        None => return Err(Stop::Failed(format!("color '{color}' is neither being moved nor restored"))),
+        None => {
+            let message = format!("color '{color}' is neither being moved nor restored");
+            return Err(suggest::failure(cluster.client(), color, message).await);
+        }
     };
     if !is_move {
         return Ok(cluster.operate(&Operation::Abandon(transfer.to)).await?);

@@ -102,3 +102,16 @@ fn a_long_append_shows_how_far_it_is_and_what_it_waits_for() {
     assert!(rest.ends_with("\x1b[2K"), "the bar is erased: {rest:?}");
     assert_eq!(server.run(&["tail", "a", "--last", "1", "--numbers"]), "1.1234\tone more\n");
 }
+
+#[test]
+fn a_terminal_gets_typo_warnings_and_the_progress_of_perf() {
+    let Some((server, _folder)) = cluster() else { return };
+    server.run(&["color", "create", "orders"]);
+    let shown = |line| on_terminal(&server, line).map(screen);
+    let Some(typo) = shown("echo one | flexlog append odrers") else { return };
+    assert!(typo.contains("did you mean 'orders'?"), "{typo}");
+    assert_eq!(server.run(&["read", "odrers"]), "one\n");
+    assert!(!shown("echo one | flexlog append orders2").unwrap().contains("did you mean"));
+    assert!(shown("flexlog perf --records 10").unwrap().contains("append ["));
+    assert!(!shown("flexlog perf --records 10 --no-progress").unwrap().contains("append ["));
+}

@@ -1,0 +1,162 @@
+//! `flexlog perf`: measures a cluster on a temporary color, which it deletes however the measurement ends.
+
+mod meter;
+mod workload;
+
+use std::num::NonZeroU64;
+use std::time::Duration;
+
+use clap::Args;
+use flexlog_admin::{Cluster, spare_bytes};
+use flexlog_client::{BoundChange, Client, ColorInfo, ColorSpec, RetentionChange, Uuid};
+use flexlog_protocol::limits::MAX_RECORD_BYTES;
+use flexlog_service::lifecycle::shutdown_signal;
+use serde_json::json;
+
+use self::meter::Measurement;
+use crate::{CONNECT_TIMEOUT, Common, Running, Stop, amount, note};
+
+const MAX_DURATION_SECS: u64 = 600;
+/// The color's retention, which frees its space if the command is killed. It outlasts the longest run.
+const MAX_AGE_SECS: u64 = 6 * MAX_DURATION_SECS;
+/// The smallest payload that is different for every record.
+const MIN_RECORD_BYTES: usize = 8;
+/// An allowance for what a replica stores with each record besides its payload.
+const RECORD_OVERHEAD_BYTES: u64 = 256;
+const MAX_BYTES_IN_FLIGHT: usize = 256 << 20;
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Arguments of `flexlog perf`.
+#[derive(Args)]
+pub struct PerfArgs {
+    /// The size of each record, from 8B to 1MiB.
+    #[arg(long, value_name = "SIZE", default_value = "256B", value_parser = record_size)]
+    size: usize,
+    /// The number of requests in flight. Use 1 for the lowest latency, and more for the highest rate.
+    #[arg(long, value_name = "N", default_value = "64", value_parser = amount::within::<usize>(1, 65_536))]
+    concurrency: usize,
+    /// The time limit for the appends, and again for the random reads.
+    #[arg(long, value_name = "TIME", default_value = "5s")]
+    #[arg(value_parser = |text: &str| amount::wait(text, MAX_DURATION_SECS))]
+    duration: Duration,
+    /// The maximum number of records to append.
+    #[arg(long, value_name = "N", default_value = "1000000", value_parser = amount::within::<u64>(1, 100_000_000))]
+    records: u64,
+    /// The maximum total payload to append. A run also stays within a quarter of the free space.
+    #[arg(long, value_name = "SIZE", default_value = "64MiB", value_parser = amount::bytes)]
+    max_bytes: u64,
+    /// A prefix for the temporary color's name, such as shop/. With access control, you need the role admin on it.
+    #[arg(long)]
+    prefix: Option<String>,
+    /// Hide the progress bar, which is shown only on a terminal.
+    #[arg(long)]
+    no_progress: bool,
+    #[command(flatten)]
+    common: Common,
+}
+
+fn record_size(text: &str) -> Result<usize, String> {
+    let size = usize::try_from(amount::bytes(text)?).ok();
+    size.filter(|size| (MIN_RECORD_BYTES..=MAX_RECORD_BYTES).contains(size))
+        .ok_or_else(|| "write a size from 8B to 1MiB".to_owned())
+}
+
+/// Runs `flexlog perf`.
+pub fn run(args: PerfArgs) -> Running {
+    Box::pin(async move {
+        if args.max_bytes < args.size as u64 {
+            return Err(Stop::Usage("--max-bytes is less than one record: raise it, or lower --size".to_owned()));
+        }
+        if args.size.saturating_mul(args.concurrency) > MAX_BYTES_IN_FLIGHT {
+            let limit = amount::of_bytes(MAX_BYTES_IN_FLIGHT as u64);
+            return Err(Stop::Usage(format!("--size times --concurrency exceeds {limit}: lower one of them")));
+        }
+        let client = args.common.connect().await?;
+        let result = on_temporary_color(&client, &args).await;
+        client.close_within(CLOSE_TIMEOUT).await;
+        result
+    })
+}
+
+async fn on_temporary_color(client: &Client, args: &PerfArgs) -> Result<(), Stop> {
+    let name = format!("{}perf-{}", args.prefix.as_deref().unwrap_or_default(), Uuid::new_v4().simple());
+    let interrupted = shutdown_signal()?;
+
+    // Setting a retention needs the same role as deleting, so a caller who could not clean up creates nothing.
+    // A signal does not cancel this request, which could otherwise take effect after the deletion.
+    let max_age_secs = NonZeroU64::new(MAX_AGE_SECS).map_or(BoundChange::Keep, BoundChange::Set);
+    let spec = ColorSpec::new(&name).retention(RetentionChange { max_age_secs, max_bytes: BoundChange::Keep });
+    let created = match client.ensure_color(spec).await {
+        Err(error) if error.access_refusal().is_some() => {
+            return Err(Stop::Failed(format!(
+                "{error}. Use --prefix to name a prefix on which you have the role admin"
+            )));
+        }
+        Err(error) if !error.is_outcome_unknown() => return Err(error.into()),
+        created => created,
+    };
+    let measure = async {
+        let color = created?;
+        let records = record_limit(client, &color, args).await?;
+        let log = client.log(&color)?;
+        workload::run(&log, records, args).await
+    };
+    let measured = tokio::select! {
+        measured = measure => measured,
+        () = interrupted => Err(Stop::Failed("the measurement was interrupted".to_owned())),
+    };
+
+    // Delete first: printing may block or fail.
+    let deleted = delete(client, &name).await;
+    if let Err(why) = &deleted {
+        note(&format!("the temporary color may remain: {why}. Delete it with `flexlog color delete '{name}' --yes`"));
+    }
+    print(&name, &measured?, args)?;
+    deleted.map_err(|_| Stop::Told)
+}
+
+/// The most records that the options and the cluster's free space allow.
+async fn record_limit(client: &Client, color: &ColorInfo, args: &PerfArgs) -> Result<u64, Stop> {
+    let wanted = args.records.min(args.max_bytes / args.size as u64);
+    let cluster = Cluster::new(client.clone(), args.common.builder(CONNECT_TIMEOUT)?);
+    let Some(free) = spare_bytes(&cluster, color).await else {
+        note("no replica reported its free space, so only the options limit this run");
+        return Ok(wanted);
+    };
+    let fitting = free / 4 / (args.size as u64 + RECORD_OVERHEAD_BYTES);
+    if fitting == 0 {
+        return Err(Stop::Failed("a replica has too little free space to measure: see `flexlog status`".to_owned()));
+    }
+    if fitting < wanted {
+        note(&format!("appending at most {fitting} records, to stay within a quarter of the free space"));
+    }
+    Ok(wanted.min(fitting))
+}
+
+/// Deletes the color. A new signal ends the wait for an unreachable cluster.
+async fn delete(client: &Client, name: &str) -> Result<(), String> {
+    let interrupted = shutdown_signal().map_err(|error| error.to_string())?;
+    let abandoned = async {
+        interrupted.await;
+        // Ctrl-C is often pressed twice, and a healthy cluster needs only a moment.
+        tokio::time::sleep(CLOSE_TIMEOUT).await;
+    };
+    tokio::select! {
+        deleted = client.delete_color(name) => deleted.map(|_| ()).map_err(|error| error.to_string()),
+        () = abandoned => Err("its deletion was interrupted".to_owned()),
+    }
+}
+
+fn print(color: &str, phases: &[Measurement], args: &PerfArgs) -> Result<(), Stop> {
+    let mut object = json!({ "color": color, "record_bytes": args.size, "concurrency": args.concurrency });
+    let mut lines = vec![
+        format!("{}-byte records, {} in flight, one client; all records verified", args.size, args.concurrency),
+        String::new(),
+        meter::heading(),
+    ];
+    for phase in phases {
+        object[phase.name] = phase.to_json(args.size);
+        lines.push(phase.to_row(args.size));
+    }
+    args.common.output().result(&object, lines)
+}

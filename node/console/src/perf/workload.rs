@@ -1,0 +1,145 @@
+//! The phases of `flexlog perf`: appends, random reads, and a scan. Every record read is compared with what was written.
+
+use std::time::{Duration, Instant};
+
+use flexlog_client::{Bytes, Event, Log, ReadOutcome, SeqNum};
+use futures::{StreamExt as _, stream};
+use tokio::time::timeout;
+
+use super::PerfArgs;
+use super::meter::{Measurement, Meter};
+use crate::Stop;
+
+/// How long the scan waits for a record. A subscription by itself would wait forever.
+const SCAN_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// An acknowledged append.
+#[derive(Clone, Copy)]
+struct Written {
+    number: SeqNum,
+    /// Determines the payload.
+    index: u64,
+}
+
+/// Runs all phases on an empty color, with 1 to `limit` records.
+pub(super) async fn run(log: &Log, limit: u64, args: &PerfArgs) -> Result<[Measurement; 3], Stop> {
+    let mut written: Vec<Written> = Vec::new();
+    let append = |index: u64| async move {
+        let bytes = Bytes::from(payload(index, args.size));
+        let started = Instant::now();
+        let number = log.append(bytes).await?;
+        Ok::<_, Stop>((started.elapsed(), Written { number, index }))
+    };
+    let appends = closed_loop("append", limit, args, append, |record| written.push(record)).await?;
+    written.sort_unstable_by_key(|record| record.number);
+
+    let count = written.len() as u64;
+    let read = |index: u64| read_one(log, written[(mix(index) % count) as usize], args.size);
+    let reads = closed_loop("read", count, args, read, |()| {}).await?;
+    Ok([appends, reads, scan(log, &written, args).await?])
+}
+
+/// Keeps requests in flight until `limit` were sent or the time is up, and sends at least one. Each returns its latency.
+async fn closed_loop<T, F: Future<Output = Result<(Duration, T), Stop>>>(
+    name: &'static str,
+    limit: u64,
+    args: &PerfArgs,
+    request: impl FnMut(u64) -> F,
+    mut completed: impl FnMut(T),
+) -> Result<Measurement, Stop> {
+    let mut meter = Meter::start(name, limit, args.duration, !args.no_progress)?;
+    let deadline = Instant::now() + args.duration;
+    let indexes = (0..limit).take_while(|&index| index == 0 || Instant::now() < deadline);
+    let mut responses = stream::iter(indexes.map(request)).buffer_unordered(args.concurrency);
+    while let Some(response) = responses.next().await {
+        let (latency, value) = response?;
+        meter.record(Some(latency));
+        completed(value);
+    }
+    Ok(meter.finish())
+}
+
+async fn read_one(log: &Log, expected: Written, size: usize) -> Result<(Duration, ()), Stop> {
+    let started = Instant::now();
+    let outcome = log.read(expected.number).await?;
+    let latency = started.elapsed();
+    let ReadOutcome::Record(record) = outcome else { return Err(mismatch(expected, "is missing")) };
+    verify(expected, size, expected.number, record.payload())?;
+    Ok((latency, ()))
+}
+
+async fn scan(log: &Log, written: &[Written], args: &PerfArgs) -> Result<Measurement, Stop> {
+    let mut meter = Meter::start("scan", written.len() as u64, Duration::MAX, !args.no_progress)?;
+    let mut subscription = log.subscribe(written.first().map_or(SeqNum::MIN, |first| first.number));
+    for &expected in written {
+        let next = async {
+            loop {
+                match subscription.next().await.transpose()? {
+                    Some(Event::Progress { .. }) => {}
+                    Some(Event::Record { number, record }) => {
+                        return verify(expected, args.size, number, record.payload());
+                    }
+                    _ => return Err(mismatch(expected, "is missing")),
+                }
+            }
+        };
+        let late = |_| Stop::Failed(format!("timed out reading record {}: see `flexlog status`", expected.number));
+        timeout(SCAN_TIMEOUT, next).await.map_err(late)??;
+        meter.record(None);
+    }
+    Ok(meter.finish())
+}
+
+fn verify(expected: Written, size: usize, number: SeqNum, bytes: &[u8]) -> Result<(), Stop> {
+    if number != expected.number {
+        return Err(mismatch(expected, &format!("was expected, but {number} arrived")));
+    }
+    if bytes != payload(expected.index, size) {
+        return Err(mismatch(expected, "differs from what was appended"));
+    }
+    Ok(())
+}
+
+fn mismatch(expected: Written, problem: &str) -> Stop {
+    Stop::Failed(format!(
+        "verification failed: the acknowledged record {} {problem}. Unless another client changed the temporary color, \
+         check `flexlog status` for damaged replicas",
+        expected.number
+    ))
+}
+
+/// Bytes that differ for each index, and do not compress.
+fn payload(index: u64, size: usize) -> Vec<u8> {
+    let mut bytes = Vec::with_capacity(size.next_multiple_of(8));
+    for word in 0..size.div_ceil(8) as u64 {
+        bytes.extend_from_slice(&mix((index << 32) | word).to_le_bytes());
+    }
+    bytes.truncate(size);
+    bytes
+}
+
+/// One step of SplitMix64, which is a bijection.
+fn mix(value: u64) -> u64 {
+    let value = value.wrapping_add(0x9e37_79b9_7f4a_7c15);
+    let value = (value ^ (value >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
+    let value = (value ^ (value >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
+    value ^ (value >> 31)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn verification_rejects_any_other_record() {
+        let number = SeqNum::from_raw(7);
+        let expected = Written { number, index: 3 };
+        let mut bytes = payload(3, 13);
+        assert!(verify(expected, 13, number, &bytes).is_ok());
+        assert!(verify(expected, 13, number.above(), &bytes).is_err());
+        assert!(verify(expected, 13, number, &payload(4, 13)).is_err());
+        assert!(verify(expected, 13, number, &bytes[..12]).is_err());
+        bytes[12] ^= 1;
+        assert!(verify(expected, 13, number, &bytes).is_err());
+    }
+}
