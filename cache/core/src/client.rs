@@ -3,6 +3,7 @@
 //! The driver passes inputs to [`CacheCore::handle`] and runs transactions. After each of these, and at
 //! [`CacheCore::deadline`], it executes [`CacheCore::outputs`].
 
+mod authors;
 mod calls;
 mod interest;
 mod journal;
@@ -313,6 +314,11 @@ impl CacheCore {
         let entry = self.next_entry(Body::Writes(writes))?;
         let ticket = entry.ticket;
         created.into_iter().for_each(|scope| self.create(scope));
+        for write in entry.body.writes() {
+            if self.losses.has_uncommitted(&write.name) {
+                self.announce_losses_to(write);
+            }
+        }
         self.commit_entry(entry);
         Ok(Some(ticket))
     }
@@ -352,7 +358,9 @@ impl CacheCore {
 
     /// Reports a write that is about to be applied to live documents and key listeners.
     fn announce(&mut self, write: &Write) {
-        self.losses.note_write(write);
+        for edit in write.edits() {
+            self.losses.note_edit(&write.name, edit);
+        }
         self.announce_write(write);
         self.announce_edits(&write.name, write.edits());
         if write.ops.iter().any(Op::deletes_text) {

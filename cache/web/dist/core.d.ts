@@ -12,6 +12,10 @@ export class Core {
      */
     abort(): void;
     /**
+     * Includes an edit that is not committed yet in `lost` events, until `clearUncommitted`.
+     */
+    addUncommitted(name: string, update: Uint8Array | number[]): void;
+    /**
      * Merges another disk into this cache, and returns whether that was possible.
      */
     adopt(now: number, saves: Saves, with_queue: boolean): boolean;
@@ -19,6 +23,10 @@ export class Core {
      * Sets the register.
      */
     assign(name: string, value: string): void;
+    /**
+     * The message that follows a snapshot.
+     */
+    authorsMessage(): Uint8Array;
     /**
      * A socket is open, and its token is being fetched.
      */
@@ -31,6 +39,10 @@ export class Core {
      * Calls a procedure, and returns the number that the answer will have.
      */
     call(procedure: string, input: string): number;
+    /**
+     * Forgets the edits of `addUncommitted`.
+     */
+    clearUncommitted(): void;
     /**
      * A connection has failed or ended.
      */
@@ -264,11 +276,14 @@ export interface InitOutput {
     readonly __wbg_core_free: (a: number, b: number) => void;
     readonly __wbg_saves_free: (a: number, b: number) => void;
     readonly core_abort: (a: number) => void;
+    readonly core_addUncommitted: (a: number, b: number, c: number, d: number, e: number) => [number, number];
     readonly core_adopt: (a: number, b: number, c: number, d: number) => [number, number, number];
     readonly core_assign: (a: number, b: number, c: number, d: number, e: number) => [number, number];
+    readonly core_authorsMessage: (a: number) => [number, number];
     readonly core_awaitToken: (a: number, b: number, c: number) => void;
     readonly core_begin: (a: number) => void;
     readonly core_call: (a: number, b: number, c: number, d: number, e: number) => [number, number, number];
+    readonly core_clearUncommitted: (a: number) => void;
     readonly core_closed: (a: number, b: number, c: number, d: number, e: number) => void;
     readonly core_commit: (a: number) => [number, number, number];
     readonly core_count: (a: number, b: number, c: number, d: bigint) => [number, number];
@@ -326,9 +341,9 @@ export interface InitOutput {
     readonly __wbindgen_externrefs: WebAssembly.Table;
     readonly __externref_drop_slice: (a: number, b: number) => void;
     readonly __wbindgen_free: (a: number, b: number, c: number) => void;
-    readonly __externref_table_dealloc: (a: number) => void;
     readonly __wbindgen_malloc: (a: number, b: number) => number;
     readonly __wbindgen_realloc: (a: number, b: number, c: number, d: number) => number;
+    readonly __externref_table_dealloc: (a: number) => void;
     readonly __wbindgen_start: () => void;
 }
 

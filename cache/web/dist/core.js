@@ -23,6 +23,28 @@ export class Core {
         wasm.core_abort(this.__wbg_ptr);
     }
     /**
+     * Includes an edit that is not committed yet in `lost` events, until `clearUncommitted`.
+     * @param {string} name
+     * @param {Uint8Array | number[]} update
+     */
+    addUncommitted(name, update) {
+        let ptr0, len0, ptr1, len1;
+        try {
+            ptr0 = passStringToWasm0(name, wasm.__wbindgen_malloc, wasm.__wbindgen_realloc);
+            len0 = WASM_VECTOR_LEN;
+            ptr1 = passArray8ToWasm0(update, wasm.__wbindgen_malloc);
+            len1 = WASM_VECTOR_LEN;
+        } catch (e) {
+            if (ptr1) { wasm.__wbindgen_free(ptr1, len1 * 1, 1); }
+            if (ptr0) { wasm.__wbindgen_free(ptr0, len0 * 1, 1); }
+            throw e;
+        }
+        const ret = wasm.core_addUncommitted(this.__wbg_ptr, ptr0, len0, ptr1, len1);
+        if (ret[1]) {
+            throw takeFromExternrefTable0(ret[0]);
+        }
+    }
+    /**
      * Merges another disk into this cache, and returns whether that was possible.
      * @param {number} now
      * @param {Saves} saves
@@ -63,6 +85,16 @@ export class Core {
         }
     }
     /**
+     * The message that follows a snapshot.
+     * @returns {Uint8Array}
+     */
+    authorsMessage() {
+        const ret = wasm.core_authorsMessage(this.__wbg_ptr);
+        var v1 = getArrayU8FromWasm0(ret[0], ret[1]).slice();
+        wasm.__wbindgen_free(ret[0], ret[1] * 1, 1);
+        return v1;
+    }
+    /**
      * A socket is open, and its token is being fetched.
      * @param {number} now
      * @param {number} connection
@@ -99,6 +131,12 @@ export class Core {
             throw takeFromExternrefTable0(ret[1]);
         }
         return ret[0] >>> 0;
+    }
+    /**
+     * Forgets the edits of `addUncommitted`.
+     */
+    clearUncommitted() {
+        wasm.core_clearUncommitted(this.__wbg_ptr);
     }
     /**
      * A connection has failed or ended.
@@ -962,68 +1000,68 @@ function __wbg_get_imports() {
         __wbg___wbindgen_throw_4c88d8bf264fd984: function(arg0, arg1) {
             throw new Error(getStringFromWasm0(arg0, arg1));
         },
-        __wbg_answered_8c4e0e6321215e73: function(arg0, arg1, arg2, arg3) {
+        __wbg_answered_84e0117e826608b8: function(arg0, arg1, arg2, arg3) {
             arg0.answered(arg1 >>> 0, getStringFromWasm0(arg2, arg3));
         },
-        __wbg_changed_243d703eacb0553c: function(arg0, arg1, arg2) {
+        __wbg_changed_a970cbb9f216c46a: function(arg0, arg1, arg2) {
             arg0.changed(getStringFromWasm0(arg1, arg2));
         },
-        __wbg_close_d60177d97069131e: function(arg0, arg1) {
+        __wbg_close_87ea2b80ae41fe0a: function(arg0, arg1) {
             arg0.close(arg1 >>> 0);
         },
-        __wbg_dial_37796456f16611c8: function(arg0, arg1, arg2) {
+        __wbg_dial_69ec03de24712cef: function(arg0, arg1, arg2) {
             arg0.dial(arg1 >>> 0, arg2 >>> 0);
         },
-        __wbg_discarded_46acd03b55242357: function(arg0, arg1, arg2) {
+        __wbg_discarded_78a5f465a4929400: function(arg0, arg1, arg2) {
             arg0.discarded(getStringFromWasm0(arg1, arg2));
         },
-        __wbg_edited_3f5cb07c25a000b5: function(arg0, arg1, arg2, arg3, arg4) {
+        __wbg_edited_0e9915bd94000bc2: function(arg0, arg1, arg2, arg3, arg4) {
             arg0.edited(getStringFromWasm0(arg1, arg2), getArrayU8FromWasm0(arg3, arg4));
         },
-        __wbg_failed_608c3b5d47401546: function(arg0, arg1, arg2) {
+        __wbg_failed_750142cdf661c416: function(arg0, arg1, arg2) {
             arg0.failed(arg1 >>> 0, arg2);
         },
-        __wbg_health_1a6a1501b47f6019: function(arg0, arg1, arg2, arg3, arg4, arg5, arg6, arg7) {
+        __wbg_health_da47ae2e1808470a: function(arg0, arg1, arg2, arg3, arg4, arg5, arg6, arg7) {
             arg0.health(arg1 === Number.MAX_SAFE_INTEGER ? undefined : arg1, arg2 !== 0, arg3 === 0 ? undefined : getStringFromWasm0(arg3, arg4), arg5 === Number.MAX_SAFE_INTEGER ? undefined : arg5, arg6 === 0 ? undefined : getStringFromWasm0(arg6, arg7));
         },
-        __wbg_keys_b60f63fd060f3015: function(arg0, arg1, arg2, arg3, arg4) {
+        __wbg_keys_12c31a0f7132b946: function(arg0, arg1, arg2, arg3, arg4) {
             arg0.keys(getStringFromWasm0(arg1, arg2), getStringFromWasm0(arg3, arg4));
         },
-        __wbg_lost_8108a07141183fc9: function(arg0, arg1, arg2, arg3, arg4) {
+        __wbg_lost_0d620afeea57fdd9: function(arg0, arg1, arg2, arg3, arg4) {
             var v0 = getArrayJsValueFromWasm0(arg3, arg4);
             wasm.__wbindgen_free(arg3, arg4 * 4, 4);
             arg0.lost(getStringFromWasm0(arg1, arg2), v0);
         },
-        __wbg_moved_4f08f224e0938764: function(arg0, arg1) {
+        __wbg_moved_0ecb6c438503a57a: function(arg0, arg1) {
             arg0.moved(arg1 >>> 0);
         },
-        __wbg_new_e51b1d943e0c5aee: function(arg0, arg1, arg2, arg3) {
+        __wbg_new_dfea69306f8896bd: function(arg0, arg1, arg2, arg3) {
             const ret = new CacheError(getStringFromWasm0(arg0, arg1), getStringFromWasm0(arg2, arg3));
             return ret;
         },
-        __wbg_presence_1e2f0c92e96adaf5: function(arg0, arg1, arg2) {
+        __wbg_presence_ca47692e79ecc13a: function(arg0, arg1, arg2) {
             arg0.presence(getStringFromWasm0(arg1, arg2));
         },
-        __wbg_progress_ef946a35d8ea43ae: function(arg0, arg1, arg2, arg3, arg4, arg5) {
+        __wbg_progress_3ebe030c5b130aa9: function(arg0, arg1, arg2, arg3, arg4, arg5) {
             arg0.progress(arg1 >>> 0, arg2 >>> 0, arg3, arg4, arg5 !== 0);
         },
-        __wbg_refused_e92d8d311b5ed0ac: function(arg0, arg1, arg2) {
+        __wbg_refused_7a14ee310ed3cf80: function(arg0, arg1, arg2) {
             arg0.refused(arg1, arg2);
         },
-        __wbg_rewound_4c031e6b7814c855: function(arg0) {
+        __wbg_rewound_86280358ef9e1292: function(arg0) {
             arg0.rewound();
         },
-        __wbg_save_c218eaa032f923c6: function(arg0, arg1, arg2, arg3) {
+        __wbg_save_f902a7b2570ee17b: function(arg0, arg1, arg2, arg3) {
             var v0 = getArrayU8FromWasm0(arg1, arg2).slice();
             wasm.__wbindgen_free(arg1, arg2 * 1, 1);
             arg0.save(v0, arg3 !== 0);
         },
-        __wbg_send_acb0968daed06969: function(arg0, arg1, arg2, arg3) {
+        __wbg_send_6b6db317262f6d1a: function(arg0, arg1, arg2, arg3) {
             var v0 = getArrayU8FromWasm0(arg2, arg3).slice();
             wasm.__wbindgen_free(arg2, arg3 * 1, 1);
             arg0.send(arg1 >>> 0, v0);
         },
-        __wbg_undone_d823439ccf42ed07: function(arg0, arg1, arg2, arg3, arg4, arg5, arg6, arg7, arg8, arg9, arg10) {
+        __wbg_undone_d88527c86868c5f9: function(arg0, arg1, arg2, arg3, arg4, arg5, arg6, arg7, arg8, arg9, arg10) {
             arg0.undone(getStringFromWasm0(arg1, arg2), getStringFromWasm0(arg3, arg4), getStringFromWasm0(arg5, arg6), getStringFromWasm0(arg7, arg8), getArrayU8FromWasm0(arg9, arg10));
         },
         __wbindgen_generic_0000000000000001: function(arg0, arg1) {

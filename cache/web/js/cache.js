@@ -55,6 +55,7 @@ export class Cache extends Target {
         this.#presences.deliver();
       },
       hasEdits: () => this.#texts.hasPending(),
+      uncommitted: () => this.#texts.uncommitted(),
       emit: this.#emit,
     });
     this.#encode = settings.omitUndefined ? canonicalWithoutUndefined : canonical;

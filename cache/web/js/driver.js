@@ -43,7 +43,10 @@ import { Sockets } from "./sockets.js";
  * @property {(name: string) => void} [discarded]
  * @property {() => void} [deliver] Called after each round of outputs.
  * @property {() => boolean} [hasEdits] Whether any text has uncommitted edits.
+ * @property {() => Edit[]} [uncommitted] Those edits.
  * @property {Emit} emit
+ *
+ * @typedef {[name: string, update: Uint8Array]} Edit
  *
  * @typedef {{ isDone: () => boolean, resolve: () => void, reject: (error: unknown) => void }} Waiter
  *
@@ -134,7 +137,7 @@ export class Driver {
       frame: (connection, frame) => {
         // Another tab may have taken over during a pause, and sent this one's queue. Only a welcome reports that.
         if (this.tabs?.hasFollowers && now() - this.#flushedAt > MAX_PAUSE_MS) this.reconnect();
-        else this.ifOpen(() => core.frame(now(), connection, frame));
+        else this.ifOpen(() => this.withUncommitted(() => core.frame(now(), connection, frame)));
       },
       closed: (connection, reason) => this.ifOpen(() => core.closed(now(), connection, reason)),
     });
@@ -255,6 +258,23 @@ export class Driver {
     if (this.#phase !== "open") return;
     change(this.#core);
     this.schedule();
+  }
+
+  /**
+   * Runs a step that may bring the core a deletion, so that `lost` also covers the edits that are not committed yet.
+   * Committing them first would send a transaction for each frame received.
+   *
+   * @template T
+   * @param {() => T} step
+   */
+  withUncommitted(step, edits = this.#owner.uncommitted?.() ?? []) {
+    if (edits.length === 0) return step();
+    try {
+      for (const [name, update] of edits) this.#core.addUncommitted(name, update);
+      return step();
+    } finally {
+      this.#core.clearUncommitted();
+    }
   }
 
   schedule() {

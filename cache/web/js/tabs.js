@@ -26,6 +26,7 @@ import { identityOf } from "./sockets.js";
  * @property {"notes" | "snapshot"} type
  * @property {number} term Higher for each new leader.
  * @property {Uint8Array} bytes
+ * @property {Uint8Array | undefined} authors With a snapshot, unless the leader is of an earlier release.
  * @property {LeaderStatus} status
  * @property {ReturnType<Guests["takeViews"]>} views
  *
@@ -210,7 +211,7 @@ export class Tabs {
     try {
       if (signal.aborted || driver.isClosed) throw new Error("another tab leads");
       if (database.isClosed) throw new Error("it was deleted");
-      core.lead(now(), savesOf(saves));
+      driver.withUncommitted(() => core.lead(now(), savesOf(saves)));
     } catch (error) {
       await Promise.all(abandoned.map((leftover) => leftover.part.release()));
       throw error;
@@ -317,7 +318,7 @@ export class Tabs {
         // Even a brief `disconnect` must reconnect, since its tab waits for a new status.
         this.#updateOff();
       }
-      this.#core.onTabMessage(now(), bytes);
+      this.#driver.withUncommitted(() => this.#core.onTabMessage(now(), bytes));
       if (changes.length > 0) this.#core.shrink(now());
     } else if (type === "ping") {
       this.afterOutputs();
@@ -344,7 +345,7 @@ export class Tabs {
   }
 
   /** @param {FromLeader} message */
-  #onLeaderMessage({ type, term, bytes, status, views }) {
+  #onLeaderMessage({ type, term, bytes, authors, status, views }) {
     const isSnapshot = type === "snapshot";
     if (isSnapshot ? term <= this.#term : term !== this.#term) return;
     if (isSnapshot) {
@@ -355,7 +356,8 @@ export class Tabs {
       this.#clearViews();
     }
     this.#silentTicks = 0;
-    this.#core.onTabMessage(now(), bytes);
+    this.#driver.withUncommitted(() => this.#core.onTabMessage(now(), bytes));
+    if (authors) this.#core.onTabMessage(now(), authors);
     if (status.site !== null && status.site !== this.leaderStatus?.site) this.#driver.moveTo(status.site);
     this.leaderStatus = status;
     for (const [tab, key, view] of views) {
@@ -411,7 +413,8 @@ export class Tabs {
     const views = leadership.guests.takeViews();
     if (bytes.length === 0 && views.length === 0 && json === leadership.postedStatus) return;
     leadership.postedStatus = json;
-    this.#post({ type, term: this.#term, bytes, status, views });
+    const authors = type === "snapshot" ? this.#core.authorsMessage() : undefined;
+    this.#post({ type, term: this.#term, bytes, authors, status, views });
   }
 
   /** Posts what the core has for other tabs. */

@@ -5,7 +5,7 @@ import { runOnce } from "./draft.js";
 import { CacheError, messageOf } from "./error.js";
 import { Holds } from "./holds.js";
 
-/** @import { Driver, Emit } from "./driver.js" */
+/** @import { Driver, Edit, Emit } from "./driver.js" */
 
 /** @typedef {Pick<typeof import("yjs"), "Doc" | "applyUpdate" | "mergeUpdates" | "transact">} Yjs */
 
@@ -15,6 +15,7 @@ const BATCH_INTERVAL_MS = 200;
 const MAX_BATCH_BYTES = 256 << 10;
 /** The time that Yjs takes to merge updates grows with the square of their number. */
 const MAX_MERGE_INPUTS = 32;
+const EMPTY_UPDATE = Uint8Array.of(0, 0);
 
 /** @returns {Promise<Yjs>} */
 export async function importYjs() {
@@ -87,6 +88,7 @@ class LiveText {
   #name;
   #driver;
   #emit;
+  #texts;
   /** @type {Uint8Array[]} Edits that are not committed. */
   #pending = [];
   /** @type {Uint8Array[]} This document's commits that the core has not echoed yet. They are already applied. */
@@ -106,13 +108,15 @@ class LiveText {
    * @param {string} name
    * @param {Driver} driver
    * @param {Emit} emit
+   * @param {Texts} texts
    * @param {Uint8Array[]} updates
    */
-  constructor(Y, name, driver, emit, updates) {
+  constructor(Y, name, driver, emit, texts, updates) {
     this.#Y = Y;
     this.#name = name;
     this.#driver = driver;
     this.#emit = emit;
+    this.#texts = texts;
     this.doc = new Y.Doc();
     this.#apply(updates);
     this.doc.on("update", (update, origin) => {
@@ -163,6 +167,11 @@ class LiveText {
     return this.#pending.length > 0 && !this.#isDiscarded;
   }
 
+  /** @returns {Edit[]} */
+  get uncommitted() {
+    return this.hasPending ? this.#pending.map((update) => [this.#name, update]) : [];
+  }
+
   #endBatch = () => {
     this.#timer = this.#pending.length > 0 ? setTimeout(this.#endBatch, BATCH_INTERVAL_MS) : undefined;
     this.commit();
@@ -174,7 +183,8 @@ class LiveText {
     try {
       for (const batch of batches(this.#pending)) {
         const update = merge(this.#Y, batch);
-        runOnce(this.#driver.core, (core) => core().edit(this.#name, update));
+        const commit = () => runOnce(this.#driver.core, (core) => core().edit(this.#name, update));
+        this.#driver.withUncommitted(commit, this.#texts.concurrentWith(this, this.#name));
         this.#committed.push(update);
         committed += batch.length;
       }
@@ -279,7 +289,7 @@ export class Texts {
         await holds.untilCached();
         outcome = read();
       }
-      const text = new LiveText(Y, name, this.#driver, this.#emit, outcome.value);
+      const text = new LiveText(Y, name, this.#driver, this.#emit, this, outcome.value);
       this.#live.set(text, name);
       text.doc.on("destroy", () => {
         this.#live.delete(text);
@@ -311,6 +321,26 @@ export class Texts {
 
   deliver() {
     for (const text of this.#live.keys()) text.deliver();
+  }
+
+  uncommitted() {
+    return [...this.#live.keys()].flatMap((text) => text.uncommitted);
+  }
+
+  /**
+   * The uncommitted edits of a text's other documents. Each adds an empty one, so that the core checks the commit
+   * against the edits that they have committed meanwhile.
+   *
+   * @param {LiveText} own
+   * @param {string} name
+   */
+  concurrentWith(own, name) {
+    /** @type {Edit[]} */
+    let edits = [];
+    for (const [text, textName] of this.#live) {
+      if (text !== own && textName === name) edits = [...edits, [name, EMPTY_UPDATE], ...text.uncommitted];
+    }
+    return edits;
   }
 
   hasPending() {

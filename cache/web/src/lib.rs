@@ -10,7 +10,7 @@ mod json;
 mod txn;
 
 use flexlog_cache_core::client::{CacheCore, Config, Connection, Input, PresenceId};
-use flexlog_cache_core::{Draft, Millis, Scope, Secret};
+use flexlog_cache_core::{Blob, Draft, Millis, Scope, Secret};
 use wasm_bindgen::prelude::wasm_bindgen;
 
 use crate::driver::Driver;
@@ -75,6 +75,25 @@ impl Core {
     /// The leader's state for a new follower.
     pub fn snapshot(&mut self) -> Vec<u8> {
         self.core.snapshot()
+    }
+
+    /// The message that follows a snapshot.
+    #[wasm_bindgen(js_name = authorsMessage)]
+    pub fn authors_message(&self) -> Vec<u8> {
+        self.core.authors_message()
+    }
+
+    /// Includes an edit that is not committed yet in `lost` events, until `clearUncommitted`.
+    #[wasm_bindgen(js_name = addUncommitted)]
+    pub fn add_uncommitted(&mut self, name: &str, update: &[u8]) -> Result<(), CacheError> {
+        self.core.add_uncommitted(name.try_into()?, Blob(update.into()));
+        Ok(())
+    }
+
+    /// Forgets the edits of `addUncommitted`.
+    #[wasm_bindgen(js_name = clearUncommitted)]
+    pub fn clear_uncommitted(&mut self) {
+        self.core.clear_uncommitted();
     }
 
     /// The next message for other tabs; empty if there is none.

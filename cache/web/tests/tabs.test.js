@@ -97,6 +97,69 @@ test("tabs see each other's writes offline, in listeners, texts and new tabs", a
   assert.deepEqual([await third.evaluate(() => counter("list/2/n")), await parts(third)], [12, 1]);
 });
 
+/**
+ * Opens a text as `doc`, and keeps in `lost` what is handed back.
+ *
+ * @param {Page} page
+ * @param {string} name
+ */
+const openNote = (page, name) =>
+  page.evaluate(async (text) => {
+    const Y = await import("yjs");
+    cache.addEventListener("lost", ({ detail }) => {
+      const draft = new Y.Doc();
+      for (const update of detail.updates) Y.applyUpdate(draft, update);
+      self.lost = draft.getArray().toJSON().join();
+    });
+    self.doc = await cache.text(text);
+  }, name);
+
+/** @param {Page} page */
+const addParagraph = (page) => page.evaluate(async () => doc.getArray().push([new (await import("yjs")).Text()]));
+
+/** @param {Page} page */
+const typeWords = (page) =>
+  page.evaluate(() => /** @type {import("yjs").Text} */ (doc.getArray().get(0)).insert(0, "words"));
+
+for (const role of ["leader", "follower"]) {
+  test(`a ${role} gets uncommitted typing back when another tab deletes its paragraph`, async (t) => {
+    const context = await profile(t, browser);
+    const [first, second] = [await tab(context, ann), await tab(context, ann)];
+    const [writer, deleter] = role === "leader" ? [first, second] : [second, first];
+    for (const page of [first, second]) await openNote(page, `list/lost/${role}`);
+    // Without its timer, the batch that the paragraph starts never ends.
+    await writer.evaluate(async () => {
+      const { Text } = await import("yjs");
+      const { setTimeout } = self;
+      Object.assign(self, { setTimeout: () => 0 });
+      doc.getArray().push([new Text()]);
+      Object.assign(self, { setTimeout });
+    });
+    await deleter.waitForFunction(() => doc.getArray().length === 1);
+    await typeWords(writer);
+    await deleter.evaluate(() => doc.getArray().delete(0));
+    await writer.waitForFunction(() => self.lost === "words");
+  });
+}
+
+test("a reloaded follower gets durable typing back", async (t) => {
+  const name = "list/lost/reloaded";
+  const context = await profile(t, browser);
+  await tab(context, ann);
+  const [writer, deleter] = [await tab(context, ann), await tab(context, bob)];
+  for (const page of [writer, deleter]) await openNote(page, name);
+  await addParagraph(writer);
+  await deleter.waitForFunction(() => doc.getArray().length === 1);
+  await deleter.evaluate(() => cache.disconnect());
+  await typeWords(writer);
+  await settles(writer);
+  await writer.reload();
+  await openNote(await start(writer, ann), name);
+  await deleter.evaluate(() => doc.getArray().delete(0));
+  await deleter.evaluate(() => cache.connect());
+  await writer.waitForFunction(() => self.lost === "words");
+});
+
 test("tabs and a worker share one connection for holds, calls and presence", async (t) => {
   const context = await profile(t, browser);
   const [leader, follower] = [await tab(context, ann), await tab(context, ann)];

@@ -199,6 +199,107 @@ for (const deleted of ["the text", "its paragraph", "another paragraph"]) {
   }
 }
 
+/**
+ * Writes enough to another name that the disk gets a new checkpoint.
+ *
+ * @param {Cache} cache
+ * @param {MemoryDisk} disk
+ */
+async function checkpoint(cache, disk) {
+  const [old] = disk.saves;
+  while (disk.saves[0] === old) {
+    await cache.transact((tx) => tx.register("list/6/filler").put("x".repeat(50_000)));
+    await untilDurable(cache);
+  }
+}
+
+for (const deleted of ["the text", "its paragraph"]) {
+  for (const site of ["unmerged", "merged"]) {
+    for (const isSeen of [false, true]) {
+      const title = `durable typing from before a reload is handed back unless seen, when ${deleted} is deleted`;
+      test(`${title} (${site}, ${isSeen ? "seen" : "unseen"})`, async (t) => {
+        const name = `list/6/${deleted}/${site}/${isSeen}`;
+        const [disk, readerDisk] = [new MemoryDisk(), new MemoryDisk()];
+        const [writer, deleter] = await Promise.all([openCache(t, { disk }), openCache(t)]);
+        const mine = paragraphsOf(await writer.text(name));
+        const doc = await deleter.text(name);
+        mine.push([new Y.Text("Plan: ")]);
+        await untilLength(paragraphsOf(doc), 1);
+        if (!isSeen) deleter.disconnect();
+        mine.get(0).insert(6, "more");
+        await checkpoint(writer, disk);
+        const reader = await openCache(t, { disk: readerDisk });
+        await reader.hold(name);
+        await Promise.all([writer.close(), reader.close()]);
+        if (isSeen) await eventually(() => paragraphsOf(doc).get(0).length === 10);
+
+        if (deleted === "the text") await deleter.transact((tx) => tx.delete(name));
+        else paragraphsOf(doc).delete(0);
+        deleter.connect();
+        await untilDurable(deleter);
+        if (site === "merged") await mergeAtSite(t, name);
+
+        for (const own of [disk, readerDisk]) {
+          const reloaded = await openCache(t, { disk: own });
+          const losses = recordLosses(reloaded);
+          await waitForStatus(reloaded, (status) => status.site);
+          assert.deepEqual(losses, own === disk && !isSeen ? [["Plan: more"]] : []);
+        }
+      });
+    }
+  }
+}
+
+/**
+ * Adds and deletes content until the site has merged a text, and so sends it whole to returning caches.
+ *
+ * @param {TestContext} t
+ * @param {string} name
+ */
+async function mergeAtSite(t, name) {
+  const cache = await openCache(t);
+  const doc = await cache.text(name);
+  doc.gc = false;
+  doc.transact(() => {
+    doc.getMap("map").set("filler", randomBytes(1 << 19).toString("hex"));
+    doc.getMap("map").delete("filler");
+  });
+  await untilDurable(cache);
+  await eventually(async () => {
+    const disk = new MemoryDisk();
+    const probe = await openCache(t, { disk });
+    await probe.hold(name);
+    await probe.close();
+    return disk.saves.every((save) => save.length < 10_000);
+  });
+}
+
+for (const deleted of ["the text", "its paragraph", "another paragraph", "its paragraph in another document"]) {
+  test(`uncommitted typing is handed back only if it is lost, when ${deleted} is deleted`, async (t) => {
+    const name = `list/7/${deleted}`;
+    const writer = await openCache(t);
+    const deleter = deleted.endsWith("document") ? writer : await openCache(t);
+    const losses = recordLosses(writer);
+    const doc = await writer.text(name);
+    const mine = paragraphsOf(doc);
+    const theirs = paragraphsOf(await deleter.text(name));
+    // The first edit is committed at once, and starts a batch, which never ends without its timer.
+    const timers = t.mock.method(globalThis, "setTimeout", () => 0);
+    mine.push([new Y.Text(), new Y.Text("other")]);
+    timers.mock.restore();
+    await untilLength(theirs, 2);
+    mine.get(0).insert(0, "last words");
+
+    const arrived = Promise.race([untilLength(mine, 1), untilDestroyed(doc)]);
+    if (deleted === "the text") await deleter.transact((tx) => tx.delete(name));
+    else theirs.delete(deleted === "another paragraph" ? 1 : 0);
+    await arrived;
+    doc.destroy();
+    await untilDurable(writer);
+    assert.deepEqual(losses, deleted === "another paragraph" ? [] : [["last words", "other"]]);
+  });
+}
+
 test("a connected writer gets typing back only if the deleter of its paragraph had not seen it", async (t) => {
   const [writer, deleter] = await Promise.all([openCache(t), openCache(t)]);
   const losses = [writer, deleter].map(recordLosses);

@@ -6,7 +6,7 @@
 //!
 //! | bytes of a save | |
 //! |---|---|
-//! | 1 | the format: 1, or 3 once there are lists, deletions or created names |
+//! | 1 | the format: 1; 3 once there are lists, deletions or created names; 5 for a checkpoint with authors of texts |
 //! | 8 | SipHash of the rest |
 //! | the rest | changes, in postcard |
 
@@ -22,6 +22,8 @@ use crate::{Millis, Scope, Secret, frame};
 const FORMAT: u8 = 1;
 /// Format 2 is not assigned.
 const EXTENDED_FORMAT: u8 = 3;
+/// Format 4 is not assigned to saves.
+const AUTHORS_FORMAT: u8 = 5;
 /// The overhead of a save, so that a start does not read very many small ones.
 const SAVE_OVERHEAD_BYTES: usize = 1 << 10;
 const MIN_CHECKPOINT_BYTES: usize = 64 << 10;
@@ -56,7 +58,8 @@ pub struct Save {
 pub enum LoadError {
     /// A later release wrote it.
     #[error(
-        "it has format {0}, and this release reads format {FORMAT}: update the cache (it also reads {EXTENDED_FORMAT})"
+        "it has format {0}, and this release reads format {FORMAT}: update the cache \
+         (it also reads {EXTENDED_FORMAT} and {AUTHORS_FORMAT})"
     )]
     Newer(u8),
     /// Its checksum or its contents are invalid.
@@ -110,8 +113,12 @@ impl Journal {
         let mut is_first = true;
         for save in saves.iter().map(AsRef::as_ref) {
             let mut rest = match save.split_first_chunk::<9>() {
-                Some((&[format @ (FORMAT | EXTENDED_FORMAT), sum @ ..], rest)) if sum == checksum(format, rest) => rest,
-                Some((&[format, ..], _)) if format > FORMAT && format != EXTENDED_FORMAT => {
+                Some((&[format @ (FORMAT | EXTENDED_FORMAT | AUTHORS_FORMAT), sum @ ..], rest))
+                    if sum == checksum(format, rest) =>
+                {
+                    rest
+                }
+                Some((&[format, ..], _)) if format > FORMAT && !matches!(format, EXTENDED_FORMAT | AUTHORS_FORMAT) => {
                     return Err(LoadError::Newer(format));
                 }
                 _ => return Err(LoadError::Damaged),
@@ -219,12 +226,16 @@ impl Journal {
     pub(super) fn next_save(&mut self, state: &State, omitted: BTreeSet<Scope>) -> Save {
         let is_whole = self.append_budget == 0;
         let mut changes = std::mem::take(&mut self.buffer);
+        let mut format = if state.is_extended { EXTENDED_FORMAT } else { FORMAT };
         if is_whole {
             self.last_heartbeat = None;
             state.checkpoint(&omitted).iter().for_each(|change| changes.extend(frame::encode(change)));
+            for change in &state.authorship(&omitted) {
+                changes.extend(frame::encode(change));
+                format = AUTHORS_FORMAT;
+            }
             self.omitted = omitted;
         }
-        let format = if state.is_extended { EXTENDED_FORMAT } else { FORMAT };
         let bytes = [&[format][..], &checksum(format, &changes), &changes].concat();
         self.update_budget(bytes.len(), is_whole);
         self.saving = Some((Progress { changes: self.changes, ticket: state.last }, is_whole));

@@ -1,86 +1,69 @@
 //! Hands a text back to the application when a concurrent deletion takes this cache's edits with it.
 //!
-//! A check reads the whole text. So it runs only when a text or a nested type, such as a paragraph, is deleted, and
-//! when a text that the cache may have edited arrives whole on connecting.
+//! A check reads the whole text. So it runs only for a text that the cache has edited: when a nested type, such as a
+//! paragraph, is deleted, and when the text arrives whole and changed.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
-use super::replies::has_new_text_deletion;
 use super::{CacheCore, Event, Output};
 use crate::message::Update;
-use crate::view::{View, clock_sum};
-use crate::{Blob, Name, ObjectMap, Op, Write, reserved, yjs};
+use crate::view::View;
+use crate::{Blob, Name, ObjectMap, Write, yjs};
 
-/// The most documents whose durable edits are remembered as this cache's.
-const MAX_CLIENTS: usize = 256;
 /// The most texts whose nested types are indexed.
 const MAX_INDEXED: usize = 64;
 
 #[derive(Debug, Default)]
 pub(super) struct Losses {
-    /// The Yjs client ids of the edits that have become durable since the start, the oldest first.
-    clients: Vec<u64>,
     /// The nested types of the texts in which something was deleted, the oldest first.
     parents: Vec<(Name, yjs::Parents)>,
-    /// Whether the next update is that of a welcome.
-    pub(super) is_catching_up: bool,
-}
-
-fn add_clients(clients: &mut Vec<u64>, edit: &Blob) {
-    yjs::clock_ends(&edit.0, &mut |client, _| {
-        if !clients.contains(&client) {
-            clients.push(client);
-        }
-    });
+    /// See [`CacheCore::add_uncommitted`].
+    uncommitted: Vec<(Name, Blob)>,
 }
 
 impl Losses {
-    /// Whether a write deletes a nested type of a text that may have this cache's edits.
-    fn deletes_parent(&mut self, view: View<'_>, write: &Write) -> bool {
-        let undurable = View { stable: None, ..view };
-        let has_edited = !self.clients.is_empty() || undurable.updates().next().is_some();
-        if !has_edited || !write.edits().any(yjs::has_deletion) {
-            return false;
-        }
-        if self.parents.iter().all(|(name, _)| *name != write.name) {
-            let mut parents = yjs::Parents::default();
-            view.updates().for_each(|edit| parents.add(edit));
-            if self.parents.len() == MAX_INDEXED {
-                self.parents.remove(0);
-            }
-            self.parents.push((write.name.clone(), parents));
-        }
-        let Some((_, parents)) = self.parents.iter().find(|(name, _)| *name == write.name) else { return false };
-        write.edits().any(|edit| parents.any_deleted_by(edit))
+    pub(super) fn has_uncommitted(&self, name: &Name) -> bool {
+        self.uncommitted.iter().any(|(other, _)| other == name)
     }
 
     /// Keeps the index of a text complete.
-    pub(super) fn note_write(&mut self, write: &Write) {
-        if let Some((_, parents)) = self.parents.iter_mut().find(|(name, _)| *name == write.name) {
-            write.edits().for_each(|edit| parents.add(edit));
+    pub(super) fn note_edit(&mut self, name: &Name, edit: &Blob) {
+        if let Some((_, parents)) = self.parents.iter_mut().find(|(indexed, _)| indexed == name) {
+            parents.add(edit);
         }
+    }
+
+    /// The updates of a text, followed by the uncommitted ones.
+    fn updates(&self, view: View<'_>, name: &Name) -> Vec<Blob> {
+        let mut updates: Vec<Blob> = view.updates().cloned().collect();
+        for (_, edit) in self.uncommitted.iter().filter(|(other, _)| other == name) {
+            updates.push(edit.clone());
+        }
+        updates
     }
 }
 
 impl CacheCore {
+    /// Counts an edit that a live document has not committed yet as a part of its text for [`Event::Lost`], until
+    /// [`CacheCore::clear_uncommitted`]. Meanwhile, commits to that text are checked as concurrent ones.
+    #[doc(hidden)]
+    pub fn add_uncommitted(&mut self, name: Name, edit: Blob) {
+        self.losses.note_edit(&name, &edit);
+        self.losses.uncommitted.push((name, edit));
+    }
+
+    /// Forgets the edits of [`CacheCore::add_uncommitted`].
+    #[doc(hidden)]
+    pub fn clear_uncommitted(&mut self) {
+        self.losses.uncommitted.clear();
+    }
+
     /// Must be called before the update is applied.
     pub(super) fn announce_losses(&mut self, update: &Update) {
-        let is_catching_up = std::mem::take(&mut self.losses.is_catching_up);
-        if is_catching_up {
-            self.losses.parents.clear();
-        }
-        let store = &self.state.store;
-        let has_durable_edits = !self.losses.clients.is_empty();
-        let may_have_diverged = |name: &Name| {
-            is_catching_up
-                && (has_durable_edits || store.patch(name.as_str()).is_some_and(|patch| !patch.added.text.is_empty()))
-        };
-
         // The texts to check, each with its incoming edits.
         let mut texts: BTreeMap<Name, Vec<Blob>> = BTreeMap::new();
-        for (_, write) in update.writes.iter().filter(|(_, write)| write.edits().next().is_some()) {
-            let view = view_of(store, &write.name);
-            if self.losses.deletes_parent(view, write) || write.ops.iter().any(Op::deletes_text) {
+        for (_, write) in &update.writes {
+            if self.deletes_parent(write) {
                 texts.entry(write.name.clone()).or_default();
             }
         }
@@ -90,42 +73,65 @@ impl CacheCore {
                 incoming.extend(write.edits().cloned());
             }
         }
-        let mut uncertain = BTreeSet::new();
-        for (name, object) in &update.objects {
+        for (name, object) in update.objects.iter().filter(|(_, object)| !object.text.is_empty()) {
             self.losses.parents.retain(|(indexed, _)| indexed != name);
-            let is_deleted = has_new_text_deletion(store, name, object);
-            if object.text.is_empty() || texts.contains_key(name) || !(is_deleted || may_have_diverged(name)) {
-                continue;
-            }
-            texts.entry(name.clone()).or_default().extend(object.updates().cloned());
-            // A merged text lists lost content as deleted too. Only the marker tells whether the deleter saw all.
-            let theirs = View { stable: Some(object), patch: None, own: None };
-            let is_seen = || theirs.marker(reserved::TEXT_CLOCKS) == Some(clock_sum(&view_of(store, name).clocks()));
-            if is_deleted && theirs.has_text() && !is_seen() {
-                uncertain.insert(name.clone());
+            let old = self.state.store.get(name.as_str());
+            if self.has_edited(name) && old.is_none_or(|old| old.hash(name) != object.hash(name)) {
+                texts.entry(name.clone()).or_default().extend(object.updates().cloned());
             }
         }
-
         for (name, incoming) in &texts {
-            let view = view_of(store, name);
-            let mut clients = self.losses.clients.clone();
-            for edit in (View { stable: None, ..view }).updates() {
-                add_clients(&mut clients, edit);
-            }
-            let updates: Vec<Blob> = view.updates().cloned().collect();
-            let may_report = !clients.is_empty() && !self.is_locked;
-            if may_report && yjs::orphans_content(&updates, incoming, &clients, !uncertain.contains(name)) {
-                self.outputs.push(Output::Event(Event::Lost { name: name.clone(), updates }));
-            }
+            self.announce_if_lost(name, incoming);
         }
+    }
 
-        // A concurrent deletion may also arrive after the edits are durable.
-        let clients = &mut self.losses.clients;
-        for write in self.state.stable_by(update).flat_map(|entry| entry.body.writes()) {
-            for edit in write.edits() {
-                add_clients(clients, edit);
-                clients.drain(..clients.len().saturating_sub(MAX_CLIENTS));
+    /// Checks a write of another tab or document. Must be called before it is applied.
+    pub(super) fn announce_losses_to(&mut self, write: &Write) {
+        if self.deletes_parent(write) {
+            let mut incoming = Vec::new();
+            incoming.extend(write.edits().cloned());
+            self.announce_if_lost(&write.name, &incoming);
+        }
+    }
+
+    fn has_edited(&self, name: &Name) -> bool {
+        !self.state.authors.of(name).is_empty() || self.losses.has_uncommitted(name)
+    }
+
+    /// Whether a write deletes a nested type of a text that this cache has edited.
+    fn deletes_parent(&mut self, write: &Write) -> bool {
+        let name = &write.name;
+        if !self.has_edited(name) || !write.edits().any(yjs::has_deletion) {
+            return false;
+        }
+        let losses = &mut self.losses;
+        if losses.parents.iter().all(|(indexed, _)| indexed != name) {
+            let mut parents = yjs::Parents::default();
+            for edit in &losses.updates(view_of(&self.state.store, name), name) {
+                parents.add(edit);
             }
+            if losses.parents.len() == MAX_INDEXED {
+                losses.parents.remove(0);
+            }
+            losses.parents.push((name.clone(), parents));
+        }
+        let Some((_, parents)) = losses.parents.iter().find(|(indexed, _)| indexed == name) else { return false };
+        write.edits().any(|edit| parents.any_deleted_by(edit))
+    }
+
+    fn announce_if_lost(&mut self, name: &Name, incoming: &[Blob]) {
+        let view = view_of(&self.state.store, name);
+        let mut clients = self.state.authors.of(name).to_vec();
+        for edit in &self.losses.updates(View { stable: None, ..view }, name) {
+            yjs::clock_ends(&edit.0, &mut |client, _| {
+                if !clients.contains(&client) {
+                    clients.push(client);
+                }
+            });
+        }
+        let updates = self.losses.updates(view, name);
+        if !self.is_locked && yjs::orphans_content(&updates, incoming, &clients) {
+            self.outputs.push(Output::Event(Event::Lost { name: name.clone(), updates }));
         }
     }
 }

@@ -69,7 +69,6 @@ impl CacheCore {
         // An object that other writes have restored to its old state is not sent, yet local writes leave its overlay.
         let settled: Vec<Entry> = self.state.stable_by(&update).cloned().collect();
         let names = self.announce_removal(&settled);
-        self.losses.is_catching_up = true;
         self.updated(now, Box::new(update));
         self.announce_changed(names);
         self.fail_lost_call(&taken, day);
@@ -284,7 +283,7 @@ fn is_deletion(op: &Op) -> bool {
 }
 
 /// Whether an object that replaces the cache's copy has a deletion of its text that the cache has not applied.
-pub(super) fn has_new_text_deletion(store: &ObjectMap, name: &Name, new: &Object) -> bool {
+fn has_new_text_deletion(store: &ObjectMap, name: &Name, new: &Object) -> bool {
     let Some(old) = store.get(name.as_str()) else { return false };
     let own = store.patch(name.as_str()).map(|patch| &patch.added);
     let mut markers = new.puts_from(reserved::TEXT_CLOCKS).take_while(|(slot, _)| &*slot.1 == reserved::TEXT_CLOCKS);

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use super::Ticket;
+use super::authors::Authors;
 use crate::limits::MAX_TIME_STEP;
 use crate::message::{Body, Point, Update};
 use crate::{Access, Day, Name, Object, ObjectMap, RunId, Scope, Secret, Stamp};
@@ -90,6 +91,8 @@ pub(super) enum Change {
     Evicted(Scope),
     /// A name reads as empty until it arrives.
     Created(Scope),
+    /// The cache has edited a text under these Yjs client ids. Only in checkpoints: a commit implies it.
+    Authored(Name, Vec<u64>),
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -118,6 +121,7 @@ pub(super) struct State {
     /// Whether it has had a list, a deletion or a created name, which the first format of saves lacks.
     pub(super) is_extended: bool,
     pub(super) store: ObjectMap,
+    pub(super) authors: Authors,
     pub(super) queue: VecDeque<Entry>,
     pub(super) queue_bytes: usize,
     /// Transactions that are known to be in `point`. Checkpoints do not keep this.
@@ -153,11 +157,26 @@ impl State {
         self.queue.iter().take_while(|entry| entry.is_stable_by(update))
     }
 
-    /// The changes that rebuild this state, without some scopes.
+    fn is_kept(&self, name: &Name, omitted: &BTreeSet<Scope>) -> bool {
+        omitted.is_empty()
+            || Scope::around(name.as_str()).any(|scope| self.scopes.contains(scope) && !omitted.contains(scope))
+    }
+
+    /// The changes that add the authors of its texts to a [`State::checkpoint`].
+    pub(super) fn authorship(&self, omitted: &BTreeSet<Scope>) -> Vec<Change> {
+        let mut changes = Vec::new();
+        for (name, clients) in self.authors.texts() {
+            if self.store.get(name.as_str()).is_some() && self.is_kept(name, omitted) {
+                changes.push(Change::Authored(name.clone(), clients.clone()));
+            }
+        }
+        changes
+    }
+
+    /// The changes that rebuild this state, without its authors and some scopes.
     pub(super) fn checkpoint(&self, omitted: &BTreeSet<Scope>) -> Vec<Change> {
-        let is_kept = |scope: &str| self.scopes.contains(scope) && !omitted.contains(scope);
         let mut objects = self.store.share();
-        objects.retain(|(name, _)| omitted.is_empty() || Scope::around(name.as_str()).any(is_kept));
+        objects.retain(|(name, _)| self.is_kept(name, omitted));
         let mut changes = vec![Change::Whole(Box::new(Whole {
             access: self.access.clone(),
             point: self.point.clone(),
@@ -211,12 +230,20 @@ impl State {
                 self.is_extended = true;
                 self.created.insert(scope);
             }
+            Change::Authored(name, clients) => {
+                for client in clients {
+                    self.authors.add(&name, client);
+                }
+            }
         }
     }
 
     fn push(&mut self, entry: Entry) {
         self.is_extended |= entry.body.has_reserved();
-        entry.body.writes().iter().for_each(|write| self.store.push(entry.stamp(), write));
+        for write in entry.body.writes() {
+            self.store.push(entry.stamp(), write);
+            self.authors.add_write(write, &self.store);
+        }
         if entry.body != Body::Empty {
             self.time = self.time.max(entry.time);
         }

@@ -219,6 +219,17 @@ impl CacheCore {
         notes
     }
 
+    /// Returns the message that follows a [`CacheCore::snapshot`]. It is separate, since older tabs cannot read it.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn authors_message(&self) -> Vec<u8> {
+        let mut notes = Vec::new();
+        for change in &self.state.authorship(&BTreeSet::new()) {
+            push_change(&mut notes, change);
+        }
+        notes
+    }
+
     fn head(&self) -> Head {
         Head { generation: self.tabs.generation, day: self.day(), is_offline: self.is_offline(), stall: self.stall() }
     }
@@ -333,6 +344,9 @@ impl CacheCore {
     /// Queues another core's transaction.
     fn append(&mut self, mut entry: Entry) {
         entry.ticket = Ticket(self.state.last.0 + 1);
+        for write in entry.body.writes() {
+            self.announce_losses_to(write);
+        }
         self.commit_entry(entry);
     }
 
@@ -353,10 +367,10 @@ impl CacheCore {
             Note::Change(Change::Updated(update)) => self.updated(now, update),
             Note::Change(Change::Evicted(scope)) => self.forget(scope),
             Note::Change(Change::Created(scope)) => self.create_if_missing(scope),
+            Note::Change(authored @ Change::Authored(..)) => self.state.apply(authored),
             Note::Change(_) => {}
             Note::Welcomed { access, day, taken, discarded } => {
                 self.set_access(access, day);
-                self.losses.is_catching_up = true;
                 if let Some(discarded) = discarded {
                     let queued = self.tabs.queued.clone();
                     self.take_back(&|entry| (!queued.has(entry)).then_some(Refusal::Lost));
@@ -432,6 +446,7 @@ impl CacheCore {
             }
         }
         update.arrived.extend(other.scopes.iter().cloned());
+        self.state.authors.add_all(&other.authors);
         self.updated(now, Box::new(update));
         other.created.iter().for_each(|scope| self.create_if_missing(scope.clone()));
         for entry in other.queue {
@@ -468,16 +483,19 @@ impl CacheCore {
         let (own, theirs) = (&self.state.point.vector, &other.point.vector);
         let is_ahead = !theirs.covers(own);
         let users = self.state.access.as_ref().zip(other.access.as_ref());
-        // If it was sent, and its object has changed since, that object may include it.
-        let may_be_applied = |entry: &Entry| {
+        // If it was sent, and its object has changed since, that object may include it. If it edits a text that has
+        // changed, only the other disk has the content to hand back after a deletion.
+        let needs_site = |entry: &Entry| {
             let differs = |name: &Name| {
                 let hash = |state: &State| state.store.get(name.as_str()).map(|object| object.hash(name));
                 self.state.covering(name.as_str()).is_some() && hash(&self.state) != hash(&other)
             };
-            entry.run.day.is_some() && entry.body.writes().iter().any(|write| differs(&write.name))
+            let may_be_sent = entry.run.day.is_some();
+            let mut writes = entry.body.writes().iter();
+            writes.any(|write| (may_be_sent || write.edits().next().is_some()) && differs(&write.name))
         };
         if users.is_some_and(|(own, theirs)| own.who != theirs.who)
-            || is_ahead && (!own.covers(theirs) || other.queue.iter().any(may_be_applied))
+            || is_ahead && (!own.covers(theirs) || other.queue.iter().any(needs_site))
         {
             return Ok(false);
         }
@@ -508,6 +526,7 @@ impl CacheCore {
             }
             update.arrived.extend(other.scopes.iter().cloned());
         }
+        self.state.authors.add_all(&other.authors);
         self.updated(now, Box::new(update));
         other.created.into_iter().for_each(|scope| self.create_if_missing(scope));
         let own = Contents::of(&self.state.queue);

@@ -5,7 +5,9 @@
 //! 2. Deleted pieces lose their content, including those that Yjs deletes implicitly (see [`resolve`]).
 //! 3. Neighbours that one client wrote in a row are joined again.
 //!
-//! The result has the structs that a Yjs document would have, so loading it splits nothing.
+//! The result has the structs that a Yjs document would have, so loading it splits nothing. Unlike a document's, its
+//! delete set has the contents of a deleted type only if an update listed them. Yjs deletes the others with their type,
+//! and their author can tell that the deleter had not seen them.
 
 use std::ops::Range;
 
@@ -33,13 +35,13 @@ pub fn merge<'a>(updates: impl IntoIterator<Item = &'a [u8]>) -> Option<Vec<u8>>
         })?;
     }
     // Another copy of a deleted struct may still have its content.
-    let deletions = with_deleted_structs(deletions, &structs);
+    let dropped = with_structs(deletions.clone(), &structs, Kind::is_deleted);
     let insertions = insertion_points(&structs);
     structs.sort_by_key(|item| item.id);
 
-    let mut pieces = split(structs, &insertions, &deletions)?;
+    let mut pieces = split(structs, &insertions, &dropped)?;
     let places = resolve(&mut pieces);
-    let deletions = with_deleted_structs(deletions, &pieces);
+    let deletions = with_structs(deletions, &pieces, |kind| kind == Kind::Deleted);
 
     let mut writer = Writer::default();
     writer.structs(&pieces, &join(&pieces, &places, &insertions));
@@ -47,9 +49,9 @@ pub fn merge<'a>(updates: impl IntoIterator<Item = &'a [u8]>) -> Option<Vec<u8>>
     Some(writer.0)
 }
 
-/// The union of the ranges and of the deleted structs, as sorted ranges that do not touch.
-fn with_deleted_structs(mut ranges: Vec<Range<Id>>, structs: &[Struct<'_>]) -> Vec<Range<Id>> {
-    ranges.extend(structs.iter().filter(|item| item.kind.is_deleted()).map(|item| item.id..item.end()));
+/// The union of the ranges and of the structs of some kinds, as sorted ranges that do not touch.
+fn with_structs(mut ranges: Vec<Range<Id>>, structs: &[Struct<'_>], is_added: fn(Kind) -> bool) -> Vec<Range<Id>> {
+    ranges.extend(structs.iter().filter(|item| is_added(item.kind)).map(|item| item.id..item.end()));
     ranges.retain(|range| !range.is_empty());
     ranges.sort_unstable_by_key(|range| range.start);
     ranges.dedup_by(|next, previous| {

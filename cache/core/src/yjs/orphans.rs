@@ -88,11 +88,10 @@ pub(crate) fn has_deletion(update: &Blob) -> bool {
 
 /// Whether `incoming` deletes a type of `text` that has content of `clients`. The time is O(n log n).
 ///
-/// With `lists_only_seen`, content that `incoming` itself lists as deleted does not count, since its deleter saw it.
-pub(crate) fn orphans_content(text: &[Blob], incoming: &[Blob], clients: &[u64], lists_only_seen: bool) -> bool {
+/// Content that `incoming` itself lists as deleted does not count, since its deleter saw it.
+pub(crate) fn orphans_content(text: &[Blob], incoming: &[Blob], clients: &[u64]) -> bool {
     let before = Deleted::by(&[text]);
     let after = Deleted::by(&[text, incoming]);
-    let intended = if lists_only_seen { &after } else { &before };
 
     let mut structs = BinaryHeap::new();
     let mut links = Vec::new();
@@ -101,7 +100,7 @@ pub(crate) fn orphans_content(text: &[Blob], incoming: &[Blob], clients: &[u64],
         read_update(&update.0, &mut |part| {
             let Part::Struct(item, _) = part else { return };
             let is_content = !item.kind.is_deleted() && item.kind != Kind::Format;
-            if is_content && clients.contains(&item.id.client) && !intended.covers(item.id, item.end()) {
+            if is_content && clients.contains(&item.id.client) && !after.covers(item.id, item.end()) {
                 candidates.push(links.len());
             }
             structs.push(Span { start: item.id, end: item.end(), link: links.len() });

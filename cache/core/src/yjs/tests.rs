@@ -1,6 +1,7 @@
 //! Fixed updates. `cache/web/tests/merge.test.js` compares random ones with Yjs itself.
 
-use super::{Content, MAX_DEPTH, clock_ends, is_update, measure, merge, replace_contents};
+use super::{Content, MAX_DEPTH, clock_ends, is_update, measure, merge, orphans_content, replace_contents};
+use crate::Blob;
 
 /// Client 5 writes "hi" to the text "t".
 const HI: &[u8] = &[1, 1, 5, 0, 4, 1, 1, b't', 2, b'h', b'i', 0];
@@ -145,13 +146,24 @@ fn the_loser_of_concurrent_puts_is_dropped_with_its_children() {
     // Client 5 puts a text with "hi" under the key "k", and client 6 puts `true` there.
     let loser: &[u8] = &[1, 2, 5, 0, 0x27, 1, 1, b'm', 1, b'k', 2, 4, 0, 5, 0, 2, b'h', b'i', 0];
     let winner: &[u8] = &[1, 1, 6, 0, 0x28, 1, 1, b'm', 1, b'k', 1, 120, 0];
-    let expected = [&[2], &winner[1..12], &[2, 5, 0, 0x21, 1, 1, b'm', 1, b'k', 1, 0, 2], &[1, 5, 1, 0, 3]].concat();
+    let expected = [&[2], &winner[1..12], &[2, 5, 0, 0x21, 1, 1, b'm', 1, b'k', 1, 0, 2], &[1, 5, 1, 0, 1]].concat();
     assert_eq!(merged(&[loser, winner]), expected);
 
     // The same put overwrites nothing while an earlier update of its client is missing.
     let mut pending = winner.to_vec();
     pending[3] = 1;
     assert_eq!(merged(&[loser, &pending]), [&[2], &pending[1..12], &loser[1..]].concat());
+}
+
+#[test]
+fn a_merge_still_shows_whether_the_deleter_of_a_type_saw_its_content() {
+    // Client 5 adds a nested text with "hi".
+    let text: &[u8] = &[1, 2, 5, 0, 7, 1, 1, b'a', 2, 4, 0, 5, 0, 2, b'h', b'i', 0];
+    for (seen_ticks, is_lost) in [(1, true), (2, true), (3, false)] {
+        let incoming = merged(&[text, &[0, 1, 5, 1, 0, seen_ticks]]);
+        assert!(!incoming.contains(&b'i'));
+        assert_eq!(orphans_content(&[Blob(text.into())], &[Blob(incoming.into())], &[5]), is_lost);
+    }
 }
 
 #[test]

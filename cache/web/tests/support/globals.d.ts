@@ -24,6 +24,7 @@ declare global {
   /** Values that a test keeps between its steps. */
   var shown: api.Integer;
   var doc: import("yjs").Doc;
+  var lost: string;
   var own: api.Presence;
   /** Shows a text in an editor. From `editor.js`. */
   var edit: (name: string) => Promise<void>;
