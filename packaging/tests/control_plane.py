@@ -133,6 +133,7 @@ class ControlPlane:
         self._start(
             *("kube-controller-manager", f"--kubeconfig={self._kubeconfig}", "--secure-port=0", "--leader-elect=false"),
             "--controllers=statefulset-controller,job-controller,endpointslice-controller,disruption-controller",
+            "--controllers=deployment-controller,replicaset-controller",
         )
         # Volumes are folders that every machine can mount.
         volume_plugins = ["VolumeBinding", "VolumeRestrictions", "VolumeZone", "NodeVolumeLimits"]

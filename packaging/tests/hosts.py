@@ -14,6 +14,7 @@ from pathlib import Path
 
 CHECKOUT = Path(__file__).parents[2]
 PROGRAM = Path(os.environ.get("FLEXLOG_PROGRAM", "flexlog"))
+BRIDGE = "10.244.0.1"
 IMAGE_USER = 65532
 # Seconds that any one step may take on a busy machine.
 PATIENCE = 240
@@ -61,14 +62,15 @@ class Network:
         self._lock = threading.Lock()
         run("ip", "link", "set", "lo", "up")
         run("ip", "link", "add", "hosts", "type", "bridge")
-        run("ip", "address", "add", "10.244.0.1/24", "dev", "hosts")
+        run("ip", "address", "add", f"{BRIDGE}/24", "dev", "hosts")
         run("ip", "link", "set", "hosts", "up")
 
         self.image = folder / "image"
         (self.image / "usr/bin").mkdir(parents=True)
         shutil.copy(PROGRAM, self.image / "usr/bin/flexlog")
+        worker = shutil.copy(PROGRAM.with_name("flexlog-functions"), self.image / "usr/bin")
         # None for a static build.
-        libraries = subprocess.run(["ldd", PROGRAM], capture_output=True, text=True).stdout
+        libraries = subprocess.run(["ldd", PROGRAM, worker], capture_output=True, text=True).stdout
         for library in re.findall(r"(/\S+) \(0x", libraries):
             run("cp", "--parents", "--dereference", library, self.image)
 

@@ -38,7 +38,7 @@ class Pod:
         """Lasts as long as the pod."""
         try:
             self._prepare()
-            process = self.host.start("/usr/bin/flexlog", *self._container["args"])
+            process = self.host.start(*self._container.get("command", ["/usr/bin/flexlog"]), *self._container["args"])
             self._report("Running", is_ready=False)
             self._probe_until_the_end(process)
             if self._is_lost:
@@ -63,12 +63,14 @@ class Pod:
 
     def _prepare(self) -> None:
         assert self._spec["enableServiceLinks"] is False, "the variables of services are not set here"
+        for source in self._container.get("envFrom", []):
+            self.host.variables |= self._secret_data(source["secretRef"]["name"])
         for variable in self._container["env"]:
             self.host.variables[variable["name"]] = self._value(variable)
         volumes = {volume["name"]: volume for volume in self._spec["volumes"]}
         for mount in self._container["volumeMounts"]:
             volume = volumes[mount["name"]]
-            folder = self._secret(volume) if "secret" in volume else self._claim(volume)
+            folder = self._secret(volume) if "secret" in volume else self._folder(volume)
             self.host.mount(folder, mount["mountPath"], mount.get("readOnly", False))
         if self._container["securityContext"]["readOnlyRootFilesystem"]:
             self.host.make_root_read_only()
@@ -81,27 +83,37 @@ class Pod:
                 return self.name
             case {"fieldRef": {"fieldPath": path}} if label := re.fullmatch(r"metadata.labels\['(.*)'\]", path):
                 return str(self.metadata["labels"].get(label[1], ""))
+            case {"secretKeyRef": {"name": name, "key": key}}:
+                return self._secret_data(name)[key]
             case {"resourceFieldRef": {"resource": "requests.cpu", "divisor": "1"}}:
                 return str(math.ceil(float(self._container["resources"]["requests"]["cpu"].replace("m", "e-3"))))
         raise AssertionError(f"unsupported variable: {variable}")
 
+    def _secret_data(self, name: str) -> dict[str, str]:
+        data = self._api.call("GET", f"{CORE}/secrets/{name}")["data"]
+        return {key: base64.b64decode(value).decode() for key, value in data.items()}
+
     def _secret(self, volume: Json) -> Path:
         """Lays the keys out as a kubelet does: links into a hidden folder, owned by root and the pod's group."""
         source = volume["secret"]
-        data = self._api.call("GET", f"{CORE}/secrets/{source['secretName']}")["data"]
+        data = self._secret_data(source["secretName"])
         folder = self._volumes / f"{self.metadata['uid']}-{volume['name']}"
         (folder / "..data").mkdir(parents=True)
         for item in source["items"]:
             file = folder / "..data" / item["path"]
-            file.write_bytes(base64.b64decode(data[item["key"]]))
+            file.write_text(data[item["key"]])
             os.chown(file, 0, self._spec["securityContext"]["fsGroup"])
             file.chmod(source["defaultMode"])
             (folder / item["path"]).symlink_to(f"..data/{item['path']}")
         return folder
 
-    def _claim(self, volume: Json) -> Path:
-        claim = self._api.call("GET", f"{CORE}/persistentvolumeclaims/{volume['persistentVolumeClaim']['claimName']}")
-        folder = self._volumes / str(claim["metadata"]["uid"])
+    def _folder(self, volume: Json) -> Path:
+        """An `emptyDir` lasts as long as its pod, and another volume as long as its claim."""
+        owner = self.metadata
+        if "emptyDir" not in volume:
+            claim = volume["persistentVolumeClaim"]["claimName"]
+            owner = self._api.call("GET", f"{CORE}/persistentvolumeclaims/{claim}")["metadata"]
+        folder = self._volumes / str(owner["uid"])
         (folder / "lost+found").mkdir(0o700, parents=True, exist_ok=True)
         os.chown(folder, 0, self._spec["securityContext"]["fsGroup"])
         folder.chmod(0o2775)

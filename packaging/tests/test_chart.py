@@ -1,6 +1,7 @@
 """The Helm chart, installed by Helm into a real control plane."""
 
 import json
+import secrets
 import subprocess
 import time
 from collections.abc import Iterator
@@ -12,6 +13,7 @@ from control_plane import CHART, CORE, NAMESPACE, ZONES, ControlPlane, Json
 from hosts import PATIENCE, PROGRAM, TEST_VARIABLES, Host, Network, run, wait
 from kubelet import Kubelet
 from load import ColorLoad, Load
+from workers import deploy_and_call
 
 IMAGE = {"image": {"repository": "flexlog"}}
 WAIT = ["--wait", "--wait-for-jobs", f"--timeout={PATIENCE}s"]
@@ -41,7 +43,8 @@ def kubelet(api: ControlPlane, network: Network) -> Iterator[Kubelet]:
     kubelet = Kubelet(api, network)
     yield kubelet
     # Or the controllers would replace the pods.
-    api.call("DELETE", f"/apis/apps/v1/namespaces/{NAMESPACE}/statefulsets")
+    for kind in "statefulsets", "deployments", "replicasets":
+        api.call("DELETE", f"/apis/apps/v1/namespaces/{NAMESPACE}/{kind}")
     api.call("DELETE", f"/apis/batch/v1/namespaces/{NAMESPACE}/jobs", {"propagationPolicy": "Background"})
     kubelet.stop()
     api.call("DELETE", f"{CORE}/pods", {"gracePeriodSeconds": 0})
@@ -245,7 +248,7 @@ def test_a_cluster_is_installed_updated_repaired_and_scaled_under_load(
     wait("the budget", lambda: expected.items() <= api.call("GET", budget)["status"].items())
 
 
-def test_a_cluster_with_certificates_serves_and_is_scraped(
+def test_a_cluster_with_certificates_serves_is_scraped_and_runs_workers(
     api: ControlPlane, kubelet: Kubelet, network: Network
 ) -> None:
     release = "flexlog-b"
@@ -276,3 +279,18 @@ def test_a_cluster_with_certificates_serves_and_is_scraped(
     assert "flexlog_ready" in run(*scrape, "--oauth2-bearer", client.variables["FLEXLOG_TOKEN"])
     http_error = 22
     assert subprocess.run(scrape, capture_output=True).returncode == http_error
+
+    begin("the workers")
+    admin.retry("flexlog", "role", "grant", "worker", "read,append,trim", "bank")
+    # With its newline, as `kubectl create secret --from-file` stores it.
+    token = admin.retry("flexlog", "token", "create", "worker")
+    for secret, data in ("bank", {"token": token}), ("key", {"FLEXLOG_SIGNING_KEY": secrets.token_hex()}):
+        api.call("POST", f"{CORE}/secrets", {"metadata": {"name": secret}, "stringData": data})
+    bank = {"tokenSecret": "bank", "envFrom": [{"secretRef": {"name": "key"}}]}
+    api.helm("upgrade", release, CHART, *WAIT, "--reuse-values", values={"workers": {"bank": bank}})
+    workers = [pod for pod in kubelet.pods if pod.name.startswith(f"{release}-fn-bank-")]
+    assert len(workers) == 2
+    deploy_and_call(admin, [pod.host for pod in workers], "bank", 8080)
+    # The kubelet checks that it stops cleanly within its grace period.
+    api.kubectl("delete", "pod", workers[0].name, f"--timeout={PATIENCE}s")
+    api.kubectl("rollout", "status", f"deployment/{release}-fn-bank", f"--timeout={PATIENCE}s")

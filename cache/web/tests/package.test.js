@@ -19,8 +19,13 @@ async function install() {
   const checkout = folder();
   fs.mkdirSync(path.join(checkout, "cache"));
   fs.symlinkSync(PACKAGE, path.join(checkout, "cache/web"));
-  const commands = /```sh\n(npm pack .*?)```/s.exec(MANUAL)?.[1];
+  let commands = /```sh\n(npm pack .*?)```/s.exec(MANUAL)?.[1];
   assert(commands, "the manual has no installation commands");
+  const packages = process.env["FLEXLOG_PACKAGES"];
+  if (packages) {
+    await run("sh", ["-c", 'cp "$0"/flexlog-cache-*.tgz .', packages], project);
+    commands = commands.replace(/^npm pack .*\n/, "");
+  }
   await runFromManual(commands, project, { CHECKOUT: checkout });
   fs.rmSync(checkout, { recursive: true });
 }

@@ -33,7 +33,8 @@ async function newCheckout(): Promise<string> {
 async function install(start: string, checkout: string): Promise<string> {
   const block = blocks("sh").find((commands) => commands.startsWith(start));
   assert(block, `the page has no commands that begin with '${start}'`);
-  const commands = block.replace("git+URL", `git+file://${checkout}`);
+  let commands = block.replace("git+URL", `git+file://${checkout}`);
+  if (process.env.FLEXLOG_PACKAGES) commands = commands.replace(/^npm pack .*/, 'cp "$FLEXLOG_PACKAGES"/*.tgz .');
   const project = folder();
   writeFileSync(join(project, "package.json"), "{}");
   await run("env", [`CHECKOUT=${checkout}`, "sh", "-ec", commands], project);

@@ -2,6 +2,7 @@
 //! shop's.
 
 use std::collections::HashMap;
+use std::path::PathBuf;
 use std::process::Command;
 
 use flexlog_testkit::process::Process;
@@ -61,7 +62,9 @@ fn the_tutorial_prints_what_it_says() {
                 if let Some(killed) = shops.last_mut() {
                     killed.wait();
                 }
-                let mut shop = Command::new(example("order"));
+                // ci/crates builds the program as the page says.
+                let program = std::env::var_os("FLEXLOG_SHOP").map_or_else(|| example("order"), PathBuf::from);
+                let mut shop = Command::new(program);
                 shop.current_dir(folder.path()).arg(address);
                 shops.push(Process::start(shop));
             }

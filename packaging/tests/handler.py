@@ -1,0 +1,26 @@
+#!/usr/bin/env python3
+"""The handler of one function, `greet`, for the tests that start a packaged worker. It checks no signature."""
+
+import json
+import sys
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+
+MANIFEST = {"protocol": 2, "sdk": "test", "streaming": False, "functions": [{"name": "greet", "keyed": False}]}
+
+
+class Handler(BaseHTTPRequestHandler):
+    def do_POST(self) -> None:
+        [message] = json.loads(self.rfile.read(int(self.headers["Content-Length"])))
+        reply: object = {"manifest": MANIFEST}
+        if "start" in message:
+            reply = {"end": {"done": f"hello {message['start']['input']}"}}
+        self.send_response(200)
+        self.send_header("Content-Type", self.headers["Content-Type"])
+        self.end_headers()
+        self.wfile.write(json.dumps(reply).encode() + b"\n")
+
+
+if __name__ == "__main__":
+    with ThreadingHTTPServer((sys.argv[1], 0), Handler) as server:
+        print(f"http://{sys.argv[1]}:{server.server_port}", flush=True)
+        server.serve_forever()
