@@ -13,6 +13,7 @@
 
 mod fingerprint;
 
+use std::ops::Bound;
 use std::time::Duration;
 
 use self::fingerprint::Fingerprint;
@@ -59,7 +60,18 @@ pub(crate) fn has_ignored_callers(input: &Input, reads: &Versions, data: &Data) 
         return value(CODE).is_some_and(|code| callers::follow::<Code>(&code));
     }
     let mut kept = reads.keys().filter(|key| key.starts_with(ONCE));
-    kept.any(|key| value(key).is_some_and(|reply| callers::follow::<(Duration, Reply, Fingerprint)>(&reply)))
+    kept.any(|key| value(key).is_some_and(|reply| names_callers(&reply)))
+}
+
+/// Whether any reply is kept for a named caller. It outlives the deployment that had the names.
+pub(crate) fn has_named_replies(data: &Data) -> bool {
+    let mut kept = data.above(Bound::Included(ONCE.into())).take_while(|(key, _)| key.starts_with(ONCE));
+    kept.any(|(_, entry)| entry.value.as_deref().is_some_and(names_callers))
+}
+
+/// Whether a value of `~once/` is a reply with [`Callers`].
+fn names_callers(value: &[u8]) -> bool {
+    callers::follow::<(Duration, Reply, Fingerprint)>(value)
 }
 
 impl<'a> Idempotent<'a> {

@@ -62,6 +62,9 @@ pub(crate) enum Command {
         /// The fuel of one call [default: that of the module's last deployment].
         #[arg(long, value_name = "N", requires = "to", value_parser = clap::value_parser!(u64).range(1..=MAX_FUEL))]
         fuel: Option<u64>,
+        /// Allow a return from named headers or cookies to a deployment that guesses its callers.
+        #[arg(long)]
+        guess_callers: bool,
     },
     /// Set the value of a key.
     Put {
@@ -263,8 +266,8 @@ pub(crate) async fn run(command: Command) -> Result {
             let module = ModuleFile::read(&file, &callers, allow_pause).await?;
             say(module.deploy(primaries, &target.domain, fuel, owner).await?);
         }
-        Command::Rollback { target, to, fuel } => {
-            say(deploy::roll_back(target.primaries()?, &target.domain, to, fuel).await?)
+        Command::Rollback { target, to, fuel, guess_callers } => {
+            say(deploy::roll_back(target.primaries()?, &target.domain, to, fuel, guess_callers).await?)
         }
         Command::Put { target, key, value } => {
             let mut bytes = value.clone().unwrap_or_default().into_bytes();

@@ -15,6 +15,7 @@ use crate::admin;
 use crate::call::Exec;
 use crate::callers::Callers;
 use crate::data::{Data, Key, Keys, Place, Value, Versioned};
+use crate::idempotency::has_named_replies;
 use crate::listing::Scan;
 use crate::record::{self, Checkpoint, FORMAT, FORMAT_2, FORMAT_3, FormatError, Home, Intent, Number};
 use crate::reserved::{ALARM, expiry_key};
@@ -75,7 +76,8 @@ fn needed_keys(open: &OpenIntent, current: &Data) -> Keys {
 /// The lowest format in which a state may be written.
 fn format(state: &State) -> u8 {
     let data = &state.data;
-    if !Callers::in_data(data).is_empty() || state.intents.values().any(|open| open.intent.needs_format_3()) {
+    let names_callers = !Callers::in_data(data).is_empty() || has_named_replies(data);
+    if names_callers || state.intents.values().any(|open| open.intent.needs_format_3()) {
         return FORMAT_3;
     }
     let has_alarms = data.above(Bound::Included(ALARM.into())).next().is_some_and(|(key, _)| key.starts_with(ALARM));
@@ -192,4 +194,28 @@ pub(super) async fn last(host: &impl Host, home: &Home) -> Result<Result<Option<
         record::Body::Checkpoint(checkpoint) => Ok(Some(checkpoint)),
         _ => Err(FormatError::Foreign),
     }))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+    use crate::call::Reply;
+    use crate::system::once_key;
+
+    #[test]
+    fn a_reply_for_a_named_caller_keeps_older_primaries_out() {
+        let format_with = |value: Vec<u8>| {
+            let mut state = State::new(Home { color: "d".to_owned(), site: String::new() }, 0);
+            state.data.set(once_key([]), Versioned { version: Place(1), value: Some(value.into()) });
+            format(&state)
+        };
+        // The fingerprint is a digest, and no headers.
+        let kept = (Duration::ZERO, Reply::new(200, Value::default()), [0_u8; 16], 0_u8);
+        assert_eq!(format_with(Callers::new(&["x-uid"], &[]).unwrap().encode_after(&kept)), FORMAT_3);
+        assert_eq!(format_with(Callers::default().encode_after(&kept)), FORMAT);
+        let index_entry = (Duration::ZERO, once_key([]));
+        assert_eq!(format_with(record::to_bytes(&index_entry)), FORMAT);
+    }
 }

@@ -65,15 +65,13 @@ impl ModuleFile {
             if matches!(step, SystemCall::Deploy(_)) {
                 before = check_leader(&session, &self.callers).await?;
                 if self.callers.is_empty() && !self.may_drop_callers {
-                    check_no_callers(&session, domain, before.as_ref()).await?;
+                    let advice = "repeat --caller-header and --caller-cookie";
+                    check_no_callers(&session, domain, before.as_ref(), advice).await?;
                 }
             }
             session.call(step.input()).await?;
         }
-        // The leader may have changed.
-        let after = check_leader(&session, &self.callers).await;
-        let after = after.map_err(|why| format!("{why}. The module is live, perhaps without them: deploy it again"))?;
-        print_notes(domain, before, after);
+        print_notes(domain, before, check_leader_again(&session, &self.callers).await?);
         Ok(format!("{domain} runs module {}: {}", Code::of(&self.bytes, fuel).name(), self.functions.join(", ")))
     }
 }
@@ -86,8 +84,25 @@ pub(super) async fn check_leader(session: &Session, callers: &Callers) -> Result
     }
 }
 
+/// As [`check_leader`], after a deployment, during which the leader may have changed.
+async fn check_leader_again(session: &Session, callers: &Callers) -> Result<Option<Details>, String> {
+    let details = check_leader(session, callers).await;
+    details.map_err(|why| format!("{why}. The module is live, perhaps without them: deploy it again"))
+}
+
+/// The names in a module of the domain's history.
+async fn stored_callers(session: &Session, code: Code) -> Result<Callers, String> {
+    let mut module = Vec::new();
+    for key in code.parts() {
+        let part = session.call(SystemCall::Get(key).input()).await;
+        let part = part.map_err(|why| format!("cannot read module {} of {why}", code.name()))?;
+        module.extend_from_slice(&part);
+    }
+    Callers::in_module(&module)
+}
+
 /// Fails if the live module names its callers: with guessed ones, a caller might get another's reply.
-async fn check_no_callers(session: &Session, domain: &str, details: Option<&Details>) -> Result {
+async fn check_no_callers(session: &Session, domain: &str, details: Option<&Details>, advice: &str) -> Result {
     let names = match details {
         Some(details) if details.callers.is_empty() => return Ok(()),
         Some(details) => details.callers.to_string(),
@@ -99,7 +114,7 @@ async fn check_no_callers(session: &Session, domain: &str, details: Option<&Deta
             Err(why) => return Err(format!("cannot read the module of {why}").into()),
         },
     };
-    let advice = "repeat --caller-header and --caller-cookie, or give --guess-callers";
+    let advice = format!("{advice}, or give --guess-callers");
     Err(format!("'{domain}' identifies callers by {names}, and this deployment names none: {advice}").into())
 }
 
@@ -128,6 +143,7 @@ pub(super) async fn roll_back(
     domain: &str,
     to: Option<String>,
     fuel: Option<u64>,
+    may_drop_callers: bool,
 ) -> Result<String> {
     let session = Session::open(primaries.clone(), domain).await?;
     let live = session.call(SystemCall::Get(CODE.into()).input()).await;
@@ -154,12 +170,17 @@ pub(super) async fn roll_back(
         },
     };
     code.fuel = fuel.unwrap_or(code.fuel);
-    let before = session.details().await.ok();
+    let callers = stored_callers(&session, code).await?;
+    let before = check_leader(&session, &callers).await?;
+    if callers.is_empty() && !may_drop_callers {
+        let advice = "deploy the earlier file with --caller-header and --caller-cookie";
+        check_no_callers(&session, domain, before.as_ref(), advice).await?;
+    }
     let deployed = Session::for_deployment(primaries, domain).call(SystemCall::Deploy(code).input()).await;
     deployed.map_err(|why| format!("{why} (to repeat it, add --to {} --fuel {})", code.name(), code.fuel))?;
     if code.hash == live.hash {
         eprintln!("{domain} keeps its module; its fuel was {} and is {}", live.fuel, code.fuel);
     }
-    print_notes(domain, before, session.details().await.ok());
+    print_notes(domain, before, check_leader_again(&session, &callers).await?);
     Ok(format!("{domain} runs module {}", code.name()))
 }

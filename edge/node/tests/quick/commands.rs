@@ -179,10 +179,15 @@ fn named_callers_follow_rollbacks_and_exports() {
     assert_eq!(status(at)["callers"], json!([]));
     check("/d/echo/1");
     admin(at, "rollback d").unwrap();
+    let refusal = admin(at, "rollback d").unwrap_err();
+    assert!(refusal.contains("names none") && refusal.contains("--guess-callers"), "{refusal}");
     check("/d/echo/2");
     import(at, "copy", &admin(at, "export d").unwrap()).unwrap();
     until("the edge finds the copy", || edge.post("/copy/hello").status == 200);
     check("/copy/echo/3");
+    admin(at, "rollback d --guess-callers").unwrap();
+    send("/d/echo/5", 1, 1, 1).assert_matches(200, "");
+    send("/d/echo/5", 1, 1, 2).assert_matches(422, "cookie");
 }
 
 /// The function and the alarm function `token` store their random bits under a key made of five bits of each byte.
