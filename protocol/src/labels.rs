@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 use std::num::NonZeroU64;
 
-use crate::Color;
 use crate::api::{BoundChange, Failure, Placement};
 use crate::limits::{MAX_LABEL_BYTES, MAX_LABELS};
+use crate::{Color, SeqNum};
 
 /// The labels of a color: values by name.
 pub type Labels = BTreeMap<String, String>;
@@ -44,12 +44,50 @@ pub fn has_key_lifetime(labels: &Labels, change: BoundChange) -> bool {
     key_lifetime(&changed) == key_lifetime(labels)
 }
 
+/// Where a restored color comes from. The label's value is `BACKUP COLOR END`, with both numbers in hexadecimal.
+#[doc(hidden)]
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct RestoredFrom {
+    /// Equal for the colors of one consistent cut.
+    pub backup: String,
+    /// The color's id at the cut.
+    pub color: Color,
+    /// The color's tail at the cut.
+    pub end: SeqNum,
+}
+
+impl RestoredFrom {
+    /// The label's name.
+    pub const LABEL: &str = "flexlog.restored";
+
+    /// Reads the label. An invalid one counts as absent.
+    #[must_use]
+    pub fn of(labels: &Labels) -> Option<Self> {
+        let mut fields = labels.get(Self::LABEL)?.split(' ');
+        let backup = fields.next()?.to_owned();
+        let mut number = || u64::from_str_radix(fields.next()?, 16).ok();
+        Some(Self { backup, color: Color(number()?), end: SeqNum::from_raw(number()?) })
+    }
+
+    /// Adds the label if a quarter of each limit is free. That leaves space for those that the cluster adds later.
+    pub fn save_in(&self, labels: &mut Labels) {
+        if labels.len() <= MAX_LABELS * 3 / 4 && bytes_of(labels) <= MAX_LABEL_BYTES * 3 / 4 {
+            let value = format!("{} {:x} {:x}", self.backup, self.color.0, self.end.to_raw());
+            labels.insert(Self::LABEL.to_owned(), value);
+        }
+    }
+}
+
+fn bytes_of(labels: &Labels) -> usize {
+    labels.iter().map(|(name, value)| name.len() + value.len()).sum()
+}
+
 /// Checks labels against their limits.
 ///
 /// # Errors
 /// `Unsupported`, with the limit that is exceeded.
 pub fn check(labels: &Labels) -> Result<(), Failure> {
-    let bytes: usize = labels.iter().map(|(name, value)| name.len() + value.len()).sum();
+    let bytes = bytes_of(labels);
     let is_invalid = |name: &&String| name.is_empty() || name.chars().any(|c| c == '=' || c.is_control());
     let what = if labels.len() > MAX_LABELS {
         format!("{} labels on a color: keep at most {MAX_LABELS}", labels.len())
@@ -127,6 +165,18 @@ mod tests {
             colors: vec![(Color(3), largest()), (Color(4), [].into())],
         };
         assert_eq!(LabelReply::of(&reply.to_answer(1)), Some(reply));
+    }
+
+    #[test]
+    fn a_restored_colors_label_has_a_fixed_layout_and_never_exceeds_the_limits() {
+        let origin = RestoredFrom { backup: "c/7".to_owned(), color: Color(26), end: SeqNum::from_raw(255) };
+        let mut labels = Labels::new();
+        origin.save_in(&mut labels);
+        assert_eq!(labels["flexlog.restored"], "c/7 1a ff");
+        assert_eq!(RestoredFrom::of(&labels).as_ref(), Some(&origin));
+        let mut full = largest();
+        origin.save_in(&mut full);
+        assert_eq!(full, largest());
     }
 
     #[test]

@@ -6,7 +6,9 @@ use std::process::Command;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use flexlog_client::{Client, NextOutcome};
-use flexlog_functions::{Ctx, Error, Functions, Keyed, LogStore, Mode, Store, Table, Worker};
+use flexlog_functions::{
+    ConsumedRecord, Consumer, Ctx, Error, Fun, Functions, Keyed, LogStore, Mode, Store, Table, Worker,
+};
 use flexlog_protocol::SeqNum;
 use flexlog_testkit::nodes::Nodes;
 use flexlog_testkit::process::{Process, Signal};
@@ -169,6 +171,55 @@ fn a_backup_under_load_restores_the_whole_application() {
             }
         }
     });
+}
+
+#[test]
+fn a_consumer_has_a_gap_only_if_its_color_comes_from_another_backup() {
+    const RECEIVE: Fun<ConsumedRecord, ()> = Fun::new("receive");
+    const COLORS: [&str; 3] = ["empty", "older", "same"];
+    let _turn = exclusive_turn();
+    let runtime = Runtime::new().unwrap();
+    let folder = memory_folder();
+    let backups = folder.path().join("backups");
+    let backups = backups.to_str().unwrap();
+    // Returns each consumer's gaps, once it has read this many records.
+    let consume = |nodes: &Nodes, records: [u64; 3]| {
+        runtime.block_on(async {
+            let worker = worker(&nodes.addresses(), &folder.path().join("cache")).await;
+            let functions = worker.on(RECEIVE, async |_: Ctx, _: ConsumedRecord| Ok(())).start().await.unwrap();
+            if functions.consumers().await.unwrap().is_empty() {
+                for color in COLORS {
+                    functions.set_consumer(color, Consumer::new(color, RECEIVE)).await.unwrap();
+                }
+            }
+            let gaps = async || {
+                let all = functions.consumers().await.unwrap();
+                let is_done = all.iter().map(|info| info.records).eq(records);
+                is_done.then(|| all.iter().map(|info| info.gaps).collect::<Vec<_>>())
+            };
+            eventually("the records are read", gaps).await
+        })
+    };
+
+    let nodes = Nodes::start(3);
+    for color in COLORS {
+        nodes.run(&["color", "create", color]);
+    }
+    nodes.run_with(&["append", "same"], "1\n");
+    nodes.run_with(&["append", "older"], "1\n");
+    assert_eq!(consume(&nodes, [0, 1, 1]), [0, 0, 0]);
+    nodes.run(&["backup", backups]);
+    nodes.run_with(&["append", "older"], "lost\n");
+    nodes.run(&["backup", backups]);
+    drop(nodes);
+
+    let nodes = Nodes::start(3);
+    nodes.run(&["restore", backups, "--id", "1", "--color", "older"]);
+    nodes.run(&["restore", backups, "--missing"]);
+    for color in COLORS {
+        nodes.run_with(&["append", color], "2\n");
+    }
+    assert_eq!(consume(&nodes, [1, 2, 2]), [0, 1, 0]);
 }
 
 #[test]

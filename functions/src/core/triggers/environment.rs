@@ -40,8 +40,9 @@ pub(crate) trait Source: Send + Sync {
     /// The color's current id.
     fn id(&self) -> Color;
 
-    /// Whether this is the color that had the id `saved`, and not a later one with the same name.
-    async fn is_same(&self, saved: Color) -> Result<bool, CallError>;
+    /// Whether this is the color that had the id `saved`, and not a later one with the same name. A restored
+    /// color counts if the application comes from the same backup, and its position `next` is within that.
+    async fn is_same(&self, saved: Color, next: SeqNum) -> Result<bool, CallError>;
 
     /// From the first number above the trim point to the tail.
     async fn extent(&self) -> Result<Range<SeqNum>, CallError>;

@@ -4,8 +4,8 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use flexlog_client::{Client, Event, FeedOptions, Log, NextOutcome, PrevOutcome, ReadError};
-use flexlog_protocol::labels::{KAFKA_PARTITIONS, MAX_KAFKA_PARTITIONS};
+use flexlog_client::{Client, ColorError, Event, FeedOptions, Log, NextOutcome, PrevOutcome, ReadError};
+use flexlog_protocol::labels::{KAFKA_PARTITIONS, MAX_KAFKA_PARTITIONS, RestoredFrom};
 use flexlog_protocol::{Color, SeqNum, Tag};
 use flexlog_text::spelling::nearest;
 use futures::StreamExt;
@@ -21,6 +21,7 @@ use crate::shell::traces;
 /// A tag's backlog is counted up to this many records. Beyond them every record of the color counts.
 const MAX_COUNTED: u64 = 10_000;
 
+#[derive(Clone)]
 pub(super) struct Cluster {
     pub client: Client,
     pub application: String,
@@ -78,7 +79,7 @@ impl Environment for Cluster {
 
     async fn source(&self, color: &str, tag: Option<Tag>) -> Result<Option<Box<dyn Source>>, CallError> {
         match self.client.existing_color(color).await {
-            Ok(log) => Ok(Some(Box::new(Records { log, tag }))),
+            Ok(log) => Ok(Some(Box::new(Records { cluster: self.clone(), log, tag }))),
             Err(error) if error.is_no_such_color() => Ok(None),
             Err(error) => Err(failure(error.is_retryable(), &error)),
         }
@@ -86,6 +87,7 @@ impl Environment for Cluster {
 }
 
 struct Records {
+    cluster: Cluster,
     log: Log,
     tag: Option<Tag>,
 }
@@ -96,8 +98,11 @@ impl Source for Records {
         self.log.color()
     }
 
-    async fn is_same(&self, saved: Color) -> Result<bool, CallError> {
-        self.log.is_same_color(saved).await.map_err(read_failure)
+    async fn is_same(&self, saved: Color, next: SeqNum) -> Result<bool, CallError> {
+        if self.log.is_same_color(saved).await.map_err(read_failure)? {
+            return Ok(true);
+        }
+        self.is_restored_with_application(saved, next).await.map_err(|error| failure(error.is_retryable(), &error))
     }
 
     async fn extent(&self) -> Result<Range<SeqNum>, CallError> {
@@ -131,6 +136,15 @@ impl Source for Records {
 }
 
 impl Records {
+    async fn is_restored_with_application(&self, saved: Color, next: SeqNum) -> Result<bool, ColorError> {
+        let Some(origin) = RestoredFrom::of(&self.log.labels().await?) else { return Ok(false) };
+        if origin.color != saved || next > origin.end {
+            return Ok(false);
+        }
+        let application = self.cluster.client.existing_color(&self.cluster.application).await?;
+        Ok(RestoredFrom::of(&application.labels().await?).is_some_and(|own| own.backup == origin.backup))
+    }
+
     /// Counts numbers, epoch by epoch, instead of reading the records. So holes between records count too.
     async fn backlog_of_color(&self, mut from: SeqNum) -> Result<Backlog, ReadError> {
         let mut backlog = Backlog::default();

@@ -4,11 +4,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use flexlog_protocol::ClusterId;
 use flexlog_protocol::api::{cursors_of, functions_state_of};
-use flexlog_protocol::labels::TRANSIENT;
+use flexlog_protocol::labels::{RestoredFrom, TRANSIENT};
 use flexlog_tree_config::ColorName;
 use flexlog_tree_config::access::composed;
 
-use super::manifest::{Entry, Manifest};
+use super::manifest::{Entry, Manifest, Summary};
 use super::topics::{empty_partitions, partition_suffixes};
 use super::{Error, Remarks, Repository, RestoreOptions};
 
@@ -57,6 +57,20 @@ fn absent_partitions<'a>(
     topics.flat_map(empty_partitions).filter(|entry| !known.contains(&composed(&entry.name))).collect()
 }
 
+/// Labels the colors of a backup that has a whole application, whose consumers then recognize them under their new ids.
+fn label_origins(entries: &mut [Entry], summary: &Summary, omitted: &[String]) {
+    let state_suffix = functions_state_of("");
+    let has_application = entries.iter().any(|entry| entry.name.ends_with(&state_suffix));
+    let omitted: BTreeSet<&String> = omitted.iter().collect();
+    for Entry { name, labels, image, .. } in entries {
+        labels.remove(RestoredFrom::LABEL);
+        if has_application && !omitted.contains(&*name) {
+            let backup = format!("{}/{}", summary.cluster, summary.time_ms);
+            RestoredFrom { backup, color: image.color, end: image.end.max(image.stable) }.save_in(labels);
+        }
+    }
+}
+
 /// The entries to restore, under the names that they are to get.
 pub(super) async fn entries(
     repository: &Repository,
@@ -66,6 +80,7 @@ pub(super) async fn entries(
 ) -> Result<Vec<Entry>, Error> {
     let Manifest { summary, mut entries, lost, omitted } = manifest;
     let id = summary.id;
+    label_origins(&mut entries, &summary, &omitted);
     let elsewhere = omitted.iter().chain(lost.colors.iter().map(|lost| &lost.name));
     for entry in absent_partitions(&entries, elsewhere, &options.names) {
         remark(&format!("the Kafka partition '{}' did not exist at backup {id}, so it counts as empty", entry.name));
