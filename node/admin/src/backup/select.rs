@@ -11,6 +11,7 @@ use flexlog_tree_config::access::composed;
 use super::manifest::{Entry, Manifest, Summary};
 use super::topics::{empty_partitions, partition_suffixes};
 use super::{Error, Remarks, Repository, RestoreOptions};
+use crate::similar;
 
 /// The id of the newest backup of `preferred`, or of any cluster if that has none. Says which it chose if the
 /// repository has backups of several clusters.
@@ -95,7 +96,10 @@ pub(super) async fn entries(
     // What each wanted color's name adds to the name that was given.
     let mut suffixes = BTreeMap::new();
     for name in &options.names {
-        let unknown = || Error::Impossible(format!("backup {id} has no color '{name}': check the name, or `--id`"));
+        let unknown = || {
+            let hint = similar::hint(similar::closest(name, &known));
+            Error::Impossible(format!("backup {id} has no color '{name}'{hint}: check the name, or `--id`"))
+        };
         let name = resolve(&known, name).ok_or_else(unknown)?;
         let partitions =
             entries.iter().filter(|entry| entry.name == name).flat_map(|it| partition_suffixes(&it.labels));

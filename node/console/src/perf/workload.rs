@@ -1,4 +1,4 @@
-//! The phases of `flexlog perf`: appends, random reads, and a scan. Every record read is compared with what was written.
+//! The phases of `flexlog perf`: appends, random reads, and a scan. Every record read is verified.
 
 use std::time::{Duration, Instant};
 
@@ -39,7 +39,7 @@ pub(super) async fn run(log: &Log, limit: u64, args: &PerfArgs) -> Result<[Measu
     Ok([appends, reads, scan(log, &written, args).await?])
 }
 
-/// Keeps requests in flight until `limit` were sent or the time is up, and sends at least one. Each returns its latency.
+/// Keeps requests in flight until `limit` were sent or the time is up, and sends at least one. Each times itself.
 async fn closed_loop<T, F: Future<Output = Result<(Duration, T), Stop>>>(
     name: &'static str,
     limit: u64,
