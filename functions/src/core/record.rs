@@ -115,12 +115,37 @@ pub(crate) struct Signature {
     /// Of an effect: a hash of its arguments, or 0 if they are unknown.
     #[serde(skip)]
     pub fingerprint: u32,
+    /// Of an effect: a text by which its handler recognizes it in a replay. Empty if there is none.
+    #[serde(skip)]
+    pub memo: Box<str>,
+}
+
+/// How the SDKs begin a result that JSON cannot express. Earlier SDKs would take it for data.
+const ENVELOPES: [&str; 2] = [r#"{"$flexlog":["result","#, r#"{"flexlog.python":["#];
+/// Follows the name of an effect with such a result. An earlier worker finds a mismatch, and shows this text.
+const ENVELOPE_MARK: &str = " (its result has a newer format: upgrade this worker)";
+
+pub(crate) fn is_envelope(json: &str) -> bool {
+    ENVELOPES.iter().any(|start| json.starts_with(*start))
 }
 
 impl Signature {
     /// That of a record which belongs to no operation of the function.
     pub fn of_runtime(what: &str) -> Self {
-        Self { what: what.to_owned(), arguments: 0, fingerprint: 0 }
+        Self { what: what.to_owned(), arguments: 0, fingerprint: 0, memo: Box::default() }
+    }
+
+    /// The signature to record with this answer.
+    pub fn for_answer(mut self, answer: &Answer) -> Self {
+        if answer.as_deref().is_ok_and(is_envelope) {
+            self.what.push_str(ENVELOPE_MARK);
+        }
+        self
+    }
+
+    /// The kind and the name, without the mark of an envelope.
+    pub fn name(&self) -> &str {
+        self.what.strip_suffix(ENVELOPE_MARK).unwrap_or(&self.what)
     }
 }
 

@@ -175,7 +175,7 @@ impl Request {
             Self::Invalid(_) => ("invalid operation".to_owned(), 0),
         };
         let fingerprint = if let Self::Run { fingerprint, .. } = self { *fingerprint } else { 0 };
-        Signature { what, arguments: arguments as u32, fingerprint }
+        Signature { what, arguments: arguments as u32, fingerprint, memo: Box::default() }
     }
 }
 

@@ -105,6 +105,12 @@ impl Replay {
         });
         let settled: HashSet<u32> = answered.chain(body.callees.keys().copied()).collect();
         let positions = settled.iter().chain(body.signatures.keys()).filter(|position| **position != TURN);
+        // An answered effect gets no memo afterwards, so that its answer is the same when it is sent ahead.
+        let mut memos = body.memos.clone();
+        for position in &settled {
+            memos.entry(*position).or_default();
+        }
+        ctx.mailbox().memos = memos;
         Self {
             ctx,
             function: Function::default(),
@@ -317,16 +323,20 @@ impl Replay {
     ) -> Result<bool, Stop> {
         debug_assert_eq!(position, self.next_position, "positions have no gaps");
         self.next_position += 1;
-        let signature = request.signature();
+        let mut signature = request.signature();
+        if matches!(request, Request::Run { .. }) {
+            signature.memo = self.ctx.memo(position);
+        }
         let journaled = body.signatures.get(&position);
         if let Some(journaled) = journaled
-            && (journaled.what != signature.what || journaled.arguments != signature.arguments)
+            && (journaled.name() != signature.name() || journaled.arguments != signature.arguments)
             && *journaled != request.legacy_signature()
         {
-            let how = if journaled.what == signature.what { " with other arguments" } else { "" };
+            let how = if journaled.name() == signature.name() { " with other arguments" } else { "" };
             return Err(mismatch(format_args!(
                 "its operation {position} was '{}', and is '{}' now{how}",
-                journaled.what, signature.what
+                journaled.name(),
+                signature.what
             )));
         }
         let fingerprint = signature.fingerprint;
@@ -503,7 +513,7 @@ impl Replay {
 }
 
 fn not_made(position: u32, body: &Snapshot) -> Stop {
-    let what = body.signatures.get(&position).map_or("an answer", |signature| &*signature.what);
+    let what = body.signatures.get(&position).map_or("an answer", Signature::name);
     mismatch(format_args!("it no longer makes its operation {position}, which was '{what}'"))
 }
 

@@ -500,7 +500,7 @@ impl Scheduler {
             let (position, signature, answer) = outcome?;
             self.appending.take_if(|appending| *appending == position);
             if self.running.remove(&position).is_some() {
-                self.log(Event::Step { position, signature, answer });
+                self.log(Event::Step { position, signature: signature.for_answer(&answer), answer });
             }
         }
         while let Poll::Ready(Some((event, waiter))) = self.recordings.poll_next_unpin(context) {

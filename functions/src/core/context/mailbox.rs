@@ -65,6 +65,8 @@ pub(in crate::core) struct Mailbox {
     pub saw_cancellation: bool,
     /// The requests of code that has not received the cancellation, although other code has.
     pub unaware: BTreeSet<u32>,
+    /// The first memo of each of a handler's effects.
+    pub memos: BTreeMap<u32, Box<str>>,
     pub now: u64,
     pub draws: u64,
     /// The answers to submitted operations, in order.

@@ -71,6 +71,18 @@ impl Ctx {
         self.mailbox().unaware.insert(position);
     }
 
+    /// Keeps the memo of the effect that is about to be submitted at this position, unless the journal has one.
+    pub(crate) fn keep_memo(&self, position: u32, memo: Box<str>) {
+        if !memo.is_empty() {
+            self.mailbox().memos.entry(position).or_insert(memo);
+        }
+    }
+
+    /// Empty if the operation has none.
+    pub(crate) fn memo(&self, position: u32) -> Box<str> {
+        self.mailbox().memos.get(&position).cloned().unwrap_or_default()
+    }
+
     /// From now on only [`Ctx::observe_cancellation`] does so, and not the completion of an [`Op`].
     pub(crate) fn forward_cancellations(&self) {
         self.mailbox().forwarded_cancellations.get_or_insert_default();

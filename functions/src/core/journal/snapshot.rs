@@ -47,6 +47,9 @@ pub(in crate::core) struct Snapshot {
     /// The known [fingerprints](Signature::fingerprint), which the JSON of a signature lacks.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub fingerprints: BTreeMap<u32, u32>,
+    /// Likewise the [memos](Signature::memo).
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub memos: BTreeMap<u32, Box<str>>,
     /// The promises that the function no longer waits for.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub dropped: BTreeSet<u32>,
@@ -140,7 +143,10 @@ impl Snapshot {
         }
     }
 
-    fn sign(&mut self, position: u32, signature: Signature) {
+    fn sign(&mut self, position: u32, mut signature: Signature) {
+        if !signature.memo.is_empty() {
+            self.memos.insert(position, std::mem::take(&mut signature.memo));
+        }
         if signature.fingerprint != 0 {
             self.fingerprints.insert(position, signature.fingerprint);
         }
@@ -151,6 +157,7 @@ impl Snapshot {
         let stays = |position: u32| position < first || position == TURN;
         let is_kept = |step: &Step| !matches!(step.input, Input::Answer(at, _) | Input::Promised(at, _) if !stays(at));
         self.signatures.retain(|position, _| stays(*position));
+        self.memos.retain(|position, _| stays(*position));
         self.fingerprints.retain(|position, _| stays(*position));
         // The replay records again which promises it drops.
         self.dropped.clear();
@@ -182,7 +189,7 @@ impl Snapshot {
         let omitted = limit / 2..count.saturating_sub(limit - limit / 2);
         let kept = answers.into_iter().enumerate().filter(|(nth, _)| !omitted.contains(nth));
         let items = kept.map(|(_, (position, (at, answer)))| {
-            let what = preview(self.signatures.get(&position).map_or("from outside", |known| &known.what), bytes);
+            let what = preview(self.signatures.get(&position).map_or("from outside", Signature::name), bytes);
             let what = if let Some(callee) = self.callees.get(&position) { format!("{what} {callee}") } else { what };
             let answer = answer.map(|answer| match answer {
                 Ok(json) => Ok(preview(json, bytes)),

@@ -1,7 +1,7 @@
 //! Fields that follow an entry in its payload. Older programs stop reading before them, and are correct without them.
 //!
 //! ```text
-//! format | Entry | Trailer, unless all its fields have their defaults
+//! format | Entry | Trailer, unless it has only defaults and nothing follows | the memo, if there is one
 //! ```
 
 use serde::{Deserialize, Serialize};
@@ -17,14 +17,22 @@ struct Trailer {
 
 pub(super) fn append(event: &Event, payload: Vec<u8>) -> postcard::Result<Vec<u8>> {
     let mut trailer = Trailer::default();
+    let mut memo = "";
     match event {
-        Event::Step { signature, .. } => trailer.fingerprint = signature.fingerprint,
+        Event::Step { signature, .. } => {
+            trailer.fingerprint = signature.fingerprint;
+            memo = &signature.memo;
+        }
         Event::Progress { signature, is_dropped, .. } => {
             trailer.fingerprint = signature.fingerprint;
             trailer.is_dropped = *is_dropped;
+            memo = &signature.memo;
         }
         Event::Pin(pin) => trailer.parked.clone_from(&pin.parked),
         _ => {}
+    }
+    if !memo.is_empty() {
+        return postcard::to_extend(&(trailer, memo), payload);
     }
     if trailer == Trailer::default() { Ok(payload) } else { postcard::to_extend(&trailer, payload) }
 }
@@ -35,11 +43,16 @@ pub(super) fn decode(bytes: &[u8]) -> postcard::Result<Entry> {
     if rest.is_empty() {
         return Ok(entry);
     }
-    let trailer: Trailer = postcard::from_bytes(rest)?;
+    let (trailer, rest) = postcard::take_from_bytes::<Trailer>(rest)?;
+    let memo: &str = if rest.is_empty() { "" } else { postcard::from_bytes::<&str>(rest)? };
     match &mut entry.event {
-        Event::Step { signature, .. } => signature.fingerprint = trailer.fingerprint,
+        Event::Step { signature, .. } => {
+            signature.fingerprint = trailer.fingerprint;
+            signature.memo = memo.into();
+        }
         Event::Progress { signature, is_dropped, .. } => {
             signature.fingerprint = trailer.fingerprint;
+            signature.memo = memo.into();
             *is_dropped = trailer.is_dropped;
         }
         Event::Pin(pin) => pin.parked = trailer.parked,
@@ -56,7 +69,7 @@ mod tests {
     #[test]
     fn an_older_program_reads_an_entry_without_its_trailer() {
         let step = |fingerprint| {
-            let signature = Signature { what: "f".to_owned(), arguments: 0, fingerprint };
+            let signature = Signature { fingerprint, ..Signature::of_runtime("f") };
             Entry { at: 9, id: Id(7), event: Event::Step { position: 1, signature, answer: Ok("5".to_owned()) } }
         };
         let payload = step(6).record(false).payload;
@@ -64,5 +77,25 @@ mod tests {
         assert_eq!(step(0).record(false).payload, payload.slice(..11));
         assert_eq!(Entry::of(&payload), Ok(step(6)));
         assert_eq!(postcard::from_bytes::<Entry>(&payload[1..]).unwrap(), step(0));
+    }
+
+    #[test]
+    fn a_memo_follows_the_trailer() {
+        let step = || {
+            let signature = Signature { memo: "m".into(), ..Signature::of_runtime("f") };
+            Entry { at: 9, id: Id(7), event: Event::Step { position: 1, signature, answer: Ok("5".to_owned()) } }
+        };
+        let payload = step().record(false).payload;
+        assert_eq!(&*payload, [3, 9, 7, 2, 1, 1, b'f', 0, 0, 1, b'5', 0, 0, 0, 1, b'm']);
+        assert_eq!(Entry::of(&payload), Ok(step()));
+    }
+
+    #[test]
+    fn an_older_program_finds_another_operation_where_the_result_is_an_envelope() {
+        let sign = |json: &str| Signature::of_runtime("run f").for_answer(&Ok(json.to_owned()));
+        assert_eq!(sign("5").what, "run f");
+        let marked = sign(r#"{"flexlog.python":["bytes",""]}"#);
+        assert_eq!(marked.what, "run f (its result has a newer format: upgrade this worker)");
+        assert_eq!(marked.name(), "run f");
     }
 }

@@ -28,7 +28,7 @@ use super::endpoint::{Endpoint, Fault};
 use super::fields::Json;
 use super::outage::{EffectOutage, Outage, Outcome};
 use crate::Ctx;
-use crate::core::context::{Effect, Request, Try};
+use crate::core::context::{Delivery, Effect, Request, Try};
 use crate::core::record::Answer;
 
 /// How long a handler that has just answered may take to answer within a stream.
@@ -96,7 +96,10 @@ impl Function {
             let turn = call.take_turn(&message).await;
             match call.apply(message, turn) {
                 Ok(Some(answer)) => return answer,
-                Ok(None) => message = messages::answer(&call.ctx.next_delivery().await).into(),
+                Ok(None) => {
+                    let delivery = call.ctx.next_delivery().await;
+                    message = call.answer(&delivery);
+                }
                 Err(why) => return super::get_stuck(&call.ctx, why).await,
             }
         }
@@ -104,6 +107,10 @@ impl Function {
 }
 
 impl Call {
+    fn answer(&self, delivery: &Delivery) -> Arc<str> {
+        messages::answer(delivery, &self.ctx.memo(delivery.position)).into()
+    }
+
     async fn take_turn(&mut self, message: &Arc<str>) -> Turn {
         if let Some((guess, turn)) = self.ahead.pop_front() {
             if guess == *message {
@@ -117,7 +124,8 @@ impl Call {
         }
         let mut messages = vec![Arc::clone(message)];
         if self.may_look_ahead && !self.ctx.is_live() {
-            messages.extend(self.ctx.upcoming().await.iter().map(|delivery| messages::answer(delivery).into()));
+            let upcoming = self.ctx.upcoming().await;
+            messages.extend(upcoming.iter().map(|delivery| self.answer(delivery)));
         }
         let (first, rest) = self.ctx.consult(self.request_turns(&messages)).await;
         self.ahead = messages.into_iter().skip(1).zip(rest).collect();
@@ -175,12 +183,14 @@ impl Call {
         for action in actions {
             match action {
                 Action::Submit { op, request, is_shielded } => self.submit(op, request, is_shielded)?,
-                Action::Effect { op, name, retry, is_shielded, is_started, fingerprint } => {
+                Action::Effect { op, name, retry, is_shielded, is_started, fingerprint, memo } => {
+                    self.ctx.keep_memo(op, memo);
                     let started = if is_started { started.pop_front() } else { None };
                     let effect = RemoteEffect {
                         shared: Arc::clone(&self.shared),
                         op,
                         name: name.clone(),
+                        memo: self.ctx.memo(op),
                         turns,
                         started: Mutex::new(started),
                         outage: EffectOutage::new(&self.ctx, &self.shared.function.endpoint.name, &retry),
@@ -271,6 +281,7 @@ struct RemoteEffect {
     shared: Arc<Shared>,
     op: u32,
     name: String,
+    memo: Box<str>,
     /// The length of the history when the function made it.
     turns: usize,
     /// The first attempt, if the handler has started it eagerly.
@@ -292,7 +303,11 @@ impl RemoteEffect {
         let mut started = self.started.lock().take();
         loop {
             let attempt = started.take().unwrap_or_else(|| {
-                self.shared.attempt(id, messages::attempt(self.op, &self.name, &this_try).into(), self.turns)
+                self.shared.attempt(
+                    id,
+                    messages::attempt(self.op, &self.name, &self.memo, &this_try).into(),
+                    self.turns,
+                )
             });
             if let Some(outcome) = attempt.outcome().await {
                 return outcome;

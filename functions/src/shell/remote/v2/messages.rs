@@ -4,13 +4,12 @@ use serde::Deserialize;
 use serde_json::Value;
 
 use crate::core::context::{Delivery, Request, Try, TryError};
-use crate::core::record::Answer;
+use crate::core::record::{Answer, is_envelope};
 use crate::shell::remote::fields::{Json, Record, SCAN_LIMIT, attempt_error, check_retry, duration, json_text, quoted};
 use crate::{Ctx, Error, Recipient, Retry};
 
 pub(super) const DESCRIBE: &str = r#"{"describe":{}}"#;
-/// How the SDKs begin a result that JSON cannot express. An SDK that would take it for data refuses `encoded_answer`.
-const ENVELOPES: [&str; 2] = [r#"{"$flexlog":["result","#, r#"{"flexlog.python":["#];
+const MAX_MEMO_BYTES: usize = 1024;
 
 /// Line breaks in JSON are white space, and would end the line of the request.
 fn on_one_line(message: String) -> String {
@@ -30,13 +29,19 @@ pub(super) fn start(ctx: &Ctx, function: &str, version: u32, input: &str) -> Str
     ))
 }
 
-pub(super) fn answer(delivery: &Delivery) -> String {
+fn memo_field(memo: &str) -> String {
+    if memo.is_empty() { String::new() } else { format!(r#","memo":{}"#, quoted(memo)) }
+}
+
+pub(super) fn answer(delivery: &Delivery, memo: &str) -> String {
+    let memo = memo_field(memo);
     let Delivery { position, now, .. } = delivery;
     let cancellation = if delivery.is_cancellation { r#","cancellation":true"# } else { "" };
-    let head = format_args!(r#""op":{position},"now":{now}{cancellation}"#);
+    let head = format_args!(r#""op":{position},"now":{now}{cancellation}{memo}"#);
     match &delivery.answer {
         Ok(json) => {
-            let kind = if ENVELOPES.iter().any(|start| json.starts_with(*start)) { "encoded_answer" } else { "answer" };
+            // An SDK that would take an envelope for data refuses this name.
+            let kind = if is_envelope(json) { "encoded_answer" } else { "answer" };
             on_one_line(format!(r#"{{"{kind}":{{{head},"done":{json}}}}}"#))
         }
         Err(error) => {
@@ -67,8 +72,9 @@ pub(super) struct AttemptId {
     pub number: u32,
 }
 
-pub(super) fn attempt(op: u32, name: &str, Try { number, once }: &Try) -> String {
-    format!(r#"{{"attempt":{{"op":{op},"number":{number},"name":{},"once":{}}}}}"#, quoted(name), quoted(once))
+pub(super) fn attempt(op: u32, name: &str, memo: &str, Try { number, once }: &Try) -> String {
+    let memo = memo_field(memo);
+    format!(r#"{{"attempt":{{"op":{op},"number":{number}{memo},"name":{},"once":{}}}}}"#, quoted(name), quoted(once))
 }
 
 pub(super) fn abort(AttemptId { op, number }: AttemptId) -> String {
@@ -86,8 +92,20 @@ pub(super) enum Reply {
 
 /// Something that the function does within a turn.
 pub(super) enum Action {
-    Submit { op: u32, request: Request, is_shielded: bool },
-    Effect { op: u32, name: String, retry: Retry, is_shielded: bool, is_started: bool, fingerprint: u32 },
+    Submit {
+        op: u32,
+        request: Request,
+        is_shielded: bool,
+    },
+    Effect {
+        op: u32,
+        name: String,
+        retry: Retry,
+        is_shielded: bool,
+        is_started: bool,
+        fingerprint: u32,
+        memo: Box<str>,
+    },
     Drop(u32),
     Observed,
     Unaware,
@@ -136,6 +154,7 @@ enum Message {
         shield: Option<bool>,
         started: Option<bool>,
         arguments: Option<u32>,
+        memo: Option<Box<str>>,
     },
     Sleep {
         op: u32,
@@ -281,13 +300,17 @@ impl Reply {
             }
             Message::Call(callee) => callee.submit(true),
             Message::Send(callee) => callee.submit(false),
-            Message::Effect { op, name, retry, shield, started, arguments } => Self::Action(Action::Effect {
+            Message::Effect { memo: Some(memo), .. } if memo.len() > MAX_MEMO_BYTES => {
+                return Err(unreadable(&format!("a memo has at most {MAX_MEMO_BYTES} bytes")));
+            }
+            Message::Effect { op, name, retry, shield, started, arguments, memo } => Self::Action(Action::Effect {
                 op,
                 name,
                 retry: check_retry(retry.unwrap_or_default().into()).map_err(|why| unreadable(&why))?,
                 is_shielded: shield == Some(true),
                 is_started: started == Some(true),
                 fingerprint: arguments.unwrap_or_default(),
+                memo: memo.unwrap_or_default(),
             }),
             Message::Sleep { op, seconds, until, shield } => match (seconds, until) {
                 (Some(seconds), None) => submit(op, Request::Sleep(duration(seconds)), shield),
@@ -341,6 +364,7 @@ fn meaning(line: &str) -> Option<(Value, Option<u64>)> {
     if let Some(Value::Object(effect)) = message.get_mut("effect") {
         effect.remove("started");
         effect.remove("retry");
+        effect.remove("memo");
         fingerprint = effect.remove("arguments").and_then(|value| value.as_u64());
     }
     if let Some(Value::Object(idle)) = message.get_mut("idle") {
@@ -362,6 +386,13 @@ mod tests {
     use super::*;
 
     #[test]
+    fn a_memo_is_returned_and_not_compared() {
+        let delivery = Delivery { position: 0, answer: Ok("1".to_owned()), now: 0, is_cancellation: false };
+        assert_eq!(answer(&delivery, "a"), r#"{"answer":{"op":0,"now":0,"memo":"a","done":1}}"#);
+        assert!(is_repeated(r#"{"effect":{"op":0,"memo":"a"}}"#, r#"{"effect":{"op":0,"memo":"b"}}"#));
+    }
+
+    #[test]
     fn only_an_envelope_is_an_encoded_answer() {
         for (json, kind) in [
             (r#"{"$flexlog":["result",1]}"#, "encoded_answer"),
@@ -369,7 +400,7 @@ mod tests {
             ("[\t\t\t 1]", "answer"),
         ] {
             let delivery = Delivery { position: 0, answer: Ok(json.to_owned()), now: 0, is_cancellation: false };
-            assert_eq!(answer(&delivery), format!(r#"{{"{kind}":{{"op":0,"now":0,"done":{json}}}}}"#));
+            assert_eq!(answer(&delivery, ""), format!(r#"{{"{kind}":{{"op":0,"now":0,"done":{json}}}}}"#));
         }
     }
 }
