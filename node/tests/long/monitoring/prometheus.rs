@@ -26,11 +26,12 @@ fn whole(port: &Port) -> Scrape {
     port.until_metrics("the number of colors", |scrape| !scrape.values("flexlog_colors").is_empty())
 }
 
-/// The metrics that a text names. `flexlog_node` and its like are targets of the log.
+/// The metrics that a text names. `flexlog_node` and its like are targets of the log, and
+/// `flexlog_functions_` is the prefix of a worker's metrics.
 fn names(text: &str) -> BTreeSet<&str> {
     let words = text.split(|char: char| !char.is_ascii_alphanumeric() && char != '_');
     let is_metric = |word: &&str| word.starts_with("flexlog_") || word.starts_with("process_");
-    let is_crate = |word: &&str| ["flexlog_node", "flexlog_engine"].contains(word);
+    let is_crate = |word: &&str| ["flexlog_node", "flexlog_engine", "flexlog_functions_"].contains(word);
     // Only `flexlog serve` has these, and `serve/status.rs` checks them.
     let words = words.filter(|word| !word.starts_with("flexlog_placement_"));
     words.filter(is_metric).filter(|word| !is_crate(word)).map(|word| word.trim_end_matches("_bucket")).collect()
