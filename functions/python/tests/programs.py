@@ -59,7 +59,7 @@ class Input(BaseModel):
     at: datetime = Field(default_factory=lambda: datetime.now(timezone.utc))
 
 
-async def echo(value: Any) -> Any:
+async def echo(value: Any, *_fresh: object) -> Any:
     return value
 
 
@@ -91,9 +91,10 @@ class Program:
             case 2:
                 await ctx.run("step", decline, path)
             case 3 | 4 | 5:
-                assert await ctx.run("step", echo, value, returns=hint) == value
+                assert await ctx.run("step", echo, value, uuid4(), returns=hint) == value
             case _:
                 assert await ctx.run("step", lambda: value) == value
+                assert (await ctx.run("step", echo, {path: Size.SMALL}))[path] is Size.SMALL
         return [value, ctx.random()]
 
     async def caught(self, path: str) -> Any:
@@ -107,7 +108,7 @@ class Program:
         if len(path) >= dice.randint(2, 3):
             return await self.leaf(path, dice)
         paths = [f"{path}{index}" for index in range(dice.randint(2, 3))]
-        match dice.randrange(8 if self.input.is_released else 11):
+        match dice.randrange(8 if self.input.is_released else 12):
             case 0:
                 return await asyncio.gather(*map(self.node, paths))
             case 1:
@@ -139,7 +140,14 @@ class Program:
             case 10:
                 groups, _ = await asyncio.wait({asyncio.gather(self.caught(each)) for each in paths})
                 return [each.result() for each in groups]
+            case 11:
+                queue: asyncio.Queue[Any] = asyncio.Queue()
+                tasks = [asyncio.create_task(self.report(queue, each)) for each in paths[1:]]
+                return [await self.caught(paths[0]), *[await queue.get() for _ in tasks]]
         return [await self.caught(each) for each in paths]
+
+    async def report(self, queue: asyncio.Queue[Any], path: str) -> None:
+        await queue.put(await self.caught(path))
 
     async def limited(self, slots: asyncio.Semaphore, path: str) -> Any:
         async with slots:
@@ -191,6 +199,7 @@ async def run(job: Job) -> list[Turn]:
                 is_cancelling = False
             elif kind not in ("idle", "unaware"):
                 waiting[fields["op"]] = kind, fields | {"is_unaware": is_unaware}
+                fields.pop("memo", None)
             is_unaware = kind == "unaware"
         is_cancelling = is_cancelling or len(turns) == cancelled_at
         kind, fields = waiting.pop(dice.choice(list(waiting)))
@@ -199,6 +208,8 @@ async def run(job: Job) -> list[Turn]:
         else:
             outcome = await perform(stream, kind, fields, is_cancelling or fields["is_unaware"])
             message = {"answer": {"op": fields["op"], "now": NOW + len(turns), **outcome}}
+            if "memo" in fields:
+                message["answer"]["memo"] = fields["memo"]
 
 
 async def perform(stream: Stream, kind: str, fields: Message, is_cancelling: bool) -> Message:

@@ -43,9 +43,14 @@ def pairs_of_runs(is_released: bool, **variables: str) -> Iterator[tuple[int, li
             yield job["seed"], first[job["seed"]], turns
 
 
+def without_memos(turns: list[Turn]) -> object:
+    """They have hashes of fresh arguments."""
+    return json.loads(json.dumps(turns), object_hook=lambda fields: fields | {"memo": None})
+
+
 def test_random_programs_are_the_same_with_and_without_replays() -> None:
     for seed, first, replayed in pairs_of_runs(is_released=False):
-        assert replayed == first, f"seed {seed}"
+        assert without_memos(replayed) == without_memos(first), f"seed {seed}"
 
 
 def test_calls_that_began_under_the_released_sdk_finish(tmp_path: Path) -> None:

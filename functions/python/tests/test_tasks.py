@@ -225,3 +225,46 @@ def test_a_call_finishes_whose_cancellation_an_earlier_sdk_has_lost(revision: in
         replay.answer(message["answer"])
     assert lines.count('{"unaware":{}}') == revision
     assert lines[-1] == '{"end":{"done":"shipped"}}'
+
+
+@pytest.mark.parametrize("channel", ["event", "is_set", "queue", "future", "earlier event", "earlier item", "unread"])
+def test_a_message_that_is_read_later_passes_a_cancellation_on(channel: str) -> None:
+    async def main(ctx: Context) -> str:
+        event, queue, future = asyncio.Event(), asyncio.Queue[str](), asyncio.get_running_loop().create_future()
+        if channel.startswith("earlier"):
+            event.set()
+            queue.put_nowait("work")
+
+        async def watch() -> None:
+            await handles(ctx)
+            event.set()
+            await queue.put("stop")
+            future.set_result(None)
+
+        watcher = asyncio.create_task(watch())
+        await ctx.shielded().signal("packed")
+        assert watcher.done()
+        if channel.endswith("event"):
+            await event.wait()
+        elif channel == "is_set":
+            assert event.is_set()
+        elif channel != "unread":
+            await (future if channel == "future" else queue.get())
+        with contextlib.suppress(Cancelled):
+            return await ctx.run("undo", str, "ran")
+        return "cancelled"
+
+    worker, call = start(main)
+    worker.cancel(call.id)
+    call.signal("packed")
+    assert call.result() == ("cancelled" if channel.startswith(("earlier", "unread")) else "ran")
+
+
+@pytest.mark.parametrize("name", ["", "é" * 129])
+def test_an_invalid_signal_name_fails_the_operation(name: str) -> None:
+    async def main(ctx: Context) -> None:
+        for operation in ctx.signal(name), ctx.send_signal(ctx.id, name):
+            with pytest.raises(Failed, match="1 to 256 bytes"):
+                await operation
+
+    run(main)

@@ -2,11 +2,13 @@
 
 import asyncio
 import datetime as dt
+import enum
 import functools
 import itertools
 import secrets
 import time
 import uuid
+from collections import Counter
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field, make_dataclass
 from decimal import Decimal
@@ -17,11 +19,12 @@ import pytest
 from pydantic import BaseModel, Field, HttpUrl, PositiveInt, SecretStr
 
 from flexlog_functions import App, Context, Failed, Function, KafkaRecord, Stuck, Table
-from flexlog_functions._fingerprint import fingerprint
-from flexlog_functions._results import record
+from flexlog_functions._errors import Misuse
+from flexlog_functions._fingerprint import memo_of
+from flexlog_functions._results import record_plainly
 from flexlog_functions._run import Run
 from flexlog_functions.testing import Nondeterminism, Worker
-from programs import Approved, Declined, Line, Size
+from programs import Approved, Declined, Line, Size, echo
 from test_functions import run
 from wire import start
 
@@ -284,30 +287,16 @@ def test_what_a_call_makes_once_for_its_effects_is_not_compared() -> None:
     assert run(main) == ["ann", "bob"]
 
 
-def test_variables_that_tell_effects_apart_are_compared() -> None:
-    numbers = itertools.count()
-
-    async def in_loop(ctx: Context) -> None:
-        for _ in range(2):
-            number = next(numbers)
-            await ctx.run("post", lambda: number)  # noqa: B023
-
-    async def changed(ctx: Context) -> None:
-        body = {}
-        body["number"] = next(numbers)
-        await ctx.run("post", lambda: body)
-        await ctx.run("post", lambda: body)
-
-    for main in in_loop, changed:
-        with pytest.raises(Nondeterminism, match="arguments"):
-            run(main)
-
-
 def test_the_fingerprint_is_fixed_and_bounded() -> None:
     cycle: list[Any] = []
     cycle += [cycle] * 1000
-    # Calls in progress depend on this very number.
-    assert fingerprint(str, ("é", 1, 1.5, NOON, DECLINED.model_copy(), Size.SMALL, cycle), None) == 1187677035
+    arguments = "é", 1, 1.5, NOON, DECLINED.model_copy(), Size.SMALL, cycle
+    # Calls in progress depend on this very text.
+    assert (
+        memo_of(str, arguments, None, None)
+        == "~0 e048d3e ~6d12cf46 ~875c9bba c77fa53a 918911df 3f39b042 91fad2ab 89b9160 27787f52"
+    )
+    assert len(memo_of(str, ([[list(range(7))] * 7],) * 99, None, None)) < 1024
 
 
 def test_a_kafka_record_has_its_key_and_headers() -> None:
@@ -318,10 +307,43 @@ def test_a_kafka_record_has_its_key_and_headers() -> None:
     assert [header.data for header in record.headers] == ["é".encode(), b"\xff", None]
 
 
-def test_a_result_that_earlier_sdks_accept_stays_plain() -> None:
-    assert record(Size.SMALL, Any) == Size.SMALL.value
-    assert record({"sizes": [Size.SMALL]}, dict[str, Any]) == {"sizes": [Size.SMALL.value]}
-    assert "flexlog.python" in record(Size.SMALL, str | Size)
+def test_an_earlier_worker_gets_no_envelope() -> None:
+    assert record_plainly({"sizes": [Size.SMALL]}, dict[str, Any], "e") == {"sizes": [Size.SMALL.value]}
+    for value, hint in (Size.SMALL, str | Size), (b"", Any), (DECLINED, Any):
+        with pytest.raises(Misuse, match=r"newer workers.*--answer"):
+            record_plainly(value, hint, "e")
+
+
+class Rights(enum.IntFlag):
+    READ = 1
+    WRITE = 2
+
+
+class Sku(str):
+    def __repr__(self) -> str:
+        return f"Sku({self})"
+
+
+@pytest.mark.parametrize(
+    "value", [Size.SMALL, Rights.READ | Rights.WRITE, Sku("a"), Counter([Size.SMALL]), {Size.SMALL: [1, Rights.READ]}]
+)
+def test_a_result_that_equals_its_json_keeps_its_class(value: Any) -> None:
+    cases: list[Any] = [(value, Any), ({"a": value}, dict[str, Any]), (Box(value), Box), ((value,), tuple)]
+
+    async def main(ctx: Context) -> str:
+        return repr([await ctx.run("make", echo, each, returns=hint) for each, hint in cases])
+
+    assert run(main) == repr([each for each, _ in cases])
+
+
+def test_an_enum_that_the_function_defines_keeps_its_class() -> None:
+    async def main(ctx: Context) -> bool:
+        class Status(enum.IntEnum):
+            DECLINED = 1
+
+        return await ctx.run("charge", lambda: Status.DECLINED) is Status.DECLINED
+
+    assert run(main)
 
 
 def test_a_generated_uuid_needs_the_seed() -> None:
@@ -346,25 +368,3 @@ def test_the_only_effect_of_a_name_may_take_fresh_arguments() -> None:
         return done + [await ctx.run(f"post {each}", post, each, secrets.token_hex()) for each in "cd"]
 
     assert run(main) == list("abcd")
-
-
-def test_the_first_of_several_effects_is_compared() -> None:
-    numbers = itertools.count()
-
-    async def one(ctx: Context) -> None:
-        await ctx.run("post", int, next(numbers))
-
-    async def twice(ctx: Context) -> None:
-        await one(ctx)
-        await one(ctx)
-
-    async def together(ctx: Context) -> None:
-        await asyncio.gather(*map(one, [ctx, ctx]))
-
-    async def in_turn(ctx: Context) -> None:
-        for _ in range(2):
-            await asyncio.create_task(one(ctx))
-
-    for main in twice, together, in_turn:
-        with pytest.raises(Nondeterminism, match='"op":0,'):
-            run(main)

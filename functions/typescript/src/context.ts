@@ -7,7 +7,6 @@ import {
   type Table,
   type Target,
   checkRecipient,
-  checkSignalName,
   checkTarget,
 } from "./definitions.js";
 import { type Duration, toSeconds } from "./duration.js";
@@ -314,10 +313,9 @@ export class CallContext implements Context {
   }
 
   #signalField(name: string): string {
-    checkSignalName(name);
     if (this.#execution.revision < 1)
       this.#execution.abandon("signals need a newer worker: upgrade it, and retry the call");
-    return `,"name":${JSON.stringify(name)}`;
+    return `,"name":${encodeText(name, "the name of a signal")}`;
   }
 
   race(operations: readonly Operation<unknown>[] | Record<string, Operation<unknown>>): Operation<never> {

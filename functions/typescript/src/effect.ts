@@ -2,7 +2,7 @@
 
 import { RetryAfter, asFailure } from "./errors.js";
 import { type AttemptOrder, encodeMessage, findExcess } from "./protocol.js";
-import { recordResult } from "./recorded.js";
+import { recordPlainly, recordResult } from "./recorded.js";
 import { messageOf } from "./shared/causes.js";
 
 /** The argument of an effect. */
@@ -20,6 +20,7 @@ export interface Effect {
   code: (attempt: Attempt) => unknown;
   /** As JSON. */
   arguments?: string;
+  memo?: string;
   /** Whether the attempts are limited. The worker then has to record each one before it starts. */
   isLimited: boolean;
   /** The attempt that runs in this request. */
@@ -91,7 +92,12 @@ export function finalFailure(message: string): string {
 }
 
 /** Runs an attempt, and returns the outcome's fields for `attempted`. */
-export async function runAttempt({ name, code }: Effect, attempt: Attempt, mayRetry: () => boolean): Promise<string> {
+export async function runAttempt(
+  { name, code }: Effect,
+  attempt: Attempt,
+  mayRetry: () => boolean,
+  revision: number,
+): Promise<string> {
   let result: unknown;
   try {
     result = await code(attempt);
@@ -102,7 +108,7 @@ export async function runAttempt({ name, code }: Effect, attempt: Attempt, mayRe
     const fields = `"fail":${encodeMessage(messageOf(error))}`;
     return error instanceof RetryAfter ? `${fields},"after":${error.seconds}` : fields;
   }
-  const json = recordResult(result ?? null);
+  const json = revision < 1 ? recordPlainly(result ?? null, name) : recordResult(result ?? null);
   const excess = findExcess(json, `the result of effect '${name}'`);
   return excess === undefined ? `"done":${json}` : finalFailure(excess);
 }

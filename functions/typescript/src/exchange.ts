@@ -228,7 +228,9 @@ export class Exchange {
       this.#scheduleFlush();
     };
     effect.inContext(() => {
-      runAttempt(effect, attempt, () => !execution.hasReturned).then(onOutcome, (error) => this.#onError(error));
+      runAttempt(effect, attempt, () => !execution.hasReturned, execution.revision).then(onOutcome, (error) =>
+        this.#onError(error),
+      );
     });
   }
 

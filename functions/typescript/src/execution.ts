@@ -11,6 +11,7 @@ import { Failure, asFailure, describeBug } from "./errors.js";
 import { parseInput } from "./input.js";
 import { encode } from "./json.js";
 import { type Owner, Pending } from "./operation.js";
+import { Order } from "./order.js";
 import { type Answer, type AttemptOrder, type Start, ProtocolError, encodeMessage, findExcess } from "./protocol.js";
 import { Random, fnv1a, hex32 } from "./random.js";
 import { restoreResult } from "./recorded.js";
@@ -75,6 +76,7 @@ export class Execution implements Owner {
   /** Exceptions of async helpers that the function has not awaited so far. */
   readonly #unhandled = new Set<{ error: unknown }>();
   #inputFingerprint: number | undefined;
+  #order: Order | undefined;
   #random: Random | undefined;
   /** The fields of `end`, once the function has returned. */
   #result: string | undefined;
@@ -160,7 +162,7 @@ export class Execution implements Owner {
   }
 
   /** Begins a later turn. */
-  deliver({ op, now, done, fail, cancellation, eager }: Answer): void {
+  deliver({ op, now, done, fail, cancellation, eager, memo }: Answer): void {
     if (op >= this.nextOp) {
       throw new ProtocolError(`the function has not made operation ${op}, which was answered: has its code changed?`);
     }
@@ -168,6 +170,7 @@ export class Execution implements Owner {
     this.#isEager = eager === true;
     this.now = now;
     const open = this.#close(op);
+    this.#compare(op, open?.effect, memo);
     const bringsError = cancellation === true || (fail?.kind === "cancelled" && this.cancellation.hasArrived);
     this.cancellation.beginTurn(bringsError, open?.operation.followsCancellation === true);
     if (open === undefined) return;
@@ -183,6 +186,11 @@ export class Execution implements Owner {
     }
     const cancelledOp = cancellation ? op : ALREADY_OBSERVED;
     operation.settle({ kind: fail.kind, message: fail.message, cancelledOp: bringsError ? cancelledOp : undefined });
+  }
+
+  #compare(op: number, effect: Effect | undefined, memo: string | undefined): void {
+    const why = effect && memo && this.#order?.compare(op, effect, memo);
+    if (why) this.abandon(why);
   }
 
   #restore(op: number, name: string, recorded: unknown): unknown {
@@ -240,7 +248,7 @@ export class Execution implements Owner {
   }
 
   /** The effect to run, or the reason why this attempt must not take place. */
-  effect({ op, name, number }: AttemptOrder): Effect | string {
+  effect({ op, name, number, memo }: AttemptOrder): Effect | string {
     const open = this.#open.get(op);
     if (op >= this.nextOp || (open !== undefined && open.effect === undefined)) {
       throw new ProtocolError(`operation ${op} of the function is not an effect: has its code changed?`);
@@ -251,6 +259,7 @@ export class Execution implements Owner {
         `operation ${op} was the effect '${name}', and is now '${effect.name}': restore the code`,
       );
     }
+    this.#compare(op, effect, memo);
     if (effect === undefined) return "the function no longer waits for this effect";
     if (op >= this.#lateFrom && !open?.isShielded) return "it was not begun, because the function had ended";
     // A newer worker stops the retries itself.
@@ -281,7 +290,7 @@ export class Execution implements Owner {
     if (isShielded) fields += ',"shield":true';
     if (effect !== undefined) {
       this.#addEffect(op, effect, isUnaware);
-      fields += this.#argumentsField(effect);
+      fields += this.#argumentsField(effect) + this.#memoField(op, effect);
     }
     this.#lines.push(`{"${kind}":{"op":${op}${fields}}}\n`);
     return operation;
@@ -301,6 +310,14 @@ export class Execution implements Owner {
     if (effect.arguments !== undefined) fingerprint = fnv1a(`${fingerprint} ${effect.arguments}`) || 1;
     if (this.start.comparesSource) fingerprint = fnv1a(`${fingerprint} ${effect.code}`);
     return fingerprint && this.revision >= 1 ? `,"arguments":${fingerprint}` : "";
+  }
+
+  #memoField(op: number, effect: Effect): string {
+    // The test worker compares whole runs itself.
+    if (this.revision < 1 || this.start.comparesSource) return "";
+    const why = (this.#order ??= new Order()).add(op, effect);
+    if (why !== undefined) this.#onBug(why);
+    return `,"memo":"${effect.memo}"`;
   }
 
   #addEffect(op: number, effect: Effect, isUnaware: boolean): void {

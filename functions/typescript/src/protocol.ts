@@ -38,6 +38,8 @@ export interface Answer {
   now: number;
   done?: unknown;
   fail?: Fail;
+  /** That of the effect in its first run. */
+  memo?: string;
   cancellation?: boolean | null;
   eager?: boolean | null;
 }
@@ -48,6 +50,7 @@ export interface AttemptOrder {
   once: string;
   /** The name that the worker knows the effect by. */
   name?: string;
+  memo?: string;
 }
 
 export type Message =

@@ -5,7 +5,12 @@ const encoder = new TextEncoder();
 /** The 32-bit FNV-1a hash of a text's UTF-8 bytes. */
 export function fnv1a(text: string): number {
   let hash = 0x811c9dc5;
-  for (const byte of encoder.encode(text)) hash = Math.imul(hash ^ byte, 0x01000193);
+  // Encoding costs far more than hashing, and ASCII needs none.
+  let index = 0;
+  while (index < text.length && text.charCodeAt(index) < 0x80)
+    hash = Math.imul(hash ^ text.charCodeAt(index++), 0x01000193);
+  if (index === text.length) return hash >>> 0;
+  for (const byte of encoder.encode(text.slice(index))) hash = Math.imul(hash ^ byte, 0x01000193);
   return hash >>> 0;
 }
 

@@ -154,6 +154,22 @@ export function recordResult(result: unknown): string {
   }
 }
 
+/** For a worker without a revision, which could pass an envelope to an earlier SDK as data. */
+export function recordPlainly(result: unknown, name: string): string {
+  const json = recordResult(result);
+  if (!json.startsWith(`{"${TAG}":["result",`)) return json;
+  const flaw = isWrapped(result) ? `it has the key ${TAG}` : describeFlaw(result);
+  if (flaw === undefined) return JSON.stringify(result);
+  throw new TypeError(
+    `the result of effect '${name}' needs newer workers, because ${flaw}. The effect has taken place, so supply its ` +
+      "result with `flexlog-functions retry ID --from OPERATION --answer JSON`",
+  );
+}
+
+function isWrapped(value: unknown): boolean {
+  return isTagged(value) && value[TAG]?.[0] === "result" && Object.keys(value).length === 1;
+}
+
 /** Called with a description of what the function needs and the journal lacks. */
 type OnLost = (what: string) => never;
 
@@ -223,6 +239,5 @@ function restore(value: unknown, onLost: OnLost): unknown {
 
 /** Reads what {@link recordResult} has written. */
 export function restoreResult(recorded: unknown, onLost: OnLost): unknown {
-  const isWrapped = isTagged(recorded) && recorded[TAG]?.[0] === "result" && Object.keys(recorded).length === 1;
-  return isWrapped ? restore(recorded, onLost) : recorded;
+  return isWrapped(recorded) ? restore(recorded, onLost) : recorded;
 }

@@ -8,7 +8,7 @@ import { test } from "node:test";
 import { type Context, Failure, fn, keyed } from "flexlog-functions";
 import { TestWorker } from "flexlog-functions/testing";
 
-import { IDLE, attempt, replies, start } from "./support/wire.js";
+import { IDLE, answer, attempt, replies, start } from "./support/wire.js";
 
 function call<O, I>(run: (ctx: Context, input: I) => Promise<O> | O, parse?: (input: unknown) => I) {
   return new TestWorker({ functions: [fn("f", run, { parse })], now: 0 }).call(fn<object, O>("f"), {});
@@ -265,5 +265,62 @@ test("a call finishes whose cancellation an earlier SDK has lost", async () => {
   for (const revision of [0, 1]) {
     const sent = await replies(f, start("f", null, { revision }), ...answers);
     assert.deepEqual([sent.filter((each) => each.unaware).length, sent.at(-1)], [revision, { end: { done: "7" } }]);
+  }
+});
+
+test("an invalid signal name fails the operation", async () => {
+  const failure = { name: "Failure", message: /1 to 256 bytes/ };
+  for (const name of ["", "é".repeat(129)]) {
+    await assert.rejects(
+      call((ctx) => ctx.signal(name)),
+      failure,
+    );
+    await assert.rejects(
+      call((ctx) => ctx.sendSignal(ctx.id, name)),
+      failure,
+    );
+  }
+});
+
+test("an earlier worker gets no envelope", async (t) => {
+  t.mock.method(console, "error", ignore);
+  const [map, tagged] = await Promise.all(
+    [new Map(), { $flexlog: 1 }].map((value) =>
+      replies(
+        fn("f", (ctx) => ctx.run("e", () => value)),
+        start("f"),
+        attempt(0),
+      ),
+    ),
+  );
+  assert.match(map?.at(-1).stuck.message, /needs newer workers.*Map.*--answer/);
+  assert.deepEqual(tagged?.at(-1).attempted.done, { $flexlog: 1 });
+});
+
+/** The last reply of a replay that makes other effects than the first run. */
+async function replayWith(first: (() => unknown)[], second: (() => unknown)[]) {
+  let effects = first;
+  const f = fn("f", (ctx) => Promise.all(effects.map((effect) => ctx.run("e", effect))).then(ignore));
+  const begin = start("f", null, { revision: 1 });
+  const made = (await replies(f, begin)).slice(0, -1);
+  effects = second;
+  return (await replies(f, begin, ...made.map(({ effect: { op, memo } }) => answer(op, null, { memo })))).at(-1);
+}
+
+const invoiceOf =
+  (customer: number, token = randomUUID()) =>
+  () => [customer, token];
+const invoicesOf = (customers: number[]) => customers.map((customer) => invoiceOf(customer));
+
+test("a handler tells effects that change places from a new build and from fresh values", async () => {
+  const effects = [() => "ann", () => "bob"];
+  assert.match((await replayWith(effects, effects.toReversed())).stuck.message, /code in another order/);
+  assert.ok((await replayWith(effects, [() => "Ann", () => "Bob"])).end);
+  assert.ok((await replayWith(invoicesOf([1, 2, 3]), invoicesOf([1, 2, 3]))).end);
+  // With 200, the samples run out within the replay.
+  for (const length of [3, 200]) {
+    const customers = Array.from({ length }, (_, index) => index);
+    const { stuck } = await replayWith(invoicesOf(customers), invoicesOf(customers.toReversed()));
+    assert.match(stuck.message, /captured values in another order/);
   }
 });

@@ -42,12 +42,12 @@ async function runLive(release: typeof sdk, input: Program, cancelAt: number, pa
     }
   }
 
-  const open = new Map<number, { kind: string; isCancellable: boolean; isCancelled: boolean }>();
+  const open = new Map<number, { kind: string; isCancellable: boolean; isCancelled: boolean; memo?: string }>();
   let isCancelling = false;
   let isUnaware = false;
   const steps = [await send(start("random", input, { revision: input.isPlain ? undefined : 1 }))];
   for (;;) {
-    for (const [kind, { op, shield, done }] of steps.at(-1)?.replies.flatMap(Object.entries<Json>) ?? []) {
+    for (const [kind, { op, shield, done, memo }] of steps.at(-1)?.replies.flatMap(Object.entries<Json>) ?? []) {
       const isCancellable = !shield && ["effect", "promise", "sleep"].includes(kind);
       if (kind === "end") {
         body.end();
@@ -57,14 +57,15 @@ async function runLive(release: typeof sdk, input: Program, cancelAt: number, pa
       if (kind === "observed") isCancelling = false;
       else if (kind === "drop") open.delete(op);
       else if (kind !== "idle" && kind !== "unaware")
-        open.set(op, { kind, isCancellable, isCancelled: isCancellable && (isCancelling || isUnaware) });
+        open.set(op, { kind, memo, isCancellable, isCancelled: isCancellable && (isCancelling || isUnaware) });
       isUnaware = kind === "unaware";
     }
     if (steps.length === cancelAt) {
       isCancelling = true;
       for (const each of open.values()) each.isCancelled = each.isCancellable && each.kind !== "effect";
     }
-    const [op, { kind, isCancelled }] = [...open][draw(`${input.seed} ${steps.length}`, open.size)] ?? assert.fail();
+    const [op, { kind, isCancelled, memo }] =
+      [...open][draw(`${input.seed} ${steps.length}`, open.size)] ?? assert.fail();
     open.delete(op);
     const recorded = past[steps.length]?.message;
     if (recorded !== undefined || isCancelled || kind !== "effect") {
@@ -73,13 +74,15 @@ async function runLive(release: typeof sdk, input: Program, cancelAt: number, pa
     }
     const attempted = await send(attempt(op));
     const { done, fail } = attempted.replies[0].attempted;
-    const outcome = { done, fail: fail && { kind: "failed", message: fail } };
+    const outcome = { done, memo, fail: fail && { kind: "failed", message: fail } };
     steps.push({ ...(await send(answer(op, null, outcome))), attempt: attempted });
   }
 }
 
 const requestOf = (steps: Step[]) => `${JSON.stringify(steps.map(({ message }) => message))}\n`;
-const repliesOf = (steps: Step[]) => steps.flatMap(({ replies }) => replies);
+/** A memo has hashes of fresh values. */
+const withoutMemo = (reply: Json) => (reply.effect ? { effect: { ...reply.effect, memo: undefined } } : reply);
+const repliesOf = (steps: Step[]) => steps.flatMap(({ replies }) => replies.map(withoutMemo));
 
 test("random programs do the same when each step is replayed in a new process", async (t) => {
   t.mock.method(console, "warn", () => {});
@@ -93,7 +96,7 @@ test("random programs do the same when each step is replayed in a new process", 
     const options = { input: JSON.stringify(replays.map(requestOf)), stdio: "pipe", maxBuffer: 1 << 28 } as const;
     const responses: string[] = JSON.parse(execFileSync(process.execPath, [program("replay")], options).toString());
     for (const [index, steps] of replays.entries()) {
-      assert.deepEqual(parseLines(responses[index] ?? ""), repliesOf(steps), requestOf(steps));
+      assert.deepEqual(parseLines(responses[index] ?? "").map(withoutMemo), repliesOf(steps), requestOf(steps));
     }
   }
 });

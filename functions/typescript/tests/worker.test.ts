@@ -169,3 +169,25 @@ test("a worker fails the wait of code that a cancellation has not reached", with
   await deploy([f]);
   assert.equal(await client.call(f), "unpacked");
 });
+
+test("a replay from the journal notices swapped effects, and reads their envelopes", withWorker, async (t) => {
+  t.mock.method(console, "error", () => {});
+  let customers = [1n, 2n];
+  let isBroken = true;
+  const bill = fn("bill", async (ctx) => {
+    const invoices = await Promise.all(customers.map((customer) => ctx.run("invoice", () => customer)));
+    assert.ok(!isBroken, "a planted bug");
+    return invoices.join();
+  });
+  const { client, command, deploy } = await startWorker(t);
+  await deploy([bill]);
+  const id = await client.send(bill);
+  await assert.rejects(client.result(id), /a planted bug/);
+  customers = [2n, 1n];
+  await command("retry", id);
+  await eventually(() => assert.rejects(client.result(id), /in another order/));
+  customers = [1n, 2n];
+  isBroken = false;
+  await command("retry", id);
+  assert.equal(await eventually(() => client.result(id)), "1,2");
+});

@@ -1,6 +1,6 @@
 """Follows the error of a call's cancellation from task to task.
 
-A task is *informed* once it has received that error or the outcome of an informed task, or such a task has woken it
+A task is *informed* once it has received that error or the outcome of an informed task, or such a task has reached it
 through an event, a queue or a future. The worker keeps the cancellation pending until an informed task makes an
 operation. That may be a task that nothing waits for, so until the main task is informed, the waits of uninformed tasks
 are marked `unaware`. The worker fails them, unless its journal shows that an earlier SDK has let them run.
@@ -21,6 +21,8 @@ class Cancellation:
         self._informed: dict[asyncio.Future[Any], int] = {}
         """The number of the latest error that each task has received."""
         self._unwanted: set[asyncio.Future[Any]] = set()
+        self._messages: dict[tuple[object, int], tuple[int, object]] = {}
+        """By channel and the item's id: the sender's number, and the item, so that no other gets its id."""
         self._observed = 0
 
     def add(self, error: BaseException) -> None:
@@ -34,6 +36,13 @@ class Cancellation:
             is_join = setter.f_back and setter.f_back.f_code is asyncio.Queue.task_done.__code__
             if not makes_room and not is_join and not isinstance(owner, asyncio.Lock | asyncio.Semaphore):
                 self._inform(future, self._current_number())
+
+    def on_send(self, channel: object, item: object) -> None:
+        self._messages[channel, id(item)] = self._current_number(), item
+
+    def on_receive(self, channel: object, item: object) -> None:
+        if message := self._messages.get((channel, id(item))):
+            self._inform(asyncio.current_task(), message[0])
 
     def on_cancel(self, future: asyncio.Future[Any]) -> None:
         """Code that cancels a task and then awaits it discards the outcome."""

@@ -3,6 +3,7 @@
 import asyncio
 import collections.abc
 import contextvars
+import sys
 import typing
 import uuid
 from collections.abc import AsyncIterator, Awaitable, Callable
@@ -11,10 +12,9 @@ from typing import TYPE_CHECKING, Any, Literal, TypeVar, overload
 
 from ._effects import Effect, idempotency_key, result_hint
 from ._errors import Misuse
-from ._fingerprint import fingerprint
+from ._fingerprint import memo_of
 from ._json import Decoder, check_text, from_json, to_json, to_json_exactly, to_json_for
 from ._names import Function, In, Out, Table, check_callable, signal_target
-from ._recurrence import may_recur
 from ._results import restore
 from ._run import Operation, Promise, Run
 from ._values import Duration, NewRecord, Page, Retry, milliseconds_of, seconds_of, time_of
@@ -31,6 +31,7 @@ C = TypeVar("C")
 
 _AWAITABLES = (collections.abc.Awaitable, collections.abc.Coroutine, asyncio.Future)
 _MAX_PAGE = 1000
+_DEFAULT_TIMEOUT = seconds_of(Retry.timeout)
 
 
 class Context:
@@ -188,24 +189,23 @@ class Context:
         if not callable(effect):
             raise TypeError(f"the effect {name!r} is not callable: write `ctx.run(name, f, x)`, not `f(x)`")
         hint = returns or result_hint(effect)
-        if typing.get_origin(hint) in _AWAITABLES:
+        if hint is not Any and type(hint) is not type and typing.get_origin(hint) in _AWAITABLES:
             hint = (Any, *typing.get_args(hint))[-1]
         if retry:
             fields["retry"] = retry._to_json()
-        is_compared = run.revision >= 1 and (name in run.effect_names or may_recur(name, arguments, run.loop.origins))
-        if is_compared and (digest := fingerprint(effect, arguments, run.code)):
-            fields["arguments"] = digest
-        run.effect_names.add(name)
+        if run.revision >= 1:
+            fields["memo"] = memo = memo_of(effect, arguments, run.code, sys._getframe(1))
+            run.add_memo(name, memo)
         eager_effects = None if retry and retry.attempts else run.eager_effects
         if eager_effects is not None:
             fields["started"] = True
         position = run.operations
         subject = f"the result of the effect {name!r}"
-        operation = self._begin("effect", fields, lambda value: restore(value, hint, subject, run.read))
+        operation = self._begin("effect", fields, lambda value: restore(value, hint, subject, run.read, effect))
         was_sent = run.operations > position
         if was_sent:
             key = idempotency_key(run.id, name, self._effect_counts)
-            timeout = seconds_of((retry or Retry).timeout)
+            timeout = seconds_of(retry.timeout) if retry else _DEFAULT_TIMEOUT
             run.effects[position] = Effect(name, effect, arguments, hint, key, timeout, contextvars.copy_context())
             if eager_effects is not None and "started" in fields:
                 eager_effects.append(position)

@@ -10,11 +10,11 @@ import typing
 from collections.abc import Callable
 from concurrent.futures import Executor
 from dataclasses import dataclass
-from types import CodeType
+from types import CodeType, FunctionType
 from typing import Any
 
 from ._errors import Error, Misuse, RetryAfter, summary
-from ._results import record
+from ._results import record, record_plainly
 
 log = logging.getLogger("flexlog_functions")
 
@@ -67,7 +67,8 @@ def result_hint(code: Callable[..., Any]) -> Any:
     """The return annotation, or `Any` if there is none that can be resolved."""
     while isinstance(code, functools.partial):
         code = code.func
-    code = inspect.unwrap(code)
+    if hasattr(code, "__wrapped__"):
+        code = inspect.unwrap(code)
     if isinstance(code, type) or not hasattr(code, "__code__"):
         return Any
     annotation = _return_annotation(code)
@@ -111,7 +112,7 @@ class Effect:
     context: contextvars.Context
     """That of the code that called `ctx.run`. Each attempt gets a copy."""
 
-    async def attempt(self, attempt: Attempt, threads: Executor) -> dict[str, Any]:
+    async def attempt(self, attempt: Attempt, threads: Executor, revision: int) -> dict[str, Any]:
         """The outcome, as fields of `attempted`. Raises if the effect has a bug that no further attempt can repair."""
         _attempt.set(attempt)
         try:
@@ -127,10 +128,13 @@ class Effect:
                 raise
             log.warning("attempt %d of the effect %r failed", attempt.number, self.name, exc_info=error)
             return {"fail": summary(error)}
+        if revision < 1:
+            return {"done": record_plainly(result, self.hint, self.name)}
         return {"done": record(result, self.hint)}
 
     async def _call(self, threads: Executor) -> Any:
-        if inspect.iscoroutinefunction(self.code):
+        is_async_def = type(self.code) is FunctionType and self.code.__code__.co_flags & inspect.CO_COROUTINE
+        if is_async_def or inspect.iscoroutinefunction(self.code):
             return await self.code(*self.arguments)
         in_context = contextvars.copy_context().run
         result = await asyncio.get_running_loop().run_in_executor(threads, in_context, self._call_in_thread)

@@ -1,15 +1,14 @@
-"""What tells an effect from others of its name: a hash of its arguments and of the call's variables that it captures.
+"""The memo of an effect, which tells it from others of its name.
 
-The worker compares it in replays, so it covers only what is equal in every process: plain data, and not clients or
-other state that outlives the call. Its cost is bounded. Calls in progress depend on it, so it must never change.
+It has hashes of the effect's code, of the parts of its arguments and of the call's variables that it captures, and then
+of the variables of the loops around it. It covers plain data, and not clients or other state that outlives the call.
+Its cost is bounded. Calls in progress depend on it, so it must never change.
 """
 
 import dis
 import enum
 import functools
-import inspect
 import itertools
-import sys
 import zlib
 from collections.abc import Callable, Iterator
 from datetime import date, time, timedelta
@@ -24,41 +23,120 @@ from ._shapes import SCALARS, cached_by_identity, fields_of, is_model, parts_of
 _MAX_PARTS = 512
 _MAX_ITEMS = 16
 _MAX_TEXT = 2**16
+_MAX_HASHES = 64
+_MAX_LOOP_VARIABLES = 8
+_MAX_COMMON = 2**16
+_TASK_ROOTS = ("asyncio.events", "flexlog_functions._registry")
+
+COMMON = "~"
+"""Precedes the hash of a value that recurs by chance, such as a small number."""
+LOOPS = "|"
 
 
-def fingerprint(effect: Callable[..., Any], arguments: tuple[Any, ...], function: Any) -> int | None:
-    """`function` is the code of the running call. None if there is nothing to compare."""
-    scope = _Scope(function)
+def memo_of(effect: Callable[..., Any], arguments: tuple[Any, ...], function: Any, caller: FrameType | None) -> str:
+    """`function` is the code of the running call."""
+    scope = _Scope(function, caller)
     is_top_level = type(effect) is FunctionType and "<locals>" not in effect.__qualname__
     values = arguments if is_top_level else (*arguments, *scope.bound_values(effect, 2))
-    texts = [_text(value, _MAX_PARTS) for value in values if type(value) in SCALARS or id(value) not in scope.shared]
-    text = ",".join(filter(None, texts))
-    return (zlib.crc32(text.encode()) or 1) if text else None
+    hashes = [_hash_of_code(getattr(effect, "__code__", None))]
+    for value in values[:_MAX_HASHES]:
+        if type(value) in SCALARS:
+            hashes.append(_hash(value, 1))
+        elif type(value).__hash__ is not None or not scope.is_shared(value):
+            hashes += _hashes(value, _MAX_HASHES // len(values), _MAX_PARTS)
+    if values and (items := _loop_items(scope.frames)):
+        hashes += [LOOPS, *map(hash_of_item, items[:_MAX_LOOP_VARIABLES])]
+    return " ".join(hashes)
+
+
+@cached_by_identity
+def _hash_of_code(code: Any) -> str:
+    return _hash((code.co_name, code.co_names) if type(code) is CodeType else None, _MAX_PARTS)
+
+
+def hash_of_item(value: Any) -> str:
+    return _hash(value, _MAX_ITEMS)
+
+
+def _hash(value: Any, budget: int) -> str:
+    kind = type(value)
+    if kind is str and len(value) <= _MAX_TEXT:
+        return hex(zlib.crc32(value.encode("utf-8", "replace")))[2:]
+    if kind is int and -_MAX_COMMON < value < _MAX_COMMON:
+        return COMMON + hex(zlib.crc32(hex(value).encode()))[2:]
+    text = _text(value, budget)
+    is_common = not text or (kind in (bool, float) and abs(value) < _MAX_COMMON)
+    return f"{COMMON if is_common else ''}{zlib.crc32(text.encode()):x}"
+
+
+def _hashes(value: Any, limit: int, budget: int) -> list[str]:
+    """One for each member, as far as `limit` allows, so that a fresh one does not hide the others."""
+    if issubclass(type(value), (list, tuple)):
+        if not 0 < len(value) < min(limit, _MAX_ITEMS):
+            return [_hash(value, budget)]
+        hashes, members = [], value
+    else:
+        parts = parts_of(value)
+        if not parts or len(parts) >= limit or set(map(type, parts)) != {str}:
+            return [_hash(value, budget)]
+        keys = sorted(parts)
+        hashes, members = [_hash(" ".join(keys), 1)], list(map(parts.get, keys))
+    spare = limit - len(members) - len(hashes)
+    for member in members:
+        if type(member) in SCALARS:
+            hashes.append(_hash(member, 1))
+        else:
+            inner = _hashes(member, 1 + spare // 2, budget // max(2, len(members)))
+            spare -= len(inner) - 1
+            hashes += inner
+    return hashes
+
+
+def _loop_items(frames: list[FrameType]) -> list[Any]:
+    items: list[Any] = []
+    for frame in frames:
+        for body, names in _loops(frame.f_code):
+            if frame.f_lasti in body:
+                items += map(frame.f_locals.get, names)
+    return items
+
+
+@cached_by_identity
+def _loops(code: CodeType) -> list[tuple[range, list[str]]]:
+    """The offsets and the variables of each `for` loop."""
+    steps = [each for each in dis.get_instructions(code) if not each.opname.startswith(("EXTENDED_ARG", "UNPACK"))]
+    loops = []
+    for index, step in enumerate(steps):
+        if step.opname == "FOR_ITER":
+            names: list[str] = []
+            for store in itertools.takewhile(lambda each: each.opname.startswith("STORE"), steps[index + 1 :]):
+                # Since Python 3.13 one instruction may name two variables.
+                is_fused = isinstance(store.argval, tuple)
+                names += store.argval[: store.opname.count("STORE")] if is_fused else [store.argval]
+            loops.append((range(step.offset, step.argval), names))
+    return loops
 
 
 class _Scope:
     """The code of the running task."""
 
-    def __init__(self, function: Any) -> None:
+    def __init__(self, function: Any, frame: FrameType | None) -> None:
         self._function = function
-
-    @functools.cached_property
-    def _code(self) -> list[tuple[CodeType, dict[str, Any]]]:
-        function = self._function
-        found = [(function.__code__, function.__globals__)] if hasattr(function, "__code__") else []
-        frame: FrameType | None = sys._getframe()
-        while frame and (module := frame.f_globals.get("__name__", "")) != "asyncio.events":
-            if not module.startswith(("flexlog_functions.", "functools")):
-                found.append((frame.f_code, frame.f_globals))
+        self.frames: list[FrameType] = []
+        main = getattr(function, "__code__", None)
+        self._code: list[tuple[CodeType, dict[str, Any]]] = [(main, function.__globals__)] if main else []
+        while frame and frame.f_globals.get("__name__") not in _TASK_ROOTS:
+            self.frames.append(frame)
+            if frame.f_code is not main:
+                self._code.append((frame.f_code, frame.f_globals))
             frame = frame.f_back
-        return found
 
-    @functools.cached_property
-    def shared(self) -> set[int]:
-        """The ids of the mutable objects that this code finds outside the call, such as a cache."""
-        values = [names[name] for code, names in self._code for name in code.co_names if name in names]
-        values += map(_contents, getattr(self._function, "__closure__", None) or ())
-        return {id(value) for value in values if type(value).__hash__ is None}
+    def is_shared(self, value: object) -> bool:
+        """Whether this code finds the object outside the call, as it does a cache."""
+        for code, names in self._code:
+            if id(value) in map(id, map(names.get, code.co_names)):
+                return True
+        return id(value) in map(id, map(_contents, getattr(self._function, "__closure__", None) or ()))
 
     def bound_values(self, effect: Any, depth: int) -> Iterator[Any]:
         if type(effect) is functools.partial:
@@ -73,7 +151,8 @@ class _Scope:
         elif type(effect) is FunctionType and depth and "<locals>" in effect.__qualname__:
             for value in self._captured(effect):
                 yield value
-                yield from self.bound_values(value, depth - 1)
+                if callable(value):
+                    yield from self.bound_values(value, depth - 1)
 
     def _captured(self, effect: FunctionType) -> list[Any]:
         code = effect.__code__
@@ -81,17 +160,16 @@ class _Scope:
             return []
         # The effect was made by this code, or by a function that this code names.
         maker = effect.__qualname__.partition(".")[0]
-        roots = [root for root, _ in self._code]
-        named = [names.get(maker) for root, names in self._code if maker in root.co_names]
-        roots += [each.__code__ for each in named if type(each) is FunctionType]
-        owners = [owned[id(code)] for root in roots if id(code) in (owned := _owned_variables(root))]
+        owners = []
+        for root, names in self._code:
+            named = names.get(maker) if maker in root.co_names else None
+            for each in (root, named.__code__) if type(named) is FunctionType else (root,):
+                if (owned := _owned_variables(each).get(id(code))) is not None:
+                    owners.append(owned)
         if not owners:
             return []
         cells = zip(code.co_freevars, effect.__closure__ or (), strict=True)
         compared = set().union(*owners)
-        main = getattr(inspect.unwrap(self._function), "__code__", None)
-        if main and id(code) in _owned_variables(main):
-            compared -= _variables_for_effects(main)
         captured = [_contents(cell) for name, cell in cells if name in compared]
         return [*captured, *(effect.__defaults__ or ()), *(effect.__kwdefaults__ or {}).values()]
 
@@ -116,36 +194,6 @@ def _owned_variables(root: CodeType) -> dict[int, set[str]]:
                 owned[id(code)] = names - assigned
                 pending.append((code, names | set(code.co_cellvars)))
     return owned
-
-
-@cached_by_identity
-def _variables_for_effects(main: CodeType) -> set[str]:
-    """Those that a call assigns once and never reads itself, such as a token. All its effects see the same one."""
-    steps = [each for each in dis.get_instructions(main) if each.opname != "EXTENDED_ARG"]
-    # An exception's handler may lie at the end and jump back, which errs on the side of comparing.
-    loops = [
-        range(each.argval, each.offset)
-        for before, each in itertools.pairwise(steps)
-        if "JUMP" in each.opname and before.opname != "CLEANUP_THROW" and each.argval < each.offset
-    ]
-    assigned: set[str] = set()
-    others = set(main.co_varnames[: main.co_argcount + main.co_kwonlyargcount])
-    for before, each in itertools.pairwise(steps):
-        if each.opname == "STORE_DEREF":
-            is_repeated = each.argval in assigned or any(each.offset in loop for loop in loops)
-            is_unpacked = before.opname.startswith(("UNPACK", "STORE"))
-            (others if is_repeated or is_unpacked else assigned).add(each.argval)
-    pending = [main]
-    while pending:
-        code = pending.pop()
-        pending += [each for each in code.co_consts if isinstance(each, CodeType)]
-        if code is not main:
-            others.update(code.co_cellvars)
-        is_effect = code is not main and "run" not in code.co_names and not code.co_name.endswith(("comp>", "expr>"))
-        for each in dis.get_instructions(code):
-            if (each.opname == "LOAD_DEREF" and not is_effect) or (each.opname == "STORE_DEREF" and code is not main):
-                others.add(each.argval)
-    return assigned - others
 
 
 def _text(value: Any, budget: int) -> str:

@@ -128,6 +128,8 @@ def to_json_exactly(value: object, hint: Any, subject: str, advice: str) -> Any:
 
 
 def check_text(text: str, subject: str) -> str:
+    if type(text) is str and text.isascii():
+        return text
     if not isinstance(text, str):
         raise TypeError(f"{subject} is {reprlib.repr(text)}, but must be a str: convert it")
     checked: str = to_json(text, subject)
@@ -143,6 +145,8 @@ def _at(part: str | int, convert: Decoder, value: Any) -> Any:
 
 
 def _encode(value: Any) -> Any:
+    if value is None or type(value) is int or (type(value) is str and value.isascii()):
+        return value
     if isinstance(value, enum.Enum):
         return _encode(value.value)
     if isinstance(value, str):

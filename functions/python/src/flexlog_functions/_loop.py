@@ -11,8 +11,8 @@ from contextvars import Context
 from typing import Any, NoReturn, Protocol, cast
 
 from ._cancellation import Cancellation
+from ._channels import wrap_channels
 from ._errors import Misuse
-from ._recurrence import Origins
 from ._values import seconds_of
 
 # A function that spins on `asyncio.sleep(0)` would otherwise block the whole process.
@@ -35,26 +35,11 @@ class _Timer(asyncio.TimerHandle):
     sleep: asyncio.Future[None]
 
 
-class _Future(asyncio.Future[Any]):
-    def __init__(self, loop: "Loop") -> None:
-        self._hash = loop.next_hash()
-        self._cancellation = loop.cancellation
-        super().__init__(loop=loop)
+class _Traced(asyncio.Future[Any]):
+    """Has the same hash in each replay, and reports who takes its result."""
 
-    def set_result(self, result: Any) -> None:
-        self._cancellation.on_result(self, sys._getframe(1))
-        super().set_result(result)
-
-    def __hash__(self) -> int:
-        return self._hash
-
-
-class _Task(asyncio.Task[Any]):
-    def __init__(self, coroutine: Any, loop: "Loop", **options: Any) -> None:
-        self._hash = loop.next_hash()
-        self._cancellation = loop.cancellation
-        self._cancellation.on_new_task(self)
-        super().__init__(coroutine, loop=loop, **options)
+    _hash: int
+    _cancellation: Cancellation
 
     def __hash__(self) -> int:
         return self._hash
@@ -66,6 +51,25 @@ class _Task(asyncio.Task[Any]):
     def result(self) -> Any:
         self._cancellation.on_retrieval(self)
         return super().result()
+
+
+class _Future(_Traced):
+    def __init__(self, loop: "Loop") -> None:
+        self._hash = loop.next_hash()
+        self._cancellation = loop.cancellation
+        super().__init__(loop=loop)
+
+    def set_result(self, result: Any) -> None:
+        self._cancellation.on_result(self, sys._getframe(1))
+        super().set_result(result)
+
+
+class _Task(_Traced, asyncio.Task[Any]):
+    def __init__(self, coroutine: Any, loop: "Loop", **options: Any) -> None:
+        self._hash = loop.next_hash()
+        self._cancellation = loop.cancellation
+        self._cancellation.on_new_task(self)
+        super().__init__(coroutine, loop=loop, **options)
 
     def exception(self) -> BaseException | None:
         self._cancellation.on_retrieval(self)
@@ -81,12 +85,11 @@ class Loop(asyncio.AbstractEventLoop):
         self.fault: BaseException | None = None
         """The first bug that must make the call stuck even if the function catches it."""
         self.cancellation = Cancellation()
-        self.origins = Origins()
         self.gather_hashes = itertools.count()
         self._hash = seed
         self._clock = clock
         self._ready: deque[asyncio.Handle] = deque()
-        self._tasks: dict[asyncio.Task[Any], None] = {}
+        self.tasks: dict[asyncio.Task[Any], None] = {}
         self._failed_tasks: list[asyncio.Task[Any]] = []
         # Kept alive, so that the garbage collector does not decide when their `finally` blocks run.
         self._generators: list[AsyncGenerator[Any, Any]] = []
@@ -137,23 +140,23 @@ class Loop(asyncio.AbstractEventLoop):
         for generator in self._generators:
             if getattr(generator, "ag_frame", None):
                 self.create_task(_close(generator))
-        if self._tasks:
+        if self.tasks:
             self.run_until_idle()
             self._cancel_tasks()
 
     def _cancel_tasks(self) -> None:
         for _ in range(_MAX_DISCARD_ROUNDS):
-            if not self._tasks:
+            if not self.tasks:
                 return
-            for task in list(self._tasks):
+            for task in list(self.tasks):
                 task.cancel()
             self.run_until_idle()
         # These catch every cancellation.
-        for task in self._tasks:
+        for task in self.tasks:
             task._log_destroy_pending = False  # type: ignore[attr-defined]
             with contextlib.suppress(Exception):
                 task.get_coro().close()
-        self._tasks.clear()
+        self.tasks.clear()
 
     def call_soon(self, callback: Callable[..., object], *args: Any, context: Context | None = None) -> asyncio.Handle:  # type: ignore[override]
         if self.cancellation.errors and args and isinstance(args[0], asyncio.Future):
@@ -202,13 +205,12 @@ class Loop(asyncio.AbstractEventLoop):
 
     def create_task(self, coro: Any, **options: Any) -> asyncio.Task[Any]:
         task = _Task(coro, self, **options)
-        self.origins.on_new_task(task)
-        self._tasks[task] = None
+        self.tasks[task] = None
         task.add_done_callback(self._forget)
         return task
 
     def _forget(self, task: asyncio.Task[Any]) -> None:
-        self._tasks.pop(task, None)
+        self.tasks.pop(task, None)
         if task._log_traceback:
             self._failed_tasks.append(task)
 
@@ -307,4 +309,5 @@ def check_asyncio() -> None:
         )
 
 
+wrap_channels()
 check_asyncio()

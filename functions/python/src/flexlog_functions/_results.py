@@ -5,12 +5,14 @@ A result that its hint reads back is plain JSON. Any other is `{"flexlog.python"
     ["json", VALUE]     ["list", [NODE, ...]]     ["tuple", [NODE, ...]]     ["dict", [[NODE, NODE], ...]]
     ["float", TEXT]     ["bytes", BASE64]         ["class", "MODULE:NAME", JSON]
     ["fields", "MODULE:NAME", {FIELD: NODE}]      ["unrecorded", WHY]
+    ["subclasses", JSON, {"MODULE:NAME": [PATH, ...]}]
 """
 
 import asyncio
 import base64
 import contextlib
 import dataclasses
+import enum
 import sys
 from collections.abc import Callable
 from typing import Any, NoReturn
@@ -19,6 +21,7 @@ from ._errors import Misuse, summary
 from ._json import Mismatch, from_json, to_json, to_json_exactly
 from ._loop import Loop
 from ._shapes import SCALARS, alternatives, find_change, hints_in
+from ._subclasses import Path, can_convert, convert, find_lost
 
 Read = Callable[[Any, Any, str], Any]
 
@@ -26,33 +29,66 @@ _MARK = "flexlog.python"
 
 
 def record(result: Any, hint: Any) -> Any:
+    is_exact = hint is Any or hint is type(result)
+    if is_exact and (result is None or type(result) is int or (type(result) is str and result.isascii())):
+        return result
     # Validators and serializers can raise anything.
     with contextlib.suppress(Exception):
         encoded = to_json(result, "it")
-        if not _is_marked(encoded) and _is_enough(result, encoded, hint):
+        if is_exact and _is_json(result) and not _is_marked(encoded):
             return encoded
+        try:
+            decoded = from_json(encoded, hint, "it")
+        except Mismatch:
+            # The function is stuck when it reads this, and goes on once the hint is corrected.
+            if not _is_marked(encoded) and not find_change(result, encoded):
+                return encoded
+        else:
+            if not _is_marked(encoded) and _is_enough(result, encoded, decoded, hint):
+                # A hint such as `str` asks for the plain value.
+                return encoded if hint in (str, int, float) else _with_subclasses(result, encoded, decoded)
     try:
         return {_MARK: _node(result, 0)}
     except Exception as error:
         return {_MARK: ["unrecorded", ascii(summary(error))]}
 
 
+def record_plainly(result: Any, hint: Any, name: str) -> Any:
+    """For a worker without a revision, which could pass an envelope to an earlier SDK as data."""
+    recorded = record(result, hint)
+    if not _is_marked(recorded):
+        return recorded
+    with contextlib.suppress(Exception):
+        encoded = to_json_exactly(result, hint, "it", "")
+        if not _is_marked(encoded):
+            return encoded
+    raise Misuse(
+        f"the result of the effect {name!r} needs a return annotation that fits it, or newer workers. The effect has "
+        "run: supply its result with `retry ID --from OPERATION --answer JSON`"
+    )
+
+
+def _is_json(value: Any) -> bool:
+    if type(value) is dict:
+        return all(map(_is_json, value)) and all(map(_is_json, value.values()))
+    return all(map(_is_json, value)) if type(value) is list else type(value) in SCALARS
+
+
+def _with_subclasses(result: Any, encoded: Any, decoded: Any) -> Any:
+    paths: dict[str, list[Path]] = {}
+    for kind, path in find_lost(result, decoded):
+        paths.setdefault(_name(kind), []).append(path)
+    return {_MARK: ["subclasses", encoded, paths]} if paths else encoded
+
+
 def _is_marked(encoded: Any) -> bool:
     return isinstance(encoded, dict) and len(encoded) == 1 and isinstance(encoded.get(_MARK), list)
 
 
-def _is_enough(result: Any, encoded: Any, hint: Any) -> bool:
-    if result is encoded and hint in (Any, type(result)):
-        return True
-    is_plain = not find_change(result, encoded)
-    try:
-        decoded = from_json(encoded, hint, "it")
-    except Mismatch:
-        # The function is stuck when it reads this, and goes on once the hint is corrected.
-        return is_plain
-    # Earlier SDKs write and read such a result, as an `IntEnum` without a hint, in this form.
+def _is_enough(result: Any, encoded: Any, decoded: Any, hint: Any) -> bool:
     if result == decoded and not find_change(result, decoded, alternatives(hint)):
         return True
+    is_plain = not find_change(result, encoded)
     if decoded is encoded:
         return is_plain
     return not find_change(result, decoded, alternatives(hint) if is_plain else None)
@@ -98,7 +134,7 @@ def _node(value: Any, depth: int) -> list[Any]:
     return ["json", encoded] if kind in SCALARS else ["class", _name(kind), encoded]
 
 
-def restore(recorded: Any, hint: Any, subject: str, read: Read) -> Any:
+def restore(recorded: Any, hint: Any, subject: str, read: Read, effect: object) -> Any:
     if not _is_marked(recorded):
         return read(recorded, hint, subject)
 
@@ -116,6 +152,12 @@ def restore(recorded: Any, hint: Any, subject: str, read: Read) -> Any:
                 return tuple(map(build, items))
             case ["dict", entries]:
                 return {build(key): build(item) for key, item in entries}
+            case ["subclasses", encoded, paths]:
+                # Without the class, no code can tell its values from plain ones.
+                kinds = {name: _find_class(name, hint) or _find_local_class(name, effect) for name in paths}
+                known = {name: kind for name, kind in kinds.items() if kind and can_convert(kind)}
+                places = [(kind, tuple(path)) for name, kind in known.items() for path in paths[name]]
+                return convert(read(encoded, hint, subject), places)
             case ["class", name, encoded] if kind := _find_class(name, hint):
                 return read(encoded, kind, subject)
             case ["fields", name, fields] if (kind := _find_class(name, hint)) and _field_names(kind) is not None:
@@ -140,6 +182,17 @@ def _find_class(name: str, hint: Any) -> Any:
     for part in path.split("."):
         found = getattr(found, part, None)
     return found if isinstance(found, type) else None
+
+
+def _find_local_class(name: str, effect: object) -> Any:
+    """A class that a function defines: the one that the effect captures, or else the latest enum of that name."""
+    candidates: list[Any] = [enum.Enum]
+    for kind in candidates:
+        candidates += kind.__subclasses__()
+    for cell in getattr(effect, "__closure__", None) or ():
+        with contextlib.suppress(ValueError):
+            candidates += [cell.cell_contents, type(cell.cell_contents)]
+    return next((each for each in reversed(candidates) if issubclass(type(each), type) and _name(each) == name), None)
 
 
 class Unrecorded:

@@ -12,6 +12,7 @@ from ._effects import Effect
 from ._errors import Cancelled, Error, Failed, Misuse, error_from_json, error_to_json, inner_errors, located_summary
 from ._json import Decoder, Mismatch, check_from_outside, dumps
 from ._loop import Loop
+from ._order import Order
 
 T = TypeVar("T")
 
@@ -101,7 +102,7 @@ class Run:
         """The effects that the function waits for, by position."""
         self.eager_effects: list[int] | None = None
         """The effects that the last turn has marked as started; None if it may mark none."""
-        self.effect_names: set[str] = set()
+        self.order = Order(self.loop.tasks)
         self.dropped: set[int] = set()
         self.is_over = False
         self._end_line: str | None = None
@@ -192,6 +193,16 @@ class Run:
             self._cancellable_in_turn.add(self.operations)
         self.operations += 1
         return operation
+
+    def add_memo(self, name: str, memo: str) -> None:
+        """Of the effect that is about to be submitted."""
+        if self.is_over or self.has_returned:
+            return
+        try:
+            self.order.add(self.operations, name, memo)
+        except Misuse as error:
+            self.loop.fault = self.loop.fault or error
+            raise
 
     def refuse(self, kind: str, message: str) -> Operation[Any]:
         """An operation that fails without reaching the worker."""

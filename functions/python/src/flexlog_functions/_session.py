@@ -28,6 +28,31 @@ class _Running(NamedTuple):
     deadline: float
 
 
+class _Flag:
+    """An `asyncio.Event` without its checks and wrappers, since each step uses several."""
+
+    def __init__(self) -> None:
+        self._is_set = False
+        self._waiters: list[asyncio.Future[None]] = []
+
+    def clear(self) -> None:
+        self._is_set = False
+
+    def set(self) -> None:
+        self._is_set = True
+        for waiter in self._waiters:
+            if not waiter.done():
+                waiter.set_result(None)
+        self._waiters.clear()
+
+    def wait(self) -> asyncio.Future[None]:
+        waiter: asyncio.Future[None] = asyncio.Future()
+        self._waiters.append(waiter)
+        if self._is_set:
+            self.set()
+        return waiter
+
+
 class Session:
     """Takes the request's body in chunks, and collects the response, so that one write carries all that is ready."""
 
@@ -41,9 +66,9 @@ class Session:
         self._attempts: dict[tuple[int, int], _Running] = {}
         self._output: list[str] = []
         self._unsent_length = 0
-        self._changed = asyncio.Event()
-        self._output_taken = asyncio.Event()
-        self._turns_sent = asyncio.Event()
+        self._changed = _Flag()
+        self._output_taken = _Flag()
+        self._turns_sent = _Flag()
         self._is_draining = False
         self._has_input_ended = False
         self._is_closed = False
@@ -136,6 +161,8 @@ class Session:
             self._has_input_ended = True
             if kind != "attempt" or not run or fields["op"] not in run.effects:
                 return
+        if run and "memo" in fields:
+            run.order.compare(fields["op"], fields["memo"])
         if kind == "describe":
             self._emit(dumps({"manifest": self._registry.manifest(self._is_streaming)}))
         elif kind == "start" and not run:
@@ -212,7 +239,7 @@ class Session:
             await self._turns_sent.wait()
         began = time.perf_counter()
         try:
-            return await effect.attempt(attempt, self._registry.threads)
+            return await effect.attempt(attempt, self._registry.threads, self._run.revision)
         finally:
             if len(is_instant) >= _MAX_TIMED_EFFECTS:
                 is_instant.clear()

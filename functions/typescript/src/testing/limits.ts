@@ -7,6 +7,7 @@ const MAX_RECORDS = 1000;
 const MAX_APPEND_BYTES = 1 << 20;
 const MAX_TAGS = 7;
 const MAX_TAG_BYTES = 64;
+const MAX_SIGNAL_NAME_BYTES = 256;
 
 export function failure(message: string): Result {
   return { fail: { kind: "failed", message } };
@@ -28,6 +29,11 @@ export function findRefusal(request: OperationRequest): string | undefined {
     return "table names that begin with 'flexlog.' are reserved";
   }
   if (request.type === "write") return findLarge(request.value, "the value of a write", request.key);
+  if (request.type === "signal" || request.type === "notify") {
+    const bytes = Buffer.byteLength(request.name);
+    if (bytes < 1 || bytes > MAX_SIGNAL_NAME_BYTES)
+      return `give a signal a name of 1 to ${MAX_SIGNAL_NAME_BYTES} bytes`;
+  }
   if (request.type === "notify") return findLarge(request.value, "the value of a signal");
   if ("input" in request) return findLarge(request.input, `the input of '${request.function}'`);
   if (request.type !== "append") return undefined;

@@ -1,7 +1,7 @@
 // Random programs of Promise's combinators and JavaScript's values, for any release of the package.
 
 import assert from "node:assert/strict";
-import { createHash } from "node:crypto";
+import { createHash, randomUUID } from "node:crypto";
 import { inspect } from "node:util";
 
 import type * as Sdk from "flexlog-functions";
@@ -36,7 +36,8 @@ export function randomHandler({ Failure, fetchHandler, fn, table }: typeof Sdk) 
 
     async function effect(context: Sdk.Context, seed: string): Promise<unknown> {
       const [value, expected] = valueOf(seed, isPlain);
-      const result = await context.run("e", () => value);
+      const token = randomUUID();
+      const result = await context.run("e", () => token && value);
       // Combinators would hide an exception.
       if (inspect(result, { depth: null }) !== inspect(expected, { depth: null })) seen.push(`WRONG ${seed}`);
       return result;

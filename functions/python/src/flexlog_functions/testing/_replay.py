@@ -8,6 +8,7 @@ from typing import Any
 from .._app import App
 from .._errors import Stuck
 from .._json import dumps
+from .._order import REORDERED
 from .._request import Lines
 from .._session import Session
 
@@ -28,12 +29,18 @@ class Replayer:
         self._start = {"start": start}
         self._answers: list[Message] = []
         self._replies: list[Message] = []
+        self._memos: dict[int, Message] = {}
 
     async def _request(self, *more: Message) -> list[Message]:
         """The replies that follow those of earlier requests."""
         body = "".join(f"{dumps([message])}\n" for message in [self._start, *self._answers, *more])
         response = await Session(self._app._registry, Lines(), is_streaming=False).exchange(body.encode())
         replies: list[Message] = [json.loads(line) for line in response.splitlines()]
+        for each in replies:
+            if effect := each.get("effect"):
+                self._memos.setdefault(effect["op"], {"memo": effect.pop("memo")})
+            elif "stuck" in each and REORDERED in each["stuck"]["message"]:
+                raise Nondeterminism(f"{self._function!r} is stuck: {each['stuck']['message']}")
         for earlier, reply in zip(self._replies, itertools.chain(replies, [None]), strict=False):
             if earlier != reply:
                 raise Nondeterminism(
@@ -48,7 +55,7 @@ class Replayer:
     async def turn(self, answer: Message | None) -> list[Message]:
         """Delivers an answer, or else the start, and returns the messages of that turn."""
         if answer is not None:
-            self._answers.append({"answer": answer})
+            self._answers.append({"answer": answer | self._memos.get(answer["op"], {})})
         if len(self._answers) > MAX_ANSWERS:
             raise Stuck(f"{self._function!r} has had {MAX_ANSWERS} answers, too many to replay: test a shorter run")
         new = await self._request()
@@ -59,6 +66,7 @@ class Replayer:
 
     async def attempt(self, attempt: Message, seconds: float) -> Message:
         """Runs an attempt of an effect for at most `seconds` of real time, and returns its outcome."""
+        attempt = attempt | self._memos[attempt["op"]]
         try:
             [reply] = await asyncio.wait_for(self._request({"attempt": attempt}), seconds)
         except asyncio.TimeoutError:

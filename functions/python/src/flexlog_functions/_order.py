@@ -1,0 +1,153 @@
+"""Notices that effects of one name have changed places in a replay, before they take each other's results.
+
+The worker returns each effect's first memo with its attempts and its answer. A part of it may differ now, because a
+token or a time is fresh in each run. But then its first value is gone, whereas that of a displaced effect is still to
+come: a later effect has it, or the collection of a running loop.
+"""
+
+import asyncio
+import gc
+import itertools
+from collections import Counter, deque
+from collections.abc import Iterable, Iterator
+from types import FrameType, GeneratorType
+from typing import Any
+
+from ._errors import Misuse
+from ._fingerprint import COMMON, LOOPS, hash_of_item
+
+REORDERED = "in another order"
+_MAX_SEARCHED_ITEMS = 100_000
+_COLLECTIONS = (list, tuple, set, frozenset, dict, deque)
+
+# An effect's name, and the index of a part of its memo.
+Slot = tuple[str, int]
+
+
+class Order:
+    def __init__(self, tasks: Iterable[asyncio.Task[Any]]) -> None:
+        self._tasks = tasks
+        self._effects: dict[int, tuple[str, str]] = {}
+        """The name and the memo, by position."""
+        self._changes: _Changes | None = None
+
+    def add(self, position: int, name: str, memo: str) -> None:
+        self._effects[position] = name, memo
+        if self._changes:
+            self._changes.add(position, name, memo)
+
+    def compare(self, position: int, first_memo: str) -> None:
+        name, memo = self._effects.get(position, ("", first_memo))
+        if memo == first_memo:
+            return
+        if not self._changes:
+            self._changes = _Changes(self._tasks)
+            for earlier, effect in self._effects.items():
+                self._changes.add(earlier, *effect)
+        self._changes.compare(position, name, first_memo, memo)
+
+
+class _Changes:
+    """Exists only in a replay in which some memo differs."""
+
+    def __init__(self, tasks: Iterable[asyncio.Task[Any]]) -> None:
+        self._tasks = tasks
+        self._parts: dict[int, list[str]] = {}
+        self._first_parts: dict[int, list[str]] = {}
+        self._holders: dict[tuple[Slot, str], list[int]] = {}
+        """The positions that have each value in this run."""
+        self._lost: dict[tuple[Slot, str], int] = {}
+        """A position that had the value in its first run."""
+        self._balances: Counter[Slot] = Counter()
+        self._searched: set[Slot] = set()
+        self._items_left = _MAX_SEARCHED_ITEMS
+
+    def add(self, position: int, name: str, memo: str) -> None:
+        self._parts[position] = _split(memo)[0]
+        for index, part in enumerate(self._parts[position]):
+            value = (name, index), part
+            self._holders.setdefault(value, []).append(position)
+            if value in self._lost:
+                self._check_move(name, part, self._lost[value], position)
+
+    def compare(self, position: int, name: str, first_memo: str, memo: str) -> None:
+        first_parts, first_items = _split(first_memo)
+        parts, items = _split(memo)
+        if first_parts == parts or position in self._first_parts:
+            return
+        self._first_parts[position] = first_parts
+        for index, (old, new) in enumerate(zip(first_items, items, strict=False)):
+            if old != new:
+                self._search_loops((name, -1 - index), position, old, new)
+        for index, (old, new) in enumerate(zip(first_parts, parts, strict=False)):
+            if old != new:
+                self._on_change((name, index), position, old, new)
+
+    def _on_change(self, slot: Slot, position: int, old: str, new: str) -> None:
+        self._balances[slot] += hash(old) - hash(new)
+        if not self._balances[slot]:
+            raise _reordered(slot[0], position)
+        # What effects fill in, such as a cache, stands still in a replay and gets its old values again afterwards.
+        if self._holders[slot, new][0] < position:
+            return
+        self._lost[slot, old] = position
+        if (later := self._holders.get((slot, old), [position])[-1]) > position:
+            self._check_move(slot[0], old, position, later)
+        if not old.startswith(COMMON):
+            self._search_loops(slot, position, old, new)
+
+    def _check_move(self, name: str, part: str, position: int, later: int) -> None:
+        """A counter takes an old value by chance, so it counts only if no unchanged part tells the effects apart."""
+        columns = zip(self._first_parts[position], self._parts[position], self._parts[later], strict=False)
+        if not part.startswith(COMMON) or not any(old == new != other for old, new, other in columns):
+            raise _reordered(name, position)
+
+    def _search_loops(self, slot: Slot, position: int, old: str, new: str) -> None:
+        if slot in self._searched or not self._items_left:
+            return
+        self._searched.add(slot)
+        for coroutine in _coroutines(self._tasks):
+            self._items_left = max(0, self._items_left - 1)
+            for collection in _iterated_by(coroutine, 4):
+                items = list(itertools.islice(_items(collection), self._items_left))
+                self._items_left -= len(items)
+                if {old, new} <= set(map(hash_of_item, items)):
+                    raise _reordered(slot[0], position)
+
+
+def _split(memo: str) -> tuple[list[str], list[str]]:
+    parts, _, items = memo.partition(LOOPS)
+    return parts.split(), items.split()
+
+
+def _reordered(name: str, position: int) -> Misuse:
+    return Misuse(
+        f"the effects {name!r} have their arguments {REORDERED} in a replay, so operation {position} would get "
+        "another's result: sort what the function loops over, or make random choices in an effect"
+    )
+
+
+def _coroutines(tasks: Iterable[asyncio.Task[Any]]) -> Iterator[Any]:
+    for task in tasks:
+        coroutine: Any = task.get_coro()
+        while hasattr(coroutine, "cr_await"):
+            yield coroutine
+            coroutine = coroutine.cr_await
+
+
+def _iterated_by(owner: Any, depth: int) -> Iterator[Any]:
+    """A `for` loop's iterator has no name, so only the garbage collector shows it and its collection."""
+    for each in gc.get_referents(owner) if depth else ():
+        kind = type(each)
+        if kind is FrameType or hasattr(kind, "__next__") or (kind is tuple and type(owner) in (zip, map)):
+            yield from _iterated_by(each, depth - 1)
+        elif issubclass(kind, _COLLECTIONS) and isinstance(owner, Iterator) and type(owner) is not GeneratorType:
+            yield each
+
+
+def _items(collection: Any) -> Iterator[Any]:
+    """With the members of pairs, which a loop unpacks."""
+    for item in collection.items() if isinstance(collection, dict) else collection:
+        yield item
+        if type(item) in (tuple, list):
+            yield from item
