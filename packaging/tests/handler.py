@@ -10,7 +10,9 @@ MANIFEST = {"protocol": 2, "sdk": "test", "streaming": False, "functions": [{"na
 
 class Handler(BaseHTTPRequestHandler):
     def do_POST(self) -> None:
-        [message] = json.loads(self.rfile.read(int(self.headers["Content-Length"])))
+        line = self.rfile.read(int(self.headers["Content-Length"])).splitlines()[0]
+        # A signed line begins with its MAC.
+        [message] = json.loads(line[line.index(b"[") :])
         reply: object = {"manifest": MANIFEST}
         if "start" in message:
             reply = {"end": {"done": f"hello {message['start']['input']}"}}

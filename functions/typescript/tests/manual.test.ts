@@ -25,7 +25,8 @@ before(async () => {
   // The package is built already, and other tests are using its files.
   const { stdout } = await run("npm", ["pack", "--ignore-scripts", "--pack-destination", project], { cwd: PACKAGE });
   writeFileSync(join(project, "package.json"), '{"type": "module"}');
-  await run("npm", ["install", "--offline", "--no-audit", "--no-fund", `./${stdout.trim()}`], inProject);
+  const archive = join(process.env.FLEXLOG_PACKAGES ?? project, stdout.trim());
+  await run("npm", ["install", "--offline", "--no-audit", "--no-fund", archive], inProject);
   mkdirSync(join(project, "node_modules/@types"));
   for (const tool of ["tsx", "@types/node"]) {
     symlinkSync(join(PACKAGE, "node_modules", tool), join(project, "node_modules", tool));
