@@ -10,7 +10,6 @@ use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::{Deserialize, Serialize};
 
 use super::remote::endpoint::{CONNECT_TIMEOUT, parse_url};
-use crate::core::json::value_hash;
 use crate::{Ctx, Error, Run};
 
 /// More than the largest reply of an edge.
@@ -57,13 +56,14 @@ impl Edge {
     /// An effect that posts `body` to a function. All tries have the same idempotency key, so within a day the function
     /// takes effect once. The effect is retried until an edge returns the function's reply, whatever its status, or 413
     /// for a request that is too large.
+    ///
+    /// A replay does not compare `args` and `body`, which may hold a fresh token. Tell several calls of one function
+    /// apart with [`Run::arguments`].
     pub fn call(&self, ctx: &Ctx, function: &str, args: &[&str], body: impl Into<Bytes>) -> Run<EdgeReply> {
         let path = [&function].into_iter().chain(args).map(|text| format!("/{}", utf8_percent_encode(text, ESCAPED)));
         let url = format!("{}{}", self.url, path.collect::<String>());
-        let client = self.client.clone();
-        let body: Bytes = body.into();
-        let arguments = (args, value_hash(&String::from_utf8_lossy(&body)));
-        ctx.run(function, move |once| post(client.clone(), url.clone(), once, body.clone())).arguments(&arguments)
+        let (client, body) = (self.client.clone(), body.into());
+        ctx.run(function, move |once| post(client.clone(), url.clone(), once, body.clone()))
     }
 }
 
