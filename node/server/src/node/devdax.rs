@@ -17,10 +17,8 @@ use crate::logging;
 use crate::rollback::is_missing;
 
 const AREA: &str = "area";
-/// The link's name while its device is being zeroed, so that this continues after a crash.
-const RETIRED: &str = "area.retired";
 
-/// Held while a device is chosen, since each replica opens on its own thread.
+/// Held while a device is chosen or zeroed, since each replica opens on its own thread.
 static CHOOSING: Mutex<()> = Mutex::new(());
 
 /// Refuses devices that cannot hold an area.
@@ -50,9 +48,7 @@ pub(super) fn assign(devices: &[PathBuf], data: &Path, folder: &Path) -> io::Res
     let _choosing = CHOOSING.lock();
     let mut taken = Vec::new();
     for entry in fs::read_dir(data)? {
-        let other = entry?.path();
-        taken.extend(Devdax::at(&other.join(AREA)));
-        taken.extend(Devdax::at(&other.join(RETIRED)));
+        taken.extend(Devdax::at(&entry?.path().join(AREA)));
     }
     for path in devices {
         if Devdax::at(path).is_none_or(|device| taken.contains(&device)) {
@@ -71,28 +67,23 @@ pub(super) fn assign(devices: &[PathBuf], data: &Path, folder: &Path) -> io::Res
     Ok(())
 }
 
-/// Whether the area in `folder` is one of `devices`.
-fn is_assigned(devices: &[PathBuf], folder: &Path) -> bool {
-    let own = Devdax::at(&folder.join(AREA));
-    own.is_some() && devices.iter().any(|path| Devdax::at(path) == own)
-}
-
 /// Zeroes the device of a retired replica before its folder is deleted. `is_own` says whether the store there is known
 /// to be that replica's; any other is left as it is.
+///
+/// This does not resume after a crash: the store's identity is gone by then, and a reboot may have given the device's
+/// name to another. [`assign`] reports the device as having unknown data.
 pub(super) fn release(devices: &[PathBuf], folder: &Path, is_own: bool) -> io::Result<()> {
-    let retired = folder.join(RETIRED);
-    if is_own && is_assigned(devices, folder) {
-        fs::rename(folder.join(AREA), &retired)?;
-        disk::sync_folder(folder)?;
-    }
-    if is_missing(&retired) {
+    if !is_own {
         return Ok(());
     }
-    dax::zero(&retired)?;
-    // The link must not return after a crash once another replica has the device.
+    let link = folder.join(AREA);
+    let Some(own) = Devdax::at(&link) else { return Ok(()) };
+    let Some(path) = devices.iter().find(|path| Devdax::at(path).as_ref() == Some(&own)) else { return Ok(()) };
     let _choosing = CHOOSING.lock();
-    fs::remove_file(&retired)?;
-    disk::sync_folder(folder)
+    // The link must not return after a crash once another replica has the device.
+    fs::remove_file(&link)?;
+    disk::sync_folder(folder)?;
+    dax::zero(path)
 }
 
 #[cfg(test)]
