@@ -174,16 +174,16 @@ fn a_backup_under_load_restores_the_whole_application() {
 }
 
 #[test]
-fn a_consumer_has_a_gap_only_if_its_color_comes_from_another_backup() {
+fn a_consumer_has_a_gap_only_if_its_color_is_restored_without_it() {
     const RECEIVE: Fun<ConsumedRecord, ()> = Fun::new("receive");
-    const COLORS: [&str; 3] = ["empty", "older", "same"];
+    const COLORS: [&str; 4] = ["empty", "older", "same", "twice"];
     let _turn = exclusive_turn();
     let runtime = Runtime::new().unwrap();
     let folder = memory_folder();
     let backups = folder.path().join("backups");
     let backups = backups.to_str().unwrap();
     // Returns each consumer's gaps, once it has read this many records.
-    let consume = |nodes: &Nodes, records: [u64; 3]| {
+    let consume = |nodes: &Nodes, records: [u64; 4]| {
         runtime.block_on(async {
             let worker = worker(&nodes.addresses(), &folder.path().join("cache")).await;
             let functions = worker.on(RECEIVE, async |_: Ctx, _: ConsumedRecord| Ok(())).start().await.unwrap();
@@ -207,7 +207,8 @@ fn a_consumer_has_a_gap_only_if_its_color_comes_from_another_backup() {
     }
     nodes.run_with(&["append", "same"], "1\n");
     nodes.run_with(&["append", "older"], "1\n");
-    assert_eq!(consume(&nodes, [0, 1, 1]), [0, 0, 0]);
+    nodes.run_with(&["append", "twice"], "1\n");
+    assert_eq!(consume(&nodes, [0, 1, 1, 1]), [0, 0, 0, 0]);
     nodes.run(&["backup", backups]);
     nodes.run_with(&["append", "older"], "lost\n");
     nodes.run(&["backup", backups]);
@@ -216,10 +217,14 @@ fn a_consumer_has_a_gap_only_if_its_color_comes_from_another_backup() {
     let nodes = Nodes::start(3);
     nodes.run(&["restore", backups, "--id", "1", "--color", "older"]);
     nodes.run(&["restore", backups, "--missing"]);
+    // The same backup, but a record is lost before the consumer has seen the color's new id.
+    nodes.run_with(&["append", "twice"], "lost\n");
+    nodes.run(&["color", "delete", "twice", "--yes"]);
+    nodes.run(&["restore", backups, "--missing"]);
     for color in COLORS {
         nodes.run_with(&["append", color], "2\n");
     }
-    assert_eq!(consume(&nodes, [1, 2, 2]), [0, 1, 0]);
+    assert_eq!(consume(&nodes, [1, 2, 2, 2]), [0, 1, 0, 1]);
 }
 
 #[test]

@@ -58,17 +58,27 @@ fn absent_partitions<'a>(
     topics.flat_map(empty_partitions).filter(|entry| !known.contains(&composed(&entry.name))).collect()
 }
 
-/// Labels the colors of a backup that has a whole application, whose consumers then recognize them under their new ids.
+/// Labels the colors of a backup, so that an application's consumers recognize them under their new ids.
 fn label_origins(entries: &mut [Entry], summary: &Summary, omitted: &[String]) {
-    let state_suffix = functions_state_of("");
-    let has_application = entries.iter().any(|entry| entry.name.ends_with(&state_suffix));
     let omitted: BTreeSet<&String> = omitted.iter().collect();
     for Entry { name, labels, image, .. } in entries {
         labels.remove(RestoredFrom::LABEL);
-        if has_application && !omitted.contains(&*name) {
+        if !omitted.contains(&*name) {
             let backup = format!("{}/{}", summary.cluster, summary.time_ms);
             RestoredFrom { backup, color: image.color, end: image.end.max(image.stable) }.save_in(labels);
         }
+    }
+}
+
+/// Keeps the labels of origin only if an application is restored too. One that an earlier command restored from this
+/// backup has a real gap: its color may have had new records since.
+pub(super) fn unlabel_without_application(entries: &mut [Entry], is_skipped: impl Fn(&str) -> bool) {
+    let state_suffix = functions_state_of("");
+    if entries.iter().any(|entry| entry.name.ends_with(&state_suffix) && !is_skipped(&entry.name)) {
+        return;
+    }
+    for entry in entries {
+        entry.labels.remove(RestoredFrom::LABEL);
     }
 }
 
@@ -140,7 +150,11 @@ pub(super) async fn entries(
     }
     for (backup, names) in sources {
         let found = repository.chosen(Some(backup)).await?.entries;
-        entries.extend(found.into_iter().filter(|entry| names.contains(&entry.name)));
+        for mut entry in found.into_iter().filter(|entry| names.contains(&entry.name)) {
+            // The label of an earlier restore would hide that this color has lost records.
+            entry.labels.remove(RestoredFrom::LABEL);
+            entries.push(entry);
+        }
     }
 
     if let Some(new_name) = &options.new_name {
