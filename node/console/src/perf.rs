@@ -5,13 +5,15 @@ mod workload;
 
 use std::num::NonZeroU64;
 use std::time::Duration;
+use std::{fs, io};
 
 use clap::Args;
 use flexlog_admin::{Cluster, spare_bytes};
-use flexlog_client::{BoundChange, Client, ColorInfo, ColorSpec, RetentionChange, Uuid};
+use flexlog_client::{AccessRefusal, BoundChange, Client, ColorInfo, ColorSpec, RetentionChange, Uuid};
 use flexlog_protocol::limits::MAX_RECORD_BYTES;
 use flexlog_service::lifecycle::shutdown_signal;
 use serde_json::json;
+use tokio::signal::unix::{SignalKind, signal};
 
 use self::meter::Measurement;
 use crate::{CONNECT_TIMEOUT, Common, Running, Stop, amount, note};
@@ -79,17 +81,19 @@ pub fn run(args: PerfArgs) -> Running {
 }
 
 async fn on_temporary_color(client: &Client, args: &PerfArgs) -> Result<(), Stop> {
-    let name = format!("{}perf-{}", args.prefix.as_deref().unwrap_or_default(), Uuid::new_v4().simple());
+    let prefix = format!("{}perf-", args.prefix.as_deref().unwrap_or_default());
+    let name = format!("{prefix}{}", Uuid::new_v4().simple());
     let interrupted = shutdown_signal()?;
+    let hung_up = hangup_signal()?;
 
     // Setting a retention needs the same role as deleting, so a caller who could not clean up creates nothing.
     // A signal does not cancel this request, which could otherwise take effect after the deletion.
     let max_age_secs = NonZeroU64::new(MAX_AGE_SECS).map_or(BoundChange::Keep, BoundChange::Set);
     let spec = ColorSpec::new(&name).retention(RetentionChange { max_age_secs, max_bytes: BoundChange::Keep });
     let created = match client.ensure_color(spec).await {
-        Err(error) if error.access_refusal().is_some() => {
+        Err(error) if matches!(error.access_refusal(), Some(AccessRefusal::Denied)) => {
             return Err(Stop::Failed(format!(
-                "{error}. Use --prefix to name a prefix on which you have the role admin"
+                "{error}. The prefix '{prefix}' is enough; or use --prefix to name one on which you have that role"
             )));
         }
         Err(error) if !error.is_outcome_unknown() => return Err(error.into()),
@@ -104,15 +108,35 @@ async fn on_temporary_color(client: &Client, args: &PerfArgs) -> Result<(), Stop
     let measured = tokio::select! {
         measured = measure => measured,
         () = interrupted => Err(Stop::Failed("the measurement was interrupted".to_owned())),
+        () = hung_up => Err(Stop::Failed("the measurement was interrupted by SIGHUP".to_owned())),
     };
 
     // Delete first: printing may block or fail.
     let deleted = delete(client, &name).await;
-    if let Err(why) = &deleted {
-        note(&format!("the temporary color may remain: {why}. Delete it with `flexlog color delete '{name}' --yes`"));
+    let printed = measured.and_then(|phases| print(&name, &phases, args));
+    let Err(why) = deleted else { return printed };
+    if let Err(Stop::Failed(cause) | Stop::Usage(cause)) = &printed {
+        note(cause);
     }
-    print(&name, &measured?, args)?;
-    deleted.map_err(|_| Stop::Told)
+    note(&format!("the cleanup failed: {why}"));
+    Err(Stop::Failed(format!(
+        "the temporary color may remain: run `flexlog color delete '{name}' --yes` with the same connection options"
+    )))
+}
+
+/// Completes at SIGHUP, which a closed terminal sends. If the signal is ignored, as under `nohup`, it stays ignored.
+fn hangup_signal() -> io::Result<impl Future<Output = ()>> {
+    let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
+    let mask = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
+    // SIGHUP is the lowest bit.
+    let is_ignored = mask.and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok()).is_some_and(|mask| mask & 1 == 1);
+    let hangup = if is_ignored { None } else { Some(signal(SignalKind::hangup())?) };
+    Ok(async move {
+        match hangup {
+            Some(mut hangup) => _ = hangup.recv().await,
+            None => std::future::pending::<()>().await,
+        }
+    })
 }
 
 /// The most records that the options and the cluster's free space allow.
@@ -147,16 +171,25 @@ async fn delete(client: &Client, name: &str) -> Result<(), String> {
     }
 }
 
-fn print(color: &str, phases: &[Measurement], args: &PerfArgs) -> Result<(), Stop> {
+fn print(color: &str, phases: &[Measurement; 3], args: &PerfArgs) -> Result<(), Stop> {
+    let [appends, ..] = phases;
+    let in_flight = appends.records.min(args.concurrency as u64);
     let mut object = json!({ "color": color, "record_bytes": args.size, "concurrency": args.concurrency });
     let mut lines = vec![
-        format!("{}-byte records, {} in flight, one client; all records verified", args.size, args.concurrency),
+        format!("{}-byte records, {in_flight} in flight, one client; all records verified", args.size),
         String::new(),
         meter::heading(),
     ];
     for phase in phases {
         object[phase.name] = phase.to_json(args.size);
         lines.push(phase.to_row(args.size));
+    }
+    for (option, limit) in [("--records", args.records), ("--max-bytes", args.max_bytes / args.size as u64)] {
+        if appends.records == limit {
+            let secs = appends.elapsed.as_secs_f64();
+            lines.push(String::new());
+            lines.push(format!("the appends reached {option} after {secs:.2} s: raise it for a longer run"));
+        }
     }
     args.common.output().result(&object, lines)
 }

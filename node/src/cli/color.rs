@@ -56,6 +56,7 @@ pub(crate) enum ColorCommand {
     /// Permanently delete a color with its records, tags and cursors.
     Delete(delete::DeleteArgs),
     /// List the colors, as `flexlog colors` does.
+    #[command(alias = "ls")]
     List(Common),
 }
 

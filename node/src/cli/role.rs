@@ -20,6 +20,7 @@ pub(crate) enum RoleCommand {
     /// Revoke roles that were granted on this prefix, and close the principal's connections.
     Revoke(GrantArgs),
     /// List the granted roles.
+    #[command(alias = "ls")]
     List(Common),
 }
 
@@ -120,6 +121,7 @@ pub(crate) enum LimitCommand {
         common: Common,
     },
     /// List the limits.
+    #[command(alias = "ls")]
     List(Common),
 }
 

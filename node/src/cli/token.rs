@@ -29,6 +29,7 @@ pub(crate) enum TokenCommand {
         common: Common,
     },
     /// List the tokens, without their secrets.
+    #[command(alias = "ls")]
     List(Common),
     /// Revoke a token, and close the connections that use it.
     Revoke {

@@ -1,5 +1,7 @@
 //! `flexlog perf` stays within its limits, and leaves no color behind.
 
+use std::process::Command;
+
 use flexlog_testkit::process::{Process, Signal};
 use flexlog_testkit::{On, Server, folder, json_lines, run, text, until};
 
@@ -16,7 +18,11 @@ fn perf_ends_at_the_first_limit() {
         assert_eq!(report["scan"]["records"], report["append"]["records"]);
         assert!(report["read"]["latency_ms"]["p50"].as_f64().unwrap() > 0.0, "{report}");
     }
-    assert_eq!(text(&server.run_with(&["perf", "--records", "1"], b"").stderr), "");
+    let output = server.run_with(&["perf", "--records", "1"], b"");
+    assert_eq!(text(&output.stderr), "");
+    let table = text(&output.stdout);
+    assert!(table.contains(" 1 in flight") && table.contains("reached --records"), "{table}");
+    assert!(table.lines().any(|line| line.starts_with("phase") && line.len() <= 80), "{table}");
     for (option, value) in [("--size", "7"), ("--size", "2MiB"), ("--max-bytes", "9"), ("--concurrency", "0")] {
         assert!(server.fails(&["perf", option, value], b"", 2).contains(option));
     }
@@ -37,13 +43,16 @@ fn perf_does_not_fill_a_small_cluster() {
 fn perf_deletes_its_color_after_a_signal() {
     let Some(folder) = folder(On::Tmpfs) else { return };
     let server = Server::start(folder.path());
-    for signal in [Signal::INT, Signal::TERM] {
-        let mut perf =
-            Process::launch(server.command(&["perf", "--duration", "10m", "--concurrency", "1", "--size", "8"]));
+    for signal in [Signal::INT, Signal::TERM, Signal::HUP] {
+        let inner = server.command(&["perf", "--duration", "10m", "--concurrency", "1", "--size", "8"]);
+        // The tests themselves may run under `nohup`.
+        let mut command = Command::new("env");
+        command.arg("--default-signal=HUP").arg(inner.get_program()).args(inner.get_args());
+        let mut perf = Process::launch(command);
         until("the color exists", || server.run(&["colors", "--json"]).contains("perf-"));
         let (status, errors) = perf.end(signal);
         assert!(status.code() == Some(1) && errors.contains("interrupted"), "{status}: {errors}");
-        assert_eq!(server.run(&["colors", "--json"]), "");
+        assert_eq!(server.run(&["color", "ls", "--json"]), "");
     }
 }
 
@@ -53,6 +62,9 @@ fn perf_creates_no_color_that_it_may_not_delete() {
     let server = Server::start(folder.path());
     let admin = server.run(&["rights", "enable"]);
     let shop = server.run(&["token", "create", "shop", "--token", admin.trim()]);
+    let anonymous = server.fails(&["perf"], b"", 1);
+    assert!(anonymous.contains("--token") && !anonymous.contains("--prefix"), "{anonymous}");
+    assert!(server.fails(&["perf", "--token", shop.trim()], b"", 1).contains("The prefix 'perf-' is enough"));
     for (roles, code) in [("read,append", 1), ("admin", 0)] {
         server.run(&["role", "grant", "shop", roles, "shop/", "--token", admin.trim()]);
         let output = run(server.command(&["perf", "--records", "5", "--prefix", "shop/", "--token", shop.trim()]), b"");

@@ -27,8 +27,11 @@ impl Meter {
     /// Starts a phase that ends at either limit. The bar hides itself unless standard error is a terminal.
     pub(super) fn start(name: &'static str, max_records: u64, max_time: Duration, has_bar: bool) -> Result<Self, Stop> {
         let bar = if has_bar { ProgressBar::new(100) } else { ProgressBar::hidden() };
-        bar.set_style(ProgressStyle::with_template("{prefix:6} [{bar:30}] {percent:>3}% {msg}")?.progress_chars("=> "));
+        let style = ProgressStyle::with_template("{prefix:6} [{bar:30}] {percent:>3}% {elapsed:>3}  {msg}")?;
+        bar.set_style(style.progress_chars("=> "));
         bar.set_prefix(name);
+        // The clock keeps running while the cluster does not answer.
+        bar.enable_steady_tick(DRAW_INTERVAL);
         let latency_nanos = Histogram::new_with_max(MAX_LATENCY_NANOS, 3)?;
         let measurement = Measurement { name, records: 0, elapsed: Duration::ZERO, latency_nanos };
         Ok(Self { measurement, started: Instant::now(), max_records, max_time, bar, next_draw: DRAW_INTERVAL })
@@ -59,15 +62,15 @@ impl Meter {
 /// The result of a phase.
 pub(super) struct Measurement {
     pub(super) name: &'static str,
-    records: u64,
-    elapsed: Duration,
+    pub(super) records: u64,
+    pub(super) elapsed: Duration,
     latency_nanos: Histogram<u64>,
 }
 
 /// The heading above [`Measurement::to_row`].
 pub(super) fn heading() -> String {
     let latencies = QUANTILES.map(|(name, _)| format!(" {name:>5} ms")).concat();
-    format!("phase      records   records/s    MiB/s{latencies}")
+    format!("phase     records records/s   MiB/s{latencies}")
 }
 
 impl Measurement {
@@ -96,7 +99,7 @@ impl Measurement {
         let records = HumanCount(self.records).to_string();
         let rate = HumanCount(self.rate().round() as u64).to_string();
         let mebibytes = self.rate() * record_bytes as f64 / 1_048_576.0;
-        let mut row = format!("{:<6} {records:>11} {rate:>11} {mebibytes:>8.2}", self.name);
+        let mut row = format!("{:<6} {records:>10} {rate:>9} {mebibytes:>7.2}", self.name);
         for (_, millis) in self.latency_ms().into_iter().flatten() {
             row += &format!(" {millis:>8.3}");
         }

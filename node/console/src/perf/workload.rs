@@ -2,12 +2,12 @@
 
 use std::time::{Duration, Instant};
 
-use flexlog_client::{Bytes, Event, Log, ReadOutcome, SeqNum};
+use flexlog_client::{AppendError, Bytes, Event, Log, ReadOutcome, SeqNum};
 use futures::{StreamExt as _, stream};
 use tokio::time::timeout;
 
-use super::PerfArgs;
 use super::meter::{Measurement, Meter};
+use super::{MIN_RECORD_BYTES, PerfArgs};
 use crate::Stop;
 
 /// How long the scan waits for a record. A subscription by itself would wait forever.
@@ -23,11 +23,15 @@ struct Written {
 
 /// Runs all phases on an empty color, with 1 to `limit` records.
 pub(super) async fn run(log: &Log, limit: u64, args: &PerfArgs) -> Result<[Measurement; 3], Stop> {
+    // One untimed record opens the session, whose setup would otherwise count as latency.
+    let number = log.append(Bytes::from(payload(0, MIN_RECORD_BYTES))).await.map_err(append_failed)?;
+    read_one(log, Written { number, index: 0 }, MIN_RECORD_BYTES).await?;
+
     let mut written: Vec<Written> = Vec::new();
     let append = |index: u64| async move {
         let bytes = Bytes::from(payload(index, args.size));
         let started = Instant::now();
-        let number = log.append(bytes).await?;
+        let number = log.append(bytes).await.map_err(append_failed)?;
         Ok::<_, Stop>((started.elapsed(), Written { number, index }))
     };
     let appends = closed_loop("append", limit, args, append, |record| written.push(record)).await?;
@@ -37,6 +41,14 @@ pub(super) async fn run(log: &Log, limit: u64, args: &PerfArgs) -> Result<[Measu
     let read = |index: u64| read_one(log, written[(mix(index) % count) as usize], args.size);
     let reads = closed_loop("read", count, args, read, |()| {}).await?;
     Ok([appends, reads, scan(log, &written, args).await?])
+}
+
+/// Omits the advice on how to retry safely, which does not apply to a temporary color.
+fn append_failed(error: AppendError) -> Stop {
+    match error {
+        AppendError::OutcomeUnknown { source, .. } => Stop::Failed(format!("an append failed: {source}")),
+        other => other.into(),
+    }
 }
 
 /// Keeps requests in flight until `limit` were sent or the time is up, and sends at least one. Each times itself.

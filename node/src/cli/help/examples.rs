@@ -43,7 +43,7 @@ const LINES: &[&str] = &[
     "flexlog perf",
     "flexlog perf --concurrency 1",
     "flexlog perf --size 4KiB --duration 30s --max-bytes 1GiB --json",
-    "flexlog perf --prefix shop/ --token-file shop.token",
+    "flexlog perf --prefix shop/ --token-file shop-admin.token",
     "flexlog inspect flexlog-data",
     "flexlog verify flexlog-data",
     "flexlog backup backups",
