@@ -12,7 +12,7 @@ use flexlog_protocol::{
     Append, Assign, Body, ClusterId, Color, Entry, Epoch, Lsn, Record, ReplicaId, SeqNum, SessionId, ShardId, StoreId,
     Time, Token,
 };
-use flexlog_storage_pm::device::{AnyDevice, DeviceKind, SplitMix, device_for};
+use flexlog_storage_pm::device::{AnyDevice, SplitMix, is_in_memory};
 use flexlog_storage_pm::ssd::DirFolder;
 use flexlog_storage_pm::{Closed, Options, Owner, ReplicaStore};
 use rustix::thread::{CpuSet, sched_getaffinity, sched_setaffinity};
@@ -58,14 +58,14 @@ pub(crate) fn number(record: u64) -> SeqNum {
 
 /// A folder in memory: the one that was asked for, or where the system has one.
 pub(crate) fn memory_folder(asked: Option<&Path>) -> Outcome<PathBuf> {
-    let is_memory = |dir: &Path| device_for(dir).is_ok_and(|kind| kind == DeviceKind::Mmap);
+    // Not persistent memory, because the results are labelled as those of tmpfs.
     match asked {
-        Some(dir) if is_memory(dir) => Ok(dir.to_owned()),
+        Some(dir) if is_in_memory(dir) => Ok(dir.to_owned()),
         Some(dir) => Err(format!("{} is not a folder on tmpfs: give one with --dir", dir.display()).into()),
         None => ["/dev/shm", "/run/shm", "/tmp", "/run"]
             .into_iter()
             .map(PathBuf::from)
-            .find(|dir| is_memory(dir) && tempfile::tempdir_in(dir).is_ok())
+            .find(|dir| is_in_memory(dir) && tempfile::tempdir_in(dir).is_ok())
             .ok_or_else(|| "there is no tmpfs at /dev/shm: mount one, and give its folder with --dir".into()),
     }
 }

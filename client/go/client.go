@@ -186,7 +186,7 @@ func (c *Client) color(ctx context.Context, name string, effect effect, options 
 		return nil, err
 	}
 	defer texts.free()
-	call, err := c.start(ctx, "get color '"+name+"'", effect, func() *C.flexlog_call {
+	call, err := c.start(ctx, "access color '"+name+"'", effect, func() *C.flexlog_call {
 		return C.flexlog_color(c.handle, texts.name(), texts.options())
 	})
 	if err != nil {

@@ -307,7 +307,8 @@ operation!(
         /// The color's name; empty when listing all colors.
         color: String,
     }
-    what = if color.is_empty() { "list the colors".to_owned() } else { format!("get color '{color}'") }, writes = true
+    what = if color.is_empty() { "list the colors".to_owned() } else { format!("access color '{color}'") },
+    writes = true
 );
 
 impl ColorError {

@@ -44,7 +44,7 @@ use flexlog_service::lifecycle;
 
 /// A shared log: every color is a totally ordered, replicated log of its own.
 #[derive(Parser)]
-#[command(name = "flexlog", version, max_term_width = 100)]
+#[command(name = "flexlog", version)]
 struct Cli {
     #[command(subcommand)]
     command: Command,
@@ -160,7 +160,7 @@ pub fn main_with(words: impl IntoIterator<Item = impl Into<OsString> + Clone>) -
 }
 
 fn parse_and_run(command: clap::Command, words: impl IntoIterator<Item = impl Into<OsString> + Clone>) -> ExitCode {
-    let matches = help::decorate(with_minus(command)).get_matches_from(words);
+    let matches = help::decorate(with_minus(command), flexlog_service::help::width()).get_matches_from(words);
     let cli = Cli::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
     lifecycle::raise_open_file_limit();
     flexlog_protocol::net::enable_address_cache();

@@ -1,5 +1,4 @@
-//! The naive versions of the 43 executions in `docs/internals/cache-protocol.md`: bugs of the cores, and of what drives
-//! them.
+//! Naive versions of the rules in `docs/internals/cache-protocol.md`: bugs of the cores, and of what drives them.
 
 use flexlog_cache_core::planted::Bug;
 

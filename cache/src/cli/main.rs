@@ -27,6 +27,7 @@ type Outcome<T = ()> = Result<T, Box<dyn std::error::Error + Send + Sync>>;
 /// Sites of the FlexLog cache. Each keeps all objects, with its history in a FlexLog cluster of its own.
 #[derive(Parser)]
 #[command(name = "flexlog-cache-site", version, long_version = flexlog_version::with_commit!())]
+#[command(term_width = flexlog_service::help::width())]
 struct Cli {
     #[command(subcommand)]
     command: Command,

@@ -31,6 +31,7 @@ type Result<T = (), E = Box<dyn std::error::Error + Send + Sync>> = std::result:
 /// checks that this data is current.
 #[derive(Parser)]
 #[command(name = "flexlog-edge", version, long_version = flexlog_version::with_commit!())]
+#[command(term_width = flexlog_service::help::width())]
 struct Cli {
     #[command(subcommand)]
     command: Command,

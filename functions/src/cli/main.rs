@@ -21,6 +21,7 @@ type Outcome<T> = Result<T, Box<dyn std::error::Error>>;
 /// Functions that run exactly once: serve them, inspect their calls, and repair those that are stuck.
 #[derive(Parser)]
 #[command(name = "flexlog-functions", version, long_version = flexlog_version::with_commit!())]
+#[command(term_width = flexlog_service::help::width())]
 struct Cli {
     #[command(flatten)]
     admin: Admin,

@@ -15,6 +15,9 @@
 
 #[cfg(feature = "cli")]
 pub mod connect;
+#[cfg(feature = "cli")]
+#[doc(hidden)]
+pub mod help;
 pub mod http;
 #[cfg(feature = "cli")]
 pub mod lifecycle;

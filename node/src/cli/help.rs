@@ -18,23 +18,24 @@ const GROUPS: &[(&str, &[&str])] = &[
 ];
 const NAME_WIDTH: usize = 13;
 
-/// Adds the groups and examples to the top-level command.
-pub(super) fn decorate(command: Command) -> Command {
+/// Adds the groups and examples to the top-level command, and wraps all help at `width` columns.
+pub(super) fn decorate(command: Command, width: usize) -> Command {
     let header = *command.get_styles().get_header();
     let template = format!(
         "{{about-with-newline}}\n{{usage-heading}} {{usage}}\n\n{header}Commands:{header:#}\n{}\n\
          {header}Options:{header:#}\n{{options}}{{after-help}}",
-        grouped_commands(&command)
+        grouped_commands(&command, width)
     );
     let all = examples::all();
-    with_examples(command.help_template(template), examples::FIRST_STEPS.iter().copied())
-        .mut_subcommands(|subcommand| decorate_subcommand(subcommand, &all))
+    with_examples(command.help_template(template).term_width(width), examples::FIRST_STEPS.iter().copied(), width)
+        .mut_subcommands(|subcommand| decorate_subcommand(subcommand, &all, width))
 }
 
 /// Scripts find the commands as in clap's own layout: the list ends at the first unindented line, and only a command's
 /// name follows exactly two spaces. So headings stand in the second column, and separators are indented.
-fn grouped_commands(command: &Command) -> String {
+fn grouped_commands(command: &Command, width: usize) -> String {
     let (header, literal) = (command.get_styles().get_header(), command.get_styles().get_literal());
+    let line_break = format!("\n  {:NAME_WIDTH$}", "");
     let mut groups = Vec::new();
     for (heading, names) in GROUPS {
         let mut group = format!("  {:NAME_WIDTH$}{header}{heading}{header:#}\n", "");
@@ -45,6 +46,7 @@ fn grouped_commands(command: &Command) -> String {
                 // This build lacks the command's feature.
                 None => continue,
             };
+            let about = wrap(&about, width.saturating_sub(2 + NAME_WIDTH)).join(&line_break);
             group += &format!("  {literal}{name:NAME_WIDTH$}{literal:#}{about}\n");
         }
         groups.push(group);
@@ -52,20 +54,36 @@ fn grouped_commands(command: &Command) -> String {
     groups.join("  \n")
 }
 
-fn decorate_subcommand(command: Command, of_parent: &[Example]) -> Command {
+fn decorate_subcommand(command: Command, of_parent: &[Example], width: usize) -> Command {
     let own = examples::narrow(of_parent, command.get_name());
-    with_examples(command, own.iter().map(|example| example.line))
-        .mut_subcommands(|subcommand| decorate_subcommand(subcommand, &own))
+    with_examples(command, own.iter().map(|example| example.line), width)
+        .mut_subcommands(|subcommand| decorate_subcommand(subcommand, &own, width))
 }
 
-fn with_examples(command: Command, lines: impl Iterator<Item = &'static str>) -> Command {
+fn with_examples(command: Command, lines: impl Iterator<Item = &'static str>, width: usize) -> Command {
     let header = *command.get_styles().get_header();
     let mut text = format!("{header}Examples:{header:#}");
     for line in lines {
         text += "\n  ";
-        text += line;
+        // The backslash keeps a wrapped example one command. With the indentation it takes six columns.
+        text += &wrap(line, width.saturating_sub(6)).join(" \\\n    ");
     }
     command.after_help(text)
+}
+
+/// Splits `text` at spaces into lines of at most `width` bytes, or of one word. clap does not wrap a template's text.
+fn wrap(text: &str, width: usize) -> Vec<String> {
+    let mut lines: Vec<String> = Vec::new();
+    for word in text.split(' ') {
+        match lines.last_mut() {
+            Some(line) if line.len() + word.len() < width => {
+                line.push(' ');
+                line.push_str(word);
+            }
+            _ => lines.push(word.to_owned()),
+        }
+    }
+    lines
 }
 
 #[cfg(test)]
@@ -77,7 +95,7 @@ mod tests {
 
     #[test]
     fn every_command_is_in_exactly_one_group() {
-        let mut command = decorate(Cli::command());
+        let mut command = decorate(Cli::command(), usize::MAX);
         let help = command.render_help().to_string();
         let mut defined: Vec<_> = command.get_subcommands().map(Command::get_name).collect();
         defined.sort_unstable();
@@ -94,8 +112,16 @@ mod tests {
     }
 
     #[test]
+    fn help_fits_a_narrow_terminal_and_keeps_its_words() {
+        let [narrow, piped] = [60, usize::MAX].map(|width| decorate(Cli::command(), width).render_help().to_string());
+        assert!(narrow.lines().all(|line| line.len() <= 60), "{narrow}");
+        assert!(piped.lines().any(|line| line.len() > 60), "{piped}");
+        assert!(narrow.split_whitespace().eq(piped.split_whitespace()), "{narrow}");
+    }
+
+    #[test]
     fn every_command_has_examples_that_parse() {
-        let root = decorate(with_minus(Cli::command()));
+        let root = decorate(with_minus(Cli::command()), usize::MAX);
         let mut parser = root.clone();
         let mut pending = vec![&root];
         while let Some(command) = pending.pop() {

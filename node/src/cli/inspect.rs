@@ -202,6 +202,7 @@ fn as_text(report: &Report) -> Vec<String> {
     }
     if let Some(identity) = &report.identity {
         let intent = if identity.intent { ", an opening began" } else { "" };
+        let times = if identity.opened == 1 { "time" } else { "times" };
         let tiered = if identity.tiered { ", with SSD files" } else { "" };
         lines.push(format!(
             "store       {} of replica {}, version {}",
@@ -209,7 +210,7 @@ fn as_text(report: &Report) -> Vec<String> {
         ));
         lines.push(format!("cluster     {}", identity.cluster));
         lines.push(format!(
-            "opened      {} times{intent}; generations below {}; segments of {} bytes{tiered}",
+            "opened      {} {times}{intent}; generations below {}; segments of {} bytes{tiered}",
             identity.opened, identity.generation_limit, identity.segment_bytes
         ));
         lines.push(format!(

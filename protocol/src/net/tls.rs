@@ -175,8 +175,8 @@ pub(super) async fn refuse_plain(
     transport: &str,
 ) -> Result<Accepted, ConnectError> {
     let reason = format!(
-        "it came by plain TCP, and this port is for {transport}: connect with certificates (--certs DIR), or with \
-         --ca FILE and a token"
+        "the client uses plain TCP, but this port is for {transport}: connect with certificates (--certs DIR), or \
+         with --ca FILE and a token"
     );
     tcp::accept_if(stream, hello, patience, |_| Some(reason.clone())).await
 }

@@ -104,6 +104,13 @@ pub fn device_for(folder: &Path) -> io::Result<DeviceKind> {
     })
 }
 
+/// Whether `folder` is on tmpfs or ramfs.
+#[doc(hidden)]
+#[must_use]
+pub fn is_in_memory(folder: &Path) -> bool {
+    folder.is_dir() && File::open(folder).and_then(|file| fs_kind(&file)).is_ok_and(|kind| kind == FsKind::Memory)
+}
+
 /// Whether the existing area in `folder` is on a disk, rather than in memory or persistent memory.
 #[doc(hidden)]
 #[must_use]

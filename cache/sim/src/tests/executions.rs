@@ -1,5 +1,4 @@
-//! The 43 executions of `docs/internals/cache-protocol.md`: a seed finds the naive version of each, and passes without
-//! it.
+//! One execution for each numbered bug in `plant.rs`: a seed finds the bug, and passes without it.
 
 use flexlog_cache_core::planted::Bug::*;
 

@@ -107,8 +107,9 @@ fn one_process(report: &Report) -> Lines {
             let (used, limit, index) = (replica.used_bytes >> 20, replica.limit_bytes >> 20, replica.index_bytes >> 10);
             let line = format!(
                 "  replica {id}  {}: {used} of {limit} MiB used, {records} records, {staged} staged, index {index} KiB, \
-                 opened {opened} times",
+                 opened {}",
                 state(replica),
+                count(*opened, "time"),
             );
             lines.push((style_of(is_well(replica)), line));
             lines.push((PLAIN, format!("             {} at {}", replica.device, shown(&replica.path))));
@@ -352,7 +353,7 @@ fn damage(status: &ReplicaStatus) -> Vec<String> {
         texts.push(format!("{} found damaged, {} repaired{lost}", count(status.damaged, "record"), status.repaired));
     }
     if status.scrub_passes > 0 {
-        texts.push(format!("all read {} min ago", status.scrub_ended_secs / 60));
+        texts.push(format!("last scrub finished {} min ago", status.scrub_ended_secs / 60));
     }
     texts
 }

@@ -276,7 +276,7 @@ async fn plain_tcp_at_a_port_for_quic_is_told_so() {
     let (accepting, dialing) = tokio::join!(accept, dial);
     for error in [accepting, dialing] {
         assert!(matches!(error, ConnectError::Refused { .. }), "{error}");
-        assert!(error.to_string().contains("it came by plain TCP, and this port is for QUIC"), "{error}");
+        assert!(error.to_string().contains("the client uses plain TCP, but this port is for QUIC"), "{error}");
     }
     // A TCP client that speaks another protocol.
     let turned_away = async { super::accept(listener.accept().await.unwrap(), &hello(), TIMEOUT).await.unwrap_err() };
