@@ -22,8 +22,7 @@ const schedule: (task: Task) => unknown = optional.setImmediate ?? setTimeout;
 
 const isDeno = "Deno" in globalThis;
 // Other runtimes imitate `process`, but not the event loop.
-export const isNode =
-  !isDeno && !("Bun" in globalThis || "WebSocketPair" in globalThis) && !!optional.process?.versions?.node;
+const isNode = !isDeno && !("Bun" in globalThis || "WebSocketPair" in globalThis) && !!optional.process?.versions?.node;
 
 /** In Node.js, the listener of the turn that is running. */
 let currentTurn: OnRejection | undefined;

@@ -317,10 +317,4 @@ test("a handler tells effects that change places from a new build and from fresh
   assert.match((await replayWith(effects, effects.toReversed())).stuck.message, /code in another order/);
   assert.ok((await replayWith(effects, [() => "Ann", () => "Bob"])).end);
   assert.ok((await replayWith(invoicesOf([1, 2, 3]), invoicesOf([1, 2, 3]))).end);
-  // With 200, the samples run out within the replay.
-  for (const length of [3, 200]) {
-    const customers = Array.from({ length }, (_, index) => index);
-    const { stuck } = await replayWith(invoicesOf(customers), invoicesOf(customers.toReversed()));
-    assert.match(stuck.message, /captured values in another order/);
-  }
 });

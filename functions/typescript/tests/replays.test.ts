@@ -80,9 +80,7 @@ async function runLive(release: typeof sdk, input: Program, cancelAt: number, pa
 }
 
 const requestOf = (steps: Step[]) => `${JSON.stringify(steps.map(({ message }) => message))}\n`;
-/** A memo has hashes of fresh values. */
-const withoutMemo = (reply: Json) => (reply.effect ? { effect: { ...reply.effect, memo: undefined } } : reply);
-const repliesOf = (steps: Step[]) => steps.flatMap(({ replies }) => replies.map(withoutMemo));
+const repliesOf = (steps: Step[]) => steps.flatMap(({ replies }) => replies);
 
 test("random programs do the same when each step is replayed in a new process", async (t) => {
   t.mock.method(console, "warn", () => {});
@@ -96,7 +94,7 @@ test("random programs do the same when each step is replayed in a new process", 
     const options = { input: JSON.stringify(replays.map(requestOf)), stdio: "pipe", maxBuffer: 1 << 28 } as const;
     const responses: string[] = JSON.parse(execFileSync(process.execPath, [program("replay")], options).toString());
     for (const [index, steps] of replays.entries()) {
-      assert.deepEqual(parseLines(responses[index] ?? "").map(withoutMemo), repliesOf(steps), requestOf(steps));
+      assert.deepEqual(parseLines(responses[index] ?? ""), repliesOf(steps), requestOf(steps));
     }
   }
 });

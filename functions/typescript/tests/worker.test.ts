@@ -172,10 +172,10 @@ test("a worker fails the wait of code that a cancellation has not reached", with
 
 test("a replay from the journal notices swapped effects, and reads their envelopes", withWorker, async (t) => {
   t.mock.method(console, "error", () => {});
-  let customers = [1n, 2n];
+  const effects = [() => 1n, () => 2n];
   let isBroken = true;
   const bill = fn("bill", async (ctx) => {
-    const invoices = await Promise.all(customers.map((customer) => ctx.run("invoice", () => customer)));
+    const invoices = await Promise.all(effects.map((effect) => ctx.run("invoice", effect)));
     assert.ok(!isBroken, "a planted bug");
     return invoices.join();
   });
@@ -183,10 +183,10 @@ test("a replay from the journal notices swapped effects, and reads their envelop
   await deploy([bill]);
   const id = await client.send(bill);
   await assert.rejects(client.result(id), /a planted bug/);
-  customers = [2n, 1n];
+  effects.reverse();
   await command("retry", id);
   await eventually(() => assert.rejects(client.result(id), /in another order/));
-  customers = [1n, 2n];
+  effects.reverse();
   isBroken = false;
   await command("retry", id);
   assert.equal(await eventually(() => client.result(id)), "1,2");

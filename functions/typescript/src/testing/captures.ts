@@ -2,8 +2,8 @@
 //
 // A counter or a token also differs between replays, so only the same values in another order count.
 
-import { describeCaptures } from "../closures.js";
 import type { Effect } from "../effect.js";
+import { describeCaptures } from "./closures.js";
 
 /** Of each name and code. Every step replays them all. */
 const MAX_EFFECTS = 32;

@@ -1,6 +1,6 @@
 // Reads the variables that a function captures. Only a debugger sees those, so this needs Node.js 20.16.
 
-import { builtinModule } from "./shared/environment.js";
+import { builtinModule } from "../shared/environment.js";
 
 const MAX_PARTS = 64;
 const SLOT = "flexlog-functions.captures";
