@@ -80,3 +80,54 @@ def test_effects_that_differ_only_in_their_code_cannot_change_places() -> None:
 
     with pytest.raises(Nondeterminism, match="in another order"):
         run(main)
+
+
+class Account:
+    def __init__(self, name: str) -> None:
+        self.name = name
+
+    def invoice(self) -> str:
+        return self.name
+
+
+async def in_tasks(step: Step, customers: list[Any]) -> list[Any]:
+    async def one(customer: Any) -> Any:
+        return await step(customer)
+
+    return await together(one, customers)
+
+
+async def from_generator(step: Step, customers: list[Any]) -> list[Any]:
+    return await asyncio.gather(*(step(each) for each in customers))
+
+
+def check_only_a_swap_is_stuck(loop: Any, effect: Any, customers: list[Any]) -> None:
+    is_swapping = False
+
+    async def main(ctx: Context) -> Any:
+        if is_swapping:
+            customers.reverse()
+        return await loop(lambda each: effect(ctx, each), customers)
+
+    assert run(main) == ["ann", "bob"]
+    is_swapping = True
+    with pytest.raises(Nondeterminism, match="in another order"):
+        run(main)
+
+
+@pytest.mark.parametrize("loop", [in_turn, together, in_tasks, from_generator])
+@pytest.mark.parametrize(
+    "effect",
+    [
+        lambda ctx, name: ctx.run("get", lambda url: url[:3], f"{name}?token={secrets.token_hex()}"),
+        lambda ctx, name: ctx.run("get", Account(name).invoice),
+        lambda ctx, name: ctx.run("get", Account.invoice, Account(name)),
+    ],
+)
+def test_a_fresh_text_or_an_object_does_not_hide_a_swap(effect: Any, loop: Any) -> None:
+    check_only_a_swap_is_stuck(loop, effect, ["ann", "bob"])
+
+
+@pytest.mark.parametrize("loop", [in_turn, from_generator])
+def test_the_objects_of_a_loop_cannot_change_places(loop: Any) -> None:
+    check_only_a_swap_is_stuck(loop, lambda ctx, each: ctx.run("get", each.invoice), [Account("ann"), Account("bob")])

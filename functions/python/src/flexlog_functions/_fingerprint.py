@@ -1,7 +1,8 @@
 """The memo of an effect, which tells it from others of its name.
 
 It has hashes of the effect's code, of the parts of its arguments and of the call's variables that it captures, and then
-of the variables of the loops around it. It covers plain data, and not clients or other state that outlives the call.
+of its items: the variables of the loops around it, and the arguments of the helpers that it is in. It covers plain
+data, and not clients or other state that outlives the call.
 Its cost is bounded. Calls in progress depend on it, so it must never change.
 """
 
@@ -30,6 +31,8 @@ _TASK_ROOTS = ("asyncio.events", "flexlog_functions._registry")
 
 COMMON = "~"
 """Precedes the hash of a value that recurs by chance, such as a small number."""
+OPAQUE = COMMON + "0"
+"""The hash of None, and of an object that is not plain data."""
 LOOPS = "|"
 
 
@@ -44,8 +47,8 @@ def memo_of(effect: Callable[..., Any], arguments: tuple[Any, ...], function: An
             hashes.append(_hash(value, 1))
         elif type(value).__hash__ is not None or not scope.is_shared(value):
             hashes += _hashes(value, _MAX_HASHES // len(values), _MAX_PARTS)
-    if values and (items := _loop_items(scope.frames)):
-        hashes += [LOOPS, *map(hash_of_item, items[:_MAX_LOOP_VARIABLES])]
+    if values and (items := [*map(hash_of_item, _loop_items(scope.frames)), *scope.hashes_of_helper_arguments()]):
+        hashes += [LOOPS, *items[:_MAX_LOOP_VARIABLES]]
     return " ".join(hashes)
 
 
@@ -55,7 +58,16 @@ def _hash_of_code(code: Any) -> str:
 
 
 def hash_of_item(value: Any) -> str:
-    return _hash(value, _MAX_ITEMS)
+    """A loop's item is identified by its scalar attributes, if it is not plain data."""
+    hashed = _hash(value, _MAX_ITEMS)
+    if hashed != OPAQUE:
+        return hashed
+    try:
+        # Not `vars`, which would run a proxy's `__getattr__`.
+        attributes = list(itertools.islice(object.__getattribute__(value, "__dict__").values(), _MAX_ITEMS))
+    except AttributeError:
+        return hashed
+    return _hash([each for each in attributes if type(each) in SCALARS] or None, _MAX_ITEMS)
 
 
 def _hash(value: Any, budget: int) -> str:
@@ -138,6 +150,17 @@ class _Scope:
                 return True
         return id(value) in map(id, map(_contents, getattr(self._function, "__closure__", None) or ()))
 
+    def hashes_of_helper_arguments(self) -> Iterator[str]:
+        """They stand for the variable of a loop that is in another task, or in `map`."""
+        for frame in self.frames:
+            code = frame.f_code
+            if code is getattr(self._function, "__code__", None):
+                continue
+            for value in map(frame.f_locals.get, code.co_varnames[: code.co_argcount + code.co_kwonlyargcount]):
+                # Effects may fill in a mutable argument, and a counter takes an old value by chance.
+                if type(value).__hash__ is not None and not (hashed := _hash(value, _MAX_ITEMS)).startswith(COMMON):
+                    yield hashed
+
     def bound_values(self, effect: Any, depth: int) -> Iterator[Any]:
         if type(effect) is functools.partial:
             yield from effect.args
@@ -148,6 +171,8 @@ class _Scope:
             kind = type(effect.__self__)
             if is_model(kind) or getattr(getattr(kind, "__dataclass_params__", None), "frozen", False):
                 yield effect.__self__
+            else:
+                yield None
         elif type(effect) is FunctionType and depth and "<locals>" in effect.__qualname__:
             for value in self._captured(effect):
                 yield value

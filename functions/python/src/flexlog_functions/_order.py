@@ -14,13 +14,13 @@ from types import FrameType, GeneratorType
 from typing import Any
 
 from ._errors import Misuse
-from ._fingerprint import COMMON, LOOPS, hash_of_item
+from ._fingerprint import COMMON, LOOPS, OPAQUE, hash_of_item
 
 REORDERED = "in another order"
 _MAX_SEARCHED_ITEMS = 100_000
 _COLLECTIONS = (list, tuple, set, frozenset, dict, deque)
 
-# An effect's name, and the index of a part of its memo.
+# An effect's name, and the index of a part of its memo. Items have negative indexes.
 Slot = tuple[str, int]
 
 
@@ -63,8 +63,8 @@ class _Changes:
         self._items_left = _MAX_SEARCHED_ITEMS
 
     def add(self, position: int, name: str, memo: str) -> None:
-        self._parts[position] = _split(memo)[0]
-        for index, part in enumerate(self._parts[position]):
+        self._parts[position], items = _split(memo)
+        for index, part in (*enumerate(self._parts[position]), *zip(itertools.count(-1, -1), items)):
             value = (name, index), part
             self._holders.setdefault(value, []).append(position)
             if value in self._lost:
@@ -73,12 +73,15 @@ class _Changes:
     def compare(self, position: int, name: str, first_memo: str, memo: str) -> None:
         first_parts, first_items = _split(first_memo)
         parts, items = _split(memo)
-        if first_parts == parts or position in self._first_parts:
+        # The items tell what a fresh text or an opaque object was made of.
+        if (first_parts == parts and OPAQUE not in parts[1:]) or position in self._first_parts:
             return
         self._first_parts[position] = first_parts
         for index, (old, new) in enumerate(zip(first_items, items, strict=False)):
             if old != new:
                 self._search_loops((name, -1 - index), position, old, new)
+                if not old.startswith(COMMON):
+                    self._on_change((name, -1 - index), position, old, new)
         for index, (old, new) in enumerate(zip(first_parts, parts, strict=False)):
             if old != new:
                 self._on_change((name, index), position, old, new)
