@@ -168,7 +168,7 @@ fn a_drain_keeps_a_majority_of_voters() {
     assert!(rig.run(&["drain", "root-standby-1"]).unwrap_err().contains("replica-1 is drained"));
     rig.kill("replica-1");
     let refused = rig.run(&["drain", "root"]).unwrap_err();
-    assert!(refused.contains("no majority (replica-1 does not answer)"), "{refused}");
+    assert!(refused.contains("not a majority (replica-1 does not answer)"), "{refused}");
 }
 
 #[test]
