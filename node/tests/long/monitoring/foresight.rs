@@ -33,6 +33,18 @@ fn start(file: &ClusterFile, strace: &[&str]) -> Vec<(Process, Port)> {
     })
 }
 
+/// The first view may leave out a slow replica, which could not catch up with appends.
+fn wait_for_full_view(file: &ClusterFile) {
+    let begun = Instant::now();
+    loop {
+        let status = file.run("replica-1", &["status", "--interval", "100ms"], "");
+        if status.contains("of 1, 2, 3 ") {
+            return;
+        }
+        assert!(begun.elapsed() < PATIENCE, "{status}");
+    }
+}
+
 /// Appends `input` until `status` says `what`, and gives that line.
 fn append_until(file: &ClusterFile, input: &str, what: &str) -> String {
     let begun = Instant::now();
@@ -62,6 +74,7 @@ fn the_replica_with_a_slow_disk_is_named() {
     let Some(strace) = tool("strace") else { return skipped("no `strace` on this machine (apt-get install strace)") };
     let file = Plan { settings: "[failover]\nreplica_timeout_ms = 30000\n", ..PLAN }.write(folder.path());
     let mut processes = start(&file, &[&[strace.to_str().unwrap()], &SLOW_SYNCS[..]].concat());
+    wait_for_full_view(&file);
     let line = append_until(&file, "x\n", "is slow");
     assert!(line.contains("replica 2 is slow") && line.contains("shard 1"), "{line}");
     let is_shown = |port: &Port| port.scrape().values("flexlog_replica_slow") == [0.0, 1.0, 0.0];
@@ -76,6 +89,7 @@ fn with_the_default_timeout_the_replica_with_a_slow_disk_is_dropped() {
     let Some(strace) = tool("strace") else { return skipped("no `strace` on this machine (apt-get install strace)") };
     let file = PLAN.write(folder.path());
     let processes = start(&file, &[&[strace.to_str().unwrap()], &SLOW_SYNCS[..]].concat());
+    wait_for_full_view(&file);
     let begun = Instant::now();
     while !processes[0].0.log().contains("dropping a slow replica from the view") {
         file.run("replica-1", &["append", "a"], "x\n");
