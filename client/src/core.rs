@@ -33,6 +33,7 @@ mod model;
 #[cfg(test)]
 mod tests;
 
+use rustc_hash::FxHashMap;
 use uuid::Uuid;
 
 use flexlog_protocol::access::{AccessRefusal, AppendNotice};
@@ -304,8 +305,15 @@ impl<A, C, S: Clone> Core<A, C, S> {
     }
 
     /// The session for [`Core::submit_in`], if one has space for an append to the color with this id and name.
-    pub(crate) fn session_with_room(&self, shard: ShardId, color: Color, name: &str, bytes: u64) -> Option<SessionKey> {
-        self.sessions.with_room(shard, color, name, bytes)
+    pub(crate) fn session_with_room(
+        &self,
+        shard: ShardId,
+        color: Color,
+        name: &str,
+        bytes: u64,
+        merged: &FxHashMap<SessionKey, u64>,
+    ) -> Option<SessionKey> {
+        self.sessions.with_room(shard, color, name, bytes, merged)
     }
 
     /// Whether a rate limit has made an extra session available since the last call.
@@ -360,11 +368,6 @@ impl<A, C, S: Clone> Core<A, C, S> {
         let session = self.sessions.get_mut(key)?;
         let ticket = Ticket { session: key, index: session.submitted };
         session.merge(color, records, deadline, merged).map(|(waiter, offset)| (ticket, waiter, offset))
-    }
-
-    /// How much of the token window a session's appends occupy.
-    pub(crate) fn slots(&self, key: SessionKey) -> u64 {
-        self.sessions.get(key).map_or(0, ShardSession::slots)
     }
 
     fn enqueue(&mut self, key: SessionKey, queued: Queued<A>) {

@@ -6,6 +6,7 @@
 
 use rustc_hash::FxHashMap;
 
+use flexlog_protocol::limits::TOKEN_WINDOW;
 use flexlog_protocol::{Color, ShardId, Token};
 
 use super::session::ShardSession;
@@ -50,10 +51,6 @@ impl<A> Sessions<A> {
         self.0.get_mut(&shard).map_or(&mut [], Vec::as_mut_slice)
     }
 
-    pub(super) fn get(&self, key: SessionKey) -> Option<&ShardSession<A>> {
-        self.at(key.shard).get(key.index)
-    }
-
     pub(super) fn get_mut(&mut self, key: SessionKey) -> Option<&mut ShardSession<A>> {
         self.at_mut(key.shard).get_mut(key.index)
     }
@@ -91,10 +88,23 @@ impl<A> Sessions<A> {
         in_use.map_or_else(|| self.of_color(shard, color), |index| SessionKey { shard, index })
     }
 
-    /// The session that can take an append now. It may not exist yet.
-    pub(super) fn with_room(&self, shard: ShardId, color: Color, name: &str, bytes: u64) -> Option<SessionKey> {
+    /// The session that can take an append now. It may not exist yet. `merged` counts each session's appends that
+    /// have no token of their own, which fill its window like others.
+    pub(super) fn with_room(
+        &self,
+        shard: ShardId,
+        color: Color,
+        name: &str,
+        bytes: u64,
+        merged: &FxHashMap<SessionKey, u64>,
+    ) -> Option<SessionKey> {
         let sessions = self.at(shard);
         let find = |is_suitable: &dyn Fn(&ShardSession<A>) -> bool| sessions.iter().position(is_suitable);
+        let has_room = |index: usize| {
+            let Some(session) = sessions.get(index) else { return index < MAX_SESSIONS };
+            let merged = merged.get(&SessionKey { shard, index }).copied().unwrap_or(0);
+            session.has_room(bytes) && session.slots() + merged < TOKEN_WINDOW
+        };
         let index = match sessions {
             [] => 0,
             [only] if !only.is_delayed() => 0,
@@ -102,11 +112,10 @@ impl<A> Sessions<A> {
                 .or_else(|| find(&|session| session.is_delayed_for(name)))
                 .or(first.replaces_extras.then_some(0))
                 .or_else(|| find(&|session| !session.is_delayed()))
-                .or_else(|| find(&|session| session.has_room(bytes)))
+                .or_else(|| (0..sessions.len()).find(|index| has_room(*index)))
                 .unwrap_or(sessions.len()),
         };
-        let has_room = sessions.get(index).map_or(index < MAX_SESSIONS, |session| session.has_room(bytes));
-        has_room.then_some(SessionKey { shard, index })
+        has_room(index).then_some(SessionKey { shard, index })
     }
 
     /// Moves the appends of an extra session that was refused to the shard's first. Returns whether there was one.

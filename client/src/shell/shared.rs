@@ -12,7 +12,6 @@ use tokio::time::Instant;
 
 use flexlog_protocol::api::Hello;
 use flexlog_protocol::internal::{Answer, Request};
-use flexlog_protocol::limits::TOKEN_WINDOW;
 use flexlog_protocol::net::Connect;
 use flexlog_protocol::{Color, SeqNum, ShardId, Time};
 
@@ -113,9 +112,7 @@ pub(super) struct State {
 impl State {
     /// A session of this shard that has space for an append. Merged appends count against its window like others.
     pub(super) fn session_with_room(&self, shard: ShardId, color: Color, name: &str, bytes: u64) -> Option<SessionKey> {
-        let has_room =
-            |key: &SessionKey| self.merged.get(key).is_none_or(|it| it + self.core.slots(*key) < TOKEN_WINDOW);
-        self.core.session_with_room(shard, color, name, bytes).filter(has_room)
+        self.core.session_with_room(shard, color, name, bytes, &self.merged)
     }
 
     /// Gives each caller its own outcome, adds the causes to failed appends, and stops their colors.

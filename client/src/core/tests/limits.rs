@@ -1,8 +1,10 @@
 //! Extra sessions beside one that waits for a rate limit.
 
 use flexlog_protocol::access::{AccessRefusal, AppendNotice};
+use flexlog_protocol::limits::TOKEN_WINDOW;
+use rustc_hash::FxHashMap;
 
-use super::super::session_pool::MAX_SESSIONS;
+use super::super::session_pool::{MAX_SESSIONS, SessionKey};
 use super::*;
 
 /// The color of [`Bench::submit`].
@@ -12,7 +14,7 @@ impl Bench {
     /// Submits an append as the shell does, if there is space for it.
     fn offer(&mut self, color: u64, name: &str) -> bool {
         let job = Job { color: Color(color), records: vec![record("r")], condition: None, deadline: NEVER, waiter: 0 };
-        let key = self.core.session_with_room(SHARD, job.color, name, 1);
+        let key = self.core.session_with_room(SHARD, job.color, name, 1, &FxHashMap::default());
         key.and_then(|key| self.core.submit_in(key, job, None, 0, None)).is_some()
     }
 
@@ -20,6 +22,10 @@ impl Bench {
     fn saturate(&mut self, color: u64, name: &str, subject: &str) {
         assert!(self.offer(color, name));
         while self.offer(color, name) {}
+        self.notify_delay(color, subject);
+    }
+
+    fn notify_delay(&mut self, color: u64, subject: &str) {
         let why = AccessRefusal::OverLimit.text(format!("{subject} is over its rate limit: send less"));
         self.core.answer(self.now, HOME, AppendNotice { color: Color(color), why }.to_answer());
     }
@@ -52,6 +58,20 @@ fn a_color_outside_the_prefix_changes_its_session_once_it_has_nothing_open() {
     assert_eq!(bench.appends()[0].session, bench.session);
     bench.say(&[1, 2, 3], 1, false, 1, 1, 1);
     assert_eq!(bench.done(), [(0, Ok(number(1)))]);
+}
+
+#[test]
+fn a_color_outside_the_prefix_avoids_a_window_that_is_full_of_merged_appends() {
+    let mut bench = Bench::new();
+    assert!(bench.offer(7, "slow/a"));
+    bench.notify_delay(7, "colors 'slow/*'");
+    let first = SessionKey::first(SHARD);
+    let choose = |color: u64, name: &str, merged: u64| {
+        bench.core.session_with_room(SHARD, Color(color), name, 1, &FxHashMap::from_iter([(first, merged)]))
+    };
+    assert_eq!(choose(FREE, "free", TOKEN_WINDOW - 2), Some(first));
+    assert!(choose(FREE, "free", TOKEN_WINDOW - 1).is_some_and(|key| key != first));
+    assert_eq!(choose(7, "slow/a", TOKEN_WINDOW - 1), None);
 }
 
 #[test]
