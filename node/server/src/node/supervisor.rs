@@ -47,6 +47,9 @@ pub(super) struct Supervisor {
     /// Notified when a server has ended for good.
     ended: Notify,
     is_closed: Cell<bool>,
+    /// Lost replicas whose servers have ended, until [`tidy`] has handled them. They may have no folder by which to
+    /// find their SSD files and archived files.
+    ended_lost: RefCell<BTreeSet<ReplicaId>>,
     /// The alarm about the [`diverged`] copies in the folder, if it has any.
     pub(super) alarm: RefCell<Option<String>>,
 }
@@ -170,6 +173,11 @@ async fn supervise(node: Rc<LocalNode>, server: HostedServer, state: Rc<Supervis
         backoff = if is_lost { MAX_BACKOFF } else { (backoff * 2).min(MAX_BACKOFF) };
         let _ = timeout(backoff / 2, state.stop.subscribe().wait_for(|stop| *stop)).await;
     }
+    if state.is_lost.get()
+        && let Some((replica, _)) = state.assignment.replica
+    {
+        node.supervisor.ended_lost.borrow_mut().insert(replica);
+    }
     node.supervisor.servers.borrow_mut().remove(name);
     node.supervisor.ended.notify_waiters();
 }
@@ -195,8 +203,6 @@ async fn run_once(server: HostedServer, state: &Supervised) -> Result<(), StartE
 async fn tidy(node: Rc<LocalNode>) {
     let mut undeletable: BTreeSet<ReplicaId> = BTreeSet::new();
     let mut has_warned = false;
-    // A lost replica has no folder, but may have SSD files elsewhere.
-    let mut lost: BTreeSet<ReplicaId> = BTreeSet::new();
     loop {
         let tree = node.tree();
         node.lineage.observe(Some(Recovery::of(&tree).history().as_slice()));
@@ -215,17 +221,18 @@ async fn tidy(node: Rc<LocalNode>) {
         }
         has_warned = updated.is_err();
         diverged::update_alarm(&node);
-        lost.extend(node.supervisor.lost());
-        for replica in &lost | &BTreeSet::from_iter(node.folder.replicas()) {
+        let mut replicas = node.supervisor.ended_lost.borrow().clone();
+        replicas.extend(node.folder.replicas());
+        for replica in replicas {
             if !is_unused(&tree, &node.name, replica)
                 || undeletable.contains(&replica)
                 || node.supervisor.has_replica(replica)
             {
                 continue;
             }
-            lost.remove(&replica);
             // A kept copy needs its archived files.
             if diverged::has_replica(node.folder.path(), replica) {
+                node.supervisor.ended_lost.borrow_mut().remove(&replica);
                 continue;
             }
             if let Err(why) = delete_store(&node, replica).await {
@@ -309,6 +316,7 @@ async fn delete_store(node: &LocalNode, replica: ReplicaId) -> Result<(), String
         ssd.into_iter().chain([folder]).filter(|it| !is_missing(it)).try_for_each(fs::remove_dir_all)
     };
     spawn_blocking(delete).await.map_err(|error| error.to_string())?.map_err(|error| error.to_string())?;
+    node.supervisor.ended_lost.borrow_mut().remove(&replica);
     logging::info!(%replica, "deleted the folder of a retired replica");
     Ok(())
 }
