@@ -34,7 +34,9 @@ pub fn processes(file: &ClusterFile) -> Vec<Node> {
 fn the_default_gives_way_and_an_address_that_was_asked_for_does_not() {
     let Some(folder) = place() else { return };
     let usual = |port: u16| TcpListener::bind(("127.0.0.1", port + 1000)).ok().map(|taken| (port, taken));
-    let (port, taken) = std::iter::repeat_with(free_port).find_map(usual).unwrap();
+    // Both ports are below those of `free_port`, which could give the usual one to another test while it is not bound.
+    let ports = (0..300).map(|offset| 8500 + ((std::process::id() + offset) % 300) as u16);
+    let (port, taken) = ports.filter(|port| TcpListener::bind(("127.0.0.1", *port)).is_ok()).find_map(usual).unwrap();
     let (own, usual) = (format!("127.0.0.1:{port}"), taken.local_addr().unwrap().to_string());
 
     let (status, said) = Node::try_up(folder.path(), &["--http", &usual]).err().unwrap();
