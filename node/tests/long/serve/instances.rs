@@ -117,8 +117,14 @@ fn an_append_in_flight_during_a_snapshot_is_stored_at_most_once_for_each_clone()
         for payload in ["without a session", "in a session"] {
             original.submit([payload]);
             let [mut early, mut late] = [original.snapshot(), original.snapshot()];
-            for instance in [&mut early, &mut original, &mut late] {
-                instance.append("after the snapshot");
+            early.append("after the snapshot");
+            original.append("after the snapshot");
+            late.submit(["after the snapshot"]);
+            // `early` was the last to send the append in flight. If `original` has then let the shard forget it, no
+            // member can tell its outcome: see "Closed sessions" in docs/internals/sessions.md.
+            if let Err(failure) = platform.finish(&mut [late]) {
+                assert!(failure.contains(r#""in a session", outcome: Unknown"#), "{failure}");
+                assert!(failure.contains("expired before the answer"), "{failure}");
             }
             platform.check();
         }
