@@ -21,6 +21,7 @@ pub(super) use self::mailbox::{Mailbox, Requested};
 pub use self::operations::{Call, Either, Op, Run, first};
 pub(crate) use super::effect::{Effect, Try, TryError};
 pub use super::effect::{EffectError, Retry};
+use super::hazards::Hazards;
 use super::journal::Journal;
 use super::json::{decode, encode, encode_exactly};
 use super::outside::Host;
@@ -76,7 +77,7 @@ struct Shared {
     id: Id,
     key: Option<String>,
     is_triggered: bool,
-    verifies_replays: bool,
+    hazards: Arc<Hazards>,
     secret: Arc<std::sync::OnceLock<String>>,
     /// The context that this call hands on.
     trace: Option<Trace>,
@@ -101,7 +102,7 @@ impl Ctx {
                 id,
                 key: head.init.key.clone(),
                 is_triggered: head.init.options.is_triggered,
-                verifies_replays: engine.verifies_replays(),
+                hazards: Arc::clone(&engine.hazards),
                 secret: Arc::clone(&engine.secret),
                 trace,
                 status,
@@ -270,11 +271,9 @@ impl Ctx {
         self.call.status.mark_crashed();
     }
 
-    /// Runs a check if this is a test worker. If it fails, the call is stuck as soon as the function blocks.
-    pub(crate) fn verify(&self, check: impl FnOnce() -> Result<(), String>) -> Poll<()> {
-        if self.call.verifies_replays
-            && let Err(why) = check()
-        {
+    /// Runs a check for hazards. If it fails, the call is stuck as soon as the function blocks.
+    pub(crate) fn verify(&self, check: impl FnOnce(&Hazards) -> Result<(), String>) -> Poll<()> {
+        if let Err(why) = check(&self.call.hazards) {
             self.mailbox().failure = Some(why);
             return Poll::Pending;
         }

@@ -23,6 +23,7 @@ use super::admin::Stuck;
 use super::attempt::WorkerEvent;
 use super::calling::CallError;
 use super::collect::Collector;
+use super::hazards::Hazards;
 use super::index::Index;
 use super::lanes::Lanes;
 use super::metrics::Metrics;
@@ -128,6 +129,7 @@ pub(crate) struct Engine {
     pub log: Arc<dyn Log>,
     pub store: Arc<dyn Store>,
     pub timing: Timing,
+    pub hazards: Arc<Hazards>,
     pub(super) config: Config,
     pub(super) metrics: Metrics,
     pub(super) state: Mutex<State>,
@@ -155,6 +157,7 @@ impl Engine {
             log,
             store,
             timing,
+            hazards: Arc::new(Hazards::new(config.verifies_replays)),
             handlers: RwLock::new(std::mem::take(&mut config.handlers)),
             config,
             metrics: Metrics::new().map_err(Error::of)?,

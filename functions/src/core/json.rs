@@ -29,10 +29,11 @@ pub(crate) fn encode_exactly<T: Serialize + DeserializeOwned>(value: &T) -> Resu
     let json = encode(value)?;
     // JSON that cannot be read at all is kept, and the operation reports that error.
     let Ok(read) = serde_json::from_str::<T>(&json) else { return Ok(json) };
+    let name = std::any::type_name::<T>();
     // `Cow` changes its variant, and `Some(Value::Null)` too, without a change of meaning.
     let is_same_variant = discriminant(value) == discriminant(&read)
-        || json == "null"
-        || std::any::type_name::<T>().starts_with("alloc::borrow::Cow<");
+        || json == "null" && name.starts_with("core::option::Option<")
+        || name.starts_with("alloc::borrow::Cow<");
     if is_same_variant && shape::of(value).ok() == shape::of(&read).ok() {
         return Ok(json);
     }
@@ -212,6 +213,30 @@ mod tests {
         ] {
             assert!(refused.unwrap_err().to_string().contains("would be read back as"));
         }
+    }
+
+    #[test]
+    fn variants_that_are_both_null_are_told_apart() {
+        #[derive(Serialize, Deserialize)]
+        struct Approved;
+        #[derive(Serialize, Deserialize)]
+        struct Declined;
+        #[derive(Serialize, Deserialize)]
+        #[serde(untagged)]
+        enum Verdict {
+            Approved(Approved),
+            Declined(Declined),
+        }
+        #[derive(Serialize, Deserialize)]
+        #[serde(untagged)]
+        enum Bare {
+            Approved,
+            Declined,
+        }
+        assert!(encode_exactly(&Bare::Approved).is_ok());
+        assert!(encode_exactly(&Bare::Declined).is_err());
+        assert!(encode_exactly(&[Verdict::Approved(Approved)]).is_ok());
+        assert!(encode_exactly(&[Verdict::Declined(Declined)]).is_err());
     }
 
     #[test]

@@ -8,6 +8,7 @@ mod collect;
 pub(crate) mod context;
 mod effect;
 pub(crate) mod engine;
+mod hazards;
 pub(crate) mod history;
 pub(crate) mod index;
 mod journal;

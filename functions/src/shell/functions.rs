@@ -14,7 +14,7 @@ use serde::de::DeserializeOwned;
 use crate::core::calling::{CallError, Listener, NewCall};
 use crate::core::context::PromiseId;
 use crate::core::engine::Engine;
-use crate::core::json::{audit, encode};
+use crate::core::json::encode;
 use crate::core::record::{Answer, Event, Id, hash};
 use crate::core::trace::Trace;
 use crate::{CallInfo, Error, Filter, JournalInfo, Recipient, Stuck, Table, Target};
@@ -115,9 +115,7 @@ impl<O: DeserializeOwned + 'static> IntoFuture for Start<O> {
 }
 
 pub(super) fn decode_result<O: DeserializeOwned>(engine: &Engine, json: &str) -> Result<O, CallError> {
-    if engine.verifies_replays() {
-        audit::<O>(json).map_err(Error::Failed)?;
-    }
+    engine.hazards.check_read::<O>(json).map_err(Error::Failed)?;
     let mismatch = |error| Error::Failed(format!("the result {json:.200} does not have the expected type: {error}"));
     Ok(serde_json::from_str(json).map_err(mismatch)?)
 }

@@ -21,7 +21,7 @@ use super::{access, deployments, traces, triggers};
 use crate::core::Store;
 use crate::core::context::Ctx;
 use crate::core::engine::{Config, Engine, Handler, Timing};
-use crate::core::json::{audit, encode};
+use crate::core::json::encode;
 use crate::core::record::Answer;
 use crate::{Error, Limit, LogStore, Named, Stuck};
 
@@ -180,7 +180,7 @@ impl Worker {
             let handler = Arc::clone(&handler);
             ctx.unload_above(UNLOAD_ABOVE);
             async move {
-                poll_fn(|_| ctx.verify(|| audit::<I>(&input))).await;
+                poll_fn(|_| ctx.verify(|hazards| hazards.check_read::<I>(&input))).await;
                 let input: I = serde_json::from_str(&input)
                     .map_err(|error| Error::Failed(format!("its input is invalid: {error}")))?;
                 let output = handler(ctx, input).await?;

@@ -315,7 +315,7 @@ export class Execution implements Owner {
   #memoField(op: number, effect: Effect): string {
     // The test worker compares whole runs itself.
     if (this.revision < 1 || this.start.comparesSource) return "";
-    const why = (this.#order ??= new Order()).add(op, effect);
+    const why = (this.#order ??= new Order(this.start.function)).add(op, effect);
     if (why !== undefined) this.#onBug(why);
     return `,"memo":"${effect.memo}"`;
   }

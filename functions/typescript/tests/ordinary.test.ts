@@ -318,3 +318,20 @@ test("a handler tells effects that change places from a new build and from fresh
   assert.ok((await replayWith(effects, [() => "Ann", () => "Bob"])).end);
   assert.ok((await replayWith(invoicesOf([1, 2, 3]), invoicesOf([1, 2, 3]))).end);
 });
+
+test("a handler warns once of effects that a replay cannot tell apart", async (t) => {
+  const warn = t.mock.method(console, "warn", ignore);
+  const bill = fn("bill", async (ctx, by: string) => {
+    for (const customer of [1, 2]) {
+      const options = by === "arguments" ? { arguments: customer } : {};
+      await ctx.run(by === "name" ? `fetch ${customer}` : "fetch", () => customer, options);
+    }
+  });
+  const counts = [];
+  for (const by of ["arguments", "name", "nothing", "nothing"]) {
+    assert.ok((await replies(bill, start("bill", by, { revision: 1 }), answer(0), answer(1))).at(-1).end);
+    counts.push(warn.mock.callCount());
+  }
+  assert.deepEqual(counts, [0, 0, 1, 1]);
+  assert.match(String(warn.mock.calls[0]?.arguments[0]), /'bill' has several effects 'fetch'.*arguments/);
+});

@@ -12,7 +12,8 @@ use serde::de::DeserializeOwned;
 
 use super::{Ctx, Effect, Request, Retry};
 use crate::Error;
-use crate::core::json::{audit, decode, encode, value_hash};
+use crate::core::hazards::Hazards;
+use crate::core::json::{decode, encode, value_hash};
 use crate::core::record::Id;
 
 type Decode<T> = fn(&str) -> Result<T, Error>;
@@ -29,7 +30,7 @@ pub struct Op<T> {
     ctx: Ctx,
     state: State,
     decode: Decode<T>,
-    audit: fn(&str) -> Result<(), String>,
+    audit: fn(&Hazards, &str) -> Result<(), String>,
 }
 
 impl<T> Op<T> {
@@ -39,19 +40,19 @@ impl<T> Op<T> {
             Ok(request) => State::Requested(ctx.mailbox().request(request, ctx.is_shielded)),
             Err(error) => State::Invalid(ctx.refuse(error)),
         };
-        Self { ctx: ctx.clone(), state, decode, audit: |_| Ok(()) }
+        Self { ctx: ctx.clone(), state, decode, audit: |_, _| Ok(()) }
     }
 
     pub(super) fn at(ctx: &Ctx, position: u32, decode: Decode<T>) -> Self {
-        Self { ctx: ctx.clone(), state: State::Requested(position), decode, audit: |_| Ok(()) }
+        Self { ctx: ctx.clone(), state: State::Requested(position), decode, audit: |_, _| Ok(()) }
     }
 
-    /// Has a test worker check how the answer is read.
+    /// Has the worker check how the answer is read.
     pub(super) fn audited(mut self) -> Self
     where
         T: DeserializeOwned,
     {
-        self.audit = audit::<T>;
+        self.audit = Hazards::check_read::<T>;
         self
     }
 }
@@ -66,7 +67,7 @@ impl<T> Future for Op<T> {
         };
         self.state = State::Finished;
         if let Ok(json) = &answer {
-            ready!(self.ctx.verify(|| (self.audit)(json)));
+            ready!(self.ctx.verify(|hazards| (self.audit)(hazards, json)));
         }
         Poll::Ready(answer.and_then(|json| (self.decode)(&json)))
     }
@@ -123,7 +124,7 @@ impl<T: DeserializeOwned> Future for Run<T> {
                 let is_ambiguous = size_of_val(&**effect) > 0 && ctx.mailbox().add_opaque_effect(&name);
                 if is_ambiguous {
                     // The new operation blocks the function.
-                    _ = ctx.verify(|| Err(ambiguous(&name)));
+                    _ = ctx.verify(|hazards| hazards.report_effects(&name));
                 }
                 // `select!` creates its effects in a fixed order, and begins them in a random one.
                 if is_concurrent {
@@ -141,13 +142,6 @@ impl<T: DeserializeOwned> Future for Run<T> {
         });
         Pin::new(op).poll(context)
     }
-}
-
-fn ambiguous(name: &str) -> String {
-    format!(
-        "several effects named '{name}' capture values, so a replay could swap their results unnoticed: name the \
-         values with `.arguments(…)`"
-    )
 }
 
 /// A call of another function, which begins when it is awaited or [sent](Call::send).

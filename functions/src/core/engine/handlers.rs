@@ -85,11 +85,6 @@ impl Engine {
         self.newest(function).map(|(_, handler)| handler.is_keyed)
     }
 
-    /// Whether this is a [test worker](crate::Worker::verify_replays).
-    pub fn verifies_replays(&self) -> bool {
-        self.config.verifies_replays
-    }
-
     fn handler(&self, init: &Init) -> Option<Handler> {
         self.handlers.read().get(&init.function)?.get(&init.version).cloned()
     }

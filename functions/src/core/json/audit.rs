@@ -1,4 +1,4 @@
-//! Finds, for a test worker, the parts of a type that may be read as another value: untagged enums and defaults.
+//! Finds the parts of a type that may be read as another value: untagged enums and defaults.
 //!
 //! A type that only deserializes cannot be compared, so harmless ones are reported too. [`Exact`](super::Exact) checks
 //! its own content, and is passed over. Defaults are not found inside what serde buffers, such as a flattened struct.
@@ -15,12 +15,13 @@ const MAX_ITEMS: usize = 4;
 const MAX_MEMBERS: usize = 64;
 
 /// Fails with the reason if reading this JSON as a `T` is unchecked. JSON that is no `T` passes: its reader reports it.
-pub(crate) fn audit<T: DeserializeOwned>(json: &str) -> Result<(), String> {
+/// At most `probes` parts are searched for untagged enums.
+pub(crate) fn audit<T: DeserializeOwned>(json: &str, mut probes: usize) -> Result<(), String> {
     let Ok(mut value) = serde_json::from_str::<Value>(json) else { return Ok(()) };
     if T::deserialize(&value).is_err() {
         return Ok(());
     }
-    if let Some(name) = find_untagged::<T>(&mut value, "") {
+    if let Some(name) = find_untagged::<T>(&mut value, "", &mut probes) {
         return Err(format!(
             "the untagged enum `{name}` may be read as another variant: give it a tag, or wrap it in `Exact`"
         ));
@@ -36,7 +37,8 @@ pub(crate) fn audit<T: DeserializeOwned>(json: &str) -> Result<(), String> {
 }
 
 /// Replaces each part by a value that fits no ordinary type. Only serde's error shows that an enum is untagged.
-fn find_untagged<T: DeserializeOwned>(root: &mut Value, pointer: &str) -> Option<String> {
+fn find_untagged<T: DeserializeOwned>(root: &mut Value, pointer: &str, probes: &mut usize) -> Option<String> {
+    *probes = probes.checked_sub(1)?;
     let original = std::mem::replace(root.pointer_mut(pointer)?, json!([[-0.5, {}], true, ""]));
     let error = T::deserialize(&*root).err().map(|error| error.to_string()).unwrap_or_default();
     let parts: Vec<String> = match &original {
@@ -50,7 +52,7 @@ fn find_untagged<T: DeserializeOwned>(root: &mut Value, pointer: &str) -> Option
     if let Some(name) = error.strip_prefix("data did not match any variant of untagged enum ") {
         return Some(name.to_owned());
     }
-    parts.iter().find_map(|part| find_untagged::<T>(root, &format!("{pointer}/{part}")))
+    parts.iter().find_map(|part| find_untagged::<T>(root, &format!("{pointer}/{part}"), probes))
 }
 
 #[derive(Debug, thiserror::Error)]

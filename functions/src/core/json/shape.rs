@@ -103,6 +103,11 @@ impl Serializer for &mut Shape {
         self.visit(value, false)
     }
 
+    fn serialize_unit_struct(self, name: &'static str) -> Result<()> {
+        self.add(name);
+        Ok(())
+    }
+
     fn serialize_unit_variant(self, _: &'static str, _: u32, variant: &'static str) -> Result<()> {
         self.add(variant);
         Ok(())
@@ -128,7 +133,7 @@ impl Serializer for &mut Shape {
         serialize_bool(bool); serialize_char(char); serialize_str(&str); serialize_bytes(&[u8]);
         serialize_i8(i8); serialize_i16(i16); serialize_i32(i32); serialize_i64(i64); serialize_i128(i128);
         serialize_u8(u8); serialize_u16(u16); serialize_u32(u32); serialize_u64(u64); serialize_u128(u128);
-        serialize_none(); serialize_unit(); serialize_unit_struct(&'static str);
+        serialize_none(); serialize_unit();
     }
 
     open! {
