@@ -45,6 +45,8 @@ pub enum AdminCall {
     /// Gives those of up to 256 named alarms that have failed all their attempts again. Replies with their number, as
     /// a `u64` in postcard.
     RetryAlarms(Vec<String>),
+    /// As [`system::SystemCall::Deploy`], even if the domain then has no named callers any more.
+    DeployDroppingCallers(Code),
 }
 
 /// An item of a domain's data, as it is exported and imported.
@@ -114,6 +116,10 @@ impl AdminCall {
             Self::List { prefix, after } => body = list(run, &prefix, after.as_deref())?,
             Self::Snapshot => {}
             Self::RetryAlarms(names) => body = encode(&retry_alarms(run, &names)?),
+            Self::DeployDroppingCallers(code) => {
+                refuse_during_import(run, 409)?;
+                deployment::deploy(run, code, time, true)?;
+            }
             Self::BeginImport(id) => body = begin_import(run, id)?,
             Self::Import(id, entries) => {
                 require_running(read_as(run, IMPORT)?, id)?;
@@ -267,7 +273,7 @@ fn finish_import<S: Source>(run: &mut Run<S>, id: u128, code: Option<Code>, time
     }
     require_running(import, id)?;
     if let Some(code) = code {
-        deployment::deploy(run, code, time)?;
+        deployment::deploy(run, code, time, false)?;
     }
     run.write(IMPORT.into(), Some(encode(&Import::Finished(id))))
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use crate::callers::Callers;
+use crate::callers::{Callers, decode_after};
 use crate::data::{Data, Key, Value};
 use crate::limits::MODULE_BYTES;
 use crate::run::{Run, Source, Stop};
@@ -115,12 +115,22 @@ pub(crate) fn put_part<S: Source>(run: &mut Run<S>, code: &Code, nth: u32, bytes
     run.write(PARTS.into(), Some(encode(&parts)))
 }
 
-pub(crate) fn deploy<S: Source>(run: &mut Run<S>, code: Code, time: Duration) -> Result<(), Stop> {
+/// Unless `may_drop_callers`, a domain that names its callers refuses a module that names none: with guessed callers,
+/// one might get another's reply.
+pub(crate) fn deploy<S: Source>(
+    run: &mut Run<S>,
+    code: Code,
+    time: Duration,
+    may_drop_callers: bool,
+) -> Result<(), Stop> {
     let found: Vec<_> = code.parts().map(|key| run.read(key)).collect::<Result<_, _>>()?;
     let Some(module) = code.join(found.into_iter().flatten()) else {
         return Err(failed(409, "a concurrent deployment has deleted parts of this module: deploy again"));
     };
     let callers = Callers::in_module(&module).map_err(|why| failed(422, why))?;
+    if callers.is_empty() && !may_drop_callers {
+        require_no_callers(run)?;
+    }
     let (mut history, parts) = read_history(run)?;
     put_first(&mut history, Deployment { code, time });
     let in_use = parts_of(&history);
@@ -130,6 +140,17 @@ pub(crate) fn deploy<S: Source>(run: &mut Run<S>, code: Code, time: Duration) ->
     run.write(PARTS.into(), Some(encode(&in_use)))?;
     run.write(HISTORY.into(), Some(encode(&history)))?;
     run.write(CODE.into(), Some(callers.encode_after(&code).into()))
+}
+
+fn require_no_callers<S: Source>(run: &mut Run<S>) -> Result<(), Stop> {
+    let Some(live) = run.read(CODE.into())? else { return Ok(()) };
+    let (_, callers) = decode_after::<Code>(&live)?;
+    if callers.is_empty() {
+        return Ok(());
+    }
+    let advice = "deploy its file with --caller-header and --caller-cookie, or give --guess-callers. Upgrade \
+                  `flexlog-edge` if it lacks these options";
+    Err(failed(409, format_args!("callers are identified by {callers}, and this deployment names none: {advice}")))
 }
 
 /// Leaves the domain without a module. The current one stays in the history.

@@ -114,6 +114,7 @@ pub enum SystemCall {
         bytes: Value,
     },
     /// Checks the parts of a module, makes it the domain's, and deletes the parts of all but the last deployments.
+    /// It is refused if the live module names its callers, and this one does not.
     Deploy(Code),
     /// Deletes those of these replies that are older than a time.
     Expire(Vec<Key>, Duration),
@@ -175,7 +176,7 @@ pub(crate) fn execute<S: Source>(run: &mut Run<S>, input: &Input) -> Result<Repl
         SystemCall::Part { code, nth, bytes } => deployment::put_part(run, &code, nth, bytes)?,
         SystemCall::Deploy(code) => {
             admin::refuse_during_import(run, 409)?;
-            deployment::deploy(run, code, input.time)?;
+            deployment::deploy(run, code, input.time, false)?;
         }
         SystemCall::Expire(keys, before) => {
             for key in keys.into_iter().filter(|key| is_key(key) && key.starts_with(ONCE)).take(KEYS) {

@@ -205,10 +205,13 @@ impl World {
         let site = self.rng.below(self.edges.len());
         if let Some(oldest) = deployments(self.checker.data()).last().filter(|_| self.rng.percent(30)) {
             let mut code = oldest.code;
-            if self.setup.workload.uses_format_3 {
+            let input = if self.setup.workload.uses_format_3 {
                 code.fuel = self.rng.pick(&[1, 2]);
-            }
-            self.call_system(site, SystemCall::Deploy(code).input(), None);
+                AdminCall::DeployDroppingCallers(code).input()
+            } else {
+                SystemCall::Deploy(code).input()
+            };
+            self.call_system(site, input, None);
         } else if let [part, deploy] = &SystemCall::deployment(&module, 1)[..] {
             self.call_system(site, part.input(), Some(deploy.input()));
         }

@@ -5,6 +5,8 @@ use std::io::Read;
 use std::path::Path;
 
 use clap::Args;
+use flexlog_edge::Input;
+use flexlog_edge::admin::AdminCall;
 use flexlog_edge::callers::Callers;
 use flexlog_edge::limits::MODULE_BYTES;
 use flexlog_edge::system::{CODE, Code, SystemCall};
@@ -62,14 +64,12 @@ impl ModuleFile {
         let session = Session::for_deployment(primaries, domain);
         let mut before = None;
         for step in SystemCall::deployment(&self.bytes, fuel) {
-            if matches!(step, SystemCall::Deploy(_)) {
+            if let SystemCall::Deploy(code) = step {
                 before = check_leader(&session, &self.callers).await?;
-                if self.callers.is_empty() && !self.may_drop_callers {
-                    let advice = "repeat --caller-header and --caller-cookie";
-                    check_no_callers(&session, domain, before.as_ref(), advice).await?;
-                }
+                session.call(deploy_call(code, self.may_drop_callers, before.as_ref())).await?;
+            } else {
+                session.call(step.input()).await?;
             }
-            session.call(step.input()).await?;
         }
         print_notes(domain, before, check_leader_again(&session, &self.callers).await?);
         Ok(format!("{domain} runs module {}: {}", Code::of(&self.bytes, fuel).name(), self.functions.join(", ")))
@@ -101,21 +101,13 @@ async fn stored_callers(session: &Session, code: Code) -> Result<Callers, String
     Callers::in_module(&module)
 }
 
-/// Fails if the live module names its callers: with guessed ones, a caller might get another's reply.
-async fn check_no_callers(session: &Session, domain: &str, details: Option<&Details>, advice: &str) -> Result {
-    let names = match details {
-        Some(details) if details.callers.is_empty() => return Ok(()),
-        Some(details) => details.callers.to_string(),
-        // The leader is older, or has not answered. Any names follow the code.
-        None => match session.call(SystemCall::Get(CODE.into()).input()).await {
-            Ok(live) if postcard::take_from_bytes::<Code>(&live)?.1.is_empty() => return Ok(()),
-            Ok(_) => "named headers or cookies".to_owned(),
-            Err(why) if why.ends_with("it has no value") => return Ok(()),
-            Err(why) => return Err(format!("cannot read the module of {why}").into()),
-        },
-    };
-    let advice = format!("{advice}, or give --guess-callers");
-    Err(format!("'{domain}' identifies callers by {names}, and this deployment names none: {advice}").into())
+/// The call that makes a module live. A leader without details is older: it has no names to drop, and no call for that.
+fn deploy_call(code: Code, may_drop_callers: bool, leader: Option<&Details>) -> Input {
+    if may_drop_callers && leader.is_some() {
+        AdminCall::DeployDroppingCallers(code).input()
+    } else {
+        SystemCall::Deploy(code).input()
+    }
 }
 
 /// Tells the operator what needs attention after a deployment.
@@ -172,11 +164,8 @@ pub(super) async fn roll_back(
     code.fuel = fuel.unwrap_or(code.fuel);
     let callers = stored_callers(&session, code).await?;
     let before = check_leader(&session, &callers).await?;
-    if callers.is_empty() && !may_drop_callers {
-        let advice = "deploy the earlier file with --caller-header and --caller-cookie";
-        check_no_callers(&session, domain, before.as_ref(), advice).await?;
-    }
-    let deployed = Session::for_deployment(primaries, domain).call(SystemCall::Deploy(code).input()).await;
+    let call = deploy_call(code, may_drop_callers, before.as_ref());
+    let deployed = Session::for_deployment(primaries, domain).call(call).await;
     deployed.map_err(|why| format!("{why} (to repeat it, add --to {} --fuel {})", code.name(), code.fuel))?;
     if code.hash == live.hash {
         eprintln!("{domain} keeps its module; its fuel was {} and is {}", live.fuel, code.fuel);

@@ -62,7 +62,7 @@ impl Catalog {
 pub(super) fn deployed_by(input: &Input) -> Option<Code> {
     match (AdminCall::of(input), postcard::from_bytes(&input.bytes)) {
         (Some(AdminCall::FinishImport(_, code)), _) => code,
-        (None, Ok(SystemCall::Deploy(code))) => Some(code),
+        (Some(AdminCall::DeployDroppingCallers(code)), _) | (None, Ok(SystemCall::Deploy(code))) => Some(code),
         _ => None,
     }
 }

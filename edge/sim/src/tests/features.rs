@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use flexlog_edge::admin::{self, AdminCall, Entry};
+use flexlog_edge::callers::Callers;
 use flexlog_edge::edge::End;
 use flexlog_edge::limits::ALARM_ATTEMPTS;
 use flexlog_edge::listing::{self, Listing, Scan};
@@ -200,6 +201,25 @@ fn only_records_with_new_features_have_a_newer_format() {
             world.run_system(step.input())?;
         }
         assert!(world.record_formats().contains(&FORMAT_3));
+        Ok(())
+    });
+}
+
+#[test]
+fn the_calls_of_an_earlier_command_never_drop_named_callers() {
+    run_without_faults("", |world| {
+        let plain = vec![0; 8];
+        let mut named = plain.clone();
+        named_callers().append_to(&mut named);
+        for step in [SystemCall::deployment(&plain, 1), SystemCall::deployment(&named, 1)].concat() {
+            assert_eq!(world.run_system(step.input())?.status, 200);
+        }
+        let earlier = Code::of(&plain, 1);
+        assert_eq!(world.run_system(SystemCall::Deploy(earlier).input())?.status, 409);
+        assert_eq!(Callers::in_data(world.checker.data()), named_callers());
+        assert_eq!(world.run_system(SystemCall::Deploy(Code::of(&named, 2)).input())?.status, 200);
+        assert_eq!(world.run_system(AdminCall::DeployDroppingCallers(earlier).input())?.status, 200);
+        assert!(Callers::in_data(world.checker.data()).is_empty());
         Ok(())
     });
 }
