@@ -225,6 +225,18 @@ fn a_consumer_has_a_gap_only_if_its_color_is_restored_without_it() {
         nodes.run_with(&["append", color], "2\n");
     }
     assert_eq!(consume(&nodes, [1, 2, 2, 2]), [0, 1, 0, 1]);
+    drop(nodes);
+
+    // A whole restore that is repeated skips the application, and so does not cover the loss either.
+    let nodes = Nodes::start(3);
+    nodes.run(&["restore", backups]);
+    nodes.run_with(&["append", "twice"], "lost\n");
+    nodes.run(&["color", "delete", "twice", "--yes"]);
+    nodes.run(&["restore", backups]);
+    for color in COLORS {
+        nodes.run_with(&["append", color], "2\n");
+    }
+    assert_eq!(consume(&nodes, [1, 3, 2, 2]), [0, 0, 0, 1]);
 }
 
 #[test]

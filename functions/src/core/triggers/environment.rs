@@ -41,7 +41,7 @@ pub(crate) trait Source: Send + Sync {
     fn id(&self) -> Color;
 
     /// Whether this is the color that had the id `saved`, and not a later one with the same name. A restored
-    /// color counts if the application comes from the same backup, and its position `next` is within that.
+    /// color counts if the same run restored the application, and its position `next` is within the backup.
     async fn is_same(&self, saved: Color, next: SeqNum) -> Result<bool, CallError>;
 
     /// From the first number above the trim point to the tail.

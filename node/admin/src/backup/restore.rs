@@ -106,7 +106,7 @@ pub async fn restore_with(
     let mut existing: BTreeMap<_, _> = colors.iter().map(|info| (composed(&info.name), info)).collect();
     // An exact name takes precedence over another normalization form.
     existing.extend(colors.iter().map(|info| (info.name.clone(), info)));
-    select::unlabel_without_application(&mut entries, |name| options.only_missing && existing.contains_key(name));
+    select::unlabel_without_application(&mut entries);
     let (mut there, mut missing) = (Vec::new(), Vec::new());
     for entry in &entries {
         match existing.get(&entry.name).or_else(|| existing.get(&composed(&entry.name))) {

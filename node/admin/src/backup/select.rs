@@ -7,8 +7,9 @@ use flexlog_protocol::api::{cursors_of, functions_state_of};
 use flexlog_protocol::labels::{RestoredFrom, TRANSIENT};
 use flexlog_tree_config::ColorName;
 use flexlog_tree_config::access::composed;
+use uuid::Uuid;
 
-use super::manifest::{Entry, Manifest, Summary};
+use super::manifest::{Entry, Manifest};
 use super::topics::{empty_partitions, partition_suffixes};
 use super::{Error, Remarks, Repository, RestoreOptions};
 use crate::similar;
@@ -59,22 +60,24 @@ fn absent_partitions<'a>(
 }
 
 /// Labels the colors of a backup, so that an application's consumers recognize them under their new ids.
-fn label_origins(entries: &mut [Entry], summary: &Summary, omitted: &[String]) {
+///
+/// The label names this run, not the backup: a color that another run restores may have had new records in between.
+fn label_origins(entries: &mut [Entry], omitted: &[String]) {
+    let run = Uuid::new_v4();
     let omitted: BTreeSet<&String> = omitted.iter().collect();
     for Entry { name, labels, image, .. } in entries {
         labels.remove(RestoredFrom::LABEL);
         if !omitted.contains(&*name) {
-            let backup = format!("{}/{}", summary.cluster, summary.time_ms);
+            let backup = run.to_string();
             RestoredFrom { backup, color: image.color, end: image.end.max(image.stable) }.save_in(labels);
         }
     }
 }
 
-/// Keeps the labels of origin only if an application is restored too. One that an earlier command restored from this
-/// backup has a real gap: its color may have had new records since.
-pub(super) fn unlabel_without_application(entries: &mut [Entry], is_skipped: impl Fn(&str) -> bool) {
+/// Keeps the labels of origin only if an application's state is among the colors. Nothing else reads them.
+pub(super) fn unlabel_without_application(entries: &mut [Entry]) {
     let state_suffix = functions_state_of("");
-    if entries.iter().any(|entry| entry.name.ends_with(&state_suffix) && !is_skipped(&entry.name)) {
+    if entries.iter().any(|entry| entry.name.ends_with(&state_suffix)) {
         return;
     }
     for entry in entries {
@@ -91,7 +94,7 @@ pub(super) async fn entries(
 ) -> Result<Vec<Entry>, Error> {
     let Manifest { summary, mut entries, lost, omitted } = manifest;
     let id = summary.id;
-    label_origins(&mut entries, &summary, &omitted);
+    label_origins(&mut entries, &omitted);
     let elsewhere = omitted.iter().chain(lost.colors.iter().map(|lost| &lost.name));
     for entry in absent_partitions(&entries, elsewhere, &options.names) {
         remark(&format!("the Kafka partition '{}' did not exist at backup {id}, so it counts as empty", entry.name));
