@@ -26,6 +26,8 @@ const MIN_RECORD_BYTES: usize = 8;
 /// An allowance for what a replica stores with each record besides its payload.
 const RECORD_OVERHEAD_BYTES: u64 = 256;
 const MAX_BYTES_IN_FLIGHT: usize = 256 << 20;
+/// Limits the cleanup after a failed measurement, which has usually waited for the cluster already.
+const CLEANUP_TIMEOUT: Duration = Duration::from_secs(2);
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Arguments of `flexlog perf`.
@@ -105,14 +107,18 @@ async fn on_temporary_color(client: &Client, args: &PerfArgs) -> Result<(), Stop
         let log = client.log(&color)?;
         workload::run(&log, records, args).await
     };
+    let mut has_failed = false;
     let measured = tokio::select! {
-        measured = measure => measured,
+        measured = measure => {
+            has_failed = measured.is_err();
+            measured
+        }
         () = interrupted => Err(Stop::Failed("the measurement was interrupted".to_owned())),
         () = hung_up => Err(Stop::Failed("the measurement was interrupted by SIGHUP".to_owned())),
     };
 
     // Delete first: printing may block or fail.
-    let deleted = delete(client, &name).await;
+    let deleted = delete(client, &name, has_failed).await;
     let printed = measured.and_then(|phases| print(&name, &phases, args));
     let Err(why) = deleted else { return printed };
     if let Err(Stop::Failed(cause) | Stop::Usage(cause)) = &printed {
@@ -158,7 +164,7 @@ async fn record_limit(client: &Client, color: &ColorInfo, args: &PerfArgs) -> Re
 }
 
 /// Deletes the color. A new signal ends the wait for an unreachable cluster.
-async fn delete(client: &Client, name: &str) -> Result<(), String> {
+async fn delete(client: &Client, name: &str, has_failed: bool) -> Result<(), String> {
     let interrupted = shutdown_signal().map_err(|error| error.to_string())?;
     let abandoned = async {
         interrupted.await;
@@ -167,6 +173,7 @@ async fn delete(client: &Client, name: &str) -> Result<(), String> {
     };
     tokio::select! {
         deleted = client.delete_color(name) => deleted.map(|_| ()).map_err(|error| error.to_string()),
+        () = tokio::time::sleep(CLEANUP_TIMEOUT), if has_failed => Err("the cluster did not answer".to_owned()),
         () = abandoned => Err("its deletion was interrupted".to_owned()),
     }
 }

@@ -3,6 +3,7 @@
 mod append;
 mod colors;
 mod manual;
+mod perf;
 mod service;
 mod tail;
 mod terminal;

@@ -10,8 +10,8 @@ use super::meter::{Measurement, Meter};
 use super::{MIN_RECORD_BYTES, PerfArgs};
 use crate::Stop;
 
-/// How long the scan waits for a record. A subscription by itself would wait forever.
-const SCAN_TIMEOUT: Duration = Duration::from_secs(30);
+/// How long a phase waits without any response. Appends by themselves wait longer, and a subscription forever.
+const STALL_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// An acknowledged append.
 #[derive(Clone, Copy)]
@@ -24,7 +24,8 @@ struct Written {
 /// Runs all phases on an empty color, with 1 to `limit` records.
 pub(super) async fn run(log: &Log, limit: u64, args: &PerfArgs) -> Result<[Measurement; 3], Stop> {
     // One untimed record opens the session, whose setup would otherwise count as latency.
-    let number = log.append(Bytes::from(payload(0, MIN_RECORD_BYTES))).await.map_err(append_failed)?;
+    let first = async { log.append(Bytes::from(payload(0, MIN_RECORD_BYTES))).await };
+    let number = unless_stalled("append", first).await?.map_err(append_failed)?;
     read_one(log, Written { number, index: 0 }, MIN_RECORD_BYTES).await?;
 
     let mut written: Vec<Written> = Vec::new();
@@ -41,6 +42,12 @@ pub(super) async fn run(log: &Log, limit: u64, args: &PerfArgs) -> Result<[Measu
     let read = |index: u64| read_one(log, written[(mix(index) % count) as usize], args.size);
     let reads = closed_loop("read", count, args, read, |()| {}).await?;
     Ok([appends, reads, scan(log, &written, args).await?])
+}
+
+async fn unless_stalled<T>(phase: &str, response: impl Future<Output = T>) -> Result<T, Stop> {
+    let secs = STALL_TIMEOUT.as_secs();
+    let response = timeout(STALL_TIMEOUT, response).await;
+    response.map_err(|_| Stop::Failed(format!("the {phase} phase got no response for {secs} s: see `flexlog status`")))
 }
 
 /// Omits the advice on how to retry safely, which does not apply to a temporary color.
@@ -63,7 +70,7 @@ async fn closed_loop<T, F: Future<Output = Result<(Duration, T), Stop>>>(
     let deadline = Instant::now() + args.duration;
     let indexes = (0..limit).take_while(|&index| index == 0 || Instant::now() < deadline);
     let mut responses = stream::iter(indexes.map(request)).buffer_unordered(args.concurrency);
-    while let Some(response) = responses.next().await {
+    while let Some(response) = unless_stalled(name, responses.next()).await? {
         let (latency, value) = response?;
         meter.record(Some(latency));
         completed(value);
@@ -95,8 +102,7 @@ async fn scan(log: &Log, written: &[Written], args: &PerfArgs) -> Result<Measure
                 }
             }
         };
-        let late = |_| Stop::Failed(format!("timed out reading record {}: see `flexlog status`", expected.number));
-        timeout(SCAN_TIMEOUT, next).await.map_err(late)??;
+        unless_stalled("scan", next).await??;
         meter.record(None);
     }
     Ok(meter.finish())
