@@ -39,6 +39,8 @@ pub(crate) struct Probes {
     /// Start of the latest probe, and the entry that it times.
     began: Time,
     entry: Lsn,
+    /// The end of the leader's log at the last update.
+    seen: Lsn,
     /// Each member's time to acknowledge in the running probe; empty between probes.
     times: Vec<(ReplicaId, Option<u64>)>,
     /// The late member, if any, of each recent probe, oldest first.
@@ -59,16 +61,20 @@ impl Probes {
         slow.filter(|_| since.after(DROP_AFTER_MICROS) <= now)
     }
 
-    fn is_due(&self, now: Time) -> bool {
-        !self.times.is_empty() || now >= self.began.after(PROBE_INTERVAL_MICROS)
-    }
-
-    /// Starts or continues a probe. `last` is the end of the leader's log.
-    fn update(&mut self, now: Time, last: Lsn, members: &[ReplicaId], acked: impl Fn(ReplicaId) -> Option<Lsn>) {
+    /// Starts or continues a probe, and returns whether one ran. `last` is the end of the leader's log.
+    fn update(
+        &mut self,
+        now: Time,
+        last: Lsn,
+        members: &[ReplicaId],
+        acked: impl Fn(ReplicaId) -> Option<Lsn>,
+    ) -> bool {
+        // An older entry may be acknowledged already, which would make every member look fast.
+        let is_new = std::mem::replace(&mut self.seen, last) != last;
         if !self.times.iter().map(|(member, _)| member).eq(members) {
             self.times.clear();
-            if last == self.entry {
-                return;
+            if !is_new || now < self.began.after(PROBE_INTERVAL_MICROS) {
+                return false;
             }
             self.began = now;
             self.entry = last;
@@ -92,6 +98,7 @@ impl Probes {
             self.late
                 .push_back(late.filter(|it| it.micros >= (2 * it.others_micros).max(it.others_micros + LATE_MICROS)));
         }
+        true
     }
 
     fn slow(&self, now: Time) -> Option<Slow> {
@@ -114,8 +121,7 @@ impl<S: LogStore> Engine<S> {
     pub(crate) fn probe(&mut self, now: Time) {
         for (shard, leader) in self.cores.iter_mut().flat_map(|cores| &mut cores.leaders) {
             let probes = self.probes.entry(*shard).or_default();
-            if probes.is_due(now) {
-                probes.update(now, leader.last_lsn(), &leader.view().members, |member| leader.acked(member));
+            if probes.update(now, leader.last_lsn(), &leader.view().members, |member| leader.acked(member)) {
                 let slow = probes.persistently_slow(now, leader.view().number);
                 if let Some(slow) = slow.filter(|slow| leader.drop_slow(now, slow.replica)) {
                     let Slow { replica, micros, others_micros } = slow;
@@ -150,9 +156,7 @@ mod tests {
             for passed in 0..1000 {
                 now = Time((entry * 1000 + passed) * 1000);
                 let acked = |member: ReplicaId| Some(Lsn(entry - u64::from(passed < millis[member.0 as usize - 1])));
-                if probes.is_due(now) {
-                    probes.update(now, Lsn(entry), &MEMBERS, acked);
-                }
+                probes.update(now, Lsn(entry), &MEMBERS, acked);
             }
         }
         (probes, now)
@@ -170,6 +174,19 @@ mod tests {
         assert_eq!(probes.slow(now.after(FINDING_TTL_MICROS)), None);
         assert_eq!(slow([[1, 30, 2]; 11]), None);
         assert_eq!(slow([[1, 30, 2]; 20].into_iter().chain([[1, 1, 1]; 5])), None);
+    }
+
+    #[test]
+    fn entries_that_were_acknowledged_between_probes_do_not_hide_a_late_member() {
+        // Two entries a second, 40 ms apart.
+        let last = |millis: u64| Lsn(millis / 1000 * 2 + u64::from(millis % 1000 >= 40));
+        let mut probes = Probes::default();
+        for millis in 1000..20_000 {
+            let acked = |member| Some(last(millis - if member == ReplicaId(2) { 30 } else { 1 }));
+            probes.update(Time(millis * 1000), last(millis), &MEMBERS, acked);
+        }
+        let expected = Slow { replica: ReplicaId(2), micros: 30_000, others_micros: 1000 };
+        assert_eq!(probes.slow(Time(20_000_000)), Some(expected));
     }
 
     #[test]
