@@ -1,17 +1,20 @@
 """Effects of one name may take fresh arguments, and may not change places."""
 
 import asyncio
+import dataclasses
+import enum
 import itertools
 import secrets
 import time
 import uuid
 from collections.abc import Awaitable, Callable
-from typing import Any
+from typing import Any, NamedTuple
 
+import pydantic
 import pytest
 
-from flexlog_functions import Context
-from flexlog_functions.testing import Nondeterminism
+from flexlog_functions import App, Context, Table
+from flexlog_functions.testing import Nondeterminism, Worker
 from programs import echo
 from test_functions import run
 
@@ -131,3 +134,145 @@ def test_a_fresh_text_or_an_object_does_not_hide_a_swap(effect: Any, loop: Any) 
 @pytest.mark.parametrize("loop", [in_turn, from_generator])
 def test_the_objects_of_a_loop_cannot_change_places(loop: Any) -> None:
     check_only_a_swap_is_stuck(loop, lambda ctx, each: ctx.run("get", each.invoice), [Account("ann"), Account("bob")])
+
+
+class Slotted:
+    __slots__ = ("__name", "unset")
+
+    def __init__(self, name: str) -> None:
+        self.__name = name
+
+    def invoice(self) -> str:
+        return self.__name
+
+
+class Derived(Slotted):
+    pass
+
+
+class Stamped(Account):
+    def __init__(self, name: str) -> None:
+        super().__init__(name)
+        self.token = secrets.token_hex()
+
+
+class Nested:
+    def __init__(self, name: str) -> None:
+        self.kind = "account"
+        self.parts: dict[str, Any] = {"account": Slotted(name), "cycle": self}
+
+    def invoice(self) -> Any:
+        return self.parts["account"].invoice()
+
+
+@dataclasses.dataclass(slots=True)
+class Row(Account):
+    name: str
+
+
+class Named(NamedTuple):
+    name: str
+
+    def invoice(self) -> str:
+        return self.name
+
+
+class Model(pydantic.BaseModel, Account):
+    name: str
+
+
+@pytest.mark.parametrize("kind", [Account, Slotted, Derived, Stamped, Nested, Row, Named, Model])
+@pytest.mark.parametrize("loop", [in_turn, in_tasks, from_stack])
+@pytest.mark.parametrize(
+    "effect",
+    [
+        lambda ctx, each: ctx.run("get", each.invoice),
+        lambda ctx, each: ctx.run("get", lambda: each.invoice()),
+        lambda ctx, each: ctx.run("get", lambda url: url[:3], each.invoice() + secrets.token_hex()),
+    ],
+)
+def test_objects_of_any_class_cannot_change_places(effect: Any, loop: Any, kind: Any) -> None:
+    async def over_objects(step: Step, names: list[str]) -> Any:
+        return await loop(step, [kind(name=name) for name in names])
+
+    check_only_a_swap_is_stuck(over_objects, effect, ["ann", "bob"])
+
+
+def call(main: Any, input: Any) -> Any:
+    app = App()
+    function = app.function()(main)
+    return Worker(app).call(function, input)
+
+
+@pytest.mark.parametrize("loop", [in_turn, in_tasks, from_stack])
+def test_clients_may_change_their_state_and_their_places(loop: Any) -> None:
+    pool = itertools.cycle([Account("east"), Account("west")])
+    shared = Account("ann")
+
+    def post(client: Account, customer: str) -> str:
+        shared.name = customer
+        return customer
+
+    async def helper(ctx: Context, client: Account, customer: str) -> str:
+        return await ctx.run("post", post, client, customer)
+
+    async def main(ctx: Context, customers: list[str]) -> Any:
+        async def step(customer: str) -> str:
+            await ctx.run("poll", shared.invoice)
+            return await helper(ctx, next(pool), customer)
+
+        return await loop(step, customers)
+
+    assert call(main, ["bob", "ann", "cy"]) == ["bob", "ann", "cy"]
+
+
+def test_what_a_client_remembers_is_no_choice() -> None:
+    class Mailer:
+        def send(self, customer: str) -> str:
+            self.last = customer
+            return customer
+
+    services = {"mail": Mailer()}
+
+    async def main(ctx: Context, customers: list[str]) -> Any:
+        return [await ctx.run("mail", services["mail"].send, each) for each in customers]
+
+    assert call(main, ["ann", "bob", "cy"]) == ["ann", "bob", "cy"]
+
+
+@pytest.mark.parametrize("is_result", [False, True])
+@pytest.mark.parametrize("wrap", [str, uuid.UUID, Slotted, Stamped, lambda each: {"to": each, "at": time.time()}])
+def test_a_lone_effect_cannot_get_another_choice(wrap: Any, is_result: bool) -> None:
+    ids = [str(uuid.UUID(int=number)) for number in (1, 2)]
+    runs = itertools.count()
+
+    async def main(ctx: Context, given: Any) -> None:
+        choices = given or await ctx.run("list", lambda: ids)
+        await ctx.run("pay", echo, None, wrap(choices.pop(next(runs) % 2)))
+
+    with pytest.raises(Nondeterminism, match="'pay' gets another choice"):
+        call(main, None if is_result else ids)
+
+
+def test_a_batch_in_another_order_or_a_fresh_field_is_no_choice() -> None:
+    runs = itertools.count()
+
+    async def main(ctx: Context, given: Any) -> Any:
+        given["token"] = secrets.token_hex()
+        await ctx.run("post", echo, given)
+        return await ctx.run("mail", len, sorted(given["rows"], reverse=next(runs) % 2 == 1))
+
+    assert call(main, {"token": "old", "rows": [[f"{row}{cell}" for cell in "abcdef"] for row in range(12)]}) == 12
+
+
+def test_an_enum_without_a_hint_is_its_value_in_every_run() -> None:
+    level = enum.IntEnum("level", "LOW")
+    table: Table[Any] = Table("levels")
+    seen = []
+
+    async def main(ctx: Context, given: Any) -> None:
+        await ctx.write(table, "a", level.LOW)
+        seen.append(repr([given, await ctx.read(table, "a")]))
+
+    call(main, level.LOW)
+    assert seen == ["[1, 1]"] * 2

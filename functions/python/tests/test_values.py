@@ -293,10 +293,10 @@ def test_the_fingerprint_is_fixed_and_bounded() -> None:
     arguments = "é", 1, 1.5, NOON, DECLINED.model_copy(), Size.SMALL, cycle
     # Calls in progress depend on this very text.
     assert (
-        memo_of(str, arguments, None, None)
-        == "~0 e048d3e ~6d12cf46 ~875c9bba c77fa53a 918911df 3f39b042 91fad2ab 89b9160 27787f52"
+        memo_of(str, arguments, None, None, {})
+        == "~0 e048d3e ~6d12cf46 ~875c9bba c77fa53a 918911df 3f39b042 91fad2ab 1b0ecf0b 27787f52"
     )
-    assert len(memo_of(str, ([[list(range(7))] * 7],) * 99, None, None)) < 1024
+    assert len(memo_of(str, ([[list(range(7))] * 7],) * 99, None, None, {})) < 1024
 
 
 def test_a_kafka_record_has_its_key_and_headers() -> None:

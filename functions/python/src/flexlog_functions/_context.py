@@ -194,7 +194,7 @@ class Context:
         if retry:
             fields["retry"] = retry._to_json()
         if run.revision >= 1:
-            fields["memo"] = memo = memo_of(effect, arguments, run.code, sys._getframe(1))
+            fields["memo"] = memo = memo_of(effect, arguments, run.code, sys._getframe(1), run.order.seen)
             run.add_memo(name, memo)
         eager_effects = None if retry and retry.attempts else run.eager_effects
         if eager_effects is not None:

@@ -1,21 +1,23 @@
 """The memo of an effect, which tells it from others of its name.
 
 It has hashes of the effect's code, of the parts of its arguments and of the call's variables that it captures, and then
-of its items: the variables of the loops around it, and the arguments of the helpers that it is in. It covers plain
-data, and not clients or other state that outlives the call.
+of its items: the variables of the loops around it, and the arguments of the helpers that it is in. These cover plain
+data. Last come its traits: hashes of the other objects in those places, which may be values or just clients.
 Its cost is bounded. Calls in progress depend on it, so it must never change.
 """
 
+import contextlib
 import dis
 import enum
 import functools
+import inspect
 import itertools
 import zlib
 from collections.abc import Callable, Iterator
 from datetime import date, time, timedelta
 from decimal import Decimal
 from pathlib import PurePath
-from types import CellType, CodeType, FrameType, FunctionType, MethodType
+from types import CellType, CodeType, FrameType, FunctionType, MemberDescriptorType, MethodType, ModuleType
 from typing import Any
 from uuid import UUID
 
@@ -26,6 +28,9 @@ _MAX_ITEMS = 16
 _MAX_TEXT = 2**16
 _MAX_HASHES = 64
 _MAX_LOOP_VARIABLES = 8
+_MAX_TRAITS = 24
+_MAX_ATTRIBUTES = 64
+_MAX_REMEMBERED = 64
 _MAX_COMMON = 2**16
 _TASK_ROOTS = ("asyncio.events", "flexlog_functions._registry")
 
@@ -34,9 +39,15 @@ COMMON = "~"
 OPAQUE = COMMON + "0"
 """The hash of None, and of an object that is not plain data."""
 LOOPS = "|"
+TRAITS = ";"
+
+Seen = dict[int, tuple[Any, list[str]]]
+"""A run's latest objects with their traits, by id."""
 
 
-def memo_of(effect: Callable[..., Any], arguments: tuple[Any, ...], function: Any, caller: FrameType | None) -> str:
+def memo_of(
+    effect: Callable[..., Any], arguments: tuple[Any, ...], function: Any, caller: FrameType | None, seen: Seen
+) -> str:
     """`function` is the code of the running call."""
     scope = _Scope(function, caller)
     is_top_level = type(effect) is FunctionType and "<locals>" not in effect.__qualname__
@@ -47,9 +58,101 @@ def memo_of(effect: Callable[..., Any], arguments: tuple[Any, ...], function: An
             hashes.append(_hash(value, 1))
         elif type(value).__hash__ is not None or not scope.is_shared(value):
             hashes += _hashes(value, _MAX_HASHES // len(values), _MAX_PARTS)
-    if values and (items := [*map(hash_of_item, _loop_items(scope.frames)), *scope.hashes_of_helper_arguments()]):
+    if not values:
+        return hashes[0]
+    items = list(map(hash_of_item, _loop_items(scope.frames)))
+    objects = [*scope.receivers, *values[:_MAX_HASHES]] if OPAQUE in hashes[1:] else []
+    for value in scope.helper_arguments():
+        # Effects may fill in a mutable argument, and a counter takes an old value by chance.
+        if type(value).__hash__ is not None and not (hashed := _hash(value, _MAX_ITEMS)).startswith(COMMON):
+            items.append(hashed)
+        objects.append(value)
+    if items:
         hashes += [LOOPS, *items[:_MAX_LOOP_VARIABLES]]
+    if objects and (traits := _traits(objects, scope, seen)):
+        hashes += [TRAITS, *traits]
     return " ".join(hashes)
+
+
+def _traits(objects: list[Any], scope: "_Scope", seen: Seen) -> list[str]:
+    """An object keeps its first traits, so that a client whose state changes does not look like several objects."""
+    rows = []
+    distinct = {id(each): each for each in objects if _has_traits(type(each))}
+    for key, value in itertools.islice(distinct.items(), _MAX_LOOP_VARIABLES):
+        seen[key] = seen.pop(key) if key in seen else (value, _traits_of(value, scope))
+        rows.append(seen[key][1])
+        if len(seen) > _MAX_REMEMBERED:
+            del seen[next(iter(seen))]
+    return [trait for row in rows for trait in row[: _MAX_TRAITS // len(rows)]]
+
+
+def _traits_of(value: Any, scope: "_Scope") -> list[str]:
+    """The whole object, and then single attributes, so that a fresh one does not hide the others."""
+    traits = [_hash_of_object(value)]
+    if not scope.is_shared(value):
+        members = _attributes(value, _state_names(type(value)))
+        if type(value) is dict and len(value) <= _MAX_ATTRIBUTES:
+            members = [value[key] for key in sorted(key for key in value if type(key) is str)]
+        traits += [_hash(each, 1) for each in members if issubclass(type(each), (str, int, UUID))]
+    return [each for each in traits if not each.startswith(COMMON)]
+
+
+@cached_by_identity
+def _has_traits(kind: Any) -> bool:
+    is_runtime = str(kind.__module__).partition(".")[0] in ("flexlog_functions", "asyncio", "_asyncio", "logging")
+    is_code = issubclass(kind, (type, ModuleType, FunctionType, MethodType))
+    return kind not in SCALARS and not is_runtime and not is_code
+
+
+@cached_by_identity
+def _slots(kind: Any) -> list[Any]:
+    members = [each for base in kind.__mro__ if "__slots__" in vars(base) for each in vars(base).values()]
+    # Without a cached hash, which differs between processes.
+    return [each for each in members if type(each) is MemberDescriptorType and not each.__name__.endswith("_hash")]
+
+
+@cached_by_identity
+def _state_names(kind: Any) -> frozenset[str]:
+    """The attributes that methods assign after construction, such as a client's last recipient."""
+    names: set[str] = set()
+    for base in kind.__mro__:
+        for name, method in list(vars(base).items()):
+            if type(method) is FunctionType and not name.endswith("init__"):
+                code = getattr(inspect.unwrap(method), "__code__", method.__code__)
+                names.update(each.argval for each in dis.get_instructions(code) if each.opname == "STORE_ATTR")
+    return frozenset(names)
+
+
+def _attributes(value: Any, skipped: frozenset[str] = frozenset()) -> list[Any]:
+    """Not by `vars` or `getattr`, which would run a proxy's `__getattr__`."""
+    attributes: list[Any] = []
+    if _has_traits(type(value)):
+        with contextlib.suppress(AttributeError):
+            named = object.__getattribute__(value, "__dict__")
+            names = list(itertools.islice(named, _MAX_ATTRIBUTES))
+            attributes += [named.get(name) for name in names if name not in skipped]
+        for slot in _slots(type(value)):
+            with contextlib.suppress(AttributeError):
+                attributes.append(None if slot.__name__ in skipped else slot.__get__(value))
+    return attributes
+
+
+def _hash_of_object(value: Any) -> str:
+    """Of the plain values nearest to it."""
+    found, texts = [value], []
+    for each in found:
+        kind = type(each)
+        space = _MAX_ATTRIBUTES - len(found)
+        if issubclass(kind, dict):
+            # Copied in one step, since an effect's thread may be changing it.
+            found += itertools.islice(dict.values(each), space)
+        elif issubclass(kind, (list, tuple)):
+            found += each[:space]
+        elif not issubclass(kind, set) and fields_of(kind) is None and (text := _text(each, _MAX_ITEMS)):
+            texts.append(text)
+        elif space:
+            found += _attributes(each)[:space]
+    return _hash(",".join(texts) or None, 1)
 
 
 @cached_by_identity
@@ -62,12 +165,8 @@ def hash_of_item(value: Any) -> str:
     hashed = _hash(value, _MAX_ITEMS)
     if hashed != OPAQUE:
         return hashed
-    try:
-        # Not `vars`, which would run a proxy's `__getattr__`.
-        attributes = list(itertools.islice(object.__getattribute__(value, "__dict__").values(), _MAX_ITEMS))
-    except AttributeError:
-        return hashed
-    return _hash([each for each in attributes if type(each) in SCALARS] or None, _MAX_ITEMS)
+    scalars = [each for each in _attributes(value) if issubclass(type(each), (str, int, float, UUID, enum.Enum))]
+    return _hash(scalars, _MAX_ITEMS) if scalars else _hash_of_object(value)
 
 
 def _hash(value: Any, budget: int) -> str:
@@ -76,6 +175,11 @@ def _hash(value: Any, budget: int) -> str:
         return hex(zlib.crc32(value.encode("utf-8", "replace")))[2:]
     if kind is int and -_MAX_COMMON < value < _MAX_COMMON:
         return COMMON + hex(zlib.crc32(hex(value).encode()))[2:]
+    # As in JSON, so that they are found in the call's input.
+    if issubclass(kind, enum.Enum):
+        return _hash(value.value, budget)
+    if kind in (UUID, Decimal, date):
+        return _hash(str(value), budget)
     text = _text(value, budget)
     is_common = not text or (kind in (bool, float) and abs(value) < _MAX_COMMON)
     return f"{COMMON if is_common else ''}{zlib.crc32(text.encode()):x}"
@@ -86,13 +190,14 @@ def _hashes(value: Any, limit: int, budget: int) -> list[str]:
     if issubclass(type(value), (list, tuple)):
         if not 0 < len(value) < min(limit, _MAX_ITEMS):
             return [_hash(value, budget)]
-        hashes, members = [], value
-    else:
-        parts = parts_of(value)
-        if not parts or len(parts) >= limit or set(map(type, parts)) != {str}:
-            return [_hash(value, budget)]
-        keys = sorted(parts)
-        hashes, members = [_hash(" ".join(keys), 1)], list(map(parts.get, keys))
+        # Equal shares, so that a member has the same hashes in any place.
+        share = budget // max(2, len(value))
+        return [each for member in value for each in _hashes(member, (limit - 1) // len(value), share)]
+    parts = parts_of(value)
+    if not parts or len(parts) >= limit or set(map(type, parts)) != {str}:
+        return [_hash(value, budget)]
+    keys = sorted(parts)
+    hashes, members = [_hash(" ".join(keys), 1)], list(map(parts.get, keys))
     spare = limit - len(members) - len(hashes)
     for member in members:
         if type(member) in SCALARS:
@@ -135,6 +240,8 @@ class _Scope:
     def __init__(self, function: Any, frame: FrameType | None) -> None:
         self._function = function
         self.frames: list[FrameType] = []
+        self.receivers: list[Any] = []
+        """The objects whose methods `bound_values` has met, unless they are plain data."""
         main = getattr(function, "__code__", None)
         self._code: list[tuple[CodeType, dict[str, Any]]] = [(main, function.__globals__)] if main else []
         while frame and frame.f_globals.get("__name__") not in _TASK_ROOTS:
@@ -150,16 +257,15 @@ class _Scope:
                 return True
         return id(value) in map(id, map(_contents, getattr(self._function, "__closure__", None) or ()))
 
-    def hashes_of_helper_arguments(self) -> Iterator[str]:
+    def helper_arguments(self) -> Iterator[Any]:
         """They stand for the variable of a loop that is in another task, or in `map`."""
         for frame in self.frames:
             code = frame.f_code
             if code is getattr(self._function, "__code__", None):
                 continue
-            for value in map(frame.f_locals.get, code.co_varnames[: code.co_argcount + code.co_kwonlyargcount]):
-                # Effects may fill in a mutable argument, and a counter takes an old value by chance.
-                if type(value).__hash__ is not None and not (hashed := _hash(value, _MAX_ITEMS)).startswith(COMMON):
-                    yield hashed
+            count = code.co_argcount + code.co_kwonlyargcount
+            count += (code.co_flags & (inspect.CO_VARARGS | inspect.CO_VARKEYWORDS)).bit_count()
+            yield from map(frame.f_locals.get, code.co_varnames[:count])
 
     def bound_values(self, effect: Any, depth: int) -> Iterator[Any]:
         if type(effect) is functools.partial:
@@ -172,7 +278,11 @@ class _Scope:
             if is_model(kind) or getattr(getattr(kind, "__dataclass_params__", None), "frozen", False):
                 yield effect.__self__
             else:
+                self.receivers.append(effect.__self__)
                 yield None
+        elif _attributes(effect):
+            self.receivers.append(effect)
+            yield None
         elif type(effect) is FunctionType and depth and "<locals>" in effect.__qualname__:
             for value in self._captured(effect):
                 yield value

@@ -2,7 +2,8 @@
 
 The worker returns each effect's first memo with its attempts and its answer. A part of it may differ now, because a
 token or a time is fresh in each run. But then its first value is gone, whereas that of a displaced effect is still to
-come: a later effect has it, or the collection of a running loop.
+come: a later effect has it, or the collection of a running loop. Nor is a value fresh if the call has received it
+together with the first one: then the function has made another choice, as `set.pop()` does.
 """
 
 import asyncio
@@ -14,9 +15,11 @@ from types import FrameType, GeneratorType
 from typing import Any
 
 from ._errors import Misuse
-from ._fingerprint import COMMON, LOOPS, OPAQUE, hash_of_item
+from ._fingerprint import COMMON, LOOPS, OPAQUE, TRAITS, Seen, hash_of_item
+from ._sources import Sources
 
 REORDERED = "in another order"
+RECHOSEN = "another choice in a replay"
 _MAX_SEARCHED_ITEMS = 100_000
 _COLLECTIONS = (list, tuple, set, frozenset, dict, deque)
 
@@ -27,6 +30,8 @@ Slot = tuple[str, int]
 class Order:
     def __init__(self, tasks: Iterable[asyncio.Task[Any]]) -> None:
         self._tasks = tasks
+        self.seen: Seen = {}
+        self.sources = Sources()
         self._effects: dict[int, tuple[str, str]] = {}
         """The name and the memo, by position."""
         self._changes: _Changes | None = None
@@ -41,7 +46,7 @@ class Order:
         if memo == first_memo:
             return
         if not self._changes:
-            self._changes = _Changes(self._tasks)
+            self._changes = _Changes(self._tasks, self.sources)
             for earlier, effect in self._effects.items():
                 self._changes.add(earlier, *effect)
         self._changes.compare(position, name, first_memo, memo)
@@ -50,20 +55,27 @@ class Order:
 class _Changes:
     """Exists only in a replay in which some memo differs."""
 
-    def __init__(self, tasks: Iterable[asyncio.Task[Any]]) -> None:
+    def __init__(self, tasks: Iterable[asyncio.Task[Any]], sources: Sources) -> None:
         self._tasks = tasks
+        self._sources = sources
         self._parts: dict[int, list[str]] = {}
         self._first_parts: dict[int, list[str]] = {}
         self._holders: dict[tuple[Slot, str], list[int]] = {}
         """The positions that have each value in this run."""
         self._lost: dict[tuple[Slot, str], int] = {}
         """A position that had the value in its first run."""
+        self._trait_holders: dict[tuple[str, str], list[int]] = {}
+        self._lost_traits: dict[tuple[str, str], int] = {}
         self._balances: Counter[Slot] = Counter()
         self._searched: set[Slot] = set()
         self._items_left = _MAX_SEARCHED_ITEMS
 
     def add(self, position: int, name: str, memo: str) -> None:
-        self._parts[position], items = _split(memo)
+        self._parts[position], items, traits = _split(memo)
+        for trait in traits:
+            self._trait_holders.setdefault((name, trait), []).append(position)
+            if (name, trait) in self._lost_traits:
+                self._check_move(name, OPAQUE, self._lost_traits[name, trait], position)
         for index, part in (*enumerate(self._parts[position]), *zip(itertools.count(-1, -1), items)):
             value = (name, index), part
             self._holders.setdefault(value, []).append(position)
@@ -71,8 +83,8 @@ class _Changes:
                 self._check_move(name, part, self._lost[value], position)
 
     def compare(self, position: int, name: str, first_memo: str, memo: str) -> None:
-        first_parts, first_items = _split(first_memo)
-        parts, items = _split(memo)
+        first_parts, first_items, first_traits = _split(first_memo)
+        parts, items, traits = _split(memo)
         # The items tell what a fresh text or an opaque object was made of.
         if (first_parts == parts and OPAQUE not in parts[1:]) or position in self._first_parts:
             return
@@ -85,6 +97,25 @@ class _Changes:
         for index, (old, new) in enumerate(zip(first_parts, parts, strict=False)):
             if old != new:
                 self._on_change((name, index), position, old, new)
+        if first_traits != traits:
+            self._compare_traits(name, position, set(first_traits), set(traits))
+        for before, after in (first_parts, parts), (first_items, items), (first_traits, traits):
+            # Another length shows a collection that effects fill in.
+            if before != after and len(before) == len(after) and self._sources.is_other_choice(before, after):
+                raise Misuse(
+                    f"the effect {name!r} gets {RECHOSEN} from the call's input or an earlier result, so operation "
+                    f"{position} would get the first choice's result: choose with `sorted` or `ctx.random`, or in "
+                    "an effect"
+                )
+
+    def _compare_traits(self, name: str, position: int, old: set[str], new: set[str]) -> None:
+        """The clients of a pool change places too, so an object counts only where a counter would."""
+        if all(self._trait_holders[name, trait][0] < position for trait in new - old):
+            return
+        for trait in old - new:
+            self._lost_traits[name, trait] = position
+            if (later := self._trait_holders.get((name, trait), [position])[-1]) > position:
+                self._check_move(name, OPAQUE, position, later)
 
     def _on_change(self, slot: Slot, position: int, old: str, new: str) -> None:
         self._balances[slot] += hash(old) - hash(new)
@@ -118,9 +149,10 @@ class _Changes:
                     raise _reordered(slot[0], position)
 
 
-def _split(memo: str) -> tuple[list[str], list[str]]:
-    parts, _, items = memo.partition(LOOPS)
-    return parts.split(), items.split()
+def _split(memo: str) -> tuple[list[str], list[str], list[str]]:
+    plain, _, traits = memo.partition(TRAITS)
+    parts, _, items = plain.partition(LOOPS)
+    return parts.split(), items.split(), traits.split()
 
 
 def _reordered(name: str, position: int) -> Misuse:

@@ -251,6 +251,7 @@ class Run:
                 self.loop.cancellation.add(error)
         else:
             value = answer["done"]
+            self.order.sources.add(value)
             try:
                 operation.set_result(operation._decode(value) if operation._decode else None)
                 return

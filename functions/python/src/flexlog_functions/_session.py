@@ -168,6 +168,7 @@ class Session:
         elif kind == "start" and not run:
             definition = self._registry.find(fields)
             self._run = run = Run(fields, self._emit, definition.code, not self._is_whole)
+            run.order.sources.add(fields["input"])
             main = definition.main(run, fields["input"], fields.get("triggered", False))
             run.start(main, fields.get("eager", False))
             self._finish_turn(run)

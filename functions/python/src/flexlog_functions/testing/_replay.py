@@ -8,7 +8,7 @@ from typing import Any
 from .._app import App
 from .._errors import Stuck
 from .._json import dumps
-from .._order import REORDERED
+from .._order import RECHOSEN, REORDERED
 from .._request import Lines
 from .._session import Session
 
@@ -39,7 +39,7 @@ class Replayer:
         for each in replies:
             if effect := each.get("effect"):
                 self._memos.setdefault(effect["op"], {"memo": effect.pop("memo")})
-            elif "stuck" in each and REORDERED in each["stuck"]["message"]:
+            elif "stuck" in each and any(sign in each["stuck"]["message"] for sign in (REORDERED, RECHOSEN)):
                 raise Nondeterminism(f"{self._function!r} is stuck: {each['stuck']['message']}")
         for earlier, reply in zip(self._replies, itertools.chain(replies, [None]), strict=False):
             if earlier != reply:
