@@ -15,7 +15,7 @@ mod resolve;
 mod tests;
 
 pub use self::merge::merge;
-pub(crate) use self::orphans::{Parents, has_deletion, orphans_content};
+pub(crate) use self::orphans::{Parents, deletion, has_deletion, orphaned_ticks, orphans_content};
 use self::read::{CONTENT_BITS, Id, Kind, Part, read_update};
 
 /// How deep arrays and objects may nest within one value. Yjs recurses, and overflows the stack of V8 a little later.

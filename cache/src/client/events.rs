@@ -33,7 +33,7 @@ pub enum Event {
     Lost {
         /// The text.
         name: String,
-        /// The Yjs updates of the whole text as the cache had it before the deletion.
+        /// The Yjs updates of the whole text before the deletion. May be empty if the text was evicted meanwhile.
         updates: Vec<Vec<u8>>,
     },
 }

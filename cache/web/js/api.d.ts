@@ -270,7 +270,7 @@ export interface Events {
   refused: { names: string[]; error: CacheError; writes: RefusedWrite[] };
   /**
    * A concurrent deletion has removed content that this cache had added to a text. Apply `updates` to a new `Y.Doc`
-   * to get the whole text as the cache had it before.
+   * to get the whole text as it was before. They may be empty if the text was evicted meanwhile.
    */
   lost: { name: string; updates: Uint8Array[] };
   /** The cache is connected to another site, or to its first. */

@@ -302,6 +302,37 @@ test("the parts of tabs that had one each are merged offline", async (t) => {
   assert.deepEqual(await read(), [11, 0, 0]);
 });
 
+test("a leftover part whose text has changed waits for a site, and hands its typing back", async (t) => {
+  const name = "list/lost/leftover";
+  const page = await visit(await profile(t, browser), url);
+  await start(page, ann);
+  await openNote(page, name);
+  await addParagraph(page);
+  await settles(page);
+  await page.evaluate(async ({ options, text }) => {
+    // The part is written last, so that no leader collects it before the deletion.
+    const part = separatePart("ann", "left");
+    /** @type {Parameters<typeof part.save>[]} */
+    const saves = [];
+    const other = await flexlog.open({ ...options, disk: { ...part, save: async (...save) => void saves.push(save) } });
+    const paragraphs = (await other.text(text)).getArray();
+    other.disconnect();
+    /** @type {import("yjs").Text} */ (paragraphs.get(0)).insert(0, "words");
+    await other.close();
+    await (await cache.transact((tx) => tx.delete(text))).durable();
+    await cache.close();
+    for (const save of saves) await part.save(...save);
+    // A leader starts from the part that was used last.
+    await stored("ann", "parts", (row) => (row.id === "left" ? { ...row, used: 0 } : row));
+  }, { options: ann, text: name });
+
+  await openNote(await start(page, ann, true), name);
+  assert.deepEqual([await page.evaluate(() => cache.status.unsent), await parts(page)], [0, 2]);
+  await page.evaluate(() => cache.connect());
+  await page.waitForFunction(() => self.lost === "words");
+  await eventually(async () => (await parts(page)) === 1);
+});
+
 test("a full quota drops objects that are not held, and keeps held objects and writes", async (t) => {
   const writer = await openFor(t, { ...bob, disk: undefined });
   for (let at = 0; at < 8; at += 1) {

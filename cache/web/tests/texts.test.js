@@ -250,6 +250,61 @@ for (const deleted of ["the text", "its paragraph"]) {
   }
 }
 
+for (const history of ["an eviction", "an eviction and a return", "300 other documents", "a second deletion"]) {
+  for (const site of ["unmerged", "merged"]) {
+    test(`lost typing is reported once after ${history} (${site})`, async (t) => {
+      const name = `list/8/${history}/${site}`;
+      const disk = new MemoryDisk();
+      const capacity = history.includes("eviction") ? 0 : 512;
+      const [writer, deleter] = await Promise.all([openCache(t, { disk, capacity }), openCache(t)]);
+      /** @param {Cache} cache */
+      const shrink = (cache) => cache.transact((tx) => tx.counter(`${name}/other`).get());
+      const doc = await writer.text(name);
+      paragraphsOf(doc).push([new Y.Text("Plan: ")]);
+      await untilDurable(writer);
+      await deleter.hold(name);
+      deleter.disconnect();
+      paragraphsOf(doc).get(0).insert(6, "more");
+      doc.destroy();
+      if (history === "300 other documents") {
+        const updates = Array.from({ length: 300 }, () => {
+          const other = new Y.Doc();
+          other.getText("title").insert(0, "x");
+          return Y.encodeStateAsUpdate(other);
+        });
+        Y.applyUpdate(await writer.text(name), Y.mergeUpdates(updates));
+      }
+      await untilDurable(writer);
+      await shrink(writer);
+      await checkpoint(writer, disk);
+      if (history === "an eviction and a return") await writer.hold(name);
+      await writer.close();
+
+      // A site merges a deleted text at once, so only a paragraph's content can still be there after an eviction.
+      if (history === "an eviction") paragraphsOf(await deleter.text(name)).delete(0);
+      else await deleter.transact((tx) => tx.delete(name));
+      deleter.connect();
+      await untilDurable(deleter);
+      if (history === "a second deletion") await (await deleter.transact((tx) => tx.delete(name))).durable();
+      if (site === "merged") await mergeAtSite(t, name);
+
+      const content = history === "an eviction" && site === "merged" ? [] : ["Plan: more"];
+      for (const expected of [[content], []]) {
+        const reloaded = await openCache(t, { disk, capacity });
+        const losses = recordLosses(reloaded);
+        await waitForStatus(reloaded, (status) => status.site);
+        const opened = await reloaded.text(name);
+        assert.equal(paragraphsOf(opened).length, 0);
+        opened.destroy();
+        await shrink(reloaded);
+        await checkpoint(reloaded, disk);
+        await reloaded.close();
+        assert.deepEqual(losses, expected);
+      }
+    });
+  }
+}
+
 /**
  * Adds and deletes content until the site has merged a text, and so sends it whole to returning caches.
  *

@@ -1,61 +1,76 @@
-//! The Yjs client ids under which a cache has edited each of its texts. They tell its typing from that of others.
+//! The Yjs client ids under which a cache has edited each text. They tell its typing from that of others.
+//!
+//! None is ever forgotten, since a deletion can arrive at any time. A text itself keeps each of its ids too.
 
-use crate::{Name, ObjectMap, Write, yjs};
+use serde::{Deserialize, Serialize};
 
-/// The most ids of one text. Each document that is opened and edited has its own.
-const MAX_CLIENTS: usize = 256;
+use crate::{Blob, Name, Object, yjs};
+
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(super) struct Authored {
+    pub(super) name: Name,
+    /// Sorted.
+    pub(super) clients: Vec<u64>,
+    /// The clock ticks of `clients` that were orphaned in the cache's last copy. Used only while it has no copy.
+    pub(super) orphaned: u64,
+}
+
+impl Authored {
+    fn add(&mut self, client: u64) {
+        if let Err(at) = self.clients.binary_search(&client) {
+            self.clients.insert(at, client);
+        }
+    }
+
+    pub(super) fn count_orphans(&mut self, copy: &Object) {
+        let mut text = Vec::new();
+        text.extend(copy.updates().cloned());
+        self.orphaned = yjs::orphaned_ticks(&text, &self.clients);
+    }
+}
 
 #[derive(Debug, Default)]
 pub(super) struct Authors {
-    /// Sorted by name. The id that was used last comes last.
-    texts: Vec<(Name, Vec<u64>)>,
-    /// Above this number of texts, those that have left the cache are dropped.
-    prune_above: usize,
+    /// Sorted by name.
+    texts: Vec<Authored>,
 }
 
 impl Authors {
     fn position(&self, name: &Name) -> Result<usize, usize> {
-        self.texts.binary_search_by(|(other, _)| other.cmp(name))
+        self.texts.binary_search_by(|text| text.name.cmp(name))
     }
 
-    pub(super) fn of(&self, name: &Name) -> &[u64] {
-        self.position(name).map_or(&[], |at| &self.texts[at].1)
-    }
-
-    pub(super) fn add(&mut self, name: &Name, client: u64) {
+    fn entry(&mut self, name: &Name) -> &mut Authored {
         let at = self.position(name).unwrap_or_else(|at| {
-            self.texts.insert(at, (name.clone(), Vec::new()));
+            self.texts.insert(at, Authored { name: name.clone(), clients: Vec::new(), orphaned: 0 });
             at
         });
-        let clients = &mut self.texts[at].1;
-        if let Some(at) = clients.iter().rposition(|other| *other == client) {
-            clients.remove(at);
-        } else if clients.len() == MAX_CLIENTS {
-            clients.remove(0);
-        }
-        clients.push(client);
+        &mut self.texts[at]
     }
 
-    pub(super) fn add_all(&mut self, other: &Self) {
-        for (name, clients) in &other.texts {
-            for client in clients {
-                self.add(name, *client);
-            }
-        }
+    pub(super) fn of(&self, name: &Name) -> Option<&Authored> {
+        self.position(name).ok().map(|at| &self.texts[at])
     }
 
-    /// Adds the ids of a local write, which `store` must have already.
-    pub(super) fn add_write(&mut self, write: &Write, store: &ObjectMap) {
-        for edit in write.edits() {
-            yjs::clock_ends(&edit.0, &mut |client, _| self.add(&write.name, client));
-        }
-        if self.texts.len() > self.prune_above {
-            self.texts.retain(|(name, _)| store.get(name.as_str()).is_some() || store.patch(name.as_str()).is_some());
-            self.prune_above = 2 * self.texts.len();
+    pub(super) fn add_edit(&mut self, name: &Name, edit: &Blob) {
+        yjs::clock_ends(&edit.0, &mut |client, _| self.entry(name).add(client));
+    }
+
+    pub(super) fn merge(&mut self, other: &Authored) {
+        let text = self.entry(&other.name);
+        text.orphaned = text.orphaned.max(other.orphaned);
+        for client in &other.clients {
+            text.add(*client);
         }
     }
 
-    pub(super) fn texts(&self) -> &[(Name, Vec<u64>)] {
+    pub(super) fn note_eviction(&mut self, name: &Name, copy: &Object) {
+        if let Ok(at) = self.position(name) {
+            self.texts[at].count_orphans(copy);
+        }
+    }
+
+    pub(super) fn texts(&self) -> &[Authored] {
         &self.texts
     }
 }

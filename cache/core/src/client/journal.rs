@@ -6,9 +6,12 @@
 //!
 //! | bytes of a save | |
 //! |---|---|
-//! | 1 | the format: 1; 3 once there are lists, deletions or created names; 5 for a checkpoint with authors of texts |
+//! | 1 | the format: 1; 3 once there are lists, deletions or created names; 5 for a checkpoint with texts or authors |
 //! | 8 | SipHash of the rest |
 //! | the rest | changes, in postcard |
+
+#[cfg(test)]
+mod tests;
 
 use std::collections::BTreeSet;
 
@@ -127,10 +130,14 @@ impl Journal {
             while !rest.is_empty() {
                 let change;
                 (change, rest) = postcard::take_from_bytes(rest).map_err(|_| LoadError::Damaged)?;
-                if matches!(change, Change::Whole(_)) != std::mem::take(&mut is_first) {
+                let is_checkpoint = matches!(change, Change::Whole(_));
+                if is_checkpoint != std::mem::take(&mut is_first) {
                     return Err(LoadError::Damaged);
                 }
                 state.apply(change);
+                if is_checkpoint && save[0] != AUTHORS_FORMAT {
+                    state.assume_authorship();
+                }
             }
         }
         journal.saved.ticket = state.last;
@@ -230,8 +237,10 @@ impl Journal {
         if is_whole {
             self.last_heartbeat = None;
             state.checkpoint(&omitted).iter().for_each(|change| changes.extend(frame::encode(change)));
-            for change in &state.authorship(&omitted) {
+            for change in &state.authorship(&|name| state.is_kept(name, &omitted)) {
                 changes.extend(frame::encode(change));
+            }
+            if state.has_texts() {
                 format = AUTHORS_FORMAT;
             }
             self.omitted = omitted;

@@ -1,10 +1,11 @@
 //! Hands a text back to the application when a concurrent deletion takes this cache's edits with it.
 //!
 //! A check reads the whole text. So it runs only for a text that the cache has edited: when a nested type, such as a
-//! paragraph, is deleted, and when the text arrives whole and changed.
+//! paragraph, is deleted, and when the text arrives whole and changed. An evicted text is checked when it returns.
 
 use std::collections::BTreeMap;
 
+use super::authors::Authored;
 use super::{CacheCore, Event, Output};
 use crate::message::Update;
 use crate::view::View;
@@ -95,7 +96,7 @@ impl CacheCore {
     }
 
     fn has_edited(&self, name: &Name) -> bool {
-        !self.state.authors.of(name).is_empty() || self.losses.has_uncommitted(name)
+        self.state.authors.of(name).is_some() || self.losses.has_uncommitted(name)
     }
 
     /// Whether a write deletes a nested type of a text that this cache has edited.
@@ -121,19 +122,51 @@ impl CacheCore {
 
     fn announce_if_lost(&mut self, name: &Name, incoming: &[Blob]) {
         let view = view_of(&self.state.store, name);
-        let mut clients = self.state.authors.of(name).to_vec();
+        let mut clients = self.state.authors.of(name).map(|text| text.clients.clone()).unwrap_or_default();
         for edit in &self.losses.updates(View { stable: None, ..view }, name) {
             yjs::clock_ends(&edit.0, &mut |client, _| {
-                if !clients.contains(&client) {
-                    clients.push(client);
+                if let Err(at) = clients.binary_search(&client) {
+                    clients.insert(at, client);
                 }
             });
         }
         let updates = self.losses.updates(view, name);
-        if !self.is_locked && yjs::orphans_content(&updates, incoming, &clients) {
+        let before_loss = if yjs::orphans_content(&updates, incoming, &clients) {
+            Some(updates)
+        } else if self.state.covering(name.as_str()).is_none()
+            && let Some(text) = self.state.authors.of(name)
+        {
+            before_new_orphans(text, incoming, &updates)
+        } else {
+            None
+        };
+        if !self.is_locked
+            && let Some(updates) = before_loss
+        {
             self.outputs.push(Output::Event(Event::Lost { name: name.clone(), updates }));
         }
     }
+}
+
+/// If a text returns with more orphans than it left with: its updates from before that, followed by the `local` ones.
+/// There are none from before if the site has merged them with the deletion.
+fn before_new_orphans(text: &Authored, incoming: &[Blob], local: &[Blob]) -> Option<Vec<Blob>> {
+    let prefix = |count: usize| [&incoming[..count], local].concat();
+    let ticks = |count: usize| yjs::orphaned_ticks(&prefix(count), &text.clients);
+    let known = text.orphaned.max(ticks(0));
+    let (mut intact, mut lost) = (0, incoming.len());
+    if ticks(lost) <= known {
+        return None;
+    }
+    while intact + 1 < lost {
+        let middle = intact.midpoint(lost);
+        if ticks(middle) <= known {
+            intact = middle;
+        } else {
+            lost = middle;
+        }
+    }
+    Some(prefix(intact))
 }
 
 fn view_of<'a>(store: &'a ObjectMap, name: &Name) -> View<'a> {

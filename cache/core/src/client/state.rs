@@ -6,7 +6,7 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use super::Ticket;
-use super::authors::Authors;
+use super::authors::{Authored, Authors};
 use crate::limits::MAX_TIME_STEP;
 use crate::message::{Body, Point, Update};
 use crate::{Access, Day, Name, Object, ObjectMap, RunId, Scope, Secret, Stamp};
@@ -91,8 +91,8 @@ pub(super) enum Change {
     Evicted(Scope),
     /// A name reads as empty until it arrives.
     Created(Scope),
-    /// The cache has edited a text under these Yjs client ids. Only in checkpoints: a commit implies it.
-    Authored(Name, Vec<u64>),
+    /// The cache has edited a text. Only in checkpoints: a commit implies it.
+    Authored(Authored),
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -157,20 +157,43 @@ impl State {
         self.queue.iter().take_while(|entry| entry.is_stable_by(update))
     }
 
-    fn is_kept(&self, name: &Name, omitted: &BTreeSet<Scope>) -> bool {
+    pub(super) fn is_kept(&self, name: &Name, omitted: &BTreeSet<Scope>) -> bool {
         omitted.is_empty()
             || Scope::around(name.as_str()).any(|scope| self.scopes.contains(scope) && !omitted.contains(scope))
     }
 
-    /// The changes that add the authors of its texts to a [`State::checkpoint`].
-    pub(super) fn authorship(&self, omitted: &BTreeSet<Scope>) -> Vec<Change> {
+    /// The changes that add the authors of its texts to another state. `has_copy` tells whether that state is sure to
+    /// have a text already, which saves reading it.
+    pub(super) fn authorship(&self, has_copy: &dyn Fn(&Name) -> bool) -> Vec<Change> {
         let mut changes = Vec::new();
-        for (name, clients) in self.authors.texts() {
-            if self.store.get(name.as_str()).is_some() && self.is_kept(name, omitted) {
-                changes.push(Change::Authored(name.clone(), clients.clone()));
+        for mut text in self.authors.texts().iter().cloned() {
+            if !has_copy(&text.name)
+                && let Some(copy) = self.store.get(text.name.as_str())
+            {
+                text.count_orphans(copy);
             }
+            changes.push(Change::Authored(text));
         }
         changes
+    }
+
+    pub(super) fn add_authors_of(&mut self, other: &Self) {
+        for change in other.authorship(&|_| false) {
+            self.apply(change);
+        }
+    }
+
+    /// Counts all content as this cache's own, for a checkpoint that does not name authors.
+    pub(super) fn assume_authorship(&mut self) {
+        for (name, object) in self.store.objects() {
+            for edit in object.updates() {
+                self.authors.add_edit(name, edit);
+            }
+        }
+    }
+
+    pub(super) fn has_texts(&self) -> bool {
+        !self.authors.texts().is_empty() || self.store.objects().any(|(_, object)| !object.text.is_empty())
     }
 
     /// The changes that rebuild this state, without its authors and some scopes.
@@ -230,11 +253,7 @@ impl State {
                 self.is_extended = true;
                 self.created.insert(scope);
             }
-            Change::Authored(name, clients) => {
-                for client in clients {
-                    self.authors.add(&name, client);
-                }
-            }
+            Change::Authored(text) => self.authors.merge(&text),
         }
     }
 
@@ -242,7 +261,9 @@ impl State {
         self.is_extended |= entry.body.has_reserved();
         for write in entry.body.writes() {
             self.store.push(entry.stamp(), write);
-            self.authors.add_write(write, &self.store);
+            for edit in write.edits() {
+                self.authors.add_edit(&write.name, edit);
+            }
         }
         if entry.body != Body::Empty {
             self.time = self.time.max(entry.time);
@@ -288,6 +309,11 @@ impl State {
         self.created.remove(scope);
         let names = self.store.within(scope).map(|(name, _)| name);
         let names: Vec<Name> = names.filter(|name| self.covering(name.as_str()).is_none()).cloned().collect();
-        names.iter().for_each(|name| self.store.remove(name));
+        for name in &names {
+            if let Some(copy) = self.store.get(name.as_str()) {
+                self.authors.note_eviction(name, copy);
+            }
+            self.store.remove(name);
+        }
     }
 }

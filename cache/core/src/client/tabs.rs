@@ -224,7 +224,7 @@ impl CacheCore {
     #[must_use]
     pub fn authors_message(&self) -> Vec<u8> {
         let mut notes = Vec::new();
-        for change in &self.state.authorship(&BTreeSet::new()) {
+        for change in &self.state.authorship(&|_| false) {
             push_change(&mut notes, change);
         }
         notes
@@ -446,7 +446,7 @@ impl CacheCore {
             }
         }
         update.arrived.extend(other.scopes.iter().cloned());
-        self.state.authors.add_all(&other.authors);
+        self.state.add_authors_of(&other);
         self.updated(now, Box::new(update));
         other.created.iter().for_each(|scope| self.create_if_missing(scope.clone()));
         for entry in other.queue {
@@ -526,7 +526,7 @@ impl CacheCore {
             }
             update.arrived.extend(other.scopes.iter().cloned());
         }
-        self.state.authors.add_all(&other.authors);
+        self.state.add_authors_of(&other);
         self.updated(now, Box::new(update));
         other.created.into_iter().for_each(|scope| self.create_if_missing(scope));
         let own = Contents::of(&self.state.queue);

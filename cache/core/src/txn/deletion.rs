@@ -1,10 +1,8 @@
 //! Deleting everything under a name.
 
-use std::collections::BTreeMap;
-
 use super::{Change, Txn};
 use crate::view::{View, clock_sum};
-use crate::{Blob, Json, Stop, Table, frame, reserved};
+use crate::{Blob, Json, Stop, Table, reserved, yjs};
 
 impl Txn<'_> {
     /// Deletes everything under a name that this transaction sees. Concurrent writes survive, with the exceptions that
@@ -25,7 +23,8 @@ impl Txn<'_> {
         }
         if view.has_text() {
             let clocks = view.clocks();
-            change.edits.push(text_deletion(&clocks));
+            let text: Vec<Blob> = view.updates().cloned().collect();
+            change.edits.push(yjs::deletion(&text, &clocks));
             markers.push((reserved::TEXT_CLOCKS, Some(clock_sum(&clocks))));
         }
         *self.write(name)? = change;
@@ -35,18 +34,4 @@ impl Txn<'_> {
     pub(super) fn put_marker(&mut self, name: &str, key: &str, value: Option<i64>) -> Result<(), Stop> {
         self.put_key(name, Table::Set, key.into(), value.map(|value| value.to_string().into())).map(drop)
     }
-}
-
-/// The Yjs update that deletes all items up to these clocks. Their ids stay known, so a concurrent edit that refers to
-/// them does not wait. Yjs and postcard encode unsigned integers alike.
-fn text_deletion(clocks: &BTreeMap<u64, u64>) -> Blob {
-    let mut numbers = vec![0, clocks.len() as u64];
-    for (client, end) in clocks {
-        numbers.extend([*client, 1, 0, *end]);
-    }
-    let mut bytes = Vec::new();
-    for number in numbers {
-        bytes.extend(frame::encode(&number));
-    }
-    Blob(bytes.into())
 }

@@ -1,9 +1,11 @@
 //! Finds content that is lost because the shared type around it, such as a paragraph, was deleted concurrently.
+//!
+//! An orphan is content within a deleted type that no update lists as deleted: a deleter lists what it has seen.
 
-use std::collections::{BTreeSet, BinaryHeap};
+use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
 
 use super::read::{Id, Kind, Parent, Part, read_update};
-use crate::Blob;
+use crate::{Blob, frame};
 
 /// A struct or a deleted range. They share a type, so that the WebAssembly module has one sort for both.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -17,41 +19,49 @@ struct Span {
 /// The next step from a struct towards its root type.
 #[derive(Clone, Copy)]
 enum Link {
-    None,
+    /// The search ends: whether the struct is within a deleted type.
+    Known(bool),
     Sibling(Id),
     Parent(Id),
 }
 
-fn last_from(sorted: &[Span], id: Id) -> Option<&Span> {
-    sorted[..sorted.partition_point(|span| span.start <= id)].last().filter(|span| span.start.client == id.client)
+/// The span that contains an id. Both the starts and the ends must be sorted.
+fn find(sorted: &[Span], id: Id) -> Option<&Span> {
+    ending_after(sorted, id).first().filter(|span| span.start <= id)
 }
 
-/// Sorted ranges that do not touch.
-struct Deleted(Vec<Span>);
+fn ending_after(sorted: &[Span], id: Id) -> &[Span] {
+    &sorted[sorted.partition_point(|span| span.end <= id)..]
+}
 
-impl Deleted {
-    fn by(lists: &[&[Blob]]) -> Self {
-        let mut ranges = BinaryHeap::new();
-        for update in lists.iter().copied().flatten() {
-            read_update(&update.0, &mut |part| {
-                if let Part::Deletion(range) = part {
-                    ranges.push(Span { start: range.start, end: range.end, link: 0 });
-                }
-            });
+/// Sorts spans, and cuts from each what an earlier one covers.
+fn disjoint(spans: BinaryHeap<Span>) -> Vec<Span> {
+    let mut sorted: Vec<Span> = Vec::new();
+    for span in spans.into_sorted_vec() {
+        let start = sorted.last().map_or(span.start, |last| last.end.max(span.start));
+        if start < span.end {
+            sorted.push(Span { start, ..span });
         }
-        let mut joined: Vec<Span> = Vec::new();
-        for range in ranges.into_sorted_vec() {
-            match joined.last_mut() {
-                Some(last) if range.start <= last.end => last.end = last.end.max(range.end),
-                _ => joined.push(range),
+    }
+    sorted
+}
+
+/// The parts of `spans` outside `holes`. Both must be sorted and disjoint.
+fn subtract(spans: &[Span], holes: &[Span]) -> Vec<Span> {
+    let mut rest = Vec::new();
+    for span in spans {
+        let mut start = span.start;
+        for hole in ending_after(holes, start).iter().take_while(|hole| hole.start < span.end) {
+            if start < hole.start {
+                rest.push(Span { start, end: hole.start, link: 0 });
             }
+            start = hole.end;
         }
-        Self(joined)
+        if start < span.end {
+            rest.push(Span { start, ..*span });
+        }
     }
-
-    fn covers(&self, start: Id, end: Id) -> bool {
-        last_from(&self.0, start).is_some_and(|range| end <= range.end)
-    }
+    rest
 }
 
 /// The nested types of a text that have had content. Only the deletion of one can orphan any.
@@ -86,41 +96,93 @@ pub(crate) fn has_deletion(update: &Blob) -> bool {
     is_found
 }
 
-/// Whether `incoming` deletes a type of `text` that has content of `clients`. The time is O(n log n).
-///
-/// Content that `incoming` itself lists as deleted does not count, since its deleter saw it.
-pub(crate) fn orphans_content(text: &[Blob], incoming: &[Blob], clients: &[u64]) -> bool {
-    let before = Deleted::by(&[text]);
-    let after = Deleted::by(&[text, incoming]);
-
+/// The orphans of some kinds in `text`, once the deletions of `incoming` apply too. The time is O(n log n).
+fn orphans(text: &[Blob], incoming: &[Blob], is_wanted: fn(Kind) -> bool) -> Vec<Span> {
+    let mut deleted = BinaryHeap::new();
     let mut structs = BinaryHeap::new();
     let mut links = Vec::new();
-    let mut candidates = Vec::new();
-    for update in text {
-        read_update(&update.0, &mut |part| {
-            let Part::Struct(item, _) = part else { return };
-            let is_content = !item.kind.is_deleted() && item.kind != Kind::Format;
-            if is_content && clients.contains(&item.id.client) && !after.covers(item.id, item.end()) {
-                candidates.push(links.len());
+    for (index, update) in text.iter().chain(incoming).enumerate() {
+        read_update(&update.0, &mut |part| match part {
+            Part::Deletion(range) => deleted.push(Span { start: range.start, end: range.end, link: 0 }),
+            Part::Struct(item, _) if index < text.len() => {
+                structs.push(Span { start: item.id, end: item.end(), link: links.len() });
+                let link = match (item.parent, item.origin.or(item.right_origin)) {
+                    (Some(Parent::Type(parent)), _) => Link::Parent(parent),
+                    (_, Some(sibling)) => Link::Sibling(sibling),
+                    _ => Link::Known(item.kind == Kind::Collected),
+                };
+                links.push((link, item.kind));
             }
-            structs.push(Span { start: item.id, end: item.end(), link: links.len() });
-            links.push(match (item.parent, item.origin.or(item.right_origin)) {
-                (Some(Parent::Type(parent)), _) => Link::Parent(parent),
-                (_, Some(sibling)) => Link::Sibling(sibling),
-                _ => Link::None,
-            });
+            Part::Struct(..) => {}
         });
     }
-    let structs = structs.into_sorted_vec();
+    let deleted = disjoint(deleted);
+    let structs = disjoint(structs);
 
-    // Each link is followed once: if it led to a loss, the search would have ended.
-    while let Some(at) = candidates.pop() {
-        match std::mem::replace(&mut links[at], Link::None) {
-            Link::None => {}
-            Link::Parent(id) if before.covers(id, id.plus(1)) => {}
-            Link::Parent(id) if after.covers(id, id.plus(1)) => return true,
-            Link::Parent(id) | Link::Sibling(id) => candidates.extend(last_from(&structs, id).map(|span| span.link)),
+    // Each link is followed once and then replaced by its result, which also ends a cycle.
+    let mut found = Vec::new();
+    let mut path = Vec::new();
+    for span in &structs {
+        let mut next = Some(span);
+        let is_within_deleted = loop {
+            let Some(step) = next else { break false };
+            path.push(step.link);
+            match std::mem::replace(&mut links[step.link].0, Link::Known(false)) {
+                Link::Known(result) => break result,
+                Link::Parent(id) if find(&deleted, id).is_some() => break true,
+                Link::Parent(id) | Link::Sibling(id) => next = find(&structs, id),
+            }
+        };
+        while let Some(link) = path.pop() {
+            links[link].0 = Link::Known(is_within_deleted);
+        }
+        if is_within_deleted && is_wanted(links[span.link].1) {
+            found.push(*span);
         }
     }
-    false
+    subtract(&found, &deleted)
+}
+
+fn all_orphans(text: &[Blob]) -> Vec<Span> {
+    orphans(text, &[], |_| true)
+}
+
+fn ticks_of(spans: &[Span], clients: &[u64]) -> u64 {
+    let own = spans.iter().filter(|span| clients.binary_search(&span.start.client).is_ok());
+    own.fold(0, |sum, span| sum.saturating_add(span.end.clock - span.start.clock))
+}
+
+/// Whether `incoming` orphans content of the sorted `clients` in `text`.
+pub(crate) fn orphans_content(text: &[Blob], incoming: &[Blob], clients: &[u64]) -> bool {
+    let after = orphans(text, incoming, |kind| !kind.is_deleted() && kind != Kind::Format);
+    !after.is_empty() && ticks_of(&subtract(&after, &all_orphans(text)), clients) > 0
+}
+
+/// How many clock ticks of the sorted `clients` are orphans. A merge keeps them, without their content.
+pub(crate) fn orphaned_ticks(text: &[Blob], clients: &[u64]) -> u64 {
+    ticks_of(&all_orphans(text), clients)
+}
+
+/// The update that deletes a text up to its `clocks`. The ids stay known, so a concurrent edit that refers to them does
+/// not wait. It leaves out the orphans: they are gone already, and listing them would hide that from their authors.
+pub(crate) fn deletion(text: &[Blob], clocks: &BTreeMap<u64, u64>) -> Blob {
+    let orphans = all_orphans(text);
+    let mut numbers = vec![0, 0];
+    for (&client, &clock) in clocks {
+        let all = Span { start: Id { client, clock: 0 }, end: Id { client, clock }, link: 0 };
+        let ranges = subtract(&[all], &orphans);
+        if !ranges.is_empty() {
+            numbers[1] += 1;
+            numbers.extend([client, ranges.len() as u64]);
+        }
+        for range in &ranges {
+            numbers.extend([range.start.clock, range.end.clock - range.start.clock]);
+        }
+    }
+    // Yjs and postcard encode unsigned integers alike.
+    let mut bytes = Vec::new();
+    for number in numbers {
+        bytes.extend(frame::encode(&number));
+    }
+    Blob(bytes.into())
 }
