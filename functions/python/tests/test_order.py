@@ -276,3 +276,45 @@ def test_an_enum_without_a_hint_is_its_value_in_every_run() -> None:
 
     call(main, level.LOW)
     assert seen == ["[1, 1]"] * 2
+
+
+@dataclasses.dataclass
+class Mailer:
+    name: str = ""
+
+
+class Services:
+    def __init__(self) -> None:
+        self.mailer = Mailer()
+        self.account = Account("")
+
+
+SERVICES = Services()
+
+
+def get_mailer() -> Mailer:
+    return SERVICES.mailer
+
+
+def get_account() -> Account:
+    return SERVICES.account
+
+
+@pytest.mark.parametrize("index", range(2))
+@pytest.mark.parametrize("loop", [in_turn, together])
+def test_a_changing_client_may_come_from_an_attribute_or_a_getter(loop: Any, index: int) -> None:
+    customers = ["ann", "bob", "cy", "dee"]
+
+    def log_in(client: Any, name: str) -> str:
+        client.name = name
+        return name
+
+    async def by_attribute(ctx: Context) -> Any:
+        client = (SERVICES.mailer, SERVICES.account)[index]
+        return await loop(lambda each: ctx.run("log in", log_in, client, each), await ctx.run("list", echo, customers))
+
+    async def by_getter(ctx: Context) -> Any:
+        client = (get_mailer(), get_account())[index]
+        return await loop(lambda each: ctx.run("log in", log_in, client, each), await ctx.run("list", echo, customers))
+
+    assert run(by_attribute) == run(by_getter) == customers

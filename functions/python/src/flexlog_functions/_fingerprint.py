@@ -239,6 +239,7 @@ class _Scope:
 
     def __init__(self, function: Any, frame: FrameType | None) -> None:
         self._function = function
+        self._shared: set[int] | None = None
         self.frames: list[FrameType] = []
         self.receivers: list[Any] = []
         """The objects whose methods `bound_values` has met, unless they are plain data."""
@@ -252,9 +253,10 @@ class _Scope:
 
     def is_shared(self, value: object) -> bool:
         """Whether this code finds the object outside the call, as it does a cache."""
-        for code, names in self._code:
-            if id(value) in map(id, map(names.get, code.co_names)):
-                return True
+        if self._shared is None:
+            self._shared = {id(each) for code, names in self._code for each in _named_by(code, names, 2)}
+        if id(value) in self._shared:
+            return True
         return id(value) in map(id, map(_contents, getattr(self._function, "__closure__", None) or ()))
 
     def helper_arguments(self) -> Iterator[Any]:
@@ -307,6 +309,20 @@ class _Scope:
         compared = set().union(*owners)
         captured = [_contents(cell) for name, cell in cells if name in compared]
         return [*captured, *(effect.__defaults__ or ()), *(effect.__kwdefaults__ or {}).values()]
+
+
+def _named_by(code: CodeType, names: dict[str, Any], depth: int) -> list[Any]:
+    """The globals that the code names, and what it reaches through them, as in `clients.mail` or `get_client()`."""
+    found = [each for each in map(names.get, code.co_names) if each is not None]
+    for each in found[:] if depth else ():
+        kind = type(each)
+        if kind is FunctionType:
+            if not each.__code__.co_argcount:
+                found += _named_by(each.__code__, each.__globals__, depth - 1)
+        elif kind is ModuleType or _has_traits(kind):
+            with contextlib.suppress(AttributeError):
+                found += _named_by(code, object.__getattribute__(each, "__dict__"), depth - 1)
+    return found
 
 
 def _contents(cell: CellType) -> Any:

@@ -20,6 +20,7 @@ from ._sources import Sources
 
 REORDERED = "in another order"
 RECHOSEN = "another choice in a replay"
+_CLIENT_ADVICE = "If only a shared client differs, get it inside the effect"
 _MAX_SEARCHED_ITEMS = 100_000
 _COLLECTIONS = (list, tuple, set, frozenset, dict, deque)
 
@@ -105,7 +106,7 @@ class _Changes:
                 raise Misuse(
                     f"the effect {name!r} gets {RECHOSEN} from the call's input or an earlier result, so operation "
                     f"{position} would get the first choice's result: choose with `sorted` or `ctx.random`, or in "
-                    "an effect"
+                    f"an effect. {_CLIENT_ADVICE}"
                 )
 
     def _compare_traits(self, name: str, position: int, old: set[str], new: set[str]) -> None:
@@ -158,7 +159,7 @@ def _split(memo: str) -> tuple[list[str], list[str], list[str]]:
 def _reordered(name: str, position: int) -> Misuse:
     return Misuse(
         f"the effects {name!r} have their arguments {REORDERED} in a replay, so operation {position} would get "
-        "another's result: sort what the function loops over, or make random choices in an effect"
+        f"another's result: sort what the function loops over, or make random choices in an effect. {_CLIENT_ADVICE}"
     )
 
 
