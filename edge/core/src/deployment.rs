@@ -129,7 +129,9 @@ pub(crate) fn deploy<S: Source>(
     };
     let callers = Callers::in_module(&module).map_err(|why| failed(422, why))?;
     if callers.is_empty() && !may_drop_callers {
-        require_no_callers(run)?;
+        let problem = "this deployment names none: run `deploy` with --caller-header and --caller-cookie, or give \
+                       --guess-callers. Upgrade `flexlog-edge` if it lacks these options";
+        require_no_callers(run, problem)?;
     }
     let (mut history, parts) = read_history(run)?;
     put_first(&mut history, Deployment { code, time });
@@ -142,19 +144,18 @@ pub(crate) fn deploy<S: Source>(
     run.write(CODE.into(), Some(callers.encode_after(&code).into()))
 }
 
-fn require_no_callers<S: Source>(run: &mut Run<S>) -> Result<(), Stop> {
+fn require_no_callers<S: Source>(run: &mut Run<S>, problem: &str) -> Result<(), Stop> {
     let Some(live) = run.read(CODE.into())? else { return Ok(()) };
     let (_, callers) = decode_after::<Code>(&live)?;
     if callers.is_empty() {
         return Ok(());
     }
-    let advice = "deploy its file with --caller-header and --caller-cookie, or give --guess-callers. Upgrade \
-                  `flexlog-edge` if it lacks these options";
-    Err(failed(409, format_args!("callers are identified by {callers}, and this deployment names none: {advice}")))
+    Err(failed(409, format_args!("callers are identified by {callers}, and {problem}")))
 }
 
-/// Leaves the domain without a module. The current one stays in the history.
+/// Leaves the domain without a module, for an import. The current one stays in the history.
 pub(crate) fn undeploy<S: Source>(run: &mut Run<S>) -> Result<(), Stop> {
+    require_no_callers(run, "an import would replace these names: import into a new domain, or delete this one first")?;
     let (history, _) = read_history(run)?;
     run.write(HISTORY.into(), Some(encode(&history)))?;
     run.write(CODE.into(), None)

@@ -216,6 +216,7 @@ fn the_calls_of_an_earlier_command_never_drop_named_callers() {
         }
         let earlier = Code::of(&plain, 1);
         assert_eq!(world.run_system(SystemCall::Deploy(earlier).input())?.status, 409);
+        assert_eq!(world.run_system(AdminCall::BeginImport(1).input())?.status, 409);
         assert_eq!(Callers::in_data(world.checker.data()), named_callers());
         assert_eq!(world.run_system(SystemCall::Deploy(Code::of(&named, 2)).input())?.status, 200);
         assert_eq!(world.run_system(AdminCall::DeployDroppingCallers(earlier).input())?.status, 200);
