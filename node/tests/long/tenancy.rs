@@ -5,7 +5,7 @@ use std::process::Command;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
-use flexlog_client::{Client, Event, Log, Record, SeqNum};
+use flexlog_client::{Client, Event, Log, Record, SeqNum, Tag};
 use flexlog_protocol::limits::TOKEN_WINDOW;
 use flexlog_testkit::cluster::{ClusterFile, Plan, words};
 use flexlog_testkit::process::{Process, Signal};
@@ -125,7 +125,9 @@ async fn check(rig: &Rig, processes: &mut [Process], admin: &str, token: &str) {
     // These fill the window of the client that the unlimited color uses too, for over an hour.
     let mut limited = Vec::new();
     for index in 0..TOKEN_WINDOW {
-        limited.push(slow.submit(Record::new(index.to_string()).unwrap()).await.unwrap());
+        // The tag keeps them from being merged into batches, which would pass whole.
+        let record = Record::with_tags(index.to_string(), vec![Tag::new("single").unwrap()]).unwrap();
+        limited.push(slow.submit(record).await.unwrap());
     }
 
     let bearer = format!("authorization: Bearer {token}\r\n");
