@@ -137,6 +137,12 @@ impl Client {
         Self { alive: true, next_seq: 1, most_open, liar, ..Self::default() }
     }
 
+    /// Keeps a client that has not acted yet at a shard.
+    pub(crate) fn pin(&mut self, shard: usize) {
+        self.shard = shard;
+        self.is_pinned = true;
+    }
+
     /// Its session, if one is open.
     pub(crate) fn session(&self) -> Option<SessionId> {
         if let Session::Open(session) = self.session { Some(session) } else { None }

@@ -126,6 +126,12 @@ impl Scenario {
     pub(crate) fn play(&'static self, world: &mut World) -> Checked {
         world.config.faults = false;
         let clients = world.clients.len();
+        // Scripts wait for appends at every shard, and clients that draw their shards may all miss one.
+        for (at, (client, shard)) in world.clients.iter_mut().zip(&world.shape.shards).enumerate() {
+            if shard.is_open {
+                client.pin(at);
+            }
+        }
         for at in self.cluster.members..self.cluster.members + self.cluster.outside {
             world.machines[at].down_until = u64::MAX;
         }

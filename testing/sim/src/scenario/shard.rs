@@ -252,14 +252,19 @@ fn tail_joins_no_round_under_way(play: &mut Play<'_>) -> Checked {
     })?;
     play.only_retries();
     play.until("nothing is open", |w| !w.clients.iter().any(Client::waits))?;
-    play.release();
     play.hold_time();
     play.hold(|_, action| matches!(action, Action::Reader(_)));
     // The round's question waits on its way to member 1 until an assignment is behind it, then the answer waits.
     play.hold_to_member(|member, message| member == 1 && matches!(message, ToMember::Confirm { .. }));
     let color = play.world.shape.colors[0].0;
     let first = play.asks_of(0, color, false);
-    play.until("a round is under way, and the number of an append that its client waits for is behind it", |w| {
+    play.until("a round is under way", |w| matches!(w.on_the_way_to(1).next(), Some(ToMember::Confirm { .. })))?;
+    // Left to themselves, clients may fill the staging space with appends that they abandon.
+    let (mut outside, clients, ..) = play.world.users();
+    for client in clients {
+        client.append_to_each_color(&mut outside);
+    }
+    play.until("the number of an append that its client waits for is behind the round", |w| {
         let mut messages = w.on_the_way_to(1);
         let waits = |(token, _)| w.clients.iter().any(|client| client.waits_for(token));
         let is_awaited = |run: &Assign| run.color == color && run.each().any(waits);
