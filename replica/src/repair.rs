@@ -289,6 +289,14 @@ impl RepairHandler<'_> {
         self.io.watch(&self.state.colors, color);
         let is_backward = read.as_ref().is_some_and(Read::is_backward);
         let Some(Range { start: first, end: upto }) = range_to_request(self.state, &damage, is_backward) else {
+            let stable = self.state.colors.stable(color);
+            if !color.is_wide() && number < stable {
+                // Only holes follow: the damaged records are void or removed.
+                if let Some(read) = read {
+                    self.skip(read, number..stable);
+                }
+                return;
+            }
             // An unsettled record must not be written under a number.
             return self.fail(read, &Failure::Unreadable(damage.why));
         };

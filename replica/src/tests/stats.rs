@@ -137,6 +137,21 @@ fn a_void_record_that_the_store_has_kept_is_not_counted() {
 }
 
 #[test]
+fn a_damaged_void_record_after_the_last_visible_one_is_skipped() {
+    let damaged = || {
+        let mut harness = timed();
+        harness.commit(Body::Trim { color: COLOR, upto: n(1, 6) });
+        harness.records.insert((COLOR, n(1, 8)), Record::new("void").unwrap());
+        harness.damaged.insert((COLOR, n(1, 8)));
+        harness
+    };
+    let answer = ask(&mut damaged(), AuxRequest::Stats { upto: SeqNum::MAX }.about(9, COLOR), false, None);
+    let api::Answer::Stats { report: StatsReport::Counted(tally), .. } = answer else { panic!("{answer:?}") };
+    assert_eq!(tally.records, 1);
+    assert_eq!(seek(&mut damaged(), 91, false), None);
+}
+
+#[test]
 fn many_trimmed_tags_are_looked_up_unless_reading_the_color_is_cheaper() {
     for (size, listed) in [(20_000, 64), (200_000, 100)] {
         let (mut harness, session) = Harness::serving();
