@@ -275,6 +275,11 @@ impl Learner {
         self.check_batch(io)
     }
 
+    /// Whether records are being written that the store has not refused.
+    pub(crate) fn has_unrefused_writes(&self) -> bool {
+        matches!(&self.step, Step::Records(transfer) if !transfer.written.is_empty())
+    }
+
     /// Called when copied records have become durable.
     pub(crate) fn on_durable(&mut self, io: &mut Io) -> Option<Snapshot> {
         let transfer = self.transfer().filter(|_| !io.writes.contains(Write::Copy))?;

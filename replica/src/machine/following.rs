@@ -292,7 +292,10 @@ impl Replica {
         }
         answers.send(&self.state.sessions, &mut self.io);
         if has_copied {
-            self.io.send_leader(ToLeader::Learning);
+            // Refused writes complete too. Reporting them would keep the leader from trying another donor or learner.
+            if self.role.learner().is_none_or(Learner::has_unrefused_writes) {
+                self.io.send_leader(ToLeader::Learning);
+            }
             self.step_learner(Learner::on_durable);
         }
         if let Some(upto) = checkpoint {

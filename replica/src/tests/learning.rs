@@ -321,10 +321,8 @@ fn records_refused_for_lack_of_space_are_requested_again_after_a_delay() {
     }
     learner.step(Input::CopyRefused);
     let emitted = [learner.sync(), learner.sync()].concat();
-    assert!(
-        !emitted.contains(&to_leader(1, ToLeader::Learned { upto })) && learner.checkpoint.is_none(),
-        "{emitted:?}"
-    );
+    assert_eq!(emitted, [], "a refused write is not progress");
+    assert!(learner.checkpoint.is_none());
 
     assert_eq!(learner.step(Input::Tick), []);
     learner.now = learner.replica.next_deadline().unwrap();
@@ -332,6 +330,7 @@ fn records_refused_for_lack_of_space_are_requested_again_after_a_delay() {
     copy(&mut learner, &mut member, sent);
     let emitted = [learner.sync(), learner.sync()].concat();
     assert!(emitted.contains(&to_leader(1, ToLeader::Learned { upto })), "{emitted:?}");
+    assert!(emitted.contains(&to_leader(1, ToLeader::Learning)), "{emitted:?}");
     assert_eq!(learner.records, member.records);
 }
 
