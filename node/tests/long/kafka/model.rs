@@ -76,6 +76,8 @@ pub struct Model {
     reported_end: i64,
     /// Records below this must be gone.
     pub trimmed: i64,
+    /// Trimmed records that compaction may have removed before their trim. They are then gaps like any other.
+    superseded_at_trim: BTreeSet<i64>,
     /// Records below this may be gone.
     aged: i64,
     committed: Option<i64>,
@@ -102,7 +104,7 @@ impl Model {
             require(*offset >= self.trimmed && self.records.get(offset) == Some(record), Violation::Doubled)?;
         }
         // Only compaction removes records without telling the consumer.
-        let superseded = self.superseded();
+        let superseded = &self.superseded() | &self.superseded_at_trim;
         for offset in from..next.min(self.end) {
             if records.binary_search_by_key(&offset, |record| record.0).is_err() {
                 require(self.records.remove(&offset).is_none() || superseded.contains(&offset), Violation::Skipped)?;
@@ -136,7 +138,11 @@ impl Model {
                 require(start >= self.trimmed && end >= self.end, Violation::StaleOffset)?;
                 self.reported_end = self.reported_end.max(end);
             }
-            Event::Trimmed { below } => self.trimmed = self.trimmed.max(below),
+            Event::Trimmed { below } => {
+                let superseded = self.superseded();
+                self.superseded_at_trim.extend(superseded.range(..below));
+                self.trimmed = self.trimmed.max(below);
+            }
             Event::Aged { below } => self.aged = below,
             Event::Committed(offset) => self.committed = Some(offset),
             Event::Resumed(offset) => require(offset == self.committed.unwrap_or(-1), Violation::StaleOffset)?,
@@ -180,4 +186,22 @@ pub fn assert_planted_answers_are_caught(history: &[Event]) {
         model.apply(event).unwrap();
     }
     assert_eq!(caught.len(), 7, "{caught:?}");
+}
+
+#[test]
+fn a_fetch_may_pass_a_trimmed_record_only_if_it_was_superseded_before_the_trim() {
+    let produced = |offset, key: &str| Event::Produced { offset, batch: vec![(key.into(), None)] };
+    let trimmed = || Event::Trimmed { below: 1 };
+    for (is_compacted, events, expected) in [
+        (true, [produced(1, "a"), trimmed()], Ok(())),
+        (true, [trimmed(), produced(1, "a")], Err(Violation::Skipped)),
+        (true, [produced(1, "b"), trimmed()], Err(Violation::Skipped)),
+        (false, [produced(1, "a"), trimmed()], Err(Violation::Skipped)),
+    ] {
+        let mut model = Model { is_compacted, ..Model::default() };
+        for event in [produced(0, "a")].iter().chain(&events) {
+            model.apply(event).unwrap();
+        }
+        assert_eq!(model.fetched(0, &Vec::new(), 1), expected, "{events:?}");
+    }
 }
