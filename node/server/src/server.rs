@@ -85,7 +85,6 @@ use self::finder::Finder;
 use self::follow::Follower;
 pub(crate) use self::follow::{address_of, revision};
 use self::forgetting::Forgetter;
-#[cfg(feature = "raft")]
 pub(crate) use self::handover::Directory;
 use self::lifecycle::{Lifecycle, State};
 pub(crate) use self::mode::Mode;
