@@ -12,7 +12,7 @@ use flexlog_protocol::internal::Answer;
 use flexlog_protocol::media::Room;
 use flexlog_protocol::transfer::{Phase, Placement};
 use flexlog_protocol::{Append, Guard, SessionId, Token, limits};
-use rustc_hash::FxHashMap;
+use rustc_hash::{FxHashMap, FxHashSet};
 
 use crate::forgotten::Forgotten;
 use crate::io::Io;
@@ -32,6 +32,8 @@ use retries::{Retries, Unverified};
 #[derive(Debug, Default)]
 pub(crate) struct Appenders {
     connections: Connections,
+    /// The connections whose clients understand [`Answer::SessionShared`] and [`Answer::NotStored`].
+    pub(crate) with_failure_codes: FxHashSet<ConnId>,
     pub(crate) openings: Openings,
     unverified: Unverified,
     /// Appends that were refused while their session was not known here.
@@ -76,6 +78,7 @@ impl Appenders {
 
     pub(crate) fn disconnect(&mut self, conn: ConnId) {
         self.connections.disconnect(conn);
+        self.with_failure_codes.remove(&conn);
         self.openings.disconnect(conn);
     }
 

@@ -149,6 +149,12 @@ impl Replica {
         self.step(now, out, |this| this.dispatch(input));
     }
 
+    /// Records that this client receives the codes of failures, until it disconnects.
+    #[doc(hidden)]
+    pub fn enable_failure_codes(&mut self, conn: ConnId) {
+        self.appenders.with_failure_codes.insert(conn);
+    }
+
     fn step(&mut self, now: Time, out: &mut Vec<Output>, action: impl FnOnce(&mut Self)) {
         self.io.now = now;
         std::mem::swap(&mut self.io.out, out);

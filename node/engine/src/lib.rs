@@ -522,6 +522,14 @@ impl<S: LogStore> Engine<S> {
         self.broadcast(|| Input::CommitsDelayed);
     }
 
+    /// Records that this client receives the codes of failures, until it disconnects.
+    #[doc(hidden)]
+    pub fn enable_failure_codes(&mut self, conn: ConnId) {
+        for member in &mut self.members {
+            member.replica.enable_failure_codes(conn);
+        }
+    }
+
     /// Reports that a client has disconnected. Its appends continue.
     pub fn disconnected(&mut self, conn: ConnId) {
         self.set_full(conn, false);

@@ -85,8 +85,9 @@ pub(super) struct Unverified(BTreeMap<(SessionId, u64, ConnId), Claim>);
 #[derive(Clone, Copy, Debug)]
 struct Claim {
     identity: Identity,
-    /// The numbered append is void, and this one has the same condition. So the outcome is true of both.
-    is_void: bool,
+    /// The numbered append is void, this one has the same condition, and its client cannot move it to another session.
+    /// It counts as a retry even if the records are gone, as in that client's release.
+    is_presumed_retry: bool,
 }
 
 impl Unverified {
@@ -126,7 +127,8 @@ impl Appenders {
             session.marked(token.seq),
             Some(Marked { marks, outcome: Some(Outcome::Void(_)) }) if marks.condition.as_ref() == append.guard()
         );
-        self.unverified.0.insert((token.session, token.seq, retries.from), Claim { identity, is_void });
+        let is_presumed_retry = is_void && !self.with_failure_codes.contains(&retries.from);
+        self.unverified.0.insert((token.session, token.seq, retries.from), Claim { identity, is_presumed_retry });
     }
 
     /// Judges the appends that wait for this read. `records` is `None` if they cannot be read now.
@@ -148,14 +150,19 @@ impl Appenders {
                 io.refuse(from, token, AppendRefusal::NotReady);
                 continue;
             };
+            let is_void = matches!(session.marked(token.seq), Some(Marked { outcome: Some(Outcome::Void(_)), .. }));
             // A learner may have truncated the entry meanwhile.
             match (session.get_mut(token.seq).filter(|slot| slot.state == read.slot.state), stored) {
                 (Some(slot), Some(identity)) => {
                     slot.identity = identity;
                     retries.judge(token, claim.identity, session, &state.log, io);
                 }
-                (Some(slot), None) if claim.is_void => retries.accept(token, slot, &state.log, io),
-                // The records are trimmed, so nothing tells a retry from a clone's append.
+                (Some(slot), None) if claim.is_presumed_retry => retries.accept(token, slot, &state.log, io),
+                // The records are gone, so nothing tells a retry from a clone's append. A void append has stored
+                // neither, but its outcome may be false of the clone's: the condition must be evaluated again.
+                (Some(_), None) if is_readable && is_closed && is_void => {
+                    io.answer(from, Answer::NotStored { token, member: io.id })
+                }
                 (Some(_), None) if is_readable && is_closed => io.refuse(from, token, AppendRefusal::SessionExpired),
                 (Some(_), None) if is_readable => {
                     io.answer(from, Answer::SessionShared { token, member: io.id, why: AppendRefusal::TooOld })

@@ -70,6 +70,39 @@ fn a_retry_of_records_that_are_gone_is_not_acknowledged() {
     assert_eq!(answers, [Verdict::SessionShared { token: token(session, 1), member: ME, why: AppendRefusal::TooOld }]);
 }
 
+/// An append whose condition fails in an empty color, and holds after that failure.
+fn conditional(session: SessionId, text: &'static str) -> Append {
+    let condition = Some(flexlog_protocol::Condition::Tail(n(1, 1)));
+    Append::new(token(session, 1), COLOR, condition, vec![Record::new(text).unwrap()]).unwrap()
+}
+
+fn restarted_after_a_void_append() -> (Harness, SessionId) {
+    let (mut harness, session) = Harness::serving();
+    conditions::send(&mut harness, &conditional(session, "ann"));
+    harness.sync();
+    harness.commit(assign(session, 1, n(1, 0)));
+    (harness.restart_and_follow(), session)
+}
+
+#[test]
+fn a_clone_is_not_told_the_outcome_of_a_void_append_with_its_condition() {
+    let (mut harness, session) = restarted_after_a_void_append();
+    harness.replica.enable_failure_codes(CLONE);
+    let token = token(session, 1);
+    let shared = Verdict::SessionShared { token, member: ME, why: AppendRefusal::TooOld };
+    assert_eq!(harness.clone_sends(vec![conditional(session, "bob")]), [shared]);
+    harness.commit(Body::CloseSession(session));
+    assert_eq!(harness.clone_sends(vec![conditional(session, "bob")]), [Verdict::NotStored { token, member: ME }]);
+}
+
+#[test]
+fn a_released_client_is_told_the_outcome_of_its_void_append_after_a_restart() {
+    let (mut harness, session) = restarted_after_a_void_append();
+    let answers = harness.clone_sends(vec![conditional(session, "ann")]);
+    let [Verdict::Appended(appended)] = &answers[..] else { panic!("{answers:?}") };
+    assert_eq!(appended.voids, [(token(session, 1), Some(n(1, 0)))]);
+}
+
 #[test]
 fn equal_bytes_of_another_time_are_no_retry() {
     let (mut harness, session) = Harness::serving();

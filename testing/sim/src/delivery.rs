@@ -94,7 +94,12 @@ impl World {
         if is_full {
             self.push(Stream::Request { conn, member }, Packet::Taken);
         }
+        let is_current =
+            matches!(self.conns.get(&conn), Some(Owner::Application(at)) if self.applications[*at].is_current);
         self.at_member(member, |engine| {
+            if is_current {
+                engine.enable_failure_codes(conn);
+            }
             if is_full {
                 engine.set_full(conn, true);
             }

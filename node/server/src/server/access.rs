@@ -85,12 +85,14 @@ pub(super) struct Origin {
     since: u64,
     /// The client is connected to a node, and is too old to dial the node's servers itself.
     pub(super) needs_relay: bool,
+    /// Whether every connection between the client and this server carries the codes of failures.
+    pub(super) has_failure_codes: bool,
 }
 
 impl Origin {
     pub(super) fn new(policy: &Policy, credential: Credential, peer: &str) -> Self {
         let from = peer.parse().map_or_else(|_| peer.into(), |address: SocketAddr| address.ip().to_string().into());
-        Self { credential, from, since: policy.since, needs_relay: false }
+        Self { credential, from, since: policy.since, needs_relay: false, has_failure_codes: true }
     }
 }
 

@@ -14,6 +14,7 @@ use flexlog_protocol::internal::{Answer, Request};
 use flexlog_protocol::net::internal::NodeConnection;
 use flexlog_protocol::net::{self, Accepted, Shown, in_process};
 use flexlog_protocol::open_files::Reserved;
+use flexlog_protocol::wire::Capabilities;
 use flexlog_replica::ConnId;
 use rustc_hash::{FxHashMap, FxHashSet};
 use tokio::sync::mpsc;
@@ -355,9 +356,10 @@ impl Server {
         self: Rc<Self>,
         connection: NodeConnection,
         requests: Vec<Request>,
-        origin: Origin,
+        mut origin: Origin,
         ticket: Ticket,
     ) {
+        origin.has_failure_codes &= connection.sender.capabilities().has(Capabilities::FAILURE_CODES);
         let client = self.connections.add(origin);
         client.auth.needs_slot.set(!ticket.is_exempt());
         spawn_local(self.serve(client, connection, requests, ticket));
@@ -373,6 +375,9 @@ impl Server {
     ) {
         let NodeConnection { mut receiver, sender, peer, .. } = super::older_clients::adapt(connection);
         let conn = client.conn;
+        if client.auth.origin().has_failure_codes {
+            self.driver.engine_mut().enable_failure_codes(conn);
+        }
         let outbox = &client.outbox;
         outbox.writer.open(sender);
         outbox.report_to(self.monitor.report());
