@@ -143,6 +143,11 @@ impl Appenders {
                 },
             }
         }
+        if let Some(seq) = admitted.last().map(|append| append.token().seq)
+            && !session.has_later(seq)
+        {
+            session.activity.on_append(seq, io.now);
+        }
         // The leader that was asked before may be gone.
         if session.is_closing {
             state.sessions.request_close(request.session, io);

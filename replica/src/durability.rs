@@ -2,19 +2,58 @@
 //!
 //! A report only states this member's state; the client draws the conclusion once all members have reported (I14).
 //! Reports are optional, since the number supersedes them, so one that cannot be sent at once is dropped. None is sent
-//! once its color or session is closing: the leader may have learned of the append too late to number it.
+//! once its color or session is closing, or the session may have expired: the leader may learn of the append too late
+//! to number it.
 
 use std::collections::BTreeSet;
 
 use flexlog_protocol::api::{StagedQuery, StagedReport};
-use flexlog_protocol::{SessionId, Token, View};
+use flexlog_protocol::limits::SESSION_SPARE_MICROS;
+use flexlog_protocol::{Body, Entry, SessionId, Time, Token, View};
 use rustc_hash::FxHashMap;
 
 use crate::internal::Output;
 use crate::io::Io;
 use crate::message::ConnId;
 use crate::session::{Lookup, Session, Slot, SlotState};
-use crate::state::State;
+use crate::state::{State, runs_of, session_of};
+
+/// How long appends are reported after the leader has seen their session, in microseconds. The other half leaves time
+/// for the messages from and to the leader.
+const FRESH_MICROS: u64 = SESSION_SPARE_MICROS / 2;
+
+/// When the leader last saw a session in use, by this member's clock. A client's clocks may stop while it is frozen.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub(crate) struct Activity {
+    /// `None` after a restart, until a new append is numbered.
+    seen: Option<Time>,
+    /// No append from this seq on has arrived before this time. An entry itself may follow long after its appends.
+    unconfirmed: Option<(u64, Time)>,
+}
+
+impl Activity {
+    /// Records the arrival of the session's highest seq so far.
+    pub(crate) fn on_append(&mut self, seq: u64, now: Time) {
+        self.unconfirmed.get_or_insert((seq, now));
+    }
+}
+
+/// Records which sessions the leader has seen, as its entry proves.
+pub(crate) fn on_entry(entry: &Entry, state: &mut State, now: Time) {
+    if matches!(entry.body, Body::OpenSession { .. })
+        && let Some(session) = state.sessions.open.get_mut(&session_of(entry))
+    {
+        session.activity.seen.get_or_insert(now);
+    }
+    for run in runs_of(entry) {
+        let end = run.token.seq.saturating_add(run.tokens.into());
+        if let Some(session) = state.sessions.open.get_mut(&run.token.session)
+            && let Some((_, arrived)) = session.activity.unconfirmed.take_if(|(seq, _)| *seq < end)
+        {
+            session.activity.seen = Some(arrived);
+        }
+    }
+}
 
 /// Queried appends that are not staged yet, by session: the newest connection that asked, and at most a window of seqs.
 #[derive(Debug, Default)]
@@ -40,7 +79,7 @@ impl StagedQueries {
         let mut staged = Vec::new();
         for seq in query.seqs {
             match session.lookup(seq) {
-                Lookup::Known(slot) if !may_report(from, session, slot, state) => {}
+                Lookup::Known(slot) if !may_report(from, session, slot, state, io.now) => {}
                 Lookup::Known(Slot { state: SlotState::Staged, .. }) => staged.push(seq),
                 Lookup::Known(Slot { state: SlotState::Buffered, .. }) => {
                     awaited.insert(seq);
@@ -64,7 +103,8 @@ impl StagedQueries {
                 continue;
             };
             let asked = of_session.iter().map(|token| token.seq).filter(|seq| awaited.remove(seq));
-            let seqs = asked.filter(|seq| open.get(*seq).is_some_and(|slot| may_report(*to, open, slot, state)));
+            let seqs =
+                asked.filter(|seq| open.get(*seq).is_some_and(|slot| may_report(*to, open, slot, state, io.now)));
             report(*to, session, seqs.collect(), view, io);
             if awaited.is_empty() {
                 self.0.remove(&session);
@@ -81,8 +121,9 @@ impl StagedQueries {
     }
 }
 
-fn may_report(to: ConnId, session: &Session, slot: Slot, state: &State) -> bool {
-    slot.sender == Some(to) && !session.is_closing && state.phases.is_open(slot.color)
+fn may_report(to: ConnId, session: &Session, slot: Slot, state: &State, now: Time) -> bool {
+    let is_fresh = session.activity.seen.is_some_and(|seen| now < seen.after(FRESH_MICROS));
+    is_fresh && slot.sender == Some(to) && !session.is_closing && state.phases.is_open(slot.color)
 }
 
 /// Tells a client that these appends are staged here. Sends nothing if `view` is `None`.

@@ -16,6 +16,7 @@ use flexlog_protocol::{Append, Color, Lsn, Marks, SeqNum, Token};
 use rustc_hash::FxHashMap;
 use uuid::Uuid;
 
+use crate::durability::Activity;
 use crate::message::ConnId;
 use crate::tags::Outcome;
 
@@ -175,6 +176,7 @@ pub(crate) struct Session {
     pub(crate) last_too_old: Option<u64>,
     /// Whether this member has asked for the closing or has its entry, and so accepts no new append.
     pub(crate) is_closing: bool,
+    pub(crate) activity: Activity,
     /// During recovery, the checkpoint's promised appends below the low mark. Ascending.
     pub(crate) recovered_promises: Box<[u64]>,
     ring: VecDeque<Option<Slot>>,

@@ -447,7 +447,7 @@ impl State {
 }
 
 /// The session that an entry opens.
-fn session_of(entry: &Entry) -> SessionId {
+pub(crate) fn session_of(entry: &Entry) -> SessionId {
     SessionId { epoch: entry.epoch, lsn: entry.lsn }
 }
 

@@ -11,6 +11,7 @@ use flexlog_protocol::{Body, Color, Entry, Epoch, Incarnation, Lsn, Position, Re
 use super::Replica;
 use crate::appenders::Acknowledgements;
 use crate::catch_up::learner::Learner;
+use crate::durability;
 use crate::internal::Output;
 use crate::io::{NO_QUERY, Seal};
 use crate::message::Persist;
@@ -83,6 +84,7 @@ impl Replica {
                 return;
             }
             self.puller.on_entry(entry, &mut self.state, &mut self.io);
+            durability::on_entry(entry, &mut self.state, self.io.now);
             if let Body::OpenSession { nonce } = entry.body {
                 self.appenders.openings.on_entry(nonce, &self.state, &mut self.io);
             }

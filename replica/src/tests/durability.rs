@@ -31,6 +31,24 @@ fn only_queried_appends_are_reported_and_only_once_durable() {
 }
 
 #[test]
+fn nothing_is_reported_in_a_session_that_the_leader_may_be_closing() {
+    let (mut harness, session) = Harness::serving();
+    harness.append(session, 1, "a");
+    harness.sync();
+    harness.now = harness.now.after(30_000_000);
+    assert_eq!(harness.ask_staged(session, &[1]), []);
+    // The leader may have heard of it long before it was numbered.
+    harness.commit(assign(session, 1, n(1, 0)));
+    harness.append(session, 2, "b");
+    harness.ask_staged(session, &[2]);
+    assert_eq!(harness.reports_after_sync(), []);
+    harness.commit(assign(session, 2, n(1, 1)));
+    harness.append(session, 3, "c");
+    harness.ask_staged(session, &[3]);
+    assert_eq!(harness.reports_after_sync(), [report(session, &[3], 1)]);
+}
+
+#[test]
 fn nothing_is_reported_while_the_view_or_the_leader_changes() {
     let (mut harness, session) = Harness::serving();
     harness.append(session, 1, "a");

@@ -116,6 +116,11 @@ fn files_are_merged_and_their_blocks_repaired() {
 
 /// The shard keeps its first view, whatever happens.
 #[test]
+fn a_client_whose_clock_stopped_is_promised_nothing_in_an_expired_session() {
+    survives(2_679_388_430, Config::default());
+}
+
+#[test]
 fn nothing_is_lost_while_the_view_stays() {
     let mut acknowledged = 0;
     for seed in seeds(1, 100) {
