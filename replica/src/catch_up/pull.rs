@@ -43,6 +43,8 @@ pub(crate) struct Puller {
     pub(crate) last_donor: Option<ReplicaId>,
     /// The member whose reports the leader numbers, or did. It is asked before all others.
     pub(crate) anchor: Option<ReplicaId>,
+    /// The peer that last answered a pull with its append.
+    last_source: Option<ReplicaId>,
     /// When the missing appends of the blocked entries up to this lsn are pulled.
     grace: Option<(Time, Lsn)>,
     /// The sessions whose latest append was pulled. Their entries get no grace.
@@ -135,6 +137,7 @@ impl Puller {
 
     /// Appends the blocked entries whose records have arrived.
     pub(crate) fn unblock(&mut self, state: &mut State, io: &mut Io) {
+        let mut opened = BTreeSet::new();
         while let Some(entry) = self.blocked.front().cloned()
             && !io.is_stopped()
             && self.is_ready(&entry, state, io)
@@ -142,6 +145,16 @@ impl Puller {
             self.blocked.pop_front();
             self.lacking.clear();
             self.append(&entry, state, io);
+            if let Body::OpenSession { nonce } = entry.body {
+                opened.extend(state.sessions.by_nonce(nonce));
+            }
+        }
+        // These sessions were unknown when the blocked entries arrived, so their appends were not pulled. A learner
+        // that waited for a retry after each of them, or asked a failed peer, would never catch up in time.
+        if !opened.is_empty() && !io.is_stopped() {
+            let tokens = self.all_missing(state).filter(|token| opened.contains(&token.session)).collect();
+            let source = self.peers(state, io.id).iter().position(|id| self.last_source == Some(*id));
+            self.pull_each(tokens, source.unwrap_or(0), state, io);
         }
     }
 
@@ -291,8 +304,8 @@ impl Puller {
     }
 }
 
-/// The appends that an entry numbers, each with its local slot. Those of unknown sessions are omitted, since such an
-/// entry is rejected anyway.
+/// The appends that an entry numbers, each with its local slot. Those of unknown sessions are omitted: an earlier
+/// blocked entry opens the session, or the entry is rejected.
 fn slots(entry: &Entry, sessions: &SessionTable) -> impl Iterator<Item = (Token, Option<Slot>)> {
     let known = runs_of(entry).iter().filter_map(|run| Some((run, sessions.open.get(&run.token.session)?)));
     known.flat_map(|(run, session)| {

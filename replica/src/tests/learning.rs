@@ -250,6 +250,30 @@ fn an_entry_stays_blocked_if_the_store_refuses_its_records() {
 }
 
 #[test]
+fn the_appends_of_a_session_are_pulled_as_soon_as_its_opening_is_unblocked() {
+    let (mut harness, first) = Harness::serving();
+    let alive = ReplicaId(77);
+    harness.commit(Body::NewView(View { number: ViewNumber(9), members: vec![OTHER, ME, alive] }));
+    harness.write(assign(first, 1, n(1, 0)));
+    harness.write(Body::OpenSession { nonce: Uuid::from_u128(2) });
+    let second = SessionId { lsn: Lsn(harness.lsn), ..first };
+    harness.write(assign(second, 1, n(1, 1)));
+    harness.write(assign(second, 2, n(1, 2)));
+    let pull = |session, seq| Output::ToPeer {
+        to: alive,
+        message: PeerMessage::Pull { token: Token { shard: SHARD, session, seq } },
+    };
+    harness.now = harness.replica.next_deadline().unwrap();
+    assert_eq!(harness.step(Input::Tick), [pull(first, 1)]);
+
+    let message = PeerMessage::Pulled(Arc::new(new_append(first, 1, &["a"])));
+    harness.step(Input::Peer { from: alive, message });
+    let mut outputs = harness.sync();
+    outputs.retain(|output| matches!(output, Output::ToPeer { .. }));
+    assert_eq!(outputs, [pull(second, 1), pull(second, 2)]);
+}
+
+#[test]
 fn a_blocked_entry_pulls_from_the_members_of_a_new_view() {
     let (mut harness, session) = Harness::serving();
     let token = Token { shard: SHARD, session, seq: 1 };

@@ -15,6 +15,7 @@ use crate::state::{State, runs_of};
 
 impl Puller {
     pub(crate) fn on_pulled(&mut self, peer: ReplicaId, append: Arc<Append>, sessions: &mut SessionTable, io: &mut Io) {
+        self.last_source = Some(peer);
         // If it were staged without its predecessor, it could be numbered first after that peer is lost (I13). The
         // leader will ask again.
         match self.overtaken_pull(peer, &append, sessions, io) {
