@@ -36,6 +36,8 @@ const COMMAND_TIMEOUT_MICROS: u64 = 10_000_000;
 struct Snapshot {
     scope: Scope,
     image: ImageReader,
+    /// The colors as of the image. A record that was removed since then still belongs to the snapshot.
+    colors: BTreeMap<Color, ColorState>,
     expires: Time,
 }
 
@@ -45,8 +47,8 @@ pub(crate) struct Exports {
     /// Commands in progress, with their callers and deadlines, oldest first.
     waiting: Vec<(Command, Caller, Time)>,
     snapshots: BTreeMap<(ConnId, u64), Snapshot>,
-    /// Reads in progress, each with its snapshot id and exclusive end.
-    reads: Vec<(FetchId, Caller, u64, SeqNum)>,
+    /// Reads in progress, each with its snapshot id and numbers.
+    reads: Vec<(FetchId, Caller, u64, Range<SeqNum>)>,
     /// The ids of the last holds that were committed, the newest last.
     holds: VecDeque<u64>,
     /// Trims of a color or a tag that are withheld from the store.
@@ -102,8 +104,8 @@ impl Exports {
         if self.reads.len() >= MAX_READS {
             return io.fail(caller, Failure::TooMany("reads of snapshots".into()));
         }
-        let upto = numbers.end;
-        self.reads.push((io.fetch(color, None, numbers.start.min(upto)..upto, READ_LIMIT), caller, id, upto));
+        let numbers = numbers.start.min(numbers.end)..numbers.end;
+        self.reads.push((io.fetch(color, None, numbers.clone(), READ_LIMIT), caller, id, numbers));
     }
 
     /// Whether this read was for a snapshot.
@@ -113,16 +115,24 @@ impl Exports {
 
     /// Answers a read. Returns the damage that it found, if any.
     pub(crate) fn on_fetched(&mut self, fetch: FetchId, read: Result<Records, Damage>, io: &mut Io) -> Option<Damage> {
-        let (_, caller, id, upto) = self.reads.extract_if(.., |(known, ..)| *known == fetch).next()?;
+        let (_, caller, id, numbers) = self.reads.extract_if(.., |(known, ..)| *known == fetch).next()?;
+        let snapshot = self.snapshots.get(&(caller.0, id));
         match read {
             // The snapshot was released during the read, so the store may have applied its deferred trims.
-            Ok(_) if !self.snapshots.contains_key(&(caller.0, id)) => io.fail(caller, snapshot_expired(io)),
+            Ok(_) if snapshot.is_none() => io.fail(caller, snapshot_expired(io)),
             Ok(records) => {
-                let upto = records.last().map_or(upto, |(last, _)| last.above());
+                let upto = records.last().map_or(numbers.end, |(last, _)| last.above());
                 io.answer(caller.0, Answer::Delivered { id: caller.1, records: records.into_iter().collect(), upto });
             }
             Err(damage) => {
-                io.fail(caller, Failure::Unreadable(damage.why.clone()));
+                let rest = damage.number.max(numbers.start)..numbers.end;
+                match snapshot.and_then(|snapshot| snapshot.gap_end(damage.color, &rest)) {
+                    // The store has kept a void or removed record, which no repair rewrites.
+                    Some(upto) => {
+                        io.answer(caller.0, Answer::Delivered { id: caller.1, records: Default::default(), upto })
+                    }
+                    None => io.fail(caller, Failure::Unreadable(damage.why.clone())),
+                }
                 return Some(damage);
             }
         }
@@ -159,7 +169,7 @@ impl Exports {
             if let (&Command::Snapshot { id, scope, .. }, Some(state)) = (command, state) {
                 // A duplicate must not replace a partly read image.
                 let expires = io.now.after(SNAPSHOT_IDLE_MICROS);
-                let new = || Snapshot { scope, image: image(state, scope), expires };
+                let new = || Snapshot { scope, image: image(state, scope), colors: colors(state, scope), expires };
                 self.snapshots.entry((conn, id)).or_insert_with(new);
             }
             io.answer(conn, Answer::Noted { id: request, commit: state.is_some() });
@@ -227,6 +237,23 @@ impl Exports {
 impl Snapshot {
     fn covers(&self, color: Color) -> bool {
         self.scope == Scope::All || self.scope == Scope::Color(color)
+    }
+
+    /// The exclusive end of the prefix of `numbers` that has no records. `None` if the first number may have one.
+    fn gap_end(&self, color: Color, numbers: &Range<SeqNum>) -> Option<SeqNum> {
+        match self.colors.get(&color)?.removable(numbers) {
+            Some(records) => (records.start > numbers.start).then_some(records.start),
+            None => Some(numbers.end),
+        }
+    }
+}
+
+/// Copies the states of the colors whose records `scope` covers.
+fn colors(state: &State, scope: Scope) -> BTreeMap<Color, ColorState> {
+    match scope {
+        Scope::Color(color) => state.colors.get(color).map(|known| (color, known.clone())).into_iter().collect(),
+        Scope::All => state.colors.iter().map(|(color, known)| (color, known.clone())).collect(),
+        Scope::Ends => BTreeMap::new(),
     }
 }
 

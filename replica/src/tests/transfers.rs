@@ -93,6 +93,28 @@ fn a_trim_reaches_the_store_when_the_last_snapshot_is_released() {
 }
 
 #[test]
+fn a_snapshot_skips_only_the_damaged_records_that_were_removed_before_it() {
+    let (mut harness, session) = Harness::serving();
+    harness.keeps_removed = true;
+    for counter in 0..4 {
+        harness.settle(session, u64::from(counter) + 1, "a", n(1, counter));
+        harness.damaged.insert((COLOR, n(1, counter)));
+    }
+    let remove = |counter| Body::Hole { color: COLOR, first: n(1, counter), count: 1 };
+    harness.commit(remove(0));
+    harness.commit(remove(3));
+    assert!(snapshot(&mut harness, 1, false));
+    harness.commit(remove(1));
+
+    let skipped = |upto| Answer::Delivered { id: 5, records: Default::default(), upto };
+    let failed = |number| Answer::Failed { id: 5, why: Failure::Unreadable(damage((COLOR, number)).why) };
+    for (counter, expected) in (0..).zip([skipped(n(1, 1)), failed(n(1, 1)), failed(n(1, 2)), skipped(n(1, 4))]) {
+        ask(&mut harness, Ask::Records { id: 1, color: COLOR, from: n(1, counter), upto: n(1, 4) });
+        assert_eq!(harness.fetch().first(), Some(&answer(expected)), "{counter}");
+    }
+}
+
+#[test]
 fn a_read_of_a_snapshot_fails_while_the_archive_is_unavailable() {
     let (mut harness, session) = Harness::serving();
     harness.settle(session, 1, "a", n(1, 0));
