@@ -21,6 +21,8 @@ const TAGS_PER_BATCH: u32 = 1000;
 /// A later batch is half a megabyte, and changes the same few tags.
 const LATER_RECORDS: u32 = 50;
 const LATER_RECORD_BYTES: usize = 10_000;
+/// Makes enough SSD files for their first merge, which also rewrites the earlier records, to precede the measurement.
+const WARM_UP_MEGABYTES: u64 = 400;
 const PROBE_INTERVAL: Duration = Duration::from_millis(2);
 /// About so many tags are used in conditions after the restart.
 const SAMPLES: usize = 100;
@@ -79,15 +81,16 @@ async fn later_appends(rig: &Rig, args: &InstancesArgs, report: &mut Report, pha
     let (log, payload) = (rig.log().await?, Bytes::from(vec![b'x'; LATER_RECORD_BYTES]));
     let record = |index| Ok(Record::with_tags(payload.clone(), vec![tag(index)?])?);
     let batch: Vec<Record> = (0..LATER_RECORDS).map(record).collect::<Outcome<_>>()?;
-    let append = async || {
-        for _ in 0..2 * u64::from(args.later_megabytes) {
+    let append = async |megabytes: u64| {
+        for _ in 0..2 * megabytes {
             log.append_batch(batch.clone()).await?;
         }
         rig.each(|process| io_counter(process, "wchar"))
     };
     let twice = async {
-        let before = append().await?;
-        Ok(append().await?.minus(&before).max())
+        let megabytes = u64::from(args.later_megabytes);
+        let before = append(megabytes.max(WARM_UP_MEGABYTES)).await?;
+        Ok(append(megabytes).await?.minus(&before).max())
     };
     let written = probing(rig, report, phase, twice).await?;
     report.add(&format!("{phase}: MB written at a server"), written / MB);
