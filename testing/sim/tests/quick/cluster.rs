@@ -86,7 +86,7 @@ fn nothing_is_lost_below_a_tree() {
 #[test]
 fn moves_and_cuts_keep_everything() {
     let mut counts = Counts::default();
-    seeds(7001, 250).for_each(|seed| counts += survives(seed, Config { transfers: true, ..Config::default() }).counts);
+    seeds(7001, 400).for_each(|seed| counts += survives(seed, Config { transfers: true, ..Config::default() }).counts);
     assert!(often(counts.switched_early, 60) && often(counts.cancelled, 30) && often(counts.cuts, 150), "{counts:?}");
 }
 
