@@ -72,7 +72,7 @@ fn a_retry_of_records_that_are_gone_is_not_acknowledged() {
 
 /// An append whose condition fails in an empty color, and holds after that failure.
 fn conditional(session: SessionId, text: &'static str) -> Append {
-    let condition = Some(flexlog_protocol::Condition::Tail(n(1, 1)));
+    let condition = Some(Condition::Tail(n(1, 1)));
     Append::new(token(session, 1), COLOR, condition, vec![Record::new(text).unwrap()]).unwrap()
 }
 
