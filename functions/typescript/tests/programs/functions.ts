@@ -27,7 +27,9 @@ export const tour = fn("tour", async (ctx, prefix: string) => {
   await ctx.sync();
   const entries = [];
   for await (const entry of ctx.entries(counters, { prefix, limit: 1 })) entries.push(entry);
-  const keys = await Promise.all([0, 1].map(() => ctx.run("ünïcode", ({ idempotencyKey }) => idempotencyKey)));
+  const keys = await Promise.all(
+    [0, 1].map((index) => ctx.run("ünïcode", ({ idempotencyKey }) => idempotencyKey, { arguments: index })),
+  );
   const third = await ctx.run("flaky", ({ number, idempotencyKey }) => {
     if (number === 1) throw new Error(idempotencyKey);
     if (number === 2) throw new RetryAfter("busy", 10);
@@ -81,7 +83,7 @@ export const combine = fn("combine", async (ctx) => {
   const branch = async (index: number) => {
     await ctx.sleep(index * 3);
     await ctx.write(counters, `combine/${ctx.random()}`, ended.length);
-    ended.push(await ctx.run("index", () => index));
+    ended.push(await ctx.run("index", () => index, { arguments: index }));
     if (index % 2 === 0) throw new Failure(`branch ${index}`);
     return index;
   };
