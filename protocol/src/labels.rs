@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 use std::num::NonZeroU64;
 
+use crate::Color;
 use crate::api::{BoundChange, Failure, Placement};
 use crate::limits::{MAX_LABEL_BYTES, MAX_LABELS};
-use crate::{Color, SeqNum};
 
 /// The labels of a color: values by name.
 pub type Labels = BTreeMap<String, String>;
@@ -44,16 +44,14 @@ pub fn has_key_lifetime(labels: &Labels, change: BoundChange) -> bool {
     key_lifetime(&changed) == key_lifetime(labels)
 }
 
-/// Where a restored color comes from. The label's value is `BACKUP COLOR END`, with both numbers in hexadecimal.
+/// Where a restored color comes from. The label's value is `RUN COLOR`, with the color in hexadecimal.
 #[doc(hidden)]
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct RestoredFrom {
-    /// Equal for the colors of one consistent cut.
-    pub backup: String,
+    /// The run of `flexlog restore`. Colors with the same run come from one consistent cut.
+    pub run: String,
     /// The color's id at the cut.
     pub color: Color,
-    /// The color's tail at the cut.
-    pub end: SeqNum,
 }
 
 impl RestoredFrom {
@@ -64,16 +62,15 @@ impl RestoredFrom {
     #[must_use]
     pub fn of(labels: &Labels) -> Option<Self> {
         let mut fields = labels.get(Self::LABEL)?.split(' ');
-        let backup = fields.next()?.to_owned();
-        let mut number = || u64::from_str_radix(fields.next()?, 16).ok();
-        Some(Self { backup, color: Color(number()?), end: SeqNum::from_raw(number()?) })
+        let run = fields.next()?.to_owned();
+        let color = u64::from_str_radix(fields.next()?, 16).ok()?;
+        Some(Self { run, color: Color(color) })
     }
 
     /// Adds the label if a quarter of each limit is free. That leaves space for those that the cluster adds later.
     pub fn save_in(&self, labels: &mut Labels) {
         if labels.len() <= MAX_LABELS * 3 / 4 && bytes_of(labels) <= MAX_LABEL_BYTES * 3 / 4 {
-            let value = format!("{} {:x} {:x}", self.backup, self.color.0, self.end.to_raw());
-            labels.insert(Self::LABEL.to_owned(), value);
+            labels.insert(Self::LABEL.to_owned(), format!("{} {:x}", self.run, self.color.0));
         }
     }
 }
@@ -169,10 +166,10 @@ mod tests {
 
     #[test]
     fn a_restored_colors_label_has_a_fixed_layout_and_never_exceeds_the_limits() {
-        let origin = RestoredFrom { backup: "c/7".to_owned(), color: Color(26), end: SeqNum::from_raw(255) };
+        let origin = RestoredFrom { run: "c/7".to_owned(), color: Color(26) };
         let mut labels = Labels::new();
         origin.save_in(&mut labels);
-        assert_eq!(labels["flexlog.restored"], "c/7 1a ff");
+        assert_eq!(labels["flexlog.restored"], "c/7 1a");
         assert_eq!(RestoredFrom::of(&labels).as_ref(), Some(&origin));
         let mut full = largest();
         origin.save_in(&mut full);

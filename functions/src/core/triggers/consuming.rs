@@ -122,7 +122,7 @@ async fn look_up(
     let Some(source) = environment.source(&color, tag).await? else { return Ok(None) };
     let extent = source.extent().await?;
     let is_same = match position.color {
-        Some(saved) => source.is_same(Color(saved), position.next).await?,
+        Some(saved) => source.is_same(Color(saved)).await?,
         None => true,
     };
     let has_backlog = is_merged && position.next < extent.end && source.backlog(position.next).await?.records > 0;

@@ -41,8 +41,8 @@ pub(crate) trait Source: Send + Sync {
     fn id(&self) -> Color;
 
     /// Whether this is the color that had the id `saved`, and not a later one with the same name. A restored
-    /// color counts if the same run restored the application, and its position `next` is within the backup.
-    async fn is_same(&self, saved: Color, next: SeqNum) -> Result<bool, CallError>;
+    /// color counts if the same run restored the application: the position is then of the same cut.
+    async fn is_same(&self, saved: Color) -> Result<bool, CallError>;
 
     /// From the first number above the trim point to the tail.
     async fn extent(&self) -> Result<Range<SeqNum>, CallError>;

@@ -98,11 +98,11 @@ impl Source for Records {
         self.log.color()
     }
 
-    async fn is_same(&self, saved: Color, next: SeqNum) -> Result<bool, CallError> {
+    async fn is_same(&self, saved: Color) -> Result<bool, CallError> {
         if self.log.is_same_color(saved).await.map_err(read_failure)? {
             return Ok(true);
         }
-        self.is_restored_with_application(saved, next).await.map_err(|error| failure(error.is_retryable(), &error))
+        self.is_restored_with_application(saved).await.map_err(|error| failure(error.is_retryable(), &error))
     }
 
     async fn extent(&self) -> Result<Range<SeqNum>, CallError> {
@@ -136,13 +136,13 @@ impl Source for Records {
 }
 
 impl Records {
-    async fn is_restored_with_application(&self, saved: Color, next: SeqNum) -> Result<bool, ColorError> {
+    async fn is_restored_with_application(&self, saved: Color) -> Result<bool, ColorError> {
         let Some(origin) = RestoredFrom::of(&self.log.labels().await?) else { return Ok(false) };
-        if origin.color != saved || next > origin.end {
+        if origin.color != saved {
             return Ok(false);
         }
         let application = self.cluster.client.existing_color(&self.cluster.application).await?;
-        Ok(RestoredFrom::of(&application.labels().await?).is_some_and(|own| own.backup == origin.backup))
+        Ok(RestoredFrom::of(&application.labels().await?).is_some_and(|own| own.run == origin.run))
     }
 
     /// Counts numbers, epoch by epoch, instead of reading the records. So holes between records count too.

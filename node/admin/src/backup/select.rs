@@ -68,8 +68,7 @@ fn label_origins(entries: &mut [Entry], omitted: &[String]) {
     for Entry { name, labels, image, .. } in entries {
         labels.remove(RestoredFrom::LABEL);
         if !omitted.contains(&*name) {
-            let backup = run.to_string();
-            RestoredFrom { backup, color: image.color, end: image.end.max(image.stable) }.save_in(labels);
+            RestoredFrom { run: run.to_string(), color: image.color }.save_in(labels);
         }
     }
 }

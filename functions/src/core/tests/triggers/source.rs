@@ -166,7 +166,7 @@ impl Source for Records {
         Color(self.id)
     }
 
-    async fn is_same(&self, saved: Color, _: SeqNum) -> Result<bool, CallError> {
+    async fn is_same(&self, saved: Color) -> Result<bool, CallError> {
         Ok(saved.0 == self.id)
     }
 
