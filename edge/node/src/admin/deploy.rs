@@ -166,7 +166,7 @@ pub(super) async fn roll_back(
     let before = check_leader(&session, &callers).await?;
     let call = deploy_call(code, may_drop_callers, before.as_ref());
     let deployed = Session::for_deployment(primaries, domain).call(call).await;
-    deployed.map_err(|why| format!("{why} (to repeat it, add --to {} --fuel {})", code.name(), code.fuel))?;
+    deployed.map_err(|why| format!("{why} (to retry this rollback, add --to {} --fuel {})", code.name(), code.fuel))?;
     if code.hash == live.hash {
         eprintln!("{domain} keeps its module; its fuel was {} and is {}", live.fuel, code.fuel);
     }
