@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 use std::num::NonZeroU64;
 
-use crate::Color;
 use crate::api::{BoundChange, Failure, Placement};
 use crate::limits::{MAX_LABEL_BYTES, MAX_LABELS};
+use crate::{ClusterId, Color};
 
 /// The labels of a color: values by name.
 pub type Labels = BTreeMap<String, String>;
@@ -44,13 +44,15 @@ pub fn has_key_lifetime(labels: &Labels, change: BoundChange) -> bool {
     key_lifetime(&changed) == key_lifetime(labels)
 }
 
-/// Where a restored color comes from. The label's value is `RUN COLOR`, with the color in hexadecimal.
+/// Where a restored color comes from. The label's value is `RUN CLUSTER COLOR`, with the color in hexadecimal.
 #[doc(hidden)]
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct RestoredFrom {
     /// The run of `flexlog restore`. Colors with the same run come from one consistent cut.
     pub run: String,
-    /// The color's id at the cut.
+    /// The cluster that was backed up.
+    pub cluster: ClusterId,
+    /// The color's id in that cluster, at the cut.
     pub color: Color,
 }
 
@@ -63,14 +65,16 @@ impl RestoredFrom {
     pub fn of(labels: &Labels) -> Option<Self> {
         let mut fields = labels.get(Self::LABEL)?.split(' ');
         let run = fields.next()?.to_owned();
+        let cluster = ClusterId(fields.next()?.parse().ok()?);
         let color = u64::from_str_radix(fields.next()?, 16).ok()?;
-        Some(Self { run, color: Color(color) })
+        Some(Self { run, cluster, color: Color(color) })
     }
 
     /// Adds the label if a quarter of each limit is free. That leaves space for those that the cluster adds later.
     pub fn save_in(&self, labels: &mut Labels) {
         if labels.len() <= MAX_LABELS * 3 / 4 && bytes_of(labels) <= MAX_LABEL_BYTES * 3 / 4 {
-            labels.insert(Self::LABEL.to_owned(), format!("{} {:x}", self.run, self.color.0));
+            labels
+                .insert(Self::LABEL.to_owned(), format!("{} {} {:x}", self.run, self.cluster.0.simple(), self.color.0));
         }
     }
 }
@@ -166,10 +170,11 @@ mod tests {
 
     #[test]
     fn a_restored_colors_label_has_a_fixed_layout_and_never_exceeds_the_limits() {
-        let origin = RestoredFrom { run: "c/7".to_owned(), color: Color(26) };
+        let cluster = ClusterId(uuid::Uuid::from_u128(255));
+        let origin = RestoredFrom { run: "c/7".to_owned(), cluster, color: Color(26) };
         let mut labels = Labels::new();
         origin.save_in(&mut labels);
-        assert_eq!(labels["flexlog.restored"], "c/7 1a");
+        assert_eq!(labels["flexlog.restored"], "c/7 000000000000000000000000000000ff 1a");
         assert_eq!(RestoredFrom::of(&labels).as_ref(), Some(&origin));
         let mut full = largest();
         origin.save_in(&mut full);

@@ -201,10 +201,17 @@ fn a_consumer_has_a_gap_only_if_its_color_is_restored_without_it() {
         })
     };
 
+    let create_colors = |nodes: &Nodes| {
+        COLORS.map(|color| {
+            nodes.run(&["color", "create", color, "--owner", "shard-1"]);
+            runtime.block_on(async {
+                Client::connect(nodes.addresses()).await.unwrap().color(color).await.unwrap().color()
+            })
+        })
+    };
+
     let nodes = Nodes::start(3);
-    for color in COLORS {
-        nodes.run(&["color", "create", color]);
-    }
+    let ids = create_colors(&nodes);
     nodes.run_with(&["append", "same"], "1\n");
     nodes.run_with(&["append", "older"], "1\n");
     nodes.run_with(&["append", "twice"], "1\n");
@@ -237,6 +244,16 @@ fn a_consumer_has_a_gap_only_if_its_color_is_restored_without_it() {
         nodes.run_with(&["append", color], "2\n");
     }
     assert_eq!(consume(&nodes, [1, 3, 2, 2]), [0, 0, 0, 1]);
+    drop(nodes);
+
+    // Another cluster gives new colors the same ids.
+    let nodes = Nodes::start(3);
+    assert_eq!(create_colors(&nodes), ids);
+    nodes.run(&["restore", backups, "--color", "shop"]);
+    for color in COLORS {
+        nodes.run_with(&["append", color], "2\n");
+    }
+    assert_eq!(consume(&nodes, [1, 2, 2, 2]), [1, 1, 1, 1]);
 }
 
 #[test]

@@ -483,7 +483,7 @@ impl Triggers {
                 consumer.color, extent.end
             )));
         }
-        Ok(Position { next, color: source.map(|source| source.id().0) })
+        Ok(Position { next, color: source.map(|source| source.id()) })
     }
 
     pub async fn remove_consumer(&self, name: &str) -> Result<bool, CallError> {

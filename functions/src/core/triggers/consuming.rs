@@ -7,7 +7,7 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
-use flexlog_protocol::{Color, Record, SeqNum, Tag};
+use flexlog_protocol::{Record, SeqNum, Tag};
 use futures::future::{BoxFuture, Either, select};
 use futures::stream::{self, BoxStream, SelectAll};
 use futures::{FutureExt, StreamExt};
@@ -122,7 +122,7 @@ async fn look_up(
     let Some(source) = environment.source(&color, tag).await? else { return Ok(None) };
     let extent = source.extent().await?;
     let is_same = match position.color {
-        Some(saved) => source.is_same(Color(saved)).await?,
+        Some(saved) => source.is_same(saved).await?,
         None => true,
     };
     let has_backlog = is_merged && position.next < extent.end && source.backlog(position.next).await?.records > 0;
@@ -235,7 +235,7 @@ impl Task<'_> {
         if saved.is_none() && next > extent.end {
             return Err(Halt::Problem(format!("color '{name}' has not reached {next}: the consumer waits for it")));
         }
-        let color = Some(source.id().0);
+        let color = Some(source.id());
         if *is_same && next <= extent.end {
             self.positions.set(partition, Position { next, color });
             return Ok(extent.start.below().and_then(|point| self.pass_trim(partition, point)));

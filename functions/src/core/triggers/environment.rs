@@ -4,7 +4,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use flexlog_protocol::{Color, Record, SeqNum, Tag};
+use flexlog_protocol::{ClusterId, Color, Record, SeqNum, Tag};
 use futures::stream::BoxStream;
 use jiff::tz::TimeZone;
 
@@ -34,15 +34,34 @@ pub(crate) trait Environment: Send + Sync + 'static {
     fn connect(&self, window: u64) -> Arc<dyn Environment>;
 }
 
+/// Identifies a color. Its id alone does not: a restored application meets the same ids in its new cluster.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) struct SourceId {
+    pub color: Color,
+    /// The low bits of the cluster's id, since each round rewrites them. Positions saved by 0.1.1 have none.
+    pub cluster: Option<u32>,
+}
+
+impl SourceId {
+    pub fn new(cluster: ClusterId, color: Color) -> Self {
+        Self { color, cluster: Some(cluster.0.as_u128() as u32) }
+    }
+
+    /// Whether the color may be of this cluster.
+    pub fn is_in(self, cluster: ClusterId) -> bool {
+        self.cluster.is_none() || self == Self::new(cluster, self.color)
+    }
+}
+
 /// The records that a consumer reads.
 #[async_trait]
 pub(crate) trait Source: Send + Sync {
     /// The color's current id.
-    fn id(&self) -> Color;
+    fn id(&self) -> SourceId;
 
     /// Whether this is the color that had the id `saved`, and not a later one with the same name. A restored
     /// color counts if the same run restored the application: the position is then of the same cut.
-    async fn is_same(&self, saved: Color) -> Result<bool, CallError>;
+    async fn is_same(&self, saved: SourceId) -> Result<bool, CallError>;
 
     /// From the first number above the trim point to the tail.
     async fn extent(&self) -> Result<Range<SeqNum>, CallError>;

@@ -6,11 +6,12 @@
 use std::collections::BTreeMap;
 
 use flexlog_planted::planted_bug;
-use flexlog_protocol::SeqNum;
+use flexlog_protocol::{Color, SeqNum};
 use serde::{Deserialize, Serialize};
 
 use super::consumer::Consumer;
 use super::definition::{checkpoint_name, decode, encode, prefix};
+use super::environment::SourceId;
 use crate::core::calling::CallError;
 use crate::core::engine::Engine;
 use crate::core::settings::Space;
@@ -18,14 +19,17 @@ use crate::core::settings::Space;
 /// The square root of the most partitions, which about minimizes the bytes of an average round.
 const MAX_MOVED: usize = 32;
 
-/// [`Progress::next`] and [`Progress::color`] by partition.
-type Stored = BTreeMap<u32, (u64, Option<u64>)>;
+/// [`Progress::next`], [`Progress::color`] and [`Progress::cluster`].
+type Fields = (u64, Option<u64>, Option<u32>);
+/// Positions by partition.
+type Stored = BTreeMap<u32, Fields>;
 
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub(super) struct Progress {
     /// The [`Position`] in partition 0.
     next: u64,
     color: Option<u64>,
+    cluster: Option<u32>,
     pub records: u64,
     pub calls: u64,
     pub omitted: u64,
@@ -44,7 +48,17 @@ pub(super) struct Position {
     /// Every record below this number has started a call, or lies in a reported gap.
     pub next: SeqNum,
     /// The id of the color that `next` belongs to. `None` until the color exists.
-    pub color: Option<u64>,
+    pub color: Option<SourceId>,
+}
+
+impl Position {
+    fn from_fields((next, color, cluster): Fields) -> Self {
+        Self { next: SeqNum::from_raw(next), color: color.map(|color| SourceId { color: Color(color), cluster }) }
+    }
+
+    fn to_fields(self) -> Fields {
+        (self.next.to_raw(), self.color.map(|id| id.color.0), self.color.and_then(|id| id.cluster))
+    }
 }
 
 /// A progress with its checkpoint.
@@ -70,22 +84,21 @@ impl Positions {
     }
 
     pub fn get(&self, partition: u32) -> Position {
-        let (next, color) = match partition {
-            0 => (self.progress.next, self.progress.color),
+        let fields = match partition {
+            0 => (self.progress.next, self.progress.color, self.progress.cluster),
             _ => {
                 let stored = self.progress.moved.get(&partition).or_else(|| self.checkpoint.get(&partition));
-                stored.copied().unwrap_or((SeqNum::MIN.to_raw(), None))
+                stored.copied().unwrap_or((SeqNum::MIN.to_raw(), None, None))
             }
         };
-        Position { next: SeqNum::from_raw(next), color }
+        Position::from_fields(fields)
     }
 
     pub fn set(&mut self, partition: u32, position: Position) {
         if partition == 0 {
-            self.progress.next = position.next.to_raw();
-            self.progress.color = position.color;
+            (self.progress.next, self.progress.color, self.progress.cluster) = position.to_fields();
         } else if position != self.get(partition) {
-            self.progress.moved.insert(partition, (position.next.to_raw(), position.color));
+            self.progress.moved.insert(partition, position.to_fields());
         }
     }
 

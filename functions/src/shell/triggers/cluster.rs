@@ -6,7 +6,7 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use flexlog_client::{Client, ColorError, Event, FeedOptions, Log, NextOutcome, PrevOutcome, ReadError};
 use flexlog_protocol::labels::{KAFKA_PARTITIONS, MAX_KAFKA_PARTITIONS, RestoredFrom};
-use flexlog_protocol::{Color, SeqNum, Tag};
+use flexlog_protocol::{SeqNum, Tag};
 use flexlog_text::spelling::nearest;
 use futures::StreamExt;
 use futures::stream::BoxStream;
@@ -15,7 +15,7 @@ use jiff::tz::TimeZone;
 use crate::CallError;
 use crate::core::record::Id;
 use crate::core::trace::Trace;
-use crate::core::triggers::environment::{Backlog, Environment, Source, SourceEvent, time_of};
+use crate::core::triggers::environment::{Backlog, Environment, Source, SourceEvent, SourceId, time_of};
 use crate::shell::traces;
 
 /// A tag's backlog is counted up to this many records. Beyond them every record of the color counts.
@@ -94,12 +94,14 @@ struct Records {
 
 #[async_trait]
 impl Source for Records {
-    fn id(&self) -> Color {
-        self.log.color()
+    fn id(&self) -> SourceId {
+        SourceId::new(self.cluster.client.cluster(), self.log.color())
     }
 
-    async fn is_same(&self, saved: Color) -> Result<bool, CallError> {
-        if self.log.is_same_color(saved).await.map_err(read_failure)? {
+    async fn is_same(&self, saved: SourceId) -> Result<bool, CallError> {
+        if saved.is_in(self.cluster.client.cluster())
+            && self.log.is_same_color(saved.color).await.map_err(read_failure)?
+        {
             return Ok(true);
         }
         self.is_restored_with_application(saved).await.map_err(|error| failure(error.is_retryable(), &error))
@@ -136,9 +138,9 @@ impl Source for Records {
 }
 
 impl Records {
-    async fn is_restored_with_application(&self, saved: Color) -> Result<bool, ColorError> {
+    async fn is_restored_with_application(&self, saved: SourceId) -> Result<bool, ColorError> {
         let Some(origin) = RestoredFrom::of(&self.log.labels().await?) else { return Ok(false) };
-        if origin.color != saved {
+        if origin.color != saved.color || !saved.is_in(origin.cluster) {
             return Ok(false);
         }
         let application = self.cluster.client.existing_color(&self.cluster.application).await?;

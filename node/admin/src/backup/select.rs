@@ -62,13 +62,13 @@ fn absent_partitions<'a>(
 /// Labels the colors of a backup, so that an application's consumers recognize them under their new ids.
 ///
 /// The label names this run, not the backup: a color that another run restores may have had new records in between.
-fn label_origins(entries: &mut [Entry], omitted: &[String]) {
+fn label_origins(entries: &mut [Entry], cluster: ClusterId, omitted: &[String]) {
     let run = Uuid::new_v4();
     let omitted: BTreeSet<&String> = omitted.iter().collect();
     for Entry { name, labels, image, .. } in entries {
         labels.remove(RestoredFrom::LABEL);
         if !omitted.contains(&*name) {
-            RestoredFrom { run: run.to_string(), color: image.color }.save_in(labels);
+            RestoredFrom { run: run.to_string(), cluster, color: image.color }.save_in(labels);
         }
     }
 }
@@ -93,7 +93,7 @@ pub(super) async fn entries(
 ) -> Result<Vec<Entry>, Error> {
     let Manifest { summary, mut entries, lost, omitted } = manifest;
     let id = summary.id;
-    label_origins(&mut entries, &omitted);
+    label_origins(&mut entries, summary.cluster, &omitted);
     let elsewhere = omitted.iter().chain(lost.colors.iter().map(|lost| &lost.name));
     for entry in absent_partitions(&entries, elsewhere, &options.names) {
         remark(&format!("the Kafka partition '{}' did not exist at backup {id}, so it counts as empty", entry.name));

@@ -17,7 +17,7 @@ use crate::CallError;
 use crate::core::record::Id;
 use crate::core::sim::World;
 use crate::core::trace::Trace;
-use crate::core::triggers::environment::{Backlog, Environment, Source, SourceEvent, time_of};
+use crate::core::triggers::environment::{Backlog, Environment, Source, SourceEvent, SourceId, time_of};
 
 /// The payload that stands for a record which compaction has removed.
 pub const REMOVED: &str = "removed";
@@ -162,12 +162,12 @@ impl Records {
 
 #[async_trait]
 impl Source for Records {
-    fn id(&self) -> Color {
-        Color(self.id)
+    fn id(&self) -> SourceId {
+        SourceId { color: Color(self.id), cluster: Some(1) }
     }
 
-    async fn is_same(&self, saved: Color) -> Result<bool, CallError> {
-        Ok(saved.0 == self.id)
+    async fn is_same(&self, saved: SourceId) -> Result<bool, CallError> {
+        Ok(saved == self.id())
     }
 
     async fn extent(&self) -> Result<Range<SeqNum>, CallError> {
