@@ -3,6 +3,7 @@
 import { Catalog } from "./catalog.js";
 import type { Definition } from "./definitions.js";
 import { Exchange, type Output } from "./exchange.js";
+import { LateBugs } from "./late-bugs.js";
 import { type Mac, createMac } from "./platform.js";
 import { CONTENT_TYPE } from "./protocol.js";
 import { environmentVariable } from "./shared/environment.js";
@@ -58,6 +59,7 @@ export function refusal(status: number, error: string): Refusal {
 
 export class Endpoint {
   readonly #catalog: Catalog;
+  readonly #lateBugs = new LateBugs();
   readonly #allowsUnsigned: boolean;
   #keys: Mac[];
 
@@ -94,7 +96,7 @@ export class Endpoint {
   }
 
   open(verify: LineVerifier, output: Output): Exchange {
-    return new Exchange(this.#catalog, verify, output);
+    return new Exchange(this.#catalog, this.#lateBugs, verify, output);
   }
 }
 

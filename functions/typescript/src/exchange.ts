@@ -6,7 +6,8 @@ import type { Catalog } from "./catalog.js";
 import { type Effect, InstantEffects, RunningAttempt, finalFailure, runAttempt } from "./effect.js";
 import { describeBug } from "./errors.js";
 import { Execution } from "./execution.js";
-import type { AttemptOrder, Message } from "./protocol.js";
+import type { LateBug, LateBugs } from "./late-bugs.js";
+import type { Answer, AttemptOrder, Message, Start } from "./protocol.js";
 import { MAX_REQUEST_LINE_BYTES, ProtocolError, decodeLine, encodeMessage } from "./protocol.js";
 import { LineSplitter } from "./shared/lines.js";
 import type { LineVerifier } from "./signature.js";
@@ -36,7 +37,10 @@ function isDueWhileDraining(message: Message, { revision, nextOp }: Execution): 
 export class Exchange {
   /** Lets the test worker see each effect as it is made. */
   onEffect: ((effect: Effect) => void) | undefined;
+  /** The test worker replaces this, since its time is virtual. */
+  onLateBug = (call: Start, bug: LateBug) => this.#lateBugs.add(call, bug);
   readonly #catalog: Catalog;
+  readonly #lateBugs: LateBugs;
   readonly #verify: LineVerifier;
   readonly #output: Output;
 
@@ -48,6 +52,9 @@ export class Exchange {
   #processing: Promise<void> | undefined;
 
   #execution: Execution | undefined;
+  #answers = 0;
+  /** Whether the function has ended, or has shown a bug. */
+  #isOver = false;
   /** By operation and attempt number. */
   readonly #attempts = new Map<string, RunningAttempt>();
   /** The effects with limited attempts whose last attempt has succeeded. */
@@ -59,10 +66,16 @@ export class Exchange {
   #isFlushScheduled = false;
   #isClosed = false;
 
-  constructor(catalog: Catalog, verify: LineVerifier, output: Output) {
+  constructor(catalog: Catalog, lateBugs: LateBugs, verify: LineVerifier, output: Output) {
     this.#catalog = catalog;
+    this.#lateBugs = lateBugs;
     this.#verify = verify;
     this.#output = output;
+  }
+
+  /** The function's time, during its turns. */
+  get turnTime(): number | undefined {
+    return this.#execution?.isInTurn ? this.#execution.now : undefined;
   }
 
   /** Takes a part of the request's body. If it returns a promise, await that before reading more. */
@@ -156,17 +169,23 @@ export class Exchange {
       if (this.#execution !== undefined) throw new ProtocolError("it has a second 'start'");
       const implementation = this.#catalog.find(message.body);
       if (typeof implementation === "string") return this.#stuck(implementation);
-      const execution = new Execution(message.body, (why, error) => this.#stuck(why, error), this.onEffect);
+      const execution = new Execution(message.body, (why, error) => this.#onBug(why, error), this.onEffect);
       this.#execution = execution;
       return this.#turn(execution, () => execution.begin(implementation, message.inputError));
     }
     const execution = this.#execution;
     if (execution === undefined) throw new ProtocolError(`it has '${message.type}' before 'start'`);
-    if (message.type === "answer") return this.#turn(execution, () => execution.deliver(message.body));
+    if (message.type === "answer") return this.#deliver(execution, message.body);
     if (message.type === "attempt") return this.#startAttempts(execution, [message.body]);
     const name = `${message.body.op}.${message.body.number}`;
     this.#attempts.get(name)?.abort();
     this.#attempts.delete(name);
+  }
+
+  #deliver(execution: Execution, answer: Answer): Promise<void> | void {
+    const bug = this.#lateBugs.take(execution.start, this.#answers++, answer.now);
+    if (bug !== undefined) return this.#stuck(bug);
+    return this.#turn(execution, () => execution.deliver(answer));
   }
 
   #turn(execution: Execution, begin: () => void): Promise<void> {
@@ -188,6 +207,7 @@ export class Exchange {
 
   #endTurn(execution: Execution): Promise<void> | void {
     const { text, hasEnded, started } = execution.endTurn();
+    this.#isOver ||= hasEnded;
     if (hasEnded) return this.#end(text);
     this.#unsent += text;
     if (started.length > 0) return this.#startAttempts(execution, started);
@@ -252,6 +272,13 @@ export class Exchange {
     if (this.#isClosed || this.#unsent === "") return;
     this.#output.write(this.#unsent);
     this.#unsent = "";
+  }
+
+  #onBug(message: string, error?: unknown): void {
+    const isWaiting = !this.#isOver && this.#processing === undefined && this.#attempts.size === 0;
+    this.#isOver = true;
+    if (isWaiting && this.#execution) this.onLateBug(this.#execution.start, { answers: this.#answers, message });
+    this.#stuck(message, error);
   }
 
   #onError(error: unknown): void {

@@ -101,6 +101,10 @@ export class Execution implements Owner {
     return this.#result !== undefined;
   }
 
+  get isInTurn(): boolean {
+    return this.#isInTurn;
+  }
+
   /** Begins the first turn. */
   begin(implementation: Implementation, inputError: string | undefined): void {
     this.#isInTurn = true;

@@ -4,6 +4,7 @@ import assert from "node:assert/strict";
 import { AsyncLocalStorage } from "node:async_hooks";
 import { randomUUID } from "node:crypto";
 import { test } from "node:test";
+import { setTimeout as sleep } from "node:timers/promises";
 
 import { type Context, Failure, fn, keyed } from "flexlog-functions";
 import { TestWorker } from "flexlog-functions/testing";
@@ -334,4 +335,20 @@ test("a handler warns once of effects that a replay cannot tell apart", async (t
   }
   assert.deepEqual(counts, [0, 0, 1, 1]);
   assert.match(String(warn.mock.calls[0]?.arguments[0]), /'bill' has several effects 'fetch'.*arguments/);
+});
+
+test("a timer of the runtime makes a call stuck only if it would win a race in virtual time", async () => {
+  const wins = call((ctx) => Promise.race([ctx.sleep(60_000), sleep(30_000)]));
+  await assert.rejects(wins, isStuck(/such as fetch\(\) or a timer/));
+  const timeout = () => new Promise((_, reject) => setTimeout(reject, 30_000, new Error("too late")));
+  const rejects = call((ctx) => Promise.race([ctx.sleep(60_000), timeout()]));
+  await assert.rejects(rejects, isStuck(/too late/));
+
+  const loses = call(async (ctx) => {
+    await Promise.race([ctx.sleep(299), sleep(300)]);
+    setTimeout(ignore, 10);
+    await ctx.sleep(60_000);
+    return "done";
+  });
+  assert.equal(await loses, "done");
 });

@@ -2,6 +2,7 @@
 
 import assert from "node:assert/strict";
 import { type TestContext, test } from "node:test";
+import { setTimeout } from "node:timers/promises";
 
 import { type ColorRecord, type Definition, Client, Failure, fn } from "flexlog-functions";
 import { serve } from "flexlog-functions/node";
@@ -190,4 +191,42 @@ test("a replay from the journal notices swapped effects, and reads their envelop
   isBroken = false;
   await command("retry", id);
   assert.equal(await eventually(() => client.result(id)), "1,2");
+});
+
+// A call is suspended after a second.
+for (const milliseconds of [50, 1500]) {
+  test(`a late signal does not beat a timer of the runtime after ${milliseconds} ms`, withWorker, async (t) => {
+    const [warned, onWarning] = gate<number>();
+    t.mock.method(console, "warn", () => onWarning(Date.now()));
+    const f = fn("f", (ctx) => Promise.race([ctx.signal("answer"), setTimeout(milliseconds, "too late")]));
+    const { client, deploy } = await startWorker(t);
+    await deploy([f]);
+    const id = await client.send(f);
+    const firedAt = await warned;
+    await eventually(() => assert.ok(Date.now() > firedAt + 1));
+    await client.signal(id, "answer", "approved");
+    await assert.rejects(client.result(id), /such as fetch\(\) or a timer/);
+  });
+}
+
+test("a timer of the runtime that has lost its race leaves the call alone", withWorker, async (t) => {
+  const [warned, onWarning] = gate<void>();
+  t.mock.method(console, "warn", () => onWarning());
+  const [timeout, fire] = gate<void>();
+  const timeouts = [timeout];
+  const [raced, onRaced] = gate<void>();
+  const f = fn("f", async (ctx) => {
+    const first = await Promise.race([ctx.sleep(1500).then(() => "slept"), timeouts.pop() ?? gate<void>()[0]]);
+    onRaced();
+    return [first, await ctx.signal("end")];
+  });
+  const { client, deploy } = await startWorker(t);
+  await deploy([f]);
+  const id = await client.send(f);
+  await raced;
+  // The first run was suspended, and still waits for it.
+  fire();
+  await warned;
+  await client.signal(id, "end", 1);
+  assert.deepEqual(await client.result(id), ["slept", 1]);
 });

@@ -6,6 +6,7 @@ import { attachNote, revealNotes } from "../notes.js";
 import type { Answer, AttemptOrder, Fail, Start } from "../protocol.js";
 import { skipMacs } from "../signature.js";
 import { Captures } from "./captures.js";
+import { NativeTimers } from "./native-timers.js";
 
 /** A call is stuck: its function has a bug, or is not deterministic. */
 export class StuckError extends Error {
@@ -64,6 +65,9 @@ export class Journal {
   /** All that the handler has replied to them. */
   #replies: string[] = [];
   #captures = new Captures();
+  /** The run of the last step, and its timers. */
+  #exchange: Exchange | undefined;
+  #timers = new NativeTimers();
 
   constructor(endpoint: Endpoint, start: Start) {
     this.#endpoint = endpoint;
@@ -77,14 +81,27 @@ export class Journal {
 
   /** Replays the function, delivers `answer` if there is one, and returns the replies that are new. */
   async step(answer?: Answer): Promise<Reply[]> {
-    if (answer !== undefined) this.#messages.push(JSON.stringify({ answer }));
+    if (answer !== undefined) {
+      await this.#fireTimers(answer.now);
+      this.#messages.push(JSON.stringify({ answer }));
+    }
     const request = this.#request(this.#messages);
-    const lines = await request.lines;
+    this.#exchange = request.exchange;
+    this.#timers = new NativeTimers();
+    const lines = await this.#timers.collect(request.lines, () => request.exchange.turnTime);
     const added = this.#compare(lines);
     this.#refuseSwap(request.captures);
     this.#captures = request.captures;
     this.#replies = lines;
     return added;
+  }
+
+  /** Throws if a timer of the runtime would have resumed the function before `now`. */
+  async #fireTimers(now: number): Promise<void> {
+    let bug: string | undefined;
+    if (this.#exchange !== undefined) this.#exchange.onLateBug = (_, { message }) => (bug = message);
+    await this.#timers.fire(now);
+    if (bug !== undefined) throw this.stuck(bug);
   }
 
   /** Replays the function, and runs an attempt. Its outcome is undefined if it was aborted. */
@@ -100,22 +117,26 @@ export class Journal {
     return { outcome, abort };
   }
 
-  #request(messages: string[]): { lines: Promise<string[]>; abort: () => void; captures: Captures } {
+  #request(messages: string[]): {
+    lines: Promise<string[]>;
+    abort: () => void;
+    captures: Captures;
+    exchange: Exchange;
+  } {
     const captures = new Captures();
-    let exchange: Exchange;
-    let finish: (body: string) => void;
-    const body = new Promise<string>((resolve) => {
-      finish = resolve;
-      exchange = this.#endpoint.open(skipMacs, collectInto(resolve));
-      exchange.onEffect = (effect) => captures.add(effect);
-      for (const message of messages) void exchange.receive(new TextEncoder().encode(`[${message}]\n`));
-      exchange.endInput();
-    });
+    let finish!: (body: string) => void;
+    const body = new Promise<string>((resolve) => (finish = resolve));
+    const exchange = this.#endpoint.open(skipMacs, collectInto(finish));
+    exchange.onEffect = (effect) => captures.add(effect);
+    // A timer that fires in real time says nothing about virtual time.
+    exchange.onLateBug = () => {};
+    for (const message of messages) void exchange.receive(new TextEncoder().encode(`[${message}]\n`));
+    exchange.endInput();
     const abort = () => {
       exchange.close();
       finish("");
     };
-    return { lines: body.then((text) => text.split("\n").slice(0, -1)), abort, captures };
+    return { lines: body.then((text) => text.split("\n").slice(0, -1)), abort, captures, exchange };
   }
 
   #refuseSwap(captures: Captures): void {
