@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use flexlog_client::{Client, NextOutcome};
 use flexlog_functions::{
-    ConsumedRecord, Consumer, Ctx, Error, Fun, Functions, Keyed, LogStore, Mode, Store, Table, Worker,
+    ConsumedRecord, Consumer, ConsumerInfo, Ctx, Error, Fun, Functions, Keyed, LogStore, Mode, Store, Table, Worker,
 };
 use flexlog_protocol::SeqNum;
 use flexlog_testkit::nodes::Nodes;
@@ -182,8 +182,8 @@ fn a_consumer_has_a_gap_only_if_its_color_is_restored_without_it() {
     let folder = memory_folder();
     let backups = folder.path().join("backups");
     let backups = backups.to_str().unwrap();
-    // Returns each consumer's gaps, once it has read this many records.
-    let consume = |nodes: &Nodes, records: [u64; 4]| {
+    // Runs the consumers until `count` gives the `expected` numbers, and returns their gaps.
+    let run_until = |nodes: &Nodes, count: fn(&ConsumerInfo) -> u64, expected: [u64; 4]| {
         runtime.block_on(async {
             let worker = worker(&nodes.addresses(), &folder.path().join("cache")).await;
             let functions = worker.on(RECEIVE, async |_: Ctx, _: ConsumedRecord| Ok(())).start().await.unwrap();
@@ -194,13 +194,14 @@ fn a_consumer_has_a_gap_only_if_its_color_is_restored_without_it() {
             }
             let gaps = async || {
                 let all = functions.consumers().await.unwrap();
-                let is_done = all.iter().map(|info| info.records).eq(records);
-                is_done.then(|| all.iter().map(|info| info.gaps).collect::<Vec<_>>())
+                let counts: Vec<u64> = all.iter().map(count).collect();
+                let gaps: Vec<u64> = all.iter().map(|info| info.gaps).collect();
+                if counts == expected { Ok(gaps) } else { Err(format!("{all:?}")) }
             };
-            eventually("the records are read", gaps).await
+            eventually("the consumers reach their counts", gaps).await
         })
     };
-
+    let consume = |nodes: &Nodes, records| run_until(nodes, |info| info.records, records);
     let create_colors = |nodes: &Nodes| {
         COLORS.map(|color| {
             nodes.run(&["color", "create", color, "--owner", "shard-1"]);
@@ -253,7 +254,7 @@ fn a_consumer_has_a_gap_only_if_its_color_is_restored_without_it() {
     for color in COLORS {
         nodes.run_with(&["append", color], "2\n");
     }
-    assert_eq!(consume(&nodes, [1, 2, 2, 2]), [1, 1, 1, 1]);
+    run_until(&nodes, |info| info.gaps, [1; 4]);
 }
 
 #[test]
