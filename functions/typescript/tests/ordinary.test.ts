@@ -6,10 +6,10 @@ import { randomUUID } from "node:crypto";
 import { test } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
 
-import { type Context, Failure, fn, keyed } from "flexlog-functions";
+import { type Context, Failure, fetchHandler, fn, keyed } from "flexlog-functions";
 import { TestWorker } from "flexlog-functions/testing";
 
-import { IDLE, answer, attempt, replies, start } from "./support/wire.js";
+import { IDLE, answer, attempt, gate, parseLines, post, replies, start } from "./support/wire.js";
 
 function call<O, I>(run: (ctx: Context, input: I) => Promise<O> | O, parse?: (input: unknown) => I) {
   return new TestWorker({ functions: [fn("f", run, { parse })], now: 0 }).call(fn<object, O>("f"), {});
@@ -351,4 +351,25 @@ test("a timer of the runtime makes a call stuck only if it would win a race in v
     return "done";
   });
   assert.equal(await loses, "done");
+});
+
+test("a timer that fires in a suspended run stops the call only if the next answer came later", async (t) => {
+  const outcome = async (now: number) => {
+    const [warned, onWarning] = gate();
+    t.mock.method(console, "warn", () => onWarning());
+    const [timeout, fire] = gate();
+    const timeouts = [timeout];
+    const f = fn("f", (ctx) => Promise.race([ctx.promise(), timeouts.pop() ?? gate()[0]]));
+    const handler = fetchHandler({ functions: [f], allowUnsigned: true });
+    const request = async (...messages: object[]) => {
+      const response = await handler(post([`${JSON.stringify(messages)}\n`]));
+      return parseLines(await response.text()).at(-1);
+    };
+    assert.deepEqual(await request(start("f")), IDLE);
+    fire();
+    await warned;
+    return request(start("f"), answer(0, "approved", { now }));
+  };
+  assert.deepEqual(await outcome(2000), { end: { done: "approved" } });
+  assert.match((await outcome(Date.now() + 3_600_000)).stuck.message, /or a timer/);
 });

@@ -208,25 +208,3 @@ for (const milliseconds of [50, 1500]) {
     await assert.rejects(client.result(id), /such as fetch\(\) or a timer/);
   });
 }
-
-test("a timer of the runtime that has lost its race leaves the call alone", withWorker, async (t) => {
-  const [warned, onWarning] = gate<void>();
-  t.mock.method(console, "warn", () => onWarning());
-  const [timeout, fire] = gate<void>();
-  const timeouts = [timeout];
-  const [raced, onRaced] = gate<void>();
-  const f = fn("f", async (ctx) => {
-    const first = await Promise.race([ctx.sleep(1500).then(() => "slept"), timeouts.pop() ?? gate<void>()[0]]);
-    onRaced();
-    return [first, await ctx.signal("end")];
-  });
-  const { client, deploy } = await startWorker(t);
-  await deploy([f]);
-  const id = await client.send(f);
-  await raced;
-  // The first run was suspended, and still waits for it.
-  fire();
-  await warned;
-  await client.signal(id, "end", 1);
-  assert.deepEqual(await client.result(id), ["slept", 1]);
-});
