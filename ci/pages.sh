@@ -82,7 +82,7 @@ go_tutorial() {
     cd "$folder/shop"
     blocks go.md go >main.go
     gofmt -d . | diff /dev/null - || fail "run gofmt on the program of go.md"
-    bash -ec "$(blocks go.md sh 1 | sed 's|REPOSITORY|flexlog.invalid/flexlog.git|')"
-    [[ -z ${1:-} ]] || go mod edit -replace "flexlog=$1"
+    local replacement=${1:-flexlog.invalid/flexlog.git/client/go@HEAD}
+    bash -ec "$(blocks go.md sh 1 | sed "s|REPOSITORY/client/go@HEAD|$replacement|")"
     run_tutorial go.md
 }
