@@ -119,7 +119,7 @@ impl Engine {
             Stop::Ended(answer) => {
                 let outcome = if answer.is_ok() { "done" } else { "failed" };
                 tracing::debug!(outcome, "ended");
-                self.metrics.ended.with_label_values(&[&function, outcome]).inc();
+                self.metrics.ended.with_label_values(&[function.as_str(), outcome]).inc();
                 let seconds = self.host.now().saturating_sub(began) as f64 / 1000.0;
                 self.metrics.seconds.with_label_values(&[&function]).observe(seconds);
                 self.state.lock().notify_listeners(id, &answer);
