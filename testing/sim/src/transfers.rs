@@ -49,7 +49,7 @@ pub(crate) struct Move {
     pub(crate) onto: Vec<usize>,
     /// Higher than that of any earlier move, too: a color that came by one may leave by the next.
     attempt: u64,
-    stage: Stage,
+    pub(crate) stage: Stage,
     /// Once the name is switched: the epoch that the target was to go on in.
     pub(crate) next: Option<Epoch>,
 }
