@@ -76,7 +76,7 @@ pub struct Common {
     /// The token and certificates.
     #[command(flatten)]
     pub credentials: CredentialArgs,
-    /// Print one JSON object per line, with payloads in base64.
+    /// Print one JSON object per line. Payloads of records are in base64.
     #[arg(long)]
     pub json: bool,
 }

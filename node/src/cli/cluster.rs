@@ -60,7 +60,7 @@ pub(crate) enum ClusterCommand {
     Recover(recover::RecoverArgs),
     /// Remove a shard that has lost all replicas, and delete its colors so that they can be restored.
     GiveUp(give_up::GiveUpArgs),
-    /// Finish an upgrade: compress SSD files from now on. The cluster can no longer be rolled back.
+    /// Finish an upgrade: turn on new formats, such as compressed SSD files. The cluster can no longer be rolled back.
     Finalize(finalize::FinalizeArgs),
 }
 
