@@ -154,16 +154,15 @@ impl SessionTable {
 
     /// The appends that the store has and no entry numbers. Sorted, so that the same history gives the same report.
     pub(crate) fn staged(&self, io: &Io) -> Vec<Staged> {
-        let mut staged = Vec::new();
-        for (id, session) in &self.open {
-            staged.extend(
-                session
-                    .staged()
-                    .map(|(seq, slot)| slot.report(Token { shard: io.shard, session: *id, seq }, io.compares_times)),
-            );
-        }
+        let mut staged: Vec<_> = self.open.keys().flat_map(|id| self.staged_in(*id, io)).collect();
         staged.sort_unstable_by_key(|staged| staged.token);
         staged
+    }
+
+    /// The staged appends of one session.
+    pub(crate) fn staged_in(&self, id: SessionId, io: &Io) -> impl Iterator<Item = Staged> {
+        let slots = self.open.get(&id).into_iter().flat_map(|session| session.staged());
+        slots.map(move |(seq, slot)| slot.report(Token { shard: io.shard, session: id, seq }, io.compares_times))
     }
 
     /// The sessions that were opened at or below `commit`, sorted.

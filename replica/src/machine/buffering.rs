@@ -101,6 +101,6 @@ impl Replica {
             Some(sessions.slot(token).filter(|it| it.state == SlotState::Buffered)?.report(token, compares_times))
         };
         let staged = self.io.writes.mark_reported().filter_map(report).collect();
-        self.state.report_staged(staged, &mut self.io);
+        self.report_new_appends(staged);
     }
 }

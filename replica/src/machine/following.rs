@@ -288,7 +288,7 @@ impl Replica {
             let view = self.state.log.view().filter(|_| self.is_current_member());
             self.staged_queries.on_staged(&durable, &self.state, view, &mut self.io);
         }
-        self.state.report_staged(staged, &mut self.io);
+        self.report_new_appends(staged);
         if let Some(lsn) = acked {
             self.io.send_leader(ToLeader::Acked(lsn));
         }

@@ -9,6 +9,9 @@
 //!
 //! The [`Seal`](crate::io::Seal) of its leader, and whether it is stopped, are independent of the role.
 
+use std::collections::BTreeSet;
+
+use flexlog_protocol::peer::Staged;
 use flexlog_protocol::{Lsn, View};
 
 use super::Replica;
@@ -60,6 +63,22 @@ impl Replica {
             (Role::Learner(_), _) | (Role::Member, true) | (Role::Outside, false) => {}
         }
         self.appenders.acknowledge_all_settled(view, &self.state, &mut self.io);
+    }
+
+    /// Reports appends that the store has just accepted.
+    ///
+    /// The leader ignores a learner's reports until it admits it, which the replica learns only later. Any report may be
+    /// the first that counts, so outside the view each includes the earlier appends of its sessions (I13).
+    pub(super) fn report_new_appends(&mut self, mut staged: Vec<Staged>) {
+        if !self.role.is_member() {
+            let sessions: BTreeSet<_> = staged.iter().map(|staged| staged.token.session).collect();
+            for id in sessions {
+                staged.extend(self.state.sessions.staged_in(id, &self.io));
+            }
+            staged.sort_unstable_by_key(|staged| staged.token);
+            staged.dedup_by_key(|staged| staged.token);
+        }
+        self.state.report_staged(staged, &mut self.io);
     }
 
     /// Stops serving clients: the local state may have diverged, and they can use another member.

@@ -94,6 +94,23 @@ fn a_fresh_replica_copies_the_settled_state_and_serves_once_it_is_in_the_view() 
 }
 
 #[test]
+fn outside_the_view_an_append_is_reported_with_its_predecessors() {
+    for (is_outside, expected) in [(false, vec![2]), (true, vec![1, 2])] {
+        let (mut harness, session) = Harness::serving();
+        harness.append(session, 1, "first");
+        harness.sync();
+        if is_outside {
+            harness.leader(ToMember::Learn { from: OTHER, behind: Lsn(harness.lsn) });
+        }
+        harness.append(session, 2, "second");
+        let outputs = harness.sync();
+        let [Output::ToLeader(envelope)] = &outputs[..] else { panic!("{outputs:?}") };
+        let ToLeader::Persisted(staged) = &envelope.message else { panic!("{outputs:?}") };
+        assert_eq!(Vec::from_iter(staged.iter().map(|staged| staged.token.seq)), expected);
+    }
+}
+
+#[test]
 fn a_donor_waits_for_the_requested_commit() {
     let (mut member, session) = Harness::serving();
     member.append(session, 1, "a");
