@@ -236,10 +236,8 @@ impl Replica {
                 "its store has no room for the state that it copied: give the replica a larger area, and start it again"
                     .into(),
             ),
-            Input::CheckpointWanted if self.may_write_checkpoint() => {
-let checkpoint = self.journal.checkpoint(&mut self.state, &mut self.io);
-self.io.persist(checkpoint); }
-Input::JournalReady { is_damaged } => self.on_journal_ready(is_damaged),
+            Input::CheckpointWanted if self.may_write_checkpoint() => self.write_checkpoint(),
+            Input::JournalReady { is_damaged } => self.on_journal_ready(is_damaged),
             Input::CheckpointRefused | Input::CheckpointWanted => {}
             Input::StoreFailed(why) => self.io.stop(why),
             Input::LeftOut => self.leave_view(),
@@ -683,6 +681,11 @@ Input::JournalReady { is_damaged } => self.on_journal_ready(is_damaged),
         // A learner may have only copied records, which no state covers yet.
         let has_state = if self.is_learning() { self.role.copied_upto().is_none() } else { self.commit() > Lsn(0) };
         has_state && !self.io.is_stopped()
+    }
+
+    fn write_checkpoint(&mut self) {
+        let checkpoint = self.journal.checkpoint(&mut self.state, &mut self.io);
+        self.io.persist(checkpoint);
     }
 
     /// Whether the repair backlog is so large that scrubbing should pause.

@@ -410,11 +410,16 @@ impl State {
 
     /// Replaces this state with a donor's, and sends its holes and trims to the store.
     pub(crate) fn install(&mut self, snapshot: Self, io: &mut Io) {
+        let trims = snapshot.trims_since(self);
         let old = std::mem::replace(self, snapshot);
         self.sessions.keep_staged_of(old.sessions, io);
         self.announce_removed(io);
-        // No local entry has these trims, only the store's part of the next checkpoint. Without them, the records would
-        // seem damaged once their space is reclaimed.
+        io.out.extend(trims);
+    }
+
+    /// The trims that a donor's state has, and the local state `old` lacks. A checkpoint must follow them: no local
+    /// entry has them, so the records would seem damaged once their space is reclaimed.
+    pub(crate) fn trims_since(&self, old: &Self) -> Vec<Output> {
         let moved = self.colors.trim_points().filter(|(color, upto)| old.colors.trim_point(*color) != Some(*upto));
         let mut trims: Vec<_> = moved.collect();
         // Colors that the shard forgot while this replica was outside the view.
@@ -422,7 +427,7 @@ impl State {
         let forgotten = old.colors.iter().filter(|(color, _)| is_newer && self.colors.get(*color).is_none());
         trims.extend(forgotten.filter_map(|(color, state)| Some((color, state.end()?.0.below()?))));
         trims.sort_unstable();
-        io.out.extend(trims.into_iter().map(|(color, upto)| Output::Trim { color, upto }));
+        trims.into_iter().map(|(color, upto)| Output::Trim { color, upto }).collect()
     }
 
     /// Sends the packed holes to the store, which does not persist them.

@@ -63,6 +63,8 @@ struct Transfer {
     /// Ranges whose writes the store may still refuse.
     written: Vec<CopyRange>,
     batch: Option<Batch>,
+    /// The store has the snapshot's trims.
+    is_trimmed: bool,
 }
 
 /// The received records of the first range below `covered`, held while they are checked against the store. An
@@ -186,6 +188,7 @@ impl Learner {
             remaining: remaining.into(),
             written: Vec::new(),
             batch: None,
+            is_trimmed: false,
         }));
         self.advance(io)
     }
@@ -285,6 +288,13 @@ impl Learner {
         let transfer = self.transfer().filter(|_| !io.writes.contains(Write::Copy))?;
         transfer.written.clear();
         if transfer.remaining.is_empty() { self.advance(io) } else { None }
+    }
+
+    /// The snapshot's trims that the local state lacks. Each copy returns them once.
+    pub(crate) fn take_trims(&mut self, own: &State) -> Vec<Output> {
+        let Some(transfer) = self.transfer().filter(|it| !it.is_trimmed) else { return Vec::new() };
+        transfer.is_trimmed = true;
+        transfer.snapshot.state.trims_since(own)
     }
 
     /// Called when the store had no space for copied records. They are requested again after a delay, and answers in

@@ -93,9 +93,16 @@ impl Replica {
 
     /// Called when the store has no space for copied records. Staged appends pin their segments until they are
     /// numbered, and a learner's are not numbered before the copy ends, so it drops them.
+    ///
+    /// The donor's trims cannot wait for the end of the copy either. They are committed, so even if the copy is aborted,
+    /// the replica serves again only with a log that has them.
     pub(super) fn on_copy_refused(&mut self) {
-        if self.is_learning() {
-            self.drop_staged(|_| true);
+        let Role::Learner(learner) = &mut self.role else { return };
+        let trims = learner.take_trims(&self.state);
+        self.drop_staged(|_| true);
+        if !trims.is_empty() && self.may_write_checkpoint() {
+            self.io.out.extend(trims);
+            self.write_checkpoint();
         }
         self.step_learner(Learner::on_refused);
     }

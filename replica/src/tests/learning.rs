@@ -393,6 +393,22 @@ fn a_learner_without_space_drops_its_staged_appends() {
 }
 
 #[test]
+fn a_learner_without_space_applies_the_trims_of_its_donor_once() {
+    let (mut member, session) = Harness::serving();
+    let (mut learner, _) = Harness::serving();
+    settle_records(&mut member, session, 5);
+    settle_records(&mut learner, session, 3);
+    member.commit(Body::Trim { color: COLOR, upto: n(1, 2) });
+    let sent = learner.leader(ToMember::Learn { from: OTHER, behind: Lsn(member.lsn) });
+    let trim = Output::Trim { color: COLOR, upto: n(1, 2) };
+    assert!(!copy(&mut learner, &mut member, sent).contains(&trim));
+    learner.written.clear();
+    assert_eq!(learner.step(Input::CopyRefused), [trim]);
+    assert_eq!(learner.step(Input::CopyRefused), []);
+    assert!(matches!(learner.written[..], [Persist::Checkpoint { upto, .. }] if upto == Lsn(learner.lsn)));
+}
+
+#[test]
 fn a_learner_refuses_an_append_whose_session_was_closed_meanwhile() {
     let (mut member, session) = Harness::serving();
     let (mut learner, _) = Harness::serving();
