@@ -109,7 +109,10 @@ impl Replayed {
             }
         }
         let may_be_staged = found.may_be_staged();
-        replayed.staged.retain(|token, (address, ..)| may_be_staged(*address) || replayed.restaged.contains(token));
+        let is_staged = |token: &Token, address| may_be_staged(address) || replayed.restaged.contains(token);
+        for (token, (address, ..)) in replayed.staged.extract_if(|token, (address, ..)| !is_staged(token, *address)) {
+            replayed.segments.note_dropped(token, address.generation);
+        }
         replayed.staged_marks.retain(|token, _| replayed.staged.contains_key(token));
         for (_, at, _) in replayed.staged.values() {
             replayed.segments.get_mut(layout::slot_of(at.entry, reader.segment_bytes)).staged_bytes += at.bytes;
@@ -213,7 +216,7 @@ impl Replayed {
         (0..records).filter_map(|nth| Some((nth, first.plus(nth).filter(|number| is_missing(*number))?))).collect()
     }
 
-    fn apply_staged(&mut self, StoredEntry { address, at, body, .. }: StoredEntry<'_>) -> Option<()> {
+    fn apply_staged(&mut self, StoredEntry { address, slot, at, body, .. }: StoredEntry<'_>) -> Option<()> {
         let meta = StagedMeta::decode(body)?;
         let staged = meta.staged;
         if meta.is_marked() {
@@ -224,7 +227,9 @@ impl Replayed {
         }
         let sums = AppendSums::of_stored(meta, body);
         let location = StagedAt { sums, ..StagedAt::new(at, staged.color, staged.records, body.len()) };
-        self.staged.insert(staged.token, (address, location, staged));
+        if let Some((original, ..)) = self.staged.insert(staged.token, (address, location, staged)) {
+            self.segments.note_replacement(slot, original.generation);
+        }
         Some(())
     }
 
@@ -244,7 +249,7 @@ impl Replayed {
         let before = self.index.find(color, number);
         if let Some(before) = before {
             let generation = self.segments.get(layout::slot_of(before.entry(), self.segment_bytes)).generation;
-            self.segments.note_repair(stored.slot, generation);
+            self.segments.note_replacement(stored.slot, generation);
         }
         if self.has_moved(stored.address.generation) {
             // The repaired copy is in an SSD file.

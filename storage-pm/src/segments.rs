@@ -1,15 +1,18 @@
 //! The segments of an area: which are in use, what pins them, and which can be freed.
 //!
 //! A segment is *pinned* by indexed records (neither trimmed nor moved to an SSD file), by the `Assign`s of such
-//! records, by staged records, by a repaired record whose damaged original still exists, and by shard-log entries until
-//! a checkpoint covers them. Appends that were numbered after the checkpoint pin their segments too, because recovery
+//! records, by staged records, by a replacement whose original still exists, and by shard-log entries until a
+//! checkpoint covers them. Appends that were numbered after the checkpoint pin their segments too, because recovery
 //! must report their conditions and tags. Truncated entries pin nothing, as long as checkpoints list the truncation.
+//!
+//! A *replacement* is a repaired record, or an append that is staged again after it was dropped or relocated. Without it
+//! recovery would give its numbers to the original, which may be damaged, or have a clone's records.
 //!
 //! An unpinned segment is free once a checkpoint that omits it is durable. Segments are freed in any order, so an old
 //! color does not pin the segments after its own.
 
-use flexlog_protocol::{Color, Lsn, SeqNum};
-use rustc_hash::FxHashMap;
+use flexlog_protocol::{Color, Lsn, SeqNum, Token};
+use rustc_hash::{FxHashMap, FxHashSet};
 
 use crate::layout::LogAddress;
 
@@ -100,9 +103,8 @@ pub(crate) struct Segment {
     pub(crate) moving: bool,
     /// It has an unreadable record, so it cannot move.
     pub(crate) has_unreadable_record: bool,
-    /// Generations of the segments whose damaged records were repaired in this one. While any of them is live, recovery
-    /// must find the repairs.
-    pub(crate) repaired_generations: Vec<u32>,
+    /// Generations of the segments that have the originals of its replacements.
+    pub(crate) replaced_generations: Vec<u32>,
     /// Some of its shard-log entries were truncated.
     pub(crate) has_truncated_entries: bool,
 }
@@ -121,6 +123,8 @@ pub(crate) struct Segments {
     /// A stack of the free slots.
     free: Vec<usize>,
     pending_free: usize,
+    /// The dropped appends that are still in the area, each with the generation of its segment.
+    dropped: FxHashMap<Token, u32>,
 }
 
 impl Segments {
@@ -207,11 +211,27 @@ impl Segments {
         self.list[slot] = Segment { state: SegmentState::Live, generation, end, ..Segment::default() };
     }
 
-    /// Notes that a record in the segment `slot` repairs one in the segment of `generation`.
-    pub(crate) fn note_repair(&mut self, slot: usize, generation: u32) {
+    /// Notes that a record in the segment `slot` replaces one in the segment of `generation`.
+    pub(crate) fn note_replacement(&mut self, slot: usize, generation: u32) {
         let segment = &mut self.list[slot];
-        if segment.generation != generation && !segment.repaired_generations.contains(&generation) {
-            segment.repaired_generations.push(generation);
+        if segment.generation != generation && !segment.replaced_generations.contains(&generation) {
+            segment.replaced_generations.push(generation);
+        }
+    }
+
+    /// Notes that an append in the segment of `generation` is no longer staged, and has no numbers.
+    pub(crate) fn note_dropped(&mut self, token: Token, generation: u32) {
+        self.dropped.insert(token, generation);
+    }
+
+    /// Notes that an append of `bytes` is staged in the segment `slot`.
+    #[inline]
+    pub(crate) fn note_staged(&mut self, slot: usize, token: Token, bytes: u32) {
+        self.list[slot].staged_bytes += bytes;
+        if !self.dropped.is_empty()
+            && let Some(generation) = self.dropped.remove(&token)
+        {
+            self.note_replacement(slot, generation);
         }
     }
 
@@ -244,7 +264,7 @@ impl Segments {
                 || segment.lsn > upto
                 // Recovery must report the marks of appends that were numbered after the checkpoint.
                 || segment.numbered_lsn > upto
-                || segment.repaired_generations.iter().any(|other| self.is_live(*other))
+                || segment.replaced_generations.iter().any(|other| self.is_live(*other))
                 || segment.pinning_spans().any(|(color, span)| has_records(color, span));
             (!is_pinned).then_some(slot)
         })
@@ -304,6 +324,8 @@ impl Segments {
             self.list[*slot].state = SegmentState::PendingFree(address);
         }
         self.pending_free += slots.len();
+        let freed: FxHashSet<u32> = slots.iter().map(|slot| self.list[*slot].generation).collect();
+        self.dropped.retain(|_, generation| !freed.contains(generation));
     }
 
     /// Frees the segments that waited for an address up to `fenced`. Returns their number.

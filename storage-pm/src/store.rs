@@ -316,9 +316,15 @@ impl<D: Device> ReplicaStore<D> {
     fn note_staged(&mut self, token: Token, staged: StagedAt) {
         if let Some(old) = self.staged.insert(token, staged) {
             debug_assert!(false, "{token} was staged twice");
-            self.log.segment_of(old.entry).staged_bytes -= old.bytes;
+            self.note_dropped(token, old);
         }
-        self.log.segment_of(staged.entry).staged_bytes += staged.bytes;
+        self.log.segments.note_staged(self.log.slot_of(staged.entry), token, staged.bytes);
+    }
+
+    /// Registers that a copy of an append is no longer staged, and gets no numbers.
+    fn note_dropped(&mut self, token: Token, old: StagedAt) {
+        self.log.segment_of(old.entry).staged_bytes -= old.bytes;
+        self.log.segments.note_dropped(token, self.log.address_of(old.entry).generation);
     }
 
     /// The number of segments to fill before a checkpoint is a small share of the writes; 0 for a small checkpoint.
@@ -610,7 +616,7 @@ impl<D: Device> LogStore for ReplicaStore<D> {
         for token in tokens {
             self.marked.remove(token);
             if let Some(staged) = self.staged.remove(*token) {
-                self.log.segment_of(staged.entry).staged_bytes -= staged.bytes;
+                self.note_dropped(*token, staged);
                 self.since.trims += 1;
             }
         }

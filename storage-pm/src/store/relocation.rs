@@ -57,7 +57,7 @@ impl<D: Device> ReplicaStore<D> {
             codec::put_staged_head(self.log.begin(), &append);
             let entry = self.log.finish_with(Kind::Staged, ENTRY_HEADER + body_len, append.records())?;
             self.staged.remove(token);
-            self.log.segments.get_mut(slot).staged_bytes -= old.bytes;
+            self.note_dropped(token, old);
             self.note_staged(token, StagedAt::new(entry, old.color, old.records, body_len));
         }
         Ok(())

@@ -52,7 +52,7 @@ impl<D: Device> ReplicaStore<D> {
             // Let the segment try to move again. The move finds any other damaged record.
             old.has_unreadable_record = false;
             let generation = old.generation;
-            self.log.segments.note_repair(slot, generation);
+            self.log.segments.note_replacement(slot, generation);
         } else {
             record.tags().iter().for_each(|tag| self.index.tag(color, number, tag));
         }

@@ -507,3 +507,45 @@ fn a_tag_trim_does_not_bring_back_the_damage_that_a_repair_hides() {
     let read = world.store.read_through(Query::new(color, n(0)..n(1)), &mut Vec::new());
     assert!(read.is_ok(), "{read:?}");
 }
+
+/// Clones may send different records under one token. The replica then drops its copy, and stages the numbered one.
+#[test]
+fn a_dropped_append_never_gets_the_numbers_of_its_replacement() {
+    for restart_after in [None, Some("drop"), Some("assign")] {
+        let mut world = World::new(1);
+        let checkpoint_and_restart = |world: &mut World| {
+            world.store.checkpoint(Lsn(world.lsn), b"state").unwrap();
+            fence_and_wait(&mut world.store);
+            world.store = open_tiered(&world.media, &world.folder, small()).unwrap().0;
+        };
+        // Staged appends keep the segments of the dropped append and of the `Assign`, but not the one between them.
+        let pin = |seq| append(seq, 3, &[vec![0; 2500]]);
+        world.store.stage(&append(100, 2, &[b"dropped".to_vec()])).unwrap();
+        world.store.stage(&pin(101)).unwrap();
+        world.store.drop_staged(&[token(100)]);
+        if restart_after == Some("drop") {
+            checkpoint_and_restart(&mut world);
+        }
+        let numbered = append(100, 2, &[vec![200; 2500]]);
+        world.store.stage(&numbered).unwrap();
+        world.store.stage(&pin(102)).unwrap();
+        world.put(Body::Assign(vec![Assign::one(token(100), Color(2), n(0), 1)]));
+        if restart_after == Some("assign") {
+            checkpoint_and_restart(&mut world);
+        }
+        world.seq = world.lsn;
+        fill(&mut world, 15);
+        world.work();
+        checkpoint_and_restart(&mut world);
+        let read = read_all(&world.store, 2);
+        assert!(read == [(n(0), numbered.records()[0].clone())], "restart after {restart_after:?}: {read:?}");
+
+        let pinned = world.store.usage().segments;
+        world.store.drop_staged(&[token(101), token(102)]);
+        for _ in 0..2 {
+            world.work();
+            checkpoint_and_restart(&mut world);
+        }
+        assert!(world.store.usage().segments + 2 <= pinned, "{pinned} segments, and then {:?}", world.store.usage());
+    }
+}
