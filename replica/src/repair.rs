@@ -447,9 +447,8 @@ impl RepairHandler<'_> {
         let Damage { color, number, end, .. } = self.repairs.running[at].damage;
         let covered = self.accept(color, number..end, records);
         if covered == number {
-            let will_be_removed =
-                Some(number) <= self.state.log.uncommitted_tag_trim(color) || self.state.log.will_remove(color, number);
-            return self.on_refused(from, copy, !will_be_removed);
+            // An empty answer shows a removal that is not committed here yet. A member that has lost a record says so.
+            return self.on_refused(from, copy, !records.is_empty());
         }
         let records = &records[..records.partition_point(|(found, _)| *found < covered)];
         let repair = self.repairs.running.remove(at);

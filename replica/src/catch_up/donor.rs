@@ -8,6 +8,7 @@ use rustc_hash::{FxHashMap, FxHashSet};
 
 use super::COPY_LIMIT;
 use super::snapshots::Snapshots;
+use crate::color::NumberStatus;
 use crate::internal::Output;
 use crate::io::{Io, Limit};
 use crate::message::{CopyPurpose, FetchId, Records};
@@ -155,6 +156,14 @@ impl CopyRequest {
                 && state.trim_horizon(self.color) < Some(self.from)
     }
 
+    /// Whether the first number has a record that no local entry removes. The peer cannot tell, since it may lag.
+    fn must_have_record(self, state: &State) -> bool {
+        let Self { color, from, .. } = self;
+        state.colors.get(color).is_some_and(|it| it.status_of(from) == NumberStatus::Record)
+            && Some(from) > state.tags.may_lack_upto(color).max(state.log.uncommitted_tag_trim(color))
+            && !state.log.will_remove(color, from)
+    }
+
     pub(crate) fn refuse(self, why: String, damaged: bool, io: &mut Io) {
         io.send_peer(self.peer, PeerMessage::CannotCopy { copy: self.copy, why, damaged });
     }
@@ -163,6 +172,9 @@ impl CopyRequest {
         let Self { peer, copy, color, from, upto } = self;
         if !self.can_be_served(is_member, state) {
             return self.refuse(format!("{color}/{from} was trimmed meanwhile"), false, io);
+        }
+        if self.purpose() == CopyPurpose::Repair && records.is_empty() && self.must_have_record(state) {
+            return self.refuse(format!("replica {} lacks {color}/{from}", io.id), true, io);
         }
         // The read may have stopped before the end of the range, so more records may follow.
         let covered = records.last().map_or(upto, |(number, _)| number.above().min(upto));

@@ -88,6 +88,34 @@ fn a_record_repaired_during_a_read_is_read_again() {
     assert_has_record(&harness.fetch(), 1, "p1");
 }
 
+/// The answer of a member that lacks the record 1.1, and has committed `removal`.
+fn answer_without_record(copy: u64, removal: Option<Body>) -> PeerMessage {
+    let (mut member, session) = view_of_three();
+    // The trim of an unused tag has no effect.
+    send(&mut member, &tagged(session, 4, None, &["a"]));
+    member.sync();
+    member.commit(assign(session, 4, n(1, 3)));
+    removal.into_iter().for_each(|body| _ = member.commit(body));
+    member.records.remove(&(COLOR, n(1, 1)));
+    member.step(from_peer(OTHER, PeerMessage::CopyRead { copy, color: COLOR, from: n(1, 1), upto: n(1, 2) }));
+    let Some(Output::ToPeer { message, .. }) = member.fetch().pop() else { panic!("no answer") };
+    message
+}
+
+#[test]
+fn a_lagging_replica_does_not_report_a_removed_record_as_lost() {
+    let tag = Tag::new("a").unwrap();
+    let tag_trim = Body::Note(flexlog_protocol::Note::TrimTag { color: COLOR, tag, upto: n(1, 1), forget: false });
+    for removal in [tag_trim, Body::Hole { color: COLOR, first: n(1, 1), count: 1 }] {
+        let (mut harness, _) = view_of_three();
+        harness.damaged.insert((COLOR, n(1, 1)));
+        let (copy, ..) = copy_request(&harness.read(n(1, 1)));
+        let answer = answer_without_record(copy, Some(removal));
+        assert_eq!(copy_request(&harness.step(from_peer(OTHER, answer.clone()))).1, THIRD);
+        assert_eq!(harness.step(from_peer(THIRD, answer)), []);
+    }
+}
+
 #[test]
 fn a_record_is_lost_only_when_no_member_has_an_intact_copy() {
     let (mut harness, _) = view_of_three();
@@ -97,8 +125,7 @@ fn a_record_is_lost_only_when_no_member_has_an_intact_copy() {
     let (again, to, ..) = copy_request(&harness.step(from_peer(OTHER, damaged_reply(copy))));
     assert_eq!((again, to), (copy, THIRD));
     // A member that lacks a settled record has no intact copy either.
-    let none = PeerMessage::Copied { copy, color: COLOR, records: vec![], covered: n(1, 2), condition: None };
-    let outputs = harness.step(from_peer(THIRD, none));
+    let outputs = harness.step(from_peer(THIRD, answer_without_record(copy, None)));
     let [Output::Lost(lost), Output::Answer { answer: Answer::Failed { id: 9, why: Failure::Unreadable(why) }, .. }] =
         &outputs[..]
     else {
