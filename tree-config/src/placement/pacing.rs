@@ -10,7 +10,7 @@ use super::survey::{NodeInfo, Survey};
 
 /// A leader forgets a drain when it fails over, so the request is repeated at this interval.
 const DRAIN_EVERY: u64 = 2 * SECOND;
-/// How long a running replica may stay outside its view before a drain that it may be under is cancelled.
+/// How long a running replica may seem to be under a forgotten drain before that is cancelled.
 const READMIT_AFTER: u64 = 30 * SECOND;
 /// The longest delay before a node that keeps losing a shard's replica gets another.
 const MAX_REFILL_DELAY: u64 = 600 * SECOND;
@@ -45,7 +45,7 @@ pub(super) struct Pacing {
     handovers: BTreeMap<(Position, Uuid), Backoff>,
     /// When each replica may be drained again.
     drains: BTreeMap<ReplicaId, Time>,
-    /// When each running replica outside its view is due to be readmitted.
+    /// When each replica that may be under a forgotten drain is due to be readmitted.
     readmissions: BTreeMap<ReplicaId, Time>,
 }
 
@@ -54,6 +54,8 @@ impl Pacing {
         self.now = now;
         let mut readmissions = BTreeMap::new();
         for shard in &survey.shards {
+            // A leader drops all drained members or none, so a forgotten drain may block that of another member.
+            let is_draining = shard.replicas.iter().any(|it| it.is_member && self.drains.contains_key(&it.id));
             for replica in &shard.replicas {
                 let Some(state) = survey.nodes[replica.node].state else { continue };
                 let key = (shard.id(), state.process);
@@ -65,11 +67,12 @@ impl Pacing {
                         losses.newest = replica.id;
                         losses.backoff.extend(now, MAX_REFILL_DELAY);
                     }
-                } else if replica.is_good() {
-                    if self.losses.get(&key).is_some_and(|losses| losses.newest < replica.id) {
-                        self.losses.remove(&key);
-                    }
-                } else if replica.is_running && replica.is_kept {
+                    continue;
+                }
+                if replica.is_good() && self.losses.get(&key).is_some_and(|losses| losses.newest < replica.id) {
+                    self.losses.remove(&key);
+                }
+                if replica.is_running && replica.is_kept && (!replica.is_good() || is_draining) {
                     let due = self.readmissions.get(&replica.id).copied();
                     readmissions.insert(replica.id, due.unwrap_or(now.after(READMIT_AFTER)));
                 }

@@ -293,6 +293,18 @@ fn a_forgotten_drain_is_cancelled() {
 }
 
 #[test]
+fn a_forgotten_drain_does_not_block_that_of_another_member() {
+    let mut world = stable("---", Some(1));
+    for replica in (1..=3).map(ReplicaId) {
+        world.execute(&Action::Drain { replica, leader: String::new(), is_drained: true });
+    }
+    world.set_settings(settings(2, Some(1)));
+    let actions = world.settle();
+    assert!(actions.iter().any(|action| matches!(action, Action::Drain { is_drained: false, .. })), "{actions:?}");
+    assert_eq!(world.tree().replicas.len(), 2);
+}
+
+#[test]
 fn a_new_shard_that_loses_all_replicas_is_discarded() {
     let mut world = stable("---", Some(1));
     world.set_settings(settings(3, Some(2)));
