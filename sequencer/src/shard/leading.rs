@@ -303,12 +303,11 @@ impl Leading {
             }
             // A learner may know a color that the shard has forgotten, which these messages would recreate. It fails
             // the corresponding client requests when it begins to copy.
-            ToLeader::Trim { color, .. } | ToLeader::Note(Note::TrimTag { color, .. })
+            ToLeader::Trim { color, .. }
+            | ToLeader::TailAsk { color, .. }
+            | ToLeader::Note(Note::TrimTag { color, .. })
                 if is_learner && self.numbering.is_untouched(color) =>
             {
-                cx.ignored.stale += 1;
-            }
-            ToLeader::TailAsk { color, .. } if is_learner && color.is_wide() && self.numbering.is_untouched(color) => {
                 cx.ignored.stale += 1;
             }
             ToLeader::Trim { color, upto } => self.numbering.trim(color, upto),

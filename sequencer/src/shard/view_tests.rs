@@ -448,6 +448,19 @@ fn a_slow_learner_copies_again_and_a_silent_one_is_aborted() {
 }
 
 #[test]
+fn the_owner_is_not_asked_for_a_color_that_only_a_learner_knows() {
+    let mut rig = Rig::serving(&[A, B], 2);
+    rig.input(Input::Present(D));
+    rig.wait(0);
+    rig.receive(D, ToLeader::Sealed(Box::new(report(3))));
+    for (from, colors) in [(D, None), (A, Some(vec![RED]))] {
+        rig.receive(from, ToLeader::TailAsk { ask: 1, color: RED });
+        let asked = colors.map(|colors| Output::Parent(ToParent::Tails { round: 1, colors }));
+        assert_eq!(rig.flush(), Vec::from_iter(asked));
+    }
+}
+
+#[test]
 fn a_learner_that_restarts_is_aborted() {
     let mut rig = Rig::serving(&[A, B], 2);
     rig.learner_follows(11);
