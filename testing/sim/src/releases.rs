@@ -7,7 +7,6 @@ use flexlog_replica::ConnId;
 use flexlog_replica::internal::Input;
 
 use crate::client::nth_tag;
-use crate::transfers::Stage;
 use crate::versions::Versions;
 use crate::world::World;
 
@@ -24,8 +23,7 @@ impl World {
         if self.kind.versions != Versions::New || color.is_wide() || !self.chooser.fork().one_in(6) {
             return None;
         }
-        // Late imports get void numbers in a target that is open but has no name yet, so that no client can address it.
-        if self.transfers.running().is_some_and(|running| running.target == color && running.stage == Stage::Copying) {
+        if self.transfers.is_unnamed(color) {
             return None;
         }
         let tags: Vec<_> = (0..3).filter_map(nth_tag).collect();

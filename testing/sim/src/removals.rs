@@ -18,7 +18,7 @@ impl World {
     pub(crate) fn racing_removal(&mut self, at: usize, message: &ToMember) -> Option<Input> {
         let ToMember::Entries { entries, .. } = message else { return None };
         let color = entries.iter().flat_map(|entry| runs(entry)).next()?.color;
-        if self.chooser.fork().below(5) != 1 {
+        if self.chooser.fork().below(5) != 1 || self.transfers.is_unnamed(color) {
             return None;
         }
         Some(Input::Request { from: CONN, request: self.draw_removal(at, color, 1)? })

@@ -49,7 +49,7 @@ pub(crate) struct Move {
     pub(crate) onto: Vec<usize>,
     /// Higher than that of any earlier move, too: a color that came by one may leave by the next.
     attempt: u64,
-    pub(crate) stage: Stage,
+    stage: Stage,
     /// Once the name is switched: the epoch that the target was to go on in.
     pub(crate) next: Option<Epoch>,
 }
@@ -83,6 +83,11 @@ impl Transfers {
 
     pub(crate) fn running(&mut self) -> Option<&mut Move> {
         self.moves.last_mut().filter(|it| it.stage != Stage::Over)
+    }
+
+    /// Whether no client can address a color yet. It may already be open, and give void numbers to late imports.
+    pub(crate) fn is_unnamed(&self, color: Color) -> bool {
+        self.moves.last().is_some_and(|it| it.target == color && it.stage == Stage::Copying)
     }
 }
 
