@@ -358,16 +358,12 @@ impl RepairHandler<'_> {
             }
             return self.retry_after_trim(repair.waiting.into_iter().map(|(_, read)| read));
         }
-        // An overlapping repair may have written it meanwhile.
-        let was_repaired = self.repairs.was_repaired(color, number);
         let repair = &mut self.repairs.running[at];
         let now = self.io.now;
         let members = self.state.log.view().into_iter().flat_map(|view| &view.members).copied();
-        // A read by tag scans the SSD files between the area's records with that tag. So it meets a damaged block again
-        // even if the area has repaired copies of its other records, which a read by number finds.
-        let is_by_tag = repair.waiting.iter().any(|(_, read)| read.tag(self.readers).is_some());
-        let own = (is_by_tag || was_repaired).then_some(self.io.id);
-        let mut sources = members.filter(|id| *id != self.io.id).chain(own);
+        // This member comes last. Scrubs and reads by tag meet a damaged block again even if some of its records have
+        // repaired copies, which a read by number finds.
+        let mut sources = members.filter(|id| *id != self.io.id).chain([self.io.id]);
         repair.asked = sources.find(|id| !repair.lacking.contains(id) && !repair.unresponsive.contains(id));
         if let Some(peer) = repair.asked {
             repair.retry_at = now.after(REPLY_TIMEOUT_MICROS);

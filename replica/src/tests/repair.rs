@@ -112,7 +112,8 @@ fn a_lagging_replica_does_not_report_a_removed_record_as_lost() {
         let (copy, ..) = copy_request(&harness.read(n(1, 1)));
         let answer = answer_without_record(copy, Some(removal));
         assert_eq!(copy_request(&harness.step(from_peer(OTHER, answer.clone()))).1, THIRD);
-        assert_eq!(harness.step(from_peer(THIRD, answer)), []);
+        assert_eq!(copy_request(&harness.step(from_peer(THIRD, answer))).1, ME);
+        assert_eq!(harness.step(from_peer(ME, damaged_reply(copy))), []);
     }
 }
 
@@ -125,7 +126,8 @@ fn a_record_is_lost_only_when_no_member_has_an_intact_copy() {
     let (again, to, ..) = copy_request(&harness.step(from_peer(OTHER, damaged_reply(copy))));
     assert_eq!((again, to), (copy, THIRD));
     // A member that lacks a settled record has no intact copy either.
-    let outputs = harness.step(from_peer(THIRD, answer_without_record(copy, None)));
+    assert_eq!(copy_request(&harness.step(from_peer(THIRD, answer_without_record(copy, None)))).1, ME);
+    let outputs = harness.step(from_peer(ME, damaged_reply(copy)));
     let [Output::Lost(lost), Output::Answer { answer: Answer::Failed { id: 9, why: Failure::Unreadable(why) }, .. }] =
         &outputs[..]
     else {
@@ -171,7 +173,8 @@ fn an_unreachable_member_is_skipped_and_a_late_answer_is_accepted() {
     let (copy, ..) = copy_request(&harness.read(n(1, 1)));
     assert_eq!(copy_request(&harness.step(Input::PeerReplaced(OTHER))).1, THIRD);
     harness.now = harness.replica.next_deadline().unwrap();
-    assert_eq!(harness.step(Input::Tick), [], "all were asked; they are asked again later");
+    assert_eq!(copy_request(&harness.step(Input::Tick)).1, ME);
+    assert_eq!(harness.step(from_peer(ME, damaged_reply(copy))), [], "all were asked; they are asked again later");
     assert_has_record(&harness.step(from_peer(THIRD, copied(copy, 1, "p1"))), 1, "p1");
 }
 
@@ -299,25 +302,24 @@ fn a_damaged_record_trimmed_during_a_read_is_answered_as_trimmed() {
 }
 
 #[test]
-fn a_sole_member_reports_the_loss_at_once() {
+fn a_sole_member_reports_the_loss_unless_it_has_another_copy() {
     let mut harness = Harness::fresh();
     harness.seal(1);
     harness.commit(Body::NewView(View { number: ViewNumber(1), members: vec![ME] }));
     let session = harness.open_session(1);
     harness.settle(session, 1, "p0", n(1, 0));
     harness.damaged.insert((COLOR, n(1, 0)));
-    let outputs = harness.read(n(1, 0));
+    let (copy, ..) = copy_request(&harness.read(n(1, 0)));
+    let outputs = harness.step(from_peer(ME, damaged_reply(copy)));
     assert!(
         matches!(
             &outputs[..],
-            [
-                Output::Damaged(_),
-                Output::Lost(_),
-                Output::Answer { answer: Answer::Failed { why: Failure::Unreadable(_), .. }, .. },
-            ]
+            [Output::Lost(_), Output::Answer { answer: Answer::Failed { why: Failure::Unreadable(_), .. }, .. },]
         ),
         "{outputs:?}"
     );
+    let (copy, ..) = copy_request(&harness.read(n(1, 0)));
+    assert_has_record(&harness.step(from_peer(ME, copied(copy, 0, "p0"))), 0, "p0");
 }
 
 #[test]
