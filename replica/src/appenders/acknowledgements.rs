@@ -21,9 +21,9 @@ pub(crate) struct Acknowledgements(BTreeMap<(ViewNumber, ConnId), (View, Vec<Ass
 
 impl Acknowledgements {
     /// Adds the entry at `lsn`, which is persisted here with its records.
-    pub(crate) fn add(&mut self, lsn: Lsn, appenders: &Appenders, state: &State) {
+    pub(crate) fn add(&mut self, lsn: Lsn, appenders: &Appenders, state: &State, io: &Io) {
         let runs = state.log.uncommitted_at(lsn).map(|entry| runs_of(entry)).unwrap_or_default();
-        let Some(view) = runs.first().and_then(|_| state.log.view_at(lsn)) else { return };
+        let Some(view) = runs.first().and_then(|_| view_to_acknowledge(lsn, state, io)) else { return };
         for run in runs {
             let Some(session) = state.sessions.open.get(&run.token.session) else { continue };
             for to in appenders.connections.of(run.token.session) {
@@ -42,6 +42,15 @@ impl Acknowledgements {
             send_appended(to, view, false, runs, sessions, io);
         }
     }
+}
+
+/// The view whose members together acknowledge the uncommitted entry at `lsn`.
+///
+/// An earlier leader's entry waits for its commit instead. It may have arrived here only after a new member copied this
+/// log, so all members of its view may have it although one of the current view does not.
+pub(super) fn view_to_acknowledge<'a>(lsn: Lsn, state: &'a State, io: &Io) -> Option<&'a View> {
+    let is_current = state.log.uncommitted_at(lsn)?.epoch == io.seal.leader()?.epoch;
+    state.log.view_at(lsn).filter(|_| is_current)
 }
 
 /// Tells a client the numbers of its appends, and which of them are void.
@@ -75,8 +84,8 @@ impl Appenders {
         }
     }
 
-    /// Resends all settled numbers that clients may still wait for, once a new view has committed. Appends of older
-    /// views are settled now, and a member of such a view may have left without answering.
+    /// Resends all settled numbers that clients may still wait for, once a `NewView` has committed. Appends of
+    /// earlier views and leaders are settled now, and a member may have left or been sealed without answering.
     pub(crate) fn acknowledge_all_settled(&self, view: &View, state: &State, io: &mut Io) {
         for (id, to) in self.connections.iter() {
             let Some(session) = state.sessions.get(id) else { continue };

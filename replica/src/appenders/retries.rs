@@ -9,7 +9,7 @@ use flexlog_protocol::internal::Answer;
 use flexlog_protocol::{Append, Assign, Lsn, SessionId, Token, limits};
 
 use super::Appenders;
-use super::acknowledgements::send_appended;
+use super::acknowledgements::{send_appended, view_to_acknowledge};
 use crate::catch_up::donor::PullRequest;
 use crate::io::Io;
 use crate::log::ShardLog;
@@ -71,7 +71,7 @@ impl Retries {
             send_appended(self.from, view.clone(), true, self.settled, &state.sessions, io);
         }
         for (lsn, run) in self.unsettled {
-            if let Some(view) = state.log.view_at(lsn) {
+            if let Some(view) = view_to_acknowledge(lsn, state, io) {
                 send_appended(self.from, view.clone(), false, vec![run], &state.sessions, io);
             }
         }
@@ -164,8 +164,13 @@ impl Appenders {
                     io.answer(from, Answer::NotStored { token, member: io.id })
                 }
                 (Some(_), None) if is_readable && is_closed => io.refuse(from, token, AppendRefusal::SessionExpired),
-                (Some(_), None) if is_readable => {
+                (Some(_), None) if is_readable && self.with_failure_codes.contains(&from) => {
                     io.answer(from, Answer::SessionShared { token, member: io.id, why: AppendRefusal::TooOld })
+                }
+                // A client of an earlier release cannot ask for the closing, and would resend until its deadline.
+                (Some(_), None) if is_readable => {
+                    state.sessions.request_close(token.session, io);
+                    io.refuse(from, token, AppendRefusal::NotReady);
                 }
                 _ => io.refuse(from, token, AppendRefusal::NotReady),
             }

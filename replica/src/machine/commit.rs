@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use flexlog_protocol::api::{AppendRefusal, Failure};
 use flexlog_protocol::holes::{NumberSet, run_of};
 use flexlog_protocol::transfer::{Command, Phase, PhaseChange};
-use flexlog_protocol::{Assign, Body, Color, Entry, Lsn, Note, SeqNum, SessionId, ViewNumber};
+use flexlog_protocol::{Assign, Body, Color, Entry, Lsn, Note, SeqNum, SessionId};
 
 use super::Replica;
 use crate::color::{ColorState, OutOfOrder};
@@ -16,8 +16,6 @@ use crate::readers::Readers;
 /// Work that is deferred to the end of a batch of committed entries.
 #[derive(Default)]
 struct Batch {
-    /// The view before the next entry.
-    view: Option<ViewNumber>,
     /// The colors whose readers are to be woken.
     touched: Vec<Color>,
     trims: Vec<Output>,
@@ -53,7 +51,7 @@ impl Replica {
         self.readers.subscriptions.on_numbered(&self.state);
         self.state.log.numbered_tags.clear();
         let upto = commit.min(self.state.log.persisted());
-        let mut batch = Batch { view: self.state.log.view().map(|view| view.number), ..Batch::default() };
+        let mut batch = Batch::default();
         while let Some(entry) = self.state.log.commit_next(upto) {
             if let Err(error) = self.apply(&entry, &mut batch) {
                 self.io.stop(format!("entry {}: {error}", entry.lsn));
@@ -111,11 +109,7 @@ impl Replica {
                 readers.notes.on_committed(note, commit, io);
                 colors.into_iter().for_each(|color| batch.touch(color, readers));
             }
-            Body::NewView(view) => {
-                if batch.view.replace(view.number).is_some_and(|old| old != view.number) || !self.role.is_member() {
-                    self.enter_view(view);
-                }
-            }
+            Body::NewView(view) => self.enter_view(view),
             Body::OpenSession { nonce } => {
                 let session = state.sessions.by_nonce(*nonce);
                 if session.is_none_or(|id| id.lsn <= entry.lsn) {

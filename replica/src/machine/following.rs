@@ -268,7 +268,7 @@ impl Replica {
                 Write::Entry(lsn) => {
                     self.state.log.mark_persisted(lsn);
                     acked = Some(lsn);
-                    answers.add(lsn, &self.appenders, &self.state);
+                    answers.add(lsn, &self.appenders, &self.state, &self.io);
                 }
                 Write::Fence(leader) => {
                     // The report covers everything up to here.

@@ -66,7 +66,9 @@ fn a_retry_of_records_that_are_gone_is_not_acknowledged() {
     let (mut harness, session) = Harness::serving();
     harness.settle(session, 1, "ann", n(1, 0));
     harness.records.clear();
-    let answers = harness.restart_and_follow().clone_sends(vec![new_append(session, 1, &["bob"])]);
+    let mut harness = harness.restart_and_follow();
+    harness.replica.enable_failure_codes(CLONE);
+    let answers = harness.clone_sends(vec![new_append(session, 1, &["bob"])]);
     assert_eq!(answers, [Verdict::SessionShared { token: token(session, 1), member: ME, why: AppendRefusal::TooOld }]);
 }
 

@@ -322,8 +322,9 @@ fn a_new_view_resends_settled_acknowledgements() {
     harness.settle(session, 1, "a", n(1, 0));
     let run = Assign::one(Token { shard: SHARD, session, seq: 1 }, COLOR, n(1, 0), 1);
     let settled = Appended { members: vec![ME], view: view(2), settled: true, runs: vec![run], voids: vec![] };
-    assert_eq!(harness.commit(Body::NewView(view(2))), [answer(Answer::Appended(settled))]);
-    assert_eq!(harness.commit(Body::NewView(view(2))), [], "the same view under another leader");
+    let resent = [answer(Answer::Appended(settled))];
+    assert_eq!(harness.commit(Body::NewView(view(2))), resent);
+    assert_eq!(harness.commit(Body::NewView(view(2))), resent, "the same view under another leader");
 }
 
 #[test]
@@ -437,6 +438,24 @@ fn no_append_stays_staged_after_one_that_a_truncation_drops() {
     let sent = learner.leader(ToMember::Learn { from: OTHER, behind: Lsn(member.lsn) });
     copy(&mut learner, &mut member, sent);
     assert_eq!(learner.replica.summary().staged, 0);
+}
+
+/// A new member may have copied this log before the entry arrived.
+#[test]
+fn an_earlier_leaders_entry_is_acknowledged_only_after_its_commit() {
+    let (mut member, session) = Harness::serving();
+    member.append(session, 1, "one");
+    member.sync();
+    member.seal(2);
+    let commit = Lsn(member.lsn);
+    member.lsn += 1;
+    let entry = Entry { lsn: Lsn(member.lsn), epoch: Epoch(1), body: assign(session, 1, n(1, 0)) };
+    member.leader(ToMember::Entries { entries: vec![Arc::new(entry)], commit });
+    assert_eq!(member.sync(), [to_leader(2, ToLeader::Acked(commit.next()))]);
+    assert_eq!(member.append(session, 1, "one"), []);
+    let emitted = member.commit(Body::NewView(view(1)));
+    let is_settled = |it: &Output| matches!(it, Output::Answer { answer: Answer::Appended(it), .. } if it.settled);
+    assert!(emitted.iter().any(is_settled), "{emitted:?}");
 }
 
 #[test]
