@@ -38,7 +38,7 @@ const HEAD: u64 = 64 << 10;
 /// The segment size in runs with small areas. As with the smallest real segment, an append may fill half of one.
 const BULK_SEGMENT: u64 = 32 << 10;
 /// How many of the last lines of a run's record are kept.
-const LINES: usize = 20_000;
+const LINES: usize = 200_000;
 
 /// One event.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
