@@ -62,6 +62,9 @@ struct StateBytes {
     /// Only in the state that a donor sends: flattened pairs of an epoch and its leader.
     #[prost(uint64, repeated, tag = "12")]
     leaders: Vec<u64>,
+    /// See [`State::is_trimmed_ahead`]. Older releases ignore it.
+    #[prost(bool, tag = "13")]
+    is_trimmed_ahead: bool,
 }
 
 /// Records that wait for a decision.
@@ -207,7 +210,7 @@ fn without_tags(state: &State, is_journaled: bool, leaders: Vec<u64>) -> Vec<u8>
 }
 
 fn encode_head(state: &State, version: u32, leaders: Vec<u64>) -> StateBytes {
-    let State { log, sessions, colors, tags: _, undecided, decisions, phases } = state;
+    let State { log, sessions, colors, tags: _, undecided, decisions, phases, is_trimmed_ahead } = state;
     let commit = log.commit();
     let view = log
         .view()
@@ -236,6 +239,7 @@ fn encode_head(state: &State, version: u32, leaders: Vec<u64>) -> StateBytes {
         decisions: decisions.list().map(decided).collect(),
         phases: phases.list().into_iter().map(|change| Command::Enter(change).to_vec()).collect(),
         leaders,
+        is_trimmed_ahead: *is_trimmed_ahead,
     }
 }
 
@@ -407,7 +411,7 @@ fn from_parts(upto: Lsn, state: StateBytes, tags: Tags, mut packed: PackedHoles)
     let phases: Option<Vec<_>> = state.phases.iter().map(change).collect();
     let phases = Phases::restore(phases.ok_or(RestoreError("the phase of a color is damaged".into()))?);
     log.leaders = state.leaders.as_chunks::<2>().0.iter().map(|[epoch, id]| (Epoch(*epoch as u32), *id)).collect();
-    Ok(State { log, sessions, colors, tags, undecided, decisions, phases })
+    Ok(State { log, sessions, colors, tags, undecided, decisions, phases, is_trimmed_ahead: state.is_trimmed_ahead })
 }
 
 #[cfg(test)]

@@ -109,8 +109,9 @@ impl Replica {
         // The store may have discarded records that these entries trim, and recovered appends that they drop, so apply
         // them again.
         replica.apply_upto(committed);
-        // A replica that stopped as a learner is still outside the view.
-        let is_outside = replica.view().is_some_and(|view| !view.members.contains(&id));
+        // A replica that was dropped without its knowledge may serve what it has settled, unless that is incomplete.
+        let is_outside =
+            replica.state.is_trimmed_ahead || replica.view().is_some_and(|view| !view.members.contains(&id));
         replica.role = if is_outside { Role::Outside } else { Role::Member };
         let out = std::mem::take(&mut replica.io.out);
         Ok((replica, out))

@@ -6,7 +6,7 @@
 //! Reads that found the damage wait for a bounded time. Members are asked in turn. A record is lost only when all of
 //! them have answered that they lack an intact copy, and that is reported with its color and number. While any member
 //! has not answered, readers are told to retry. A member answers only for numbers that it knows to be settled and
-//! untrimmed, so a record that it lacks does not exist. If its own copy is damaged, it reports that at once and starts
+//! untrimmed, so a record that it omits was removed. If its copy is damaged or lost, it reports that at once and starts
 //! no repair, so that members never wait for each other or ask each other endlessly. Its own readers and scrubs will
 //! find that damage.
 //!
@@ -443,7 +443,8 @@ impl RepairHandler<'_> {
         let Damage { color, number, end, .. } = self.repairs.running[at].damage;
         let covered = self.accept(color, number..end, records);
         if covered == number {
-            // An empty answer shows a removal that is not committed here yet. A member that has lost a record says so.
+            // An empty answer shows a removal that is not committed here yet. A member that has lost a record says so,
+            // unless it runs an earlier release: the repair is then retried until its upgrade.
             return self.on_refused(from, copy, !records.is_empty());
         }
         let records = &records[..records.partition_point(|(found, _)| *found < covered)];

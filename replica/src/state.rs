@@ -50,6 +50,8 @@ pub(crate) struct State {
     pub(crate) undecided: Undecided,
     pub(crate) decisions: Decisions,
     pub(crate) phases: Phases,
+    /// The store has a donor's trims that this log lacks, so reads would skip records. It ends with the next view.
+    pub(crate) is_trimmed_ahead: bool,
 }
 
 impl State {

@@ -109,7 +109,10 @@ impl Replica {
                 readers.notes.on_committed(note, commit, io);
                 colors.into_iter().for_each(|color| batch.touch(color, readers));
             }
-            Body::NewView(view) => self.enter_view(view),
+            Body::NewView(view) => {
+                state.is_trimmed_ahead &= !view.members.contains(&io.id);
+                self.enter_view(view);
+            }
             Body::OpenSession { nonce } => {
                 let session = state.sessions.by_nonce(*nonce);
                 if session.is_none_or(|id| id.lsn <= entry.lsn) {

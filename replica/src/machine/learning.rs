@@ -94,13 +94,14 @@ impl Replica {
     /// Called when the store has no space for copied records. Staged appends pin their segments until they are
     /// numbered, and a learner's are not numbered before the copy ends, so it drops them.
     ///
-    /// The donor's trims cannot wait for the end of the copy either. They are committed, so even if the copy is aborted,
-    /// the replica serves again only with a log that has them.
+    /// The donor's trims cannot wait for the end of the copy either. The replica then stays outside the view until it
+    /// joins, even after a restart.
     pub(super) fn on_copy_refused(&mut self) {
         let Role::Learner(learner) = &mut self.role else { return };
         let trims = learner.take_trims(&self.state);
         self.drop_staged(|_| true);
         if !trims.is_empty() && self.may_write_checkpoint() {
+            self.state.is_trimmed_ahead = true;
             self.io.out.extend(trims);
             self.write_checkpoint();
         }

@@ -407,6 +407,11 @@ fn a_learner_without_space_applies_the_trims_of_its_donor_once() {
     assert_eq!(learner.step(Input::CopyRefused), [trim]);
     assert_eq!(learner.step(Input::CopyRefused), []);
     assert!(matches!(learner.written[..], [Persist::Checkpoint { upto, .. }] if upto == Lsn(learner.lsn)));
+
+    // Its last view includes it, but its store lacks records that its log has not trimmed.
+    learner.sync();
+    let refusal = learner.restart().read(n(1, 0));
+    assert!(matches!(refusal[..], [Output::Answer { answer: Answer::Failed { why: Failure::NotReady(_), .. }, .. }]));
 }
 
 #[test]
