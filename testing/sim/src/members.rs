@@ -302,7 +302,7 @@ impl World {
                 Call::Write(write) => {
                     match write {
                         Write::Copy(_) => self.counts.copies += 1,
-                        Write::Truncate(_) => self.counts.truncations += 1,
+                        Write::Truncate(upto) => self.note_truncation(at, upto),
                         Write::Repair { color, number, written } => self.is_mended(at, color, number, written),
                         _ => {}
                     }
