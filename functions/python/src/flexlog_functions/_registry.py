@@ -15,7 +15,7 @@ from ._names import Function, Keyed
 from ._run import Run
 from ._values import Limit
 
-SDK = "python/0.1.2"
+SDK = "python/0.1.3"
 
 Code = Callable[..., Awaitable[Any]]
 
