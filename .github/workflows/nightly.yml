@@ -6,6 +6,17 @@ on:
 permissions: {contents: read}
 
 jobs:
+  advisories:
+    runs-on: ubuntu-24.04
+    container: rust:1.95.0-bookworm
+    timeout-minutes: 20
+    steps:
+      - uses: actions/checkout@v5
+        with: {persist-credentials: false}
+      - uses: ./.github/actions/setup
+      - run: ci/tools linters
+      - run: ~/.cache/flexlog-deny/bin/cargo-deny --locked --workspace check --config ci/deny.toml advisories
+
   list:
     runs-on: ubuntu-24.04
     outputs:
