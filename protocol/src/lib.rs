@@ -1,6 +1,6 @@
 //! The types, wire format and network transports that the other FlexLog crates share.
 //!
-//! The protocol cores do not import one another, only this crate. Without features it does no I/O:
+//! The protocol cores do not import one another, only this crate. These modules need no feature, and do no I/O:
 //!
 //! | subject | modules |
 //! |---|---|
@@ -54,6 +54,8 @@ pub mod peer;
 #[doc(hidden)]
 pub mod quota;
 pub mod record;
+#[doc(hidden)]
+pub mod small_file;
 #[doc(hidden)]
 pub mod summary;
 pub mod tag_map;

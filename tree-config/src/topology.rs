@@ -229,7 +229,7 @@ pub struct Replica {
 #[derive(Debug, thiserror::Error)]
 pub enum TopologyError {
     /// The file could not be read.
-    #[error("cannot read the topology {}: {source}", path.display())]
+    #[error("cannot read the topology {}: {source}. Check the path", path.display())]
     Unreadable {
         /// The file.
         path: PathBuf,

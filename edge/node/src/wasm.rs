@@ -19,7 +19,7 @@ use flexlog_edge::{Data, Input, Key, Keys, Versioned, Versions};
 use tokio::runtime::Handle;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-pub(crate) use self::check::check;
+pub(crate) use self::check::{check, too_large};
 use self::compiler::CompilerArgs;
 pub(crate) use self::compiler::{ChildArgs, Compiler, run_child};
 use self::engine::{EDGE_STACK_BYTES, EngineConfig, Slot};

@@ -8,7 +8,7 @@ use std::io::{self, BufRead, BufReader, IsTerminal, Read};
 use std::os::fd::AsFd;
 use std::path::Path;
 
-use flexlog_protocol::limits::MAX_RECORD_BYTES;
+use flexlog_protocol::limits::{MAX_RECORD_BYTES, MAX_TAG_BYTES};
 use flexlog_protocol::{Record, Tag};
 use flexlog_text::encoding::Text;
 use tokio::sync::mpsc;
@@ -24,6 +24,8 @@ const BATCHES_AHEAD: usize = 16;
 /// Records in a batch.
 const BATCH: usize = 256;
 const BUFFER_BYTES: usize = 256 << 10;
+/// The longest line in a list of tags. It is above the limit of a tag, because blank lines are skipped.
+const MAX_TAG_LINE_BYTES: usize = 64 << 10;
 
 /// A record, and where it is from.
 pub(crate) struct Item {
@@ -120,7 +122,15 @@ impl Source {
         Self { name, size: size.filter(|size| *size > 0), is_terminal: input.is_terminal(), input: Box::new(input) }
     }
 
-    /// Reads all of it as text.
+    /// Reads one tag from each line that is not blank. Stops at the first invalid line.
+    #[doc(hidden)]
+    pub async fn tags(self) -> Result<Vec<Tag>, Stop> {
+        let Self { name, input, .. } = self;
+        let tags = tokio::task::spawn_blocking(|| read_tags(input)).await.map_err(io::Error::other)?;
+        tags.map_err(|fault| Stop::Failed(format!("{}. Give a text file in UTF-8, one tag a line", fault.about(&name))))
+    }
+
+    /// Reads all of it as text, whatever its size.
     pub async fn text(self) -> Result<String, Stop> {
         let Self { name, input, .. } = self;
         let text =
@@ -142,6 +152,32 @@ impl Source {
         });
         Input { peeked: None, batches }
     }
+}
+
+/// Lines end with LF, CRLF or CR.
+fn read_tags(input: impl Read) -> Result<Vec<Tag>, Fault> {
+    let mut tags = Vec::new();
+    let mut line = Vec::new();
+    let mut number = 1;
+    let mut previous = 0;
+    for byte in BufReader::new(Text::new(input)).bytes().chain([Ok(b'\n')]) {
+        let byte = byte.map_err(Fault::Read)?;
+        match byte {
+            b'\n' if previous == b'\r' => {}
+            b'\n' | b'\r' => {
+                let text = str::from_utf8(&line).map_err(|_| Fault::Line(number, "it is not UTF-8".to_owned()))?;
+                if !text.trim().is_empty() {
+                    tags.push(crate::tags::known(text).map_err(|why| Fault::Line(number, why))?);
+                }
+                line.clear();
+                number += 1;
+            }
+            _ if line.len() < MAX_TAG_LINE_BYTES => line.push(byte),
+            _ => return Err(Fault::Line(number, format!("it exceeds the limit of {MAX_TAG_BYTES} bytes for a tag"))),
+        }
+        previous = byte;
+    }
+    Ok(tags)
 }
 
 fn read_bytes(name: &str, input: impl Read, additions: &Additions) -> Batch {

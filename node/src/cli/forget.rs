@@ -44,10 +44,7 @@ pub(crate) async fn run(args: ForgetArgs) -> Result<(), Stop> {
     let log = suggest::existing_color(&client, &args.color).await?;
     let mut named = args.tags;
     if let Some(file) = &args.file {
-        let text = Source::open(Some(file))?.text().await?;
-        for line in text.split(['\r', '\n']).filter(|line| !line.trim().is_empty()) {
-            named.push(tags::known(line).map_err(|why| Stop::Failed(format!("{}: {why}", file.display())))?);
-        }
+        named.extend(Source::open(Some(file))?.tags().await?);
     }
     let forgotten = match named.is_empty() && args.file.is_none() {
         true if args.keep_records => {

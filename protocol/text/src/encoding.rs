@@ -1,10 +1,11 @@
 //! Reads text files as UTF-8. A byte order mark is removed, and UTF-16 with such a mark is converted. Any other bytes
 //! pass through unchanged.
 
-use std::fs::File;
 use std::io::{self, Read};
 use std::mem;
 use std::path::Path;
+
+use flexlog_protocol::small_file;
 
 /// The UTF-8 byte order mark.
 const UTF8_BOM: &[u8] = b"\xef\xbb\xbf";
@@ -14,9 +15,9 @@ const CHUNK: usize = 64 << 10;
 /// Reads a whole text file through [`Text`].
 ///
 /// # Errors
-/// The file is unreadable, or is not text.
+/// The file is unreadable, is larger than 16 MiB, or is not text.
 pub fn read_file(path: &Path) -> io::Result<String> {
-    io::read_to_string(Text::new(File::open(path)?))
+    io::read_to_string(Text::new(small_file::read(path)?.as_slice()))
 }
 
 /// Reads a file that holds one token or key, ignoring whitespace, blank lines and `#` comments. The result is empty if

@@ -3,6 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
+use flexlog_protocol::small_file;
 use parking_lot::Mutex;
 
 use super::key::{KeyError, KeySet, parse_secret_or_pem};
@@ -26,7 +27,7 @@ struct State {
 }
 
 fn read(path: &Path, parse: Parser) -> Result<KeySet, String> {
-    let bytes = std::fs::read(path).map_err(|error| format!("cannot read the key: {error}; check the path"))?;
+    let bytes = small_file::read(path).map_err(|error| format!("cannot read the key: {error}; check the path"))?;
     parse(&bytes)
 }
 

@@ -1,7 +1,7 @@
 //! Deploying a module, and rolling back to an earlier one.
 
 use std::collections::BTreeMap;
-use std::io::Read;
+use std::io::ErrorKind;
 use std::path::Path;
 
 use clap::Args;
@@ -10,6 +10,7 @@ use flexlog_edge::admin::AdminCall;
 use flexlog_edge::callers::Callers;
 use flexlog_edge::limits::MODULE_BYTES;
 use flexlog_edge::system::{CODE, Code, SystemCall};
+use flexlog_protocol::small_file;
 
 use super::alarms;
 use super::session::Session;
@@ -41,10 +42,10 @@ pub(crate) struct ModuleFile {
 
 impl ModuleFile {
     pub(crate) async fn read(file: &Path, callers: &CallerArgs, allow_pause: bool) -> Result<Self> {
-        let mut bytes = Vec::new();
-        let limit = MODULE_BYTES as u64 + 1;
-        let read = std::fs::File::open(file).and_then(|open| open.take(limit).read_to_end(&mut bytes));
-        read.map_err(|error| format!("cannot read {}: {error}. Name the module's .wasm file", file.display()))?;
+        let mut bytes = small_file::read_at_most(file, MODULE_BYTES).map_err(|error| match error.kind() {
+            ErrorKind::FileTooLarge => format!("{} {}", file.display(), wasm::too_large()),
+            _ => format!("cannot read {}: {error}. Name the module's .wasm file", file.display()),
+        })?;
         Callers::new(&callers.caller_header, &callers.caller_cookie)?.append_to(&mut bytes);
         let functions = wasm::check(&bytes, allow_pause).await.map_err(|why| format!("{} {why}", file.display()))?;
         let may_drop_callers = callers.guess_callers;

@@ -11,10 +11,15 @@ const CODE_SECTION: u8 = 10;
 /// A function body with its length: no locals, `unreachable`, `end`.
 const EMPTY_BODY: [u8; 4] = [3, 0, 0x00, 0x0b];
 
+/// The error of [`check`] for a module above the limit.
+pub(crate) fn too_large() -> String {
+    format!("has more than {MODULE_BYTES} bytes: {BUILD_ADVICE}, and with `strip = true`")
+}
+
 /// Returns the names of a module's functions. The error continues a sentence that begins with "the module".
 pub(crate) async fn check(module: &[u8], allow_pause: bool) -> Result<Vec<String>, String> {
     if module.len() > MODULE_BYTES {
-        return Err(format!("has more than {MODULE_BYTES} bytes: {BUILD_ADVICE}, and with `strip = true`"));
+        return Err(too_large());
     }
     if !module.starts_with(HEADER) {
         return Err(format!("is not a core WebAssembly module: {BUILD_ADVICE}"));

@@ -1,9 +1,10 @@
 //! Timeouts and messages of the stores that connect to a server.
 
+use std::io;
 use std::path::Path;
 use std::time::Duration;
-use std::{fs, io};
 
+use flexlog_protocol::net::pem::read_pem;
 use rustls::CertificateError;
 
 use crate::core::Cell;
@@ -69,7 +70,8 @@ pub const HIDDEN_ADDRESS: &str = "an ambiguous address (percent-encode '@', '/',
 
 /// Reads the file that a TLS parameter names.
 pub fn read_tls_file(parameter: &str, path: &Path) -> Result<Vec<u8>, String> {
-    fs::read(path).map_err(|error| format!("cannot read {parameter} {}: {error}: check the path", path.display()))
+    let pem = read_pem(path).map(String::into_bytes);
+    pem.map_err(|error| format!("cannot read {parameter} {}: {error}: check the path", path.display()))
 }
 
 /// The next step after an I/O error, which may come from TLS.

@@ -3,9 +3,13 @@
 //! Without credentials its builders fall back to the instance metadata service, which outside a cloud means a long wait
 //! and an obscure error. So each is built only with a complete set of credentials, or after an explicit opt-in.
 
+use std::io;
+use std::os::unix::fs::FileTypeExt as _;
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use flexlog_protocol::small_file;
 use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey, Checksum};
 use object_store::{BackoffConfig, RetryConfig};
 use reqwest::Url;
@@ -85,6 +89,11 @@ impl Provider {
         let mut options = Vec::new();
         for name in source.unwrap_or_default().iter().chain(optional) {
             if let Some(value) = env.get(name) {
+                if name.ends_with("_FILE")
+                    || matches!(*name, "GOOGLE_SERVICE_ACCOUNT" | "GOOGLE_APPLICATION_CREDENTIALS")
+                {
+                    check_size(name, Path::new(value.trim()))?;
+                }
                 let key = name.to_ascii_lowercase().parse().map_err(|error| self.invalid(error))?;
                 options.push((key, value.trim().to_owned()));
             }
@@ -94,6 +103,21 @@ impl Provider {
 
     fn invalid(self, cause: impl std::fmt::Display) -> Failure {
         Failure::new(ErrorKind::Invalid, cause, &format!("Check {}", self.credential_variables()))
+    }
+}
+
+/// `object_store` reads files of credentials itself, without a limit. It also reports their other faults.
+fn check_size(variable: &str, path: &Path) -> Result<(), Failure> {
+    // A pipe can be read only once.
+    if path.metadata().is_ok_and(|metadata| metadata.file_type().is_fifo()) {
+        return Ok(());
+    }
+    match small_file::read(path) {
+        Err(error) if error.kind() == io::ErrorKind::FileTooLarge => {
+            let cause = format!("cannot read {}: {error}", path.display());
+            Err(Failure::new(ErrorKind::Invalid, cause, &format!("Correct {variable}")))
+        }
+        _ => Ok(()),
     }
 }
 

@@ -129,6 +129,15 @@ fn incomplete_credentials_are_refused_at_once() {
 }
 
 #[test]
+fn an_oversized_file_of_credentials_is_refused() {
+    let (url, _) = service(Vec::new());
+    let keyless = Settings { credentials: None, ..settings(&url) };
+    let env = [("AWS_WEB_IDENTITY_TOKEN_FILE", "/dev/zero"), ("AWS_ROLE_ARN", "role"), ("AWS_ENDPOINT_URL_STS", &url)];
+    let error = open("s3://b", &keyless, &env).unwrap_err().to_string();
+    assert!(error.contains("16 MiB. Correct AWS_WEB_IDENTITY_TOKEN_FILE"), "{error}");
+}
+
+#[test]
 fn uploads_have_a_checksum_and_use_the_proxy_unless_told_otherwise() {
     let (proxy, proxied) = service(vec![says(200, "")]);
     let (url, direct) = service(vec![says(200, "")]);

@@ -1,0 +1,63 @@
+//! Reads the files that options name, such as tokens, certificates and topologies, so that a wrong path cannot fill the
+//! memory. As with `std::fs`, an error gives only the cause: the caller adds the path and a next step.
+
+use std::fs::File;
+use std::io::{self, Read as _};
+use std::path::Path;
+
+const KIB: usize = 1 << 10;
+const MIB: usize = 1 << 20;
+/// Far above the largest of these files: a bundle of all public CAs has less than 1 MiB.
+const MAX_BYTES: usize = 16 * MIB;
+
+/// Reads a whole file, pipe or device.
+///
+/// # Errors
+/// It is unreadable, or `FileTooLarge` above 16 MiB.
+pub fn read(path: &Path) -> io::Result<Vec<u8>> {
+    read_at_most(path, MAX_BYTES)
+}
+
+/// Like [`read`], for content that has a limit of its own.
+///
+/// # Errors
+/// It is unreadable, or `FileTooLarge` above `limit` bytes.
+pub fn read_at_most(path: &Path, limit: usize) -> io::Result<Vec<u8>> {
+    let file = File::open(path)?;
+    if file.metadata()?.len() > limit as u64 {
+        return Err(too_large(limit));
+    }
+    // Pipes and devices report no size, and a file may grow.
+    let mut bytes = Vec::new();
+    file.take(limit as u64 + 1).read_to_end(&mut bytes)?;
+    if bytes.len() > limit { Err(too_large(limit)) } else { Ok(bytes) }
+}
+
+fn too_large(limit: usize) -> io::Error {
+    let units = [(MIB, "MiB"), (KIB, "KiB")];
+    let (size, unit) = units.into_iter().find(|(size, _)| limit.is_multiple_of(*size)).unwrap_or((1, "bytes"));
+    io::Error::new(io::ErrorKind::FileTooLarge, format!("it exceeds the limit of {} {unit}", limit / size))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::Write as _;
+    use std::os::fd::AsRawFd as _;
+
+    use super::*;
+
+    #[test]
+    fn files_pipes_and_devices_are_read_up_to_the_limit() {
+        for (limit, expected) in [(4, Ok(b"four".to_vec())), (3, Err(io::ErrorKind::FileTooLarge))] {
+            let mut file = tempfile::NamedTempFile::new().unwrap();
+            file.write_all(b"four").unwrap();
+            let (pipe, mut writer) = io::pipe().unwrap();
+            writer.write_all(b"four").unwrap();
+            drop(writer);
+            for path in [file.path(), Path::new(&format!("/proc/self/fd/{}", pipe.as_raw_fd()))] {
+                assert_eq!(read_at_most(path, limit).map_err(|error| error.kind()), expected, "{path:?}");
+            }
+        }
+        assert_eq!(read(Path::new("/dev/zero")).unwrap_err().to_string(), "it exceeds the limit of 16 MiB");
+    }
+}
