@@ -5,13 +5,15 @@
 pub mod space;
 
 use std::fs::{self, File};
-use std::io::{self, Read};
+use std::io::{self, Read, Write};
 use std::os::fd::AsRawFd;
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use memmap2::MmapOptions;
-use rustix::fs::{Advice, OFlags, fadvise, fstatfs};
+use rustix::fs::{Advice, CWD, OFlags, RenameFlags, fadvise, fstatfs, renameat_with};
+use rustix::io::Errno;
+use uuid::Uuid;
 
 /// The magic numbers of tmpfs and ramfs, whose page cache is the file itself.
 const MEMORY_FILE_SYSTEMS: [u64; 2] = [0x0102_1994, 0x8584_58f6];
@@ -143,9 +145,145 @@ pub fn make_folder(path: &Path) -> io::Result<()> {
     }
 }
 
+/// Replaces or creates a file that has one writer, atomically and durably.
+///
+/// # Errors
+/// As for [`PendingFile::replace`].
+#[doc(hidden)]
+pub fn replace(path: &Path, bytes: &[u8]) -> io::Result<()> {
+    let pending = PendingFile::new(path)?;
+    pending.file().write_all(bytes)?;
+    pending.replace()
+}
+
+/// A file that has a temporary name until it is complete. Dropping it earlier deletes it.
+///
+/// It needs free space. A file that must stay writable on a full disk uses [`space::exchange`] instead.
+#[doc(hidden)]
+#[derive(Debug)]
+pub struct PendingFile {
+    file: File,
+    temporary: PathBuf,
+    destination: PathBuf,
+    is_renamed: bool,
+}
+
+impl PendingFile {
+    /// For a destination with one writer. The temporary name is always `DESTINATION.new`, so crashes leave at most one.
+    ///
+    /// # Errors
+    /// The folder is missing or not writable.
+    pub fn new(destination: &Path) -> io::Result<Self> {
+        let temporary = destination.with_added_extension("new");
+        match fs::remove_file(&temporary) {
+            Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
+            _ => Self::open(temporary, destination, 0o666),
+        }
+    }
+
+    /// For a folder that others write to. The temporary name is hidden and unique. The umask applies to `mode`.
+    ///
+    /// # Errors
+    /// The folder is missing or not writable.
+    pub fn unique(destination: &Path, mode: u32) -> io::Result<Self> {
+        Self::open(destination.with_file_name(format!(".{}.tmp", Uuid::new_v4())), destination, mode)
+    }
+
+    fn open(temporary: PathBuf, destination: &Path, mode: u32) -> io::Result<Self> {
+        let file = File::options().write(true).create_new(true).mode(mode).open(&temporary)?;
+        Ok(Self { file, temporary, destination: destination.to_owned(), is_renamed: false })
+    }
+
+    /// The file to write to.
+    #[must_use]
+    pub fn file(&self) -> &File {
+        &self.file
+    }
+
+    /// The temporary path, for a library that opens the file itself.
+    #[must_use]
+    pub fn path(&self) -> &Path {
+        &self.temporary
+    }
+
+    /// Moves the file to its destination, atomically and durably.
+    ///
+    /// # Errors
+    /// The disk is full or fails. The destination then has either its old content or all of the new.
+    pub fn replace(mut self) -> io::Result<()> {
+        self.file.sync_all()?;
+        fs::rename(&self.temporary, &self.destination)?;
+        self.finish()
+    }
+
+    /// Like [`PendingFile::replace`], but keeps an existing destination.
+    ///
+    /// # Errors
+    /// `AlreadyExists` if there is one, or the disk is full or fails.
+    pub fn create(mut self) -> io::Result<()> {
+        self.file.sync_all()?;
+        match renameat_with(CWD, &self.temporary, CWD, &self.destination, RenameFlags::NOREPLACE) {
+            // NFS and some sandboxes have no such rename, but have links.
+            Err(Errno::INVAL | Errno::NOSYS | Errno::OPNOTSUPP | Errno::PERM) => {
+                fs::hard_link(&self.temporary, &self.destination)?;
+                fs::remove_file(&self.temporary)?;
+            }
+            renamed => renamed?,
+        }
+        self.finish()
+    }
+
+    fn finish(&mut self) -> io::Result<()> {
+        self.is_renamed = true;
+        sync_folder(self.destination.parent().unwrap_or(&self.destination))
+    }
+}
+
+impl Drop for PendingFile {
+    fn drop(&mut self) {
+        if !self.is_renamed {
+            // A leftover only takes space.
+            let _ = fs::remove_file(&self.temporary);
+        }
+    }
+}
+
 #[cfg(test)]
 mod tests {
+    use std::os::unix::fs::PermissionsExt;
+
     use super::*;
+
+    #[test]
+    fn a_file_is_replaced_whole_or_not_at_all() {
+        let folder = tempfile::tempdir().unwrap();
+        let path = folder.path().join("state.json");
+        fs::write(folder.path().join("state.json.new"), "left by a crash").unwrap();
+        replace(&path, b"first").unwrap();
+        assert_eq!(fs::read(&path).unwrap(), b"first");
+        replace(&path, b"next").unwrap();
+        let abandoned = PendingFile::new(&path).unwrap();
+        abandoned.file().write_all(b"partial").unwrap();
+        drop(abandoned);
+        assert_eq!(fs::read(&path).unwrap(), b"next");
+        assert_eq!(fs::read_dir(folder.path()).unwrap().count(), 1);
+    }
+
+    #[test]
+    fn only_the_first_writer_creates_a_private_file() {
+        let folder = tempfile::tempdir().unwrap();
+        let path = folder.path().join("key");
+        let [first, second] = ["first", "second"].map(|text| {
+            let pending = PendingFile::unique(&path, 0o600).unwrap();
+            pending.file().write_all(text.as_bytes()).unwrap();
+            pending
+        });
+        first.create().unwrap();
+        assert_eq!(second.create().unwrap_err().kind(), io::ErrorKind::AlreadyExists);
+        assert_eq!(fs::read(&path).unwrap(), b"first");
+        assert_eq!(fs::metadata(&path).unwrap().permissions().mode() & 0o777, 0o600);
+        assert_eq!(fs::read_dir(folder.path()).unwrap().count(), 1);
+    }
 
     #[test]
     fn nothing_but_mapped_pages_stays_in_the_cache() {

@@ -143,21 +143,15 @@ impl Redb {
 /// Creates the file under a temporary name, since one that a crash left incomplete would be refused from then on.
 fn create(path: &Path) -> Result<(), Failed> {
     let failed = |error: std::io::Error| Failed(format!("cannot create it: {error}"));
-    let mut new = path.as_os_str().to_owned();
-    new.push(".new");
-    match fs::remove_file(&new) {
-        Err(error) if error.kind() != ErrorKind::NotFound => return Err(failed(error)),
-        _ => {}
-    }
-    let database = Database::create(&new)?;
+    let pending = disk::PendingFile::new(path).map_err(failed)?;
+    let database = Database::create(pending.path())?;
     let write = database.begin_write()?;
     write.open_table(CELLS)?;
     write.open_table(LEFTOVERS)?;
     write.open_table(ABOUT)?.insert("format", FORMAT)?;
     write.commit()?;
     drop(database);
-    fs::rename(&new, path).map_err(failed)?;
-    disk::sync_folder(path.parent().unwrap_or(Path::new(""))).map_err(failed)
+    pending.replace().map_err(failed)
 }
 
 /// Creates the file if it is missing or empty. Refuses another program's file without changing it.

@@ -4,12 +4,9 @@ use std::fs::{self, File};
 use std::io::{self, Read, Write};
 use std::ops::Range;
 use std::os::unix::fs::FileExt;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
-use flexlog_protocol::disk;
-use rustix::fs::{CWD, RenameFlags, renameat_with};
-use rustix::io::Errno;
-use uuid::Uuid;
+use flexlog_protocol::disk::{self, PendingFile};
 
 use crate::error::{ErrorKind, Failure};
 use crate::{Backend, Listed};
@@ -24,23 +21,11 @@ impl Folder {
         Self { root }
     }
 
-    /// Writes a temporary file, which `publish` moves to its final path.
-    fn write(
-        &self,
-        name: &str,
-        from: &mut dyn Read,
-        publish: impl FnOnce(&Path, &Path) -> Result<(), Failure>,
-    ) -> Result<u64, Failure> {
+    /// Creates an object's folder, and a file in it that listings do not show.
+    fn begin(&self, name: &str) -> Result<PendingFile, Failure> {
         let path = self.root.join(name);
-        let folder = path.parent().unwrap_or(&self.root);
-        disk::make_folder(folder).map_err(refused)?;
-        let temporary = folder.join(format!(".{}.tmp", Uuid::new_v4()));
-        let written = fill(&temporary, from).and_then(|len| publish(&temporary, &path).map(|()| len));
-        // A rename has already removed it. A leftover is hidden from listings.
-        let _ = fs::remove_file(&temporary);
-        let len = written?;
-        disk::sync_folder(folder).map_err(refused)?;
-        Ok(len)
+        disk::make_folder(path.parent().unwrap_or(&self.root)).map_err(refused)?;
+        PendingFile::unique(&path, 0o666).map_err(refused)
     }
 
     /// An object's file and its length.
@@ -76,22 +61,19 @@ impl Folder {
 
 impl Backend for Folder {
     fn put(&self, name: &str, from: &mut dyn Read) -> Result<u64, Failure> {
-        self.write(name, from, |from, to| fs::rename(from, to).map_err(refused))
+        let pending = self.begin(name)?;
+        let len = fill(pending.file(), from)?;
+        pending.replace().map_err(refused)?;
+        Ok(len)
     }
 
-    fn put_new(&self, name: &str, mut bytes: &[u8]) -> Result<(), Failure> {
-        let publish = |from: &Path, to: &Path| {
-            let named = match renameat_with(CWD, from, CWD, to, RenameFlags::NOREPLACE) {
-                // NFS has no such rename, but has links.
-                Err(Errno::INVAL | Errno::NOSYS) => fs::hard_link(from, to),
-                renamed => renamed.map_err(io::Error::from),
-            };
-            named.map_err(|error| match error.kind() {
-                io::ErrorKind::AlreadyExists => Failure::exists(),
-                _ => refused(error),
-            })
-        };
-        self.write(name, &mut bytes, publish).map(drop)
+    fn put_new(&self, name: &str, bytes: &[u8]) -> Result<(), Failure> {
+        let pending = self.begin(name)?;
+        pending.file().write_all(bytes).map_err(refused)?;
+        pending.create().map_err(|error| match error.kind() {
+            io::ErrorKind::AlreadyExists => Failure::exists(),
+            _ => refused(error),
+        })
     }
 
     fn get(&self, name: &str) -> Result<Vec<u8>, Failure> {
@@ -130,13 +112,12 @@ impl Backend for Folder {
     }
 }
 
-/// Copies `from` to a new file, and syncs it. `io::copy` would not say which side failed.
-fn fill(path: &Path, from: &mut dyn Read) -> Result<u64, Failure> {
-    let mut file = File::create_new(path).map_err(refused)?;
+/// Copies `from` to a file. `io::copy` would not say which side failed.
+fn fill(mut file: &File, from: &mut dyn Read) -> Result<u64, Failure> {
     let (mut buffer, mut len) = (vec![0; 256 << 10], 0);
     loop {
         match from.read(&mut buffer) {
-            Ok(0) => return file.sync_all().map(|()| len).map_err(refused),
+            Ok(0) => return Ok(len),
             Ok(read) => {
                 file.write_all(&buffer[..read]).map_err(refused)?;
                 len += read as u64;

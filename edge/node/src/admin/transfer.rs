@@ -9,6 +9,7 @@ use flexlog_edge::Value;
 use flexlog_edge::admin::AdminCall;
 use flexlog_edge::callers::Callers;
 use flexlog_edge::system::{Code, SystemCall};
+use flexlog_protocol::disk::PendingFile;
 use futures::stream::{FuturesUnordered, TryStreamExt};
 use tokio::time::Instant;
 
@@ -70,12 +71,9 @@ pub(super) async fn export(primaries: &Primaries, domain: &str, file: &Path) -> 
         return export_to(primaries, domain, File::create(file).map_err(failed)?).await;
     }
     let file = &file.canonicalize().or_else(|_| std::path::absolute(file)).map_err(failed)?;
-    let folder = file.parent().unwrap_or(file);
-    let partial = tempfile::NamedTempFile::new_in(folder).map_err(failed)?;
-    export_to(primaries, domain, partial.as_file()).await?;
-    partial.as_file().sync_all().map_err(failed)?;
-    partial.persist(file).map_err(|error| failed(error.error))?;
-    Ok(File::open(folder).and_then(|folder| folder.sync_all()).map_err(failed)?)
+    let pending = PendingFile::unique(file, 0o600).map_err(failed)?;
+    export_to(primaries, domain, pending.file()).await?;
+    Ok(pending.replace().map_err(failed)?)
 }
 
 async fn export_to(primaries: &Primaries, domain: &str, output: impl Write) -> Result {

@@ -4,18 +4,17 @@
 //! reveals nothing. In place of a generated node key, the operator may provide a shared secret, which is never stored.
 
 use std::fmt::{self, Write as _};
-use std::fs::{self, File};
-use std::io::{self, Read as _, Write as _};
-use std::os::unix::fs::OpenOptionsExt as _;
+use std::fs;
+use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 use flexlog_protocol::access::MAX_TOKEN_SECRET_BYTES;
-use flexlog_protocol::disk;
+use flexlog_protocol::disk::PendingFile;
+use flexlog_protocol::small_file;
 use flexlog_tree_config::text::read_secret;
 use ring::digest::{SHA256, digest};
 use ring::rand::{SecureRandom as _, SystemRandom};
-use uuid::Uuid;
 
 /// Prefixes of tokens and node keys, so that people and secret scanners recognise them.
 const TOKEN_PREFIX: &str = "flexlog_";
@@ -54,12 +53,9 @@ pub(crate) fn fingerprint(bytes: &[u8]) -> u64 {
 
 /// Atomically creates a file with a secret, readable only by its owner. Fails if the file exists.
 pub fn write_new(path: &Path, secret: &str) -> io::Result<()> {
-    let temporary = path.with_file_name(format!(".{}", Uuid::new_v4()));
-    let mut file = File::options().write(true).create_new(true).mode(0o600).open(&temporary)?;
-    let linked =
-        writeln!(file, "{secret}").and_then(|()| file.sync_all()).and_then(|()| fs::hard_link(&temporary, path));
-    linked.and(fs::remove_file(&temporary))?;
-    disk::sync_folder(path.parent().filter(|folder| *folder != Path::new("")).unwrap_or(Path::new(".")))
+    let pending = PendingFile::unique(path, 0o600)?;
+    writeln!(pending.file(), "{secret}")?;
+    pending.create()
 }
 
 /// Reads a shared secret, and returns it as the token that proves it.
@@ -78,12 +74,7 @@ pub fn read_shared_secret(path: &Path) -> Result<String, String> {
     if !fs::metadata(path).map_err(|error| invalid(&error.to_string()))?.is_file() {
         return Err(invalid("it is not a regular file"));
     }
-    let mut bytes = Vec::new();
-    let read = File::open(path).and_then(|file| file.take(MAX_SHARED_BYTES as u64 + 1).read_to_end(&mut bytes));
-    read.map_err(|error| invalid(&error.to_string()))?;
-    if bytes.len() > MAX_SHARED_BYTES {
-        return Err(invalid("it is larger than 64 KiB"));
-    }
+    let bytes = small_file::read_at_most(path, MAX_SHARED_BYTES).map_err(|error| invalid(&error.to_string()))?;
     let line = read_secret(path).ok();
     // Binary secrets keep their whitespace bytes. A file with only comments, as in a template, has no secret.
     let secret = line.as_ref().map_or(bytes.as_slice(), String::as_bytes);

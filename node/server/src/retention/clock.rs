@@ -11,6 +11,7 @@ use std::fs;
 use std::path::Path;
 use std::time::{SystemTime, UNIX_EPOCH};
 
+use flexlog_protocol::disk;
 use jiff::Timestamp;
 use rustix::time::{ClockId, clock_gettime};
 use serde::{Deserialize, Serialize};
@@ -85,10 +86,7 @@ impl Anchor {
     /// # Errors
     /// The file cannot be written or renamed.
     pub(crate) fn write(&self, path: &Path) -> std::io::Result<()> {
-        let next = path.with_extension("clock.new");
-        fs::write(&next, serde_json::to_vec(self)?)?;
-        fs::File::open(&next)?.sync_all()?;
-        fs::rename(next, path)
+        disk::replace(path, &serde_json::to_vec(self)?)
     }
 }
 

@@ -20,7 +20,7 @@ use std::fs::{self, File};
 use std::io::{self, BufWriter, Write};
 use std::path::{Path, PathBuf};
 
-use flexlog_protocol::disk;
+use flexlog_protocol::disk::{self, PendingFile};
 use flexlog_protocol::{ClusterId, Color, SeqNum, UnknownVersion, Versions};
 use serde::{Deserialize, Serialize};
 
@@ -209,18 +209,17 @@ pub(super) fn append(path: &Path, cluster: ClusterId, base: u64, changes: Snapsh
 /// The file cannot be written, synced or renamed.
 pub(crate) fn write(path: &Path, cluster: ClusterId, snapshot: Snapshot) -> io::Result<()> {
     let content = Content::new(cluster, snapshot);
-    let next = path.with_extension("json.new");
-    let mut file = BufWriter::new(File::create(&next)?);
-    serde_json::to_writer(&mut file, &content)?;
-    file.write_all(b"\n")?;
-    file.into_inner().map_err(io::IntoInnerError::into_error)?.sync_all()?;
-    fs::rename(&next, path)?;
-    if let Err(error) = fs::remove_file(journal_file(path))
-        && error.kind() != io::ErrorKind::NotFound
-    {
-        return Err(error);
+    let pending = PendingFile::new(path)?;
+    let mut writer = BufWriter::new(pending.file());
+    serde_json::to_writer(&mut writer, &content)?;
+    writer.write_all(b"\n")?;
+    writer.into_inner().map_err(io::IntoInnerError::into_error)?;
+    pending.replace()?;
+    match fs::remove_file(journal_file(path)) {
+        Ok(()) => disk::sync_folder(path.parent().unwrap_or(path)),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+        Err(error) => Err(error),
     }
-    disk::sync_folder(path.parent().unwrap_or(path))
 }
 
 #[cfg(test)]

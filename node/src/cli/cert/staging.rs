@@ -1,11 +1,13 @@
 //! Installs several files in a folder, all or none. They are written and validated in a staging folder first, and a
 //! partial installation is rolled back.
 
-use std::fs::{self, File, OpenOptions};
+use std::fs;
 use std::io::{self, Write as _};
-use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _, PermissionsExt as _};
+use std::os::unix::fs::{DirBuilderExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 
+use flexlog_protocol::disk::{self, PendingFile};
+use flexlog_protocol::small_file;
 use flexlog_server::rollback::check_folder;
 
 use super::super::Stop;
@@ -54,7 +56,7 @@ impl Staging {
     pub(super) fn put(&mut self, from: &str, name: &str, replace: bool) -> Result<(), Stop> {
         let (from, to) = (self.stage.join(from), self.folder.join(name));
         let put = || {
-            let before = match fs::read(&to) {
+            let before = match small_file::read(&to) {
                 Ok(bytes) if replace => Some((bytes, fs::metadata(&to)?.permissions().mode())),
                 Ok(_) => return Err(io::ErrorKind::AlreadyExists.into()),
                 Err(error) if error.kind() == io::ErrorKind::NotFound => None,
@@ -70,8 +72,7 @@ impl Staging {
 
     /// Commits the installation.
     pub(super) fn finish(mut self) -> Result<(), Stop> {
-        let synced = File::open(&self.folder).and_then(|folder| folder.sync_all());
-        synced.map_err(|error| cannot("write in", &self.folder, &error))?;
+        disk::sync_folder(&self.folder).map_err(|error| cannot("write in", &self.folder, &error))?;
         self.placed.clear();
         Ok(())
     }
@@ -80,10 +81,9 @@ impl Staging {
 impl Drop for Staging {
     fn drop(&mut self) {
         for (path, before) in self.placed.drain(..).rev() {
-            let old = self.stage.join("old");
             // A second fault cannot be reported.
             let _ = match before {
-                Some((bytes, mode)) => write(&old, &bytes, mode).and_then(|()| fs::rename(&old, &path)),
+                Some((bytes, mode)) => write(&path, &bytes, mode),
                 None => fs::remove_file(&path),
             };
         }
@@ -92,13 +92,13 @@ impl Drop for Staging {
 }
 
 fn write(path: &Path, bytes: &[u8], mode: u32) -> io::Result<()> {
-    let mut file = OpenOptions::new().write(true).create(true).truncate(true).mode(mode).open(path)?;
-    file.write_all(bytes)?;
-    file.sync_all()
+    let pending = PendingFile::unique(path, mode)?;
+    pending.file().write_all(bytes)?;
+    pending.replace()
 }
 
 pub(super) fn cannot(what: &str, path: &Path, error: &io::Error) -> Stop {
-    Stop::Failed(format!("cannot {what} {}: {error}", path.display()))
+    Stop::Failed(format!("cannot {what} {}: {error}. Check that path", path.display()))
 }
 
 #[cfg(test)]

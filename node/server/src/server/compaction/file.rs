@@ -2,8 +2,7 @@
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
-use std::fs::{self, File};
-use std::io::{self, Write as _};
+use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Instant;
@@ -132,9 +131,5 @@ fn read(path: &Path, cluster: ClusterId) -> io::Result<Content<Progress>> {
 }
 
 fn write(path: &Path, content: &Content<&Progress>) -> io::Result<()> {
-    let next = path.with_extension("json.new");
-    let mut file = File::create(&next)?;
-    file.write_all(&serde_json::to_vec(content)?)?;
-    file.sync_all()?;
-    fs::rename(&next, path)
+    disk::replace(path, &serde_json::to_vec(content)?)
 }
