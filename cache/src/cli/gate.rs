@@ -6,8 +6,9 @@ use std::time::Duration;
 use clap::builder::NonEmptyStringValueParser as NonEmpty;
 use clap::{Args, value_parser};
 use flexlog_cache::site::{Grant, Jwks, Jwt};
+use flexlog_protocol::net::pem::read_pem;
 
-use crate::{Outcome, read_file};
+use crate::{Outcome, unreadable};
 
 #[derive(Args)]
 #[command(next_help_heading = "Users' tokens")]
@@ -70,7 +71,8 @@ impl GateArgs {
         if let Some(seconds) = self.leeway {
             gate = gate.leeway(Duration::from_secs(seconds.into()));
         }
-        let ca = self.jwks_ca.map(|file| read_file(&file, "the CA")).transpose()?;
+        let ca = self.jwks_ca.map(|file| read_pem(&file).map_err(|error| unreadable(&file, "the CA", &error)));
+        let ca = ca.transpose()?.map(String::into_bytes);
         for source in self.jwks {
             if source.contains("://") {
                 let jwks = Jwks::new(source).refresh(Duration::from_secs(self.jwks_refresh.into()));

@@ -18,6 +18,7 @@ use clap::{Args, Parser, Subcommand};
 use flexlog_cache::site::admin::{self, SiteStatus};
 use flexlog_cache::site::{Jwt, Rights, SiteId};
 use flexlog_cache_core::Scope;
+use flexlog_protocol::small_file;
 use flexlog_service::logging::LogArgs;
 
 use self::connect::ConnectArgs;
@@ -128,9 +129,8 @@ fn scope(text: &str) -> Result<String, flexlog_cache::Stop> {
     Scope::try_from(text).map(|_| text.to_owned())
 }
 
-fn read_file(path: &Path, what: &str) -> Outcome<Vec<u8>> {
-    Ok(std::fs::read(path)
-        .map_err(|error| format!("cannot read {what} from {}: {error}; name a file that has it", path.display()))?)
+fn unreadable(path: &Path, what: &str, error: &std::io::Error) -> String {
+    format!("cannot read {what} from {}: {error}; name a file that has it", path.display())
 }
 
 /// Prints a line. A closed output is not a failure.
@@ -200,10 +200,8 @@ async fn run(command: Command) -> Outcome<ExitCode> {
         }
         Command::Token(TokenArgs { key, who, read, write, seconds }) => {
             let rights = Rights { who, read, write, until: SystemTime::now() + Duration::from_secs(seconds.into()) };
-            print_line(
-                Jwt::sign(&read_file(&key, "the secret")?, &rights)
-                    .map_err(|error| format!("{}: {error}", key.display()))?,
-            );
+            let secret = small_file::read(&key).map_err(|error| unreadable(&key, "the secret", &error))?;
+            print_line(Jwt::sign(&secret, &rights).map_err(|error| format!("{}: {error}", key.display()))?);
         }
         Command::Objects(command) => objects::run(command).await?,
         Command::Compact => return compactor::serve(),
@@ -212,7 +210,7 @@ async fn run(command: Command) -> Outcome<ExitCode> {
 }
 
 fn main() -> ExitCode {
-    let cli = Cli::parse();
+    let cli: Cli = flexlog_service::variables::parse();
     cli.logging.init("flexlog-cache-site", "warn,flexlog_cache=info");
     let outcome =
         tokio::runtime::Runtime::new().map_err(Into::into).and_then(|runtime| runtime.block_on(run(cli.command)));

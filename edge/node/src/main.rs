@@ -101,7 +101,7 @@ fn block_on(command: impl Future<Output = Result>) -> Result {
 }
 
 fn main() -> ExitCode {
-    let Cli { command, logging } = Cli::parse();
+    let Cli { command, logging } = flexlog_service::variables::parse();
     let level = if matches!(command, Command::Admin(_)) { "error" } else { "warn,flexlog_edge=info,function=info" };
     logging.init("flexlog-edge", level);
     let outcome = match command {

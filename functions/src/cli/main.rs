@@ -66,7 +66,7 @@ impl Cli {
 #[tokio::main]
 #[expect(clippy::print_stderr, reason = "errors are reported here")]
 async fn main() -> ExitCode {
-    match Cli::parse().run().await {
+    match flexlog_service::variables::parse::<Cli>().run().await {
         Err(error) if error.downcast_ref().map(io::Error::kind) != Some(io::ErrorKind::BrokenPipe) => {
             let lines: Vec<_> = error.to_string().lines().map(printable).collect();
             eprintln!("flexlog-functions: {}", lines.join("\n"));

@@ -5,8 +5,6 @@ use std::io;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
-#[cfg(feature = "quic")]
-use clap::builder::{OsStringValueParser, TypedValueParser as _};
 use clap::{Arg, Args};
 #[cfg(feature = "quic")]
 use flexlog_client::{Authority, Credentials};
@@ -20,13 +18,12 @@ pub const CLUSTER_VARIABLE: &str = "FLEXLOG_CLUSTER";
 const TOKEN_VARIABLE: &str = "FLEXLOG_TOKEN";
 
 /// For `mut_args`: makes an option ignore its variable if that holds a credential and is blank, as a compose file
-/// leaves it. Only `flexlog` refuses blank ones.
+/// leaves it. Without this, a blank credential is refused.
 #[must_use]
 pub fn ignore_blank_credential(option: Arg) -> Arg {
     let credentials = [TOKEN_VARIABLE, "FLEXLOG_TOKEN_FILE", "FLEXLOG_CA", "FLEXLOG_CERTS", "FLEXLOG_AS"];
-    let name = option.get_env().filter(|name| credentials.iter().any(|credential| name == credential));
-    let is_blank = name.and_then(|name| std::env::var(name).ok()).is_some_and(|value| value.trim().is_empty());
-    if is_blank { option.env(None) } else { option }
+    let is_credential = option.get_env().is_some_and(|name| credentials.iter().any(|credential| name == *credential));
+    if is_credential { crate::variables::ignore_blank(option) } else { option }
 }
 
 /// Repeats `attempt` while it fails with an error that `is_retryable` accepts, and logs why it waits. It lets a server
@@ -69,8 +66,7 @@ pub struct ClusterArgs {
 pub struct CredentialArgs {
     /// Connect by TLS or QUIC, with the certificates in this folder: see `flexlog cert`.
     #[cfg(feature = "quic")]
-    #[arg(long = "certs", env = "FLEXLOG_CERTS", value_name = "DIR",
-          value_parser = OsStringValueParser::new().try_map(parse_folder))]
+    #[arg(long = "certs", env = "FLEXLOG_CERTS", value_name = "DIR")]
     pub cluster_certs: Option<PathBuf>,
     /// The name of the certificate in that folder to present.
     #[cfg(feature = "quic")]
@@ -187,12 +183,6 @@ pub fn parse_address(text: &str) -> Result<String, String> {
         Some((host, port)) if is_host(host) && port.parse::<u16>().is_ok() => Ok(text.to_owned()),
         _ => Err("write HOST:PORT, such as 127.0.0.1:7480".to_owned()),
     }
-}
-
-/// Accepts any path but the empty one, which is easy to overlook in an environment variable.
-#[cfg(feature = "quic")]
-fn parse_folder(text: std::ffi::OsString) -> Result<PathBuf, &'static str> {
-    if text.is_empty() { Err("it is empty: write a folder, or unset the variable") } else { Ok(text.into()) }
 }
 
 /// Accepts any token but a blank one.

@@ -28,3 +28,6 @@ pub mod logging;
 pub mod otlp;
 #[cfg(feature = "http-server")]
 pub mod share;
+#[cfg(feature = "cli")]
+#[doc(hidden)]
+pub mod variables;

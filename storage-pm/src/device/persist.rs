@@ -95,7 +95,7 @@ fn names(methods: &[Flush]) -> String {
 
 /// Selects the method `requested`, or else the first of `supported`.
 fn choose(requested: Option<&str>, supported: &[Flush]) -> io::Result<Flush> {
-    let Some(requested) = requested else {
+    let Some(requested) = requested.filter(|name| !name.trim().is_empty()) else {
         return Ok(supported.first().copied().unwrap_or(Flush::Msync));
     };
     let Some(method) = Flush::ALL.into_iter().find(|method| method.name() == requested) else {
@@ -244,6 +244,7 @@ mod tests {
     fn the_best_method_is_the_default() {
         assert_eq!(choose(None, &Flush::ALL).unwrap(), Flush::Clwb);
         assert_eq!(choose(None, &[Flush::Clflush, Flush::Msync]).unwrap(), Flush::Clflush);
+        assert_eq!(choose(Some(""), &Flush::ALL).unwrap(), Flush::Clwb);
         assert_eq!(choose(None, &[Flush::Msync]).unwrap(), Flush::Msync);
         for method in Flush::ALL {
             assert_eq!(choose(Some(method.name()), &Flush::ALL).unwrap(), method);
@@ -252,7 +253,7 @@ mod tests {
 
     #[test]
     fn an_unknown_or_unsupported_method_is_refused_by_name() {
-        for unknown in ["", "CLWB", "clwb ", "fsync"] {
+        for unknown in ["CLWB", "clwb ", "fsync"] {
             let error = choose(Some(unknown), &Flush::ALL).unwrap_err();
             assert_eq!(error.kind(), io::ErrorKind::InvalidInput);
             let text = error.to_string();

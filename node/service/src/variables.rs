@@ -1,0 +1,102 @@
+//! Parses a command line whose environment may have blank variables, as Compose and templates pass them.
+//!
+//! A blank variable counts as unset. It is refused if that would turn off TLS or authentication, since it may stand for
+//! a secret that failed to arrive. Such variables are recognized by their names, so that a new one is safe by default.
+
+use std::ffi::OsString;
+
+use clap::error::ErrorKind;
+use clap::parser::ValueSource;
+use clap::{Arg, ArgMatches, Command, Parser};
+
+/// The words that mark a variable of TLS or authentication.
+const SECURITY_WORDS: &[&str] =
+    &["ACCESS", "AUTH", "CA", "CERT", "CERTS", "JWKS", "KEY", "PASSWORD", "SECRET", "TLS", "TOKEN"];
+
+/// Parses the arguments of this process, and exits after wrong usage.
+#[must_use]
+pub fn parse<P: Parser>() -> P {
+    parse_from(P::command(), std::env::args_os())
+}
+
+/// Like [`parse`], with a customized command and the given words.
+#[must_use]
+pub fn parse_from<P: Parser>(command: Command, words: impl IntoIterator<Item = impl Into<OsString> + Clone>) -> P {
+    let matches = ignore_all_blank(command.clone()).get_matches_from(words);
+    check(&command, &matches).and_then(|()| P::from_arg_matches(&matches)).unwrap_or_else(|error| error.exit())
+}
+
+/// Removes an option's variable if it is blank. A command that does so itself is exempt from the refusal.
+#[must_use]
+pub fn ignore_blank(option: Arg) -> Arg {
+    if blank_variable(&option).is_some() { option.env(None) } else { option }
+}
+
+fn ignore_all_blank(command: Command) -> Command {
+    command.mut_args(ignore_blank).mut_subcommands(ignore_all_blank)
+}
+
+fn blank_variable(option: &Arg) -> Option<&str> {
+    let name = option.get_env()?.to_str()?;
+    std::env::var(name).ok()?.trim().is_empty().then_some(name)
+}
+
+/// Checks the blank variables of `command`, and of the subcommand that was chosen.
+fn check(command: &Command, matches: &ArgMatches) -> Result<(), clap::Error> {
+    let has_value = |variable: &str| {
+        let option = command.get_arguments().find(|option| option.get_env().is_some_and(|name| name == variable));
+        let source = option.and_then(|option| matches.value_source(option.get_id().as_str()));
+        source.is_some_and(|source| source != ValueSource::DefaultValue)
+    };
+    for name in command.get_arguments().filter_map(blank_variable) {
+        if turns_off_security(name, has_value) {
+            let message = format!(
+                "{name} is blank, and ignoring it could turn off TLS or authentication: give it a value, or unset the \
+                 variable\n"
+            );
+            return Err(clap::Error::raw(ErrorKind::InvalidValue, message));
+        }
+    }
+    let Some((name, matches)) = matches.subcommand() else { return Ok(()) };
+    command.find_subcommand(name).map_or(Ok(()), |subcommand| check(subcommand, matches))
+}
+
+/// Whether it is unsafe to ignore a variable. `has_value` says whether a variable or its option was given.
+fn turns_off_security(variable: &str, has_value: impl Fn(&str) -> bool) -> bool {
+    let has_token = has_value("FLEXLOG_TOKEN") || has_value("FLEXLOG_TOKEN_FILE");
+    match variable {
+        _ if has_value(variable) => false,
+        "FLEXLOG_TOKEN" | "FLEXLOG_TOKEN_FILE" => !has_token,
+        "FLEXLOG_CA" => !has_value("FLEXLOG_CERTS"),
+        "FLEXLOG_CERTS" => !(has_value("FLEXLOG_CA") && has_token),
+        "FLEXLOG_KAFKA_CERT" => has_value("FLEXLOG_KAFKA"),
+        _ => variable.split('_').any(|word| SECURITY_WORDS.contains(&word)),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_blank_credential_is_ignored_only_if_nothing_depends_on_it() {
+        for (blank, given, is_refused) in [
+            ("TOKEN", "CA", true),
+            ("TOKEN", "TOKEN_FILE", false),
+            ("TOKEN_FILE", "TOKEN", false),
+            ("CA", "TOKEN", true),
+            ("CA", "CERTS", false),
+            ("CERTS", "CA", true),
+            ("CERTS", "TOKEN", true),
+            ("CERTS", "CA TOKEN", false),
+            ("KAFKA_CERT", "KAFKA", true),
+            ("KAFKA_CERT", "", false),
+            ("ACCESS", "ACCESS", false),
+            ("ANOTHER_SECRET", "", true),
+            ("CACHE", "", false),
+        ] {
+            let has_value = |name: &str| given.split(' ').any(|given| name == format!("FLEXLOG_{given}"));
+            assert_eq!(turns_off_security(&format!("FLEXLOG_{blank}"), has_value), is_refused, "{blank} with {given}");
+        }
+    }
+}
