@@ -70,7 +70,7 @@ const ALL: &[&str] = &[
 #[rustfmt::skip]
 const RULES: &[Rule] = &[
     Rule { member: "protocol", may_use: &[], runtime: Runtime::Features(&["net", "quic"]) },
-    Rule { member: "text", may_use: &[], runtime: Runtime::Never },
+    Rule { member: "text", may_use: &["protocol"], runtime: Runtime::Never },
     Rule { member: "tree-config", may_use: &["protocol", "text"], runtime: Runtime::Features(&["embedded", "served", "raft", "etcd"]) },
     Rule { member: "storage-pm", may_use: &["protocol"], runtime: Runtime::Never },
     Rule { member: "objects", may_use: &["protocol"], runtime: Runtime::Yes },
@@ -83,11 +83,11 @@ const RULES: &[Rule] = &[
     Rule { member: "service", may_use: &["protocol", "text", "client"], runtime: Runtime::Yes },
     Rule { member: "console", may_use: &["protocol", "text", "objects", "client", "admin", "service"], runtime: Runtime::Yes },
     Rule { member: "http", may_use: &["protocol", "tree-config", "client", "service"], runtime: Runtime::Yes },
-    Rule { member: "kafka", may_use: &["protocol", "client", "service"], runtime: Runtime::Yes },
+    Rule { member: "kafka", may_use: &["protocol", "client", "admin", "service"], runtime: Runtime::Yes },
     Rule { member: "server", may_use: &["protocol", "tree-config", "storage-pm", "objects", "sequencer", "replica", "engine", "client", "admin", "http", "kafka", "service"], runtime: Runtime::Yes },
     Rule { member: "node", may_use: ALL, runtime: Runtime::Yes },
     Rule { member: "functions", may_use: &["protocol", "text", "client", "server", "node", "service"], runtime: Runtime::Yes },
-    Rule { member: "cache", may_use: &["cache-core", "client", "server", "service"], runtime: Runtime::Yes },
+    Rule { member: "cache", may_use: &["cache-core", "protocol", "client", "server", "service"], runtime: Runtime::Yes },
     Rule { member: "cache-core", may_use: &[], runtime: Runtime::Never },
     Rule { member: "cache-sim", may_use: &["cache-core", "testkit"], runtime: Runtime::Never },
     Rule { member: "cache-web", may_use: &["cache-core"], runtime: Runtime::Never },

@@ -1,4 +1,4 @@
-//! Kafka topics in the metadata, and the operations on them.
+//! Kafka topics in the metadata.
 //!
 //! The record of the color `t` defines the topic `t`. That color is partition 0, and `t/n` is partition `n`.
 
@@ -66,38 +66,4 @@ pub struct TopicPage {
     pub topics: Vec<TopicRecord>,
     /// The name to continue after; `None` on the last page.
     pub next: Option<String>,
-}
-
-/// A [cluster operation](crate::transfer::Operation) on topics. Each is safe to repeat.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub enum TopicOperation {
-    /// Replies with an optional [`TopicRecord`], like a lookup.
-    #[serde(rename = "get-topic")]
-    Get(String),
-    /// Like `Get`, but while the metadata is late the node's copy answers at once.
-    #[serde(rename = "peek-topic")]
-    Peek(String),
-    /// Replies with a [`TopicPage`].
-    #[serde(rename = "list-topics")]
-    List { after: Option<String> },
-    /// Replies with a [`Description`].
-    #[serde(rename = "describe-topic")]
-    Describe(TopicRecord),
-    /// Replies with the [`TopicRecord`] of this name, which may be another creator's.
-    #[serde(rename = "create-topic")]
-    Create { name: String, definition: Definition },
-    /// A compare-and-set. Replies whether the topic has the new definition.
-    #[serde(rename = "change-topic")]
-    Change { expected: TopicRecord, definition: Definition },
-    /// Deletes the topic with this first color.
-    #[serde(rename = "delete-topic")]
-    Delete(Color),
-}
-
-impl TopicOperation {
-    /// Whether it only reads.
-    #[must_use]
-    pub fn is_read(&self) -> bool {
-        matches!(self, Self::Get(_) | Self::Peek(_) | Self::List { .. } | Self::Describe(_))
-    }
 }

@@ -19,6 +19,8 @@
 pub mod access;
 #[cfg(test)]
 pub mod conformance;
+#[doc(hidden)]
+pub mod features;
 pub mod fields;
 pub mod identity;
 pub mod key;

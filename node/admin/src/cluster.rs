@@ -15,6 +15,7 @@ use serde::de::DeserializeOwned;
 use tokio::time::timeout;
 
 use crate::Error;
+use crate::control::Control;
 use crate::operation::{NameOperation, Operation};
 use crate::restore_epoch::RestoreEpoch;
 
@@ -68,6 +69,15 @@ impl Cluster {
     /// # Errors
     /// Those of the operation; [`Error::Outdated`].
     pub async fn operate<T: DeserializeOwned>(&self, operation: &Operation) -> Result<T, Error> {
+        self.send(operation).await
+    }
+
+    /// Like [`Cluster::operate`], for any operation.
+    ///
+    /// # Errors
+    /// Those of the operation; [`Error::Outdated`].
+    #[doc(hidden)]
+    pub async fn control<T: DeserializeOwned>(&self, operation: &Control) -> Result<T, Error> {
         self.send(operation).await
     }
 

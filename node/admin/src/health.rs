@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use flexlog_protocol::address::{join, split};
-use serde::{Deserialize, Serialize};
 
+use crate::control::Control;
 use crate::{Cluster, Error};
 
 /// The server name under which a node answers operators while it waits to start. Other clients must find it
@@ -17,15 +17,6 @@ pub fn lobby_of(addresses: &str) -> String {
     Vec::from_iter(addresses.split(',').map(|address| join(split(address.trim()).0, LOBBY))).join(",")
 }
 
-/// Questions about a process's health, sent like an [`Operation`](crate::operation::Operation).
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
-#[serde(rename_all = "kebab-case")]
-pub enum HealthOperation {
-    /// Replies with the texts of the problems that fail `status --check`, and that no field of the status shows. Like
-    /// the status, it needs only some role.
-    Alarms,
-}
-
 impl Cluster {
     /// The alarms of the connected process; none if it runs an older program.
     ///
@@ -33,7 +24,16 @@ impl Cluster {
     /// Those of the operation.
     #[doc(hidden)]
     pub async fn alarms(&self) -> Result<Vec<String>, Error> {
-        Ok(self.send_if_supported(&HealthOperation::Alarms).await?.unwrap_or_default())
+        Ok(self.send_if_supported(&Control::Alarms).await?.unwrap_or_default())
+    }
+
+    /// The tag slots of the connected process; `None` if it has no replica, or runs an older program.
+    ///
+    /// # Errors
+    /// Those of the operation.
+    #[doc(hidden)]
+    pub async fn tag_limit(&self) -> Result<Option<u64>, Error> {
+        Ok(self.send_if_supported::<Option<u64>>(&Control::TagLimit).await?.flatten())
     }
 }
 

@@ -13,6 +13,7 @@ use flexlog_protocol::limits::{MAX_RECORDS_PER_TOKEN, MAX_TOKEN_BYTES};
 use flexlog_protocol::quota::INLINE_DIGEST_PREFIX;
 use flexlog_protocol::transfer::{ColorImage, Command, Finish, Phase, PhaseChange, Placement, Scope, TagState};
 use flexlog_protocol::{Epoch, Position, SeqNum, ShardId, Tag};
+use flexlog_tree_config::features::Feature;
 use futures::future::try_join_all;
 
 use crate::cluster::shards_of;
@@ -171,7 +172,7 @@ impl Import {
     /// Fails unless the cluster supports released tags.
     async fn require_finalized(&mut self) -> Result<(), Error> {
         if !self.may_release {
-            if !self.cluster.is_fully_finalized().await?.unwrap_or(false) {
+            if !self.cluster.is_finalized_for(Feature::TagRelease).await? {
                 return Err(Error::Impossible(format!(
                     "'{}' has released tags: run `flexlog cluster finalize` first",
                     self.info.name

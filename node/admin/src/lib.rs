@@ -13,6 +13,8 @@
 pub mod backup;
 pub mod balance;
 pub mod cluster;
+#[doc(hidden)]
+pub mod control;
 pub mod cut;
 pub mod drain;
 mod error;
@@ -32,8 +34,6 @@ pub mod similar;
 pub mod snapshot;
 mod space;
 pub mod steward;
-#[doc(hidden)]
-pub mod tag_slots;
 #[doc(hidden)]
 pub mod upgrade;
 

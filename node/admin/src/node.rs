@@ -2,13 +2,13 @@
 
 mod list;
 
-use flexlog_protocol::{ClusterId, Epoch, ReplicaId};
+use flexlog_protocol::ClusterId;
 use flexlog_tree_config::nodes::Settings;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 pub use self::list::{NodeInfo, NodeList, has_nodes};
-use crate::recovery::RecoveryOperation;
+use crate::control::Control;
 use crate::{Cluster, Error};
 
 /// A request to a node. Each is idempotent. A node without a cluster answers only the first three.
@@ -30,19 +30,13 @@ pub enum NodeOperation {
     Keep(String),
     /// Changes the cluster's settings. Replies with the new [`Settings`].
     Configure(SettingsChange),
-    /// A step of `flexlog cluster recover`.
-    #[doc(hidden)]
-    Recovery(RecoveryOperation),
-    /// Asks whether a replica of the node has committed this entry. Replies with `null` if it cannot tell yet.
-    #[doc(hidden)]
-    Includes { replica: ReplicaId, epoch: Epoch, lsn: u64, leader: u64 },
 }
 
 impl NodeOperation {
     /// Whether an encoded operation is one like [`Self::Describe`], with which nodes poll one another.
     #[must_use]
     pub fn is_poll(json: &[u8]) -> bool {
-        matches!(serde_json::from_slice(json), Ok(Self::Describe | Self::Includes { .. }))
+        Control::decode(json).is_ok_and(|control| control.is_poll())
     }
 }
 

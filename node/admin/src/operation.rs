@@ -95,9 +95,6 @@ pub enum ShardOperation {
     GivenUp,
     /// To the holder of a position. Replies with the ids of its drained replicas.
     Drained,
-    /// From a standby that cannot reach the holder of a position in this epoch. Replies whether the server can.
-    #[doc(hidden)]
-    ProbeHolder(Position, Epoch),
 }
 
 /// Operations on the names that restores have reserved, sent like an [`Operation`].

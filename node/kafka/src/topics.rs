@@ -1,4 +1,4 @@
-//! The gateway's cache of topics, and their changes. Each change is one [`TopicOperation`], which the log makes atomic.
+//! The gateway's cache of topics, and their changes. Each change is one operation, which the log makes atomic.
 
 mod store;
 mod topic;
@@ -9,10 +9,11 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use flexlog_admin::control::Control;
 use flexlog_client::Client;
 use flexlog_protocol::labels::KAFKA_PARTITIONS;
 pub(crate) use flexlog_protocol::topic::color_of;
-use flexlog_protocol::topic::{Definition, Description, TopicOperation, TopicPage, TopicRecord};
+use flexlog_protocol::topic::{Definition, Description, TopicPage, TopicRecord};
 use tokio::sync::Mutex;
 use tokio::task::spawn_local;
 use tokio::time::{sleep, timeout};
@@ -84,7 +85,7 @@ impl Topics {
         let mut all = Vec::new();
         let mut after = None;
         loop {
-            let page: TopicPage = self.store.send("", TopicOperation::List { after }).await?;
+            let page: TopicPage = self.store.send("", Control::ListTopics { after }).await?;
             for topic in page.topics.into_iter().flat_map(|record| self.decode(record)) {
                 if !topic.is_deleted() {
                     self.names.borrow_mut().insert(topic.id(), topic.name.clone());
@@ -133,20 +134,20 @@ impl Topics {
 
     /// Looks a topic up, without falling back on the cache.
     pub async fn read(&self, name: &str) -> Result<Rc<Topic>> {
-        self.install(name, self.store.send(name, TopicOperation::Get(name.to_owned())).await?)
+        self.install(name, self.store.send(name, Control::GetTopic(name.to_owned())).await?)
     }
 
     /// Looks a topic up. While the metadata is unavailable, the last known version will do.
     pub async fn load(self: &Rc<Self>, name: &str) -> Result<Rc<Topic>> {
-        self.look_up(name, TopicOperation::Get(name.to_owned())).await
+        self.look_up(name, Control::GetTopic(name.to_owned())).await
     }
 
     /// Like [`Topics::load`], for frequent requests: it does not wait for metadata that is late.
     pub async fn current(self: &Rc<Self>, name: &str) -> Result<Rc<Topic>> {
-        self.look_up(name, TopicOperation::Peek(name.to_owned())).await
+        self.look_up(name, Control::PeekTopic(name.to_owned())).await
     }
 
-    async fn look_up(self: &Rc<Self>, name: &str, operation: TopicOperation) -> Result<Rc<Topic>> {
+    async fn look_up(self: &Rc<Self>, name: &str, operation: Control) -> Result<Rc<Topic>> {
         let topic = match Box::pin(self.store.send(name, operation)).await {
             Err(error) if error.is_unavailable() => {
                 let topic = self.cached(name).ok_or(error)?;
@@ -272,7 +273,7 @@ impl Topics {
         let log = self.store.client.existing_color(&color_of(&topic.name, index)).await?;
         // The name may have passed to a new topic, whose records must not be served under the old id.
         if log.color() != topic.record.color {
-            let current = self.store.send(&topic.name, TopicOperation::Peek(topic.name.clone())).await?;
+            let current = self.store.send(&topic.name, Control::PeekTopic(topic.name.clone())).await?;
             if self.install(&topic.name, current)?.id() != topic.id() {
                 return Err(Error::unavailable(format_args!("the topic '{}' was recreated: retry", topic.name)));
             }
@@ -297,13 +298,13 @@ impl Topics {
         if topic.partitions() == 1 {
             return Ok(Description { definition: topic.record.definition.clone(), differing: Vec::new() });
         }
-        self.store.send(&topic.name, TopicOperation::Describe(topic.record.clone())).await
+        self.store.send(&topic.name, Control::DescribeTopic(topic.record.clone())).await
     }
 
     /// Returns the topic of this name, and whether it is new.
     pub async fn create(&self, name: &str, definition: Definition) -> Result<(Rc<Topic>, bool)> {
         let origin = definition.labels.get(ID_LABEL).cloned();
-        let record = self.store.send(name, TopicOperation::Create { name: name.to_owned(), definition }).await?;
+        let record = self.store.send(name, Control::CreateTopic { name: name.to_owned(), definition }).await?;
         let topic = self.install(name, Some(record))?;
         let is_new = origin.as_ref() == Some(&topic.origin);
         Ok((topic, is_new))
@@ -326,7 +327,7 @@ impl Topics {
             let changed = TopicRecord { definition: definition.clone(), ..topic.record.clone() };
             if self
                 .store
-                .send::<bool>(name, TopicOperation::Change { expected: topic.record.clone(), definition })
+                .send::<bool>(name, Control::ChangeTopic { expected: topic.record.clone(), definition })
                 .await?
             {
                 return self.install(name, Some(changed)).map(drop);
@@ -337,12 +338,12 @@ impl Topics {
 
     /// Deletes a topic, or the rest of a deleted one, and returns its id. It must have `id`, if that is given.
     pub async fn delete(&self, name: &str, id: Option<Uuid>) -> Result<Uuid> {
-        let record: Option<TopicRecord> = self.store.send(name, TopicOperation::Get(name.to_owned())).await?;
+        let record: Option<TopicRecord> = self.store.send(name, Control::GetTopic(name.to_owned())).await?;
         let topic = record.map(|record| self.decode(record)).transpose()?;
         let Some(topic) = topic.filter(|topic| id.is_none_or(|id| id == topic.id())) else {
             return Err(id.map_or_else(|| unknown(name), unknown_id));
         };
-        let deleted = self.store.send::<()>(name, TopicOperation::Delete(topic.record.color)).await;
+        let deleted = self.store.send::<()>(name, Control::DeleteTopic(topic.record.color)).await;
         self.cached.borrow_mut().remove(name);
         deleted.map(|()| topic.id())
     }

@@ -16,7 +16,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::thread;
 
-use flexlog_admin::upgrade::UpgradeOperation;
+use flexlog_admin::control::Control;
 use flexlog_client::{Client, StatusError};
 use flexlog_engine::standby::CandidateConfig;
 use flexlog_protocol::net::in_process::{self, Connector};
@@ -89,7 +89,7 @@ fn shards_for(options: &Options, cores: u64, free_bytes: Option<u64>) -> u32 {
 /// # Errors
 /// The client lacks the role `admin` on all colors, or the metadata cannot be written.
 pub async fn finalize(client: &Client) -> Result<(), StatusError> {
-    client.operate(serde_json::json!(UpgradeOperation::Finalize).to_string().into()).await.map(drop)
+    client.operate(Control::Finalize.encode()).await.map(drop)
 }
 
 /// Runs a single-process cluster until `stopped` completes. Calls `ready` once it serves.

@@ -15,6 +15,7 @@ mod ages;
 mod catalog;
 mod compaction;
 mod connections;
+mod control;
 mod creation;
 mod deletion;
 mod dialer;
@@ -62,6 +63,7 @@ use flexlog_protocol::api::{Hello, Retention, Role};
 use flexlog_protocol::net::in_process;
 use flexlog_protocol::net::internal::NodeConnection;
 use flexlog_protocol::{ClusterId, Color, wire};
+use flexlog_tree_config::features::Feature;
 use flexlog_tree_config::operations::Tree;
 use flexlog_tree_config::{ColorRecord, Metadata, Revision};
 use tokio::sync::watch;
@@ -75,6 +77,9 @@ use self::compaction::Compactor;
 use self::connections::Connections;
 #[cfg(feature = "raft")]
 pub(crate) use self::connections::{HANDSHAKE_TIMEOUT, next_connection};
+use self::control::ControlHandler;
+#[cfg(feature = "raft")]
+pub(crate) use self::control::NodeControl;
 use self::creation::Creator;
 use self::deletion::Deleter;
 #[cfg(feature = "raft")]
@@ -89,7 +94,7 @@ pub(crate) use self::handover::Directory;
 use self::lifecycle::{Lifecycle, State};
 pub(crate) use self::mode::Mode;
 use self::monitor::Monitor;
-use self::operations::Operations;
+use self::operations::Transfers;
 #[cfg(feature = "raft")]
 pub(crate) use self::operations::{failure, reply};
 use self::peers::LinkEvents;
@@ -103,6 +108,7 @@ use self::retention::RetentionTask;
 pub(crate) use self::retention::bounds_of;
 pub(crate) use self::siblings::Siblings;
 use self::status::StatusReporter;
+use self::topics::Topics;
 use self::versions::Versions;
 use crate::access::Access;
 use crate::access::caller::Credential;
@@ -183,7 +189,7 @@ impl Server {
             .with_fast_path()
             .with_unopened(stores.damaged.iter().map(Damaged::status).collect())
             .with_linger(candidacy.as_ref().map_or(0, |candidacy| candidacy.linger_micros));
-        engine.set_compares_times(tree.is_fully_finalized());
+        engine.set_compares_times(tree.is_finalized_for(Feature::TimeComparison));
         engine.set_tracer(mode.peers().and_then(|_| Trace::wanted(&name)));
         // The shards of one process share its folder and its memory.
         let (file_shard, aux_bytes) = match &mode {
@@ -215,8 +221,6 @@ impl Server {
             let versions = Rc::new(Versions::new(&catalog, &mode));
             let creator = Rc::new(Creator::new(&name, &catalog, &mode, holder, &versions));
             let finalizer = Rc::new(Finalizer::new(&driver, &catalog, &mode));
-            let operations =
-                Operations::new(&name, &catalog, &mode, holder, &rebalancer, &creator, &deleter, &versions, &finalizer);
 
             // Rights and reports.
             let rights = Rc::new(Rights::new(&name, &access, &driver, &catalog, &mode, &connections));
@@ -227,8 +231,22 @@ impl Server {
             let reporter = Rc::new(reporter);
 
             // The path of a request, from its end to its beginning.
+            let control = ControlHandler {
+                name: name.clone(),
+                transfers: Transfers::new(&name, &catalog, &creator, &deleter),
+                topics: Topics::new(&catalog, &creator, &deleter, &retention, &versions),
+                driver: Rc::clone(&driver),
+                catalog: Rc::clone(&catalog),
+                mode: Rc::clone(&mode),
+                holder: holder.cloned(),
+                rebalancer: Rc::clone(&rebalancer),
+                retention: Rc::clone(&retention),
+                versions: Rc::clone(&versions),
+                finalizer: Rc::clone(&finalizer),
+                monitor: Rc::clone(&monitor),
+            };
             let requests =
-                MetadataRequests::new(operations, &catalog, &creator, &deleter, &retention, &versions, &reporter);
+                MetadataRequests::new(control, &catalog, &creator, &deleter, &retention, &versions, &reporter);
             let auxiliary = Auxiliary::new(aux_bytes);
             let dispatcher =
                 Dispatcher::new(auxiliary, requests, &driver, &catalog, &mode, holder, &rights, &retention, &versions);

@@ -16,6 +16,7 @@ use flexlog_client::{Client, ColorError, ColorSpec};
 use flexlog_protocol::api::{BoundChange, ColorInfo, Retention, RetentionChange};
 use flexlog_protocol::labels::{change_key_lifetime, has_key_lifetime, key_lifetime};
 use flexlog_protocol::{Compaction, Labels, SeqNum, Tag};
+use flexlog_tree_config::features::Feature;
 use serde_json::{Value, json};
 
 use self::compaction::CompactionArgs;
@@ -84,7 +85,7 @@ fn parse_key_lifetime(text: &str) -> Result<BoundChange, String> {
 
 /// Whether the cluster is known to need an upgrade or finalizing before it can release tags.
 pub(super) async fn needs_finalizing(client: &Client) -> bool {
-    matches!(Cluster::new(client.clone(), Client::builder()).is_fully_finalized().await, Ok(None | Some(false)))
+    matches!(Cluster::new(client.clone(), Client::builder()).is_finalized_for(Feature::TagRelease).await, Ok(false))
 }
 
 impl Bounds {

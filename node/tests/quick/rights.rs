@@ -1,6 +1,7 @@
 //! Rights: roles, tokens, limits and the audit log, with the real program and the real client.
 
 mod cluster;
+mod control;
 mod exposure;
 mod finalize;
 mod limits;

@@ -7,17 +7,6 @@ use flexlog_protocol::{Color, Note};
 
 use super::caller::Action;
 
-/// The operation that lists the nodes, as JSON. It is part of the status, so it needs no more than that.
-const LIST_NODES: &[u8] = br#""list""#;
-/// Likewise, the operations that ask whether the cluster is finalized.
-const IS_FINALIZED: &[u8] = br#""is-finalized""#;
-const IS_FULLY_FINALIZED: &[u8] = br#""is-fully-finalized""#;
-const ALLOWS_REMOVAL: &[u8] = br#""allows-removal""#;
-/// Likewise, the operation that asks for the number of tag slots.
-const TAG_LIMIT: &[u8] = br#""tag-limit""#;
-/// Likewise, the operation that asks for the alarms.
-const ALARMS: &[u8] = br#""alarms""#;
-
 /// The right that a request needs.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Requirement<'a> {
@@ -81,12 +70,7 @@ impl<'a> Requirement<'a> {
             }
             AuxRequest::DeleteColor | AuxRequest::Malformed(AuxKind::DeleteColor) => Self::ById(Action::Delete, color),
             AuxRequest::Locate => Self::ById(Action::Describe, color),
-            AuxRequest::Operation(json)
-                if [LIST_NODES, IS_FINALIZED, IS_FULLY_FINALIZED, ALLOWS_REMOVAL, TAG_LIMIT, ALARMS]
-                    .contains(&&json[..]) =>
-            {
-                Self::AnyColor(Action::Describe, "status")
-            }
+            // The server decodes an operation, which may then need less.
             AuxRequest::Shard(_)
             | AuxRequest::Operation(_)
             | AuxRequest::Malformed(AuxKind::Shard | AuxKind::Operation) => Self::ByName(Action::Manage, ""),
@@ -180,7 +164,6 @@ mod tests {
             (ShardRequest { shard, ask: Ask::Release(1) }.to_request(id), ByName(Manage, "")),
             (Locate { color }.to_request(id), ById(Describe, color)),
             (Operation("{}".into()).to_request(id), ByName(Manage, "")),
-            (Operation(LIST_NODES.into()).to_request(id), AnyColor(Describe, "status")),
             (AccessRequest::Authenticate("token".into()).into_request(id), Nothing),
             (AccessRequest::Administer("{}".into()).into_request(id), Nothing),
             (QuotaRequest::Tags.to_request(id, color), ById(Describe, color)),

@@ -2,10 +2,9 @@
 
 use std::sync::Arc;
 
-use bytes::Bytes;
+use flexlog_admin::control::Control;
 use flexlog_client::{Client, ColorError, Failure, StatusError};
 use flexlog_protocol::limits::MAX_AUX_BYTES;
-use flexlog_protocol::topic::TopicOperation;
 use serde::de::DeserializeOwned;
 use tokio::sync::OnceCell;
 
@@ -25,8 +24,8 @@ impl Store {
         Self { client, node, local: OnceCell::new() }
     }
 
-    pub async fn send<T: DeserializeOwned>(&self, topic: &str, operation: TopicOperation) -> Result<T> {
-        let json = Bytes::from(serde_json::to_vec(&operation).map_err(Error::unavailable)?);
+    pub async fn send<T: DeserializeOwned>(&self, topic: &str, operation: Control) -> Result<T> {
+        let json = operation.encode();
         let sent = if json.len() <= MAX_AUX_BYTES { Some(self.client.operate(json.clone()).await) } else { None };
         let outcome = match sent {
             None | Some(Err(StatusError::Failed { why: Failure::Unsupported(_), .. })) => {

@@ -8,7 +8,7 @@
 use std::fs;
 use std::path::Path;
 
-use flexlog_admin::node::NodeOperation;
+use flexlog_admin::control::Control;
 use flexlog_protocol::{ReplicaId, ShardId, disk};
 use flexlog_replica::Replica;
 use flexlog_replica::history::{History, Term};
@@ -168,7 +168,7 @@ async fn shard_includes(node: &LocalNode, tree: &Tree, history: &History) -> Opt
     for &replica in &shard.view.members {
         let name = tree.replica(replica).and_then(|record| record.node());
         let Some(host) = all.iter().find(|other| Some(&other.name) == name.as_ref()) else { continue };
-        let question = NodeOperation::Includes { replica, epoch, lsn: last.0, leader };
+        let question = Control::Includes { replica, epoch, lsn: last.0, leader };
         if let Ok(Some(answer)) = Channel::new(node, &host.address).ask::<Option<bool>>(&question).await {
             return Some(answer);
         }

@@ -1,25 +1,22 @@
 //! Joins a node to the cluster that it has found: registers it in the metadata, and starts its gateway.
 
-use std::rc::{Rc, Weak};
+use std::rc::Rc;
 use std::sync::Arc;
 
-use bytes::Bytes;
-use flexlog_admin::node::NodeOperation;
-use flexlog_protocol::api::Failure;
 use flexlog_tree_config::nodes::Node;
 use flexlog_tree_config::nodes::recover::Recovery;
 use flexlog_tree_config::operations::{self, OperationError};
 use flexlog_tree_config::record::Voter;
 use flexlog_tree_config::{Key, nodes};
 
-use super::{Ended, Event, LocalNode, Phase, founding, sole_voter};
+use super::{Ended, Event, LocalNode, Phase, sole_voter};
 use crate::access::exposure::{Exposure, ModeOption, is_loopback};
 use crate::access::{Access, Setup};
 use crate::clustered::{links, read_tree, retry};
 use crate::error::StartError;
 use crate::metadata_host::MetadataHost;
 use crate::port_dialer::{LocalServers, PortDialer};
-use crate::server::{Dialer, Mode, Opened, Peers, Server, reply};
+use crate::server::{Dialer, Mode, Opened, Peers, Server};
 use crate::stores::Stores;
 
 /// Waits for the metadata, and starts the gateway. Returns a reason if the node must end instead.
@@ -122,14 +119,12 @@ async fn start(node: &Rc<LocalNode>) -> Result<(), StartError> {
 
     let transport = node.connector.transport.clone();
     let links = links(&tree, Vec::new(), transport.clone(), node.connector.key.clone(), cluster);
-    // Weak, because the node owns the gateway.
-    let weak = Rc::downgrade(node);
     let mode = Mode::Gateway {
         peers: Peers::new(links, revision),
         dialer: Dialer::new(transport, access.key.clone(), cluster),
         host: Arc::clone(&node.voter) as Arc<dyn MetadataHost>,
         directory: Arc::clone(&node.supervisor.directory),
-        operator: Box::new(move |operation| Box::pin(operate_if_alive(weak.clone(), operation))),
+        node: Rc::<LocalNode>::downgrade(node),
         needs_proof: node.options.needs_proof(),
     };
     let opened = Opened {
@@ -157,23 +152,4 @@ async fn start(node: &Rc<LocalNode>) -> Result<(), StartError> {
     let dialer = PortDialer::new(node.dialer(), local, node.connector.transport.has_certificates().then_some(access));
     (node.on_event)(Event::Serving(dialer, node.address.clone()));
     Ok(())
-}
-
-async fn operate_if_alive(node: Weak<LocalNode>, operation: NodeOperation) -> Result<Bytes, Failure> {
-    let node = node.upgrade().ok_or_else(|| Failure::NotReady("it is stopping".to_owned()))?;
-    operate(&node, operation).await
-}
-
-/// Executes an operation whose sender may do so.
-pub(super) async fn operate(node: &Rc<LocalNode>, operation: NodeOperation) -> Result<Bytes, Failure> {
-    match operation {
-        NodeOperation::Describe => reply(node.state()),
-        NodeOperation::Init(settings) => reply(founding::init(node, settings).await?),
-        NodeOperation::Introduce(address) => {
-            node.introducer.replace(Some(address));
-            reply(())
-        }
-        NodeOperation::Recovery(operation) => super::recovery::operate(node, operation).await,
-        other => super::operations::operate(node, other).await,
-    }
 }

@@ -8,8 +8,9 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use flexlog_admin::control::Control;
 use flexlog_admin::health::LOBBY;
-use flexlog_admin::node::{NodeList, NodeOperation};
+use flexlog_admin::node::NodeList;
 use flexlog_protocol::access::{AccessRefusal, AccessRequest};
 use flexlog_protocol::api::{Failure, Hello, Role, Status};
 use flexlog_protocol::internal::{Answer, AuxRequest, Request};
@@ -18,11 +19,11 @@ use flexlog_protocol::net::{self, NetError, Shown};
 use tokio::task::spawn_local;
 use tokio::time::sleep;
 
-use super::{LocalNode, Phase, gateway, recovery, sole_voter};
+use super::{LocalNode, Phase, founding, recovery, sole_voter};
 use crate::access::caller::Credential;
 use crate::access::secret;
 use crate::clustered::EarlyVoter;
-use crate::server::{HANDSHAKE_TIMEOUT, hello, next_connection, reply};
+use crate::server::{HANDSHAKE_TIMEOUT, NodeControl as _, hello, next_connection, reply};
 use crate::transport::{Incoming, Listener};
 
 /// A client that sends nothing for this long is disconnected.
@@ -138,30 +139,29 @@ impl Visitor<'_> {
     }
 
     async fn operate(&self, json: &[u8]) -> Result<Bytes, Failure> {
-        match serde_json::from_slice(json) {
-            Ok(NodeOperation::Init(_) | NodeOperation::Introduce(_))
-                if self.node.options.needs_proof() && !self.is_proven =>
-            {
+        match Control::decode(json)? {
+            Control::Init(_) | Control::Introduce(_) if self.node.options.needs_proof() && !self.is_proven => {
                 Err(AccessRefusal::Unauthenticated.failure(
                     "creating a cluster needs the nodes' secret or a node's certificate: add --token-file with the \
                      file of their --secret-file, or --certs"
                         .to_owned(),
                 ))
             }
-            Ok(NodeOperation::Recovery(_)) if !self.is_proven && !recovery::admits(self.node, &self.credential) => {
+            Control::Recovery(_) if !self.is_proven && !recovery::admits(self.node, &self.credential) => {
                 Err(AccessRefusal::Unauthenticated.failure(
                     "recovering a cluster needs the nodes' secret, a node's certificate or an admin's token: add \
                      --token-file or --certs"
                         .to_owned(),
                 ))
             }
-            Ok(NodeOperation::Recovery(operation)) => recovery::operate(self.node, operation).await,
-            Ok(NodeOperation::List) => reply(self.list()),
-            Ok(NodeOperation::Describe) if self.is_stranger() && self.node.cluster_id().is_some() => {
-                Err(self.not_ready())
-            }
-            Ok(operation @ (NodeOperation::Describe | NodeOperation::Init(_) | NodeOperation::Introduce(_))) => {
-                gateway::operate(self.node, operation).await
+            Control::Recovery(operation) => recovery::operate(self.node, operation).await,
+            Control::List => reply(self.list()),
+            Control::Describe if self.is_stranger() && self.node.cluster_id().is_some() => Err(self.not_ready()),
+            Control::Describe => reply(self.node.state()),
+            Control::Init(settings) => reply(founding::init(self.node, settings).await?),
+            Control::Introduce(member) => {
+                self.node.introduce(member);
+                reply(())
             }
             _ => Err(self.not_ready()),
         }

@@ -4,60 +4,75 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
 
+use async_trait::async_trait;
 use bytes::Bytes;
-use flexlog_admin::node::{NodeList, NodeOperation, SettingsChange};
-use flexlog_protocol::Lsn;
+use flexlog_admin::node::{Founded, NodeList, SettingsChange};
+use flexlog_admin::recovery::RecoveryOperation;
+use flexlog_protocol::ReplicaId;
 use flexlog_protocol::api::Failure;
 use flexlog_replica::history::Term;
 use flexlog_tree_config::ClusterRecord;
 use flexlog_tree_config::nodes::{self, Node, NodeState, Settings};
-use flexlog_tree_config::operations::{self, OperationError, Tree};
+use flexlog_tree_config::operations::{self, Tree};
 use flexlog_tree_config::raft::{Role, VoterStatus};
 use flexlog_tree_config::record::Voter;
 use futures::future::join_all;
 use tokio::time::{sleep, timeout};
 
-use super::LocalNode;
 use super::requests::Channel;
+use super::{LocalNode, diverged, founding, recovery};
 use crate::logging;
-use crate::server::{failure, reply};
+use crate::server::{NodeControl, failure};
 
 /// How long a list waits for the metadata. Asking the nodes follows, and both must fit a client's request timeout.
 const METADATA_TIMEOUT: Duration = Duration::from_secs(4);
 /// How long it waits before it checks that most voters are there.
 const COUNT_VOTERS_AFTER: Duration = Duration::from_millis(300);
 
-/// Executes an operation. The caller has checked the rights.
-pub(super) async fn operate(node: &Rc<LocalNode>, operation: NodeOperation) -> Result<Bytes, Failure> {
-    match operation {
-        NodeOperation::List => reply(list(node).await),
-        NodeOperation::Includes { replica, epoch, lsn, leader } => {
-            reply(super::diverged::includes(node, replica, Term { epoch, last: Lsn(lsn), leader }))
+#[async_trait(?Send)]
+impl NodeControl for LocalNode {
+    fn own_state(&self) -> NodeState {
+        self.state()
+    }
+
+    fn introduce(&self, member: String) {
+        self.introducer.replace(Some(member));
+    }
+
+    fn includes(&self, replica: ReplicaId, end: Term) -> Option<bool> {
+        diverged::includes(self, replica, end)
+    }
+
+    async fn list(&self) -> NodeList {
+        list(self).await
+    }
+
+    async fn set_leaving(&self, name: &str, is_leaving: bool) -> Result<(), Failure> {
+        nodes::set_leaving(&*self.metadata, name, is_leaving).await.map_err(failure)?;
+        logging::info!(node = name, "the removal of a node was {}", if is_leaving { "requested" } else { "cancelled" });
+        Ok(())
+    }
+
+    async fn configure(&self, change: SettingsChange) -> Result<Settings, Failure> {
+        let before = nodes::settings(&operations::tree(&*self.metadata).await.map_err(failure)?);
+        let mut settings = before;
+        settings.replicas = change.replicas.unwrap_or(before.replicas);
+        settings.shards = change.shards.or(before.shards);
+        settings.replace_after_secs = change.replace_after_secs.unwrap_or(before.replace_after_secs);
+        if settings != before {
+            nodes::set_settings(&*self.metadata, settings).await.map_err(failure)?;
+            logging::info!(?settings, "the cluster's settings were changed");
         }
-        NodeOperation::Remove(name) => reply(set_leaving(node, &name, true).await?),
-        NodeOperation::Keep(name) => reply(set_leaving(node, &name, false).await?),
-        NodeOperation::Configure(change) => reply(configure(node, change).await.map_err(failure)?),
-        _ => Err(Failure::Unsupported("this operation: update the node".to_owned())),
+        Ok(settings)
     }
-}
 
-async fn set_leaving(node: &LocalNode, name: &str, is_leaving: bool) -> Result<(), Failure> {
-    nodes::set_leaving(&*node.metadata, name, is_leaving).await.map_err(failure)?;
-    logging::info!(node = name, "the removal of a node was {}", if is_leaving { "requested" } else { "cancelled" });
-    Ok(())
-}
-
-async fn configure(node: &LocalNode, change: SettingsChange) -> Result<Settings, OperationError> {
-    let before = nodes::settings(&operations::tree(&*node.metadata).await?);
-    let mut settings = before;
-    settings.replicas = change.replicas.unwrap_or(before.replicas);
-    settings.shards = change.shards.or(before.shards);
-    settings.replace_after_secs = change.replace_after_secs.unwrap_or(before.replace_after_secs);
-    if settings != before {
-        nodes::set_settings(&*node.metadata, settings).await?;
-        logging::info!(?settings, "the cluster's settings were changed");
+    async fn init(self: Rc<Self>, settings: Settings) -> Result<Founded, Failure> {
+        founding::init(&self, settings).await
     }
-    Ok(settings)
+
+    async fn recover(self: Rc<Self>, step: RecoveryOperation) -> Result<Bytes, Failure> {
+        recovery::operate(&self, step).await
+    }
 }
 
 /// Asks all nodes now. It also works while the metadata is unreachable, from this node's last copy of the tree.

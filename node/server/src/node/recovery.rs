@@ -14,7 +14,7 @@ use std::path::Path;
 use std::rc::Rc;
 
 use bytes::Bytes;
-use flexlog_admin::node::NodeOperation;
+use flexlog_admin::control::Control;
 use flexlog_admin::recovery::{Assessment, Plan, RecoveryOperation};
 use flexlog_protocol::ReplicaId;
 use flexlog_protocol::api::Failure;
@@ -158,8 +158,8 @@ async fn inventory_at(node: &LocalNode, address: &str) -> Result<Option<Inventor
     }
     let ask = async {
         let other = node.connect_to(address).await?;
-        let operation = NodeOperation::Recovery(RecoveryOperation::Inventory);
-        other.operate_node::<Option<Inventory>>(&operation).await.map_err(|error| error.to_string())
+        let operation = Control::Recovery(RecoveryOperation::Inventory);
+        other.control::<Option<Inventory>>(&operation).await.map_err(|error| error.to_string())
     };
     let answer = timeout(DESCRIBE_TIMEOUT, ask).await.unwrap_or_else(|_| Err("no answer in time".to_owned()));
     answer.map_err(|why| refusal(format!("{address} runs, but does not list its copies ({why}). Update or stop it")))

@@ -5,14 +5,12 @@
 
 use std::rc::Rc;
 
-use flexlog_admin::node::NodeOperation;
-use flexlog_admin::operation::Operation;
+use flexlog_admin::control::Control;
 use flexlog_client::{ClientConnection, Connect, ConnectError, Dialer as _};
 use flexlog_protocol::api::{Answer, Hello};
 use flexlog_protocol::transfer;
 use flexlog_tree_config::nodes::NodeState;
 use flexlog_tree_config::placement::Action;
-use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::task::{JoinHandle, spawn_local};
 use tokio::time::timeout;
@@ -44,7 +42,7 @@ impl Channel {
 
     /// Asks for the state of whichever node has the address, and changes nothing there.
     pub(super) async fn state(&mut self) -> Result<NodeState, String> {
-        let state: NodeState = self.ask(&NodeOperation::Describe).await?;
+        let state: NodeState = self.ask(&Control::Describe).await?;
         if state.cluster == Some(self.hello.cluster) {
             self.lineage.observe(state.recoveries.as_deref());
             self.lineage.check(&state).map_err(|conflict| conflict.to_string())?;
@@ -60,7 +58,7 @@ impl Channel {
         // A node without `--name` has lost its name with its folder.
         let is_same_node = state.node.name == name || state.node.name == state.node.address;
         if is_same_node && (state.cluster.is_none() || is_held_back) {
-            self.ask::<()>(&NodeOperation::Introduce(self.own_address.clone())).await?;
+            self.ask::<()>(&Control::Introduce(self.own_address.clone())).await?;
         }
         if state.node.name != name {
             return Err(format!("node '{}' has its address now", state.node.name));
@@ -71,15 +69,14 @@ impl Channel {
         Ok(state)
     }
 
-    pub(super) async fn ask<T: DeserializeOwned>(&mut self, operation: &impl Serialize) -> Result<T, String> {
-        let request = serde_json::to_vec(operation).map_err(|error| error.to_string())?;
+    pub(super) async fn ask<T: DeserializeOwned>(&mut self, operation: &Control) -> Result<T, String> {
         let late = |_| format!("no answer within {} s", DESCRIBE_TIMEOUT.as_secs());
-        let reply = timeout(DESCRIBE_TIMEOUT, self.exchange(request)).await.map_err(late)??;
+        let reply = timeout(DESCRIBE_TIMEOUT, self.exchange(operation)).await.map_err(late)??;
         serde_json::from_slice(&reply).map_err(|error| format!("unexpected reply ({error}): update its program"))
     }
 
     /// Keeps the connection only after a reply, so that a late one is never taken for that of the next request.
-    async fn exchange(&mut self, request: Vec<u8>) -> Result<bytes::Bytes, String> {
+    async fn exchange(&mut self, operation: &Control) -> Result<bytes::Bytes, String> {
         let mut connection = match self.connection.take() {
             Some(connection) => connection,
             None => self.connector.connect(&self.hello).await.map_err(|error| match error {
@@ -88,7 +85,7 @@ impl Channel {
                 error => error.to_string(),
             })?,
         };
-        let mut batch = vec![transfer::Operation(request.into()).to_request(1)];
+        let mut batch = vec![transfer::Operation(operation.encode()).to_request(1)];
         connection.sender.send(&mut batch).await.map_err(|error| error.to_string())?;
         let mut answers = Vec::new();
         while connection.receiver.recv(&mut answers).await.map_err(|error| error.to_string())? {
@@ -126,8 +123,8 @@ impl Requests {
         self.in_flight.retain(|(_, task)| !task.is_finished());
         let (address, operation) = match &action {
             _ if self.in_flight.iter().any(|(other, _)| *other == action) => return false,
-            &Action::Drain { replica, ref leader, is_drained } => (leader, Operation::Drain { replica, is_drained }),
-            Action::MoveLeader { to, .. } => (to, Operation::TakeOver),
+            &Action::Drain { replica, ref leader, is_drained } => (leader, Control::Drain { replica, is_drained }),
+            Action::MoveLeader { to, .. } => (to, Control::TakeOver),
             _ => return false,
         };
         let mut channel = Channel::new(&self.node, address);

@@ -210,7 +210,7 @@ async fn tidy(node: Rc<LocalNode>) {
             identity.voters = node.voter.locator().voters();
             identity.nodes = nodes::nodes(&tree).into_iter().map(|record| record.address).collect();
             identity.record_hosts(&node.options.listen);
-            if tree.is_finalized() {
+            if tree.finalized_level() > 0 {
                 identity.finalize();
             }
         });

@@ -8,22 +8,19 @@ use std::error::Error;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
-use bytes::Bytes;
-use flexlog_protocol::api::Failure;
+use flexlog_admin::control::Control;
 use flexlog_protocol::internal::{Answer, AuxRequest};
 use flexlog_protocol::net::ClientConnection;
 use flexlog_protocol::net::internal::{recv, send};
 use flexlog_protocol::{Color, ReplicaId};
 use flexlog_replica::Replica;
 use futures::future::join_all;
-use serde::{Deserialize, Serialize};
 use tokio::time::{sleep, timeout};
 
 use super::catalog::Catalog;
 use super::dialer::{DIAL_TIMEOUT, Dialer};
 use super::driver::{Driver, ticks};
 use super::mode::Mode;
-use super::operations::reply;
 use super::retention::RetentionTask;
 use crate::logging;
 use crate::retention::Age;
@@ -36,21 +33,12 @@ const IN_FLIGHT: Duration = Duration::from_secs(1);
 /// The most colors in one reply.
 const PAGE_COLORS: usize = 64;
 
-/// A request from one member to another.
-#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
-#[serde(rename_all = "kebab-case")]
-pub(super) enum MemberOperation {
-    /// Replies with the next [`Page`], which is empty after the last color.
-    Ages { after: Option<Color> },
-}
-
 /// The samples of some colors, in ascending order.
 type Page = Vec<(Color, Vec<Age>)>;
 
-pub(super) fn answer(retention: &RetentionTask, operation: MemberOperation) -> Result<Bytes, Failure> {
-    let MemberOperation::Ages { after } = operation;
-    let page: Page = retention.enforcer().ages(after).take(PAGE_COLORS).collect();
-    reply(page)
+/// The samples of the colors that follow `after`.
+pub(super) fn page(retention: &RetentionTask, after: Option<Color>) -> Page {
+    retention.enforcer().ages(after).take(PAGE_COLORS).collect()
 }
 
 /// The task that asks the other members.
@@ -137,8 +125,8 @@ impl Collector {
 }
 
 async fn read_page(connection: &mut ClientConnection, after: Option<Color>) -> Result<Page, Box<dyn Error>> {
-    let json = serde_json::to_vec(&MemberOperation::Ages { after })?;
-    send(&mut *connection.sender, &mut vec![AuxRequest::Operation(json.into()).with_id(1)]).await?;
+    let json = Control::Ages { after }.encode();
+    send(&mut *connection.sender, &mut vec![AuxRequest::Operation(json).with_id(1)]).await?;
     let mut answers = Vec::new();
     while recv(&mut *connection.receiver, &mut answers).await? {
         for answer in answers.drain(..) {

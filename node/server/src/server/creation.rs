@@ -14,6 +14,7 @@ use std::time::Duration;
 
 use flexlog_protocol::api::{self, Failure};
 use flexlog_protocol::{Color, Epoch, Labels, Position};
+use flexlog_tree_config::features::Feature;
 use flexlog_tree_config::operations::{self, Deletions, OperationError, Placement, Tree};
 use flexlog_tree_config::{ClusterRecord, ColorName, ColorRecord, Key, Revision};
 use tokio::time::timeout;
@@ -238,7 +239,7 @@ impl Creator {
     }
 
     async fn pass_epoch(&self, name: &ColorName, owner: Position, floor: Epoch) -> Result<(), Failure> {
-        match self.versions.prepare().await {
+        match self.versions.require(Feature::ShardCommands).await {
             // Creating a color must keep working during a rolling upgrade.
             Err(Failure::Metadata(why)) => {
                 logging::warn!(%name, why, "a recreated color may reuse its name's numbers; restart its readers at 0.0");

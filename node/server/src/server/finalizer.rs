@@ -4,10 +4,9 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
 
-use flexlog_admin::Cluster;
-use flexlog_client::Client;
 use flexlog_protocol::api::Failure;
 use flexlog_protocol::internal::JOURNAL_CHUNK_BYTES;
+use flexlog_tree_config::features::{Feature, Gate, LEVEL};
 use flexlog_tree_config::nodes;
 use flexlog_tree_config::operations::{self, OperationError};
 use flexlog_tree_config::topology::Topology;
@@ -18,6 +17,7 @@ use super::catalog::Catalog;
 use super::driver::Driver;
 use super::mode::Mode;
 use super::operations::failure;
+use super::versions::connect;
 use crate::logging;
 
 /// Timeout for asking a process about its program. It must fit a client's request timeout.
@@ -38,14 +38,10 @@ impl Finalizer {
     /// Waits until the cluster is finalized, and then enables what older programs lack.
     pub(super) async fn follow(self: Rc<Self>) {
         let mut changes = self.catalog.applied();
-        if changes.wait_for(|_| self.catalog.tree().is_finalized()).await.is_ok() {
-            self.enable_compression();
-        }
-        if changes.wait_for(|_| self.catalog.tree().is_fully_finalized()).await.is_ok() {
-            self.enable_second_level();
-        }
-        if changes.wait_for(|_| self.catalog.tree().allows_removal()).await.is_ok() {
-            self.allow_removal();
+        for level in 1..=LEVEL {
+            if changes.wait_for(|_| self.catalog.tree().finalized_level() >= level).await.is_ok() {
+                self.enable(level);
+            }
         }
     }
 
@@ -74,38 +70,38 @@ impl Finalizer {
         if self.mode.is_only_server() {
             self.catalog.update_tree(|tree| tree.take(&root.into()));
         }
-        self.enable_compression();
-        self.enable_second_level();
-        self.allow_removal();
+        for level in 1..=LEVEL {
+            self.enable(level);
+        }
         Ok(unchecked)
     }
 
-    fn enable_compression(&self) {
-        for member in self.driver.engine_mut().members_mut() {
-            if member.failure().is_none()
-                && let Err(error) = member.store_mut().enable_compression()
-            {
-                logging::error!(replica = %member.id(), %error, "cannot enable compression; restart this process");
-            }
+    /// Turns on the features that a level adds.
+    fn enable(&self, level: u32) {
+        let adds = |feature: Feature| feature.gate() == Gate::Finalized(level);
+        let mut engine = self.driver.engine_mut();
+        if adds(Feature::TimeComparison) {
+            engine.set_compares_times(true);
         }
-    }
-
-    fn enable_second_level(&self) {
-        self.driver.engine_mut().set_compares_times(true);
-        for member in self.driver.engine_mut().members_mut() {
-            if member.failure().is_none()
-                && let Err(error) = member.store_mut().allow_released_tags()
-            {
-                logging::error!(replica = %member.id(), %error, "cannot raise the store's version; restart this process");
+        for member in engine.members_mut() {
+            let replica = member.id();
+            let report = |feature: Feature, outcome| {
+                if let Err(error) = outcome {
+                    logging::error!(%replica, %error, "cannot enable {}; restart this process", feature.name());
+                }
+            };
+            let is_intact = member.failure().is_none();
+            if is_intact && adds(Feature::Compression) {
+                report(Feature::Compression, member.store_mut().enable_compression());
             }
-            member.enable_tag_journal(JOURNAL_CHUNK_BYTES);
-        }
-    }
-
-    fn allow_removal(&self) {
-        for member in self.driver.engine_mut().members_mut().iter_mut().filter(|member| member.failure().is_none()) {
-            if let Err(error) = member.store_mut().allow_removal() {
-                logging::error!(replica = %member.id(), %error, "cannot allow compaction; restart this process");
+            if is_intact && adds(Feature::TagRelease) {
+                report(Feature::TagRelease, member.store_mut().allow_released_tags());
+            }
+            if adds(Feature::TagJournal) {
+                member.enable_tag_journal(JOURNAL_CHUNK_BYTES);
+            }
+            if is_intact && adds(Feature::Compaction) {
+                report(Feature::Compaction, member.store_mut().allow_removal());
             }
         }
     }
@@ -133,13 +129,9 @@ impl Finalizer {
         Ok(processes)
     }
 
-    /// Whether the process at `address` runs this release or a later one; `None` if it does not answer.
+    /// Whether the process at `address` supports this program's level; `None` if it does not answer.
     async fn is_upgraded(&self, address: &str) -> Option<bool> {
-        let builder = Client::builder().dialer(self.mode.dialer()?.for_client());
-        let ask = async {
-            let client = builder.clone().connect(address).await.ok()?;
-            Some(Cluster::new(client, builder).allows_removal().await.ok()?.is_some())
-        };
+        let ask = async { Some(connect(&self.mode, address).await?.levels().await.ok()?.program == LEVEL) };
         timeout(PROBE_TIMEOUT, ask).await.ok()?
     }
 }

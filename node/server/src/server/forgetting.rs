@@ -11,10 +11,10 @@ use std::time::Duration;
 use flexlog_admin::Cluster;
 use flexlog_admin::forget::forget_on;
 use flexlog_protocol::{Color, ShardId};
-use flexlog_tree_config::record::FORGETTING_FORMAT;
+use flexlog_tree_config::features::Feature;
 use flexlog_tree_config::{ColorRecord, operations};
 use futures::future::join_all;
-use tokio::time::{sleep, timeout};
+use tokio::time::sleep;
 
 use super::NodeConnector;
 use super::catalog::Catalog;
@@ -27,9 +27,6 @@ use super::position::PositionHolder;
 use super::versions::Versions;
 use crate::logging;
 
-/// The operation that a process accepts if it can forget colors.
-pub(super) const PROBE: &[u8] = br#""can-forget""#;
-const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
 /// The default number of new tombstones that starts a batch. Each batch costs every position an epoch.
 const BATCH: u64 = 4096;
 const CHECK_EVERY: Duration = Duration::from_secs(2);
@@ -109,7 +106,7 @@ impl Forgetter {
         let tombstones = operations::forgettable(metadata).await?;
         let (builder, connector) = (self.connect)();
         let cluster = Cluster::new(builder.clone().connect_with(connector).await?, builder);
-        self.allow_forgetting(&cluster).await?;
+        self.versions.require(Feature::Forgetting).await?;
         for ended in operations::end_forwarding(metadata, &tombstones).await? {
             self.deleter.color_deleted(&ended);
         }
@@ -128,23 +125,6 @@ impl Forgetter {
         }
         logging::info!(colors = colors.len(), "forgot deleted colors");
         Ok(colors.len() as u64)
-    }
-
-    /// Checks that all processes can forget colors, and records that in the metadata. An unreachable process is
-    /// skipped: if it is of an older release, it will not start again.
-    async fn allow_forgetting(&self, cluster: &Cluster) -> Result<(), Box<dyn Error>> {
-        if operations::cluster(self.catalog.metadata()).await?.is_some_and(|record| record.format >= FORGETTING_FORMAT)
-        {
-            return Ok(());
-        }
-        for address in self.versions.process_addresses().await? {
-            if let Ok(Ok(process)) = timeout(PROBE_TIMEOUT, cluster.at(&address)).await
-                && !process.client().operate(PROBE.into()).await.is_ok_and(|reply| reply == "true")
-            {
-                return Err(format!("the process at {address} runs an earlier release: update it").into());
-            }
-        }
-        Ok(operations::allow_forgetting(self.catalog.metadata()).await?)
     }
 }
 

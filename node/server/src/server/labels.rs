@@ -4,6 +4,7 @@ use flexlog_protocol::api::Failure;
 use flexlog_protocol::compaction::{Compaction, POLICY_LABEL};
 use flexlog_protocol::labels::{KEY_LIFETIME, LabelReply, LabelRequest, Labels, key_lifetime};
 use flexlog_tree_config::ColorRecord;
+use flexlog_tree_config::features::Feature;
 use flexlog_tree_config::operations::{self, LabelChange, OperationError};
 
 use super::catalog::{Catalog, color_name, metadata_failure};
@@ -34,7 +35,7 @@ pub(super) async fn answer_labels(
             Ok(record.as_ref().map(reply).unwrap_or_default())
         }
         LabelRequest::Replace { color, change, expected, labels } => {
-            check_change(catalog, versions, &expected, &labels).await?;
+            check_change(versions, &expected, &labels).await?;
             match catalog.label_queue().replace(metadata, LabelChange { color, change, expected, labels }).await {
                 Err(OperationError::Missing(_)) => Ok(LabelReply::default()),
                 Err(error) => Err(metadata_failure(error)),
@@ -42,7 +43,7 @@ pub(super) async fn answer_labels(
             }
         }
         LabelRequest::Create { name, placement, labels } => {
-            check_change(catalog, versions, &Labels::new(), &labels).await?;
+            check_change(versions, &Labels::new(), &labels).await?;
             Ok(reply(&creator.find_or_create(&name, Some(placement), &labels).await?))
         }
         LabelRequest::List { after } => {
@@ -66,18 +67,6 @@ pub(super) async fn answer_labels(
     }
 }
 
-/// Refuses a policy that is invalid, or that the cluster cannot enforce yet.
-pub(super) async fn check_compaction(catalog: &Catalog, labels: &Labels) -> Result<(), Failure> {
-    if Compaction::of(labels)?.is_none() || catalog.tree().allows_removal() {
-        return Ok(());
-    }
-    // The cluster may have been finalized a moment ago.
-    if operations::tree(catalog.metadata()).await.map_err(metadata_failure)?.allows_removal() {
-        return Ok(());
-    }
-    Err(Failure::Unsupported("compaction before the upgrade is finalized: run `flexlog cluster finalize`".to_owned()))
-}
-
 fn check_key_lifetime(labels: &Labels) -> Result<(), Failure> {
     match labels.get(KEY_LIFETIME) {
         Some(value) if key_lifetime(labels).is_none() => {
@@ -88,19 +77,14 @@ fn check_key_lifetime(labels: &Labels) -> Result<(), Failure> {
 }
 
 /// Checks that the labels which nodes act on are valid, and that the cluster supports them.
-pub(super) async fn check_change(
-    catalog: &Catalog,
-    versions: &Versions,
-    before: &Labels,
-    after: &Labels,
-) -> Result<(), Failure> {
-    if after.get(POLICY_LABEL) != before.get(POLICY_LABEL) {
-        check_compaction(catalog, after).await?;
+pub(super) async fn check_change(versions: &Versions, before: &Labels, after: &Labels) -> Result<(), Failure> {
+    if after.get(POLICY_LABEL) != before.get(POLICY_LABEL) && Compaction::of(after)?.is_some() {
+        versions.require(Feature::Compaction).await?;
     }
     if after.get(KEY_LIFETIME) != before.get(KEY_LIFETIME) {
         check_key_lifetime(after)?;
     }
-    // An older process would not carry labels across a move, and the first release cannot read a record with them.
-    versions.require_extensions("labels").await?;
-    versions.prepare().await
+    versions.require(Feature::Labels).await?;
+    // The first release cannot read a record with labels, and this excludes it.
+    versions.require(Feature::ShardCommands).await
 }

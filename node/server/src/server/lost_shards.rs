@@ -7,6 +7,7 @@ use std::time::Duration;
 use flexlog_protocol::api::Failure;
 use flexlog_protocol::{Color, ShardId};
 use flexlog_sequencer::Sequencer;
+use flexlog_tree_config::features::Feature;
 use flexlog_tree_config::nodes::{self, Node};
 use flexlog_tree_config::operations::{self, Tree};
 use futures::future::join_all;
@@ -84,7 +85,7 @@ pub(super) async fn give_up(
     if let Some((record, _)) = tree.replicas_of(shard).zip(answers).find(|(_, answers)| *answers) {
         return Err(Failure::Metadata(flexlog_admin::lost::not_lost(shard, record.replica).to_string()));
     }
-    versions.prepare().await?;
+    versions.require(Feature::ShardCommands).await?;
     if let Mode::Gateway { dialer, .. } | Mode::Hosted { dialer, .. } = mode {
         let reachable = reachable_nodes(dialer, &tree).await;
         nodes::reset_shard(catalog.metadata(), shard, &reachable).await.map_err(failure)?;

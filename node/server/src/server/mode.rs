@@ -1,15 +1,14 @@
 //! The ways in which a server runs, each with the state that only it has.
 
 use std::collections::BTreeMap;
+use std::rc::Weak;
 use std::sync::Arc;
 
-use bytes::Bytes;
-use flexlog_admin::node::NodeOperation;
-use flexlog_protocol::api::{Failure, LinkStatus};
+use flexlog_protocol::api::LinkStatus;
 use flexlog_protocol::{ReplicaId, ShardId};
 use flexlog_tree_config::operations::Tree;
-use futures::future::LocalBoxFuture;
 
+use super::control::NodeControl;
 use super::dialer::Dialer;
 use super::handover::Directory;
 use super::peers::Peers;
@@ -19,9 +18,6 @@ use crate::links::Links;
 use crate::metadata_host::MetadataHost;
 use crate::options::FIRST_SHARD;
 use crate::transport::Transport;
-
-/// Executes the operations that concern a node rather than one of its servers.
-pub(crate) type Operator = Box<dyn Fn(NodeOperation) -> LocalBoxFuture<'static, Result<Bytes, Failure>>>;
 
 /// How a server runs. It never changes.
 pub(crate) enum Mode {
@@ -45,7 +41,8 @@ pub(crate) enum Mode {
         dialer: Dialer,
         host: Arc<dyn MetadataHost>,
         directory: Arc<Directory>,
-        operator: Operator,
+        /// Weak, because the node owns the gateway.
+        node: Weak<dyn NodeControl>,
         /// Other nodes must present the secret or a certificate even while rights are off.
         needs_proof: bool,
     },

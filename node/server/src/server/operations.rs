@@ -1,15 +1,12 @@
-//! Executes an operator's [`Operation`], and locates moved colors.
+//! The operations of moves and restores, and the location of moved colors.
 
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use flexlog_admin::node::NodeOperation;
-use flexlog_admin::operation::{NameOperation, Operation, Outcome, ShardOperation, Survey, Target, Transfer};
-use flexlog_admin::upgrade::UpgradeOperation;
-use flexlog_engine::standby::Input;
+use flexlog_admin::operation::{Outcome, Survey, Target, Transfer};
 use flexlog_protocol::api::{self, ColorInfo, Failure};
-use flexlog_protocol::{Color, Epoch, Position, ReplicaId};
+use flexlog_protocol::{Color, Epoch, Position};
 use flexlog_tree_config::ColorRecord;
 use flexlog_tree_config::operations::{self, OperationError, Placement, Tree};
 use serde::Serialize;
@@ -18,13 +15,8 @@ use tokio::time::sleep;
 use super::catalog::{Catalog, NotServed, color_name, metadata_failure, place};
 use super::creation::Creator;
 use super::deletion::Deleter;
-use super::finalizer::Finalizer;
-use super::lost_shards::give_up;
 use super::mode::Mode;
-use super::position::{PositionHolder, witness};
-use super::rebalancer::Rebalancer;
-use super::reconcile::Roster;
-use super::versions::Versions;
+use super::position::PositionHolder;
 use crate::error::is_transient;
 
 /// How long an operation waits for the metadata to change, and the longest pause between two polls.
@@ -51,42 +43,21 @@ async fn wait_for<T>(poll: impl AsyncFn() -> Result<Option<T>, OperationError>) 
     }
 }
 
-/// Executes operators' commands.
-pub(super) struct Operations {
+/// Starts, ends and reports moves and restores.
+pub(super) struct Transfers {
     name: String,
     catalog: Rc<Catalog>,
-    mode: Rc<Mode>,
-    holder: Option<Rc<PositionHolder>>,
-    rebalancer: Rc<Rebalancer>,
     creator: Rc<Creator>,
     deleter: Rc<Deleter>,
-    versions: Rc<Versions>,
-    finalizer: Rc<Finalizer>,
 }
 
-impl Operations {
-    #[expect(clippy::too_many_arguments, reason = "they list what this part may touch")]
-    pub(super) fn new(
-        name: &str,
-        catalog: &Rc<Catalog>,
-        mode: &Rc<Mode>,
-        holder: Option<&Rc<PositionHolder>>,
-        rebalancer: &Rc<Rebalancer>,
-        creator: &Rc<Creator>,
-        deleter: &Rc<Deleter>,
-        versions: &Rc<Versions>,
-        finalizer: &Rc<Finalizer>,
-    ) -> Self {
+impl Transfers {
+    pub(super) fn new(name: &str, catalog: &Rc<Catalog>, creator: &Rc<Creator>, deleter: &Rc<Deleter>) -> Self {
         Self {
             name: name.to_owned(),
             catalog: Rc::clone(catalog),
-            mode: Rc::clone(mode),
-            holder: holder.cloned(),
-            rebalancer: Rc::clone(rebalancer),
             creator: Rc::clone(creator),
             deleter: Rc::clone(deleter),
-            versions: Rc::clone(versions),
-            finalizer: Rc::clone(finalizer),
         }
     }
 
@@ -105,125 +76,7 @@ impl Operations {
         }
     }
 
-    pub(super) async fn operate(&self, json: &[u8]) -> Result<Bytes, Failure> {
-        match serde_json::from_slice(json) {
-            Ok(ShardOperation::GiveUp(shard)) => {
-                return reply(give_up(&self.catalog, &self.mode, &self.versions, shard).await?);
-            }
-            Ok(ShardOperation::GivenUp) => {
-                return reply(operations::given_up_shards(self.catalog.metadata()).await.map_err(failure)?);
-            }
-            Ok(ShardOperation::ProbeHolder(position, epoch)) => {
-                return reply(witness::probe_holder(&self.catalog, &self.mode, position, epoch).await);
-            }
-            Ok(ShardOperation::Drained) => return reply(self.roster().map(Roster::drained).unwrap_or_default()),
-            _ => {}
-        }
-        match serde_json::from_slice(json) {
-            Ok(UpgradeOperation::IsFinalized) => return reply(self.catalog.tree().is_finalized()),
-            Ok(UpgradeOperation::IsFullyFinalized) => return reply(self.catalog.tree().is_fully_finalized()),
-            Ok(UpgradeOperation::AllowsRemoval) => return reply(self.catalog.tree().allows_removal()),
-            Ok(UpgradeOperation::Finalize) => return reply(self.finalizer.finalize().await?),
-            Err(_) => {}
-        }
-        if let Ok(operation) = serde_json::from_slice(json) {
-            return self.operate_node(operation).await;
-        }
-        let metadata = self.catalog.metadata();
-        match serde_json::from_slice(json) {
-            Ok(NameOperation::Reserve(names, above)) => {
-                self.versions.prepare().await?;
-                return reply(operations::reserve_names(metadata, &names, above).await.map_err(failure)?);
-            }
-            Ok(NameOperation::Reservations) => {
-                let cluster = operations::cluster(metadata).await.map_err(failure)?;
-                return reply(cluster.map(|cluster| cluster.reservations()).unwrap_or_default());
-            }
-            Ok(NameOperation::Release(names)) => {
-                return reply(operations::release_names(metadata, &names).await.map_err(failure)?);
-            }
-            _ => {}
-        }
-        if json == super::forgetting::PROBE {
-            return reply(true);
-        }
-        let unknown = |_| Failure::Unsupported("this operation: update the node".to_owned());
-        let operation = serde_json::from_slice(json).map_err(unknown)?;
-        if let Operation::Move { .. } | Operation::Restore { .. } | Operation::Balance(_) | Operation::Renew { .. } =
-            operation
-        {
-            self.versions.prepare().await?;
-        }
-        match operation {
-            Operation::Prepare => reply(self.versions.prepare().await?),
-            Operation::Move { name, target } => reply(self.begin_move(&name, &target).await?),
-            Operation::Restore { name, target } => reply(self.begin_restore(&name, &target).await?),
-            // The placement would move the leaders back.
-            Operation::Balance(balance) if balance.leaders && self.mode.is_node() => Err(Failure::Metadata(
-                "nodes spread their leaders by themselves: run `flexlog cluster balance colors`".to_owned(),
-            )),
-            Operation::Balance(balance) => {
-                operations::set_balance(metadata, balance).await.map_err(failure)?;
-                self.rebalancer.wake();
-                reply(())
-            }
-            Operation::Epoch(position) => {
-                let holder = operations::position(metadata, position).await.map_err(failure)?.holder;
-                reply(holder.map_or(Epoch(0), |holder| holder.epoch))
-            }
-            Operation::Renew { position, above } => {
-                reply(renew(&self.catalog, &self.mode, self.holder.as_ref(), position, above).await?)
-            }
-            Operation::Survey => reply(self.survey().await.map_err(failure)?),
-            Operation::Claim(to) => reply(operations::claim_transfer(metadata, to).await.map_err(failure)?),
-            Operation::Finish { to, attempt } => {
-                reply(operations::finish_transfer(metadata, to, attempt).await.map_err(failure)?)
-            }
-            Operation::Fail { to, attempt, why } => {
-                reply(operations::fail_transfer(metadata, to, attempt, &why).await.map_err(failure)?)
-            }
-            Operation::Abandon(to) => {
-                operations::abandon_transfer(metadata, to).await.map_err(failure)?;
-                reply(self.free_if_abandoned(to).await?)
-            }
-            Operation::Await(transfer) => {
-                reply(wait_for(async || self.outcome(&transfer).await).await?.unwrap_or(Outcome::UnderWay))
-            }
-            Operation::Drain { replica, is_drained } => reply(self.drain(replica, is_drained)?),
-            Operation::TakeOver => {
-                if let Some(holder) = &self.holder {
-                    holder.drive_standby(Input::TakeOver);
-                }
-                reply(())
-            }
-        }
-    }
-
-    /// Executes a node's operation, if this server is a gateway.
-    async fn operate_node(&self, operation: NodeOperation) -> Result<Bytes, Failure> {
-        match &*self.mode {
-            Mode::Gateway { operator, .. } => operator(operation).await,
-            Mode::Hosted { .. } => {
-                Err(Failure::Metadata(format!("use the address of the node, without '/{}'", self.name)))
-            }
-            Mode::Up { .. } | Mode::UpShard { .. } | Mode::Topology { .. } => Err(Failure::Unsupported(
-                "operations on nodes here: this cluster was not started with `flexlog serve`".to_owned(),
-            )),
-        }
-    }
-
-    fn roster(&self) -> Option<&Roster> {
-        self.holder.as_deref().map(PositionHolder::roster)
-    }
-
-    fn drain(&self, replica: ReplicaId, is_drained: bool) -> Result<(), Failure> {
-        if self.roster().is_some_and(|roster| roster.drain(replica, is_drained)) {
-            return Ok(());
-        }
-        Err(Failure::Metadata(format!("'{}' does not lead replica {replica} now: try again", self.name)))
-    }
-
-    async fn begin_move(&self, name: &str, target: &Target) -> Result<Option<Transfer>, Failure> {
+    pub(super) async fn begin_move(&self, name: &str, target: &Target) -> Result<Option<Transfer>, Failure> {
         let metadata = self.catalog.metadata();
         // Not from the mirror, where the color may still be at a target that it has left.
         let found = operations::find_color(metadata, &color_name(name)?).await.map_err(metadata_failure)?;
@@ -242,7 +95,7 @@ impl Operations {
     }
 
     /// Starts a restore, abandoning any interrupted restore of the same name.
-    async fn begin_restore(&self, name: &str, target: &Target) -> Result<Transfer, Failure> {
+    pub(super) async fn begin_restore(&self, name: &str, target: &Target) -> Result<Transfer, Failure> {
         let name = color_name(name)?;
         let metadata = self.catalog.metadata();
         let placement = resolve(&operations::tree(metadata).await.map_err(failure)?, &name, target, None)?;
@@ -262,6 +115,11 @@ impl Operations {
         Ok(transfer)
     }
 
+    pub(super) async fn abandon(&self, to: Color) -> Result<(), Failure> {
+        operations::abandon_transfer(self.catalog.metadata(), to).await.map_err(failure)?;
+        self.free_if_abandoned(to).await
+    }
+
     /// Deletes an abandoned color locally. A cluster's only server does not watch its metadata, and would keep the
     /// records.
     async fn free_if_abandoned(&self, color: Color) -> Result<(), Failure> {
@@ -272,11 +130,15 @@ impl Operations {
         Ok(())
     }
 
-    async fn survey(&self) -> Result<Survey, OperationError> {
+    pub(super) async fn survey(&self) -> Result<Survey, OperationError> {
         let Some(cluster) = operations::cluster(self.catalog.metadata()).await? else { return Ok(Survey::default()) };
         let tree = operations::tree(self.catalog.metadata()).await?;
         let shards = tree.shards_below(Position(0)).map(|record| (record.shard, record.leaf)).collect();
         Ok(Survey { transfers: cluster.transfers(), balance: cluster.balance(), shards, voters: cluster.voters() })
+    }
+
+    pub(super) async fn await_outcome(&self, transfer: &Transfer) -> Result<Outcome, Failure> {
+        Ok(wait_for(async || self.outcome(transfer).await).await?.unwrap_or(Outcome::UnderWay))
     }
 
     /// The outcome of a transfer; `None` while it is in progress.

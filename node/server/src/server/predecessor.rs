@@ -5,7 +5,7 @@
 
 use std::io::ErrorKind;
 
-use flexlog_admin::node::NodeOperation;
+use flexlog_admin::control::Control;
 use flexlog_protocol::api::{Answer, Failure, Request};
 use flexlog_protocol::net::{ClientConnection, ConnectError};
 use flexlog_protocol::{Color, ReplicaId, address, transfer};
@@ -156,7 +156,7 @@ async fn udp_refusal(node: &str) -> Option<()> {
 }
 
 async fn describe(dialer: &Dialer, node: &str) -> Option<NodeState> {
-    let request = transfer::Operation(serde_json::to_vec(&NodeOperation::Describe).ok()?.into()).to_request(1);
+    let request = transfer::Operation(Control::Describe.encode()).to_request(1);
     let Answer::Aux { value, .. } = ask(dialer.probe(node).await?, request).await? else { return None };
     serde_json::from_slice(&value?).ok()
 }

@@ -5,10 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::sync::Arc;
 
-use bytes::Bytes;
-use flexlog_admin::health::HealthOperation;
-use flexlog_admin::node::NodeOperation;
-use flexlog_admin::tag_slots::TagOperation;
+use flexlog_admin::control::Control;
 use flexlog_protocol::api::{AppendRefusal, AppendRequest, Failure, Placement, RequestId, RetentionChange, Status};
 use flexlog_protocol::compaction::POLICY_LABEL;
 use flexlog_protocol::internal::{Answer, AuxKind, AuxRequest, Request};
@@ -16,24 +13,23 @@ use flexlog_protocol::labels::{LabelReply, LabelRequest};
 use flexlog_protocol::limits::MAX_AUX_BYTES;
 use flexlog_protocol::{Color, Labels};
 use flexlog_replica::ConnId;
+use flexlog_tree_config::features::Feature;
 use tokio::sync::Semaphore;
 use tokio::task::spawn_local;
 
 use super::access::{ClientAuth, Origin, Rights};
-use super::ages;
 use super::catalog::{Catalog, NotServed};
+use super::control::ControlHandler;
 use super::creation::Creator;
 use super::deletion::Deleter;
 use super::driver::Driver;
 use super::labels::answer_labels;
 use super::mode::Mode;
-use super::operations::Operations;
 use super::outbox::Outbox;
 use super::position::PositionHolder;
 use super::retention::RetentionTask;
 use super::status::StatusReporter;
-use super::topics::Topics;
-use super::versions::Versions;
+use super::versions::{Versions, not_finalized};
 use crate::auxiliary::Auxiliary;
 
 /// The most metadata requests that one client may have in flight.
@@ -60,6 +56,10 @@ impl Client {
         }
     }
 
+    fn note_request(&self, is_ping: bool) {
+        self.only_pings.set(Some(is_ping && self.only_pings.get() != Some(false)));
+    }
+
     /// A standby or a node that polls connects as a client, and sends only heartbeats.
     pub(super) fn is_standby(&self) -> bool {
         self.only_pings.get() == Some(true)
@@ -73,7 +73,7 @@ pub(super) enum MetadataRequest {
     Status,
     Locate(Color),
     DeleteColor(Color),
-    Operation(Bytes),
+    Operation(Box<Control>),
     Labels(LabelRequest),
     CheckExtensions,
 }
@@ -122,11 +122,10 @@ impl Dispatcher {
         let outbox = &client.outbox;
         for request in requests.drain(..) {
             outbox.on_request(&request);
-            let is_ping = match &request {
-                Request::Aux { request: AuxRequest::Operation(json), .. } => NodeOperation::is_poll(json),
-                other => matches!(other, Request::Ping { .. }),
-            };
-            client.only_pings.set(Some(is_ping && client.only_pings.get() != Some(false)));
+            // An operation is classified once it is decoded.
+            if !matches!(request, Request::Aux { request: AuxRequest::Operation(_), .. }) {
+                client.note_request(matches!(request, Request::Ping { .. }));
+            }
             if outbox.is_full() {
                 self.driver.run();
                 outbox.wait_for_space().await;
@@ -181,24 +180,22 @@ impl Dispatcher {
         self.driver.run();
     }
 
+    /// Executes a decoded operation, or answers why it could not be decoded.
+    pub(super) async fn handle_operation(&self, client: &Rc<Client>, id: RequestId, decoded: Result<Control, Failure>) {
+        client.note_request(decoded.as_ref().is_ok_and(Control::is_poll));
+        match decoded {
+            Ok(control) => self.spawn_metadata_request(client, id, MetadataRequest::Operation(Box::new(control))).await,
+            Err(why) => client.outbox.send([Answer::failed(id, why)]),
+        }
+    }
+
     async fn handle_aux(&self, client: &Rc<Client>, id: RequestId, color: Color, request: AuxRequest) {
         match request {
             AuxRequest::Locate => self.spawn_metadata_request(client, id, MetadataRequest::Locate(color)).await,
             AuxRequest::DeleteColor => {
                 self.spawn_metadata_request(client, id, MetadataRequest::DeleteColor(color)).await;
             }
-            AuxRequest::Operation(json) if matches!(serde_json::from_slice(&json), Ok(TagOperation::TagLimit)) => {
-                let limit = self.driver.engine().replicas().map(flexlog_replica::Replica::max_tag_slots).min();
-                let value = Some(serde_json::Value::from(limit).to_string().into());
-                client.outbox.send([Answer::Aux { id, value }]);
-            }
-            AuxRequest::Operation(json) if matches!(serde_json::from_slice(&json), Ok(HealthOperation::Alarms)) => {
-                let value = Some(serde_json::Value::from(self.metadata_requests.reporter.alarms()).to_string().into());
-                client.outbox.send([Answer::Aux { id, value }]);
-            }
-            AuxRequest::Operation(json) => {
-                self.spawn_metadata_request(client, id, MetadataRequest::Operation(json)).await;
-            }
+            AuxRequest::Operation(json) => self.handle_operation(client, id, Control::decode(&json)).await,
             AuxRequest::Labels(request) => {
                 self.spawn_metadata_request(client, id, MetadataRequest::Labels(*request)).await;
             }
@@ -219,8 +216,12 @@ impl Dispatcher {
             }
             AuxRequest::Shard(_) | AuxRequest::Malformed(AuxKind::Shard) => {
                 self.driver.run();
-                match self.versions.check_prepared().await {
-                    Ok(()) => self.dispatch(client, Request::Aux { id, color, request }),
+                match self.versions.is_on(Feature::ShardCommands).await {
+                    Ok(true) => self.dispatch(client, Request::Aux { id, color, request }),
+                    Ok(false) => {
+                        let what = "commands to shards before the cluster is prepared";
+                        client.outbox.send([Answer::failed(id, Failure::Unsupported(what.to_owned()))]);
+                    }
                     Err(why) => client.outbox.send([Answer::failed(id, why)]),
                 }
             }
@@ -282,15 +283,11 @@ impl Dispatcher {
             Request::Aux { id, color, request: AuxRequest::SpentTags } if engine.has_members() => engine
                 .spent_tags(color)
                 .map_or(Answer::Aux { id, value: None }, |spent| Answer::SpentTags { id, spent }),
-            // An older member would stop at a hole among settled numbers.
-            Request::Remove { id, .. } if !self.catalog.tree().allows_removal() => {
-                let what = "removing records before the upgrade is finalized: run `flexlog cluster finalize`";
-                Answer::failed(id, Failure::Unsupported(what.to_owned()))
+            Request::Remove { id, .. } if !self.catalog.tree().is_finalized_for(Feature::Compaction) => {
+                Answer::failed(id, not_finalized(Feature::Compaction))
             }
-            // An older member would take a released tag for one without records.
-            Request::ReleaseTags { id, .. } if !self.catalog.tree().is_fully_finalized() => {
-                let what = "releasing tags before the upgrade is finalized: run `flexlog cluster finalize`";
-                Answer::failed(id, Failure::Unsupported(what.to_owned()))
+            Request::ReleaseTags { id, .. } if !self.catalog.tree().is_finalized_for(Feature::TagRelease) => {
+                Answer::failed(id, not_finalized(Feature::TagRelease))
             }
             Request::Since { id, color, unix_secs } if engine.has_members() => {
                 Answer::Since { id, number: self.retention.enforcer().since(&engine, color, unix_secs) }
@@ -366,8 +363,7 @@ impl Dispatcher {
 
 /// Routes each [`MetadataRequest`] to the part that answers it.
 pub(super) struct MetadataRequests {
-    operations: Operations,
-    topics: Topics,
+    control: ControlHandler,
     catalog: Rc<Catalog>,
     creator: Rc<Creator>,
     deleter: Rc<Deleter>,
@@ -378,7 +374,7 @@ pub(super) struct MetadataRequests {
 
 impl MetadataRequests {
     pub(super) fn new(
-        operations: Operations,
+        control: ControlHandler,
         catalog: &Rc<Catalog>,
         creator: &Rc<Creator>,
         deleter: &Rc<Deleter>,
@@ -387,8 +383,7 @@ impl MetadataRequests {
         reporter: &Rc<StatusReporter>,
     ) -> Self {
         Self {
-            operations,
-            topics: Topics::new(catalog, creator, deleter, retention, versions),
+            control,
             catalog: Rc::clone(catalog),
             creator: Rc::clone(creator),
             deleter: Rc::clone(deleter),
@@ -406,7 +401,7 @@ impl MetadataRequests {
                 if !retention.is_nothing() {
                     record = self.retention.set_retention(record.color, retention).await?;
                     if record.unfinished().is_some() {
-                        self.topics.finish(record.color).await?;
+                        self.control.topics.finish(record.color).await?;
                     }
                 }
                 Answer::Color { id, info: self.catalog.info(record) }
@@ -415,26 +410,19 @@ impl MetadataRequests {
                 Answer::Colors { id, colors: self.catalog.page(after.as_deref()).await? }
             }
             MetadataRequest::Status => Answer::Status { id, status: Box::new(self.status().await) },
-            MetadataRequest::Locate(color) => Answer::Color { id, info: self.operations.locate(color).await? },
+            MetadataRequest::Locate(color) => Answer::Color { id, info: self.control.transfers.locate(color).await? },
             MetadataRequest::DeleteColor(color) => {
                 self.deleter.delete_color(color).await?;
                 Answer::Noted { id, commit: true }
             }
-            MetadataRequest::Operation(json) => {
-                if let Ok(operation) = serde_json::from_slice(&json) {
-                    return Ok(Answer::Aux { id, value: Some(Box::pin(self.topics.operate(operation)).await?) });
-                }
-                let reply = match serde_json::from_slice(&json) {
-                    Ok(operation) => ages::answer(&self.retention, operation)?,
-                    Err(_) => self.operations.operate(&json).await?,
-                };
-                Answer::Aux { id, value: Some(reply) }
+            MetadataRequest::Operation(control) => {
+                Answer::Aux { id, value: Some(Box::pin(self.control.execute(*control)).await?) }
             }
             MetadataRequest::Labels(request) => {
                 Answer::Labels { id, reply: self.answer_labels(request, |_| true).await? }
             }
             MetadataRequest::CheckExtensions => {
-                self.versions.require_extensions("headers and more than 8 tags").await?;
+                self.versions.require(Feature::ExtendedRecords).await?;
                 Answer::Noted { id, commit: true }
             }
         })
@@ -455,7 +443,7 @@ impl MetadataRequests {
         // With several servers, each learns of a change from its metadata watch.
         self.retention.on_labels(&reply.colors);
         if changes_policy && let Some((color, _)) = reply.colors.first() {
-            self.topics.finish(*color).await?;
+            self.control.topics.finish(*color).await?;
         }
         Ok(reply)
     }

@@ -97,10 +97,6 @@ impl StatusReporter {
         status
     }
 
-    pub(super) fn alarms(&self) -> Vec<String> {
-        self.monitor.alarms()
-    }
-
     async fn read_metadata(&self) -> Result<(Option<ClusterRecord>, Tree), String> {
         let metadata = self.catalog.metadata();
         let read_tree = async {

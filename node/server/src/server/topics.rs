@@ -8,25 +8,25 @@ use std::rc::Rc;
 use std::slice;
 use std::time::Duration;
 
-use bytes::Bytes;
 use flexlog_protocol::api::Failure;
 use flexlog_protocol::compaction::POLICY_LABEL;
 use flexlog_protocol::topic::{
-    Definition, Description, OFFSETS_LABEL, TopicOperation, TopicPage, TopicRecord, is_partition, partitions,
+    Definition, Description, OFFSETS_LABEL, TopicPage, TopicRecord, is_partition, partitions,
 };
 use flexlog_protocol::{Color, Labels, labels};
+use flexlog_tree_config::features::Feature;
 use flexlog_tree_config::operations::topics::{self, First, Unfinished};
 use flexlog_tree_config::{ColorName, ColorRecord, Revision, operations};
 use tokio::time::sleep;
 
 use self::finisher::{Finisher, names_of};
 use self::names::Names;
-use super::catalog::{Catalog, color_name};
+use super::catalog::{Catalog};
 use super::creation::Creator;
 use super::deletion::Deleter;
 use super::finder::Query;
 use super::labels::check_change;
-use super::operations::{failure, reply};
+use super::operations::failure;
 use super::retention::RetentionTask;
 use super::versions::Versions;
 
@@ -69,26 +69,12 @@ impl Topics {
         }
     }
 
-    pub(super) async fn operate(&self, operation: TopicOperation) -> Result<Bytes, Failure> {
-        match operation {
-            TopicOperation::Get(name) => reply(self.get(color_name(&name)?).await?),
-            TopicOperation::Peek(name) => reply(self.peek(color_name(&name)?).await?),
-            TopicOperation::List { after } => reply(self.list(after.as_deref().map(color_name).transpose()?).await?),
-            TopicOperation::Describe(topic) => reply(self.describe(&topic).await?),
-            TopicOperation::Create { name, definition } => {
-                reply(self.create(&color_name(&name)?.composed(), &definition).await?)
-            }
-            TopicOperation::Change { expected, definition } => reply(self.change(&expected, &definition).await?),
-            TopicOperation::Delete(color) => self.delete(color).await.and_then(reply),
-        }
-    }
-
     /// Passes a change of a color on to the other partitions, if it is the first of a topic.
     pub(super) async fn finish(&self, color: Color) -> Result<(), Failure> {
         Box::pin(self.finisher.finish(color)).await
     }
 
-    async fn get(&self, name: ColorName) -> Result<Option<TopicRecord>, Failure> {
+    pub(super) async fn get(&self, name: ColorName) -> Result<Option<TopicRecord>, Failure> {
         if !self.names.catch_up().await.unwrap_or(false) {
             return Ok(self.catalog.find(Query::Name(name)).await?.as_ref().map(topic_of));
         }
@@ -100,7 +86,7 @@ impl Topics {
         Ok(Some(topic_of(&first)))
     }
 
-    async fn peek(&self, name: ColorName) -> Result<Option<TopicRecord>, Failure> {
+    pub(super) async fn peek(&self, name: ColorName) -> Result<Option<TopicRecord>, Failure> {
         let is_current = self.names.catch_up().await.unwrap_or(false);
         let Some(first) = self.names.get(&name).await? else { return self.get(name).await };
         if is_current {
@@ -109,7 +95,7 @@ impl Topics {
         Ok(Some(topic_of(&first)))
     }
 
-    async fn list(&self, after: Option<ColorName>) -> Result<TopicPage, Failure> {
+    pub(super) async fn list(&self, after: Option<ColorName>) -> Result<TopicPage, Failure> {
         let is_current = self.names.catch_up().await?;
         if !is_current && after.is_none() {
             sleep(STALE_LIST_DELAY).await;
@@ -126,7 +112,7 @@ impl Topics {
         Ok(TopicPage { topics, next })
     }
 
-    async fn describe(&self, topic: &TopicRecord) -> Result<Description, Failure> {
+    pub(super) async fn describe(&self, topic: &TopicRecord) -> Result<Description, Failure> {
         self.names.catch_up().await?;
         let first = &topic.definition;
         let (mut definition, mut differing) = (first.clone(), Vec::new());
@@ -164,9 +150,9 @@ impl Topics {
         Ok(version)
     }
 
-    async fn create(&self, name: &ColorName, definition: &Definition) -> Result<TopicRecord, Failure> {
+    pub(super) async fn create(&self, name: &ColorName, definition: &Definition) -> Result<TopicRecord, Failure> {
         labels::check(&definition.labels)?;
-        check_change(&self.catalog, &self.versions, &Labels::new(), &definition.labels).await?;
+        check_change(&self.versions, &Labels::new(), &definition.labels).await?;
         let store = self.catalog.metadata();
         let placement = self.creator.place(name, &Default::default()).await?;
         loop {
@@ -184,9 +170,9 @@ impl Topics {
         }
     }
 
-    async fn change(&self, expected: &TopicRecord, definition: &Definition) -> Result<bool, Failure> {
+    pub(super) async fn change(&self, expected: &TopicRecord, definition: &Definition) -> Result<bool, Failure> {
         labels::check(&definition.labels)?;
-        check_change(&self.catalog, &self.versions, &expected.definition.labels, &definition.labels).await?;
+        check_change(&self.versions, &expected.definition.labels, &definition.labels).await?;
         let store = self.catalog.metadata();
         let new = partitions(&expected.definition.labels)..partitions(&definition.labels);
         while let Some(first) = First::read(store, expected.color).await.map_err(failure)? {
@@ -212,8 +198,8 @@ impl Topics {
         self.names.catch_up().await.map(drop)
     }
 
-    async fn delete(&self, color: Color) -> Result<(), Failure> {
-        self.versions.prepare().await?;
+    pub(super) async fn delete(&self, color: Color) -> Result<(), Failure> {
+        self.versions.require(Feature::ShardCommands).await?;
         let store = self.catalog.metadata();
         while let Some(first) = First::read(store, color).await.map_err(failure)? {
             if first.try_delete(store).await.map_err(failure)? {

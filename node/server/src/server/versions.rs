@@ -5,79 +5,116 @@ use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::time::Duration;
 
+use flexlog_admin::Cluster;
+use flexlog_admin::control::Control;
+use flexlog_client::Client;
 use flexlog_protocol::api::Failure;
 use flexlog_protocol::net::ClientConnection;
-use flexlog_protocol::record::EXTENDED_WIRE_VERSION;
 use flexlog_protocol::transfer::WIRE_VERSION;
+use flexlog_tree_config::features::{Feature, Gate};
 use flexlog_tree_config::operations::{self, OperationError, Tree};
-use flexlog_tree_config::record::CHANGES_FORMAT;
+use flexlog_tree_config::record::{CHANGES_FORMAT, FORGETTING_FORMAT};
 use futures::future::join_all;
 use tokio::time::timeout;
 
-use super::catalog::Catalog;
+use super::catalog::{Catalog, metadata_failure};
 use super::mode::Mode;
 use super::operations::failure;
 
 /// Timeout for learning a process's protocol version.
 const HELLO_TIMEOUT: Duration = Duration::from_secs(1);
+/// Timeout for connecting to a process that is asked whether it can forget colors.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// What all processes of the cluster are known to support.
 pub(super) struct Versions {
-    /// Shard commands.
-    is_prepared: Cell<bool>,
-    /// Extended records and labels.
-    has_extensions: Cell<bool>,
+    /// The metadata's format, as last read.
+    format: Cell<u32>,
+    /// A version of the wire protocol that all reachable processes had.
+    wire: Cell<u32>,
     catalog: Rc<Catalog>,
     mode: Rc<Mode>,
 }
 
+/// The failure of a request that needs a finalized cluster.
+pub(super) fn not_finalized(feature: Feature) -> Failure {
+    Failure::Unsupported(format!("{} before the upgrade is finalized: run `flexlog cluster finalize`", feature.name()))
+}
+
+fn not_updated(addresses: &str) -> Failure {
+    Failure::Metadata(format!(
+        "this needs all processes to be updated, and those at {addresses} run an earlier release"
+    ))
+}
+
 impl Versions {
     pub(super) fn new(catalog: &Rc<Catalog>, mode: &Rc<Mode>) -> Self {
-        Self {
-            is_prepared: Cell::new(false),
-            has_extensions: Cell::new(false),
-            catalog: Rc::clone(catalog),
-            mode: Rc::clone(mode),
-        }
+        Self { format: Cell::new(0), wire: Cell::new(0), catalog: Rc::clone(catalog), mode: Rc::clone(mode) }
     }
 
-    /// Fails unless all processes support shard commands. One that does not would lose its link to its shard.
-    pub(super) async fn check_prepared(&self) -> Result<(), Failure> {
-        if !self.is_prepared.get() {
-            let cluster = operations::cluster(self.catalog.metadata()).await.map_err(failure)?;
-            self.is_prepared.set(cluster.is_some_and(|cluster| cluster.format >= CHANGES_FORMAT));
-        }
-        let unprepared = || Failure::Unsupported("commands to shards before the cluster is prepared".to_owned());
-        self.is_prepared.get().then_some(()).ok_or_else(unprepared)
-    }
-
-    /// Checks that all processes support shard commands, and records that in the metadata. An unreachable process is
-    /// skipped: if it is of an older release, it will not start again.
-    pub(super) async fn prepare(&self) -> Result<(), Failure> {
-        if self.check_prepared().await.is_ok() {
+    /// Fails unless the cluster may use a feature. One that needs no finalizing is turned on if all processes support
+    /// it. An unreachable process is skipped: if it is of an older release, it will not start again.
+    pub(super) async fn require(&self, feature: Feature) -> Result<(), Failure> {
+        if self.is_on(feature).await? {
             return Ok(());
         }
-        let all = self.process_addresses().await.map_err(failure)?;
-        if let Some(outdated) = self.older_than(WIRE_VERSION, &all).await {
-            return Err(Failure::Metadata(format!(
-                "this needs all processes to be updated, and those at {outdated} run an earlier release"
-            )));
-        }
-        operations::prepare(self.catalog.metadata()).await.map_err(failure)
+        // Boxed, so that this rare step does not enlarge the future of every caller.
+        Box::pin(self.turn_on(feature)).await
     }
 
-    /// Refuses the feature `what` while a reachable process does not support extended records and labels.
-    pub(super) async fn require_extensions(&self, what: &str) -> Result<(), Failure> {
-        if self.has_extensions.get() {
-            return Ok(());
+    /// Whether a feature has been turned on.
+    pub(super) async fn is_on(&self, feature: Feature) -> Result<bool, Failure> {
+        let metadata = self.catalog.metadata();
+        let format = match feature.gate() {
+            Gate::Finalized(_) if self.catalog.tree().is_finalized_for(feature) => return Ok(true),
+            // The cluster may have been finalized a moment ago.
+            Gate::Finalized(_) => {
+                return Ok(operations::tree(metadata).await.map_err(metadata_failure)?.is_finalized_for(feature));
+            }
+            Gate::Wire(version) => return Ok(self.wire.get() >= version),
+            Gate::ChangesFormat => CHANGES_FORMAT,
+            Gate::ForgettingFormat => FORGETTING_FORMAT,
+        };
+        if self.format.get() < format {
+            let cluster = operations::cluster(metadata).await.map_err(failure)?;
+            self.format.set(cluster.map_or(0, |cluster| cluster.format));
         }
-        // Appends wait for this check, so it does not read the metadata.
-        let all = self.addresses_in(&self.catalog.tree());
-        if let Some(outdated) = self.older_than(EXTENDED_WIRE_VERSION, &all).await {
-            return Err(Failure::Unsupported(format!("{what}: upgrade the processes at {outdated}")));
+        Ok(self.format.get() >= format)
+    }
+
+    async fn turn_on(&self, feature: Feature) -> Result<(), Failure> {
+        match feature.gate() {
+            Gate::Finalized(_) => Err(not_finalized(feature)),
+            Gate::Wire(version) => {
+                // Appends wait for this check, so it does not read the metadata.
+                let all = self.addresses_in(&self.catalog.tree());
+                if let Some(outdated) = self.older_than(version, &all).await {
+                    return Err(Failure::Unsupported(format!(
+                        "{}: upgrade the processes at {outdated}",
+                        feature.name()
+                    )));
+                }
+                self.wire.set(version);
+                Ok(())
+            }
+            Gate::ChangesFormat => {
+                let all = self.process_addresses().await.map_err(failure)?;
+                if let Some(outdated) = self.older_than(WIRE_VERSION, &all).await {
+                    return Err(not_updated(&outdated));
+                }
+                operations::prepare(self.catalog.metadata()).await.map_err(failure)
+            }
+            Gate::ForgettingFormat => {
+                for address in self.process_addresses().await.map_err(failure)? {
+                    if let Ok(Some(process)) = timeout(PROBE_TIMEOUT, connect(&self.mode, &address)).await
+                        && !matches!(process.control(&Control::CanForget).await, Ok(true))
+                    {
+                        return Err(not_updated(&address));
+                    }
+                }
+                operations::allow_forgetting(self.catalog.metadata()).await.map_err(failure)
+            }
         }
-        self.has_extensions.set(true);
-        Ok(())
     }
 
     /// Lists the addresses of the reachable processes that lack this version of the protocol, if there are any.
@@ -94,7 +131,7 @@ impl Versions {
     }
 
     /// The addresses of all processes of a multi-process cluster.
-    pub(super) async fn process_addresses(&self) -> Result<BTreeSet<String>, OperationError> {
+    async fn process_addresses(&self) -> Result<BTreeSet<String>, OperationError> {
         if self.mode.is_single_process() {
             return Ok(BTreeSet::new());
         }
@@ -110,4 +147,10 @@ impl Versions {
         }
         addresses
     }
+}
+
+/// Connects to another process with a node's rights; `None` if it is unreachable.
+pub(super) async fn connect(mode: &Mode, address: &str) -> Option<Cluster> {
+    let builder = Client::builder().dialer(mode.dialer()?.for_client());
+    Some(Cluster::new(builder.clone().connect(address).await.ok()?, builder))
 }

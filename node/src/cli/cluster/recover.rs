@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use clap::Args;
+use flexlog_admin::control::Control;
 use flexlog_admin::health::lobby_of;
-use flexlog_admin::node::NodeOperation;
 use flexlog_admin::recovery::{Assessment, Plan, RecoveryOperation};
 use flexlog_admin::{Cluster, Error};
 use flexlog_client::{ClientBuilder, Failure};
@@ -221,7 +221,7 @@ async fn request<T: DeserializeOwned>(
 ) -> Result<T, Error> {
     let addresses = format!("{address},{}", lobby_of(address));
     let client = builder.clone().connect(&addresses).await?;
-    match Cluster::new(client, builder.clone()).operate_node(&NodeOperation::Recovery(operation)).await {
+    match Cluster::new(client, builder.clone()).control(&Control::Recovery(operation)).await {
         Err(Error::Outdated(_) | Error::Failed(Failure::Unsupported(_))) => Err(Error::Impossible(format!(
             "{address} is not a `flexlog serve` node, or runs an earlier release: update it, or see \"When most \
              voters are lost\" in docs/operate/recovery.md"

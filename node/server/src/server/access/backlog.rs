@@ -99,7 +99,7 @@ mod tests {
             let appends = vec![Arc::new(append.unwrap())];
             let low = seq.saturating_sub(window) + 1;
             let request = Request::Append(Arc::new(AppendRequest { shard, session, low, members: vec![], appends }));
-            lanes.push(&mut Buckets::default(), Duration::ZERO, &demand, Authorized { request, audit_key: None });
+            lanes.push(&mut Buckets::default(), Duration::ZERO, &demand, Authorized::new(request, None));
             let may_read = backlog.update(&mut lanes, all, &demand.principal);
             assert!(lanes.bytes() >> 20 >= seq.min(window), "an open append was dropped");
             may_read

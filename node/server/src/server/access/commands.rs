@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use flexlog_admin::control::decode;
 use flexlog_protocol::access::AccessRequest;
 use flexlog_protocol::api::{Failure, RequestId};
 use flexlog_protocol::internal::Answer;
@@ -48,9 +49,9 @@ impl Rights {
     ) {
         let replied = match request {
             AccessRequest::Authenticate(_) => Err(failed("a token is accepted only as a connection's first request")),
-            AccessRequest::Administer(json) => match serde_json::from_slice(&json) {
+            AccessRequest::Administer(json) => match decode("command", &json) {
                 Ok(command) => self.run_command(client, command).await,
-                Err(_) => Err(Failure::Unsupported("this command: update the node".to_owned())),
+                Err(why) => Err(why),
             },
         };
         let answer = replied.map_or_else(|why| Answer::failed(id, why), |value| Answer::Aux { id, value: Some(value) });

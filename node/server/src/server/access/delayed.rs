@@ -5,9 +5,10 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
+use flexlog_admin::control::Control;
 use flexlog_protocol::Append;
 use flexlog_protocol::access::AppendNotice;
-use flexlog_protocol::api::{AppendRequest, RequestId};
+use flexlog_protocol::api::{AppendRequest, Failure, RequestId};
 use flexlog_protocol::internal::{Answer, Request};
 use rustc_hash::FxHashMap;
 use tokio::sync::{Mutex, Notify};
@@ -29,6 +30,14 @@ pub(super) struct Authorized {
     pub(super) request: Request,
     /// `None` for a request that is not audited.
     pub(super) audit_key: Option<AuditKey>,
+    /// The decoded contents of an operation.
+    pub(super) operation: Option<Box<Result<Control, Failure>>>,
+}
+
+impl Authorized {
+    pub(super) fn new(request: Request, audit_key: Option<AuditKey>) -> Self {
+        Self { request, audit_key, operation: None }
+    }
 }
 
 /// The waiting requests of one connection.

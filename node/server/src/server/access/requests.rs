@@ -8,11 +8,10 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use flexlog_admin::upgrade::UpgradeOperation;
+use flexlog_admin::control::{Control, Right};
 use flexlog_protocol::access::AppendNotice;
 use flexlog_protocol::api::{AppendRefusal, AppendRequest, Failure};
 use flexlog_protocol::internal::{Answer, AuxRequest, Request};
-use flexlog_protocol::topic::TopicOperation;
 use flexlog_protocol::transfer::Placement;
 use flexlog_protocol::{Append, Color, Note, Record};
 use flexlog_tree_config::access::composed;
@@ -87,21 +86,6 @@ fn detail_of(request: &Request) -> Option<String> {
         Request::Lookup { retention, .. } if !retention.is_nothing() => Some("retention".to_owned()),
         _ => None,
     }
-}
-
-/// The action of a request in the audit log. Finalizing cannot be undone, so it is not aggregated with others.
-fn audited_action(request: &Request, action: Action) -> &'static str {
-    if let Request::Aux { request: AuxRequest::Operation(json), .. } = request
-        && let Ok(UpgradeOperation::Finalize) = serde_json::from_slice(json)
-    {
-        return "finalize";
-    }
-    if let Request::Aux { request: AuxRequest::Operation(json), .. } = request
-        && serde_json::from_slice::<TopicOperation>(json).is_ok_and(|operation| operation.is_read())
-    {
-        return Action::Describe.name();
-    }
-    action.name()
 }
 
 impl RequestFilter {
@@ -203,7 +187,7 @@ impl Admission<'_> {
         if self.try_pass(caller, &demand) {
             self.admitted.push(request);
         } else {
-            self.delay(&demand, Authorized { request, audit_key: None });
+            self.delay(&demand, Authorized::new(request, None));
         }
     }
 
@@ -211,7 +195,18 @@ impl Admission<'_> {
     async fn request(&mut self, request: Request) -> Result<(), Failure> {
         let rights = self.rights;
         let caller = self.rights.caller(self.client);
-        let (action, Authorization { name, refusal }) = match Requirement::of(&request) {
+        let operation = match &request {
+            Request::Aux { request: AuxRequest::Operation(json), .. } => Some(Box::new(Control::decode(json))),
+            _ => None,
+        };
+        let (requirement, audit_name) = match operation.as_deref() {
+            Some(Ok(control)) => match control.access() {
+                (Right::AnyRole, name) => (Requirement::AnyColor(Action::Describe, name), Some(name)),
+                (Right::Admin, name) => (Requirement::ByName(Action::Manage, ""), Some(name)),
+            },
+            Some(Err(_)) | None => (Requirement::of(&request), None),
+        };
+        let (action, Authorization { name, refusal }) = match requirement {
             Requirement::Nothing => {
                 if let Request::Credit { id, .. } | Request::Unsubscribe { id } = request
                     && let Some(name) = self.queue.subscriptions.get(&id).cloned()
@@ -238,14 +233,14 @@ impl Admission<'_> {
             Requirement::ByName(action, name) => {
                 let name = composed(&name.chars().take(MAX_NAME_CHARS).collect::<String>());
                 let refusal = (!caller.may(action, &name)).then(|| caller.refusal(action, Some(&name)));
-                (audited_action(&request, action), Authorization { name: Some(name.into()), refusal })
+                (audit_name.unwrap_or(action.name()), Authorization { name: Some(name.into()), refusal })
             }
             Requirement::ById(action, color) => (action.name(), authorize(rights, &caller, action, color).await?),
         };
         let demand = Demand::of_request(Arc::clone(&caller.principal), name.clone(), &request);
         let requester = self.client.auth.requester(&caller);
         let audit_key = AuditKey { requester, action, color: name, outcome: Outcome::Allowed };
-        let authorized = Authorized { request, audit_key: Some(audit_key) };
+        let authorized = Authorized { request, audit_key: Some(audit_key), operation };
         if let Some(refusal) = refusal {
             return Err(self.refuse(authorized, refusal));
         }
@@ -257,7 +252,7 @@ impl Admission<'_> {
     }
 
     /// Audits a refusal.
-    fn refuse(&self, Authorized { request, audit_key }: Authorized, refusal: Refusal) -> Failure {
+    fn refuse(&self, Authorized { request, audit_key, .. }: Authorized, refusal: Refusal) -> Failure {
         if let Some(audit_key) = audit_key {
             let audit_key = AuditKey { outcome: Outcome::of(&refusal), ..audit_key };
             self.rights.access.audit.count(audit_key, 1, Cost::NOTHING, detail_of(&request));
@@ -266,7 +261,7 @@ impl Admission<'_> {
     }
 
     /// Audits and admits a request that has passed the rate limits.
-    async fn admit(&mut self, Authorized { mut request, audit_key }: Authorized) -> Result<(), Failure> {
+    async fn admit(&mut self, Authorized { mut request, audit_key, operation }: Authorized) -> Result<(), Failure> {
         let Some(audit_key) = audit_key else {
             self.admitted.push(request);
             return Ok(());
@@ -278,6 +273,12 @@ impl Admission<'_> {
         }
         let name = audit_key.color.clone();
         self.rights.access.audit.count(audit_key, 1, Cost::NOTHING, detail_of(&request));
+        if let (&Request::Aux { id, .. }, Some(decoded)) = (&request, operation) {
+            self.flush().await;
+            self.client.outbox.on_request(&request);
+            self.dispatcher.handle_operation(self.client, id, *decoded).await;
+            return Ok(());
+        }
         if let Request::Note { note: Note::Resolve { decision, commit, .. }, .. } = &mut request
             && !caller.may(Action::Append, name.as_deref().unwrap_or_default())
         {
@@ -329,7 +330,7 @@ impl Admission<'_> {
             let has_passed = self.try_pass(caller, &demand);
             if !has_passed && !self.queue.is_probe(request, append) {
                 let request = with_appends(request, vec![detached(append)]);
-                self.delay(&demand, Authorized { request, audit_key: Some(audit_key.clone()) });
+                self.delay(&demand, Authorized::new(request, Some(audit_key.clone())));
             }
             has_passed
         });

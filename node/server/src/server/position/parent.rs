@@ -5,7 +5,7 @@
 use std::rc::Rc;
 use std::time::Duration;
 
-use flexlog_admin::operation::Operation;
+use flexlog_admin::control::Control;
 use flexlog_protocol::api::Answer;
 use flexlog_protocol::{Epoch, transfer};
 use tokio::time::{sleep, timeout};
@@ -20,8 +20,7 @@ const CHECK_EVERY: Duration = Duration::from_secs(2);
 /// Runs for the life of the server, if its position has other candidates in the topology file.
 pub(super) async fn watch_link(holder: Rc<PositionHolder>) {
     let Some(dialer) = holder.mode.dialer() else { return };
-    let Ok(json) = serde_json::to_vec(&Operation::TakeOver) else { return };
-    let request = transfer::Operation(json.into()).to_request(1);
+    let request = transfer::Operation(Control::TakeOver.encode()).to_request(1);
     // If the parent has the metadata, this process does not learn of its successor.
     let mut handed_over = None;
     let mut previous = None;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use flexlog_admin::operation::ShardOperation;
+use flexlog_admin::control::Control;
 use flexlog_protocol::api::{Answer, Request};
 use flexlog_protocol::{Epoch, Position, transfer};
 use futures::StreamExt;
@@ -18,8 +18,7 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Whether the holder answers any of the witnesses. One of an earlier release refuses the question.
 pub(super) async fn any_reaches(dialer: &Dialer, witnesses: &[String], position: Position, epoch: Epoch) -> bool {
-    let Ok(json) = serde_json::to_vec(&ShardOperation::ProbeHolder(position, epoch)) else { return false };
-    let request = transfer::Operation(json.into()).to_request(1);
+    let request = transfer::Operation(Control::ProbeHolder(position, epoch).encode()).to_request(1);
     let mut answers = FuturesUnordered::new();
     for address in witnesses {
         answers.push(timeout(2 * PROBE_TIMEOUT, exchange(dialer, address, request.clone())));

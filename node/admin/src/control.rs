@@ -1,0 +1,224 @@
+//! The control protocol: every operation that a command, a gateway or a peer can ask of a server.
+//!
+//! An operation travels as JSON, `"name"` or `{"name": arguments}`, and so does its reply. A server decodes it once. A new
+//! one is a variant of [`Control`], for which the compiler then demands a right, an audit name and a handler.
+//!
+//! The public enums in [`operation`](crate::operation) and [`node`](crate::node) encode some of the same operations.
+//! They describe those variants, and never grow.
+
+mod decode;
+#[cfg(test)]
+mod tests;
+
+use bytes::Bytes;
+use flexlog_protocol::api::Failure;
+use flexlog_protocol::topic::{Definition, TopicRecord};
+use flexlog_protocol::{Color, Epoch, Position, ReplicaId, ShardId};
+use flexlog_tree_config::nodes::Settings;
+use flexlog_tree_config::operations::Reservation;
+use serde::{Deserialize, Serialize};
+
+pub use self::decode::decode;
+use crate::node::SettingsChange;
+use crate::operation::{Balance, Target, Transfer};
+use crate::recovery::RecoveryOperation;
+
+/// An operation. Each is safe to repeat, and its reply is `null` unless stated otherwise.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Control {
+    // Moves, restores and drains: see `Operation`.
+    Prepare,
+    Move {
+        name: String,
+        target: Target,
+    },
+    Restore {
+        name: String,
+        target: Target,
+    },
+    Balance(Balance),
+    Epoch(Position),
+    Renew {
+        position: Position,
+        above: Epoch,
+    },
+    Survey,
+    Claim(Color),
+    Finish {
+        to: Color,
+        attempt: u64,
+    },
+    Fail {
+        to: Color,
+        attempt: u64,
+        why: String,
+    },
+    Abandon(Color),
+    Await(Transfer),
+    Drain {
+        replica: ReplicaId,
+        is_drained: bool,
+    },
+    TakeOver,
+
+    // Shards: see `ShardOperation`.
+    GiveUp(ShardId),
+    GivenUp,
+    Drained,
+    /// From a standby that cannot reach the holder of a position in this epoch. Replies whether the server can.
+    ProbeHolder(Position, Epoch),
+
+    // Reserved names: see `NameOperation`.
+    Reserve(Reservation, Epoch),
+    Reservations,
+    Release(Reservation),
+
+    // Nodes: see `NodeOperation`.
+    Describe,
+    Init(Settings),
+    Introduce(String),
+    List,
+    Remove(String),
+    Keep(String),
+    Configure(SettingsChange),
+    /// A step of `flexlog cluster recover`.
+    Recovery(RecoveryOperation),
+    /// Replies whether a replica of the node has committed this entry, or with `null` if it cannot tell yet.
+    Includes {
+        replica: ReplicaId,
+        epoch: Epoch,
+        lsn: u64,
+        leader: u64,
+    },
+
+    // Upgrades.
+    /// Replies whether the cluster is finalized to level 1, as far as the process knows.
+    IsFinalized,
+    /// Likewise for level 2.
+    IsFullyFinalized,
+    /// Likewise for level 3.
+    AllowsRemoval,
+    /// Finalizes the cluster, unless a process runs an older program. Replies with the processes that did not answer.
+    Finalize,
+    /// Replies with `true`. A program that cannot forget deleted colors does not know it.
+    CanForget,
+
+    // The state of one server.
+    /// Replies with the texts of the problems that fail `status --check`, and that no field of the status shows.
+    Alarms,
+    /// Replies with the number of tag slots, if the server has a replica.
+    TagLimit,
+    /// Replies with the retention samples of the next colors, and with none after the last color.
+    Ages {
+        after: Option<Color>,
+    },
+
+    // Kafka's topics.
+    /// Replies with an optional [`TopicRecord`], like a lookup.
+    GetTopic(String),
+    /// Like `GetTopic`, but while the metadata is late the node's copy answers at once.
+    PeekTopic(String),
+    /// Replies with a [`TopicPage`](flexlog_protocol::topic::TopicPage).
+    ListTopics {
+        after: Option<String>,
+    },
+    /// Replies with a [`Description`](flexlog_protocol::topic::Description).
+    DescribeTopic(TopicRecord),
+    /// Replies with the [`TopicRecord`] of this name, which may be another creator's.
+    CreateTopic {
+        name: String,
+        definition: Definition,
+    },
+    /// A compare-and-set. Replies whether the topic has the new definition.
+    ChangeTopic {
+        expected: TopicRecord,
+        definition: Definition,
+    },
+    /// Deletes the topic with this first color.
+    DeleteTopic(Color),
+}
+
+/// Who may send an operation while rights are on.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Right {
+    /// A principal with some role, as for the status.
+    AnyRole,
+    /// An admin of all colors.
+    Admin,
+}
+
+impl Control {
+    /// Parses a request.
+    ///
+    /// # Errors
+    /// Those of [`decode()`].
+    pub fn decode(json: &[u8]) -> Result<Self, Failure> {
+        decode("operation", json)
+    }
+
+    /// The request's bytes.
+    #[must_use]
+    pub fn encode(&self) -> Bytes {
+        // Serializing strings, numbers and maps with string keys cannot fail.
+        serde_json::to_vec(self).unwrap_or_default().into()
+    }
+
+    /// The right that it needs, and its action in the audit log.
+    #[must_use]
+    pub fn access(&self) -> (Right, &'static str) {
+        match self {
+            Self::List
+            | Self::IsFinalized
+            | Self::IsFullyFinalized
+            | Self::AllowsRemoval
+            | Self::Alarms
+            | Self::TagLimit => (Right::AnyRole, "status"),
+            // It cannot be undone, so it is not aggregated with others.
+            Self::Finalize => (Right::Admin, "finalize"),
+            Self::GetTopic(_) | Self::PeekTopic(_) | Self::ListTopics { .. } | Self::DescribeTopic(_) => {
+                (Right::Admin, "look")
+            }
+            Self::Prepare
+            | Self::Move { .. }
+            | Self::Restore { .. }
+            | Self::Balance(_)
+            | Self::Epoch(_)
+            | Self::Renew { .. }
+            | Self::Survey
+            | Self::Claim(_)
+            | Self::Finish { .. }
+            | Self::Fail { .. }
+            | Self::Abandon(_)
+            | Self::Await(_)
+            | Self::Drain { .. }
+            | Self::TakeOver
+            | Self::GiveUp(_)
+            | Self::GivenUp
+            | Self::Drained
+            | Self::ProbeHolder(..)
+            | Self::Reserve(..)
+            | Self::Reservations
+            | Self::Release(_)
+            | Self::Describe
+            | Self::Init(_)
+            | Self::Introduce(_)
+            | Self::Remove(_)
+            | Self::Keep(_)
+            | Self::Configure(_)
+            | Self::Recovery(_)
+            | Self::Includes { .. }
+            | Self::CanForget
+            | Self::Ages { .. }
+            | Self::CreateTopic { .. }
+            | Self::ChangeTopic { .. }
+            | Self::DeleteTopic(_) => (Right::Admin, "manage"),
+        }
+    }
+
+    /// Whether nodes poll one another with it. Such connections do not count as clients.
+    #[must_use]
+    pub fn is_poll(&self) -> bool {
+        matches!(self, Self::Describe | Self::Includes { .. })
+    }
+}

@@ -1,0 +1,192 @@
+//! Passes each operation of the control protocol to the part that executes it.
+
+use std::rc::Rc;
+
+use async_trait::async_trait;
+use bytes::Bytes;
+use flexlog_admin::control::Control;
+use flexlog_admin::node::{Founded, NodeList, SettingsChange};
+use flexlog_admin::operation::Balance;
+use flexlog_admin::recovery::RecoveryOperation;
+use flexlog_engine::standby::Input;
+use flexlog_protocol::api::Failure;
+use flexlog_protocol::{Epoch, Lsn, ReplicaId};
+use flexlog_replica::Replica;
+use flexlog_replica::history::Term;
+use flexlog_tree_config::features::Feature;
+use flexlog_tree_config::nodes::{NodeState, Settings};
+use flexlog_tree_config::operations;
+
+use super::ages;
+use super::catalog::{Catalog, color_name};
+use super::driver::Driver;
+use super::finalizer::Finalizer;
+use super::lost_shards::give_up;
+use super::mode::Mode;
+use super::monitor::Monitor;
+use super::operations::{Transfers, failure, renew, reply};
+use super::position::{PositionHolder, witness};
+use super::rebalancer::Rebalancer;
+use super::reconcile::Roster;
+use super::retention::RetentionTask;
+use super::topics::Topics;
+use super::versions::Versions;
+
+/// The operations that concern a node rather than one of its servers.
+#[async_trait(?Send)]
+pub(crate) trait NodeControl {
+    fn own_state(&self) -> NodeState;
+    fn introduce(&self, member: String);
+    fn includes(&self, replica: ReplicaId, end: Term) -> Option<bool>;
+    async fn list(&self) -> NodeList;
+    async fn set_leaving(&self, name: &str, is_leaving: bool) -> Result<(), Failure>;
+    async fn configure(&self, change: SettingsChange) -> Result<Settings, Failure>;
+    async fn init(self: Rc<Self>, settings: Settings) -> Result<Founded, Failure>;
+    async fn recover(self: Rc<Self>, step: RecoveryOperation) -> Result<Bytes, Failure>;
+}
+
+/// The parts of a server that operations reach.
+pub(super) struct ControlHandler {
+    pub(super) name: String,
+    pub(super) transfers: Transfers,
+    pub(super) topics: Topics,
+    pub(super) driver: Rc<Driver>,
+    pub(super) catalog: Rc<Catalog>,
+    pub(super) mode: Rc<Mode>,
+    pub(super) holder: Option<Rc<PositionHolder>>,
+    pub(super) rebalancer: Rc<Rebalancer>,
+    pub(super) retention: Rc<RetentionTask>,
+    pub(super) versions: Rc<Versions>,
+    pub(super) finalizer: Rc<Finalizer>,
+    pub(super) monitor: Rc<Monitor>,
+}
+
+impl ControlHandler {
+    /// Executes an operation whose sender has the right to it.
+    pub(super) async fn execute(&self, control: Control) -> Result<Bytes, Failure> {
+        let Self { transfers, topics, catalog, mode, versions, .. } = self;
+        let metadata = catalog.metadata();
+        if let Control::Move { .. }
+        | Control::Restore { .. }
+        | Control::Balance(_)
+        | Control::Renew { .. }
+        | Control::Reserve(..) = control
+        {
+            versions.require(Feature::ShardCommands).await?;
+        }
+        match control {
+            Control::Prepare => reply(versions.require(Feature::ShardCommands).await?),
+            Control::Move { name, target } => reply(transfers.begin_move(&name, &target).await?),
+            Control::Restore { name, target } => reply(transfers.begin_restore(&name, &target).await?),
+            Control::Balance(balance) => reply(self.set_balance(balance).await?),
+            Control::Epoch(position) => {
+                let holder = operations::position(metadata, position).await.map_err(failure)?.holder;
+                reply(holder.map_or(Epoch(0), |holder| holder.epoch))
+            }
+            Control::Renew { position, above } => {
+                reply(renew(catalog, mode, self.holder.as_ref(), position, above).await?)
+            }
+            Control::Survey => reply(transfers.survey().await.map_err(failure)?),
+            Control::Claim(to) => reply(operations::claim_transfer(metadata, to).await.map_err(failure)?),
+            Control::Finish { to, attempt } => {
+                reply(operations::finish_transfer(metadata, to, attempt).await.map_err(failure)?)
+            }
+            Control::Fail { to, attempt, why } => {
+                reply(operations::fail_transfer(metadata, to, attempt, &why).await.map_err(failure)?)
+            }
+            Control::Abandon(to) => reply(transfers.abandon(to).await?),
+            Control::Await(transfer) => reply(transfers.await_outcome(&transfer).await?),
+            Control::Drain { replica, is_drained } => reply(self.drain(replica, is_drained)?),
+            Control::TakeOver => {
+                if let Some(holder) = &self.holder {
+                    holder.drive_standby(Input::TakeOver);
+                }
+                reply(())
+            }
+
+            Control::GiveUp(shard) => reply(give_up(catalog, mode, versions, shard).await?),
+            Control::GivenUp => reply(operations::given_up_shards(metadata).await.map_err(failure)?),
+            Control::Drained => reply(self.roster().map(Roster::drained).unwrap_or_default()),
+            Control::ProbeHolder(position, epoch) => reply(witness::probe_holder(catalog, mode, position, epoch).await),
+
+            Control::Reserve(names, above) => {
+                reply(operations::reserve_names(metadata, &names, above).await.map_err(failure)?)
+            }
+            Control::Reservations => {
+                let cluster = operations::cluster(metadata).await.map_err(failure)?;
+                reply(cluster.map(|cluster| cluster.reservations()).unwrap_or_default())
+            }
+            Control::Release(names) => reply(operations::release_names(metadata, &names).await.map_err(failure)?),
+
+            Control::Describe => reply(self.node()?.own_state()),
+            Control::Init(settings) => reply(self.node()?.init(settings).await?),
+            Control::Introduce(member) => {
+                self.node()?.introduce(member);
+                reply(())
+            }
+            Control::List => reply(self.node()?.list().await),
+            Control::Remove(name) => reply(self.node()?.set_leaving(&name, true).await?),
+            Control::Keep(name) => reply(self.node()?.set_leaving(&name, false).await?),
+            Control::Configure(change) => reply(self.node()?.configure(change).await?),
+            Control::Recovery(step) => self.node()?.recover(step).await,
+            Control::Includes { replica, epoch, lsn, leader } => {
+                reply(self.node()?.includes(replica, Term { epoch, last: Lsn(lsn), leader }))
+            }
+
+            Control::IsFinalized => reply(catalog.tree().finalized_level() >= 1),
+            Control::IsFullyFinalized => reply(catalog.tree().finalized_level() >= 2),
+            Control::AllowsRemoval => reply(catalog.tree().finalized_level() >= 3),
+            Control::Finalize => reply(self.finalizer.finalize().await?),
+            Control::CanForget => reply(true),
+
+            Control::Alarms => reply(self.monitor.alarms()),
+            Control::TagLimit => reply(self.driver.engine().replicas().map(Replica::max_tag_slots).min()),
+            Control::Ages { after } => reply(ages::page(&self.retention, after)),
+
+            Control::GetTopic(name) => reply(topics.get(color_name(&name)?).await?),
+            Control::PeekTopic(name) => reply(topics.peek(color_name(&name)?).await?),
+            Control::ListTopics { after } => reply(topics.list(after.as_deref().map(color_name).transpose()?).await?),
+            Control::DescribeTopic(topic) => reply(topics.describe(&topic).await?),
+            Control::CreateTopic { name, definition } => {
+                reply(topics.create(&color_name(&name)?.composed(), &definition).await?)
+            }
+            Control::ChangeTopic { expected, definition } => reply(topics.change(&expected, &definition).await?),
+            Control::DeleteTopic(color) => reply(topics.delete(color).await?),
+        }
+    }
+
+    /// The node whose gateway this server is.
+    fn node(&self) -> Result<Rc<dyn NodeControl>, Failure> {
+        match &*self.mode {
+            Mode::Gateway { node, .. } => node.upgrade().ok_or_else(|| Failure::NotReady("it is stopping".to_owned())),
+            Mode::Hosted { .. } => {
+                Err(Failure::Metadata(format!("use the address of the node, without '/{}'", self.name)))
+            }
+            Mode::Up { .. } | Mode::UpShard { .. } | Mode::Topology { .. } => Err(Failure::Unsupported(
+                "operations on nodes here: this cluster was not started with `flexlog serve`".to_owned(),
+            )),
+        }
+    }
+
+    async fn set_balance(&self, balance: Balance) -> Result<(), Failure> {
+        // The placement would move the leaders back.
+        if balance.leaders && self.mode.is_node() {
+            let why = "nodes spread their leaders by themselves: run `flexlog cluster balance colors`";
+            return Err(Failure::Metadata(why.to_owned()));
+        }
+        operations::set_balance(self.catalog.metadata(), balance).await.map_err(failure)?;
+        self.rebalancer.wake();
+        Ok(())
+    }
+
+    fn roster(&self) -> Option<&Roster> {
+        self.holder.as_deref().map(PositionHolder::roster)
+    }
+
+    fn drain(&self, replica: ReplicaId, is_drained: bool) -> Result<(), Failure> {
+        if self.roster().is_some_and(|roster| roster.drain(replica, is_drained)) {
+            return Ok(());
+        }
+        Err(Failure::Metadata(format!("'{}' does not lead replica {replica} now: try again", self.name)))
+    }
+}
