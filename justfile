@@ -61,7 +61,7 @@ chaos seconds="300":
     ci/chaos {{seconds}}
 
 build:
-    cargo build --release
+    cargo build --release -p flexlog-node -p flexlog-functions -p flexlog-cache -p flexlog-edge-node
 
 # The Python package as a wheel, and the page in a browser: apt-get install chromium python3-venv
 python: build

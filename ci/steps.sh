@@ -7,8 +7,6 @@ exec </dev/null
 
 target=$(realpath -m "${CARGO_TARGET_DIR:-target}")
 export CARGO_TARGET_DIR=$target CARGO_TERM_COLOR=${CARGO_TERM_COLOR:-never}
-# Nothing is compiled twice on a CI host, so incremental state would only cost time.
-[[ -z ${CI:-} ]] || export CARGO_INCREMENTAL=0
 # A test whose program is missing fails.
 export FLEXLOG_REQUIRE_ALL=1
 export FLEXLOG_SEED FLEXLOG_CHAOS_SEED=$FLEXLOG_SEED PROPTEST_RNG_SEED=$FLEXLOG_SEED BOLERO_RANDOM_SEED=$FLEXLOG_SEED

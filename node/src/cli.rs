@@ -34,13 +34,13 @@ use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
-use clap::{CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
+use clap::{CommandFactory as _, Parser, Subcommand};
 use flexlog_console::{
     Common, Running, Stop, amount, append, backup, count, moment, note, number, perf, read, source, suggest, tags,
     terminal,
 };
 use flexlog_service::connect::{CONNECT_TIMEOUT, parse_address as address};
-use flexlog_service::lifecycle;
+use flexlog_service::{lifecycle, variables};
 
 /// A shared log: every color is a totally ordered, replicated log of its own.
 #[derive(Parser)]
@@ -160,8 +160,7 @@ pub fn main_with(words: impl IntoIterator<Item = impl Into<OsString> + Clone>) -
 }
 
 fn parse_and_run(command: clap::Command, words: impl IntoIterator<Item = impl Into<OsString> + Clone>) -> ExitCode {
-    let matches = help::decorate(with_minus(command), flexlog_service::help::width()).get_matches_from(words);
-    let cli = Cli::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
+    let cli: Cli = variables::parse_from(help::decorate(with_minus(command), flexlog_service::help::width()), words);
     lifecycle::raise_open_file_limit();
     flexlog_protocol::net::enable_address_cache();
     let (message, code) = match flexlog_console::block_on(start(cli.command)) {
@@ -189,7 +188,10 @@ fn start(command: Command) -> Running {
         Command::Backup(args) => backup::run(args),
         Command::Restore(args) => backup::run_restore(args),
         Command::Status(args) => Box::pin(status::run(args)),
-        Command::Perf(args) => perf::run(args),
+        Command::Perf(args) => {
+            output::note_if_unoptimized(false);
+            perf::run(args)
+        }
         Command::Node(command) => Box::pin(node::run(command)),
         Command::Rights(command) => Box::pin(rights::run(command)),
         Command::Token(command) => Box::pin(token::run(command)),

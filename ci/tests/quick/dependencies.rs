@@ -105,6 +105,16 @@ fn embedding_a_log_pulls_in_neither_the_command_nor_optional_backends() {
     }
 }
 
+/// This crate turns it on, so that `cargo run` and `cargo test` share their build.
+#[test]
+fn installed_programs_lack_the_test_clock_of_tokio() {
+    let has_it = |package| dependency_tree(package, &["--format", "{f}"]).iter().any(|list| list.contains("test-util"));
+    assert!(has_it("flexlog-ci"));
+    for package in ["flexlog-node", "flexlog-functions", "flexlog-cache", "flexlog-edge-node"] {
+        assert!(!has_it(package), "{package}");
+    }
+}
+
 #[test]
 fn protocol_cores_are_pure() {
     assert_none(cores::check(&tree::read(&root()).unwrap()));

@@ -59,17 +59,28 @@ impl LogArgs {
         let option = self.log_level.clone().map(|levels| ("--log-level", levels));
         let requested = option.or_else(|| variable("FLEXLOG_LOG")).or_else(|| variable("RUST_LOG"));
         let filter = choose_filter(requested, default, report);
-        let format = self.log_format.or_else(|| {
-            let (name, value) = variable("FLEXLOG_LOG_FORMAT")?;
-            let invalid = |_: &String| report(format!("{name} is '{value}': write text or json. Using text"));
-            LogFormat::from_str(value.trim(), true).inspect_err(invalid).ok()
-        });
+        let format = self.format(report);
         tracing_subscriber::fmt()
             .with_env_filter(filter)
             .with_writer(std::io::stderr)
             .with_ansi(false)
             .event_format(RateLimited { is_json: format == Some(LogFormat::Json), callsites: Mutex::default() })
             .init();
+    }
+
+    fn format(&self, report: impl Fn(String)) -> Option<LogFormat> {
+        self.log_format.or_else(|| {
+            let (name, value) = variable("FLEXLOG_LOG_FORMAT")?;
+            let invalid = |_: &String| report(format!("{name} is '{value}': write text or json. Using text"));
+            LogFormat::from_str(value.trim(), true).inspect_err(invalid).ok()
+        })
+    }
+
+    /// Whether each line of the log is JSON.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_json(&self) -> bool {
+        self.format(drop) == Some(LogFormat::Json)
     }
 
     /// The arguments that make a child process log in the same way.

@@ -23,6 +23,17 @@ pub(super) fn announce(text: &str) {
     let _ = out.write_all(format!("{text}\n").as_bytes()).and_then(|()| out.flush());
 }
 
+/// Says so if this build is too slow to measure or to operate. A log of JSON lines gets a warning instead.
+pub(super) fn note_if_unoptimized(has_json_log: bool) {
+    const NOTE: &str = "this build is not optimized: for full speed, use `cargo run --release`";
+    match (cfg!(unoptimized), has_json_log) {
+        (false, _) => {}
+        (true, true) => tracing::warn!("{NOTE}"),
+        // A closed standard error must not stop the server.
+        (true, false) => _ = writeln!(io::stderr(), "{}", super::terminal::remark(NOTE)),
+    }
+}
+
 /// Commands for a newcomer to try. `address` is `None` for the default one.
 pub(super) fn things_to_try(address: Option<&str>, data: &Path, certificates: Option<&Path>) -> String {
     // The key is created when rights are turned on, and no other token may exist yet.

@@ -133,7 +133,8 @@ fn a_stop_by_signal_is_a_clean_one() {
     let (status, errors) = server.terminate();
     assert!(status.success(), "{status} {errors}");
     // Login users, unlike system users, are told what becomes of their files there.
-    let others: Vec<&str> = errors.lines().filter(|line| !line.contains("/dev/shm")).collect();
+    let others: Vec<&str> =
+        errors.lines().filter(|line| !line.contains("/dev/shm") && !line.contains("not optimized")).collect();
     assert!(others.is_empty(), "{errors}");
     let server = Server::start(folder.path());
     assert_eq!(server.run(&["tail", "orders"]), "one\ntwo\n");

@@ -5,6 +5,24 @@ use std::process::Command;
 use flexlog_testkit::process::{Process, Signal};
 use flexlog_testkit::{On, Server, folder, json_lines, run, text, until};
 
+const UNOPTIMIZED: &str = "flexlog: this build is not optimized: for full speed, use `cargo run --release`\n";
+
+#[test]
+fn an_unoptimized_server_says_so_once_in_the_format_of_its_log() {
+    for (name, format) in [("up", "text"), ("up", "json"), ("serve", "text"), ("serve", "json")] {
+        let folder = flexlog_testkit::memory_folder();
+        let mut command = Command::new(flexlog_testkit::binary());
+        command.args([name, "--listen", "127.0.0.1:0", "--log-format", format, "--dir"]).arg(folder.path());
+        let mut server = Process::launch(command);
+        assert!(server.prints(|line| line.starts_with("ready") || line.starts_with("waiting")));
+        let (_, errors) = server.end(Signal::TERM);
+        assert_eq!(errors.matches("is not optimized").count(), usize::from(cfg!(unoptimized)), "{name}: {errors}");
+        if format == "json" {
+            assert!(json_lines(&errors).iter().all(serde_json::Value::is_object), "{errors}");
+        }
+    }
+}
+
 #[test]
 fn perf_ends_at_the_first_limit() {
     let Some(folder) = folder(On::Tmpfs) else { return };
@@ -19,7 +37,7 @@ fn perf_ends_at_the_first_limit() {
         assert!(report["read"]["latency_ms"]["p50"].as_f64().unwrap() > 0.0, "{report}");
     }
     let output = server.run_with(&["perf", "--records", "1"], b"");
-    assert_eq!(text(&output.stderr), "");
+    assert_eq!(text(&output.stderr), if cfg!(unoptimized) { UNOPTIMIZED } else { "" });
     let table = text(&output.stdout);
     assert!(table.contains(" 1 in flight") && table.contains("reached --records"), "{table}");
     assert!(table.lines().any(|line| line.starts_with("phase") && line.len() <= 80), "{table}");
