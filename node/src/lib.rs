@@ -7,8 +7,8 @@ pub use flexlog_server::{engine, links, metrics};
 /// A cluster in one process.
 pub mod embedded {
     pub use flexlog_server::embedded::{
-        AgesError, DEFAULT_REPLICAS, Embedded, MIN_SEGMENT_BYTES, Options, Ready, SsdPlace, StartError, finalize, run,
-        suitable_shards,
+        AgesError, Builder, DEFAULT_REPLICAS, Embedded, MIN_SEGMENT_BYTES, Options, Ready, SsdPlace, StartError,
+        finalize, run, set_tag_memory, suitable_shards,
     };
 }
 

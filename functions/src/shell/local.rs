@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use flexlog_client::Client;
-use flexlog_server::embedded::{Embedded, Options};
+use flexlog_server::embedded::Embedded;
 
 use super::functions::Resources;
 use super::redb::Redb;
@@ -17,10 +17,8 @@ type Opened = (Client, Arc<dyn Store>, Resources);
 
 /// Opens the log and the store in `folder`, and creates them if they do not exist.
 pub(super) async fn open(folder: PathBuf) -> Result<Opened, Box<dyn std::error::Error + Send + Sync>> {
-    // A start reads the whole area, and each record in it takes memory. This high mark keeps the area small.
-    let high_mark = Options::AUTO_HIGH_MARK;
-    let options = Options { replicas: Some(1), high_mark, cache_bytes: CACHE_BYTES, ..Options::new(&folder) };
-    let cluster = tokio::task::spawn_blocking(|| Embedded::start(options)).await??;
+    let builder = Embedded::builder(&folder).replicas(1).cache_bytes(CACHE_BYTES);
+    let cluster = tokio::task::spawn_blocking(|| builder.start()).await??;
     let store = Redb::open(&folder.join("functions.redb"))?;
     let client = Client::builder().connect_with(cluster.ready().connector.clone()).await?;
     Ok((client, Arc::new(store), Box::new(cluster)))

@@ -13,6 +13,7 @@ use uuid::Uuid;
 
 pub(crate) use self::connector::{Connector, EarlyVoter};
 use crate::access::secret::NodeKey;
+use crate::context::Context;
 use crate::error::{StartError, is_transient};
 use crate::links::{Dial, Links, Peer};
 use crate::logging;
@@ -41,6 +42,7 @@ pub(crate) async fn read_tree(metadata: &dyn Metadata) -> Result<(Revision, Tree
 /// Opens the store of one replica, in the folder of `settings`.
 pub(crate) async fn open_store(
     settings: &Options,
+    context: &Context,
     id: ReplicaId,
     metadata: &dyn Metadata,
     cluster: ClusterId,
@@ -55,7 +57,7 @@ pub(crate) async fn open_store(
         let members = shard.view.members.len();
         let here = vec![(id, folder.clone())];
         let local = LocalReplicas { cluster, shard: shard.shard, members, here };
-        let mut stores = stores::open(settings, metadata, &[local]).await?.pop().unwrap_or_default();
+        let mut stores = stores::open(settings, context, metadata, &[local]).await?.pop().unwrap_or_default();
         stores.damaged.pop().map_or(Ok(stores), |damaged| Err(damaged.error))
     })
     .await;

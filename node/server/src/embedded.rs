@@ -6,12 +6,14 @@
 //! epoch, seals the members and recovers the shard. Only then are clients served. The first shard runs on the calling
 //! thread, with the root and the listener; `server/siblings.rs` describes how the threads cooperate.
 
+mod builder;
 mod folder;
 mod lost;
 mod security;
 
 use std::cell::Cell;
 use std::net::SocketAddr;
+use std::path::PathBuf;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::thread;
@@ -29,14 +31,17 @@ use tokio::sync::oneshot;
 use tokio::task::spawn_local;
 use uuid::Uuid;
 
+pub use self::builder::Builder;
 use self::folder::Folder;
 pub use self::lost::LostShard;
 #[doc(hidden)]
 pub use self::security::Security;
 use crate::access::Access;
 use crate::access::caller::Credential;
+use crate::context::Context;
 pub use crate::error::StartError;
 use crate::logging;
+use crate::metrics::Monitoring;
 use crate::options::FIRST_SHARD;
 pub use crate::options::{MIN_SEGMENT_BYTES, Options, SsdPlace, set_tag_memory};
 pub use crate::retention::file::ReadError as AgesError;
@@ -101,7 +106,7 @@ pub async fn run(
     ready: impl FnOnce(Ready),
     stopped: impl Future<Output = ()>,
 ) -> Result<(), StartError> {
-    run_secured(options, Security::default(), ready, stopped).await
+    Builder::from(options).run(ready, stopped).await
 }
 
 /// Like [`run`], with the access mode and transport from `security`.
@@ -112,21 +117,35 @@ pub async fn run_secured(
     ready: impl FnOnce(Ready),
     stopped: impl Future<Output = ()>,
 ) -> Result<(), StartError> {
-    run_boxed(options, security, Box::new(ready), Box::pin(stopped)).await
+    run_with_context(options, Context::default(), security, ready, stopped).await
+}
+
+/// Like [`run_secured`], with the settings that [`Options`] lacks.
+#[doc(hidden)]
+pub async fn run_with_context(
+    options: Options,
+    context: Context,
+    security: Security,
+    ready: impl FnOnce(Ready),
+    stopped: impl Future<Output = ()>,
+) -> Result<(), StartError> {
+    run_boxed(options, context, security, Box::new(ready), Box::pin(stopped)).await
 }
 
 /// Neither generic nor `async`, so that the server is compiled once, in this crate, and not again in each caller.
 fn run_boxed<'a>(
     options: Options,
+    context: Context,
     security: Security,
     ready: Box<dyn FnOnce(Ready) + 'a>,
     stopped: LocalBoxFuture<'a, ()>,
 ) -> LocalBoxFuture<'a, Result<(), StartError>> {
-    Box::pin(serve(options, security, ready, stopped))
+    Box::pin(serve(options, context, security, ready, stopped))
 }
 
 async fn serve(
     options: Options,
+    context: Context,
     security: Security,
     ready: impl FnOnce(Ready),
     stopped: impl Future<Output = ()>,
@@ -140,7 +159,7 @@ async fn serve(
     let open = async {
         let start = security::Start::new(&security, &options);
         start.check()?;
-        let folder = folder::open(&options, &mut rollback).await?;
+        let folder = folder::open(&options, &context, &mut rollback).await?;
         let access = start.open(&*folder.metadata, &mut rollback).await?;
         let mut shards = shards(folder, &access).await?.into_iter();
         let first = shards.next().ok_or(OperationError::Missing(Key::Shard(FIRST_SHARD)))?;
@@ -158,10 +177,10 @@ async fn serve(
     };
     // The start waits for no other process, so only a failure interrupts it.
     let stopped = async {
-        supervised = supervise(&options, &mut threads, further, first_ready, ready, stopped).await;
+        supervised = supervise(&options, &context, &mut threads, further, first_ready, ready, stopped).await;
         threads.stop();
     };
-    let ended = start::run(&options, &security.transport, async |_| open.await, first_serves, stopped).await;
+    let ended = start::run(&options, &context, &security.transport, async |_| open.await, first_serves, stopped).await;
     let ended = ended.and(supervised).and(threads.join().await);
     if ended.is_err() && !has_served.get() {
         rollback.undo(true);
@@ -173,6 +192,7 @@ async fn serve(
 /// completes or a shard fails.
 async fn supervise(
     options: &Options,
+    context: &Context,
     threads: &mut Threads<Vec<String>>,
     further: oneshot::Receiver<Vec<Shard>>,
     first: oneshot::Receiver<Ready>,
@@ -185,10 +205,18 @@ async fn supervise(
     let mut devices = Vec::new();
     for shard in further {
         let options = Options { listen: None, ..options.clone() };
-        threads.spawn(format!("shard-{}", shard.id), async move |context| {
-            let serves = |server: &Rc<Server>, _| context.ready(server.devices());
-            start::run(&options, &Transport::Tcp, async |_| shard.open(Transport::Tcp).await, serves, context.stopped())
-                .await
+        let context = context.clone();
+        threads.spawn(format!("shard-{}", shard.id), async move |thread| {
+            let serves = |server: &Rc<Server>, _| thread.ready(server.devices());
+            start::run(
+                &options,
+                &context,
+                &Transport::Tcp,
+                async |_| shard.open(Transport::Tcp).await,
+                serves,
+                thread.stopped(),
+            )
+            .await
         })?;
     }
     for _ in 0..count {
@@ -276,27 +304,38 @@ impl Shard {
 /// the cluster.
 pub struct Embedded {
     ready: Ready,
+    monitoring: Monitoring,
     stop: Option<oneshot::Sender<()>>,
     thread: Option<thread::JoinHandle<Result<(), StartError>>>,
 }
 
 impl Embedded {
+    /// The default settings for a cluster in `directory`, which is created if it does not exist.
+    pub fn builder(directory: impl Into<PathBuf>) -> Builder {
+        Builder::from(Options { high_mark: Options::AUTO_HIGH_MARK, ..Options::new(directory) })
+    }
+
     /// Starts the cluster, and returns once it serves.
     ///
     /// # Errors
     /// [`StartError`] if the options are invalid, or the folder, address or thread cannot be set up.
     pub fn start(options: Options) -> Result<Self, StartError> {
+        Builder::from(options).start()
+    }
+
+    fn spawn(builder: Builder) -> Result<Self, StartError> {
+        let monitoring = builder.monitoring();
         let (stop, stopped) = oneshot::channel();
         let (announce, ready) = std::sync::mpsc::channel();
         let failed = |error: std::io::Error| StartError::Thread(error.to_string());
         let body = move || {
             let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(failed)?;
             // Both results can be ignored: the caller waits for `Ready`, and dropping the `Embedded` also means stop.
-            runtime.block_on(run(options, move |ready| _ = announce.send(ready), async { _ = stopped.await }))
+            runtime.block_on(builder.run(move |ready| _ = announce.send(ready), async { _ = stopped.await }))
         };
         let thread = thread::Builder::new().name("flexlog".to_owned()).spawn(body).map_err(failed)?;
         match ready.recv() {
-            Ok(ready) => Ok(Self { ready, stop: Some(stop), thread: Some(thread) }),
+            Ok(ready) => Ok(Self { ready, monitoring, stop: Some(stop), thread: Some(thread) }),
             Err(_) => match thread.join() {
                 Ok(Err(error)) => Err(error),
                 _ => Err(StartError::Thread("it ended before it was ready".to_owned())),
@@ -308,6 +347,12 @@ impl Embedded {
     #[must_use]
     pub fn ready(&self) -> &Ready {
         &self.ready
+    }
+
+    /// The readiness and the metrics of this cluster.
+    #[must_use]
+    pub fn monitoring(&self) -> Monitoring {
+        self.monitoring.clone()
     }
 
     /// Stops the cluster, and waits until its files are closed.

@@ -25,6 +25,7 @@ use crate::access::audit::{AuditKey, Outcome, Requester};
 use crate::access::buckets::{Cost, Demand, Kind};
 use crate::error::StartError;
 use crate::logging;
+use crate::metrics::Monitoring;
 use crate::port_dialer::PortDialer;
 use crate::threads::{ThreadContext, Threads};
 
@@ -38,6 +39,7 @@ pub struct Gateway {
     pub entrance: Arc<SetOnce<Entrance>>,
     pub status: ClusterStatus,
     pub verifier: Verifier,
+    pub monitoring: Monitoring,
 }
 
 /// Collects the status of the whole cluster as JSON. The client is connected to this process, and the builder connects
@@ -78,6 +80,11 @@ impl Connect for Local {
 }
 
 impl Gateway {
+    /// The access control state of the cluster, while one of its servers runs.
+    pub(crate) fn access(&self) -> Option<Arc<Access>> {
+        self.monitoring.accesses().next()
+    }
+
     fn builder(&self, token: Option<&str>) -> ClientBuilder {
         let builder = self.builder.clone().token(token.unwrap_or_default());
         match self.entrance.get() {
@@ -99,7 +106,7 @@ impl Node for Gateway {
     }
 
     fn principal(&self, token: Option<&str>) -> Option<String> {
-        let access = crate::metrics::accesses().into_iter().find(|access| access.is_on())?;
+        let access = self.monitoring.accesses().find(|access| access.is_on())?;
         let caller = access.bearer(token.map(str::as_bytes));
         caller.token_error.is_none().then(|| caller.principal.to_string())
     }
@@ -110,7 +117,7 @@ impl Node for Gateway {
 
     /// The log sees only the port's shared connections, so the caller's address gets an entry of its own.
     fn audit(&self, token: Option<&str>, from: IpAddr, method: &str, color: Option<&str>, status: u16) {
-        let Some(access) = access().filter(|access| access.is_on()) else { return };
+        let Some(access) = self.access().filter(|access| access.is_on()) else { return };
         let caller = access.bearer(token.map(str::as_bytes));
         let action = match method {
             "GET" | "HEAD" => "http-get",
@@ -133,7 +140,9 @@ impl Node for Gateway {
     }
 
     fn is_rate_limited(&self, token: Option<&str>, color: &str) -> bool {
-        let Some(access) = access().filter(|it| it.is_on() && !it.policy().limits.is_empty()) else { return false };
+        let Some(access) = self.access().filter(|it| it.is_on() && !it.policy().limits.is_empty()) else {
+            return false;
+        };
         let caller = access.bearer(token.map(str::as_bytes));
         let is_exempt = caller.is_node();
         let color = Some(composed(color).into());
@@ -142,21 +151,16 @@ impl Node for Gateway {
     }
 
     async fn key_verifier(&self) -> Result<Option<Client>, Problem> {
-        if !access().is_some_and(|access| access.is_on()) {
+        if !self.access().is_some_and(|access| access.is_on()) {
             return Ok(None);
         }
-        Ok(Some(self.verifier.client().await?.clone()))
+        Ok(Some(self.verifier.client(&self.monitoring).await?.clone()))
     }
 
     async fn knows_digests(&self) -> bool {
         matches!(self.entrance.get(), Some(Entrance::InProcess(_) | Entrance::Node(..)))
-            || self.verifier.knows_digests().await
+            || self.verifier.knows_digests(&self.monitoring).await
     }
-}
-
-/// The access control state of one of this process's servers. They all follow the same policy.
-pub(crate) fn access() -> Option<Arc<Access>> {
-    crate::metrics::accesses().into_iter().next()
 }
 
 /// A running HTTP or Kafka port. Dropping it stops the port.
@@ -166,12 +170,12 @@ pub struct Port {
 }
 
 impl Port {
-    pub fn start(listener: TcpListener, mut config: Config) -> Result<Self, StartError> {
-        config.routes = crate::metrics::router().merge(flexlog_http::page::router());
+    pub fn start(listener: TcpListener, mut config: Config, monitoring: Monitoring) -> Result<Self, StartError> {
+        config.routes = monitoring.router().merge(flexlog_http::page::router());
         // Only the port's share of the open files limits it.
         config.limits.connections = usize::MAX;
         Self::spawn("HTTP", listener, async move |listener, context| {
-            config.routes = config.routes.merge(crate::metrics::recent::router());
+            config.routes = config.routes.merge(crate::metrics::recent::router(monitoring));
             flexlog_http::serve(listener, config, context.stopped()).await;
         })
     }

@@ -16,7 +16,7 @@ use crate::access::buckets::Cost;
 use crate::access::caller::{Action, Caller};
 use crate::error::StartError;
 use crate::http::verifier::as_node;
-use crate::http::{Entrance, Gateway, Port, access};
+use crate::http::{Entrance, Gateway, Port};
 
 /// Connects the Kafka port's clients to the log, in the same way as the HTTP port's.
 pub struct KafkaGateway(pub Gateway);
@@ -37,7 +37,7 @@ impl Node for KafkaGateway {
     async fn connect_as_node(&self) -> Result<Client, String> {
         // By then the node has checked that the port's address is allowed.
         self.0.entrance.wait().await;
-        let (builder, connector) = as_node().map_err(|problem| problem.detail().to_owned())?;
+        let (builder, connector) = as_node(&self.0.monitoring).map_err(|problem| problem.detail().to_owned())?;
         builder.connect_with(connector).await.map_err(|error| error.to_string())
     }
 
@@ -46,7 +46,7 @@ impl Node for KafkaGateway {
     }
 
     fn principal(&self, token: Option<&str>) -> Option<Box<dyn Principal>> {
-        let access = match access() {
+        let access = match self.0.access() {
             Some(access) if !access.is_on() => return None,
             access => access,
         };
@@ -60,15 +60,15 @@ impl Node for KafkaGateway {
     }
 
     fn is_peer(&self, address: &str) -> bool {
-        access().is_some_and(|access| access.mirror.has_node(address))
+        self.0.access().is_some_and(|access| access.mirror.has_node(address))
     }
 
     fn replicas(&self, color: &str) -> Option<Vec<Replica>> {
-        access()?.mirror.replicas(&ColorName::new(color).ok()?)
+        self.0.access()?.mirror.replicas(&ColorName::new(color).ok()?)
     }
 
     fn placement_version(&self) -> u64 {
-        access().map_or(0, |access| access.mirror.placement_version())
+        self.0.access().map_or(0, |access| access.mirror.placement_version())
     }
 }
 

@@ -28,6 +28,8 @@ mod auxiliary;
 mod clustered;
 #[doc(hidden)]
 pub mod commit_file;
+#[doc(hidden)]
+pub mod context;
 pub mod embedded;
 pub mod engine;
 #[doc(hidden)]
@@ -68,3 +70,8 @@ mod trace;
 #[doc(hidden)]
 pub mod transport;
 mod writer;
+
+/// Compiles the manual's example.
+#[cfg(doctest)]
+#[doc = include_str!("../../../docs/develop/embedding.md")]
+struct EmbeddingPage;

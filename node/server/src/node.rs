@@ -64,6 +64,7 @@ use self::supervisor::Supervisor;
 use self::voter::LocalVoter;
 use crate::access::secret::NodeKey;
 use crate::clustered::Connector;
+use crate::context::Context;
 use crate::error::StartError;
 use crate::logging;
 use crate::port_dialer::PortDialer;
@@ -122,7 +123,7 @@ pub fn run(
     stop: Stop<'_>,
 ) -> LocalBoxFuture<'_, Result<(), StartError>> {
     Box::pin(async move {
-        match run_until_exit(options, on_event, stop).await? {
+        match run_until_exit(options, Context::default(), on_event, stop).await? {
             Exit::Stopped => Ok(()),
             Exit::Replace => {
                 Err(StartError::Topology("the metadata has a new history: restart this node's process".to_owned()))
@@ -137,6 +138,7 @@ pub fn run(
 /// [`StartError`] if its options, address or folder cannot be used, or if the cluster refuses it.
 pub fn run_until_exit<'a>(
     options: Options,
+    context: Context,
     on_event: Rc<dyn Fn(Event)>,
     mut stop: Stop<'a>,
 ) -> LocalBoxFuture<'a, Result<Exit, StartError>> {
@@ -155,7 +157,8 @@ pub fn run_until_exit<'a>(
         loop {
             let name = folder.identity().name;
             on_event(Event::Listening { name, address: address.clone(), folder: folder.path().to_owned() });
-            let node = LocalNode::open(&options, &address, bound, Rc::clone(&folder), Rc::clone(&on_event)).await?;
+            let node =
+                LocalNode::open(&options, &context, &address, bound, Rc::clone(&folder), Rc::clone(&on_event)).await?;
             let ended = crate::start::with_local_tasks(node.live(Rc::clone(&listener), &mut stop)).await;
             node.voter.host().stop().await;
             if node.lineage.has_superseded_copy() {
@@ -200,6 +203,7 @@ pub(crate) struct LocalNode {
     /// A random id of this process.
     process: Uuid,
     options: Options,
+    context: Context,
     folder: Rc<Folder>,
     connector: Connector,
     voter: Arc<LocalVoter>,
@@ -246,6 +250,7 @@ fn metadata_client(locator: &Arc<Locator>) -> Arc<dyn Metadata> {
 impl LocalNode {
     async fn open(
         options: &Options,
+        context: &Context,
         address: &str,
         bound: SocketAddr,
         folder: Rc<Folder>,
@@ -268,6 +273,7 @@ impl LocalNode {
             bound,
             process: Uuid::new_v4(),
             options: options.clone(),
+            context: context.clone(),
             folder,
             connector,
             lineage: Rc::new(Lineage::new(&voter)),

@@ -2,12 +2,12 @@
 //! otherwise.
 
 use std::path::PathBuf;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use flexlog_protocol::internal::TAG_MEMORY_BYTES;
 use flexlog_protocol::{SeqNum, ShardId, limits};
 use flexlog_storage_pm::device::DeviceKind;
+
+pub use crate::context::set_tag_memory;
 
 /// The smallest segment size, in bytes. The largest append and the largest entry fit in it.
 pub const MIN_SEGMENT_BYTES: u64 = 2 * limits::MAX_TOKEN_BYTES as u64;
@@ -20,17 +20,6 @@ pub(crate) const FIRST_SHARD: ShardId = ShardId(1);
 
 /// The file that marks the folder of a `flexlog serve` node.
 pub(crate) const NODE_IDENTITY_FILE: &str = "node.json";
-
-static TAG_MEMORY: AtomicU64 = AtomicU64::new(TAG_MEMORY_BYTES);
-
-/// Sets the memory budget for the tags of each replica that this process opens from now on; 2 GiB by default.
-pub fn set_tag_memory(bytes: u64) {
-    TAG_MEMORY.store(bytes, Ordering::Relaxed);
-}
-
-pub(crate) fn tag_memory() -> u64 {
-    TAG_MEMORY.load(Ordering::Relaxed)
-}
 
 /// The location of the SSD files, to which older records move when a replica's area fills.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -45,7 +34,7 @@ pub enum SsdPlace {
     Nowhere,
 }
 
-/// The settings of a single-process cluster.
+/// The settings of a single-process cluster. It gains no fields: [`Builder`](crate::embedded::Builder) has all settings.
 #[derive(Clone, Debug)]
 pub struct Options {
     /// The data folder; created if it does not exist.

@@ -39,6 +39,7 @@ use crate::access::exposure::{Exposure, HttpEndpoint, ModeOption, is_loopback};
 use crate::access::secret::NodeKey;
 use crate::access::{Access, Setup};
 use crate::clustered::{links, open_store, read_tree, retry};
+use crate::context::Context;
 use crate::error::{StartError, not_listening};
 use crate::links::Peer;
 use crate::logging;
@@ -108,38 +109,41 @@ pub async fn run(
     ready: impl FnOnce(Ready),
     stopped: impl Future<Output = ()>,
 ) -> Result<(), StartError> {
-    run_with_http(None, options, ready, stopped).await
+    run_with_http(None, Context::default(), options, ready, stopped).await
 }
 
 /// Like [`run`], in a process that also serves HTTP.
 #[doc(hidden)]
 pub async fn run_with_http(
     http: Option<HttpEndpoint>,
+    context: Context,
     options: Options,
     ready: impl FnOnce(Ready),
     stopped: impl Future<Output = ()>,
 ) -> Result<(), StartError> {
-    run_boxed(http, options, Box::new(ready), Box::pin(stopped)).await
+    run_boxed(http, context, options, Box::new(ready), Box::pin(stopped)).await
 }
 
 /// Neither generic nor `async`, so that the server is compiled once, in this crate, and not again in each caller.
 fn run_boxed<'a>(
     http: Option<HttpEndpoint>,
+    context: Context,
     options: Options,
     ready: Box<dyn FnOnce(Ready) + 'a>,
     stopped: LocalBoxFuture<'a, ()>,
 ) -> LocalBoxFuture<'a, Result<(), StartError>> {
-    Box::pin(serve(http, options, ready, stopped))
+    Box::pin(serve(http, context, options, ready, stopped))
 }
 
 async fn serve(
     http: Option<HttpEndpoint>,
+    context: Context,
     options: Options,
     ready: impl FnOnce(Ready),
     stopped: impl Future<Output = ()>,
 ) -> Result<(), StartError> {
-    let process = Process { http, ..Process::find(&options)? };
-    let Process { name, settings, transport, .. } = &process;
+    let process = Process { http, context, ..Process::find(&options)? };
+    let Process { name, settings, context, transport, .. } = &process;
     let mut rollback = Rollback::default();
     let ready = |_: &Rc<Server>, address| ready(Ready { name: name.clone(), address });
     let open = async |listener: Option<&Listener>| process.open(listener, &mut rollback).await;
@@ -150,7 +154,7 @@ async fn serve(
             why = process.copy_refused() => refusal = Some(why),
         }
     };
-    let ended = start::run(settings, transport, open, ready, stopped).await;
+    let ended = start::run(settings, context, transport, open, ready, stopped).await;
     if let Some(host) = process.host.get() {
         host.stop().await;
     }
@@ -184,13 +188,14 @@ pub async fn run_together(
     ready: impl FnMut(Ready),
     stopped: impl Future<Output = ()>,
 ) -> Result<(), StartError> {
-    run_together_with_http(None, all, ready, stopped).await
+    run_together_with_http(None, Context::default(), all, ready, stopped).await
 }
 
 /// Like [`run_together`], in a process that also serves HTTP.
 #[doc(hidden)]
 pub async fn run_together_with_http(
     http: Option<HttpEndpoint>,
+    context: Context,
     all: Vec<Options>,
     mut ready: impl FnMut(Ready),
     stopped: impl Future<Output = ()>,
@@ -214,8 +219,9 @@ pub async fn run_together_with_http(
     let mut stopped = pin!(stopped);
     for (name, options) in names.into_iter().zip(all) {
         let http = http.clone();
-        threads.spawn(name, async |context| {
-            run_with_http(http, options, |it| context.ready(it), context.stopped()).await
+        let context = context.clone();
+        threads.spawn(name, async |thread| {
+            run_with_http(http, context, options, |it| thread.ready(it), thread.stopped()).await
         })?;
     }
     let ended = loop {
@@ -273,6 +279,7 @@ struct Process<'a> {
     name: String,
     address: String,
     settings: Settings,
+    context: Context,
     transport: Transport,
     http: Option<HttpEndpoint>,
     /// The cluster's id, once it is known.
@@ -322,8 +329,8 @@ impl<'a> Process<'a> {
             rebuild_metadata: options.rebuild_metadata,
             ..defaults
         };
-        let (cluster, host) = Default::default();
-        Ok(Self { topology, role, name, address, settings, transport, http: None, cluster, host })
+        let (context, cluster, host) = Default::default();
+        Ok(Self { topology, role, name, address, settings, context, transport, http: None, cluster, host })
     }
 
     async fn open(&self, listener: Option<&Listener>, rollback: &mut Rollback) -> Result<Opened, StartError> {
@@ -365,7 +372,8 @@ impl<'a> Process<'a> {
                 (Peer::Position(candidacy.position), Some(candidacy), Stores::default(), None)
             }
             ProcessRole::Replica(id) => {
-                let stores = open_store(&self.settings, *id, &*metadata, cluster, &tree, rollback).await?;
+                let stores =
+                    open_store(&self.settings, &self.context, *id, &*metadata, cluster, &tree, rollback).await?;
                 (Peer::Replica(*id), None, stores, tree.replica(*id).map(|record| (*id, record.shard)))
             }
         };

@@ -108,12 +108,14 @@ use self::retention::RetentionTask;
 pub(crate) use self::retention::bounds_of;
 pub(crate) use self::siblings::Siblings;
 use self::status::StatusReporter;
+pub(crate) use self::throttle::Throttle;
 use self::topics::Topics;
 use self::versions::Versions;
 use crate::access::Access;
 use crate::access::caller::Credential;
 use crate::admission::Ticket;
 use crate::auxiliary::Auxiliary;
+use crate::context::Context;
 use crate::engine::Engine;
 use crate::error::StartError;
 use crate::metadata_host::MetadataHost;
@@ -182,7 +184,12 @@ pub(crate) struct Server {
 
 impl Server {
     /// Builds the engine and starts all tasks. Must run inside a `LocalSet`.
-    pub(crate) fn start(options: &Options, opened: Opened, listener: Option<Listener>) -> Result<Rc<Self>, StartError> {
+    pub(crate) fn start(
+        options: &Options,
+        context: &Context,
+        opened: Opened,
+        listener: Option<Listener>,
+    ) -> Result<Rc<Self>, StartError> {
         let Opened { name, cluster, metadata, access, tree, stores, bounds, deleted, candidacy, mode } = opened;
         let position = candidacy.as_ref().map(|candidacy| candidacy.config(&tree, options.numbers_per_epoch));
         let mut engine = Engine::new(stores.members, position)
@@ -224,8 +231,17 @@ impl Server {
 
             // Rights and reports.
             let rights = Rc::new(Rights::new(&name, &access, &driver, &catalog, &mode, &connections));
-            let monitor =
-                Rc::new(Monitor::new(report, &identity, &driver, &catalog, &mode, &lifecycle, holder, &connections));
+            let monitor = Rc::new(Monitor::new(
+                report,
+                &context.monitoring,
+                &identity,
+                &driver,
+                &catalog,
+                &mode,
+                &lifecycle,
+                holder,
+                &connections,
+            ));
             let reporter =
                 StatusReporter::new(&identity, &driver, &catalog, &mode, holder, &connections, &monitor, &rights);
             let reporter = Rc::new(reporter);

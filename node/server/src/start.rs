@@ -10,6 +10,7 @@ use flexlog_tree_config::{operations, served};
 use futures::stream::{FuturesUnordered, StreamExt as _};
 use tokio::task::LocalSet;
 
+use crate::context::Context;
 use crate::error::StartError;
 use crate::logging;
 use crate::options::Options;
@@ -19,13 +20,14 @@ use crate::transport::{Listener, Transport};
 /// Runs a process until `stopped` completes, and calls `ready` once it serves. Its files are closed when this returns.
 pub(crate) async fn run(
     options: &Options,
+    context: &Context,
     transport: &Transport,
     open: impl AsyncFnOnce(Option<&Listener>) -> Result<Opened, StartError>,
     ready: impl FnOnce(&Rc<Server>, Option<SocketAddr>),
     stopped: impl Future<Output = ()>,
 ) -> Result<(), StartError> {
     let start = async {
-        let _opening = crate::metrics::Opening::begin();
+        let _opening = context.monitoring.begin_opening();
         // Bind first, so that a wrong address is reported before the stores are read.
         let listener = match &options.listen {
             Some(address) => Some(transport.listen(address).await?),
@@ -33,7 +35,7 @@ pub(crate) async fn run(
         };
         let address = listener.as_ref().and_then(Listener::local_addr);
         let opened = open(listener.as_ref()).await?;
-        Ok::<_, StartError>((Server::start(options, opened, listener)?, address))
+        Ok::<_, StartError>((Server::start(options, context, opened, listener)?, address))
     };
     let lifecycle = async {
         let mut stopped = pin!(stopped);

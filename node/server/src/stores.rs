@@ -25,6 +25,7 @@ use uuid::Uuid;
 
 use crate::archive::{self, Archives};
 use crate::commit_file;
+use crate::context::Context;
 use crate::engine::Member;
 use crate::error::StartError;
 use crate::logging;
@@ -125,6 +126,7 @@ pub(crate) fn is_cleaned(folder: &Path) -> bool {
 /// refused, no store of any shard counts this opening, so all still match the newest metadata.
 pub(crate) async fn open(
     options: &Options,
+    context: &Context,
     metadata: &dyn Metadata,
     shards: &[LocalReplicas],
 ) -> Result<Vec<Stores>, StartError> {
@@ -218,7 +220,7 @@ pub(crate) async fn open(
         }
         store.keep_spare_space();
         store.archiver().map_or(Ok(()), |archiver| archive::start(replica, archiver))?;
-        let core = core.opened(opened).with_tag_memory(crate::options::tag_memory());
+        let core = core.opened(opened).with_tag_memory(context.tag_budget());
         let damage = store.damaged().into_iter().map(Damage::from).collect();
         let member = Member::new(replica, core, store, path.display().to_string(), opened).with_damage(damage);
         let member = member.with_recorder(Some(commit_file::recorder(path)));

@@ -8,8 +8,10 @@ use clap::Args;
 use flexlog_client::ClientBuilder;
 use flexlog_http::Config;
 use flexlog_server::access::exposure::HttpEndpoint;
+use flexlog_server::context::Context;
 use flexlog_server::error::not_listening;
 use flexlog_server::http::{ClusterStatus, Entrance, Gateway, Port};
+use flexlog_server::metrics::Monitoring;
 use flexlog_service::http::options::parse_origin;
 use flexlog_service::http::tls::server_config;
 use rustls::ServerConfig;
@@ -56,30 +58,31 @@ pub(super) struct HttpArgs {
 }
 
 /// The HTTP port of a process, if it has one.
-#[derive(Default)]
 pub(super) struct Http {
     port: Option<Port>,
     pub(super) opener: Opener,
 }
 
 /// Connects the port to the log once the node is ready.
-#[derive(Default, Clone)]
+#[derive(Clone)]
 pub(super) struct Opener {
+    monitoring: Monitoring,
     entrance: Arc<SetOnce<Entrance>>,
     line: Option<String>,
     note: Option<String>,
 }
 
-fn gateway(entrance: &Arc<SetOnce<Entrance>>, builder: ClientBuilder) -> Gateway {
-    let status: ClusterStatus = |client, builder| Box::pin(super::status::as_json(client, builder));
-    let builder = builder.small_subscription_window();
-    Gateway { builder, entrance: Arc::clone(entrance), status, verifier: Default::default() }
-}
-
 impl Opener {
-    /// Connects another port's clients to the log, from the same moment on.
+    /// Connects a port's clients to the log, once that is open.
     pub(super) fn gateway(&self, builder: ClientBuilder) -> Gateway {
-        gateway(&self.entrance, builder)
+        let status: ClusterStatus = |client, builder| Box::pin(super::status::as_json(client, builder));
+        Gateway {
+            builder: builder.small_subscription_window(),
+            entrance: Arc::clone(&self.entrance),
+            status,
+            verifier: Default::default(),
+            monitoring: self.monitoring.clone(),
+        }
     }
 
     /// Lets requests through to the log. Returns the line for standard output, if there is a port.
@@ -94,19 +97,27 @@ impl HttpArgs {
     /// Binds the address and starts serving, so that health probes work while the node starts. `own` is the node's
     /// address, and `others` are those of the cluster's processes, which may start later. `builder` creates the port's
     /// clients.
-    pub(super) fn start(&self, own: &str, others: &[&str], builder: ClientBuilder) -> Result<Http, Stop> {
+    pub(super) fn start(
+        &self,
+        context: &Context,
+        own: &str,
+        others: &[&str],
+        builder: ClientBuilder,
+    ) -> Result<Http, Stop> {
+        let opener =
+            Opener { monitoring: context.monitoring.clone(), entrance: Arc::default(), line: None, note: None };
         let (listener, note) = match &self.place {
-            Some(HttpAddress::Nowhere) => return Ok(Http::default()),
+            Some(HttpAddress::Nowhere) => return Ok(Http { port: None, opener }),
             Some(HttpAddress::At(address)) => (listen(address)?, None),
             None => listen_by_default(own, others)?,
         };
-        let entrance = Arc::new(SetOnce::new());
-        let mut config = Config::new(Arc::new(gateway(&entrance, builder)));
+        let mut config = Config::new(Arc::new(opener.gateway(builder)));
         config.hosts.clone_from(&self.hosts);
         config.origins.clone_from(&self.origins);
         config.tls = self.certificate.as_deref().map(|file| tls(file, "--http-cert", &[b"http/1.1"])).transpose()?;
         let line = format!("{} {}", if config.tls.is_some() { "https" } else { "http" }, listener.local_addr()?);
-        Ok(Http { port: Some(Port::start(listener, config)?), opener: Opener { entrance, line: Some(line), note } })
+        let port = Port::start(listener, config, context.monitoring.clone())?;
+        Ok(Http { port: Some(port), opener: Opener { line: Some(line), note, ..opener } })
     }
 
     /// The address, if one was chosen. The node refuses to start if it would be exposed without rights.

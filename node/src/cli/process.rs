@@ -8,6 +8,7 @@ use std::path::PathBuf;
 use clap::{Args, Subcommand};
 use flexlog_client::Client;
 use flexlog_protocol::{ReplicaId, SeqNum};
+use flexlog_server::context::Context;
 use flexlog_server::http::Entrance;
 use flexlog_server::process::{self, Options, ProcessRole, Ready};
 use flexlog_service::lifecycle;
@@ -85,7 +86,7 @@ pub(crate) async fn run_sequencer(args: SequencerArgs) -> Result<(), Stop> {
         None => ProcessRole::Sequencer(args.name),
         Some(number) => ProcessRole::Standby { of: args.name, number: number.into() },
     };
-    run(vec![role], args.file, &args.http, false).await
+    run(vec![role], Context::default(), args.file, &args.http, false).await
 }
 
 pub(crate) async fn run_replica(args: ReplicaArgs) -> Result<(), Stop> {
@@ -98,20 +99,25 @@ pub(crate) async fn run_replica(args: ReplicaArgs) -> Result<(), Stop> {
             Ok(writeln!(std::io::stdout(), "replica {new} is in the place of replica {old} in shard {shard}")?)
         }
         None => {
-            args.tags.apply();
             let roles = args.ids.into_iter().map(|id| ProcessRole::Replica(ReplicaId(id)));
-            run(roles.collect(), args.file, &args.http, args.rebuild_metadata).await
+            run(roles.collect(), args.tags.context(), args.file, &args.http, args.rebuild_metadata).await
         }
     }
 }
 
-async fn run(roles: Vec<ProcessRole>, file: FileArgs, http: &HttpArgs, rebuild_metadata: bool) -> Result<(), Stop> {
+async fn run(
+    roles: Vec<ProcessRole>,
+    context: Context,
+    file: FileArgs,
+    http: &HttpArgs,
+    rebuild_metadata: bool,
+) -> Result<(), Stop> {
     let _spans = logging::start(&file.log);
     let topology = Topology::load(&file.config)?;
     let numbers_per_epoch = file.numbers_per_epoch;
     let options = |role| Options { numbers_per_epoch, rebuild_metadata, ..Options::new(topology.clone(), role) };
     let door = http.door();
-    let (http, own) = start_http(http, &topology, &roles)?;
+    let (http, own) = start_http(http, &context, &topology, &roles)?;
     let (opener, mut starting) = (http.opener.clone(), roles.len());
     let ready = |Ready { name, address }| {
         address.iter().for_each(|at| announce(&format!("ready {name} {at}")));
@@ -123,15 +129,21 @@ async fn run(roles: Vec<ProcessRole>, file: FileArgs, http: &HttpArgs, rebuild_m
     };
     let stopped = http.until(lifecycle::shutdown_signal_after_recovery()?);
     Ok(match <[_; 1]>::try_from(roles) {
-        Ok([role]) => process::run_with_http(door, options(role), ready, stopped).await,
+        Ok([role]) => process::run_with_http(door, context, options(role), ready, stopped).await,
         Err(roles) => {
-            process::run_together_with_http(door, roles.into_iter().map(options).collect(), ready, stopped).await
+            process::run_together_with_http(door, context, roles.into_iter().map(options).collect(), ready, stopped)
+                .await
         }
     }?)
 }
 
 /// The one HTTP port of a process, however many replicas it runs, and the process's own addresses.
-fn start_http(args: &HttpArgs, topology: &Topology, roles: &[ProcessRole]) -> Result<(Http, Vec<String>), Stop> {
+fn start_http(
+    args: &HttpArgs,
+    context: &Context,
+    topology: &Topology,
+    roles: &[ProcessRole],
+) -> Result<(Http, Vec<String>), Stop> {
     let own = roles.iter().map(|role| process::name_and_address(topology, role));
     let (_names, own): (Vec<_>, Vec<_>) = own.collect::<Result<_, _>>().map_err(Stop::Failed)?;
     let builder = Client::builder();
@@ -145,5 +157,8 @@ fn start_http(args: &HttpArgs, topology: &Topology, roles: &[ProcessRole]) -> Re
         }
         flexlog_tree_config::topology::Transport::Tcp => builder,
     };
-    Ok((args.start(own.first().map_or("", String::as_str), &Vec::from_iter(topology.addresses()), builder)?, own))
+    Ok((
+        args.start(context, own.first().map_or("", String::as_str), &Vec::from_iter(topology.addresses()), builder)?,
+        own,
+    ))
 }

@@ -14,13 +14,13 @@ use flexlog_protocol::limits::DEFAULT_PORT;
 use flexlog_server::http::Entrance;
 use flexlog_server::node::{self, Event, Exit, Options};
 use flexlog_server::transport::Transport;
-use flexlog_service::lifecycle;
+use flexlog_service::{lifecycle, variables};
 use tokio::sync::oneshot;
 
 use super::cluster::init::whole_seconds;
 use super::http::{HttpArgs, Opener, close_after};
 use super::kafka::{Kafka, KafkaArgs};
-use super::output::announce;
+use super::output::{announce, note_if_unoptimized};
 use super::rights::Mode;
 use super::storage::StorageArgs;
 use super::{Stop, absolute, address, amount, logging, note};
@@ -121,13 +121,12 @@ impl SecurityArgs {
     }
 }
 
-/// Gives an option the variable `FLEXLOG_` and its name. A blank variable, as templates leave it, counts as unset.
+/// Gives an option the variable `FLEXLOG_` and its name. A blank one counts as unset, even for TLS and rights.
 fn with_variable(option: Arg) -> Arg {
     let Some(long) = option.get_long() else { return option };
     let own = format!("FLEXLOG_{}", long.to_uppercase().replace('-', "_"));
     let variable = option.get_env().map_or(own.into(), ToOwned::to_owned);
-    let is_blank = std::env::var(&variable).is_ok_and(|value| value.trim().is_empty());
-    let option = if is_blank { option.env(None) } else { option.env(variable) };
+    let option = variables::ignore_blank(option.env(variable));
     match option.get_action() {
         ArgAction::Append => option.value_delimiter(','),
         ArgAction::SetTrue => option.value_parser(BoolishValueParser::new()),
@@ -169,9 +168,11 @@ pub(crate) async fn run(args: ServeArgs) -> Result<(), Stop> {
     let _spans = logging::start(&args.log);
     let options = args.options()?;
     let peers: Vec<&str> = args.peers.iter().map(String::as_str).collect();
-    let http = args.http.start(&args.listen, &peers, Client::builder())?;
+    let context = args.storage.context();
+    let http = args.http.start(&context, &args.listen, &peers, Client::builder())?;
     let own = args.advertise.as_ref().unwrap_or(&args.listen);
     let Kafka { port: kafka, line } = args.kafka.start(&http.opener, Some(own))?;
+    note_if_unoptimized(args.log.is_json());
     let announcer = Announcer {
         opener: http.opener.clone(),
         http: RefCell::default(),
@@ -196,7 +197,7 @@ pub(crate) async fn run(args: ServeArgs) -> Result<(), Stop> {
             _ = port.await;
         }),
     };
-    match node::run_until_exit(options, Rc::new(move |event| announcer.on_event(event)), stop).await? {
+    match node::run_until_exit(options, context, Rc::new(move |event| announcer.on_event(event)), stop).await? {
         Exit::Stopped => Ok(()),
         Exit::Replace => Err(replace_process()),
     }

@@ -6,12 +6,13 @@ use clap::{Args, ValueEnum};
 use flexlog_objects::Location;
 use flexlog_protocol::internal::{TAG_MEMORY_BYTES, TAG_SLOT_BYTES};
 use flexlog_protocol::limits::{AREA_LIMIT_BYTES, AUX_CACHE_BYTES, CACHE_BYTES, SCRUB_MIB_S, SEGMENT_BYTES};
-use flexlog_server::options::{Options, SSD_LIMIT_BYTES, SsdPlace, set_tag_memory};
+use flexlog_server::context::Context;
+use flexlog_server::options::{Options, SSD_LIMIT_BYTES, SsdPlace};
 use flexlog_storage_pm::device::DeviceKind;
 
 use super::{absolute, amount};
 
-/// The memory budget for tags, which holds for the whole process.
+/// The memory budget for tags.
 #[derive(Args)]
 pub(super) struct TagMemoryArg {
     /// The memory limit for each replica's tags and idempotency keys, at 128 bytes each. Allocated on demand.
@@ -30,8 +31,10 @@ fn parse_tag_memory(text: &str) -> Result<u64, String> {
 }
 
 impl TagMemoryArg {
-    pub(super) fn apply(&self) {
-        set_tag_memory(self.tag_memory);
+    pub(super) fn context(&self) -> Context {
+        let mut context = Context::default();
+        context.tag_memory = Some(self.tag_memory);
+        context
     }
 }
 
@@ -79,9 +82,12 @@ pub(super) struct StorageArgs {
 }
 
 impl StorageArgs {
-    /// The settings of a process whose data is in `folder`. Also sets its memory budget for tags.
+    pub(super) fn context(&self) -> Context {
+        self.tags.context()
+    }
+
+    /// The settings of a process whose data is in `folder`.
     pub(super) fn options(&self, folder: &Path) -> Options {
-        self.tags.apply();
         let defaults = Options::new(absolute(folder));
         Options {
             area_limit: self.area_limit,

@@ -12,7 +12,7 @@ use flexlog_service::lifecycle;
 
 use super::http::{HttpArgs, close_after};
 use super::kafka::{Kafka, KafkaArgs};
-use super::output::{announce, things_to_try};
+use super::output::{announce, note_if_unoptimized, things_to_try};
 use super::storage::StorageArgs;
 use super::{Stop, address, amount, count, logging};
 
@@ -48,7 +48,8 @@ pub(crate) async fn run(args: UpArgs) -> Result<(), Stop> {
     let _spans = logging::start(&args.log);
     let mut security = args.security.security(args.http.door())?;
     security.kafka = args.kafka.endpoint();
-    let http = args.http.start(&args.listen, &[], Client::builder())?;
+    let context = args.storage.context();
+    let http = args.http.start(&context, &args.listen, &[], Client::builder())?;
     let Kafka { port: kafka, line: kafka_line } = args.kafka.start(&http.opener, None)?;
     let mut options = Options { listen: Some(args.listen), replicas: args.replicas, ..args.storage.options(&args.dir) };
     options.shards = args.shards.or_else(|| embedded::suitable_shards(&options));
@@ -58,10 +59,11 @@ pub(crate) async fn run(args: UpArgs) -> Result<(), Stop> {
         let (connector, needs_rights) = (ready.connector.clone(), needs_rights.get().cloned());
         let entrance = ready.address.map(|address| Entrance::InProcess(Local { connector, address, needs_rights }));
         let http = entrance.and_then(|entrance| opener.open(entrance));
+        note_if_unoptimized(args.log.is_json());
         announce_ready(ready, &directory, args.security.certificates(), [http, kafka_line]);
     };
     let stopped = http.until(close_after(kafka, lifecycle::shutdown_signal_after_recovery()?));
-    Ok(embedded::run_secured(options, security, serves, stopped).await?)
+    Ok(embedded::run_with_context(options, context, security, serves, stopped).await?)
 }
 
 fn announce_ready(ready: Ready, directory: &str, certificates: Option<&Path>, ports: [Option<String>; 2]) {

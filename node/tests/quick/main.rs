@@ -4,6 +4,7 @@
 
 mod atomic;
 mod bad_input;
+mod builder;
 #[cfg(feature = "quic")]
 mod cert;
 mod colors;
@@ -22,5 +23,7 @@ mod perf;
 mod removal;
 mod rights;
 mod serve;
+mod small_files;
 mod suggestions;
 mod tags;
+mod variables;

@@ -20,6 +20,7 @@ use flexlog_tree_config::{Embedded as EmbeddedMetadata, Key, Metadata};
 use uuid::Uuid;
 
 use super::DEFAULT_REPLICAS;
+use crate::context::Context;
 use crate::error::StartError;
 use crate::full_disk::free_space_for_metadata;
 use crate::logging;
@@ -42,7 +43,7 @@ pub(super) fn is_new(directory: &Path) -> bool {
     is_missing(&directory.join("metadata").join("journal")) && stored_replicas(directory).is_empty()
 }
 
-pub(super) async fn open(options: &Options, rollback: &mut Rollback) -> Result<Folder, StartError> {
+pub(super) async fn open(options: &Options, context: &Context, rollback: &mut Rollback) -> Result<Folder, StartError> {
     if !is_segment(options.segment_bytes) {
         return Err(StartError::Segment(options.segment_bytes));
     }
@@ -59,7 +60,7 @@ pub(super) async fn open(options: &Options, rollback: &mut Rollback) -> Result<F
     check_counts(options, &tree)?;
     replace_lost(directory, &*metadata, &tree).await?;
     let known: Vec<ShardId> = tree.shards.iter().map(|record| record.shard).collect();
-    let mut stores = open_stores(options, &*metadata, cluster, &known).await?;
+    let mut stores = open_stores(options, context, &*metadata, cluster, &known).await?;
     for (shard, stores) in tree.shards.iter().zip(stores.values_mut()) {
         check_enough(directory, shard, stores)?;
     }
@@ -67,7 +68,7 @@ pub(super) async fn open(options: &Options, rollback: &mut Rollback) -> Result<F
     let new: Vec<ShardId> = (1..).map(ShardId).filter(|shard| !known.contains(shard)).take(more).collect();
     if !new.is_empty() {
         let replicas = tree.replicas_of(FIRST_SHARD).count() as u32;
-        stores.extend(grow(options, &*metadata, cluster, &new, replicas).await?);
+        stores.extend(grow(options, context, &*metadata, cluster, &new, replicas).await?);
     }
     Ok(Folder { metadata, cluster, stores })
 }
@@ -184,6 +185,7 @@ fn missing_folders(options: &Options, replicas: impl IntoIterator<Item = Replica
 /// the shard could never be removed later.
 async fn grow(
     options: &Options,
+    context: &Context,
     metadata: &dyn Metadata,
     cluster: ClusterId,
     new: &[ShardId],
@@ -196,7 +198,7 @@ async fn grow(
             rollback.add(missing_folders(options, add_shard(metadata, *shard, replicas).await?));
             added.push(*shard);
         }
-        let mut stores = open_stores(options, metadata, cluster, new).await?;
+        let mut stores = open_stores(options, context, metadata, cluster, new).await?;
         stores.values_mut().find_map(|stores| stores.damaged.pop()).map_or(Ok(stores), |damaged| Err(damaged.error))
     };
     let grown = grown.await;
@@ -211,6 +213,7 @@ async fn grow(
 
 async fn open_stores(
     options: &Options,
+    context: &Context,
     metadata: &dyn Metadata,
     cluster: ClusterId,
     shards: &[ShardId],
@@ -228,7 +231,7 @@ async fn open_stores(
         }
         all.push(LocalReplicas { cluster, shard, members: here.len(), here });
     }
-    Ok(shards.iter().copied().zip(stores::open(options, metadata, &all).await?).collect())
+    Ok(shards.iter().copied().zip(stores::open(options, context, metadata, &all).await?).collect())
 }
 
 /// Writes the shard file into a replica's folder, unless the folder already has a store.

@@ -10,6 +10,7 @@ use tokio::sync::{Mutex, OnceCell};
 use tokio::time::timeout;
 
 use crate::access::command::Command;
+use crate::metrics::Monitoring;
 
 /// Timeout for asking a process whether it knows digests, and the interval between attempts while one does not.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -31,37 +32,37 @@ enum Digests {
     Known,
 }
 
-pub(crate) fn as_node() -> Result<(ClientBuilder, Connector), Problem> {
-    let found = crate::metrics::accesses().iter().find_map(|access| access.as_node.lock().clone());
+pub(crate) fn as_node(monitoring: &Monitoring) -> Result<(ClientBuilder, Connector), Problem> {
+    let found = monitoring.accesses().find_map(|access| access.as_node.lock().clone());
     found.ok_or_else(|| Problem::unavailable("the node is starting or stopping"))
 }
 
 impl Verifier {
-    pub(super) async fn client(&self) -> Result<&Client, Problem> {
+    pub(super) async fn client(&self, monitoring: &Monitoring) -> Result<&Client, Problem> {
         let connect = || async {
-            let (builder, connector) = as_node()?;
+            let (builder, connector) = as_node(monitoring)?;
             Ok(builder.connect_with(connector).await?)
         };
         self.client.get_or_try_init(connect).await
     }
 
     /// False while a process of an older release runs: its port would refuse the retry of a batch that has a digest.
-    pub(super) async fn knows_digests(&self) -> bool {
+    pub(super) async fn knows_digests(&self, monitoring: &Monitoring) -> bool {
         let mut digests = self.digests.lock().await;
         match *digests {
             Digests::Known => return true,
             Digests::UnknownAt(asked) if asked.elapsed() < PROBE_EVERY => return false,
             Digests::NotAsked | Digests::UnknownAt(_) => {}
         }
-        let is_known = matches!(self.has_older_process().await, Ok(false));
+        let is_known = matches!(self.has_older_process(monitoring).await, Ok(false));
         *digests = if is_known { Digests::Known } else { Digests::UnknownAt(Instant::now()) };
         is_known
     }
 
     /// A process that is unreachable serves no retries, and does not count.
-    async fn has_older_process(&self) -> Result<bool, Problem> {
-        let (builder, _) = as_node()?;
-        let tree = self.client().await?.status().await?.tree;
+    async fn has_older_process(&self, monitoring: &Monitoring) -> Result<bool, Problem> {
+        let (builder, _) = as_node(monitoring)?;
+        let tree = self.client(monitoring).await?.status().await?.tree;
         let sequencers = tree.positions.iter().flat_map(|it| it.standbys.iter().chain([&it.address]));
         let replicas = tree.shards.iter().flat_map(|shard| &shard.replicas).map(|replica| &replica.address);
         let probe = |address: &String| timeout(PROBE_TIMEOUT, is_older(builder.clone(), address.clone()));

@@ -4,26 +4,26 @@
 //! Tokens are checked against the policy in memory, so a scrape needs neither a server's thread nor the metadata.
 
 use axum::Router;
-use axum::extract::Request;
+use axum::extract::{Request, State};
 use axum::http::{HeaderMap, header};
-use axum::middleware::{Next, from_fn};
+use axum::middleware::{Next, from_fn_with_state};
 use axum::response::{IntoResponse as _, Response};
 use flexlog_http::Problem;
 use flexlog_protocol::api::Failure;
 
-use super::View;
+use super::routes::Scope;
 use crate::access::Access;
 use crate::access::caller::Action;
 
 /// Restricts the routes to callers that may read metrics.
-pub(super) fn require_role(routes: Router) -> Router {
-    routes.route_layer(from_fn(admit))
+pub(super) fn require_role(routes: Router<Scope>, scope: Scope) -> Router {
+    routes.route_layer(from_fn_with_state(scope.clone(), admit)).with_state(scope)
 }
 
 /// Admits everyone while the process has no server: it knows no policy then, but also has no cluster data to show.
-async fn admit(request: Request, next: Next) -> Response {
+async fn admit(State(scope): State<Scope>, request: Request, next: Next) -> Response {
     let token = bearer(request.headers());
-    match View::now().servers.iter().find_map(|(report, _)| refusal(&report.access, token)) {
+    match scope.accesses().iter().find_map(|access| refusal(access, token)) {
         Some(why) => Problem::from(&why).into_response(),
         None => next.run(request).await,
     }

@@ -32,8 +32,6 @@ pub(super) fn families(view: &View, mut families: Families) -> Vec<MetricFamily>
     }
     system::export(&mut families);
     http(&mut families);
-    #[cfg(feature = "raft")]
-    super::placement::export(&mut families);
     for (report, snapshot) in &view.servers {
         process(&mut families, view, report, snapshot);
         // A node has two replicas of a shard while it replaces one, or after a conversion.

@@ -4,9 +4,13 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use parking_lot::Mutex;
 
-static GAUGES: Mutex<Option<Gauges>> = Mutex::new(None);
-static DONE: AtomicU64 = AtomicU64::new(0);
-static FAILED: AtomicU64 = AtomicU64::new(0);
+/// The controller's gauges, and the counts of its actions.
+#[derive(Default)]
+pub(crate) struct Placement {
+    gauges: Mutex<Option<Gauges>>,
+    done: AtomicU64,
+    failed: AtomicU64,
+}
 
 /// The cluster as the controller last saw it.
 #[cfg_attr(not(feature = "http"), expect(dead_code, reason = "nothing exports them"))]
@@ -19,31 +23,34 @@ pub(crate) struct Gauges {
     pub(crate) risks: usize,
 }
 
-/// `None` when this node stops being the controller.
-pub(crate) fn set_gauges(gauges: Option<Gauges>) {
-    *GAUGES.lock() = gauges;
-}
-
-pub(crate) fn count_action(is_done: bool) {
-    (if is_done { &DONE } else { &FAILED }).fetch_add(1, Ordering::Relaxed);
-}
-
-#[cfg(feature = "http")]
-pub(super) fn export(families: &mut super::export::Families) {
-    let Some(gauges) = &*GAUGES.lock() else { return };
-    for (node, is_up) in &gauges.nodes {
-        families.with(&[("node", node)]).gauge("flexlog_placement_node_up", "Whether the node answers.", *is_up);
+impl Placement {
+    /// `None` when this node stops being the controller.
+    pub(crate) fn set_gauges(&self, gauges: Option<Gauges>) {
+        *self.gauges.lock() = gauges;
     }
-    for (name, help, value) in [
-        ("flexlog_placement_copying_replicas", "Replicas that run, and are outside their views.", gauges.copying),
-        ("flexlog_placement_lost_replicas", "Replicas whose stores are missing, outdated or damaged.", gauges.lost),
-        ("flexlog_placement_blocked", "Repairs and removals that wait for the operator.", gauges.blocked),
-        ("flexlog_placement_risks", "Single nodes and zones whose loss would stop something.", gauges.risks),
-    ] {
-        families.with(&[]).gauge(name, help, value as u64);
+
+    pub(crate) fn count_action(&self, is_done: bool) {
+        (if is_done { &self.done } else { &self.failed }).fetch_add(1, Ordering::Relaxed);
     }
-    for (outcome, count) in [("done", &DONE), ("failed", &FAILED)] {
-        let mut out = families.with(&[("outcome", outcome)]);
-        out.counter("flexlog_placement_actions_total", "Steps that this node took.", count.load(Ordering::Relaxed));
+
+    #[cfg(feature = "http")]
+    pub(super) fn export(&self, mut families: super::export::Families) -> super::export::Families {
+        let Some(gauges) = &*self.gauges.lock() else { return families };
+        for (node, is_up) in &gauges.nodes {
+            families.with(&[("node", node)]).gauge("flexlog_placement_node_up", "Whether the node answers.", *is_up);
+        }
+        for (name, help, value) in [
+            ("flexlog_placement_copying_replicas", "Replicas that run, and are outside their views.", gauges.copying),
+            ("flexlog_placement_lost_replicas", "Replicas whose stores are missing, outdated or damaged.", gauges.lost),
+            ("flexlog_placement_blocked", "Repairs and removals that wait for the operator.", gauges.blocked),
+            ("flexlog_placement_risks", "Single nodes and zones whose loss would stop something.", gauges.risks),
+        ] {
+            families.with(&[]).gauge(name, help, value as u64);
+        }
+        for (outcome, count) in [("done", &self.done), ("failed", &self.failed)] {
+            let mut out = families.with(&[("outcome", outcome)]);
+            out.counter("flexlog_placement_actions_total", "Steps that this node took.", count.load(Ordering::Relaxed));
+        }
+        families
     }
 }

@@ -12,8 +12,9 @@ use serde::Serialize;
 use serde_json::{Value, json};
 use tokio::time::sleep;
 
-use super::View;
 use super::auth::require_role;
+use super::routes::Scope;
+use super::{Monitoring, View};
 
 const INTERVAL: Duration = Duration::from_secs(2);
 /// Enough samples for five minutes of rates.
@@ -42,16 +43,17 @@ struct Recent {
 }
 
 /// The route. Spawns a task that takes samples for the lifetime of the current runtime.
-pub(crate) fn router() -> Router {
+pub(crate) fn router(monitoring: Monitoring) -> Router {
+    let scope = Scope::Cluster(monitoring.clone());
     let recent = Arc::new(Mutex::new(Recent::default()));
     let sampled = Arc::clone(&recent);
     tokio::spawn(async move {
         loop {
-            sampled.lock().record(&View::now());
+            sampled.lock().record(&monitoring.view());
             sleep(INTERVAL).await;
         }
     });
-    require_role(Router::new().route("/metrics/recent", get(async move || Json(recent.lock().to_json()))))
+    require_role(Router::new().route("/metrics/recent", get(async move || Json(recent.lock().to_json()))), scope)
 }
 
 impl Recent {

@@ -23,7 +23,7 @@ use super::poller::Poller;
 use super::requests::Requests;
 use super::supervisor::Membership;
 use crate::logging;
-use crate::metrics::placement::{self as metrics, Gauges};
+use crate::metrics::placement::Gauges;
 
 /// Interval between two polls of a node, and between two plans.
 const POLL_EVERY: Duration = Duration::from_millis(500);
@@ -60,7 +60,7 @@ struct Controller<'a> {
 
 impl Drop for Controller<'_> {
     fn drop(&mut self) {
-        metrics::set_gauges(None);
+        self.node.context.monitoring.node().placement.set_gauges(None);
     }
 }
 
@@ -102,7 +102,7 @@ impl<'a> Controller<'a> {
                 return Ok(false);
             }
         }
-        metrics::set_gauges(Some(self.gauges(&tree, &cluster, &seen)));
+        self.node.context.monitoring.node().placement.set_gauges(Some(self.gauges(&tree, &cluster, &seen)));
 
         let now = Time(self.started.elapsed().as_micros() as u64);
         let mut has_acted = false;
@@ -132,13 +132,13 @@ impl<'a> Controller<'a> {
     }
 
     fn request(&mut self, action: Action) -> bool {
-        self.requests.send(action, |action, outcome| record(action, outcome.map(|()| true)))
+        self.requests.send(action, |node, action, outcome| record(node, action, outcome.map(|()| true)))
     }
 
     async fn apply(&self, action: &Action) -> bool {
         let outcome = placement::apply(&*self.node.metadata, action).await.map_err(|error| error.to_string());
         let is_done = outcome == Ok(true);
-        record(action, outcome);
+        record(self.node, action, outcome);
         is_done
     }
 
@@ -180,13 +180,13 @@ impl<'a> Controller<'a> {
 }
 
 /// Logs and counts an action. `Ok(false)` means that it was outdated.
-fn record(action: &Action, outcome: Result<bool, String>) {
+fn record(node: &LocalNode, action: &Action, outcome: Result<bool, String>) {
     match &outcome {
         Ok(true) => logging::info!("placement: {action}"),
         Ok(false) => logging::debug!("placement skips an outdated step: {action}"),
         Err(why) => logging::warn!(why, "placement failed to {action}; it retries while that is needed"),
     }
     if outcome != Ok(false) {
-        metrics::count_action(outcome.is_ok());
+        node.context.monitoring.node().placement.count_action(outcome.is_ok());
     }
 }

@@ -139,7 +139,7 @@ async fn start(node: &Rc<LocalNode>) -> Result<(), StartError> {
         candidacy: None,
         mode,
     };
-    let server = Server::start(&crate::options::Options::new(node.folder.path()), opened, None)?;
+    let server = Server::start(&crate::options::Options::new(node.folder.path()), &node.context, opened, None)?;
     let (_, connector) = server.node_connector();
     let local = LocalServers {
         address: node.address.clone(),

@@ -21,6 +21,7 @@ use super::{LocalNode, devdax, diverged, metadata_client};
 use crate::access::Access;
 use crate::clustered::{Connector, links, open_store, read_tree, retry};
 use crate::commit_file;
+use crate::context::Context;
 use crate::error::StartError;
 use crate::links::Peer;
 use crate::options::Options;
@@ -41,6 +42,7 @@ pub(super) struct HostedServer {
     data: PathBuf,
     devdax: Vec<PathBuf>,
     settings: Options,
+    context: Context,
     connector: Connector,
     locator: Arc<Locator>,
     access: Arc<Access>,
@@ -85,6 +87,7 @@ impl HostedServer {
             data: folder.to_owned(),
             devdax: node.options.devdax.clone(),
             settings: Options { directory, listen: None, ..node.options.storage.clone() },
+            context: node.context.clone(),
             connector: node.connector.clone(),
             locator: Arc::clone(node.voter.locator()),
             access,
@@ -96,9 +99,9 @@ impl HostedServer {
 
     /// Runs the server on the calling thread until it is told to stop, or its store fails. Reports that it is ready
     /// once its store is open.
-    pub(super) async fn run(&self, context: &ThreadContext<()>) -> Result<(), StartError> {
+    pub(super) async fn run(&self, thread: &ThreadContext<()>) -> Result<(), StartError> {
         let serving: OnceCell<Weak<Server>> = OnceCell::new();
-        let open = async |_: Option<&_>| self.open().await.inspect(|_| context.ready(()));
+        let open = async |_: Option<&_>| self.open().await.inspect(|_| thread.ready(()));
         let on_serving = |server: &Rc<Server>, _| _ = serving.set(Rc::downgrade(server));
         let mut has_failed = false;
         let mut has_diverged = false;
@@ -109,13 +112,13 @@ impl HostedServer {
                 }
             };
             tokio::select! {
-                () = context.stopped() => {}
+                () = thread.stopped() => {}
                 () = store_fails => has_failed = true,
                 () = self.sync_commits(&serving) => {}
             }
             has_diverged = serving.get().and_then(Weak::upgrade).is_some_and(|server| server.has_diverged());
         };
-        start::run(&self.settings, &self.connector.transport, open, on_serving, stopped).await?;
+        start::run(&self.settings, &self.context, &self.connector.transport, open, on_serving, stopped).await?;
         if has_diverged && let Some((id, _)) = self.assignment.replica {
             return Err(self.keep_store(id, "its shard lacks entries that it knows to be committed"));
         }
@@ -202,7 +205,8 @@ impl HostedServer {
         let mut settings = self.settings.clone();
         settings.rebuild_metadata |= may_be_ahead;
         let mut rollback = Rollback::default();
-        let opened = open_store(&settings, id, metadata, self.connector.cluster(), tree, &mut rollback).await;
+        let opened =
+            open_store(&settings, &self.context, id, metadata, self.connector.cluster(), tree, &mut rollback).await;
         if opened.is_err() {
             rollback.undo(true);
         } else if may_be_ahead {

@@ -12,7 +12,7 @@ use futures::FutureExt as _;
 
 use super::supervisor::Membership;
 use super::{Event, LocalNode};
-use crate::metrics::{self, Finding};
+use crate::metrics::Finding;
 
 /// Interval between updates, while the node is unready or the metadata changes.
 const PUBLISH_EVERY: Duration = Duration::from_millis(200);
@@ -25,7 +25,7 @@ pub(super) async fn report(node: Rc<LocalNode>) {
     loop {
         let changes = node.gateway().map(|gateway| gateway.metadata_changes());
         publish(&node);
-        let is_ready = metrics::update_readiness(needed_servers(&node.tree(), &node.name));
+        let is_ready = node.context.monitoring.update_readiness(needed_servers(&node.tree(), &node.name));
         if is_ready && !was_ready {
             was_ready = true;
             (node.on_event)(Event::Ready(node.bound));
@@ -40,7 +40,7 @@ pub(super) async fn report(node: Rc<LocalNode>) {
 pub(super) fn publish(node: &LocalNode) {
     let mut found = findings(node);
     found.extend(node.supervisor.alarm.borrow().clone().map(Finding::diverged));
-    metrics::set_node_findings(found);
+    *node.context.monitoring.node().findings.lock() = found;
 }
 
 /// The node's servers, except for replicas whose shards have all their copies elsewhere. `None` if it has no replica
@@ -70,7 +70,7 @@ pub(super) fn hindrance(node: &LocalNode, tree: &Tree) -> Option<String> {
                 "replica {replica} has no link to its leader on {}: check that node, and the network in both directions",
                 leader.name
             )),
-            None => Some(format!("replica {replica} {}", metrics::hindrance(&own.name)?)),
+            None => Some(format!("replica {replica} {}", node.context.monitoring.hindrance(&own.name)?)),
         }
     })
 }
@@ -101,7 +101,7 @@ fn findings(node: &LocalNode) -> Vec<Finding> {
                 "storage_failed",
                 format!("replica {replica} is lost, and is replaced as soon as another copy of its shard answers"),
             ),
-            None if !metrics::is_required(&assignment.name) => continue,
+            None if !node.context.monitoring.is_required(&assignment.name) => continue,
             None => Finding::unready("starting", format!("its server '{}' is starting", assignment.name)),
         });
     }

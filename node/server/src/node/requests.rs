@@ -119,7 +119,7 @@ impl Requests {
 
     /// Starts the request, and calls `done` with its outcome. Returns `false` if the same request is in flight, or the
     /// action does not need a request.
-    pub(super) fn send(&mut self, action: Action, done: fn(&Action, Result<(), String>)) -> bool {
+    pub(super) fn send(&mut self, action: Action, done: fn(&LocalNode, &Action, Result<(), String>)) -> bool {
         self.in_flight.retain(|(_, task)| !task.is_finished());
         let (address, operation) = match &action {
             _ if self.in_flight.iter().any(|(other, _)| *other == action) => return false,
@@ -129,7 +129,8 @@ impl Requests {
         };
         let mut channel = Channel::new(&self.node, address);
         let sent = action.clone();
-        let task = spawn_local(async move { done(&sent, channel.ask(&operation).await) });
+        let node = Rc::clone(&self.node);
+        let task = spawn_local(async move { done(&node, &sent, channel.ask(&operation).await) });
         self.in_flight.push((action, task));
         true
     }

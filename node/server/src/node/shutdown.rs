@@ -78,7 +78,7 @@ pub(super) async fn drain(node: &Rc<LocalNode>) {
     }
 }
 
-fn log_step(step: &Action, outcome: Result<(), String>) {
+fn log_step(_: &LocalNode, step: &Action, outcome: Result<(), String>) {
     match outcome {
         Ok(()) => logging::info!("drain: {step}"),
         Err(why) => logging::info!(why, "the drain failed to {step}; retrying"),

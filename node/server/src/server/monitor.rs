@@ -3,8 +3,8 @@
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::rc::Rc;
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, LazyLock};
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use flexlog_protocol::api::{LinkStatus, ReplicaStatus, ShardStatus};
@@ -12,7 +12,6 @@ use flexlog_protocol::peer::{Child, Peer};
 use flexlog_protocol::{Lsn, ReplicaId, ShardId, Time};
 use flexlog_tree_config::operations::{self, Tree};
 use flexlog_tree_config::topology::Topology;
-use parking_lot::Mutex;
 use tokio::task::spawn_local;
 use tokio::time::timeout;
 
@@ -27,7 +26,7 @@ use super::throttle::Throttle;
 use crate::engine::Engine;
 use crate::logging;
 use crate::metrics::{
-    self, Finding, Forecast, Link, Phase, PositionState, Report, ShardState, Snapshot, Stalls, Wait, findings,
+    Finding, Forecast, Link, Monitoring, Phase, PositionState, Report, ShardState, Snapshot, Stalls, Wait, findings,
 };
 
 /// Interval between snapshots.
@@ -35,14 +34,10 @@ const PUBLISH_EVERY: Duration = Duration::from_secs(1);
 /// Interval between probes of the metadata, and their timeout.
 const PROBE_EVERY: Duration = Duration::from_secs(5);
 
-/// The reasons that a node has warned about. Its servers share its disk and network, and so their problems.
-static NODE_ADVISORIES: LazyLock<Mutex<Throttle>> = LazyLock::new(Mutex::default);
-/// The outcome of the gateway's probe, which a node's other servers share. Each probe wakes all voters.
-static NODE_LACKS_METADATA: AtomicBool = AtomicBool::new(false);
-
 /// The server's report, and the state that exists only to compute it. It changes no other part.
 pub(super) struct Monitor {
     report: Arc<Report>,
+    monitoring: Monitoring,
     is_metadata_unreachable: Cell<bool>,
     colors: Cell<Option<u64>>,
     /// The highest entry that each replica has acknowledged. Kept here because a leader forgets it when it drops the
@@ -64,6 +59,7 @@ impl Monitor {
     #[expect(clippy::too_many_arguments, reason = "they list what this part may touch")]
     pub(super) fn new(
         report: Report,
+        monitoring: &Monitoring,
         identity: &Rc<Identity>,
         driver: &Rc<Driver>,
         catalog: &Rc<Catalog>,
@@ -73,9 +69,10 @@ impl Monitor {
         connections: &Rc<Connections>,
     ) -> Self {
         let report = Arc::new(report);
-        metrics::register(&report);
+        monitoring.register(&report);
         Self {
             report,
+            monitoring: monitoring.clone(),
             is_metadata_unreachable: Cell::new(false),
             colors: Cell::new(None),
             acked: RefCell::default(),
@@ -163,7 +160,7 @@ impl Monitor {
             let answer = timeout(PROBE_EVERY, operations::cluster(self.catalog.metadata())).await;
             self.is_metadata_unreachable.set(!matches!(answer, Ok(Ok(_))));
             if self.mode.is_gateway() {
-                NODE_LACKS_METADATA.store(self.is_metadata_unreachable.get(), Ordering::Relaxed);
+                self.monitoring.node().lacks_metadata.store(self.is_metadata_unreachable.get(), Ordering::Relaxed);
             }
             if let Ok(Ok(Some(cluster))) = answer {
                 self.colors.set(Some(cluster.live_colors(self.catalog.deleted())));
@@ -174,7 +171,7 @@ impl Monitor {
     /// Publishes a fresh snapshot. Must not be called while the engine runs.
     pub(super) fn publish(&self) {
         if self.mode.is_hosted() {
-            self.is_metadata_unreachable.set(NODE_LACKS_METADATA.load(Ordering::Relaxed));
+            self.is_metadata_unreachable.set(self.monitoring.node().lacks_metadata.load(Ordering::Relaxed));
         }
         let snapshot = Arc::new(self.snapshot());
         let before = self.report.publish(Arc::clone(&snapshot));
@@ -203,7 +200,11 @@ impl Monitor {
     }
 
     fn may_warn(&self, reason: &str) -> bool {
-        if self.mode.is_hosted() { NODE_ADVISORIES.lock().admits(reason) } else { self.advisories.admits(reason) }
+        if self.mode.is_hosted() {
+            self.monitoring.node().advisories.lock().admits(reason)
+        } else {
+            self.advisories.admits(reason)
+        }
     }
 
     /// The problems that fail `flexlog status --check` by themselves.
@@ -211,7 +212,7 @@ impl Monitor {
         let snapshot = self.report.snapshot();
         let mut found = findings(&snapshot, snapshot.taken);
         if self.mode.is_gateway() {
-            found.extend(metrics::node_findings());
+            found.extend(self.monitoring.node().findings.lock().clone());
         }
         found.into_iter().filter(Finding::is_alarm).map(|finding| finding.detail).collect()
     }

@@ -10,7 +10,7 @@ const MAX_TEXTS: usize = 64;
 
 /// The messages logged in the last minute.
 #[derive(Default)]
-pub(super) struct Throttle(RefCell<BTreeMap<String, Instant>>);
+pub(crate) struct Throttle(RefCell<BTreeMap<String, Instant>>);
 
 impl Throttle {
     /// Whether `text` should be logged now. Digits are ignored, because a peer's port differs each time.

@@ -21,7 +21,7 @@ use tokio::time::sleep;
 
 use self::finisher::{Finisher, names_of};
 use self::names::Names;
-use super::catalog::{Catalog};
+use super::catalog::Catalog;
 use super::creation::Creator;
 use super::deletion::Deleter;
 use super::finder::Query;

@@ -2,6 +2,7 @@
 
 use clap::Args;
 use flexlog_protocol::ReplicaId;
+use flexlog_server::context::Context;
 use flexlog_server::process::ProcessRole;
 
 use super::FileArgs;
@@ -27,7 +28,7 @@ pub(crate) async fn run(args: RunArgs) -> Result<(), Stop> {
     if args.rebuild_metadata && !matches!(role, ProcessRole::Replica(_)) {
         return Err(Stop::Usage(format!("--rebuild-metadata is for replicas: start '{}' without it", args.name)));
     }
-    super::run(vec![role], args.file, &args.http, args.rebuild_metadata).await
+    super::run(vec![role], Context::default(), args.file, &args.http, args.rebuild_metadata).await
 }
 
 /// A topology has no sequencer whose name looks like that of a replica or a standby.
