@@ -31,12 +31,15 @@ class Context:
 
     def __post_init__(self) -> None:
         self.surface = RELEASES / self.commit / "surface"
+        # The programs that were written against the release.
+        self.sources = RELEASES / self.commit / "programs"
         self.names = Names(self.surface)
 
     def unpack(self, sandbox: Sandbox, fixture: str) -> Json:
         """Extracts a fixture in place of any earlier one, and returns its expected values."""
         data = RELEASES / self.commit / "data"
-        shutil.rmtree(sandbox.dir / "data", ignore_errors=True)
+        for folder in "data", "archive", "state-cache":
+            shutil.rmtree(sandbox.dir / folder, ignore_errors=True)
         sandbox.extract(data / f"{fixture}.tar.zst")
         return json.loads((data / f"{fixture}.json").read_text())
 

@@ -13,6 +13,7 @@ from .expect import TIMEOUT_SECONDS, Json
 Schema = str | tuple[Any, ...] | list[Any]
 # The errors after which a client looks up the leader or coordinator again.
 RETRYABLE = {3, 5, 6, 7, 14, 15, 16, 19, 20, 56}
+TIMESTAMP = 1_700_000_000_000
 
 
 class Refused(Exception):
@@ -32,7 +33,7 @@ def encode(schema: Schema, value: Json) -> bytes:
 
 
 def decode(schema: Schema, stream: IO[bytes]) -> Json:
-    """Also knows `e`, an error code, which it raises."""
+    """Also knows `e`, an error code, which it raises, and `*`, all remaining bytes."""
     if isinstance(schema, tuple):
         return [decode(field, stream) for field in schema]
     if isinstance(schema, list):
@@ -41,6 +42,8 @@ def decode(schema: Schema, stream: IO[bytes]) -> Json:
         return stream.read(max(decode("h", stream), 0)).decode()
     if schema == "y":
         return stream.read(max(decode("i", stream), 0))
+    if schema == "*":
+        return stream.read()
     if schema == "e":
         if code := decode("h", stream):
             raise Refused(code)
@@ -82,7 +85,7 @@ def crc32c(data: bytes) -> int:
     return crc ^ 0xFFFFFFFF
 
 
-def batch(records: Json, timestamp: int, producer: Sequence[int], sequence: int) -> bytes:
+def batch(records: Json, timestamp: int = TIMESTAMP, producer: Sequence[int] = (-1, -1), sequence: int = -1) -> bytes:
     body = encode((*"hiqqqhii",), (0, len(records) - 1, timestamp, timestamp, *producer, sequence, len(records)))
     for index, (key, value, headers) in enumerate(records):
         record = b"\0\0" + varint(index) + text(key) + text(value) + varint(len(headers))
@@ -131,6 +134,15 @@ class Kafka:
         response = ("i", [*"isis"], "s", "i", [*"esb", [*"eii", ["i"], ["i"]]])
         return len(self.ask(3, 4, (["s"], "b"), ([(topic,)], 0), response)[4][0][3])
 
+    def topic_id(self, topic: str) -> str:
+        """Metadata 12 has compact arrays and tagged fields, which schemas lack. The id follows the name."""
+        # Unlike the request below, this one is retried until the broker knows the topic.
+        self.partitions(topic)
+        name = bytes([len(topic) + 1]) + topic.encode()
+        request = b"\0\2" + bytes(16) + name + bytes(4)
+        response: bytes = self.ask(3, 12, f"{len(request)}s", request, "*")
+        return response.partition(name)[2][:16].hex()
+
     def settings(self, topic: str) -> dict[str, str]:
         entries = self.ask(32, 0, [*"bsi"], [(2, topic, -1)], ("i", [*"esbs", [*"ssbbb"]]))[1][0][4]
         return {name: value for name, value, *_ in entries}
@@ -145,6 +157,15 @@ class Kafka:
         request = (-1, [(topic, [(partition, timestamp)])])
         return self.ask(2, 1, ("i", ["s", [*"iq"]]), request, ["s", [*"ieqq"]])[0][1][0][3]
 
+    def fetch(self, topic: str, partition: int, offset: int, wait_ms: int) -> bytes:
+        request = (-1, wait_ms, 1, 1 << 20, 0, [(topic, [(partition, offset, 1 << 20)])])
+        response = ("i", ["s", [*"ieqq", [*"qq"], "y"]])
+        return bytes(self.ask(1, 4, (*"iiiib", ["s", [*"iqi"]]), request, response)[1][0][1][0][5])
+
+    def codec(self, topic: str, partition: int) -> int:
+        """The compression of the first batch, from the low bits of its attributes."""
+        return self.fetch(topic, partition, 0, wait_ms=20000)[22] & 7
+
     def read(self, topic: str, partition: int) -> list[Json]:
         """All records, each as offset, timestamp, key, value and headers."""
         records: list[Json] = []
@@ -152,9 +173,7 @@ class Kafka:
         for _ in range(100):
             if (offset := records[-1][0] + 1 if records else start) >= end:
                 break
-            request = (-1, 500, 1, 1 << 20, 0, [(topic, [(partition, offset, 1 << 20)])])
-            response = ("i", ["s", [*"ieqq", [*"qq"], "y"]])
-            data = self.ask(1, 4, (*"iiiib", ["s", [*"iqi"]]), request, response)[1][0][1][0][5]
+            data = self.fetch(topic, partition, offset, wait_ms=500)
             records += [record for record in unbatch(data) if record[0] >= offset]
         return records
 
@@ -169,3 +188,7 @@ class Kafka:
     def committed(self, group: str, topic: str, partition: int) -> Json:
         request = (group, [(topic, [(partition,)])])
         return self.ask(9, 1, ("s", ["s", ["i"]]), request, ["s", [*"iqse"]])[0][1][0][1:3]
+
+    def committed_epoch(self, group: str, topic: str, partition: int) -> Json:
+        request = (group, [(topic, [(partition,)])])
+        return self.ask(9, 5, ("s", ["s", ["i"]]), request, ("i", ["s", [*"iqise"]], "e"))[1][0][1][0][2]

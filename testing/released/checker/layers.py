@@ -53,5 +53,13 @@ def wait_for_site(url: str) -> None:
     until("the site serves", lambda: http("GET", health).status == 200)
 
 
+def start_site(context: Context, sandbox: Sandbox, cluster: str, metrics: str) -> str:
+    """Returns the site's URL once it serves."""
+    flags = "--cluster", cluster, "--key", "key", "--listen", ANY_PORT, "--metrics", metrics
+    url = sandbox.start(context.site, "up", *flags).wait_for()
+    wait_for_site(url)
+    return url
+
+
 def cache_command(folder: Path) -> list[str]:
     return [need("node"), "--experimental-websocket", "--no-warnings", str(folder / "cache.mjs")]

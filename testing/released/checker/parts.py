@@ -6,6 +6,7 @@ from dataclasses import dataclass
 from . import options, release_ae97ad9
 from .context import Context
 from .release_776c075 import clients, stored_cache, stored_edge, stored_functions, stored_log
+from .release_ef68cc7 import layer_fixtures, log_fixtures, topic_fixtures
 from .release_fdda944 import chart, libraries, stored_kafka, stored_layers, stored_nodes
 from .sandbox import Sandbox
 
@@ -35,9 +36,23 @@ class Part:
 PARTS = [
     Part("fdda944", stored_layers.functions, own_names=("flexlog-functions", "flexlog_functions")),
     Part("fdda944", stored_nodes.serve),
+    Part("ef68cc7", log_fixtures.serve),
+    Part("ef68cc7", layer_fixtures.functions, own_names=("flexlog-functions", "flexlog_functions")),
     Part("776c075", stored_log.cluster),
     Part("776c075", stored_cache.cache, own_names=("flexlog-cache-site",)),
     Part("fdda944", stored_layers.cache, own_names=("flexlog-cache-site", "flexlog_cache")),
+    Part("ef68cc7", layer_fixtures.cache, own_names=("flexlog_cache",)),
+    Part("ef68cc7", log_fixtures.backup),
+    # Too slow for the gate.
+    Part("ef68cc7", log_fixtures.upgraded, in_stored=False, own_names=("flexlog cluster finalize",)),
+    Part("ef68cc7", log_fixtures.recovered),
+    Part("ef68cc7", log_fixtures.tag_files),
+    Part("ef68cc7", topic_fixtures.kafka),
+    Part("ef68cc7", topic_fixtures.kafka_backup),
+    Part("ef68cc7", layer_fixtures.edge),
+    Part("ef68cc7", libraries.go, in_stored=False),
+    Part("ef68cc7", libraries.c, in_stored=False),
+    Part("ef68cc7", log_fixtures.http_clients),
     Part("fdda944", stored_nodes.up),
     Part("fdda944", stored_nodes.backup),
     Part("fdda944", stored_kafka.kafka),
@@ -68,4 +83,7 @@ PARTS = [
     Part("fdda944", options.flags),
     Part("fdda944", libraries.c_statuses),
     Part("fdda944", chart.chart),
+    Part("ef68cc7", options.flags),
+    Part("ef68cc7", libraries.c_statuses),
+    Part("ef68cc7", chart.chart),
 ]

@@ -154,9 +154,53 @@ def nodes(shell: Transcript) -> None:
     shell.run("color labels orders --set team=other --if-none team", compare="code")
 
 
+def compaction(shell: Transcript) -> None:
+    shell.up()
+    # The minimum lag keeps every record, so that no result depends on when compaction runs.
+    shell.run("color create users --compact --min-lag 1h --json")
+    shell.run("append users --record-key ann", "1\n2\n")
+    shell.run("append users --key-separator =", "bob=1\neve=a=b\n")
+    shell.run("append users --key-separator = # none in the line", "bob\n")
+    shell.run("append users --tombstones", "ann\n")
+    shell.run("append users # no key", "3\n")
+    shell.run("read users --json --text")
+    shell.run("color set users --compact --delete-retention 2h --max-lag 3h --dirty-percent 10 --json")
+    shell.run("color set users --compact --dirty-percent 101")
+    shell.run("color set users --compact --no-compact")
+    shell.run("color set users --no-compact --json")
+    shell.run("color create rows --compact --min-lag 1h --key-header id --tombstone-header gone --json")
+    shell.run("append rows --tombstones", "7\n")
+    shell.run("read rows --json --text")
+    shell.run("colors --json")
+
+
+def released_tags(shell: Transcript) -> None:
+    shell.up("--tag-memory 64MiB")
+    shell.run("color create jobs --key-lifetime 1h --json")
+    shell.run("append jobs --tag x", "a\n")
+    shell.run("forget jobs x --keep-records --json")
+    shell.run("append jobs --tag x --if-none x", "b\n")
+    shell.run("read jobs --numbers")
+    shell.run("color set jobs --key-lifetime none --json")
+
+
+def maintenance(shell: Transcript) -> None:
+    server = shell.up()
+    shell.run("append orders --tag x --header a=b", "a\nb\n")
+    shell.run("cluster finalize --yes --json")
+    shell.run("cluster recover --dry-run", compare="code")
+    shell.run("perf --records 100 --size 64B --concurrency 2 --duration 1s --no-progress --json", compare="shape")
+    shell.run("perf --size 1B")
+    shell.run("colors --json")
+    server.stop()
+    shell.run("inspect data-0/replica-1 --records --json", compare="shape")
+    shell.run("inspect data-0/replica-1 --from 1.2")
+
+
 # The scripts that each release was the first to run, oldest release first.
 ADDED: dict[str, list[Script]] = {
     "ae97ad9": [records, usage, inputs],
     "776c075": [colors, backups, rights, web, topology],
     "fdda944": [nodes],
+    "ef68cc7": [compaction, released_tags, maintenance],
 }

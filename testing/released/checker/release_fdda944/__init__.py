@@ -3,4 +3,3 @@
 from .. import RELEASES
 
 PROGRAMS = RELEASES / "fdda944/programs"
-BUILT = RELEASES / "fdda944/built"

@@ -12,7 +12,6 @@ from ..log import Log, start_log
 from ..openapi import check_routes
 from ..sandbox import Sandbox
 from ..web import ok
-from . import PROGRAMS
 from .packages import packages
 
 INCLUDE = PROJECT / "client/c/include"
@@ -28,13 +27,17 @@ def pairings(context: Context, sandbox: Sandbox, current: Path, released: Path) 
     return pairs
 
 
-def http_clients(context: Context, sandbox: Sandbox) -> None:
+def check_http_clients(context: Context, sandbox: Sandbox, javascript: str, python: str) -> None:
     pairs = pairings(context, sandbox, *packages(context))
     check_routes(context.surface / "openapi.json", ok("GET", f"{pairs[0][1].url}/v1/openapi.json"))
     for folder, log in pairs:
-        same("client.mts", "ok\n", sandbox.run(need("node"), folder / "client.mjs", log.url))
+        same(javascript, "ok\n", sandbox.run(need("node"), folder / javascript, log.url))
         env = sandbox.python_env(folder / "python")
-        same("headers.py", "ok\n", sandbox.run(sys.executable, PROGRAMS / "headers.py", log.url, env=env))
+        same(python, "ok\n", sandbox.run(sys.executable, context.sources / python, log.url, env=env))
+
+
+def http_clients(context: Context, sandbox: Sandbox) -> None:
+    check_http_clients(context, sandbox, "client.mjs", "headers.py")
 
 
 def install_library(context: Context, sandbox: Sandbox) -> Path:
@@ -60,7 +63,7 @@ def c(context: Context, sandbox: Sandbox) -> None:
     lib = install_library(context, sandbox)
     symbols = sandbox.run(need("nm"), "--dynamic", "--defined-only", lib / "libflexlog.so").splitlines()
     kept("symbols.txt", context.names.released("symbols.txt"), [line.split()[-1] for line in symbols])
-    build = need("cc"), "-std=gnu99", "-Wall", "-Werror", "-Wno-deprecated-declarations", PROGRAMS / "client.c"
+    build = need("cc"), "-std=gnu99", "-Wall", "-Werror", "-Wno-deprecated-declarations", context.sources / "client.c"
     client = sandbox.dir / "client"
     for index, (include, log) in enumerate(pairings(context, sandbox, INCLUDE, context.surface)):
         sandbox.run(*build, "-I", include, "-L", lib, "-lflexlog", "-o", client)
@@ -75,7 +78,7 @@ def go(context: Context, sandbox: Sandbox) -> None:
     (lib / "flexlog.pc").write_text(description)
     # Go's cache does not notice a changed header or library, but it does notice another folder.
     shutil.copytree(PROJECT / "client/go", sandbox.dir / "module")
-    shutil.copy(PROGRAMS / "client.go", sandbox.dir)
+    shutil.copy(context.sources / "client.go", sandbox.dir)
     manifest = "module released\ngo 1.21\nrequire flexlog v0.0.0\nreplace flexlog => ./module\n"
     (sandbox.dir / "go.mod").write_text(manifest)
     env = {"PKG_CONFIG_PATH": str(lib), "LD_LIBRARY_PATH": str(lib), "CGO_ENABLED": "1", "CC": need("cc")}

@@ -11,7 +11,7 @@ TLS = "--cert", "certs/node.pem", "--key", "certs/node.key", "--ca", "certs/ca.p
 
 
 class Cluster:
-    """A healthy cluster with a node for each program, at consecutive ports. The Kafka ports are five higher."""
+    """A cluster with a node for each program, at consecutive ports. The Kafka ports are five higher."""
 
     def __init__(self, context: Context, sandbox: Sandbox, programs: list[Path], port: int, kafka: bool) -> None:
         addresses = [f"127.0.0.1:{port + index}" for index in range(len(programs))]
@@ -25,7 +25,6 @@ class Cluster:
                 flags += ["--kafka", self.brokers[index]]
             self.nodes.append(sandbox.start(program, "serve", *flags, *SIZES, *RIGHTS))
         self.urls = [node.http_url() for node in self.nodes]
-        self.client.wait_until_healthy()
 
 
 def start_with_tls(context: Context, sandbox: Sandbox, *flags: str) -> Log:

@@ -6,12 +6,11 @@ import threading
 from pathlib import Path
 from typing import NamedTuple
 
-from .. import PROJECT
+from .. import PROJECT, RELEASES
 from ..context import Context
 from ..expect import BUILD_SECONDS, need
 from ..layers import YJS
 from ..sandbox import Sandbox, Word
-from . import BUILT, PROGRAMS
 
 BUILDING = threading.Lock()
 # Each package with the folder of its `package.json`, and the folder of its sources in that.
@@ -27,11 +26,24 @@ class Packages(NamedTuple):
 
 def packages(context: Context) -> Packages:
     with BUILDING:
-        return build(context.shared, check_types=not context.only_stored)
+        return build_programs(context.shared, context.commit, check_types=not context.only_stored)
+
+
+def uvicorn_env(context: Context, *folders: Path) -> dict[str, str]:
+    """The variables with which Python finds uvicorn and the modules in `folders`."""
+    with BUILDING:
+        install_uvicorn(context.shared)
+    return context.shared.python_env(*folders)
 
 
 @functools.cache
-def build(sandbox: Sandbox, check_types: bool) -> Packages:
+def install_uvicorn(sandbox: Sandbox) -> None:
+    sandbox.pip_install("uvicorn", ">=0.30,<1")
+
+
+@functools.cache
+def build_checkout(sandbox: Sandbox, check_types: bool) -> tuple[Path, list[Word]]:
+    """Returns the folder of the checkout's packages, which all releases share, and the compiler's command."""
     sandbox.npm_install(sandbox.dir, "typescript@5.9.3", "@types/node@20", YJS)
     tools = sandbox.dir / "node_modules"
     tsc: list[Word] = [need("node"), tools / "typescript/bin/tsc", "--typeRoots", tools / "@types"]
@@ -51,12 +63,20 @@ def build(sandbox: Sandbox, check_types: bool) -> Packages:
     shutil.copy(PROJECT / "cache/web/package.json", modules / "flexlog-cache")
     for path in "python/src/flexlog", "functions/python/src/flexlog_functions":
         shutil.copytree(PROJECT / path, current / "python" / Path(path).name)
+    return current, tsc
 
-    shutil.copy(PROGRAMS / "cache.mjs", current)
-    programs = [shutil.copy(file, current) for file in PROGRAMS.glob("*.mts")]
+
+@functools.cache
+def build_programs(sandbox: Sandbox, commit: str, check_types: bool) -> Packages:
+    checkout, tsc = build_checkout(sandbox, check_types)
+    release = RELEASES / commit
+    current = sandbox.dir / commit / "current"
+    shutil.copytree(checkout, current, dirs_exist_ok=True)
+    shutil.copy(release / "programs/cache.mjs", current)
+    programs = [shutil.copy(file, current) for file in release.glob("programs/*.mts")]
     flags = "--strict", "--skipLibCheck", "--module", "nodenext", "--target", "es2022"
     sandbox.run(*tsc, *flags, *programs, timeout=BUILD_SECONDS)
-    released = sandbox.extract(BUILT / "packages.tar.zst", "released")
+    released = sandbox.extract(release / "built/packages.tar.zst", f"{commit}/released")
     for program in current.glob("*.mjs"):
         shutil.copy(program, released)
     return Packages(current, released)

@@ -39,25 +39,35 @@ def check_topics_resume(client: Kafka, expected: Json) -> None:
     same("its next batch", end, client.produce("shop.orders", 0, last | {"sequence": end}))
 
 
+def check_versions(context: Context, client: Kafka) -> None:
+    versions = [f"request {key} version {it}" for key, low, high in client.versions() for it in range(low, high + 1)]
+    kept("kafka-versions.txt", context.names.released("kafka-versions.txt"), versions)
+
+
+def restore_topics(context: Context, sandbox: Sandbox) -> str:
+    """Restores the backup into a new log, and returns the address of its broker."""
+    log = start_log(sandbox, context.flexlog, "restored", "--shards", 1, "--replicas", 1, "--kafka", ANY_PORT)
+    log.client.run("restore", "backup")
+    return log.server.wait_for(r"^kafka (\S+)")
+
+
 def kafka(context: Context, sandbox: Sandbox) -> None:
     expected = context.unpack(sandbox, "kafka")
     cluster = Cluster(context, sandbox, [context.flexlog] * 3, 27220, kafka=True)
+    cluster.client.wait_until_healthy()
     client, other = (Kafka(cluster.brokers, sandbox.token(f"{name}.token")) for name in ("shop", "other"))
     check_topics_resume(client, expected)
     same("a group's members", expected["members"], client.members("billing"))
     client.commit("billing", "shop.orders", 0, 9, member=expected["member"])
     check_refused("another's group", GROUP_AUTHORIZATION_FAILED, lambda: other.commit("idle", "shop.events", 0, 5))
-    versions = [f"request {key} version {it}" for key, low, high in client.versions() for it in range(low, high + 1)]
-    kept("kafka-versions.txt", context.names.released("kafka-versions.txt"), versions)
+    check_versions(context, client)
     # The part `serve` waits for the metrics of placement.
     context.names.wait_for_metrics("(?!functions|cache|edge|placement)", *cluster.urls, **sandbox.bearer("secret"))
 
 
 def kafka_backup(context: Context, sandbox: Sandbox) -> None:
     expected = context.unpack(sandbox, "kafka")
-    log = start_log(sandbox, context.flexlog, "restored", "--shards", 1, "--replicas", 1, "--kafka", ANY_PORT)
-    log.client.run("restore", "backup")
-    broker = log.server.wait_for(r"^kafka (\S+)")
+    broker = restore_topics(context, sandbox)
     check_topics_resume(Kafka([broker]), expected)
     if not context.only_stored:
         offsets = sandbox.run(need("kcat"), "-b", broker, "-G", "idle", "-eqf", "%o ", "shop.events")

@@ -1,23 +1,22 @@
 """The fixtures of functions, the cache and the edge."""
 
 import json
-import sys
 import time
 from pathlib import Path
 
 from ..browser import send_indexeddb
 from ..context import Context
-from ..expect import Json, json_lines, need, same, until
-from ..layers import Dev, Worker, cache_command, wait_for_site
+from ..expect import Json, json_lines, same, until
+from ..layers import Dev, Worker, cache_command, start_site
 from ..log import start_log
 from ..openapi import check_routes
 from ..release_776c075.stored_functions import start_worker
-from ..sandbox import ANY_PORT, Sandbox
+from ..sandbox import Sandbox
 from ..web import http, ok
 from . import PROGRAMS
+from .handlers import SIGNING, Handlers
 from .packages import packages
 
-SIGNING = {"FLEXLOG_SIGNING_KEY": "a key that protects nothing"}
 PROGRESS_FIELDS = "last_tick next_tick calls skipped in_flight lag_records lag_seconds problem unfinished"
 DAY_SECONDS = 86400
 
@@ -27,10 +26,11 @@ def package_folders(context: Context) -> list[Path]:
     return [both.current] if context.only_stored else list(both)
 
 
-def without_progress(value: Json) -> Json:
+def without_progress(value: Json, *more_fields: str) -> Json:
     if isinstance(value, dict):
-        return {key: without_progress(inner) for key, inner in value.items() if key not in PROGRESS_FIELDS.split()}
-    return list(map(without_progress, value)) if isinstance(value, list) else value
+        omitted = *PROGRESS_FIELDS.split(), *more_fields
+        return {key: without_progress(inner, *more_fields) for key, inner in value.items() if key not in omitted}
+    return [without_progress(inner, *more_fields) for inner in value] if isinstance(value, list) else value
 
 
 def check_calls_resume(worker: Worker, expected: Json) -> None:
@@ -62,20 +62,15 @@ def check_calls_resume(worker: Worker, expected: Json) -> None:
 
 def functions(context: Context, sandbox: Sandbox) -> None:
     """The stored calls end once with the checkout's SDKs, and once with the released ones."""
-    sandbox.pip_install("uvicorn", ">=0.30,<1")
     # The stored effects are retried until this file exists.
     (sandbox.dir / "open").touch()
     for folder in package_folders(context):
         (sandbox.dir / "charges").write_text("")
         expected = context.unpack(sandbox, "functions")
-        env = sandbox.python_env(folder / "python", PROGRAMS)
-        uvicorn = "-m", "uvicorn", "shop:app", "--host", "127.0.0.1", "--port", 27241, "--timeout-keep-alive", 30
-        sandbox.start(need("node"), folder / "shop.mjs", "serve", 27240, env=SIGNING).wait_for()
-        sandbox.start(sys.executable, *uvicorn, env=SIGNING | env).wait_for("(Uvicorn running)")
+        handlers = Handlers(context, sandbox, folder, "shop", 27240)
         worker = Worker(context, sandbox, "--data", "data", env=SIGNING)
         check_calls_resume(worker, expected)
-        same("shop.mts", "ok\n", sandbox.run(need("node"), folder / "shop.mjs", "tour", worker.url))
-        same("shop.py", "ok\n", sandbox.run(sys.executable, PROGRAMS / "shop.py", worker.url, env=env))
+        handlers.check_clients(worker)
         for words in ["schedule", "ls"], ["consumer", "ls"], ["limit", "ls"], ["deployments"]:
             context.names.record(f"flexlog-functions {words[0]}: ", worker.admin(*words))
         check_routes(context.surface / "openapi-functions.json", ok("GET", f"{worker.url}/openapi.json"))
@@ -104,9 +99,7 @@ def cache(context: Context, sandbox: Sandbox) -> None:
     listed = sandbox.run(context.site, "list", "/", "--json", *cluster)
     context.names.record("flexlog-cache-site list: ", json_lines(listed))
     metrics = "127.0.0.1:27251"
-    site = sandbox.start(context.site, "up", *cluster, "--key", "key", "--listen", ANY_PORT, "--metrics", metrics)
-    url = site.wait_for()
-    wait_for_site(url)
+    url = start_site(context, sandbox, cluster[1], metrics)
 
     def run(folder: Path, step: str, *words: str) -> str:
         return sandbox.run(*cache_command(folder), step, url, expected["token"], *words)

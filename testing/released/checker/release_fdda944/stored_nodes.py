@@ -1,11 +1,13 @@
 """The log's fixtures: clusters of nodes, converted folders, and backups with headers and labels."""
 
+from collections.abc import Callable
 from dataclasses import replace
+from pathlib import Path
 
 from ..context import Context
 from ..expect import Json, same
 from ..log import Client, Log, check_colors, start_log
-from ..sandbox import Sandbox
+from ..sandbox import Sandbox, Word
 from ..web import http, ok
 from .nodes import Cluster, start_with_tls
 
@@ -34,18 +36,31 @@ def check_recreation(client: Client, expected: Json) -> None:
     same("a recreated color continues above its name's numbers", True, after > before)
 
 
+def check_sound(context: Context, sandbox: Sandbox, fixture: str, folder: str, *flags: Word) -> None:
+    """A cluster would repair one replica that it cannot read, so its folders are verified before it starts."""
+    report = Client(sandbox, context.flexlog).json("verify", folder, *flags)
+    same(f"{fixture}: verify {folder}", [{"sound": True}], context.names.record("flexlog verify: ", report))
+
+
+def open_cluster(context: Context, sandbox: Sandbox, fixture: str, expected: Json, third: Path, port: int) -> Cluster:
+    """Starts three unpacked nodes, the last with the program `third`, and reads their colors with both programs."""
+    current = context.flexlog
+    for index in range(3):
+        check_sound(context, sandbox, fixture, f"data/n{index}")
+    cluster = Cluster(context, sandbox, [current, current, third], port, kafka=False)
+    cluster.client.wait_until_healthy()
+    for program in {current, third}:
+        check_colors(fixture, replace(cluster.client, program=program), expected["log"])
+    return cluster
+
+
 def serve(context: Context, sandbox: Sandbox) -> None:
     """The stopped cluster starts with one released node, as during an upgrade, and is read by both commands."""
     current = context.flexlog
     for fixture, third in ("serve-killed", current), ("serve", context.released_flexlog(sandbox) or current):
         expected = context.unpack(sandbox, fixture)
-        # The cluster would repair one replica that it cannot read.
-        for index in range(3):
-            same(f"{fixture}: verify", [{"sound": True}], Client(sandbox, current).json("verify", f"data/n{index}"))
-        cluster = Cluster(context, sandbox, [current, current, third], 27210, kafka=False)
+        cluster = open_cluster(context, sandbox, fixture, expected, third, 27210)
         client = cluster.client
-        for program in {current, third}:
-            check_colors(fixture, replace(client, program=program), expected["log"])
         same("rights", expected["rights"], client.rights())
         for command, output in (
             ("node ls", [{"nodes": expected["nodes"]}]),
@@ -81,7 +96,7 @@ def up(context: Context, sandbox: Sandbox) -> None:
     check("up", context.unpack(sandbox, "up"), start_log(sandbox, context.flexlog, "data"))
 
 
-def backup(context: Context, sandbox: Sandbox) -> None:
+def check_backups(context: Context, sandbox: Sandbox, resume: Callable[[Context, Client, str, Json], None]) -> None:
     expected = context.unpack(sandbox, "backup")
     offline = Client(sandbox, context.flexlog)
     same("the list", expected["list"], offline.json("backup", "backup", "--list"))
@@ -90,7 +105,11 @@ def backup(context: Context, sandbox: Sandbox) -> None:
         log = start_log(sandbox, context.flexlog, f"data-{number}", "--shards", 2, "--replicas", 1)
         log.client.run("restore", "backup", "--id", number)
         check_colors(f"backup {number}", log.client, colors)
-        check_resumes(context, log.client, log.url, expected)
+        resume(context, log.client, log.url, expected)
     same("a further backup", [{"backup": 3}], log.client.json("backup", "backup"))
     offline.run("backup", "backup", "--keep", 1, "--of", expected["list"][0]["cluster"])
     same("--verify", [{"faults": []}], offline.json("backup", "backup", "--verify", "--id", 2))
+
+
+def backup(context: Context, sandbox: Sandbox) -> None:
+    check_backups(context, sandbox, check_resumes)
