@@ -9,6 +9,11 @@ const PROJECT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../..");
 /// The exit code of `ci/released-programs --place` for a program that is missing.
 const NOT_BUILT: i32 = 3;
 
+/// The commit of version 0.1.1, the last release that cannot be finalized.
+pub const V0_1_1: &str = "fdda944";
+/// The commit of version 0.1.2.
+pub const V0_1_2: &str = "ef68cc7";
+
 /// The path of a file that the first release produced.
 pub fn released(file: &str) -> PathBuf {
     Path::new(PROJECT).join("testing/released/ae97ad9").join(file)

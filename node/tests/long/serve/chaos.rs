@@ -321,12 +321,21 @@ fn nodes_fail_join_and_leave() {
 }
 
 #[test]
-fn zones_are_lost_after_an_update() {
+fn zones_are_lost_after_an_update_from_0_1_1() {
+    update_and_lose_zones(release::V0_1_1);
+}
+
+#[test]
+fn zones_are_lost_after_an_update_from_0_1_2() {
+    update_and_lose_zones(release::V0_1_2);
+}
+
+fn update_and_lose_zones(commit: &str) {
     let _turn = exclusive_turn();
     let Some(programs) = folder(On::Disk) else { return };
     let release = release::flexlog("776c075", programs.path());
     let previous = std::env::var_os("FLEXLOG_PREVIOUS_BINARY").map(PathBuf::from);
-    let previous = previous.or_else(|| release::flexlog("fdda944", programs.path())).unwrap_or_else(|| binary().into());
+    let previous = previous.or_else(|| release::flexlog(commit, programs.path())).unwrap_or_else(|| binary().into());
     let nodes = Plan::new(5).zones(&ZONES).program(&previous).partitionable().start(&["--shards", "2"]);
     let status = nodes.wait_until("a status", || nodes.status());
     let positions = status["positions"].as_array().unwrap();
@@ -334,7 +343,7 @@ fn zones_are_lost_after_an_update() {
         let leaf = positions.iter().find(|position| position["name"] == shard["leaf"]).unwrap();
         assert!(leaf["parent"].as_str().is_some_and(|parent| parent.starts_with("zone-")), "{status}");
     }
-    // Released nodes cannot tell clones apart.
+    // Nodes of 0.1.1 cannot tell clones apart.
     let mut chaos = Chaos::start(&nodes, release.as_deref(), 0);
     chaos.update();
     chaos.run(&[Fault::ZoneOutage, Fault::ZoneWipe, Fault::Outage(Outage::Terminate)]);

@@ -1,4 +1,4 @@
-//! A running cluster of the release `fdda944` is upgraded node by node, while clients of both versions use it.
+//! A running cluster of a release is upgraded node by node, while clients of both versions use it.
 
 use std::path::{Path, PathBuf};
 
@@ -129,10 +129,19 @@ impl<'a> Upgrade<'a> {
 }
 
 #[test]
-fn a_released_cluster_is_upgraded_node_by_node_and_one_node_goes_back() {
+fn a_cluster_of_0_1_1_is_upgraded_node_by_node_and_one_node_goes_back() {
+    upgrade_and_roll_back(release::V0_1_1);
+}
+
+#[test]
+fn a_cluster_of_0_1_2_is_upgraded_node_by_node_and_one_node_goes_back() {
+    upgrade_and_roll_back(release::V0_1_2);
+}
+
+fn upgrade_and_roll_back(commit: &str) {
     let _turn = exclusive_turn();
     let Some(programs) = folder(On::Disk) else { return };
-    let Some(old) = release::flexlog("fdda944", programs.path()) else { return };
+    let Some(old) = release::flexlog(commit, programs.path()) else { return };
     let new = PathBuf::from(binary());
     let nodes = Plan::new(3).program(&old).start(&["--shards", "2"]);
     let mut upgrade = Upgrade::start(&nodes, &old, &new);
