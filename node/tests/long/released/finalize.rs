@@ -1,4 +1,4 @@
-//! An upgraded cluster can be rolled back until it is finalized, and the last release refuses its folders afterwards.
+//! An upgraded cluster can be rolled back until it is finalized, and 0.1.1 refuses its folders afterwards.
 
 use std::collections::BTreeMap;
 
@@ -40,7 +40,8 @@ fn is_compressing(store: &Path) -> bool {
 fn a_released_folder_goes_back_until_it_is_finalized() {
     let _turn = turn();
     let Some(folder) = folder(On::Disk).filter(|folder| unpack("up.tar.zst", folder.path())) else { return };
-    let Some(old) = release::flexlog("fdda944", folder.path()) else { return };
+    let Some(old) = release::flexlog(release::V0_1_1, folder.path()) else { return };
+    let Some(previous) = release::flexlog(release::V0_1_2, folder.path()) else { return };
     let data = folder.path().join("data");
     let up = |program: &Path| {
         let mut command = Command::new(program);
@@ -51,6 +52,9 @@ fn a_released_folder_goes_back_until_it_is_finalized() {
     let new = Path::new(binary());
     // The replicas of the new shard keep the old format too.
     start(new).terminate();
+    let server = start(&previous);
+    assert_whole(&server.address, "up.expected.tsv");
+    server.terminate();
     let server = start(&old);
     assert!(server.fails(&FINALIZE, b"", 1).contains("earlier release"));
     assert!(json_lines(&server.run(&["status", "--json"]))[0]["finalized"].is_null());
@@ -104,7 +108,7 @@ fn an_older_process_prevents_finalizing() {
 fn a_node_that_was_down_follows_and_cannot_go_back() {
     let _turn = turn();
     let Some(programs) = folder(On::Disk) else { return };
-    let Some(old) = release::flexlog("fdda944", programs.path()) else { return };
+    let Some(old) = release::flexlog(release::V0_1_1, programs.path()) else { return };
     let nodes = Plan::new(3).program(&old).start(&["--shards", "1"]);
     nodes.run_with(&["append", "orders"], "tea\n");
     let start_upgraded = |node| {
@@ -123,6 +127,17 @@ fn a_node_that_was_down_follows_and_cannot_go_back() {
     assert!(error.contains(&last), "{error}");
     nodes.stop(&[2]);
     assert_eq!(json_lines(&finalize().unwrap())[0]["unchecked"], serde_json::json!([last]));
+    // It returns with its old program, and the status shows that by any node.
+    nodes.restart(2);
+    let alarm = format!("{}: version 0.1.1 is too old for this finalized cluster", name(2));
+    for node in [0, 2] {
+        nodes.wait_until("the status names the old node", || {
+            let output =
+                flexlog_testkit::run(nodes.command_at(&nodes.address(node), &["status", "--check", "--json"]), b"");
+            !output.status.success() && flexlog_testkit::text(&output.stdout).matches(&alarm).count() == 1
+        });
+    }
+    nodes.stop(&[2]);
     start_upgraded(2);
     for node in nodes.all() {
         nodes.wait_until("the replica compresses", || is_compressing(&nodes.stores(node)[0]));
