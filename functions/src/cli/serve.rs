@@ -124,6 +124,12 @@ impl Serve {
             }
             (None, None) => {
                 if std::env::var_os(CLUSTER_VARIABLE).is_some_and(|value| !value.is_empty()) {
+                    // It is blank, since the option has no value.
+                    if std::env::var_os("FLEXLOG_STORE").is_some() {
+                        return Err("FLEXLOG_STORE is blank, so this worker would keep a local log, without the \
+                                    cluster's rights: give it a value, or pass --cluster or --data"
+                            .into());
+                    }
                     tracing::warn!(
                         "this worker keeps its own log in ./{DEFAULT_DATA}, although {CLUSTER_VARIABLE} is set: give \
                          --store or --cluster to use that cluster's log, or --data to confirm a local one"

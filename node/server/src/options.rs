@@ -1,6 +1,7 @@
 //! The settings of a process: given directly for a single-process cluster, and derived from the topology file
 //! otherwise.
 
+use std::ffi::OsString;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -20,6 +21,11 @@ pub(crate) const FIRST_SHARD: ShardId = ShardId(1);
 
 /// The file that marks the folder of a `flexlog serve` node.
 pub(crate) const NODE_IDENTITY_FILE: &str = "node.json";
+
+/// An environment variable, unless it is unset or blank.
+pub(crate) fn variable(name: &str) -> Option<OsString> {
+    std::env::var_os(name).filter(|value| !value.as_encoded_bytes().trim_ascii().is_empty())
+}
 
 /// The location of the SSD files, to which older records move when a replica's area fills.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]

@@ -366,7 +366,7 @@ pub async fn rebuild(metadata: &dyn Metadata, shard: ShardId, logs: &[Log<'_>]) 
 /// A segment size without the minimum, by which a test gets many SSD files from little data. A larger append than a
 /// segment cannot be stored.
 fn test_segment_bytes() -> Option<u64> {
-    let value = std::env::var("FLEXLOG_TEST_SEGMENT").ok()?;
+    let value = crate::options::variable("FLEXLOG_TEST_SEGMENT")?.into_string().ok()?;
     let bytes = value.parse().ok();
     match bytes {
         Some(bytes) => logging::warn!("FLEXLOG_TEST_SEGMENT gives new areas segments of {bytes} bytes: only for tests"),

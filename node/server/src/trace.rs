@@ -27,7 +27,7 @@ pub(crate) struct Trace {
 impl Trace {
     /// A tracer for the process with this name, if [`VARIABLE`] is set.
     pub(crate) fn wanted(name: &str) -> Option<Tracer> {
-        let folder = std::env::var_os(VARIABLE)?;
+        let folder = crate::options::variable(VARIABLE)?;
         let mut trace = Self { file: PathBuf::from(folder).join(name), marks: Vec::new() };
         Some(Box::new(move |mark| trace.mark(mark)))
     }

@@ -241,7 +241,7 @@ impl Connect for NodeDialer {
 /// The socket on which local processes request shared memory, if the environment enables it.
 fn shared_memory_beside(listener: &TcpListener) -> Option<UnixListener> {
     if !shm::is_wanted() {
-        let given = std::env::var_os(shm::VARIABLE).filter(|given| given != "0")?;
+        let given = crate::options::variable(shm::VARIABLE).filter(|given| given != "0")?;
         logging::warn!("{} is {given:?}, so shared memory is off: set it to 1 or 0", shm::VARIABLE);
         return None;
     }

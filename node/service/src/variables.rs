@@ -43,13 +43,16 @@ fn blank_variable(option: &Arg) -> Option<&str> {
 
 /// Checks the blank variables of `command`, and of the subcommand that was chosen.
 fn check(command: &Command, matches: &ArgMatches) -> Result<(), clap::Error> {
-    let has_value = |variable: &str| {
-        let option = command.get_arguments().find(|option| option.get_env().is_some_and(|name| name == variable));
-        let source = option.and_then(|option| matches.value_source(option.get_id().as_str()));
-        source.is_some_and(|source| source != ValueSource::DefaultValue)
+    let value_of = |variable: &str| {
+        let option = command.get_arguments().find(|option| option.get_env().is_some_and(|name| name == variable))?;
+        let id = option.get_id().as_str();
+        if matches.value_source(id)? == ValueSource::DefaultValue {
+            return None;
+        }
+        Some(matches.get_raw(id)?.next()?.to_string_lossy().trim().to_lowercase())
     };
     for name in command.get_arguments().filter_map(blank_variable) {
-        if turns_off_security(name, has_value) {
+        if turns_off_security(name, value_of) {
             let message = format!(
                 "{name} is blank, and ignoring it could turn off TLS or authentication: give it a value, or unset the \
                  variable\n"
@@ -61,14 +64,16 @@ fn check(command: &Command, matches: &ArgMatches) -> Result<(), clap::Error> {
     command.find_subcommand(name).map_or(Ok(()), |subcommand| check(subcommand, matches))
 }
 
-/// Whether it is unsafe to ignore a variable. `has_value` says whether a variable or its option was given.
-fn turns_off_security(variable: &str, has_value: impl Fn(&str) -> bool) -> bool {
+/// Whether it is unsafe to ignore a variable. `value_of` returns what a variable or its option was given.
+fn turns_off_security(variable: &str, value_of: impl Fn(&str) -> Option<String>) -> bool {
+    let has_value = |name| value_of(name).is_some();
     let has_token = has_value("FLEXLOG_TOKEN") || has_value("FLEXLOG_TOKEN_FILE");
     match variable {
         _ if has_value(variable) => false,
         "FLEXLOG_TOKEN" | "FLEXLOG_TOKEN_FILE" => !has_token,
         "FLEXLOG_CA" => !has_value("FLEXLOG_CERTS"),
         "FLEXLOG_CERTS" => !(has_value("FLEXLOG_CA") && has_token),
+        "FLEXLOG_HTTP_CERT" => !matches!(value_of("FLEXLOG_HTTP").as_deref(), Some("none" | "off")),
         "FLEXLOG_KAFKA_CERT" => has_value("FLEXLOG_KAFKA"),
         _ => variable.split('_').any(|word| SECURITY_WORDS.contains(&word)),
     }
@@ -95,8 +100,9 @@ mod tests {
             ("ANOTHER_SECRET", "", true),
             ("CACHE", "", false),
         ] {
-            let has_value = |name: &str| given.split(' ').any(|given| name == format!("FLEXLOG_{given}"));
-            assert_eq!(turns_off_security(&format!("FLEXLOG_{blank}"), has_value), is_refused, "{blank} with {given}");
+            let value_of =
+                |name: &str| given.split(' ').any(|given| name == format!("FLEXLOG_{given}")).then(String::new);
+            assert_eq!(turns_off_security(&format!("FLEXLOG_{blank}"), value_of), is_refused, "{blank} with {given}");
         }
     }
 }

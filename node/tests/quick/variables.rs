@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::process::Command;
 
+use flexlog_testkit::process::{Process, Signal};
 use flexlog_testkit::{On, Server, folder, outcome, program, run, text};
 
 /// The variables that count as unset, without `FLEXLOG_`. So do all those of `flexlog serve`.
@@ -85,4 +86,24 @@ fn blank_variables_are_refused_only_for_tls_and_authentication() {
         let says = text(&try_with(line, &format!("{IGNORED} {also_blank}"), "").stderr);
         assert!(says.contains("invalid: ") && says.contains("cannot "), "{line}: {says}");
     }
+}
+
+#[test]
+fn a_server_starts_with_blank_variables_and_does_not_mention_them() {
+    let Some(folder) = folder(On::Tmpfs) else { return };
+    let blank = "BUSY_POLL_US FLUSH HTTP_CERT SHARED_MEMORY TOMBSTONE_BATCH TRACE_APPENDS".split(' ');
+    let mut up = command("flexlog up --listen 127.0.0.1:0 --http none --shards 2 --replicas 1", blank, "");
+    up.current_dir(folder.path());
+    let (_, errors) = Process::start(up).end(Signal::TERM);
+    assert!(!errors.contains("FLEXLOG_"), "{errors}");
+    assert_eq!(fs::read_dir(folder.path()).unwrap().count(), 1, "it has its data folder, and no trace");
+}
+
+#[test]
+fn a_blank_store_does_not_take_a_worker_out_of_its_cluster() {
+    let Some(folder) = folder(On::Tmpfs) else { return };
+    let mut worker = command("flexlog-functions serve --listen 127.0.0.1:0", ["STORE"], "");
+    worker.env("FLEXLOG_CLUSTER", "127.0.0.1:1").current_dir(folder.path());
+    let error = outcome(worker, "").unwrap_err();
+    assert!(error.contains("FLEXLOG_STORE is blank"), "{error}");
 }

@@ -129,7 +129,8 @@ impl Forgetter {
 }
 
 fn batch_size() -> u64 {
-    let Ok(value) = std::env::var("FLEXLOG_TOMBSTONE_BATCH") else { return BATCH };
+    let Some(value) = crate::options::variable("FLEXLOG_TOMBSTONE_BATCH") else { return BATCH };
+    let value = value.to_string_lossy();
     value.parse().ok().filter(|size| *size > 0).unwrap_or_else(|| {
         logging::warn!("invalid FLEXLOG_TOMBSTONE_BATCH '{value}': expected a number above 0; using {BATCH}");
         BATCH

@@ -22,7 +22,7 @@ pub(super) struct BusyPoll {
 impl BusyPoll {
     /// Reads the setting from the environment; `None` if it is off.
     pub(super) fn from_env() -> Option<Self> {
-        let given = std::env::var_os(VARIABLE)?;
+        let given = crate::options::variable(VARIABLE)?;
         let Some(micros) = given.to_str().and_then(|given| given.parse::<u32>().ok()) else {
             logging::warn!("{VARIABLE} is {given:?}, so busy polling is off: set it to microseconds, such as 200");
             return None;

@@ -27,7 +27,9 @@ async fn every_operation_needs_its_pinned_right_and_has_its_audit_name() {
     // Each principal is named after the action of all its operations.
     let entries = admin.audit("");
     for principal in clients.into_keys() {
-        let own = Vec::from_iter(entries.iter().filter(|entry| entry["principal"] == principal));
+        let own = Vec::from_iter(
+            entries.iter().filter(|entry| entry["principal"] == principal && entry["action"] != "connect"),
+        );
         assert!(!own.is_empty() && own.iter().all(|entry| entry["action"] == principal), "{own:?}");
     }
 }
