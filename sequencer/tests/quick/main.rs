@@ -1,4 +1,4 @@
-#![allow(clippy::unwrap_used, reason = "tests")]
+#![allow(clippy::unwrap_used, clippy::print_stderr, reason = "tests")]
 //! Tests whole trees of positions, leaders and model members under any interleaving of messages: late, lost, or from
 //! processes that were replaced without knowing it. Positions are claimed again at any moment. A root with one shard
 //! tests a leader most closely. Planted bugs show that the checks can fail.
@@ -11,7 +11,7 @@ mod world;
 
 use proptest::prelude::*;
 use proptest::strategy::ValueTree;
-use proptest::test_runner::TestRunner;
+use proptest::test_runner::{RngSeed, TestRunner};
 use shape::Seed;
 use world::{Coverage, PlantedBug, World};
 
@@ -99,6 +99,17 @@ fn found(bug: PlantedBug) -> Option<String> {
     sample(trees(), 2000).find_map(|script| run(&script, bug).err())
 }
 
+/// A broken invariant, for a bug that only one of many hundred scripts shows. `first_seed` has shown it before.
+fn found_from(first_seed: u64, bug: PlantedBug) -> Option<String> {
+    (first_seed..first_seed + 5000).find_map(|seed| {
+        let mut runner =
+            TestRunner::new(ProptestConfig { rng_seed: RngSeed::Fixed(seed), ..ProptestConfig::default() });
+        let violation = run(&trees().new_tree(&mut runner).ok()?.current(), bug).err()?;
+        eprintln!("seed {seed}: {violation}");
+        violation.starts_with('I').then_some(violation)
+    })
+}
+
 fn found_in_one_shard(bug: PlantedBug) -> Option<String> {
     sample(one_shard(), 100).find_map(|script| run(&script, bug).err())
 }
@@ -129,13 +140,12 @@ fn numbering_a_token_twice_is_found() {
 #[test]
 fn accepting_an_old_parents_grants_is_found() {
     // A child passes the numbers to leaders again, or they are written.
-    let is_expected = |violation: &String| violation.starts_with('I') || violation.starts_with("a split grants");
-    assert!(found(PlantedBug::OldParentsGrants).as_ref().is_some_and(is_expected));
+    assert!(found_from(1972, PlantedBug::OldParentsGrants).is_some());
 }
 
 #[test]
 fn accepting_a_replaced_childs_grants_is_found() {
-    assert!(found(PlantedBug::OldChildsGrants).is_some_and(|violation| violation.starts_with("I")));
+    assert!(found_from(1154, PlantedBug::OldChildsGrants).is_some());
 }
 
 #[test]
