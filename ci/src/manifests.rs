@@ -104,7 +104,7 @@ const RULES: &[Rule] = &[
     Rule { member: "testkit", may_use: &["protocol", "storage-pm", "objects", "client", "history"], runtime: Runtime::Features(&["async", "cluster"]) },
     Rule { member: "model", may_use: &[], runtime: Runtime::Never },
     Rule { member: "bench", may_use: &["protocol", "storage-pm", "sequencer", "replica", "client", "node", "functions", "cache", "testkit"], runtime: Runtime::Yes },
-    Rule { member: "ci", may_use: &[], runtime: Runtime::Features(&[]) },
+    Rule { member: "ci", may_use: &[], runtime: Runtime::Yes },
 ];
 
 /// Crates whose protocol code takes the passage of time, chance and the network as input only: the features of protocol

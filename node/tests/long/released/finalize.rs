@@ -132,9 +132,8 @@ fn a_node_that_was_down_follows_and_cannot_go_back() {
     let alarm = format!("{}: version 0.1.1 is too old for this finalized cluster", name(2));
     for node in [0, 2] {
         nodes.wait_until("the status names the old node", || {
-            let output =
-                flexlog_testkit::run(nodes.command_at(&nodes.address(node), &["status", "--check", "--json"]), b"");
-            !output.status.success() && flexlog_testkit::text(&output.stdout).matches(&alarm).count() == 1
+            let output = run(nodes.command_at(&nodes.address(node), &["status", "--check", "--json"]), b"");
+            !output.status.success() && text(&output.stdout).matches(&alarm).count() == 1
         });
     }
     nodes.stop(&[2]);
