@@ -1,7 +1,7 @@
 //! The control protocol: every operation that a command, a gateway or a peer can ask of a server.
 //!
-//! An operation travels as JSON, `"name"` or `{"name": arguments}`, and so does its reply. A server decodes it once. A new
-//! one is a variant of [`Control`], for which the compiler then demands a right, an audit name and a handler.
+//! An operation travels as JSON, `"name"` or `{"name": arguments}`, and so does its reply. A server decodes it once.
+//! A new one is a variant of [`Control`], for which the compiler then demands a right, an audit name and a handler.
 //!
 //! The public enums in [`operation`](crate::operation) and [`node`](crate::node) encode some of the same operations.
 //! They describe those variants, and never grow.

@@ -8,8 +8,8 @@ use crate::metrics::Monitoring;
 
 static DEFAULT_TAG_MEMORY: AtomicU64 = AtomicU64::new(TAG_MEMORY_BYTES);
 
-/// Sets the memory budget for the tags of each replica that this process opens from now on; 2 GiB by default. A cluster's
-/// own [budget](crate::embedded::Builder::tag_memory) takes precedence.
+/// Sets the memory budget for the tags of each replica that this process opens from now on; 2 GiB by default.
+/// A cluster's own [budget](crate::embedded::Builder::tag_memory) takes precedence.
 pub fn set_tag_memory(bytes: u64) {
     DEFAULT_TAG_MEMORY.store(bytes, Ordering::Relaxed);
 }

@@ -40,7 +40,7 @@ pub enum SsdPlace {
     Nowhere,
 }
 
-/// The settings of a single-process cluster. It gains no fields: [`Builder`](crate::embedded::Builder) has all settings.
+/// The settings of a single-process cluster. Newer ones are only in [`Builder`](crate::embedded::Builder).
 #[derive(Clone, Debug)]
 pub struct Options {
     /// The data folder; created if it does not exist.

@@ -84,8 +84,8 @@ impl Builder {
         self
     }
 
-    /// The percentage of an area, 1 to 99, above which its oldest records move to SSD files. By default, or with 0, they
-    /// move above half of it, and on a disk also above 256 MiB.
+    /// The percentage of an area, 1 to 99, above which its oldest records move to SSD files. By default, or with 0,
+    /// they move above half of it, and on a disk also above 256 MiB.
     pub fn high_mark(mut self, percent: u8) -> Self {
         self.options.high_mark = percent;
         self
