@@ -131,7 +131,8 @@ impl RetentionTask {
                 _ = checks.tick() => self.enforce(|enforcer, engine| {
                     enforcer.check_active(engine);
                     let tree = self.catalog.tree();
-                    enforcer.sweeper.plan(first_member(engine, &self.mode, &tree), tree.is_finalized_for(Feature::TagRelease));
+                    let may_release = tree.is_finalized_for(Feature::TagRelease);
+                    enforcer.sweeper.plan(first_member(engine, &self.mode, &tree), may_release);
                 }),
                 _ = sweeps.tick(), if !is_swept => self.enforce(Enforcer::sweep),
                 _ = reaps.tick(), if !is_reaped => self.enforce(|enforcer, engine| enforcer.reaper.reap(engine)),
