@@ -17,16 +17,22 @@ fn version_of(process: &Process) -> Option<Vec<u64>> {
     parse(&process.status()?.version)
 }
 
-/// Gives each of them an alarm. They cannot tell by themselves, so the newest process is asked for the cluster's level.
+/// Adds an alarm to each outdated process. Only a newer process knows the level to which the cluster is finalized.
 pub(super) async fn add_alarms(sampled: &mut [Sampled]) {
     let oldest = sampled.iter().filter_map(|(process, _)| version_of(process)).min();
-    let serving = sampled.iter().filter(|(process, _)| process.status().is_some_and(|it| waiting(it).is_none()));
+    let serving = sampled.iter_mut().filter(|(process, _)| process.status().is_some_and(|it| waiting(it).is_none()));
     let Some((newest, Some(client))) = serving.max_by_key(|(process, _)| version_of(process)) else { return };
     if version_of(newest) <= oldest {
         return;
     }
-    // Without an answer, that process's alarms are reported as unknown, or its program cannot finalize.
-    let levels = Cluster::new(client.clone(), Client::builder()).levels().await.unwrap_or_default();
+    let levels = match Cluster::new(client.clone(), Client::builder()).levels().await {
+        Err(error) if error.is_transient() => {
+            newest.alarms.push(format!("cannot check for outdated nodes ({error}): run the command again"));
+            return;
+        }
+        // A program that cannot finalize denies the question to all but admins.
+        levels => levels.unwrap_or_default(),
+    };
     for (process, _) in sampled {
         // A node's gateway stands for its other servers.
         if split(&process.address).1.is_empty() {
