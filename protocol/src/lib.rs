@@ -52,6 +52,8 @@ pub mod net;
 pub mod open_files;
 pub mod peer;
 #[doc(hidden)]
+pub mod probes;
+#[doc(hidden)]
 pub mod quota;
 pub mod record;
 #[doc(hidden)]

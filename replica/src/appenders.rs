@@ -11,7 +11,7 @@ use flexlog_protocol::api::{AppendRefusal, AppendRequest};
 use flexlog_protocol::internal::Answer;
 use flexlog_protocol::media::Room;
 use flexlog_protocol::transfer::{Phase, Placement};
-use flexlog_protocol::{Append, Guard, SessionId, Token, limits};
+use flexlog_protocol::{Append, Guard, SessionId, Token, limit, limits, mark};
 use rustc_hash::{FxHashMap, FxHashSet};
 
 use crate::forgotten::Forgotten;
@@ -58,6 +58,7 @@ impl Appenders {
     /// deadline unless they are refused. Without `is_final`, entries that this log lacks may have numbered them.
     pub(crate) fn on_session_closed(&mut self, id: SessionId, dropped: &[(Token, Slot)], is_final: bool, io: &mut Io) {
         for &(token, slot) in dropped {
+            mark!("a closed session has staged appends");
             match self.sender_of(token, slot) {
                 Some(to) if is_final => io.answer(to, Answer::NotStored { token, member: io.id }),
                 Some(to) => io.refuse(to, token, AppendRefusal::SessionExpired),
@@ -70,6 +71,7 @@ impl Appenders {
 
     /// Handles an append that was dropped because an entry numbers a clone's under its token.
     pub(crate) fn on_replaced(&self, token: Token, slot: Slot, sessions: &mut SessionTable, io: &mut Io) {
+        mark!("a clone's append is replaced");
         sessions.request_close(token.session, io);
         if let Some(to) = self.sender_of(token, slot) {
             io.answer(to, Answer::SessionShared { token, member: io.id, why: AppendRefusal::Conflict });
@@ -99,6 +101,7 @@ impl Appenders {
         let holes_fit = !is_conditional || colors.has_space_for_holes();
         let Some(session) = open.get_mut(&request.session) else { return self.on_closed(from, request, state, io) };
         if let Some(refusals) = self.early_refusals.remove(&request.session) {
+            mark!("appends preceded their session");
             session.adopt_refusals(refusals);
         }
         self.connections.insert(request.session, from);
@@ -125,16 +128,19 @@ impl Appenders {
                     io.refuse(from, token, AppendRefusal::NoSuchColor)
                 }
                 Lookup::TooOld => {
+                    mark!("an append is below the window");
                     session.last_too_old = session.last_too_old.max(Some(token.seq));
                     io.answer(from, Answer::SessionShared { token, member: io.id, why: AppendRefusal::TooOld });
                 }
                 _ if is_late => {
+                    mark!("an append was overtaken");
                     io.answer(from, Answer::SessionShared { token, member: io.id, why: AppendRefusal::TooOld })
                 }
                 Lookup::WindowFull => io.refuse(from, token, AppendRefusal::WindowFull),
                 Lookup::Known(_) => self.on_known(append, session, &mut retries, log, io),
                 Lookup::Free if io.is_stopped() => io.refuse(from, token, AppendRefusal::StorageFailed),
                 Lookup::Free if may_be_clone => {
+                    mark!("an append may be a clone's");
                     io.refuse(from, token, session.refuse(append.color(), token.seq, AppendRefusal::NotReady))
                 }
                 Lookup::Free => match self.admit((from, append), session, usage, tags, phases, holes_fit) {
@@ -172,6 +178,7 @@ impl Appenders {
         let color = append.color();
         let seq = append.token().seq;
         if let Some(why) = session.refused_before(color, seq) {
+            mark!("an append follows a refused one");
             return Err(session.refuse(color, seq, why));
         }
         match phases.newest(color) {
@@ -182,6 +189,7 @@ impl Appenders {
             Phase::Importing if append.guard().and_then(Placement::of).is_some() => {}
             // An import may have finished without this replica knowing, if it lags or has lost the end of its log.
             Phase::Importing | Phase::Closing | Phase::Closed | Phase::Dropped => {
+                mark!("an append meets a moving color");
                 return Err(session.refuse(color, seq, AppendRefusal::Busy));
             }
         }
@@ -194,7 +202,7 @@ impl Appenders {
             return Err(AppendRefusal::HolesFull);
         }
         let bytes = usage.bytes + u64::from(slot.bytes);
-        let is_busy = usage.tokens >= limits::MAX_STAGED_TOKENS || bytes > self.max_staged_bytes;
+        let is_busy = usage.tokens >= limit!(limits::MAX_STAGED_TOKENS) || bytes > self.max_staged_bytes;
         if let Some(why) = self.space_refusal().or(is_busy.then_some(AppendRefusal::Busy)) {
             return Err(session.refuse(color, seq, why));
         }
@@ -238,6 +246,7 @@ impl Appenders {
         // The session's later appends are refused for the same reason.
         let why = self.space_refusal().unwrap_or(AppendRefusal::Full);
         if let Some(slot) = sessions.unstage(token, why) {
+            mark!("the store refuses an append");
             self.refuse(token, slot, why, io);
         }
     }

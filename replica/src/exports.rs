@@ -13,7 +13,7 @@ use flexlog_protocol::api::Failure;
 use flexlog_protocol::holes::NumberSet;
 use flexlog_protocol::internal::{Answer, ToLeader};
 use flexlog_protocol::transfer::{Ask, ColorImage, Command, Image, SNAPSHOT_IDLE_MICROS, Scope};
-use flexlog_protocol::{Color, SeqNum, Tag, Time};
+use flexlog_protocol::{Color, SeqNum, Tag, Time, limit};
 
 use crate::color::ColorState;
 use crate::internal::Output;
@@ -105,7 +105,8 @@ impl Exports {
             return io.fail(caller, Failure::TooMany("reads of snapshots".into()));
         }
         let numbers = numbers.start.min(numbers.end)..numbers.end;
-        self.reads.push((io.fetch(color, None, numbers.clone(), READ_LIMIT), caller, id, numbers));
+        let limit = (limit!(READ_LIMIT.0), READ_LIMIT.1);
+        self.reads.push((io.fetch(color, None, numbers.clone(), limit), caller, id, numbers));
     }
 
     /// Whether this read was for a snapshot.

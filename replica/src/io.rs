@@ -7,7 +7,7 @@ use flexlog_protocol::fast_path::Reporting;
 use flexlog_protocol::internal::{Answer, PeerMessage, ToLeader};
 use flexlog_protocol::media::Query;
 use flexlog_protocol::peer::LeaderEnvelope;
-use flexlog_protocol::{Color, Incarnation, ReplicaId, SeqNum, ShardId, Tag, Time, Token};
+use flexlog_protocol::{Color, Incarnation, ReplicaId, SeqNum, ShardId, Tag, Time, Token, limit};
 use rustc_hash::FxHashSet;
 
 use crate::budget::Budget;
@@ -113,7 +113,7 @@ impl Io {
         if !color.is_wide() || colors.stable(color) > SeqNum::MIN || self.watched.contains(&color) {
             return;
         }
-        if self.send_leader(ToLeader::TailAsk { ask: NO_QUERY, color }) && self.watched.len() < MAX_WATCHED {
+        if self.send_leader(ToLeader::TailAsk { ask: NO_QUERY, color }) && self.watched.len() < limit!(MAX_WATCHED) {
             self.watched.insert(color);
         }
     }

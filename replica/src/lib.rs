@@ -35,6 +35,8 @@ mod log;
 mod machine;
 mod message;
 mod phases;
+#[doc(hidden)]
+pub mod planted;
 mod readers;
 mod refusing;
 mod released;

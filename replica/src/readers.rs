@@ -13,6 +13,7 @@ mod subscriptions;
 
 use std::ops::Range;
 
+use flexlog_planted::planted_bug;
 use flexlog_protocol::api::Failure;
 use flexlog_protocol::block::Block;
 use flexlog_protocol::{Color, SeqNum, Tag, Time};
@@ -263,7 +264,9 @@ impl ReadHandler<'_> {
 
     fn not_found(&self, color: Color, number: SeqNum) -> Failure {
         // The disk may have lost the end of the log, with the trim that freed this record.
-        if !self.is_led {
+        let may_lack_trim = !self.is_led;
+        planted_bug!(UnconfirmedMemberReportsLoss => let may_lack_trim = false);
+        if may_lack_trim {
             return self.io.catching_up();
         }
         Failure::Unreadable(format!(

@@ -19,7 +19,7 @@ use std::ops::Range;
 
 use flexlog_protocol::api::Failure;
 use flexlog_protocol::internal::PeerMessage;
-use flexlog_protocol::{Color, ReplicaId, SeqNum, Tag, Time};
+use flexlog_protocol::{Color, ReplicaId, SeqNum, Tag, Time, limit, mark};
 
 use crate::catch_up::donor::{CopyRequest, Donor};
 use crate::color::ColorState;
@@ -127,7 +127,7 @@ fn range_to_request(state: &State, damage: &Damage, is_backward: bool) -> Option
     let is_damaged = |number: &SeqNum| (first..end).contains(number) && color.next_record(*number) == Some(*number);
     let start = if is_backward && first < end { color.prev_record(end.below()?)? } else { first };
     let next = |number: &SeqNum| if is_backward { number.below() } else { number.plus(1) }.filter(is_damaged);
-    let stop = std::iter::successors(Some(start), next).take(MAX_RANGE as usize).last()?;
+    let stop = std::iter::successors(Some(start), next).take(limit!(MAX_RANGE) as usize).last()?;
     Some(start.min(stop)..start.max(stop).above())
 }
 
@@ -211,6 +211,7 @@ impl RepairHandler<'_> {
             }
             // Members whose copies are all damaged would ask each other endlessly.
             Read::Peer(request) if request.purpose() == CopyPurpose::Repair => {
+                mark!("a repair's source is damaged too");
                 request.refuse(damage.why, true, self.io)
             }
             Read::Peer(_) => self.on_read_damaged(damage, Some(read)),
@@ -248,6 +249,7 @@ impl RepairHandler<'_> {
             if self.state.colors.get(color).and_then(ColorState::narrow).is_none() {
                 self.start(damage.clone(), None, reported);
                 if stable < end && end < SeqNum::MAX {
+                    mark!("damage extends beyond the stable number");
                     self.repairs.defer(self.io.now, Damage { number: stable, ..damage }, Reported::Yes);
                 }
                 return;
@@ -291,6 +293,7 @@ impl RepairHandler<'_> {
         let Some(Range { start: first, end: upto }) = range_to_request(self.state, &damage, is_backward) else {
             let stable = self.state.colors.stable(color);
             if !color.is_wide() && number < stable {
+                mark!("only holes follow the damage");
                 // Only holes follow: the damaged records are void or removed.
                 if let Some(read) = read {
                     self.skip(read, number..stable);
@@ -301,6 +304,7 @@ impl RepairHandler<'_> {
             return self.fail(read, &Failure::Unreadable(damage.why));
         };
         if number < end && first >= end {
+            mark!("a damaged range has no record");
             // The damaged range has no record.
             return read.into_iter().for_each(|read| self.skip(read, number..end));
         }
@@ -325,6 +329,7 @@ impl RepairHandler<'_> {
         let retry_at = self.io.now;
         let waiting = Vec::from_iter(read.map(|read| (self.io.now.after(READ_TIMEOUT_MICROS), read)));
         if let Some(at) = known {
+            mark!("a repair is already running");
             running[at].is_deferrable |= is_deferrable;
             return running[at].waiting.extend(waiting);
         }
@@ -352,6 +357,7 @@ impl RepairHandler<'_> {
         let Some(at) = self.repairs.position(copy) else { return };
         let Damage { color, number, end, .. } = self.repairs.running[at].damage;
         if self.is_trimmed(color, number) {
+            mark!("damage is trimmed during its repair");
             let repair = self.repairs.running.remove(at);
             if !self.is_trimmed(color, end.below().unwrap_or(end)) {
                 self.start_or_defer(repair.damage, Reported::Yes);
@@ -371,7 +377,7 @@ impl RepairHandler<'_> {
         }
         if repair.unresponsive.is_empty() {
             let Repair { damage, waiting, is_deferrable, .. } = self.repairs.running.remove(at);
-            if (2..=MAX_RANGE).contains(&width(&damage)) {
+            if (2..=limit!(MAX_RANGE)).contains(&width(&damage)) {
                 return self.split(&damage, waiting, is_deferrable);
             }
             if self.state.colors.holes(color).skip(number) >= end {
@@ -393,6 +399,7 @@ impl RepairHandler<'_> {
         if repair.waiting.is_empty() && repair.rounds >= MAX_IDLE_ROUNDS {
             let repair = self.repairs.running.remove(at);
             if repair.is_deferrable {
+                mark!("a repair is deferred");
                 self.repairs.defer(now, repair.damage, Reported::Yes);
             }
         }
@@ -443,6 +450,7 @@ impl RepairHandler<'_> {
         let Damage { color, number, end, .. } = self.repairs.running[at].damage;
         let covered = self.accept(color, number..end, records);
         if covered == number {
+            mark!("a repair gets no record");
             // An empty answer shows a removal that is not committed here yet. A member that has lost a record says so,
             // unless it runs an earlier release: the repair is then retried until its upgrade.
             return self.on_refused(from, copy, !records.is_empty());
@@ -454,6 +462,7 @@ impl RepairHandler<'_> {
             .retain(|(other, _)| other.color != color || !(number..end).contains(&other.number) || other.end > end);
         for (number, record) in records {
             if !self.is_trimmed(color, *number) && !self.io.is_stopped() {
+                mark!("a record is repaired");
                 self.io.persist(Persist::Repair { color, number: *number, record: record.clone() });
                 self.repairs.repaired.push_back((color, *number, self.io.newest_fetch()));
             }
@@ -478,6 +487,7 @@ impl RepairHandler<'_> {
             if found.is_empty() { self.skip(read, number..covered) } else { self.deliver(read, found) }
         }
         if covered < end {
+            mark!("a repair is partial");
             self.start_or_defer(rest, Reported::Yes);
         }
     }
@@ -510,6 +520,7 @@ impl RepairHandler<'_> {
             }
         }
         for (color, number, read) in expired {
+            mark!("a read outwaits a repair");
             let why = format!(
                 "the record {color}/{number} is damaged at replica {me}, and no other member has sent it so far: \
                  try again"
@@ -532,6 +543,7 @@ impl RepairHandler<'_> {
     /// Ends all running repairs, because the replica has left the view.
     pub(crate) fn abort_all(&mut self) {
         for repair in std::mem::take(&mut self.repairs.running) {
+            mark!("a member leaves during a repair");
             if repair.is_deferrable {
                 self.repairs.retry_at.get_or_insert(repair.retry_at);
                 self.repairs.deferred.push((repair.damage, Reported::Yes));

@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, VecDeque};
 use flexlog_protocol::api::AppendRefusal;
 use flexlog_protocol::limits::TOKEN_WINDOW;
 use flexlog_protocol::peer::Staged;
-use flexlog_protocol::{Append, Color, Lsn, Marks, SeqNum, Token};
+use flexlog_protocol::{Append, Color, Lsn, Marks, SeqNum, Token, limit, mark};
 use rustc_hash::FxHashMap;
 use uuid::Uuid;
 
@@ -267,7 +267,8 @@ impl Session {
         if seq < self.base {
             return Lookup::TooOld;
         }
-        if seq - self.base >= TOKEN_WINDOW {
+        if seq - self.base >= limit!(TOKEN_WINDOW) {
+            mark!("a window is full");
             return Lookup::WindowFull;
         }
         self.get(seq).map_or(Lookup::Free, Lookup::Known)
@@ -332,16 +333,18 @@ impl Session {
         if !self.refused.0.is_empty() {
             self.refused.0.remove(&(slot.color, seq));
         }
-        if let Some(low) = (seq + 1).checked_sub(TOKEN_WINDOW) {
+        if let Some(low) = (seq + 1).checked_sub(limit!(TOKEN_WINDOW)) {
             self.forget_below(low, None);
         }
         if seq < self.base {
             if slot.is_numbered() {
+                mark!("an append is numbered below the window");
                 self.unknown_below = self.unknown_below.max(seq + 1);
                 self.below_ring.remove(&seq);
                 self.marked.remove(&seq);
                 self.note_forgotten(slot.color, seq);
             } else {
+                mark!("an append is staged below the window");
                 self.below_ring.insert(seq, slot);
             }
             return;

@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 use flexlog_protocol::api::AppendRefusal;
 use flexlog_protocol::internal::ToLeader;
 use flexlog_protocol::peer::Staged;
-use flexlog_protocol::{Append, Color, Lsn, SessionId, ShardId, Token};
+use flexlog_protocol::{Append, Color, Lsn, SessionId, ShardId, Token, limit};
 use rustc_hash::FxHashMap;
 use uuid::Uuid;
 
@@ -51,7 +51,7 @@ impl Closed {
         self.sessions.insert(id, session);
         self.order.push_back((id, weight));
         self.weight += weight;
-        while let Some((oldest, weight)) = self.order.pop_front_if(|_| self.weight > MAX_CLOSED) {
+        while let Some((oldest, weight)) = self.order.pop_front_if(|_| self.weight > limit!(MAX_CLOSED)) {
             self.sessions.remove(&oldest);
             self.weight -= weight;
         }

@@ -18,7 +18,9 @@ use bytes::Bytes;
 use flexlog_protocol::internal::{TAG_MEMORY_BYTES, TAG_SLOT_BYTES};
 use flexlog_protocol::quota::{INDEXED_DIGEST_PREFIX, INLINE_DIGEST_PREFIX, KEY_PREFIX};
 use flexlog_protocol::tag_map::TagId;
-use flexlog_protocol::{Assign, Color, Condition, Extended, Guard, Lsn, Marks, Record, SeqNum, Tag, Token, limits};
+use flexlog_protocol::{
+    Assign, Color, Condition, Extended, Guard, Lsn, Marks, Record, SeqNum, Tag, Token, limit, limits,
+};
 use rustc_hash::FxHashMap;
 
 use crate::{Validity, ensure};
@@ -310,7 +312,7 @@ impl Tags {
         let mut hidden_appends = BTreeMap::new();
         for ConditionalAppend { at, condition, hidden } in self.conditional_appends.remove(&lsn).unwrap_or_default() {
             hidden_appends.extend(hidden.map(|hidden| (at, hidden)));
-            if self.recent_conditions.len() >= MAX_RECENT_CONDITIONS {
+            if self.recent_conditions.len() >= limit!(MAX_RECENT_CONDITIONS) {
                 self.recent_conditions.pop_front();
             }
             self.recent_conditions.push_back((at, condition));

@@ -14,6 +14,8 @@
 mod checks;
 #[doc(hidden)]
 pub mod internal;
+#[doc(hidden)]
+pub mod planted;
 pub mod position;
 mod released;
 mod requests;

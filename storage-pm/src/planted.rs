@@ -30,6 +30,10 @@ pub enum Bug {
     JournalNameNotSynced,
     /// Files of the tag journal are removed before the checkpoint that omits them is durable.
     JournalRemovedBeforeCheckpoint,
+    /// The segment of a restaged append is freed before that of its dropped copy.
+    RestagedCopyFreedFirst,
+    /// A removal drops the repair of a record whose damaged copy is in a file.
+    RemovalUncoversDamage,
 }
 
 /// [`Bug::ChecksumWithoutLength`]: leaves out the length and all but 16 bytes of the body.

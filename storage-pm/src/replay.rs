@@ -1,10 +1,11 @@
 //! Replay of the log's entries when a store opens: which records are staged, which are numbered and where, and which
 //! are damaged.
 
+use flexlog_planted::planted_bug;
 use flexlog_protocol::holes::PackedHoles;
 use flexlog_protocol::media::{Device, Query};
 use flexlog_protocol::peer::Staged;
-use flexlog_protocol::{Body, Color, Entry, Incarnation, Lsn, Marks, SeqNum, Tag, Token};
+use flexlog_protocol::{Body, Color, Entry, Incarnation, Lsn, Marks, SeqNum, Tag, Token, mark};
 use rustc_hash::{FxHashMap, FxHashSet};
 
 use crate::codec::{self, StagedMeta};
@@ -180,6 +181,7 @@ impl Replayed {
                 continue;
             }
             for (nth, number) in self.missing(tier, color, first, records) {
+                mark!("recovery misses a moved record");
                 self.index.replace(color, number, Loc::new(entry, nth));
                 tags.iter().filter(|(of, _)| *of == nth).for_each(|(_, tag)| self.index.tag(color, number, tag));
                 self.segments.note_assignment(slot, entry_slot, color, Span::new(number, 1));
@@ -228,6 +230,8 @@ impl Replayed {
         let sums = AppendSums::of_stored(meta, body);
         let location = StagedAt { sums, ..StagedAt::new(at, staged.color, staged.records, body.len()) };
         if let Some((original, ..)) = self.staged.insert(staged.token, (address, location, staged)) {
+            mark!("recovery finds an append twice");
+            planted_bug!(RestagedCopyFreedFirst => return Some(()));
             self.segments.note_replacement(slot, original.generation);
         }
         Some(())
@@ -252,6 +256,7 @@ impl Replayed {
             self.segments.note_replacement(stored.slot, generation);
         }
         if self.has_moved(stored.address.generation) {
+            mark!("recovery finds a moved repair");
             // The repaired copy is in an SSD file.
             if let Some(before) = before {
                 self.index.forget(color, number, before);

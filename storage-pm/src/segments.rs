@@ -11,7 +11,8 @@
 //! An unpinned segment is free once a checkpoint that omits it is durable. Segments are freed in any order, so an old
 //! color does not pin the segments after its own.
 
-use flexlog_protocol::{Color, Lsn, SeqNum, Token};
+use flexlog_planted::planted_bug;
+use flexlog_protocol::{Color, Lsn, SeqNum, Token, mark};
 use rustc_hash::{FxHashMap, FxHashSet};
 
 use crate::layout::LogAddress;
@@ -231,6 +232,8 @@ impl Segments {
         if !self.dropped.is_empty()
             && let Some(generation) = self.dropped.remove(&token)
         {
+            mark!("a dropped append is staged again");
+            planted_bug!(RestagedCopyFreedFirst => return);
             self.note_replacement(slot, generation);
         }
     }

@@ -32,7 +32,7 @@ use flexlog_protocol::media::{
 };
 use flexlog_protocol::summary::{Summarizing, SummaryQuery};
 use flexlog_protocol::{
-    Append, Assign, Body, Color, Entry, Extended, Guard, Incarnation, Lsn, Record, SeqNum, Tag, Time, Token,
+    Append, Assign, Body, Color, Entry, Extended, Guard, Incarnation, Lsn, Record, SeqNum, Tag, Time, Token, limit,
 };
 use rustc_hash::FxHashMap;
 
@@ -351,7 +351,7 @@ impl<D: Device> ReplicaStore<D> {
         };
         // Reuse segments before growing the area, unless the checkpoint itself would take much of a segment.
         let grows = self.log.segments.free() <= self.reserve() && 4 * (self.checkpoint_bytes as u64) < segment;
-        let changed = self.since.trims > 0 || self.since.lsns >= RECHECK_ENTRIES || self.is_short_of_space();
+        let changed = self.since.trims > 0 || self.since.lsns >= limit!(RECHECK_ENTRIES) || self.is_short_of_space();
         // If the commit lsn is known, do not ask for a checkpoint that would free nothing.
         let upto = if self.knows_commits { self.committed } else { Lsn(u64::MAX) };
         self.wants_checkpoint = (low || grows) && changed && self.would_free(upto);
@@ -526,7 +526,7 @@ impl<D: Device> LogStore for ReplicaStore<D> {
             }
         }
         self.since.lsns += 1;
-        if self.since.lsns.is_multiple_of(RECHECK_ENTRIES) {
+        if self.since.lsns.is_multiple_of(limit!(RECHECK_ENTRIES)) {
             self.update_checkpoint_need();
         }
         Ok(())

@@ -26,7 +26,7 @@ use uuid::Uuid;
 
 use flexlog_protocol::api::{AppendRefusal, Appended, Failure, RequestId, StagedReport};
 use flexlog_protocol::limits::TOKEN_WINDOW;
-use flexlog_protocol::{Append, Assign, Color, Record, ReplicaId, SeqNum, ShardId, Time, Token};
+use flexlog_protocol::{Append, Assign, Color, Record, ReplicaId, SeqNum, ShardId, Time, Token, limit, mark};
 
 use super::backoff::Backoff;
 use super::ledger::{Ledger, Stops};
@@ -183,7 +183,7 @@ impl<A> ShardSession<A> {
     }
 
     pub(super) fn has_room(&self, bytes: u64) -> bool {
-        self.slots() < TOKEN_WINDOW && (self.ledger.bytes == 0 || self.ledger.bytes + bytes <= MAX_OPEN_BYTES)
+        self.slots() < limit!(TOKEN_WINDOW) && (self.ledger.bytes == 0 || self.ledger.bytes + bytes <= MAX_OPEN_BYTES)
     }
 
     /// The tokens that its appends have or will get. A finished append after an open one still occupies its slot.
@@ -392,6 +392,7 @@ impl<A> ShardSession<A> {
             Some(old) if has_only_grown => old.lanes_added_after_expiry(&kept, &self.lanes, self.probe_at),
             // An expired session resends nothing, and a member that has left may have its appends.
             Some(old) => {
+                mark!("the view changes after an expiry");
                 old.fail_all(&AppendFailure::SessionExpired, &mut self.ledger);
                 self.apply_stops();
             }
@@ -470,6 +471,7 @@ impl<A> ShardSession<A> {
             && why == AppendRefusal::SessionExpired
         {
             if window.is_ending() || self.lanes.len() > 1 && window.has_resent() {
+                mark!("a member does not know a resent session");
                 window.on_unknown_to(token.seq, member, &self.members, &mut self.ledger);
                 return self.apply_stops();
             }
@@ -508,6 +510,7 @@ impl<A> ShardSession<A> {
         if let State::Opening { asked, .. } = &mut self.state
             && let Some((node, _)) = asked.take_if(|(_, until)| *until <= now)
         {
+            mark!("an opening times out");
             routing.move_on(To::Shard(self.shard), node);
         }
         let mut silent = false;
@@ -548,6 +551,7 @@ impl<A> ShardSession<A> {
             window.lane_lost(lane, members, &mut self.ledger);
         }
         if let Some(window) = &mut self.old {
+            mark!("a connection is lost after an expiry");
             window.lane_lost_for_good(members, &mut self.ledger);
         }
         self.apply_stops();
@@ -588,6 +592,7 @@ impl<A> ShardSession<A> {
             && lanes.get_mut(lane).is_some_and(std::mem::take)
             && window.is_in_flight(lane, append.token())
         {
+            mark!("an append is probed");
             into.push(window.request(members.clone(), vec![Arc::clone(append)]));
         }
         let appends = window.take_unsent(lane);
@@ -613,6 +618,7 @@ impl<A> ShardSession<A> {
             && let Some(queued) = self.queued.pop_front()
         {
             if held.contains(&queued.job.color) || self.parked.contains(&queued.job.color) {
+                mark!("an append waits for its color");
                 waiting.push_back(queued);
             } else {
                 window.push(now, queued, &mut self.ledger);

@@ -7,7 +7,7 @@
 use rustc_hash::FxHashMap;
 
 use flexlog_protocol::limits::TOKEN_WINDOW;
-use flexlog_protocol::{Color, ShardId, Token};
+use flexlog_protocol::{Color, ShardId, Token, limit};
 
 use super::session::ShardSession;
 
@@ -103,7 +103,7 @@ impl<A> Sessions<A> {
         let has_room = |index: usize| {
             let Some(session) = sessions.get(index) else { return index < MAX_SESSIONS };
             let merged = merged.get(&SessionKey { shard, index }).copied().unwrap_or(0);
-            session.has_room(bytes) && session.slots() + merged < TOKEN_WINDOW
+            session.has_room(bytes) && session.slots() + merged < limit!(TOKEN_WINDOW)
         };
         let index = match sessions {
             [] => 0,

@@ -26,7 +26,7 @@ use flexlog_protocol::limits::TOKEN_WINDOW;
 use flexlog_protocol::record::AppendHints;
 use flexlog_protocol::{
     Append, Assign, Color, Condition, Extended, Guard, Record, ReplicaId, SeqNum, SessionId, ShardId, Time, Token,
-    View, ViewNumber,
+    View, ViewNumber, limit, mark,
 };
 
 use super::ledger::{Ledger, Stops};
@@ -223,7 +223,7 @@ impl<A> Window<A> {
     }
 
     pub(super) fn has_room(&self) -> bool {
-        !self.is_ending && self.span() < TOKEN_WINDOW
+        !self.is_ending && self.span() < limit!(TOKEN_WINDOW)
     }
 
     pub(super) fn next_deadline(&self) -> Option<Time> {
@@ -329,7 +329,7 @@ impl<A> Window<A> {
         let slots = self.slots.iter_mut().flatten();
         let mut due = slots.filter(|open| open.stopped.is_none() && open.refused.iter().any(is_due));
         let mut bytes = 0;
-        while bytes < MAX_RETRY_BYTES
+        while bytes < limit!(MAX_RETRY_BYTES)
             && let Some(open) = due.next()
         {
             bytes += open.append.encoded_len();
@@ -389,6 +389,7 @@ impl<A> Window<A> {
     /// that no member has an append. They are awaited only until `deadline`, since a member that left the view and
     /// rejoined has silently dropped its staged appends.
     pub(super) fn lanes_added_after_expiry(&mut self, kept: &[Option<usize>], lanes: &[Lane], deadline: Time) {
+        mark!("the view grows after an expiry");
         self.lanes_changed(kept);
         for open in self.slots.iter_mut().flatten() {
             open.refuse_where_unsent(lanes, &self.unsent, AppendRefusal::SessionExpired);
@@ -447,6 +448,7 @@ impl<A> Window<A> {
         if !self.has_color(run.color) {
             self.overtaking.remove(&run.color);
         } else if last > self.base {
+            mark!("an outcome overtakes another");
             let known = self.overtaking.entry(run.color).or_default();
             *known = last.max(*known);
         }
@@ -479,6 +481,7 @@ impl<A> Window<A> {
             None if open.stopped.is_some() => open.stopped_outcome(why),
             None if self.is_expired && open.sent_earlier => AppendFailure::SessionExpired,
             None if self.is_expired => {
+                mark!("an expired append is released");
                 let released = self.release(slot);
                 self.raise_low_mark();
                 return released.map(Refused::Released);
@@ -525,6 +528,7 @@ impl<A> Window<A> {
         for (slot, seq) in (self.base..self.next_seq()).enumerate() {
             let Some(Some(open)) = self.slots.get_mut(slot) else { continue };
             if open.sent_earlier || open.waiter.is_none() {
+                mark!("an expired append is in doubt");
                 self.finish(slot, Err(AppendFailure::SessionExpired), ledger);
             } else if seq >= reach {
                 released.extend(self.release(slot));

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use flexlog_protocol::api::{AppendRefusal, AppendRequest};
 use flexlog_protocol::internal::Answer;
 use flexlog_protocol::media::{LogStore, Room};
-use flexlog_protocol::{Append, ReplicaId};
+use flexlog_protocol::{Append, ReplicaId, mark};
 use flexlog_replica::ConnId;
 use flexlog_replica::internal::Input;
 
@@ -31,6 +31,7 @@ impl<S: LogStore> Engine<S> {
         }
         // Held appends go first, so that a session's appends stay in order.
         if self.room() == Room::Soon || !self.held.is_empty() || !self.fits(bytes_of(request)) {
+            mark!("appends wait for space");
             self.held_bytes += bytes_of(request);
             self.held.push_back((from, Arc::clone(request)));
             if self.held_bytes > MAX_HELD_BYTES {
@@ -87,6 +88,7 @@ impl<S: LogStore> Engine<S> {
                     self.dispatch(from, &now);
                 }
                 if let Some(later) = later {
+                    mark!("a request is split");
                     self.held_bytes += bytes_of(&later);
                     self.held.push_front((from, later));
                 }

@@ -10,7 +10,7 @@ use flexlog_protocol::media::{
     Scanning, StoreError,
 };
 use flexlog_protocol::summary::{Summarizing, SummaryQuery};
-use flexlog_protocol::{Append, Body, Color, Record, ReplicaId, SeqNum, ShardId, Time, limits};
+use flexlog_protocol::{Append, Body, Color, Record, ReplicaId, SeqNum, ShardId, Time, limit, limits, mark};
 use flexlog_replica::history::Recorder;
 use flexlog_replica::internal::{Input, Output};
 use flexlog_replica::{Damage, Fetch, FetchId, Persist, Refusing, Replica, RestoreError};
@@ -385,6 +385,7 @@ impl<S: LogStore> Engine<S> {
             let member = &mut self.members[index];
             let has_room = !member.store.is_short_of_space();
             if let Some((_, input)) = member.held_copy.take_if(|(until, _)| has_room || *until <= now) {
+                mark!("a held copy is released");
                 member.replica.handle_internal(now, input, &mut self.member_out);
                 self.route_member(index);
             }
@@ -415,7 +416,7 @@ impl<S: LogStore> Engine<S> {
     /// must not show.
     pub fn search_on(&mut self) {
         self.searched = 0;
-        for _ in 0..self.searches.len().min(MAX_SEARCHES) {
+        for _ in 0..self.searches.len().min(limit!(MAX_SEARCHES)) {
             let Some((index, search)) = self.searches.pop_front() else { break };
             self.fetch(index, search);
         }
@@ -429,7 +430,8 @@ impl<S: LogStore> Engine<S> {
 
     /// Starts a read. A search by tag beyond [`MAX_SEARCHES`] is queued for the next call of [`Engine::run`].
     pub(crate) fn fetch(&mut self, index: usize, fetch: Fetch) {
-        if fetch.tag.is_some() && self.searched >= MAX_SEARCHES {
+        if fetch.tag.is_some() && self.searched >= limit!(MAX_SEARCHES) {
+            mark!("a search is postponed");
             self.searches.push_back((index, fetch));
         } else {
             self.read(index, fetch);
@@ -519,6 +521,7 @@ impl<S: LogStore> Engine<S> {
         let result = match &write {
             Persist::Stage(append) if member.refusing.stands_before(append) => return self.refuse(index, append),
             Persist::Stage(append) if member.replica.is_numbered(append.token()) => {
+                mark!("a numbered append uses the reserve");
                 member.store.stage_in_reserve(append)
             }
             Persist::Stage(append) => member.store.stage(append),
@@ -568,6 +571,7 @@ impl<S: LogStore> Engine<S> {
                 self.queue.push_back(Message::Member(index, Input::CopyRefused));
             }
             (Err(error @ StoreError::Full { .. }), Persist::Repair { color, number, .. }) => {
+                mark!("a repair does not fit");
                 if member.begins_repairs(*color, *number, false) {
                     tracing::warn!(
                         store = member.path, %color, %number, %error,
@@ -577,6 +581,7 @@ impl<S: LogStore> Engine<S> {
             }
             // The space reserved for checkpoints is used up. The next attempt may succeed after a trim.
             (Err(error @ StoreError::Full { .. }), Persist::Checkpoint { .. }) => {
+                mark!("a checkpoint does not fit");
                 tracing::warn!(replica = %member.id, %error, "no space for a checkpoint; trim colors or add space");
                 member.checkpoint_blocked = true;
                 self.queue.push_back(Message::Member(index, Input::CheckpointRefused));
@@ -718,6 +723,7 @@ impl<S: LogStore> Engine<S> {
             {
                 let is_damaged = journal.is_damaged();
                 if member.replica.wants_journal_rewrite(is_damaged) {
+                    mark!("a tag journal is rewritten");
                     self.queue.push_back(Message::Member(index, Input::JournalReady { is_damaged }));
                 }
             }

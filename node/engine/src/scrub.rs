@@ -8,7 +8,7 @@
 use std::ops::Range;
 
 use flexlog_protocol::media::{FileScrub, Late, LogStore, Query, ReadError, Reading};
-use flexlog_protocol::{Color, SeqNum, Time};
+use flexlog_protocol::{Color, SeqNum, Time, limit};
 use flexlog_replica::internal::Input;
 use flexlog_replica::{Damage, FetchId};
 
@@ -126,7 +126,7 @@ impl<S: LogStore> Engine<S> {
                 let scrub = &mut member.scrub;
                 if let Some((color, numbers)) = scrub.ranges.last().cloned() {
                     let before = scrub.bytes;
-                    self.scrub_chunk(index, Query::new(color, numbers).limit(CHUNK_RECORDS, budget as usize));
+                    self.scrub_chunk(index, Query::new(color, numbers).limit(limit!(CHUNK_RECORDS), budget as usize));
                     budget = budget.saturating_sub(READ_COST.max(self.members[index].scrub.bytes - before));
                     continue;
                 }

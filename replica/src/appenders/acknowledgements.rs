@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use flexlog_planted::planted_bug;
 use flexlog_protocol::api::Appended;
 use flexlog_protocol::entry::push_assign;
 use flexlog_protocol::internal::Answer;
@@ -49,6 +50,7 @@ impl Acknowledgements {
 /// An earlier leader's entry waits for its commit instead. It may have arrived here only after a new member copied this
 /// log, so all members of its view may have it although one of the current view does not.
 pub(super) fn view_to_acknowledge<'a>(lsn: Lsn, state: &'a State, io: &Io) -> Option<&'a View> {
+    planted_bug!(EarlierEntriesAcknowledged => return state.log.view_at(lsn));
     let is_current = state.log.uncommitted_at(lsn)?.epoch == io.seal.leader()?.epoch;
     state.log.view_at(lsn).filter(|_| is_current)
 }

@@ -3,10 +3,11 @@
 
 use std::collections::BTreeMap;
 
+use flexlog_planted::planted_bug;
 use flexlog_protocol::api::{AppendRefusal, AppendRequest};
 use flexlog_protocol::entry::push_assign;
 use flexlog_protocol::internal::Answer;
-use flexlog_protocol::{Append, Assign, Lsn, SessionId, Token, limits};
+use flexlog_protocol::{Append, Assign, Lsn, SessionId, Token, limit, limits, mark};
 
 use super::Appenders;
 use super::acknowledgements::{send_appended, view_to_acknowledge};
@@ -40,6 +41,7 @@ impl Retries {
             Some(slot) => self.accept(token, slot, log, io),
             None if self.is_closed => io.answer(self.from, Answer::NotStored { token, member: io.id }),
             None => {
+                mark!("a retry differs from its append");
                 session.is_closing = true;
                 io.answer(self.from, Answer::SessionShared { token, member: io.id, why: AppendRefusal::Conflict });
             }
@@ -55,6 +57,7 @@ impl Retries {
                 if lsn <= log.commit() {
                     push_assign(&mut self.settled, run);
                 } else if lsn <= log.persisted() {
+                    mark!("a retry precedes the commit");
                     self.unsettled.push((lsn, run));
                 }
             }
@@ -117,10 +120,11 @@ impl Appenders {
         if session.get(token.seq).is_none_or(|slot| slot.identity.is_known() || !may_match(slot)) {
             return retries.judge(token, identity, session, log, io);
         }
-        if self.unverified.0.len() >= limits::MAX_STAGED_TOKENS {
+        if self.unverified.0.len() >= limit!(limits::MAX_STAGED_TOKENS) {
             return io.refuse(retries.from, token, AppendRefusal::NotReady);
         }
         if self.unverified.first(token).is_none() {
+            mark!("a retry is read back");
             retries.to_read.push(token);
         }
         let is_void = matches!(
@@ -128,6 +132,7 @@ impl Appenders {
             Some(Marked { marks, outcome: Some(Outcome::Void(_)) }) if marks.condition.as_ref() == append.guard()
         );
         let is_presumed_retry = is_void && !self.with_failure_codes.contains(&retries.from);
+        planted_bug!(CloneGetsVoidOutcome => let is_presumed_retry = is_void);
         self.unverified.0.insert((token.session, token.seq, retries.from), Claim { identity, is_presumed_retry });
     }
 
@@ -161,14 +166,17 @@ impl Appenders {
                 // The records are gone, so nothing tells a retry from a clone's append. A void append has stored
                 // neither, but its outcome may be false of the clone's: the condition must be evaluated again.
                 (Some(_), None) if is_readable && is_closed && is_void => {
+                    mark!("a void append is retried in a closed session");
                     io.answer(from, Answer::NotStored { token, member: io.id })
                 }
                 (Some(_), None) if is_readable && is_closed => io.refuse(from, token, AppendRefusal::SessionExpired),
                 (Some(_), None) if is_readable && self.with_failure_codes.contains(&from) => {
+                    mark!("a retry's records are gone");
                     io.answer(from, Answer::SessionShared { token, member: io.id, why: AppendRefusal::TooOld })
                 }
                 // A client of an earlier release cannot ask for the closing, and would resend until its deadline.
                 (Some(_), None) if is_readable => {
+                    mark!("an old client's retry cannot be verified");
                     state.sessions.request_close(token.session, io);
                     io.refuse(from, token, AppendRefusal::NotReady);
                 }
@@ -192,6 +200,7 @@ impl Appenders {
         let session = state.sessions.get_mut(request.session).or(is_excluded.then_some(&mut never_opened))?;
         for append in &request.appends {
             if append.token().seq < session.unknown_below {
+                mark!("a closed session has forgotten an append");
                 io.refuse(from, append.token(), AppendRefusal::SessionExpired);
             } else {
                 self.on_known(append, session, &mut retries, &state.log, io);

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use flexlog_protocol::internal::PeerMessage;
-use flexlog_protocol::{Append, Color, Condition, Guard, ReplicaId, SeqNum, Token};
+use flexlog_protocol::{Append, Color, Condition, Guard, ReplicaId, SeqNum, Token, limit, mark};
 use rustc_hash::{FxHashMap, FxHashSet};
 
 use super::COPY_LIMIT;
@@ -61,16 +61,19 @@ impl Donor {
     pub(crate) fn on_copy_read(&mut self, request: CopyRequest, is_member: bool, state: &State, io: &mut Io) {
         let CopyRequest { color, from, upto, .. } = request;
         if !request.can_be_served(is_member, state) {
+            mark!("a repair asks for unsettled numbers");
             io.watch(&state.colors, color);
             let why = format!("replica {} does not know what is settled of {color}/{from}", io.id);
             return request.refuse(why, false, io);
         }
-        let limit = if request.purpose() == CopyPurpose::Pull { APPEND_LIMIT } else { COPY_LIMIT };
+        let limit =
+            if request.purpose() == CopyPurpose::Pull { APPEND_LIMIT } else { (limit!(COPY_LIMIT.0), COPY_LIMIT.1) };
         self.fetches.insert(io.fetch(color, None, from..upto, limit), PeerFetch::Copy(request));
     }
 
     /// Resumes a request's read at a later number.
     pub(crate) fn resume(&mut self, request: CopyRequest, from: SeqNum, io: &mut Io) {
+        mark!("a donor resumes after damage");
         let fetch = io.fetch(request.color, None, from.min(request.upto)..request.upto, COPY_LIMIT);
         self.fetches.insert(fetch, PeerFetch::Copy(request));
     }
@@ -83,6 +86,7 @@ impl Donor {
             }
             Some(Slot { state: SlotState::Assigned(_, lsn), .. }) => {
                 if lsn > state.log.commit() {
+                    mark!("an uncommitted append is pulled");
                     self.pulled.insert(token);
                 }
                 self.read_numbered(peer, token, state, io);
@@ -181,8 +185,10 @@ impl CopyRequest {
         let mut condition = None;
         if self.purpose() == CopyPurpose::Pull {
             if let Some(known) = state.tags.condition_at((color, from)) {
+                mark!("a condition is pulled by number");
                 condition = Some(known.clone());
             } else if state.colors.get(color).is_some_and(|color| color.is_hole(from)) {
+                mark!("a pulled hole has no condition");
                 // The last numbers of its tags depend on whether it failed its condition or was aborted, and that is no
                 // longer known. Answer as for trimmed records, so that the peer copies a snapshot.
                 records.clear();

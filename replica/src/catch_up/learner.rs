@@ -7,7 +7,7 @@ use std::collections::VecDeque;
 
 use bytes::Bytes;
 use flexlog_protocol::internal::{CopyRange, PeerMessage, ToLeader};
-use flexlog_protocol::{Color, Lsn, Record, ReplicaId, SeqNum, Time, limits};
+use flexlog_protocol::{Color, Lsn, Record, ReplicaId, SeqNum, Time, limits, mark};
 
 use super::COPY_LIMIT;
 use crate::checkpoint::{Decoder, Journal};
@@ -175,6 +175,7 @@ impl Learner {
     }
 
     pub(crate) fn on_refilled(&mut self, copy: u64, missing: Vec<CopyRange>, io: &mut Io) -> Option<Snapshot> {
+        mark!("a refill ends");
         let snapshot = match &mut self.step {
             Step::Refill(snapshot) if copy == self.copy => std::mem::take(&mut **snapshot),
             _ => return None,
@@ -267,6 +268,7 @@ impl Learner {
         let last = stored.last().map_or(SeqNum::MAX, |(last, _)| *last);
         let is_stored = |number: &SeqNum| stored.binary_search_by_key(number, |(number, _)| *number).is_ok();
         if batch.unchecked.front().is_some_and(|(first, _)| is_stored(first)) {
+            mark!("a learner already has copied records");
             // Report progress, although there is nothing to write.
             io.send_leader(ToLeader::Learning);
         }
@@ -302,6 +304,7 @@ impl Learner {
     pub(crate) fn on_refused(&mut self, io: &mut Io) -> Option<Snapshot> {
         let Transfer { remaining, written, batch, .. } = self.transfer()?;
         for (color, from, upto) in written.drain(..).rev() {
+            mark!("copied records are refused");
             match remaining.front_mut() {
                 Some((next, first, end)) if (*next, *end) == (color, upto) => *first = from,
                 _ => remaining.push_front((color, from, upto)),

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use flexlog_protocol::fast_path::Reporting;
 use flexlog_protocol::internal::PeerMessage;
-use flexlog_protocol::{Assign, Body, Entry, Lsn, ReplicaId, SeqNum, SessionId, Time, Token};
+use flexlog_protocol::{Assign, Body, Entry, Lsn, ReplicaId, SeqNum, SessionId, Time, Token, limit, mark};
 
 use super::verify::{Verdict, Verifier};
 use crate::io::Io;
@@ -128,6 +128,7 @@ impl Puller {
         if self.blocked.back().is_none_or(|last| last.lsn < entry.lsn) {
             self.blocked.push_back(Arc::clone(entry));
             if matches!(entry.body, Body::NewView(_)) {
+                mark!("a view waits behind missing records");
                 // The view may have changed because the peer that was asked has failed permanently, so ask the new
                 // view's members.
                 self.pull_each(self.all_missing(state).collect(), 0, state, io);
@@ -152,6 +153,7 @@ impl Puller {
         // These sessions were unknown when the blocked entries arrived, so their appends were not pulled. A learner
         // that waited for a retry after each of them, or asked a failed peer, would never catch up in time.
         if !opened.is_empty() && !io.is_stopped() {
+            mark!("a session's opening is unblocked");
             let tokens = self.all_missing(state).filter(|token| opened.contains(&token.session)).collect();
             let source = self.peers(state, io.id).iter().position(|id| self.last_source == Some(*id));
             self.pull_each(tokens, source.unwrap_or(0), state, io);
@@ -166,6 +168,7 @@ impl Puller {
         }
         let verdict = self.verifier.judge(entry, state, io);
         if verdict == Verdict::StartCheck {
+            mark!("an entry's digest is in doubt");
             self.read_unconfirmed(entry, state, io);
         }
         verdict == Verdict::Matches
@@ -261,7 +264,8 @@ impl Puller {
         let is_new = self.lacking.insert(peer);
         let next = peers.iter().position(|id| !self.lacking.contains(id));
         if let Some(next) = next.filter(|_| is_new) {
-            self.pull_each(self.all_missing(state).take(MAX_RETRIED).collect(), next, state, io);
+            mark!("a peer lacks pulled records");
+            self.pull_each(self.all_missing(state).take(limit!(MAX_RETRIED)).collect(), next, state, io);
         }
         next.is_none() || self.retry.is_some_and(|(_, round)| round > peers.len())
     }
@@ -289,12 +293,13 @@ impl Puller {
             let tokens = waited.flat_map(|entry| missing(entry, &state.sessions));
             self.pull_each(tokens.filter(|token| !self.awaits(*token)).collect(), 0, state, io);
             if self.blocked.back().is_some_and(|last| last.lsn > upto) {
+                mark!("a grace ends with later entries blocked");
                 self.restart_grace(io.now);
             }
         }
         let Some((_, round)) = self.retry.filter(|(at, _)| *at <= io.now) else { return };
         self.retry = Some((io.now.after(RETRY_MICROS), round + 1));
-        self.pull_each(self.all_missing(state).take(MAX_RETRIED).collect(), round, state, io);
+        self.pull_each(self.all_missing(state).take(limit!(MAX_RETRIED)).collect(), round, state, io);
         self.blocked.front().into_iter().for_each(|entry| self.read_unconfirmed(entry, state, io));
         self.unblock(state, io);
     }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use bytes::{Buf, Bytes};
 use flexlog_protocol::holes::{PACKED_FIELD, PackedHoles};
-use flexlog_protocol::{Color, Lsn};
+use flexlog_protocol::{Color, Lsn, limit};
 use prost::Message;
 use prost::encoding::{DecodeContext, decode_key, skip_field};
 
@@ -35,8 +35,8 @@ impl Encoder {
 
     /// The next chunk, with about `tag_bytes` of tags at most, and whether it is the last.
     pub(crate) fn next_chunk(&mut self, tag_bytes: usize) -> (Bytes, bool) {
-        if self.head.len() > HEAD_CHUNK_BYTES {
-            return (self.head.split_to(HEAD_CHUNK_BYTES), false);
+        if self.head.len() > limit!(HEAD_CHUNK_BYTES) {
+            return (self.head.split_to(limit!(HEAD_CHUNK_BYTES)), false);
         }
         let mut chunk = Vec::from(std::mem::take(&mut self.head));
         let is_last = self.cursor.encode(&self.tags, chunk.len() + tag_bytes, &mut chunk);

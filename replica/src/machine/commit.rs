@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use flexlog_protocol::api::{AppendRefusal, Failure};
 use flexlog_protocol::holes::{NumberSet, run_of};
 use flexlog_protocol::transfer::{Command, Phase, PhaseChange};
-use flexlog_protocol::{Assign, Body, Color, Entry, Lsn, Note, SeqNum, SessionId};
+use flexlog_protocol::{Assign, Body, Color, Entry, Lsn, Note, SeqNum, SessionId, mark};
 
 use super::Replica;
 use crate::color::{ColorState, OutOfOrder};
@@ -87,6 +87,7 @@ impl Replica {
                 if state.colors.entry(color).end().is_none_or(|(end, _)| end <= first) {
                     state.colors.update(color, |color| color.hole(first, count))?;
                 } else if let Some(numbers) = state.colors.update(color, |color| color.remove(&run_of(first, count))) {
+                    mark!("records are removed");
                     batch.removed.entry(color).or_default().insert(numbers);
                 }
                 batch.touch(color, readers);
@@ -141,6 +142,7 @@ impl Replica {
             Some(PhaseChange { color, phase: Phase::Dropped, .. }) => {
                 self.reads().fail_all(color, &Failure::deleted(color));
                 for staged in self.state.sessions.staged(&self.io).iter().filter(|it| it.color == color) {
+                    mark!("a dropped color has staged appends");
                     let Some(slot) = self.state.sessions.slot(staged.token) else { continue };
                     self.appenders.refuse(staged.token, slot, AppendRefusal::NoSuchColor, &mut self.io);
                 }
@@ -163,6 +165,7 @@ impl Replica {
 
     /// Discards all state of a color, including its staged appends: the next leader would number them.
     fn forget_color(&mut self, color: Color) {
+        mark!("a color is forgotten");
         self.state.commit_trim(color, SeqNum::MAX);
         self.state.colors.forget(color);
         self.follower.forget(color);
@@ -182,6 +185,7 @@ impl Replica {
         let Some(view) = self.state.log.view().filter(|_| !self.donor.pulled.is_empty()) else { return };
         for run in runs {
             for (token, first) in run.each().filter(|(token, _)| self.donor.pulled.remove(token)) {
+                mark!("a pulled append is acknowledged at its commit");
                 let run = Assign::one(token, run.color, first, run.records);
                 self.appenders.acknowledge_settled(run, view, &self.state.sessions, &mut self.io);
             }

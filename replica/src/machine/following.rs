@@ -6,7 +6,7 @@ use std::sync::Arc;
 use flexlog_protocol::api::Failure;
 use flexlog_protocol::internal::{ToLeader, ToMember};
 use flexlog_protocol::peer::{LeaderEnvelope, SealReport};
-use flexlog_protocol::{Body, Color, Entry, Epoch, Incarnation, Lsn, Position, ReplicaId, Token};
+use flexlog_protocol::{Body, Color, Entry, Epoch, Incarnation, Lsn, Position, ReplicaId, Token, mark};
 
 use super::Replica;
 use crate::appenders::Acknowledgements;
@@ -74,6 +74,7 @@ impl Replica {
 
     fn on_entries(&mut self, entries: &[Arc<Entry>], commit: Lsn) {
         if !self.follower.is_synced && entries.first().is_some_and(|first| first.lsn > self.state.log.last().1.next()) {
+            mark!("entries race with a restart");
             // These entries raced with the report of a restarted process, which the leader will also answer.
             return;
         }
@@ -106,6 +107,7 @@ impl Replica {
         let mut colors = self.state.log.uncommitted().flat_map(|entry| runs_of(entry)).map(|run| run.color);
         let mut awaited = colors.find(|color| self.readers.need_commit_of(*color));
         if awaited.is_none() && self.puller.is_blocked() {
+            mark!("readers wait for a blocked entry");
             // The entry has overtaken its records, so its tags are unknown.
             awaited = self.readers.colors().next();
         }
@@ -137,6 +139,7 @@ impl Replica {
     /// of them busy until the leader intervenes.
     pub(super) fn on_pull_unavailable(&mut self, peer: ReplicaId) {
         if self.puller.are_trimmed(peer, &self.state, &mut self.io) && !self.role.is_member() {
+            mark!("a learner lacks trimmed records");
             self.puller.drop_blocked();
             if let Seal::Following(leader) = self.io.seal {
                 self.send_seal_report(leader);
@@ -151,6 +154,7 @@ impl Replica {
         match self.io.seal {
             _ if self.io.is_stopped() => {}
             Seal::Sealing(newest) | Seal::Following(newest) if is_outdated(newest) => {
+                mark!("an outdated leader seals");
                 if self.follower.rejected.is_none_or(|older| older.epoch <= leader.epoch) {
                     self.follower.rejected = Some(leader);
                 }
@@ -196,6 +200,7 @@ impl Replica {
         }
         let rejected = self.follower.rejected.filter(|leader| leader.position == position);
         if let Some((leader, newest)) = rejected.zip(self.io.seal.newest()) {
+            mark!("a rejected leader reconnects");
             self.reject_seal(leader, newest);
         }
     }

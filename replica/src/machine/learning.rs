@@ -2,9 +2,10 @@
 
 use std::collections::BTreeSet;
 
+use flexlog_planted::planted_bug;
 use flexlog_protocol::api::AppendRefusal;
 use flexlog_protocol::internal::{PeerMessage, RefillMessage, ToLeader};
-use flexlog_protocol::{Color, Incarnation, Lsn, ReplicaId};
+use flexlog_protocol::{Color, Incarnation, Lsn, ReplicaId, mark};
 
 use super::Replica;
 use super::role::Role;
@@ -31,12 +32,14 @@ impl Replica {
             |leader: Incarnation| leader.epoch <= log.commit_epoch() || self.follower.copied_under == Some(leader);
         let is_prefix = commit == Lsn(0) || self.io.seal.leader().is_some_and(is_compared);
         if !self.is_learning() && is_prefix && commit >= min_commit && log.last().1 == commit {
+            mark!("a learner lacks nothing");
             // Nothing is missing. If `Learn` arrives twice, the leader may admit the replica on its first answer, and a
             // needless copy would drop the entries sent meanwhile. Their records are pulled from this donor, since an
             // earlier one may have lost them.
             self.puller.last_donor = Some(donor);
             self.io.send_leader(ToLeader::Learned { upto: commit });
         } else {
+            mark!("a copy begins");
             self.role = Role::Learner(Learner::start(donor, min_commit, log, &mut self.io));
         }
     }
@@ -46,6 +49,7 @@ impl Replica {
         let Some(common_end) = self.match_log(donor, &state.log, common_end.min(upto)) else { return };
         let snapshot = Snapshot { state, journal: Journal::default() };
         if !self.state.truncate(common_end, &mut self.io) {
+            mark!("a truncation drops appends");
             // Later appends would be numbered before the dropped ones (I13).
             self.drop_staged(|_| true);
         }
@@ -99,8 +103,10 @@ impl Replica {
     pub(super) fn on_copy_refused(&mut self) {
         let Role::Learner(learner) = &mut self.role else { return };
         let trims = learner.take_trims(&self.state);
+        planted_bug!(FullLearnerIgnoresTrims => let trims = Vec::new());
         self.drop_staged(|_| true);
         if !trims.is_empty() && self.may_write_checkpoint() {
+            mark!("a learner trims ahead");
             self.state.is_trimmed_ahead = true;
             self.io.out.extend(trims);
             self.write_checkpoint();
@@ -111,6 +117,7 @@ impl Replica {
     /// Drops and refuses the staged appends of some colors. The leader relies on none of a learner's staged appends.
     fn drop_staged(&mut self, is_dropped: impl Fn(Color) -> bool) {
         for (token, slot) in self.state.sessions.drop_staged(is_dropped, &mut self.io) {
+            mark!("a learner drops a staged append");
             self.appenders.refuse(token, slot, AppendRefusal::NotReady, &mut self.io);
         }
     }
@@ -119,6 +126,7 @@ impl Replica {
         snapshot.journal = self.journal.successor();
         match &mut self.role {
             Role::Learner(learner) if snapshot.journal.wants_rewrite(&snapshot.state.tags) => {
+                mark!("a learner saves a tag journal");
                 learner.start_saving(snapshot)
             }
             _ => self.install(snapshot),
@@ -135,6 +143,7 @@ impl Replica {
 
     /// Makes the snapshot this replica's state. All records that it covers are durable here.
     fn install(&mut self, Snapshot { mut state, journal }: Snapshot) {
+        mark!("a snapshot is installed");
         let upto = state.log.commit();
         // The clients of closed sessions still wait for this replica's answers to their staged appends.
         let closed = self.state.sessions.open.keys().filter(|id| !state.sessions.open.contains_key(id));
@@ -162,6 +171,7 @@ impl Replica {
     /// Ends the copy if the durable checkpoint is the copied one, so that the leader sends the following entries.
     pub(super) fn on_checkpoint_durable(&mut self, upto: Lsn) {
         if self.role.copied_upto() == Some(upto) {
+            mark!("a copy is durable");
             self.puller.last_donor = self.role.learner().map(Learner::donor);
             self.role = Role::Outside;
             self.follower.is_synced = false;

@@ -7,6 +7,7 @@
 use std::collections::VecDeque;
 
 use flexlog_protocol::api::RequestId;
+use flexlog_protocol::limit;
 use rustc_hash::FxHashMap;
 
 use super::query::Query;
@@ -39,7 +40,7 @@ pub(crate) struct Backpressure {
 
 impl Client {
     fn may_read(&self) -> bool {
-        !self.is_full && self.reads_in_flight < MAX_READS
+        !self.is_full && self.reads_in_flight < limit!(MAX_READS)
     }
 }
 

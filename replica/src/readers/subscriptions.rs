@@ -6,7 +6,7 @@ use std::ops::RangeInclusive;
 use flexlog_protocol::api::{Failure, RequestId};
 use flexlog_protocol::block::Block;
 use flexlog_protocol::internal::Answer;
-use flexlog_protocol::{Color, SeqNum, Tag, Time, limits};
+use flexlog_protocol::{Color, SeqNum, Tag, Time, limit, limits};
 
 use super::backpressure::QueuedRead;
 use super::by_color::ByColor;
@@ -63,7 +63,7 @@ impl Subscription {
     /// the count is limited too, or many small records would far exceed it.
     pub(super) fn fetch_limit(&self) -> (usize, usize) {
         let credit = self.credit.max(1) as usize;
-        (DELIVERY_LIMIT.0.min(credit.div_ceil(32)), DELIVERY_LIMIT.1.min(credit))
+        (limit!(DELIVERY_LIMIT.0).min(credit.div_ceil(32)), DELIVERY_LIMIT.1.min(credit))
     }
 
     /// A rare tag in a busy color must not cost a message for each of the other records.

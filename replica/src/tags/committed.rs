@@ -5,7 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use flexlog_protocol::quota::KEY_PREFIX;
-use flexlog_protocol::{Color, SeqNum};
+use flexlog_protocol::{Color, SeqNum, limit};
 
 use super::codec;
 use super::table::Table;
@@ -109,11 +109,12 @@ impl ColorTags {
     /// Removes some redundant trim points. Returns whether none is left.
     fn prune(&mut self) -> bool {
         let Some(upto) = self.redundant_upto else { return true };
-        let tags: Vec<_> = self.trims.scan(&[], upto).take(PRUNED_PER_STEP).map(|(tag, _)| tag.to_vec()).collect();
+        let tags: Vec<_> =
+            self.trims.scan(&[], upto).take(limit!(PRUNED_PER_STEP)).map(|(tag, _)| tag.to_vec()).collect();
         for tag in &tags {
             self.put_trim(tag, None);
         }
-        tags.len() < PRUNED_PER_STEP
+        tags.len() < limit!(PRUNED_PER_STEP)
     }
 }
 
@@ -186,7 +187,7 @@ impl Committed {
     }
 
     fn free_later(&mut self, tables: impl IntoIterator<Item = Table>) {
-        self.dropped.extend(tables.into_iter().filter(|table| table.len() > PRUNED_PER_STEP));
+        self.dropped.extend(tables.into_iter().filter(|table| table.len() > limit!(PRUNED_PER_STEP)));
     }
 
     pub(crate) fn needs_cleanup(&self) -> bool {

@@ -7,6 +7,7 @@
 //!
 //! Slowness is relative. While other members need long for their writes too, the timeout grows with their times.
 
+use flexlog_planted::planted_bug;
 use flexlog_protocol::Time;
 use flexlog_protocol::limits::REPLICA_TIMEOUT_MICROS;
 
@@ -214,6 +215,7 @@ impl Detector {
             for timer in self.timers.as_flattened_mut() {
                 let since = timer.owing_since.map_or(now, |since| since.max(timer.progress));
                 timer.progress = since.after(now.0 - at.0).min(now);
+                planted_bug!(PauseRestartsTimeout => timer.progress = now);
             }
         }
         if at.after(MIN_SILENCE_MICROS / 3) < now {

@@ -13,12 +13,13 @@ use std::borrow::Cow;
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 
+use flexlog_planted::planted_bug;
 use flexlog_protocol::fast_path::Notice;
 use flexlog_protocol::internal::{ToLeader, ToMember};
 use flexlog_protocol::limits::MAX_SESSIONS;
 use flexlog_protocol::peer::{FromParent, Range, Staged, ToParent};
 use flexlog_protocol::transfer::Phase;
-use flexlog_protocol::{Body, Entry, Incarnation, Lsn, Note, SessionId, Time, Token};
+use flexlog_protocol::{Body, Entry, Incarnation, Lsn, Note, SessionId, Time, Token, mark};
 use uuid::Uuid;
 
 use self::commands::Commands;
@@ -276,6 +277,8 @@ impl Leading {
     pub(super) fn on_member(&mut self, cx: &mut Context, slot: usize, message: ToLeader) {
         // A learner in the proposed view may be a member by now, and is treated as one.
         let is_learner = cx.views.learner() == Some(slot) && !cx.views.in_force().contains(slot);
+        planted_bug!(LearnerRevivesColor => let is_learner =
+            is_learner && !matches!(message, ToLeader::TailAsk { color, .. } if !color.is_wide()));
         match message {
             ToLeader::Sealed(report) if is_learner => self.on_learner_report(cx, slot, &report),
             ToLeader::Sealed(report) => self.on_member_report(cx, slot, &report),
@@ -308,6 +311,7 @@ impl Leading {
             | ToLeader::Note(Note::TrimTag { color, .. })
                 if is_learner && self.numbering.is_untouched(color) =>
             {
+                mark!("a learner names an unknown color");
                 cx.ignored.stale += 1;
             }
             ToLeader::Trim { color, upto } => self.numbering.trim(color, upto),

@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use flexlog_protocol::entry::push_assign;
 use flexlog_protocol::peer::Range;
-use flexlog_protocol::{Assign, Body, Color, Entry, Epoch, Lsn, SeqNum};
+use flexlog_protocol::{Assign, Body, Color, Entry, Epoch, Lsn, SeqNum, limit, mark};
 
 use super::members::{MAX_MEMBERS, MemberSet};
 use crate::checks::ensure;
@@ -87,18 +87,18 @@ impl ShardLog {
 
     /// Whether so many entries are uncommitted that only essential ones are written.
     pub(super) fn is_full(&self) -> bool {
-        self.uncommitted.len() >= MAX_UNCOMMITTED_ENTRIES
+        self.uncommitted.len() >= limit!(MAX_UNCOMMITTED_ENTRIES)
     }
 
     /// Whether an entry that can wait would neither hold up appends nor make a learner copy again.
     pub(super) fn has_spare_space(&self) -> bool {
-        self.uncommitted.len() < MAX_UNCOMMITTED_ENTRIES / 2
+        self.uncommitted.len() < limit!(MAX_UNCOMMITTED_ENTRIES) / 2
             && self.retained.as_ref().is_none_or(|(_, retained)| retained.len() < MAX_RETAINED_ENTRIES / 16)
     }
 
     /// How many entries may open or close sessions now. They leave half of the remaining space to appends.
     pub(super) fn room_for_sessions(&self) -> usize {
-        MAX_UNCOMMITTED_ENTRIES.saturating_sub(self.uncommitted.len()) / 2
+        limit!(MAX_UNCOMMITTED_ENTRIES).saturating_sub(self.uncommitted.len()) / 2
     }
 
     pub(super) fn is_sent(&self) -> bool {
@@ -128,7 +128,8 @@ impl ShardLog {
     /// Writes numbers for a token, together with others of the same batch.
     pub(super) fn assign(&mut self, assign: Assign) {
         push_assign(&mut self.runs, assign);
-        if self.runs.len() >= MAX_RUNS_PER_ENTRY {
+        if self.runs.len() >= limit!(MAX_RUNS_PER_ENTRY) {
+            mark!("an entry is full");
             self.close_runs();
         }
     }

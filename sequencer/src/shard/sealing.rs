@@ -16,7 +16,7 @@ use std::collections::BTreeMap;
 
 use flexlog_protocol::internal::{ToLeader, ToMember};
 use flexlog_protocol::peer::SealReport;
-use flexlog_protocol::{Lsn, ReplicaId};
+use flexlog_protocol::{Lsn, ReplicaId, mark};
 
 use super::context::Context;
 use super::members::MemberSet;
@@ -76,6 +76,7 @@ impl Sealing {
         let Some(slot) = cx.reseal(replica) else { return };
         self.forget(slot);
         if self.donor == Some(slot) && !cx.views.is_changing() {
+            mark!("recovery loses its donor");
             cx.views.abort_learner(cx.now);
         }
     }
@@ -87,6 +88,7 @@ impl Sealing {
         let stalled = cx.detector.check(cx.now, self.awaited(cx), MemberSet::default());
         cx.propose(cx.views.without(stalled));
         if cx.views.learner_is_late(cx.now, cx.detector.adaptive_timeout(None)) {
+            mark!("recovery's learner is late");
             cx.views.abort_learner(cx.now);
         }
         if !stalled.is_empty() {
@@ -134,6 +136,7 @@ impl Sealing {
             cx.detector.enable();
             for (index, (slot, report)) in slots.into_iter().zip(reports).enumerate() {
                 if let Some((_, fault)) = faults.iter().find(|(unfit, _)| *unfit == index) {
+                    mark!("recovery finds an unfit member");
                     self.unfit.insert(slot);
                     cx.report_fault(*fault);
                 } else {
@@ -203,6 +206,7 @@ impl Sealing {
     /// meanwhile, or the others have lost more.
     fn on_learner_report(&mut self, cx: &mut Context, slot: usize, report: &SealReport) -> bool {
         if cx.views.step() != Some(LearnerStep::Sealing) {
+            mark!("recovery's learner reports again");
             // The learner was restarted, or lacks records that its donor has dropped. An immediate retry would fail
             // repeatedly.
             cx.views.abort_learner(cx.now);
@@ -223,6 +227,7 @@ impl Sealing {
             cx.views.abort_learner(cx.now);
             cx.report_fault(StopReason::Lost { member: cx.views.id(donor), last, commit });
         } else {
+            mark!("recovery starts a copy");
             self.donor = Some(donor);
             cx.views.set_step(LearnerStep::Copying);
             cx.send(donor, ToMember::Entries { entries: Vec::new(), commit });
@@ -239,6 +244,7 @@ impl Sealing {
         };
         let entries: Vec<_> = report.entries.iter().filter(|entry| entry.lsn > upto).cloned().collect();
         if !entries.is_empty() {
+            mark!("recovery's learner gets uncommitted entries");
             cx.send(slot, ToMember::Entries { entries, commit: upto.max(report.commit) });
         }
         cx.views.set_step(LearnerStep::Following);
@@ -253,6 +259,7 @@ impl Sealing {
             return;
         }
         if self.unfit.contains(slot) {
+            mark!("an unfit member has copied");
             // The abort starts a backoff, in case the member is still unfit.
             cx.views.abort_learner(cx.now);
             return self.seal(cx, slot);
@@ -261,6 +268,7 @@ impl Sealing {
         let sealed = (cx.views.members() & self.reported()).len();
         let gone: MemberSet = self.awaited(cx).iter().skip(cx.views.min_view.saturating_sub(sealed + 1)).collect();
         if sealed > 0 && !gone.is_empty() && cx.propose(cx.views.with_learner(gone)) {
+            mark!("recovery exchanges a member");
             cx.detector.arm(cx.now);
         }
     }

@@ -24,7 +24,7 @@ use std::ops::Range;
 use flexlog_protocol::fast_path::entry_digest;
 use flexlog_protocol::limits::{COMPLETION_DELAY_MICROS, TOKEN_WINDOW};
 use flexlog_protocol::peer::Staged;
-use flexlog_protocol::{Assign, Color, SessionId, ShardId, Time, Token};
+use flexlog_protocol::{Assign, Color, SessionId, ShardId, Time, Token, limit, mark};
 use rustc_hash::{FxHashMap, FxHashSet};
 use uuid::Uuid;
 
@@ -149,10 +149,10 @@ impl Pending {
 
 impl Queues {
     fn queue_mut(&mut self, color: Color) -> &mut Queue {
-        if self.by_color.len() > self.prune_at.max(MIN_QUEUES_TO_PRUNE) {
+        if self.by_color.len() > self.prune_at.max(limit!(MIN_QUEUES_TO_PRUNE)) {
             // No client has this many seqs open, so it has given up any append that arrives so late.
             let newest = self.by_color.values().map(|q| q.waiting.back().map_or(0, |seq| *seq).max(q.watermark)).max();
-            let watermark = newest.unwrap_or_default().saturating_sub(TOKEN_WINDOW).max(self.watermark);
+            let watermark = newest.unwrap_or_default().saturating_sub(limit!(TOKEN_WINDOW)).max(self.watermark);
             self.by_color.retain(|_, queue| !queue.waiting.is_empty() || queue.watermark > watermark);
             self.watermark = watermark;
             self.prune_at = 2 * self.by_color.len();
@@ -313,6 +313,7 @@ impl Tokens {
             }
             self.defer_closing.take_if(|_| is_closing);
             if first_conflict < u64::MAX {
+                mark!("members report different appends");
                 queues.by_color.values_mut().for_each(|queue| queue.drop_from(first_conflict, pending));
                 self.closing.insert(first.session);
                 conflicts.push(Token { seq: first_conflict, ..first });
@@ -443,6 +444,7 @@ impl Tokens {
         if let Some(Session { pending, queues, .. }) = self.sessions.get_mut(&token.session)
             && let Some(known) = pending.get(&token.seq)
         {
+            mark!("a view change requeues an append");
             let queue = queues.queue_mut(known.color);
             queue.insert(token.seq);
             queue.watermark = queue.watermark.min(token.seq - 1);
@@ -483,7 +485,7 @@ impl Tokens {
 
     /// The members that lack a token which they can pull from a member that is not `stalled`.
     pub(super) fn lacking(&self, stalled: MemberSet) -> MemberSet {
-        let oldest = self.incomplete.iter().take(MAX_SCANNED).filter_map(|(_, token)| self.awaited(*token));
+        let oldest = self.incomplete.iter().take(limit!(MAX_SCANNED)).filter_map(|(_, token)| self.awaited(*token));
         oldest
             .filter(|late| !late.holders.is_subset(stalled))
             .fold(MemberSet::default(), |all, late| all | late.lacking)
@@ -531,7 +533,7 @@ impl Tokens {
     /// once in [`DELAYS_PER_RETRY`] delays, so that a slow member's backlog does not keep growing.
     pub(super) fn take_late(&mut self, now: Time) -> Vec<LateToken> {
         let mut list = Vec::new();
-        let are_few = self.incomplete.len() <= MAX_SCANNED;
+        let are_few = self.incomplete.len() <= limit!(MAX_SCANNED);
         let mut seen = FxHashSet::default();
         while let Some((_, token)) = self.incomplete.pop_front_if(|(deadline, _)| *deadline <= now) {
             if let Some(late) = self.awaited(token)

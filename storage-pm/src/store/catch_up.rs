@@ -9,7 +9,7 @@ use std::sync::Arc;
 #[cfg(doc)]
 use flexlog_protocol::media::LogStore;
 use flexlog_protocol::media::{Device, StoreError};
-use flexlog_protocol::{Append, Assign, Body, Color, Entry, Lsn, Record, SeqNum, Token};
+use flexlog_protocol::{Append, Assign, Body, Color, Entry, Lsn, Record, SeqNum, Token, mark};
 
 use super::{ReplicaStore, StagedAt};
 use crate::codec::{self, STAGED_META, StagedMeta, TRUNCATE, Truncate, Truncation};
@@ -58,6 +58,7 @@ impl<D: Device> ReplicaStore<D> {
         self.log.segments.truncate(upto);
         for entry in entries.iter().rev() {
             if let Body::Assign(assigns) = &entry.body {
+                mark!("numbered appends are truncated");
                 assigns.iter().rev().for_each(|assign| self.unassign(assign, entry.lsn));
             }
         }
@@ -91,6 +92,7 @@ impl<D: Device> ReplicaStore<D> {
             let body_len = self.header_at(entry).map_or(0, |header| header.body_len.min(self.log.capacity() as u32));
             self.note_staged(token, StagedAt::new(entry, assign.color, assign.records, body_len as usize));
             if !tags.is_empty() || self.is_marked_at(entry) {
+                mark!("a truncated append has tags or a condition");
                 self.marked.insert(token, tags);
             }
         }

@@ -4,8 +4,8 @@
 //! damaged record must be repaired before its segment can move. In the smallest areas these writes may not fit. No trim
 //! and no restart would help then.
 
-use flexlog_protocol::Time;
 use flexlog_protocol::media::{Device, StoreError};
+use flexlog_protocol::{Time, mark};
 use tracing::warn;
 
 use super::ReplicaStore;
@@ -90,6 +90,7 @@ impl<D: Device> ReplicaStore<D> {
     fn add_extra_segment(&mut self) -> Result<bool, StoreError> {
         let has_grown = self.log.add_segment()?;
         if has_grown {
+            mark!("an area grows beyond its limit");
             warn!(
                 area = self.log.what,
                 bytes = self.log.device.len(),

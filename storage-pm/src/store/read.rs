@@ -7,7 +7,7 @@ use std::ops::Range;
 
 use bytes::Bytes;
 use flexlog_protocol::media::{Device, LaterRead, Query, ReadError, Reading};
-use flexlog_protocol::{Append, Color, Record, SeqNum, Tag, Token};
+use flexlog_protocol::{Append, Color, Record, SeqNum, Tag, Token, limit};
 
 use super::ReplicaStore;
 use crate::codec::{self, STAGED_META, StagedMeta, decode_record};
@@ -137,7 +137,7 @@ impl<D: Device> ReplicaStore<D> {
             }
             // Most appends have one record, so only the second one starts a search for more.
             let Some((_, loc)) = in_area.filter(|(first, loc)| *first == number && loc.index() > 0) else { continue };
-            let most = BATCH_RECORDS.min(max_records - count);
+            let most = limit!(BATCH_RECORDS).min(max_records - count);
             let following = color_index.map_or(0, |index| index.count_following(loc, next, upto, most));
             if following > 0 && bytes < max_bytes {
                 let limit = (following, BATCH_BYTES.min(max_bytes - bytes));

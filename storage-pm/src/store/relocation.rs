@@ -6,8 +6,8 @@
 //! Relocation is the first step of a checkpoint, which then frees the old segment. It writes an ordinary `Staged`
 //! entry. Recovery keeps the last such entry of a token, so a crash at any point leaves the append staged once.
 
-use flexlog_protocol::Lsn;
 use flexlog_protocol::media::{Device, StoreError};
+use flexlog_protocol::{Lsn, mark};
 use tracing::error;
 
 use super::{ReplicaStore, StagedAt};
@@ -37,6 +37,7 @@ impl<D: Device> ReplicaStore<D> {
     /// Relocates the staged appends of every [relocatable](Self::relocatable) segment.
     pub(super) fn relocate_staged(&mut self, upto: Lsn) -> Result<(), StoreError> {
         while let Some(slot) = self.relocatable(upto) {
+            mark!("staged appends are relocated");
             self.relocate_from(slot)?;
         }
         Ok(())

@@ -3,9 +3,10 @@
 //! They pin no segment and do not move to SSD files. They stay readable until their segment is freed, because a learner
 //! may still ask for them. Readers never see them, whichever members have them.
 
+use flexlog_planted::planted_bug;
 use flexlog_protocol::holes::NumberSet;
 use flexlog_protocol::media::{Device, StoreError};
-use flexlog_protocol::{Assign, Body, Color, SeqNum};
+use flexlog_protocol::{Assign, Body, Color, SeqNum, limit, mark};
 
 use super::ReplicaStore;
 use crate::index::Loc;
@@ -35,7 +36,7 @@ impl<D: Device> ReplicaStore<D> {
     /// omitted.
     pub(super) fn apply_removals(&mut self) {
         let durable = self.log.durable();
-        let mut budget = RECORDS_PER_STEP;
+        let mut budget = limit!(RECORDS_PER_STEP);
         while let Some((address, removal)) = self.pending_removals.pop_front_if(|(address, _)| *address <= durable) {
             // The area comes first: records that move meanwhile are then found in their files.
             if let Removal::Numbers { color, numbers } = &removal
@@ -73,6 +74,7 @@ impl<D: Device> ReplicaStore<D> {
             && let Some((number, loc)) = self.index.get(color).and_then(|index| index.first(from.max(run.start), end))
         {
             if *budget == 0 {
+                mark!("a removal takes several steps");
                 self.removed_upto = from;
                 return false;
             }
@@ -89,6 +91,7 @@ impl<D: Device> ReplicaStore<D> {
     /// Whether a record may be the repair of one in an SSD file. It must then stay even if it is removed: the damaged
     /// copy has no readable tags, so readers would take it for a live record.
     fn may_hide_damage(&self, color: Color, number: SeqNum) -> bool {
+        planted_bug!(RemovalUncoversDamage => return false);
         let is_repair = |loc: Loc| self.header_at(loc.entry()).is_none_or(|header| header.kind == Kind::Repaired);
         self.offload.as_ref().is_some_and(|offload| offload.tier.highest(color) >= Some(number))
             && self.index.find(color, number).is_some_and(is_repair)

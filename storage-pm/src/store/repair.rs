@@ -8,7 +8,7 @@
 #[cfg(doc)]
 use flexlog_protocol::media::LogStore;
 use flexlog_protocol::media::{Device, Query, ReadError, StoreError};
-use flexlog_protocol::{Append, Color, Record, SeqNum};
+use flexlog_protocol::{Append, Color, Record, SeqNum, mark};
 
 use super::ReplicaStore;
 use crate::codec;
@@ -54,6 +54,7 @@ impl<D: Device> ReplicaStore<D> {
             let generation = old.generation;
             self.log.segments.note_replacement(slot, generation);
         } else {
+            mark!("a record of a file is repaired");
             record.tags().iter().for_each(|tag| self.index.tag(color, number, tag));
         }
         self.log.segments.get_mut(slot).stored.add(color, Span { low: number, high: number });

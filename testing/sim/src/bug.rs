@@ -1,6 +1,9 @@
 //! Bugs of cores, engine, links and clients, planted to see that the invariants find them. Release builds have none of
 //! this.
 
+use flexlog_planted::plant;
+use flexlog_replica::planted::Bug as ReplicaBug;
+use flexlog_sequencer::planted::Bug as LeaderBug;
 use flexlog_storage_pm::planted::Bug as StoreBug;
 
 /// One of them.
@@ -207,9 +210,41 @@ pub enum Bug {
     LeadersLookAlike,
     /// A server uses its own copy of the metadata although its replica has forgotten colors since.
     StaleCopyTrusted,
+    /// Reverts 0c95b210: see [`StoreBug::RestagedCopyFreedFirst`].
+    RestagedCopyFreedFirst,
+    /// Reverts 7a6dfacf: see [`ReplicaBug::CloneGetsVoidOutcome`].
+    CloneGetsVoidOutcome,
+    /// Reverts 2f18a8a0: see [`ReplicaBug::EarlierEntriesAcknowledged`].
+    EarlierEntriesAcknowledged,
+    /// Reverts 76e16b5d: see [`ReplicaBug::FullLearnerIgnoresTrims`].
+    FullLearnerIgnoresTrims,
+    /// Reverts 61dfd8ec: see [`LeaderBug::LearnerRevivesColor`].
+    LearnerRevivesColor,
+    /// Reverts 48833d44: see [`StoreBug::RemovalUncoversDamage`].
+    RemovalUncoversDamage,
+    /// Reverts f1307374: see [`ReplicaBug::UnconfirmedMemberReportsLoss`].
+    UnconfirmedMemberReportsLoss,
+    /// Reverts 1c59393d: see [`LeaderBug::PauseRestartsTimeout`].
+    PauseRestartsTimeout,
+    /// Reverts f80ae58a: see [`LeaderBug::LateDropRevivesColor`].
+    LateDropRevivesColor,
 }
 
 impl Bug {
+    /// Bugs that the product once had. No run is configured for them, so the time to find them measures the search.
+    pub const REVERTED_FIXES: [Self; 10] = [
+        Self::RestagedCopyFreedFirst,
+        Self::CloneGetsVoidOutcome,
+        Self::EarlierEntriesAcknowledged,
+        Self::FullLearnerIgnoresTrims,
+        Self::LearnerRevivesColor,
+        Self::RemovalUncoversDamage,
+        Self::UnconfirmedMemberReportsLoss,
+        Self::PauseRestartsTimeout,
+        Self::LateDropRevivesColor,
+        Self::RestartForgetsCommit,
+    ];
+
     /// Whether its runs need removals of records.
     pub(crate) fn needs_removals(self) -> bool {
         matches!(self, Self::CheckpointLosesRemovals | Self::LearnerLosesRemovals | Self::MoveKeepsRemoved)
@@ -226,12 +261,21 @@ impl Bug {
         )
     }
 
-    /// Its switch in the store, if it is planted there.
-    pub(crate) fn in_store(self) -> Option<StoreBug> {
-        match self {
-            Self::RewriteDropsFirstLiveRecord => Some(StoreBug::RewriteDropsFirstLiveRecord),
-            Self::RewriteHidesDamage => Some(StoreBug::RewriteHidesDamage),
-            _ => None,
+    /// Turns on its switch, if it has one, and turns off any other.
+    pub(crate) fn switch_on(bug: Option<Self>) {
+        match bug {
+            Some(Self::RewriteDropsFirstLiveRecord) => plant(Some(StoreBug::RewriteDropsFirstLiveRecord)),
+            Some(Self::RewriteHidesDamage) => plant(Some(StoreBug::RewriteHidesDamage)),
+            Some(Self::RestagedCopyFreedFirst) => plant(Some(StoreBug::RestagedCopyFreedFirst)),
+            Some(Self::CloneGetsVoidOutcome) => plant(Some(ReplicaBug::CloneGetsVoidOutcome)),
+            Some(Self::EarlierEntriesAcknowledged) => plant(Some(ReplicaBug::EarlierEntriesAcknowledged)),
+            Some(Self::FullLearnerIgnoresTrims) => plant(Some(ReplicaBug::FullLearnerIgnoresTrims)),
+            Some(Self::LearnerRevivesColor) => plant(Some(LeaderBug::LearnerRevivesColor)),
+            Some(Self::RemovalUncoversDamage) => plant(Some(StoreBug::RemovalUncoversDamage)),
+            Some(Self::UnconfirmedMemberReportsLoss) => plant(Some(ReplicaBug::UnconfirmedMemberReportsLoss)),
+            Some(Self::PauseRestartsTimeout) => plant(Some(LeaderBug::PauseRestartsTimeout)),
+            Some(Self::LateDropRevivesColor) => plant(Some(LeaderBug::LateDropRevivesColor)),
+            _ => plant(bug.filter(|bug| *bug == Self::RestartForgetsCommit)),
         }
     }
 }

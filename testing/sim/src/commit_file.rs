@@ -15,11 +15,11 @@ pub(crate) struct CommitFile {
 
 impl CommitFile {
     /// Syncs and reads the file, as a server does before it starts a replica.
-    pub(crate) fn open(&mut self, bug: Option<Bug>) -> (History, Recorder) {
+    pub(crate) fn open(&mut self) -> (History, Recorder) {
         self.cached.lock().resize(BYTES, 0);
         self.durable.clone_from(&self.cached.lock());
         let mut history = History::decode(&self.durable);
-        if bug == Some(Bug::RestartForgetsCommit) {
+        if flexlog_planted::is_planted(Bug::RestartForgetsCommit) {
             history.terms.clear();
         }
         let cached = Arc::clone(&self.cached);

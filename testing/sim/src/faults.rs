@@ -181,7 +181,7 @@ impl Kind {
         // Nodes have areas of the usual size, whose segments are too small for a bulk load.
         let small_areas = small_areas && !config.nodes;
         let mut of_files = apart.fork().fork();
-        let of_rewrites = config.bug.and_then(Bug::in_store).is_some();
+        let of_rewrites = is_any(&[Bug::RewriteDropsFirstLiveRecord, Bug::RewriteHidesDamage]);
         let many_files = of_rewrites || config.many_files || is_plain && !transfers && of_files.one_in(8);
         let many_files = many_files && !small_areas && !config.nodes;
         // A move or a cut takes many round trips, with every member there.

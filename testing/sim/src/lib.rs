@@ -282,7 +282,9 @@ impl std::ops::AddAssign for Counts {
 /// Runs one seed.
 #[must_use]
 pub fn run(seed: u64, config: Config) -> Report {
-    flexlog_planted::plant(config.bug.and_then(Bug::in_store));
+    Bug::switch_on(config.bug);
+    // The run must not know of a reverted fix, so that it is the same as without it.
+    let config = Config { bug: config.bug.filter(|bug| !Bug::REVERTED_FIXES.contains(bug)), ..config };
     let mut world = World::new(seed, config);
     let violation = catch_unwind(AssertUnwindSafe(|| world.run().err())).unwrap_or_else(|panic| {
         let text = panic.downcast_ref::<String>().map(String::as_str).or(panic.downcast_ref::<&str>().copied());

@@ -394,7 +394,7 @@ impl Machine {
         let (id, sealing) = (replica_id(self.member), recovered.fence);
         let mut store = Observed::new(store, &recovered, bug);
         // Only nodes have the file here, so that the other runs cover replicas that have lost it.
-        let (history, recorder) = position.is_some().then(|| self.commit_file.open(bug)).unzip();
+        let (history, recorder) = position.is_some().then(|| self.commit_file.open()).unzip();
         let history = history.unwrap_or_default();
         history.restore_commit(&mut recovered);
         let replica =

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use flexlog_protocol::internal::PeerMessage;
 use flexlog_protocol::limits::COMPLETION_DELAY_MICROS;
-use flexlog_protocol::{Append, Assign, Color, Guard, ReplicaId, SeqNum, Token};
+use flexlog_protocol::{Append, Assign, Color, Guard, ReplicaId, SeqNum, Token, mark};
 
 use super::{Puller, Unavailable};
 use crate::io::Io;
@@ -21,6 +21,7 @@ impl Puller {
         match self.overtaken_pull(peer, &append, sessions, io) {
             Some(token) if self.last_repull.is_some_and(|(last, until)| last == token && io.now < until) => {}
             Some(token) => {
+                mark!("a pull overtakes another");
                 self.last_repull = Some((token, io.now.after(COMPLETION_DELAY_MICROS)));
                 io.send_peer(peer, PeerMessage::Pull { token });
             }
@@ -44,6 +45,7 @@ impl Puller {
             let mut numbered = runs.flat_map(Assign::each).map(|(one, _)| one).take_while(|one| one.seq < token.seq);
             let is_pulled = |one: &Token| self.requested.contains_key(one) && !self.forgotten.contains(one);
             if let Some(one) = numbered.find(|one| is_missing(one) && is_pulled(one)) {
+                mark!("a pull overtakes a numbered append");
                 return Some(one);
             }
         }
@@ -78,6 +80,7 @@ impl Puller {
         }
         let nth = |run: &Assign| token.seq.checked_sub(run.token.seq).filter(|_| run.token.session == token.session);
         if let Some((_, color, from, upto)) = self.find_missing(sessions, nth) {
+            mark!("an append is pulled by number");
             self.forgotten.extend(self.requested.contains_key(&token).then_some(token));
             io.send_peer(peer, PeerMessage::CopyRead { copy: CopyPurpose::Pull.id(0), color, from, upto });
         }
@@ -106,6 +109,7 @@ impl Puller {
         };
         self.verifier.confirm(token);
         if local.is_some_and(|slot| slot.identity.matches(Identity::of(&append))) {
+            mark!("a doubted append is confirmed");
             self.unblock(state, io);
             return Ok(None);
         }

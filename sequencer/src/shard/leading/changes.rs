@@ -6,7 +6,7 @@ use std::cmp::Reverse;
 use flexlog_protocol::fast_path::PROBE_ROUND;
 use flexlog_protocol::internal::ToMember;
 use flexlog_protocol::peer::SealReport;
-use flexlog_protocol::{Assign, Body, Lsn, ReplicaId};
+use flexlog_protocol::{Assign, Body, Lsn, ReplicaId, limit, mark};
 
 use super::{Leading, Stage};
 use crate::shard::context::Context;
@@ -40,6 +40,7 @@ impl Leading {
         let keeps_records = gone.is_empty() || self.is_held_by(members - gone);
         let keeps_records = keeps_records && self.log.recovered_held_by(members - gone);
         if keeps_records && cx.propose(cx.views.without(gone)) {
+            mark!("a member is dropped");
             cx.views.quarantine(cx.now, gone & slow);
             cx.views.count_relapses(cx.now, cx.detector.lagging(), cx.detector.timeout);
         }
@@ -48,10 +49,12 @@ impl Leading {
         // remaining members and recovers from them: they have every acknowledged record.
         let is_blocked = !cx.views.is_changing() && (!keeps_records || !self.serves());
         if is_blocked && cx.views.has_spare() && cx.detector.is_reclaim_due(cx.now) {
+            mark!("a blocked leader gives up");
             self.request_reclaim(cx);
         }
 
         if cx.views.learner_is_late(cx.now, cx.detector.adaptive_timeout(None)) {
+            mark!("a learner is late");
             self.abort_learner(cx);
         }
         if self.serves()
@@ -75,6 +78,7 @@ impl Leading {
     /// The next leader does not find that entry, since no member can have accepted it.
     fn check_records_exist(&mut self, cx: &mut Context) {
         if !cx.fast_path.capable.is_empty() && !self.is_held_by(cx.views.in_force()) {
+            mark!("no member has a numbered append");
             self.request_reclaim(cx);
         }
     }
@@ -91,9 +95,11 @@ impl Leading {
         if cx.decide(outcome) {
             let new_view = self.log.append(Body::NewView(cx.views.view().clone()));
             if !self.serves() {
+                mark!("the view changes during recovery");
                 self.stage = Stage::Recovering(new_view);
             }
         } else {
+            mark!("a view change is refused");
             // Otherwise the shard would stall each time the learner has caught up.
             self.abort_learner(cx);
         }
@@ -154,6 +160,7 @@ impl Leading {
     /// Drops a member that lacks entries which it had acknowledged. If too few would remain, a new leader has it copy
     /// them: this leader may have counted its acknowledgement towards a commit.
     fn expel(&mut self, cx: &mut Context, slot: usize, last: Lsn) {
+        mark!("a member is expelled");
         let member = cx.views.id(slot);
         let commit = self.log.commit();
         let lost = StopReason::Lost { member, last, commit };
@@ -221,11 +228,15 @@ impl Leading {
         let Some(slot) = cx.views.learner().filter(|_| !cx.views.is_changing()) else { return };
         let acked = self.log.acked(slot);
         let last = self.log.last();
-        if cx.views.step() == Some(LearnerStep::Following) && last.0.saturating_sub(acked.0) <= MAX_CATCH_UP_ENTRIES {
+        if cx.views.step() == Some(LearnerStep::Following)
+            && last.0.saturating_sub(acked.0) <= limit!(MAX_CATCH_UP_ENTRIES)
+        {
+            mark!("writes pause for a learner");
             self.log.stop_retaining();
             cx.views.set_step(LearnerStep::CatchingUp(cx.now.after(cx.detector.adaptive_timeout(None))));
         }
         if cx.views.writes_paused() && self.log.is_sent() && acked == last {
+            mark!("a learner is proposed");
             cx.propose(cx.views.with_learner(MemberSet::default()));
         }
     }

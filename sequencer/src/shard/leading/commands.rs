@@ -7,10 +7,11 @@
 
 use std::collections::BTreeMap;
 
+use flexlog_planted::planted_bug;
 use flexlog_protocol::internal::ToMember;
 use flexlog_protocol::peer::{Range, Staged};
 use flexlog_protocol::transfer::{Command, Finish, HOLD_MICROS, Phase, PhaseChange, Placement};
-use flexlog_protocol::{Body, Color, Lsn, Note, Time, Token};
+use flexlog_protocol::{Body, Color, Lsn, Note, Time, Token, mark};
 use rustc_hash::FxHashMap;
 
 use super::Leading;
@@ -149,6 +150,7 @@ impl Leading {
             if let Some(numbers) = numbers {
                 self.numbering.import(&mut self.log, token, color, numbers);
             } else {
+                mark!("an import is out of place");
                 self.tokens.abandon(token);
                 cx.broadcast(&ToMember::Conflict { token });
             }
@@ -177,6 +179,7 @@ impl Leading {
             Command::Snapshot { id, .. } if self.commands.hold.is_none_or(|(held, _)| held != *id) => false,
             // Another shard may already have a later number of a wide color whose request is in flight.
             Command::Snapshot { .. } if self.numbering.requests.is_any_in_flight(Color::is_wide) => {
+                mark!("a snapshot waits for a wide color");
                 return Verdict::Wait;
             }
             Command::Snapshot { .. } => true,
@@ -198,6 +201,7 @@ impl Leading {
             (Importing, Importing) | (Open | Closing | Closed, Open) | (Closed, Closed) => true,
             (Open, Closed) if order.is_some_and(|order| order.is_eq()) => false,
             (Open, Closed) => {
+                mark!("a color begins to close");
                 self.write(Time::default(), Command::Enter(PhaseChange { phase: Closing, ..wanted }));
                 return Verdict::Wait;
             }
@@ -229,6 +233,9 @@ impl Leading {
             self.tokens.abandon_color(change.color);
             self.numbering.forget(change.color);
         } else if let Some(change) = change.filter(|change| self.commands.is_forgotten(change.color)) {
+            mark!("a forgotten color is dropped again");
+            planted_bug!(LateDropRevivesColor => self.commands.phases.insert(change.color, (change, lsn)));
+            planted_bug!(LateDropRevivesColor => return);
             // A repeated drop must be answered, but brings the color's state back at the members.
             self.write(now, Command::Enter(PhaseChange::forget(change.color)));
         } else if let Some(change) = change {

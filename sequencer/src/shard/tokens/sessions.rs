@@ -1,7 +1,7 @@
 //! Opens and closes sessions. No step visits all of them.
 
 use flexlog_protocol::limits::{SESSION_IDLE_MICROS, SESSION_SPARE_MICROS};
-use flexlog_protocol::{SessionId, Time};
+use flexlog_protocol::{SessionId, Time, limit, mark};
 use uuid::Uuid;
 
 use super::{Session, Tokens};
@@ -75,7 +75,7 @@ impl Tokens {
     }
 
     fn idle_micros(&self) -> u64 {
-        if self.sessions.len() > MANY_SESSIONS { SESSION_SPARE_MICROS } else { SESSION_IDLE_MICROS }
+        if self.sessions.len() > limit!(MANY_SESSIONS) { SESSION_SPARE_MICROS } else { SESSION_IDLE_MICROS }
     }
 
     pub(super) fn next_expiry(&self) -> Option<Time> {
@@ -89,7 +89,7 @@ impl Tokens {
         if self.next_expiry().is_none_or(|at| now < at) {
             return idle;
         }
-        for _ in 0..limit.min(MAX_SWEPT) {
+        for _ in 0..limit.min(limit!(MAX_SWEPT)) {
             let micros = self.idle_micros();
             let Some(&(used, id)) = self.by_use.first().filter(|(used, _)| used.after(micros) <= now) else { break };
             self.by_use.remove(&(used, id));
@@ -98,6 +98,7 @@ impl Tokens {
                 session.last_used = now;
             }
             if session.last_used.after(micros) <= now {
+                mark!("an idle session is closed");
                 self.remove(id);
                 idle.push(id);
             } else {

@@ -310,6 +310,7 @@ mod tests {
     #[test]
     fn planted_bugs_are_caught() {
         for bug in [Bug::RestartForgetsCommit, Bug::LeadersLookAlike] {
+            Bug::switch_on(Some(bug));
             let mut violations = (1..=300).filter_map(|seed| play(Chooser::new(seed), Some(bug)).err());
             assert!(violations.any(|found| found.invariant == Invariant::CommitsAreNotDiscarded), "{bug:?}");
         }

@@ -102,6 +102,16 @@ fn broken_by(bug: Bug) -> &'static [Invariant] {
         | Bug::LeadersLookAlike
         | Bug::ClaimsOnOwnEvidence
         | Bug::ProcessIdChanges => &[],
+        // `flexlog-sim --reverted` searches for these.
+        Bug::RestagedCopyFreedFirst
+        | Bug::CloneGetsVoidOutcome
+        | Bug::EarlierEntriesAcknowledged
+        | Bug::FullLearnerIgnoresTrims
+        | Bug::LearnerRevivesColor
+        | Bug::RemovalUncoversDamage
+        | Bug::UnconfirmedMemberReportsLoss
+        | Bug::PauseRestartsTimeout
+        | Bug::LateDropRevivesColor => &[],
         Bug::CutWithoutHold => &[I::CutsAreConsistent],
         // A mover reads from snapshots too, but what it misses is trimmed by the end.
         Bug::TrimsNotDeferred => &[I::CutsAreConsistent],
