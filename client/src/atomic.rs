@@ -14,7 +14,7 @@ use flexlog_protocol::{Condition, Guard, Note, Record, RecordError, SeqNum, Shar
 use crate::core::coordinator::{Step, Together, TogetherFailure};
 use crate::core::moves::ColorLocation;
 use crate::core::{AppendFailure, To};
-use crate::error::{NoAnswer, is_transient, is_transient_refusal, stopped};
+use crate::error::{CallError, NoAnswer, is_transient, is_transient_refusal, stopped};
 use crate::log::{Log, check_bounds, numbers_of};
 use crate::shell::{Client, Handle, Submission, is_missing, join};
 
@@ -48,8 +48,8 @@ pub enum AtomicAppendError {
         /// The reason.
         why: AppendRefusal,
     },
-    /// No session could be opened at a color's shard.
-    #[error("nothing was appended, as color '{color}' at {address} opened no session: {why}")]
+    /// A color's shard opened no session, or has no slot for the decision.
+    #[error("nothing was appended, as the shard of color '{color}' at {address} refused it: {why}")]
     NoSession {
         /// The color's name.
         color: String,
@@ -218,7 +218,10 @@ async fn run(handle: Handle, mut parts: Vec<Part>, reply: oneshot::Sender<Outcom
                 Step::Decide { commit } => {
                     let until = if reply.is_some() { deadline } else { handle.deadline() };
                     let note = Note::Decide { decision, commit };
-                    together.decided(handle.note(until, decision.shard, note).await.ok());
+                    match handle.note(until, decision.shard, note).await {
+                        Err(CallError::Failed(why @ Failure::TooMany(_))) => together.refused(why),
+                        recorded => together.decided(recorded.ok()),
+                    }
                 }
                 // Colors on the decision's shard are resolved by the decision itself.
                 Step::Resolve { commit } => {
@@ -227,7 +230,7 @@ async fn run(handle: Handle, mut parts: Vec<Part>, reply: oneshot::Sender<Outcom
                 }
                 Step::Abort => together.resolved(resolve(&handle, parts.iter(), decision, false).await),
                 Step::Forget => {
-                    // If this fails, the shard merely keeps the decision.
+                    // If this fails, a server forgets the decision later.
                     let _ = handle.note(handle.deadline(), decision.shard, Note::Forget { decision }).await;
                     return;
                 }

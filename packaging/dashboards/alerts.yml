@@ -15,13 +15,13 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} is not ready. Its /ready says why."
       - alert: FlexLogBroken
-        expr: flexlog_problem{reason=~"stuck|sync_stuck|stalled|no_leader|full|storage_failed|cut_off|expiring|diverged"} == 1
+        expr: flexlog_problem{reason=~"stuck|sync_stuck|stalled|no_leader|full|decisions_full|storage_failed|cut_off|expiring|diverged"} == 1
         for: 1m
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.process }} reports {{ $labels.reason }}. /health at {{ $labels.instance }} says what to do."
       - alert: FlexLogNeedsAttention
-        expr: flexlog_problem{reason=~"nearly_full|filling|slow_replica|peer_away|link_down|metadata_away|certificate"} == 1
+        expr: flexlog_problem{reason=~"nearly_full|many_decisions|filling|slow_replica|peer_away|link_down|metadata_away|certificate"} == 1
         for: 5m
         labels: {severity: warning}
         annotations:

@@ -56,6 +56,9 @@ struct StateBytes {
     waiting: Vec<PendingRangeBytes>,
     #[prost(message, repeated, tag = "10")]
     decisions: Vec<DecisionBytes>,
+    /// See [`Decisions::forgotten_upto`]. Older releases ignore it.
+    #[prost(bytes = "vec", optional, tag = "15")]
+    forgotten_upto: Option<Vec<u8>>,
     /// For each color that has had a change of phase, the command that would repeat it.
     #[prost(bytes = "vec", repeated, tag = "11")]
     phases: Vec<Vec<u8>>,
@@ -237,6 +240,7 @@ fn encode_head(state: &State, version: u32, leaders: Vec<u64>) -> StateBytes {
         runs,
         waiting: undecided.list().map(pending).collect(),
         decisions: decisions.list().map(decided).collect(),
+        forgotten_upto: decisions.forgotten_upto.map(|decision| decision.to_bytes().to_vec()),
         phases: phases.list().into_iter().map(|change| Command::Enter(change).to_vec()).collect(),
         leaders,
         is_trimmed_ahead: *is_trimmed_ahead,
@@ -399,8 +403,8 @@ fn from_parts(upto: Lsn, state: StateBytes, tags: Tags, mut packed: PackedHoles)
     let undecided =
         Undecided::restore(state.waiting.into_iter().map(pending).collect::<Result<Vec<_>, RestoreError>>()?);
     let decided = |bytes: DecisionBytes| Ok((decision(&bytes.decision)?, bytes.commit));
-    let decisions =
-        Decisions::restore(state.decisions.into_iter().map(decided).collect::<Result<Vec<_>, RestoreError>>()?);
+    let outcomes = state.decisions.into_iter().map(decided).collect::<Result<Vec<_>, RestoreError>>()?;
+    let decisions = Decisions::restore(outcomes, state.forgotten_upto.as_deref().map(decision).transpose()?);
     let (pairs, odd) = state.runs.as_chunks::<2>();
     let runs: Vec<LogEnd> = pairs.iter().map(|[epoch, last]| (Epoch(*epoch as u32), Lsn(*last))).collect();
     if !odd.is_empty() || runs.last().is_some_and(|(_, last)| *last != upto) {

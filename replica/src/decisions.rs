@@ -7,10 +7,12 @@
 //! `docs/internals/streams.md` describes the client's side.
 //!
 //! An abort is forgotten with the session in its token, since unknown decisions of a closed session are treated as
-//! aborted. A commit is kept until a client confirms that all colors have recorded it.
+//! aborted. A commit is kept until all colors have recorded it, as its client or a server confirms.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Bound;
 
+use flexlog_planted::planted_bug;
 use flexlog_protocol::limits::MAX_DECISIONS;
 use flexlog_protocol::peer::Range;
 use flexlog_protocol::{Color, SeqNum, SessionId, Time, Token};
@@ -109,6 +111,12 @@ impl Undecided {
         colors
     }
 
+    /// The decision and color of each range, ascending from above `after`.
+    pub(crate) fn parts(&self, after: Option<(Token, Color)>) -> impl Iterator<Item = (Token, Color)> {
+        let from = after.map_or(Bound::Unbounded, |(token, color)| Bound::Excluded((token, (color, SeqNum::MAX))));
+        self.by_decision.range((from, Bound::Unbounded)).map(|(decision, (color, _))| (*decision, *color))
+    }
+
     /// Removes the ranges of `color` that wait for this decision. Returns the first number and length of each.
     pub(crate) fn resolve(&mut self, color: Color, decision: Token) -> Vec<(SeqNum, u32)> {
         let of_color = (decision, (color, SeqNum::MIN))..=(decision, (color, SeqNum::MAX));
@@ -164,11 +172,13 @@ impl Undecided {
 pub(crate) struct Decisions {
     commits: BTreeSet<Token>,
     aborts: BTreeSet<Token>,
+    /// The highest commit that was forgotten after its session had closed. Its client may not know of it.
+    pub(crate) forgotten_upto: Option<Token>,
 }
 
 impl Decisions {
-    pub(crate) fn restore(list: impl IntoIterator<Item = (Token, bool)>) -> Self {
-        let mut decisions = Self::default();
+    pub(crate) fn restore(list: impl IntoIterator<Item = (Token, bool)>, forgotten_upto: Option<Token>) -> Self {
+        let mut decisions = Self { forgotten_upto, ..Self::default() };
         for (decision, commit) in list {
             decisions.decide(decision, commit, true);
         }
@@ -180,16 +190,30 @@ impl Decisions {
         self.commits.iter().map(|it| (*it, true)).chain(self.aborts.iter().map(|it| (*it, false)))
     }
 
-    /// Whether the limit on decisions with this outcome is reached. Stored aborts never cause a commit to be refused.
-    pub(crate) fn is_full(&self, commit: bool) -> bool {
-        let stored = if commit { &self.commits } else { &self.aborts };
-        stored.len() >= MAX_DECISIONS
+    /// The number of decisions with this outcome.
+    pub(crate) fn count(&self, commit: bool) -> usize {
+        if commit { self.commits.len() } else { self.aborts.len() }
+    }
+
+    fn contains(&self, decision: Token) -> bool {
+        self.commits.contains(&decision) || self.aborts.contains(&decision)
+    }
+
+    /// Whether [`Self::decide`] needs a slot, and none is free. Each outcome has its own slots.
+    pub(crate) fn lacks_slot(&self, decision: Token, commit: bool, is_open: bool) -> bool {
+        is_open && !self.contains(decision) && self.count(commit) >= MAX_DECISIONS
+    }
+
+    /// Whether a decision of a closed session may have been a commit, although it is not stored.
+    pub(crate) fn may_be_forgotten(&self, decision: Token) -> bool {
+        planted_bug!(ForgottenCommitIsAborted => return false);
+        Some(decision) <= self.forgotten_upto && !self.contains(decision)
     }
 
     /// Records an outcome unless there is one, and returns the final outcome. `is_open` says whether the decision's
     /// session is open.
     pub(crate) fn decide(&mut self, decision: Token, commit: bool, is_open: bool) -> bool {
-        if is_open && !self.commits.contains(&decision) && !self.aborts.contains(&decision) {
+        if is_open && !self.contains(decision) {
             let stored = if commit { &mut self.commits } else { &mut self.aborts };
             stored.insert(decision);
         }
@@ -197,13 +221,17 @@ impl Decisions {
     }
 
     /// Forgets a commit that all colors have recorded. An abort is kept while its client may still try to commit.
-    pub(crate) fn forget(&mut self, decision: Token) {
-        self.commits.remove(&decision);
+    pub(crate) fn forget(&mut self, decision: Token, is_open: bool) {
+        if self.commits.remove(&decision) && !is_open {
+            self.forgotten_upto = self.forgotten_upto.max(Some(decision));
+        }
     }
 
     /// Forgets the aborts of a closed session.
     pub(crate) fn close(&mut self, session: SessionId) {
-        self.aborts.retain(|decision| decision.session != session);
+        let Some(&Token { shard, .. }) = self.aborts.first() else { return };
+        let of_session = Token { shard, session, seq: 0 }..=Token { shard, session, seq: u64::MAX };
+        self.aborts.extract_if(of_session, |_| true).for_each(drop);
     }
 }
 
@@ -229,14 +257,14 @@ mod tests {
         assert!(decisions.decide(decision(2, 1), false, true));
         assert!(!decisions.decide(decision(2, 2), false, true));
         assert!(!decisions.decide(decision(2, 2), true, true));
-        decisions.forget(decision(2, 2));
+        decisions.forget(decision(2, 2), true);
         assert!(!decisions.decide(decision(2, 2), true, true), "an abort outlasts a late commit");
         decisions.close(decision(2, 0).session);
         assert!(decisions.decide(decision(2, 1), false, false), "a commit is kept");
         assert_eq!(decisions.list().collect::<Vec<_>>(), [(decision(2, 1), true)]);
         assert!(!decisions.decide(decision(2, 3), true, false), "a closed session cannot commit");
         assert!(!decisions.decide(decision(2, 2), true, false));
-        decisions.forget(decision(2, 1));
+        decisions.forget(decision(2, 1), false);
         assert_eq!(decisions.list().count(), 0);
     }
 
@@ -293,10 +321,15 @@ mod tests {
 
     #[test]
     fn each_outcome_has_its_own_limit() {
-        let mut decisions = Decisions::restore((1..MAX_DECISIONS as u64).map(|seq| (decision(2, seq), false)));
+        let mut decisions = Decisions::restore((1..MAX_DECISIONS as u64).map(|seq| (decision(2, seq), false)), None);
         decisions.decide(decision(3, 0), true, true);
-        assert!(!decisions.is_full(false));
+        assert!(!decisions.lacks_slot(decision(3, 1), false, true));
         decisions.decide(decision(3, 1), false, true);
-        assert!(decisions.is_full(false) && !decisions.is_full(true));
+        let lacks = |seq, commit, is_open| decisions.lacks_slot(decision(3, seq), commit, is_open);
+        assert!(lacks(2, false, true) && !lacks(2, true, true));
+        assert!(!lacks(0, false, true) && !lacks(1, false, true), "a reader learns a stored outcome");
+        assert!(!lacks(2, false, false), "the abort of a closed session is not stored");
+        decisions.close(decision(2, 0).session);
+        assert_eq!((decisions.count(true), decisions.count(false)), (1, 1));
     }
 }

@@ -7,6 +7,7 @@
 
 mod buffering;
 mod commit;
+mod decision_slots;
 mod divergence;
 mod following;
 mod learning;

@@ -4,6 +4,8 @@
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub enum Bug {
+    /// A client that repeats a commit after a server has forgotten it is told of an abort.
+    ForgottenCommitIsAborted,
     /// A clone's append counts as the retry of a void append with the same condition.
     CloneGetsVoidOutcome,
     /// An earlier leader's entries are acknowledged before their commit.

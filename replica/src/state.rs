@@ -306,12 +306,24 @@ impl State {
         has_moved
     }
 
+    /// Whether the session that names a decision is open.
+    pub(crate) fn is_session_open(&self, decision: Token) -> bool {
+        self.sessions.open.contains_key(&decision.session)
+    }
+
+    /// Whether a note may repeat a commit that a server has forgotten. A pending part proves that there was none.
+    pub(crate) fn may_repeat_forgotten_commit(&self, note: &Note) -> bool {
+        let Note::Decide { decision, commit: true } = *note else { return false };
+        !self.is_session_open(decision)
+            && self.decisions.may_be_forgotten(decision)
+            && self.undecided.colors_of(decision).is_empty()
+    }
+
     /// Applies a committed note. Returns the outcome for its clients, and the affected colors.
     pub(crate) fn commit_note(&mut self, note: &Note, io: &mut Io) -> (bool, Vec<Color>) {
         match note {
             Note::Decide { decision, commit } => {
-                let is_open = self.sessions.open.contains_key(&decision.session);
-                let commit = self.decisions.decide(*decision, *commit, is_open);
+                let commit = self.decisions.decide(*decision, *commit, self.is_session_open(*decision));
                 // The colors of this shard need no note of their own.
                 let colors = self.undecided.colors_of(*decision);
                 colors.iter().for_each(|color| self.resolve(*color, *decision, commit, io));
@@ -322,7 +334,7 @@ impl State {
                 (true, vec![*color])
             }
             Note::Forget { decision } => {
-                self.decisions.forget(*decision);
+                self.decisions.forget(*decision, self.is_session_open(*decision));
                 (true, Vec::new())
             }
             Note::TrimTag { color, tag, upto, .. } => {

@@ -14,6 +14,7 @@
 //! The outcome is known as soon as the decision is. Step 3 only saves readers from asking for the decision themselves.
 
 use flexlog_protocol::SeqNum;
+use flexlog_protocol::api::Failure;
 
 use super::AppendFailure;
 
@@ -56,6 +57,8 @@ pub struct Together {
     numbers: Vec<Option<SeqNum>>,
     step: Step,
     outcome: Option<Result<Vec<SeqNum>, TogetherFailure>>,
+    /// Why the commit was refused, if it was.
+    refusal: Option<Failure>,
 }
 
 impl Together {
@@ -65,10 +68,10 @@ impl Together {
         let numbers = parts.iter().map(|part| part.as_ref().ok().copied()).collect();
         let failed = parts.into_iter().enumerate().find_map(|(part, outcome)| Some((part, outcome.err()?)));
         match failed {
-            None => Self { numbers, step: Step::Decide { commit: true }, outcome: None },
+            None => Self { numbers, step: Step::Decide { commit: true }, outcome: None, refusal: None },
             Some((part, why)) => {
                 let outcome = Some(Err(TogetherFailure::Part(part, why)));
-                Self { numbers, step: Step::Abort, outcome }
+                Self { numbers, step: Step::Abort, outcome, refusal: None }
             }
         }
     }
@@ -90,7 +93,10 @@ impl Together {
         let Step::Decide { commit: asked } = self.step else { return };
         let outcome = match recorded {
             Some(true) => Ok(self.numbers.iter().flatten().copied().collect()),
-            Some(false) => Err(TogetherFailure::Aborted),
+            Some(false) => match self.refusal.take() {
+                Some(why) => Err(TogetherFailure::Part(0, AppendFailure::NoSession(why))),
+                None => Err(TogetherFailure::Aborted),
+            },
             // The commit may or may not be recorded. Proposing an abort forces a decision, and returns it.
             None if asked => return self.step = Step::Decide { commit: false },
             None => Err(TogetherFailure::Unknown),
@@ -98,6 +104,12 @@ impl Together {
         // An outcome never changes once it is set.
         self.outcome.get_or_insert(outcome);
         self.step = recorded.map_or(Step::Nothing, |commit| Step::Resolve { commit });
+    }
+
+    /// Reports that a member has refused the proposal. Another member may have accepted an earlier copy of it.
+    pub fn refused(&mut self, why: Failure) {
+        self.refusal = Some(why);
+        self.decided(None);
     }
 
     /// The caller stops waiting. The remaining steps still run.

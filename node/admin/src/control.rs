@@ -113,6 +113,12 @@ pub enum Control {
     Ages {
         after: Option<Color>,
     },
+    /// Replies with the next pending parts of atomic appends at a member of the shard, and with none after the last.
+    /// Each is the bytes of its decision's token, and its color.
+    PendingParts {
+        shard: ShardId,
+        after: Option<([u8; 24], Color)>,
+    },
 
     // Kafka's topics.
     /// Replies with an optional [`TopicRecord`], like a lookup.
@@ -210,6 +216,7 @@ impl Control {
             | Self::Includes { .. }
             | Self::CanForget
             | Self::Ages { .. }
+            | Self::PendingParts { .. }
             | Self::CreateTopic { .. }
             | Self::ChangeTopic { .. }
             | Self::DeleteTopic(_) => (Right::Admin, "manage"),

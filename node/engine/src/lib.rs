@@ -34,6 +34,8 @@ use flexlog_replica::{ConnId, Fetch};
 use flexlog_sequencer::{Sequencer, ShardLeader, ViewOutcome, internal as leader, tree};
 
 #[doc(hidden)]
+pub mod abandoned;
+#[doc(hidden)]
 pub mod access;
 mod answers;
 mod appends;

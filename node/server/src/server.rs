@@ -10,6 +10,7 @@
 //! A node, or a process with several shards or replicas, runs one server for each, on its own thread. To its peers, and
 //! in these modules, each such server counts as a process.
 
+mod abandoned;
 mod access;
 mod ages;
 mod catalog;
@@ -17,6 +18,7 @@ mod compaction;
 mod connections;
 mod control;
 mod creation;
+mod decisions;
 mod deletion;
 mod dialer;
 mod driver;
@@ -69,9 +71,10 @@ use flexlog_tree_config::{ColorRecord, Metadata, Revision};
 use tokio::sync::watch;
 use tokio::task::{JoinHandle, spawn_local};
 
+use self::abandoned::SweepTask;
 #[cfg(feature = "raft")]
 pub(crate) use self::access::is_process_name;
-use self::access::{Decisions, Origin, RequestFilter, Rights};
+use self::access::{Origin, RequestFilter, Rights};
 use self::catalog::Catalog;
 use self::compaction::Compactor;
 use self::connections::Connections;
@@ -81,6 +84,7 @@ use self::control::ControlHandler;
 #[cfg(feature = "raft")]
 pub(crate) use self::control::NodeControl;
 use self::creation::Creator;
+use self::decisions::Decisions;
 use self::deletion::Deleter;
 #[cfg(feature = "raft")]
 pub(crate) use self::dialer::Dialer;
@@ -339,6 +343,9 @@ impl Server {
             _ => FIRST_SHARD,
         });
         self.compactor.set(Some(spawn_local(compactor.run(file, self.identity.cluster, Rc::clone(lifecycle)))));
+        let serve = Self::serve_callback(Rc::downgrade(self));
+        let decisions = Decisions::new(serve, &self.identity, self.access(), catalog, mode);
+        spawn_local(SweepTask::new(decisions, driver, catalog, mode).run(Rc::clone(lifecycle)));
         let forgetter = Forgetter::new(connect(), driver, catalog, mode, holder, deleter, versions);
         spawn_local(forgetter.run(Rc::clone(lifecycle)));
     }

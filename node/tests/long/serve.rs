@@ -1,5 +1,6 @@
 //! Clusters of `flexlog serve` nodes, as real processes.
 
+mod abandoned;
 mod bootstrap;
 mod chaos;
 mod commands;

@@ -105,9 +105,10 @@ impl Replica {
                 if let Note::TrimTag { color, tag, upto, .. } = note {
                     readers.tallies.trim_tag(*color, state.tags.trim_point(*color, tag), *upto);
                 }
+                let is_known = !state.may_repeat_forgotten_commit(note);
                 let (commit, colors) = state.commit_note(note, io);
                 state.tags.commit(entry.lsn);
-                readers.notes.on_committed(note, commit, io);
+                readers.notes.on_committed(note, is_known.then_some(commit), io);
                 colors.into_iter().for_each(|color| batch.touch(color, readers));
             }
             Body::NewView(view) => {

@@ -64,8 +64,14 @@ impl ReadHandler<'_> {
             Note::TrimTag { color, tag, upto, forget } => {
                 self.query(caller, color, QueryKind::TrimTag { upto, forget }, Some(tag), 0);
             }
-            Note::Decide { commit, .. } if self.state.decisions.is_full(commit) => {
-                self.io.fail(caller, Failure::TooMany("decisions that nobody has forgotten".into()));
+            Note::Decide { decision, commit }
+                if self.state.decisions.lacks_slot(decision, commit, self.state.is_session_open(decision)) =>
+            {
+                let what = format!(
+                    "unfinished atomic appends ahead of it at shard {shard}: try again in some seconds, and if this \
+                     lasts, follow the advice of `flexlog status`"
+                );
+                self.io.fail(caller, Failure::TooMany(what));
             }
             note => self.readers.notes.request(caller, note, self.io.now.after(DEFAULT_TIMEOUT_MICROS), self.io),
         }

@@ -43,10 +43,18 @@ impl Notes {
         }
     }
 
-    pub(crate) fn on_committed(&mut self, note: &Note, commit: bool, io: &mut Io) {
+    /// Answers the requests for a note. `None` is an outcome that is no longer known.
+    pub(crate) fn on_committed(&mut self, note: &Note, outcome: Option<bool>, io: &mut Io) {
         for ((to, id), timer) in self.waiting.remove(note).unwrap_or_default() {
             self.timers.remove(&timer);
-            io.answer(to, Answer::Noted { id, commit });
+            if let Some(commit) = outcome {
+                io.answer(to, Answer::Noted { id, commit });
+            } else {
+                // Clients retry this until their deadline, and report an unknown outcome. After any other failure they
+                // would propose an abort, and take the answer for the outcome.
+                let why = "the outcome of the atomic append is no longer kept: read the end of one of its colors";
+                io.fail((to, id), Failure::NotReady(why.into()));
+            }
         }
     }
 
@@ -109,7 +117,7 @@ mod tests {
         let quarter = MAX_WAITING / 4;
         notes.expire(&mut io);
         assert_eq!((notes.next_deadline(), notes.timers.len()), (Some(Time(1)), 3 * quarter));
-        notes.on_committed(&note(1), true, &mut io);
+        notes.on_committed(&note(1), Some(true), &mut io);
         assert_eq!((notes.next_deadline(), io.out.len()), (Some(Time(2)), 1 + 2 * quarter));
         assert_eq!(notes.take_trims(Color(2)).len(), quarter);
         notes.disconnect(ConnId(3));

@@ -181,6 +181,27 @@ fn the_first_outcome_of_a_decision_is_final() {
 }
 
 #[test]
+fn a_commit_that_a_server_has_forgotten_is_never_reported_as_aborted() {
+    for with_checkpoint in [false, true] {
+        let earlier = |session| token(session, 999);
+        let (mut harness, session) = with_record_pending_on(earlier);
+        note(&mut harness, &decide(session, true));
+        harness.commit(Body::CloseSession(session));
+        assert_eq!(Vec::from_iter(harness.replica.decisions()), [(decision(session), false)]);
+        note(&mut harness, &Note::Forget { decision: decision(session) });
+
+        let mut harness = crash_and_recover(harness, with_checkpoint);
+        let late = note(&mut harness, &decide(session, true));
+        assert!(matches!(late[..], [Output::Answer { answer: Answer::Failed { why: Failure::NotReady(_), .. }, .. }]));
+        assert_eq!(note(&mut harness, &decide(session, false)), [noted(false)], "readers continue");
+        // One has a pending part, and the other is above all forgotten commits.
+        for decision in [earlier(session), token(session, 1001)] {
+            assert!(note(&mut harness, &Note::Decide { decision, commit: true }).contains(&noted(false)));
+        }
+    }
+}
+
+#[test]
 fn a_decision_resolves_the_colors_of_its_own_shard() {
     for commit in [true, false] {
         let (mut harness, session) = with_record_pending_on(decision);

@@ -1,7 +1,7 @@
 //! A member's part in moves and backups: the phases of a color, and snapshots.
 
 use flexlog_protocol::api::StagedQuery;
-use flexlog_protocol::transfer::{Ask, Command, Image, Phase, PhaseChange, Scope, ShardRequest};
+use flexlog_protocol::transfer::{Ask, Command, Image, Phase, PhaseChange, SNAPSHOT_IDLE_MICROS, Scope, ShardRequest};
 
 use super::*;
 
@@ -93,6 +93,20 @@ fn a_trim_reaches_the_store_when_the_last_snapshot_is_released() {
 }
 
 #[test]
+fn a_snapshot_ends_with_its_connection_or_when_nobody_reads_it() {
+    for (input, micros) in [(Input::Disconnected(CLIENT), 0), (Input::Tick, SNAPSHOT_IDLE_MICROS)] {
+        let (mut harness, session) = Harness::serving();
+        harness.settle(session, 1, "a", n(1, 0));
+        let slots = (1..).take_while(|id| snapshot(&mut harness, *id, false)).count() as u64;
+        let trim = Output::Trim { color: COLOR, upto: n(1, 0) };
+        assert!(!harness.commit(Body::Trim { color: COLOR, upto: n(1, 0) }).contains(&trim));
+        harness.now = harness.now.after(micros);
+        assert!(harness.step(input).contains(&trim));
+        assert!((0..slots).all(|id| snapshot(&mut harness, 100 + id, false)));
+    }
+}
+
+#[test]
 fn a_snapshot_skips_only_the_damaged_records_that_were_removed_before_it() {
     let (mut harness, session) = Harness::serving();
     harness.keeps_removed = true;
@@ -123,4 +137,31 @@ fn a_read_of_a_snapshot_fails_while_the_archive_is_unavailable() {
     let unavailable = Input::Unavailable { fetch: harness.replica.newest_fetch(), why: "no answer".into() };
     let why = Failure::NotReady("no answer".into());
     assert_eq!(harness.step(unavailable), [answer(Answer::Failed { id: 5, why })]);
+}
+
+#[test]
+fn waiting_requests_end_with_their_connection() {
+    use flexlog_protocol::Note;
+    use flexlog_protocol::internal::{self, AuxRequest};
+
+    let hold = ShardRequest { shard: SHARD, ask: Ask::Command(Command::Hold(1)) };
+    for request in [
+        internal::Request::Note { id: 5, shard: SHARD, note: Note::Forget { decision: Token::default() } },
+        internal::Request::ReleaseTags { id: 5, color: COLOR, tags: Vec::new(), upto: n(1, 0) },
+        internal::Request::Remove { id: 5, color: COLOR, ranges: vec![n(1, 0)..n(1, 1), n(1, 2)..n(1, 3)] },
+        AuxRequest::Shard(Box::new(hold)).with_id(5),
+    ] {
+        let (mut harness, _) = Harness::serving();
+        let input = crate::internal::Input::Request { from: CLIENT, request };
+        harness.replica.handle_internal(harness.now, input, &mut Vec::new());
+        assert!(harness.replica.next_deadline().is_some());
+        harness.step(Input::Disconnected(CLIENT));
+        assert_eq!(harness.replica.next_deadline(), None);
+    }
+
+    let (mut harness, _) = Harness::serving();
+    let nonce = uuid::Uuid::from_u128(99);
+    harness.ask(Request::OpenSession { id: 5, shard: SHARD, nonce });
+    harness.step(Input::Disconnected(CLIENT));
+    assert!(!harness.commit(Body::OpenSession { nonce }).iter().any(|it| matches!(it, Output::Answer { .. })));
 }

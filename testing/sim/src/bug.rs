@@ -104,6 +104,12 @@ pub enum Bug {
     DecidedAsWished,
     /// A reader is told of the next record behind what waits for a decision.
     PassesWhatWaits,
+    /// A server forgets a commit without asking the other shards for pending parts.
+    SweepAsksOnlyItsShard,
+    /// Only its client forgets a commit.
+    AbandonedCommitsStay,
+    /// See [`ReplicaBug::ForgottenCommitIsAborted`].
+    ForgottenCommitIsAborted,
     /// Who claimed a position by metadata that went back is not told of later epochs.
     BelievesOlderMetadata,
     /// A member takes an append that stands behind one of its session and color that it refused.
@@ -265,6 +271,7 @@ impl Bug {
     pub(crate) fn switch_on(bug: Option<Self>) {
         match bug {
             Some(Self::RewriteDropsFirstLiveRecord) => plant(Some(StoreBug::RewriteDropsFirstLiveRecord)),
+            Some(Self::ForgottenCommitIsAborted) => plant(Some(ReplicaBug::ForgottenCommitIsAborted)),
             Some(Self::RewriteHidesDamage) => plant(Some(StoreBug::RewriteHidesDamage)),
             Some(Self::RestagedCopyFreedFirst) => plant(Some(StoreBug::RestagedCopyFreedFirst)),
             Some(Self::CloneGetsVoidOutcome) => plant(Some(ReplicaBug::CloneGetsVoidOutcome)),

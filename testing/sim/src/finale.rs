@@ -75,6 +75,7 @@ impl World {
         self.transfers.moves.iter().try_for_each(|done| i15::goes_on_above(&self.history, done))?;
         i17::skips_nothing(&self.history, &self.transfers.recreated)?;
         self.transfers.forgotten.iter().try_for_each(|color| i21::nothing_remains(&self.machines, *color))?;
+        self.finish_sweeps()?;
         self.judge_applications()?;
         self.history.judge()?;
         self.audit_times()

@@ -192,7 +192,14 @@ impl Initiator {
 
     /// Takes an answer of a member.
     pub(crate) fn answer(&mut self, answer: &Answer, history: &mut History) -> Checked {
-        let Some(commit) = self.notes.answer(answer, history)? else { return Ok(()) };
+        let Some(commit) = self.notes.answer(answer, history)? else {
+            // The commit of a closed session may be forgotten, and then its outcome stays unknown.
+            let is_late = |multi: &mut Multi| multi.step == Step::Deciding && history.is_closed(multi.decision);
+            if matches!(answer, Answer::Failed { .. }) && self.multi.take_if(is_late).is_some() {
+                self.notes.forget_all();
+            }
+            return Ok(());
+        };
         let Some(multi) = &mut self.multi else { return Ok(()) };
         let decision = multi.decision;
         match multi.step {

@@ -4,6 +4,7 @@
 mod cutter;
 pub(crate) mod mover;
 mod recreator;
+mod sweeper;
 pub(crate) mod tool;
 
 use flexlog_protocol::limits::SESSION_IDLE_MICROS;
@@ -17,6 +18,8 @@ use tool::Tool;
 
 /// Movers have the slots below this one: an old one may go on beside a new one.
 const CUTTER: usize = 2;
+/// It takes its turns with the clients of atomic appends, in all runs.
+const SWEEPER: usize = 3;
 /// The serial of the first color that a move makes.
 const FIRST_SERIAL: u64 = 1000;
 /// The most colors that a run recreates.
@@ -68,7 +71,7 @@ pub(crate) struct Transfers {
     pub(crate) recreated: Vec<Recreated>,
     /// The colors whose tombstones were removed.
     pub(crate) forgotten: Vec<Color>,
-    pub(crate) tools: [Option<Tool>; CUTTER + 1],
+    pub(crate) tools: [Option<Tool>; SWEEPER + 1],
     /// Attempts, and names of requests and snapshots.
     last_id: u64,
     /// How often appends of the last move were refused for want of room.
@@ -96,11 +99,13 @@ impl World {
     /// trip takes so many events that no move would get far before the faults end.
     pub(crate) fn tool_options(&mut self, options: &mut Vec<(Action, u64)>) {
         use Action::{Application, Client, Initiator, PassTime, Reader};
-        if self.transfers.tools.iter().any(Option::is_some) && !self.chooser.one_in(6) {
+        if self.transfers.tools[..SWEEPER].iter().any(Option::is_some) && !self.chooser.one_in(6) {
             options.retain(|(it, _)| !matches!(it, Application(_) | Client(_) | Initiator(_) | Reader(_) | PassTime));
         }
         let weight = |tool: &Option<Tool>| if tool.as_ref().is_none_or(Tool::waits) { 1 } else { 12 };
-        options.extend(self.transfers.tools.iter().enumerate().map(|(at, tool)| (Action::Tool(at), weight(tool))));
+        options.extend(
+            self.transfers.tools[..SWEEPER].iter().enumerate().map(|(at, tool)| (Action::Tool(at), weight(tool))),
+        );
     }
 
     /// The tool in a slot goes on, or dies; or one starts there.
@@ -192,7 +197,7 @@ impl World {
     /// With the faults over, a mover brings the move that is under way to its end. Only want of room is a reason to
     /// cancel it.
     pub(crate) fn finish_transfers(&mut self) -> Checked {
-        (0..=CUTTER).for_each(|at| self.end_tool(at));
+        (0..=SWEEPER).for_each(|at| self.end_tool(at));
         if self.transfers.running().is_some() {
             self.rest().and_then(|()| self.join())?;
         }

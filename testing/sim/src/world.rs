@@ -399,7 +399,12 @@ impl World {
                 let wish = self.reader(at, Reader::act);
                 self.grant(Owner::Reader(at), wish);
             }
-            Action::Initiator(at) => self.initiator_acts(at),
+            Action::Initiator(at) => {
+                self.initiator_acts(at);
+                if !self.initiators[at].is_steady {
+                    self.sweeper_acts()?;
+                }
+            }
             Action::Application(at) => self.application_acts(at)?,
             Action::Tool(at) => self.tool_acts(at)?,
             Action::Node(step) => self.node_step(step)?,

@@ -247,13 +247,9 @@ impl Coordinator {
     /// Loads the groups whose members may all be gone, deletes unused groups, and copies old ones forward.
     async fn maintain(&self, gateway: &Gateway) {
         let (now, is_coordinated) = (unix_secs(), gateway.coordinated());
-        let has_expired = |group: &StoredGroup| {
-            let kept = if group.offsets.is_empty() { KEEP_EMPTY_SECS } else { KEEP_OFFSETS_SECS };
-            group.membership.members.is_empty() && now.saturating_sub(group.used_at) > kept
-        };
         let needs_work = |name: &str, group: &StoredGroup| {
             let is_orphaned = !group.membership.members.is_empty() && !self.live.borrow().contains_key(name);
-            (is_orphaned || has_expired(group) || self.store.needs_copy(group)) && is_coordinated(name)
+            (is_orphaned || has_expired(group, now) || self.store.needs_copy(group)) && is_coordinated(name)
         };
         let names = self.store.names(needs_work);
         if names.is_empty() || self.store.catch_up().await.is_err() {
@@ -262,7 +258,7 @@ impl Coordinator {
         let work = async |name: String| {
             let live = self.load(&name);
             let _turn = live.writing.lock().await;
-            let is_due = |stored: &StoredGroup| has_expired(stored) && live.inspect(Group::is_idle);
+            let is_due = |stored: &StoredGroup| has_expired(stored, now) && live.inspect(Group::is_idle);
             // A failure is met again in the next round.
             let _ = if self.store.state().get(&name).is_some_and(is_due) {
                 tracing::info!(group = name, "a consumer group is deleted, as it has had no members for long");
@@ -275,6 +271,11 @@ impl Coordinator {
         };
         stream::iter(names).for_each_concurrent(CHANGES_AT_ONCE, work).await;
     }
+}
+
+fn has_expired(group: &StoredGroup, now: i64) -> bool {
+    let kept = if group.offsets.is_empty() { KEEP_EMPTY_SECS } else { KEEP_OFFSETS_SECS };
+    group.membership.members.is_empty() && now.saturating_sub(group.used_at) > kept
 }
 
 impl Session {
@@ -346,5 +347,19 @@ impl Session {
             listed.extend(is_shown(name, &group.owner).then(|| Listed { name: name.clone(), protocol_type, state }));
         }
         Ok(listed)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::state::Committed;
+    use super::*;
+
+    #[test]
+    fn a_group_without_members_expires() {
+        let mut group = StoredGroup::default();
+        assert_eq!([600, 601].map(|now| has_expired(&group, now)), [false, true]);
+        group.offsets.insert(("t".to_owned(), 0), Committed::new(7, String::new()));
+        assert_eq!([604_800, 604_801].map(|now| has_expired(&group, now)), [false, true]);
     }
 }

@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 use flexlog_admin::health::once_per_node;
 use flexlog_engine::Slow;
 use flexlog_protocol::api::ReplicaStatus;
+use flexlog_protocol::limits::MAX_DECISIONS;
 use flexlog_protocol::peer::Peer;
 use serde::Serialize;
 
@@ -21,16 +22,16 @@ const HINDERED_AFTER: Duration = Duration::from_secs(3);
 /// Storage that will be full within this time is reported.
 const FILLING_WITHIN: Duration = Duration::from_secs(24 * 3600);
 /// The findings that no other part of the process logs or reports to `flexlog status`.
-const ADVISORIES: [&str; 2] = ["slow_replica", "filling"];
+const ADVISORIES: [&str; 3] = ["slow_replica", "filling", "many_decisions"];
 /// The findings that fail `flexlog status --check`, although no field of the status shows them.
-const ALARMS: &[&str] = &["cut_off", "link_down", "expiring", "diverged"];
+const ALARMS: &[&str] = &["cut_off", "link_down", "expiring", "diverged", "decisions_full"];
 
 /// The findings that do not make a node unready, because their cause may be at another node or outlast a restart. If
 /// they did, one failure could stall a rolling update, or take all nodes out of a load balancer.
 const TOLERATED_BY_NODES: [&str; 4] = ["no_leader", "stalled", "peer_away", "full"];
 
 /// The reasons that a [`Finding`] may have.
-pub(super) const REASONS: [&str; 21] = [
+pub(super) const REASONS: [&str; 23] = [
     "stuck",
     "starting",
     "stopping",
@@ -45,6 +46,8 @@ pub(super) const REASONS: [&str; 21] = [
     "slow_replica",
     "filling",
     "nearly_full",
+    "many_decisions",
+    "decisions_full",
     "records_lost",
     "metadata_away",
     "certificate",
@@ -131,6 +134,7 @@ pub(crate) fn findings(snapshot: &Snapshot, now: Instant) -> Vec<Finding> {
     }
     for shard in &snapshot.shards {
         found.shard(snapshot, shard);
+        found.decisions(shard);
         shard.status.replicas.iter().for_each(|replica| found.replica(snapshot, shard, replica));
     }
     if snapshot.is_hosted {
@@ -259,6 +263,23 @@ impl Findings {
         }
     }
 
+    /// Servers free these slots from half of them on, so a higher use means that they cannot.
+    fn decisions(&mut self, shard: &ShardState) {
+        let (reason, effect) = match shard.decisions {
+            MAX_DECISIONS.. => ("decisions_full", "refuses atomic appends"),
+            used if used >= MAX_DECISIONS / 4 * 3 => ("many_decisions", "will soon refuse atomic appends"),
+            _ => return,
+        };
+        let detail = format!(
+            "shard {} {effect}, as unfinished ones use {} of its {MAX_DECISIONS} slots. They are freed within seconds \
+             once all shards and the metadata serve with this release: start or upgrade their servers, or run `flexlog \
+             cluster give-up` for a lost shard",
+            shard.status.shard,
+            shard.decisions.min(MAX_DECISIONS)
+        );
+        self.add(Severity::Warning, reason, detail);
+    }
+
     fn replica(&mut self, snapshot: &Snapshot, shard: &ShardState, status: &ReplicaStatus) {
         let id = status.replica;
         let state = shard.members.iter().find(|member| member.replica == id).copied().unwrap_or_default();
@@ -368,6 +389,7 @@ mod tests {
         let shard = ShardState {
             status: ShardStatus { replicas, ..ShardStatus::default() },
             max_tags: 0,
+            decisions: 0,
             leaf: LEAF,
             view: Vec::new(),
             min_view: 2,

@@ -97,7 +97,7 @@ impl Monitoring {
         push_weak(&self.0.reports, report);
     }
 
-    fn reports(&self) -> Vec<Arc<Report>> {
+    pub(crate) fn reports(&self) -> Vec<Arc<Report>> {
         self.0.reports.lock().iter().filter_map(Weak::upgrade).collect()
     }
 

@@ -225,6 +225,8 @@ pub(crate) struct ShardState {
     pub(crate) status: ShardStatus,
     /// The tag slots of the members here.
     pub(crate) max_tags: u64,
+    /// The used slots for decisions on atomic appends.
+    pub(crate) decisions: usize,
     /// The position that leads it.
     pub(crate) leaf: Peer,
     pub(crate) view: Vec<ReplicaId>,

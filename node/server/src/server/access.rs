@@ -7,7 +7,6 @@
 
 mod backlog;
 mod commands;
-mod decisions;
 mod delayed;
 mod listings;
 mod quota;
@@ -30,13 +29,13 @@ use flexlog_tree_config::access::{ANYONE, Policy, composed};
 use quick_cache::unsync::Cache;
 use tokio::task::{spawn_blocking, spawn_local};
 
-pub(super) use self::decisions::Decisions;
 use self::delayed::DelayedRequests;
 use self::quota::TagQuota;
 use self::sessions::Sessions;
 use super::NodeConnector;
 use super::catalog::Catalog;
 use super::connections::Connections;
+use super::decisions::Decisions;
 use super::driver::{Driver, ticks};
 use super::mode::Mode;
 use super::requests::{Client, Dispatcher};

@@ -19,6 +19,7 @@ use flexlog_tree_config::operations;
 
 use super::ages;
 use super::catalog::{Catalog, color_name};
+use super::decisions::pending_page;
 use super::driver::Driver;
 use super::finalizer::Finalizer;
 use super::lost_shards::give_up;
@@ -142,6 +143,7 @@ impl ControlHandler {
             Control::Alarms => reply(self.monitor.alarms()),
             Control::TagLimit => reply(self.driver.engine().replicas().map(Replica::max_tag_slots).min()),
             Control::Ages { after } => reply(ages::page(&self.retention, after)),
+            Control::PendingParts { shard, after } => reply(pending_page(&self.driver.engine(), shard, after)?),
 
             Control::GetTopic(name) => reply(topics.get(color_name(&name)?).await?),
             Control::PeekTopic(name) => reply(topics.peek(color_name(&name)?).await?),

@@ -115,6 +115,7 @@ impl Monitor {
         };
         Some(ShardState {
             max_tags: engine.replicas().map(|member| member.max_tag_slots() as u64).min().unwrap_or(0),
+            decisions: engine.current_member().map_or(0, |member| member.decision_slots()),
             slow: engine.slow_member(status.shard, now),
             full_in: status.replicas.iter().filter(|it| it.is_ok() && !it.full).filter_map(lasts).collect(),
             leaf: Peer::Position(record.leaf),
@@ -211,6 +212,14 @@ impl Monitor {
     pub(super) fn alarms(&self) -> Vec<String> {
         let snapshot = self.report.snapshot();
         let mut found = findings(&snapshot, snapshot.taken);
+        // The other shards of a single process have no address at which the command could ask them.
+        if self.mode.is_single_process() {
+            for other in self.monitoring.reports().iter().filter(|other| !Arc::ptr_eq(other, &self.report)) {
+                let mut new = findings(&other.snapshot(), snapshot.taken);
+                new.retain(|finding| !found.contains(finding));
+                found.extend(new);
+            }
+        }
         if self.mode.is_gateway() {
             found.extend(self.monitoring.node().findings.lock().clone());
         }

@@ -22,6 +22,13 @@ pub(crate) fn seen(history: &mut History, decision: Token, counts: bool, how: im
     })
 }
 
+/// A server is about to forget a commit. From then on a reader would abort a part that is still pending.
+pub(crate) fn forgotten(history: &mut History, decision: Token) -> Checked {
+    let pending = history.open_decisions().into_iter().find(|(_, other)| *other == decision);
+    check(pending.is_none(), I8, || format!("a commit is forgotten while a part is pending: {pending:?}"))?;
+    seen(history, decision, true, || "a server forgets it as a commit".to_owned())
+}
+
 /// A reader is shown a record.
 pub(crate) fn shows(history: &mut History, color: Color, number: SeqNum) -> Checked {
     let Some(decision) = history.decision_of(color, number) else { return Ok(()) };

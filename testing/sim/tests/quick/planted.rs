@@ -81,6 +81,8 @@ fn broken_by(bug: Bug) -> &'static [Invariant] {
         }
         // It gives numbers again, or members pass by what it says.
         Bug::BelievesOlderMetadata => &[I::OneNumberOneRecord, I::OldIncarnations, I::AlikeBelowStable, I::Liveness],
+        Bug::SweepAsksOnlyItsShard | Bug::ForgottenCommitIsAborted => &[I::AllOrNone],
+        Bug::AbandonedCommitsStay => &[I::Liveness],
         Bug::DecidedAsWished | Bug::PassesWhatWaits => &[I::AllOrNone],
         Bug::DurableByOne | Bug::DurableDiesWithItsClient => &[I::DurableGetsItsNumber],
         Bug::ClosesWithoutDraining | Bug::ImportsWithoutChain => &[I::MovesKeepEverything],

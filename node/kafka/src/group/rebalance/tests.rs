@@ -231,3 +231,21 @@ fn a_member_without_a_shared_protocol_is_refused() {
     assert_eq!(world.group.join(join, world.now).unwrap_err().code, Code::INCONSISTENT_GROUP_PROTOCOL);
     assert_eq!(world.group.state_name(), "Stable");
 }
+
+#[test]
+fn members_that_vanish_at_any_step_leave_an_idle_group() {
+    for steps in 1..20 {
+        for changes_coordinator in [false, true] {
+            let mut world = World::new();
+            (0..4).for_each(|index| world.start(index));
+            world.run(STEP * steps);
+            assert!(!world.group.is_idle());
+            world.consumers = Default::default();
+            if changes_coordinator {
+                world.change_coordinator();
+            }
+            world.run(2 * REBALANCE);
+            assert!(world.group.is_idle() && world.stored.members.is_empty(), "after {steps} steps");
+        }
+    }
+}

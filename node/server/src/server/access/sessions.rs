@@ -69,6 +69,10 @@ impl Rights {
             _ => return Some(request),
         };
         let caller = self.caller(client);
+        // Servers finish the atomic appends that any principal has abandoned.
+        if caller.is_node() && matches!(request, Request::Note { note: Note::Forget { .. }, .. }) {
+            return Some(request);
+        }
         match nonce_of(&engine, session) {
             Some(nonce) if caller.owns(nonce) || self.sessions.adopts(&engine, &caller, nonce) => {
                 self.sessions.opening.borrow_mut().remove(&nonce);

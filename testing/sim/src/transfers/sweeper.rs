@@ -1,0 +1,132 @@
+//! Finishes abandoned atomic appends with the real [`Sweeper`], as a server does.
+
+use std::collections::BTreeSet;
+
+use flexlog_engine::abandoned::{LOOK_MICROS, Plan, Sweep, Sweeper};
+use flexlog_protocol::api::{Answer, Request};
+use flexlog_protocol::{Note, Time, Token};
+use flexlog_replica::Replica;
+
+use super::SWEEPER;
+use super::tool::{Port, Step, Stop, Tool};
+use crate::bug::Bug;
+use crate::finale::{JOIN_MICROS, JOIN_ROUNDS};
+use crate::invariants::{Checked, i08_all_or_none as i08, liveness};
+use crate::shape::{shard_id, shard_of};
+use crate::world::World;
+
+impl World {
+    /// A sweep continues, or one starts at any replica, even a stale one.
+    pub(crate) fn sweeper_acts(&mut self) -> Checked {
+        if self.transfers.tools[SWEEPER].is_none() && self.chooser.one_in(8) {
+            let member = self.chooser.index(self.machines.len());
+            let mut plan = self.plan_sweep(member);
+            // Mostly leave the parts to their clients, so that commits remain frequent.
+            if !self.chooser.one_in(8) {
+                plan.parts.clear();
+            }
+            self.start_sweep(member, plan);
+        }
+        self.run_tool(SWEEPER)
+    }
+
+    /// With all clients gone, sweeps must leave no decision and no pending part at any member.
+    pub(crate) fn finish_sweeps(&mut self) -> Checked {
+        let is_left = |it: &Replica| it.decision_slots() > 0 || it.pending_parts(None).next().is_some();
+        for round in 0..JOIN_ROUNDS {
+            let mut members = 0..self.machines.len();
+            let Some(member) = members.find(|at| self.viewed_member(*at).is_some_and(is_left)) else { return Ok(()) };
+            self.start_sweep(member, self.plan_sweep(member));
+            while self.transfers.tools[SWEEPER].as_ref().is_some_and(|tool| !Tool::waits(tool)) {
+                self.run_tool(SWEEPER)?;
+                self.rest()?;
+            }
+            self.make_room(round);
+            self.wait(JOIN_MICROS)?;
+        }
+        Err(liveness::stuck("decisions or pending parts remain after their clients have vanished"))
+    }
+
+    /// A replica that takes itself for a member.
+    fn own_member(&self, at: usize) -> Option<&Replica> {
+        Some(self.machines[at].up()?.replica()).filter(|replica| !replica.is_outside())
+    }
+
+    fn viewed_member(&self, at: usize) -> Option<&Replica> {
+        let shard = shard_of(self.own_member(at)?.shard());
+        let is_in_view = self.shape.shards[shard].is_open && self.history.shards[shard].view.contains(&at);
+        if is_in_view { self.own_member(at) } else { None }
+    }
+
+    /// Plans as if the slots were full, and all clients had been frozen between two looks.
+    fn plan_sweep(&self, member: usize) -> Plan {
+        let Some(replica) = self.own_member(member) else { return Plan::default() };
+        let mut sweeper = Sweeper::new(0);
+        sweeper.plan(Time(0), replica);
+        sweeper.plan(Time(LOOK_MICROS), replica)
+    }
+
+    fn start_sweep(&mut self, member: usize, plan: Plan) {
+        self.end_tool(SWEEPER);
+        if plan != Plan::default() {
+            let shard = self.history.home(member);
+            self.start_tool(SWEEPER, |port| run(port, member, shard, plan));
+        }
+    }
+}
+
+async fn run(port: Port, member: usize, own: usize, plan: Plan) -> Step {
+    let conn = port.conn;
+    for session in plan.sessions {
+        let request = Request::CloseSession { shard: shard_id(own), session };
+        port.with(move |world| world.outside().request(conn, member, request)).await;
+    }
+    for (decision, color) in plan.parts {
+        let commit = write(&port, shard_of(decision.shard), Note::Decide { decision, commit: false }).await?;
+        write(&port, own, Note::Resolve { color, decision, commit }).await?;
+    }
+    if plan.commits.is_empty() || port.with(|world| world.is_bug(Bug::AbandonedCommitsStay)).await {
+        return Ok(());
+    }
+    forget(&port, own, plan.commits).await
+}
+
+async fn forget(port: &Port, own: usize, commits: BTreeSet<Token>) -> Step {
+    let listed = port.with(move |world| {
+        if world.is_bug(Bug::SweepAsksOnlyItsShard) {
+            return vec![own];
+        }
+        Vec::from_iter((0..world.shape.shards.len()).filter(|at| world.shape.shards[*at].is_open))
+    });
+    let shards = listed.await;
+    let mut sweep = Sweep::new(commits, shards.iter().copied().map(shard_id));
+    for (&shard, member) in shards.iter().zip(port.members(&shards).await) {
+        write_at(port, member, Sweep::barrier(shard_id(shard), port.fresh_id().await)).await?;
+        let parts = port.with(move |world| Some(Vec::from_iter(world.own_member(member)?.pending_parts(None))));
+        for note in sweep.on_parts(shard_id(shard), parts.await.ok_or(Stop::GivesUp)?) {
+            write(port, shard, note).await?;
+        }
+    }
+    let mut last = None;
+    for note in sweep.finish() {
+        let Note::Forget { decision } = note else { continue };
+        port.with(move |world| i08::forgotten(&mut world.history, decision)).await?;
+        write(port, own, note).await?;
+        last = Some(decision);
+    }
+
+    // A client thaws, and repeats a commit whose answer it has missed.
+    let Some(decision) = last else { return Ok(()) };
+    let commit = write(port, own, Note::Decide { decision, commit: true }).await?;
+    let how = || "its client repeats the commit".to_owned();
+    Ok(port.with(move |world| i08::seen(&mut world.history, decision, commit, how)).await?)
+}
+
+async fn write(port: &Port, shard: usize, note: Note) -> Step<bool> {
+    write_at(port, port.members(&[shard]).await[0], note).await
+}
+
+async fn write_at(port: &Port, member: usize, note: Note) -> Step<bool> {
+    let request = |id, shard| Request::Note { id, shard: shard_id(shard), note: note.clone() };
+    Ok(matches!(port.call(&[member], request).await?[..], [Answer::Noted { commit: true, .. }]))
+}
