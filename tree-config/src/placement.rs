@@ -17,6 +17,7 @@
 //! ```
 
 mod action;
+mod basis;
 mod disturbances;
 mod leaders;
 mod liveness;
@@ -35,6 +36,8 @@ use std::collections::BTreeMap;
 use flexlog_protocol::Time;
 
 pub use self::action::{Action, apply};
+#[doc(hidden)]
+pub use self::basis::Basis;
 use self::disturbances::Disturbances;
 use self::liveness::{History, Liveness};
 use self::load::Load;

@@ -207,6 +207,12 @@ impl ClientBuilder {
         self.connect_to(vec![Arc::new(connector)], dialer).await
     }
 
+    /// One authenticated connection to a server, without retries or failover.
+    #[doc(hidden)]
+    pub async fn open_connection(&self, address: &str) -> Result<ClientConnection, ConnectError> {
+        self.connect_first(&*self.chosen_dialer().dial(address)).await
+    }
+
     async fn connect_to(
         self,
         seed_nodes: Vec<Arc<dyn Connect>>,

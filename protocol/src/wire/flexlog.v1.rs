@@ -1163,6 +1163,8 @@ pub enum FailureCode {
     SessionShared = 21,
     /// an append of an ended session has no number, and never will
     NotStored = 22,
+    /// the request may be a late copy: resend it with its id, on this connection
+    Unconfirmed = 23,
 }
 impl FailureCode {
     /// String value of the enum field names used in the ProtoBuf definition.
@@ -1194,6 +1196,7 @@ impl FailureCode {
             Self::Connection => "FAILURE_CODE_CONNECTION",
             Self::SessionShared => "FAILURE_CODE_SESSION_SHARED",
             Self::NotStored => "FAILURE_CODE_NOT_STORED",
+            Self::Unconfirmed => "FAILURE_CODE_UNCONFIRMED",
         }
     }
     /// Creates an enum from field names used in the ProtoBuf definition.
@@ -1222,6 +1225,7 @@ impl FailureCode {
             "FAILURE_CODE_CONNECTION" => Some(Self::Connection),
             "FAILURE_CODE_SESSION_SHARED" => Some(Self::SessionShared),
             "FAILURE_CODE_NOT_STORED" => Some(Self::NotStored),
+            "FAILURE_CODE_UNCONFIRMED" => Some(Self::Unconfirmed),
             _ => None,
         }
     }

@@ -108,7 +108,12 @@ pub async fn try_begin_transfer(
         let transfer = Transfer { name, from, to: record.color, attempt: next_attempt(&cluster), failure: None };
         transfers.push(transfer.clone());
         let cluster = cluster.with_transfers(transfers).with_attempts(transfer.attempt);
-        let transaction = Transaction::new().put(Key::Color(record.color), record);
+        let mut transaction = Transaction::new().put(Key::Color(record.color), record);
+        if let Some(from) = from {
+            // Every move ends with a change of its source, by which a server recognizes a late request.
+            let (version, _): (_, ColorRecord) = read(store, &Key::Color(from)).await?;
+            transaction = transaction.when(Key::Color(from), version);
+        }
         if try_commit(store, transaction.replace(Key::Cluster, version, cluster)).await? {
             return Ok(Some(transfer));
         }
@@ -120,27 +125,26 @@ fn next_attempt(cluster: &ClusterRecord) -> u64 {
     (cluster.attempts() + 1).max(u64::from(cluster.next_epoch.0) << 32)
 }
 
-/// Updates and returns the transfer into `to`; `None` if it has ended.
-async fn change(
-    store: &dyn Metadata,
-    to: Color,
-    change: impl Fn(&mut Transfer, u64),
-) -> Result<Option<Transfer>, OperationError> {
-    let changed = |cluster: ClusterRecord| {
-        let (mut transfers, attempts, next) = (cluster.transfers(), cluster.attempts(), next_attempt(&cluster));
-        transfers.iter_mut().filter(|known| known.to == to).for_each(|known| change(known, next));
-        let attempts = transfers.iter().fold(attempts, |most, known| most.max(known.attempt));
-        Ok(cluster.with_transfers(transfers).with_attempts(attempts))
-    };
-    Ok(update(store, Key::Cluster, changed).await?.transfers().into_iter().find(|known| known.to == to))
-}
-
 /// Starts a new attempt at a transfer, which fences all earlier ones. Returns `None` if the transfer has ended.
 ///
 /// # Errors
 /// A read or the commit failed.
 pub async fn claim_transfer(store: &dyn Metadata, to: Color) -> Result<Option<Transfer>, OperationError> {
-    change(store, to, |transfer, next| transfer.attempt = next).await
+    loop {
+        let (version, cluster): (_, ClusterRecord) = read(store, &Key::Cluster).await?;
+        let mut transfers = cluster.transfers();
+        let Some(transfer) = transfers.iter_mut().find(|known| known.to == to) else { return Ok(None) };
+        transfer.attempt = next_attempt(&cluster);
+        let claimed = transfer.clone();
+        // The color gets a new version, by which a server recognizes a late claim.
+        let (target_version, target): (_, ColorRecord) = read(store, &Key::Color(to)).await?;
+        let transaction = Transaction::new()
+            .replace(Key::Cluster, version, cluster.with_transfers(transfers).with_attempts(claimed.attempt))
+            .replace(Key::Color(to), target_version, target);
+        if try_commit(store, transaction).await? {
+            return Ok(Some(claimed));
+        }
+    }
 }
 
 /// Marks a transfer as failed, unless an attempt after `attempt` has started. Its color can then never get the name.
@@ -153,12 +157,14 @@ pub async fn fail_transfer(
     attempt: u64,
     why: &str,
 ) -> Result<Option<Transfer>, OperationError> {
-    change(store, to, |transfer, _| {
-        if transfer.attempt <= attempt {
+    let failed = |cluster: ClusterRecord| {
+        let mut transfers = cluster.transfers();
+        if let Some(transfer) = transfers.iter_mut().find(|known| known.to == to && known.attempt <= attempt) {
             transfer.failure.get_or_insert_with(|| why.chars().take(MAX_REASON_CHARS).collect());
         }
-    })
-    .await
+        Ok(cluster.with_transfers(transfers))
+    };
+    Ok(update(store, Key::Cluster, failed).await?.transfers().into_iter().find(|known| known.to == to))
 }
 
 /// Abandons a restore, or a failed move whose source is open again, and deletes the new color.
@@ -171,10 +177,10 @@ pub async fn abandon_transfer(store: &dyn Metadata, to: Color) -> Result<(), Ope
         let mut transfers = cluster.transfers();
         let is_meant = |known: &mut Transfer| known.to == to && (known.from.is_none() || known.failure.is_some());
         let Some(transfer) = transfers.extract_if(.., is_meant).next() else { return Ok(()) };
-        let (_, target): (_, ColorRecord) = read(store, &Key::Color(to)).await?;
+        let (target_version, target): (_, ColorRecord) = read(store, &Key::Color(to)).await?;
         let mut transaction = Transaction::new()
             .replace(Key::Cluster, version, cluster.with_transfers(transfers))
-            .put(Key::Color(to), target.into_tombstone());
+            .replace(Key::Color(to), target_version, target.into_tombstone());
         if let Some(from) = transfer.from {
             let (version, source): (_, ColorRecord) = read(store, &Key::Color(from)).await?;
             transaction = transaction.replace(Key::Color(from), version, source.with_move_failure(transfer.failure));

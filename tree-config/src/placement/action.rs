@@ -1,7 +1,7 @@
 //! The planner's actions, and their effects on the metadata.
 //!
 //! Each action carries the state that it was planned from, and does nothing if that has changed. So a repeated action,
-//! or one from a stale planner, is harmless.
+//! or one from a stale planner, is harmless. A request to a server is sent with its [`Basis`](super::Basis).
 
 use std::fmt;
 
