@@ -253,6 +253,13 @@ impl<C> Calls<C> {
             }
         }
         let (why, decision) = match answer {
+            Answer::Failed { code: FailureCode::Unconfirmed, why, .. } => {
+                let call = self.open.get_mut(&id).filter(|call| call.node == from && call.asked)?;
+                call.not_ready = Some(why.to_string());
+                call.asked = false;
+                self.to_send.entry(from).or_default().push(id);
+                return None;
+            }
             Answer::Failed { why: Failure::NotReady(why), .. } => (why, None),
             Answer::Pending { number, decision, .. } => {
                 (format!("record {number} waits for the outcome of an atomic append: try again"), Some(decision))
@@ -460,6 +467,15 @@ mod tests {
         assert_eq!(next_node(&mut calls, &mut routing), None);
         routing.connected(NodeId(2));
         assert_eq!(next_node(&mut calls, &mut routing), Some(2));
+    }
+
+    #[test]
+    fn an_unconfirmed_call_is_resent_at_once_to_the_same_node() {
+        let (mut calls, mut routing) = asking(To::Home, Request::Colors { id: 1, after: None });
+        assert!(is_sent(&mut calls, Time(0), 0));
+        let answer = Answer::Failed { id: 1, code: FailureCode::Unconfirmed, why: Failure::NotReady(String::new()) };
+        assert!(calls.answer(Time(0), NodeId(0), 1, answer, &mut routing, &mut None).is_none());
+        assert!(is_sent(&mut calls, Time(0), 0));
     }
 
     #[test]
