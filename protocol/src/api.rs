@@ -278,8 +278,8 @@ pub struct PayloadFilter {
 
 /// Asks the members on a node for a [`StagedReport`] of some appends, now or once they are staged.
 ///
-/// It travels as a [`Request::Aux`] with a reserved number. Reports are optional, and an older node sends none. The
-/// client learns the appends' numbers either way.
+/// It travels as a [`Request::Aux`] with a reserved number. Reports are optional, and only 0.1.0 to 0.1.2 send
+/// any. The client learns the appends' numbers either way.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct StagedQuery {
     /// The shard.

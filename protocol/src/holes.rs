@@ -10,6 +10,7 @@
 //! No protobuf message starts with 0, so an older program refuses such an image, whose holes it would miss.
 
 mod number_set;
+mod presence;
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -18,6 +19,7 @@ use bytes::{Buf, Bytes};
 use prost::encoding::{DecodeContext, WireType, decode_key, decode_varint, encode_key, encode_varint, skip_field};
 
 pub use self::number_set::{NumberSet, Probe, is_run};
+pub use self::presence::{Deletions, Presence};
 use crate::internal::ToLeader;
 use crate::{Body, Color, SeqNum, peer};
 

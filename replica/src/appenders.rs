@@ -5,6 +5,7 @@ mod connections;
 mod openings;
 mod retries;
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use flexlog_protocol::api::{AppendRefusal, AppendRequest};
@@ -36,7 +37,7 @@ pub(crate) struct Appenders {
     pub(crate) with_failure_codes: FxHashSet<ConnId>,
     pub(crate) openings: Openings,
     unverified: Unverified,
-    /// Appends that were refused while their session was not known here.
+    /// Appends that were refused or dropped outside the view, or while their session was not known here.
     early_refusals: FxHashMap<SessionId, Refusals>,
     pub(crate) forgotten: Forgotten,
     /// The free space in the members' stores.
@@ -55,14 +56,12 @@ impl Appenders {
     }
 
     /// Handles a closed session. Its `dropped` appends raced with the closing entry, and would wait until their
-    /// deadline unless they are refused. Without `is_final`, entries that this log lacks may have numbered them.
-    pub(crate) fn on_session_closed(&mut self, id: SessionId, dropped: &[(Token, Slot)], is_final: bool, io: &mut Io) {
+    /// deadline unless they are refused.
+    pub(crate) fn on_session_closed(&mut self, id: SessionId, dropped: &[(Token, Slot)], io: &mut Io) {
         for &(token, slot) in dropped {
             mark!("a closed session has staged appends");
-            match self.sender_of(token, slot) {
-                Some(to) if is_final => io.answer(to, Answer::NotStored { token, member: io.id }),
-                Some(to) => io.refuse(to, token, AppendRefusal::SessionExpired),
-                None => {}
+            if let Some(to) = self.sender_of(token, slot) {
+                io.answer(to, Answer::NotStored { token, member: io.id });
             }
         }
         self.connections.remove_session(id);
@@ -149,11 +148,6 @@ impl Appenders {
                 },
             }
         }
-        if let Some(seq) = admitted.last().map(|append| append.token().seq)
-            && !session.has_later(seq)
-        {
-            session.activity.on_append(seq, io.now);
-        }
         // The leader that was asked before may be gone.
         if session.is_closing {
             state.sessions.request_close(request.session, io);
@@ -230,6 +224,29 @@ impl Appenders {
         for append in &request.appends {
             io.refuse(from, append.token(), AppendRefusal::NotReady);
             refusals.add(request.low, append.color(), append.token().seq, AppendRefusal::NotReady);
+        }
+    }
+
+    /// Drops the staged appends of a replica that begins to join, and has their clients reconnect and resend. A refusal
+    /// would be wrong: a member may have pulled the append, and its client could conclude that it is not stored.
+    pub(crate) fn drop_all(&mut self, state: &mut State, io: &mut Io) {
+        let commit = state.log.commit();
+        let mut senders = BTreeSet::new();
+        for (id, session) in &mut state.sessions.open {
+            // No later append may overtake these, although the copy replaces the session and may truncate entries.
+            let mut refusals = std::mem::take(&mut session.refused);
+            for (seq, slot) in session.slots().filter(|(_, slot)| !slot.is_settled(commit)) {
+                mark!("a learner drops an append");
+                refusals.add(session.base(), slot.color, seq, AppendRefusal::NotReady);
+                senders.extend(self.sender_of(Token { shard: io.shard, session: *id, seq }, slot));
+            }
+            if !refusals.is_empty() {
+                self.early_refusals.entry(*id).or_default().merge(refusals);
+            }
+        }
+        state.sessions.drop_staged(|_| true, io);
+        for conn in senders {
+            io.answer(conn, Answer::Closing { reason: format!("replica {} rejoins its shard: connect again", io.id) });
         }
     }
 

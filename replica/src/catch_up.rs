@@ -7,9 +7,11 @@
 //! includes it has committed.
 //!
 //! An entry is considered persisted only together with its records: a replica that lacks them [`pull`]s them first.
+//! The donor's [`pin`] keeps them until then.
 
 pub(crate) mod donor;
 pub(crate) mod learner;
+pub(crate) mod pin;
 pub(crate) mod pull;
 pub(crate) mod snapshots;
 pub(crate) mod verify;

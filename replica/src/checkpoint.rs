@@ -65,7 +65,7 @@ struct StateBytes {
     /// Only in the state that a donor sends: flattened pairs of an epoch and its leader.
     #[prost(uint64, repeated, tag = "12")]
     leaders: Vec<u64>,
-    /// See [`State::is_trimmed_ahead`]. Older releases ignore it.
+    /// Only 0.1.2 sets it, in place of [`ShardLog::forget_view`].
     #[prost(bool, tag = "13")]
     is_trimmed_ahead: bool,
 }
@@ -138,9 +138,7 @@ struct SessionBytes {
     /// `base` minus [`Session::unknown_below`].
     #[prost(uint64, tag = "7")]
     known: u64,
-    /// See [`Session::recovered_promises`].
-    #[prost(uint64, repeated, tag = "8")]
-    promised: Vec<u64>,
+    // Field 8 is reserved: 0.1.2 writes it.
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -213,7 +211,7 @@ fn without_tags(state: &State, is_journaled: bool, leaders: Vec<u64>) -> Vec<u8>
 }
 
 fn encode_head(state: &State, version: u32, leaders: Vec<u64>) -> StateBytes {
-    let State { log, sessions, colors, tags: _, undecided, decisions, phases, is_trimmed_ahead } = state;
+    let State { log, sessions, colors, tags: _, undecided, decisions, phases } = state;
     let commit = log.commit();
     let view = log
         .view()
@@ -243,7 +241,7 @@ fn encode_head(state: &State, version: u32, leaders: Vec<u64>) -> StateBytes {
         forgotten_upto: decisions.forgotten_upto.map(|decision| decision.to_bytes().to_vec()),
         phases: phases.list().into_iter().map(|change| Command::Enter(change).to_vec()).collect(),
         leaders,
-        is_trimmed_ahead: *is_trimmed_ahead,
+        is_trimmed_ahead: false,
     }
 }
 
@@ -258,13 +256,11 @@ fn encode_session(id: SessionId, session: &Session, commit: Lsn) -> SessionBytes
         lsn: lsn.0,
         condition: session.marked(seq).and_then(encode_condition),
     });
-    let abandoned = session.slots().take_while(|(seq, _)| *seq < session.base());
     SessionBytes {
         epoch: id.epoch.0,
         lsn: id.lsn.0,
         nonce: session.nonce.as_bytes().to_vec(),
         base: session.base(),
-        promised: abandoned.filter(|(seq, slot)| session.must_keep(*seq, *slot)).map(|(seq, _)| seq).collect(),
         known: session.base().saturating_sub(session.unknown_below),
         answers: answers.collect(),
         latest: session.latest(commit).map_or_else(Vec::new, |it| vec![it.seq, it.color.0, it.last.to_raw()]),
@@ -367,7 +363,6 @@ fn from_parts(upto: Lsn, state: StateBytes, tags: Tags, mut packed: PackedHoles)
         let nonce = Uuid::from_slice(&bytes.nonce).map_err(|error| RestoreError(error.to_string()))?;
         let mut session = Session::new(nonce);
         session.forget_below(bytes.base, None);
-        session.recovered_promises = bytes.promised.into();
         session.unknown_below = bytes.base.saturating_sub(bytes.known);
         if let [seq, color, last] = bytes.latest[..] {
             session.set_latest(upto, LatestAppend { seq, color: Color(color), last: SeqNum::from_raw(last) }, upto);
@@ -411,11 +406,14 @@ fn from_parts(upto: Lsn, state: StateBytes, tags: Tags, mut packed: PackedHoles)
         return Err(RestoreError("the epochs of its log do not end where its checkpoint does".into()));
     }
     let mut log = ShardLog::restore((Epoch(state.last_epoch), upto), view, runs);
+    if state.is_trimmed_ahead {
+        log.forget_view();
+    }
     let change = |bytes: &Vec<u8>| Command::from_bytes(bytes).ok()?.phase_change();
     let phases: Option<Vec<_>> = state.phases.iter().map(change).collect();
     let phases = Phases::restore(phases.ok_or(RestoreError("the phase of a color is damaged".into()))?);
     log.leaders = state.leaders.as_chunks::<2>().0.iter().map(|[epoch, id]| (Epoch(*epoch as u32), *id)).collect();
-    Ok(State { log, sessions, colors, tags, undecided, decisions, phases, is_trimmed_ahead: state.is_trimmed_ahead })
+    Ok(State { log, sessions, colors, tags, undecided, decisions, phases })
 }
 
 #[cfg(test)]

@@ -9,7 +9,7 @@ mod wide;
 
 use std::ops::Range;
 
-use flexlog_protocol::holes::{Compacted, MAX_PACKED_BYTES, NumberSet, PackedHoles, counted};
+use flexlog_protocol::holes::{Compacted, Deletions, MAX_PACKED_BYTES, NumberSet, PackedHoles, Presence, counted};
 use flexlog_protocol::peer::{self, ColorEnd};
 use flexlog_protocol::{Color, Epoch, SeqNum, limits};
 use rustc_hash::FxHashMap;
@@ -141,12 +141,43 @@ impl ColorState {
         }
     }
 
-    /// Whether `n` is a committed hole here, even if lower numbers are unsettled on other shards.
-    pub(crate) fn is_hole(&self, n: SeqNum) -> bool {
-        match self {
-            Self::Narrow(state) => state.status_of(n) == NumberStatus::Hole,
-            Self::Wide(state) => state.is_hole(n),
+    /// Whether `n` must have a record here. `tag_trim` is the highest trim point of the color's tags.
+    pub(crate) fn presence(&self, n: SeqNum, tag_trim: Option<SeqNum>) -> Presence {
+        let Settled { trim, holes, .. } = self.settled();
+        match (Deletions { trim: *trim, tag_trim, holes }.presence(n), self.status_of(n)) {
+            (deleted @ (Presence::Trimmed | Presence::Hole), _) => deleted,
+            (_, NumberStatus::Hole) => Presence::Hole,
+            (_, NumberStatus::Unsettled) => Presence::Unsettled,
+            (_, NumberStatus::Settled) => Presence::Optional,
+            (presence, _) => presence,
         }
+    }
+
+    /// The first of `numbers` that must have a record, and is not among those that a read has `found` there.
+    pub(crate) fn first_missing(
+        &self,
+        numbers: Range<SeqNum>,
+        found: impl ExactSizeIterator<Item = SeqNum>,
+        tag_trim: Option<SeqNum>,
+    ) -> Option<SeqNum> {
+        let narrow = self.narrow()?;
+        if found.len() as u64 == numbers.end.to_raw().saturating_sub(numbers.start.to_raw()) {
+            return None;
+        }
+        let mut holes = narrow.settled.holes.probe();
+        let mut from = tag_trim.map_or(numbers.start, |trim| numbers.start.max(trim.above()));
+        for next in found.chain([numbers.end]) {
+            // A compacted color has a hole after most records, and the probe finds those quickly.
+            if from < next
+                && !holes.next_run(from).is_some_and(|hole| hole.start <= from && next <= hole.end)
+                && let Some(number) = narrow.next_record(from).filter(|number| *number < next)
+                && self.presence(number, tag_trim) == Presence::Required
+            {
+                return Some(number);
+            }
+            from = from.max(next.above());
+        }
+        None
     }
 
     /// The exclusive end of the last epoch with a number of this shard or an end, and whether it is closed.

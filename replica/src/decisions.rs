@@ -97,12 +97,6 @@ impl Undecided {
         Some((*first, pending_range.decision, pending_range.is_overdue))
     }
 
-    /// The decision that a number waits for.
-    pub(crate) fn decision_of(&self, color: Color, number: SeqNum) -> Option<Token> {
-        let ((_, first), pending_range) = self.all.range((color, SeqNum::MIN)..=(color, number)).next_back()?;
-        first.plus(pending_range.count).is_none_or(|end| number < end).then_some(pending_range.decision)
-    }
-
     /// The colors with records that wait for this decision.
     pub(crate) fn colors_of(&self, decision: Token) -> Vec<Color> {
         let waiting = self.by_decision.range((decision, LOWEST)..).take_while(|(other, _)| *other == decision);
@@ -275,8 +269,6 @@ mod tests {
         pending.add(COLOR, n(7), 1, decision(2, 2));
         pending.add(Color(8), n(0), 4, decision(2, 1));
         assert_eq!(pending.first(COLOR), Some((n(3), decision(2, 1), false)));
-        let at = |number| pending.decision_of(COLOR, number);
-        assert_eq!([at(n(2)), at(n(4)), at(n(5)), at(n(7))], [None, Some(decision(2, 1)), None, Some(decision(2, 2))]);
         assert_eq!(pending.resolve(COLOR, decision(2, 1)), [(n(3), 2)]);
         assert_eq!(pending.first(COLOR), Some((n(7), decision(2, 2), false)));
         pending.trim(Color(8), n(1));

@@ -1,8 +1,7 @@
 //! Clients that wait for a command, and the snapshots that they read from.
 //!
-//! While a color has a snapshot, the store gets none of its trims and removals, and so keeps the image's records.
-//! Readers use the replicated state, so they still see the trims. A restart loses the snapshots and sends all trims to
-//! the store again.
+//! While a color has a snapshot, its [discards](crate::discards) are withheld, so the store keeps the image's records.
+//! A restart loses the snapshots.
 
 mod image;
 
@@ -10,13 +9,11 @@ use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
 
 use flexlog_protocol::api::Failure;
-use flexlog_protocol::holes::NumberSet;
 use flexlog_protocol::internal::{Answer, ToLeader};
-use flexlog_protocol::transfer::{Ask, ColorImage, Command, Image, SNAPSHOT_IDLE_MICROS, Scope};
-use flexlog_protocol::{Color, SeqNum, Tag, Time, limit};
+use flexlog_protocol::transfer::{Ask, ColorImage, Command, Image, Phase, SNAPSHOT_IDLE_MICROS, Scope};
+use flexlog_protocol::{Color, SeqNum, Time, limit};
 
 use crate::color::ColorState;
-use crate::internal::Output;
 use crate::io::{Caller, Io, Limit};
 use crate::message::{ConnId, Damage, FetchId, Records};
 use crate::state::State;
@@ -33,11 +30,17 @@ const READ_LIMIT: Limit = (4096, 256 << 10);
 const COMMAND_TIMEOUT_MICROS: u64 = 10_000_000;
 
 #[derive(Debug)]
+struct FrozenColor {
+    state: ColorState,
+    tag_trim: Option<SeqNum>,
+}
+
+#[derive(Debug)]
 struct Snapshot {
     scope: Scope,
     image: ImageReader,
     /// The colors as of the image. A record that was removed since then still belongs to the snapshot.
-    colors: BTreeMap<Color, ColorState>,
+    colors: BTreeMap<Color, FrozenColor>,
     expires: Time,
 }
 
@@ -47,15 +50,12 @@ pub(crate) struct Exports {
     /// Commands in progress, with their callers and deadlines, oldest first.
     waiting: Vec<(Command, Caller, Time)>,
     snapshots: BTreeMap<(ConnId, u64), Snapshot>,
-    /// Reads in progress, each with its snapshot id and numbers.
-    reads: Vec<(FetchId, Caller, u64, Range<SeqNum>)>,
+    /// Reads in progress, each with its snapshot id, color and numbers.
+    reads: Vec<(FetchId, Caller, u64, Color, Range<SeqNum>)>,
     /// The ids of the last holds that were committed, the newest last.
     holds: VecDeque<u64>,
-    /// Trims of a color or a tag that are withheld from the store.
-    deferred: BTreeMap<(Color, Option<Tag>), SeqNum>,
-    deferred_removals: BTreeMap<Color, NumberSet>,
-    /// The number of snapshots when `deferred` was last scanned.
-    snapshots_at_last_scan: usize,
+    /// The number of snapshots at the last [`Self::take_change`].
+    known_snapshots: usize,
 }
 
 fn snapshot_expired(io: &Io) -> Failure {
@@ -106,7 +106,7 @@ impl Exports {
         }
         let numbers = numbers.start.min(numbers.end)..numbers.end;
         let limit = (limit!(READ_LIMIT.0), READ_LIMIT.1);
-        self.reads.push((io.fetch(color, None, numbers.clone(), limit), caller, id, numbers));
+        self.reads.push((io.fetch(color, None, numbers.clone(), limit), caller, id, color, numbers));
     }
 
     /// Whether this read was for a snapshot.
@@ -116,13 +116,22 @@ impl Exports {
 
     /// Answers a read. Returns the damage that it found, if any.
     pub(crate) fn on_fetched(&mut self, fetch: FetchId, read: Result<Records, Damage>, io: &mut Io) -> Option<Damage> {
-        let (_, caller, id, numbers) = self.reads.extract_if(.., |(known, ..)| *known == fetch).next()?;
+        let (_, caller, id, color, numbers) = self.reads.extract_if(.., |(known, ..)| *known == fetch).next()?;
         let snapshot = self.snapshots.get(&(caller.0, id));
         match read {
             // The snapshot was released during the read, so the store may have applied its deferred trims.
             Ok(_) if snapshot.is_none() => io.fail(caller, snapshot_expired(io)),
             Ok(records) => {
                 let upto = records.last().map_or(numbers.end, |(last, _)| last.above());
+                let found = records.iter().map(|(number, _)| *number);
+                let frozen = snapshot.and_then(|snapshot| snapshot.colors.get(&color));
+                if let Some(number) =
+                    frozen.and_then(|it| it.state.first_missing(numbers.start..upto, found, it.tag_trim))
+                {
+                    let why = format!("replica {} does not find the record {color}/{number}: try again", io.id);
+                    io.fail(caller, Failure::Unreadable(why.clone()));
+                    return Some(Damage { color, number, end: number.above(), why });
+                }
                 io.answer(caller.0, Answer::Delivered { id: caller.1, records: records.into_iter().collect(), upto });
             }
             Err(damage) => {
@@ -177,37 +186,17 @@ impl Exports {
         }
     }
 
-    /// Takes the trims of colors that have a snapshot out of `out[from..]`, and adds those whose snapshots have ended.
-    pub(crate) fn defer_trims(&mut self, out: &mut Vec<Output>, from: usize) {
-        let Self { snapshots, deferred, deferred_removals, snapshots_at_last_scan, .. } = self;
-        if snapshots.is_empty() && *snapshots_at_last_scan == 0 {
-            return;
-        }
-        let is_kept = |color: Color| snapshots.values().any(|snapshot| snapshot.covers(color));
-        let is_deferred = |output: &mut Output| {
-            let (key, upto) = match output {
-                Output::Trim { color, upto } if is_kept(*color) => ((*color, None), *upto),
-                Output::TrimTag { color, tag, upto } if is_kept(*color) => ((*color, Some(tag.clone())), *upto),
-                Output::Remove { color, numbers } if is_kept(*color) => {
-                    deferred_removals.entry(*color).or_default().merge(std::mem::take(numbers));
-                    return true;
-                }
-                _ => return false,
-            };
-            deferred.entry(key).and_modify(|known| *known = upto.max(*known)).or_insert(upto);
-            true
-        };
-        out.extract_if(from.., is_deferred).for_each(drop);
-        if std::mem::replace(snapshots_at_last_scan, snapshots.len()) != snapshots.len() {
-            let removals = deferred_removals.extract_if(.., |color, _| !is_kept(*color));
-            out.extend(removals.map(|(color, numbers)| Output::Remove { color, numbers }));
-            out.extend(deferred.extract_if(.., |(color, _), _| !is_kept(*color)).map(
-                |((color, tag), upto)| match tag {
-                    None => Output::Trim { color, upto },
-                    Some(tag) => Output::TrimTag { color, tag, upto },
-                },
-            ));
-        }
+    pub(crate) fn has_snapshots(&self) -> bool {
+        !self.snapshots.is_empty()
+    }
+
+    pub(crate) fn keeps(&self, color: Color) -> bool {
+        self.snapshots.values().any(|snapshot| snapshot.covers(color))
+    }
+
+    /// Whether a snapshot has begun or ended since the last call.
+    pub(crate) fn take_change(&mut self) -> bool {
+        std::mem::replace(&mut self.known_snapshots, self.snapshots.len()) != self.snapshots.len()
     }
 
     pub(crate) fn next_deadline(&self) -> Option<Time> {
@@ -242,7 +231,7 @@ impl Snapshot {
 
     /// The exclusive end of the prefix of `numbers` that has no records. `None` if the first number may have one.
     fn gap_end(&self, color: Color, numbers: &Range<SeqNum>) -> Option<SeqNum> {
-        match self.colors.get(&color)?.removable(numbers) {
+        match self.colors.get(&color)?.state.removable(numbers) {
             Some(records) => (records.start > numbers.start).then_some(records.start),
             None => Some(numbers.end),
         }
@@ -250,10 +239,18 @@ impl Snapshot {
 }
 
 /// Copies the states of the colors whose records `scope` covers.
-fn colors(state: &State, scope: Scope) -> BTreeMap<Color, ColorState> {
+fn colors(state: &State, scope: Scope) -> BTreeMap<Color, FrozenColor> {
+    let freeze = |(color, known): (Color, &ColorState)| {
+        (color, FrozenColor { state: known.clone(), tag_trim: state.tags.may_lack_upto(color) })
+    };
     match scope {
-        Scope::Color(color) => state.colors.get(color).map(|known| (color, known.clone())).into_iter().collect(),
-        Scope::All => state.colors.iter().map(|(color, known)| (color, known.clone())).collect(),
+        Scope::Color(color) => state.colors.get(color).map(|known| freeze((color, known))).into_iter().collect(),
+        Scope::All => state
+            .colors
+            .iter()
+            .filter(|(color, _)| state.phases.committed(*color) != Phase::Dropped)
+            .map(freeze)
+            .collect(),
         Scope::Ends => BTreeMap::new(),
     }
 }

@@ -11,7 +11,7 @@
 //! |---|---|
 //! | the interface in the released message types | `released` |
 //! | dispatch, roles, and steps that span several parts | `machine` |
-//! | stateful parts | `repair`, `readers`, `appenders`, `durability`, `exports`, `follower`, `catch_up` |
+//! | stateful parts | `repair`, `readers`, `appenders`, `exports`, `discards`, `follower`, `catch_up` |
 //! | the replicated state | `checkpoint`, `state`, `session_table` |
 //! | outputs and outstanding writes | `io`, `writes`, `budget`, `internal` |
 //! | data structures | `log`, `history`, `session`, `color`, `tags`, `decisions`, `phases`, `forgotten`, `refusing`, `message` |
@@ -22,7 +22,7 @@ mod catch_up;
 mod checkpoint;
 mod color;
 mod decisions;
-mod durability;
+mod discards;
 mod exports;
 mod follower;
 mod forgotten;

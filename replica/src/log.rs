@@ -7,7 +7,7 @@ use std::sync::Arc;
 use flexlog_protocol::holes::run_of;
 use flexlog_protocol::media::LogEnd;
 use flexlog_protocol::transfer::Command;
-use flexlog_protocol::{Body, Color, Entry, Epoch, Incarnation, Lsn, Note, SeqNum, ShardId, Tag, View};
+use flexlog_protocol::{Body, Color, Entry, Epoch, Incarnation, Lsn, Note, SeqNum, ShardId, Tag, View, ViewNumber};
 use rustc_hash::FxBuildHasher;
 
 use crate::history::{History, Term};
@@ -198,17 +198,24 @@ impl ShardLog {
         Some(number) <= self.uncommitted_trim(color)
     }
 
-    /// Whether an uncommitted entry makes this number a hole.
-    pub(crate) fn will_remove(&self, of: Color, number: SeqNum) -> bool {
-        self.uncommitted.iter().any(|entry| match entry.body {
-            Body::Hole { color, first, count } => color == of && run_of(first, count).contains(&number),
-            _ => false,
-        })
+    /// Whether an uncommitted entry makes this number a hole, or trims a tag beyond it.
+    pub(crate) fn may_remove(&self, of: Color, number: SeqNum) -> bool {
+        Some(number) <= self.uncommitted_tag_trim(of)
+            || self.uncommitted.iter().any(|entry| match entry.body {
+                Body::Hole { color, first, count } => color == of && run_of(first, count).contains(&number),
+                _ => false,
+            })
     }
 
     /// The view in force at commit.
     pub(crate) fn view(&self) -> Option<&View> {
         self.view.as_ref()
+    }
+
+    /// Replaces the view by one without members, which precedes all others. In every release, a replica that restarts
+    /// from this state serves no client until it commits a view that includes it.
+    pub(crate) fn forget_view(&mut self) {
+        self.view = Some(View { number: ViewNumber(0), members: Vec::new() });
     }
 
     /// The view in force at `lsn`, which is above commit.
@@ -294,7 +301,7 @@ fn runs_upto(runs: &[LogEnd], upto: Lsn) -> Vec<LogEnd> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use flexlog_protocol::{ReplicaId, ViewNumber};
+    use flexlog_protocol::ReplicaId;
 
     fn entry(epoch: u32, lsn: u64) -> Arc<Entry> {
         let view = View { number: ViewNumber(lsn as u32), members: vec![ReplicaId(1)] };

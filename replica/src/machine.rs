@@ -14,14 +14,15 @@ mod learning;
 mod role;
 mod tag_journal;
 mod tag_slots;
+mod withholding;
 
 use std::sync::Arc;
 
-use flexlog_protocol::api::{AppendRefusal, AppendRequest, Failure, RequestId, SpentTags, StagedQuery};
+use flexlog_protocol::api::{AppendRefusal, AppendRequest, Failure, RequestId, SpentTags};
 use flexlog_protocol::internal::{Answer, AuxRequest, PeerMessage, Request, ToLeader};
 use flexlog_protocol::media::Recovered;
 use flexlog_protocol::transfer::{Ask, Command, Phase};
-use flexlog_protocol::{Color, Epoch, Lsn, ReplicaId, SeqNum, ShardId, Time, Token, View, limit, limits};
+use flexlog_protocol::{Color, Epoch, Lsn, ReplicaId, SeqNum, ShardId, Time, View, limit, limits};
 
 use crate::appenders::Appenders;
 use crate::catch_up::donor::{CopyRequest, Donor, PeerFetch, PullRequest};
@@ -29,7 +30,7 @@ use crate::catch_up::learner::Learner;
 use crate::catch_up::pull::{Puller, Unavailable};
 use crate::catch_up::snapshots::SnapshotRequest;
 use crate::checkpoint::Journal;
-use crate::durability::{self, StagedQueries};
+use crate::discards::Discards;
 use crate::ensure;
 use crate::exports::Exports;
 use crate::follower::Follower;
@@ -53,9 +54,9 @@ pub struct Replica {
     state: State,
     follower: Follower,
     appenders: Appenders,
-    staged_queries: StagedQueries,
     readers: Readers,
     exports: Exports,
+    discards: Discards,
     releases: Releases,
     removals: Removals,
     puller: Puller,
@@ -84,9 +85,9 @@ impl Replica {
             state,
             follower: Follower::new(fence),
             appenders: Appenders::new(),
-            staged_queries: StagedQueries::default(),
             readers: Readers::default(),
             exports: Exports::default(),
+            discards: Discards::default(),
             releases: Releases::default(),
             removals: Removals::default(),
             puller: Puller::default(),
@@ -106,13 +107,11 @@ impl Replica {
         state.log.mark_persisted(state.log.last().1);
         let orphans = staged.into_iter().filter(|staged| !state.recover_staged(*staged, &mut marks));
         io.drop_staged(orphans.map(|staged| staged.token).collect());
-        state.sessions.open.values_mut().for_each(|session| session.recovered_promises = Box::default());
         // The store may have discarded records that these entries trim, and recovered appends that they drop, so apply
         // them again.
         replica.apply_upto(committed);
-        // A replica that was dropped without its knowledge may serve what it has settled, unless that is incomplete.
-        let is_outside =
-            replica.state.is_trimmed_ahead || replica.view().is_some_and(|view| !view.members.contains(&id));
+        // A replica that was dropped without its knowledge may serve what it has settled.
+        let is_outside = replica.view().is_some_and(|view| !view.members.contains(&id));
         replica.role = if is_outside { Role::Outside } else { Role::Member };
         let out = std::mem::take(&mut replica.io.out);
         Ok((replica, out))
@@ -169,7 +168,7 @@ impl Replica {
         self.releases.advance(&self.state, &mut self.io);
         self.removals.advance(&self.state, &mut self.io);
         self.puller.update_timer(&self.io);
-        self.exports.defer_trims(&mut self.io.out, start);
+        self.withhold_discards(start);
         std::mem::swap(&mut self.io.out, out);
         debug_assert_eq!(self.validate(), Ok(()));
     }
@@ -194,6 +193,7 @@ impl Replica {
         let Role::Learner(learner) = role else { return Ok(()) };
         ensure(is_following, "a learner has a leader")?;
         ensure(!puller.is_blocked(), "a learner accepts no entries")?;
+        ensure(self.state.sessions.usage.tokens == 0, "a learner has no staged appends")?;
         ensure(learner.checkpoint().is_none_or(|upto| upto == log.last().1), "a finished copy ends at the last entry")
     }
 
@@ -203,7 +203,6 @@ impl Replica {
             Input::Append { from, request } => self.on_append(from, &request),
             Input::Disconnected(conn) => {
                 self.appenders.disconnect(conn);
-                self.staged_queries.disconnect(conn);
                 self.readers.disconnect(conn);
                 self.exports.disconnect(conn);
                 self.releases.disconnect(conn);
@@ -344,7 +343,8 @@ impl Replica {
                     subscription.omitted_tags = filter.tags;
                 }
             }
-            AuxRequest::StagedQuery(query) => self.on_staged_query(from, query),
+            // Reports are optional, and a staged append may still be dropped. The client waits for its number (I14).
+            AuxRequest::StagedQuery(_) => {}
             AuxRequest::Stats { upto } => {
                 self.reads().query(requester, color, QueryKind::Stats(Count::new(upto, Goal::Tally)), None, 0)
             }
@@ -376,11 +376,12 @@ impl Replica {
     }
 
     fn on_append(&mut self, from: ConnId, request: &AppendRequest) {
-        let is_learning = self.is_learning();
+        // A stopped replica reports its failure instead.
+        let is_outside = self.is_learning() || !self.role.is_member() && !self.io.is_stopped();
         let may_lack_session = self.may_lack_session(request);
         let Self { appenders, puller, donor, state, io, .. } = self;
-        // A learner's sessions are out of date. The client retries until this replica is a member.
-        if is_learning {
+        // The leader would ignore its report. The client retries until this replica is a member.
+        if is_outside {
             return appenders.refuse_early(from, request, io);
         }
         let staged_before = state.sessions.usage.tokens;
@@ -405,24 +406,9 @@ impl Replica {
         !self.is_led() || is_newer && *shard == self.io.shard
     }
 
-    fn on_staged_query(&mut self, from: ConnId, query: StagedQuery) {
-        if query.shard == self.io.shard {
-            let session = query.session;
-            let is_current = self.is_current_member();
-            query.seqs.iter().for_each(|&seq| self.state.sessions.promise(Token { shard: query.shard, session, seq }));
-            let staged = self.staged_queries.on_query(from, query, &self.state, &mut self.io);
-            durability::report(from, session, staged, self.state.log.view().filter(|_| is_current), &mut self.io);
-        }
-    }
-
-    /// Whether the replica is a working member of its committed view and knows no newer view. Only then does it report
-    /// staged appends.
-    fn is_current_member(&self) -> bool {
-        self.role.is_member() && self.is_led() && !self.io.is_stopped() && self.view() == self.state.log.view()
-    }
-
     fn on_peer(&mut self, peer: ReplicaId, message: PeerMessage) {
         let Self { role, state, puller, donor, io, .. } = self;
+        donor.pin.on_message(peer, io.now);
         match message {
             PeerMessage::Pull { token } => donor.on_pull(peer, token, state, io),
             PeerMessage::Pulled(append) => {
@@ -430,6 +416,7 @@ impl Replica {
                     puller.on_pulled(peer, append, &mut state.sessions, io);
                 }
             }
+            PeerMessage::Predecessor { token } => puller.on_predecessor(token, &state.sessions),
             PeerMessage::NotHere { token } => puller.on_not_here(peer, token, &state.sessions, io),
             PeerMessage::CopyFrom { copy, behind, runs } => {
                 donor.snapshots.request(SnapshotRequest { peer, copy, min_commit: behind, runs });
@@ -531,6 +518,7 @@ impl Replica {
         self.releases.expire(&mut self.io);
         self.removals.expire(&mut self.io);
         self.donor.snapshots.tick(self.journal.chunk_bytes(), &mut self.io);
+        self.donor.pin.tick(self.io.now);
         self.puller.tick(&mut self.state, &mut self.io);
         self.step_learner(Learner::tick);
         self.tick_decisions();
@@ -552,6 +540,7 @@ impl Replica {
             self.readers.next_deadline(),
             self.exports.next_deadline(),
             self.donor.snapshots.next_deadline(),
+            self.donor.pin.next_deadline(),
             self.cleanup_at,
             self.releases.next_deadline(),
             self.removals.next_deadline(),

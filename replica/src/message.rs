@@ -263,8 +263,7 @@ pub enum Output {
     },
     /// Discard these staged appends.
     DropStaged(Vec<Token>),
-    /// A report for a client that queried its staged appends. It is not yet an [`Answer`], so that the reports of
-    /// several members can be merged.
+    /// A report for a client that queried its staged appends. A replica sends none.
     Staged {
         /// The client.
         to: ConnId,

@@ -33,11 +33,10 @@ use subscriptions::Subscriptions;
 /// The client request that a fetch serves.
 #[derive(Debug)]
 pub(crate) enum ClientFetch {
-    /// The record with this number is the answer. `is_retry` is set if an earlier candidate was trimmed meanwhile.
+    /// The record with this number is the answer.
     Record {
         query: Query,
         number: SeqNum,
-        is_retry: bool,
     },
     /// The answer depends on the store's records below `upto`.
     Search {
@@ -173,7 +172,7 @@ impl ReadHandler<'_> {
             ClientFetch::Record { query, .. } | ClientFetch::Search { query, .. } if self.is_dropped(query.color) => {
                 self.serve(query);
             }
-            ClientFetch::Record { query, number, is_retry } => self.on_record(query, number, is_retry, records),
+            ClientFetch::Record { query, number } => self.on_record(query, number, records),
             ClientFetch::Search { query: query @ Query { kind: QueryKind::Stats(_), .. }, upto } => {
                 self.on_counted(query, upto, records);
             }
@@ -198,7 +197,7 @@ impl ReadHandler<'_> {
     pub(crate) fn on_damaged(&mut self, read: ClientFetch, damage: &Damage) -> Option<ClientFetch> {
         let state = self.state;
         match read {
-            ClientFetch::Record { query, number, .. } if state.log.will_trim(query.color, number) => self.park(query),
+            ClientFetch::Record { query, number } if state.log.will_trim(query.color, number) => self.park(query),
             ClientFetch::Search { query, upto } if query.starts_at_or_below(state.trim_horizon(query.color)) => {
                 self.on_searched(query, upto, Vec::new());
             }
@@ -231,7 +230,7 @@ impl ReadHandler<'_> {
                 return self.readers.start_fetch(self.io.fetch_prev(color, tag, gap.start), read);
             }
             ClientFetch::Search { ref query, upto } => (query.color, upto, (1, 1)),
-            ClientFetch::Record { ref query, number, .. } => (query.color, number.above(), (1, 1)),
+            ClientFetch::Record { ref query, number } => (query.color, number.above(), (1, 1)),
             ClientFetch::Subscription { caller, upto, .. } => {
                 let Some(subscription) = self.readers.subscriptions.get_mut(caller) else { return };
                 (subscription.color, upto, subscription.fetch_limit())

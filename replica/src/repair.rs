@@ -18,6 +18,7 @@ use std::collections::VecDeque;
 use std::ops::Range;
 
 use flexlog_protocol::api::Failure;
+use flexlog_protocol::holes::Presence;
 use flexlog_protocol::internal::PeerMessage;
 use flexlog_protocol::{Color, ReplicaId, SeqNum, Tag, Time, limit, mark};
 
@@ -429,16 +430,14 @@ impl RepairHandler<'_> {
         if color.is_wide() {
             return end;
         }
-        // Each number has a record. If that is trimmed under its tags, others may have discarded it, even before the
-        // trim is committed here.
         for number in (numbers.start.to_raw()..end.to_raw()).map(SeqNum::from_raw) {
-            if records.binary_search_by_key(&number, |(found, _)| *found).is_err()
-                && !self.state.colors.holes(color).contains(number)
-            {
-                if Some(number) > self.state.tags.may_lack_upto(color) {
-                    return number;
+            if records.binary_search_by_key(&number, |(found, _)| *found).is_err() {
+                match self.state.presence(color, number) {
+                    Presence::Required | Presence::Unsettled => return number,
+                    // The peer has discarded it, perhaps by a trim of a tag that is not committed here yet.
+                    Presence::Optional => self.io.out.push(Output::Void { color, first: number, count: 1 }),
+                    Presence::Hole | Presence::Trimmed => {}
                 }
-                self.io.out.push(Output::Void { color, first: number, count: 1 });
             }
         }
         end
@@ -559,7 +558,7 @@ impl RepairHandler<'_> {
     fn deliver(&mut self, read: Read, records: Records) {
         match read {
             Read::Client(read) => self.reads().on_found(read, records),
-            Read::Peer(request) => request.answer(records, self.is_member, self.state, self.io),
+            Read::Peer(request) => request.answer(records, self.is_member, &self.donor.pin, self.state, self.io),
         }
     }
 

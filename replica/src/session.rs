@@ -16,7 +16,6 @@ use flexlog_protocol::{Append, Color, Lsn, Marks, SeqNum, Token, limit, mark};
 use rustc_hash::FxHashMap;
 use uuid::Uuid;
 
-use crate::durability::Activity;
 use crate::message::ConnId;
 use crate::tags::Outcome;
 
@@ -28,6 +27,14 @@ const MAX_REFUSED: usize = 2 * TOKEN_WINDOW as usize;
 pub(crate) struct Refusals(BTreeMap<(Color, u64), AppendRefusal>);
 
 impl Refusals {
+    pub(crate) fn merge(&mut self, mut other: Self) {
+        self.0.append(&mut other.0);
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
     /// Records a temporary refusal. The client has abandoned the appends below `base`.
     pub(crate) fn add(&mut self, base: u64, color: Color, seq: u64, why: AppendRefusal) {
         if self.0.len() >= MAX_REFUSED {
@@ -75,8 +82,6 @@ pub(crate) struct Slot {
     pub(crate) identity: Identity,
     /// The newest connection that has sent this very append. No other is told its number.
     pub(crate) sender: Option<ConnId>,
-    /// Whether a client may have been told that it is durable.
-    pub(crate) is_promised: bool,
     pub(crate) bytes: u32,
     /// See [`Append::merged`].
     pub(crate) merged: u32,
@@ -89,25 +94,20 @@ impl Slot {
         let records = append.count();
         let identity = Identity::of(append);
         let bytes = append.encoded_len() as u32;
-        Self {
-            color,
-            records,
-            identity,
-            sender: None,
-            is_promised: false,
-            bytes,
-            merged: append.merged(),
-            state: SlotState::Staging,
-        }
+        Self { color, records, identity, sender: None, bytes, merged: append.merged(), state: SlotState::Staging }
     }
 
     /// The slot of an append from before a restart. Its size is unknown.
     pub(crate) fn recovered(color: Color, records: u32, identity: Identity, state: SlotState) -> Self {
-        Self { color, records, identity, sender: None, is_promised: false, bytes: 0, merged: 0, state }
+        Self { color, records, identity, sender: None, bytes: 0, merged: 0, state }
     }
 
     pub(crate) fn is_numbered(self) -> bool {
         matches!(self.state, SlotState::Assigned(..))
+    }
+
+    pub(crate) fn is_settled(self, commit: Lsn) -> bool {
+        matches!(self.state, SlotState::Assigned(_, lsn) if lsn <= commit)
     }
 
     /// Whether the store has accepted the append, and it has no number.
@@ -176,14 +176,9 @@ pub(crate) struct Session {
     pub(crate) last_too_old: Option<u64>,
     /// Whether this member has asked for the closing or has its entry, and so accepts no new append.
     pub(crate) is_closing: bool,
-    pub(crate) activity: Activity,
-    /// During recovery, the checkpoint's promised appends below the low mark. Ascending.
-    pub(crate) recovered_promises: Box<[u64]>,
     ring: VecDeque<Option<Slot>>,
     /// Unnumbered appends whose seq is below `base`.
     below_ring: BTreeMap<u64, Slot>,
-    /// The seq of the last numbered append to each color that was forgotten while there were appends below the ring.
-    last_forgotten: BTreeMap<Color, u64>,
     /// The marks of the appends that have any, by seq.
     marked: BTreeMap<u64, Marked>,
     pub(crate) refused: Refusals,
@@ -235,32 +230,11 @@ impl Session {
                     return;
                 }
                 Some(Some(slot)) if !slot.is_numbered() => _ = self.below_ring.insert(self.base, slot),
-                Some(Some(slot)) => {
-                    if by.is_none() || slot.sender != by {
-                        self.unknown_below = self.base + 1;
-                    }
-                    self.note_forgotten(slot.color, self.base);
-                }
-                Some(None) => {}
+                Some(Some(slot)) if by.is_none() || slot.sender != by => self.unknown_below = self.base + 1,
+                Some(_) => {}
             }
             self.base += 1;
         }
-    }
-
-    /// Keeps the evidence that a numbered append has overtaken those below the ring.
-    fn note_forgotten(&mut self, color: Color, seq: u64) {
-        if !self.below_ring.is_empty() || !self.recovered_promises.is_empty() {
-            let last = self.last_forgotten.entry(color).or_default();
-            *last = seq.max(*last);
-        } else if !self.last_forgotten.is_empty() {
-            self.last_forgotten.clear();
-        }
-    }
-
-    /// Whether an append below the low mark must be kept for a new leader (I14). One that was overtaken was never
-    /// durable, and that leader would number it out of order (I13).
-    pub(crate) fn must_keep(&self, seq: u64, slot: Slot) -> bool {
-        slot.is_promised && self.last_forgotten.get(&slot.color).is_none_or(|last| *last < seq)
     }
 
     pub(crate) fn lookup(&self, seq: u64) -> Lookup {
@@ -307,6 +281,12 @@ impl Session {
         self.slots().filter(|(_, slot)| slot.is_numbered()).map(|(seq, slot)| (slot.color, seq)).collect()
     }
 
+    /// The last append before `seq` to its color, unless the client has its outcome or has abandoned it.
+    pub(crate) fn predecessor(&self, seq: u64) -> Option<(u64, Slot)> {
+        let color = self.get(seq)?.color;
+        (self.base..seq).rev().find_map(|seq| Some((seq, self.get(seq).filter(|slot| slot.color == color)?)))
+    }
+
     /// Whether an append after `seq` is known.
     pub(crate) fn has_later(&self, seq: u64) -> bool {
         seq + 1 < self.base + self.ring.len() as u64
@@ -342,7 +322,6 @@ impl Session {
                 self.unknown_below = self.unknown_below.max(seq + 1);
                 self.below_ring.remove(&seq);
                 self.marked.remove(&seq);
-                self.note_forgotten(slot.color, seq);
             } else {
                 mark!("an append is staged below the window");
                 self.below_ring.insert(seq, slot);
@@ -409,7 +388,6 @@ impl Session {
     pub(crate) fn compact(&mut self) {
         self.unnumbered().collect::<Vec<_>>().into_iter().for_each(|(seq, _)| self.clear(seq));
         self.refused = Refusals::default();
-        self.last_forgotten.clear();
         self.latest = VecDeque::new();
         self.ring.shrink_to_fit();
     }
@@ -462,23 +440,6 @@ mod tests {
         assert_eq!(session.get(2), Some(slot(SlotState::Staged)), "a staged append stays known until it is numbered");
         session.put(2, assigned());
         assert_eq!(session.get(2), None);
-    }
-
-    #[test]
-    fn a_forgotten_append_ends_the_promises_that_it_has_overtaken() {
-        let red = Slot { is_promised: true, ..slot(SlotState::Staged) };
-        let blue = Slot { color: Color(2), ..red };
-        for low_when_numbered in [1, 5] {
-            let mut session = Session::new(Uuid::nil());
-            for (seq, slot) in (1..).zip([red, blue, red, red]) {
-                session.put(seq, slot);
-            }
-            session.forget_below(low_when_numbered, None);
-            session.put(3, assigned());
-            session.forget_below(5, None);
-            let kept: Vec<_> = session.staged().map(|(seq, slot)| (seq, session.must_keep(seq, slot))).collect();
-            assert_eq!(kept, [(1, false), (2, true), (4, true)]);
-        }
     }
 
     #[test]

@@ -89,8 +89,7 @@ impl SessionTable {
         }
     }
 
-    /// Asks the leader to close a session, and accepts no new append in it. Without that, an append could be reported
-    /// as durable and then dropped (I14).
+    /// Asks the leader to close a session, and accepts no new append in it.
     pub(crate) fn request_close(&mut self, id: SessionId, io: &mut Io) {
         if let Some(session) = self.open.get_mut(&id) {
             session.is_closing = true;
@@ -139,16 +138,18 @@ impl SessionTable {
         }
     }
 
-    /// Removes a session, and returns its appends that have no number here. `is_final` says that this log has all of
-    /// the session's entries; only then is it kept for retries.
-    pub(crate) fn remove(&mut self, shard: ShardId, id: SessionId, is_final: bool) -> Option<Vec<(Token, Slot)>> {
+    /// Removes a session without keeping it for retries.
+    pub(crate) fn remove(&mut self, id: SessionId) -> Option<Box<Session>> {
         self.release_nonce(id);
-        let session = self.open.remove(&id)?;
+        self.open.remove(&id)
+    }
+
+    /// Applies the closing of a session, and returns its appends that have no number.
+    pub(crate) fn close(&mut self, shard: ShardId, id: SessionId) -> Option<Vec<(Token, Slot)>> {
+        let session = self.remove(id)?;
         let dropped = session.unnumbered().inspect(|(_, slot)| self.usage.remove(*slot));
         let dropped = dropped.map(|(seq, slot)| (Token { shard, session: id, seq }, slot)).collect();
-        if is_final {
-            self.closed.insert(id, session);
-        }
+        self.closed.insert(id, session);
         Some(dropped)
     }
 
@@ -160,7 +161,7 @@ impl SessionTable {
     }
 
     /// The staged appends of one session.
-    pub(crate) fn staged_in(&self, id: SessionId, io: &Io) -> impl Iterator<Item = Staged> {
+    fn staged_in(&self, id: SessionId, io: &Io) -> impl Iterator<Item = Staged> {
         let slots = self.open.get(&id).into_iter().flat_map(|session| session.staged());
         slots.map(move |(seq, slot)| slot.report(Token { shard: io.shard, session: id, seq }, io.compares_times))
     }
@@ -171,12 +172,6 @@ impl SessionTable {
         let mut sessions: Vec<_> = committed.map(|(id, session)| (*id, &**session)).collect();
         sessions.sort_unstable_by_key(|(id, _)| *id);
         sessions
-    }
-
-    pub(crate) fn promise(&mut self, token: Token) {
-        if let Some(slot) = self.slot_mut(token) {
-            slot.is_promised = true;
-        }
     }
 
     pub(crate) fn on_buffered(&mut self, token: Token) {
@@ -210,15 +205,13 @@ impl SessionTable {
     /// Drops staged appends that a numbered append of their session and color has overtaken: leaders number in order,
     /// and this leader has no report of them from here. If a client has abandoned an append, its successors may be
     /// forgotten here. Such an append is dropped for a new leader, but kept for a leader that has its report and relies
-    /// on it. A promised append is kept too, since a clone of its client may be the one that has abandoned it.
+    /// on it.
     pub(crate) fn drop_overtaken(&mut self, is_new_leader: bool, io: &mut Io) {
         let mut dropped = Vec::new();
         for (id, session) in self.open.iter_mut().filter(|(_, session)| session.staged().next().is_some()) {
             let numbered = session.numbered();
             for (seq, slot) in session.staged().collect::<Vec<_>>() {
-                if is_new_leader && seq < session.base() && !session.must_keep(seq, slot)
-                    || is_overtaken(&numbered, slot.color, seq)
-                {
+                if is_new_leader && seq < session.base() || is_overtaken(&numbered, slot.color, seq) {
                     session.clear(seq);
                     self.usage.remove(slot);
                     dropped.push(Token { shard: io.shard, session: *id, seq });
@@ -254,24 +247,6 @@ impl SessionTable {
         Some(slot)
     }
 
-    /// Undoes the numbering of an append whose entry is truncated. Returns whether the append is staged again.
-    ///
-    /// An append whose digest was lost in a restart cannot be reported, and one that its client has abandoned is
-    /// unknown. Both are dropped, and pulled from a member if they are numbered again.
-    pub(crate) fn unassign(&mut self, token: Token, records: u32, io: &Io) -> bool {
-        let Some(session) = self.open.get_mut(&token.session) else { return false };
-        let Some(slot) = session.get(token.seq).filter(|slot| slot.identity.is_known()) else {
-            session.clear(token.seq);
-            return false;
-        };
-        // Its records may have been staged right before, and not be durable yet.
-        let state = if io.writes.contains(Write::Stage(token)) { SlotState::Staging } else { SlotState::Staged };
-        session.put(token.seq, Slot { state, records, ..slot });
-        session.set_outcome(token.seq, None);
-        self.usage.add(slot);
-        true
-    }
-
     /// Sets the size and the identity of a recovered append, if it is staged.
     pub(crate) fn describe_staged(&mut self, append: &Append) {
         let token = append.token();
@@ -283,33 +258,14 @@ impl SessionTable {
         self.usage.add(new);
     }
 
-    /// Moves the staged appends of `old` into this table, which comes from a snapshot, if they can still be numbered.
-    /// All sessions of `old` must be in this table.
-    pub(crate) fn keep_staged_of(&mut self, old: Self, io: &mut Io) {
-        let mut dropped = Vec::new();
+    /// Takes over from `old` what no snapshot has: the closing and the closed sessions.
+    pub(crate) fn succeed(&mut self, old: Self) {
         self.closed = old.closed;
-        for (id, mut old) in old.open {
-            let token = |seq| Token { shard: io.shard, session: id, seq };
-            let Some(session) = self.open.get_mut(&id) else { continue };
-            session.adopt_refusals(std::mem::take(&mut old.refused));
-            session.is_closing = old.is_closing;
-            for (seq, slot) in old.slots() {
-                if let Some(same) = session.get_mut(seq).filter(|it| it.identity.matches(slot.identity)) {
-                    same.sender = slot.sender;
-                }
-            }
-            let numbered = session.numbered();
-            for (seq, slot) in old.unnumbered() {
-                if session.get(seq).is_none() && seq >= session.base() && !is_overtaken(&numbered, slot.color, seq) {
-                    session.stage(seq, slot, old.marked(seq).map(|marked| marked.marks.clone()).unwrap_or_default());
-                    self.usage.add(slot);
-                } else {
-                    dropped.push(token(seq));
-                }
+        for (id, old) in old.open {
+            if let Some(session) = self.open.get_mut(&id) {
+                session.is_closing = old.is_closing;
             }
         }
-        dropped.sort_unstable();
-        io.drop_staged(dropped);
     }
 }
 

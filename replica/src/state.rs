@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use flexlog_protocol::block::Block;
+use flexlog_protocol::holes::Presence;
 use flexlog_protocol::internal::ToLeader;
 use flexlog_protocol::peer::Staged;
 use flexlog_protocol::quota::INLINE_DIGEST_PREFIX;
@@ -50,8 +51,6 @@ pub(crate) struct State {
     pub(crate) undecided: Undecided,
     pub(crate) decisions: Decisions,
     pub(crate) phases: Phases,
-    /// The store has a donor's trims that this log lacks, so reads would skip records. It ends with the next view.
-    pub(crate) is_trimmed_ahead: bool,
 }
 
 impl State {
@@ -59,6 +58,17 @@ impl State {
     /// have applied a trim whose commit the replica has not learned yet.
     pub(crate) fn trim_horizon(&self, color: Color) -> Option<SeqNum> {
         self.colors.trim_point(color).max(self.log.uncommitted_trim(color))
+    }
+
+    /// Whether a number must have a record here. After a restart the store may have applied entries that are not known
+    /// to be committed. Their commit wakes the color's readers.
+    pub(crate) fn presence(&self, color: Color, number: SeqNum) -> Presence {
+        let Some(known) = self.colors.get(color) else { return Presence::Unsettled };
+        match known.presence(number, self.tags.may_lack_upto(color)) {
+            Presence::Required | Presence::Optional if self.log.will_trim(color, number) => Presence::Unsettled,
+            Presence::Required if self.log.may_remove(color, number) => Presence::Unsettled,
+            presence => presence,
+        }
     }
 
     /// Whether a tag is known to have no record at or above `from`, so that its reader loses nothing by a trim.
@@ -216,45 +226,38 @@ impl State {
         let Some(session) = session.filter(|session| session.get(token.seq).is_none()) else { return false };
         // Its size and its stamp are unknown until `Replica::count_recovered` is called.
         let slot = Slot::recovered(color, records, Identity { digest, stamp: 0 }, SlotState::Staged);
-        let is_promised = token.seq >= session.base() || session.recovered_promises.binary_search(&token.seq).is_ok();
-        session.stage(token.seq, Slot { is_promised, ..slot }, take_marks(marks, token));
+        session.stage(token.seq, slot, take_marks(marks, token));
         self.sessions.usage.add(slot);
         true
     }
 
-    /// Undoes every entry above `upto`, which is not below the commit.
-    ///
-    /// Returns whether all appends that those entries numbered are staged again.
-    pub(crate) fn truncate(&mut self, upto: Lsn, io: &mut Io) -> bool {
+    /// Undoes every entry above `upto`, which is not below the commit, and drops the appends that they number.
+    pub(crate) fn truncate(&mut self, upto: Lsn, io: &mut Io) {
         let entries = self.log.truncate(upto);
         if entries.is_empty() {
-            return true;
+            return;
         }
         self.tags.truncate(upto);
         self.phases.truncate(upto);
         self.sessions.open.values_mut().for_each(|session| session.truncate(upto));
         let mut dropped = Vec::new();
         for entry in &entries {
-            for run in runs_of(entry) {
-                let tokens = run.each().map(|(token, _)| token);
-                dropped.extend(tokens.filter(|token| !self.sessions.unassign(*token, run.records, io)));
+            for (token, _) in runs_of(entry).iter().flat_map(Assign::each) {
+                if let Some(session) = self.sessions.open.get_mut(&token.session) {
+                    session.clear(token.seq);
+                }
+                dropped.push(token);
             }
             match &entry.body {
-                // Its numbered appends are handled with their own entries.
-                Body::OpenSession { .. } => {
-                    let staged = self.sessions.remove(io.shard, session_of(entry), false);
-                    dropped.extend(staged.into_iter().flatten().map(|(token, _)| token));
-                }
+                Body::OpenSession { .. } => _ = self.sessions.remove(session_of(entry)),
                 Body::CloseSession(id) => self.sessions.reclaim_nonce(*id),
                 _ => {}
             }
         }
-        // The truncated entries must not be acknowledged when they become durable.
-        io.writes.ignore(|write| matches!(write, Write::Entry(lsn) if lsn > upto));
+        // The truncated entries and their appends must not be reported when they become durable.
+        io.writes.ignore(|write| matches!(write, Write::Entry(lsn) if lsn > upto) || matches!(write, Write::Stage(_)));
         io.persist(Persist::Truncate { upto, entries });
-        let is_all_restaged = dropped.is_empty();
         io.drop_staged(dropped);
-        is_all_restaged
     }
 
     /// Settles the numbers of a committed run. `hidden_appends` is from [`Tags::commit`].
@@ -426,7 +429,7 @@ impl State {
     pub(crate) fn install(&mut self, snapshot: Self, io: &mut Io) {
         let trims = snapshot.trims_since(self);
         let old = std::mem::replace(self, snapshot);
-        self.sessions.keep_staged_of(old.sessions, io);
+        self.sessions.succeed(old.sessions);
         self.announce_removed(io);
         io.out.extend(trims);
     }

@@ -18,9 +18,7 @@ use bytes::Bytes;
 use flexlog_protocol::internal::{TAG_MEMORY_BYTES, TAG_SLOT_BYTES};
 use flexlog_protocol::quota::{INDEXED_DIGEST_PREFIX, INLINE_DIGEST_PREFIX, KEY_PREFIX};
 use flexlog_protocol::tag_map::TagId;
-use flexlog_protocol::{
-    Assign, Color, Condition, Extended, Guard, Lsn, Marks, Record, SeqNum, Tag, Token, limit, limits,
-};
+use flexlog_protocol::{Assign, Color, Condition, Extended, Guard, Lsn, Marks, Record, SeqNum, Tag, Token, limits};
 use rustc_hash::FxHashMap;
 
 use crate::{Validity, ensure};
@@ -71,9 +69,6 @@ struct ConditionalAppend {
     hidden: Option<Hidden>,
 }
 
-/// The number of committed appends whose conditions are kept, for learners that follow closely and lack one of them.
-const MAX_RECENT_CONDITIONS: usize = 4096;
-
 /// The maximum number of tags in one listing.
 const MAX_LISTED_TAGS: usize = 4096;
 
@@ -123,8 +118,6 @@ pub(crate) struct Tags {
     undo_log: VecDeque<UndoRecord>,
     /// The conditional appends of uncommitted entries.
     conditional_appends: BTreeMap<Lsn, Vec<ConditionalAppend>>,
-    /// The conditions of recently committed appends, the newest last.
-    recent_conditions: VecDeque<(Start, Guard)>,
 }
 
 impl From<Committed> for Tags {
@@ -309,22 +302,13 @@ impl Tags {
                 changes.push_last(undo.color, &undo.tag, undo.after);
             }
         }
-        let mut hidden_appends = BTreeMap::new();
-        for ConditionalAppend { at, condition, hidden } in self.conditional_appends.remove(&lsn).unwrap_or_default() {
-            hidden_appends.extend(hidden.map(|hidden| (at, hidden)));
-            if self.recent_conditions.len() >= limit!(MAX_RECENT_CONDITIONS) {
-                self.recent_conditions.pop_front();
-            }
-            self.recent_conditions.push_back((at, condition));
-        }
-        hidden_appends
+        let appends = self.conditional_appends.remove(&lsn).unwrap_or_default();
+        appends.into_iter().filter_map(|append| Some((append.at, append.hidden?))).collect()
     }
 
-    /// The condition of an uncommitted or recently committed append, by its first number.
-    pub(crate) fn condition_at(&self, at: Start) -> Option<&Guard> {
-        let uncommitted = self.conditional_appends.values().flatten().map(|append| (&append.at, &append.condition));
-        let recent_conditions = self.recent_conditions.iter().map(|(at, condition)| (at, condition));
-        uncommitted.chain(recent_conditions).find(|(of, _)| **of == at).map(|(_, condition)| condition)
+    /// The conditions of the appends that an uncommitted entry numbers.
+    pub(crate) fn conditions_of(&self, lsn: Lsn) -> impl Iterator<Item = (Start, &Guard)> {
+        self.conditional_appends.get(&lsn).into_iter().flatten().map(|append| (append.at, &append.condition))
     }
 
     /// Forgets the tag's last number for the entry at `lsn`, unless it is above `upto`.
@@ -561,14 +545,13 @@ mod tests {
         assert_eq!(number(4, 5, marks(&[], if_last("c", Some(n(1))))), Outcome::Void(None));
         assert_eq!((tags.last(COLOR, &tag("a")), tags.last(COLOR, &tag("b"))), (Some(n(4)), Some(n(1))));
         let condition = if_last("a", None).map(Guard::One);
-        assert_eq!(tags.condition_at((COLOR, n(2))), condition.as_ref());
+        assert!(tags.conditions_of(Lsn(2)).any(|(at, it)| (at, Some(it)) == ((COLOR, n(2)), condition.as_ref())));
         assert_eq!(tags.last(Color(8), &tag("a")), None, "each color has its own tags");
         let void = |counter| ((COLOR, n(counter)), Hidden::Void);
         assert_eq!(
             (tags.commit(Lsn(2)), tags.commit(Lsn(3)), tags.commit(Lsn(4))),
             (BTreeMap::from([void(2)]), BTreeMap::new(), BTreeMap::from([void(5)]))
         );
-        assert_eq!(tags.condition_at((COLOR, n(2))), condition.as_ref(), "a recently committed condition is kept");
     }
 
     #[test]

@@ -2,7 +2,7 @@
 //! are damaged.
 
 use flexlog_planted::planted_bug;
-use flexlog_protocol::holes::PackedHoles;
+use flexlog_protocol::holes::{Deletions, PackedHoles, Presence};
 use flexlog_protocol::media::{Device, Query};
 use flexlog_protocol::peer::Staged;
 use flexlog_protocol::{Body, Color, Entry, Incarnation, Lsn, Marks, SeqNum, Tag, Token, mark};
@@ -208,12 +208,13 @@ impl Replayed {
             tracing::warn!(%error, %color, %first, "records cannot be read");
             return Vec::new();
         }
-        let trimmed = self.index.trim_point(color).max(self.trimmed.get(&color).copied());
+        let trim = self.index.trim_point(color).max(self.trimmed.get(&color).copied());
+        // Only the replica knows the trims of tags, and it asks again before a repair reports a loss.
+        let deletions = Deletions { trim, tag_trim: None, holes: self.holes.of(color) };
         let is_missing = |number: SeqNum| {
-            trimmed.is_none_or(|point| point < number)
+            deletions.presence(number) == Presence::Required
                 && moved.binary_search_by_key(&number, |(number, _)| *number).is_err()
                 && self.index.find(color, number).is_none()
-                && !self.holes.of(color).contains(number)
         };
         (0..records).filter_map(|nth| Some((nth, first.plus(nth).filter(|number| is_missing(*number))?))).collect()
     }

@@ -1,7 +1,7 @@
 //! Buffers answers to clients until the server sends them, and applies backpressure: no more records are read for a
 //! client whose outbound buffer is full.
 
-use flexlog_protocol::api::{Appended, StagedReport};
+use flexlog_protocol::api::Appended;
 use flexlog_protocol::internal::Answer;
 use flexlog_protocol::limits::MAX_OUTBOUND_BYTES;
 use flexlog_protocol::media::LogStore;
@@ -24,16 +24,7 @@ const KEPT_CLIENTS: usize = 512;
 #[derive(Default)]
 struct Pending {
     answers: Vec<Answer>,
-    /// Converted to answers only when taken, so that the reports of other members can be merged into them until then.
-    staged: Vec<StagedReport>,
     bytes: usize,
-}
-
-impl Pending {
-    fn into_answers(mut self) -> Vec<Answer> {
-        self.answers.extend(self.staged.into_iter().map(Answer::Staged));
-        self.answers
-    }
 }
 
 #[derive(Default)]
@@ -78,23 +69,6 @@ impl<S: LogStore> Engine<S> {
         }
     }
 
-    /// Like [`Engine::answer`], for a report of staged appends.
-    pub(crate) fn report_staged(&mut self, to: ConnId, new: StagedReport) {
-        let pending = self.answers.pending.entry(to).or_default();
-        let same = |old: &&mut StagedReport| {
-            (old.shard, old.session, old.view.number, &old.seqs) == (new.shard, new.session, new.view.number, &new.seqs)
-        };
-        if let Some(old) = pending.staged.iter_mut().rev().take(2).find(same) {
-            old.members.extend(new.members);
-            return;
-        }
-        pending.bytes += ANSWER_BYTES + size_of_val(&new.seqs[..]);
-        pending.staged.push(new);
-        if pending.bytes > FULL_BYTES {
-            self.set_full(to, true);
-        }
-    }
-
     /// [`Self::take_answers`] with internal messages.
     #[doc(hidden)]
     pub fn take_answers_internal(&mut self) -> impl Iterator<Item = (ConnId, Vec<Answer>)> + use<'_, S> {
@@ -102,7 +76,7 @@ impl<S: LogStore> Engine<S> {
         if !pending.is_empty() {
             pending.shrink_to(KEPT_CLIENTS.max(4 * pending.len()));
         }
-        pending.drain().map(|(to, pending)| (to, pending.into_answers()))
+        pending.drain().map(|(to, pending)| (to, pending.answers))
     }
 
     /// Sets whether a client's outbound buffer is full. No records are read for a full client. Call [`Engine::run`]

@@ -158,7 +158,7 @@ pub struct Member<S> {
     next_repair: Option<(Color, SeqNum, bool)>,
 }
 
-impl<S: LogStore> Member<S> {
+impl<S> Member<S> {
     /// A member over an open store, which is located at `path` and has been opened `opened` times.
     pub fn new(id: ReplicaId, replica: Replica, store: S, path: String, opened: u64) -> Self {
         Self {
@@ -190,7 +190,9 @@ impl<S: LogStore> Member<S> {
             next_repair: None,
         }
     }
+}
 
+impl<S: LogStore> Member<S> {
     /// Logs a problem of the store's location, and keeps it for the status.
     #[doc(hidden)]
     pub fn add_warning(&mut self, warning: String) {
@@ -281,6 +283,13 @@ impl<S: LogStore> Member<S> {
         if !self.takes_appends() {
             return Room::Enough;
         }
+        match self.store_room() {
+            Room::None if self.replica.has_pinned_space() => Room::Soon,
+            room => room,
+        }
+    }
+
+    fn store_room(&self) -> Room {
         match self.store.room() {
             // No space is freed without another checkpoint.
             Room::Soon if self.checkpoint_blocked && !self.working => Room::None,
@@ -304,6 +313,17 @@ impl<S: LogStore> Member<S> {
     /// The time at which the held batch of copied records is released at the latest.
     pub(crate) fn copy_deadline(&self) -> Option<Time> {
         self.held_copy.as_ref().map(|(until, _)| *until)
+    }
+}
+
+impl<S> Engine<S> {
+    /// Reports to the replicas the damage that their stores found when they were opened, or moved records.
+    pub(crate) fn report_damage(&mut self) {
+        for (index, member) in self.members.iter_mut().enumerate() {
+            let since = member.replica.newest_fetch();
+            let report = |damage| Message::Member(index, Input::Damaged { damage, since });
+            self.queue.extend(mem::take(&mut member.damage).into_iter().map(report));
+        }
     }
 }
 
@@ -336,15 +356,6 @@ impl<S: LogStore> Engine<S> {
             left_bytes: left.bytes,
             full: shortage.as_ref().is_some_and(|shortage| shortage.full),
             shortage: shortage.map(|shortage| shortage.message).unwrap_or_default(),
-        }
-    }
-
-    /// Reports to the replicas the damage that their stores found when they were opened, or moved records.
-    pub(crate) fn report_damage(&mut self) {
-        for (index, member) in self.members.iter_mut().enumerate() {
-            let since = member.replica.newest_fetch();
-            let report = |damage| Message::Member(index, Input::Damaged { damage, since });
-            self.queue.extend(mem::take(&mut member.damage).into_iter().map(report));
         }
     }
 
@@ -716,6 +727,13 @@ impl<S: LogStore> Engine<S> {
     }
 
     pub(crate) fn request_checkpoints(&mut self) {
+        for index in 0..self.members.len() {
+            let member = &mut self.members[index];
+            if member.replica.has_pinned_space() && member.store_room() == Room::None {
+                member.replica.free_pinned_space(&mut self.member_out);
+                self.route_member(index);
+            }
+        }
         for (index, member) in self.members.iter_mut().enumerate() {
             if member.failed.is_none()
                 && let Some(journal) = member.store.journal()

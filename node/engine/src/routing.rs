@@ -5,7 +5,7 @@ use std::mem;
 use std::sync::Arc;
 
 use flexlog_protocol::holes::has_removal;
-use flexlog_protocol::internal::{NodeMessage, PeerMessage, ToLeader, ToMember};
+use flexlog_protocol::internal::{Answer, NodeMessage, PeerMessage, ToLeader, ToMember};
 use flexlog_protocol::media::LogStore;
 use flexlog_protocol::peer::{LeaderEnvelope, Peer};
 use flexlog_protocol::{ReplicaId, ShardId};
@@ -153,7 +153,7 @@ impl<S: LogStore> Engine<S> {
                 Output::ToLeader(message) => self.send_to_leader(self.members[index].replica.shard(), from, message),
                 Output::ToPeer { to, message } => self.send_to_peer(from, to, message),
                 Output::Answer { to, answer } => self.answer(to, answer),
-                Output::Staged { to, report } => self.report_staged(to, report),
+                Output::Staged { to, report } => self.answer(to, Answer::Staged(report)),
                 Output::Damaged(damage) => {
                     // Only a narrow color's range is known to have no gaps.
                     let numbers = damage.end.to_raw() - damage.number.to_raw();

@@ -94,9 +94,11 @@ extend_enum! {
         Refill { copy: u64, message: RefillMessage },
         /// Asks for the next `CopyState`. Before `CopyFrom`, it announces that the learner will ask for each.
         NextState { copy: u64 },
+        /// Precedes the answer to a `Pull`: the sender's previous append of that session and color.
+        Predecessor { token: Token },
     }
     into_released {
-        Self::Refill { .. } | Self::NextState { .. } => None,
+        Self::Refill { .. } | Self::NextState { .. } | Self::Predecessor { .. } => None,
     }
 }
 
@@ -137,6 +139,7 @@ impl NodeMessage {
             }
             Self::Peer { message: PeerMessage::Refill { .. }, .. } => Capabilities::REFILL,
             Self::Peer { message: PeerMessage::NextState { .. }, .. } => Capabilities::PACED_STATE,
+            Self::Peer { message: PeerMessage::Predecessor { .. }, .. } => Capabilities::PULL_ORDER,
             Self::ToLeader { message: LeaderEnvelope { message: ToLeader::Release(_), .. }, .. }
             | Self::ToMember { message: LeaderEnvelope { message: ToMember::ReleaseOutcome { .. }, .. }, .. } => {
                 Capabilities::TAG_RELEASE

@@ -19,6 +19,8 @@ impl Capabilities {
     pub const COMPARE_TIMES: Self = Self(1 << 4);
     /// A learner asks for its donor's state chunk by chunk.
     pub const PACED_STATE: Self = Self(1 << 7);
+    /// A peer names the append that precedes a pulled one.
+    pub const PULL_ORDER: Self = Self(1 << 8);
     /// A tag's slot can be released while its records stay.
     pub const TAG_RELEASE: Self = Self(1 << 6);
     /// The records of a large append can be one field.
@@ -41,6 +43,7 @@ impl Capabilities {
             | Self::COMPARE_TIMES.0
             | Self::TAG_RELEASE.0
             | Self::REMOVAL.0
+            | Self::PULL_ORDER.0
             | Self::PACED_STATE.0,
     );
 

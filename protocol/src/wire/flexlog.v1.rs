@@ -1809,7 +1809,10 @@ pub struct MemberToMember {
     pub from: u32,
     #[prost(uint32, tag = "3")]
     pub to: u32,
-    #[prost(oneof = "member_to_member::Kind", tags = "4, 5, 6, 7, 8, 9, 10, 11, 12, 16")]
+    #[prost(
+        oneof = "member_to_member::Kind",
+        tags = "4, 5, 6, 7, 8, 9, 10, 11, 12, 16, 17"
+    )]
     pub kind: ::core::option::Option<member_to_member::Kind>,
 }
 /// Nested message and enum types in `MemberToMember`.
@@ -1836,6 +1839,8 @@ pub mod member_to_member {
         Refill(super::Refill),
         #[prost(uint64, tag = "16")]
         NextState(u64),
+        #[prost(message, tag = "17")]
+        Predecessor(super::Token),
     }
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

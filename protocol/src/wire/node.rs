@@ -232,6 +232,7 @@ wire! {
     Self::CannotCopy { copy, why, damaged } <=> Proto::CannotCopy(proto::CannotCopy { copy, why, damaged });
     Self::Refill { copy, message } <=> Proto::Refill(proto::Refill { copy, kind: message });
     Self::NextState { copy } <=> Proto::NextState(copy);
+    Self::Predecessor { token } <=> Proto::Predecessor(token);
 }
 
 wire! {

@@ -2,18 +2,19 @@
 
 use std::sync::Arc;
 
+use flexlog_protocol::holes::Presence;
 use flexlog_protocol::internal::PeerMessage;
-use flexlog_protocol::{Append, Color, Condition, Guard, ReplicaId, SeqNum, Token, limit, mark};
+use flexlog_protocol::{Append, Assign, Color, Guard, ReplicaId, SeqNum, Token, limit, mark};
 use rustc_hash::{FxHashMap, FxHashSet};
 
 use super::COPY_LIMIT;
+use super::pin::Pin;
 use super::snapshots::Snapshots;
-use crate::color::NumberStatus;
 use crate::internal::Output;
 use crate::io::{Io, Limit};
 use crate::message::{CopyPurpose, FetchId, Records};
 use crate::session::{Slot, SlotState};
-use crate::state::State;
+use crate::state::{State, runs_of};
 
 /// No byte limit, because a pulled append is only useful if it is complete.
 const APPEND_LIMIT: Limit = (COPY_LIMIT.0, usize::MAX);
@@ -49,6 +50,7 @@ pub(crate) enum PeerFetch {
 #[derive(Debug, Default)]
 pub(crate) struct Donor {
     pub(crate) snapshots: Snapshots,
+    pub(crate) pin: Pin,
     fetches: FxHashMap<FetchId, PeerFetch>,
     /// Records read so far of appends that need several fetches, by the fetch that reads the rest.
     partial_appends: FxHashMap<FetchId, Records>,
@@ -79,6 +81,10 @@ impl Donor {
     }
 
     pub(crate) fn on_pull(&mut self, peer: ReplicaId, token: Token, state: &State, io: &mut Io) {
+        let previous = state.sessions.open.get(&token.session).and_then(|session| session.predecessor(token.seq));
+        if let Some((seq, _)) = previous.filter(|(_, slot)| !slot.is_settled(state.log.commit())) {
+            io.send_peer(peer, PeerMessage::Predecessor { token: Token { seq, ..token } });
+        }
         match state.sessions.slot(token) {
             Some(Slot { state: SlotState::Buffered | SlotState::Staged, .. }) => {
                 self.pulled.insert(token);
@@ -160,40 +166,38 @@ impl CopyRequest {
                 && state.trim_horizon(self.color) < Some(self.from)
     }
 
-    /// Whether the first number has a record that no local entry removes. The peer cannot tell, since it may lag.
-    fn must_have_record(self, state: &State) -> bool {
-        let Self { color, from, .. } = self;
-        state.colors.get(color).is_some_and(|it| it.status_of(from) == NumberStatus::Record)
-            && Some(from) > state.tags.may_lack_upto(color).max(state.log.uncommitted_tag_trim(color))
-            && !state.log.will_remove(color, from)
-    }
-
     pub(crate) fn refuse(self, why: String, damaged: bool, io: &mut Io) {
         io.send_peer(self.peer, PeerMessage::CannotCopy { copy: self.copy, why, damaged });
     }
 
-    pub(crate) fn answer(self, mut records: Records, is_member: bool, state: &State, io: &mut Io) {
+    pub(crate) fn answer(self, mut records: Records, is_member: bool, pin: &Pin, state: &State, io: &mut Io) {
         let Self { peer, copy, color, from, upto } = self;
         if !self.can_be_served(is_member, state) {
             return self.refuse(format!("{color}/{from} was trimmed meanwhile"), false, io);
         }
-        if self.purpose() == CopyPurpose::Repair && records.is_empty() && self.must_have_record(state) {
+        // The peer cannot tell a lost record from a removed one, since it may lag.
+        if self.purpose() == CopyPurpose::Repair
+            && records.is_empty()
+            && state.presence(color, from) == Presence::Required
+        {
             return self.refuse(format!("replica {} lacks {color}/{from}", io.id), true, io);
         }
         // The read may have stopped before the end of the range, so more records may follow.
         let covered = records.last().map_or(upto, |(number, _)| number.above().min(upto));
         let mut condition = None;
         if self.purpose() == CopyPurpose::Pull {
-            if let Some(known) = state.tags.condition_at((color, from)) {
-                mark!("a condition is pulled by number");
-                condition = Some(known.clone());
-            } else if state.colors.get(color).is_some_and(|color| color.is_hole(from)) {
-                mark!("a pulled hole has no condition");
-                // The last numbers of its tags depend on whether it failed its condition or was aborted, and that is no
-                // longer known. Answer as for trimmed records, so that the peer copies a snapshot.
-                records.clear();
+            let numbers_it = |run: &Assign| run.color == color && (run.first..run.end()).contains(&from);
+            if let Some(entry) = state.log.uncommitted().find(|entry| runs_of(entry).iter().any(numbers_it)) {
+                condition =
+                    state.tags.conditions_of(entry.lsn).find(|(at, _)| *at == (color, from)).map(|(_, it)| it.clone());
+            } else if pin.covers((color, from)) {
+                mark!("a pinned append is pulled");
+                condition = pin.condition_at((color, from)).cloned();
             } else {
-                condition = state.undecided.decision_of(color, from).map(Condition::Decided).map(Guard::One);
+                mark!("a pulled append's condition is unknown");
+                // The peer must evaluate the append's condition, which is no longer known. Only a learner lacks a
+                // committed entry, and it copies a snapshot instead.
+                records.clear();
             }
         }
         io.send_peer(peer, PeerMessage::Copied { copy, color, records, covered, condition });

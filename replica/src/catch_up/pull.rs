@@ -22,21 +22,27 @@ use crate::state::{Origin, State, runs_of};
 const RETRY_MICROS: u64 = 200_000;
 /// The maximum number of pulls retried at once, so that a slow member does not get more work with each retry.
 const MAX_RETRIED: usize = 1024;
+/// The most appends of committed entries that a learner pulls at once.
+const MAX_REPLAYED: usize = 1024;
 /// How long an entry waits for appends that are probably on their way from their client, in microseconds.
 const GRACE_MICROS: u64 = 1_000;
 
 /// Holds back the leader's entries until the appends that they number have been fetched from a peer.
 #[derive(Debug, Default)]
 pub(crate) struct Puller {
-    /// Appends requested from a peer; for an unnumbered one, the value is the peer whose answer is awaited. They stay
-    /// until the store has accepted them, so that none overtakes one that it refuses for lack of space (I13).
-    requested: BTreeMap<Token, Option<ReplicaId>>,
+    /// Appends requested from a peer. They stay until the store has accepted them, so that none overtakes one that it
+    /// refuses for lack of space (I13).
+    requested: BTreeMap<Token, Pull>,
     /// The pulls that were in flight when a color was last forgotten. Their colors are unknown until their answers
     /// arrive.
     outdated: BTreeSet<Token>,
     /// The append that was last pulled again because a later one arrived first, and until when that is not repeated.
     last_repull: Option<(Token, Time)>,
     blocked: VecDeque<Arc<Entry>>,
+    /// The entries after the blocked ones, whose appends are not pulled yet. Only a learner has any.
+    backlog: VecDeque<Arc<Entry>>,
+    /// The leader's commit.
+    commit: Lsn,
     /// The time and round number of the next retry for blocked entries.
     retry: Option<(Time, usize)>,
     /// The donor of the last copy. It is asked first: others may lack the end of the log.
@@ -56,6 +62,15 @@ pub(crate) struct Puller {
     pub(crate) verifier: Verifier,
 }
 
+/// Why an append is pulled.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Pull {
+    /// A blocked entry numbers it.
+    Numbered,
+    /// The leader waits for its report. `lacking` is the last peer that has said that it does not have it.
+    Unnumbered { lacking: Option<ReplicaId> },
+}
+
 /// A peer lacks records of an append that an entry waits for.
 pub(crate) struct Unavailable;
 
@@ -64,35 +79,24 @@ impl Puller {
         !self.blocked.is_empty()
     }
 
-    /// Drops the blocked entries. The leader will resend or replace them.
-    pub(crate) fn drop_blocked(&mut self) {
-        self.blocked.clear();
-        self.forgotten.clear();
-        self.lacking.clear();
-        self.verifier = Verifier::default();
-    }
-
-    pub(crate) fn on_new_leader(&mut self) {
-        self.drop_blocked();
-        self.anchor = None;
+    /// Drops the blocked entries and all pulls. A leader will resend or replace them.
+    pub(crate) fn reset(&mut self) {
+        *self = Self { last_donor: self.last_donor, ..Self::default() };
     }
 
     /// Whether a blocked entry waits for this append.
     pub(crate) fn awaits(&self, token: Token) -> bool {
-        self.is_blocked() && self.requested.get(&token) == Some(&None)
+        self.is_blocked() && self.requested.get(&token) == Some(&Pull::Numbered)
     }
 
     pub(crate) fn on_sent_by_client(&mut self, session: SessionId) {
         self.lagging.remove(&session);
     }
 
-    /// Cancels the pulls of one session, or of all sessions if it is `None`.
-    pub(crate) fn cancel(&mut self, session: Option<SessionId>) {
-        self.requested.retain(|token, _| session.is_some_and(|id| id != token.session));
-        match session {
-            Some(id) => _ = self.lagging.remove(&id),
-            None => self.lagging.clear(),
-        }
+    /// Cancels the pulls of a session.
+    pub(crate) fn cancel(&mut self, session: SessionId) {
+        self.requested.retain(|token, _| token.session != session);
+        self.lagging.remove(&session);
     }
 
     pub(crate) fn on_color_forgotten(&mut self) {
@@ -105,8 +109,37 @@ impl Puller {
         self.outdated.remove(&token) && self.requested.remove(&token).is_some()
     }
 
-    /// Appends an entry of the leader, or blocks it.
-    pub(crate) fn on_entry(&mut self, entry: &Arc<Entry>, state: &mut State, io: &mut Io) {
+    pub(crate) fn commit(&self) -> Lsn {
+        self.commit
+    }
+
+    /// Appends the leader's entries, or blocks them.
+    pub(crate) fn on_entries(&mut self, entries: &[Arc<Entry>], commit: Lsn, state: &mut State, io: &mut Io) {
+        self.commit = self.commit.max(commit);
+        self.backlog.extend(entries.iter().cloned());
+        self.advance_backlog(state, io);
+    }
+
+    /// Takes entries from the backlog. The answer to a pull costs time for each blocked append, so those are limited.
+    fn advance_backlog(&mut self, state: &mut State, io: &mut Io) {
+        let weight = |entry: &Arc<Entry>| runs_of(entry).iter().map(|run| run.tokens as usize).sum::<usize>().max(1);
+        let mut blocked = None;
+        while let Some(entry) = self.backlog.front().cloned()
+            && !io.is_stopped()
+        {
+            if entry.lsn <= self.commit && self.is_blocked() {
+                let blocked = blocked.get_or_insert_with(|| self.blocked.iter().map(weight).sum::<usize>());
+                if *blocked >= limit!(MAX_REPLAYED) {
+                    return;
+                }
+                *blocked += weight(&entry);
+            }
+            self.backlog.pop_front();
+            self.on_entry(&entry, state, io);
+        }
+    }
+
+    fn on_entry(&mut self, entry: &Arc<Entry>, state: &mut State, io: &mut Io) {
         let is_new = entry.lsn > state.log.last().1;
         if !self.is_blocked() && (!is_new || self.is_ready(entry, state, io)) {
             return self.append(entry, state, io);
@@ -145,6 +178,10 @@ impl Puller {
         {
             self.blocked.pop_front();
             self.lacking.clear();
+            if entry.lsn <= self.commit {
+                // A learner is blocked all the time, and must stay with the donor for as long as that answers.
+                self.retry = None;
+            }
             self.append(&entry, state, io);
             if let Body::OpenSession { nonce } = entry.body {
                 opened.extend(state.sessions.by_nonce(nonce));
@@ -158,6 +195,7 @@ impl Puller {
             let source = self.peers(state, io.id).iter().position(|id| self.last_source == Some(*id));
             self.pull_each(tokens, source.unwrap_or(0), state, io);
         }
+        self.advance_backlog(state, io);
     }
 
     /// Whether the store has accepted all appends that the next entry numbers, and they are the right ones. It may
@@ -213,10 +251,9 @@ impl Puller {
         }
     }
 
-    /// Pulls an append that has no number yet.
-    pub(crate) fn pull(&mut self, token: Token, peer: ReplicaId, io: &mut Io) {
-        self.requested.insert(token, Some(peer));
-        io.send_peer(peer, PeerMessage::Pull { token });
+    /// Lets a peer send an append that has no number yet, and no later one of its session before it.
+    pub(crate) fn expect(&mut self, token: Token) {
+        self.requested.entry(token).or_insert(Pull::Unnumbered { lacking: None });
     }
 
     /// Pulls from the `nth` peer, wrapping around.
@@ -227,7 +264,7 @@ impl Puller {
         let peers = self.peers(state, io.id);
         if let Some(peer) = peers.get(nth % peers.len().max(1)) {
             for token in tokens {
-                self.requested.insert(token, None);
+                self.requested.insert(token, Pull::Numbered);
                 io.send_peer(*peer, PeerMessage::Pull { token });
             }
         }
@@ -267,7 +304,8 @@ impl Puller {
             mark!("a peer lacks pulled records");
             self.pull_each(self.all_missing(state).take(limit!(MAX_RETRIED)).collect(), next, state, io);
         }
-        next.is_none() || self.retry.is_some_and(|(_, round)| round > peers.len())
+        let may_be_pinned = self.last_donor.is_some_and(|donor| !self.lacking.contains(&donor));
+        next.is_none() || !may_be_pinned && self.retry.is_some_and(|(_, round)| round > peers.len())
     }
 
     pub(crate) fn next_deadline(&self) -> Option<Time> {

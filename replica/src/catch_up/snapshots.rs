@@ -9,6 +9,7 @@ use flexlog_protocol::internal::{PeerMessage, RefillMessage};
 use flexlog_protocol::media::LogEnd;
 use flexlog_protocol::{Lsn, ReplicaId, Time};
 
+use super::pin::Pin;
 use crate::STEP_PAUSE_MICROS;
 use crate::checkpoint::Encoder;
 use crate::io::Io;
@@ -81,9 +82,10 @@ impl Snapshots {
     }
 
     /// Answers the requests that the commit has reached.
-    pub(crate) fn start(&mut self, state: &State, chunk_bytes: usize, io: &mut Io) {
+    pub(crate) fn start(&mut self, state: &State, pin: &mut Pin, chunk_bytes: usize, io: &mut Io) {
         let upto = state.log.commit();
         for SnapshotRequest { peer, copy, runs, .. } in self.requests.extract_if(.., |it| it.min_commit <= upto) {
+            pin.start(peer, upto, io.now);
             let same = state.log.common_prefix_end(&runs);
             io.send_peer(peer, PeerMessage::Refill { copy, message: RefillMessage::Offer });
             let mut transfer = Transfer { copy, same, upto, encoder: Encoder::new(state), due: io.now, is_asked: true };

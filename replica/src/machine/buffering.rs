@@ -78,14 +78,9 @@ impl Replica {
 
     fn on_buffered(&mut self) {
         let Some(reporting) = self.io.reporting.filter(|_| !self.io.is_stopped()) else { return };
-        let mut is_awaited = false;
         for token in self.io.writes.mark_buffered() {
             self.puller.on_staged(token);
             self.state.sessions.on_buffered(token);
-            is_awaited |= self.staged_queries.awaits(token);
-        }
-        if is_awaited {
-            self.io.writes.sync_now();
         }
         self.puller.unblock(&mut self.state, &mut self.io);
         if reporting == Reporting::Eager {
@@ -101,6 +96,6 @@ impl Replica {
             Some(sessions.slot(token).filter(|it| it.state == SlotState::Buffered)?.report(token, compares_times))
         };
         let staged = self.io.writes.mark_reported().filter_map(report).collect();
-        self.report_new_appends(staged);
+        self.state.report_staged(staged, &mut self.io);
     }
 }

@@ -53,6 +53,7 @@ impl Replica {
         let upto = commit.min(self.state.log.persisted());
         let mut batch = Batch::default();
         while let Some(entry) = self.state.log.commit_next(upto) {
+            self.donor.pin.on_commit(&entry, &self.state.tags);
             if let Err(error) = self.apply(&entry, &mut batch) {
                 self.io.stop(format!("entry {}: {error}", entry.lsn));
                 return self.io.out.extend(batch.trims);
@@ -111,10 +112,7 @@ impl Replica {
                 readers.notes.on_committed(note, is_known.then_some(commit), io);
                 colors.into_iter().for_each(|color| batch.touch(color, readers));
             }
-            Body::NewView(view) => {
-                state.is_trimmed_ahead &= !view.members.contains(&io.id);
-                self.enter_view(view);
-            }
+            Body::NewView(view) => self.enter_view(view),
             Body::OpenSession { nonce } => {
                 let session = state.sessions.by_nonce(*nonce);
                 if session.is_none_or(|id| id.lsn <= entry.lsn) {
@@ -127,7 +125,7 @@ impl Replica {
                     self.appenders.openings.finish(*nonce, &session.ok_or_else(closed), io);
                 }
             }
-            Body::CloseSession(id) => self.close_session(*id, true),
+            Body::CloseSession(id) => self.close_session(*id),
             Body::Command(command) => self.apply_command(entry.lsn, command),
         }
         Ok(())
@@ -170,6 +168,7 @@ impl Replica {
         self.state.commit_trim(color, SeqNum::MAX);
         self.state.colors.forget(color);
         self.follower.forget(color);
+        self.donor.pin.forget(color);
         self.readers.tallies.trim(color, SeqNum::MAX);
         self.io.out.push(Output::Trim { color, upto: SeqNum::MAX });
         self.appenders.forgotten.insert(color);
@@ -193,14 +192,12 @@ impl Replica {
         }
     }
 
-    /// `is_final` says that this log has all of the session's entries.
-    pub(super) fn close_session(&mut self, id: SessionId, is_final: bool) {
-        let Some(dropped) = self.state.sessions.remove(self.io.shard, id, is_final) else { return };
+    fn close_session(&mut self, id: SessionId) {
+        let Some(dropped) = self.state.sessions.close(self.io.shard, id) else { return };
         self.state.decisions.close(id);
-        self.puller.cancel(Some(id));
+        self.puller.cancel(id);
         self.donor.pulled.retain(|token| token.session != id);
-        self.appenders.on_session_closed(id, &dropped, is_final, &mut self.io);
-        self.staged_queries.on_session_closed(id);
+        self.appenders.on_session_closed(id, &dropped, &mut self.io);
         self.io.drop_staged(dropped.into_iter().map(|(token, _)| token).collect());
     }
 

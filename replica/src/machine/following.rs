@@ -4,14 +4,13 @@
 use std::sync::Arc;
 
 use flexlog_protocol::api::Failure;
-use flexlog_protocol::internal::{ToLeader, ToMember};
+use flexlog_protocol::internal::{PeerMessage, ToLeader, ToMember};
 use flexlog_protocol::peer::{LeaderEnvelope, SealReport};
 use flexlog_protocol::{Body, Color, Entry, Epoch, Incarnation, Lsn, Position, ReplicaId, Token, mark};
 
 use super::Replica;
 use crate::appenders::Acknowledgements;
 use crate::catch_up::learner::Learner;
-use crate::durability;
 use crate::internal::Output;
 use crate::io::{NO_QUERY, Seal};
 use crate::message::Persist;
@@ -31,7 +30,7 @@ impl Replica {
             // Messages from an old incarnation are ignored (I9), and a new one must seal first.
             _ if self.io.seal != Seal::Following(leader) => {}
             // These were sent before `Learn`. The leader will send the entries that follow the copy.
-            ToMember::Entries { .. } if self.is_learning() => {}
+            ToMember::Entries { .. } | ToMember::Complete { .. } if self.is_learning() => {}
             // The donor's state has entries of a newer leader, so this leader cannot commit anything.
             ToMember::Entries { .. } if leader.epoch < self.state.log.last().0 => {}
             ToMember::Entries { entries, commit } => {
@@ -80,12 +79,11 @@ impl Replica {
         }
         self.follower.is_synced |= !entries.is_empty();
         self.follower.is_accepted = true;
+        if self.io.is_stopped() && !entries.is_empty() {
+            return;
+        }
+        self.puller.on_entries(entries, commit, &mut self.state, &mut self.io);
         for entry in entries {
-            if self.io.is_stopped() {
-                return;
-            }
-            self.puller.on_entry(entry, &mut self.state, &mut self.io);
-            durability::on_entry(entry, &mut self.state, self.io.now);
             if let Body::OpenSession { nonce } = entry.body {
                 self.appenders.openings.on_entry(nonce, &self.state, &mut self.io);
             }
@@ -118,17 +116,19 @@ impl Replica {
 
     /// Pulls or reports an append that `peer` has, and for which the leader has no report from this member.
     fn on_complete(&mut self, token: Token, peer: ReplicaId) {
-        let Some(session) = self.state.sessions.open.get(&token.session) else { return };
-        match session.get(token.seq) {
-            None => {
-                self.puller.end_grace(&self.state, &mut self.io);
-                self.puller.pull(token, peer, &mut self.io);
-            }
+        match self.state.sessions.slot(token) {
+            Some(slot) if slot.is_numbered() => {}
             Some(slot) if slot.is_staged() => {
                 self.report_buffered();
                 self.state.report_staged(vec![slot.report(token, self.io.compares_times)], &mut self.io);
             }
-            Some(_) => {}
+            // The store may still refuse it.
+            Some(_) => self.puller.expect(token),
+            None => {
+                self.puller.end_grace(&self.state, &mut self.io);
+                self.puller.expect(token);
+                self.io.send_peer(peer, PeerMessage::Pull { token });
+            }
         }
     }
 
@@ -140,7 +140,7 @@ impl Replica {
     pub(super) fn on_pull_unavailable(&mut self, peer: ReplicaId) {
         if self.puller.are_trimmed(peer, &self.state, &mut self.io) && !self.role.is_member() {
             mark!("a learner lacks trimmed records");
-            self.puller.drop_blocked();
+            self.puller.reset();
             if let Seal::Following(leader) = self.io.seal {
                 self.send_seal_report(leader);
             }
@@ -168,7 +168,7 @@ impl Replica {
                 self.role.end_copy_if(|_| true);
                 self.io.compares_times = self.io.leader_with_times.is_some_and(|it| it.epoch >= leader.epoch);
                 self.io.reporting = None;
-                self.puller.on_new_leader();
+                self.puller.reset();
                 self.io.persist(Persist::Fence(leader));
             }
         }
@@ -250,9 +250,7 @@ impl Replica {
     }
 
     pub(super) fn on_durable(&mut self, upto: u64) {
-        // The appends to report to the leader, and to clients.
         let mut staged = Vec::new();
-        let mut durable = Vec::new();
         let mut acked = None;
         let mut answers = Acknowledgements::default();
         let mut has_copied = false;
@@ -265,10 +263,6 @@ impl Replica {
                     if before.state == SlotState::Staging || before.state == SlotState::Buffered && !is_reported {
                         staged.push(before.report(token, self.io.compares_times));
                     }
-                    if self.staged_queries.awaits(token) {
-                        self.state.sessions.promise(token);
-                        durable.push(token);
-                    }
                 }
                 Write::Entry(lsn) => {
                     self.state.log.mark_persisted(lsn);
@@ -278,7 +272,6 @@ impl Replica {
                 Write::Fence(leader) => {
                     // The report covers everything up to here.
                     staged.clear();
-                    durable.clear();
                     acked = None;
                     if self.io.seal.newest() == Some(leader) {
                         self.send_seal_report(leader);
@@ -289,15 +282,15 @@ impl Replica {
                 Write::Other => {}
             }
         }
-        if !self.staged_queries.is_empty() {
-            let view = self.state.log.view().filter(|_| self.is_current_member());
-            self.staged_queries.on_staged(&durable, &self.state, view, &mut self.io);
-        }
-        self.report_new_appends(staged);
+        self.state.report_staged(staged, &mut self.io);
         if let Some(lsn) = acked {
             self.io.send_leader(ToLeader::Acked(lsn));
         }
         answers.send(&self.state.sessions, &mut self.io);
+        // A learner gets commits before their entries are durable, and needs the space that their trims free.
+        if acked.is_some() && self.puller.commit() > self.commit() {
+            self.commit_upto(self.puller.commit());
+        }
         if has_copied {
             // Refused writes complete too. Reporting them would keep the leader from trying another donor or learner.
             if self.role.learner().is_none_or(Learner::has_unrefused_writes) {

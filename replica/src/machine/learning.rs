@@ -1,11 +1,8 @@
 //! The steps of a learner that change the replica: starting a copy, truncating the log, and installing the snapshot.
 
-use std::collections::BTreeSet;
-
 use flexlog_planted::planted_bug;
-use flexlog_protocol::api::AppendRefusal;
 use flexlog_protocol::internal::{PeerMessage, RefillMessage, ToLeader};
-use flexlog_protocol::{Color, Incarnation, Lsn, ReplicaId, mark};
+use flexlog_protocol::{Incarnation, Lsn, ReplicaId, mark};
 
 use super::Replica;
 use super::role::Role;
@@ -21,8 +18,11 @@ impl Replica {
         if self.io.is_stopped() || donor == self.io.id {
             return;
         }
-        self.puller.drop_blocked();
+        self.puller.reset();
+        self.donor.pin.release();
         self.leave_view();
+        self.appenders.drop_all(&mut self.state, &mut self.io);
+        self.donor.pulled.clear();
         // The leader does not start watching colors for a learner.
         self.io.watched.clear();
         let log = &self.state.log;
@@ -48,11 +48,7 @@ impl Replica {
     pub(super) fn on_snapshot(&mut self, donor: ReplicaId, common_end: Lsn, upto: Lsn, state: State) {
         let Some(common_end) = self.match_log(donor, &state.log, common_end.min(upto)) else { return };
         let snapshot = Snapshot { state, journal: Journal::default() };
-        if !self.state.truncate(common_end, &mut self.io) {
-            mark!("a truncation drops appends");
-            // Later appends would be numbered before the dropped ones (I13).
-            self.drop_staged(|_| true);
-        }
+        self.state.truncate(common_end, &mut self.io);
         // The remaining entries are also in the donor's log, where they are committed.
         self.commit_upto(common_end);
         if let Role::Learner(learner) = &mut self.role
@@ -95,31 +91,20 @@ impl Replica {
         }
     }
 
-    /// Called when the store has no space for copied records. Staged appends pin their segments until they are
-    /// numbered, and a learner's are not numbered before the copy ends, so it drops them.
-    ///
-    /// The donor's trims cannot wait for the end of the copy either. The replica then stays outside the view until it
-    /// joins, even after a restart.
+    /// Called when the store has no space for copied records. The donor's trims then cannot wait for the end of the
+    /// copy, and the replica stays outside the view until it joins, even after a restart.
     pub(super) fn on_copy_refused(&mut self) {
         let Role::Learner(learner) = &mut self.role else { return };
         let trims = learner.take_trims(&self.state);
         planted_bug!(FullLearnerIgnoresTrims => let trims = Vec::new());
-        self.drop_staged(|_| true);
         if !trims.is_empty() && self.may_write_checkpoint() {
             mark!("a learner trims ahead");
-            self.state.is_trimmed_ahead = true;
+            // Reads would skip the records that this log has not trimmed.
+            self.state.log.forget_view();
             self.io.out.extend(trims);
             self.write_checkpoint();
         }
         self.step_learner(Learner::on_refused);
-    }
-
-    /// Drops and refuses the staged appends of some colors. The leader relies on none of a learner's staged appends.
-    fn drop_staged(&mut self, is_dropped: impl Fn(Color) -> bool) {
-        for (token, slot) in self.state.sessions.drop_staged(is_dropped, &mut self.io) {
-            mark!("a learner drops a staged append");
-            self.appenders.refuse(token, slot, AppendRefusal::NotReady, &mut self.io);
-        }
     }
 
     fn on_records_copied(&mut self, mut snapshot: Snapshot) {
@@ -145,13 +130,8 @@ impl Replica {
     fn install(&mut self, Snapshot { mut state, journal }: Snapshot) {
         mark!("a snapshot is installed");
         let upto = state.log.commit();
-        // The clients of closed sessions still wait for this replica's answers to their staged appends.
-        let closed = self.state.sessions.open.keys().filter(|id| !state.sessions.open.contains_key(id));
-        closed.copied().collect::<BTreeSet<_>>().into_iter().for_each(|id| self.close_session(id, false));
-        if upto > self.commit() {
-            // The shard may have forgotten these colors meanwhile. If they are new instead, their clients resend the
-            // appends.
-            self.drop_staged(|color| state.colors.get(color).is_none());
+        for id in self.state.sessions.open.keys().filter(|id| !state.sessions.open.contains_key(id)) {
+            self.appenders.on_session_closed(*id, &[], &mut self.io);
         }
         self.appenders.forgotten.events += 1;
         self.journal = journal;
@@ -163,9 +143,6 @@ impl Replica {
         self.state.announce_packed(&mut self.io);
         self.io.watched.clear();
         self.follower.await_commit(upto);
-        self.puller.cancel(None);
-        // Appends that are numbered by now are acknowledged when the replica joins the next view.
-        self.donor.pulled.retain(|token| self.state.sessions.slot(*token).is_some_and(|slot| !slot.is_numbered()));
     }
 
     /// Ends the copy if the durable checkpoint is the copied one, so that the leader sends the following entries.

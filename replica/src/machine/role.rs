@@ -9,9 +9,6 @@
 //!
 //! The [`Seal`](crate::io::Seal) of its leader, and whether it is stopped, are independent of the role.
 
-use std::collections::BTreeSet;
-
-use flexlog_protocol::peer::Staged;
 use flexlog_protocol::{Lsn, View};
 
 use super::Replica;
@@ -22,9 +19,9 @@ use crate::catch_up::learner::Learner;
 pub(super) enum Role {
     /// In the latest known view, or no view is known yet.
     Member,
-    /// Follows the log, but serves no readers and opens no sessions.
+    /// Follows the log, but serves no clients.
     Outside,
-    /// Outside the view, and accepts neither entries nor appends while it copies from a donor.
+    /// Outside the view, and accepts no entries while it copies from a donor.
     Learner(Learner),
 }
 
@@ -65,22 +62,6 @@ impl Replica {
         self.appenders.acknowledge_all_settled(view, &self.state, &mut self.io);
     }
 
-    /// Reports appends that the store has just accepted.
-    ///
-    /// The leader ignores a learner's reports until it admits it, which the replica learns only later. Any report may be
-    /// the first that counts, so outside the view each includes the earlier appends of its sessions (I13).
-    pub(super) fn report_new_appends(&mut self, mut staged: Vec<Staged>) {
-        if !self.role.is_member() {
-            let sessions: BTreeSet<_> = staged.iter().map(|staged| staged.token.session).collect();
-            for id in sessions {
-                staged.extend(self.state.sessions.staged_in(id, &self.io));
-            }
-            staged.sort_unstable_by_key(|staged| staged.token);
-            staged.dedup_by_key(|staged| staged.token);
-        }
-        self.state.report_staged(staged, &mut self.io);
-    }
-
     /// Stops serving clients: the local state may have diverged, and they can use another member.
     pub(super) fn leave_view(&mut self) {
         if self.role.is_member() {
@@ -104,7 +85,7 @@ impl Replica {
     /// have the only complete copy.
     pub(super) fn send_snapshots(&mut self) {
         if !self.is_learning() {
-            self.donor.snapshots.start(&self.state, self.journal.chunk_bytes(), &mut self.io);
+            self.donor.snapshots.start(&self.state, &mut self.donor.pin, self.journal.chunk_bytes(), &mut self.io);
         }
     }
 }

@@ -5,6 +5,7 @@
 //! the store may or may not have discarded records that are trimmed or about to be.
 
 use flexlog_protocol::api::Failure;
+use flexlog_protocol::holes::Presence;
 use flexlog_protocol::internal::{Answer, ToLeader};
 use flexlog_protocol::transfer::Phase;
 use flexlog_protocol::{Color, Note, SeqNum, ShardId, Tag, limits};
@@ -102,7 +103,7 @@ impl ReadHandler<'_> {
             Verdict::Fetch(_) | Verdict::Search { .. } if !self.readers.backpressure.may_read(conn) => {
                 self.readers.backpressure.enqueue(conn, QueuedRead::Query(Box::new(query)));
             }
-            Verdict::Fetch(number) => self.fetch_record(query, number, false),
+            Verdict::Fetch(number) => self.fetch_record(query, number),
             Verdict::Search { upto, .. } if matches!(query.kind, QueryKind::Stats(_)) => self.count(query, upto),
             Verdict::Search { from, upto } => self.search(query, from, upto),
             verdict => {
@@ -169,13 +170,13 @@ impl ReadHandler<'_> {
         self.readers.queries.insert(query);
     }
 
-    fn fetch_record(&mut self, query: Query, number: SeqNum, is_retry: bool) {
+    fn fetch_record(&mut self, query: Query, number: SeqNum) {
         let fetch = self.io.fetch(query.color, None, number..number.above(), (1, 1));
-        self.readers.start_fetch(fetch, ClientFetch::Record { query, number, is_retry });
+        self.readers.start_fetch(fetch, ClientFetch::Record { query, number });
     }
 
     /// Handles the result of [`Self::fetch_record`].
-    pub(super) fn on_record(&mut self, query: Query, number: SeqNum, is_retry: bool, records: Records) {
+    pub(super) fn on_record(&mut self, query: Query, number: SeqNum, records: Records) {
         let state = self.state;
         let color = query.color;
         let (conn, id) = query.caller;
@@ -186,17 +187,11 @@ impl ReadHandler<'_> {
                 self.skip_removed_record(query, number)
             }
             Some((_, record)) => self.io.answer(conn, Answer::Record { id, number, record }),
-            None if state.log.will_trim(color, number) => self.park(query),
-            None if Some(number) <= state.colors.trim_point(color) => self.serve(query),
-            None if Some(number) <= state.tags.may_lack_upto(color) => self.skip_removed_record(query, number),
-            None if Some(number) <= state.log.uncommitted_tag_trim(color) => self.park(query),
-            // The record may have been trimmed meanwhile, which a second verdict would show.
-            None => match query.verdict(state) {
-                Verdict::Fetch(next) if is_retry || next == number => {
-                    self.io.fail(query.caller, self.not_found(color, number));
-                }
-                Verdict::Fetch(next) => self.fetch_record(query, next, true),
-                _ => self.serve(query),
+            None => match state.presence(color, number) {
+                Presence::Required => self.io.fail(query.caller, self.not_found(color, number)),
+                Presence::Optional => self.skip_removed_record(query, number),
+                Presence::Unsettled if state.colors.get(color).is_some() => self.park(query),
+                Presence::Unsettled | Presence::Hole | Presence::Trimmed => self.serve(query),
             },
         }
     }

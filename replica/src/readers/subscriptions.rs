@@ -5,6 +5,7 @@ use std::ops::RangeInclusive;
 
 use flexlog_protocol::api::{Failure, RequestId};
 use flexlog_protocol::block::Block;
+use flexlog_protocol::holes::Presence;
 use flexlog_protocol::internal::Answer;
 use flexlog_protocol::{Color, SeqNum, Tag, Time, limit, limits};
 
@@ -318,7 +319,7 @@ impl ReadHandler<'_> {
     }
 
     /// Handles the records that a subscription's fetch found below `upto`.
-    pub(super) fn deliver(&mut self, caller: Caller, upto: SeqNum, records: Block) {
+    pub(super) fn deliver(&mut self, caller: Caller, upto: SeqNum, mut records: Block) {
         let state = self.state;
         let Some(subscription) = self.readers.subscriptions.get_mut(caller) else { return };
         subscription.is_fetching = false;
@@ -330,32 +331,42 @@ impl ReadHandler<'_> {
         if Some(next) <= if is_search { state.trim_horizon(color) } else { state.colors.trim_point(color) } {
             return self.feed(caller);
         }
-        let read_upto = records.last().map(SeqNum::above);
-        let records = state.visible_block(color, subscription.tag.as_ref(), records);
-        let next_record = |from| state.colors.get(color)?.narrow()?.next_record(from);
-        let next_in_range = |from| next_record(from).filter(|number| *number < upto);
-        if is_search {
-            subscription.next = read_upto.unwrap_or(upto);
-            if subscription.tag.is_none() || !records.is_empty() || subscription.is_progress_due() {
-                subscription.send(caller, records, subscription.next, self.io);
-            }
-        } else if let Some(end) = read_upto {
-            // If only holes follow, the delivery covers the whole requested range.
-            subscription.send(caller, records, next_in_range(end).map_or(upto, |_| end), self.io);
-        } else if next_record(next).is_some_and(|missing| state.log.will_trim(color, missing)) {
+        if records.is_empty() && state.log.will_trim(color, next) {
             // The trim will wake it.
             return;
-        } else if next_in_range(next).is_some() {
-            // Records up to there may be trimmed under their tags, and discarded by the store.
-            match next_in_range(state.tags.may_lack_upto(color).map_or(next, |trim_point| trim_point.above().max(next)))
-            {
-                None => subscription.send(caller, Block::default(), upto, self.io),
-                Some(missing) if Some(missing) <= state.log.uncommitted_tag_trim(color) => return,
-                Some(missing) => {
+        }
+        let known = state.colors.get(color);
+        let mut end = records.last().map_or(upto, SeqNum::above);
+        if !is_search
+            && let Some(known) = known
+            && let Some(missing) = known.first_missing(
+                next..end,
+                records.iter().map(|(number, _)| number),
+                state.tags.may_lack_upto(color),
+            )
+        {
+            if records.first().is_none_or(|first| missing < first) {
+                if state.presence(color, missing) == Presence::Required {
                     self.readers.unsubscribe(caller);
-                    return self.io.fail(caller, self.not_found(color, missing));
+                    self.io.fail(caller, self.not_found(color, missing));
                 }
+                return;
             }
+            records.retain(|number, _| number < missing);
+            end = missing;
+        }
+        let has_read = !records.is_empty();
+        let records = state.visible_block(color, subscription.tag.as_ref(), records);
+        let has_record_from =
+            |from| known.and_then(ColorState::narrow).and_then(|it| it.next_record(from)).is_some_and(|it| it < upto);
+        if is_search {
+            subscription.next = end;
+            if subscription.tag.is_none() || !records.is_empty() || subscription.is_progress_due() {
+                subscription.send(caller, records, end, self.io);
+            }
+        } else if has_read || has_record_from(next) {
+            // If only holes follow, the delivery covers the whole requested range.
+            subscription.send(caller, records, if has_record_from(end) { end } else { upto }, self.io);
         }
         self.feed(caller);
     }

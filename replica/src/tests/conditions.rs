@@ -108,6 +108,8 @@ pub fn numbers(outputs: &[Output]) -> Vec<SeqNum> {
 fn outcomes_survive_a_crash_with_and_without_a_checkpoint() {
     for with_checkpoint in [false, true] {
         let (mut harness, session) = with_conflicting_appends();
+        // Without a checkpoint, only its records identify a retry.
+        harness.keeps_removed = !with_checkpoint;
         harness.sync();
         harness.commit_all();
         let mut harness = crash_and_recover(harness, with_checkpoint);
@@ -192,6 +194,11 @@ fn a_truncated_append_is_evaluated_again_when_it_is_renumbered() {
     copy(&mut learner, &mut member, emitted);
     learner.sync();
     learner.lsn = member.lsn;
+    learner.commit(Body::NewView(view(3)));
+    for append in &conflicting_appends(session)[..2] {
+        send(&mut learner, append);
+    }
+    learner.sync();
     learner.write(Body::Assign(vec![run(session, 2, 1, n(2, 0)), run(session, 1, 1, n(2, 1))]));
     let voids = vec![(token(session, 1), Some(n(2, 0)))];
     let emitted = learner.sync();
@@ -255,6 +262,7 @@ fn a_pulled_append_includes_its_condition() {
     };
     let (condition, records) = copied(&mut harness);
     assert_eq!((condition.as_ref(), records.len()), (original.guard(), 1));
+    harness.step(peer(PeerMessage::CopyFrom { copy: 1, behind: Lsn(0), runs: vec![] }));
     harness.commit_all();
     assert_eq!(copied(&mut harness), (condition.clone(), records.clone()));
     // Much later, a learner has to copy a snapshot with the outcomes.

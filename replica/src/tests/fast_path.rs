@@ -78,13 +78,14 @@ fn an_append_without_an_entry_is_synced_and_reported_after_5_ms() {
 }
 
 #[test]
-fn a_client_that_waits_for_durability_gets_a_sync_at_once() {
+fn a_staged_append_is_never_reported_to_its_client() {
     let (mut harness, session) = Harness::fast(Some(Reporting::Eager));
+    let query = || StagedQuery { shard: SHARD, session, seqs: vec![1] }.to_request(COLOR);
     harness.append(session, 1, "a");
     harness.flush(Room::Enough);
-    assert_eq!(harness.ask(StagedQuery { shard: SHARD, session, seqs: vec![1] }.to_request(COLOR)), []);
-    assert!(harness.needs_sync());
-    assert!(matches!(harness.sync()[..], [Output::Staged { .. }]));
+    assert_eq!(harness.ask(query()), []);
+    assert_eq!(harness.sync(), []);
+    assert_eq!(harness.ask(query()), []);
 }
 
 #[test]

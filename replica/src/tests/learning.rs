@@ -94,23 +94,6 @@ fn a_fresh_replica_copies_the_settled_state_and_serves_once_it_is_in_the_view() 
 }
 
 #[test]
-fn outside_the_view_an_append_is_reported_with_its_predecessors() {
-    for (is_outside, expected) in [(false, vec![2]), (true, vec![1, 2])] {
-        let (mut harness, session) = Harness::serving();
-        harness.append(session, 1, "first");
-        harness.sync();
-        if is_outside {
-            harness.leader(ToMember::Learn { from: OTHER, behind: Lsn(harness.lsn) });
-        }
-        harness.append(session, 2, "second");
-        let outputs = harness.sync();
-        let [Output::ToLeader(envelope)] = &outputs[..] else { panic!("{outputs:?}") };
-        let ToLeader::Persisted(staged) = &envelope.message else { panic!("{outputs:?}") };
-        assert_eq!(Vec::from_iter(staged.iter().map(|staged| staged.token.seq)), expected);
-    }
-}
-
-#[test]
 fn a_donor_waits_for_the_requested_commit() {
     let (mut member, session) = Harness::serving();
     member.append(session, 1, "a");
@@ -129,7 +112,7 @@ fn a_donor_waits_for_the_requested_commit() {
 }
 
 #[test]
-fn diverging_entries_are_truncated_and_their_appends_staged_again() {
+fn diverging_entries_are_truncated() {
     let (mut member, session) = Harness::serving();
     let (mut learner, _) = Harness::serving();
     settle_records(&mut member, session, 2);
@@ -377,23 +360,6 @@ fn records_refused_for_lack_of_space_are_requested_again_after_a_delay() {
 }
 
 #[test]
-fn a_learner_without_space_drops_its_staged_appends() {
-    let (mut member, session) = Harness::serving();
-    let (mut learner, _) = Harness::serving();
-    settle_records(&mut member, session, 3);
-    learner.append(session, 4, "four");
-    learner.sync();
-    assert_eq!(learner.step(Input::CopyRefused), [], "a member keeps its staged append");
-    learner.append(session, 5, "five");
-    learner.leader(ToMember::Learn { from: OTHER, behind: Lsn(member.lsn) });
-    let dropped = Output::DropStaged([4, 5].map(|seq| new_append(session, seq, &["any"]).token()).into());
-    let [four, five] = [4, 5].map(|seq| refused(session, seq, AppendRefusal::NotReady));
-    assert_eq!(learner.step(Input::CopyRefused), [dropped, four, five]);
-    assert_eq!(learner.replica.summary().staged, 0);
-    assert_eq!(learner.sync(), [], "the append in flight is not reported");
-}
-
-#[test]
 fn a_learner_without_space_applies_the_trims_of_its_donor_once() {
     let (mut member, session) = Harness::serving();
     let (mut learner, _) = Harness::serving();
@@ -415,18 +381,6 @@ fn a_learner_without_space_applies_the_trims_of_its_donor_once() {
 }
 
 #[test]
-fn a_learner_refuses_an_append_whose_session_was_closed_meanwhile() {
-    let (mut member, session) = Harness::serving();
-    let (mut learner, _) = Harness::serving();
-    member.commit(Body::CloseSession(session));
-    learner.append(session, 1, "one");
-    learner.sync();
-    let sent = learner.leader(ToMember::Learn { from: OTHER, behind: Lsn(member.lsn) });
-    let emitted = copy(&mut learner, &mut member, sent);
-    assert!(emitted.contains(&refused(session, 1, AppendRefusal::SessionExpired)), "{emitted:?}");
-}
-
-#[test]
 fn no_append_stays_staged_after_one_that_a_truncation_drops() {
     let (mut member, session) = Harness::serving();
     let (mut learner, _) = Harness::serving();
@@ -435,7 +389,6 @@ fn no_append_stays_staged_after_one_that_a_truncation_drops() {
     learner.sync();
     learner.write(assign(session, 1, n(1, 0)));
     learner.sync();
-    // A restart loses the first append's digest, so it cannot be staged again.
     let mut learner = learner.restart();
     member.seal(2);
     member.commit(Body::NewView(view(2)));
@@ -518,25 +471,6 @@ fn an_earlier_checkpoint_is_not_mistaken_for_the_copied_one() {
     learner.written.remove(0);
     assert_eq!(learner.step(Input::Durable { upto: first }), []);
     assert_eq!(learner.sync(), [to_leader(1, ToLeader::Learned { upto })]);
-}
-
-#[test]
-fn an_append_truncated_after_a_restart_is_dropped_for_lack_of_its_digest() {
-    let (mut member, _) = Harness::serving();
-    let (mut learner, session) = Harness::serving();
-    learner.append(session, 1, "mine");
-    learner.sync();
-    learner.write(assign(session, 1, n(1, 0)));
-    learner.sync();
-    let mut learner = learner.restart();
-    member.seal(2);
-    member.commit(Body::NewView(view(2)));
-    learner.seal(2);
-    let sent = learner.leader(ToMember::Learn { from: OTHER, behind: Lsn(member.lsn) });
-    let rest = copy(&mut learner, &mut member, sent);
-    let token = Token { shard: SHARD, session, seq: 1 };
-    assert!(rest.contains(&Output::DropStaged(vec![token])), "{rest:?}");
-    assert_eq!(learner.sync(), [to_leader(2, ToLeader::Learned { upto: Lsn(member.lsn) })]);
 }
 
 #[test]
@@ -668,7 +602,7 @@ fn a_learner_with_entries_of_a_newer_leader_ignores_the_old_one() {
 }
 
 #[test]
-fn a_truncated_append_is_reported_as_staged_again() {
+fn a_truncated_append_is_dropped() {
     let (mut member, _) = Harness::serving();
     let (mut learner, session) = Harness::serving();
     member.commit(Body::NewView(view(2)));
@@ -683,7 +617,7 @@ fn a_truncated_append_is_reported_as_staged_again() {
     let [Output::ToLeader(LeaderEnvelope { message: ToLeader::Sealed(report), .. })] = &emitted[..] else {
         panic!("{emitted:?}")
     };
-    assert_eq!(report.staged, [staged_of(&new_append(session, 1, &["mine"]))]);
+    assert_eq!(report.staged, []);
 }
 
 #[test]

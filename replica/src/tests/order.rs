@@ -99,7 +99,7 @@ fn a_recovered_append_is_dropped_if_a_forgotten_one_has_overtaken_it() {
     harness.sync();
     harness.epoch = 2;
     harness.leader(ToMember::Seal);
-    assert!(harness.sync().contains(&Output::DropStaged(vec![token(1)])));
+    assert!(harness.sync().contains(&Output::DropStaged(vec![token(1), token(3)])));
 }
 
 #[test]
@@ -158,4 +158,22 @@ fn appends_are_not_refused_as_full_while_the_store_frees_space() {
     harness.step(Input::Room(flexlog_protocol::media::Room::Soon));
     assert_eq!(harness.refuse_last(), [refused(session, 1, AppendRefusal::Busy)]);
     assert_eq!(harness.append(session, 2, "b"), [refused(session, 2, AppendRefusal::Busy)]);
+}
+
+#[test]
+fn a_pulled_append_does_not_overtake_one_that_another_peer_was_asked_for() {
+    for has_answered in [false, true] {
+        let (mut harness, session) = Harness::serving();
+        let [crashed, alive] = [1, 3].map(ReplicaId);
+        let [first, second] = [1, 2].map(|seq| blue(session, seq, "a"));
+        let token = first.token();
+        harness.leader(ToMember::Complete { token, from: crashed });
+        harness.leader(ToMember::Complete { token: second.token(), from: alive });
+        if has_answered {
+            harness.step(Input::Peer { from: crashed, message: PeerMessage::NotHere { token } });
+        }
+        let outputs = harness.step(Input::Peer { from: alive, message: PeerMessage::Pulled(second) });
+        assert_eq!(outputs, [Output::ToPeer { to: alive, message: PeerMessage::Pull { token } }]);
+        assert_eq!(harness.written, []);
+    }
 }

@@ -84,9 +84,10 @@ fn a_read_waits_for_the_commit_of_a_tag_trim_after_a_restart() {
     harness.seal(2);
     assert_eq!(harness.read(n(1, 0)), []);
     harness.ask(Request::Subscribe { id: 8, color: COLOR, tag: None, from: n(1, 0), credit: 1 << 20 });
-    assert_eq!(numbers(&harness.fetch()), [n(1, 1)]);
+    assert_eq!(harness.fetch(), []);
     let mut outputs = harness.commit(Body::NewView(view(2)));
     outputs.extend(harness.fetch());
+    assert_eq!(numbers(&outputs), [n(1, 1)]);
     assert!(outputs.contains(&answer(Answer::Hole { id: 9 })), "{outputs:?}");
 }
 

@@ -1,6 +1,5 @@
 //! A member's part in moves and backups: the phases of a color, and snapshots.
 
-use flexlog_protocol::api::StagedQuery;
 use flexlog_protocol::transfer::{Ask, Command, Image, Phase, PhaseChange, SNAPSHOT_IDLE_MICROS, Scope, ShardRequest};
 
 use super::*;
@@ -9,12 +8,12 @@ fn enter(phase: Phase) -> Body {
     Body::Command(Command::Enter(PhaseChange { color: COLOR, attempt: 1, phase }))
 }
 
-fn ask(harness: &mut Harness, ask: Ask) -> Vec<Output> {
+pub fn ask(harness: &mut Harness, ask: Ask) -> Vec<Output> {
     harness.ask(ShardRequest { shard: SHARD, ask }.to_request(5))
 }
 
 /// Requests a snapshot, and returns whether the client gets a confirmation.
-fn snapshot(harness: &mut Harness, id: u64, is_held: bool) -> bool {
+pub fn snapshot(harness: &mut Harness, id: u64, is_held: bool) -> bool {
     let command = Command::Snapshot { id, scope: Scope::All, is_held };
     ask(harness, Ask::Command(command.clone()));
     harness.commit(Body::Command(command)).contains(&answer(Answer::Noted { id: 5, commit: true }))
@@ -33,17 +32,10 @@ fn an_append_is_refused_permanently_only_when_its_color_is_dropped() {
 }
 
 #[test]
-fn a_staged_append_is_not_reported_once_its_color_closes_and_is_refused_once_it_is_dropped() {
+fn a_staged_append_is_refused_once_its_color_is_dropped() {
     let (mut harness, session) = Harness::serving();
-    let query = |seq| StagedQuery { shard: SHARD, session, seqs: vec![seq] }.to_request(COLOR);
-    let reports = |outputs: Vec<Output>| outputs.iter().any(|output| matches!(output, Output::Staged { .. }));
     harness.append(session, 1, "a");
     harness.sync();
-    assert!(reports(harness.ask(query(1))));
-    harness.append(session, 2, "b");
-    harness.ask(query(2));
-    harness.write(enter(Phase::Closed));
-    assert!(!reports(harness.sync()) && !reports(harness.ask(query(1))));
     assert!(harness.commit(enter(Phase::Dropped)).contains(&refused(session, 1, AppendRefusal::NoSuchColor)));
 }
 
@@ -160,7 +152,7 @@ fn waiting_requests_end_with_their_connection() {
     }
 
     let (mut harness, _) = Harness::serving();
-    let nonce = uuid::Uuid::from_u128(99);
+    let nonce = Uuid::from_u128(99);
     harness.ask(Request::OpenSession { id: 5, shard: SHARD, nonce });
     harness.step(Input::Disconnected(CLIENT));
     assert!(!harness.commit(Body::OpenSession { nonce }).iter().any(|it| matches!(it, Output::Answer { .. })));

@@ -257,12 +257,10 @@ impl Leading {
         if cx.detector.take_due_check(cx.now) {
             self.check_progress(cx);
         }
-        for late in self.tokens.take_late(cx.now) {
-            // Nothing can be pulled from an unreachable member: it is awaited, or dropped.
-            let holders = late.holders - cx.views.unsynced;
+        for late in self.tokens.take_late(cx.now, cx.views.unsynced) {
             // Every member reaches the leader's own, but perhaps not the others.
             let anchor = cx.fast_path.anchor.and_then(|id| cx.views.slot_of(id));
-            let Some(source) = holders.iter().min_by_key(|slot| Some(*slot) != anchor) else { continue };
+            let Some(source) = late.holders.iter().min_by_key(|slot| Some(*slot) != anchor) else { continue };
             let from = cx.views.id(source);
             late.lacking.iter().for_each(|slot| cx.send(slot, ToMember::Complete { token: late.token, from }));
         }

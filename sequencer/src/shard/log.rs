@@ -18,7 +18,7 @@ use crate::checks::ensure;
 /// The most runs of numbers in one `Assign` entry.
 const MAX_RUNS_PER_ENTRY: usize = 4096;
 /// The most committed entries that are retained for a learner. Beyond that, the learner copies again.
-const MAX_RETAINED_ENTRIES: usize = 1 << 16;
+const MAX_RETAINED_ENTRIES: usize = 1 << 18;
 /// The most entries that wait for their commit before the leader stops requesting numbers.
 pub const MAX_UNCOMMITTED_ENTRIES: usize = 1024;
 
@@ -93,7 +93,7 @@ impl ShardLog {
     /// Whether an entry that can wait would neither hold up appends nor make a learner copy again.
     pub(super) fn has_spare_space(&self) -> bool {
         self.uncommitted.len() < limit!(MAX_UNCOMMITTED_ENTRIES) / 2
-            && self.retained.as_ref().is_none_or(|(_, retained)| retained.len() < MAX_RETAINED_ENTRIES / 16)
+            && self.retained.as_ref().is_none_or(|(_, retained)| retained.len() < MAX_RETAINED_ENTRIES / 64)
     }
 
     /// How many entries may open or close sessions now. They leave half of the remaining space to appends.

@@ -10,7 +10,7 @@ pub(super) const MAX_MEMBERS: usize = 32;
 const _: () = assert!(flexlog_protocol::limits::MAX_VIEW_MEMBERS <= MAX_MEMBERS);
 
 /// A set of slots, with `|`, `&` and `-` for union, intersection and difference.
-#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Default, Debug)]
 pub(super) struct MemberSet(u32);
 
 impl MemberSet {

@@ -128,6 +128,8 @@ struct Pending {
     digest: u64,
     /// The members that have staged the append.
     holders: MemberSet,
+    /// The members that were told to pull it. They stage no later append of its session before it.
+    pulling: MemberSet,
     /// Whether every needed member, or the anchor, has reported the token.
     complete: bool,
     /// Whether an entry numbers it.
@@ -390,6 +392,9 @@ impl Tokens {
     /// that this releases, since a token that no member has is not waited for.
     pub(super) fn resync(&mut self, now: Time, slot: usize, staged: &[Staged]) -> Vec<Staged> {
         let has: FxHashSet<Token> = staged.iter().map(|staged| staged.token).collect();
+        for pending in self.sessions.values_mut().flat_map(|session| session.pending.values_mut()) {
+            pending.pulling.remove(slot);
+        }
         self.recount(now, |token, holders| {
             if !has.contains(&token) {
                 holders.remove(slot);
@@ -463,6 +468,7 @@ impl Tokens {
     pub(super) fn forget_member(&mut self, slot: usize) {
         for pending in self.sessions.values_mut().flat_map(|session| session.pending.values_mut()) {
             pending.holders.remove(slot);
+            pending.pulling.remove(slot);
         }
     }
 
@@ -506,20 +512,18 @@ impl Tokens {
         }
     }
 
-    /// The earlier tokens of a late one that wait for their numbers, and that its members may lack too: a member that has
-    /// joined since, or any but the anchor. They are pulled first, or they could be lost while it is numbered (I13).
-    fn complete_before(&self, late: LateToken, color: Color) -> Vec<LateToken> {
-        let pending = self.sessions.get(&late.token.session).into_iter().flat_map(|session| &session.pending);
-        let waiting =
-            pending.filter(|(seq, it)| **seq < late.token.seq && it.color == color && it.complete && !it.has_entry);
-        let to_late = |(&seq, it): (&u64, &Pending)| LateToken {
-            token: Token { seq, ..late.token },
-            holders: it.holders & late.holders,
-            lacking: late.lacking - it.holders,
-        };
-        let mut earlier: Vec<_> = waiting.map(to_late).filter(|it| !it.lacking.is_empty()).collect();
-        earlier.sort_unstable_by_key(|it| it.token.seq);
-        earlier
+    /// Adds the earlier tokens of a late one that have no entry, and that its members neither have nor pull yet. They
+    /// are pulled first, or they could be lost while it is numbered (I13).
+    fn add_earlier(&mut self, late: LateToken, color: Color, list: &mut Vec<LateToken>) {
+        for (&seq, it) in
+            self.sessions.get_mut(&late.token.session).into_iter().flat_map(|session| &mut session.pending)
+        {
+            let lacking = late.lacking - it.holders - it.pulling;
+            if seq < late.token.seq && it.color == color && !it.has_entry && !lacking.is_empty() {
+                it.pulling = it.pulling | lacking;
+                list.push(LateToken { token: Token { seq, ..late.token }, holders: late.holders, lacking });
+            }
+        }
     }
 
     /// Notes that an entry numbers a token. Returns false if its session is closed.
@@ -531,25 +535,35 @@ impl Tokens {
 
     /// Returns the late tokens, and queues each again with the same delay. If there are many, each is returned only
     /// once in [`DELAYS_PER_RETRY`] delays, so that a slow member's backlog does not keep growing.
-    pub(super) fn take_late(&mut self, now: Time) -> Vec<LateToken> {
+    pub(super) fn take_late(&mut self, now: Time, unreachable: MemberSet) -> Vec<LateToken> {
         let mut list = Vec::new();
         let are_few = self.incomplete.len() <= limit!(MAX_SCANNED);
-        let mut seen = FxHashSet::default();
+        let mut latest = FxHashMap::default();
         while let Some((_, token)) = self.incomplete.pop_front_if(|(deadline, _)| *deadline <= now) {
             if let Some(late) = self.awaited(token)
                 && let Some(pending) = self.sessions.get_mut(&token.session).and_then(|s| s.pending.get_mut(&token.seq))
             {
                 pending.times_late = pending.times_late.saturating_add(1);
-                if are_few || pending.times_late == 1 || pending.times_late.is_multiple_of(DELAYS_PER_RETRY) {
-                    let color = pending.color;
-                    if seen.insert((token.session, color)) {
-                        list.extend(self.complete_before(late, color));
+                let is_due = are_few || pending.times_late == 1 || pending.times_late.is_multiple_of(DELAYS_PER_RETRY);
+                // An unreachable member is awaited, or dropped. What it has is unknown until it reports again.
+                let late =
+                    LateToken { holders: late.holders - unreachable, lacking: late.lacking - unreachable, token };
+                if is_due && !late.holders.is_empty() {
+                    pending.pulling = pending.pulling | late.lacking;
+                    let known: &mut LateToken =
+                        latest.entry((token.session, pending.color, late.lacking)).or_insert(late);
+                    if known.token < token {
+                        *known = late;
                     }
                     list.push(late);
                 }
                 self.incomplete.push_back((now.after(COMPLETION_DELAY_MICROS), token));
             }
         }
+        for ((_, color, _), late) in latest {
+            self.add_earlier(late, color, &mut list);
+        }
+        list.sort_by_key(|late| late.token);
         list
     }
 }

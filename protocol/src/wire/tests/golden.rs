@@ -436,6 +436,20 @@ fn a_request_for_more_state_keeps_its_bytes_and_is_omitted_without_its_capabilit
 }
 
 #[test]
+fn a_predecessor_keeps_its_bytes_and_is_omitted_without_its_capability() {
+    let token = Token { shard: ShardId(1), session: SessionId { epoch: Epoch(2), lsn: Lsn(3) }, seq: 4 };
+    let message = internal::PeerMessage::Predecessor { token };
+    let run = [internal::NodeMessage::Peer { shard: ShardId(1), from: ReplicaId(2), to: ReplicaId(3), message }];
+    let mut out = BytesMut::new();
+    assert_eq!((encode_run(&run, Capabilities::REFILL, &mut out), out.len()), (1, 0));
+    encode_run(&run, Capabilities::PULL_ORDER, &mut out);
+    assert!(out.ends_with(&[0x8a, 0x01, 8, 8, 1, 16, 2, 24, 3, 32, 4]), "{out:?}");
+    let mut decoded = Vec::new();
+    decode_runs(&out.freeze(), Capabilities::PULL_ORDER, &mut decoded).unwrap();
+    assert_eq!(decoded, run);
+}
+
+#[test]
 fn refills_keep_their_bytes_and_are_omitted_without_their_capability() {
     use internal::RefillMessage::{Chunk, End, Next, Offer, Start};
     let start = Start { upto: Lsn(5), ranges: vec![(Color(6), SeqNum::from_raw(7), SeqNum::from_raw(8))] };

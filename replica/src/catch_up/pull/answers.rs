@@ -6,39 +6,52 @@ use flexlog_protocol::internal::PeerMessage;
 use flexlog_protocol::limits::COMPLETION_DELAY_MICROS;
 use flexlog_protocol::{Append, Assign, Color, Guard, ReplicaId, SeqNum, Token, mark};
 
-use super::{Puller, Unavailable};
+use super::{MAX_RETRIED, Pull, Puller, Unavailable};
 use crate::io::Io;
 use crate::message::{CopyPurpose, Persist, Records};
-use crate::session::{Identity, Slot};
+use crate::session::{Identity, Slot, SlotState};
 use crate::session_table::SessionTable;
 use crate::state::{State, runs_of};
 
 impl Puller {
+    /// Notes that a peer has this append before one that is pulled from it. The leader may not know that it is missing.
+    pub(crate) fn on_predecessor(&mut self, token: Token, sessions: &SessionTable) {
+        let is_lacking = sessions.open.get(&token.session).is_some_and(|session| {
+            token.seq >= session.base() && session.get(token.seq).is_none_or(|slot| slot.state == SlotState::Staging)
+        });
+        let later = Token { seq: token.seq.saturating_add(1), ..token }..=Token { seq: u64::MAX, ..token };
+        if is_lacking && self.requested.range(later).next().is_some() && !self.awaits(token) {
+            self.requested.insert(token, Pull::Unnumbered { lacking: None });
+        }
+    }
+
     pub(crate) fn on_pulled(&mut self, peer: ReplicaId, append: Arc<Append>, sessions: &mut SessionTable, io: &mut Io) {
         self.last_source = Some(peer);
         // If it were staged without its predecessor, it could be numbered first after that peer is lost (I13). The
         // leader will ask again.
-        match self.overtaken_pull(peer, &append, sessions, io) {
+        match self.overtaken_pull(peer, &append, sessions) {
             Some(token) if self.last_repull.is_some_and(|(last, until)| last == token && io.now < until) => {}
             Some(token) => {
                 mark!("a pull overtakes another");
                 self.last_repull = Some((token, io.now.after(COMPLETION_DELAY_MICROS)));
-                io.send_peer(peer, PeerMessage::Pull { token });
+                let earlier = self.requested.range(token..append.token()).map(|(token, _)| *token);
+                for token in earlier.filter(|token| sessions.slot(*token).is_none()).take(MAX_RETRIED) {
+                    io.send_peer(peer, PeerMessage::Pull { token });
+                }
             }
             None => self.stage(append, sessions, io),
         }
     }
 
-    /// An earlier append of the same session that this peer was asked for as well. It answers in order, so that pull or
-    /// its answer was lost, or the store refused the append. On the fast path numbered appends count too, since their
-    /// entries may be lost with the only member that has them.
-    fn overtaken_pull(&self, peer: ReplicaId, append: &Append, sessions: &SessionTable, io: &Io) -> Option<Token> {
+    /// An earlier append of the same session that is being pulled too, from whichever peer, unless this peer lacks it.
+    /// Numbered appends count too, since their entries may be lost with the only member that has them.
+    fn overtaken_pull(&self, peer: ReplicaId, append: &Append, sessions: &SessionTable) -> Option<Token> {
         let token = append.token();
-        let asked = self.requested.get(&token)?;
+        let pull = *self.requested.get(&token)?;
         let session = sessions.open.get(&token.session)?;
         let is_missing = |one: &Token| session.get(one.seq).is_none();
         let mut earlier = self.requested.range(Token { seq: 0, ..token }..token).filter(|(one, _)| is_missing(one));
-        if io.budget.is_some() && earlier.clone().any(|(_, asked)| asked.is_none()) {
+        if earlier.clone().next().is_some() {
             // Entries order a session's appends only within a color.
             let runs = self.blocked.iter().flat_map(|entry| runs_of(entry));
             let runs = runs.filter(|run| run.token.session == token.session && run.color == append.color());
@@ -49,7 +62,12 @@ impl Puller {
                 return Some(one);
             }
         }
-        earlier.find(|(_, other)| asked.is_some() && **other == Some(peer)).map(|(one, _)| *one)
+        if pull == Pull::Numbered {
+            return None;
+        }
+        earlier
+            .find(|(_, other)| matches!(other, Pull::Unnumbered { lacking } if *lacking != Some(peer)))
+            .map(|(one, _)| *one)
     }
 
     fn stage(&mut self, append: Arc<Append>, sessions: &mut SessionTable, io: &mut Io) {
@@ -75,8 +93,8 @@ impl Puller {
 
     /// A peer forgets a token that its client has abandoned, but may still have the records under their numbers.
     pub(crate) fn on_not_here(&mut self, peer: ReplicaId, token: Token, sessions: &SessionTable, io: &mut Io) {
-        if let Some(asked) = self.requested.get_mut(&token) {
-            asked.take_if(|asked| *asked == peer);
+        if let Some(Pull::Unnumbered { lacking }) = self.requested.get_mut(&token) {
+            *lacking = Some(peer);
         }
         let nth = |run: &Assign| token.seq.checked_sub(run.token.seq).filter(|_| run.token.session == token.session);
         if let Some((_, color, from, upto)) = self.find_missing(sessions, nth) {
@@ -114,7 +132,7 @@ impl Puller {
             return Ok(None);
         }
         state.sessions.drop_conflicting(token, io);
-        self.requested.insert(token, None);
+        self.requested.insert(token, Pull::Numbered);
         self.stage(Arc::new(append), &mut state.sessions, io);
         Ok(local.map(|slot| (token, slot)))
     }

@@ -14,7 +14,7 @@ const MAX_SWEPT: usize = 256;
 const SWEEP_MICROS: u64 = 50_000;
 
 impl Session {
-    /// Whether a token will get a number, or has an uncommitted one. Its client may know it to be durable (I14).
+    /// Whether a token will get a number, or has an uncommitted one.
     fn awaits_commit(&self, needed: MemberSet) -> bool {
         self.pending.values().any(|pending| pending.complete || pending.may_complete(needed))
     }

@@ -90,24 +90,26 @@ fn a_late_token_is_retried_until_it_is_complete() {
     t.prune_incomplete();
     let due = START.after(COMPLETION_DELAY_MICROS);
     assert_eq!(t.next_deadline(), Some(due));
-    assert_eq!(t.take_late(Time(due.0 - 1)), []);
+    assert_eq!(t.take_late(Time(due.0 - 1), MemberSet::default()), []);
     let expected = |holders: usize, lacking: &[usize], seq| {
         let mut set = MemberSet::default();
         lacking.iter().for_each(|member| assert!(set.insert(*member)));
         LateToken { token: staged(seq).token, holders: MemberSet::first(holders), lacking: set }
     };
-    assert_eq!(t.take_late(due), [expected(2, &[2], 2), expected(1, &[1, 2], 3)]);
-    assert_eq!(t.take_late(due), []);
+    assert_eq!(t.take_late(due, MemberSet::default()), [expected(2, &[2], 2), expected(1, &[1, 2], 3)]);
+    assert_eq!(t.take_late(due, MemberSet::default()), []);
     report(&mut t, due, 2, &[staged(2)]);
     report(&mut t, due, 1, &[staged(3)]);
-    assert_eq!(t.take_late(due.after(COMPLETION_DELAY_MICROS)), [expected(2, &[2], 3)]);
+    assert_eq!(t.take_late(due.after(COMPLETION_DELAY_MICROS), MemberSet::default()), [expected(2, &[2], 3)]);
 }
 
 #[test]
 fn many_late_tokens_are_retried_less_often() {
     let mut t = tokens();
     report(&mut t, START, 0, &(1..=1000).map(staged).collect::<Vec<_>>());
-    let late: Vec<_> = (1..=11).map(|nth| t.take_late(START.after(nth * COMPLETION_DELAY_MICROS)).len()).collect();
+    let late: Vec<_> = (1..=11)
+        .map(|nth| t.take_late(START.after(nth * COMPLETION_DELAY_MICROS), MemberSet::default()).len())
+        .collect();
     assert_eq!(late, [1000, 0, 0, 0, 0, 0, 0, 0, 0, 1000, 0]);
 }
 
@@ -125,7 +127,7 @@ fn idle_sessions_are_closed() {
     assert!(t.knows(Uuid::from_u128(5)));
     let used = START.after(500);
     (0..3).for_each(|member| _ = report(&mut t, used, member, &[staged(1)]));
-    assert_eq!(t.take_late(used.after(COMPLETION_DELAY_MICROS)), []);
+    assert_eq!(t.take_late(used.after(COMPLETION_DELAY_MICROS), MemberSet::default()), []);
     t.forget(&Assign::one(staged(1).token, Color(1), SeqNum::MIN, 2));
     assert_eq!(t.close_idle(START.after(SESSION_IDLE_MICROS), 9), [], "it was used since");
     let idle = used.after(SESSION_IDLE_MICROS);
@@ -247,7 +249,7 @@ fn a_requeued_token_keeps_its_order() {
     report(&mut t, START, 3, &[staged(3)]);
     (2..=3).for_each(|seq| t.requeue(staged(seq).token));
     assert_eq!(t.set_needed(START, MemberSet::first(4)), []);
-    let pulled: Vec<_> = t.take_late(START).iter().map(|late| late.token.seq).collect();
+    let pulled: Vec<_> = t.take_late(START, MemberSet::default()).iter().map(|late| late.token.seq).collect();
     assert_eq!(pulled, [1, 2], "token 1 still waits for its number, so token 2 must not overtake it");
     assert_eq!(report(&mut t, START, 3, &[staged(2)]).0, [staged(2), staged(3)]);
 }
@@ -260,7 +262,7 @@ fn an_unreleased_token_needs_a_new_member_too() {
     assert_eq!(t.set_needed(START, MemberSet::first(4)), []);
     assert_eq!(report(&mut t, START, 3, &[staged(1)]).0, []);
     assert_eq!(report(&mut t, START, 2, &[staged(1)]).0, [staged(1)]);
-    assert_eq!(t.take_late(START).len(), 1, "the new member must pull token 2 at once");
+    assert_eq!(t.take_late(START, MemberSet::default()).len(), 1, "the new member must pull token 2 at once");
     assert_eq!(report(&mut t, START, 3, &[staged(2)]).0, [staged(2)]);
 }
 
