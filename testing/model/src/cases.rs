@@ -9,6 +9,7 @@ use crate::fault::Fault;
 use crate::sessions::Snapshot::{Appending, Opening, Quiet};
 use crate::sessions::{self, Sessions, Snapshot};
 use crate::shard::{self, Shard};
+use crate::staging::{self, Staging};
 use crate::tree::{self, Tree};
 
 /// A model with its bounds.
@@ -22,6 +23,7 @@ pub struct Case {
 #[derive(Clone, Copy, Debug)]
 enum Bounds {
     Shard(shard::Bounds),
+    Staging(staging::Bounds),
     Tree(tree::Bounds),
     Sessions(sessions::Bounds),
 }
@@ -32,6 +34,7 @@ impl Case {
     pub fn explore(self, threads: usize, until: Until) -> Report {
         match self.bounds {
             Bounds::Shard(bounds) => explore(self, Shard { bounds, fault: self.fault }, threads, until),
+            Bounds::Staging(bounds) => explore(self, Staging { bounds, fault: self.fault }, threads, until),
             Bounds::Tree(bounds) => explore(self, Tree { bounds, fault: self.fault }, threads, until),
             Bounds::Sessions(bounds) => explore(self, Sessions { bounds, fault: self.fault }, threads, until),
         }
@@ -48,6 +51,7 @@ impl Case {
     pub fn describe(self) -> (&'static str, String) {
         match self.bounds {
             Bounds::Shard(bounds) => ("shard", bounds.to_string()),
+            Bounds::Staging(bounds) => ("staging", bounds.to_string()),
             Bounds::Tree(bounds) => (bounds.name(), bounds.to_string()),
             Bounds::Sessions(bounds) => ("sessions", bounds.to_string()),
         }
@@ -60,9 +64,20 @@ fn shard(of: [usize; 3], limits: [u8; 5]) -> Case {
     let [leaves, tokens, changes, restarts, asks] = limits;
     let (leaves, tokens) = (usize::from(leaves), usize::from(tokens));
     let min_view = min_view as u32;
-    let (cuts, durable, fast) = (0, false, false);
-    let bounds =
-        shard::Bounds { members, replicas, min_view, leaves, tokens, changes, restarts, asks, cuts, durable, fast };
+    let bounds = shard::Bounds {
+        members,
+        replicas,
+        min_view,
+        leaves,
+        tokens,
+        changes,
+        restarts,
+        asks,
+        cuts: 0,
+        dropping: 0,
+        exchanges: false,
+        fast: false,
+    };
     Case { bounds: Bounds::Shard(bounds), fault: None }
 }
 
@@ -74,18 +89,41 @@ fn cut(cuts: u8, mut case: Case) -> Case {
     case
 }
 
-/// The same with tokens that are durable before they are numbered.
-fn durable(mut case: Case) -> Case {
+/// The same with so many replicas that drop their staged records.
+fn dropping(replicas: usize, mut case: Case) -> Case {
     if let Bounds::Shard(bounds) = &mut case.bounds {
-        bounds.durable = true;
+        bounds.dropping = replicas;
+    }
+    case
+}
+
+/// The same with the exchange of members during recovery.
+fn exchanging(mut case: Case) -> Case {
+    if let Bounds::Shard(bounds) = &mut case.bounds {
+        bounds.exchanges = true;
     }
     case
 }
 
 /// The same on the fast path.
 fn fast(mut case: Case) -> Case {
-    if let Bounds::Shard(bounds) = &mut case.bounds {
-        bounds.fast = true;
+    match &mut case.bounds {
+        Bounds::Shard(bounds) => bounds.fast = true,
+        Bounds::Staging(bounds) => bounds.fast = true,
+        Bounds::Tree(_) | Bounds::Sessions(_) => {}
+    }
+    case
+}
+
+fn staging(replicas: usize, appends: usize, failures: u8) -> Case {
+    let bounds = staging::Bounds { replicas, appends, failures, fast: false, may_keep: false };
+    Case { bounds: Bounds::Staging(bounds), fault: None }
+}
+
+/// The same with replicas that may also keep their staged appends.
+fn mixed(mut case: Case) -> Case {
+    if let Bounds::Staging(bounds) = &mut case.bounds {
+        bounds.may_keep = true;
     }
     case
 }
@@ -149,11 +187,17 @@ pub fn full() -> Vec<Case> {
         shard([2, 2, 1], [3, 2, 1, 1, 1]),
         shard([2, 3, 1], [2, 1, 2, 1, 1]),
         shard([3, 3, 2], [2, 2, 1, 0, 1]),
-        durable(shard([2, 2, 1], [2, 1, 2, 0, 0])),
-        durable(cut(1, shard([3, 3, 2], [2, 1, 0, 0, 0]))),
+        exchanging(shard([3, 4, 3], [2, 1, 1, 0, 0])),
+        exchanging(dropping(3, shard([2, 3, 2], [3, 1, 1, 0, 0]))),
+        dropping(2, shard([2, 2, 1], [2, 1, 2, 2, 0])),
+        dropping(2, cut(1, shard([3, 3, 2], [2, 1, 0, 1, 0]))),
         fast(shard([2, 2, 1], [2, 2, 1, 1, 0])),
         fast(shard([3, 3, 2], [2, 1, 1, 1, 0])),
-        fast(durable(shard([2, 2, 1], [2, 1, 2, 1, 0]))),
+        fast(dropping(1, shard([2, 2, 1], [2, 1, 2, 1, 0]))),
+        mixed(staging(2, 2, 4)),
+        fast(mixed(staging(2, 2, 4))),
+        fast(mixed(staging(2, 3, 2))),
+        fast(mixed(staging(3, 2, 2))),
         tree(Flat, Narrow, [2, 0], [2, 1, 2, 1], 1),
         tree(Flat, Wide, [1, 1], [2, 1, 2, 1], 1),
         tree(Flat, Wide, [1, 1], [3, 1, 2, 1], 0),
@@ -166,6 +210,8 @@ pub fn full() -> Vec<Case> {
         sessions(Quiet, [2, 1], [0, 0, 0]),
         sessions(Appending, [1, 1], [0, 1, 1]),
         without_low_marks(sessions(Quiet, [2, 1], [0, 0, 1])),
+        without_low_marks(sessions(Quiet, [2, 1], [0, 1, 0])),
+        sessions(Quiet, [1, 1], [0, 2, 1]),
     ]
 }
 
@@ -179,7 +225,8 @@ pub fn quick() -> Vec<Case> {
         tree(Flat, Wide, [1, 1], [2, 1, 2, 1], 0),
         tree(Deep, Wide, [1, 1], [2, 1, 2, 1], 0),
         cut(1, shard([2, 2, 2], [2, 1, 0, 0, 0])),
-        durable(shard([2, 2, 1], [2, 1, 1, 0, 0])),
+        exchanging(dropping(3, shard([2, 3, 2], [2, 1, 1, 0, 0]))),
+        fast(mixed(staging(2, 2, 2))),
         skipping(tree(Flat, Narrow, [2, 0], [2, 1, 2, 1], 0)),
         fast(shard([2, 2, 1], [2, 1, 1, 1, 0])),
         expiring(sessions(Opening, [1, 1], [0, 0, 1])),
@@ -207,9 +254,17 @@ fn bounds_for(fault: Fault) -> Case {
         Fault::FenceForgotten => shard([1, 2, 1], [2, 1, 2, 1, 0]),
         Fault::LearnerNotFenced => shard([1, 2, 1], [2, 1, 2, 0, 0]),
         Fault::NeededLogLeftOut => cut(1, shard([2, 2, 2], [2, 1, 1, 0, 0])),
-        Fault::DurableByOne | Fault::DurableGivenUp => durable(shard([2, 2, 1], [2, 1, 0, 0, 0])),
         Fault::EntryBeforeRecord => fast(shard([2, 2, 1], [1, 1, 0, 1, 0])),
-        Fault::DurableWhenBuffered => fast(durable(shard([2, 2, 1], [1, 1, 0, 1, 0]))),
+        Fault::InheritedEntryAcknowledged => exchanging(shard([3, 4, 3], [2, 1, 1, 0, 0])),
+        Fault::UncommittedRecordDropped => dropping(2, shard([2, 2, 1], [1, 1, 0, 1, 0])),
+        Fault::PullsUnordered
+        | Fault::PullsOrderedByRequests
+        | Fault::DroppedCopyCounted
+        | Fault::LostRecordAwaited
+        | Fault::OnlyTruncatedDropped
+        | Fault::DroppedInSilence
+        | Fault::DroppedAsRefused => staging(2, 2, 2),
+        Fault::DroppedUnmarked => staging(2, 2, 3),
         Fault::ShortestLog => shard([2, 2, 1], [2, 1, 0, 0, 0]),
         Fault::LearnerNotTruncated => shard([2, 2, 1], [2, 1, 2, 0, 0]),
         Fault::TailByOneMember => shard([2, 2, 1], [2, 1, 1, 0, 1]),
@@ -232,9 +287,10 @@ fn bounds_for(fault: Fault) -> Case {
         | Fault::ForgottenBeforeNumbered
         | Fault::ExpiredByOne
         | Fault::ExpiredAfterResend => sessions(Quiet, [1, 1], [0, 0, 0]),
-        Fault::LostIdentityMatches | Fault::LostIdentityDiffers | Fault::EvictedTakenForNotStored => {
-            sessions(Quiet, [1, 1], [0, 1, 0])
-        }
+        Fault::DroppedWithoutDigests
+        | Fault::LostIdentityMatches
+        | Fault::LostIdentityDiffers
+        | Fault::EvictedTakenForNotStored => sessions(Quiet, [1, 1], [0, 1, 0]),
         Fault::UncheckedCopyKept | Fault::ClosedBeforeCommit | Fault::LateOpeningTakenForLost => {
             sessions(Opening, [1, 1], [0, 0, 1])
         }

@@ -36,14 +36,30 @@ pub enum Fault {
     EpochReused,
     /// Members are left out although the one that stays may be one that lost the end of its log.
     NeededLogLeftOut,
-    /// A client is told that its token is durable when one member has the record.
-    DurableByOne,
-    /// A client lets its low mark pass a token that is durable and has no number.
-    DurableGivenUp,
     /// An entry reaches the disk while its record is still in the buffer, and counts.
     EntryBeforeRecord,
-    /// A member tells a client that a buffered record is durable.
-    DurableWhenBuffered,
+    /// A member tells a client the number in an earlier leaf's entry before that has committed.
+    InheritedEntryAcknowledged,
+    /// A restart also drops the records of the member's uncommitted entries.
+    UncommittedRecordDropped,
+
+    // ---- staging ----
+    /// A member stages a pulled append although it lacks the previous one, which it pulls from another peer.
+    PullsUnordered,
+    /// A pulled append waits only for the earlier ones that the leader has asked the member to pull.
+    PullsOrderedByRequests,
+    /// The leader still counts a member's reports from before its restart.
+    DroppedCopyCounted,
+    /// The leader keeps its position although no member has the records of an entry.
+    LostRecordAwaited,
+    /// A learner drops the appends whose entries it truncates, and keeps later ones.
+    OnlyTruncatedDropped,
+    /// A learner does not remember its dropped appends as refused, so later ones overtake them.
+    DroppedUnmarked,
+    /// A learner leaves the connection of its dropped appends up.
+    DroppedInSilence,
+    /// A learner refuses the appends that it drops, instead of closing their connection.
+    DroppedAsRefused,
 
     // ---- tree ----
     /// A grant of a parent that was replaced counts after a new seal.
@@ -78,6 +94,8 @@ pub enum Fault {
     SenderOfReplacedCopy,
     /// A member accepts an entry whose digest differs from its copy's.
     DigestIgnored,
+    /// A member drops staged appends under a leader that compares all reports, and sends no digests.
+    DroppedWithoutDigests,
     /// A client uses a new token after `SessionShared`, without waiting for the closing.
     SharedTakenForNotStored,
     /// The leader numbers a token after the closing entry.

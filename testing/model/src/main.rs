@@ -22,6 +22,9 @@ struct Arguments {
     /// Only the model of sessions.
     #[arg(long)]
     sessions: bool,
+    /// Only the cases whose model's name or bounds contain this text, such as `staging` or `exchange`.
+    #[arg(long, value_name = "TEXT")]
+    only: Option<String>,
     /// How many threads.
     #[arg(long, default_value_t = 2)]
     threads: usize,
@@ -31,6 +34,12 @@ impl Arguments {
     fn select(&self, mut cases: Vec<Case>) -> Vec<Case> {
         if self.sessions {
             cases.retain(|case| case.describe().0 == "sessions");
+        }
+        if let Some(text) = &self.only {
+            cases.retain(|case| {
+                let (name, bounds) = case.describe();
+                name.contains(text) || bounds.contains(text)
+            });
         }
         cases
     }

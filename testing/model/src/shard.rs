@@ -1,4 +1,4 @@
-//! One shard: its leaf, three replicas and the metadata. Leaves are replaced while the old one goes on, members restart,
+//! One shard: its leaf, its replicas and the metadata. Leaves are replaced while the old one goes on, members restart,
 //! are dropped and come back as learners, changes of view stay in doubt.
 //!
 //! **Relies on** nothing but itself. **Promises** that every order of these steps within the bounds is looked at.
@@ -10,7 +10,7 @@
 //! just died. Reports, acknowledgements and confirmations count when they are sent; a delay of them is modelled as a
 //! delay of the leaf's next step.
 
-mod durable;
+mod exchange;
 mod properties;
 mod state;
 mod steps;
@@ -27,7 +27,7 @@ use state::{Cas, Leaf, Member, Meta, Phase, REPLICAS, Set, State, View};
 pub struct Bounds {
     /// Members of the first view; replicas beyond these are there to be added.
     pub members: usize,
-    /// Replicas in all, at most 3.
+    /// Replicas in all, at most 4.
     pub replicas: usize,
     /// The fewest members that may form a view.
     pub min_view: u32,
@@ -44,8 +44,10 @@ pub struct Bounds {
     /// Members that lose the end of their log, though it was durable. Fewer than `min_view` at a time, so that each view has one
     /// that did not.
     pub cuts: u8,
-    /// Clients are told that tokens are durable, or give them up; members drop staged records.
-    pub durable: bool,
+    /// The first so many replicas drop their staged records when they restart or learn. The others keep them.
+    pub dropping: usize,
+    /// A leaf that is still sealing may exchange silent members for a learner.
+    pub exchanges: bool,
     /// The fast path: members report records before they sync them, and one member's report is enough for a number.
     pub fast: bool,
 }
@@ -66,10 +68,6 @@ pub enum Action {
     Stage { member: u8, token: u8 },
     /// A member syncs its buffered records before their entries arrive.
     Sync { member: u8 },
-    /// A client is told that its token is durable.
-    Durable { token: u8 },
-    /// A client's low mark passes its token: members drop it when they report to a new leaf.
-    Abandon { token: u8 },
     /// A member takes the next entry of the leaf that it follows.
     Take { member: u8 },
     /// The next that a member has accepted becomes durable: an entry, or its fence, with which it reports.
@@ -90,6 +88,8 @@ pub enum Action {
     Learn { leaf: u8, member: u8 },
     /// A leaf asks the metadata to add the learner, which has everything.
     Add { leaf: u8 },
+    /// A leaf that is still sealing asks the metadata for a view with the learner, which has its donor's log.
+    Exchange { leaf: u8, members: Set },
     /// A leaf gives up an addition that it has not asked the metadata for.
     GiveUp { leaf: u8 },
     /// A change of view reaches the metadata.
@@ -126,16 +126,11 @@ impl Model for Shard {
     fn actions(&self, state: &State, actions: &mut Vec<Action>) {
         self.member_steps(state, actions);
         self.leaf_steps(state, actions);
-        if self.bounds.durable {
-            self.client_steps(state, actions);
-        }
     }
 
     fn next_state(&self, state: &State, action: Action) -> Option<State> {
         let mut next = *state;
         self.step(&mut next, action);
-        // In this order: one that lost only a staged record is whole again at once.
-        next.look_at_holders();
         next.look_at_short();
         self.retire(&mut next);
         Some(next)
@@ -159,7 +154,7 @@ impl Shard {
                 // Tokens are alike: the first to be sent is token 0.
                 let sent = state.history.sent;
                 let new = (0..tokens).find(|token| !sent.has(*token));
-                for token in sent.iter().chain(new).filter(|token| state.can_get(*token)) {
+                for token in sent.iter().chain(new) {
                     if !member.holds(token) && state::number_of(&member.log, token).is_none() {
                         actions.push(Action::Stage { member: name, token: token as u8 });
                     }
@@ -184,8 +179,15 @@ impl Shard {
         }
     }
 
+    fn learner_steps(&self, state: &State, leaf: u8, actions: &mut Vec<Action>) {
+        let outside = Set::below(self.bounds.replicas).minus(state.leaves[usize::from(leaf) - 1].view.members);
+        for member in outside.iter().filter(|member| state.members[*member].sealing <= leaf) {
+            actions.push(Action::Learn { leaf, member: member as u8 });
+        }
+    }
+
     fn leaf_steps(&self, state: &State, actions: &mut Vec<Action>) {
-        let Bounds { replicas, min_view, leaves, tokens, changes, asks, .. } = self.bounds;
+        let Bounds { min_view, leaves, tokens, changes, asks, .. } = self.bounds;
         if state.leaves.len() < leaves {
             actions.push(Action::Claim);
         }
@@ -215,6 +217,7 @@ impl Shard {
                     for member in leaf.in_force().iter().filter(|member| state.members[*member].sealing < name) {
                         actions.push(Action::Seal { leaf: name, member: member as u8 });
                     }
+                    self.exchange_steps(state, name, actions);
                 }
                 Phase::Recovering(_) | Phase::Stopped => {}
                 Phase::Serving => {
@@ -223,10 +226,7 @@ impl Shard {
                         actions.push(Action::Assign { leaf: name, token: token as u8 });
                     }
                     if idle && state.changes < changes {
-                        let outside = (0..replicas).filter(|member| !leaf.view.members.has(*member));
-                        for member in outside.filter(|member| state.members[*member].sealing <= name) {
-                            actions.push(Action::Learn { leaf: name, member: member as u8 });
-                        }
+                        self.learner_steps(state, name, actions);
                     }
                     if let Some(learner) = leaf.adding.filter(|_| leaf.cas == Cas::None) {
                         let acked = usize::from(leaf.acked[usize::from(learner)]);
@@ -256,14 +256,15 @@ impl Shard {
 
 impl fmt::Display for Bounds {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { members, replicas, min_view, leaves, tokens, changes, restarts, asks, cuts, durable, fast } = *self;
+        let Self { members, replicas, min_view, leaves, tokens, changes, restarts, asks, cuts, dropping, .. } = *self;
         let cuts = if cuts > 0 { format!(", {cuts} logs that lose their end") } else { String::new() };
-        let durable = if durable { ", durable before numbered" } else { "" };
-        let fast = if fast { ", fast path" } else { "" };
+        let dropping = if dropping > 0 { format!(", {dropping} that drop staged records") } else { String::new() };
+        let exchanges = if self.exchanges { ", exchange" } else { "" };
+        let fast = if self.fast { ", fast path" } else { "" };
         write!(
             f,
             "{members} members of {replicas} replicas, views of {min_view} or more, {leaves} leaves, {tokens} tokens, \
-             {changes} changes of view, {restarts} restarts, {asks} tail questions{cuts}{durable}{fast}"
+             {changes} changes of view, {restarts} restarts, {asks} tail questions{cuts}{dropping}{exchanges}{fast}"
         )
     }
 }

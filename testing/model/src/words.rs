@@ -8,11 +8,23 @@ pub(crate) type List<T, const N: usize> = tinyvec::ArrayVec<[T; N]>;
 
 /// A set of replicas or tokens, a bit each.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Default)]
-pub(crate) struct Set(pub(crate) u8);
+pub struct Set(pub(crate) u8);
 
 impl Set {
     pub(crate) fn one(item: usize) -> Self {
         Self(1 << item)
+    }
+
+    pub(crate) fn below(end: usize) -> Self {
+        Self((1 << end) - 1)
+    }
+
+    pub(crate) fn at_least(self, first: usize) -> Self {
+        self.minus(Self::below(first))
+    }
+
+    pub(crate) fn minus(self, other: Self) -> Self {
+        Self(self.0 & !other.0)
     }
 
     pub(crate) fn has(self, item: usize) -> bool {
@@ -48,7 +60,7 @@ impl Set {
     }
 
     pub(crate) fn iter(self) -> impl Iterator<Item = usize> {
-        (0..8).filter(move |item| self.has(*item))
+        (0..(u8::BITS - self.0.leading_zeros()) as usize).filter(move |item| self.has(*item))
     }
 }
 

@@ -34,6 +34,7 @@ impl Sessions {
         let next = (first_unnumbered..SEQS).find(|seq| copies(*seq) != [None, None]);
         if let Some(seq) = next
             && (is_open || self.has(Fault::NumberedAfterClosing))
+            && (copies(seq)[0] == copies(seq)[1] || !self.has(Fault::DroppedWithoutDigests))
         {
             for digest in copies(seq).into_iter().flatten() {
                 offer(Step::Assign { seq: seq as u8, digest });

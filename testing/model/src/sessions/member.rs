@@ -17,6 +17,8 @@ pub(crate) enum Step {
         seq: usize,
     },
     Restart(Recovery),
+    /// Drops its unnumbered appends and closes its connections, as a learner does. It counts as a restart.
+    DropStaged,
 }
 
 /// What a restart finds.
@@ -26,7 +28,7 @@ pub(crate) enum Recovery {
     Checkpoint,
     /// Only the log and the records.
     Log,
-    /// Likewise, but the unnumbered records were not synced.
+    /// Likewise, but the unnumbered records are dropped.
     NumberedOnly,
 }
 
@@ -57,6 +59,7 @@ impl Sessions {
             offer(Step::ReadBack { seq });
         }
         if state.restarts < self.bounds.restarts {
+            offer(Step::DropStaged);
             for recovery in [Recovery::Checkpoint, Recovery::Log, Recovery::NumberedOnly] {
                 offer(Step::Restart(recovery));
             }
@@ -70,6 +73,7 @@ impl Sessions {
             Step::Evict => state.members[index].phase = Phase::Evicted,
             Step::ReadBack { seq } => state.members[index].slots[seq].memory = Memory::Complete,
             Step::Restart(recovery) => restart(state, index, recovery),
+            Step::DropStaged => drop_staged(state, index),
         }
     }
 
@@ -96,7 +100,7 @@ impl Sessions {
         let own = state.members[index].slots[seq].copy;
         let pulled = state.members[peer].slots[seq].copy;
         match digest {
-            Some(_) if self.has(Fault::DigestIgnored) => own.or(pulled),
+            Some(_) if self.has(Fault::DigestIgnored) || self.has(Fault::DroppedWithoutDigests) => own.or(pulled),
             None if self.has(Fault::UncheckedCopyKept) => own.or(pulled),
             Some(_) if own == digest || pulled == digest => digest,
             None if state.is_numbered_at(peer, seq) => pulled,
@@ -164,11 +168,29 @@ impl Sessions {
     }
 }
 
-fn restart(state: &mut State, index: usize, recovery: Recovery) {
+fn drop_staged(state: &mut State, index: usize) {
+    interrupt(state, index);
+    for seq in 0..SEQS {
+        if !state.is_numbered_at(index, seq) {
+            let slot = &mut state.members[index].slots[seq];
+            slot.copy = None;
+            if slot.memory == Memory::NumberOnly {
+                slot.memory = Memory::Complete;
+            }
+        }
+    }
+}
+
+/// Uses up a restart, and ends the member's connections.
+fn interrupt(state: &mut State, index: usize) {
     state.restarts += 1;
     for client in 0..CLIENTS {
         state.disconnect(client, index);
     }
+}
+
+fn restart(state: &mut State, index: usize, recovery: Recovery) {
+    interrupt(state, index);
     for seq in 0..SEQS {
         let is_numbered = state.is_numbered_at(index, seq);
         let slot = &mut state.members[index].slots[seq];

@@ -3,7 +3,7 @@
 use stateright::Property;
 
 use super::Shard;
-use super::state::{Body, Cas, Entry, Number, Phase, State, assigned, common_prefix, number_of};
+use super::state::{Body, Cas, Entry, Number, Phase, Set, State, assigned, common_prefix, number_of, view_at};
 
 pub(super) fn all() -> Vec<Property<Shard>> {
     vec![
@@ -18,7 +18,9 @@ pub(super) fn all() -> Vec<Property<Shard>> {
         Property::sometimes(
             "every copy of a numbered record is lost, and the next leaf goes on",
             |model, s: &State| {
-                is_left_behind(s) || !model.bounds.fast || model.bounds.restarts == 0 || model.bounds.changes == 0
+                let bounds = model.bounds;
+                let all_drop = bounds.dropping.min(bounds.restarts.into()) >= bounds.members;
+                is_left_behind(s) || !(bounds.fast || all_drop) || bounds.restarts == 0 || bounds.changes == 0
             },
         ),
         Property::always("I3: what is acknowledged is on every member of the view", |_, s: &State| i3(s)),
@@ -33,10 +35,12 @@ pub(super) fn all() -> Vec<Property<Shard>> {
         Property::always("I9: what an old incarnation says changes nothing", |_, s: &State| {
             !s.history.broken.old_counted
         }),
-        Property::always("I14: what is durable stays on the members that said so, until it is settled", |_, s| i14(s)),
-        Property::sometimes("a durable token is numbered by a later leaf, without its client", |model, s: &State| {
-            let is_late = |entry: &Entry| matches!(entry.body, Body::Assign { token, .. } if entry.leaf > 1 && s.history.durable.has(token.into()));
-            s.history.settled.iter().any(is_late) || !model.bounds.durable
+        Property::sometimes("a member is exchanged during recovery, and the new view commits", |model, s: &State| {
+            let is_exchange = |before: Set, after: Set| !before.covers(after) && !after.covers(before);
+            has_view(s, is_exchange) || !model.bounds.exchanges
+        }),
+        Property::sometimes("a whole view has an entry that a new member lacks", |model, s: &State| {
+            is_on_old_view_only(s) || !model.bounds.exchanges || model.bounds.replicas < 4
         }),
         Property::always("a tail is above all that was acknowledged before the question", |_, s: &State| {
             !s.history.broken.tail_low
@@ -58,7 +62,7 @@ pub(super) fn all() -> Vec<Property<Shard>> {
         Property::sometimes("a member is dropped, and the rest goes on", |model, s: &State| {
             let bounds = model.bounds;
             let may_drop = bounds.changes > u8::from(bounds.members as u32 <= bounds.min_view);
-            has_view(s, |before, after| after < before) || !may_drop
+            has_view(s, |before, after| after.len() < before.len()) || !may_drop
         }),
         Property::sometimes("a member that lost the end of its log has it again", |model, s: &State| {
             s.cuts > 0 && s.short.is_empty() && s.leaves.len() > 1 || model.bounds.cuts == 0
@@ -66,7 +70,7 @@ pub(super) fn all() -> Vec<Property<Shard>> {
         Property::sometimes("a learner is added", |model, s: &State| {
             let bounds = model.bounds;
             let may_add = bounds.changes > u8::from(bounds.members == bounds.replicas);
-            has_view(s, |before, after| after > before) || !may_add
+            has_view(s, |before, after| after.len() > before.len()) || !may_add
         }),
         Property::sometimes("a change in doubt was applied, and only the next leaf knows", |model, s: &State| {
             let deposed = &s.leaves[..s.leaves.len() - 1];
@@ -126,10 +130,10 @@ fn i5(s: &State) -> bool {
         && s.told().all(|(token, number)| number_of(&leaf.log, token) == Some(number))
 }
 
-/// With the record on a member of its view, a serving leaf can have the others pull it, and number it.
-fn i14(s: &State) -> bool {
-    let is_held = |token: usize| s.history.holders[token].iter().all(|member| s.members[member].records.has(token));
-    s.history.durable.iter().all(is_held)
+/// Whether all members of the first view have an entry, and a member of the current view does not.
+fn is_on_old_view_only(s: &State) -> bool {
+    let has_entry = |member: usize| number_of(s.members[member].durable_log(), 0).is_some();
+    view_at(&s.history.settled, 0).is_some_and(|first| first.members.iter().all(has_entry)) && !s.whole().all(has_entry)
 }
 
 /// Within an epoch numbers go up from 0 without gaps; an epoch that is ended has as many as its end says, none later.
@@ -176,11 +180,11 @@ fn is_left_behind(s: &State) -> bool {
     matches!(s.last_leaf().phase, Phase::Serving) && deposed.iter().any(|leaf| assigned(&leaf.log).any(is_lost))
 }
 
-/// Whether a view follows one of another size in the committed log.
-fn has_view(s: &State, compare: impl Fn(u32, u32) -> bool) -> bool {
+/// Whether two successive views of the committed log satisfy `compare`.
+fn has_view(s: &State, compare: impl Fn(Set, Set) -> bool) -> bool {
     let views = || {
         s.history.settled.iter().filter_map(|entry| match entry.body {
-            Body::NewView(view) => Some(view.members.len()),
+            Body::NewView(view) => Some(view.members),
             _ => None,
         })
     };

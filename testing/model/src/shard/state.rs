@@ -6,8 +6,8 @@ use std::hash::{Hash, Hasher};
 use crate::words::List;
 pub(crate) use crate::words::{Number, Set};
 
-/// Replicas A, B and C.
-pub(crate) const REPLICAS: usize = 3;
+/// Replicas A to D.
+pub(crate) const REPLICAS: usize = 4;
 /// The most leaf incarnations and tokens that a state has room for.
 pub(crate) const MAX_LEAVES: usize = 3;
 pub(crate) const MAX_TOKENS: usize = 3;
@@ -104,6 +104,8 @@ pub(crate) struct Member {
     pub(crate) records: Set,
     /// Tokens whose record is written here and not synced.
     pub(crate) buffered: Set,
+    /// Unsettled tokens whose entry came from a later leaf than its author. Their clients get no answer from here.
+    pub(crate) inherited: Set,
     /// The durable fence, and the newest leaf whose seal was accepted: between the two the fence waits in the queue.
     pub(crate) fence: u8,
     pub(crate) sealing: u8,
@@ -167,11 +169,23 @@ pub(crate) struct Leaf {
     pub(crate) forgotten: u8,
     /// The learner that everything waits for.
     pub(crate) adding: Option<u8>,
+    /// During an exchange, the length of the donor's log.
+    pub(crate) copy_end: u8,
     /// A tail question whose answer would be too low, and the members that have confirmed it.
     pub(crate) round: Option<Set>,
 }
 
 impl Leaf {
+    /// The members of the view that have reported.
+    pub(crate) fn sealed(&self) -> Set {
+        self.view.members.and(self.reported)
+    }
+
+    /// The length of their longest log.
+    pub(crate) fn sealed_end(&self) -> u8 {
+        self.sealed().iter().map(|member| self.acked[member]).max().unwrap_or_default()
+    }
+
     /// The replicas that must have something before it counts: the members of every view that may be in force.
     pub(crate) fn in_force(&self) -> Set {
         self.view.members.or(self.wanted)
@@ -195,11 +209,6 @@ pub(crate) struct History {
     /// What had been acknowledged when the token was first sent.
     pub(crate) floors: [Number; MAX_TOKENS],
     pub(crate) sent: Set,
-    /// Tokens whose clients were told that they are durable, and those that their clients have given up.
-    pub(crate) durable: Set,
-    pub(crate) given_up: Set,
-    /// For each durable token that is not settled, the members of the view that said so, as far as they have stayed.
-    pub(crate) holders: [Set; MAX_TOKENS],
     pub(crate) broken: Broken,
 }
 

@@ -14,12 +14,13 @@ impl Shard {
         match action {
             Action::Stage { member, token } => self.stage(state, index(member), index(token)),
             Action::Sync { member } => state.members[index(member)].sync(),
-            Action::Durable { token } => self.tell_durable(state, index(token)),
-            Action::Abandon { token } => state.history.given_up = state.history.given_up.with(index(token)),
             Action::Take { member } => self.take(state, index(member)),
             Action::Persist { member } => self.persist(state, index(member)),
             Action::Restart { member } => self.restart(state, index(member)),
-            Action::Lose { member } => lose(state, index(member)),
+            Action::Lose { member } => {
+                lose(state, index(member));
+                self.drop_staged(state, index(member));
+            }
             Action::Claim => {
                 let view = state.meta.view;
                 state.leaves.push(Leaf { view, ..Leaf::default() });
@@ -41,11 +42,12 @@ impl Shard {
                 leaf.wanted = leaf.view.members.or(learner);
                 leaf.cas = Cas::Sent;
             }
-            Action::GiveUp { leaf } => {
-                if let Some(learner) = state.leaves[at(leaf)].adding.take() {
-                    state.members[index(learner)].follows = 0;
-                }
+            Action::Exchange { leaf, members } => {
+                let leaf = &mut state.leaves[at(leaf)];
+                leaf.wanted = members;
+                leaf.cas = Cas::Sent;
             }
+            Action::GiveUp { leaf } => abort_learner(state, at(leaf)),
             Action::Change { leaf } => self.change(state, at(leaf)),
             Action::Known { leaf } => self.known(state, at(leaf)),
             Action::Ask { leaf } => {
@@ -58,12 +60,18 @@ impl Shard {
 
     /// A replaced leaf that no member follows, or can come to follow, does nothing observable: all such states are one.
     pub(super) fn retire(&self, state: &mut State) {
+        for (token, _) in assigned(&state.history.settled) {
+            for member in &mut state.members {
+                member.inherited = member.inherited.without(token);
+            }
+        }
         for place in 0..state.leaves.len() - 1 {
             let (leaf, name) = (&state.leaves[place], place as u8 + 1);
             let reachable = state.members.iter().enumerate().take(self.bounds.replicas).any(|(member, of)| {
                 // A restart takes back a seal whose fence is not durable.
                 let may_join = match leaf.phase {
-                    Phase::Sealing => leaf.in_force().has(member) && of.fence < name,
+                    Phase::Sealing if leaf.in_force().has(member) => of.fence < name,
+                    Phase::Sealing => self.bounds.exchanges && of.fence <= name,
                     Phase::Serving | Phase::Recovering(_) => !leaf.view.members.has(member) && of.fence <= name,
                     Phase::Stopped => false,
                 };
@@ -96,9 +104,11 @@ impl Shard {
         let place = usize::from(state.members[member].follows) - 1;
         let leaf = &state.leaves[place];
         let learner = leaf.adding.is_some_and(|learner| usize::from(learner) == member);
-        !matches!(leaf.phase, Phase::Sealing)
-            && (leaf.in_force().has(member) || learner)
-            && self.next_place(state, place, member) < leaf.log.len()
+        let next = self.next_place(state, place, member);
+        match leaf.phase {
+            Phase::Sealing => learner && next < usize::from(leaf.copy_end),
+            _ => (leaf.in_force().has(member) || learner) && next < leaf.log.len(),
+        }
     }
 
     /// Where a member goes on in the log of a leaf.
@@ -119,6 +129,11 @@ impl Shard {
         let of = &mut state.members[member];
         of.log.truncate(place);
         of.log.push(entry);
+        if let Body::Assign { token, .. } = entry.body {
+            let token = usize::from(token);
+            let waits = entry.leaf != of.follows && !self.has(Fault::InheritedEntryAcknowledged);
+            of.inherited = if waits { of.inherited.with(token) } else { of.inherited.without(token) };
+        }
         of.durable = of.durable.min(place as u8);
         if leaf + 1 < usize::from(of.sealing) {
             state.history.broken.old_counted = true;
@@ -179,7 +194,6 @@ impl Shard {
     fn report(&self, state: &mut State, member: usize) {
         let leaf = usize::from(state.members[member].sealing) - 1;
         state.members[member].follows = leaf as u8 + 1;
-        self.drop_staged(state, member, state.history.given_up);
         let log = state.members[member].log;
         let durable = &log[..usize::from(state.members[member].durable)];
         let key = |log: &[Entry]| (log.last().map_or(0, |entry| entry.leaf), log.len());
@@ -214,6 +228,18 @@ impl Shard {
         }
         of.sealing = of.fence;
         of.follows = 0;
+        self.drop_staged(state, member);
+    }
+
+    /// Drops the records that have no entry in the member's log.
+    fn drop_staged(&self, state: &mut State, member: usize) {
+        if member < self.bounds.dropping {
+            let of = &mut state.members[member];
+            let log = if self.has(Fault::UncommittedRecordDropped) { &state.history.settled } else { &of.log };
+            let numbered = assigned(log).map(|(token, _)| token).fold(Set::default(), Set::with);
+            of.records = of.records.and(numbered);
+            of.buffered = of.buffered.and(numbered);
+        }
     }
 
     fn seal(&self, state: &mut State, leaf: usize, member: usize) {
@@ -228,7 +254,13 @@ impl Shard {
 
     fn learn(&self, state: &mut State, leaf: usize, member: usize) {
         state.changes += 1;
-        let (place, durable) = state.place(leaf, member);
+        let (mut place, mut durable) = state.place(leaf, member);
+        let of = &mut state.leaves[leaf];
+        if matches!(of.phase, Phase::Sealing) {
+            of.copy_end = of.sealed_end();
+            place = place.min(of.copy_end.into());
+            durable = durable.min(place);
+        }
         let of = &mut state.members[member];
         if leaf + 1 < usize::from(of.sealing) {
             state.history.broken.old_counted = true;
@@ -242,8 +274,7 @@ impl Shard {
             of.log.truncate(place);
             of.durable = durable as u8;
         }
-        // A learner may lack the room for them.
-        self.drop_staged(state, member, state.history.sent);
+        self.drop_staged(state, member);
         let leaf = &mut state.leaves[leaf];
         leaf.acked[member] = durable as u8;
         leaf.adding = Some(member as u8);
@@ -280,6 +311,8 @@ impl Shard {
         if !of.wanted.is_empty() || !of.reported.covers(of.view.members) {
             return;
         }
+        // The report of a member that has left the view does not count.
+        of.log.truncate(of.sealed_end().into());
         let len = of.log.len() as u8;
         of.acked.iter_mut().for_each(|acked| *acked = len.min(*acked));
         if self.has(Fault::AssignBeforeNewView) {
@@ -288,6 +321,7 @@ impl Shard {
             of.phase = Phase::Recovering(len);
             of.log.push(Entry { leaf: leaf as u8 + 1, body: Body::NewView(of.view) });
         }
+        abort_learner(state, leaf);
         self.advance(state, leaf);
     }
 
@@ -360,8 +394,12 @@ impl Shard {
                 of.view = View { number: of.view.number + 1, members: of.wanted };
                 of.wanted = Set::default();
                 of.cas = Cas::None;
-                of.adding = None;
+                let learner = of.adding.take();
                 if matches!(of.phase, Phase::Sealing) {
+                    // The new member reports the log that it has copied.
+                    if let Some(learner) = learner {
+                        of.reported = of.reported.with(learner.into());
+                    }
                     return self.recover(state, leaf);
                 }
                 of.log.push(Entry { leaf: name, body: Body::NewView(of.view) });
@@ -396,6 +434,16 @@ impl Shard {
     }
 }
 
+fn abort_learner(state: &mut State, leaf: usize) {
+    state.leaves[leaf].copy_end = 0;
+    if let Some(learner) = state.leaves[leaf].adding.take() {
+        let of = &mut state.members[usize::from(learner)];
+        if usize::from(of.follows) == leaf + 1 {
+            of.follows = 0;
+        }
+    }
+}
+
 fn lose(state: &mut State, member: usize) {
     state.cuts += 1;
     state.short = state.short.with(member);
@@ -422,7 +470,7 @@ fn tell_client(state: &mut State, member: usize, place: usize, token: usize) {
         let place = log.iter().position(|entry| {
             matches!(entry.body, Body::Assign { token: t, number: n } if usize::from(t) == token && n == number)
         });
-        place.is_some_and(|place| view_at(log, place) == Some(view))
+        !state.members[other].inherited.has(token) && place.is_some_and(|place| view_at(log, place) == Some(view))
     };
     if view.members.iter().all(says) {
         acknowledged(state, token, number);
