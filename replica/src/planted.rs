@@ -15,3 +15,35 @@ pub enum Bug {
     /// A member that no leader has confirmed reports a missing record as lost.
     UnconfirmedMemberReportsLoss,
 }
+
+#[cfg(all(debug_assertions, any(test, feature = "planted-bugs")))]
+pub(crate) use void_claims::{note_claim, presumed_retry};
+
+/// The state that only [`Bug::CloneGetsVoidOutcome`] needs.
+#[cfg(all(debug_assertions, any(test, feature = "planted-bugs")))]
+mod void_claims {
+    use std::cell::RefCell;
+    use std::collections::BTreeMap;
+
+    use flexlog_protocol::{Append, Token};
+
+    use crate::session::{Identity, Marked, Session};
+    use crate::tags::Outcome;
+
+    thread_local! {
+        /// By token and digest: whether the numbered append is void, and has the same condition.
+        static CLAIMS: RefCell<BTreeMap<(Token, u64), bool>> = RefCell::default();
+    }
+
+    pub(crate) fn note_claim(append: &Append, session: &Session) {
+        let is_alike = matches!(
+            session.marked(append.token().seq),
+            Some(Marked { marks, outcome: Some(Outcome::Void(_)) }) if marks.condition.as_ref() == append.guard()
+        );
+        CLAIMS.with_borrow_mut(|claims| claims.insert((append.token(), append.digest()), is_alike));
+    }
+
+    pub(crate) fn presumed_retry(token: Token, claim: Identity) -> Option<Identity> {
+        CLAIMS.with_borrow(|claims| claims.get(&(token, claim.digest)) == Some(&true)).then_some(claim)
+    }
+}

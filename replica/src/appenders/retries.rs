@@ -83,22 +83,14 @@ impl Retries {
 
 /// Possible retries of appends whose identities a restart has lost. They wait until the records are read.
 #[derive(Debug, Default)]
-pub(super) struct Unverified(BTreeMap<(SessionId, u64, ConnId), Claim>);
-
-#[derive(Clone, Copy, Debug)]
-struct Claim {
-    identity: Identity,
-    /// The numbered append is void, this one has the same condition, and its client cannot move it to another session.
-    /// It counts as a retry even if the records are gone, as in that client's release.
-    is_presumed_retry: bool,
-}
+pub(super) struct Unverified(BTreeMap<(SessionId, u64, ConnId), Identity>);
 
 impl Unverified {
     pub(super) fn has(&self, session: SessionId) -> bool {
         self.0.range((session, 0, ConnId(0))..).next().is_some_and(|((other, ..), _)| *other == session)
     }
 
-    fn first(&self, Token { session, seq, .. }: Token) -> Option<(ConnId, Claim)> {
+    fn first(&self, Token { session, seq, .. }: Token) -> Option<(ConnId, Identity)> {
         let mut claims = self.0.range((session, seq, ConnId(0))..=(session, seq, ConnId(u64::MAX)));
         claims.next().map(|((.., from), claim)| (*from, *claim))
     }
@@ -127,13 +119,8 @@ impl Appenders {
             mark!("a retry is read back");
             retries.to_read.push(token);
         }
-        let is_void = matches!(
-            session.marked(token.seq),
-            Some(Marked { marks, outcome: Some(Outcome::Void(_)) }) if marks.condition.as_ref() == append.guard()
-        );
-        let is_presumed_retry = is_void && !self.with_failure_codes.contains(&retries.from);
-        planted_bug!(CloneGetsVoidOutcome => let is_presumed_retry = is_void);
-        self.unverified.0.insert((token.session, token.seq, retries.from), Claim { identity, is_presumed_retry });
+        planted_bug!(CloneGetsVoidOutcome => crate::planted::note_claim(append, session));
+        self.unverified.0.insert((token.session, token.seq, retries.from), identity);
     }
 
     /// Judges the appends that wait for this read. `records` is `None` if they cannot be read now.
@@ -156,13 +143,13 @@ impl Appenders {
                 continue;
             };
             let is_void = matches!(session.marked(token.seq), Some(Marked { outcome: Some(Outcome::Void(_)), .. }));
+            planted_bug!(CloneGetsVoidOutcome => let stored = stored.or(crate::planted::presumed_retry(token, claim)));
             // A learner may have truncated the entry meanwhile.
             match (session.get_mut(token.seq).filter(|slot| slot.state == read.slot.state), stored) {
                 (Some(slot), Some(identity)) => {
                     slot.identity = identity;
-                    retries.judge(token, claim.identity, session, &state.log, io);
+                    retries.judge(token, claim, session, &state.log, io);
                 }
-                (Some(slot), None) if claim.is_presumed_retry => retries.accept(token, slot, &state.log, io),
                 // The records are gone, so nothing tells a retry from a clone's append. A void append has stored
                 // neither, but its outcome may be false of the clone's: the condition must be evaluated again.
                 (Some(_), None) if is_readable && is_closed && is_void => {

@@ -98,11 +98,13 @@ fn a_clone_is_not_told_the_outcome_of_a_void_append_with_its_condition() {
 }
 
 #[test]
-fn a_released_client_is_told_the_outcome_of_its_void_append_after_a_restart() {
+fn a_released_clients_clone_is_not_told_that_outcome_either() {
     let (mut harness, session) = restarted_after_a_void_append();
-    let answers = harness.clone_sends(vec![conditional(session, "ann")]);
-    let [Verdict::Appended(appended)] = &answers[..] else { panic!("{answers:?}") };
-    assert_eq!(appended.voids, [(token(session, 1), Some(n(1, 0)))]);
+    let token = token(session, 1);
+    let refused = Verdict::AppendRefused { token, member: ME, why: AppendRefusal::NotReady };
+    assert_eq!(harness.clone_sends(vec![conditional(session, "bob")]), [refused]);
+    harness.commit(Body::CloseSession(session));
+    assert_eq!(harness.clone_sends(vec![conditional(session, "bob")]), [Verdict::NotStored { token, member: ME }]);
 }
 
 #[test]
