@@ -337,6 +337,7 @@ impl RepairHandler<'_> {
         if reported == Reported::No && !is_repeated {
             self.io.out.push(Output::Damaged(damage.clone()));
         }
+        mark!("a repair begins");
         let copy = self.io.next_copy(CopyPurpose::Repair);
         let lacking = Vec::new();
         let unresponsive = Vec::new();

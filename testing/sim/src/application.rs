@@ -1,13 +1,14 @@
 //! Applications: users of the client's own core, with a connection to each replica that it wants. They append, each
-//! with a timeout of its own, and follow a color. Of some appends they ask when they are durable, and may die on
-//! hearing it. What the core tells them is held against what is settled.
+//! with a timeout of its own, and follow a color. What the core tells them is held against what is settled.
 
 mod instances;
 
 use std::collections::BTreeMap;
 
 use flexlog_client::core::{AppendFailure, Core, Delivery, Job, NodeId, Outcomes, SILENCE_MICROS, Wanted, open_cost};
-use flexlog_protocol::api::{Answer, AppendRefusal, ColorInfo, Failure, Request, RequestId, ShardInfo, delivered_cost};
+use flexlog_protocol::api::{
+    Answer, AppendRefusal, ColorInfo, Failure, Request, RequestId, ShardInfo, StagedQuery, delivered_cost,
+};
 use flexlog_protocol::internal::{self, Extends};
 use flexlog_protocol::transfer::Locate;
 use flexlog_protocol::{Color, Condition, Record, SeqNum, Time, Token};
@@ -16,12 +17,12 @@ use flexlog_replica::ConnId;
 pub(crate) use self::instances::Snapshot;
 use crate::bug::Bug;
 use crate::client::{draw_condition, draw_records};
-use crate::history::{History, Identity, identity};
-use crate::invariants::{Checked, i14_durable_gets_its_number as i14, liveness, outcomes};
+use crate::history::History;
+use crate::invariants::{Checked, liveness, outcomes};
 use crate::machine::member_of;
 use crate::net::{Packet, Stream};
-use crate::nodes::Ending;
 use crate::readers;
+use crate::releases::CONN;
 use crate::shape::{shard_id, shard_of};
 use crate::world::{Owner, World};
 
@@ -31,8 +32,8 @@ const TIMEOUTS: [u64; 3] = [30_000, 500_000, 200_000_000];
 const MAX_OPEN: usize = 6;
 /// How many seconds an application may need, once the faults are over.
 const ROUNDS: usize = 120;
-/// One in so many durable appends is the last thing that its application hears of.
-const DEATHS: u64 = 8;
+/// One in so many answers is the last thing that its application hears.
+const DEATHS: u64 = 400;
 /// Bytes that a subscription may be sent ahead.
 const WINDOW: u64 = 1500;
 /// The address of a node's gateway. Any running replica answers in its place.
@@ -55,8 +56,6 @@ pub(crate) struct Submitted {
     pub(crate) tokens: Vec<Token>,
     /// Those of them that a member has answered with `NotStored`.
     pub(crate) not_stored: Vec<Token>,
-    /// As it was sent last.
-    sent_as: Option<(Token, Identity)>,
     pub(crate) outcome: Option<Result<SeqNum, AppendFailure>>,
 }
 
@@ -147,12 +146,6 @@ impl Application {
         self.core.submit(shard_id(*shard), job);
     }
 
-    fn want_durable(&mut self, shard: usize) {
-        if let Some(ticket) = self.core.last_ticket(shard_id(shard)) {
-            self.core.want_durable(ticket);
-        }
-    }
-
     fn sends(&mut self, request: &internal::Request, history: &mut History) {
         let internal::Request::Append(request) = request else { return };
         for append in &request.appends {
@@ -165,7 +158,6 @@ impl Application {
                     sent.is_resent |= !one.tokens.is_empty() || self.family.is_some();
                     sent.instances.insert(one.instance);
                 });
-                one.sent_as = Some((append.token(), identity(append)));
                 one.tokens.push(append.token());
             }
         }
@@ -190,6 +182,14 @@ impl Application {
     }
 }
 
+/// The question that a client of an earlier release sends after its appends, to learn when they are durable.
+fn staged_query(request: &internal::Request) -> Option<Packet> {
+    let internal::Request::Append(request) = request else { return None };
+    let seqs = request.appends.iter().map(|append| append.token().seq).collect();
+    let query = StagedQuery { shard: request.shard, session: request.session, seqs };
+    Some(Packet::Request(query.to_request(request.appends.first()?.color())))
+}
+
 impl World {
     /// A client that has looked up all colors.
     fn new_core(&mut self) -> Core<usize, (), ()> {
@@ -208,7 +208,7 @@ impl World {
         let core = self.new_core();
         self.applications.push(Application {
             state: State::Running,
-            is_current: self.kind.current_clients && !self.chooser.fork().one_in(5),
+            is_current: self.kind.current_clients && !self.chooser.one_in(3),
             family: None,
             lag: 0,
             wall_lag: 0,
@@ -272,10 +272,9 @@ impl World {
             let id = application.core.subscribe(&Wanted::all(color, SeqNum::MIN), &shards, WINDOW, ());
             application.follows = Some((id, color, SeqNum::MIN));
         } else if self.applications[at].open().count() < MAX_OPEN && self.chooser.one_in(2) {
-            self.application_appends(at, color, self.history.home(member), self.applications[at].timeout);
-        } else if self.kind.wants_durable && self.chooser.one_in(4) {
-            // Some time after it was sent.
-            self.applications[at].want_durable(self.history.home(member));
+            for _ in 0..self.chooser.pick(&[1, 1, 2, 4]) {
+                self.application_appends(at, color, self.history.home(member), self.applications[at].timeout);
+            }
         }
         self.application_waits(at)
     }
@@ -287,6 +286,19 @@ impl World {
         };
         let mut records: Vec<Record> = [first].into_iter().chain(more.into_iter().skip(1)).collect();
         let condition = draw_condition(color, &mut records, &mut self.outside());
+        self.application_submits(at, (color, shard), records, condition, micros);
+    }
+
+    /// The first record must differ from those of the application's other appends.
+    pub(crate) fn application_submits(
+        &mut self,
+        at: usize,
+        (color, shard): (Color, usize),
+        records: Vec<Record>,
+        condition: Option<Condition>,
+        micros: u64,
+    ) {
+        let nth = self.applications[at].submitted.len();
         let mut submitted = Submitted {
             origin: (at, nth),
             instance: at,
@@ -297,7 +309,6 @@ impl World {
             condition,
             tokens: Vec::new(),
             not_stored: Vec::new(),
-            sent_as: None,
             outcome: None,
         };
         if self.kind.clones {
@@ -307,15 +318,12 @@ impl World {
         if application.core.has_room(shard_id(shard), open_cost(&submitted.records)) {
             application.submitted.push(submitted);
             application.submit(nth, self.now, micros);
-            if self.kind.wants_durable && nth % 3 != 2 {
-                application.want_durable(shard);
-            }
         }
     }
 
     /// Does for a core what the client's shell does: tells it the time, drops silent connections, and makes those that
     /// it wants.
-    fn application_waits(&mut self, at: usize) -> Checked {
+    pub(crate) fn application_waits(&mut self, at: usize) -> Checked {
         if self.applications[at].state != State::Running {
             return Ok(());
         }
@@ -355,10 +363,9 @@ impl World {
 
     /// Applies the planted bugs that misread an answer.
     fn misread(&self, answer: &mut internal::Answer) {
-        use internal::Answer::{AppendRefused, Appended, NotStored, Staged};
+        use internal::Answer::{AppendRefused, Appended, NotStored};
         match (self.config.bug, &mut *answer) {
             (Some(Bug::OneAnswerIsEnough), Appended(appended)) => appended.settled = true,
-            (Some(Bug::DurableByOne), Staged(report)) => report.members.clone_from(&report.view.members),
             (
                 Some(Bug::ExpiredTakenForNotStored),
                 &mut AppendRefused { token, member, why: AppendRefusal::SessionExpired },
@@ -387,21 +394,8 @@ impl World {
             connection.heard = now;
             application.core.answer_internal(now, *node, answer);
         }
-        let mut durable: Vec<(Token, Identity)> = Vec::new();
-        application.core.take_durable(|nth| durable.extend(application.submitted[*nth].sent_as));
-        self.counts.durable += durable.len() as u64;
-        let is_cloned = application.family.is_some();
-        durable.iter().try_for_each(|append| i14::promised(&mut self.history, *append, is_cloned))?;
-        if let Some((token, _)) = durable.first().filter(|_| self.config.faults && self.chooser.one_in(DEATHS)) {
+        if self.config.faults && self.chooser.one_in(DEATHS) {
             self.application_dies(at);
-            if self.chooser.one_in(2) {
-                let place = self.shape.shards[shard_of(token.shard)].place;
-                if self.config.nodes {
-                    self.stop_server(self.metadata.addresses[place], Ending::Kill)?;
-                } else {
-                    self.position_dies(place);
-                }
-            }
         }
         self.application_goes_on(at)
     }
@@ -430,14 +424,17 @@ impl World {
             let Connection { socket, conn, member, .. } = *connection;
             for request in requests.drain(..) {
                 application.sends(&request, history);
+                let query = if application.is_current { None } else { staged_query(&request) };
                 // Only an opening loses something in its released form.
                 let packet = if application.is_current && matches!(request, internal::Request::OpenSession { .. }) {
                     Some(Packet::InternalRequest(request))
                 } else {
                     Extends::<Request>::into_released(request).map(Packet::Request)
                 };
-                if let Some(packet) = packet.filter(|_| socket == Socket::Open) {
-                    self.net.push(Stream::Request { conn, member }, packet);
+                if socket == Socket::Open {
+                    for packet in packet.into_iter().chain(query) {
+                        self.net.push(Stream::Request { conn, member }, packet);
+                    }
                 }
             }
         }
@@ -458,6 +455,16 @@ impl World {
             outcomes::told(history, &application.submitted[nth])?;
         }
         done.deliveries.into_iter().try_for_each(|((), delivery)| application.takes(delivery, history))
+    }
+
+    /// Has a member close the latest session of some application.
+    pub(crate) fn end_session(&mut self) -> Checked {
+        let living: Vec<usize> = self.living_applications().collect();
+        let Some(&at) = living.get(self.chooser.index(living.len())) else { return Ok(()) };
+        let latest = self.applications[at].submitted.iter().rev().find_map(|one| one.tokens.last());
+        let Some(&Token { shard, session, .. }) = latest else { return Ok(()) };
+        let member = self.chooser.pick(&self.history.shards[shard_of(shard)].view);
+        self.at_member(member, |engine| engine.request(CONN, Request::CloseSession { shard, session }))
     }
 
     /// Applications lose their connections to a replica.
@@ -501,7 +508,7 @@ impl World {
         Ok(())
     }
 
-    fn until_applications_are_done(&mut self) -> Checked {
+    pub(crate) fn until_applications_are_done(&mut self) -> Checked {
         let mut waits = None;
         for round in 0..ROUNDS {
             for _ in 0..2 {

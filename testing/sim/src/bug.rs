@@ -6,6 +6,9 @@ use flexlog_replica::planted::Bug as ReplicaBug;
 use flexlog_sequencer::planted::Bug as LeaderBug;
 use flexlog_storage_pm::planted::Bug as StoreBug;
 
+use crate::faults::Fault;
+use crate::nodes::NodeFault;
+
 /// One of them.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, clap::ValueEnum)]
 #[value(rename_all = "verbatim")]
@@ -138,10 +141,8 @@ pub enum Bug {
     ClaimAgainDropped,
     /// A holder that has claimed its position again starts new cores in the epoch before.
     LeadsAgainInTheSameEpoch,
-    /// The client calls an append durable when one member has staged it.
-    DurableByOne,
-    /// A new leader does not hear of a durable append whose client is gone.
-    DurableDiesWithItsClient,
+    /// A member reports a staged append as durable.
+    StagedAppendsReported,
     /// A color is closed at once, whatever is staged.
     ClosesWithoutDraining,
     /// A leader imports an append wherever its color ends.
@@ -216,6 +217,8 @@ pub enum Bug {
     LeadersLookAlike,
     /// A server uses its own copy of the metadata although its replica has forgotten colors since.
     StaleCopyTrusted,
+    /// See [`StoreBug::RepairedDamageReturns`].
+    RepairedDamageReturns,
     /// Reverts 0c95b210: see [`StoreBug::RestagedCopyFreedFirst`].
     RestagedCopyFreedFirst,
     /// Reverts 7a6dfacf: see [`ReplicaBug::CloneGetsVoidOutcome`].
@@ -267,6 +270,72 @@ impl Bug {
         )
     }
 
+    /// Whether its runs need conditional appends.
+    pub(crate) fn needs_conditions(self) -> bool {
+        matches!(
+            self,
+            Self::CheckpointLosesLasts
+                | Self::JournalLosesLasts
+                | Self::LastsNotTakenBack
+                | Self::LearnerLosesLasts
+                | Self::VoidShownByTag
+                | Self::VoidToldAsCounting
+        )
+    }
+
+    /// Whether its runs need atomic appends.
+    pub(crate) fn needs_decisions(self) -> bool {
+        matches!(self, Self::DecidedAsWished | Self::PassesWhatWaits)
+    }
+
+    /// Whether its runs need the client's core.
+    pub(crate) fn needs_applications(self) -> bool {
+        matches!(self, Self::LostConnectionNotTold | Self::OneAnswerIsEnough | Self::RepeatsWhatIsUnknown)
+    }
+
+    /// Whether its runs need moves and cuts.
+    pub(crate) fn needs_transfers(self) -> bool {
+        matches!(
+            self,
+            Self::ClosesWithoutDraining
+                | Self::ImportsWithoutChain
+                | Self::CutWithoutHold
+                | Self::TrimsNotDeferred
+                | Self::RecreatedFromZero
+                | Self::RecreatedInOlderEpoch
+                | Self::MoveKeepsRemoved
+        )
+    }
+
+    /// Whether its runs need the smallest areas.
+    pub(crate) fn needs_small_areas(self) -> bool {
+        matches!(self, Self::FullWhileFreeingSpace | Self::StagedAppendsPinSegments)
+    }
+
+    /// Whether its runs need rewrites of SSD files.
+    pub(crate) fn needs_rewrites(self) -> bool {
+        matches!(self, Self::RewriteDropsFirstLiveRecord | Self::RewriteHidesDamage)
+    }
+
+    /// A fault that its runs need.
+    pub(crate) fn revealing_fault(self) -> Option<Fault> {
+        Some(match self {
+            Self::OlderImage => Fault::PowerCutAndOlderImage,
+            Self::BelievesOlderMetadata => Fault::PowerCutAndEpochsAgain,
+            Self::EarlyDamageForgotten
+            | Self::LosesRepairs
+            | Self::MendsWithOtherBytes
+            | Self::RewriteHidesDamage
+            | Self::RotNotLookedFor
+            | Self::RottenBytesShown => Fault::BitsRot,
+            Self::NeededLogsLeftOut => Fault::LogLosesEnd,
+            Self::RemovedWithoutDrain | Self::LostReplicaNotReported => Fault::Node(NodeFault::Wipe),
+            Self::FoldersDeletedAtStart => Fault::Node(NodeFault::CrashAll),
+            Self::HandoverIgnored | Self::ProcessIdChanges => Fault::Node(NodeFault::Add),
+            _ => return None,
+        })
+    }
+
     /// Turns on its switch, if it has one, and turns off any other.
     pub(crate) fn switch_on(bug: Option<Self>) {
         match bug {
@@ -282,6 +351,7 @@ impl Bug {
             Some(Self::UnconfirmedMemberReportsLoss) => plant(Some(ReplicaBug::UnconfirmedMemberReportsLoss)),
             Some(Self::PauseRestartsTimeout) => plant(Some(LeaderBug::PauseRestartsTimeout)),
             Some(Self::LateDropRevivesColor) => plant(Some(LeaderBug::LateDropRevivesColor)),
+            Some(Self::RepairedDamageReturns) => plant(Some(StoreBug::RepairedDamageReturns)),
             _ => plant(bug.filter(|bug| *bug == Self::RestartForgetsCommit)),
         }
     }

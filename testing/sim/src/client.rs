@@ -10,7 +10,7 @@ use flexlog_protocol::api::{Answer, AppendRefusal, AppendRequest, Appended, Fail
 use flexlog_protocol::limits::TOKEN_WINDOW;
 use flexlog_protocol::{
     Append, Attributes, Color, Condition, Extended, Guard, Record, ReplicaId, SeqNum, SessionId, Tag, Token,
-    TraceContext, UnixNanos, ViewNumber,
+    TraceContext, UnixNanos, ViewNumber, limit,
 };
 use flexlog_replica::ConnId;
 use uuid::Uuid;
@@ -20,6 +20,7 @@ use crate::invariants::i07_conditions_alike::{self as i07, Told};
 use crate::invariants::{
     Checked, i01_one_number_one_record as i01, i03_settled_before_shown as i03, i12_bounds, i13_in_their_order as i13,
 };
+use crate::kind::Load;
 use crate::machine::{member_of, replica_id};
 use crate::model::Outcome;
 use crate::net::{Net, Packet, Stream};
@@ -38,6 +39,7 @@ pub(crate) struct Outside<'a> {
     pub(crate) is_bulk: bool,
     /// One in so many appends has a condition; none where it is 0.
     pub(crate) conditions: u64,
+    pub(crate) load: Load,
 }
 
 impl Outside<'_> {
@@ -137,6 +139,11 @@ impl Client {
         Self { alive: true, next_seq: 1, most_open, liar, ..Self::default() }
     }
 
+    /// A new client with the same habits.
+    pub(crate) fn successor(&self) -> Self {
+        Self { refusals: self.refusals, ..Self::new(self.most_open, self.liar) }
+    }
+
     /// Keeps a client that has not acted yet at a shard.
     pub(crate) fn pin(&mut self, shard: usize) {
         self.shard = shard;
@@ -155,25 +162,41 @@ impl Client {
 
     /// Appends something under a condition; `None` where it has no session for that.
     pub(crate) fn append_one(&mut self, color: Color, condition: Condition, world: &mut Outside<'_>) -> Option<Token> {
-        let (conn, session) = (self.conn?, self.session()?);
-        let token = Token { shard: shard_id(self.shard), session, seq: self.next_seq };
-        let records = draw_records(world)?;
-        let append = Append::new(token, color, Some(condition), records).ok().map(Arc::new)?;
+        let conn = self.conn?;
+        let append = self.open_append(color, Some(condition), draw_records(world)?, world)?;
+        let token = append.token();
         self.members = world.history.shards[self.shard].view.clone();
-        self.opens(&append, world);
         self.send(conn, &[append], None, world);
         Some(token)
+    }
+
+    /// Opens an append without sending it, if it has a session with space in its window.
+    pub(crate) fn open_append(
+        &mut self,
+        color: Color,
+        condition: Option<Condition>,
+        records: Vec<Record>,
+        world: &mut Outside<'_>,
+    ) -> Option<Arc<Append>> {
+        if self.window_space() == 0 {
+            return None;
+        }
+        let token = Token { shard: shard_id(self.shard), session: self.session()?, seq: self.next_seq };
+        let append = Arc::new(Append::new(token, color, condition, records).ok()?);
+        self.opens(&append, world);
+        Some(append)
+    }
+
+    fn window_space(&self) -> u64 {
+        limit!(TOKEN_WINDOW).saturating_sub(self.next_seq - self.low())
     }
 
     /// Opens an unconditional append to each color of its shard, for [`Client::retry_all`] to send.
     pub(crate) fn append_to_each_color(&mut self, world: &mut Outside<'_>) -> Vec<Token> {
         let mut tokens = Vec::new();
         for color in world.shape.shards[self.shard].colors.clone() {
-            let (Some(session), Some(records)) = (self.session(), draw_records(world)) else { continue };
-            let token = Token { shard: shard_id(self.shard), session, seq: self.next_seq };
-            let Ok(append) = Append::new(token, color, None, records) else { continue };
-            self.opens(&Arc::new(append), world);
-            tokens.push(token);
+            let append = draw_records(world).and_then(|records| self.open_append(color, None, records, world));
+            tokens.extend(append.map(|append| append.token()));
         }
         tokens
     }
@@ -253,8 +276,10 @@ impl Client {
                 return if world.chooser.one_in(40) { Wish::Disconnect } else { Wish::Nothing };
             }
         };
-        let room = u64::from(self.open.len() < self.most_open);
-        let choices = [(0, 60 * room), (1, 12), (2, 2), (3, 2), (4, 1), (5, 1), (6, 1)];
+        let room = u64::from(self.open.len() < self.most_open && self.window_space() > 0);
+        let patience = world.load.patience;
+        let choices =
+            [(0, (60 + 30 * patience) * room), (1, 12), (2, 2), (3, 2), (4, 1), (5, 1), (6, 1), (7, 10 * patience)];
         match world.chooser.weighted(&choices) {
             Some(0) => self.append(conn, session, world),
             Some(1) => self.retry(conn, world),
@@ -323,7 +348,7 @@ impl Client {
     }
 
     fn append(&mut self, conn: ConnId, session: SessionId, world: &mut Outside<'_>) {
-        let count = world.chooser.pick(&[1, 1, 1, 2, 3]);
+        let count = world.chooser.pick(&[1, 1, 2, 3, 6]).min(self.window_space());
         let mut appends = Vec::new();
         for _ in 0..count {
             let token = Token { shard: shard_id(self.shard), session, seq: self.next_seq };
@@ -612,7 +637,7 @@ pub(crate) fn draw_records(world: &mut Outside<'_>) -> Option<Vec<Record>> {
         if let Some((start, rest)) = payload.split_at_mut_checked(24).filter(|(start, _)| start[7] % 2 == 0) {
             rest.fill(start[0]);
         }
-        let tags = if world.chooser.one_in(6) { world.chooser.between(1, 3) } else { 0 };
+        let tags = if world.chooser.one_in(world.load.tagged) { world.chooser.between(1, 3) } else { 0 };
         let record = Record::with_tags(Bytes::from(payload), (0..tags).filter_map(nth_tag).collect()).ok()?;
         records.push(with_attributes(with_extensions(record)?));
     }

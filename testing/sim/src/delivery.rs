@@ -1,13 +1,13 @@
 //! Takes packets out of their streams to the process, the metadata or the client that they are for.
 
-use flexlog_protocol::api::{Answer, Failure, Request};
-use flexlog_protocol::internal::NodeMessage;
+use flexlog_protocol::api::{Answer, Failure, Request, StagedQuery, StagedReport};
+use flexlog_protocol::internal::{self, NodeMessage};
 use flexlog_protocol::peer::Peer;
 use flexlog_replica::ConnId;
 
 use crate::bug::Bug;
 use crate::invariants::Checked;
-use crate::machine::member_of;
+use crate::machine::{member_of, replica_id};
 use crate::net::{Endpoint, Packet, Stream};
 use crate::world::{Owner, World};
 
@@ -56,6 +56,13 @@ impl World {
             (Stream::Request { conn, member }, Packet::Disconnected) => {
                 self.at_member(member, |engine| engine.disconnected(conn))
             }
+            (
+                Stream::Answer { conn, .. },
+                Packet::Answer(Answer::Closing { .. }) | Packet::InternalAnswer(internal::Answer::Closing { .. }),
+            ) => {
+                self.disconnect(conn);
+                Ok(())
+            }
             (Stream::Answer { conn, .. }, Packet::Answer(answer)) => self.deliver_answer(conn, answer),
             (Stream::Answer { conn, .. }, Packet::InternalAnswer(answer)) => match self.conns.get(&conn) {
                 Some(&Owner::Application(at)) => self.application_hears(at, conn, answer),
@@ -86,6 +93,13 @@ impl World {
         if let Some(answer) = self.answered_by_node(&request).or_else(|| self.answered_wrongly(member, &request)) {
             self.push(Stream::Answer { member, conn }, Packet::Answer(answer));
             return Ok(());
+        }
+        if self.is_bug(Bug::StagedAppendsReported)
+            && let Some(StagedQuery { shard, session, seqs }) = StagedQuery::of(&request)
+        {
+            let view = self.metadata.views[self.history.home(member)].clone();
+            let report = StagedReport { shard, session, seqs, members: vec![replica_id(member)], view };
+            return self.check_answer(member, &report.to_answer());
         }
         let Some(request) = self.admit(conn, member, request)? else { return Ok(()) };
         self.trims_in_spite_of_snapshots(member);

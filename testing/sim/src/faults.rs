@@ -1,18 +1,14 @@
 //! The faults of a run. The cluster must survive all of them.
 
 use flexlog_engine::standby;
-use flexlog_protocol::SeqNum;
 use flexlog_replica::ConnId;
-use flexlog_storage_pm::device::Fences;
 
-use crate::bug::Bug;
+use crate::Happened;
+use crate::aiming::Planned;
 use crate::invariants::Checked;
 use crate::net::{Endpoint, Stream};
 use crate::nodes::NodeFault;
-use crate::schedule::Chooser;
-use crate::versions::Versions;
 use crate::world::World;
-use crate::{Config, Happened};
 
 /// A kind of fault.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -39,6 +35,8 @@ pub(crate) enum Fault {
     Stall,
     BreakMedium,
     LongIdle,
+    /// A session that is in use is closed, as if it had expired.
+    SessionEnds,
     LoseConnection,
     /// Bits of settled records change on one machine's media.
     BitsRot,
@@ -48,236 +46,12 @@ pub(crate) enum Fault {
     PowerCutAndEpochsAgain,
     /// A replica comes back without the end of its log.
     LogLosesEnd,
+    /// A member hears nothing from its leader. [`Fault::LaggardRemains`] follows.
+    MemberLags,
+    /// The leader of a member that lags dies, the other members pause, and the replicas outside the view return.
+    LaggardRemains,
     /// A fault of whole nodes or of their controller, or an operator's command.
     Node(NodeFault),
-}
-
-/// The parameters of a run. They are drawn once, so that runs differ in kind.
-#[derive(Debug)]
-pub(crate) struct Kind {
-    pub(crate) versions: Versions,
-    pub(crate) fences: Fences,
-    pub(crate) numbers_per_epoch: u32,
-    pub(crate) colors: u64,
-    pub(crate) payload: u64,
-    /// The mean number of events between faults.
-    pub(crate) fault_every: u64,
-    pub(crate) faults: Vec<(Fault, u64)>,
-    /// Whether views never change. Only then do unruly clients send different records under one token: a joining
-    /// replica may have staged another variant than the numbered one, and an entry does not identify the variant.
-    pub(crate) fixed: bool,
-    /// Each position has a standby.
-    pub(crate) standbys: bool,
-    /// Replicas that are not in the first view.
-    pub(crate) outside: usize,
-    pub(crate) min_view: u32,
-    /// How long a member may leave a request unanswered before it is dropped, in microseconds.
-    pub(crate) replica_timeout: u64,
-    /// One in this many appends has a condition; 0 for none.
-    pub(crate) conditions: u64,
-    /// Clients that append to several colors at once.
-    pub(crate) initiators: u64,
-    /// Clients that use the production client's core.
-    pub(crate) applications: u64,
-    /// They ask when some of their appends are durable.
-    pub(crate) wants_durable: bool,
-    /// Most of them use the internal messages.
-    pub(crate) current_clients: bool,
-    /// They are cloned and frozen, and vanish.
-    pub(crate) clones: bool,
-    /// Leaders have their members compare the records' times, as in a finalized cluster.
-    pub(crate) compares_times: bool,
-    /// Colors are moved, and cuts taken.
-    pub(crate) transfers: bool,
-    /// Areas have three or four segments and unlimited SSDs, and clients append in bulk.
-    pub(crate) small_areas: bool,
-    /// Records move at once and clients append in bulk, so that there are enough SSD files to be merged.
-    pub(crate) many_files: bool,
-    /// Decides when each store starts to compress, with two bits for each.
-    compression: u64,
-    /// The number of events before the faults end.
-    pub(crate) events: u64,
-    /// The weight of scrubs among the actions; 0 for none before the end of the run.
-    pub(crate) scrubs: u64,
-}
-
-impl Kind {
-    pub(crate) fn draw(chooser: &mut Chooser, config: Config) -> Self {
-        let all = [
-            (Fault::PowerCut, 4),
-            (Fault::PowerCutAndOlderImage, 1),
-            (Fault::Kill, 3),
-            (Fault::PowerCutOne, 4),
-            (Fault::KillOne, 4),
-            (Fault::LeaderDies, 2),
-            (Fault::PositionsDie, if config.tree { 3 } else { 0 }),
-            (Fault::StandStill, 4),
-            (Fault::Partition, 6),
-            (Fault::LoseStream, 4),
-            (Fault::MetadataAway, 2),
-            (Fault::Wait, 4),
-            (Fault::ClaimAgain, 4),
-            (Fault::Stall, 10),
-            (Fault::BreakMedium, 4),
-            (Fault::LongIdle, 2),
-            (Fault::LoseConnection, 6),
-        ];
-        // A run without some kinds of faults makes more progress between faults.
-        let mut faults: Vec<_> = all.into_iter().filter(|_| !chooser.one_in(4)).collect();
-        if !config.views {
-            use Fault::{LoseStream, MetadataAway, Partition, StandStill};
-            faults.retain(|(fault, _)| !matches!(fault, StandStill | Partition | LoseStream | MetadataAway));
-        }
-        let mut fences = if chooser.one_in(3) { Fences::AtOnce } else { Fences::WhenTold };
-        match config.bug {
-            Some(Bug::LyingFences) => fences = Fences::Lying,
-            Some(Bug::OlderImage) => faults.push((Fault::PowerCutAndOlderImage, 6)),
-            _ => {}
-        }
-        // A separate source, so that these draws do not change the runs without bit rot.
-        let mut apart = chooser.fork();
-        let mut rot = vec![(Fault::BitsRot, 12), (Fault::PowerCutAndRot, 2)];
-        rot.retain(|_| !apart.one_in(4));
-        match config.bug {
-            None => {
-                faults.extend(rot);
-                faults.extend(apart.one_in(2).then_some((Fault::PowerCutAndEpochsAgain, 2)));
-                faults.extend(config.views.then_some((Fault::LogLosesEnd, 8)).filter(|_| apart.fork().one_in(2)));
-            }
-            Some(Bug::BelievesOlderMetadata) => faults.push((Fault::PowerCutAndEpochsAgain, 8)),
-            Some(
-                Bug::EarlyDamageForgotten
-                | Bug::LosesRepairs
-                | Bug::MendsWithOtherBytes
-                | Bug::RewriteHidesDamage
-                | Bug::RotNotLookedFor
-                | Bug::RottenBytesShown,
-            ) => faults.push((Fault::BitsRot, 20)),
-            Some(Bug::NeededLogsLeftOut) => faults.push((Fault::LogLosesEnd, 40)),
-            // Other planted bugs get no additional faults.
-            Some(_) => {}
-        }
-        // Some planted bugs show only with conditions, with atomic appends, or with the production client's core.
-        let is_any = |bugs: &[Bug]| config.bug.is_some_and(|bug| bugs.contains(&bug));
-        let of_lasts = is_any(&[
-            Bug::CheckpointLosesLasts,
-            Bug::JournalLosesLasts,
-            Bug::LastsNotTakenBack,
-            Bug::LearnerLosesLasts,
-        ]);
-        let of_conditions = of_lasts || is_any(&[Bug::VoidShownByTag, Bug::VoidToldAsCounting]);
-        let of_decisions = is_any(&[Bug::DecidedAsWished, Bug::PassesWhatWaits]);
-        let of_durable = is_any(&[Bug::DurableByOne, Bug::DurableDiesWithItsClient]);
-        let of_client =
-            of_durable || is_any(&[Bug::LostConnectionNotTold, Bug::OneAnswerIsEnough, Bug::RepeatsWhatIsUnknown]);
-        let of_transfers =
-            is_any(&[Bug::ClosesWithoutDraining, Bug::ImportsWithoutChain, Bug::CutWithoutHold, Bug::TrimsNotDeferred]);
-        let of_transfers = of_transfers || is_any(&[Bug::RecreatedFromZero, Bug::RecreatedInOlderEpoch]);
-        let of_transfers = of_transfers || is_any(&[Bug::MoveKeepsRemoved]);
-        let is_plain = config.bug.is_none() && config.scenario.is_none();
-        let transfers = of_transfers || config.transfers || is_plain && chooser.fork().one_in(16);
-        let of_space = is_any(&[Bug::FullWhileFreeingSpace, Bug::StagedAppendsPinSegments]);
-        let small_areas = of_space || config.small_areas || is_plain && !transfers && chooser.fork().below(16) == 1;
-        // Nodes have areas of the usual size, whose segments are too small for a bulk load.
-        let small_areas = small_areas && !config.nodes;
-        let mut of_files = apart.fork().fork();
-        let of_rewrites = is_any(&[Bug::RewriteDropsFirstLiveRecord, Bug::RewriteHidesDamage]);
-        let many_files = of_rewrites || config.many_files || is_plain && !transfers && of_files.one_in(8);
-        let many_files = many_files && !small_areas && !config.nodes;
-        // A move or a cut takes many round trips, with every member there.
-        let stretch = if transfers || small_areas || many_files { 3 } else { 1 };
-        let members = config.members as u32;
-        let fixed = chooser.one_in(5) || !config.views;
-        let min_view = if fixed { members } else { chooser.pick(&[1, 2]).min(members) };
-        let payloads = match (small_areas, many_files) {
-            (true, _) => [1000, 2000, 3000],
-            (_, true) => [600, 1000, 1200],
-            _ => [64, 200, 600],
-        };
-        let versions = Versions::draw(chooser, config);
-        let of_clones = config.bug.is_some_and(Bug::needs_clones);
-        let is_new = is_plain && versions == Versions::New;
-        let of_removals = config.bug.is_some_and(Bug::needs_removals) || is_new && of_files.fork().one_in(2);
-        let mut of_instances = chooser.fork().fork();
-        let kind = Self {
-            versions,
-            current_clients: of_clones || is_plain,
-            clones: of_clones || is_new && of_instances.one_in(3),
-            compares_times: of_clones || is_new && !of_instances.one_in(4),
-            fixed,
-            standbys: config.views && chooser.one_in(3),
-            outside: if fixed { 0 } else { chooser.pick(&[0, 0, 1, 1, 2]) },
-            min_view,
-            // Longer than a leader waits before it makes a member fetch a missing record.
-            replica_timeout: chooser.pick(&[70_000, 150_000, 400_000]),
-            fences,
-            numbers_per_epoch: chooser.pick(&[20, 60, SeqNum::MAX_COUNT]),
-            colors: chooser.between(1, 4),
-            payload: chooser.pick(&payloads),
-            conditions: if of_conditions { 3 } else { chooser.pick(&[0, 3, 6]) },
-            initiators: if of_decisions { 2 } else { chooser.pick(&[0, 0, 1, 2]) },
-            applications: if of_client || of_clones { 2 } else { chooser.pick(&[0, 1, 1, 2]) },
-            wants_durable: of_durable || is_plain,
-            transfers,
-            small_areas,
-            many_files,
-            compression: if of_removals {
-                u64::MAX
-            } else if is_plain || many_files {
-                of_files.draw()
-            } else if is_any(&[Bug::JournalLosesLasts]) {
-                u64::MAX
-            } else {
-                0
-            },
-            events: config.events.saturating_mul(stretch),
-            // A longer run has the same number of faults, so that it makes more progress between them.
-            fault_every: chooser.pick(&[25, 60, 150, 400]) * stretch * (config.events / 3000).max(1),
-            scrubs: if rots(&faults) { apart.pick(&[0, 0, 1, 2]) } else { 0 },
-            faults,
-        };
-        if config.nodes { kind.for_nodes(chooser, config) } else { kind }
-    }
-
-    /// Whether a replica's store is told to compress, after it was opened `opened` times.
-    pub(crate) fn compresses(&self, at: usize, opened: u64) -> bool {
-        match self.compression.rotate_right(2 * at as u32) % 4 {
-            0 => false,
-            1 => opened >= 2,
-            _ => true,
-        }
-    }
-
-    /// Whether all stores compress from the start, as in a new cluster.
-    pub(crate) fn always_compresses(&self) -> bool {
-        self.compression == u64::MAX
-    }
-
-    /// Adapts a kind to a run of nodes, whose servers fail together and whose copies take many events.
-    fn for_nodes(self, chooser: &mut Chooser, config: Config) -> Self {
-        use Fault::{BreakMedium, LoseConnection, LoseStream, Stall, Wait};
-        let shared = [(LoseStream, 3), (Stall, 3), (LoseConnection, 2), (Wait, 1), (BreakMedium, 2)];
-        let nodes = NodeFault::WEIGHTS.map(|(fault, weight)| (Fault::Node(fault), weight));
-        let mut faults: Vec<_> = shared.into_iter().chain(nodes).filter(|_| !chooser.one_in(4)).collect();
-        let revealing = match config.bug {
-            Some(Bug::RemovedWithoutDrain | Bug::LostReplicaNotReported) => Some(NodeFault::Wipe),
-            Some(Bug::FoldersDeletedAtStart) => Some(NodeFault::CrashAll),
-            Some(Bug::HandoverIgnored | Bug::ProcessIdChanges) => Some(NodeFault::Add),
-            _ => None,
-        };
-        faults.extend(revealing.map(|fault| (Fault::Node(fault), 20)));
-        Self {
-            faults,
-            fixed: false,
-            standbys: true,
-            numbers_per_epoch: SeqNum::MAX_COUNT,
-            transfers: false,
-            scrubs: 0,
-            events: config.events.saturating_mul(3),
-            fault_every: chooser.pick(&[150, 300, 600]) * (config.events / 3000).max(1),
-            ..self
-        }
-    }
 }
 
 /// Whether bits rot.
@@ -302,27 +76,33 @@ impl World {
             Fault::PowerCut => self.power_cut(),
             Fault::PowerCutAndOlderImage => {
                 self.power_cut();
-                let at = self.chooser.index(self.machines.len());
+                let at = self.victim();
                 self.machines[at].swap_in_image();
             }
             Fault::Kill => self.kill()?,
             Fault::PowerCutOne | Fault::KillOne => {
-                let at = self.chooser.index(self.machines.len());
+                let at = self.victim();
                 self.end_one(at, fault == Fault::KillOne)?;
                 // This may or may not be long enough to be dropped from the view.
-                let events = if self.chooser.one_in(2) { 40 } else { 1500 };
+                let events = if self.chooser.one_in(2) { 40 } else { 1500 * self.kind.outages };
                 self.machines[at].down_until = self.history.event + self.chooser.below(events);
             }
             Fault::StandStill => {
-                let until = self.history.event + self.chooser.between(20, 700);
+                let until = self.history.event + self.chooser.between(20, 700 * self.kind.outages);
                 if self.chooser.one_in(3) {
                     let place = self.any_place();
-                    self.sequencers[self.metadata.addresses[place]].still_until = until;
+                    match self.address(place) {
+                        Endpoint::Replica(at) => self.machines[at].still_until = until,
+                        Endpoint::Position(at) => self.sequencers[at].still_until = until,
+                    }
                 } else {
-                    let at = self.chooser.index(self.machines.len());
+                    let at = self.victim();
                     self.machines[at].still_until = until;
                 }
             }
+            Fault::SessionEnds => self.end_session()?,
+            Fault::MemberLags => self.member_lags(),
+            Fault::LaggardRemains => self.laggard_remains(),
             Fault::Partition => self.partition(),
             Fault::LoseStream => self.break_link(),
             Fault::MetadataAway => self.net.away_until = self.history.event + self.chooser.between(20, 600),
@@ -348,7 +128,7 @@ impl World {
                     Some(at) => self.drive_standby(at, standby::Input::Again)?,
                     None => {
                         // The holder and some of its followers do not learn of the claim for a while.
-                        let unaware = Endpoint::Position(self.metadata.addresses[place]).site() | self.chooser.draw();
+                        let unaware = self.address(place).site() | self.chooser.draw();
                         self.net.lagging = (unaware, self.history.event + self.chooser.below(1000));
                         self.supplant(place)?;
                     }
@@ -362,7 +142,7 @@ impl World {
                 }
             }
             Fault::BreakMedium => {
-                let at = self.chooser.index(self.machines.len());
+                let at = self.victim();
                 if !self.machines[at].armed {
                     self.machines[at].armed = true;
                     let machine = &self.machines[at];
@@ -403,6 +183,31 @@ impl World {
         Ok(())
     }
 
+    fn member_lags(&mut self) {
+        let at = self.victim();
+        let from = self.address(self.shape.shards[self.history.home(at)].place);
+        let event = self.history.event + self.chooser.between(30, 250);
+        self.net.stall(Stream::Link { from, to: Endpoint::Replica(at) }, event + 1);
+        self.aiming.planned.push(Planned { event, fault: Fault::LaggardRemains, victim: Some(at) });
+    }
+
+    fn laggard_remains(&mut self) {
+        let at = self.victim();
+        let shard = self.shape.shards[self.history.home(at)].clone();
+        let link = Stream::Link { from: self.address(shard.place), to: Endpoint::Replica(at) };
+        self.position_dies(shard.place);
+        self.net.drop_streams(|stream| stream == link);
+        for other in shard.replicas.into_iter().filter(|other| *other != at) {
+            let machine = &mut self.machines[other];
+            if !self.history.of(at).view.contains(&other) {
+                machine.down_until = 0;
+                machine.still_until = 0;
+            } else if !self.chooser.one_in(4) {
+                machine.still_until = self.history.event + self.chooser.between(300, 1800);
+            }
+        }
+    }
+
     /// A random position.
     pub(crate) fn any_place(&mut self) -> usize {
         let places = self.shape.places.len() as u64;
@@ -415,7 +220,7 @@ impl World {
         (0..self.machines.len()).for_each(|at| self.cut_power(at));
     }
 
-    fn cut_power(&mut self, at: usize) {
+    pub(crate) fn cut_power(&mut self, at: usize) {
         // The writes went to the current media, not to an image that replaces them.
         self.machines[at].swap_out_image();
         self.machines[at].power_cut(self.chooser.draw());

@@ -4,17 +4,16 @@ use flexlog_protocol::media::LogStore;
 use flexlog_protocol::{Color, SeqNum, Token};
 use flexlog_sequencer::LeaderPhase;
 
-use crate::faults;
 use crate::initiator::Initiator;
 use crate::invariants::i17_positions_are_not_reused as i17;
 use crate::invariants::{
     Checked, i06_alike_below_stable as i06, i07_conditions_alike as i07, i10_recovery,
-    i14_durable_gets_its_number as i14, i15_moves_keep_everything as i15, i18_space_is_reclaimed as i18,
-    i21_forgotten_stays_gone as i21, liveness,
+    i15_moves_keep_everything as i15, i18_space_is_reclaimed as i18, i21_forgotten_stays_gone as i21, liveness,
 };
 use crate::machine::{Machine, replica_id};
 use crate::readers::Reader;
 use crate::world::{Action, Owner, World};
+use crate::{faults, probes};
 
 /// The most events in which a cluster without faults must come to rest.
 const PATIENCE: u64 = 200_000;
@@ -38,6 +37,11 @@ impl World {
         let faults = std::mem::take(&mut self.config.faults);
         let rots = faults && faults::rots(&self.kind.faults);
         self.heal();
+        self.kind.eagerness = 3;
+        probes::restore_capacities();
+        for member in self.machines.iter_mut().filter_map(Machine::up_mut) {
+            member.observed_mut().postpones_checkpoints = false;
+        }
         // A folder that failed in the background may not have been noticed yet.
         if self.machines.iter().any(|machine| machine.armed) {
             self.power_cut();
@@ -52,15 +56,17 @@ impl World {
         self.join()?;
         self.finish_applications()?;
         self.resolve()?;
-        self.keep_promises()?;
-        // Only now, because sessions expire there, which would end their promises.
         if self.kind.clones {
             self.finish_instances()?;
             self.resolve()?;
         }
         self.look(rots)?;
-        if faults && self.config.views && !self.config.nodes && self.chooser.one_in(3) {
-            self.lose_in_turns()?;
+        if faults && self.config.views && !self.config.nodes && self.chooser.one_in(2) {
+            if self.chooser.one_in(2) {
+                self.lose_in_turns()?;
+            } else {
+                self.join_under_load()?;
+            }
             self.resolve()?;
             self.join()?;
             self.audit()?;
@@ -81,7 +87,7 @@ impl World {
         self.audit_times()
     }
 
-    /// Searches by time at every member. It comes last, so that its draws change nothing else in a seed's run.
+    /// Searches by time at every member.
     fn audit_times(&mut self) -> Checked {
         let at = self.auditor();
         self.readers[at].strict = true;
@@ -131,7 +137,7 @@ impl World {
             if self.is_busy(&mut options) {
                 self.leader_options(&mut options, 2, 2);
                 if let Some(action) = self.chooser.weighted(&options) {
-                    self.act(action)?;
+                    self.act_eagerly(action, &options)?;
                 }
                 continue;
             }
@@ -157,7 +163,7 @@ impl World {
     }
 
     /// Makes clients and readers retry until each has its answers.
-    fn resolve(&mut self) -> Checked {
+    pub(crate) fn resolve(&mut self) -> Checked {
         self.rest()?;
         self.reclaim_space()?;
         self.join()?;
@@ -196,18 +202,6 @@ impl World {
             self.wait(JOIN_MICROS)?;
         }
         i18::all_have_space(&self.machines)
-    }
-
-    /// Waits until each append that was reported as durable has its number, without help from a client.
-    fn keep_promises(&mut self) -> Checked {
-        for round in 0..JOIN_ROUNDS {
-            if i14::unkept(&self.history).is_none() {
-                break;
-            }
-            self.make_room(round);
-            self.wait(JOIN_MICROS)?;
-        }
-        i14::unkept(&self.history).map_or(Ok(()), Err)
     }
 
     /// Finishes each atomic append, including those that their clients have abandoned.

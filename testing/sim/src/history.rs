@@ -11,12 +11,12 @@ use flexlog_history::Operation;
 use flexlog_protocol::media::Recovered;
 use flexlog_protocol::transfer::{Command, Phase, Placement};
 use flexlog_protocol::{
-    Append, Body, Color, Entry, Epoch, Lsn, Marks, Note, Record, SeqNum, SessionId, ShardId, Tag, Time, Token,
+    Append, Body, Color, Entry, Epoch, Lsn, Marks, Note, Record, ReplicaId, SeqNum, SessionId, ShardId, Tag, Token,
+    ViewNumber,
 };
 use flexlog_replica::ConnId;
 use uuid::Uuid;
 
-use crate::invariants::i14_durable_gets_its_number::{self as i14, Reported};
 use crate::invariants::{self, Checked};
 use crate::ledger::{Ledger, Write, assigned, numbers};
 use crate::model::{Model, Outcome};
@@ -159,11 +159,9 @@ pub(crate) struct ShardTruth {
 pub(crate) struct History {
     /// Events so far.
     pub(crate) event: u64,
-    /// The time of the last one.
-    pub(crate) now: Time,
     pub(crate) sent: BTreeMap<Token, Sent>,
-    /// Appends that members have told their clients are staged.
-    pub(crate) reported: BTreeMap<(Token, Identity), Reported>,
+    /// The members that have acknowledged an append before its commit, by number and view.
+    pub(crate) votes: BTreeMap<(Token, SeqNum, ViewNumber), Vec<ReplicaId>>,
     /// Which member has received which append on which connection.
     pub(crate) received: BTreeSet<(Token, Identity, usize, ConnId)>,
     /// The event at which each replica last started.
@@ -260,8 +258,7 @@ impl History {
                 self.ledgers[*member].short = None;
             }
         }
-        let before = std::mem::replace(&mut self.shards[shard].view, view.clone());
-        before.into_iter().filter(|member| !view.contains(member)).for_each(|member| i14::drops_out(self, member));
+        self.shards[shard].view = view;
         self.advance(shard)
     }
 
@@ -347,11 +344,6 @@ impl History {
         self.sent.entry(token).and_modify(|sent| sent.is_given_up = true);
     }
 
-    /// What members have reported of each variant of a token.
-    pub(crate) fn reports_of(&self, token: Token) -> impl Iterator<Item = &Reported> {
-        self.reported.range((token, (0, 0))..=(token, (u64::MAX, u64::MAX))).map(|(_, reported)| reported)
-    }
-
     /// Whether a member may be unable to verify a retry: it has restarted, and some of the numbered records are gone.
     pub(crate) fn is_unverifiable(&self, member: usize, token: Token) -> bool {
         let Some((first, append)) = self.tokens.get(&token).zip(self.appends.get(&token)) else { return false };
@@ -359,12 +351,6 @@ impl History {
         let is_gone = |number| self.is_dropped(shard, color) || self.may_lack(shard, color, number);
         self.sent.get(&token).is_some_and(|sent| self.started.get(&member) > Some(&sent.event))
             && numbers(*first, append.count()).any(is_gone)
-    }
-
-    /// Whether a client has given up an append after it was told that it is durable.
-    pub(crate) fn is_orphan(&self, token: Token) -> bool {
-        self.reports_of(token).any(|reported| reported.promised.is_some())
-            && self.sent.get(&token).is_some_and(|sent| sent.is_given_up)
     }
 
     /// What a settled number names.
@@ -565,7 +551,6 @@ impl History {
                 }
             }
             Body::CloseSession(id) => {
-                i14::closes(self, shard, *id)?;
                 self.shards[shard].sessions.entry(*id).and_modify(|is_open| *is_open = false);
             }
             Body::Note(note) => self.notes(shard, note)?,

@@ -11,6 +11,7 @@
 //! Leaders drop unreachable or slow members and add reachable replicas, and standbys take over. With [`Config::nodes`]
 //! the cluster consists of `flexlog serve` nodes, and the planner shapes its tree.
 
+mod aiming;
 mod application;
 mod bug;
 mod catalog;
@@ -23,6 +24,8 @@ mod forged;
 mod history;
 mod initiator;
 mod invariants;
+mod joining;
+mod kind;
 mod leading;
 mod ledger;
 mod links;
@@ -35,6 +38,7 @@ mod nodes;
 mod noting;
 mod planted;
 mod positions;
+mod probes;
 mod readers;
 mod refill;
 mod releases;
@@ -55,6 +59,7 @@ mod world;
 
 pub use bug::Bug;
 pub use invariants::{Invariant, Violation};
+pub use probes::MARKS;
 pub use scenario::Scenario;
 pub use shrink::shrink;
 
@@ -67,7 +72,7 @@ use world::World;
 pub struct Config {
     /// The size of the first view, if there is only one shard. Some runs have more replicas, which join later.
     pub members: usize,
-    /// Events before the faults end; three times as many in a run with moves and cuts, small areas or many files.
+    /// A third of the events before the faults end.
     pub events: u64,
     /// Whether there are faults.
     pub faults: bool,
@@ -81,7 +86,7 @@ pub struct Config {
     pub small_areas: bool,
     /// Whether every run moves a bulk load to SSD files at once, so that they are merged. Otherwise only some do.
     pub many_files: bool,
-    /// Whether the run is of `flexlog serve` nodes, whose tree the planner shapes. It has three times as many events.
+    /// Whether the run is of `flexlog serve` nodes, whose tree the planner shapes.
     pub nodes: bool,
     /// Whether to keep the text of the last events, and to hash that of all. It is slower.
     pub record: bool,
@@ -126,6 +131,10 @@ pub struct Report {
     pub counts: Counts,
     /// The faults that happened.
     pub faults: Vec<Happened>,
+    /// The [marks](MARKS) that were reached.
+    pub marks: Vec<&'static str>,
+    /// The drawn parameters and limits, as text.
+    pub parameters: String,
     /// The violation that ended the run.
     pub violation: Option<Violation>,
     /// The text of the last events, with [`Config::record`].
@@ -190,8 +199,8 @@ pub struct Counts {
     pub refusals: u64,
     /// Appends whose outcome the client's core reported.
     pub outcomes: u64,
-    /// Appends that it reported as durable before that.
-    pub durable: u64,
+    /// Replicas that had to join while a load went on.
+    pub joined_under_load: u64,
     /// Applications that were started from snapshots.
     pub clones: u64,
     /// How often an application was frozen.
@@ -256,7 +265,7 @@ impl std::ops::AddAssign for Counts {
         self.mended += other.mended;
         self.refusals += other.refusals;
         self.outcomes += other.outcomes;
-        self.durable += other.durable;
+        self.joined_under_load += other.joined_under_load;
         self.clones += other.clones;
         self.frozen += other.frozen;
         self.vanished += other.vanished;
@@ -284,7 +293,8 @@ impl std::ops::AddAssign for Counts {
 pub fn run(seed: u64, config: Config) -> Report {
     Bug::switch_on(config.bug);
     // The run must not know of a reverted fix, so that it is the same as without it.
-    let config = Config { bug: config.bug.filter(|bug| !Bug::REVERTED_FIXES.contains(bug)), ..config };
+    let bug = config.bug.filter(|bug| !Bug::REVERTED_FIXES.contains(bug));
+    let config = Config { bug, nodes: config.nodes || config.scenario.is_some_and(Scenario::has_nodes), ..config };
     let mut world = World::new(seed, config);
     let violation = catch_unwind(AssertUnwindSafe(|| world.run().err())).unwrap_or_else(|panic| {
         let text = panic.downcast_ref::<String>().map(String::as_str).or(panic.downcast_ref::<&str>().copied());

@@ -233,7 +233,9 @@ impl World {
         if welcomed == Welcomed::Resumed {
             link.connection = Connection::Open(to, via);
             self.write(from, peer, true)?;
-            self.replica_connected(from, peer)?;
+            if self.config.nodes {
+                self.replica_connected(from, peer)?;
+            }
             return self.tell(from, |engine| engine.reached(peer));
         }
         link.outgoing.restart(fresh);
@@ -314,9 +316,9 @@ impl World {
     /// Cuts some processes off from the others, in one direction or both. Their connections may survive that.
     pub(crate) fn partition(&mut self) {
         let replicas: Sites = (0..self.machines.len()).map(|at| Endpoint::Replica(at).site()).sum();
-        let replica = Endpoint::Replica(self.chooser.below(self.machines.len() as u64) as usize).site();
+        let replica = Endpoint::Replica(self.victim()).site();
         let place = self.any_place();
-        let holder = Endpoint::Position(self.metadata.addresses[place]).site();
+        let holder = self.address(place).site();
         let side = match self.chooser.below(if self.shape.is_tree() { 8 } else { 6 }) {
             0..=2 => replica,
             3 => holder,
@@ -325,7 +327,7 @@ impl World {
             6 => self.sites_below(place),
             _ => self.chooser.draw(),
         };
-        let until = self.history.event + self.chooser.between(20, 900);
+        let until = self.history.event + self.chooser.between(20, 900 * self.kind.outages);
         let cuts = [Cut { from: side, to: !side, until }, Cut { from: !side, to: side, until }];
         self.net.cuts.retain(|cut| cut.until > self.history.event);
         self.net.cuts.extend(self.chooser.pick(&[&cuts[..1], &cuts[1..], &cuts, &cuts]));

@@ -10,7 +10,7 @@ use flexlog_engine::internal::Message;
 use flexlog_engine::{PositionConfig, SlowRead, StoreAt};
 use flexlog_protocol::internal::NodeMessage;
 use flexlog_protocol::media::{Background, Recovered};
-use flexlog_protocol::{ClusterId, Incarnation, ReplicaId, ShardId, StoreId};
+use flexlog_protocol::{ClusterId, Incarnation, Lsn, ReplicaId, ShardId, StoreId};
 use flexlog_replica::internal::Input;
 use flexlog_replica::{Damage, Replica};
 use flexlog_storage_pm::device::{Fences, SimDevice, SimMedia};
@@ -21,6 +21,7 @@ use uuid::Uuid;
 
 use crate::bug::Bug;
 use crate::commit_file::CommitFile;
+use crate::invariants::restaged::Restaged;
 use crate::metadata::{Judge, Metadata};
 use crate::rot::Found;
 use crate::store::{Engine, Observed, SimStore};
@@ -49,6 +50,8 @@ pub(crate) struct Member {
     pub(crate) inspected: usize,
     /// Whether anything happened since the engine was last idle.
     pub(crate) is_stirred: bool,
+    /// Its commit, and the number of its checkpoints, when its removals were last checked.
+    pub(crate) checked_removals: Option<(Lsn, usize)>,
     /// Pending work for other threads.
     pub(crate) job: Option<(StoreAt, Background)>,
     pub(crate) reads: Vec<SlowRead>,
@@ -61,6 +64,7 @@ pub(crate) struct Member {
     /// that.
     pub(crate) outside: Option<u64>,
     pub(crate) damage: Found,
+    pub(crate) restaged: Restaged,
     /// The first error of its store after an injected fault: the only reason for which it may stop.
     pub(crate) store_failure: Option<String>,
 }
@@ -149,7 +153,7 @@ pub(crate) struct Storage {
 /// One replica's media, and the process that runs over them.
 pub(crate) struct Machine {
     pub(crate) member: usize,
-    /// The candidate for the shard's leaf that shares the replica's engine, in a run of nodes.
+    /// The candidate for the shard's leaf that shares the replica's engine, as in `serve`.
     pub(crate) candidate: Option<usize>,
     shard: ShardId,
     pub(crate) media: SimMedia,
@@ -393,7 +397,7 @@ impl Machine {
     ) -> Result<(), String> {
         let (id, sealing) = (replica_id(self.member), recovered.fence);
         let mut store = Observed::new(store, &recovered, bug);
-        // Only nodes have the file here, so that the other runs cover replicas that have lost it.
+        // Only runs like `serve` have the file, so that the other runs cover replicas that have lost it.
         let (history, recorder) = position.is_some().then(|| self.commit_file.open()).unzip();
         let history = history.unwrap_or_default();
         history.restore_commit(&mut recovered);
@@ -413,6 +417,7 @@ impl Machine {
             engine: if self.has_fast_path { engine.with_fast_path() } else { engine },
             inspected: 0,
             is_stirred: true,
+            checked_removals: None,
             job: None,
             reads: Vec::new(),
             sealing,
@@ -420,6 +425,7 @@ impl Machine {
             buffers_for: None,
             outside: None,
             damage: Found::default(),
+            restaged: Restaged::default(),
             store_failure: None,
         }));
         Ok(())

@@ -1,5 +1,7 @@
 //! Runs seeds of the simulator until one breaks an invariant.
 
+mod search;
+
 use std::io::{self, Write};
 use std::process::ExitCode;
 use std::time::Instant;
@@ -17,10 +19,19 @@ struct Arguments {
     /// The number of seeds.
     #[arg(long, default_value_t = 100)]
     seeds: u64,
+    /// Search all modes for this many processor seconds. Lists the failures by symptom, and the rarest marks.
+    #[arg(long, value_name = "SECONDS", conflicts_with_all = ["seeds", "bug", "reverted"])]
+    search: Option<u32>,
+    /// Fail if the search leaves a mark unreached.
+    #[arg(long, requires = "search")]
+    all_marks: bool,
+    /// Search for each reverted fix, or only for --bug, for up to this many processor seconds, and print the times.
+    #[arg(long, value_name = "SECONDS", conflicts_with = "seeds")]
+    reverted: Option<u32>,
     /// The first seed.
     #[arg(long, default_value_t = 1)]
     from: u64,
-    /// The number of events in each run before the faults end.
+    /// A third of the events in each run before the faults end.
     #[arg(long, default_value_t = Config::default().events)]
     events: u64,
     /// Inject no faults.
@@ -83,7 +94,17 @@ fn list(out: &mut impl Write) -> io::Result<u64> {
 
 fn main() -> ExitCode {
     let (arguments, mut out) = (Arguments::parse(), io::stdout().lock());
-    match if arguments.scenarios { list(&mut out) } else { series(&arguments, &mut out) } {
+    let failures = if arguments.scenarios {
+        list(&mut out)
+    } else if let Some(seconds) = arguments.search {
+        search::all_modes(arguments.from, seconds, arguments.all_marks, &mut out)
+    } else if let Some(seconds) = arguments.reverted {
+        let bugs = if arguments.bug.is_some() { arguments.bug.as_slice() } else { &Bug::REVERTED_FIXES };
+        search::time_bugs(bugs, arguments.from, seconds, &mut out)
+    } else {
+        series(&arguments, &mut out)
+    };
+    match failures {
         Ok(0) => ExitCode::SUCCESS,
         Ok(_) | Err(_) => ExitCode::FAILURE,
     }
@@ -174,6 +195,7 @@ fn series(arguments: &Arguments, out: &mut impl Write) -> io::Result<u64> {
         let config = if as_it_is { config } else { smaller(seed, config, arguments, out)? };
         if arguments.last > 0 {
             let again = run(seed, Config { record: true, ..config });
+            writeln!(out, "  {}", again.parameters)?;
             let skip = again.last_events.len().saturating_sub(arguments.last);
             again.last_events.iter().skip(skip).try_for_each(|line| writeln!(out, "  {line}"))?;
         }
@@ -196,14 +218,25 @@ fn series(arguments: &Arguments, out: &mut impl Write) -> io::Result<u64> {
         cuts,
         ..
     } = counts;
-    let Counts { views, added, lost_in_turns, anew, copies, refilled, truncations, rotten, mended, durable, .. } =
-        counts;
+    let Counts {
+        views,
+        added,
+        lost_in_turns,
+        anew,
+        copies,
+        refilled,
+        truncations,
+        rotten,
+        mended,
+        joined_under_load,
+        ..
+    } = counts;
     let Counts { rewrites, merges, rotten_blocks, rotten_heads, .. } = counts;
     writeln!(
         out,
         "{done} seeds ({:.1}/s), {failed} failed; {events} events ({:.0}/s), {faults} faults: {crashes} crashes, \
          {partitions} partitions, {lost_streams} lost streams, {refused_images} older images refused; {appends} appends \
-         acknowledged, {durable} called durable, {views} view changes, {added} replicas taken in, {lost_in_turns} shards that lost two, {anew} claims asked for, {copies} copies, \
+         acknowledged, {joined_under_load} joins under load, {views} view changes, {added} replicas taken in, {lost_in_turns} shards that lost two, {anew} claims asked for, {copies} copies, \
          {refilled} records refilled, \
          {truncations} truncations, {moves} moves to SSD files, {rewrites} rewrites ({merges} merges), \
          {rotten} records rotten ({rotten_blocks} with their blocks, {rotten_heads} heads), {mended} written again, \

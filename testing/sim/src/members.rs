@@ -3,11 +3,11 @@
 use std::mem;
 
 use flexlog_engine::internal::Message;
-use flexlog_protocol::api::{Answer, AppendRefusal, Failure, StagedReport};
+use flexlog_protocol::api::{Answer, AppendRefusal, Failure};
 use flexlog_protocol::fast_path::Notice;
 use flexlog_protocol::internal::{self, Extends, NodeMessage, ToLeader, ToMember};
 use flexlog_protocol::peer::{LeaderEnvelope, SealReport};
-use flexlog_protocol::{Body, Incarnation};
+use flexlog_protocol::{Body, Incarnation, mark};
 use flexlog_replica::ConnId;
 use flexlog_replica::internal::Input;
 
@@ -16,7 +16,7 @@ use crate::history::identity;
 use crate::invariants::{
     Checked, i02_on_every_member as i02, i03_settled_before_shown as i03, i05_stays_readable as i05,
     i09_old_incarnations as i09, i12_bounds, i14_durable_gets_its_number as i14, i18_space_is_reclaimed as i18,
-    i26_removed_stays_gone as i26, liveness, outside, own_appends,
+    i26_removed_stays_gone as i26, liveness, outside, own_appends, restaged,
 };
 use crate::ledger::Write;
 use crate::machine::replica_id;
@@ -116,7 +116,10 @@ impl World {
     pub(crate) fn idle(&mut self, at: usize) -> Checked {
         let Some(member) = self.machines[at].up_mut() else { return Ok(()) };
         member.is_stirred = false;
-        i26::hides(&self.history, at, member.replica())?;
+        let version = (member.replica().commit(), self.history.ledgers[at].checkpoints.len());
+        if member.checked_removals.replace(version) != Some(version) {
+            i26::hides(&self.history, at, member.replica())?;
+        }
         member.engine.search_on();
         if member.engine.queued_internal().is_empty() {
             member.engine.idle(self.now);
@@ -147,6 +150,7 @@ impl World {
         work();
         let after = self.machines[at].ssd_files();
         if !after.is_subset(&before) {
+            mark!("an SSD file is written");
             let replaced = before.difference(&after).count();
             self.counts.moves += u64::from(replaced == 0);
             self.counts.rewrites += u64::from(replaced > 0);
@@ -213,7 +217,6 @@ impl World {
         }
         if matches!(&of.message, ToMember::Learn { from, .. } if *from != replica_id(at)) {
             member.outside = Some(u64::MAX);
-            i14::drops_out(&mut self.history, at);
         }
         if let ToMember::Entries { entries, .. } = &of.message
             && let Some(last) = entries.last()
@@ -301,6 +304,15 @@ impl World {
             match call {
                 Call::Write(write) => {
                     match write {
+                        Write::Checkpoint(..) => {
+                            mark!("a checkpoint is written");
+                            restaged::last_copies_remain(&mut self.machines[at])?;
+                        }
+                        Write::Stage(ref append) => {
+                            if let Some(member) = self.machines[at].up_mut() {
+                                member.restaged.has_new |= self.history.ledgers[at].dropped.contains(&append.token());
+                            }
+                        }
                         Write::Copy(_) => self.counts.copies += 1,
                         Write::Truncate(upto) => self.note_truncation(at, upto),
                         Write::Repair { color, number, written } => self.is_mended(at, color, number, written),
@@ -310,6 +322,9 @@ impl World {
                     too_early = too_early.or(Some(written).filter(|_| self.is_bug(Bug::DurableBeforeFence)));
                 }
                 Call::FenceStarted(upto) if self.is_bug(Bug::EntriesDurableWhenFenceStarts) => too_early = Some(upto),
+                Call::FenceStarted(_) if self.member(at).is_some_and(|member| member.restaged.has_new) => {
+                    restaged::last_copies_remain(&mut self.machines[at])?;
+                }
                 Call::FenceStarted(_) => {}
                 Call::Durable(upto) => self.history.durable_upto(at, upto)?,
                 Call::RepairRefused => {
@@ -318,7 +333,10 @@ impl World {
                     let event = self.history.event;
                     self.machines[at].up_mut().into_iter().for_each(|member| member.damage.on_refused(event));
                 }
-                Call::Trim(color, upto) => _ = self.history.ledgers[at].trims.insert(color, upto),
+                Call::Trim(color, upto) => {
+                    mark!("a store trims");
+                    self.history.ledgers[at].trims.insert(color, upto);
+                }
                 Call::DropStaged(tokens) => self.history.ledgers[at].dropped.extend(tokens),
                 Call::ReserveExhausted => {
                     return Err(liveness::stopped(&format!("the store of member {at}"), "no space for a log entry"));
@@ -387,7 +405,7 @@ impl World {
     }
 
     /// Checks that a replica outside the view serves nobody, and that no member denies an open session.
-    fn check_answer(&mut self, at: usize, answer: &Answer) -> Checked {
+    pub(crate) fn check_answer(&mut self, at: usize, answer: &Answer) -> Checked {
         let Some(member) = self.machines[at].up() else { return Ok(()) };
         if self.kind.small_areas {
             i18::is_not_full(at, answer)?;
@@ -408,14 +426,13 @@ impl World {
             |copied: u64| views.take(1).any(|(lsn, view)| lsn > copied && view.members.contains(&replica_id(at)));
         let is_outside = copied.is_some_and(|copied| !is_in(copied));
         outside::answers(at, is_outside, answer)?;
-        if let Some(report) = StagedReport::of(answer) {
-            return i14::reports(&mut self.history, at, &report);
-        }
+        i14::answers(at, answer)?;
         if let Answer::Appended(appended) = answer
             && !appended.settled
         {
             for (token, first) in appended.runs.iter().flat_map(flexlog_protocol::Assign::each) {
                 i03::member_tells(&self.history, at, token, first)?;
+                i03::member_votes(&mut self.history, at, &appended.view, token, first)?;
             }
         }
         if let Answer::AppendRefused { token, why: AppendRefusal::SessionExpired, .. } = answer
@@ -473,11 +490,6 @@ impl World {
 
     fn member_says(&mut self, at: usize, mut of: LeaderEnvelope<ToLeader>) -> Checked {
         self.check_member_message(at, &of)?;
-        if let ToLeader::Sealed(report) = &mut of.message
-            && self.is_bug(Bug::DurableDiesWithItsClient)
-        {
-            report.staged.retain(|staged| !self.history.is_orphan(staged.token));
-        }
         if let ToLeader::Release(release) = &mut of.message
             && self.is_bug(Bug::StaleRelease)
         {

@@ -36,8 +36,7 @@ impl Metadata {
     }
 
     /// The process at an address claims its position, with a fresh epoch, if the holder is that of `from`.
-    pub(crate) fn claim(&mut self, at: usize, from: Option<Epoch>, uuid: Uuid) -> Option<Epoch> {
-        let place = at / 2;
+    pub(crate) fn claim(&mut self, place: usize, at: usize, from: Option<Epoch>, uuid: Uuid) -> Option<Epoch> {
         if self.holders[place].map(|holder| holder.epoch) != from {
             return None;
         }

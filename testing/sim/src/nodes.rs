@@ -27,7 +27,6 @@ use std::rc::Rc;
 use flexlog_protocol::Time;
 use flexlog_tree_config::nodes;
 use flexlog_tree_config::operations::Tree;
-use flexlog_tree_config::placement;
 use uuid::Uuid;
 
 use self::controller::Controller;
@@ -131,10 +130,14 @@ pub(crate) struct Nodes {
     controllers: Vec<Controller>,
     degraded: Option<Degraded>,
     /// Every action that was ever planned.
-    planned: Vec<placement::Action>,
+    planned: Vec<controller::Planned>,
 }
 
 impl Nodes {
+    pub(crate) fn is_degraded(&self) -> bool {
+        self.degraded.is_some()
+    }
+
     fn named(&self, name: &str) -> Option<usize> {
         self.all.iter().position(|node| node.record.name == name)
     }

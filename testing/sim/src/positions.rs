@@ -49,10 +49,10 @@ impl Led {
 }
 
 /// An address of a position, and the process there. Without nodes, those of a place have the indexes `2 * place` and
-/// `2 * place + 1`.
+/// `2 * place + 1`, and those in replicas' processes follow.
 pub(crate) struct Sequencer {
     pub(crate) place: usize,
-    /// The replica whose engine and links it shares, in a run of nodes.
+    /// The replica whose engine and links it shares, as in `serve`.
     pub(crate) member: Option<usize>,
     /// The incarnation in which it last led.
     pub(crate) incarnation: Incarnation,
@@ -70,6 +70,8 @@ pub(crate) struct Sequencer {
     /// When its leaders next look for absent members.
     probe_at: Time,
     pub(crate) shards: Vec<Led>,
+    /// Whether its engine has had an input since its last flush.
+    pub(crate) is_stirred: bool,
     /// It stays down, or paused, until these events.
     pub(crate) down_until: u64,
     pub(crate) still_until: u64,
@@ -92,6 +94,7 @@ impl Sequencer {
             numbers_per_epoch: 0,
             probe_at: Time(0),
             shards: Vec::new(),
+            is_stirred: true,
             down_until: 0,
             still_until: 0,
             old_grants: Vec::new(),
@@ -117,6 +120,34 @@ impl Sequencer {
 }
 
 impl World {
+    /// Gives each replica a candidate for its shard's position, which shares its process.
+    pub(crate) fn host_leaders(&mut self) {
+        for shard in &self.shape.shards {
+            self.metadata.addresses[shard.place] = self.sequencers.len();
+            for &member in &shard.replicas {
+                let at = self.sequencers.len();
+                self.sequencers.push(Sequencer::new(shard.place, Some(member)));
+                self.machines[member].candidate = Some(at);
+                self.net.sites.insert(Endpoint::Position(at), Endpoint::Replica(member).site());
+            }
+        }
+    }
+
+    /// Whether a position's candidates share the processes of replicas.
+    fn is_hosted(&self, place: usize) -> bool {
+        self.sequencers[self.metadata.addresses[place]].member.is_some()
+    }
+
+    fn candidates(&self, place: usize) -> impl Iterator<Item = usize> {
+        let is_candidate = move |it: &Sequencer| it.place == place && it.member.is_some() == self.is_hosted(place);
+        (0..self.sequencers.len()).filter(move |at| is_candidate(&self.sequencers[*at]))
+    }
+
+    /// The endpoint of the process that last claimed a position.
+    pub(crate) fn address(&self, place: usize) -> Endpoint {
+        self.endpoint_of(self.metadata.addresses[place])
+    }
+
     /// The engine of a position's process, which may be that of a replica.
     pub(crate) fn engine(&self, at: usize) -> &Engine {
         let process = &self.sequencers[at];
@@ -199,7 +230,9 @@ impl World {
                 // A replica's server starts when its store is open.
                 process.member.is_none() && self.may_start(at)
             } else {
-                (at % 2 == 0 || self.kind.standbys) && process.down_until <= self.history.event
+                !self.is_hosted(process.place)
+                    && (at % 2 == 0 || self.kind.standbys)
+                    && process.down_until <= self.history.event
             };
             let deadline = process.standby.as_ref().and_then(Standby::next_deadline);
             let runs = process.is_running() && self.runs(Endpoint::Position(at));
@@ -251,7 +284,11 @@ impl World {
         let uuid = self.links[&self.endpoint_of(at)].process;
         let numbers_per_epoch = self.numbers_per_epoch();
         let address = at.to_string();
-        let is_first = if self.config.nodes { self.is_first_candidate(at) } else { at.is_multiple_of(2) };
+        let is_first = if self.config.nodes {
+            self.is_first_candidate(at)
+        } else {
+            self.candidates(self.sequencers[at].place).next() == Some(at)
+        };
         let candidate = CandidateConfig { uuid, address, is_first, is_alone, detect_micros: DETECT_MICROS };
         let process = &mut self.sequencers[at];
         process.incarnation.uuid = uuid;
@@ -269,6 +306,15 @@ impl World {
     /// Ends the process that last claimed a position.
     pub(crate) fn position_dies(&mut self, place: usize) {
         let at = self.metadata.addresses[place];
+        if let Some(member) = self.sequencers[at].member {
+            // Its replica may have the only whole log.
+            if !self.is_short() {
+                self.counts.crashes += 1;
+                self.cut_power(member);
+                self.lose_process(member);
+            }
+            return;
+        }
         self.stop(at);
         // This may or may not be long enough for a standby to take over.
         if self.kind.standbys && self.config.faults && self.chooser.one_in(2) {
@@ -276,8 +322,13 @@ impl World {
         }
     }
 
-    /// Makes a process at the other address claim a position, while its holder keeps running.
+    /// Makes a process at another address claim a position, while its holder keeps running.
     pub(crate) fn supplant(&mut self, place: usize) -> Result<(), Violation> {
+        if self.is_hosted(place) {
+            let candidates: Vec<usize> = self.candidates(place).collect();
+            let at = self.chooser.pick(&candidates);
+            return self.drive_standby(at, Input::TakeOver);
+        }
         self.start(self.metadata.addresses[place] ^ 1, true)
     }
 
@@ -312,7 +363,7 @@ impl World {
     /// Has a node's holder look for absent members, at most once in each timeout.
     fn probe_members(&mut self, at: usize) -> Result<(), Violation> {
         let now = self.now;
-        if !self.config.nodes || now < self.sequencers[at].probe_at {
+        if !(self.config.nodes || self.kind.is_serve) || now < self.sequencers[at].probe_at {
             return Ok(());
         }
         self.sequencers[at].probe_at = now.after(self.kind.replica_timeout);
@@ -358,7 +409,7 @@ impl World {
                 self.claim_in_records(at, from, uuid)?.map_or(Input::Lost, Input::Claimed)
             }
             Output::Claim(from) => {
-                let epoch = self.metadata.claim(at, from, uuid);
+                let epoch = self.metadata.claim(place, at, from, uuid);
                 if let Some(catalog) = self.catalog.as_ref().filter(|_| epoch.is_some()) {
                     assert_eq!(
                         catalog.claim(place, from, uuid)?,

@@ -146,10 +146,12 @@ impl Reader {
             7..=9 => self.ask(conn, member, scope, Question::Next(number), world),
             10..=12 => self.ask(conn, member, scope, Question::Prev(number), world),
             13..=15 => self.ask(conn, member, all, Question::Tail, world),
-            16..=17 if number > SeqNum::MIN => self.ask(conn, member, all, Question::Trim(number), world),
+            16..=17 if number > SeqNum::MIN && world.chooser.one_in(world.load.trims) => {
+                self.ask(conn, member, all, Question::Trim(number), world)
+            }
             18 if world.chooser.one_in(2) => self.ask(conn, member, all, Question::Stats, world),
             20 => self.end_a_decision(world),
-            21 if !color.is_wide() => {
+            16 | 21 if !color.is_wide() => {
                 trim_of_tag(color, number, world).into_iter().for_each(|note| self.notes.want(note, shard))
             }
             _ => {
@@ -158,6 +160,19 @@ impl Reader {
             }
         }
         Wish::Nothing
+    }
+
+    /// Asks a member for the tail of each of its colors, and for some records.
+    pub(crate) fn sample(&mut self, member: usize, world: &mut Outside<'_>) {
+        let Some(conn) = self.conn else { return };
+        let shard = world.history.home(member);
+        for color in world.shape.shards[shard].colors.clone() {
+            for question in
+                [Question::Tail, Question::Next(SeqNum::MIN), Question::Read(draw_number(color, member, world))]
+            {
+                self.ask(conn, member, Scope { shard, color, tag: None }, question, world);
+            }
+        }
     }
 
     /// Does as if it had waited for long for something that is not decided.

@@ -20,7 +20,7 @@ impl World {
         let Some(Body::Assign(runs)) = entries.first().map(|entry| &entry.body) else { return None };
         let run = runs.first()?;
         let (color, upto) = (run.color, run.first.below()?);
-        if self.kind.versions != Versions::New || color.is_wide() || !self.chooser.fork().one_in(6) {
+        if self.kind.versions < Versions::New || color.is_wide() || !self.chooser.one_in(6) {
             return None;
         }
         if self.transfers.is_unnamed(color) {

@@ -8,6 +8,7 @@ use uuid::Uuid;
 /// Draws, and the hash of what was drawn.
 #[derive(Clone, Debug)]
 pub(crate) struct Chooser {
+    seed: u64,
     state: u64,
     trace: u64,
 }
@@ -15,12 +16,15 @@ pub(crate) struct Chooser {
 impl Chooser {
     /// The draws of `seed`.
     pub(crate) fn new(seed: u64) -> Self {
-        Self { state: seed ^ 0x5f0f_a11e_d00d_1065, trace: 0xcbf2_9ce4_8422_2325 }
+        Self { seed, state: seed ^ 0x5f0f_a11e_d00d_1065, trace: 0xcbf2_9ce4_8422_2325 }
     }
 
-    /// Another source, that this one determines and that leaves this one as it is.
-    pub(crate) fn fork(&self) -> Self {
-        Self::new(self.state.rotate_left(32))
+    /// An independent source, which depends only on this one's seed and on `name`.
+    pub(crate) fn stream(&self, name: &str) -> Self {
+        let mut mixer = Self::new(self.seed);
+        mixer.note_text(name);
+        mixer.state = mixer.draw() ^ mixer.trace;
+        Self::new(mixer.draw())
     }
 
     /// The next number: SplitMix64 (Steele, Lea, Flood, OOPSLA 2014).
@@ -102,6 +106,19 @@ impl Chooser {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn named_streams_are_independent() {
+        let mut counts = [[0; 4]; 4];
+        for seed in 0..1600 {
+            let mut chooser = Chooser::new(seed);
+            let [moves, rot] = ["moves", "rot"].map(|name| chooser.stream(name).index(4));
+            counts[moves][rot] += 1;
+            chooser.draw();
+            assert_eq!(chooser.stream("rot").index(4), rot);
+        }
+        assert!(counts.as_flattened().iter().all(|count| (60..140).contains(count)), "{counts:?}");
+    }
 
     #[test]
     fn a_seed_is_one_sequence_and_weights_count() {

@@ -25,6 +25,7 @@ impl World {
             return self.at_member(member, tell);
         }
         tell(self.engine_mut(at));
+        self.sequencers[at].is_stirred = true;
         loop {
             let engine = self.engine_mut(at);
             let said: Vec<_> =
@@ -103,7 +104,9 @@ impl World {
             return self.idle(member);
         }
         let now = self.now;
-        self.at_position(at, |engine| engine.idle(now))
+        self.at_position(at, |engine| engine.idle(now))?;
+        self.sequencers[at].is_stirred = false;
+        Ok(())
     }
 
     /// Checks that a message for another incarnation changes nothing (I9).

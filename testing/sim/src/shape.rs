@@ -9,7 +9,7 @@ use std::ops::Range;
 
 use flexlog_protocol::{Color, Position, ShardId};
 
-use crate::faults::Kind;
+use crate::kind::Kind;
 use crate::schedule::Chooser;
 
 /// The most shards and replicas of a tree.
@@ -78,6 +78,18 @@ impl Shape {
         for serial in 1..=kind.colors {
             shape.add_color(root, false, serial, vec![0]);
         }
+        shape
+    }
+
+    /// A root over one or two leaves, each with one shard of three members.
+    pub(crate) fn of_serve(chooser: &mut Chooser, kind: &Kind) -> Self {
+        let mut shape = Self::default();
+        let root = shape.add_place(None);
+        for shard in 0..chooser.pick(&[1, 2]) {
+            let leaf = shape.add_place(Some(root));
+            shape.add_shard(leaf, 3, if shard == 0 { kind.outside } else { 0 }, kind);
+        }
+        shape.paint(chooser);
         shape
     }
 

@@ -10,7 +10,7 @@ use flexlog_storage_pm::inspect::{Depth, examine, list_entries};
 use flexlog_storage_pm::ssd::Folder;
 
 use crate::faults::Fault;
-use crate::invariants::{Checked, i14_durable_gets_its_number as i14};
+use crate::invariants::Checked;
 use crate::net::{Endpoint, Stream};
 use crate::world::{Action, World};
 
@@ -38,7 +38,7 @@ impl World {
 
     /// A replica goes down, and the end of its log is gone when it is back; perhaps the leader's process ends with it.
     pub(crate) fn log_loses_end(&mut self) -> Checked {
-        let at = self.chooser.index(self.machines.len());
+        let at = self.victim();
         let shard = self.history.home(at);
         let of = &self.shape.shards[shard];
         let others = of.replicas.iter().copied().filter(|other| *other != at);
@@ -102,7 +102,6 @@ impl World {
         }
         self.machines[at].lost = lost;
         self.history.ledgers[at].loses_end();
-        i14::drops_out(&mut self.history, at);
         let gone = starts.len() - first;
         self.record(|| format!("         the last {gone} entries of replica {at} are gone"));
     }

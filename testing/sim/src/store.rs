@@ -60,6 +60,8 @@ pub(crate) struct Observed {
     pub(crate) fence: Option<FenceId>,
     /// A script's word on whether a checkpoint is wanted, until one is written.
     pub(crate) wants_checkpoint: Option<bool>,
+    /// It wants a checkpoint only when it is short of space, as if its state were large.
+    pub(crate) postpones_checkpoints: bool,
     /// A scrub has read since this was taken last.
     pub(crate) scrubbed: Cell<bool>,
     /// A model of the tag journal and its replacement.
@@ -84,6 +86,7 @@ impl Observed {
             covered: 0,
             fence: None,
             wants_checkpoint: None,
+            postpones_checkpoints: false,
             scrubbed,
             journal,
             rewrite: Vec::new(),
@@ -204,6 +207,9 @@ impl LogStore for Observed {
     }
 
     fn checkpoint_wanted(&self) -> bool {
+        if self.postpones_checkpoints && !self.store.is_short_of_space() && self.store.room() == Room::Enough {
+            return false;
+        }
         if self.bug == Some(Bug::StagedAppendsPinSegments) && self.store.usage().staged_tokens > 0 {
             return false;
         }

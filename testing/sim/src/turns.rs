@@ -4,7 +4,7 @@
 
 use crate::finale::{JOIN_MICROS, JOIN_ROUNDS};
 use crate::invariants::{Checked, liveness};
-use crate::world::{Owner, World};
+use crate::world::{Action, Owner, World};
 
 /// How often a leader looks, in a quarter of the time that a member is given each, before much time passes.
 const LOOKS: usize = 12;
@@ -26,6 +26,9 @@ impl World {
         if turns.is_empty() || self.kind.fixed {
             return Ok(());
         }
+        if self.chooser.one_in(2) {
+            self.write_slowly()?;
+        }
         let away: Vec<usize> = turns.iter().map(|(_, first, _)| *first).collect();
         away.iter().try_for_each(|first| self.loses_in_turn(*first))?;
         self.go_on_without(&away)?;
@@ -45,6 +48,20 @@ impl World {
         away.iter().for_each(|at| self.machines[*at].down_until = 0);
         self.counts.lost_in_turns += turns.len() as u64;
         Ok(())
+    }
+
+    /// Each shard's next write takes almost as long as its leader allows, as on disks that are about to fail.
+    fn write_slowly(&mut self) -> Checked {
+        self.held.push(Box::new(|_, action| matches!(action, Action::FinishFence(_))));
+        for shard in 0..self.shape.shards.len() {
+            self.add_worker(shard);
+        }
+        self.rest()?;
+        for _ in 0..12 {
+            self.wait(self.kind.replica_timeout / 13)?;
+        }
+        self.held.pop();
+        self.rest()
     }
 
     fn loses_in_turn(&mut self, at: usize) -> Checked {

@@ -12,23 +12,24 @@ use crate::store::Engine;
 use crate::world::World;
 
 /// The versions of a run's processes.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(crate) enum Versions {
     /// No process has the fast path.
     Old,
     /// A rolling upgrade: each replica has it from some start on, and positions have it at random.
     Mixed,
+    /// All have the fast path, and most other capabilities.
     New,
+    /// All have every capability.
+    Finalized,
 }
 
 impl Versions {
-    pub(crate) fn draw(chooser: &Chooser, config: Config) -> Self {
+    pub(crate) fn draw(mut chooser: Chooser, config: Config) -> Self {
         match config.bug {
-            // Scripts hold back single reports and syncs, of which the fast path has fewer.
-            _ if config.scenario.is_some() => Self::Old,
             Some(Bug::DigestsDropped) => Self::New,
             Some(bug) if bug.needs_clones() || bug.needs_removals() => Self::New,
-            _ => [Self::Old, Self::Mixed, Self::New, Self::New, Self::New][chooser.fork().below(5) as usize],
+            _ => chooser.pick(&[Self::Old, Self::Mixed, Self::New, Self::New]),
         }
     }
 
@@ -39,15 +40,19 @@ impl Versions {
         // Only clusters in which every process has it remove records.
         let removal = if self == Self::New { 1 << 20 } else { 0 };
         let (high, low) = process.as_u64_pair();
-        // Three in four processes have each capability, and so about half of the links.
-        if self == Self::Old { Capabilities::NONE } else { Capabilities::from_bits(high | low | required | removal) }
+        match self {
+            Self::Old => Capabilities::NONE,
+            // Three in four processes have each capability, and so about half of the links.
+            Self::Mixed | Self::New => Capabilities::from_bits(high | low | required | removal),
+            Self::Finalized => Capabilities::from_bits(u64::MAX),
+        }
     }
 }
 
 impl World {
     /// Whether a process that starts now has the fast path.
     pub(crate) fn starts_new_version(&mut self) -> bool {
-        self.kind.versions == Versions::New || self.kind.versions == Versions::Mixed && self.chooser.one_in(2)
+        self.kind.versions >= Versions::New || self.kind.versions == Versions::Mixed && self.chooser.one_in(2)
     }
 
     /// The engine of a position's own process. Its anchors are remote and fail on their own, which a server's cannot.

@@ -12,14 +12,16 @@ use flexlog_replica::ConnId;
 use flexlog_storage_pm::Options;
 use flexlog_tree_config::StoreState;
 
+use crate::aiming::Aiming;
 use crate::application::{Application, Snapshot};
 use crate::bug::Bug;
 use crate::catalog::Catalog;
 use crate::client::{Client, Outside, Wish};
-use crate::faults::{Fault, Kind};
+use crate::faults::Fault;
 use crate::history::History;
 use crate::initiator::Initiator;
 use crate::invariants::{Checked, Violation, i10_recovery, i12_bounds};
+use crate::kind::Kind;
 use crate::links::Links;
 use crate::machine::{Machine, Member, OpenFailure, Storage, replica_id};
 use crate::metadata::Metadata;
@@ -31,7 +33,7 @@ use crate::schedule::Chooser;
 use crate::shape::{Shape, Shard, shard_id};
 use crate::store::Engine;
 use crate::transfers::Transfers;
-use crate::{Config, Counts, Happened, Report};
+use crate::{Config, Counts, Happened, Report, probes};
 
 /// An upper bound on the bytes of an area before its segments.
 const HEAD: u64 = 64 << 10;
@@ -102,6 +104,7 @@ pub(crate) struct World {
     pub(crate) kind: Kind,
     pub(crate) shape: Shape,
     pub(crate) chooser: Chooser,
+    pub(crate) aiming: Aiming,
     pub(crate) now: Time,
     pub(crate) history: History,
     pub(crate) net: Net,
@@ -137,15 +140,16 @@ pub(crate) struct World {
 impl World {
     pub(crate) fn new(seed: u64, config: Config) -> Self {
         let mut chooser = Chooser::new(seed);
-        let mut kind = Kind::draw(&mut chooser, config);
+        let mut kind = Kind::draw(&chooser, config);
         let script = config.scenario;
         script.into_iter().for_each(|script| script.set(&mut kind, config));
+        probes::attach(&chooser, &kind);
         let shape = if let Some(script) = script {
             script.shape(&kind)
         } else if config.nodes {
             Shape::default()
-        } else if config.tree && !chooser.one_in(if kind.many_files { 2 } else { 5 }) {
-            Shape::draw(&mut chooser, &kind)
+        } else if config.tree && chooser.one_in(2) {
+            if kind.is_serve { Shape::of_serve(&mut chooser, &kind) } else { Shape::draw(&mut chooser, &kind) }
         } else {
             Shape::one(config.members, &kind)
         };
@@ -170,13 +174,18 @@ impl World {
             options.segment_bytes = 8192;
             options.high_mark = 1;
         }
-        let tiered = kind.small_areas || kind.many_files || !chooser.one_in(3);
+        if kind.full_stores {
+            options.limit_bytes = limits::AREA_HEAD_BYTES + chooser.between(5, 8) * 8192;
+            options.segment_bytes = 8192;
+        }
+        let tiered = kind.small_areas || kind.many_files || !kind.full_stores && !chooser.one_in(4);
         let small = tiered && chooser.one_in(4) && script.is_none() && !kind.small_areas && !config.nodes;
         // Enough for one append of any size, but not for all that clients may have open.
         let staged_limit = if chooser.one_in(3) { 5 * kind.payload + 600 } else { u64::MAX };
         let staged_limit = if kind.small_areas { BULK_SEGMENT / 16 * 9 } else { staged_limit };
         // As on a server, an area has space for the staged appends of all members.
-        let staged_limit = if kind.many_files { staged_limit.min(options.limit_bytes / 10) } else { staged_limit };
+        let staged_limit =
+            if kind.many_files || kind.full_stores { staged_limit.min(options.limit_bytes / 10) } else { staged_limit };
         let ssd_limit = small.then_some(128 << 10);
         let storage = Storage { fences: kind.fences, options, has_ssd: tiered, ssd_limit, staged_limit };
         let machine = |member| Machine::new(member, shard_id(shape.shard_at(member)), storage);
@@ -200,6 +209,7 @@ impl World {
         Self {
             config,
             kind,
+            aiming: Aiming::new(chooser.stream("schedule of faults")),
             chooser,
             now: Time(0),
             history: History::new(&shape),
@@ -235,6 +245,9 @@ impl World {
         if self.config.nodes {
             self.found_cluster()?;
         }
+        if self.kind.is_serve {
+            self.host_leaders();
+        }
         for _ in 0..self.kind.initiators {
             let first = self.clients.len();
             self.clients.extend((0..self.shape.shards.len()).map(Client::led));
@@ -244,16 +257,33 @@ impl World {
         match self.config.scenario {
             Some(scenario) => scenario.play(self)?,
             None => {
+                self.delay_spare_replicas();
                 while self.history.event < self.kind.events {
                     self.step()?;
+                    self.replace_dead_clients();
                 }
             }
         }
         self.finale()?;
         if self.config.nodes {
-            nodes::rollback::play(self.chooser.fork(), self.config.bug)?;
+            nodes::rollback::play(self.chooser.stream("rollback"), self.config.bug)?;
         }
         Ok(())
+    }
+
+    /// Has some replicas outside the first views start late, so that they have much to copy.
+    fn delay_spare_replicas(&mut self) {
+        for at in 0..self.machines.len() {
+            if !self.history.of(at).view.contains(&at) && !self.chooser.one_in(4) {
+                self.machines[at].down_until = self.chooser.below(12_000);
+            }
+        }
+    }
+
+    fn replace_dead_clients(&mut self) {
+        for client in self.clients.iter_mut().filter(|client| !client.alive) {
+            *client = client.successor();
+        }
     }
 
     pub(crate) fn report(&self, violation: Option<Violation>) -> Report {
@@ -263,6 +293,8 @@ impl World {
             acknowledged: self.history.acknowledged,
             counts: Counts { refusals: self.clients.iter().map(|client| client.refusals).sum(), ..self.counts },
             faults: self.faults.clone(),
+            marks: self.aiming.marks.keys().copied().collect(),
+            parameters: format!("{:?}, limits: {:?}", self.kind, probes::drawn_limits()),
             violation,
             last_events: self.lines.iter().cloned().collect(),
         }
@@ -286,8 +318,7 @@ impl World {
 
     pub(crate) fn step(&mut self) -> Checked {
         if self.config.faults
-            && self.chooser.one_in(self.kind.fault_every)
-            && let Some(fault) = self.chooser.weighted(&self.kind.faults)
+            && let Some(fault) = self.take_due_fault()
         {
             return self.act(Action::Fault(fault));
         }
@@ -296,13 +327,18 @@ impl World {
         self.inner_options(&mut options);
         self.leader_options(&mut options, 6, 4);
         self.scrub_options(&mut options);
-        options.push((Action::PassTime, 3));
+        // An eager cluster does more in each step, so more time passes.
+        options.push((Action::PassTime, 3 + self.kind.eagerness * self.kind.time_weight));
+        let load = self.kind.load;
         let acts = |at: &usize| self.clients[*at].alive && !self.clients[*at].is_led;
-        options.extend((0..self.clients.len()).filter(acts).map(|at| (Action::Client(at), 3)));
-        options.extend(self.living_applications().map(|at| (Action::Application(at), 4)));
+        options.extend((0..self.clients.len()).filter(acts).map(|at| (Action::Client(at), load.clients)));
+        options.extend(self.living_applications().map(|at| (Action::Application(at), load.applications)));
         options.extend((0..self.initiators.len()).map(|at| (Action::Initiator(at), 4)));
-        options
-            .extend((0..self.readers.len()).filter(|at| !self.readers[*at].auditor).map(|at| (Action::Reader(at), 3)));
+        options.extend(
+            (0..self.readers.len())
+                .filter(|at| !self.readers[*at].auditor)
+                .map(|at| (Action::Reader(at), load.readers)),
+        );
         if self.kind.transfers {
             self.tool_options(&mut options);
         }
@@ -314,8 +350,46 @@ impl World {
             Action::PassTime => self.due_before_time_passes(&options).unwrap_or(Action::PassTime),
             action => action,
         };
+        let result = self.act_eagerly(action, &options);
         self.options = options;
-        self.act(action)
+        result
+    }
+
+    /// Executes `first`, and then some of the routine actions among `options`. Listing the options costs as much as an
+    /// action, and a cluster that gets no more turns than its users completes few of their requests.
+    pub(crate) fn act_eagerly(&mut self, first: Action, options: &[(Action, u64)]) -> Checked {
+        let crashes = self.counts.crashes;
+        self.act(first)?;
+        if self.kind.eagerness == 0 || matches!(first, Action::Node(_)) || self.nodes.is_degraded() {
+            return Ok(());
+        }
+        let (before, after) = options.split_at(self.chooser.index(options.len()));
+        for &(action, _) in after.iter().chain(before) {
+            while self.is_routine_and_ready(action) && self.chooser.below(4) < self.kind.eagerness {
+                if self.counts.crashes != crashes || self.config.faults && self.aiming.due(self.history.event).is_some()
+                {
+                    return Ok(());
+                }
+                self.act(action)?;
+                if !matches!(action, Action::Deliver(_)) {
+                    break;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Whether an action that was possible is still so, and can follow any other.
+    fn is_routine_and_ready(&self, action: Action) -> bool {
+        let is_ready = match action {
+            Action::Deliver(stream) => self.net.packets(stream).next().is_some(),
+            Action::Flush(at) => self.leads(at) && self.sequencers[at].is_stirred,
+            Action::Idle(_) | Action::Step(_) | Action::Work(_) => true,
+            Action::FinishFence(at) => self.member(at).is_some_and(|member| member.fence().is_some()),
+            Action::Read(at) => self.member(at).is_some_and(|member| !member.reads.is_empty()),
+            _ => false,
+        };
+        is_ready && !self.is_held(action)
     }
 
     /// Removes the actions that a scenario's script blocks.
@@ -346,7 +420,8 @@ impl World {
             if machine.still_until > event {
                 continue;
             }
-            let is_wanted = || machine.candidate.is_none_or(|candidate| self.may_start(candidate));
+            let is_wanted =
+                || !self.config.nodes || machine.candidate.is_none_or(|candidate| self.may_start(candidate));
             if machine.up().is_none() && machine.down_until <= event && !away && is_wanted() {
                 options.push((Action::Open(at), 6));
             }
@@ -359,7 +434,7 @@ impl World {
     pub(crate) fn leader_options(&self, options: &mut Vec<(Action, u64)>, flush: u64, tick: u64) {
         // A leader that shares a replica's engine is flushed and ticked with the replica.
         for at in self.leading().filter(|at| self.sequencers[*at].member.is_none()) {
-            options.push((Action::Flush(at), flush));
+            options.push((Action::Flush(at), if self.sequencers[at].is_stirred { flush } else { 1 }));
             options.extend(self.is_due(at).then_some((Action::TickLeaders(at), tick)));
         }
     }
@@ -367,7 +442,6 @@ impl World {
     /// Executes one event.
     pub(crate) fn act(&mut self, action: Action) -> Checked {
         self.history.event += 1;
-        self.history.now = self.now;
         let event = self.history.event;
         self.record(|| format!("{event:6} {action:?}"));
         if self.begins_slowly(action) {
@@ -410,6 +484,7 @@ impl World {
             Action::Node(step) => self.node_step(step)?,
             Action::Fault(fault) => self.fault(fault)?,
         }
+        self.follow_marks(action);
         if std::mem::take(&mut self.power_fails) {
             self.power_cut();
         }
@@ -419,9 +494,9 @@ impl World {
     /// Splits the world into the clients' environment and the clients.
     pub(crate) fn users(&mut self) -> (Outside<'_>, &mut [Client], &mut [Reader], &mut [Initiator]) {
         let Self { chooser, history, net, shape, kind, .. } = self;
-        let Kind { payload, conditions, .. } = *kind;
-        let is_bulk = kind.small_areas || kind.many_files;
-        let outside = Outside { chooser, history, net, shape, payload, is_bulk, conditions };
+        let Kind { payload, conditions, load, .. } = *kind;
+        let is_bulk = kind.small_areas || kind.many_files || kind.full_stores;
+        let outside = Outside { chooser, history, net, shape, payload, is_bulk, conditions, load };
         (outside, &mut self.clients, &mut self.readers, &mut self.initiators)
     }
 
@@ -521,15 +596,26 @@ impl World {
                 self.note_calls(at)?;
                 if let Some(member) = self.machines[at].up_mut() {
                     member.engine.set_compares_times(self.kind.compares_times);
+                    member.observed_mut().postpones_checkpoints = self.config.faults && self.kind.rare_checkpoints;
                     member.damage.read = self.history.event;
                     i10_recovery::reads_back(&self.history, at, member.store())?;
                 }
                 self.opened_with_rot(at);
                 self.reset_connections(at);
                 self.comes_up(at);
-                candidate.map_or(Ok(()), |candidate| self.store_opened(candidate))
+                if self.config.faults && self.chooser.one_in(2) {
+                    self.read_at_once(at);
+                    self.start_recent_clone()?;
+                }
+                match candidate {
+                    Some(candidate) if self.config.nodes => self.store_opened(candidate),
+                    Some(candidate) => self.start_standby(candidate, false),
+                    None => Ok(()),
+                }
             }
-            Err(OpenFailure::Refused(_)) if candidate.is_some_and(|candidate| self.nodes.note_refusal(candidate)) => {
+            Err(OpenFailure::Refused(_))
+                if self.config.nodes && candidate.is_some_and(|candidate| self.nodes.note_refusal(candidate)) =>
+            {
                 Ok(())
             }
             Err(OpenFailure::Refused(_)) if machine.aside.is_some() => {

@@ -13,7 +13,9 @@ use crate::net::{Packet, Stream};
 use crate::world::{Owner, World};
 
 /// The most applications before the faults end, including those that have vanished.
-const MAX_INSTANCES: usize = 8;
+const MAX_INSTANCES: usize = 40;
+/// The most of them that have not.
+const MAX_LIVING: usize = 4;
 
 /// An application as it was at some time.
 #[derive(Clone)]
@@ -61,10 +63,7 @@ impl World {
                 }
                 self.snapshots.push(snapshot);
             }
-            3 if !self.snapshots.is_empty() => {
-                let snapshot = self.snapshots[self.chooser.index(self.snapshots.len())].clone();
-                self.start_busy_clone(snapshot)?;
-            }
+            3 => self.start_recent_clone()?,
             4 => {
                 self.freeze(at);
                 let may_idle = self.config.faults && self.kind.faults.iter().any(|(it, _)| *it == Fault::LongIdle);
@@ -82,7 +81,7 @@ impl World {
         (0..self.applications.len()).filter(|at| self.applications[*at].state != State::Vanished)
     }
 
-    fn take_snapshot(&mut self, at: usize) -> Snapshot {
+    pub(crate) fn take_snapshot(&mut self, at: usize) -> Snapshot {
         let application = &mut self.applications[at];
         application.family.get_or_insert(at);
         for one in application.submitted.iter_mut().filter(|one| one.outcome.is_none()) {
@@ -95,7 +94,7 @@ impl World {
     }
 
     /// Returns the clone's index.
-    fn start_clone(&mut self, Snapshot { mut application, taken }: Snapshot) -> usize {
+    pub(crate) fn start_clone(&mut self, Snapshot { mut application, taken }: Snapshot) -> usize {
         let at = self.applications.len();
         application.resume(self.now.0 - taken.0, self.chooser.pick(&Clocks::ALL));
         application.core.reseed(self.chooser.uuid());
@@ -114,10 +113,21 @@ impl World {
         at
     }
 
+    /// Starts a clone from one of the last snapshots, if there are any.
+    pub(crate) fn start_recent_clone(&mut self) -> Checked {
+        let snapshot = self.snapshots.iter().nth_back(self.chooser.index(self.snapshots.len().min(4))).cloned();
+        snapshot.map_or(Ok(()), |snapshot| self.start_busy_clone(snapshot))
+    }
+
     /// Starts a clone that pipelines a few appends before it learns anything about its connections.
     fn start_busy_clone(&mut self, snapshot: Snapshot) -> Checked {
         if self.applications.len() >= MAX_INSTANCES {
             return Ok(());
+        }
+        let living: Vec<usize> = self.living_applications().collect();
+        if living.len() >= MAX_LIVING {
+            let discarded = self.chooser.pick(&living);
+            self.vanish(discarded);
         }
         let at = self.start_clone(snapshot);
         let (color, member) = self.outside().color_and_replica();
@@ -158,7 +168,7 @@ impl World {
         }
     }
 
-    fn freeze(&mut self, at: usize) {
+    pub(crate) fn freeze(&mut self, at: usize) {
         self.applications[at].state = State::Frozen(self.now);
         self.counts.frozen += 1;
     }
@@ -172,7 +182,7 @@ impl World {
     }
 
     /// Members get a prefix of what the instance has written, and no disconnection.
-    fn vanish(&mut self, at: usize) {
+    pub(crate) fn vanish(&mut self, at: usize) {
         let application = &mut self.applications[at];
         application.state = State::Vanished;
         application.abandon(&mut self.history);

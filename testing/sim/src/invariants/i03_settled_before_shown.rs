@@ -1,10 +1,11 @@
 //! I3: nothing is shown to anyone (acknowledgement, read, subscription) before it is settled.
 
-use flexlog_protocol::{Color, SeqNum, SessionId, Token};
+use flexlog_protocol::{Color, SeqNum, SessionId, Token, View};
 use uuid::Uuid;
 
 use super::{Checked, Invariant, check};
 use crate::history::History;
+use crate::machine::replica_id;
 
 const I3: Invariant = Invariant::SettledBeforeShown;
 
@@ -26,6 +27,13 @@ pub(crate) fn member_tells(history: &History, member: usize, token: Token, first
     check(holds, I3, || {
         format!("member {member} tells {token} its number {first}, and has no such entry on its medium")
     })
+}
+
+/// A member acknowledges an append in a view. Once all of its members have, some client may take it for done.
+pub(crate) fn member_votes(history: &mut History, member: usize, view: &View, token: Token, first: SeqNum) -> Checked {
+    let voters = history.votes.entry((token, first, view.number)).or_default();
+    voters.push(replica_id(member));
+    if view.members.iter().all(|id| voters.contains(id)) { acknowledged(history, token, first) } else { Ok(()) }
 }
 
 /// A client is told its session.

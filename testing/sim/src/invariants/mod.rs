@@ -36,6 +36,7 @@ pub(crate) mod mended;
 pub(crate) mod outcomes;
 pub(crate) mod outside;
 pub(crate) mod own_appends;
+pub(crate) mod restaged;
 
 use std::fmt;
 
@@ -66,7 +67,7 @@ pub enum Invariant {
     Bounds,
     /// I13: a session's appends to a color are numbered in their order.
     InTheirOrder,
-    /// I14: an append that its client was told is durable gets its number.
+    /// I14: an append is reported as durable only with its number.
     DurableGetsItsNumber,
     /// I15: a move keeps every record under its number, invents none, and the color goes on above all of them.
     MovesKeepEverything,

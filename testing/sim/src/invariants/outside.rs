@@ -9,7 +9,7 @@ use super::{Checked, Invariant, check};
 /// A replica answers a client.
 pub(crate) fn answers(member: usize, outside: bool, answer: &Answer) -> Checked {
     let serves = match answer {
-        Answer::Failed { .. } | Answer::AppendRefused { .. } => false,
+        Answer::Failed { .. } | Answer::AppendRefused { .. } | Answer::Closing { .. } => false,
         // What it says of its own log counts for nothing where it is not in the view; what is settled stays so.
         Answer::Appended(_) | Answer::SessionOpened { .. } => false,
         _ => true,

@@ -1,6 +1,6 @@
-//! A member sends a number, or a report of durability, only to a connection that has sent it that very append.
+//! A member sends a number only to a connection that has sent it that very append.
 
-use flexlog_protocol::api::{Answer, StagedReport};
+use flexlog_protocol::api::Answer;
 use flexlog_protocol::{Append, Assign, Token};
 use flexlog_replica::ConnId;
 
@@ -16,9 +16,6 @@ pub(crate) fn answers(history: &History, member: usize, conn: ConnId, answer: &A
             format!("member {member} answers {answer:?} on {conn:?}, which has not sent it {append:?}")
         })
     };
-    if let Some(StagedReport { shard, session, seqs, .. }) = StagedReport::of(answer) {
-        return seqs.iter().filter_map(|&seq| written(Token { shard, session, seq })).try_for_each(was_received);
-    }
     let Answer::Appended(appended) = answer else { return Ok(()) };
     for (token, first) in appended.runs.iter().flat_map(Assign::each) {
         let settled = history.appends.get(&token).filter(|_| history.tokens.get(&token) == Some(&first));

@@ -44,7 +44,7 @@ struct Probe {
 impl World {
     /// Checks I25 on a cluster that has converged, and lets it converge again.
     pub(crate) fn check_availability(&mut self) -> Checked {
-        if !self.config.nodes || self.kind.versions != Versions::New || !self.can_spare_a_node() {
+        if !self.config.nodes || self.kind.versions < Versions::New || !self.can_spare_a_node() {
             return Ok(());
         }
         let mut faults = Degradation::ALL.map(LastingFault::Degraded).to_vec();
@@ -53,7 +53,21 @@ impl World {
         let mut nodes = self.nodes.staying();
         let node = nodes.swap_remove(self.chooser.index(nodes.len()));
         let peer = self.chooser.pick(&nodes);
-        let context = format!("{fault:?} at n{node} (peer n{peer}) of {} nodes", nodes.len() + 1);
+        self.bear(fault, node, peer)
+    }
+
+    /// Checks I25 while a link of the controller's node works in one direction only.
+    pub(crate) fn bear_one_way_link_at_controller(&mut self) -> Checked {
+        let Some(node) = self.nodes.controllers.first().map(|controller| controller.node) else { return Ok(()) };
+        let mut others = self.nodes.staying();
+        others.retain(|other| *other != node);
+        let peer = self.chooser.pick(&others);
+        let (from, to) = self.chooser.pick(&[(node, peer), (peer, node)]);
+        self.bear(LastingFault::Degraded(Degradation::OneWayLink), from, to)
+    }
+
+    fn bear(&mut self, fault: LastingFault, node: usize, peer: usize) -> Checked {
+        let context = format!("{fault:?} at n{node} (peer n{peer}) of {} nodes", self.nodes.staying().len());
         self.record(|| format!("lasting fault: {context}"));
         self.counts.lasting_faults += 1;
         self.begin_lasting(fault, node, peer)?;

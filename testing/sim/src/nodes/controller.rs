@@ -7,7 +7,7 @@ use std::rc::Rc;
 use flexlog_engine::standby;
 use flexlog_protocol::Time;
 use flexlog_tree_config::operations::Tree;
-use flexlog_tree_config::placement::{self, Action, Observations, Planner};
+use flexlog_tree_config::placement::{self, Action, Basis, Observations, Planner};
 use flexlog_tree_config::record::ClusterRecord;
 use flexlog_tree_config::{Key, Metadata, Transaction};
 
@@ -24,10 +24,13 @@ const POLL_MICROS: u64 = 15_000;
 /// The most polls of a controller that is not in office.
 const MAX_STALE_POLLS: u64 = 30;
 
+/// An action, with its basis if it is a request to a server.
+pub(super) type Planned = (Action, Option<Basis>);
+
 pub(super) struct Controller {
     pub(super) node: usize,
     planner: Planner,
-    pending: VecDeque<Action>,
+    pending: VecDeque<Planned>,
     next_poll: Time,
     /// The polls that remain until it notices that it is not in office; `None` if it is.
     polls_left: Option<u64>,
@@ -74,7 +77,8 @@ impl World {
             return;
         }
         if let Some(deposed) = incumbent {
-            deposed.polls_left = Some(self.chooser.below(MAX_STALE_POLLS));
+            // Each round starts with a read that a majority confirms, so only one can still be in progress.
+            deposed.polls_left = Some(self.chooser.below(MAX_STALE_POLLS).min(1));
         }
         self.nodes.controllers.push(Controller::new(self.chooser.pick(&voters), None));
     }
@@ -109,6 +113,7 @@ impl World {
         let controller = &mut self.nodes.controllers[at];
         let (tree, known) = controller.snapshot.as_ref().map_or((&self.nodes.tree, &cluster), |it| (&it.0, &it.1));
         let actions = controller.planner.plan(Time(self.now.0 * PLANNER_SPEEDUP), tree, known, &seen);
+        let actions: Vec<Planned> = actions.iter().map(|action| (action.clone(), Basis::of(action, tree))).collect();
         controller.pending.extend(actions.iter().cloned());
         self.nodes.planned.extend(actions);
         if controller.is_in_office() {
@@ -145,12 +150,18 @@ impl World {
     }
 
     /// Carries out an action on behalf of a controller on the node `from`.
-    pub(super) fn execute(&mut self, from: usize, action: &Action) -> Checked {
+    pub(super) fn execute(&mut self, from: usize, (action, basis): &Planned) -> Checked {
         self.record(|| format!("         controller on n{from}: {action}"));
         self.counts.placement_actions += 1;
+        let is_current = |at: &usize| {
+            let known = self.nodes.all[self.nodes.servers[*at].node].tree.as_ref();
+            basis.zip(known).is_some_and(|(basis, tree)| basis.is_current(tree))
+        };
         let reachable = |address: &str| {
             let server = self.nodes.server_at(address).filter(|at| self.nodes.address_of(*at) == address);
-            server.filter(|at| self.sequencers[*at].is_running() && self.reaches(from, self.nodes.servers[*at].node))
+            server
+                .filter(is_current)
+                .filter(|at| self.sequencers[*at].is_running() && self.reaches(from, self.nodes.servers[*at].node))
         };
         match action {
             Action::Drain { replica, is_drained: true, .. } if self.is_bug(Bug::RemovedWithoutDrain) => {

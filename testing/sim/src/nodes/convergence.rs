@@ -29,7 +29,8 @@ impl World {
         for round in 1..=MAX_ROUNDS {
             let planned = self.nodes.planned.len();
             self.wait(if round % LONG_ROUND_EVERY == 0 { JOIN_MICROS } else { self.kind.replica_timeout / 4 })?;
-            let action = self.nodes.planned.get(planned).map(|action| format!("the planner still wants to {action}"));
+            let action =
+                self.nodes.planned.get(planned).map(|(action, _)| format!("the planner still wants to {action}"));
             match self.placement_flaw()?.or(action) {
                 Some(found) => {
                     flaw = found;
@@ -39,7 +40,7 @@ impl World {
                 None => quiet_rounds += 1,
             }
         }
-        Err(i23::does_not_converge(&flaw, &self.nodes.tree, self.nodes.planned.last()))
+        Err(i23::does_not_converge(&flaw, &self.nodes.tree, self.nodes.planned.last().map(|(action, _)| action)))
     }
 
     fn end_node_faults(&mut self) -> Checked {

@@ -25,9 +25,11 @@ impl World {
     pub(crate) fn found_cluster(&mut self) -> Checked {
         self.nodes.zones = self.chooser.pick(&[0, 0, 0, 2, 3, 3]);
         let count = self.chooser.pick(if self.nodes.zones == 0 { &[1, 3, 3, 4, 5] } else { &[3, 3, 4, 5, 6] });
+        let is_scripted = self.config.scenario.is_some();
+        let count = if is_scripted { 5 } else { count };
         (0..count).for_each(|_| self.add_node());
         let mut settings = Settings::default();
-        settings.replicas = self.chooser.pick(&[2, 3, 3, 3, 3, 4]);
+        settings.replicas = if is_scripted { 3 } else { self.chooser.pick(&[2, 3, 3, 3, 3, 4]) };
         // A shard for each node makes the runs of larger clusters slow.
         settings.shards = self.chooser.pick(&[None, Some(1), Some(2), Some(3)]).or((count > 3).then_some(2));
         settings.replace_after_secs = self.chooser.pick(&[2, 8, 20]);

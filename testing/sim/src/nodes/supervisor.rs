@@ -9,7 +9,7 @@ use flexlog_tree_config::nodes::{self, NodeState};
 use super::{Ending, State};
 use crate::bug::Bug;
 use crate::catalog::done;
-use crate::invariants::{Checked, i14_durable_gets_its_number as i14};
+use crate::invariants::Checked;
 use crate::machine::{CLUSTER, Process, replica_id};
 use crate::shape::position_of;
 use crate::world::World;
@@ -104,7 +104,6 @@ impl World {
                 self.counts.lost_folders += u64::from(self.machines[member].opened > 0);
                 self.nodes.servers[at].is_destroyed = true;
                 self.machines[member].lose_media(is_older, self.storage);
-                i14::drops_out(&mut self.history, member);
             }
         }
         self.check_copies()

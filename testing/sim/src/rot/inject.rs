@@ -29,12 +29,12 @@ struct Target {
 impl World {
     /// Changes bits of some records on one replica's media.
     pub(crate) fn bits_rot(&mut self) {
-        let at = self.chooser.index(self.machines.len());
+        let at = self.victim();
         // An older image lacks what the ledger says was written.
         if self.machines[at].aside.is_some() {
             return;
         }
-        for _ in 0..self.chooser.between(1, 4) {
+        for _ in 0..self.chooser.between(1, 8) {
             let candidates = self.rot_candidates(at);
             if candidates.is_empty() {
                 return;
@@ -84,7 +84,7 @@ impl World {
     }
 
     /// Changes some bits of a record in all of its places, or in one of them.
-    fn rot_record(&mut self, at: usize, key @ (color, number): Key) {
+    pub(crate) fn rot_record(&mut self, at: usize, key @ (color, number): Key) {
         let Some(encoded) = self.history.record(color, number).map(encoded) else { return };
         let area = self.machines[at].media.bytes();
         let own =

@@ -4,8 +4,8 @@ use flexlog_protocol::internal::{NodeMessage, ToLeader};
 use flexlog_protocol::{Body, Color, Note, Token};
 
 use super::{Checked, Cluster, Play, Scenario};
-use crate::faults::Kind;
 use crate::initiator::Phase;
+use crate::kind::Kind;
 use crate::shape::{Shape, shard_of};
 use crate::world::{Action, World};
 

@@ -3,7 +3,7 @@
 use flexlog_sequencer::ShardLeader;
 
 use super::{Checked, Cluster, Invariant, Play, Scenario, promised_by};
-use crate::faults::Kind;
+use crate::kind::Kind;
 use crate::machine::replica_id;
 use crate::shape::{Shape, place_of, shard_id};
 use crate::world::World;

@@ -13,6 +13,7 @@ mod lost;
 mod names;
 mod operator;
 mod pace;
+mod regressions;
 mod shard;
 mod store;
 mod tree;
@@ -27,12 +28,13 @@ use flexlog_storage_pm::device::Fences;
 
 use crate::bug::Bug;
 use crate::client::Client;
-use crate::faults::Kind;
 use crate::invariants::{Checked, Invariant, Violation};
+use crate::kind::{Kind, Load};
 use crate::machine::member_of;
 use crate::net::{Cut, Endpoint, Sites, Stream};
 use crate::positions::Sequencer;
 use crate::shape::Shape;
+use crate::versions::Versions;
 use crate::world::{Action, World};
 use crate::{Config, Happened};
 
@@ -87,7 +89,10 @@ impl Scenario {
     /// All scenarios, by their executions.
     pub fn all() -> Vec<&'static Self> {
         let mut all: Vec<&Self> =
-            [shard::ALL, tree::ALL, store::ALL, deciding::ALL, lost::ALL, names::ALL].into_iter().flatten().collect();
+            [shard::ALL, tree::ALL, store::ALL, deciding::ALL, lost::ALL, names::ALL, regressions::ALL]
+                .into_iter()
+                .flatten()
+                .collect();
         all.sort_by_key(|scenario| scenario.execution);
         all
     }
@@ -104,12 +109,21 @@ impl Scenario {
         Self::all().into_iter().find(|scenario| scenario.name == name)
     }
 
+    /// Whether it plays on a cluster of nodes, whose tree the planner shapes.
+    pub(crate) fn has_nodes(&self) -> bool {
+        self.cluster.members == 0
+    }
+
     /// What is as the script needs it, whatever was drawn.
     pub(crate) fn set(&self, kind: &mut Kind, config: Config) {
         let cluster = &self.cluster;
         (kind.fixed, kind.outside, kind.min_view) = (false, cluster.outside, cluster.min_view);
         (kind.numbers_per_epoch, kind.colors) = (flexlog_protocol::SeqNum::MAX_COUNT, 1);
-        (kind.replica_timeout, kind.standbys) = (400_000, false);
+        (kind.replica_timeout, kind.standbys) = (400_000, self.has_nodes());
+        kind.load = Load::EVEN;
+        kind.eagerness = 0;
+        // A script that holds messages needs space for all that piles up behind them.
+        kind.tiny_limits &= Self::drawn().contains(self);
         (kind.conditions, kind.initiators, kind.applications) = (3, cluster.initiators, 0);
         if config.bug == Some(Bug::LyingFences) {
             kind.fences = Fences::Lying;
@@ -224,6 +238,15 @@ impl Play<'_> {
         self.world.step()?;
         self.world.clients[..self.clients].iter_mut().for_each(|client: &mut Client| client.alive = true);
         Ok(())
+    }
+
+    /// Has all processes run an earlier release, for a script that holds reports or syncs which the fast path omits.
+    /// It must come before the first event.
+    fn without_fast_path(&mut self) {
+        let kind = &mut self.world.kind;
+        kind.versions = Versions::Old;
+        kind.compares_times = false;
+        kind.compression = 0;
     }
 
     /// Clients send nothing new, only what they wait for, until [`Play::release`].
@@ -385,11 +408,6 @@ impl World {
         self.history.shards[shard].committed.iter().filter(|entry| assigns(entry)).count()
     }
 
-    /// The address of the process that claimed a position last.
-    fn address(&self, place: usize) -> Endpoint {
-        Endpoint::Position(self.metadata.addresses[place])
-    }
-
     /// What is on its way between the holders of two positions.
     fn between(&self, from: usize, to: usize) -> impl Iterator<Item = &NodeMessage> {
         self.net.messages(Stream::Link { from: self.address(from), to: self.address(to) })
@@ -406,7 +424,7 @@ impl World {
     }
 
     /// The message between two processes that a delivery would deliver.
-    fn next_message(&self, action: Action) -> Option<&NodeMessage> {
+    pub(crate) fn next_message(&self, action: Action) -> Option<&NodeMessage> {
         let Action::Deliver(stream) = action else { return None };
         self.net.messages(stream).next()
     }

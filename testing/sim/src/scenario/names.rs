@@ -5,8 +5,8 @@ use flexlog_tree_config::ColorRecord;
 use super::operator::{Operator, placement};
 use super::pace::Pace;
 use super::{Checked, Cluster, Invariant, Play, Scenario, promised_by};
-use crate::faults::Kind;
 use crate::invariants::i20_lost_shard_stops_no_other as i20;
+use crate::kind::Kind;
 use crate::net::{Endpoint, Sites};
 use crate::shape::Shape;
 

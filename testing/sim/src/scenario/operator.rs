@@ -206,7 +206,9 @@ impl<'a, 'w> Operator<'a, 'w> {
             if self.world().is_bug(Bug::ForgottenByOneShard) {
                 shards.truncate(1);
             }
-            self.pace.perform("shards forget a color", |port| forget_on(port, record.color, shards.clone()))?;
+            let repeats_drop = self.world().chooser.one_in(4);
+            self.pace
+                .perform("shards forget a color", |port| forget_on(port, record.color, shards.clone(), repeats_drop))?;
         }
         self.pace.pass("clients use colors that only have tombstones", 2)?;
         let colors: Vec<_> = tombstones.iter().map(|record| record.color).collect();
@@ -241,9 +243,14 @@ impl<'a, 'w> Operator<'a, 'w> {
     }
 }
 
-async fn forget_on(port: Port, color: Color, shards: Vec<usize>) -> Step {
+/// `repeats_drop`: the command of an earlier attempt arrives late.
+async fn forget_on(port: Port, color: Color, shards: Vec<usize>, repeats_drop: bool) -> Step {
     let enter = |phase| Command::Enter(PhaseChange { color, attempt: u64::MAX - 1, phase });
     port.try_command(&port.members(&shards).await, enter(Phase::Closed)).await?;
     port.command(&port.members(&shards).await, enter(Phase::Dropped)).await?;
-    port.try_command(&port.members(&shards).await, Command::Enter(PhaseChange::forget(color))).await.map(drop)
+    port.try_command(&port.members(&shards).await, Command::Enter(PhaseChange::forget(color))).await?;
+    if repeats_drop {
+        port.try_command(&port.members(&shards).await, enter(Phase::Dropped)).await?;
+    }
+    Ok(())
 }

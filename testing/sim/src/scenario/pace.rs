@@ -7,7 +7,6 @@ use std::rc::Rc;
 use super::{Checked, Play};
 use crate::catalog::{Catalog, Memory};
 use crate::client::Client;
-use crate::faults::Fault;
 use crate::net::{Endpoint, Sites};
 use crate::transfers::tool::{Port, Step, Tool};
 use crate::world::World;
@@ -27,17 +26,13 @@ pub(super) struct Pace<'a, 'w> {
 impl<'a, 'w> Pace<'a, 'w> {
     /// Gives the run a catalog, and each shard a client. The `unaware` replicas hear of no deletion.
     pub(super) fn new(play: &'a mut Play<'w>, unaware: Sites) -> Checked<Self> {
-        use Fault::{BitsRot, BreakMedium, LogLosesEnd, PowerCutAndEpochsAgain, PowerCutAndRot};
         let world = &mut *play.world;
         let catalog = Catalog::new(&world.shape, unaware)?;
         let store = catalog.store.clone();
         world.catalog = Some(catalog);
         world.clients = (0..world.shape.shards.len()).map(Client::pinned).collect();
         play.clients = world.clients.len();
-        // Only the end of a run makes up for these.
-        let lasting = [BitsRot, BreakMedium, LogLosesEnd, PowerCutAndEpochsAgain, PowerCutAndRot];
-        world.kind.faults.retain(|(fault, _)| !lasting.contains(fault));
-        world.kind.scrubs = 0;
+        world.kind.eagerness = world.chooser.below(3);
         world.kind.fault_every = world.chooser.pick(&[100, 200, 600]);
         Ok(Self { play, store, lost: Vec::new() })
     }
@@ -59,6 +54,7 @@ impl<'a, 'w> Pace<'a, 'w> {
     pub(super) fn turn(&mut self, has_faults: bool) -> Checked {
         if !has_faults {
             self.play.world.heal();
+            crate::probes::restore_capacities();
         }
         self.keep_lost();
         self.play.world.reconcile(&self.store)?;

@@ -120,6 +120,7 @@ pub(super) const ALL: &[Scenario] = &[
 ];
 
 fn the_other_side_goes_on(play: &mut Play<'_>) -> Checked {
+    play.without_fast_path();
     play.all_serve()?;
     // Replica 0 with the old leader and what that wants of metadata; replica 1 with all that comes later.
     play.cut_off(Endpoint::Replica(0).site() | Endpoint::Position(0).site());
@@ -214,6 +215,7 @@ fn seal_during_a_fence(play: &mut Play<'_>) -> Checked {
 }
 
 fn learner_outlives_the_old_members(play: &mut Play<'_>) -> Checked {
+    play.without_fast_path();
     play.all_serve()?;
     play.hold_to_member(|member, message| member == 2 && brings(message, |_| true));
     play.returns(2);
@@ -329,7 +331,7 @@ fn assignment_before_its_record(play: &mut Play<'_>) -> Checked {
     play.hold(move |w, action| w.next_message(action).and_then(pulled).is_some());
     loop {
         play.world.loses(2)?;
-        play.until("member 2 is dropped", |w| w.view(0) == [0, 1])?;
+        play.world.go_on_without(&[2])?;
         play.returns(2);
         play.until("it learns, and pulls a record, or joins without that", |w| {
             w.view(0).contains(&2)
@@ -345,7 +347,7 @@ fn assignment_before_its_record(play: &mut Play<'_>) -> Checked {
     play.until("it joins", |w| w.view(0).contains(&2))?;
     play.world.loses(0)?;
     play.world.loses(1)?;
-    play.until("it is alone", |w| w.view(0) == [2])?;
+    play.world.go_on_without(&[0, 1])?;
     play.appends()
 }
 
@@ -368,10 +370,14 @@ fn trimmed_before_all_went_down(play: &mut Play<'_>) -> Checked {
     for machine in &mut play.world.machines {
         (machine.ssd, machine.options.high_mark) = (Some(SimFolder::new()), 1);
     }
+    play.hold(|_, action| matches!(action, Action::Reader(_)));
     play.all_serve()?;
     play.until("records of member 0 are in SSD files", |w| ssd_records(w) > 0)?;
     (0..2).for_each(|member| play.wants_checkpoint(member, false));
     play.only_retries();
+    // A record that is numbered after the trim would keep its file.
+    play.until("nothing is open", |w| !w.clients.iter().any(Client::waits))?;
+    play.world.leaders_look()?;
     let before = ssd_records(play.world);
     play.world.trim_everything();
     play.until("it has given them up", move |w| ssd_records(w) < before)?;
@@ -400,6 +406,7 @@ fn member_lost_while_the_log_is_completed(play: &mut Play<'_>) -> Checked {
 }
 
 fn staged_append_in_the_way_of_a_copy(play: &mut Play<'_>) -> Checked {
+    play.without_fast_path();
     let machine = &mut play.world.machines[1];
     let roomy = machine.options.limit_bytes;
     (machine.ssd, machine.options.segment_bytes) = (Some(SimFolder::new()), 16_384);

@@ -11,7 +11,7 @@ use uuid::Uuid;
 use super::shard::shard;
 use super::{Checked, Cluster, Play, Scenario};
 use crate::client::Client;
-use crate::faults::Kind;
+use crate::kind::Kind;
 use crate::machine::{OpenFailure, Process};
 use crate::net::Stream;
 use crate::shape::{Shape, shard_of};

@@ -6,7 +6,7 @@ use flexlog_protocol::{Body, Color, Epoch, SeqNum};
 
 use super::{Checked, Cluster, Play, Scenario, assigns, brings, entries};
 use crate::client::Client;
-use crate::faults::Kind;
+use crate::kind::Kind;
 use crate::ledger::runs;
 use crate::net::{Endpoint, Stream};
 use crate::shape::{Shape, place_of};

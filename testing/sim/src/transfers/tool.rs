@@ -215,7 +215,7 @@ impl Port {
     ) -> Step {
         let conn = self.conn;
         let sent = self.with(move |world| {
-            let member = world.chooser.fork().pick(&world.history.shards[shard].view);
+            let member = world.chooser.pick(&world.history.shards[shard].view);
             let id = world.transfers.fresh_id();
             let request = request(world, member, id)?;
             world.net.push(Stream::Request { conn, member }, Packet::InternalRequest(request));

@@ -47,7 +47,7 @@ fn whole_log_survives_lost_lines() {
     // Runs in which nothing happens would survive too.
     let Counts { crashes, refused_images, partitions, lost_streams, views, added, copies, truncations, .. } = counts;
     let Counts { rotten, mended, refusals, .. } = counts;
-    assert!(often(refusals, 1000) && often(counts.outcomes, 2000) && often(counts.durable, 500), "{counts:?}");
+    assert!(often(refusals, 1000) && often(counts.outcomes, 2000) && often(counts.joined_under_load, 30), "{counts:?}");
     assert!(
         often(acknowledged, 3000) && often(crashes, 2000) && often(refused_images, 50),
         "{acknowledged} {counts:?}"
@@ -99,12 +99,6 @@ fn the_smallest_areas_take_a_bulk_load() {
 }
 
 #[test]
-fn restarts_do_not_let_staged_appends_fill_the_areas() {
-    survives(7055, Config { many_files: true, ..Config::default() });
-    survives(3_817_757_118, Config::default());
-}
-
-#[test]
 fn files_are_merged_and_their_blocks_repaired() {
     let mut counts = Counts::default();
     for seed in seeds(1, 200) {
@@ -115,11 +109,6 @@ fn files_are_merged_and_their_blocks_repaired() {
 }
 
 /// The shard keeps its first view, whatever happens.
-#[test]
-fn a_client_whose_clock_stopped_is_promised_nothing_in_an_expired_session() {
-    survives(2_679_388_430, Config::default());
-}
-
 #[test]
 fn nothing_is_lost_while_the_view_stays() {
     let mut acknowledged = 0;

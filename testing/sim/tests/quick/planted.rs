@@ -84,7 +84,7 @@ fn broken_by(bug: Bug) -> &'static [Invariant] {
         Bug::SweepAsksOnlyItsShard | Bug::ForgottenCommitIsAborted => &[I::AllOrNone],
         Bug::AbandonedCommitsStay => &[I::Liveness],
         Bug::DecidedAsWished | Bug::PassesWhatWaits => &[I::AllOrNone],
-        Bug::DurableByOne | Bug::DurableDiesWithItsClient => &[I::DurableGetsItsNumber],
+        Bug::StagedAppendsReported => &[I::DurableGetsItsNumber],
         Bug::ClosesWithoutDraining | Bug::ImportsWithoutChain => &[I::MovesKeepEverything],
         Bug::RecreatedFromZero | Bug::RecreatedInOlderEpoch => &[I::PositionsAreNotReused],
         // Only scenarios take the steps that these are planted in.
@@ -92,6 +92,7 @@ fn broken_by(bug: Bug) -> &'static [Invariant] {
         | Bug::ForgottenByOneShard
         | Bug::ForgottenWhileForwarded
         | Bug::StaleCopyTrusted
+        | Bug::RepairedDamageReturns
         | Bug::RestoredInOldEpoch
         | Bug::GivenUpShardStillLed
         | Bug::RecalledReplicaNotAnnounced => &[],

@@ -90,6 +90,9 @@ const FOUND: &[(&str, Bug)] = &[
     ("checkpoint-below-what-is-taken-back", Bug::LastsNotTakenBack),
     ("decided-and-nobody-told", Bug::PassesWhatWaits),
     ("commits-what-was-given-up", Bug::DecidedAsWished),
+    ("clone-takes-a-staged-token", Bug::StagedAppendsReported),
+    ("clone-repeats-a-void-token", Bug::CloneGetsVoidOutcome),
+    ("segment-outlives-its-file", Bug::RepairedDamageReturns),
 ];
 
 #[test]
