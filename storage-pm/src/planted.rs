@@ -34,6 +34,8 @@ pub enum Bug {
     RestagedCopyFreedFirst,
     /// A removal drops the repair of a record whose damaged copy is in a file.
     RemovalUncoversDamage,
+    /// An opening prefers a damaged record in the area to its repair in a file.
+    RepairedDamageReturns,
 }
 
 /// [`Bug::ChecksumWithoutLength`]: leaves out the length and all but 16 bytes of the body.

@@ -64,6 +64,11 @@ impl Spans {
         self.last.iter().copied().chain(self.rest.iter().map(|(color, span)| (*color, *span)))
     }
 
+    pub(crate) fn covers(&self, color: Color, number: SeqNum) -> bool {
+        let last = self.last.as_ref().filter(|(last, _)| *last == color).map(|(_, span)| span);
+        last.or_else(|| self.rest.get(&color)).is_some_and(|span| (span.low..=span.high).contains(&number))
+    }
+
     pub(crate) fn is_empty(&self) -> bool {
         self.last.is_none()
     }
@@ -136,6 +141,14 @@ impl Segments {
             self.list.push(Segment::default());
             self.free.insert(0, slot);
         }
+    }
+
+    /// Whether the stack of free slots and the count of pending ones agree with the segments' states.
+    pub(crate) fn are_counted(&self) -> bool {
+        let count = |state| self.list.iter().filter(|segment| segment.state == state).count();
+        self.free.iter().all(|slot| self.list[*slot].state == SegmentState::Free)
+            && self.free.len() == count(SegmentState::Free)
+            && self.used() == count(SegmentState::Live) + self.pending_free
     }
 
     /// The total number of segments.

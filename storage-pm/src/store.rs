@@ -9,6 +9,7 @@ mod catch_up;
 mod final_trims;
 mod moving;
 mod overflow;
+mod policy;
 mod read;
 mod refill;
 mod relocation;
@@ -18,8 +19,8 @@ mod scan;
 mod space;
 mod staged;
 mod summary;
+mod validate;
 
-use std::cmp;
 use std::collections::VecDeque;
 use std::sync::Arc;
 
@@ -32,7 +33,7 @@ use flexlog_protocol::media::{
 };
 use flexlog_protocol::summary::{Summarizing, SummaryQuery};
 use flexlog_protocol::{
-    Append, Assign, Body, Color, Entry, Extended, Guard, Incarnation, Lsn, Record, SeqNum, Tag, Time, Token, limit,
+    Append, Assign, Body, Color, Entry, Extended, Guard, Incarnation, Lsn, Record, SeqNum, Tag, Time, Token,
 };
 use rustc_hash::FxHashMap;
 
@@ -54,28 +55,13 @@ use crate::superblock::{WITH_ATTRIBUTES, WITH_EXTENSIONS, WITH_JOURNAL, WITH_REM
 use blockers::Blocker;
 use moving::FinishedMove;
 use overflow::Overflow;
+use policy::CheckpointPolicy;
 use refill::Refill;
 pub(crate) use staged::StagedAt;
 use staged::StagedMap;
 
 /// The maximum size of one checkpoint part, in bytes.
 const PART_BYTES: usize = 1 << 20;
-/// Segments that staging leaves for entries and checkpoints.
-const RESERVE: usize = 2;
-/// The number of segments between small checkpoints: few enough for recovery to keep in memory.
-const CHECKPOINT_INTERVAL_SEGMENTS: u64 = 3;
-/// While there is space, a checkpoint waits for this many times its size in other writes.
-const WRITES_PER_CHECKPOINT: u64 = 8;
-/// The number of log entries after which the store checks again whether a checkpoint would free space.
-const RECHECK_ENTRIES: u64 = 256;
-
-/// Activity since the last checkpoint.
-#[derive(Clone, Copy, Debug, Default)]
-struct SinceCheckpoint {
-    lsns: u64,
-    trims: u64,
-    segments: u64,
-}
 
 /// The store of one replica: a crash-safe log of entries and records on the device `D`.
 #[derive(Debug)]
@@ -99,18 +85,7 @@ pub struct ReplicaStore<D> {
     /// Area offsets of the entries that had damaged records when the store was opened.
     damaged_entries: Vec<u64>,
     blockers: Vec<Blocker>,
-    since: SinceCheckpoint,
-    /// A checkpoint should be written now.
-    wants_checkpoint: bool,
-    /// A checkpoint would free space once more entries are committed.
-    wants_checkpoint_later: bool,
-    /// The two flags above were computed after the last commit, and after space became short.
-    is_checkpoint_need_current: bool,
-    /// Size of the last checkpoint, as an estimate for the next.
-    checkpoint_bytes: usize,
-    /// Segments of the reserve that staging need not allocate yet. After a large checkpoint the reserve is restored by
-    /// a segment for each fence, since allocating all at once would stall the engine.
-    deferred_reserve: usize,
+    policy: CheckpointPolicy,
     /// The highest lsn known to be both committed and durable.
     committed: Lsn,
     /// A reported commit lsn that is not yet durable, with the end of the log at that time.
@@ -155,6 +130,7 @@ impl<D: Device> ReplicaStore<D> {
         let mut staged: Vec<_> = staged.into_values().collect();
         staged.sort_unstable_by_key(|(.., staged)| staged.token);
         let in_files = journal.as_ref().map_or(0, Journal::file_bytes) as usize;
+        let checkpoint_bytes = checkpoint.as_ref().map_or(0, |(_, state)| state.len() - in_files);
         let mut store = Self {
             staged: staged.iter().map(|(_, at, staged)| (staged.token, *at)).collect(),
             marked: staged_marks.iter().map(|(token, marks)| (*token, marks.tags.clone())).collect(),
@@ -165,14 +141,8 @@ impl<D: Device> ReplicaStore<D> {
             truncations,
             damaged_entries,
             blockers: Vec::new(),
-            // Earlier trims are unknown, so assume that a checkpoint may free space.
-            since: SinceCheckpoint { lsns: 0, trims: 1, segments: segments as u64 },
-            wants_checkpoint: false,
-            wants_checkpoint_later: false,
-            is_checkpoint_need_current: false,
-            checkpoint_bytes: checkpoint.as_ref().map_or(0, |(_, state)| state.len() - in_files),
+            policy: CheckpointPolicy::resume(segments as u64, checkpoint_bytes),
             committed: checkpoint.as_ref().map_or(Lsn(0), |(upto, _)| *upto),
-            deferred_reserve: 0,
             committing: None,
             knows_commits: false,
             refill: Refill::default(),
@@ -188,6 +158,7 @@ impl<D: Device> ReplicaStore<D> {
             index,
             _lock: lock,
         };
+        store.forget_repaired_damage();
         if store.is_compressing() {
             store.enable_compression()?;
         }
@@ -264,13 +235,6 @@ impl<D: Device> ReplicaStore<D> {
         self.staged.values().map(|staged| staged.entry).collect()
     }
 
-    /// Free segments that staging must leave for checkpoints and for the entries that number all staged appends.
-    #[inline]
-    fn reserve(&self) -> usize {
-        let bytes = self.staged.len() * ONE_ASSIGN_ENTRY + 2 * self.checkpoint_bytes;
-        RESERVE + bytes / self.log.segment_bytes() as usize
-    }
-
     /// Writes an entry. `fill` must append its body of `len` bytes.
     #[inline]
     fn put_entry(&mut self, kind: Kind, len: usize, fill: impl FnOnce(&mut Vec<u8>)) -> Result<(), StoreError> {
@@ -280,7 +244,7 @@ impl<D: Device> ReplicaStore<D> {
             self.require_free(self.log.min_free + 1)?;
         }
         self.log.ensure_space_in_reserve(ENTRY_HEADER + len)?;
-        self.since.segments += u64::from(head != self.log.head());
+        self.policy.since.segments += u64::from(head != self.log.head());
         fill(self.log.begin());
         debug_assert_eq!(self.log.entry_len(), ENTRY_HEADER + len);
         self.log.finish(kind)
@@ -327,38 +291,6 @@ impl<D: Device> ReplicaStore<D> {
         self.log.segments.note_dropped(token, self.log.address_of(old.entry).generation);
     }
 
-    /// The number of segments to fill before a checkpoint is a small share of the writes; 0 for a small checkpoint.
-    fn checkpoint_spacing(&self) -> u64 {
-        WRITES_PER_CHECKPOINT * self.checkpoint_bytes as u64 / self.log.segment_bytes()
-    }
-
-    /// Recomputes whether a checkpoint is wanted.
-    fn update_checkpoint_need(&mut self) {
-        let max = self.log.max_segments();
-        let segment = self.log.segment_bytes();
-        let interval = self.checkpoint_spacing().max(CHECKPOINT_INTERVAL_SEGMENTS);
-        // The last free segment is only for a checkpoint that frees others.
-        let has_space = self.log.available() >= RESERVE || !self.knows_commits;
-        if has_space && self.since.segments >= interval.min(max as u64 / 4 + 1) {
-            self.wants_checkpoint = true;
-            return;
-        }
-        let is_below = |segments: usize| self.log.available() < segments.max(self.reserve() + 2);
-        let low = if self.since.segments < self.checkpoint_spacing() {
-            is_below(max / 4) || self.is_short_of_space()
-        } else {
-            is_below(max / 2) || self.is_above_high_mark()
-        };
-        // Reuse segments before growing the area, unless the checkpoint itself would take much of a segment.
-        let grows = self.log.segments.free() <= self.reserve() && 4 * (self.checkpoint_bytes as u64) < segment;
-        let changed = self.since.trims > 0 || self.since.lsns >= limit!(RECHECK_ENTRIES) || self.is_short_of_space();
-        // If the commit lsn is known, do not ask for a checkpoint that would free nothing.
-        let upto = if self.knows_commits { self.committed } else { Lsn(u64::MAX) };
-        self.wants_checkpoint = (low || grows) && changed && self.would_free(upto);
-        self.wants_checkpoint_later =
-            !self.wants_checkpoint && self.is_short_of_space() && self.would_free(Lsn(u64::MAX));
-    }
-
     /// Whether a checkpoint up to `upto` would free any segment.
     fn would_free(&self, upto: Lsn) -> bool {
         let has_records = |color, span: Span| self.index.any(color, span.low, span.high);
@@ -391,8 +323,7 @@ impl<D: Device> ReplicaStore<D> {
             self.log.require_version(WITH_ATTRIBUTES)?;
         }
         let len = ENTRY_HEADER + codec::staged_len(append);
-        let may_defer = self.deferred_reserve > 0 && self.log.available() > reserve;
-        let allocated = if may_defer { reserve.saturating_sub(self.deferred_reserve) } else { reserve };
+        let allocated = self.policy.allocated_reserve(reserve, self.log.available());
         if let Err(error) = self.log.ensure_space(len, allocated) {
             self.overflow.has_refused = true;
             self.update_checkpoint_need();
@@ -420,7 +351,7 @@ impl<D: Device> ReplicaStore<D> {
             self.marked.insert(append.token(), append.marks().tags);
         }
         if before != self.log.head() {
-            self.since.segments += 1;
+            self.policy.since.segments += 1;
             self.update_checkpoint_need();
         }
         Ok(())
@@ -443,7 +374,7 @@ impl<D: Device> ReplicaStore<D> {
         let fits = self.log.fits(max_bytes + max_bytes.div_ceil(piece) * padded(ENTRY_HEADER + PART_META + 8));
         if !fits && !self.require_free(segments + self.log.min_free)? {
             // A retry would fail too until something changes.
-            self.wants_checkpoint = false;
+            self.policy.is_wanted = false;
             return Err(self.log.full_error());
         }
         self.log.ensure_space_in_reserve(first)?;
@@ -484,12 +415,9 @@ impl<D: Device> ReplicaStore<D> {
         }
         self.truncations = truncations;
         self.shadowed.retain(|_, (lsn, _)| *lsn > upto);
-        self.checkpoint_bytes = total;
-        let missing = self.reserve().saturating_sub(self.log.segments.free());
-        self.deferred_reserve = missing.min(2 * total / self.log.segment_bytes() as usize);
+        self.policy.on_checkpoint(total, self.staged.len(), self.space());
         self.committing.get_or_insert((upto, self.log.next()));
-        self.since = SinceCheckpoint::default();
-        self.wants_checkpoint = false;
+        debug_assert_eq!(self.validate().and_then(|()| self.validate_index()), Ok(()));
         Ok(())
     }
 }
@@ -525,8 +453,7 @@ impl<D: Device> LogStore for ReplicaStore<D> {
                 self.assign(assign, head, entry.lsn);
             }
         }
-        self.since.lsns += 1;
-        if self.since.lsns.is_multiple_of(limit!(RECHECK_ENTRIES)) {
+        if self.policy.on_entry() {
             self.update_checkpoint_need();
         }
         Ok(())
@@ -581,15 +508,15 @@ impl<D: Device> LogStore for ReplicaStore<D> {
     fn checkpoint_wanted(&self) -> bool {
         match &self.journal {
             Some(journal) if !self.is_short_of_space() => {
-                (self.wants_checkpoint || journal.has_replaced_files()) && !journal.is_behind()
+                (self.policy.is_wanted || journal.has_replaced_files()) && !journal.is_behind()
             }
-            _ => self.wants_checkpoint,
+            _ => self.policy.is_wanted,
         }
     }
 
     fn trim(&mut self, color: Color, upto: SeqNum) {
         if self.index.trim(color, upto) {
-            self.since.trims += 1;
+            self.policy.since.trims += 1;
             if let Some(offload) = &mut self.offload {
                 offload.trim(color, upto, self.log.next());
             }
@@ -617,7 +544,7 @@ impl<D: Device> LogStore for ReplicaStore<D> {
             self.marked.remove(token);
             if let Some(staged) = self.staged.remove(*token) {
                 self.note_dropped(*token, staged);
-                self.since.trims += 1;
+                self.policy.since.trims += 1;
             }
         }
         self.update_checkpoint_need();
@@ -631,7 +558,8 @@ impl<D: Device> LogStore for ReplicaStore<D> {
 
     #[inline]
     fn fence(&mut self) -> Result<FenceId, StoreError> {
-        self.deferred_reserve = self.deferred_reserve.saturating_sub(1);
+        debug_assert_eq!(self.validate_if_small(), Ok(()));
+        self.policy.on_fence();
         self.log.fence()
     }
 
@@ -654,14 +582,9 @@ impl<D: Device> LogStore for ReplicaStore<D> {
             }
             let Some((upto, _)) = self.committing.take_if(|(_, address)| *address <= durable) else { break };
             self.committed = self.committed.max(upto);
-            self.is_checkpoint_need_current = false;
+            self.policy.on_commit();
         }
-        // Check again once space becomes short, or a segment that is already empty would stay in use.
-        let is_short_of_space = self.is_short_of_space();
-        if !std::mem::replace(&mut self.is_checkpoint_need_current, is_short_of_space)
-            && is_short_of_space
-            && !self.wants_checkpoint
-        {
+        if self.policy.take_recheck(self.is_short_of_space()) {
             self.update_checkpoint_need();
         }
         if self.must_close_head() {
@@ -691,7 +614,7 @@ impl<D: Device> LogStore for ReplicaStore<D> {
             Room::Enough
         } else if self.is_freeing_space() {
             Room::Soon
-        } else if self.bytes_left_for_new_appends() > 0 {
+        } else if self.space().bytes_for_new_appends() > 0 {
             Room::Enough
         } else if self.may_move() && (self.staged.len() > 0 || self.may_overflow() && !self.log.is_medium_full()) {
             // Staged appends move to SSD files once they are numbered.
@@ -709,12 +632,7 @@ impl<D: Device> LogStore for ReplicaStore<D> {
     }
 
     fn sure_bytes(&self) -> u64 {
-        match self.log.available().cmp(&self.reserve()) {
-            cmp::Ordering::Less => 0,
-            cmp::Ordering::Equal => self.log.head_bytes_left(),
-            // At least one more segment is free, however little of the head can be used.
-            cmp::Ordering::Greater => self.log.capacity() as u64,
-        }
+        self.space().sure_bytes(self.log.capacity() as u64)
     }
 
     #[inline]
@@ -796,7 +714,7 @@ impl<D: Device> LogStore for ReplicaStore<D> {
             ssd_refusal: self.offload.as_ref().and_then(Offload::move_error).map(str::to_owned),
             archive_warning: self.offload.as_ref().and_then(|offload| offload.tier.archive_warning()),
             room: self.room(),
-            free_bytes: self.bytes_left_for_new_appends(),
+            free_bytes: self.space().bytes_for_new_appends(),
         }
     }
 }

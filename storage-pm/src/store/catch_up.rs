@@ -40,7 +40,7 @@ impl<D: Device> ReplicaStore<D> {
         }
         self.log.segment_of(entry).stored.add(color, Span::new(first, append.count()));
         if old_head != self.log.head() {
-            self.since.segments += 1;
+            self.policy.since.segments += 1;
             self.update_checkpoint_need();
         }
         Ok(())

@@ -92,7 +92,8 @@ impl<D: Device> ReplicaStore<D> {
         let segments = &self.log.segments;
         let emptied = || segments.closed(self.log.head()).filter(|it| it.stored.is_empty() && !it.moving).count();
         segments.used() > count
-            && (self.checkpoint_spacing() == 0 || segments.used() > count + segments.pending_free() + emptied())
+            && (self.policy.spacing(self.log.segment_bytes()) == 0
+                || segments.used() > count + segments.pending_free() + emptied())
     }
 
     /// The high mark in segments.
@@ -200,7 +201,7 @@ impl<D: Device> ReplicaStore<D> {
             if in_segment.iter().all(|moved| moved.loc.is_removed()) {
                 self.forget_removed(&in_segment);
                 // The segment has no live records.
-                self.since.trims += 1;
+                self.policy.since.trims += 1;
                 continue;
             }
             // Removed records are not written to the file, but leave the index with the others.
@@ -214,7 +215,7 @@ impl<D: Device> ReplicaStore<D> {
             }
         }
         if sources.is_empty() {
-            if self.since.trims > 0 {
+            if self.policy.since.trims > 0 {
                 self.update_checkpoint_need();
             }
             return Ok(None);
@@ -290,7 +291,7 @@ impl<D: Device> ReplicaStore<D> {
             }
         }
         self.overflow = Overflow::default();
-        self.since.trims += 1;
+        self.policy.since.trims += 1;
         self.update_checkpoint_need();
     }
 }

@@ -37,7 +37,7 @@ impl<D: Device> ReplicaStore<D> {
     }
 
     fn is_blocked(&self) -> bool {
-        self.bytes_left_for_new_appends() == 0
+        self.space().bytes_for_new_appends() == 0
             && self.may_overflow()
             && (self.overflow.has_refused || !self.is_freeing_space())
     }
@@ -51,8 +51,8 @@ impl<D: Device> ReplicaStore<D> {
     /// Whether the replica's state is so large that its checkpoint and the reserve for the next leave no whole segment.
     fn is_outgrown(&self) -> bool {
         let segment = self.log.segment_bytes() as usize;
-        let needed = || self.reserve() + self.checkpoint_bytes.div_ceil(segment) + 2;
-        self.checkpoint_bytes >= segment / 2 && self.log.segments.len() < needed()
+        let needed = || self.reserve() + self.policy.checkpoint_bytes().div_ceil(segment) + 2;
+        self.policy.checkpoint_bytes() >= segment / 2 && self.log.segments.len() < needed()
     }
 
     /// Adds a segment to an area that has been blocked for [`DELAY_MICROS`], or that its checkpoints have outgrown.

@@ -18,7 +18,7 @@ use crate::segments::Span;
 impl<D: Device> ReplicaStore<D> {
     /// Bytes of the head segment that relocation leaves for the checkpoint and for log entries.
     pub(super) fn relocation_margin(&self) -> u64 {
-        (self.checkpoint_bytes + self.staged.len() * ONE_ASSIGN_ENTRY) as u64 + self.log.segment_bytes() / 16
+        (self.policy.checkpoint_bytes() + self.staged.len() * ONE_ASSIGN_ENTRY) as u64 + self.log.segment_bytes() / 16
     }
 
     /// A segment that a checkpoint up to `upto` would free by relocation. There is none unless space is short.

@@ -52,14 +52,14 @@ impl<D: Device> ReplicaStore<D> {
                     for number in self.index.trim_tag(color, &tag, upto) {
                         if !self.may_hide_damage(color, number) {
                             self.index.void(color, number, 1);
-                            self.since.trims += 1;
+                            self.policy.since.trims += 1;
                         }
                     }
                 }
                 Removal::Numbers { .. } => {}
                 Removal::Void { color, first, count } => {
                     self.index.void(color, first, count);
-                    self.since.trims += 1;
+                    self.policy.since.trims += 1;
                 }
             }
         }
@@ -81,7 +81,7 @@ impl<D: Device> ReplicaStore<D> {
             *budget -= 1;
             if runs.contains(number) && !loc.is_removed() && !self.may_hide_damage(color, number) {
                 self.index.void(color, number, 1);
-                self.since.trims += 1;
+                self.policy.since.trims += 1;
             }
             from = number.above();
         }

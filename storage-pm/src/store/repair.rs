@@ -4,7 +4,11 @@
 //! points to it from then on. Recovery does the same, because the copy always follows the entry that assigned the
 //! number, and its segment lives as long as the damaged one. It moves to an SSD file like any other record; if two
 //! files have the number, a read takes the intact copy.
+//!
+//! A segment may outlive the file that its records moved to, if all of that file is trimmed or replaced by repairs.
+//! Recovery then indexes the segment's records again, so an opening prefers an intact copy in a file to a damaged one.
 
+use flexlog_planted::planted_bug;
 #[cfg(doc)]
 use flexlog_protocol::media::LogStore;
 use flexlog_protocol::media::{Device, Query, ReadError, StoreError};
@@ -23,11 +27,24 @@ impl<D: Device> ReplicaStore<D> {
     /// The area's records that were damaged when the store was opened and are not yet repaired, at most 1024. Other
     /// damage is found by reading.
     pub fn damaged(&self) -> Vec<ReadError> {
-        if self.damaged_entries.is_empty() {
-            return Vec::new();
+        let errors = self.suspects().filter_map(|(color, number, loc)| self.read_at(color, number, loc).err());
+        errors.take(MAX_REPORTED).collect()
+    }
+
+    /// The records of the entries that had damage when the store was opened.
+    fn suspects(&self) -> impl Iterator<Item = (Color, SeqNum, Loc)> {
+        let records = (!self.damaged_entries.is_empty()).then(|| self.index.all()).into_iter().flatten();
+        records.filter(|(_, _, loc)| self.damaged_entries.binary_search(&loc.entry()).is_ok())
+    }
+
+    /// Drops the damaged records from the index that are intact in an SSD file, so that reads find them there.
+    pub(super) fn forget_repaired_damage(&mut self) {
+        planted_bug!(RepairedDamageReturns => return);
+        let damaged = self.suspects().filter(|(color, number, _)| !self.is_intact(*color, *number));
+        let repaired: Vec<_> = damaged.filter(|(color, number, _)| self.is_intact_in_file(*color, *number)).collect();
+        for (color, number, loc) in repaired {
+            self.index.forget(color, number, loc);
         }
-        let suspects = self.index.all().filter(|(_, _, loc)| self.damaged_entries.binary_search(&loc.entry()).is_ok());
-        suspects.filter_map(|(color, number, loc)| self.read_at(color, number, loc).err()).take(MAX_REPORTED).collect()
     }
 
     /// Implements [`LogStore::repair`].
@@ -59,7 +76,7 @@ impl<D: Device> ReplicaStore<D> {
         }
         self.log.segments.get_mut(slot).stored.add(color, Span { low: number, high: number });
         if old_head != self.log.head() {
-            self.since.segments += 1;
+            self.policy.since.segments += 1;
         }
         self.update_checkpoint_need();
         Ok(true)
@@ -68,9 +85,13 @@ impl<D: Device> ReplicaStore<D> {
     /// Whether the record is readable. This may block on the disk, which is acceptable because it is only called after
     /// a failed read. It does not wait for the archive, since a redundant repair is harmless.
     fn is_intact(&self, color: Color, number: SeqNum) -> bool {
-        if let Some(loc) = self.index.find(color, number) {
-            return matches!(self.load(color, loc), Ok(Some(_)));
+        match self.index.find(color, number) {
+            Some(loc) => matches!(self.load(color, loc), Ok(Some(_))),
+            None => self.is_intact_in_file(color, number),
         }
+    }
+
+    fn is_intact_in_file(&self, color: Color, number: SeqNum) -> bool {
         let query = Query::new(color, number..number.above()).limit(1, usize::MAX);
         let mut found = Vec::new();
         self.offload.as_ref().is_some_and(|offload| offload.tier.read_local(query, &mut found).is_ok())
@@ -79,7 +100,7 @@ impl<D: Device> ReplicaStore<D> {
 }
 
 #[cfg(test)]
-mod tests {
+pub(super) mod tests {
     use flexlog_protocol::media::LogStore;
     use flexlog_protocol::{Assign, Body, ClusterId, Entry, Epoch, Lsn, ReplicaId, SessionId, ShardId, StoreId, Token};
     use uuid::Uuid;
@@ -90,7 +111,7 @@ mod tests {
 
     const C: Color = Color(1);
 
-    fn open(media: &SimMedia) -> ReplicaStore<SimDevice> {
+    pub(in crate::store) fn open(media: &SimMedia) -> ReplicaStore<SimDevice> {
         let owner = Owner { cluster: ClusterId(Uuid::from_u128(1)), replica: ReplicaId(2) };
         let options = Options { segment_bytes: 4096, limit_bytes: 1 << 18, ..Options::default() };
         let closed =

@@ -1,15 +1,28 @@
 //! The space that a store has for appends, and whether more will be freed.
 
+use flexlog_protocol::Lsn;
 use flexlog_protocol::media::Device;
 
-use super::{RESERVE, ReplicaStore};
+use super::ReplicaStore;
+use super::policy::{Need, Space};
 use crate::segments::Segment;
 
 impl<D: Device> ReplicaStore<D> {
-    /// Bytes that can be staged, excluding space that the medium has refused to allocate.
-    pub(super) fn staging_bytes_left(&self) -> u64 {
-        let segments = self.log.available().checked_sub(self.reserve());
-        segments.map_or(0, |segments| segments as u64 * self.log.segment_bytes() + self.log.head_bytes_left())
+    #[inline]
+    pub(super) fn reserve(&self) -> usize {
+        self.policy.reserve(self.staged.len(), self.log.segment_bytes())
+    }
+
+    #[inline]
+    pub(super) fn space(&self) -> Space {
+        Space {
+            segment_bytes: self.log.segment_bytes(),
+            head_bytes_left: self.log.head_bytes_left(),
+            max_segments: self.log.max_segments(),
+            available: self.log.available(),
+            free: self.log.segments.free(),
+            reserve: self.reserve(),
+        }
     }
 
     /// Whether an entry of `len` bytes takes the reserve down by half a segment at most.
@@ -19,29 +32,28 @@ impl<D: Device> ReplicaStore<D> {
         self.log.available() as u64 * segment + head + segment / 2 >= self.reserve() as u64 * segment + len as u64
     }
 
-    /// An upper bound on the size of an append: a little more than half a segment.
-    pub(super) fn max_append_bytes(&self) -> u64 {
-        self.log.segment_bytes() / 8 * 5
-    }
-
-    /// Whether space is so short that appends should wait if some will be freed. The threshold gives a move the time in
-    /// which two segments fill, or half of a small area's staging space.
     pub(super) fn is_short_of_space(&self) -> bool {
-        let staging_segments = self.log.max_segments().saturating_sub(RESERVE) as u64;
-        self.staging_bytes_left()
-            <= (self.log.segment_bytes() * staging_segments.min(4) / 2).max(self.max_append_bytes())
+        self.space().is_short()
     }
 
-    /// Bytes left for new appends if no space will be freed. Some is held back for records that other members have
-    /// already accepted.
-    pub(super) fn bytes_left_for_new_appends(&self) -> u64 {
-        self.staging_bytes_left().saturating_sub(self.max_append_bytes())
+    /// Recomputes whether a checkpoint is wanted.
+    pub(super) fn update_checkpoint_need(&mut self) {
+        let space = self.space();
+        let need = self.policy.need(space, self.knows_commits, || self.is_above_high_mark());
+        if need == Need::Periodic {
+            self.policy.is_wanted = true;
+            return;
+        }
+        // If the commit lsn is known, do not ask for a checkpoint that would free nothing.
+        let upto = if self.knows_commits { self.committed } else { Lsn(u64::MAX) };
+        self.policy.is_wanted = need == Need::ToFreeSpace && self.would_free(upto);
+        self.policy.is_wanted_later = !self.policy.is_wanted && space.is_short() && self.would_free(Lsn(u64::MAX));
     }
 
     /// Whether a checkpoint or a move will free space, once the entries written so far are committed.
     pub(super) fn is_freeing_space(&self) -> bool {
-        self.wants_checkpoint
-            || self.wants_checkpoint_later
+        self.policy.is_wanted
+            || self.policy.is_wanted_later
             || self.log.segments.pending_free() > 0
             || self.will_move()
             || self.must_close_head()
@@ -56,7 +68,7 @@ impl<D: Device> ReplicaStore<D> {
         }
         let is_pinned = |segment: &Segment| segment.staged_bytes > 0 && !segment.moving && !self.has_records(segment);
         let is_last_resort =
-            self.bytes_left_for_new_appends() == 0 && !self.wants_checkpoint && !self.wants_checkpoint_later;
+            self.space().bytes_for_new_appends() == 0 && !self.policy.is_wanted && !self.policy.is_wanted_later;
         if !segments.closed(self.log.head()).all(|segment| is_last_resort && is_pinned(segment)) {
             return false;
         }

@@ -549,3 +549,73 @@ fn a_dropped_append_never_gets_the_numbers_of_its_replacement() {
         assert!(world.store.usage().segments + 2 <= pinned, "{pinned} segments, and then {:?}", world.store.usage());
     }
 }
+
+/// Why the file that a segment moved to is deleted.
+#[derive(Clone, Copy, PartialEq, Debug)]
+enum FileEnd {
+    /// Its only record is damaged and repaired.
+    Replaced,
+    /// It also has another record, which is trimmed afterwards.
+    ReplacedAndTrimmed,
+    /// It has only that other record, since the damaged one was repaired before the move.
+    Trimmed,
+}
+
+/// Whether a repaired record is readable after a restart, if its first segment outlives its file and its repair's.
+fn repair_outlasts(end: FileEnd) -> bool {
+    let mut world = World::new(1);
+    let restart = |world: &mut World| {
+        world.store.checkpoint(Lsn(world.lsn), b"state").unwrap();
+        fence_and_wait(&mut world.store);
+        world.store = open_tiered(&world.media, &world.folder, small()).unwrap().0;
+    };
+    let move_everything = |world: &mut World| {
+        for _ in 0..12 {
+            world.seq += 1;
+            world.store.copy(Color(1), n(world.seq as u32), &[Record::new(vec![1; 2500]).unwrap()]).unwrap();
+            fence_and_wait(&mut world.store);
+            world.work();
+        }
+    };
+    let (color, neighbour) = (Color(7), Color(8));
+    let record = Record::new(vec![200; 700]).unwrap();
+    world.store.copy(color, n(0), std::slice::from_ref(&record)).unwrap();
+    if end != FileEnd::Replaced {
+        world.store.copy(neighbour, n(0), &[Record::new("a neighbour").unwrap()]).unwrap();
+    }
+    // A staged append keeps the segment.
+    world.store.stage(&append(100, 3, &[vec![0; 2700]])).unwrap();
+    fence_and_wait(&mut world.store);
+    let first_file = "0000000001.ssd".to_owned();
+    if end != FileEnd::Trimmed {
+        move_everything(&mut world);
+        let at = world.folder.contents(&first_file).unwrap().windows(700).position(|window| window == [200; 700]);
+        world.folder.damage(&first_file, at.unwrap(), b"X");
+    }
+    damage_record(&world, 199);
+    assert!(world.store.repair(color, n(0), &record).unwrap());
+    move_everything(&mut world);
+    restart(&mut world);
+    while !world.store.scrub_files(1 << 20).unwrap()().is_done {}
+    move_everything(&mut world);
+    world.put(Body::Trim { color: neighbour, upto: n(0) });
+    world.store.trim(neighbour, n(0));
+    move_everything(&mut world);
+    assert!(!world.files().contains(&first_file), "{end:?}");
+
+    restart(&mut world);
+    if !world.store.damaged().is_empty() {
+        return false;
+    }
+    move_everything(&mut world);
+    restart(&mut world);
+    let report = examine(&world.media.device(), "sim", Some(&world.folder), Depth::Everything);
+    assert!(report.is_sound(), "{end:?}: {:#?}", report.findings);
+    read_all(&world.store, color.0) == [(n(0), record)]
+}
+
+#[test]
+fn a_repair_lasts_when_the_damaged_segment_outlives_its_file() {
+    let ends = [FileEnd::Replaced, FileEnd::ReplacedAndTrimmed, FileEnd::Trimmed];
+    assert_eq!(ends.map(repair_outlasts), [true; 3]);
+}
