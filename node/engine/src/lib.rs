@@ -21,9 +21,8 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::mem;
-use std::sync::Arc;
 
-use flexlog_protocol::api::{AppendRequest, Failure, ReplicaStatus, SpentTags};
+use flexlog_protocol::api::{Failure, ReplicaStatus, SpentTags};
 use flexlog_protocol::holes::has_removal;
 use flexlog_protocol::internal::{Answer, AuxRequest, NodeMessage, Request, ToLeader};
 use flexlog_protocol::media::{Background, LogStore, Room};
@@ -37,6 +36,7 @@ use flexlog_sequencer::{Sequencer, ShardLeader, ViewOutcome, internal as leader,
 pub mod abandoned;
 #[doc(hidden)]
 pub mod access;
+mod admission;
 mod answers;
 mod appends;
 #[doc(hidden)]
@@ -62,7 +62,9 @@ mod slow;
 mod space;
 pub mod standby;
 mod trace;
+mod validate;
 
+use admission::Admission;
 use answers::Answers;
 pub use answers::FULL_BYTES;
 pub use counts::{MemberState, Stopwatch, Written};
@@ -126,11 +128,7 @@ pub struct Engine<S> {
     searched: usize,
     /// See [`Engine::may_send_removals`].
     may_send_removals: bool,
-    /// Appends held until there is space, oldest first, and their total bytes.
-    held: VecDeque<(ConnId, Arc<AppendRequest>)>,
-    held_bytes: usize,
-    /// Bytes of dispatched appends that may not have reached the stores yet.
-    dispatched_bytes: usize,
+    admission: Admission,
     /// The space for appends as last announced to the members.
     announced_space: Room,
     events: Vec<Event>,
@@ -153,7 +151,7 @@ pub struct Engine<S> {
     sequencer_out: Vec<tree::Output>,
 }
 
-impl<S: LogStore> Engine<S> {
+impl<S> Engine<S> {
     /// An engine with `members`, in the order of their shard's view and without a leader yet, and optionally a
     /// position, which is not held until [`Engine::lead`] is called.
     #[must_use]
@@ -174,9 +172,7 @@ impl<S: LogStore> Engine<S> {
             large_records: large_records::LargeRecords::default(),
             searched: 0,
             may_send_removals: false,
-            held: VecDeque::new(),
-            held_bytes: 0,
-            dispatched_bytes: 0,
+            admission: Admission::default(),
             announced_space: Room::default(),
             events: Vec::new(),
             stopped: None,
@@ -197,7 +193,9 @@ impl<S: LogStore> Engine<S> {
         engine.report_damage();
         engine
     }
+}
 
+impl<S: LogStore> Engine<S> {
     /// Adds the status of replicas whose stores did not open.
     #[must_use]
     pub fn with_unopened(self, unopened: Vec<ReplicaStatus>) -> Self {
@@ -593,7 +591,7 @@ impl<S: LogStore> Engine<S> {
     pub fn next_message_internal(&mut self) -> Option<internal::Message> {
         let next = self.queue.pop_front();
         if next.is_none() {
-            self.dispatched_bytes = 0;
+            self.admission.on_stored();
         }
         next
     }
@@ -633,6 +631,7 @@ impl<S: LogStore> Engine<S> {
         if self.queue.is_empty() {
             self.scrub(now);
         }
+        debug_assert_eq!(self.validate(), Ok(()));
     }
 
     /// Makes the sequencer batch messages for its parent for up to `micros` microseconds.
