@@ -312,7 +312,7 @@ async fn append(
     let mut outcomes = Vec::with_capacity(parts.len());
     for waiting in waiting {
         outcomes.push(match waiting {
-            Ok(waiting) => waiting.outcome.await.ok()?.map_err(|failed| failed.why),
+            Ok(waiting) => waiting.await.ok()?.map_err(|failed| failed.why),
             Err(why) => Err(why),
         });
     }

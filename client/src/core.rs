@@ -341,22 +341,19 @@ impl<A, C, S: Clone> Core<A, C, S> {
         guard: Option<Guard>,
         merged: u32,
         hints: Option<std::sync::Arc<AppendHints>>,
-    ) -> Option<Ticket> {
+    ) {
         let color = job.color;
         self.submitted += 1;
         let mergeable = (guard.is_none() && may_merge(&job.records)).then(|| (job.deadline, open_cost(&job.records)));
-        self.enqueue(
-            key,
-            Queued { index: 0, order: self.submitted, job, guard, wants_durable: false, mergeable, merged, hints },
-        );
+        self.enqueue(key, Queued { index: 0, order: self.submitted, job, guard, mergeable, merged, hints });
         self.follow_submission(key.shard, color);
-        let session = self.sessions.get_mut(key)?;
-        session.advance(&mut self.ids, &mut self.routing);
-        Some(Ticket { session: key, index: session.submitted })
+        if let Some(session) = self.sessions.get_mut(key) {
+            session.advance(&mut self.ids, &mut self.routing);
+        }
     }
 
     /// Moves the records of an unguarded append into the session's newest append, if that has not been sent and takes
-    /// them. Returns the ticket and the waiter that both share, and the offset of these records in the merged append.
+    /// them. Returns the waiter that both share, and the offset of these records in the merged append.
     pub(crate) fn merge_in(
         &mut self,
         key: SessionKey,
@@ -364,10 +361,8 @@ impl<A, C, S: Clone> Core<A, C, S> {
         records: &mut Vec<Record>,
         deadline: Time,
         merged: u32,
-    ) -> Option<(Ticket, &mut A, u32)> {
-        let session = self.sessions.get_mut(key)?;
-        let ticket = Ticket { session: key, index: session.submitted };
-        session.merge(color, records, deadline, merged).map(|(waiter, offset)| (ticket, waiter, offset))
+    ) -> Option<(&mut A, u32)> {
+        self.sessions.get_mut(key)?.merge(color, records, deadline, merged)
     }
 
     fn enqueue(&mut self, key: SessionKey, queued: Queued<A>) {
@@ -385,17 +380,13 @@ impl<A, C, S: Clone> Core<A, C, S> {
         Some(Ticket { session: SessionKey::first(shard), index })
     }
 
-    /// Asks the members to confirm that they have persisted an append, and returns its waiter. [`Core::take_durable`]
-    /// reports it once all have, unless it completes first. Returns `None` if there can be no early confirmation: the
-    /// append has a guard or has completed, or its session has expired.
-    pub fn want_durable(&mut self, Ticket { session, index }: Ticket) -> Option<&mut A> {
-        self.sessions.get_mut(session)?.want_durable(index, &mut self.routing)
+    /// Returns `None`: there is no early confirmation, so only an append's outcome shows that it is durable.
+    pub fn want_durable(&mut self, _ticket: Ticket) -> Option<&mut A> {
+        None
     }
 
-    /// Visits the waiters of the pending appends that have become durable since the last call (I14).
-    pub fn take_durable(&mut self, mut each: impl FnMut(&mut A)) {
-        self.sessions.values_mut().for_each(|session| session.take_durable(&mut each));
-    }
+    /// Visits no waiter: see [`Core::want_durable`].
+    pub fn take_durable(&mut self, _each: impl FnMut(&mut A)) {}
 
     /// Allocates a decision token in this shard's session. Returns `None` if no session is open: see
     /// [`Core::open_session`].
@@ -430,7 +421,7 @@ impl<A, C, S: Clone> Core<A, C, S> {
     /// How many appends have no outcome yet.
     #[must_use]
     pub fn open_appends(&self) -> usize {
-        self.sessions.values().map(ShardSession::awaited).sum()
+        self.sessions.values().map(ShardSession::open).sum()
     }
 
     /// [`Self::close_sessions`] with internal messages.
@@ -584,11 +575,6 @@ impl<A, C, S: Clone> Core<A, C, S> {
                 self.subscriptions.streams.anchors.on_holder(node, &mut self.routing)
             }
             Answer::AppendNotice(notice) => self.on_notice(now, &notice),
-            Answer::Staged(report) => {
-                for session in self.sessions.at_mut(report.shard) {
-                    session.staged(now, &report);
-                }
-            }
             answer => {
                 // A closing notice has no request id, and is handled by the caller.
                 if let Some(id) = id_of(&answer) {
@@ -748,6 +734,12 @@ impl<A, C, S: Clone> Core<A, C, S> {
         self.sessions.values_mut().for_each(|session| session.take_outcomes(&mut into.appends));
         into.calls.append(&mut self.outcomes.calls);
         into.deliveries.append(&mut self.outcomes.deliveries);
+        debug_assert_eq!(self.validate(), Ok(()));
+    }
+
+    /// Checks the state that decides the outcomes of appends, in constant time for each session.
+    fn validate(&self) -> Validity {
+        self.sessions.values().try_for_each(ShardSession::validate)
     }
 
     /// Appends to `into` the colors where, since the last call, a failed append also failed those submitted after it.
@@ -767,6 +759,13 @@ impl<A, C, S: Clone> Core<A, C, S> {
     pub fn into_subscriptions(self) -> impl Iterator<Item = S> {
         self.subscriptions.into_handles()
     }
+}
+
+/// The result of a `validate`. The error is the rule that is broken.
+type Validity = Result<(), &'static str>;
+
+fn ensure(holds: bool, rule: &'static str) -> Validity {
+    holds.then_some(()).ok_or(rule)
 }
 
 /// Whether a lookup shows that the color used to locate `shard` was deleted or moved: its name is unused, or resolves

@@ -11,7 +11,6 @@ use flexlog_protocol::api::Failure;
 use flexlog_protocol::limits::{MAX_RECORDS_PER_TOKEN, MAX_TOKEN_BYTES};
 use flexlog_protocol::record::AppendHints;
 use flexlog_protocol::{Color, Condition, Guard, Record, RecordError, SeqNum, ShardId, Time};
-use tokio::sync::oneshot;
 
 use crate::core::moves::ColorLocation;
 use crate::core::{AppendFailure, open_cost};
@@ -143,8 +142,7 @@ impl Log {
     /// Submits one record without waiting for its number, so that many appends can be in flight.
     ///
     /// The first `await` applies backpressure: at most 4096 appends, and 32 MiB of records, are in flight. Await the
-    /// returned [`Pending`] for the number, or drop it: the append continues either way. [`Pending::durable`] waits
-    /// only until the record is persisted.
+    /// returned [`Pending`] for the number, or drop it: the append continues either way.
     ///
     /// In a color on one shard, a client's appends are stored in submission order. If one fails because the color
     /// accepts no appends, later ones that no replica has received fail too, until the first one's [`Pending`] is
@@ -240,7 +238,7 @@ impl Log {
         let append =
             Submission { color: inner.first.color, name: &inner.name, records, guard, deadline, merged, hints };
         match inner.handle.submit(&inner.first.shards, turn, append).await {
-            Some(Ok(submitted)) => Ok(Pending { submitted, progress: Progress::NotRequested, log: self.clone() }),
+            Some(Ok(submitted)) => Ok(Pending { submitted, outcome: None, log: self.clone() }),
             Some(Err(why)) => Err(self.append_error(why, None)),
             None => Err(AppendError::Stopped { address: inner.handle.address() }),
         }
@@ -313,41 +311,21 @@ pub(crate) fn numbers_of(first: SeqNum, count: usize) -> Range<SeqNum> {
 #[must_use = "the append continues, but its outcome is lost"]
 pub struct Pending {
     submitted: Submitted,
-    progress: Progress,
+    /// The outcome, once it has arrived.
+    outcome: Option<Result<SeqNum, Box<AppendError>>>,
     pub(crate) log: Log,
 }
 
-/// The state of [`Pending::durable`].
-#[derive(Debug)]
-enum Progress {
-    NotRequested,
-    Requested(oneshot::Receiver<()>),
-    /// The replicas will not report durability, so only the outcome can prove it.
-    NotReported,
-    Durable,
-    /// The outcome has arrived.
-    Finished(Result<SeqNum, Box<AppendError>>),
-}
-
 impl Pending {
-    /// Waits until all replicas have persisted the append. That takes one round trip, and numbering takes a second:
-    /// await the `Pending` itself for the number, or drop it. Cancel safe.
-    ///
-    /// After `Ok` the records are numbered and become readable even if this process and any sequencers die, provided
-    /// that one of those replicas keeps its store and stays in the shard's view until then. Do not append them again,
-    /// even if waiting for the number fails with an unknown outcome. They are not ordered yet: a read may miss them,
-    /// and a later append of another client may precede them. `docs/develop/appends.md` states the full guarantee.
-    ///
-    /// It waits for the number instead when the replicas cannot guarantee this: for a conditional append, while the
-    /// shard changes its view or leader, after 30 s without an append to the shard, and with replicas of an earlier
-    /// release.
+    /// Waits until the append is acknowledged: its records and their numbers are persisted on all members of the
+    /// shard's view. That takes as long as awaiting the `Pending`, which afterwards returns the number at once. Cancel
+    /// safe.
     ///
     /// ```no_run
     /// # async fn example(log: flexlog_client::Log) -> Result<(), Box<dyn std::error::Error>> {
     /// let mut pending = log.submit(flexlog_client::Record::new("paid")?).await?;
     /// pending.durable().await?;
-    /// println!("safe");
-    /// println!("and numbered {}", pending.await?);
+    /// println!("stored as {}", pending.await?);
     /// # Ok(())
     /// # }
     /// ```
@@ -355,19 +333,7 @@ impl Pending {
     /// # Errors
     /// The same as awaiting the `Pending`, which then returns that error too.
     pub async fn durable(&mut self) -> Result<(), AppendError> {
-        loop {
-            self.progress = match &mut self.progress {
-                Progress::NotRequested => match self.submitted.ticket.filter(|_| self.submitted.outcome.is_empty()) {
-                    Some(ticket) => Progress::Requested(self.log.handle().want_durable(ticket)),
-                    None => Progress::NotReported,
-                },
-                Progress::Requested(_) if self.log.handle().is_inherited() => Progress::NotReported,
-                Progress::Requested(report) => report.await.map_or(Progress::NotReported, |()| Progress::Durable),
-                Progress::NotReported => return (&mut *self).await.map(drop),
-                Progress::Durable | Progress::Finished(Ok(_)) => return Ok(()),
-                Progress::Finished(Err(error)) => return Err((**error).clone()),
-            };
-        }
+        self.await.map(drop)
     }
 }
 
@@ -375,19 +341,19 @@ impl Future for Pending {
     type Output = Result<SeqNum, AppendError>;
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
-        if let Progress::Finished(outcome) = &self.progress {
+        if let Some(outcome) = &self.outcome {
             return Poll::Ready(outcome.clone().map_err(|error| *error));
         }
         if self.log.handle().is_inherited() {
             return Poll::Ready(Err(AppendError::Stopped { address: self.log.handle().address() }));
         }
-        let outcome = match ready!(Pin::new(&mut self.submitted.outcome).poll(context)) {
+        let outcome = match ready!(Pin::new(&mut self.submitted).poll(context)) {
             Ok(Ok(number)) => Ok(number),
             Ok(Err(Failed { why, cause, .. })) => Err(self.log.append_error(why, cause)),
             Err(_) => Err(AppendError::Stopped { address: self.log.handle().address() }),
         };
         // The channel delivers only once, and `durable` may be called after an `await` by reference.
-        self.progress = Progress::Finished(outcome.clone().map_err(Box::new));
+        self.outcome = Some(outcome.clone().map_err(Box::new));
         Poll::Ready(outcome)
     }
 }

@@ -14,6 +14,7 @@
 
 mod leaving;
 mod renewal;
+mod validate;
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -24,7 +25,7 @@ use flexlog_protocol::internal::{Answer, Request};
 use rustc_hash::FxHashSet;
 use uuid::Uuid;
 
-use flexlog_protocol::api::{AppendRefusal, Appended, Failure, RequestId, StagedReport};
+use flexlog_protocol::api::{AppendRefusal, Appended, Failure, RequestId};
 use flexlog_protocol::limits::TOKEN_WINDOW;
 use flexlog_protocol::{Append, Assign, Color, Record, ReplicaId, SeqNum, ShardId, Time, Token, limit, mark};
 
@@ -56,7 +57,6 @@ pub(super) fn may_merge(records: &[Record]) -> bool {
 }
 
 #[derive(Clone, Debug)]
-#[expect(clippy::large_enum_variant, reason = "a session is usually open")]
 enum State<A> {
     Closed,
     /// `asked`: the node whose current connection carries the request, and when to try the next node.
@@ -64,8 +64,6 @@ enum State<A> {
         id: RequestId,
         nonce: Uuid,
         asked: Option<(NodeId, Time)>,
-        /// When the session was first requested.
-        since: Option<Time>,
     },
     Open(Window<A>),
 }
@@ -149,7 +147,7 @@ impl<A> ShardSession<A> {
         }
     }
 
-    fn windows(&self) -> impl Iterator<Item = &Window<A>> {
+    pub(super) fn windows(&self) -> impl Iterator<Item = &Window<A>> {
         self.state.window().into_iter().chain(&self.old)
     }
 
@@ -165,11 +163,6 @@ impl<A> ShardSession<A> {
     /// How many appends are not finished.
     pub(super) fn open(&self) -> usize {
         self.queued.len() + self.windows().map(Window::open).sum::<usize>()
-    }
-
-    /// How many of them have a waiter.
-    pub(super) fn awaited(&self) -> usize {
-        self.open() - self.windows().map(Window::orphans).sum::<usize>()
     }
 
     /// Whether an open append waits for this node.
@@ -267,31 +260,6 @@ impl<A> ShardSession<A> {
         Some((&mut last.job.waiter, had as u32))
     }
 
-    /// See [`Core::want_durable`](super::Core::want_durable).
-    pub(super) fn want_durable(&mut self, index: u64, routing: &mut Routing) -> Option<&mut A> {
-        if let Ok(at) = self.queued.binary_search_by_key(&index, |queued| queued.index) {
-            let queued = self.queued.get_mut(at).filter(|queued| queued.guard.is_none())?;
-            queued.wants_durable = true;
-            return Some(&mut queued.job.waiter);
-        }
-        let window = self.state.window_mut()?;
-        let seq = window.seq_of(index)?;
-        self.lanes.iter().for_each(|lane| routing.nodes.wake(lane.node));
-        window.want_durable(seq)
-    }
-
-    pub(super) fn staged(&mut self, now: Time, report: &StagedReport) {
-        if let Some(window) = self.state.window_mut() {
-            window.staged(now, report);
-        }
-    }
-
-    pub(super) fn take_durable(&mut self, each: &mut impl FnMut(&mut A)) {
-        if let Some(window) = self.state.window_mut() {
-            window.take_durable(each);
-        }
-    }
-
     pub(super) fn take_outcomes(&mut self, into: &mut AppendOutcomes<A>) {
         into.append(&mut self.ledger.outcomes);
     }
@@ -351,7 +319,7 @@ impl<A> ShardSession<A> {
         }
         self.leave_if_ended();
         if matches!(self.state, State::Closed) && !self.queued.is_empty() && self.retry_at.is_none() {
-            self.state = State::Opening { id: ids.request(), nonce: ids.nonce(), asked: None, since: None };
+            self.state = State::Opening { id: ids.request(), nonce: ids.nonce(), asked: None };
         }
         self.wake(routing);
     }
@@ -366,7 +334,7 @@ impl<A> ShardSession<A> {
         let window = self.state.window();
         let fresh = !self.queued.is_empty() && window.is_some_and(Window::has_room);
         for (index, lane) in self.lanes.iter().enumerate() {
-            let unsent = fresh || window.is_some_and(|window| window.has_unsent(index) || window.has_unasked(index));
+            let unsent = fresh || window.is_some_and(|window| window.has_unsent(index));
             let probe = self.probe.as_ref().is_some_and(|(_, lanes)| lanes.get(index) == Some(&true));
             if unsent || probe || self.retry_due.get(index) == Some(&true) {
                 routing.nodes.wake(lane.node);
@@ -416,8 +384,7 @@ impl<A> ShardSession<A> {
     pub(super) fn opening_answered(&mut self, now: Time, from: NodeId, answer: Answer, routing: &mut Routing) {
         match answer {
             Answer::SessionOpened { session, .. } => {
-                let asked = if let State::Opening { since: Some(since), .. } = self.state { since } else { now };
-                self.enter(Window::new(self.shard, session, self.lanes.len(), asked));
+                self.enter(Window::new(self.shard, session, self.lanes.len()));
             }
             Answer::Failed { why: Failure::NotReady(_), .. } => {
                 // Keep the nonce, so that the retry finds the session if it was opened after all.
@@ -493,6 +460,7 @@ impl<A> ShardSession<A> {
     /// Retires the current session. The next append opens another.
     fn session_expired(&mut self) {
         let State::Open(mut window) = std::mem::replace(&mut self.state, State::Closed) else { return };
+        mark!("a client's session expires");
         if let Some(mut older) = self.old.take() {
             older.fail_all(&AppendFailure::SessionExpired, &mut self.ledger);
         }
@@ -562,19 +530,18 @@ impl<A> ShardSession<A> {
         self.backoff.reset();
     }
 
-    /// The requests for `node`: the opening, retries, the probe, new appends, and queries about them.
+    /// The requests for `node`: the opening, retries, the probe, and new appends.
     pub(super) fn take_requests(&mut self, now: Time, node: NodeId, routing: &mut Routing, into: &mut Vec<Request>) {
         let shard = self.shard;
-        if let State::Opening { id, nonce, asked: asked @ None, since } = &mut self.state
+        if let State::Opening { id, nonce, asked: asked @ None } = &mut self.state
             && self.retry_at.is_none()
             && routing.pick(To::Shard(shard)) == node
         {
             *asked = Some((node, if self.lanes.len() > 1 { now.after(OPENING_MICROS) } else { NEVER }));
-            since.get_or_insert(now);
             into.push(Request::OpenSession { id: *id, shard, nonce: *nonce, early: true });
         }
         let Some(lane) = self.lane_of(node) else { return };
-        self.assign_tokens(now);
+        self.assign_tokens();
         let (members, mut more) = (&self.lanes[lane].members, false);
         if self.retry_due.get_mut(lane).is_some_and(std::mem::take) {
             let shared = self.state.window().filter(|window| window.is_ending());
@@ -603,11 +570,10 @@ impl<A> ShardSession<A> {
             }
             into.push(window.request(members.clone(), appends));
         }
-        window.take_queries(lane, into);
     }
 
     /// Moves queued appends into the window until it is full.
-    fn assign_tokens(&mut self, now: Time) {
+    fn assign_tokens(&mut self) {
         let Some(window) = self.state.window_mut() else { return };
         // Appends that are open in the expired session come before all others to their colors.
         let held = self.old.as_ref().map(Window::colors).unwrap_or_default();
@@ -621,7 +587,7 @@ impl<A> ShardSession<A> {
                 mark!("an append waits for its color");
                 waiting.push_back(queued);
             } else {
-                window.push(now, queued, &mut self.ledger);
+                window.push(queued, &mut self.ledger);
             }
         }
         waiting.into_iter().rev().for_each(|queued| self.queued.push_front(queued));

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use flexlog_protocol::api::{Answer, AppendRequest, Appended, Request};
+use flexlog_protocol::api::{Answer, AppendRequest, Appended, Request, StagedReport};
 use flexlog_protocol::limits::TOKEN_WINDOW;
 use flexlog_protocol::{Assign, Epoch, Lsn, ReplicaId, SessionId, Token, View, ViewNumber};
 
@@ -10,7 +10,6 @@ use super::model::{color_info, shard_info};
 use super::*;
 use AppendRefusal::{Busy, Conflict, Full, NotReady, SessionExpired, StorageFailed, TooOld, Unsupported};
 
-mod durable;
 mod limits;
 mod lookups;
 mod moves;
@@ -133,6 +132,27 @@ impl Bench {
     fn done(&mut self) -> AppendOutcomes<u32> {
         self.outcomes().appends
     }
+}
+
+/// A session with two open appends and two queued ones.
+pub(super) fn busy_session() -> ShardSession<u32> {
+    let mut bench = Bench::with_appends(2);
+    bench.submit(3);
+    bench.submit(4);
+    bench.core.sessions.at(SHARD)[0].clone()
+}
+
+#[test]
+fn staged_appends_are_neither_queried_nor_taken_for_durable() {
+    let mut bench = Bench::with_appends(1);
+    assert_eq!(bench.core.want_durable(bench.core.last_ticket(SHARD).unwrap()), None);
+    assert_eq!(bench.send(), []);
+    let view = shard_info(&[""; 3]).view;
+    let report =
+        StagedReport { shard: SHARD, session: bench.session, seqs: vec![1], members: view.members.clone(), view };
+    bench.core.answer(bench.now, HOME, report.to_answer());
+    bench.core.take_durable(|waiter| panic!("{waiter} has no number"));
+    assert_eq!(bench.done(), []);
 }
 
 #[test]

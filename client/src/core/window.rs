@@ -9,9 +9,10 @@
 //! A slot's index is `seq - base`, so a run of answers costs one step per token and no lookup. The ring never spans
 //! more than [`TOKEN_WINDOW`] seqs, `base` (the low mark) only increases, and each waiter is returned exactly once.
 
-mod durable;
 mod ending;
 mod leaving;
+mod open;
+mod validate;
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -26,16 +27,14 @@ use flexlog_protocol::limits::TOKEN_WINDOW;
 use flexlog_protocol::record::AppendHints;
 use flexlog_protocol::{
     Append, Assign, Color, Condition, Extended, Guard, Record, ReplicaId, SeqNum, SessionId, ShardId, Time, Token,
-    View, ViewNumber, limit, mark,
+    limit, mark,
 };
 
 use super::ledger::{Ledger, Stops};
 use super::nodes::Lane;
 use super::{AppendFailure, NEVER, open_cost};
-use durable::Durability;
+use open::{AppendState, Open, Verdict};
 
-/// The most distinct votes kept for one token. The oldest is evicted.
-const MAX_VOTES: usize = 4;
 /// The most bytes resent to a lane at once: a member that just refused appends has little capacity.
 const MAX_RETRY_BYTES: usize = 4 << 20;
 
@@ -64,8 +63,6 @@ pub(super) struct Queued<A> {
     pub job: Job<A>,
     /// Replaces the job's condition.
     pub guard: Option<Guard>,
-    /// Its user waits for it to be durable.
-    pub wants_durable: bool,
     /// While later appends may be merged into it: its original deadline, and its bytes.
     pub mergeable: Option<(Time, u64)>,
     /// The number of appends that were merged into it.
@@ -73,44 +70,15 @@ pub(super) struct Queued<A> {
     pub hints: Option<Arc<AppendHints>>,
 }
 
-/// The same answer for a token from some members of a view.
-#[derive(Debug, Clone, Copy)]
-struct Vote {
-    view: ViewNumber,
-    first: SeqNum,
-    /// The append's condition did not hold.
-    void: Option<Met>,
-    /// A bit for each, by its index in the view.
-    members: u64,
-}
-
-/// The number that a false condition found; `None` if there was none, or if the member no longer knows it.
-type Met = Option<SeqNum>;
-
-/// An append with a token and without an outcome.
-#[derive(Clone, Debug)]
-struct Open<A> {
-    append: Arc<Append>,
-    index: u64,
-    order: u64,
-    /// `None`: it is durable, and its user was told that the deadline has passed.
-    waiter: Option<A>,
-    deadline: Time,
-    /// When it entered the window: a lower bound on when it was sent.
-    entered: Time,
-    durability: Durability,
-    /// It was sent before, over a lost connection or as a probe, so a refusal no longer proves that it was not
-    /// appended.
-    sent_earlier: bool,
-    votes: Vec<Vote>,
-    /// Members whose last answer is a refusal.
-    refused: Vec<(ReplicaId, AppendRefusal)>,
-    /// An append before it failed: it is not sent any more, and this is its outcome if no member has it.
-    stopped: Option<AppendFailure>,
-    /// A member does not have its color, which may have been moved.
-    is_held: bool,
-    /// Its session is closed, and it has no number.
-    is_not_stored: bool,
+/// The state of a window's session. Only `Active` leads to another.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum SessionState {
+    /// It takes new appends.
+    Active,
+    /// It is closed or must be. It resends the open appends for their outcomes, and the next session waits for them.
+    Ending,
+    /// A member does not know it. The open appends wait for their answers, beside the next session.
+    Expired,
 }
 
 /// The open tokens of a session.
@@ -118,9 +86,7 @@ struct Open<A> {
 pub(super) struct Window<A> {
     shard: ShardId,
     pub session: SessionId,
-    is_expired: bool,
-    /// The session is closed or must be. It takes no new append, and resends the open ones for their outcomes.
-    is_ending: bool,
+    state: SessionState,
     /// For each color, the last seq that was numbered while an earlier one was open.
     overtaking: FxHashMap<Color, u64>,
     /// The seq of the front slot; no smaller one is open.
@@ -137,19 +103,6 @@ pub(super) struct Window<A> {
     unsent: Vec<u64>,
     /// No open slot has a deadline before this.
     earliest: Time,
-    /// How many of the open ones have no waiter.
-    orphans: usize,
-    /// The low mark stays at or below this: the first durable append that has left the window after the session
-    /// expired.
-    pinned: u64,
-    /// A lower bound on when the leader last saw activity in this session.
-    heard_of: Time,
-    /// The index of the newest append minus its seq.
-    index_offset: u64,
-    /// For each lane, the seqs whose durability was not yet queried on its current connection. Some may be finished.
-    unasked: Vec<Vec<u64>>,
-    /// Seqs that became durable and whose waiters are not yet notified.
-    newly_durable: Vec<u64>,
 }
 
 /// What the session has to do after a refusal.
@@ -162,13 +115,11 @@ pub(super) enum Refused<A> {
 }
 
 impl<A> Window<A> {
-    /// The window of a session that was first requested at `asked`.
-    pub(super) fn new(shard: ShardId, session: SessionId, lanes: usize, asked: Time) -> Self {
+    pub(super) fn new(shard: ShardId, session: SessionId, lanes: usize) -> Self {
         Self {
             shard,
             session,
-            is_expired: false,
-            is_ending: false,
+            state: SessionState::Active,
             overtaking: FxHashMap::default(),
             base: 1,
             slots: VecDeque::new(),
@@ -177,12 +128,6 @@ impl<A> Window<A> {
             in_doubt: FxHashMap::default(),
             unsent: vec![1; lanes],
             earliest: NEVER,
-            orphans: 0,
-            pinned: u64::MAX,
-            heard_of: asked,
-            index_offset: 0,
-            unasked: vec![Vec::new(); lanes],
-            newly_durable: Vec::new(),
         }
     }
 
@@ -191,7 +136,7 @@ impl<A> Window<A> {
     }
 
     pub(super) fn request(&self, members: Vec<ReplicaId>, appends: Vec<Arc<Append>>) -> Request {
-        let (shard, session, low) = (self.shard, self.session, self.base.min(self.pinned));
+        let (shard, session, low) = (self.shard, self.session, self.base);
         Request::Append(Arc::new(AppendRequest { shard, session, low, members, appends }))
     }
 
@@ -212,9 +157,8 @@ impl<A> Window<A> {
         self.open
     }
 
-    /// How many of the open appends have no waiter any more.
-    pub(super) fn orphans(&self) -> usize {
-        self.orphans
+    pub(super) fn is_expired(&self) -> bool {
+        self.state == SessionState::Expired
     }
 
     /// How many seqs it spans.
@@ -223,7 +167,7 @@ impl<A> Window<A> {
     }
 
     pub(super) fn has_room(&self) -> bool {
-        !self.is_ending && self.span() < limit!(TOKEN_WINDOW)
+        self.state == SessionState::Active && self.span() < limit!(TOKEN_WINDOW)
     }
 
     pub(super) fn next_deadline(&self) -> Option<Time> {
@@ -249,9 +193,9 @@ impl<A> Window<A> {
     }
 
     /// Gives an append the next token.
-    pub(super) fn push(&mut self, now: Time, queued: Queued<A>, ledger: &mut Ledger<A>) {
+    pub(super) fn push(&mut self, queued: Queued<A>, ledger: &mut Ledger<A>) {
         debug_assert!(self.has_room());
-        let Queued { index, order, job, guard, wants_durable, merged, hints, .. } = queued;
+        let Queued { index, order, job, guard, merged, hints, .. } = queued;
         let (seq, cost) = (self.next_seq(), open_cost(&job.records));
         // The caller has checked the bounds; if not, dropping the waiter tells it.
         let Ok(append) = Append::guarded(self.token(seq), job.color, guard, job.records) else {
@@ -265,29 +209,22 @@ impl<A> Window<A> {
             append: Arc::new(append.with_merged(merged).with_hints(hints)),
             index,
             order,
-            waiter: Some(job.waiter),
+            waiter: job.waiter,
             deadline: job.deadline,
-            entered: now,
-            durability: Durability::Unwanted,
-            sent_earlier: false,
+            state: AppendState::FirstAttempt,
             votes: Vec::new(),
             refused: Vec::new(),
             stopped: None,
             is_held: false,
-            is_not_stored: false,
         })));
-        self.index_offset = index.wrapping_sub(seq);
-        if wants_durable {
-            self.want_durable(seq);
-        }
     }
 
     /// The first open append, to resend over the same connections. `None` if it was not sent, or is stopped.
     pub(super) fn take_probe(&mut self) -> Option<Arc<Append>> {
         let reach = self.reach();
-        let first = self.slots.iter_mut().flatten().find(|open| !open.is_not_stored);
+        let first = self.slots.iter_mut().flatten().find(|open| open.state != AppendState::NotStored);
         let open = first.filter(|open| open.append.token().seq < reach && open.stopped.is_none())?;
-        open.sent_earlier = true;
+        open.note_resent();
         Some(Arc::clone(&open.append))
     }
 
@@ -295,7 +232,7 @@ impl<A> Window<A> {
     /// appends in silence, and these are not resent.
     pub(super) fn fail_unanswered_stopped(&mut self, ledger: &mut Ledger<A>) {
         self.fail_where(ledger, |_, open| {
-            let is_in_doubt = open.sent_earlier || !open.refused.is_empty();
+            let is_in_doubt = open.is_resent() || !open.refused.is_empty();
             (open.stopped.is_some() && is_in_doubt).then_some(AppendFailure::Deadline)
         });
     }
@@ -349,14 +286,13 @@ impl<A> Window<A> {
     pub(super) fn lane_lost(&mut self, lane: usize, members: &[ReplicaId], ledger: &mut Ledger<A>) {
         let Some(unsent) = self.unsent.get_mut(lane) else { return };
         let unsent = std::mem::replace(unsent, self.base);
-        self.unasked[lane] = self.awaited();
         #[cfg(test)]
         planted_bug!(OldRefusalsCount => return);
         self.fail_where(ledger, |seq, open| {
             if seq >= unsent {
                 return None;
             }
-            open.sent_earlier = true;
+            open.note_resent();
             open.refused.retain(|(member, _)| !members.contains(member));
             // A stopped append is not sent again, so its outcome stays unknown.
             open.stopped.as_ref().map(|_| AppendFailure::Deadline)
@@ -377,12 +313,13 @@ impl<A> Window<A> {
         for (lane, unsent) in self.unsent.iter().enumerate() {
             if !kept.contains(&Some(lane)) {
                 let sent = unsent.saturating_sub(self.base) as usize;
-                self.slots.iter_mut().take(sent).flatten().for_each(|open| open.sent_earlier = true);
+                for open in self.slots.iter_mut().take(sent).flatten() {
+                    open.note_resent();
+                }
             }
         }
         let unsent = |lane: &Option<usize>| lane.and_then(|lane| self.unsent.get(lane).copied()).unwrap_or(self.base);
         self.unsent = kept.iter().map(unsent).collect();
-        self.unasked = vec![self.awaited(); kept.len()];
     }
 
     /// Like [`Window::lanes_changed`], for an expired session that keeps all its lanes. Their refusals may still prove
@@ -405,10 +342,10 @@ impl<A> Window<A> {
         let (reach, unsent) = (self.reach(), self.unsent.clone());
         self.fail_where(ledger, |seq, open| {
             let stop = stops.get(&open.append.color());
-            let stop = stop.filter(|stop| stop.index < open.index && open.stopped.is_none() && !open.is_durable())?;
+            let stop = stop.filter(|stop| stop.index < open.index && open.stopped.is_none())?;
             open.stopped = Some(stop.others.clone());
             open.refuse_where_unsent(lanes, &unsent, AppendRefusal::Busy);
-            let is_sent = seq < reach || open.sent_earlier;
+            let is_sent = seq < reach || open.is_resent();
             if !is_sent || open.is_refused_by(lanes.iter().flat_map(|lane| &lane.members)) {
                 return Some(open.stopped_outcome(AppendRefusal::Busy));
             }
@@ -433,14 +370,14 @@ impl<A> Window<A> {
             }
             let offset = u32::try_from(seq - run.token.seq).ok().and_then(|nth| nth.checked_mul(run.records));
             let Some(first) = offset.and_then(|offset| run.first.plus(offset)) else { continue };
-            self.heard_of = self.heard_of.max(open.entered);
-            let void = answer.voids.binary_search_by_key(&open.append.token(), |(void, _)| *void).ok();
-            let void = void.and_then(|at| answer.voids.get(at)).map(|(_, met)| *met);
-            // A void append uses up its numbers, so the tail is now after them.
-            let is_on_tail = matches!(open.append.condition(), Some(Condition::Tail(_)));
-            let void = void.map(|met| if is_on_tail { first.plus(run.records) } else { met });
-            if let Some(void) = if enough { Some(void) } else { open.vote(answer, first, void) } {
-                self.finish(slot, void.map_or(Ok(first), |met| Err(AppendFailure::ConditionFailed(met))), ledger);
+            let verdict = open.verdict_in(answer, first);
+            let agreed = if enough { Some(verdict) } else { open.vote(answer, first, verdict) };
+            if let Some(verdict) = agreed {
+                let outcome = match verdict {
+                    Verdict::Committed => Ok(first),
+                    Verdict::Void { found } => Err(AppendFailure::ConditionFailed(found)),
+                };
+                self.finish(slot, outcome, ledger);
                 last = seq;
             }
         }
@@ -464,8 +401,12 @@ impl<A> Window<A> {
         ledger: &mut Ledger<A>,
     ) -> Option<Refused<A>> {
         let slot = seq.checked_sub(self.base)? as usize;
-        let open =
-            self.slots.get_mut(slot)?.as_mut().filter(|open| !open.is_not_stored && members.contains(&member))?;
+        let is_expired = self.is_expired();
+        let open = self
+            .slots
+            .get_mut(slot)?
+            .as_mut()
+            .filter(|open| open.state != AppendState::NotStored && members.contains(&member))?;
         open.refuse(member, why);
         if !open.is_refused_by(members) {
             return (why.is_retryable() && open.stopped.is_none()).then_some(Refused::Retry);
@@ -476,17 +417,17 @@ impl<A> Window<A> {
         let mut reasons = open.refused.iter().map(|(_, why)| *why);
         let permanent = reasons.clone().find(|why| !why.is_retryable() && *why != AppendRefusal::SessionExpired);
         let outcome = match permanent {
-            Some(why) if open.sent_earlier => AppendFailure::RefusedLater(why),
+            Some(why) if open.is_resent() => AppendFailure::RefusedLater(why),
             Some(why) => AppendFailure::Refused(why),
             None if open.stopped.is_some() => open.stopped_outcome(why),
-            None if self.is_expired && open.sent_earlier => AppendFailure::SessionExpired,
-            None if self.is_expired => {
+            None if is_expired && open.is_resent() => AppendFailure::SessionExpired,
+            None if is_expired => {
                 mark!("an expired append is released");
                 let released = self.release(slot);
                 self.raise_low_mark();
                 return released.map(Refused::Released);
             }
-            None if !open.sent_earlier && reasons.all(|why| why == AppendRefusal::Full) => AppendFailure::Full,
+            None if !open.is_resent() && reasons.all(|why| why == AppendRefusal::Full) => AppendFailure::Full,
             None => return Some(Refused::Retry),
         };
         self.finish(slot, Err(outcome), ledger);
@@ -499,19 +440,20 @@ impl<A> Window<A> {
         if self.open == 0 || now < self.earliest {
             return false;
         }
-        let (reach, is_expired, mut earliest, mut silent) = (self.reach(), self.is_expired, NEVER, false);
+        let (reach, is_expired, mut earliest, mut silent) = (self.reach(), self.is_expired(), NEVER, false);
         self.fail_where(ledger, |seq, open| {
             if open.deadline > now {
                 earliest = earliest.min(open.deadline);
                 return None;
             }
-            let is_refused = !open.sent_earlier && open.is_refused_by(members);
-            let outcome = match open.refused.last() {
-                _ if open.is_not_stored || !open.sent_earlier && seq >= reach => AppendFailure::NotSent,
+            let outcome = match (open.state, open.refused.last()) {
+                (AppendState::NotStored, _) => AppendFailure::NotSent,
+                (AppendState::FirstAttempt, _) if seq >= reach => AppendFailure::NotSent,
                 _ if is_expired => AppendFailure::SessionExpired,
-                _ if open.is_durable() => AppendFailure::Deadline,
-                Some((_, why)) if is_refused => AppendFailure::NotTaken(*why),
-                _ => AppendFailure::Deadline,
+                (AppendState::FirstAttempt, Some((_, why))) if open.is_refused_by(members) => {
+                    AppendFailure::NotTaken(*why)
+                }
+                (AppendState::FirstAttempt | AppendState::Resent, _) => AppendFailure::Deadline,
             };
             silent |= outcome == AppendFailure::Deadline;
             Some(outcome)
@@ -524,10 +466,11 @@ impl<A> Window<A> {
     /// fails those sent more than once. The rest stay until their members have answered.
     pub(super) fn session_expired(&mut self, lanes: &[Lane], ledger: &mut Ledger<A>) -> Vec<Queued<A>> {
         let (reach, mut released) = (self.reach(), Vec::new());
-        self.is_expired = true;
+        debug_assert_eq!(self.state, SessionState::Active);
+        self.state = SessionState::Expired;
         for (slot, seq) in (self.base..self.next_seq()).enumerate() {
             let Some(Some(open)) = self.slots.get_mut(slot) else { continue };
-            if open.sent_earlier || open.waiter.is_none() {
+            if open.is_resent() {
                 mark!("an expired append is in doubt");
                 self.finish(slot, Err(AppendFailure::SessionExpired), ledger);
             } else if seq >= reach {
@@ -561,8 +504,7 @@ impl<A> Window<A> {
     }
 
     fn finish(&mut self, slot: usize, outcome: Result<SeqNum, AppendFailure>, ledger: &mut Ledger<A>) {
-        let Some(Some(open)) = self.slots.get_mut(slot) else { return };
-        let waiter = open.waiter.take();
+        let Some(open) = self.take(slot) else { return };
         let color = open.append.color();
         let seq = open.append.token().seq;
         if self.in_doubt.get(&color).is_none_or(|last| *last <= seq) {
@@ -572,7 +514,7 @@ impl<A> Window<A> {
                 Err(_) => {}
             }
         }
-        if let (Err(why), None, Some(_)) = (&outcome, &open.stopped, &waiter) {
+        if let (Err(why), None) = (&outcome, &open.stopped) {
             // The rest of a chain must stop: with another session's tokens it could commit despite the missing link.
             let is_link = matches!(open.append.guard(), Some(Guard::Extended(Extended::Chained(_))));
             let why = if is_link && why.of_those_behind().is_none() { &AppendFailure::NotSent } else { why };
@@ -582,15 +524,7 @@ impl<A> Window<A> {
             let last = first.plus(open.append.count() - 1);
             ledger.last_guarded = ledger.last_guarded.max(last.map(|last| (open.index, last)));
         }
-        if open.is_durable() && outcome == Err(AppendFailure::Deadline) {
-            open.deadline = NEVER;
-            self.orphans += 1;
-        } else {
-            ledger.bytes -= open.append.encoded_len() as u64;
-            self.orphans -= usize::from(waiter.is_none());
-            self.take(slot);
-        }
-        ledger.outcomes.extend(waiter.map(|waiter| (waiter, outcome)));
+        ledger.finish(open.append.encoded_len() as u64, open.waiter, outcome);
     }
 
     fn take(&mut self, slot: usize) -> Option<Box<Open<A>>> {
@@ -600,22 +534,17 @@ impl<A> Window<A> {
             Some(count) if *count > 1 => *count -= 1,
             _ => _ = self.open_by_color.remove(&open.append.color()),
         }
-        // A former member may wrongly report a session as expired, and retries are still sent in it.
-        if self.is_expired && open.is_durable() {
-            self.pinned = self.pinned.min(open.append.token().seq);
-        }
         Some(open)
     }
 
     /// Releases an append's token, so that it can be queued again.
     fn release(&mut self, slot: usize) -> Option<Queued<A>> {
         let open = self.take(slot)?;
-        let wants_durable = matches!(open.durability, Durability::Awaited { .. });
         let (color, records) = (open.append.color(), open.append.records().to_vec());
-        let job = Job { color, records, condition: None, deadline: open.deadline, waiter: open.waiter? };
+        let job = Job { color, records, condition: None, deadline: open.deadline, waiter: open.waiter };
         let (guard, merged) = (open.append.guard().cloned(), open.append.merged());
         let (index, order, hints) = (open.index, open.order, open.append.hints().cloned());
-        Some(Queued { index, order, job, guard, wants_durable, mergeable: None, merged, hints })
+        Some(Queued { index, order, job, guard, mergeable: None, merged, hints })
     }
 
     fn raise_low_mark(&mut self) {
@@ -623,64 +552,4 @@ impl<A> Window<A> {
             self.base += 1;
         }
     }
-}
-
-impl<A> Open<A> {
-    /// Whether the last answer of all these members is a refusal.
-    fn is_refused_by<'a>(&self, members: impl IntoIterator<Item = &'a ReplicaId>) -> bool {
-        let refused = |member: &ReplicaId| self.refused.iter().any(|(who, _)| who == member);
-        self.votes.is_empty() && members.into_iter().all(refused)
-    }
-
-    fn refuse(&mut self, member: ReplicaId, why: AppendRefusal) {
-        self.refused.retain(|(who, _)| *who != member);
-        self.refused.push((member, why));
-    }
-
-    /// Treats the members that were never sent this append as having refused it.
-    fn refuse_where_unsent(&mut self, lanes: &[Lane], unsent: &[u64], why: AppendRefusal) {
-        let seq = self.append.token().seq;
-        let missed = lanes.iter().zip(unsent).filter(|(_, unsent)| **unsent <= seq);
-        missed.flat_map(|(lane, _)| &lane.members).for_each(|member| self.refuse(*member, why));
-    }
-
-    /// The outcome of a stopped append that all members have refused, the last one with `why`.
-    fn stopped_outcome(&self, why: AppendRefusal) -> AppendFailure {
-        self.stopped.clone().filter(|_| !self.sent_earlier).unwrap_or(AppendFailure::RefusedLater(why))
-    }
-
-    /// Counts an answer. Once all members of its view agree, returns whether the append is void, and what its condition
-    /// found.
-    fn vote(&mut self, answer: &Appended, first: SeqNum, void: Option<Met>) -> Option<Option<Met>> {
-        let view = &answer.view;
-        let members = bits_of(view, &answer.members);
-        if members == 0 {
-            return None;
-        }
-        let everyone = everyone(view);
-        let same =
-            |vote: &&mut Vote| vote.view == view.number && vote.first == first && vote.void.is_some() == void.is_some();
-        if let Some(vote) = self.votes.iter_mut().find(same) {
-            vote.members |= members;
-            // A member that only copied the outcome does not know what the condition found.
-            vote.void = vote.void.max(void);
-            return (vote.members == everyone).then_some(vote.void);
-        }
-        if self.votes.len() >= MAX_VOTES {
-            self.votes.remove(0);
-        }
-        self.votes.push(Vote { view: view.number, first, void, members });
-        (members == everyone).then_some(void)
-    }
-}
-
-/// A bit for each of these members, by its index in the view.
-fn bits_of(view: &View, members: &[ReplicaId]) -> u64 {
-    let indexes = members.iter().filter_map(|member| view.index_of(*member)).filter(|index| *index < 64);
-    indexes.fold(0, |bits, index| bits | 1 << index)
-}
-
-/// The bits of all members of a view.
-fn everyone(view: &View) -> u64 {
-    u64::MAX >> (64 - view.members.len().clamp(1, 64))
 }

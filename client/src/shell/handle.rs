@@ -18,7 +18,7 @@ use flexlog_protocol::{ClusterId, Color, Extended, Guard, Note, Record, ShardId,
 use super::attachment::Attachment;
 use super::shared::{AppendResult, AppendWaiter, Config, Settings, Shared, State};
 use crate::core::moves::is_pinned;
-use crate::core::{AppendFailure, CallFailure, Job, NodeId, Ticket, To, Wanted, open_cost};
+use crate::core::{AppendFailure, CallFailure, Job, NodeId, To, Wanted, open_cost};
 use crate::error::{CallError, NoAnswer};
 use crate::subscription::Inbox;
 
@@ -37,14 +37,8 @@ pub(crate) struct Submission<'a> {
     pub hints: Option<Arc<AppendHints>>,
 }
 
-/// An accepted append.
-#[derive(Debug)]
-pub(crate) struct Submitted {
-    /// Receives the append's outcome.
-    pub outcome: oneshot::Receiver<AppendResult>,
-    /// `None` if the append failed immediately.
-    pub ticket: Option<Ticket>,
-}
+/// Receives the outcome of an accepted append.
+pub(crate) type Submitted = oneshot::Receiver<AppendResult>;
 
 /// A handle to a running client. Dropping the user-facing handle starts an asynchronous shutdown.
 pub(crate) struct Handle {
@@ -315,7 +309,7 @@ impl Handle {
         }
         let follows = !is_pinned(guard.as_ref());
         let (bytes, (user, outcome)) = (open_cost(&records), oneshot::channel());
-        let (mut append, mut ticket) = (Some((records, guard, user)), None);
+        let mut append = Some((records, guard, user));
         let is_taken = self.wait_for(Some(deadline), |state| {
             if self.is_closed(state) {
                 return Some(false);
@@ -331,37 +325,23 @@ impl Handle {
             let (mut records, guard, user) = append.take()?;
             if guard.is_none()
                 && hints.is_none()
-                && let Some((shared, waiter, offset)) =
-                    state.core.merge_in(session, color, &mut records, deadline, merged)
+                && let Some((waiter, offset)) = state.core.merge_in(session, color, &mut records, deadline, merged)
             {
                 // The connections and the timer were notified for the first of the merged appends.
                 waiter.merged.push((user, offset));
                 *state.merged.entry(*waiter.merged_in.get_or_insert(session)).or_default() += 1;
-                ticket = Some(shared);
                 return Some(true);
             }
             let waiter = AppendWaiter::new(user, session.shard, color);
             state.core.set_wall_time(wall_time(now));
             let job = Job { color, records, condition: None, deadline, waiter };
-            ticket = state.core.submit_in(session, job, guard, merged, hints.take());
+            state.core.submit_in(session, job, guard, merged, hints.take());
             self.shared.notify(state, None);
             self.shared.tick_by(state, deadline);
             Some(true)
         });
         let Some(is_taken) = is_taken.await else { return Some(Err(AppendFailure::NotSent)) };
-        is_taken.then_some(Ok(Submitted { outcome, ticket }))
-    }
-
-    /// Returns a receiver that is notified when the append is durable, or closed if there is no early confirmation.
-    pub(crate) fn want_durable(&self, ticket: Ticket) -> oneshot::Receiver<()> {
-        let (user, durable) = oneshot::channel();
-        self.input(|state| match state.core.want_durable(ticket).map(|waiter| &mut waiter.durable) {
-            Some(Some(waiting)) => waiting.push(user),
-            // Another of the merged appends has asked before.
-            Some(None) => _ = user.send(()),
-            None => {}
-        });
-        durable
+        is_taken.then_some(Ok(outcome))
     }
 
     /// Allocates a decision token at this shard, opening a session if necessary. Returns `None` if the client is

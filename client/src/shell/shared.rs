@@ -33,13 +33,11 @@ pub(super) struct AppendWaiter {
     pub merged_in: Option<SessionKey>,
     shard: ShardId,
     color: Color,
-    /// Notifies the callers that wait for durability, and `None` once they are. Dropped if the outcome arrives first.
-    pub durable: Option<Vec<oneshot::Sender<()>>>,
 }
 
 impl AppendWaiter {
     pub(super) fn new(user: oneshot::Sender<AppendResult>, shard: ShardId, color: Color) -> Self {
-        Self { user, merged: Vec::new(), merged_in: None, shard, color, durable: Some(Vec::new()) }
+        Self { user, merged: Vec::new(), merged_in: None, shard, color }
     }
 }
 
@@ -288,7 +286,6 @@ impl Shared {
             self.has_moves.store(true, Ordering::Release);
         }
         let is_handing_over = state.core.moves().is_any_leaving();
-        state.core.take_durable(|waiter| waiter.durable.take().into_iter().flatten().for_each(|it| _ = it.send(())));
         state.core.take_outcomes_internal(&mut outcomes);
         // Under the lock: the next deliveries, from another task, must not overtake these.
         outcomes.deliveries.into_iter().for_each(|(inbox, delivery)| inbox.put(delivery));

@@ -9,7 +9,7 @@ mod cluster;
 mod command;
 mod disk;
 #[cfg(feature = "quic")]
-mod durable_before_numbered;
+mod durable;
 mod examples;
 #[cfg(feature = "quic")]
 mod failover;

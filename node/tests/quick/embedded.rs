@@ -7,7 +7,6 @@ use bytes::Bytes;
 use flexlog_node::embedded::{Embedded, Options};
 use flexlog_protocol::api::{
     Answer, AppendRequest, ColorInfo, Failure, Hello, Placement, Request, RetentionChange, Role, StagedQuery,
-    StagedReport,
 };
 use flexlog_protocol::net::{ClientConnection, Connect};
 use flexlog_protocol::transfer::{Ask, Command, Finish};
@@ -144,7 +143,7 @@ async fn an_invalid_command_from_within_the_process_does_not_reach_the_leader() 
 }
 
 #[tokio::test]
-async fn members_of_one_process_report_a_staged_append_together_and_before_its_number() {
+async fn a_released_client_that_asks_for_a_staged_report_gets_only_the_number() {
     let folder = on_tmpfs();
     let cluster = Embedded::start(Options::new(folder.path())).unwrap();
     let mut talk = Talk::to(&cluster).await;
@@ -154,11 +153,9 @@ async fn members_of_one_process_report_a_staged_append_together_and_before_its_n
     let (session, members) = (talk.session(shard, 1).await, view.members[..2].to_vec());
     talk.say(StagedQuery { shard, session, seqs: vec![1] }.to_request(info.color)).await;
     let append = Append::new(Token { shard, session, seq: 1 }, info.color, None, vec![Record::new("a").unwrap()]);
-    let request =
-        AppendRequest { shard, session, low: 1, members: members.clone(), appends: vec![append.unwrap().into()] };
+    let request = AppendRequest { shard, session, low: 1, members, appends: vec![append.unwrap().into()] };
     let first = talk.ask(Request::Append(Arc::new(request))).await;
-    assert_eq!(StagedReport::of(&first), Some(StagedReport { shard, session, seqs: vec![1], members, view }));
-    assert!(matches!(talk.hear().await, Answer::Appended(_)));
+    assert!(matches!(first, Answer::Appended(_)), "{first:?}");
     cluster.stop();
 }
 

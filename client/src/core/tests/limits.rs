@@ -15,7 +15,9 @@ impl Bench {
     fn offer(&mut self, color: u64, name: &str) -> bool {
         let job = Job { color: Color(color), records: vec![record("r")], condition: None, deadline: NEVER, waiter: 0 };
         let key = self.core.session_with_room(SHARD, job.color, name, 1, &FxHashMap::default());
-        key.and_then(|key| self.core.submit_in(key, job, None, 0, None)).is_some()
+        let Some(key) = key else { return false };
+        self.core.submit_in(key, job, None, 0, None);
+        true
     }
 
     /// Fills a window with appends that the limit of `subject` delays.

@@ -6,7 +6,7 @@
 use flexlog_protocol::api::AppendRefusal;
 use flexlog_protocol::{Color, ReplicaId};
 
-use super::{Queued, Window};
+use super::{AppendState, Queued, Window};
 use crate::core::AppendFailure;
 use crate::core::ledger::Ledger;
 
@@ -32,7 +32,7 @@ impl<A> Window<A> {
         self.fail_where(ledger, |_, open| {
             let was_held = open.append.color() == color && std::mem::take(&mut open.is_held);
             (was_held && open.is_refused_by(members)).then(|| match why {
-                _ if !open.sent_earlier => why.clone(),
+                _ if !open.is_resent() => why.clone(),
                 AppendFailure::Refused(_) => AppendFailure::RefusedLater(AppendRefusal::NoSuchColor),
                 _ => AppendFailure::Deadline,
             })
@@ -49,13 +49,18 @@ impl<A> Window<A> {
         let (reach, mut released) = (self.reach(), Vec::new());
         for (slot, seq) in (self.base..self.next_seq()).enumerate() {
             let Some(open) = self.slots[slot].as_ref().filter(|open| is_moved(open.append.color())) else { continue };
+            let is_nowhere = match open.state {
+                AppendState::FirstAttempt => seq >= reach || open.is_refused_by(members),
+                // One that is not stored may have been overtaken, which the end of its session checks.
+                AppendState::Resent | AppendState::NotStored => false,
+            };
             // A member that has dropped a color still returns the numbers of an append that has them.
-            if !open.is_held && (open.sent_earlier || seq < reach && !open.is_refused_by(members)) {
+            if !open.is_held && !is_nowhere {
                 continue;
             }
             match open.stopped.clone() {
-                None if open.waiter.is_some() => released.extend(self.release(slot)),
-                stopped => self.finish(slot, Err(stopped.unwrap_or(AppendFailure::NotSent)), ledger),
+                None => released.extend(self.release(slot)),
+                Some(why) => self.finish(slot, Err(why), ledger),
             }
         }
         self.raise_low_mark();
