@@ -337,7 +337,14 @@ impl Puller {
         }
         let Some((_, round)) = self.retry.filter(|(at, _)| *at <= io.now) else { return };
         self.retry = Some((io.now.after(RETRY_MICROS), round + 1));
-        self.pull_each(self.all_missing(state).take(limit!(MAX_RETRIED)).collect(), round, state, io);
+        // Only the donor pins the appends of committed entries, so it gets every other round.
+        let is_replaying = self.blocked.front().is_some_and(|entry| entry.lsn <= self.commit);
+        let nth = match self.peers(state, io.id).iter().position(|id| self.last_donor == Some(*id)) {
+            Some(donor) if is_replaying && round % 2 == 1 => donor,
+            Some(_) if is_replaying => round / 2,
+            _ => round,
+        };
+        self.pull_each(self.all_missing(state).take(limit!(MAX_RETRIED)).collect(), nth, state, io);
         self.blocked.front().into_iter().for_each(|entry| self.read_unconfirmed(entry, state, io));
         self.unblock(state, io);
     }
