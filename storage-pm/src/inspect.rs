@@ -142,6 +142,16 @@ pub fn identity_of(folder: &Path) -> Result<Option<(Owner, StoreId)>, InspectErr
     }
 }
 
+/// Whether the store in `folder` has a folder of SSD files, and `ssd` is not that.
+#[doc(hidden)]
+#[must_use]
+pub fn lacks_ssd_folder(folder: &Path, ssd: Option<&Path>) -> bool {
+    let Ok(area) = Area::open(folder) else { return false };
+    let Ok(superblock::Found::Superblock(found)) = find_superblock(&area) else { return false };
+    let manifest = ssd.map_or(Ok(None), |ssd| Manifest::load(&DirFolder::new(ssd), found.store));
+    found.tiered && matches!(manifest, Ok(None) | Err(crate::ssd::Refusal::OtherStore { .. }))
+}
+
 /// Reads all of a replica's folder and reports its faults; see [`Report::faults`]. No process can start to use the
 /// folder meanwhile.
 ///

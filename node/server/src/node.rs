@@ -150,9 +150,11 @@ pub fn run_until_exit<'a>(
         let bound = listener.local_addr().unwrap_or_else(|| SocketAddr::from(([127, 0, 0, 1], 0)));
         let address = options.advertised(bound);
         if options.convert {
+            options.check_stores(&options.storage.directory)?;
             convert::convert(&options, &address).await?;
         }
         let folder = Rc::new(Folder::open(&options, &address)?);
+        options.check_stores(folder.path())?;
         recovery::install(&folder)?;
         loop {
             let name = folder.identity().name;

@@ -1,7 +1,10 @@
 //! Opens the stores of a process's replicas, in the two steps that protect their identity (see
 //! [`flexlog_tree_config::identity`]), and recovers them in parallel.
 
+pub(crate) mod preflight;
+
 use std::collections::BTreeMap;
+use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::thread;
@@ -20,6 +23,7 @@ use flexlog_storage_pm::{Closed, Intended, Mark, OpenError, Owner, ReplicaStore}
 use flexlog_tree_config::metadata::MAX_PAGE;
 use flexlog_tree_config::operations::{self, OperationError};
 use flexlog_tree_config::{IdentityRefusal, Kind, Metadata, Value};
+use rustix::io::Errno;
 use tokio::sync::Notify;
 use uuid::Uuid;
 
@@ -81,6 +85,7 @@ pub(crate) fn replica_folder(parent: &Path, replica: ReplicaId) -> PathBuf {
 pub(crate) fn is_damage(error: &StartError) -> bool {
     use OpenError::{Corrupt, Io, NotAStore, Short, Ssd, Store};
     match error {
+        _ if is_environmental(error) => false,
         // The store is intact, but needs a newer program or another option.
         StartError::Store(Ssd(SsdError::Refused(Refusal::Version { .. } | Refusal::NoArchive { .. }))) => false,
         StartError::Store(error) => {
@@ -91,19 +96,45 @@ pub(crate) fn is_damage(error: &StartError) -> bool {
     }
 }
 
-/// Whether a store did not open for lack of space or of file descriptors, which says nothing about its contents.
-pub(crate) fn is_shortage(error: &StartError) -> bool {
+/// The operating system's error behind a failure to open a store.
+fn io_cause(error: &StartError) -> Option<&io::Error> {
     use OpenError::{Io, Ssd, Store};
     match error {
-        StartError::Store(Ssd(SsdError::Full { .. }) | Store(StoreError::Full { .. })) => true,
         StartError::Store(
             Io { source, .. }
             | Store(StoreError::Failed { source, .. })
+            | Ssd(SsdError::Full { source, .. } | SsdError::Failed { source, .. } | SsdError::Io { source, .. })
             | Ssd(SsdError::Refused(Refusal::Io { source, .. })),
         )
-        | StartError::Ages(AgesError::Io { source, .. }) => is_full(source) || lacks_descriptor(source),
-        _ => false,
+        | StartError::Ages(AgesError::Io { source, .. }) => Some(source),
+        _ => None,
     }
+}
+
+/// Whether a store did not open because of the process's permissions, limits, options or program. A new replica would
+/// fare no better.
+pub(crate) fn is_environmental(error: &StartError) -> bool {
+    use io::ErrorKind::{
+        InvalidInput, OutOfMemory, PermissionDenied, ReadOnlyFilesystem, ResourceBusy, Unsupported, WouldBlock,
+    };
+    let Some(cause) = io_cause(error) else {
+        return matches!(
+            error,
+            StartError::Ages(AgesError::Version { .. })
+                | StartError::Store(OpenError::Ssd(SsdError::Unavailable { .. }))
+        );
+    };
+    let kinds =
+        [InvalidInput, OutOfMemory, PermissionDenied, ReadOnlyFilesystem, ResourceBusy, Unsupported, WouldBlock];
+    // The file system has no mappings, or no locks.
+    let lacks_feature = matches!(Errno::from_io_error(cause), Some(Errno::NODEV | Errno::NOLCK));
+    kinds.contains(&cause.kind()) || lacks_feature || lacks_descriptor(cause)
+}
+
+/// Whether a store did not open for lack of space, which says nothing about its contents.
+pub(crate) fn lacks_space(error: &StartError) -> bool {
+    matches!(error, StartError::Store(OpenError::Store(StoreError::Full { .. })))
+        || io_cause(error).is_some_and(is_full)
 }
 
 /// The lowest id of a regular user. systemd does not remove the files of system users, whose ids are lower.
@@ -141,6 +172,9 @@ pub(crate) async fn open(
              keep records",
             folder.display()
         );
+    }
+    for (_, (replica, folder)) in each() {
+        preflight::check(options, *replica, folder)?;
     }
     // A process without replicas needs no credentials.
     let archives = if each().next().is_some() { Archives::of(options)? } else { None };
@@ -218,6 +252,7 @@ pub(crate) async fn open(
         if options.chosen_high_mark().is_none() && is_on_disk(path) {
             store.move_above(DISK_HIGH_MARK_BYTES);
         }
+        preflight::note_options(options, path);
         store.keep_spare_space();
         store.archiver().map_or(Ok(()), |archiver| archive::start(replica, archiver))?;
         let core = core.opened(opened).with_tag_memory(context.tag_budget());

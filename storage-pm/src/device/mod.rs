@@ -104,6 +104,23 @@ pub fn device_for(folder: &Path) -> io::Result<DeviceKind> {
     })
 }
 
+/// The reason why the chosen device cannot hold an area in the existing `folder`, if that shows without opening one.
+#[doc(hidden)]
+#[must_use]
+pub fn unsuitable(folder: &Path, chosen: Option<DeviceKind>) -> Option<String> {
+    let suited = device_for(folder).ok()?;
+    let why = match chosen.unwrap_or(suited) {
+        DeviceKind::Mmap if suited == DeviceKind::File && !dax::is_dax_folder(folder) => {
+            "mmap needs tmpfs or persistent memory, and this folder is on a disk"
+        }
+        DeviceKind::Mmap => return Flush::from_env().err().map(|error| error.to_string()),
+        DeviceKind::File if dax::Devdax::at(&folder.join(AREA)).is_some() => "file cannot use a devdax device",
+        DeviceKind::Pmem2 if !cfg!(feature = "pmem2") => "pmem2 needs a build with `--features pmem2`",
+        DeviceKind::File | DeviceKind::Pmem2 => return None,
+    };
+    Some(format!("wrong option: --device {why}. Remove --device, or `device` in a topology file"))
+}
+
 /// Whether `folder` is on tmpfs or ramfs.
 #[doc(hidden)]
 #[must_use]

@@ -28,7 +28,7 @@ use crate::options::Options;
 use crate::rollback::{Rollback, is_missing};
 use crate::server::{Candidacy, Dialer, Directory, Mode, Opened, Peers, Server, bounds_of};
 use crate::start;
-use crate::stores::{Stores, is_damage, is_shortage, replica_folder};
+use crate::stores::{Stores, is_damage, is_environmental, lacks_space, replica_folder};
 use crate::threads::ThreadContext;
 
 /// Interval between checks for a store that has failed, and between syncs of its commit.
@@ -70,7 +70,7 @@ impl StoreFault {
             ))
             | StartError::Store(OpenError::OtherCluster { .. } | OpenError::OtherReplica { .. })
             | StartError::Replicas(_) => Self::Lost,
-            error if is_shortage(error) => Self::None,
+            error if is_environmental(error) || lacks_space(error) => Self::None,
             StartError::Store(OpenError::Io { .. }) | StartError::Ages(_) => Self::Unusable,
             error if is_damage(error) => Self::Lost,
             _ => Self::None,
@@ -239,5 +239,31 @@ impl HostedServer {
             has_stale_file: false,
             standbys: Vec::new(),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use flexlog_storage_pm::ssd::{Refusal, SsdError};
+    use rustix::io::Errno;
+
+    use super::*;
+
+    fn faults(errno: Errno) -> [StoreFault; 3] {
+        let errors = [
+            OpenError::Io { what: String::new(), source: errno.into() },
+            OpenError::Ssd(Refusal::Io { file: String::new(), source: errno.into() }.into()),
+            OpenError::Ssd(SsdError::Failed { what: String::new(), source: errno.into() }),
+        ];
+        errors.map(|error| StoreFault::of(&error.into()))
+    }
+
+    #[test]
+    fn errors_of_the_environment_lose_no_replica() {
+        let limits = [Errno::NOMEM, Errno::AGAIN, Errno::MFILE, Errno::NOSPC, Errno::FBIG];
+        for errno in limits.into_iter().chain([Errno::ACCESS, Errno::PERM, Errno::ROFS, Errno::NOSYS, Errno::NOLCK]) {
+            assert_eq!(faults(errno), [StoreFault::None; 3], "{errno}");
+        }
+        assert!(!faults(Errno::IO).contains(&StoreFault::None));
     }
 }

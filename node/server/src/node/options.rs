@@ -1,7 +1,7 @@
 //! The settings of a node, and the checks that need nothing but them.
 
 use std::net::SocketAddr;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use flexlog_tree_config::access::AccessMode;
@@ -11,6 +11,7 @@ use flexlog_tree_config::topology::is_segment;
 use crate::access::exposure::{HttpEndpoint, is_loopback};
 use crate::archive::Archives;
 use crate::error::StartError;
+use crate::stores::{preflight, replica_folder};
 use crate::transport::Transport;
 
 /// The settings of a node.
@@ -93,6 +94,22 @@ impl Options {
         }
         super::devdax::check(&self.devdax, self.storage.segment_bytes)?;
         Archives::of(&self.storage).map(drop)
+    }
+
+    /// Checks that the options suit the stores in the node's folder, or those that it will get.
+    pub(super) fn check_stores(&self, folder: &Path) -> Result<(), StartError> {
+        let replicas = super::folder::replicas_in(folder);
+        if replicas.is_empty() && self.devdax.is_empty() {
+            preflight::check_device(&self.storage, folder)?;
+        }
+        for replica in replicas {
+            let path = replica_folder(folder, replica);
+            // Its area may not be linked to a device yet.
+            if self.devdax.is_empty() || path.join("area").exists() {
+                preflight::check(&self.storage, replica, &path)?;
+            }
+        }
+        Ok(())
     }
 
     fn check_exposure(&self) -> Result<(), StartError> {
