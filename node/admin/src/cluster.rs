@@ -26,7 +26,7 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 #[derive(Clone, Debug)]
 pub struct Cluster {
     client: Client,
-    builder: ClientBuilder,
+    pub(crate) builder: ClientBuilder,
     pub(crate) restore_epoch: RestoreEpoch,
 }
 
@@ -78,7 +78,10 @@ impl Cluster {
     /// Those of the operation; [`Error::Outdated`].
     #[doc(hidden)]
     pub async fn control<T: DeserializeOwned>(&self, operation: &Control) -> Result<T, Error> {
-        self.send(operation).await
+        match (self.send(operation).await, operation.fallback()) {
+            (Err(Error::Failed(Failure::Unsupported(_))), Some(older)) => self.send(&older).await,
+            (reply, _) => reply,
+        }
     }
 
     pub(crate) async fn send<T: DeserializeOwned>(&self, operation: &(impl Serialize + Sync)) -> Result<T, Error> {

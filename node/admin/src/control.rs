@@ -16,6 +16,7 @@ use flexlog_protocol::topic::{Definition, TopicRecord};
 use flexlog_protocol::{Color, Epoch, Position, ReplicaId, ShardId};
 use flexlog_tree_config::nodes::Settings;
 use flexlog_tree_config::operations::Reservation;
+use flexlog_tree_config::placement::Basis;
 use serde::{Deserialize, Serialize};
 
 pub use self::decode::decode;
@@ -61,6 +62,14 @@ pub enum Control {
         is_drained: bool,
     },
     TakeOver,
+    /// Like `Drain`. If the basis is outdated, it does nothing and replies with a reason.
+    DrainFrom {
+        basis: Basis,
+        replica: ReplicaId,
+        is_drained: bool,
+    },
+    /// Likewise for `TakeOver`.
+    TakeOverFrom(Basis),
 
     // Shards: see `ShardOperation`.
     GiveUp(ShardId),
@@ -199,6 +208,8 @@ impl Control {
             | Self::Await(_)
             | Self::Drain { .. }
             | Self::TakeOver
+            | Self::DrainFrom { .. }
+            | Self::TakeOverFrom(_)
             | Self::GiveUp(_)
             | Self::GivenUp
             | Self::Drained
@@ -220,6 +231,16 @@ impl Control {
             | Self::CreateTopic { .. }
             | Self::ChangeTopic { .. }
             | Self::DeleteTopic(_) => (Right::Admin, "manage"),
+        }
+    }
+
+    /// The operation to send instead to a server that does not support this one.
+    #[must_use]
+    pub fn fallback(&self) -> Option<Self> {
+        match *self {
+            Self::DrainFrom { replica, is_drained, .. } => Some(Self::Drain { replica, is_drained }),
+            Self::TakeOverFrom(_) => Some(Self::TakeOver),
+            _ => None,
         }
     }
 

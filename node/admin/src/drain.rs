@@ -6,10 +6,12 @@ use std::time::{Duration, Instant};
 
 use flexlog_client::status::{PositionInfo, ShardPlace, TreeInfo};
 use flexlog_protocol::{Color, ReplicaId};
+use flexlog_tree_config::placement::Basis;
 use flexlog_tree_config::topology::Topology;
 use futures::future::join_all;
 use tokio::time::{sleep, timeout};
 
+use crate::control::Control;
 use crate::operation::{Operation, ShardOperation, Survey};
 use crate::{Cluster, Error};
 
@@ -61,13 +63,22 @@ fn shard_of(tree: &TreeInfo, replica: ReplicaId) -> Result<&ShardPlace, Error> {
 /// # Errors
 /// Those of the requests.
 pub async fn set_drained(cluster: &Cluster, replica: ReplicaId, is_drained: bool) -> Result<(), Error> {
-    let tree = tree(cluster).await?;
-    let leaf = shard_of(&tree, replica)?.leaf;
-    let holder = tree.positions.iter().find(|position| position.position == leaf).map(|position| &position.holder);
-    let holder = holder.filter(|holder| !holder.is_empty()).ok_or_else(|| {
-        Error::Impossible(format!("replica {replica} has no leader in a process of its own, so it cannot be drained"))
-    })?;
-    cluster.at(holder).await?.operate(&Operation::Drain { replica, is_drained }).await
+    let is_accepted = async || {
+        let tree = tree(cluster).await?;
+        let place = shard_of(&tree, replica)?;
+        let Some(leaf) = tree.positions.iter().find(|it| it.position == place.leaf && !it.holder.is_empty()) else {
+            let why = format!("replica {replica} has no leader in a process of its own, so it cannot be drained");
+            return Err(Error::Impossible(why));
+        };
+        let basis = Basis { position: place.leaf, epoch: leaf.epoch, view: Some((place.shard, place.view.number)) };
+        let leader = cluster.at(&leaf.holder).await?;
+        let outdated: Option<String> = leader.control(&Control::DrainFrom { basis, replica, is_drained }).await?;
+        Ok(outdated.is_none())
+    };
+    if comes_true(is_accepted).await? {
+        return Ok(());
+    }
+    Err(Error::Late(format!("the leader or the view of replica {replica} keeps changing: see `flexlog status`")))
 }
 
 /// The names of the drained replicas. A holder that is unreachable or of an earlier release reports none.
@@ -181,10 +192,11 @@ pub async fn hand_over(cluster: &Cluster, name: &str, to: &[String]) -> Result<S
     for address in to {
         let Ok(standby) = cluster.at(address).await else { continue };
         let position = async || Ok::<_, Error>(standby.client().status().await?.position.unwrap_or_default());
-        if !position().await.is_ok_and(|position| position.standby && position.name == name) {
-            continue;
-        }
-        if let Err(error) = standby.operate::<()>(&Operation::TakeOver).await {
+        let Ok(status) = standby.client().status().await else { continue };
+        let stands_by = status.position.is_some_and(|position| position.standby && position.name == name);
+        let Some(held) = status.tree.positions.iter().find(|it| stands_by && it.name == name) else { continue };
+        let basis = Basis { position: held.position, epoch: held.epoch, view: None };
+        if let Err(error) = standby.control::<Option<String>>(&Control::TakeOverFrom(basis)).await {
             refusal = error;
         } else if comes_true(async || Ok(position().await?.serving)).await? {
             return Ok(address.clone());

@@ -10,6 +10,7 @@ use futures::future::join_all;
 use futures::stream::FuturesUnordered;
 use tokio::time::sleep;
 
+use crate::node::has_nodes;
 use crate::operation::ShardOperation;
 use crate::{Cluster, Error, drain};
 
@@ -113,10 +114,16 @@ pub async fn check(cluster: &Cluster, shard: ShardId) -> Result<Vec<String>, Err
 /// # Errors
 /// [`Error::Failed`] if the node can reach one of the replicas, or there is no other shard; those of the operation.
 pub async fn give_up(cluster: &Cluster, shard: ShardId) -> Result<(), Error> {
+    let times = async || given_up(cluster).await.map(|all| all.iter().filter(|other| **other == shard).count());
+    let before = times().await?;
     let begun = Instant::now();
     loop {
         match cluster.send(&ShardOperation::GiveUp(shard)).await {
             Err(error) if error.is_transient() && begun.elapsed() < RETRY_FOR => sleep(INTERVAL).await,
+            // A request that was resent after it had succeeded finds the shard's new replicas.
+            Err(Error::Failed(_)) if times().await? > before && has_nodes(&drain::tree(cluster).await?) => {
+                return Ok(());
+            }
             outcome => return outcome,
         }
     }

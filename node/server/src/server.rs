@@ -22,6 +22,7 @@ mod decisions;
 mod deletion;
 mod dialer;
 mod driver;
+mod fence;
 mod finalizer;
 mod finder;
 mod follow;

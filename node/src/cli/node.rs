@@ -152,7 +152,13 @@ async fn begin_removal(
     let other = if addresses.is_empty() { None } else { cluster.at(&addresses.join(",")).await.ok() };
     let cluster = other.unwrap_or(cluster);
     for node in leaving {
-        cluster.operate_node::<()>(&NodeOperation::Remove(node.name.clone())).await?;
+        if let Err(error) = cluster.operate_node::<()>(&NodeOperation::Remove(node.name.clone())).await {
+            // The request is refused if it was resent after the removal had finished.
+            let is_gone = matches!(cluster.nodes().await, Ok(Some(now)) if !now.stale && now.find(&node.name).is_err());
+            if !is_gone {
+                return Err(error.into());
+            }
+        }
     }
     Ok(cluster)
 }

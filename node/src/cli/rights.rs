@@ -12,7 +12,7 @@ use flexlog_server::access::command::{CallerInfo, Command, Prepared};
 use flexlog_server::access::exposure::HttpEndpoint;
 use flexlog_server::access::secret;
 use flexlog_server::embedded::Security;
-use flexlog_tree_config::access::{ADMIN, ANYONE, AccessMode, Change, Policy};
+use flexlog_tree_config::access::{ADMIN, ANYONE, AccessMode, Change, ChangeError, Policy};
 use serde::de::DeserializeOwned;
 use serde_json::json;
 
@@ -136,7 +136,7 @@ pub(crate) async fn run(command: RightsCommand) -> Result<(), Stop> {
 async fn enable(common: &Common, delivery: &Delivery, keep_open: bool, force: bool) -> Result<(), Stop> {
     let client = common.connect().await?;
     if ask::<CallerInfo>(&client, &Command::Show).await?.is_on {
-        return Err(flexlog_tree_config::access::ChangeError::On.into());
+        return Err(ChangeError::On.into());
     }
     let processes = Processes::of(&client).await?;
     let own: Prepared = ask(&client, &Command::Prepare).await?;
@@ -228,12 +228,27 @@ pub(super) async fn change(common: &Common, change: Change) -> Result<u64, Stop>
     let client = common.connect().await?;
     // List them first, since the change may revoke this command's own rights.
     let processes = Processes::of(&client).await;
-    let version = ask(&client, &Command::Change(change)).await?;
+    let was_missing = version_if_missing(&client, &change).await.is_some();
+    let version = match ask(&client, &Command::Change(change.clone())).await {
+        // A removal is refused if it was resent after it had succeeded.
+        Err(refusal) if !was_missing => version_if_missing(&client, &change).await.ok_or(refusal)?,
+        outcome => outcome?,
+    };
     match processes {
         Ok(processes) => processes.confirm(common, version).await?,
         Err(_) => note("cannot confirm that the other processes have applied this change: see `flexlog status`"),
     }
     Ok(version)
+}
+
+/// The policy's version, if the change removes something that the policy does not have.
+async fn version_if_missing(client: &Client, change: &Change) -> Option<u64> {
+    use Change::{RemoveLimit, Revoke, RevokeToken, RevokeTokensOf};
+    if !matches!(change, RevokeToken(_) | RevokeTokensOf(_) | Revoke { .. } | RemoveLimit(_)) {
+        return None;
+    }
+    let policy: Policy = ask(client, &Command::Policy).await.ok()?;
+    matches!(policy.changed(change, 0), Err(ChangeError::Missing { .. })).then_some(policy.version)
 }
 
 /// The processes of a cluster.

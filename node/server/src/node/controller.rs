@@ -108,7 +108,7 @@ impl<'a> Controller<'a> {
         let mut has_acted = false;
         for action in self.planner.plan(now, &tree, &cluster, &seen) {
             has_acted |= match action {
-                Action::Drain { .. } | Action::MoveLeader { .. } => self.request(action),
+                Action::Drain { .. } | Action::MoveLeader { .. } => self.requests.send(action, &tree, record),
                 _ => self.apply(&action).await,
             };
         }
@@ -129,10 +129,6 @@ impl<'a> Controller<'a> {
     fn voting(&self) -> Vec<String> {
         let status = self.node.host().status();
         if status.role == Role::Single { vec![self.node.name.clone()] } else { status.voting }
-    }
-
-    fn request(&mut self, action: Action) -> bool {
-        self.requests.send(action, |node, action, outcome| record(node, action, outcome.map(|()| true)))
     }
 
     async fn apply(&self, action: &Action) -> bool {

@@ -11,11 +11,11 @@ use flexlog_admin::recovery::RecoveryOperation;
 use flexlog_protocol::ReplicaId;
 use flexlog_protocol::api::Failure;
 use flexlog_replica::history::Term;
-use flexlog_tree_config::ClusterRecord;
 use flexlog_tree_config::nodes::{self, Node, NodeState, Settings};
 use flexlog_tree_config::operations::{self, Tree};
 use flexlog_tree_config::raft::{Role, VoterStatus};
 use flexlog_tree_config::record::Voter;
+use flexlog_tree_config::{ClusterRecord, Metadata};
 use futures::future::join_all;
 use tokio::time::{sleep, timeout};
 
@@ -47,20 +47,20 @@ impl NodeControl for LocalNode {
         list(self).await
     }
 
-    async fn set_leaving(&self, name: &str, is_leaving: bool) -> Result<(), Failure> {
-        nodes::set_leaving(&*self.metadata, name, is_leaving).await.map_err(failure)?;
+    async fn set_leaving(&self, store: &dyn Metadata, name: &str, is_leaving: bool) -> Result<(), Failure> {
+        nodes::set_leaving(store, name, is_leaving).await.map_err(failure)?;
         logging::info!(node = name, "the removal of a node was {}", if is_leaving { "requested" } else { "cancelled" });
         Ok(())
     }
 
-    async fn configure(&self, change: SettingsChange) -> Result<Settings, Failure> {
-        let before = nodes::settings(&operations::tree(&*self.metadata).await.map_err(failure)?);
+    async fn configure(&self, store: &dyn Metadata, change: SettingsChange) -> Result<Settings, Failure> {
+        let before = nodes::settings(&operations::tree(store).await.map_err(failure)?);
         let mut settings = before;
         settings.replicas = change.replicas.unwrap_or(before.replicas);
         settings.shards = change.shards.or(before.shards);
         settings.replace_after_secs = change.replace_after_secs.unwrap_or(before.replace_after_secs);
         if settings != before {
-            nodes::set_settings(&*self.metadata, settings).await.map_err(failure)?;
+            nodes::set_settings(store, settings).await.map_err(failure)?;
             logging::info!(?settings, "the cluster's settings were changed");
         }
         Ok(settings)

@@ -7,10 +7,11 @@ use std::rc::Rc;
 
 use flexlog_admin::control::Control;
 use flexlog_client::{ClientConnection, Connect, ConnectError, Dialer as _};
-use flexlog_protocol::api::{Answer, Hello};
+use flexlog_protocol::api::{Answer, Failure, Hello};
 use flexlog_protocol::transfer;
 use flexlog_tree_config::nodes::NodeState;
-use flexlog_tree_config::placement::Action;
+use flexlog_tree_config::operations::Tree;
+use flexlog_tree_config::placement::{Action, Basis};
 use serde::de::DeserializeOwned;
 use tokio::task::{JoinHandle, spawn_local};
 use tokio::time::timeout;
@@ -87,6 +88,7 @@ impl Channel {
         };
         let mut batch = vec![transfer::Operation(operation.encode()).to_request(1)];
         connection.sender.send(&mut batch).await.map_err(|error| error.to_string())?;
+        let mut fallback = operation.fallback();
         let mut answers = Vec::new();
         while connection.receiver.recv(&mut answers).await.map_err(|error| error.to_string())? {
             for answer in answers.drain(..) {
@@ -95,7 +97,13 @@ impl Channel {
                         self.connection = Some(connection);
                         return Ok(reply);
                     }
-                    Answer::Failed { why, .. } => return Err(why.to_string()),
+                    Answer::Failed { why, .. } => {
+                        let (Failure::Unsupported(_), Some(older)) = (&why, fallback.take()) else {
+                            return Err(why.to_string());
+                        };
+                        let mut batch = vec![transfer::Operation(older.encode()).to_request(1)];
+                        connection.sender.send(&mut batch).await.map_err(|error| error.to_string())?;
+                    }
                     Answer::Closing { reason } => return Err(reason),
                     _ => {}
                 }
@@ -117,20 +125,31 @@ impl Requests {
         Self { node: Rc::clone(node), in_flight: Vec::new() }
     }
 
-    /// Starts the request, and calls `done` with its outcome. Returns `false` if the same request is in flight, or the
-    /// action does not need a request.
-    pub(super) fn send(&mut self, action: Action, done: fn(&LocalNode, &Action, Result<(), String>)) -> bool {
+    /// Starts the request that was planned from `tree`, and calls `done` with whether it was still current. Returns
+    /// `false` if the same request is in flight, or the action does not need a request.
+    pub(super) fn send(
+        &mut self,
+        action: Action,
+        tree: &Tree,
+        done: fn(&LocalNode, &Action, Result<bool, String>),
+    ) -> bool {
+        let Some(basis) = Basis::of(&action, tree) else { return false };
         self.in_flight.retain(|(_, task)| !task.is_finished());
         let (address, operation) = match &action {
             _ if self.in_flight.iter().any(|(other, _)| *other == action) => return false,
-            &Action::Drain { replica, ref leader, is_drained } => (leader, Control::Drain { replica, is_drained }),
-            Action::MoveLeader { to, .. } => (to, Control::TakeOver),
+            &Action::Drain { replica, ref leader, is_drained } => {
+                (leader, Control::DrainFrom { basis, replica, is_drained })
+            }
+            Action::MoveLeader { to, .. } => (to, Control::TakeOverFrom(basis)),
             _ => return false,
         };
         let mut channel = Channel::new(&self.node, address);
         let sent = action.clone();
         let node = Rc::clone(&self.node);
-        let task = spawn_local(async move { done(&node, &sent, channel.ask(&operation).await) });
+        let task = spawn_local(async move {
+            let reply = channel.ask::<Option<String>>(&operation).await;
+            done(&node, &sent, reply.map(|outdated| outdated.is_none()));
+        });
         self.in_flight.push((action, task));
         true
     }

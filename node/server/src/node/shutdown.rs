@@ -71,16 +71,17 @@ pub(super) async fn drain(node: &Rc<LocalNode>) {
         for step in steps {
             if !sent.iter().any(|(earlier, _)| is_repeat(earlier, &step)) {
                 sent.push((step.clone(), Instant::now()));
-                requests.send(step, log_step);
+                requests.send(step, &tree, log_step);
             }
         }
         sleep(CHECK_EVERY).await;
     }
 }
 
-fn log_step(_: &LocalNode, step: &Action, outcome: Result<(), String>) {
+fn log_step(_: &LocalNode, step: &Action, outcome: Result<bool, String>) {
     match outcome {
-        Ok(()) => logging::info!("drain: {step}"),
+        Ok(true) => logging::info!("drain: {step}"),
+        Ok(false) => logging::debug!("the drain skips an outdated step: {step}"),
         Err(why) => logging::info!(why, "the drain failed to {step}; retrying"),
     }
 }

@@ -25,6 +25,7 @@ use flexlog_protocol::internal::{Answer, AuxRequest, Request};
 use flexlog_protocol::net::Shown;
 use flexlog_protocol::{Color, open_files};
 use flexlog_tree_config::Metadata;
+use flexlog_tree_config::Revision;
 use flexlog_tree_config::access::{ANYONE, Policy, composed};
 use quick_cache::unsync::Cache;
 use tokio::task::{spawn_blocking, spawn_local};
@@ -86,12 +87,14 @@ pub(super) struct Origin {
     pub(super) needs_relay: bool,
     /// Whether every connection between the client and this server carries the codes of failures.
     pub(super) has_failure_codes: bool,
+    /// A revision of the metadata from before the handshake; `None` for a client in this process.
+    pub(super) opened_at: Option<Revision>,
 }
 
 impl Origin {
     pub(super) fn new(policy: &Policy, credential: Credential, peer: &str) -> Self {
         let from = peer.parse().map_or_else(|_| peer.into(), |address: SocketAddr| address.ip().to_string().into());
-        Self { credential, from, since: policy.since, needs_relay: false, has_failure_codes: true }
+        Self { credential, from, since: policy.since, needs_relay: false, has_failure_codes: true, opened_at: None }
     }
 }
 

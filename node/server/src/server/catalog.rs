@@ -95,6 +95,10 @@ impl Catalog {
         &*self.metadata
     }
 
+    pub(super) fn shared_metadata(&self) -> Arc<dyn Metadata> {
+        Arc::clone(&self.metadata)
+    }
+
     pub(super) fn label_queue(&self) -> &LabelQueue {
         &self.label_queue
     }

@@ -23,6 +23,7 @@ use tokio::time::timeout;
 
 use super::Server;
 use super::access::Origin;
+use super::fence::known_revision;
 use super::handover::Handoff;
 use super::mode::Mode;
 use super::outbox::{KEPT_MESSAGES, Outbox};
@@ -201,6 +202,7 @@ impl Server {
             return;
         }
         let policy = self.access().policy();
+        let opened_at = known_revision(&self.catalog, &self.mode).await;
         let credential = Cell::default();
         let is_absent = Cell::new(false);
         let is_exempt = Cell::new(false);
@@ -251,6 +253,7 @@ impl Server {
             ticket = Ticket::exempt();
         }
         let mut origin = Origin::new(&policy, credential.take(), accepted.peer());
+        origin.opened_at = Some(opened_at);
         origin.needs_relay = self.mode.is_gateway() && accepted.server().is_none();
         match (&*self.mode, accepted.server().filter(|name| !name.is_empty()).map(str::to_owned)) {
             (Mode::Gateway { directory, .. }, Some(name)) => {

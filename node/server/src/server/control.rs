@@ -15,12 +15,13 @@ use flexlog_replica::Replica;
 use flexlog_replica::history::Term;
 use flexlog_tree_config::features::Feature;
 use flexlog_tree_config::nodes::{NodeState, Settings};
-use flexlog_tree_config::operations;
+use flexlog_tree_config::{Metadata, operations};
 
 use super::ages;
 use super::catalog::{Catalog, color_name};
 use super::decisions::pending_page;
 use super::driver::Driver;
+use super::fence::Fence;
 use super::finalizer::Finalizer;
 use super::lost_shards::give_up;
 use super::mode::Mode;
@@ -40,8 +41,8 @@ pub(crate) trait NodeControl {
     fn introduce(&self, member: String);
     fn includes(&self, replica: ReplicaId, end: Term) -> Option<bool>;
     async fn list(&self) -> NodeList;
-    async fn set_leaving(&self, name: &str, is_leaving: bool) -> Result<(), Failure>;
-    async fn configure(&self, change: SettingsChange) -> Result<Settings, Failure>;
+    async fn set_leaving(&self, store: &dyn Metadata, name: &str, is_leaving: bool) -> Result<(), Failure>;
+    async fn configure(&self, store: &dyn Metadata, change: SettingsChange) -> Result<Settings, Failure>;
     async fn init(self: Rc<Self>, settings: Settings) -> Result<Founded, Failure>;
     async fn recover(self: Rc<Self>, step: RecoveryOperation) -> Result<Bytes, Failure>;
 }
@@ -63,10 +64,10 @@ pub(super) struct ControlHandler {
 }
 
 impl ControlHandler {
-    /// Executes an operation whose sender has the right to it.
-    pub(super) async fn execute(&self, control: Control) -> Result<Bytes, Failure> {
+    /// Executes an operation whose sender has the right to it. A change goes through `fence`, unless it names an id
+    /// that is never reused, or only raises a value.
+    pub(super) async fn execute(&self, fence: &Fence, control: Control) -> Result<Bytes, Failure> {
         let Self { transfers, topics, catalog, mode, versions, .. } = self;
-        let metadata = catalog.metadata();
         if let Control::Move { .. }
         | Control::Restore { .. }
         | Control::Balance(_)
@@ -77,47 +78,52 @@ impl ControlHandler {
         }
         match control {
             Control::Prepare => reply(versions.require(Feature::ShardCommands).await?),
-            Control::Move { name, target } => reply(transfers.begin_move(&name, &target).await?),
-            Control::Restore { name, target } => reply(transfers.begin_restore(&name, &target).await?),
-            Control::Balance(balance) => reply(self.set_balance(balance).await?),
+            Control::Move { name, target } => reply(transfers.begin_move(fence, &name, &target).await?),
+            Control::Restore { name, target } => reply(transfers.begin_restore(fence, &name, &target).await?),
+            Control::Balance(balance) => reply(self.set_balance(fence, balance).await?),
             Control::Epoch(position) => {
-                let holder = operations::position(metadata, position).await.map_err(failure)?.holder;
+                let holder = operations::position(fence, position).await.map_err(failure)?.holder;
                 reply(holder.map_or(Epoch(0), |holder| holder.epoch))
             }
             Control::Renew { position, above } => {
                 reply(renew(catalog, mode, self.holder.as_ref(), position, above).await?)
             }
             Control::Survey => reply(transfers.survey().await.map_err(failure)?),
-            Control::Claim(to) => reply(operations::claim_transfer(metadata, to).await.map_err(failure)?),
+            Control::Claim(to) => reply(operations::claim_transfer(fence, to).await.map_err(failure)?),
             Control::Finish { to, attempt } => {
-                reply(operations::finish_transfer(metadata, to, attempt).await.map_err(failure)?)
+                reply(operations::finish_transfer(catalog.metadata(), to, attempt).await.map_err(failure)?)
             }
             Control::Fail { to, attempt, why } => {
-                reply(operations::fail_transfer(metadata, to, attempt, &why).await.map_err(failure)?)
+                reply(operations::fail_transfer(catalog.metadata(), to, attempt, &why).await.map_err(failure)?)
             }
             Control::Abandon(to) => reply(transfers.abandon(to).await?),
             Control::Await(transfer) => reply(transfers.await_outcome(&transfer).await?),
-            Control::Drain { replica, is_drained } => reply(self.drain(replica, is_drained)?),
-            Control::TakeOver => {
+            Control::DrainFrom { basis, .. } | Control::TakeOverFrom(basis) if !basis.is_current(&catalog.tree()) => {
+                reply("its leader or view has changed meanwhile")
+            }
+            Control::Drain { replica, is_drained } | Control::DrainFrom { replica, is_drained, .. } => {
+                reply(self.drain(replica, is_drained)?)
+            }
+            Control::TakeOver | Control::TakeOverFrom(_) => {
                 if let Some(holder) = &self.holder {
                     holder.drive_standby(Input::TakeOver);
                 }
                 reply(())
             }
 
-            Control::GiveUp(shard) => reply(give_up(catalog, mode, versions, shard).await?),
-            Control::GivenUp => reply(operations::given_up_shards(metadata).await.map_err(failure)?),
+            Control::GiveUp(shard) => reply(give_up(fence, mode, versions, shard).await?),
+            Control::GivenUp => reply(operations::given_up_shards(fence).await.map_err(failure)?),
             Control::Drained => reply(self.roster().map(Roster::drained).unwrap_or_default()),
             Control::ProbeHolder(position, epoch) => reply(witness::probe_holder(catalog, mode, position, epoch).await),
 
             Control::Reserve(names, above) => {
-                reply(operations::reserve_names(metadata, &names, above).await.map_err(failure)?)
+                reply(operations::reserve_names(fence, &names, above).await.map_err(failure)?)
             }
             Control::Reservations => {
-                let cluster = operations::cluster(metadata).await.map_err(failure)?;
+                let cluster = operations::cluster(fence).await.map_err(failure)?;
                 reply(cluster.map(|cluster| cluster.reservations()).unwrap_or_default())
             }
-            Control::Release(names) => reply(operations::release_names(metadata, &names).await.map_err(failure)?),
+            Control::Release(names) => reply(operations::release_names(fence, &names).await.map_err(failure)?),
 
             Control::Describe => reply(self.node()?.own_state()),
             Control::Init(settings) => reply(self.node()?.init(settings).await?),
@@ -126,9 +132,9 @@ impl ControlHandler {
                 reply(())
             }
             Control::List => reply(self.node()?.list().await),
-            Control::Remove(name) => reply(self.node()?.set_leaving(&name, true).await?),
-            Control::Keep(name) => reply(self.node()?.set_leaving(&name, false).await?),
-            Control::Configure(change) => reply(self.node()?.configure(change).await?),
+            Control::Remove(name) => reply(self.node()?.set_leaving(fence, &name, true).await?),
+            Control::Keep(name) => reply(self.node()?.set_leaving(fence, &name, false).await?),
+            Control::Configure(change) => reply(self.node()?.configure(fence, change).await?),
             Control::Recovery(step) => self.node()?.recover(step).await,
             Control::Includes { replica, epoch, lsn, leader } => {
                 reply(self.node()?.includes(replica, Term { epoch, last: Lsn(lsn), leader }))
@@ -150,9 +156,9 @@ impl ControlHandler {
             Control::ListTopics { after } => reply(topics.list(after.as_deref().map(color_name).transpose()?).await?),
             Control::DescribeTopic(topic) => reply(topics.describe(&topic).await?),
             Control::CreateTopic { name, definition } => {
-                reply(topics.create(&color_name(&name)?.composed(), &definition).await?)
+                reply(topics.create(fence, &color_name(&name)?.composed(), &definition).await?)
             }
-            Control::ChangeTopic { expected, definition } => reply(topics.change(&expected, &definition).await?),
+            Control::ChangeTopic { expected, definition } => reply(topics.change(fence, &expected, &definition).await?),
             Control::DeleteTopic(color) => reply(topics.delete(color).await?),
         }
     }
@@ -170,13 +176,13 @@ impl ControlHandler {
         }
     }
 
-    async fn set_balance(&self, balance: Balance) -> Result<(), Failure> {
+    async fn set_balance(&self, fence: &Fence, balance: Balance) -> Result<(), Failure> {
         // The placement would move the leaders back.
         if balance.leaders && self.mode.is_node() {
             let why = "nodes spread their leaders by themselves: run `flexlog cluster balance colors`";
             return Err(Failure::Metadata(why.to_owned()));
         }
-        operations::set_balance(self.catalog.metadata(), balance).await.map_err(failure)?;
+        operations::set_balance(fence, balance).await.map_err(failure)?;
         self.rebalancer.wake();
         Ok(())
     }

@@ -20,6 +20,7 @@ use flexlog_tree_config::{ClusterRecord, ColorName, ColorRecord, Key, Revision};
 use tokio::time::timeout;
 
 use super::catalog::{Catalog, color_name, metadata_failure, place};
+use super::fence::Fence;
 use super::mode::Mode;
 use super::operations::renew;
 use super::placement::Probes;
@@ -74,6 +75,7 @@ impl Creator {
     /// Finds a color by name, or creates it with `labels` if `create` gives a placement.
     pub(super) async fn find_or_create(
         &self,
+        fence: &Fence,
         name: &str,
         create: Option<api::Placement>,
         labels: &Labels,
@@ -89,10 +91,9 @@ impl Creator {
         let name = color_name(name)?;
         let placement = self.place(&name, &requested).await?;
         let attempt = async |deletions| {
-            operations::try_create_color_with_labels(self.catalog.metadata(), &name, &placement, deletions, labels)
-                .await
+            operations::try_create_color_with_labels(fence, &name, &placement, deletions, labels).await
         };
-        let record = self.create(slice::from_ref(&name), &placement, metadata_failure, attempt).await?;
+        let record = self.create(fence, slice::from_ref(&name), &placement, metadata_failure, attempt).await?;
         // The color may belong to another shard.
         let _ = self.catalog.admit(&record);
         Ok(record)
@@ -107,6 +108,7 @@ impl Creator {
     /// Like [`Creator::take_names`], for colors that are empty and take appends at once.
     pub(super) async fn create<T>(
         &self,
+        fence: &Fence,
         names: &[ColorName],
         placement: &Placement,
         failure: fn(OperationError) -> Failure,
@@ -121,7 +123,7 @@ impl Creator {
             self.check_sealed(&names[0], placement).await?;
             attempt(deletions).await
         };
-        self.take_names(names, placement.owner, failure, checked).await
+        self.take_names(fence, names, placement.owner, failure, checked).await
     }
 
     /// Fails while a shard serves a deleted color of such a name: a repeated deletion takes a missing name for success.
@@ -159,6 +161,7 @@ impl Creator {
     /// attempt it moves the owner to a later epoch if a name requires that. There must be at least one name.
     pub(super) async fn take_names<T>(
         &self,
+        fence: &Fence,
         names: &[ColorName],
         owner: Position,
         failure: impl Fn(OperationError) -> Failure,
@@ -176,6 +179,10 @@ impl Creator {
                 tombstones.named(name).min_by_key(|color| cluster.age_of(*color))
             };
             let newest: Vec<Color> = names.iter().filter_map(newest_of).collect();
+            // A late request must not bring a deleted name back. Further names are a topic's partitions.
+            if let Some(deleted) = newest.first() {
+                fence.check(&Key::Color(*deleted)).await.map_err(&failure)?;
+            }
             if newest != checked && !self.mode.is_single_process() {
                 drop(guard);
                 check_deletions_are_known(&self.catalog, &self.mode, &newest).await?;

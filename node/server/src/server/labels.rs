@@ -9,6 +9,7 @@ use flexlog_tree_config::operations::{self, LabelChange, OperationError};
 
 use super::catalog::{Catalog, color_name, metadata_failure};
 use super::creation::Creator;
+use super::fence::Fence;
 use super::finder::Query;
 use super::versions::Versions;
 
@@ -25,6 +26,7 @@ pub(super) async fn answer_labels(
     catalog: &Catalog,
     creator: &Creator,
     versions: &Versions,
+    fence: &Fence,
     request: LabelRequest,
     is_visible: impl Fn(&str) -> bool,
 ) -> Result<LabelReply, Failure> {
@@ -36,7 +38,7 @@ pub(super) async fn answer_labels(
         }
         LabelRequest::Replace { color, change, expected, labels } => {
             check_change(versions, &expected, &labels).await?;
-            match catalog.label_queue().replace(metadata, LabelChange { color, change, expected, labels }).await {
+            match catalog.label_queue().replace(catalog, fence, LabelChange { color, change, expected, labels }).await {
                 Err(OperationError::Missing(_)) => Ok(LabelReply::default()),
                 Err(error) => Err(metadata_failure(error)),
                 Ok(record) => Ok(LabelReply { is_replaced: record.label_change() == Some(change), ..reply(&record) }),
@@ -44,7 +46,7 @@ pub(super) async fn answer_labels(
         }
         LabelRequest::Create { name, placement, labels } => {
             check_change(versions, &Labels::new(), &labels).await?;
-            Ok(reply(&creator.find_or_create(&name, Some(placement), &labels).await?))
+            Ok(reply(&creator.find_or_create(fence, &name, Some(placement), &labels).await?))
         }
         LabelRequest::List { after } => {
             let mut after = after.as_deref().map(color_name).transpose()?;

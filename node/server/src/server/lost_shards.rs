@@ -17,6 +17,7 @@ use tokio::time::sleep;
 use super::catalog::Catalog;
 use super::dialer::Dialer;
 use super::driver::Driver;
+use super::fence::Fence;
 use super::mode::Mode;
 use super::operations::failure;
 use super::versions::Versions;
@@ -70,13 +71,8 @@ async fn look_up_shards(driver: Rc<Driver>, catalog: Rc<Catalog>, colors: Vec<Co
 
 /// Deletes a shard's colors, and removes it or gives it empty replicas on nodes, unless this process can reach one of
 /// its replicas.
-pub(super) async fn give_up(
-    catalog: &Catalog,
-    mode: &Mode,
-    versions: &Versions,
-    shard: ShardId,
-) -> Result<(), Failure> {
-    let tree = operations::tree(catalog.metadata()).await.map_err(failure)?;
+pub(super) async fn give_up(fence: &Fence, mode: &Mode, versions: &Versions, shard: ShardId) -> Result<(), Failure> {
+    let tree = operations::tree(fence).await.map_err(failure)?;
     let reaches = async |record| match mode.dialer() {
         Some(dialer) => dialer.reaches(record).await,
         None => true,
@@ -88,8 +84,8 @@ pub(super) async fn give_up(
     versions.require(Feature::ShardCommands).await?;
     if let Mode::Gateway { dialer, .. } | Mode::Hosted { dialer, .. } = mode {
         let reachable = reachable_nodes(dialer, &tree).await;
-        nodes::reset_shard(catalog.metadata(), shard, &reachable).await.map_err(failure)?;
-    } else if !operations::give_up_shard(catalog.metadata(), shard).await.map_err(failure)? {
+        nodes::reset_shard(fence, shard, &reachable).await.map_err(failure)?;
+    } else if !operations::give_up_shard(fence, shard).await.map_err(failure)? {
         return Err(Failure::NotReady(format!("a move to shard {shard} is still being aborted: try again")));
     }
     logging::warn!(%shard, "the shard was given up, and its colors were deleted");

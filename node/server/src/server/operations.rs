@@ -15,6 +15,7 @@ use tokio::time::sleep;
 use super::catalog::{Catalog, NotServed, color_name, metadata_failure, place};
 use super::creation::Creator;
 use super::deletion::Deleter;
+use super::fence::Fence;
 use super::mode::Mode;
 use super::position::PositionHolder;
 use crate::error::is_transient;
@@ -76,7 +77,12 @@ impl Transfers {
         }
     }
 
-    pub(super) async fn begin_move(&self, name: &str, target: &Target) -> Result<Option<Transfer>, Failure> {
+    pub(super) async fn begin_move(
+        &self,
+        fence: &Fence,
+        name: &str,
+        target: &Target,
+    ) -> Result<Option<Transfer>, Failure> {
         let metadata = self.catalog.metadata();
         // Not from the mirror, where the color may still be at a target that it has left.
         let found = operations::find_color(metadata, &color_name(name)?).await.map_err(metadata_failure)?;
@@ -89,13 +95,13 @@ impl Transfers {
         let placement =
             self.creator.avoid_lost_shards(placement, |tree| resolve(tree, &record.name, target, Some(&record))).await;
         let from = Some(record.color);
-        operations::try_begin_transfer(metadata, &record.name, from, &placement, self.creator.deletions())
+        operations::try_begin_transfer(fence, &record.name, from, &placement, self.creator.deletions())
             .await
             .map_err(failure)
     }
 
     /// Starts a restore, abandoning any interrupted restore of the same name.
-    pub(super) async fn begin_restore(&self, name: &str, target: &Target) -> Result<Transfer, Failure> {
+    pub(super) async fn begin_restore(&self, fence: &Fence, name: &str, target: &Target) -> Result<Transfer, Failure> {
         let name = color_name(name)?;
         let metadata = self.catalog.metadata();
         let placement = resolve(&operations::tree(metadata).await.map_err(failure)?, &name, target, None)?;
@@ -105,9 +111,9 @@ impl Transfers {
             |tree: &Tree| resolve(tree, &name, target, None).or_else(|_| resolve(tree, &name, &anywhere, None));
         let placement = self.creator.avoid_lost_shards(placement, choose).await;
         let before = operations::cluster(metadata).await.map_err(failure)?.map(|cluster| cluster.transfers());
-        let begin =
-            async |deletions| operations::try_begin_transfer(metadata, &name, None, &placement, deletions).await;
-        let transfer = self.creator.take_names(std::slice::from_ref(&name), placement.owner, failure, begin).await?;
+        let begin = async |deletions| operations::try_begin_transfer(fence, &name, None, &placement, deletions).await;
+        let transfer =
+            self.creator.take_names(fence, std::slice::from_ref(&name), placement.owner, failure, begin).await?;
         for earlier in before.iter().flatten().filter(|earlier| earlier.name == transfer.name) {
             self.free_if_abandoned(earlier.to).await?;
         }

@@ -23,6 +23,7 @@ use super::control::ControlHandler;
 use super::creation::Creator;
 use super::deletion::Deleter;
 use super::driver::Driver;
+use super::fence::{ConnectionFences, Fence};
 use super::labels::answer_labels;
 use super::mode::Mode;
 use super::outbox::Outbox;
@@ -40,6 +41,7 @@ pub(super) struct Client {
     pub(super) conn: ConnId,
     pub(super) outbox: Outbox,
     pub(super) auth: ClientAuth,
+    pub(super) fences: ConnectionFences,
     metadata_permits: Arc<Semaphore>,
     /// Whether all its requests were pings; `None` before the first.
     only_pings: Cell<Option<bool>>,
@@ -50,6 +52,7 @@ impl Client {
         Self {
             conn,
             outbox: Outbox::default(),
+            fences: ConnectionFences::new(origin.opened_at),
             auth: ClientAuth::new(origin),
             metadata_permits: Arc::new(Semaphore::new(MAX_METADATA_REQUESTS)),
             only_pings: Cell::new(None),
@@ -248,8 +251,9 @@ impl Dispatcher {
         let requests = Rc::clone(&self.metadata_requests);
         let client = Rc::clone(client);
         spawn_local(async move {
-            let answer = rights.ask_metadata_for(&requests, &client, id, request).await;
-            client.send_with_addresses(answer.unwrap_or_else(|why| Answer::failed(id, why)));
+            let ControlHandler { catalog, mode, .. } = &requests.control;
+            let ask = async |fence: &Fence| rights.ask_metadata_for(&requests, &client, fence, id, request).await;
+            client.send_with_addresses(client.fences.answer(catalog, mode, id, ask).await);
             drop(permit);
         });
     }
@@ -394,12 +398,17 @@ impl MetadataRequests {
     }
 
     /// Answers a request from the metadata, without regard to rights.
-    pub(super) async fn ask_metadata(&self, id: RequestId, request: MetadataRequest) -> Result<Answer, Failure> {
+    pub(super) async fn ask_metadata(
+        &self,
+        fence: &Fence,
+        id: RequestId,
+        request: MetadataRequest,
+    ) -> Result<Answer, Failure> {
         Ok(match request {
             MetadataRequest::Lookup { name, create, retention } => {
-                let mut record = self.creator.find_or_create(&name, create, &Labels::new()).await?;
+                let mut record = self.creator.find_or_create(fence, &name, create, &Labels::new()).await?;
                 if !retention.is_nothing() {
-                    record = self.retention.set_retention(record.color, retention).await?;
+                    record = self.retention.set_retention(fence, record.color, retention).await?;
                     if record.unfinished().is_some() {
                         self.control.topics.finish(record.color).await?;
                     }
@@ -416,10 +425,10 @@ impl MetadataRequests {
                 Answer::Noted { id, commit: true }
             }
             MetadataRequest::Operation(control) => {
-                Answer::Aux { id, value: Some(Box::pin(self.control.execute(*control)).await?) }
+                Answer::Aux { id, value: Some(Box::pin(self.control.execute(fence, *control)).await?) }
             }
             MetadataRequest::Labels(request) => {
-                Answer::Labels { id, reply: self.answer_labels(request, |_| true).await? }
+                Answer::Labels { id, reply: self.answer_labels(fence, request, |_| true).await? }
             }
             MetadataRequest::CheckExtensions => {
                 self.versions.require(Feature::ExtendedRecords).await?;
@@ -434,12 +443,13 @@ impl MetadataRequests {
 
     pub(super) async fn answer_labels(
         &self,
+        fence: &Fence,
         request: LabelRequest,
         is_visible: impl Fn(&str) -> bool,
     ) -> Result<LabelReply, Failure> {
         let changes_policy = matches!(&request, LabelRequest::Replace { expected, labels, .. }
             if expected.get(POLICY_LABEL) != labels.get(POLICY_LABEL));
-        let reply = answer_labels(&self.catalog, &self.creator, &self.versions, request, is_visible).await?;
+        let reply = answer_labels(&self.catalog, &self.creator, &self.versions, fence, request, is_visible).await?;
         // With several servers, each learns of a change from its metadata watch.
         self.retention.on_labels(&reply.colors);
         if changes_policy && let Some((color, _)) = reply.colors.first() {

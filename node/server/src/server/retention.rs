@@ -18,6 +18,7 @@ use tokio::task::{JoinHandle, spawn_blocking, spawn_local};
 
 use super::catalog::{Catalog, metadata_failure};
 use super::driver::{Driver, ticks};
+use super::fence::Fence;
 use super::lifecycle::Lifecycle;
 use super::mode::Mode;
 use crate::engine::Engine;
@@ -234,14 +235,16 @@ impl RetentionTask {
     /// change is repeated.
     pub(super) async fn set_retention(
         self: &Rc<Self>,
+        fence: &Fence,
         color: Color,
         change: RetentionChange,
     ) -> Result<ColorRecord, Failure> {
         let task = Rc::clone(self);
+        let fence = fence.clone();
         // In its own task, because the change must be enforced even if the client disconnects meanwhile.
         let decided = spawn_local(async move {
             let _guard = task.changing.lock().await;
-            let record = operations::set_retention(task.catalog.metadata(), color, change).await?;
+            let record = operations::set_retention(&fence, color, change).await?;
             // With several servers, each learns of the change from its metadata watch.
             if task.mode.is_only_server() {
                 task.change_bounds(|enforcer, engine| enforcer.set(engine, color, record.retention));

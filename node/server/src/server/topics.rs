@@ -24,6 +24,7 @@ use self::names::Names;
 use super::catalog::Catalog;
 use super::creation::Creator;
 use super::deletion::Deleter;
+use super::fence::Fence;
 use super::finder::Query;
 use super::labels::check_change;
 use super::operations::failure;
@@ -150,7 +151,12 @@ impl Topics {
         Ok(version)
     }
 
-    pub(super) async fn create(&self, name: &ColorName, definition: &Definition) -> Result<TopicRecord, Failure> {
+    pub(super) async fn create(
+        &self,
+        fence: &Fence,
+        name: &ColorName,
+        definition: &Definition,
+    ) -> Result<TopicRecord, Failure> {
         labels::check(&definition.labels)?;
         check_change(&self.versions, &Labels::new(), &definition.labels).await?;
         let store = self.catalog.metadata();
@@ -160,9 +166,10 @@ impl Topics {
                 if let Err(why) = self.check_new(name.as_str(), 0..partitions(&definition.labels)).await {
                     return operations::find_color(store, name).await.map(|found| Some(found.ok_or(why)));
                 }
-                topics::try_create(store, name, &placement, deletions, definition).await.map(|first| first.map(Ok))
+                topics::try_create(fence, name, &placement, deletions, definition).await.map(|first| first.map(Ok))
             };
-            let first: ColorRecord = self.creator.create(slice::from_ref(name), &placement, failure, attempt).await??;
+            let first: ColorRecord =
+                self.creator.create(fence, slice::from_ref(name), &placement, failure, attempt).await??;
             self.apply(&first).await?;
             if first.unfinished() != Some(Unfinished::Deletion) {
                 return Ok(topic_of(&first));
@@ -170,7 +177,12 @@ impl Topics {
         }
     }
 
-    pub(super) async fn change(&self, expected: &TopicRecord, definition: &Definition) -> Result<bool, Failure> {
+    pub(super) async fn change(
+        &self,
+        fence: &Fence,
+        expected: &TopicRecord,
+        definition: &Definition,
+    ) -> Result<bool, Failure> {
         labels::check(&definition.labels)?;
         check_change(&self.versions, &expected.definition.labels, &definition.labels).await?;
         let store = self.catalog.metadata();
@@ -182,7 +194,7 @@ impl Topics {
                 return self.apply(&first.record).await.map(|()| current == *definition);
             }
             let checked = if new.is_empty() { None } else { Some(self.check_new(&expected.name, new.clone()).await?) };
-            if let Some(changed) = first.try_change(store, definition, checked).await.map_err(failure)? {
+            if let Some(changed) = first.try_change(fence, definition, checked).await.map_err(failure)? {
                 return self.apply(&changed).await.map(|()| true);
             }
         }

@@ -21,6 +21,7 @@ use crate::access::caller::Action;
 use crate::access::command::{CallerInfo, Command, Prepared};
 use crate::access::{secret, unix_now};
 use crate::error::is_transient;
+use crate::server::fence::Fence;
 use crate::server::requests::Client;
 
 /// How long [`Command::Await`] waits for the policy version.
@@ -47,14 +48,14 @@ impl Rights {
         id: RequestId,
         request: AccessRequest,
     ) {
-        let replied = match request {
+        let run = async |fence: &Fence| match request {
             AccessRequest::Authenticate(_) => Err(failed("a token is accepted only as a connection's first request")),
-            AccessRequest::Administer(json) => match decode("command", &json) {
-                Ok(command) => self.run_command(client, command).await,
-                Err(why) => Err(why),
-            },
+            AccessRequest::Administer(json) => {
+                let reply = self.run_command(client, fence, decode("command", &json)?).await?;
+                Ok(Answer::Aux { id, value: Some(reply) })
+            }
         };
-        let answer = replied.map_or_else(|why| Answer::failed(id, why), |value| Answer::Aux { id, value: Some(value) });
+        let answer = client.fences.answer(&self.catalog, &self.mode, id, run).await;
         client.outbox.send([answer]);
         client.auth.is_changing_policy.set(false);
         if let Some(reason) = client.auth.close_reason() {
@@ -64,7 +65,7 @@ impl Rights {
         }
     }
 
-    async fn run_command(&self, client: &Client, command: Command) -> Result<Bytes, Failure> {
+    async fn run_command(&self, client: &Client, fence: &Fence, command: Command) -> Result<Bytes, Failure> {
         let is_on = self.access.is_on();
         let caller = self.caller(client);
         if is_on && !caller.is_admin() && !matches!(command, Command::Show | Command::Await(_)) {
@@ -99,7 +100,7 @@ impl Rights {
             }
             Command::Change(change) => {
                 client.auth.is_changing_policy.set(true);
-                reply(&self.change(client.auth.requester(&caller), is_on, change).await?)
+                reply(&self.change(fence, client.auth.requester(&caller), is_on, change).await?)
             }
             // It would ask each node once for each of its servers, and repeat every entry.
             Command::Audit(_) if client.auth.needs_relay() => {
@@ -117,7 +118,13 @@ impl Rights {
     }
 
     /// Changes the policy, and returns its new version.
-    async fn change(&self, requester: Requester, was_checked: bool, change: Change) -> Result<u64, Failure> {
+    async fn change(
+        &self,
+        fence: &Fence,
+        requester: Requester,
+        was_checked: bool,
+        change: Change,
+    ) -> Result<u64, Failure> {
         if change == Change::Disable {
             if !was_checked {
                 return Ok(self.access.policy().version);
@@ -128,7 +135,7 @@ impl Rights {
             // Whatever the metadata says by now, an unchecked caller may only turn rights on.
             return Err(failed(ChangeError::Off));
         }
-        let changed = access::change(self.catalog.metadata(), &change, unix_now()).await;
+        let changed = access::change(fence, &change, unix_now()).await;
         let is_applied = matches!(changed, Ok(Ok(_)));
         // A change that is in doubt may have been applied, so it is audited too.
         if is_applied || matches!(changed, Err(OperationError::Commit(CommitError::Unknown { .. }))) {

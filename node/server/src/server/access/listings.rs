@@ -10,6 +10,7 @@ use super::Rights;
 use crate::access::audit::Outcome;
 use crate::access::caller::Action;
 use crate::access::refusal::Refusal;
+use crate::server::fence::Fence;
 use crate::server::requests::{Client, MetadataRequest, MetadataRequests};
 
 /// Keeps the shards' locations and what the metrics also show. Paths and warnings are only for admins.
@@ -30,18 +31,19 @@ impl Rights {
         &self,
         requests: &MetadataRequests,
         client: &Client,
+        fence: &Fence,
         id: RequestId,
         request: MetadataRequest,
     ) -> Result<Answer, Failure> {
         if !self.access.is_on() {
-            return requests.ask_metadata(id, request).await;
+            return requests.ask_metadata(fence, id, request).await;
         }
         let caller = self.caller(client);
         match request {
             // Clients ask to create a color even if they only read, so that right is checked only for a missing color.
             MetadataRequest::Lookup { ref name, create: Some(_), retention } => {
                 let lookup = MetadataRequest::Lookup { name: name.clone(), create: None, retention };
-                let found = requests.ask_metadata(id, lookup).await;
+                let found = requests.ask_metadata(fence, id, lookup).await;
                 if !matches!(found, Err(Failure::NoSuchColor(_))) {
                     return found;
                 }
@@ -51,12 +53,12 @@ impl Rights {
                 self.audit(client, &caller, Action::Create.name(), Some(name.into()), outcome, None);
                 match refusal {
                     Some(Refusal { kind, reason }) => Err(kind.failure(format!("{reason}. The color does not exist"))),
-                    None => requests.ask_metadata(id, request).await,
+                    None => requests.ask_metadata(fence, id, request).await,
                 }
             }
             // An empty page ends the list, so pages without a visible color are skipped.
             MetadataRequest::Colors { mut after } => loop {
-                let mut answer = requests.ask_metadata(id, MetadataRequest::Colors { after }).await?;
+                let mut answer = requests.ask_metadata(fence, id, MetadataRequest::Colors { after }).await?;
                 let Answer::Colors { colors, .. } = &mut answer else { return Ok(answer) };
                 after = colors.last().map(|last| last.name.clone());
                 colors.retain(|info| caller.may(Action::Describe, &composed(&info.name)));
@@ -78,7 +80,7 @@ impl Rights {
                     return Err(refusal.into());
                 }
                 let is_visible = |name: &str| caller.may(Action::Describe, &composed(name));
-                Ok(Answer::Labels { id, reply: requests.answer_labels(request, is_visible).await? })
+                Ok(Answer::Labels { id, reply: requests.answer_labels(fence, request, is_visible).await? })
             }
             MetadataRequest::Status if !caller.is_admin() => {
                 let mut status = requests.status().await;
@@ -90,7 +92,7 @@ impl Rights {
             | MetadataRequest::Locate(_)
             | MetadataRequest::DeleteColor(_)
             | MetadataRequest::CheckExtensions
-            | MetadataRequest::Operation(_) => requests.ask_metadata(id, request).await,
+            | MetadataRequest::Operation(_) => requests.ask_metadata(fence, id, request).await,
         }
     }
 }

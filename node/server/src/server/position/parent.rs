@@ -6,8 +6,9 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use flexlog_admin::control::Control;
-use flexlog_protocol::api::Answer;
+use flexlog_protocol::api::{Answer, Failure};
 use flexlog_protocol::{Epoch, transfer};
+use flexlog_tree_config::placement::Basis;
 use tokio::time::{sleep, timeout};
 
 use super::{PositionHolder, witness};
@@ -20,7 +21,6 @@ const CHECK_EVERY: Duration = Duration::from_secs(2);
 /// Runs for the life of the server, if its position has other candidates in the topology file.
 pub(super) async fn watch_link(holder: Rc<PositionHolder>) {
     let Some(dialer) = holder.mode.dialer() else { return };
-    let request = transfer::Operation(Control::TakeOver.encode()).to_request(1);
     // If the parent has the metadata, this process does not learn of its successor.
     let mut handed_over = None;
     let mut previous = None;
@@ -33,7 +33,15 @@ pub(super) async fn watch_link(holder: Rc<PositionHolder>) {
             && found == previous
         {
             logging::warn!(successor, "cannot reach the parent sequencer, so a standby takes over: check the network");
-            let answer = timeout(DIAL_TIMEOUT, witness::exchange(dialer, successor, request.clone())).await;
+            let ask = |operation: Control| {
+                let request = transfer::Operation(operation.encode()).to_request(1);
+                timeout(DIAL_TIMEOUT, witness::exchange(dialer, successor, request))
+            };
+            let basis = Basis { position: holder.candidacy.position, epoch: held.unwrap_or_default(), view: None };
+            let mut answer = ask(Control::TakeOverFrom(basis)).await;
+            if matches!(answer, Ok(Some(Answer::Failed { why: Failure::Unsupported(_), .. }))) {
+                answer = ask(Control::TakeOver).await;
+            }
             if matches!(answer, Ok(Some(Answer::Aux { .. }))) {
                 handed_over = held;
             }

@@ -11,7 +11,7 @@ use flexlog_protocol::api::{Failure, cursors_of};
 use flexlog_protocol::topic::{color_of, is_partition, partitions};
 use flexlog_tree_config::operations::Placement;
 use flexlog_tree_config::operations::topics::{BATCH, First, Unfinished, as_partition};
-use flexlog_tree_config::{ColorName, ColorRecord};
+use flexlog_tree_config::{ColorName, ColorRecord, Revision};
 use tokio::sync::Mutex;
 use tokio::task::spawn_local;
 use tokio::time::timeout;
@@ -21,6 +21,7 @@ use crate::logging;
 use crate::server::catalog::{Catalog, color_name};
 use crate::server::creation::Creator;
 use crate::server::deletion::Deleter;
+use crate::server::fence::Fence;
 use crate::server::operations::failure;
 use crate::server::retention::RetentionTask;
 
@@ -137,7 +138,9 @@ impl Finisher {
             for batch in colors.chunks(BATCH) {
                 let names: Vec<ColorName> = batch.iter().map(|(_, name)| name.clone()).collect();
                 let attempt = async |deletions| first.try_create_partitions(store, batch, &placement, deletions).await;
-                let created = self.creator.create(&names, &placement, failure, attempt).await?;
+                // The version of the first color fences this.
+                let fence = Fence::at(&self.catalog, Revision(u64::MAX));
+                let created = self.creator.create(&fence, &names, &placement, failure, attempt).await?;
                 if created.is_empty() {
                     return Ok(());
                 }
