@@ -14,6 +14,8 @@ pub mod backup;
 pub mod balance;
 pub mod cluster;
 #[doc(hidden)]
+pub mod compare;
+#[doc(hidden)]
 pub mod control;
 pub mod cut;
 pub mod drain;

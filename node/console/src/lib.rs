@@ -9,6 +9,7 @@
 pub mod amount;
 pub mod append;
 pub mod backup;
+pub mod compare;
 mod lines;
 pub mod moment;
 pub mod output;

@@ -56,6 +56,8 @@ pub(crate) enum ClusterCommand {
     Apply(apply::ApplyArgs),
     /// Balance colors across shards, or leaders across hosts, by load.
     Balance(balance::BalanceArgs),
+    /// Compare the records of all replicas. Exits with 1 if some differ, and with 2 if some could not be read.
+    Compare(super::Common),
     /// Recover a cluster of `flexlog serve` nodes that has lost its majority of voters.
     Recover(recover::RecoverArgs),
     /// Remove a shard that has lost all replicas, and delete its colors so that they can be restored.
@@ -132,6 +134,7 @@ pub(crate) async fn run(command: ClusterCommand) -> Result<(), Stop> {
         ClusterCommand::Set(args) => return set::run(args).await,
         ClusterCommand::Apply(args) => return apply::run(args).await,
         ClusterCommand::Balance(args) => return balance::run(args).await,
+        ClusterCommand::Compare(common) => return flexlog_console::compare::run(common).await,
         ClusterCommand::Recover(args) => return recover::run(args).await,
         ClusterCommand::GiveUp(args) => return give_up::run(args).await,
         ClusterCommand::Finalize(args) => return finalize::run(args).await,

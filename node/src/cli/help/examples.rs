@@ -11,6 +11,7 @@ const LINES: &[&str] = &[
     "flexlog cluster init --cluster 127.0.0.1:7481",
     "flexlog cluster set --replicas 5",
     "flexlog cluster balance colors",
+    "flexlog cluster compare",
     "flexlog cluster recover --dry-run",
     "flexlog cluster give-up 2",
     "flexlog cluster finalize",
