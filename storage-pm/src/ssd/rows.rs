@@ -146,9 +146,15 @@ pub(crate) fn runs_in(runs: &[Row], keys: Range<Key>) -> impl Iterator<Item = (C
     })
 }
 
-/// Whether the rows are ascending, disjoint and not empty.
+/// Whether the rows are ascending, disjoint and not empty, and small enough that sums of their sizes cannot overflow.
 pub(crate) fn is_table(rows: &[Row]) -> bool {
-    rows.is_sorted_by(|a, b| a.last < b.first) && rows.iter().all(|row| row.first <= row.last && row.sums.records > 0)
+    /// 256 TiB, which no file approaches.
+    const MAX_TOTAL: u64 = 1 << 48;
+    let Sums { records, encoded, payload, tagged, .. } = Sums::total(rows);
+    let len = rows.iter().map(|row| row.len).fold(0, u64::saturating_add);
+    [len, records, encoded, payload, tagged].iter().all(|total| *total <= MAX_TOTAL)
+        && rows.is_sorted_by(|a, b| a.last < b.first)
+        && rows.iter().all(|row| row.first <= row.last && row.sums.records > 0)
 }
 
 pub(crate) fn encode_table(rows: &[Row]) -> Vec<u8> {
@@ -225,4 +231,30 @@ pub(crate) fn take_varint(bytes: &mut &[u8]) -> Option<u64> {
         }
     }
     None
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_table_with_impossible_sizes_is_refused() {
+        let row = |key| Row::new(key, key, Sums { records: 1, ..Sums::default() });
+        let sizes: [fn(&mut Row) -> &mut u64; 5] = [
+            |row| &mut row.len,
+            |row| &mut row.sums.records,
+            |row| &mut row.sums.encoded,
+            |row| &mut row.sums.payload,
+            |row| &mut row.sums.tagged,
+        ];
+        for size in sizes {
+            for (value, is_valid) in [(1 << 40, true), (1 << 48, false), (1 << 63, false), (u64::MAX, false)] {
+                let mut rows = [ALL_KEYS.start, above(ALL_KEYS.start)].map(row);
+                for row in &mut rows {
+                    *size(row) = value;
+                }
+                assert_eq!(is_table(&rows), is_valid, "{rows:?}");
+            }
+        }
+    }
 }
