@@ -5,6 +5,7 @@ use crate::fast_path::{Notice, Offer, Reporting};
 use crate::ids::{Color, Lsn, ReplicaId, SeqNum};
 use crate::internal::{self, NodeMessage};
 use crate::peer::{LeaderEnvelope, ToLeader, ToMember};
+use crate::wire::MAX_SEQ;
 
 const OPEN_ROUND: u64 = u64::MAX;
 const CLOSED_ROUND: u64 = u64::MAX - 1;
@@ -99,7 +100,9 @@ impl Notice {
             (QUIET, [(anchor, _)]) => {
                 Some(Self::Report(Reporting::Quiet { anchor: ReplicaId(anchor.0.try_into().ok()?) }))
             }
-            (DIGESTS, _) => Some(Self::Digests(pairs.iter().map(|(lsn, sum)| (Lsn(lsn.0), sum.to_raw())).collect())),
+            (DIGESTS, _) if pairs.iter().all(|(lsn, _)| lsn.0 <= MAX_SEQ) => {
+                Some(Self::Digests(pairs.iter().map(|(lsn, sum)| (Lsn(lsn.0), sum.to_raw())).collect()))
+            }
             _ => None,
         }
     }
@@ -132,5 +135,13 @@ mod tests {
             assert_eq!(Offer::of(&offer.into()), Some(offer));
         }
         assert_eq!(Offer::of(&ToLeader::Confirmed { round: PROBE_ROUND }), None);
+    }
+
+    #[test]
+    fn the_lsns_of_digests_have_the_same_bound_as_in_their_own_message() {
+        for lsn in [MAX_SEQ, MAX_SEQ + 1] {
+            let message = ToMember::from(Notice::Digests(vec![(Lsn(lsn), 0)]));
+            assert_eq!(matches!(message.into(), internal::ToMember::Notice(_)), lsn == MAX_SEQ);
+        }
     }
 }
