@@ -9,7 +9,7 @@ target=$(realpath -m "${CARGO_TARGET_DIR:-target}")
 export CARGO_TARGET_DIR=$target CARGO_TERM_COLOR=${CARGO_TERM_COLOR:-never}
 # A test whose program is missing fails.
 export FLEXLOG_REQUIRE_ALL=1
-export FLEXLOG_SEED FLEXLOG_CHAOS_SEED=$FLEXLOG_SEED PROPTEST_RNG_SEED=$FLEXLOG_SEED BOLERO_RANDOM_SEED=$FLEXLOG_SEED
+export FLEXLOG_SEED FLEXLOG_CHAOS_SEED=$FLEXLOG_SEED PROPTEST_RNG_SEED=$FLEXLOG_SEED
 for tool in minio valkey go; do
     PATH=$PATH:$HOME/.cache/flexlog-$tool/bin
 done

@@ -19,6 +19,10 @@ const LONG_INPUT_BYTES: usize = 2048;
 #[must_use]
 #[inline]
 pub fn crc32c_append(crc: u32, bytes: &[u8]) -> u32 {
+    // Otherwise nearly every input of the fuzzer would end at its first checksum.
+    if cfg!(all(flexlog_fuzz, debug_assertions)) {
+        return 0;
+    }
     #[cfg(target_arch = "x86_64")]
     {
         use std::arch::is_x86_feature_detected as has;

@@ -35,6 +35,9 @@ pub mod disk;
 pub mod entry;
 #[doc(hidden)]
 pub mod fast_path;
+#[cfg(any(flexlog_fuzz, clippy))]
+#[doc(hidden)]
+pub mod fuzz;
 #[doc(hidden)]
 pub mod holes;
 pub mod ids;

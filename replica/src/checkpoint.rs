@@ -3,6 +3,9 @@
 //! Uncommitted changes are omitted: they are in the following entries, and may be truncated. Staged records are omitted
 //! too, since the store recovers them itself.
 
+#[cfg(any(flexlog_fuzz, clippy))]
+#[doc(hidden)]
+pub mod fuzz;
 mod journal;
 mod stream;
 
@@ -10,6 +13,7 @@ use bytes::Bytes;
 use flexlog_protocol::holes::{Compacted, PackedHoles, run_of};
 use flexlog_protocol::media::LogEnd;
 use flexlog_protocol::transfer::Command;
+use flexlog_protocol::wire::MAX_SEQ;
 use flexlog_protocol::{
     Color, Condition, Epoch, Extended, Guard, Lsn, Marks, ReplicaId, SeqNum, SessionId, Tag, Token, View, ViewNumber,
 };
@@ -361,6 +365,10 @@ fn from_parts(upto: Lsn, state: StateBytes, tags: Tags, mut packed: PackedHoles)
     let mut sessions = SessionTable::default();
     for bytes in state.sessions {
         let nonce = Uuid::from_slice(&bytes.nonce).map_err(|error| RestoreError(error.to_string()))?;
+        let seqs = bytes.answers.iter().map(|answer| &answer.seq).chain(bytes.latest.first());
+        if seqs.chain([&bytes.base]).any(|seq| *seq > MAX_SEQ) {
+            return Err(RestoreError(format!("a session has a seq above {MAX_SEQ}")));
+        }
         let mut session = Session::new(nonce);
         session.forget_below(bytes.base, None);
         session.unknown_below = bytes.base.saturating_sub(bytes.known);
@@ -405,6 +413,9 @@ fn from_parts(upto: Lsn, state: StateBytes, tags: Tags, mut packed: PackedHoles)
     if !odd.is_empty() || runs.last().is_some_and(|(_, last)| *last != upto) {
         return Err(RestoreError("the epochs of its log do not end where its checkpoint does".into()));
     }
+    if !runs.is_sorted_by(|a, b| a.0 < b.0 && a.1 < b.1) {
+        return Err(RestoreError("the epochs of its log do not ascend".into()));
+    }
     let mut log = ShardLog::restore((Epoch(state.last_epoch), upto), view, runs);
     if state.is_trimmed_ahead {
         log.forget_view();
@@ -420,6 +431,31 @@ fn from_parts(upto: Lsn, state: StateBytes, tags: Tags, mut packed: PackedHoles)
 mod tests {
     use super::*;
     use flexlog_protocol::Position;
+
+    fn is_accepted(state: StateBytes) -> bool {
+        Journal::recover(Lsn(9), &StateBytes { version: VERSION, ..state }.encode_to_vec().into()).is_ok()
+    }
+
+    #[test]
+    fn seqs_that_could_overflow_are_refused() {
+        let empty = SessionBytes { nonce: vec![0; 16], ..SessionBytes::default() };
+        for seq in [MAX_SEQ, MAX_SEQ + 1, u64::MAX] {
+            for session in [
+                SessionBytes { base: seq, ..empty.clone() },
+                SessionBytes { latest: vec![seq, 1, 1], ..empty.clone() },
+                SessionBytes { answers: vec![AnswerBytes { seq, ..AnswerBytes::default() }], ..empty.clone() },
+            ] {
+                assert_eq!(is_accepted(StateBytes { sessions: vec![session], ..Default::default() }), seq == MAX_SEQ);
+            }
+        }
+    }
+
+    #[test]
+    fn epochs_out_of_order_are_refused() {
+        for (runs, is_valid) in [([1, 4, 2, 9], true), ([2, 4, 2, 9], false), ([1, 9, 2, 9], false)] {
+            assert_eq!(is_accepted(StateBytes { runs: runs.into(), ..Default::default() }), is_valid, "{runs:?}");
+        }
+    }
 
     #[test]
     fn a_wide_color_round_trips() {

@@ -51,6 +51,9 @@ mod tags;
 mod tests;
 mod writes;
 
+#[cfg(any(flexlog_fuzz, clippy))]
+#[doc(hidden)]
+pub use checkpoint::fuzz;
 pub use machine::Replica;
 pub use message::{ConnId, CopyPurpose, Damage, Fetch, FetchId, Input, Output, Persist, RestoreError, Summary};
 pub use refusing::Refusing;

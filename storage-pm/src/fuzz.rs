@@ -1,174 +1,125 @@
-//! Fuzz targets for the area's entries, their bodies, and checkpoints. They run briefly in `cargo test`, and
-//! indefinitely under `cargo bolero test`.
+//! Fuzz targets for the area's entries and checkpoints.
+#![allow(clippy::unwrap_used, reason = "a panic is how a target fails")]
 
 use bytes::Bytes;
-use flexlog_protocol::{
-    Append, Attributes, Body, Color, Condition, Epoch, Lsn, Record, SeqNum, SessionId, ShardId, Tag, Token,
-    TraceContext, UnixNanos,
-};
+use flexlog_protocol::block::Block;
+use flexlog_protocol::fuzz::{TOKEN, appends, number, records, tag};
+use flexlog_protocol::transfer::Command;
+use flexlog_protocol::{Append, Assign, Body, Color, Entry, Epoch, Lsn, Note, ReplicaId, View, ViewNumber};
 
-use crate::codec::{self, Checkpoint, Continue, PartMeta, StagedMeta, Truncate};
+use crate::codec::{self, Checkpoint, Continue, JournalFile, PartMeta, SavedJournal, Truncate, Truncation};
 use crate::layout::{ENTRY_HEADER, Kind, LogAddress, finish_head};
 use crate::recover::intact_entry;
 
-const SEED: u32 = 99;
-
-/// An entry of this kind and body, with a valid checksum.
-fn entry(kind: Kind, body: &[u8], covered: usize) -> Vec<u8> {
-    let mut bytes = vec![0; ENTRY_HEADER];
-    bytes.extend_from_slice(body);
-    let address = LogAddress::new(3, 0);
-    let fenced = LogAddress::new(2, 64);
-    finish_head(&mut bytes, kind, body.len() as u32, address, fenced, SEED, ENTRY_HEADER + covered);
+fn encoded(put: impl FnOnce(&mut Vec<u8>)) -> Vec<u8> {
+    let mut bytes = Vec::new();
+    put(&mut bytes);
     bytes
 }
 
-fn extended_record() -> Record {
-    let tags = (0..64).map(|nth| Tag::new(vec![nth]).expect("short")).collect();
-    let headers = [("k", Some("v")), ("k", None), ("", Some(""))];
-    Record::with_tags("payload", tags).and_then(|record| record.with_headers(headers)).expect("small")
-}
-
-/// The body of a staged append, or of copied records.
-fn records(kind: Kind) -> Vec<u8> {
-    let session = SessionId { epoch: Epoch(1), lsn: Lsn(1) };
-    let tag = Tag::new("tag").expect("short");
-    let trace = TraceContext::new([1; 16], [2; 8], 1).map(Box::new);
-    let attributes = Attributes { time: UnixNanos::from_raw(3 << 50), trace };
-    let records = vec![
-        Record::with_tags("payload", vec![tag.clone()]).expect("small").with_attributes(attributes),
-        Record::new(vec![7; 100]).expect("small"),
-        extended_record(),
-    ];
-    let (token, condition) = match kind {
-        Kind::Copied => (codec::copied_token(SeqNum::new(Epoch(3), 4)), None),
-        _ => (Token { shard: ShardId(0), session, seq: 1 }, Some(Condition::Tag { tag, last: None })),
-    };
-    let append = Append::new(token, Color(1), condition, records).expect("valid");
-    let mut body = Vec::new();
-    codec::put_staged_head(&mut body, &append);
+fn put_append(into: &mut Vec<u8>, append: &Append) {
+    codec::put_staged_head(into, append);
     for record in append.records() {
-        codec::put_record_head(&mut body, record);
-        body.extend_from_slice(record.payload());
+        codec::put_record_head(into, record);
+        into.extend_from_slice(record.payload());
     }
-    body
 }
 
-#[test]
-fn arbitrary_bytes_are_not_an_entry() {
-    bolero::check!().for_each(|bytes: &[u8]| {
-        for at in 0..bytes.len().min(16) {
-            assert!(intact_entry(bytes, at, None, SEED).is_none(), "random bytes passed the checksum");
-        }
-        // Recovery decodes only bodies with a valid checksum, but the decoders must not rely on that.
-        let _ = codec::decode_entry(bytes);
-        let _ = codec::decode_fence(bytes);
-        let _ = codec::decode_committed(bytes);
-        let _ = codec::decode_append(Bytes::copy_from_slice(bytes));
-        let _ = codec::decode_record(Bytes::copy_from_slice(bytes), 0);
-        let _ = StagedMeta::decode(bytes).map(|meta| (meta.marks(bytes), meta.is_marked()));
-        let _ = Continue::decode(bytes);
-        let _ = PartMeta::decode(bytes);
-        let _ = Truncate::decode(bytes);
-        let _ = codec::decode_copied(bytes);
-    });
+/// Every decoder gets the body, whatever the header says.
+pub fn entry(input: &[u8]) -> Option<()> {
+    let body = input.get(ENTRY_HEADER..)?;
+    let _ = (codec::decode_fence(body), codec::decode_committed(body), codec::decode_copied(body));
+    let _ = (Continue::decode(body), PartMeta::decode(body));
+    if let Some(truncate) = Truncate::decode(body) {
+        assert_eq!(encoded(|into| truncate.put(into)), body);
+    }
+    if let Some(entry) = codec::decode_entry(body) {
+        check_log_entry(&entry, body);
+    }
+    if let Some(append) = codec::decode_append(Bytes::copy_from_slice(body)) {
+        assert!(codec::damaged_records(body).is_empty());
+        assert_eq!(codec::decode_append(encoded(|into| put_append(into, &append)).into()), Some(append));
+    }
+    intact_entry(input, 0, None, 0).map(drop)
 }
 
-#[test]
-fn a_decoded_shard_log_entry_round_trips() {
-    bolero::check!().with_type::<(u8, Vec<u8>)>().for_each(|(variant, rest)| {
-        // Not the variant 13: a command is a protobuf message, which has several encodings.
-        let mut body = vec![1, 0, 0, 0, 0, 0, 0, 0, 2, 0, 0, 0, variant % 13, 0, 0, 0];
-        body.extend_from_slice(rest);
-        let bytes = entry(Kind::Entry, &body, body.len());
-        let (header, found) = intact_entry(&bytes, 0, Some(3), SEED).expect("its checksum is valid");
-        assert_eq!((header.kind, found), (Kind::Entry, &body[..]));
-        if let Some(decoded) = codec::decode_entry(found) {
-            let mut again = Vec::new();
-            codec::put_entry(&mut again, &decoded);
-            if let Body::Assign(assigns) = &decoded.body {
-                let marked: Vec<bool> = (0..assigns.len()).map(|nth| codec::is_marked(&body, nth)).collect();
-                codec::mark_assigns(&mut again, &marked);
-            }
-            assert_eq!(again, body);
-            assert_eq!(codec::entry_len(&decoded), body.len());
-        }
-    });
+fn check_log_entry(entry: &Entry, body: &[u8]) {
+    let mut again = encoded(|into| codec::put_entry(into, entry));
+    assert_eq!(codec::entry_len(entry), again.len());
+    assert_eq!(codec::decode_entry(&again).as_ref(), Some(entry));
+    if let Body::Assign(assigns) = &entry.body {
+        let marked = Vec::from_iter((0..assigns.len()).map(|nth| codec::is_marked(body, nth)));
+        codec::mark_assigns(&mut again, &marked);
+    }
+    // A command is a protobuf message, which has several encodings.
+    assert!(again == body || matches!(entry.body, Body::Command(_)));
 }
 
-#[test]
-fn a_record_with_headers_round_trips_and_any_change_is_detected() {
-    let record = extended_record();
-    let mut good = Vec::new();
-    codec::put_record_head(&mut good, &record);
-    good.extend_from_slice(record.payload());
-    assert_eq!(good.len(), record.stored_len());
-    bolero::check!().with_type::<(Option<(u16, u8)>, Option<u16>)>().for_each(|(change, len)| {
-        let mut bytes = good.clone();
-        change.iter().for_each(|(at, to)| bytes[usize::from(*at) % good.len()] = *to);
-        len.iter().for_each(|len| bytes.truncate(usize::from(*len) % good.len()));
-        let expected = (bytes == good).then_some(&record);
-        assert_eq!(codec::decode_record(bytes.into(), record.full_crc()).as_ref(), expected);
-    });
+/// The two parsers of a stored record agree if both accept it.
+pub(crate) fn check_record(stored: Bytes) {
+    let mut block = Block::default();
+    block.push_stored(stored.clone(), [(number(0), 0..stored.len(), 0)].into_iter(), usize::MAX);
+    if let (Some((_, in_block)), Some(alone)) = (block.pop_front(), codec::decode_record(stored, 0)) {
+        assert_eq!((&in_block, in_block.attributes()), (&alone, alone.attributes()));
+    }
 }
 
-#[test]
-fn a_mutated_staged_entry_is_detected() {
-    check_mutations(Kind::Staged);
+pub fn entry_seeds() -> Vec<Vec<u8>> {
+    let mut seeds = Vec::new();
+    let mut add = |kind, put: &dyn Fn(&mut Vec<u8>)| {
+        let body = encoded(put);
+        let mut bytes = [&[0; ENTRY_HEADER][..], &body].concat();
+        finish_head(
+            &mut bytes,
+            kind,
+            body.len() as u32,
+            LogAddress::new(3, 0),
+            LogAddress::new(2, 64),
+            0,
+            ENTRY_HEADER,
+        );
+        seeds.push(bytes);
+    };
+    let color = Color(1);
+    for append in appends() {
+        add(Kind::Staged, &|into| put_append(into, &append));
+    }
+    let copied = Append::new(codec::copied_token(number(4)), color, None, records()).unwrap();
+    add(Kind::Copied, &|into| put_append(into, &copied));
+    for body in [
+        Body::Assign(vec![Assign { token: TOKEN, tokens: 2, records: 3, color, first: number(1) }]),
+        Body::Hole { color, first: number(1), count: 2 },
+        Body::NewView(View { number: ViewNumber(2), members: vec![ReplicaId(1), ReplicaId(3)] }),
+        Body::Note(Note::Resolve { color, decision: TOKEN, commit: true }),
+        Body::Note(Note::TrimTag { color, tag: tag(), upto: number(1), forget: true }),
+        Body::Command(Command::Hold(1)),
+    ] {
+        let entry = Entry { lsn: Lsn(7), epoch: Epoch(1), body };
+        add(Kind::Entry, &|into| codec::put_entry(into, &entry));
+    }
+    seeds
 }
 
-#[test]
-fn a_mutated_copied_entry_is_detected() {
-    check_mutations(Kind::Copied);
+pub fn checkpoint(input: &[u8]) -> Option<()> {
+    let checkpoint = Checkpoint::decode(Bytes::copy_from_slice(input))?;
+    let again = encoded(|into| checkpoint.put(into));
+    // The bytes of an absent fence are ignored.
+    assert!(again == input || checkpoint.fence.is_none());
+    assert_eq!(Checkpoint::decode(again.into()), Some(checkpoint));
+    Some(())
 }
 
-fn check_mutations(kind: Kind) {
-    let body = records(kind);
-    let covered = StagedMeta::decode(&body).expect("valid").records_at();
-    let good = entry(kind, &body, covered);
-    assert!(intact_entry(&good, 0, Some(3), SEED).is_some());
-    bolero::check!().with_type::<(Vec<(u16, u8)>, bool)>().for_each(|(changes, fixes_checksum)| {
-        let mut body = body.clone();
-        changes.iter().for_each(|(at, to)| body[usize::from(*at) % (2 * covered).min(good.len() - ENTRY_HEADER)] = *to);
-        let changed = body != good[ENTRY_HEADER..];
-        // A changed head may say that the checksum covers more, or less.
-        let covers = StagedMeta::decode(&body).map_or(covered, |meta| meta.records_at()).min(body.len());
-        let bytes = if *fixes_checksum { entry(kind, &body, covers) } else { [&good[..ENTRY_HEADER], &body].concat() };
-        let found = intact_entry(&bytes, 0, Some(3), SEED);
-        assert!(*fixes_checksum || !changed || found.is_none(), "a change was not detected");
-        let _ = codec::decode_copied(&body);
-        let _ = codec::decode_append(Bytes::from(body));
-    });
-}
-
-#[test]
-fn a_decoded_truncate_round_trips() {
-    bolero::check!().for_each(|bytes: &[u8]| {
-        if let Some(truncate) = Truncate::decode(bytes) {
-            let mut again = Vec::new();
-            truncate.put(&mut again);
-            assert_eq!(again, bytes);
-        }
-    });
-}
-
-#[test]
-fn a_decoded_checkpoint_round_trips() {
-    bolero::check!().with_type::<(u8, u8, u8, bool, Vec<u8>)>().for_each(|(live, staged, truncates, fence, rest)| {
-        let mut bytes = vec![0; 8];
-        for word in [u32::from(*live), u32::from(*staged), u32::from(*fence), 0] {
-            bytes.extend_from_slice(&word.to_le_bytes());
-        }
-        bytes.extend_from_slice(&[0; codec::FENCE]);
-        bytes.extend_from_slice(&u64::from(*truncates).to_le_bytes());
-        bytes.extend_from_slice(rest);
-        if let Some(checkpoint) = Checkpoint::decode(Bytes::copy_from_slice(&bytes)) {
-            let mut again = Vec::new();
-            checkpoint.put(&mut again);
-            assert_eq!(again, bytes);
-        }
-    });
-    bolero::check!().for_each(|bytes: &[u8]| {
-        let _ = Checkpoint::decode(Bytes::copy_from_slice(bytes));
-    });
+pub fn checkpoint_seeds() -> Vec<Vec<u8>> {
+    let address = LogAddress::new(2, 64);
+    let checkpoint = Checkpoint {
+        upto: Lsn(7),
+        fence: codec::decode_fence(&[1; codec::FENCE]),
+        live: vec![address],
+        staged: vec![address],
+        trims: vec![(Color(1), number(1))],
+        truncates: vec![Truncation { address, upto: Lsn(3) }],
+        journal: Some(SavedJournal { files: vec![JournalFile { id: 1, len: 2, crc: 0 }], tail: vec![3] }),
+        state: "state".into(),
+    };
+    vec![encoded(|into| checkpoint.put(into))]
 }

@@ -16,9 +16,12 @@ mod codec;
 mod common;
 #[cfg(test)]
 mod crash;
-pub mod device;
 #[cfg(test)]
-mod fuzz;
+mod damage_tests;
+pub mod device;
+#[cfg(any(flexlog_fuzz, clippy))]
+#[doc(hidden)]
+pub mod fuzz;
 mod index;
 pub mod inspect;
 mod journal;

@@ -10,6 +10,9 @@
 mod admission;
 mod bootstrap;
 mod erasure;
+#[cfg(any(flexlog_fuzz, clippy))]
+#[doc(hidden)]
+pub mod fuzz;
 mod group;
 mod history;
 mod home;

@@ -26,6 +26,7 @@ const UNSAFE_CODE: &[&str] = &[
     "storage-pm/src/device/persist.rs",
     "storage-pm/src/device/pmem2.rs",
     "storage-pm/src/device/pmem2_sys.rs",
+    "testing/fuzz/src/engine.rs",
 ];
 /// Files whose tests may sleep, and why.
 const SLEEPING_TESTS: &[(&str, &str)] = &[

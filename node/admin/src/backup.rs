@@ -10,6 +10,9 @@ mod commit;
 mod epoch;
 mod error;
 mod format;
+#[cfg(any(flexlog_fuzz, clippy))]
+#[doc(hidden)]
+pub mod fuzz;
 mod keep;
 mod lost;
 mod manifest;

@@ -30,12 +30,12 @@ use crate::wire::{ByTopic, Decoded, Reader, Writer};
 const PARTS_AT_ONCE: usize = 256;
 
 pub(crate) struct Api {
-    key: Key,
+    pub key: Key,
     pub name: &'static str,
-    oldest: i16,
-    newest: i16,
+    pub oldest: i16,
+    pub newest: i16,
     /// The first version in the flexible encoding.
-    flexible: i16,
+    pub flexible: i16,
 }
 
 macro_rules! apis {

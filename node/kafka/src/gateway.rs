@@ -46,6 +46,19 @@ pub(crate) struct Gateway {
 }
 
 impl Gateway {
+    pub fn new(config: Config, client: Client) -> Rc<Self> {
+        let advertised = config.advertised.clone().filter(|_| !config.is_alone);
+        Rc::new(Self {
+            callers: Callers::new(config.node.clone()),
+            topics: Topics::new(client.clone(), config.node.clone()),
+            groups: Coordinator::new(client.clone()),
+            brokers: advertised.map(|(host, port)| Brokers::new(Broker::at(host, port), config.node.clone())),
+            sole_epoch: epoch_floor(),
+            client,
+            config,
+        })
+    }
+
     /// The brokers, for a client that has connected to `local`.
     pub fn brokers(&self, local: SocketAddr) -> Rc<View> {
         self.brokers.as_ref().map_or_else(
@@ -161,16 +174,7 @@ async fn serve_until(listener: TcpListener, config: Config, mut stop: LocalBoxFu
         client = connect => client,
         () = &mut stop => return,
     };
-    let advertised = config.advertised.clone().filter(|_| !config.is_alone);
-    let gateway = Rc::new(Gateway {
-        callers: Callers::new(config.node.clone()),
-        topics: Topics::new(client.clone(), config.node.clone()),
-        groups: Coordinator::new(client.clone()),
-        brokers: advertised.map(|(host, port)| Brokers::new(Broker::at(host, port), config.node.clone())),
-        sole_epoch: epoch_floor(),
-        client,
-        config,
-    });
+    let gateway = Gateway::new(config, client);
     let run = async {
         tokio::select! {
             never = gateway.run(listener) => match never {},

@@ -13,6 +13,9 @@ mod callers;
 mod config;
 mod connection;
 mod error;
+#[cfg(any(flexlog_fuzz, clippy))]
+#[doc(hidden)]
+pub mod fuzz;
 mod gateway;
 mod group;
 mod internal;

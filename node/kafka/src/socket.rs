@@ -13,6 +13,7 @@ use tokio::net::TcpStream;
 pub(crate) struct Socket(Rc<RefCell<TcpStream>>);
 
 /// Observes a [`Socket`] without keeping it open.
+#[derive(Default)]
 pub(crate) struct SocketWatch(Weak<RefCell<TcpStream>>);
 
 impl Socket {

@@ -257,7 +257,7 @@ impl BlockBuilder {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::ssd::rows::{Sums, decode_table};
+    use crate::ssd::rows::Sums;
 
     /// Parses a block with valid checksums, whose head lists one record of `len` bytes.
     fn parse(len: u64, body: &[u8]) -> Block {
@@ -279,15 +279,5 @@ mod tests {
             let block = parse(len, body);
             assert!(block.bytes.is_empty() && matches!(block.slots[..], [Slot { record: None, .. }]), "{len}");
         }
-    }
-
-    #[test]
-    fn arbitrary_heads_bodies_and_tables_stay_within_bounds() {
-        bolero::check!().for_each(|bytes: &[u8]| {
-            assert!(parse(100, bytes).bytes.len() <= 100);
-            assert!(decode_table(bytes).is_none_or(|rows| rows.len() <= bytes.len()));
-            let row = Row::new(ALL_KEYS.start, ALL_KEYS.end, Sums { records: u64::MAX, ..Sums::default() });
-            assert!(parse_head(&row, &[&[0; FIXED_HEAD], bytes].concat()).is_none());
-        });
     }
 }

@@ -25,6 +25,9 @@ mod file;
 mod filter;
 mod folder;
 mod format;
+#[cfg(any(flexlog_fuzz, clippy))]
+#[doc(hidden)]
+pub mod fuzz;
 mod handles;
 mod locate;
 mod manifest;

@@ -1,4 +1,4 @@
-//! The store under exhaustive damage, power cuts, fuzzing and `kill -9`.
+//! The store under exhaustive damage, power cuts and `kill -9`.
 
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::print_stderr, reason = "tests")]
 
@@ -10,6 +10,5 @@ mod small;
 mod ssd_common;
 
 mod damage;
-mod fuzz;
 mod kill;
 mod ssd_crash;

@@ -121,7 +121,7 @@ impl Draft {
         if self.compression.is_some() { self.size * COMPRESSION_COST } else { self.size }
     }
 
-    pub(super) fn encode(&self) -> Bytes {
+    pub fn encode(&self) -> Bytes {
         let first = self.runs.first().and_then(|run| run.records().next());
         let base_timestamp = first.map_or(NO_TIMESTAMP, |(_, record)| KafkaRecord::of(record).timestamp);
         let mut largest_timestamp = base_timestamp;

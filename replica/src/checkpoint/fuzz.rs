@@ -1,0 +1,94 @@
+//! The fuzz target for checkpoints, with their tag journals.
+#![allow(clippy::unwrap_used, reason = "a panic is how a target fails")]
+
+use bytes::Bytes;
+use flexlog_protocol::fuzz::{TOKEN, appends, number, tag};
+use flexlog_protocol::holes::{PackedHoles, run_of};
+use flexlog_protocol::transfer::{Command, PhaseChange};
+use flexlog_protocol::{Color, Epoch, Lsn, Position};
+use prost::Message as _;
+
+use super::{
+    AnswerBytes, DecisionBytes, Decoder, Encoder, Journal, PendingRangeBytes, SessionBytes, StateBytes, VERSION,
+    ViewBytes, encode_condition, without_tags,
+};
+use crate::session::Marked;
+use crate::state::State;
+
+const UPTO: Lsn = Lsn(9);
+
+/// The state as a donor sends it.
+fn snapshot(state: &State) -> Vec<u8> {
+    let mut encoder = Encoder::new(state);
+    let mut bytes = Vec::new();
+    loop {
+        let (chunk, is_last) = encoder.next_chunk(100);
+        bytes.extend_from_slice(&chunk);
+        if is_last {
+            return bytes;
+        }
+    }
+}
+
+/// A restart and a learner decode the same state, and its next checkpoint is valid.
+pub fn checkpoint(input: &[u8]) -> Option<()> {
+    let (_, state) = Journal::recover(UPTO, &Bytes::copy_from_slice(input)).ok()?;
+    assert!(PackedHoles::of_checkpoint(input).is_some(), "the store must find the holes too");
+    state.log.validate().unwrap();
+    let written = snapshot(&state);
+
+    let mut decoder = Decoder::default();
+    for chunk in input.chunks(input.len().div_ceil(3)) {
+        decoder.add(&Bytes::copy_from_slice(chunk)).unwrap();
+    }
+    assert_eq!(snapshot(&decoder.finish(UPTO).unwrap().0), written);
+
+    let (_, again) = Journal::recover(UPTO, &written.clone().into()).unwrap();
+    assert_eq!(snapshot(&again), written);
+    Some(())
+}
+
+pub fn checkpoint_seeds() -> Vec<Vec<u8>> {
+    let mut state = State::default();
+    state.tags.changes.get_or_insert_default();
+    for color in [Color(1), Color(2), Color::new(Position(3), true, 7).unwrap()] {
+        state.colors.update(color, |known| {
+            known.assign(number(0), 8).unwrap();
+            known.hole(number(8), 2).unwrap();
+            known.end_epoch(number(10), Epoch(3)).unwrap();
+        });
+        state.tags.set_last(Lsn(0), color, &tag(), Some(number(5)));
+        state.tags.commit(Lsn(0));
+        state.tags.raise_trim(color, &tag(), number(3));
+        state.tags.raise_released(color, number(2));
+    }
+    let plain = snapshot(&state);
+
+    state.colors.update(Color(1), |known| known.remove(&run_of(number(4), 1)));
+    state.commit_trim(Color(1), number(1));
+    state.tags.drop_color(Color(2));
+    let journal = state.tags.changes.take().unwrap().bytes;
+    vec![plain, [journal, without_tags(&state, true, Vec::new())].concat(), with_sessions().encode_to_vec()]
+}
+
+fn with_sessions() -> StateBytes {
+    let mut session = SessionBytes { epoch: 1, lsn: 1, nonce: vec![1; 16], base: 1, ..SessionBytes::default() };
+    session.latest = vec![1, 1, number(0).to_raw()];
+    for (seq, append) in (1..).zip(appends()) {
+        let condition = encode_condition(&Marked { marks: append.marks(), outcome: None });
+        session.answers.push(AnswerBytes { seq, color: 1, records: 1, lsn: seq, condition, ..AnswerBytes::default() });
+    }
+    let decision = TOKEN.to_bytes().to_vec();
+    StateBytes {
+        version: VERSION,
+        last_epoch: 2,
+        view: Some(ViewBytes { number: 1, members: vec![1, 2] }),
+        sessions: vec![session],
+        runs: vec![1, 4, 2, UPTO.0],
+        waiting: vec![PendingRangeBytes { color: 1, count: 1, decision: decision.clone(), ..Default::default() }],
+        decisions: vec![DecisionBytes { decision, ..Default::default() }],
+        phases: vec![Command::Enter(PhaseChange::forget(Color(4))).to_vec()],
+        leaders: vec![2, 7],
+        ..StateBytes::default()
+    }
+}
