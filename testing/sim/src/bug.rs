@@ -285,7 +285,7 @@ impl Bug {
 
     /// Whether its runs need atomic appends.
     pub(crate) fn needs_decisions(self) -> bool {
-        matches!(self, Self::DecidedAsWished | Self::PassesWhatWaits)
+        matches!(self, Self::DecidedAsWished | Self::PassesWhatWaits | Self::SweepAsksOnlyItsShard)
     }
 
     /// Whether its runs need the client's core.

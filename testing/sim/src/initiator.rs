@@ -101,7 +101,9 @@ impl Initiator {
             if self.still_until > event {
                 return nothing;
             }
-            match world.chooser.below(60) {
+            // A function instance often exits as soon as it knows of its commit.
+            let has_committed = self.multi.as_ref().is_some_and(|multi| multi.step == Step::Resolving(true));
+            match world.chooser.below(if has_committed { 8 } else { 60 }) {
                 // It is gone, and another one takes its place.
                 0 => {
                     self.multi = None;

@@ -30,17 +30,28 @@ impl World {
         self.run_tool(SWEEPER)
     }
 
+    /// Sweeps the commits before readers resolve their parts. The first round closes their sessions.
+    pub(crate) fn sweep_commits(&mut self) -> Checked {
+        for _ in 0..2 {
+            for shard in 0..self.shape.shards.len() {
+                let Some(&member) = self.history.shards[shard].view.first() else { continue };
+                let plan = Plan { parts: Vec::new(), ..self.plan_sweep(member) };
+                if plan != Plan::default() {
+                    self.run_sweep(member, plan)?;
+                    self.wait(JOIN_MICROS)?;
+                }
+            }
+        }
+        Ok(())
+    }
+
     /// With all clients gone, sweeps must leave no decision and no pending part at any member.
     pub(crate) fn finish_sweeps(&mut self) -> Checked {
         let is_left = |it: &Replica| it.decision_slots() > 0 || it.pending_parts(None).next().is_some();
         for round in 0..JOIN_ROUNDS {
             let mut members = 0..self.machines.len();
             let Some(member) = members.find(|at| self.viewed_member(*at).is_some_and(is_left)) else { return Ok(()) };
-            self.start_sweep(member, self.plan_sweep(member));
-            while self.transfers.tools[SWEEPER].as_ref().is_some_and(|tool| !Tool::waits(tool)) {
-                self.run_tool(SWEEPER)?;
-                self.rest()?;
-            }
+            self.run_sweep(member, self.plan_sweep(member))?;
             self.make_room(round);
             self.wait(JOIN_MICROS)?;
         }
@@ -64,6 +75,17 @@ impl World {
         let mut sweeper = Sweeper::new(0);
         sweeper.plan(Time(0), replica);
         sweeper.plan(Time(LOOK_MICROS), replica)
+    }
+
+    /// Runs a sweep for as long as it gets answers.
+    fn run_sweep(&mut self, member: usize, plan: Plan) -> Checked {
+        self.start_sweep(member, plan);
+        while self.transfers.tools[SWEEPER].as_ref().is_some_and(|tool| !Tool::waits(tool)) {
+            self.run_tool(SWEEPER)?;
+            self.rest()?;
+        }
+        self.end_tool(SWEEPER);
+        Ok(())
     }
 
     fn start_sweep(&mut self, member: usize, plan: Plan) {
