@@ -3,6 +3,7 @@
 
 mod finalize;
 mod headers;
+mod learner;
 #[cfg(feature = "quic")]
 mod update;
 
