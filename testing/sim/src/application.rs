@@ -315,7 +315,7 @@ impl World {
             self.vary_among_twins(&mut submitted);
         }
         let application = &mut self.applications[at];
-        if application.core.has_room(shard_id(shard), open_cost(&submitted.records)) {
+        if application.core.has_room(shard_id(submitted.shard), open_cost(&submitted.records)) {
             application.submitted.push(submitted);
             application.submit(nth, self.now, micros);
         }

@@ -35,6 +35,8 @@ pub(crate) enum Fault {
     Stall,
     BreakMedium,
     LongIdle,
+    /// Many records are removed, or trimmed by their tags.
+    Discard,
     /// A session that is in use is closed, as if it had expired.
     SessionEnds,
     LoseConnection,
@@ -101,6 +103,10 @@ impl World {
                 }
             }
             Fault::SessionEnds => self.end_session()?,
+            Fault::Discard => {
+                let at = self.victim();
+                self.discard_in_bulk(at)?;
+            }
             Fault::MemberLags => self.member_lags(),
             Fault::LaggardRemains => self.laggard_remains(),
             Fault::Partition => self.partition(),
@@ -154,7 +160,13 @@ impl World {
                     }
                 }
             }
-            Fault::BitsRot => self.bits_rot(),
+            Fault::BitsRot => {
+                let at = self.victim();
+                self.bits_rot_at(at);
+                if self.chooser.one_in(2) && self.runs(Endpoint::Replica(at)) {
+                    self.scrub(at)?;
+                }
+            }
             Fault::PowerCutAndRot => {
                 self.power_cut();
                 (0..self.chooser.between(1, 6)).for_each(|_| self.bits_rot());

@@ -4,6 +4,7 @@ use flexlog_protocol::media::LogStore;
 use flexlog_protocol::{Color, SeqNum, Token};
 use flexlog_sequencer::LeaderPhase;
 
+use crate::faults::Fault;
 use crate::initiator::Initiator;
 use crate::invariants::i17_positions_are_not_reused as i17;
 use crate::invariants::{
@@ -39,9 +40,7 @@ impl World {
         self.heal();
         self.kind.eagerness = 3;
         probes::restore_capacities();
-        for member in self.machines.iter_mut().filter_map(Machine::up_mut) {
-            member.observed_mut().postpones_checkpoints = false;
-        }
+        self.postpone_checkpoints(false);
         // A folder that failed in the background may not have been noticed yet.
         if self.machines.iter().any(|machine| machine.armed) {
             self.power_cut();
@@ -52,6 +51,7 @@ impl World {
             self.check_availability()?;
         }
         self.finish_transfers()?;
+        self.sweep_commits()?;
         self.resolve()?;
         self.join()?;
         self.finish_applications()?;
@@ -61,6 +61,9 @@ impl World {
             self.resolve()?;
         }
         self.look(rots)?;
+        if faults && self.kind.faults.iter().any(|(fault, _)| *fault == Fault::LogLosesEnd) && self.chooser.one_in(2) {
+            self.lose_trims()?;
+        }
         if faults && self.config.views && !self.config.nodes && self.chooser.one_in(2) {
             if self.chooser.one_in(2) {
                 self.lose_in_turns()?;
@@ -105,6 +108,13 @@ impl World {
         Err(liveness::stuck(format!("a search by time has no answer: {}", self.readers[at].state())))
     }
 
+    pub(crate) fn postpone_checkpoints(&mut self, postpones: bool) {
+        for member in self.machines.iter_mut().filter_map(Machine::up_mut) {
+            member.observed_mut().postpones_checkpoints = postpones;
+            member.is_stirred = true;
+        }
+    }
+
     /// Ends all partitions, pauses and outages.
     pub(crate) fn heal(&mut self) {
         self.net.end_stalls();
@@ -116,7 +126,9 @@ impl World {
 
     /// Audits everything, and has bit rot repaired by reads or by the scrub, whichever comes first.
     fn look(&mut self, rots: bool) -> Checked {
-        (0..if rots { 4 } else { 0 }).for_each(|_| self.bits_rot());
+        if rots {
+            self.rot_at_rest()?;
+        }
         if rots && self.chooser.one_in(2) {
             self.audit()?;
             self.mend_everything()
@@ -268,6 +280,22 @@ impl World {
         }
     }
 
+    /// After a while, plays the operator who gives larger areas to learners without space, in shards that cannot serve.
+    /// No trim can commit there.
+    pub(crate) fn enlarge_blocked_shards(&mut self, round: usize) -> Checked {
+        for at in 0..self.machines.len() {
+            let is_full = self.member(at).is_some_and(|member| member.observed().has_refused_copy);
+            let is_sealing =
+                || self.leader(self.history.home(at)).is_some_and(|it| it.status().phase == LeaderPhase::Sealing);
+            if round >= JOIN_ROUNDS / 4 && is_full && !self.kind.small_areas && is_sealing() {
+                self.end_one(at, true)?;
+                self.machines[at].options.limit_bytes *= 4;
+                self.machines[at].free_disk();
+            }
+        }
+        Ok(())
+    }
+
     /// Waits until all replicas are in their views.
     pub(crate) fn join(&mut self) -> Checked {
         let mut last = String::new();
@@ -277,6 +305,7 @@ impl World {
                 Some(why) => last = why,
             }
             self.make_room(round);
+            self.enlarge_blocked_shards(round)?;
             // Jumps are cheaper, and enough for all but the largest states.
             if round < JOIN_ROUNDS / 2 {
                 self.wait(JOIN_MICROS)?;

@@ -67,6 +67,17 @@ impl World {
         clients[worker].open_append(color, condition, records, &mut outside);
     }
 
+    /// Has a worker append as much as three small segments hold.
+    pub(crate) fn fill_segments(&mut self, worker: usize, color: Color) -> Checked {
+        for _ in 0..10 {
+            self.open_append(worker, color, None, 2400);
+            self.resend(worker);
+            self.rest()?;
+            self.wait(10_000)?;
+        }
+        Ok(())
+    }
+
     /// Takes a replica out of its view, if its shard can spare one, and has it join again.
     pub(crate) fn join_under_load(&mut self) -> Checked {
         use Disposal::{Remove, TrimColor, TrimTag};
@@ -82,6 +93,7 @@ impl World {
             return Ok(());
         }
         self.record(|| format!("replica {at} leaves, and will join under load"));
+        self.write_slowly()?;
         self.loses(at)?;
         self.go_on_without(&[at])?;
         if self.chooser.one_in(2) {

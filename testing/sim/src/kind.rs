@@ -12,7 +12,7 @@ use crate::schedule::Chooser;
 use crate::versions::Versions;
 
 /// How likely each kind of fault is to be among those of a run.
-const FAULTS: [(Fault, u64); 23] = [
+const FAULTS: [(Fault, u64); 24] = [
     (Fault::PowerCut, 3),
     (Fault::PowerCutAndOlderImage, 1),
     (Fault::PowerCutAndEpochsAgain, 1),
@@ -31,6 +31,7 @@ const FAULTS: [(Fault, u64); 23] = [
     (Fault::Stall, 4),
     (Fault::BreakMedium, 3),
     (Fault::LongIdle, 2),
+    (Fault::Discard, 4),
     (Fault::SessionEnds, 4),
     (Fault::LoseConnection, 3),
     (Fault::BitsRot, 10),
@@ -262,9 +263,11 @@ fn is_allowed(fault: Fault, config: Config) -> bool {
         _ if config.nodes => false,
         Fault::StandStill | Fault::Partition | Fault::MetadataAway | Fault::MemberLags => config.views,
         Fault::LogLosesEnd if !config.views => false,
-        Fault::BitsRot | Fault::PowerCutAndRot | Fault::PowerCutAndEpochsAgain | Fault::LogLosesEnd => {
-            config.bug.is_none() && config.scenario.is_none()
-        }
+        Fault::Discard
+        | Fault::BitsRot
+        | Fault::PowerCutAndRot
+        | Fault::PowerCutAndEpochsAgain
+        | Fault::LogLosesEnd => config.bug.is_none() && config.scenario.is_none(),
         _ => true,
     }
 }

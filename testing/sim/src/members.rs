@@ -120,6 +120,9 @@ impl World {
         if member.checked_removals.replace(version) != Some(version) {
             i26::hides(&self.history, at, member.replica())?;
         }
+        if self.config.faults && self.kind.is_serve && self.chooser.one_in(64) {
+            member.engine.commits_delayed();
+        }
         member.engine.search_on();
         if member.engine.queued_internal().is_empty() {
             member.engine.idle(self.now);

@@ -222,10 +222,15 @@ impl Reader {
         }
     }
 
-    /// Asks for a tail, or a trim up to the last record.
+    /// Asks for a tail, or a trim up to the last record, even if that is void or undecided.
     pub(crate) fn ask_of(&mut self, member: usize, color: Color, trim: bool, world: &mut Outside<'_>) {
         let Some(conn) = self.conn else { return };
-        let last = world.history.color(color).records.keys().next_back().copied();
+        let truth = world.history.color(color);
+        let last = [&truth.records, &truth.voids, &truth.waiting]
+            .into_iter()
+            .filter_map(|it| it.keys().next_back())
+            .max()
+            .copied();
         let question = last.filter(|_| trim).map_or(Question::Tail, Question::Trim);
         self.ask(conn, member, Scope { shard: world.history.home(member), color, tag: None }, question, world);
     }

@@ -4,11 +4,14 @@
 use flexlog_protocol::holes::NumberSet;
 use flexlog_protocol::internal::{Request, ToMember};
 use flexlog_protocol::transfer::Phase;
-use flexlog_protocol::{Color, SeqNum};
+use flexlog_protocol::{Color, Note, SeqNum};
 use flexlog_replica::internal::Input;
 
 use crate::bug::Bug;
+use crate::client::nth_tag;
+use crate::invariants::Checked;
 use crate::ledger::runs;
+use crate::readers::Reader;
 use crate::releases::CONN;
 use crate::versions::Versions;
 use crate::world::World;
@@ -26,6 +29,37 @@ impl World {
 
     /// A request for a third of a color's records that a member has settled, if the cluster is finalized.
     pub(crate) fn draw_removal(&mut self, at: usize, color: Color, id: u64) -> Option<Request> {
+        let mut chosen = self.removable(at, color)?;
+        chosen.retain(|_| self.chooser.one_in(3));
+        self.removal_of(color, &chosen, id)
+    }
+
+    /// Removes a color's newest records and those that have rotted at a member, or trims all of its tags.
+    pub(crate) fn discard_in_bulk(&mut self, at: usize) -> Checked {
+        let shard = self.history.home(at);
+        let color = self.outside().color_on(shard);
+        if self.chooser.one_in(2)
+            && let Some(mut chosen) = self.removable(at, color)
+        {
+            let newest = chosen.split_off(self.chooser.index(chosen.len()));
+            chosen.retain(|number| self.history.ledgers[at].rot.ever(color, *number, number.above()).next().is_some());
+            chosen.extend(newest);
+            if let Some(request) = self.removal_of(color, &chosen, 1) {
+                self.at_member(at, |engine| engine.decoded_request(CONN, request))?;
+            }
+        } else if !color.is_wide()
+            && let Some(&upto) = self.history.color(color).records.keys().next_back()
+        {
+            for tag in (0..3).filter_map(nth_tag) {
+                self.readers[0].notes.want(Note::TrimTag { color, tag, upto, forget: false }, shard);
+            }
+            self.reader(0, Reader::notes_on);
+        }
+        Ok(())
+    }
+
+    /// The records of a color that a member has settled, if the cluster can remove them.
+    fn removable(&self, at: usize, color: Color) -> Option<Vec<SeqNum>> {
         let shard = self.history.home(at);
         let is_finalized = self.kind.versions >= Versions::New && self.kind.always_compresses();
         let is_wanted = self.config.bug.is_none_or(Bug::needs_removals);
@@ -35,8 +69,7 @@ impl World {
         let truth = self.history.colors.get(&color)?;
         let settled = self.stable(at, color).min(truth.waiting.keys().next().copied().unwrap_or(SeqNum::MAX));
         let here = truth.records.range(..settled).map(|(number, _)| *number).filter(|it| truth.is_at(shard, *it));
-        let chosen: Vec<_> = here.filter(|_| self.chooser.one_in(3)).collect();
-        self.removal_of(color, &chosen, id)
+        Some(here.collect())
     }
 
     /// The request that removes these records, if there are any.

@@ -11,6 +11,7 @@ mod inject;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Range;
 
+use flexlog_protocol::internal::NodeMessage;
 use flexlog_protocol::{Color, SeqNum, Token};
 use flexlog_replica::Damage;
 
@@ -210,6 +211,52 @@ impl World {
     /// A member's engine begins to read through its store, or goes on with that.
     pub(crate) fn scrub(&mut self, at: usize) -> Checked {
         self.at_member(at, |engine| engine.members_mut()[0].start_scrub(u64::MAX))
+    }
+
+    /// Lets more bits rot, in any order with scrubs, discards, moves and unanswered repairs.
+    pub(crate) fn rot_at_rest(&mut self) -> Checked {
+        if self.kind.many_files && self.chooser.one_in(2) {
+            let at = self.victim();
+            self.rot_in_turns(at)?;
+            for _ in 0..self.chooser.below(4) {
+                self.discard_in_bulk(at)?;
+            }
+            let shard = self.history.home(at);
+            let worker = self.add_worker(shard);
+            self.resolve()?;
+            self.fill_segments(worker, self.shape.shards[shard].colors[0])?;
+            return self.resolve();
+        }
+        for _ in 0..6 {
+            let at = self.chooser.index(self.machines.len());
+            match self.chooser.below(12) {
+                0 => self.delay_repairs(at)?,
+                1 | 2 => {
+                    self.discard_in_bulk(at)?;
+                    self.resolve()?;
+                }
+                3 | 4 => self.mend_everything()?,
+                _ => self.bits_rot_at(at),
+            }
+        }
+        Ok(())
+    }
+
+    /// A member scrubs and is read, while for many seconds no message passes between the members.
+    fn delay_repairs(&mut self, at: usize) -> Checked {
+        // A leader's messages would wait behind those of its own member.
+        if self.kind.is_serve {
+            return Ok(());
+        }
+        self.held.push(Box::new(|world, action| matches!(world.next_message(action), Some(NodeMessage::Peer { .. }))));
+        self.scrub(at)?;
+        self.read_at_once(at);
+        for _ in 0..12 {
+            self.wait(ROUND_MICROS)?;
+        }
+        self.held.pop();
+        (0..3).try_for_each(|_| self.wait(ROUND_MICROS))?;
+        self.resolve()
     }
 
     /// With faults at an end, everything that is damaged is found, and written again.

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::io::{self, Write};
 use std::time::Duration;
 
-use flexlog_sim::{Bug, Config, MARKS, Report, Scenario, Violation, run, tenants};
+use flexlog_sim::{Bug, Config, Invariant, MARKS, Report, Scenario, Violation, run, tenants};
 use rustix::time::{ClockId, clock_gettime};
 
 /// The rights and limits of tenants are simulated with each seed that is a multiple of this.
@@ -137,13 +137,25 @@ pub(crate) fn all_modes(seed: u64, seconds: u32, needs_marks: bool, out: &mut im
     Ok((failed + if needs_marks { unreached } else { 0 }) as u64)
 }
 
+/// Whether a bug can break an invariant. It also changes the course of a run, which may then fail for another reason.
+fn is_symptom(bug: Bug, invariant: Invariant) -> bool {
+    match bug {
+        Bug::RestagedCopyFreedFirst => invariant == Invariant::Recovery,
+        Bug::CloneGetsVoidOutcome => invariant == Invariant::ClientTellsTheTruth,
+        Bug::EarlierEntriesAcknowledged => invariant == Invariant::SettledBeforeShown,
+        Bug::LearnerRevivesColor | Bug::LateDropRevivesColor => invariant == Invariant::ForgottenStaysGone,
+        Bug::RemovalUncoversDamage | Bug::UnconfirmedMemberReportsLoss => invariant == Invariant::StaysReadable,
+        _ => true,
+    }
+}
+
 /// Searches for each bug for up to `seconds`, and returns the number of those that were not found.
 pub(crate) fn time_bugs(bugs: &[Bug], seed: u64, seconds: u32, out: &mut impl Write) -> io::Result<u64> {
     let mut missed = 0;
     for bug in bugs {
         let mut search = Search::new(seed, Some(*bug));
         let found = std::iter::from_fn(|| search.next_within(seconds)).find_map(|it| {
-            let violation = it.report.violation?;
+            let violation = it.report.violation.filter(|violation| is_symptom(*bug, violation.invariant))?;
             let is_its_own = run(it.seed, Config { bug: None, ..it.config }).violation.is_none();
             is_its_own.then(|| format!("{}: {}", it.flags, symptom(&violation)))
         });

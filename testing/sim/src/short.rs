@@ -10,6 +10,7 @@ use flexlog_storage_pm::inspect::{Depth, examine, list_entries};
 use flexlog_storage_pm::ssd::Folder;
 
 use crate::faults::Fault;
+use crate::finale::JOIN_MICROS;
 use crate::invariants::Checked;
 use crate::net::{Endpoint, Stream};
 use crate::world::{Action, World};
@@ -49,8 +50,9 @@ impl World {
             && self.history.of(at).view.contains(&at)
             && others.clone().all(|other| {
                 let machine = &self.machines[other];
+let is_spare = machine.opened == 0 && !self.history.of(at).view.contains(&other);
                 let is_well = machine.up().is_some() && !machine.armed && machine.still_until <= self.history.event;
-                self.history.ledgers[other].rot.is_none() && is_well
+                self.history.ledgers[other].rot.is_none() && (is_well || is_spare)
             })
             // One that is silent for long is taken for lost, too.
             && self.net.is_calm(self.history.event)
@@ -66,6 +68,25 @@ impl World {
             self.position_dies(place);
         }
         Ok(())
+    }
+
+    /// Trims everything. Once the records are freed, a log loses its end, and its replica is read as soon as it starts.
+    pub(crate) fn lose_trims(&mut self) -> Checked {
+        self.postpone_checkpoints(true);
+        self.trim_everything();
+        self.rest()?;
+        self.wait(JOIN_MICROS)?;
+        let at = self.victim();
+        self.aiming.victim = Some(at);
+        self.log_loses_end()?;
+        self.postpone_checkpoints(false);
+        self.heal();
+        while self.member(at).is_none() {
+            self.act(Action::Open(at))?;
+        }
+        self.read_at_once(at);
+        self.resolve()?;
+        self.join()
     }
 
     /// Some of the last entries of a replica's area are no more.

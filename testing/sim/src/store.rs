@@ -62,6 +62,8 @@ pub(crate) struct Observed {
     pub(crate) wants_checkpoint: Option<bool>,
     /// It wants a checkpoint only when it is short of space, as if its state were large.
     pub(crate) postpones_checkpoints: bool,
+    /// It had no space for the last copy.
+    pub(crate) has_refused_copy: bool,
     /// A scrub has read since this was taken last.
     pub(crate) scrubbed: Cell<bool>,
     /// A model of the tag journal and its replacement.
@@ -86,6 +88,7 @@ impl Observed {
             covered: 0,
             fence: None,
             wants_checkpoint: None,
+            has_refused_copy: false,
             postpones_checkpoints: false,
             scrubbed,
             journal,
@@ -152,6 +155,7 @@ impl LogStore for Observed {
             }
             Ok(())
         });
+        self.has_refused_copy = matches!(result, Err(StoreError::Full { .. }));
         // The pieces before one that has no room stay, and the learner does not write them again.
         if let (Err(StoreError::Full { .. }), 1.., Some(call)) = (&result, from, self.calls.last_mut()) {
             *call = Call::Write(copy_of(from));

@@ -2,6 +2,8 @@
 //! leader without one of those that are left. Where the view may not be smaller, the leader has the first take the
 //! second's place before it recovers. Nothing that was acknowledged is lost, and the shard goes on by itself.
 
+use flexlog_protocol::internal::{NodeMessage, ToLeader};
+
 use crate::finale::{JOIN_MICROS, JOIN_ROUNDS};
 use crate::invariants::{Checked, liveness};
 use crate::world::{Action, Owner, World};
@@ -26,9 +28,7 @@ impl World {
         if turns.is_empty() || self.kind.fixed {
             return Ok(());
         }
-        if self.chooser.one_in(2) {
-            self.write_slowly()?;
-        }
+        self.write_slowly()?;
         let away: Vec<usize> = turns.iter().map(|(_, first, _)| *first).collect();
         away.iter().try_for_each(|first| self.loses_in_turn(*first))?;
         self.go_on_without(&away)?;
@@ -50,9 +50,15 @@ impl World {
         Ok(())
     }
 
-    /// Each shard's next write takes almost as long as its leader allows, as on disks that are about to fail.
-    fn write_slowly(&mut self) -> Checked {
-        self.held.push(Box::new(|_, action| matches!(action, Action::FinishFence(_))));
+    /// In most runs, has each shard's next write take almost as long as its leader allows, as on failing disks.
+    pub(crate) fn write_slowly(&mut self) -> Checked {
+        if self.chooser.one_in(3) {
+            return Ok(());
+        }
+        self.held.push(Box::new(|world, action| match world.next_message(action) {
+            Some(NodeMessage::ToLeader { message, .. }) => matches!(message.message, ToLeader::Acked(_)),
+            _ => matches!(action, Action::FinishFence(_)),
+        }));
         for shard in 0..self.shape.shards.len() {
             self.add_worker(shard);
         }
@@ -61,7 +67,7 @@ impl World {
             self.wait(self.kind.replica_timeout / 13)?;
         }
         self.held.pop();
-        self.rest()
+        self.resolve()
     }
 
     fn loses_in_turn(&mut self, at: usize) -> Checked {
@@ -79,11 +85,12 @@ impl World {
     pub(crate) fn go_on_without(&mut self, away: &[usize]) -> Checked {
         let at = self.auditor();
         let mut last = None;
-        for _ in 0..JOIN_ROUNDS {
+        for round in 0..JOIN_ROUNDS {
             last = self.unjoined(away);
             if last.is_none() {
                 break;
             }
+            self.enlarge_blocked_shards(round)?;
             // A member that owes nothing is not missed: a tail needs a word of every member.
             for shard in self.shape.shards.clone() {
                 if let Some(member) = shard.replicas.iter().copied().find(|member| self.member(*member).is_some()) {

@@ -142,7 +142,13 @@ impl World {
         let (at, nth) = one.origin;
         if self.kind.compares_times && self.chooser.one_in(2) {
             let mut others = self.twins(at).filter_map(|twin| twin.submitted.get(nth));
-            if let Some(other) = others.find(|other| (other.color, other.shard) == (one.color, one.shard)) {
+            let is_in_use =
+                |other: &Submitted| self.config.faults && self.shape.shards[other.shard].colors.contains(&other.color);
+            if let Some(other) =
+                others.find(|other| (other.color, other.shard) == (one.color, one.shard) || is_in_use(other))
+            {
+                one.color = other.color;
+                one.shard = other.shard;
                 one.records.clone_from(&other.records);
                 one.condition.clone_from(&other.condition);
             }

@@ -8,6 +8,7 @@ use flexlog_protocol::record::headers;
 use flexlog_protocol::{Color, Record, SeqNum};
 use flexlog_storage_pm::ssd::{BlockPlace, locate};
 
+use crate::invariants::Checked;
 use crate::world::World;
 
 /// A shorter payload may look like another record's.
@@ -30,6 +31,10 @@ impl World {
     /// Changes bits of some records on one replica's media.
     pub(crate) fn bits_rot(&mut self) {
         let at = self.victim();
+        self.bits_rot_at(at);
+    }
+
+    pub(crate) fn bits_rot_at(&mut self, at: usize) {
         // An older image lacks what the ledger says was written.
         if self.machines[at].aside.is_some() {
             return;
@@ -42,6 +47,22 @@ impl World {
             let key = self.chooser.pick(&candidates);
             self.rot_record(at, key);
         }
+    }
+
+    /// The same records rot at each member of a shard, and are repaired before they rot at the next.
+    pub(super) fn rot_in_turns(&mut self, first: usize) -> Checked {
+        let mut keys = self.rot_candidates(first);
+        let count = keys.len();
+        keys.retain(|_| self.chooser.index(count) < 6);
+        for at in self.history.of(first).view.clone() {
+            for key in &keys {
+                if self.may_rot(at, *key) {
+                    self.rot_record(at, *key);
+                }
+            }
+            self.mend_everything()?;
+        }
+        Ok(())
     }
 
     /// The records that may rot at a member, and can be found by their bytes.

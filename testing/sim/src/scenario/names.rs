@@ -64,17 +64,26 @@ fn begin<'a, 'w>(play: &'a mut Play<'w>, unaware: Sites) -> Checked<(Operator<'a
 }
 
 fn forgotten_and_created_again(play: &mut Play<'_>) -> Checked {
-    let unaware = play.world.chooser.draw();
+    // Replica 0 may be cut off, and then hears of no deletion.
+    let unaware = play.world.chooser.draw() | Endpoint::Replica(0).site();
     let threshold = play.world.chooser.pick(&[1, 1, 2]);
-    let (mut operator, [.., mut current]) = begin(play, unaware)?;
+    let (mut operator, [narrow, _, wide]) = begin(play, unaware)?;
+    let mut current = if operator.world().chooser.one_in(2) { narrow } else { wide };
     for _ in 0..GENERATIONS {
         if operator.world().chooser.one_in(3) {
             current = operator.relocate(&current)?;
         }
         // A replica may miss it all, and return with appends and queries for the color.
-        operator.pace.lost = (0..operator.world().chooser.index(2)).collect();
+        operator.pace.lost = (0..operator.world().chooser.pick(&[0, 1, 1])).collect();
         operator.delete(current.color)?;
         operator.forget(threshold)?;
+        // A new leader has never heard of the color.
+        if operator.world().chooser.one_in(2) {
+            operator.pace.play.position_dies(LEAF);
+        }
+        if operator.world().member(0).is_some() {
+            operator.pace.play.asks_of(0, current.color, false);
+        }
         operator.pace.end_loss();
         let placement = operator.any_placement(&current)?;
         current = operator.create(current.name.as_str(), &placement)?;

@@ -114,17 +114,6 @@ impl Play<'_> {
         Ok(worker)
     }
 
-    /// Appends three segments of records to the first color.
-    fn fill_segments(&mut self, worker: usize) -> Checked {
-        for _ in 0..10 {
-            self.world.open_append(worker, self.color(0), None, 2400);
-            self.world.resend(worker);
-            self.world.rest()?;
-            self.world.wait(10_000)?;
-        }
-        Ok(())
-    }
-
     /// Adds application 0, of an earlier release, with an open session.
     fn add_old_application(&mut self) -> Checked {
         self.world.kind.clones = true;
@@ -189,7 +178,7 @@ fn clone_repeats_a_void_token(play: &mut Play<'_>) -> Checked {
     let condition = Some(Condition::Tail(SeqNum::MIN));
     play.submit(0, "void", condition.clone())?;
     play.world.until_applications_are_done()?;
-    play.fill_segments(worker)?;
+    play.world.fill_segments(worker, play.color(0))?;
     play.world.power_cut();
     play.world.resolve()?;
     let clone = play.world.start_clone(snapshot);
@@ -245,12 +234,12 @@ fn segment_outlives_its_file(play: &mut Play<'_>) -> Checked {
     play.hold(|w, action| matches!(w.next_message(action), Some(NodeMessage::Up { .. })));
     play.world.open_append(worker, play.color(2), None, 2400);
     play.world.open_append(worker, color, None, 700);
-    play.fill_segments(worker)?;
+    play.world.fill_segments(worker, play.color(0))?;
     let number = play.world.history.color(color).records.keys().next().copied().unwrap_or_default();
     play.world.rot_record(0, (color, number));
     for _ in 0..3 {
         play.world.mend_everything()?;
-        play.fill_segments(worker)?;
+        play.world.fill_segments(worker, play.color(0))?;
         play.asks_of(0, play.color(0), true);
         play.world.wait(1_000_000)?;
     }
