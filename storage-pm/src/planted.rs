@@ -36,6 +36,8 @@ pub enum Bug {
     RemovalUncoversDamage,
     /// An opening prefers a damaged record in the area to its repair in a file.
     RepairedDamageReturns,
+    /// A full store writes checkpoints that only replace each other.
+    CheckpointsNeverEnd,
 }
 
 /// [`Bug::ChecksumWithoutLength`]: leaves out the length and all but 16 bytes of the body.

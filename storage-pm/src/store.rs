@@ -489,16 +489,20 @@ impl<D: Device> LogStore for ReplicaStore<D> {
         let journal = self.journal.as_mut().and_then(Journal::take_attached);
         self.log.check()?;
         self.apply_removals();
+        let streak = self.policy.streak_at(self.progress());
         self.relocate_staged(upto)?;
         // The last free segment is reserved for the next opening, except from a checkpoint that frees others. Otherwise
         // a completely full area could not benefit from a trim.
         self.log.min_free = usize::from(!self.would_free(upto));
         let result = self.write_checkpoint(upto, journal, state);
         self.log.min_free = 1;
-        if let Some(offload) = self.offload.as_mut().filter(|_| result.is_ok()) {
+        result?;
+        let live = self.log.segments.used() - self.log.segments.pending_free();
+        self.policy.extend_streak(streak, self.progress(), live);
+        if let Some(offload) = &mut self.offload {
             offload.defer_trims_to(self.log.next());
         }
-        result
+        Ok(())
     }
 
     fn commit(&mut self, upto: Lsn) -> Result<(), StoreError> {

@@ -2,9 +2,11 @@
 
 use std::cmp::Ordering;
 
-use flexlog_protocol::limit;
+use flexlog_planted::planted_bug;
+use flexlog_protocol::{Lsn, limit};
 
 use crate::codec::ONE_ASSIGN_ENTRY;
+use crate::layout::LogAddress;
 
 /// Segments that staging leaves for entries and checkpoints.
 const RESERVE: usize = 2;
@@ -14,6 +16,9 @@ const CHECKPOINT_INTERVAL_SEGMENTS: u64 = 3;
 const WRITES_PER_CHECKPOINT: u64 = 8;
 /// The number of log entries after which the store checks again whether a checkpoint would free space.
 const RECHECK_ENTRIES: u64 = 256;
+/// An idle store gives up after this many checkpoints in a row that gain no segment. One is too few, since a checkpoint
+/// may free a segment only after earlier ones have moved the head.
+const MAX_FUTILE_CHECKPOINTS: u32 = 4;
 
 /// The space of an area at one moment.
 #[derive(Clone, Copy, Debug)]
@@ -78,6 +83,24 @@ pub(super) struct SinceCheckpoint {
     pub segments: u64,
 }
 
+/// How far a store has written and committed.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) struct Progress {
+    pub end: LogAddress,
+    pub committed: Lsn,
+}
+
+/// Checkpoints with no other write, commit or trim between them. Each large one frees the segments of its predecessor,
+/// and takes as many, so a full store would write them forever.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Streak {
+    /// The progress after the last of them.
+    progress: Progress,
+    /// The fewest live segments that one has left, and the number of checkpoints since.
+    fewest_live: usize,
+    futile: u32,
+}
+
 /// The reason for a checkpoint.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Need {
@@ -102,6 +125,7 @@ pub(super) struct CheckpointPolicy {
     /// Segments of the reserve that staging need not allocate yet. After a large checkpoint the reserve is restored by
     /// a segment for each fence, since allocating all at once would stall the engine.
     deferred_reserve: usize,
+    streak: Option<Streak>,
 }
 
 impl CheckpointPolicy {
@@ -155,6 +179,27 @@ impl CheckpointPolicy {
         let would_grow = free <= reserve && 4 * (self.checkpoint_bytes as u64) < segment_bytes;
         let has_changed = self.since.trims > 0 || self.since.lsns >= limit!(RECHECK_ENTRIES) || space.is_short();
         if (is_low || would_grow) && has_changed { Need::ToFreeSpace } else { Need::None }
+    }
+
+    /// The streak that a checkpoint would continue.
+    pub(super) fn streak_at(&self, progress: Progress) -> Option<Streak> {
+        self.streak.filter(|streak| streak.progress == progress && self.since.trims == 0)
+    }
+
+    /// Notes that the checkpoint after the streak `before` has left `live` segments.
+    pub(super) fn extend_streak(&mut self, before: Option<Streak>, progress: Progress, live: usize) {
+        self.streak = Some(match before {
+            Some(before) if before.fewest_live <= live => {
+                Streak { progress, futile: before.futile.saturating_add(1), ..before }
+            }
+            _ => Streak { progress, fewest_live: live, futile: 0 },
+        });
+    }
+
+    /// Whether checkpoints are of no use until the next write, commit or trim.
+    pub(super) fn has_given_up(&self, progress: Progress) -> bool {
+        planted_bug!(CheckpointsNeverEnd => return false);
+        self.streak_at(progress).is_some_and(|streak| streak.futile >= MAX_FUTILE_CHECKPOINTS)
     }
 
     /// Counts a log entry. Returns whether the need must be computed again.

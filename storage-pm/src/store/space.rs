@@ -4,7 +4,7 @@ use flexlog_protocol::Lsn;
 use flexlog_protocol::media::Device;
 
 use super::ReplicaStore;
-use super::policy::{Need, Space};
+use super::policy::{Need, Progress, Space};
 use crate::segments::Segment;
 
 impl<D: Device> ReplicaStore<D> {
@@ -36,8 +36,17 @@ impl<D: Device> ReplicaStore<D> {
         self.space().is_short()
     }
 
+    pub(super) fn progress(&self) -> Progress {
+        Progress { end: self.log.end(), committed: self.committed }
+    }
+
     /// Recomputes whether a checkpoint is wanted.
     pub(super) fn update_checkpoint_need(&mut self) {
+        if self.policy.has_given_up(self.progress()) {
+            self.policy.is_wanted = false;
+            self.policy.is_wanted_later = false;
+            return;
+        }
         let space = self.space();
         let need = self.policy.need(space, self.knows_commits, || self.is_above_high_mark());
         if need == Need::Periodic {
@@ -75,11 +84,69 @@ impl<D: Device> ReplicaStore<D> {
         // Its staged appends and a checkpoint would only be written again.
         let head = segments.get(self.log.head());
         let gains_space = u64::from(head.end - head.staged_bytes) > self.relocation_margin();
-        gains_space && (self.may_move() || !self.has_records(head))
+        gains_space && (self.may_move() || !self.has_records(head)) && !self.policy.has_given_up(self.progress())
     }
 
     /// Whether live records pin the segment.
     fn has_records(&self, segment: &Segment) -> bool {
         segment.pinning_spans().any(|(color, span)| self.index.any(color, span.low, span.high))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use flexlog_protocol::media::{LogStore, Room};
+    use flexlog_protocol::{Color, Epoch, Record, SeqNum, Time};
+
+    use super::*;
+    use crate::device::{SimDevice, SimMedia};
+    use crate::planted::Bug;
+    use crate::store::repair::tests::open;
+
+    /// Writes the checkpoints that the store asks for, and returns whether they end.
+    fn comes_to_rest(store: &mut ReplicaStore<SimDevice>, state: &[u8]) -> bool {
+        for _ in 0..20 {
+            let fence = store.fence().unwrap();
+            store.wait(fence).unwrap();
+            store.background(Time(0), Lsn(0)).unwrap();
+            if !store.checkpoint_wanted() {
+                return true;
+            }
+            store.checkpoint(Lsn(0), state).unwrap();
+        }
+        false
+    }
+
+    /// Fills a store whose state takes `tenths` of a segment, and then trims it. Returns whether it always came to rest.
+    fn fill_and_trim(tenths: usize) -> bool {
+        let mut store = open(&SimMedia::new(1 << 20));
+        let state = vec![0; store.segment_bytes() as usize * tenths / 10];
+        let records = [Record::new(vec![1; 900]).unwrap()];
+        let mut next = SeqNum::new(Epoch(1), 0);
+        while store.room() == Room::Enough {
+            store.copy(Color(1), next, &records).unwrap();
+            next = next.above();
+            if !comes_to_rest(&mut store, &state) {
+                return false;
+            }
+        }
+        assert_eq!(store.room(), Room::None, "{tenths} tenths: appends must not wait for space that never comes");
+        store.trim(Color(1), next);
+        comes_to_rest(&mut store, &state) && store.room() == Room::Enough
+    }
+
+    #[test]
+    fn a_full_store_stops_writing_checkpoints_until_it_is_trimmed() {
+        for tenths in 1..=20 {
+            assert!(fill_and_trim(tenths), "{tenths} tenths of a segment");
+        }
+    }
+
+    #[test]
+    fn endless_checkpoints_are_caught() {
+        if flexlog_planted::check_build().is_ok() {
+            flexlog_planted::plant(Some(Bug::CheckpointsNeverEnd));
+            assert!(!(1..=20).all(fill_and_trim));
+        }
     }
 }
