@@ -117,7 +117,7 @@ mod tests {
         false
     }
 
-    /// Fills a store whose state takes `tenths` of a segment, and then trims it. Returns whether it always came to rest.
+    /// Fills a store whose state takes `tenths` of a segment, and trims it. Returns whether it always came to rest.
     fn fill_and_trim(tenths: usize) -> bool {
         let mut store = open(&SimMedia::new(1 << 20));
         let state = vec![0; store.segment_bytes() as usize * tenths / 10];

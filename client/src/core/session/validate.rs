@@ -4,7 +4,7 @@ use super::ShardSession;
 use crate::core::window::Window;
 use crate::core::{Validity, ensure, open_cost};
 
-/// The most slots, and queued records, that a check visits. A wrong count lasts, so it is found when the session drains.
+/// The most slots, and queued records, that a check visits. A wrong count lasts, so it is found as they drain.
 const MAX_VISITED: usize = 32;
 
 impl<A> ShardSession<A> {
