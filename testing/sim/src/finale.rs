@@ -60,6 +60,9 @@ impl World {
             self.finish_instances()?;
             self.resolve()?;
         }
+        if rots && self.kind.many_files && self.kind.min_view > 1 {
+            self.rot_in_turns()?;
+        }
         self.look(rots)?;
         if faults && self.kind.faults.iter().any(|(fault, _)| *fault == Fault::LogLosesEnd) && self.chooser.one_in(2) {
             self.lose_trims()?;

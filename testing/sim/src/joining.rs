@@ -67,10 +67,10 @@ impl World {
         clients[worker].open_append(color, condition, records, &mut outside);
     }
 
-    /// Has a worker append as much as three small segments hold.
-    pub(crate) fn fill_segments(&mut self, worker: usize, color: Color) -> Checked {
+    /// Has a worker append ten records of `bytes`. With 2,400 bytes they fill three small segments.
+    pub(crate) fn fill_segments(&mut self, worker: usize, color: Color, bytes: usize) -> Checked {
         for _ in 0..10 {
-            self.open_append(worker, color, None, 2400);
+            self.open_append(worker, color, None, bytes);
             self.resend(worker);
             self.rest()?;
             self.wait(10_000)?;

@@ -10,7 +10,7 @@ use clap::Parser;
 use flexlog_sim::{Bug, Config, Counts, Report, Scenario, run, shrink};
 
 /// A plain series also plays the scenarios that draw their faults, with each seed that is a multiple of this.
-const SCENARIOS_EVERY: u64 = 1000;
+const SCENARIOS_EVERY: u64 = 200;
 
 /// Runs the whole cluster under a seeded scheduler, one seed after another, and checks the invariants.
 #[derive(Parser)]

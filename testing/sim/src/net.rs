@@ -115,7 +115,7 @@ pub(crate) struct Net {
     pub(crate) isolated: Sites,
     /// No other site and no client can connect to these sites.
     pub(crate) closed: Sites,
-    /// The most messages that any stream ever held.
+    /// The most messages that any stream from the cluster ever held. An audit sends a request for each record.
     pub(crate) longest: usize,
 }
 
@@ -123,7 +123,9 @@ impl Net {
     pub(crate) fn push(&mut self, stream: Stream, packet: Packet) {
         let queue = self.streams.entry(stream).or_default();
         queue.push_back(packet);
-        self.longest = self.longest.max(queue.len());
+        if !matches!(stream, Stream::Request { .. }) {
+            self.longest = self.longest.max(queue.len());
+        }
     }
 
     pub(crate) fn pop(&mut self, stream: Stream) -> Option<Packet> {

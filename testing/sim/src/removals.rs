@@ -38,7 +38,12 @@ impl World {
     pub(crate) fn discard_in_bulk(&mut self, at: usize) -> Checked {
         let shard = self.history.home(at);
         let color = self.outside().color_on(shard);
-        if self.chooser.one_in(2)
+        self.discard_of(at, color)
+    }
+
+    pub(crate) fn discard_of(&mut self, at: usize, color: Color) -> Checked {
+        let shard = self.history.home(at);
+        if self.chooser.one_in(3)
             && let Some(mut chosen) = self.removable(at, color)
         {
             let newest = chosen.split_off(self.chooser.index(chosen.len()));

@@ -213,20 +213,8 @@ impl World {
         self.at_member(at, |engine| engine.members_mut()[0].start_scrub(u64::MAX))
     }
 
-    /// Lets more bits rot, in any order with scrubs, discards, moves and unanswered repairs.
+    /// Lets more bits rot, in any order with scrubs, discards and unanswered repairs.
     pub(crate) fn rot_at_rest(&mut self) -> Checked {
-        if self.kind.many_files && self.chooser.one_in(2) {
-            let at = self.victim();
-            self.rot_in_turns(at)?;
-            for _ in 0..self.chooser.below(4) {
-                self.discard_in_bulk(at)?;
-            }
-            let shard = self.history.home(at);
-            let worker = self.add_worker(shard);
-            self.resolve()?;
-            self.fill_segments(worker, self.shape.shards[shard].colors[0])?;
-            return self.resolve();
-        }
         for _ in 0..6 {
             let at = self.chooser.index(self.machines.len());
             match self.chooser.below(12) {
@@ -252,6 +240,11 @@ impl World {
         self.scrub(at)?;
         self.read_at_once(at);
         for _ in 0..12 {
+            self.wait(ROUND_MICROS)?;
+        }
+        if self.chooser.one_in(3) {
+            self.trim_everything();
+            self.rest()?;
             self.wait(ROUND_MICROS)?;
         }
         self.held.pop();

@@ -484,6 +484,9 @@ impl World {
             Action::Node(step) => self.node_step(step)?,
             Action::Fault(fault) => self.fault(fault)?,
         }
+        for machine in self.machines.iter_mut().filter(|machine| machine.up().is_some()) {
+            machine.commit_file.sync_if_due(self.now);
+        }
         self.follow_marks(action);
         if std::mem::take(&mut self.power_fails) {
             self.power_cut();

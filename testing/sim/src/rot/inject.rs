@@ -50,10 +50,19 @@ impl World {
     }
 
     /// The same records rot at each member of a shard, and are repaired before they rot at the next.
-    pub(super) fn rot_in_turns(&mut self, first: usize) -> Checked {
+    /// Then they may be discarded, and the segments with their repairs move.
+    pub(crate) fn rot_in_turns(&mut self) -> Checked {
+        let first = self.victim();
+        let shard = self.history.home(first);
+        let color = self.outside().color_on(shard);
+        let worker = self.add_worker(shard);
+        self.resolve()?;
+        self.fill_segments(worker, color, 300)?;
+        self.fill_segments(worker, color, 2400)?;
         let mut keys = self.rot_candidates(first);
+        keys.retain(|(of, _)| *of == color);
         let count = keys.len();
-        keys.retain(|_| self.chooser.index(count) < 6);
+        keys.retain(|_| self.chooser.index(count) < 3);
         for at in self.history.of(first).view.clone() {
             for key in &keys {
                 if self.may_rot(at, *key) {
@@ -62,7 +71,12 @@ impl World {
             }
             self.mend_everything()?;
         }
-        Ok(())
+        if !self.chooser.one_in(4) {
+            self.discard_of(first, color)?;
+            self.resolve()?;
+        }
+        self.fill_segments(worker, color, 2400)?;
+        self.resolve()
     }
 
     /// The records that may rot at a member, and can be found by their bytes.

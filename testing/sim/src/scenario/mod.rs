@@ -198,6 +198,9 @@ impl Play<'_> {
                 // A connection that gets nothing through for so long is given up, as a node's is.
                 let cuts = self.world.net.cuts.clone();
                 self.world.silence(|from, to| cuts.iter().any(|cut| cut.separates(from.site(), to.site())));
+            } else if n % (BREATH / 5) == 0 && n <= 4 * BREATH && self.world.kind.versions != Versions::Old {
+                // The fast path delays syncs and pulls. All these steps together are shorter than any timeout.
+                self.world.pass(5_000)?;
             } else {
                 self.happens()?;
             }
@@ -276,7 +279,7 @@ impl Play<'_> {
         self.world.held.push(Box::new(what));
     }
 
-    /// No time passes, so nobody gives up on anybody.
+    /// Hardly any time passes, so nobody gives up on anybody.
     fn hold_time(&mut self) {
         self.hold(|_, action| action == Action::PassTime);
     }

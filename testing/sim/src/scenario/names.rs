@@ -8,7 +8,7 @@ use super::{Checked, Cluster, Invariant, Play, Scenario, promised_by};
 use crate::invariants::i20_lost_shard_stops_no_other as i20;
 use crate::kind::Kind;
 use crate::net::{Endpoint, Sites};
-use crate::shape::Shape;
+use crate::shape::{Shape, shard_id};
 
 const ROOT: usize = 0;
 const LEAF: usize = 1;
@@ -81,7 +81,7 @@ fn forgotten_and_created_again(play: &mut Play<'_>) -> Checked {
         if operator.world().chooser.one_in(2) {
             operator.pace.play.position_dies(LEAF);
         }
-        if operator.world().member(0).is_some() {
+        if current.shards.contains(&shard_id(0)) && operator.world().member(0).is_some() {
             operator.pace.play.asks_of(0, current.color, false);
         }
         operator.pace.end_loss();

@@ -178,7 +178,7 @@ fn clone_repeats_a_void_token(play: &mut Play<'_>) -> Checked {
     let condition = Some(Condition::Tail(SeqNum::MIN));
     play.submit(0, "void", condition.clone())?;
     play.world.until_applications_are_done()?;
-    play.world.fill_segments(worker, play.color(0))?;
+    play.world.fill_segments(worker, play.color(0), 2400)?;
     play.world.power_cut();
     play.world.resolve()?;
     let clone = play.world.start_clone(snapshot);
@@ -223,6 +223,7 @@ fn pulls_from_two_peers(play: &mut Play<'_>) -> Checked {
     play.world.net.drop_streams(|stream| matches!(stream, Stream::Request { .. }));
     play.world.clients[worker].lost(2);
     play.world.held.truncate(2);
+    play.position_dies(0);
     play.world.go_on_without(&[0, 1])
 }
 
@@ -234,12 +235,12 @@ fn segment_outlives_its_file(play: &mut Play<'_>) -> Checked {
     play.hold(|w, action| matches!(w.next_message(action), Some(NodeMessage::Up { .. })));
     play.world.open_append(worker, play.color(2), None, 2400);
     play.world.open_append(worker, color, None, 700);
-    play.world.fill_segments(worker, play.color(0))?;
+    play.world.fill_segments(worker, play.color(0), 2400)?;
     let number = play.world.history.color(color).records.keys().next().copied().unwrap_or_default();
     play.world.rot_record(0, (color, number));
     for _ in 0..3 {
         play.world.mend_everything()?;
-        play.world.fill_segments(worker, play.color(0))?;
+        play.world.fill_segments(worker, play.color(0), 2400)?;
         play.asks_of(0, play.color(0), true);
         play.world.wait(1_000_000)?;
     }
