@@ -160,6 +160,7 @@ impl Replica {
         self.io.now = now;
         std::mem::swap(&mut self.io.out, out);
         let start = self.io.out.len();
+        self.readers.confirmation.update(now, self.is_led());
         action(self);
         if self.state.undecided.has_new() {
             self.tick_decisions();
@@ -230,7 +231,7 @@ impl Replica {
                 self.appenders.on_stage_refused(token, &mut self.state.sessions, &mut self.io);
             }
             Input::RefillAdvanced => _ = self.io.send_leader(ToLeader::Learning),
-            Input::Refilled { copy, missing } => self.step_learner(|learner, io| learner.on_refilled(copy, missing, io)),
+            Input::Refilled { copy, missing } => self.step_learner(|it, io| it.on_refilled(copy, missing, io)),
             Input::CopyRefused => self.on_copy_refused(),
             // The checkpoint that ends a copy is required, since the log continues from it.
             Input::CheckpointRefused if self.role.copied_upto().is_some() => self.io.stop(
@@ -253,7 +254,7 @@ impl Replica {
     }
 
     fn reads(&mut self) -> ReadHandler<'_> {
-        ReadHandler { is_led: self.is_led(), readers: &mut self.readers, state: &self.state, io: &mut self.io }
+        ReadHandler { readers: &mut self.readers, state: &self.state, io: &mut self.io }
     }
 
     fn repair(&mut self) -> RepairHandler<'_> {

@@ -4,6 +4,7 @@
 
 mod backpressure;
 mod by_color;
+pub(crate) mod confirmation;
 mod lookup;
 mod notes;
 mod query;
@@ -19,6 +20,7 @@ use flexlog_protocol::block::Block;
 use flexlog_protocol::{Color, SeqNum, Tag, Time};
 use rustc_hash::FxHashMap;
 
+use self::confirmation::Confirmation;
 use crate::io::{Caller, Io};
 use crate::message::{ConnId, Damage, FetchId, Records};
 use crate::state::State;
@@ -67,6 +69,7 @@ pub(crate) struct Readers {
     pub(crate) notes: Notes,
     pub(crate) backpressure: Backpressure,
     pub(crate) tallies: Tallies,
+    pub(crate) confirmation: Confirmation,
     fetches: FxHashMap<FetchId, ClientFetch>,
 }
 
@@ -147,8 +150,6 @@ pub(crate) struct ReadHandler<'a> {
     pub(crate) readers: &'a mut Readers,
     pub(crate) state: &'a State,
     pub(crate) io: &'a mut Io,
-    /// See [`Replica::is_led`](crate::Replica::is_led).
-    pub(crate) is_led: bool,
 }
 
 impl ReadHandler<'_> {
@@ -171,6 +172,11 @@ impl ReadHandler<'_> {
             // The remaining records of a dropped color are meaningless.
             ClientFetch::Record { query, .. } | ClientFetch::Search { query, .. } if self.is_dropped(query.color) => {
                 self.serve(query);
+            }
+            ClientFetch::Search { ref query, .. }
+                if self.doubts_absence() && (records.is_empty() || !matches!(query.kind, QueryKind::Read(_))) =>
+            {
+                self.fail(&read, self.io.catching_up())
             }
             ClientFetch::Record { query, number } => self.on_record(query, number, records),
             ClientFetch::Search { query: query @ Query { kind: QueryKind::Stats(_), .. }, upto } => {
@@ -261,9 +267,13 @@ impl ReadHandler<'_> {
         self.readers.notes.take_trims(color).into_iter().for_each(|caller| self.io.fail(caller, why.clone()));
     }
 
+    fn doubts_absence(&self) -> bool {
+        self.readers.confirmation.is_awaited(self.io.now)
+    }
+
     fn not_found(&self, color: Color, number: SeqNum) -> Failure {
         // The disk may have lost the end of the log, with the trim that freed this record.
-        let may_lack_trim = !self.is_led;
+        let may_lack_trim = self.readers.confirmation != Confirmation::Confirmed;
         planted_bug!(UnconfirmedMemberReportsLoss => let may_lack_trim = false);
         if may_lack_trim {
             return self.io.catching_up();

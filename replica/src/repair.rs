@@ -553,7 +553,7 @@ impl RepairHandler<'_> {
     }
 
     fn reads(&mut self) -> ReadHandler<'_> {
-        ReadHandler { readers: self.readers, state: self.state, io: self.io, is_led: self.is_led }
+        ReadHandler { readers: self.readers, state: self.state, io: self.io }
     }
 
     fn deliver(&mut self, read: Read, records: Records) {

@@ -189,6 +189,7 @@ impl ReadHandler<'_> {
             Some((_, record)) => self.io.answer(conn, Answer::Record { id, number, record }),
             None => match state.presence(color, number) {
                 Presence::Required => self.io.fail(query.caller, self.not_found(color, number)),
+                Presence::Optional if self.doubts_absence() => self.io.fail(query.caller, self.io.catching_up()),
                 Presence::Optional => self.skip_removed_record(query, number),
                 Presence::Unsettled if state.colors.get(color).is_some() => self.park(query),
                 Presence::Unsettled | Presence::Hole | Presence::Trimmed => self.serve(query),

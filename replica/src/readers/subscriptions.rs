@@ -321,6 +321,7 @@ impl ReadHandler<'_> {
     /// Handles the records that a subscription's fetch found below `upto`.
     pub(super) fn deliver(&mut self, caller: Caller, upto: SeqNum, mut records: Block) {
         let state = self.state;
+        let doubts_absence = self.doubts_absence();
         let Some(subscription) = self.readers.subscriptions.get_mut(caller) else { return };
         subscription.is_fetching = false;
         let color = subscription.color;
@@ -334,6 +335,10 @@ impl ReadHandler<'_> {
         if records.is_empty() && state.log.will_trim(color, next) {
             // The trim will wake it.
             return;
+        }
+        if doubts_absence && (is_search || Some(next) <= state.tags.may_lack_upto(color)) {
+            self.readers.unsubscribe(caller);
+            return self.io.fail(caller, self.io.catching_up());
         }
         let known = state.colors.get(color);
         let mut end = records.last().map_or(upto, SeqNum::above);

@@ -36,3 +36,32 @@ fn a_read_of_a_snapshot_fails_at_a_missing_record() {
     transfers::ask(&mut harness, Ask::Records { id: 1, color: COLOR, from: n(1, 0), upto: n(1, 3) });
     assert!(is_unreadable(&harness.fetch()[0]));
 }
+
+#[test]
+fn a_restarted_member_searches_only_once_a_leader_could_have_found_its_log_short() {
+    for has_lost_its_end in [false, true] {
+        let (mut harness, session) = Harness::serving();
+        subscriptions::number_tagged(&mut harness, session, 0, "t");
+        harness.commit_all();
+        harness.step(Input::CheckpointWanted);
+        harness.commit(Body::CloseSession(session));
+        let history = harness.replica.history();
+        if has_lost_its_end {
+            harness.entries.pop();
+        }
+        let mut harness = harness.restart();
+        harness.replica = harness.replica.with_history(&history);
+        let mut finds_at = |seconds| {
+            harness.now = Time(seconds * SECOND);
+            harness.ask(Request::ReadNext {
+                id: 9,
+                color: COLOR,
+                tag: Tag::new("t").ok(),
+                from: n(1, 0),
+                wait_micros: 0,
+            });
+            conditions::numbers(&harness.fetch()) == [n(1, 0)]
+        };
+        assert_eq!([finds_at(0), finds_at(5)], [false, !has_lost_its_end]);
+    }
+}

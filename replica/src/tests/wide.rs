@@ -359,6 +359,9 @@ impl World {
         shard.tails.clear();
         let lost = shard.log.split_off(shard.member.entries.len());
         self.take_over(at);
+        // Its wait for a leader's confirmation ends.
+        let member = &mut self.shards[at].member;
+        member.now = member.now.after(5 * SECOND);
         for entry in lost {
             self.write(at, entry.body.clone());
         }
