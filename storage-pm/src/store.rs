@@ -241,7 +241,7 @@ impl<D: Device> ReplicaStore<D> {
         self.log.check()?;
         let head = self.log.head();
         if !self.log.fits(ENTRY_HEADER + len) {
-            self.require_free(self.log.min_free + 1)?;
+            while !self.require_free(self.log.min_free + 1)? && self.overflow_for_entry()? {}
         }
         self.log.ensure_space_in_reserve(ENTRY_HEADER + len)?;
         self.policy.since.segments += u64::from(head != self.log.head());
@@ -431,6 +431,9 @@ impl<D: Device> LogStore for ReplicaStore<D> {
         match self.stage(append) {
             Err(StoreError::Full { .. }) if self.fits_in_reserve(ENTRY_HEADER + codec::staged_len(append)) => {
                 self.stage_leaving(append, self.reserve() - 1)
+            }
+            Err(StoreError::Full { .. }) if self.room() == Room::None && self.overflow_for_entry()? => {
+                self.stage_in_reserve(append)
             }
             result => result,
         }

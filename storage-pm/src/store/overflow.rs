@@ -31,9 +31,19 @@ pub(super) struct Overflow {
 impl<D: Device> ReplicaStore<D> {
     /// Whether the area may grow beyond its limit. One that is simply full of records does not.
     pub(super) fn may_overflow(&self) -> bool {
+        self.has_extra_segments_left() && (self.may_move() || self.index.records() == 0)
+    }
+
+    fn has_extra_segments_left(&self) -> bool {
         let limit = self.log.max_segments();
         (limit..limit + MAX_EXTRA_SEGMENTS).contains(&self.log.segments.len())
-            && (self.may_move() || self.index.records() == 0)
+    }
+
+    /// Adds a segment for a log entry or for the records that it numbers, even to an area that is full of records: no
+    /// trim could commit before that entry. Returns whether it did.
+    #[cold]
+    pub(super) fn overflow_for_entry(&mut self) -> Result<bool, StoreError> {
+        Ok(self.knows_commits && self.has_extra_segments_left() && self.add_extra_segment()?)
     }
 
     fn is_blocked(&self) -> bool {

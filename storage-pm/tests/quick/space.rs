@@ -175,6 +175,20 @@ fn an_area_exceeds_its_limit_promptly_only_for_a_refused_write_and_by_four_segme
 }
 
 #[test]
+fn an_area_that_is_full_of_records_grows_only_for_numbered_appends() {
+    let mut member = Member::new(open(&SimMedia::new(4 << 20), options(SEGMENT, 3)).unwrap().0);
+    member.fill();
+    let large = |nth| append(UNNUMBERED + nth, 2, &[vec![7; SEGMENT as usize / 2]]);
+    while member.append(1000).is_ok() {}
+    assert_eq!(extra_segments_after(60, &mut member), 0);
+    for nth in 0..3 {
+        member.store.stage_in_reserve(&large(nth)).unwrap();
+        extra_segments_after(1, &mut member);
+    }
+    assert!((1..=4).contains(&extra_segments_after(1, &mut member)));
+}
+
+#[test]
 fn the_smallest_area_accepts_appends_with_a_large_checkpoint() {
     for tenths in 1..=9 {
         let (media, folder) = (SimMedia::new(4 << 20), SimFolder::new());
