@@ -144,6 +144,11 @@ impl Detector {
         members.iter().filter(|slot| self.contacts[*slot].silent_rounds > PROBED_IN_ROUND).collect()
     }
 
+    /// Those of `members` that have sent nothing for half a timeout.
+    pub(super) fn unheard(&self, now: Time, members: MemberSet) -> MemberSet {
+        members.iter().filter(|slot| self.contacts[*slot].heard.after(self.timeout / 2) <= now).collect()
+    }
+
     /// The stalled members whose processes seem to run.
     pub(super) fn lagging(&self) -> MemberSet {
         if self.acts_early() { self.stalled - self.suspected } else { MemberSet::default() }

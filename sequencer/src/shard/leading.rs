@@ -260,7 +260,9 @@ impl Leading {
         for late in self.tokens.take_late(cx.now, cx.views.unsynced) {
             // Every member reaches the leader's own, but perhaps not the others.
             let anchor = cx.fast_path.anchor.and_then(|id| cx.views.slot_of(id));
-            let Some(source) = late.holders.iter().min_by_key(|slot| Some(*slot) != anchor) else { continue };
+            let unheard = cx.detector.unheard(cx.now, late.holders);
+            let rank = |slot: &usize| (Some(*slot) != anchor, unheard.contains(*slot));
+            let Some(source) = late.holders.iter().min_by_key(rank) else { continue };
             let from = cx.views.id(source);
             late.lacking.iter().for_each(|slot| cx.send(slot, ToMember::Complete { token: late.token, from }));
         }

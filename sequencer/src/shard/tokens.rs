@@ -497,6 +497,14 @@ impl Tokens {
             .fold(MemberSet::default(), |all, late| all | late.lacking)
     }
 
+    /// The members that have a token which others were told to pull.
+    pub(super) fn sources(&self) -> MemberSet {
+        let oldest = self.incomplete.iter().take(limit!(MAX_SCANNED));
+        let pending = oldest.filter_map(|(_, token)| self.sessions.get(&token.session)?.pending.get(&token.seq));
+        let pulled = pending.filter(|it| !(it.lacking(self.needed) & it.pulling).is_empty());
+        pulled.fold(MemberSet::default(), |all, it| all | it.holders)
+    }
+
     /// The members that have and that lack a token. `None` if it waits for no report.
     fn awaited(&self, token: Token) -> Option<LateToken> {
         let pending = self.sessions.get(&token.session)?.pending.get(&token.seq)?;

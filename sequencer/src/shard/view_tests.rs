@@ -73,6 +73,8 @@ fn change(from: View, next: View) -> Output {
 struct Rig {
     leader: ShardLeader,
     now: Time,
+    /// The members that answer probes while an append is blocked: by default, those that have the last one.
+    sources: Vec<ReplicaId>,
 }
 
 impl Rig {
@@ -81,7 +83,7 @@ impl Rig {
         let mut leader = leader.with_views(min_view, REPLICA_TIMEOUT_MICROS);
         let mut out = Vec::new();
         leader.start_internal(START, &mut out);
-        Self { leader, now: START }
+        Self { leader, now: START, sources: Vec::new() }
     }
 
     /// A serving leader whose `NewView` at LSN 11 is committed, and which has answered its parent's seal.
@@ -119,7 +121,14 @@ impl Rig {
         let mut all = Vec::new();
         while let Some(at) = self.leader.next_deadline().filter(|at| *at <= until) {
             self.now = self.now.max(at);
-            all.extend(self.input(Input::Tick));
+            let mut outputs = self.input(Input::Tick);
+            for source in self.sources.clone() {
+                let probe = to(source, ToMember::Confirm { round: PROBE_ROUND });
+                if self.leader.blocked_append().is_some() && outputs.extract_if(.., |it| *it == probe).count() > 0 {
+                    self.receive(source, ToLeader::Confirmed { round: PROBE_ROUND });
+                }
+            }
+            all.extend(outputs);
             all.extend(self.flush());
         }
         self.now = until;
@@ -130,6 +139,7 @@ impl Rig {
     }
 
     fn stage_on(&mut self, seq: u64, members: &[ReplicaId]) {
+        self.sources = members.to_vec();
         members.iter().for_each(|member| _ = self.receive(*member, ToLeader::Persisted(vec![staged(seq)])));
     }
 
@@ -234,7 +244,7 @@ fn a_view_keeps_min_view_members_and_an_idle_shard_drops_none() {
     rig.stage_on(1, &[A]);
     rig.flush();
     assert_eq!(rig.wait(10 * REPLICA_TIMEOUT_MICROS), [], "one of three is too few");
-    rig.receive(B, ToLeader::Persisted(vec![staged(1)]));
+    rig.stage_on(1, &[A, B]);
     assert_eq!(rig.wait(REPLICA_TIMEOUT_MICROS / 10), [change(view(1, &[A, B, C]), view(2, &[A, B]))]);
 }
 

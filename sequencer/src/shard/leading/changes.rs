@@ -25,8 +25,14 @@ impl Leading {
         let members = cx.views.members();
         // Members cannot be blamed for lagging behind entries that have not been flushed yet.
         let lagging = members.iter().filter(|slot| self.log.is_sent() && self.log.acked(*slot) < self.log.last());
-        let writes = (self.tokens.lacking(cx.detector.stalled) & members) | lagging.collect();
-        let confirmations = self.tails.lacking(members) | cx.detector.absent(members);
+        // Nor for an append that they can pull only from dead members. Those would owe nothing, so they are probed.
+        let sources = self.tokens.sources() & members;
+        for slot in (sources - cx.views.unsynced).iter() {
+            cx.send(slot, ToMember::Confirm { round: PROBE_ROUND });
+        }
+        let doubted = cx.detector.stalled | cx.detector.unheard(cx.now, sources);
+        let writes = (self.tokens.lacking(doubted) & members) | lagging.collect();
+        let confirmations = self.tails.lacking(members) | cx.detector.absent(members) | sources;
         cx.detector.check(cx.now, writes, confirmations);
         for slot in cx.detector.check_silence(cx.now, members - cx.views.unsynced).iter() {
             cx.send(slot, ToMember::Confirm { round: PROBE_ROUND });

@@ -98,3 +98,12 @@ fn an_idle_shard_drops_only_an_absent_member() {
     let absent = Run { delays: [Some(0), Some(0), None], ..idle };
     assert_eq!([absent.changes(4), absent.changes(40)], [1, 1]);
 }
+
+#[test]
+fn dead_sources_are_dropped_instead_of_the_member_that_cannot_pull_from_them() {
+    let mut rig = Rig::serving(&[A, B, C], 1);
+    rig.stage_on(1, &[A, B]);
+    rig.sources.clear();
+    rig.flush();
+    assert!(rig.wait(2 * REPLICA_TIMEOUT_MICROS).contains(&change(view(1, &[A, B, C]), view(2, &[C]))));
+}
