@@ -21,6 +21,18 @@ pub(crate) async fn alone(log: &Log, payload: &[u8], times: impl Iterator, to: &
     Ok(())
 }
 
+/// As [`alone`], with the time until each is durable. Its number is awaited too, so that the next one is alone as well.
+pub(crate) async fn durable(log: &Log, payload: &[u8], times: impl Iterator, to: &mut Latencies) -> Outcome<()> {
+    for _ in times {
+        let start = Instant::now();
+        let mut pending = log.submit(Record::new(payload.to_vec())?).await?;
+        pending.durable().await?;
+        to.add(start.elapsed());
+        pending.await?;
+    }
+    Ok(())
+}
+
 /// Appends a copy of `payload` for each of `times`, `window` at once. Gives their count and the number of the last.
 pub(crate) async fn pipelined(
     log: &Log,

@@ -39,12 +39,19 @@ pub(crate) fn place(placement: Placement, cluster: &Cluster, echo: &Echo, fan: &
 struct Run {
     p50: f64,
     p99: f64,
+    /// The same until an append is durable.
+    durable_p50: f64,
+    durable_p99: f64,
     echo: f64,
     /// Three echoes at once.
     fan: f64,
 }
 
 impl Run {
+    fn durable_ratio(&self) -> f64 {
+        self.durable_p50 / self.p50
+    }
+
     fn fan_ratio(&self) -> f64 {
         self.p50 / (2.0 * self.fan)
     }
@@ -84,13 +91,21 @@ pub(crate) fn run(args: &AppendArgs) -> Outcome<()> {
 
 fn one_run(args: &AppendArgs, runtime: &Runtime, log: &Log, echo: &mut Echo, fan: &mut Echo) -> Outcome<Run> {
     let (mut ours, mut echoes, mut fans) = (Latencies::new(), Latencies::new(), Latencies::new());
-    let payload = vec![b'x'; args.size];
+    let (mut durable, payload) = (Latencies::new(), vec![b'x'; args.size]);
     for _ in 0..if args.quick { 2 } else { SLICES } {
         runtime.block_on(appends::alone(log, &payload, 0..SLICE, &mut ours))?;
+        runtime.block_on(appends::durable(log, &payload, 0..SLICE, &mut durable))?;
         echo.measure(SLICE, &mut echoes)?;
         fan.measure(SLICE, &mut fans)?;
     }
-    Ok(Run { p50: ours.quantile(0.5), p99: ours.quantile(0.99), echo: echoes.quantile(0.5), fan: fans.quantile(0.5) })
+    Ok(Run {
+        p50: ours.quantile(0.5),
+        p99: ours.quantile(0.99),
+        durable_p50: durable.quantile(0.5),
+        durable_p99: durable.quantile(0.99),
+        echo: echoes.quantile(0.5),
+        fan: fans.quantile(0.5),
+    })
 }
 
 /// How long the steps took, in microseconds.
@@ -200,6 +215,11 @@ fn object(args: &AppendArgs, count: usize, by_placement: &[(Placement, Vec<Run>)
             "ratio_to_three_at_once": Spread::over(runs, Run::fan_ratio).median,
             "ratio": Spread::over(runs, Run::ratio).median,
             "ratio_spread": Spread::over(runs, Run::ratio),
+            "durable": {
+                "p50_us": Spread::over(runs, |run| run.durable_p50).median,
+                "p99_us": Spread::over(runs, |run| run.durable_p99).median,
+                "ratio_to_append": Spread::over(runs, Run::durable_ratio),
+            },
         })
     };
     let mut object = by_placement.first().map(|(_, runs)| figures(runs)).unwrap_or_default();
@@ -232,6 +252,14 @@ fn tables(args: &AppendArgs, by_placement: &[(Placement, Vec<Run>)], steps: &Ste
             ("p50 / 2 echoes", Spread::over(runs, Run::ratio).text(2)),
             ("3 echoes at once p50 µs", Spread::over(runs, |run| run.fan).text(1)),
             ("p50 / 2 of those", Spread::over(runs, Run::fan_ratio).text(2)),
+        ]
+    }));
+    columns(by_placement.iter().map(|(placement, runs)| {
+        [
+            ("the same until it is durable", format!("durable, {}", placement.name())),
+            ("p50 µs", Spread::over(runs, |run| run.durable_p50).text(1)),
+            ("p99 µs", Spread::over(runs, |run| run.durable_p99).text(0)),
+            ("p50 / that of a full append", Spread::over(runs, Run::durable_ratio).text(2)),
         ]
     }));
     let way = steps.echo / 2.0;
