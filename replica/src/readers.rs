@@ -268,6 +268,7 @@ impl ReadHandler<'_> {
     }
 
     fn doubts_absence(&self) -> bool {
+        planted_bug!(UnconfirmedMemberReportsLoss => return false);
         self.readers.confirmation.is_awaited(self.io.now)
     }
 

@@ -64,7 +64,7 @@ impl World {
             self.rot_in_turns()?;
         }
         self.look(rots)?;
-        if faults && self.kind.faults.iter().any(|(fault, _)| *fault == Fault::LogLosesEnd) && self.chooser.one_in(2) {
+        if faults && self.kind.faults.iter().any(|(fault, _)| *fault == Fault::LogLosesEnd) {
             self.lose_trims()?;
         }
         if faults && self.config.views && !self.config.nodes && self.chooser.one_in(2) {

@@ -144,7 +144,7 @@ impl World {
         Err(liveness::stuck(format!("replica {at} does not join during {:?}, after {copies} copies", queue.disposals)))
     }
 
-    fn ends_copy(&self, at: usize, action: Action) -> bool {
+    pub(crate) fn ends_copy(&self, at: usize, action: Action) -> bool {
         let Some(NodeMessage::ToLeader { from, message, .. }) = self.next_message(action) else { return false };
         *from == replica_id(at) && matches!(message.message, ToLeader::Learned { .. })
     }

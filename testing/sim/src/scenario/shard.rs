@@ -328,20 +328,28 @@ fn assignment_before_its_record(play: &mut Play<'_>) -> Checked {
         }
         _ => None,
     };
-    play.hold(move |w, action| w.next_message(action).and_then(pulled).is_some());
-    loop {
-        play.world.loses(2)?;
-        play.world.go_on_without(&[2])?;
-        play.returns(2);
-        play.until("it learns, and pulls a record, or joins without that", |w| {
-            w.view(0).contains(&2)
-                || w.under_way().filter_map(pulled).any(|token| w.history.tokens.contains_key(&token))
-        })?;
-        if !play.world.view(0).contains(&2) {
+    play.world.loses(2)?;
+    play.world.go_on_without(&[2])?;
+    play.hold(|w, action| w.ends_copy(2, action));
+    play.returns(2);
+    let has_copied = |w: &World| w.net.streams().any(|stream| w.ends_copy(2, Action::Deliver(stream)));
+    for _ in 0..4000 {
+        if has_copied(play.world) {
             break;
         }
+        play.world.wait(10_000)?;
     }
+    play.until("it has copied the state", has_copied)?;
     play.hold_time();
+    let worker = play.world.add_worker(0);
+    play.world.leaders_look()?;
+    play.world.open_append(worker, play.world.shape.colors[0].0, None, 24);
+    play.world.resend(worker);
+    play.world.leaders_look()?;
+    play.release();
+    play.hold(move |w, action| w.next_message(action).and_then(pulled).is_some());
+    play.hold_time();
+    play.until("it pulls a record", |w| w.under_way().any(|message| pulled(message).is_some()))?;
     play.stays(200, "it does not join without that", |w| !w.view(0).contains(&2))?;
     play.release();
     play.until("it joins", |w| w.view(0).contains(&2))?;
@@ -370,17 +378,16 @@ fn trimmed_before_all_went_down(play: &mut Play<'_>) -> Checked {
     for machine in &mut play.world.machines {
         (machine.ssd, machine.options.high_mark) = (Some(SimFolder::new()), 1);
     }
-    play.hold(|_, action| matches!(action, Action::Reader(_)));
     play.all_serve()?;
-    play.until("records of member 0 are in SSD files", |w| ssd_records(w) > 0)?;
+    // A checkpoint would say how far the log is committed.
     (0..2).for_each(|member| play.wants_checkpoint(member, false));
+    play.until("records of member 0 are in SSD files", |w| ssd_records(w) > 0)?;
     play.only_retries();
-    // A record that is numbered after the trim would keep its file.
-    play.until("nothing is open", |w| !w.clients.iter().any(Client::waits))?;
+    // Otherwise the files lack only what the readers have trimmed.
+    if play.world.chooser.one_in(2) {
+        play.world.trim_everything();
+    }
     play.world.leaders_look()?;
-    let before = ssd_records(play.world);
-    play.world.trim_everything();
-    play.until("it has given them up", move |w| ssd_records(w) < before)?;
     play.world.power_cut();
     play.world.loses(1)?;
     play.returns(2);
