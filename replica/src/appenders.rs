@@ -99,12 +99,12 @@ impl Appenders {
         let is_conditional = request.appends.iter().any(|append| append.guard().is_some());
         let holes_fit = !is_conditional || colors.has_space_for_holes();
         let Some(session) = open.get_mut(&request.session) else { return self.on_closed(from, request, state, io) };
+        session.forget_below(request.low, Some(from));
         if let Some(refusals) = self.early_refusals.remove(&request.session) {
             mark!("appends preceded their session");
             session.adopt_refusals(refusals);
         }
         self.connections.insert(request.session, from);
-        session.forget_below(request.low, Some(from));
         let mut retries = Retries::new(from, false);
         let mut admitted = Vec::new();
         // Computed at most once, and only if an append arrives out of order.

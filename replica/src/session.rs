@@ -269,7 +269,7 @@ impl Session {
     /// Adopts the refusals from before the session was known here.
     pub(crate) fn adopt_refusals(&mut self, refused: Refusals) {
         for ((color, seq), why) in refused.0 {
-            if matches!(self.lookup(seq), Lookup::Free) {
+            if matches!(self.lookup(seq), Lookup::Free | Lookup::WindowFull) {
                 self.refuse(color, seq, why);
             }
         }

@@ -43,7 +43,7 @@ impl Replica {
     /// Whether this member's log cannot continue without an append, because an entry numbers it.
     #[must_use]
     pub fn is_numbered(&self, token: Token) -> bool {
-        self.io.budget.is_some() && self.role.is_member() && self.puller.awaits(token)
+        self.role.is_member() && self.puller.awaits(token)
     }
 
     /// The appends that clients have submitted for a numbered run, merged ones included.

@@ -93,3 +93,16 @@ fn a_learner_pulls_a_long_backlog_in_parts() {
     let message = PeerMessage::Pull { token: conditions::token(session, 1025) };
     assert_eq!(harness.sync().last(), Some(&Output::ToPeer { to: OTHER, message }));
 }
+
+#[test]
+fn a_refusal_outside_the_view_holds_even_beyond_the_window_that_the_replica_knows() {
+    let (mut harness, session) = Harness::serving();
+    let low = 2 * flexlog_protocol::limits::TOKEN_WINDOW;
+    harness.leader(ToMember::Learn { from: OTHER, behind: Lsn(harness.lsn) });
+    harness.append_with(session, low, low, &["refused"]);
+    harness.commit(Body::NewView(view(2)));
+    assert_eq!(
+        harness.append_with(session, low + 1, low, &["next"]),
+        [refused(session, low + 1, AppendRefusal::NotReady)]
+    );
+}
