@@ -280,5 +280,8 @@ impl ColorState {
         self.end_entry = Some((next, log.append(Body::EpochEnd { color, end, next })));
         self.known.end = end;
         self.known.closed = true;
+        if !color.is_wide() {
+            self.known.stable = self.known.stable.max(SeqNum::first_of(next));
+        }
     }
 }

@@ -244,8 +244,8 @@ fn colors(reports: &[SealReport], longest: usize, entries: &[Arc<Entry>], phases
             let known = colors.entry(color).or_insert(unnumbered(color));
             known.end = end;
             known.closed = true;
-            // No owner prevents an import into the epochs that this entry skips, so the stable mark does.
-            if !color.is_wide() && phases.iter().any(|change| change.color == color) {
+            // Neither an import nor an owner whose metadata was rolled back may use the epochs that this entry skips.
+            if !color.is_wide() {
                 known.stable = known.stable.max(SeqNum::first_of(next));
             }
         }
@@ -398,7 +398,10 @@ mod tests {
             entry(12, Body::Hole { color: BLUE, first: n(2, 0), count: 4 }),
         ];
         let found = run(vec![report(&log, vec![]), report(&log, vec![]), report(&log, vec![])]).unwrap();
-        let ends = [ColorEnd::narrow(RED, n(1, 7), true), ColorEnd::narrow(BLUE, n(2, 4), false)];
+        let ends = [
+            ColorEnd { stable: n(2, 0), ..ColorEnd::narrow(RED, n(1, 7), true) },
+            ColorEnd::narrow(BLUE, n(2, 4), false),
+        ];
         assert_eq!(found.colors, ends);
         assert_eq!(found.unreplicated, []);
     }
