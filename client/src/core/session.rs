@@ -550,11 +550,11 @@ impl<A> ShardSession<A> {
                 more |= window.take_retries(members, into);
             }
         }
-        let Some(window) = self.state.window_mut() else { return };
-        into.extend(self.previous.take().map(|previous| Request::CloseSession { shard, session: previous.session }));
         if more {
             self.retry_at.get_or_insert_with(|| self.backoff.next(now));
         }
+        let Some(window) = self.state.window_mut() else { return };
+        into.extend(self.previous.take().map(|previous| Request::CloseSession { shard, session: previous.session }));
         if let Some((append, lanes)) = &mut self.probe
             && lanes.get_mut(lane).is_some_and(std::mem::take)
             && window.is_in_flight(lane, append.token())

@@ -162,3 +162,26 @@ fn silent_members_are_probed_with_the_first_append() {
     assert_eq!(bench.done(), [unknown(1), unknown(2), unknown(3)]);
     assert_eq!(bench.core.refusing(SHARD).len(), 3);
 }
+
+#[test]
+fn an_expired_session_resends_all_of_its_refused_appends() {
+    let mut bench = Bench::new();
+    for waiter in 1..=4 {
+        let records = vec![Record::new(vec![0; 1 << 20]).unwrap(); 3];
+        bench.core.submit(SHARD, Job { color: BLUE, records, condition: None, deadline: Time(30_000_000), waiter });
+    }
+    bench.open();
+    bench.appends();
+    for seq in 1..=4 {
+        bench.refuse(&[2], seq, Busy);
+    }
+    bench.refuse(&[1], 1, AppendRefusal::SessionExpired);
+    let mut resent = Vec::new();
+    for _ in 0..2 {
+        bench.pass(200_000);
+        for request in bench.appends() {
+            resent.extend(request.appends.iter().map(|append| append.token().seq));
+        }
+    }
+    assert_eq!(resent, [1, 2, 3, 4]);
+}
