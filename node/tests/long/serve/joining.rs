@@ -1,7 +1,7 @@
 //! Replicas join a shard with a million tags while its load goes on.
 
 use std::cell::Cell;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use flexlog_client::{AppendError, Client, Compaction, Condition, Record, SeqNum, Tag};
 use flexlog_testkit::nodes::{Nodes, Plan, name};
@@ -39,11 +39,11 @@ async fn work(client: &Client, rounds: &Cell<u64>) {
 
 fn join(nodes: &Nodes) {
     let wait = |what: &str, node| {
-        let start = Instant::now();
         nodes.wait_until_ready(node);
-        nodes.wait_until("it has a replica", || nodes.listed(node).is_ok_and(|it| it["replicas"] == 1));
+        nodes.wait_until(&format!("the {what} node has a replica"), || {
+            nodes.listed(node).is_ok_and(|it| it["replicas"] == 1)
+        });
         nodes.wait_until_settled();
-        eprintln!("a {what} replica joined in {:?}", start.elapsed());
     };
     nodes.stop(&[2]);
     nodes.run_with(&["append", "other"], "commits without it\n");
@@ -58,6 +58,7 @@ fn join(nodes: &Nodes) {
     let new = nodes.add(0);
     nodes.wait_until_ready(new);
     nodes.run(&["node", "remove", &name(2), "--yes"]);
+    nodes.stop(&[2]);
     wait("new", new);
 }
 
