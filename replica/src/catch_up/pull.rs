@@ -38,6 +38,7 @@ pub(crate) struct Puller {
     outdated: BTreeSet<Token>,
     /// The append that was last pulled again because a later one arrived first, and until when that is not repeated.
     last_repull: Option<(Token, Time)>,
+    next_bulk_repull: Time,
     blocked: VecDeque<Arc<Entry>>,
     /// The entries after the blocked ones, whose appends are not pulled yet. Only a learner has any.
     backlog: VecDeque<Arc<Entry>>,
@@ -69,6 +70,13 @@ enum Pull {
     Numbered,
     /// The leader waits for its report. `lacking` is the last peer that has said that it does not have it.
     Unnumbered { lacking: Option<ReplicaId> },
+}
+
+impl Pull {
+    /// Whether it has no number, and this peer has not said that it lacks it.
+    fn may_be_at(self, peer: ReplicaId) -> bool {
+        matches!(self, Self::Unnumbered { lacking } if lacking != Some(peer))
+    }
 }
 
 /// A peer lacks records of an append that an entry waits for.

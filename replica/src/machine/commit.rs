@@ -140,11 +140,7 @@ impl Replica {
             Some(change) if change.is_forget() => self.forget_color(change.color),
             Some(PhaseChange { color, phase: Phase::Dropped, .. }) => {
                 self.reads().fail_all(color, &Failure::deleted(color));
-                for staged in self.state.sessions.staged(&self.io).iter().filter(|it| it.color == color) {
-                    mark!("a dropped color has staged appends");
-                    let Some(slot) = self.state.sessions.slot(staged.token) else { continue };
-                    self.appenders.refuse(staged.token, slot, AppendRefusal::NoSuchColor, &mut self.io);
-                }
+                self.follower.is_report_outdated |= self.drop_appends_to(color);
             }
             // The leader has ignored trims and removals of the color.
             Some(PhaseChange { phase: Phase::Open, .. }) if before != Some(Phase::Importing) => {
@@ -173,11 +169,19 @@ impl Replica {
         self.io.out.push(Output::Trim { color, upto: SeqNum::MAX });
         self.appenders.forgotten.insert(color);
         self.puller.on_color_forgotten();
-        for (token, slot) in self.state.sessions.drop_staged(|other| other == color, &mut self.io) {
+        self.drop_appends_to(color);
+    }
+
+    /// Drops and refuses the staged appends of a dropped color. Returns whether it had any.
+    fn drop_appends_to(&mut self, color: Color) -> bool {
+        let dropped = self.state.sessions.drop_staged(|other| other == color, &mut self.io);
+        for &(token, slot) in &dropped {
+            mark!("a dropped color has staged appends");
             self.puller.cancel_if_outdated(token);
             self.donor.pulled.remove(&token);
             self.appenders.refuse(token, slot, AppendRefusal::NoSuchColor, &mut self.io);
         }
+        !dropped.is_empty()
     }
 
     /// Acknowledges the newly settled appends in [`Donor::pulled`](crate::catch_up::donor::Donor::pulled).

@@ -90,6 +90,13 @@ impl Replica {
         }
         self.follower.on_commit(commit);
         self.commit_upto(commit);
+        if self.follower.is_report_outdated
+            && self.role.is_member()
+            && !self.io.is_stopped()
+            && let Some(leader) = self.io.seal.leader()
+        {
+            self.send_seal_report(leader);
+        }
     }
 
     /// Whether any subscription or query waits here.
@@ -213,6 +220,7 @@ impl Replica {
             state.sessions.drop_overtaken(follower.reported_to.replace(leader) != Some(leader), io);
         }
         follower.is_synced = false;
+        follower.is_report_outdated = false;
         // Numbers settled under an earlier leader are in the log, but this leader may still have to announce their
         // commit.
         follower.await_commit(state.log.last().1);

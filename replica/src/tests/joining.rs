@@ -89,6 +89,8 @@ fn a_learner_pulls_a_long_backlog_in_parts() {
     };
     let message = ToMember::Entries { entries: (0..5000).map(entry).collect(), commit: Lsn(harness.lsn + 5000) };
     assert_eq!(harness.leader(message).len(), 1024);
+    let early = PeerMessage::Pulled(Arc::new(new_append(session, 500, &["a"])));
+    assert_eq!(harness.step(peer(early)), [], "committed appends may arrive in any order");
     harness.step(peer(PeerMessage::Pulled(Arc::new(new_append(session, 1, &["a"])))));
     let message = PeerMessage::Pull { token: conditions::token(session, 1025) };
     assert_eq!(harness.sync().last(), Some(&Output::ToPeer { to: OTHER, message }));
@@ -97,7 +99,7 @@ fn a_learner_pulls_a_long_backlog_in_parts() {
 #[test]
 fn a_refusal_outside_the_view_holds_even_beyond_the_window_that_the_replica_knows() {
     let (mut harness, session) = Harness::serving();
-    let low = 2 * flexlog_protocol::limits::TOKEN_WINDOW;
+    let low = 2 * TOKEN_WINDOW;
     harness.leader(ToMember::Learn { from: OTHER, behind: Lsn(harness.lsn) });
     harness.append_with(session, low, low, &["refused"]);
     harness.commit(Body::NewView(view(2)));

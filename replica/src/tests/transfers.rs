@@ -37,6 +37,7 @@ fn a_staged_append_is_refused_once_its_color_is_dropped() {
     harness.append(session, 1, "a");
     harness.sync();
     assert!(harness.commit(enter(Phase::Dropped)).contains(&refused(session, 1, AppendRefusal::NoSuchColor)));
+    assert_eq!(harness.replica.summary().staged, 0, "it would count against the limit until its session ends");
 }
 
 #[test]

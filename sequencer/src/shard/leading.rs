@@ -347,8 +347,8 @@ impl Leading {
 
     fn on_persisted(&mut self, cx: &mut Context, slot: usize, reports: &[Staged]) {
         cx.note_progress(slot);
-        // The members drop appends to a forgotten color, so none could be pulled.
-        let is_wanted = |staged: &Staged| !self.commands.is_forgotten(staged.color);
+        // The members drop appends to a dropped color, so none could be pulled.
+        let is_wanted = |staged: &Staged| self.commands.phase(staged.color) != Phase::Dropped;
         let mut reports = Cow::from(reports);
         if !reports.chunk_by(|one, next| one.color == next.color).all(|run| is_wanted(&run[0])) {
             reports.to_mut().retain(is_wanted);

@@ -175,7 +175,7 @@ fn an_expired_session_resends_all_of_its_refused_appends() {
     for seq in 1..=4 {
         bench.refuse(&[2], seq, Busy);
     }
-    bench.refuse(&[1], 1, AppendRefusal::SessionExpired);
+    bench.refuse(&[1], 1, SessionExpired);
     let mut resent = Vec::new();
     for _ in 0..2 {
         bench.pass(200_000);

@@ -1,12 +1,13 @@
 //! Stages the appends that peers send in answer to pulls, in the order of their sessions (I13).
 
+use std::ops::Range;
 use std::sync::Arc;
 
 use flexlog_protocol::internal::PeerMessage;
 use flexlog_protocol::limits::COMPLETION_DELAY_MICROS;
 use flexlog_protocol::{Append, Assign, Color, Guard, ReplicaId, SeqNum, Token, mark};
 
-use super::{MAX_RETRIED, Pull, Puller, Unavailable};
+use super::{MAX_RETRIED, Pull, Puller, RETRY_MICROS, Unavailable};
 use crate::io::Io;
 use crate::message::{CopyPurpose, Persist, Records};
 use crate::session::{Identity, Slot, SlotState};
@@ -34,17 +35,28 @@ impl Puller {
             Some(token) => {
                 mark!("a pull overtakes another");
                 self.last_repull = Some((token, io.now.after(COMPLETION_DELAY_MICROS)));
-                let earlier = self.requested.range(token..append.token()).map(|(token, _)| *token);
-                for token in earlier.filter(|token| sessions.slot(*token).is_none()).take(MAX_RETRIED) {
-                    io.send_peer(peer, PeerMessage::Pull { token });
-                }
+                io.send_peer(peer, PeerMessage::Pull { token });
+                self.pull_unnumbered(token..append.token(), peer, sessions, io);
             }
             None => self.stage(append, sessions, io),
         }
     }
 
+    /// Now and then asks for all the unnumbered appends after the first of `tokens`. If their source has crashed, it
+    /// would take too long to find out for one after another that this peer lacks them.
+    fn pull_unnumbered(&mut self, tokens: Range<Token>, peer: ReplicaId, sessions: &SessionTable, io: &mut Io) {
+        if io.now < self.next_bulk_repull {
+            return;
+        }
+        self.next_bulk_repull = io.now.after(RETRY_MICROS);
+        let is_open = |(token, pull): &(&Token, &Pull)| pull.may_be_at(peer) && sessions.slot(**token).is_none();
+        for (&token, _) in self.requested.range(tokens).skip(1).filter(is_open).take(MAX_RETRIED) {
+            io.send_peer(peer, PeerMessage::Pull { token });
+        }
+    }
+
     /// An earlier append of the same session that is being pulled too, from whichever peer, unless this peer lacks it.
-    /// Numbered appends count too, since their entries may be lost with the only member that has them.
+    /// Those of uncommitted entries count too, since these may be lost with the only member that has them.
     fn overtaken_pull(&self, peer: ReplicaId, append: &Append, sessions: &SessionTable) -> Option<Token> {
         let token = append.token();
         let pull = *self.requested.get(&token)?;
@@ -53,7 +65,7 @@ impl Puller {
         let mut earlier = self.requested.range(Token { seq: 0, ..token }..token).filter(|(one, _)| is_missing(one));
         if earlier.clone().next().is_some() {
             // Entries order a session's appends only within a color.
-            let runs = self.blocked.iter().flat_map(|entry| runs_of(entry));
+            let runs = self.blocked.iter().filter(|entry| entry.lsn > self.commit).flat_map(|entry| runs_of(entry));
             let runs = runs.filter(|run| run.token.session == token.session && run.color == append.color());
             let mut numbered = runs.flat_map(Assign::each).map(|(one, _)| one).take_while(|one| one.seq < token.seq);
             let is_pulled = |one: &Token| self.requested.contains_key(one) && !self.forgotten.contains(one);
@@ -65,9 +77,7 @@ impl Puller {
         if pull == Pull::Numbered {
             return None;
         }
-        earlier
-            .find(|(_, other)| matches!(other, Pull::Unnumbered { lacking } if *lacking != Some(peer)))
-            .map(|(one, _)| *one)
+        earlier.find(|(_, other)| other.may_be_at(peer)).map(|(one, _)| *one)
     }
 
     fn stage(&mut self, append: Arc<Append>, sessions: &mut SessionTable, io: &mut Io) {

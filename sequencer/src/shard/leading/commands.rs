@@ -243,6 +243,9 @@ impl Leading {
             if change.phase != Phase::Importing {
                 self.commands.placements.retain(|_, (color, _)| *color != change.color);
             }
+            if change.phase == Phase::Dropped {
+                self.tokens.abandon_color(change.color);
+            }
             self.enqueue_parked();
             // The trim follows the phase change, so that no reader sees moved records as trimmed.
             if let Some(upto) = self.numbering.end(change.color).below().filter(|_| change.phase == Phase::Dropped) {
