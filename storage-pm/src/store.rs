@@ -372,7 +372,14 @@ impl<D: Device> ReplicaStore<D> {
         let first = ENTRY_HEADER + PART_META + piece.min(max_bytes);
         // A checkpoint that fits into the head needs no free segment. It may be the only way to free any.
         let fits = self.log.fits(max_bytes + max_bytes.div_ceil(piece) * padded(ENTRY_HEADER + PART_META + 8));
-        if !fits && !self.require_free(segments + self.log.min_free)? {
+        // The checkpoint that ends a copy stands for entries, and cannot wait any more than those.
+        let ends_copy = self.committed < upto
+            && self.log.segments.get(self.log.head()).lsn < upto
+            && self.log.segments.closed(self.log.head()).all(|segment| segment.lsn < upto);
+        while !fits && !self.require_free(segments + self.log.min_free)? {
+            if ends_copy && self.overflow_for_entry()? {
+                continue;
+            }
             // A retry would fail too until something changes.
             self.policy.is_wanted = false;
             return Err(self.log.full_error());

@@ -448,8 +448,8 @@ fn a_trim_recorded_only_in_a_checkpoint_is_reclaimed_once_that_is_durable() {
 }
 
 #[test]
-fn a_full_store_takes_half_a_segment_of_numbered_appends_and_can_still_be_trimmed() {
-    let media = SimMedia::new(4 << 20);
+fn a_full_medium_takes_half_a_segment_of_numbered_appends_and_can_still_be_trimmed() {
+    let media = SimMedia::new(options(SEGMENT, 8).limit_bytes);
     let mut member = Member::new(open(&media, options(SEGMENT, 8)).unwrap().0);
     while member.append(1000).is_ok() {
         member.run_until_idle();
