@@ -41,7 +41,8 @@ impl<'a> ShardComparison<'a> {
             } else if place.view.members.contains(&info.replica) {
                 shard.readers.push(Reader::new(cluster, info));
             } else {
-                shard.unread(info.replica, None, "it is outside its shard's view");
+                let why = format!("it is outside its shard's view: check {} with `flexlog status`", info.address);
+                shard.unread(info.replica, None, &why);
             }
         }
         shard

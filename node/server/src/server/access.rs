@@ -374,7 +374,7 @@ impl Rights {
         caller
     }
 
-    /// Counts a connection for its principal, once. The error is the number that the principal has, if that is its limit.
+    /// Counts a connection for its principal, once. At the principal's limit, the error is its count.
     fn count_connection(&self, auth: &ClientAuth, caller: &Caller) -> Result<(), usize> {
         let principal = &caller.principal;
         let is_counted = auth.counted.borrow().first().is_some_and(|counted| counted.principal == *principal);
