@@ -1,6 +1,6 @@
 //! The end of a run: faults stop, all work in flight completes, and then all state is checked.
 
-use flexlog_protocol::media::LogStore;
+use flexlog_protocol::media::{LogStore, Room};
 use flexlog_protocol::{Color, SeqNum, Token};
 use flexlog_sequencer::LeaderPhase;
 
@@ -70,6 +70,8 @@ impl World {
         if faults && self.config.views && !self.config.nodes && self.chooser.one_in(2) {
             if self.chooser.one_in(2) {
                 self.lose_in_turns()?;
+            } else if self.kind.full_stores {
+                self.join_when_full()?;
             } else {
                 self.join_under_load()?;
             }
@@ -182,13 +184,15 @@ impl World {
         self.rest()?;
         self.reclaim_space()?;
         self.join()?;
-        for _ in 0..ROUNDS {
+        for round in 0..ROUNDS {
             self.reclaim_space()?;
             let pending = self.all_statuses().any(|status| status.pending > 0);
             if !pending && self.unresolved().is_none() {
                 return Ok(());
             }
-            self.pass(ROUND_MICROS)?;
+            // An area that is blocked by staged appends waits some seconds before each segment that it adds.
+            let is_full = || self.machines.iter().filter_map(Machine::up).any(|it| it.store().room() != Room::Enough);
+            self.pass(if round >= ROUNDS / 2 && is_full() { JOIN_MICROS } else { ROUND_MICROS })?;
             self.end_decisions();
             for at in 0..self.clients.len() {
                 if self.clients[at].waits() {
@@ -287,7 +291,10 @@ impl World {
     /// No trim can commit there.
     pub(crate) fn enlarge_blocked_shards(&mut self, round: usize) -> Checked {
         for at in 0..self.machines.len() {
-            let is_full = self.member(at).is_some_and(|member| member.observed().has_refused_copy);
+            let is_full = self.member(at).is_some_and(|member| {
+                member.observed().has_refused_copy
+                    || member.replica().is_waiting_for_records() && member.store().room() == Room::None
+            });
             let is_sealing =
                 || self.leader(self.history.home(at)).is_some_and(|it| it.status().phase == LeaderPhase::Sealing);
             if round >= JOIN_ROUNDS / 4 && is_full && !self.kind.small_areas && is_sealing() {
@@ -373,6 +380,12 @@ impl World {
     fn audit(&mut self) -> Checked {
         i10_recovery::committed_is_there(&self.history)?;
         let members: Vec<usize> = self.shape.shards.iter().flat_map(|shard| shard.replicas.clone()).collect();
+        // Removals may wait behind an entry whose sync is deferred, and would race with the reads.
+        for _ in 0..ROUNDS {
+            if self.all_statuses().any(|status| status.commit < status.last) {
+                self.wait(ROUND_MICROS)?;
+            }
+        }
         let auditors: Vec<usize> = members.iter().map(|_| self.auditor()).collect();
         auditors.iter().for_each(|at| self.readers[*at].strict = true);
         // The tails come first, because they tell a member the current epoch of a color.

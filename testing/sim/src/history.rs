@@ -625,11 +625,14 @@ impl History {
         let waits = truth.waiting.keys().copied();
         let numbers: Vec<SeqNum> =
             waits.filter(|number| truth.parts.get(number).is_some_and(|(of, _)| *of == decision)).collect();
+        // A commit may be forgotten once its parts are trimmed, and a later note changes nothing that a reader sees.
+        let mut is_visible = false;
         for number in &numbers {
             let Some(named) = truth.waiting.remove(number) else { continue };
+            is_visible |= !truth.is_trimmed(shard_of(named.0.shard), *number);
             if commit { &mut truth.records } else { &mut truth.voids }.insert(*number, named);
         }
-        if !numbers.is_empty() {
+        if is_visible {
             let how = || format!("color {color} notes whether its part counts: {commit}");
             invariants::i08_all_or_none::seen(self, decision, commit, how)?;
         }

@@ -4,6 +4,7 @@
 //! the entries after the learner's snapshot name records that the members no longer need.
 
 use flexlog_protocol::internal::{NodeMessage, ToLeader};
+use flexlog_protocol::media::{LogStore, Room};
 use flexlog_protocol::{Color, Condition, Note, Record, SeqNum};
 use flexlog_tree_config::StoreState;
 
@@ -76,6 +77,38 @@ impl World {
             self.wait(10_000)?;
         }
         Ok(())
+    }
+
+    /// A replica leaves with a full store. The others trim all and take new records, and it must join without more space.
+    pub(crate) fn join_when_full(&mut self) -> Checked {
+        let at = self.chooser.index(self.machines.len());
+        let shard = self.history.home(at);
+        let of = self.shape.shards[shard].clone();
+        let is_intact = self.history.ledgers_of(shard).all(|ledger| ledger.rot.is_none());
+        if of.replicas.len() <= of.min_view as usize || !is_intact {
+            return Ok(());
+        }
+        self.record(|| format!("replica {at} fills up and leaves"));
+        let color = self.chooser.pick(&of.colors);
+        let worker = self.add_worker(shard);
+        self.resolve()?;
+        for _ in 0..ROUNDS {
+            if self.member(at).is_some_and(|member| member.store().room() == Room::Enough)
+                && !self.clients[worker].waits()
+            {
+                self.open_append(worker, color, None, 2000);
+                self.resend(worker);
+                self.wait(STEP_MICROS)?;
+            }
+        }
+        self.loses(at)?;
+        self.go_on_without(&[at])?;
+        self.trim_everything();
+        self.rest()?;
+        self.wait(JOIN_MICROS)?;
+        self.fill_segments(worker, color, 600)?;
+        self.machines[at].down_until = 0;
+        self.go_on_without(&[])
     }
 
     /// Takes a replica out of its view, if its shard can spare one, and has it join again.

@@ -110,8 +110,8 @@ pub(crate) struct Ledger {
     had: (u64, Epoch),
     /// What was staged here when it lost that, and is not any more: its leader may have heard of it.
     pub(crate) forgotten: BTreeSet<Token>,
-    /// What it has reported to a leader before that was durable.
-    pub(crate) reported_early: BTreeSet<Token>,
+    /// What it has reported to a leader. It may have lost or dropped that since.
+    pub(crate) reported: BTreeSet<Token>,
     pending: VecDeque<Pending>,
     /// How many writes of this process are durable.
     settled: u64,

@@ -44,12 +44,12 @@ impl Search {
         let play = |it: &'static Scenario| (format!("--scenario {}", it.name), Config { scenario: Some(it), ..plain });
         let size = |members| (format!("--one --members {members}"), Config { tree: false, members, ..plain });
         let mut modes = vec![
-            (50, flag("", plain)),
+            (46, flag("", plain)),
             (4, flag("--transfers", Config { transfers: true, ..plain })),
             (3, flag("--transfers --many-files", Config { transfers: true, many_files: true, ..plain })),
             (4, flag("--small-areas", Config { small_areas: true, ..plain })),
             (10, flag("--many-files", Config { many_files: true, ..plain })),
-            (5, [2, 1, 2, 5].map(size).to_vec()),
+            (9, [2, 1, 2, 2, 5, 2].map(size).to_vec()),
             (8, flag("--nodes", Config { nodes: true, ..plain })),
             (12, Scenario::drawn().iter().map(play).collect()),
         ];

@@ -25,7 +25,7 @@ fn is_short(history: &History, member: usize) -> bool {
 fn had(history: &History, member: usize, token: Token) -> bool {
     let ledger = &history.ledgers[member];
     let is_past = ledger.forgotten.contains(&token) || ledger.was_staged_durably(token);
-    is_short(history, member) || is_past || ledger.reported_early.contains(&token) || ledger.is_staged_durably(token)
+    is_short(history, member) || is_past || ledger.reported.contains(&token) || ledger.is_staged_durably(token)
 }
 
 /// Whether a token is complete: all `members` had it, or the anchor.
@@ -49,7 +49,7 @@ pub(crate) fn reports_staged(
             (written.durable || may_buffer) && *staged == Staged { digest, ..written.staged() }
         });
         check(right, I2, || format!("member {member} reports {} staged, its medium does not have it", staged.token))?;
-        history.ledgers[member].reported_early.extend(may_buffer.then_some(staged.token));
+        history.ledgers[member].reported.insert(staged.token);
     }
     Ok(())
 }

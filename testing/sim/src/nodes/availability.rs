@@ -138,6 +138,10 @@ impl World {
     /// Sends a probe's next request. Returns whether all its appends are acknowledged.
     fn advance_probe(&mut self, probe: &mut Probe) -> bool {
         let now = self.now;
+        if self.clients[probe.client].conn.is_none() {
+            self.connect(Owner::Client(probe.client));
+            probe.retry_at = now;
+        }
         let (mut outside, clients, ..) = self.users();
         let client = &mut clients[probe.client];
         if probe.tokens.is_empty() && client.session().is_some() {

@@ -105,13 +105,15 @@ impl World {
         let ledger = &self.history.ledgers[at];
         // A record that the store may still take for staged has no number there.
         let is_numbered = ledger.has_numbered(token, key) && ledger.rot.is_known(token, key);
+        let of = &self.shape.shards[shard];
+        // A repair asks one member after another, so one copy must stay intact for as long as it may run.
+        let may_be_repairing = of.replicas.iter().any(|other| self.history.ledgers[*other].rot.rotten.contains(&key));
         let lacks = |other: &&usize| {
             let ledger = &self.history.ledgers[**other];
             // What was settled while a member seemed to have lost its log's end may not have reached that member.
             let is_behind = view.contains(other) && !ledger.has_numbered(token, key);
-            **other != at && (is_behind || ledger.rot.rotten.contains(&key))
+            **other != at && (is_behind || may_be_repairing && ledger.rot.were.contains(&key))
         };
-        let of = &self.shape.shards[shard];
         view.contains(&at)
             && truth.is_at(shard, number)
             && is_numbered

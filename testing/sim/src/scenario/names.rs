@@ -74,11 +74,11 @@ fn forgotten_and_created_again(play: &mut Play<'_>) -> Checked {
             current = operator.relocate(&current)?;
         }
         // A replica may miss it all, and return with appends and queries for the color.
-        operator.pace.lost = (0..operator.world().chooser.pick(&[0, 1, 1])).collect();
+        operator.pace.lost = (0..operator.world().chooser.pick(&[0, 1, 1, 1])).collect();
         operator.delete(current.color)?;
         operator.forget(threshold)?;
         // A new leader has never heard of the color.
-        if operator.world().chooser.one_in(2) {
+        if !operator.world().chooser.one_in(4) {
             operator.pace.play.position_dies(LEAF);
         }
         if current.shards.contains(&shard_id(0)) && operator.world().member(0).is_some() {

@@ -231,6 +231,9 @@ fn learner_outlives_the_old_members(play: &mut Play<'_>) -> Checked {
         play.world.loses(member)?;
         play.until("an old member is dropped", move |w| w.view(0) == left)?;
         play.appends()?;
+        // The new member may have been dropped meanwhile, as slow.
+        play.world.rest()?;
+        play.world.go_on_without(&[0, 1][..=member])?;
     }
     Ok(())
 }
