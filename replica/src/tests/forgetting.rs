@@ -4,8 +4,9 @@ use super::learning::{OTHER, copy, peer};
 use super::*;
 
 fn forget(harness: &mut Harness, color: Color) -> Vec<Output> {
-    harness.commit(Body::Command(Command::Enter(PhaseChange { color, attempt: 1, phase: Phase::Dropped })));
-    let outputs = harness.commit(Body::Command(Command::Enter(PhaseChange::forget(color))));
+    let mut outputs =
+        harness.commit(Body::Command(Command::Enter(PhaseChange { color, attempt: 1, phase: Phase::Dropped })));
+    outputs.extend(harness.commit(Body::Command(Command::Enter(PhaseChange::forget(color)))));
     harness.sync();
     outputs
 }
