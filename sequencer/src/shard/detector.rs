@@ -149,6 +149,20 @@ impl Detector {
         members.iter().filter(|slot| self.contacts[*slot].heard.after(self.timeout / 2) <= now).collect()
     }
 
+    /// Returns the stalled ones of `members` that have no probe to answer. The caller sends them one.
+    pub(super) fn probe_stalled(&mut self, now: Time, members: MemberSet) -> MemberSet {
+        let probes: MemberSet =
+            (members & self.stalled).iter().filter(|slot| self.contacts[*slot].probed.is_none()).collect();
+        probes.iter().for_each(|slot| self.contacts[slot].probed = Some(now));
+        probes
+    }
+
+    /// The stalled members that have left a probe unanswered for a timeout.
+    pub(super) fn unresponsive(&self, now: Time) -> MemberSet {
+        let is_overdue = |sent: Time| sent.after(self.timeout) <= now;
+        self.stalled.iter().filter(|slot| self.contacts[*slot].probed.is_some_and(is_overdue)).collect()
+    }
+
     /// The stalled members whose processes seem to run.
     pub(super) fn lagging(&self) -> MemberSet {
         if self.acts_early() { self.stalled - self.suspected } else { MemberSet::default() }

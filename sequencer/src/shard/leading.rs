@@ -14,7 +14,7 @@ use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use flexlog_planted::planted_bug;
-use flexlog_protocol::fast_path::Notice;
+use flexlog_protocol::fast_path::{Notice, PROBE_ROUND};
 use flexlog_protocol::internal::{ToLeader, ToMember};
 use flexlog_protocol::limits::MAX_SESSIONS;
 use flexlog_protocol::peer::{FromParent, Range, Staged, ToParent};
@@ -257,7 +257,8 @@ impl Leading {
         if cx.detector.take_due_check(cx.now) {
             self.check_progress(cx);
         }
-        for late in self.tokens.take_late(cx.now, cx.views.unsynced) {
+        // Requests would pile up in the link to an unresponsive member, which would then pull each append many times.
+        for late in self.tokens.take_late(cx.now, cx.views.unsynced | cx.detector.unresponsive(cx.now)) {
             // Every member reaches the leader's own, but perhaps not the others.
             let anchor = cx.fast_path.anchor.and_then(|id| cx.views.slot_of(id));
             let unheard = cx.detector.unheard(cx.now, late.holders);
@@ -265,6 +266,9 @@ impl Leading {
             let Some(source) = late.holders.iter().min_by_key(rank) else { continue };
             let from = cx.views.id(source);
             late.lacking.iter().for_each(|slot| cx.send(slot, ToMember::Complete { token: late.token, from }));
+            for slot in cx.detector.probe_stalled(cx.now, late.lacking).iter() {
+                cx.send(slot, ToMember::Confirm { round: PROBE_ROUND });
+            }
         }
         let room = if cx.views.writes_paused() { 0 } else { self.log.room_for_sessions() };
         for session in self.tokens.close_idle(cx.now, room) {

@@ -66,6 +66,11 @@ fn entries(members: &[ReplicaId], first: u64, bodies: Vec<Body>, commit: u64) ->
     members.iter().map(|member| to(*member, message.clone())).collect()
 }
 
+fn puller(output: &Output) -> Option<ReplicaId> {
+    let Output::Member { to, message } = output else { return None };
+    matches!(message.message, ToMember::Complete { .. }).then_some(*to)
+}
+
 fn change(from: View, next: View) -> Output {
     Output::ChangeView { from, to: next }
 }
@@ -75,6 +80,8 @@ struct Rig {
     now: Time,
     /// The members that answer probes while an append is blocked: by default, those that have the last one.
     sources: Vec<ReplicaId>,
+    /// The requests to pull records that [`Self::wait`] has left out.
+    pulls: usize,
 }
 
 impl Rig {
@@ -83,7 +90,7 @@ impl Rig {
         let mut leader = leader.with_views(min_view, REPLICA_TIMEOUT_MICROS);
         let mut out = Vec::new();
         leader.start_internal(START, &mut out);
-        Self { leader, now: START, sources: Vec::new() }
+        Self { leader, now: START, sources: Vec::new(), pulls: 0 }
     }
 
     /// A serving leader whose `NewView` at LSN 11 is committed, and which has answered its parent's seal.
@@ -115,7 +122,8 @@ impl Rig {
         out
     }
 
-    /// Advances the time with a tick at each deadline, and returns all outputs except requests to pull records.
+    /// Advances the time with a tick at each deadline, and returns all outputs except requests to pull records and
+    /// their probes.
     fn wait(&mut self, micros: u64) -> Vec<Output> {
         let until = self.now.after(micros);
         let mut all = Vec::new();
@@ -128,13 +136,14 @@ impl Rig {
                     self.receive(source, ToLeader::Confirmed { round: PROBE_ROUND });
                 }
             }
-            all.extend(outputs);
+            let pulling: Vec<ReplicaId> = outputs.iter().filter_map(puller).collect();
+            self.pulls += pulling.len();
+            let is_their_probe =
+                |it: &Output| pulling.iter().any(|id| *it == to(*id, ToMember::Confirm { round: PROBE_ROUND }));
+            all.extend(outputs.into_iter().filter(|it| puller(it).is_none() && !is_their_probe(it)));
             all.extend(self.flush());
         }
         self.now = until;
-        all.retain(|output| {
-            !matches!(output, Output::Member { message: LeaderEnvelope { message: ToMember::Complete { .. }, .. }, .. })
-        });
         all
     }
 

@@ -107,3 +107,17 @@ fn dead_sources_are_dropped_instead_of_the_member_that_cannot_pull_from_them() {
     rig.flush();
     assert!(rig.wait(2 * REPLICA_TIMEOUT_MICROS).contains(&change(view(1, &[A, B, C]), view(2, &[C]))));
 }
+
+#[test]
+fn requests_to_pull_stop_until_a_silent_member_answers() {
+    let mut rig = Rig::serving(&[A, B], 2);
+    rig.stage_on(1, &[A]);
+    rig.flush();
+    rig.wait(3 * REPLICA_TIMEOUT_MICROS);
+    let sent = rig.pulls;
+    rig.wait(60 * REPLICA_TIMEOUT_MICROS);
+    assert_eq!(rig.pulls, sent);
+    rig.receive(B, ToLeader::Confirmed { round: PROBE_ROUND });
+    rig.wait(REPLICA_TIMEOUT_MICROS / 10);
+    assert!(rig.pulls > sent);
+}
