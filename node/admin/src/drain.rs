@@ -30,7 +30,9 @@ pub async fn tree(cluster: &Cluster) -> Result<TreeInfo, Error> {
         match &tree.stale {
             None => return Ok(tree),
             Some(why) if begun.elapsed() > WITHIN => {
-                return Err(Error::Late(format!("the metadata is unreachable: {why}")));
+                return Err(Error::Late(format!(
+                    "the metadata is unreachable: {why}. Start a majority of its nodes, and try again"
+                )));
             }
             Some(_) => {
                 // A status stays at its node, but any lookup moves the client to one that reaches the metadata.
