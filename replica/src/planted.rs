@@ -14,6 +14,10 @@ pub enum Bug {
     FullLearnerIgnoresTrims,
     /// A member that no leader has confirmed reports a missing record as lost.
     UnconfirmedMemberReportsLoss,
+    /// A pulled append is staged before an earlier one of its session.
+    PullsOvertake,
+    /// A donor discards the records that its learner still has to pull.
+    DonorPinsNothing,
 }
 
 #[cfg(all(debug_assertions, any(test, feature = "planted-bugs")))]

@@ -4,6 +4,7 @@
 //! by then. Without them it must copy the state again, which under load would never end. The pin has the conditions, and
 //! names the colors whose [discards](crate::discards) are withheld.
 
+use flexlog_planted::planted_bug;
 use flexlog_protocol::{Color, Condition, Entry, Extended, Guard, Lsn, ReplicaId, SeqNum, Tag, Time};
 use rustc_hash::FxHashMap;
 
@@ -40,6 +41,7 @@ pub(crate) struct Pin {
 impl Pin {
     pub(crate) fn start(&mut self, learner: ReplicaId, snapshot: Lsn, now: Time) {
         self.release();
+        planted_bug!(DonorPinsNothing => return);
         self.pinned = Some(Pinned {
             learner,
             snapshot,

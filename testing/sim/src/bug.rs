@@ -219,6 +219,10 @@ pub enum Bug {
     StaleCopyTrusted,
     /// See [`StoreBug::RepairedDamageReturns`].
     RepairedDamageReturns,
+    /// See [`ReplicaBug::PullsOvertake`].
+    PullsOvertake,
+    /// See [`ReplicaBug::DonorPinsNothing`].
+    DonorPinsNothing,
     /// Reverts 0c95b210: see [`StoreBug::RestagedCopyFreedFirst`].
     RestagedCopyFreedFirst,
     /// Reverts 7a6dfacf: see [`ReplicaBug::CloneGetsVoidOutcome`].
@@ -352,6 +356,8 @@ impl Bug {
             Some(Self::PauseRestartsTimeout) => plant(Some(LeaderBug::PauseRestartsTimeout)),
             Some(Self::LateDropRevivesColor) => plant(Some(LeaderBug::LateDropRevivesColor)),
             Some(Self::RepairedDamageReturns) => plant(Some(StoreBug::RepairedDamageReturns)),
+            Some(Self::PullsOvertake) => plant(Some(ReplicaBug::PullsOvertake)),
+            Some(Self::DonorPinsNothing) => plant(Some(ReplicaBug::DonorPinsNothing)),
             _ => plant(bug.filter(|bug| *bug == Self::RestartForgetsCommit)),
         }
     }

@@ -67,8 +67,10 @@ impl World {
         if faults && self.kind.faults.iter().any(|(fault, _)| *fault == Fault::LogLosesEnd) {
             self.lose_trims()?;
         }
-        if faults && self.config.views && !self.config.nodes && self.chooser.one_in(2) {
-            if self.chooser.one_in(2) {
+        // Few runs have a shard that can lose two replicas and still exchange a member.
+        let is_large = self.shape.shards.iter().any(|shard| shard.replicas.len() > 3) && !self.chooser.one_in(4);
+        if faults && self.config.views && !self.config.nodes && (is_large || self.chooser.one_in(2)) {
+            if is_large || self.chooser.one_in(2) {
                 self.lose_in_turns()?;
             } else if self.kind.full_stores {
                 self.join_when_full()?;

@@ -79,6 +79,16 @@ impl World {
         Ok(())
     }
 
+    /// In a run with many files, appends so much that the earlier records move to the SSD.
+    pub(crate) fn move_records(&mut self, shard: usize, color: Color) -> Checked {
+        if self.kind.many_files {
+            let worker = self.add_worker(shard);
+            self.resolve()?;
+            self.fill_segments(worker, color, 2400)?;
+        }
+        self.resolve()
+    }
+
     /// A replica leaves with a full store. The others trim all and take new records, and it must join without more space.
     pub(crate) fn join_when_full(&mut self) -> Checked {
         let at = self.chooser.index(self.machines.len());

@@ -10,6 +10,7 @@ use flexlog_sequencer::{LeaderPhase, ShardLeader, ViewOutcome};
 use crate::bug::Bug;
 use crate::invariants::{
     Checked, i01_one_number_one_record as i01, i02_on_every_member as i02, i06_alike_below_stable as i06,
+    i21_forgotten_stays_gone as i21,
 };
 use crate::ledger::{assigned, runs};
 use crate::machine::{member_of, replica_id};
@@ -112,6 +113,10 @@ impl World {
 
     /// Checks a leader's message to its sequencer, and sends it.
     pub(crate) fn leader_asks(&mut self, at: usize, shard: usize, message: ToParent) -> Checked {
+        if let ToParent::Tails { colors, .. } = &message {
+            let epoch = self.sequencers[at].incarnation.epoch;
+            colors.iter().try_for_each(|color| i21::tail_asked(&self.history, shard, epoch, *color))?;
+        }
         let (members, anchor) = (self.in_force(at, shard), self.anchor(at, shard));
         if let ToParent::Order { color, count, .. } = &message
             && !self.is_deposed(at, shard)

@@ -11,12 +11,13 @@ mod inject;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Range;
 
-use flexlog_protocol::internal::NodeMessage;
+use flexlog_protocol::internal::{NodeMessage, ToMember};
 use flexlog_protocol::{Color, SeqNum, Token};
 use flexlog_replica::Damage;
 
 use crate::invariants::{Checked, mended};
 use crate::ledger::Write;
+use crate::machine::member_of;
 use crate::store::read_one;
 use crate::world::{Action, World};
 
@@ -224,10 +225,30 @@ impl World {
                     self.resolve()?;
                 }
                 3 | 4 => self.mend_everything()?,
+                5 => self.scrub_before_commit(at)?,
                 _ => self.bits_rot_at(at),
             }
         }
         Ok(())
+    }
+
+    /// A member repairs records that the others have discarded, before it learns of that commit.
+    fn scrub_before_commit(&mut self, at: usize) -> Checked {
+        self.bits_rot_at(at);
+        self.held.push(Box::new(move |world, action| {
+            let Some(NodeMessage::ToMember { to, message, .. }) = world.next_message(action) else { return false };
+            member_of(*to) == at && matches!(&message.message, ToMember::Entries { entries, .. } if entries.is_empty())
+        }));
+        let shard = self.history.home(at);
+        for color in self.shape.shards[shard].colors.clone() {
+            self.discard_of(at, color)?;
+        }
+        self.rest()?;
+        self.wait(self.kind.replica_timeout / 2)?;
+        self.scrub(at)?;
+        self.rest()?;
+        self.held.pop();
+        self.resolve()
     }
 
     /// A member scrubs and is read, while for many seconds no message passes between the members.

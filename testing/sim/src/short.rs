@@ -72,11 +72,14 @@ let is_spare = machine.opened == 0 && !self.history.of(at).view.contains(&other)
 
     /// Trims everything. Once the records are freed, a log loses its end, and its replica is read as soon as it starts.
     pub(crate) fn lose_trims(&mut self) -> Checked {
+        let at = self.victim();
+        let shard = self.history.home(at);
+        let color = self.outside().color_on(shard);
+        self.move_records(shard, color)?;
         self.postpone_checkpoints(true);
         self.trim_everything();
         self.rest()?;
         self.wait(JOIN_MICROS)?;
-        let at = self.victim();
         self.aiming.victim = Some(at);
         self.log_loses_end()?;
         self.postpone_checkpoints(false);

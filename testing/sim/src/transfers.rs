@@ -1,7 +1,7 @@
 //! Moves and cuts, in a share of the runs: when a [`mover`] or a [`cutter`] starts and dies, and what the metadata
 //! keeps of moves.
 
-mod cutter;
+pub(crate) mod cutter;
 pub(crate) mod mover;
 mod recreator;
 mod sweeper;

@@ -6,6 +6,8 @@ use flexlog_protocol::internal::{NodeMessage, ToLeader};
 
 use crate::finale::{JOIN_MICROS, JOIN_ROUNDS};
 use crate::invariants::{Checked, liveness};
+use crate::machine::member_of;
+use crate::net::{Endpoint, Stream};
 use crate::world::{Action, Owner, World};
 
 /// How often a leader looks, in a quarter of the time that a member is given each, before much time passes.
@@ -29,10 +31,19 @@ impl World {
             return Ok(());
         }
         self.write_slowly()?;
+        let (_, first, second) = turns[0];
+        let worker = self.add_worker(self.history.home(first));
+        self.resolve()?;
         let away: Vec<usize> = turns.iter().map(|(_, first, _)| *first).collect();
         away.iter().try_for_each(|first| self.loses_in_turn(*first))?;
         self.go_on_without(&away)?;
-        let all = self.chooser.one_in(2);
+        let holds = self.held.len();
+        // A leader's messages would wait behind those of its own member.
+        let is_uneven = !self.kind.is_serve && !self.chooser.one_in(4);
+        if is_uneven {
+            self.leave_uneven_logs(worker, first, second)?;
+        }
+        let all = !is_uneven && self.chooser.one_in(2);
         if all {
             self.power_cut();
         }
@@ -45,8 +56,38 @@ impl World {
         }
         let away: Vec<usize> = turns.iter().map(|(_, _, second)| *second).collect();
         self.go_on_without(&away)?;
+        self.held.truncate(holds);
         away.iter().for_each(|at| self.machines[*at].down_until = 0);
         self.counts.lost_in_turns += turns.len() as u64;
+        Ok(())
+    }
+
+    /// The leader dies with entries that one member lacks. The next hears from the other members, or from the
+    /// `returning` replica, only at some stage of its recovery.
+    fn leave_uneven_logs(&mut self, worker: usize, returning: usize, lost: usize) -> Checked {
+        let shard = self.shape.shards[self.history.home(lost)].clone();
+        let mut late: Vec<usize> = shard.replicas.into_iter().filter(|at| ![returning, lost].contains(at)).collect();
+        let laggard = late.swap_remove(self.chooser.index(late.len()));
+        let link = Stream::Link { from: self.address(shard.place), to: Endpoint::Replica(laggard) };
+        self.held.push(Box::new(move |_, action| action == Action::Deliver(link)));
+        for color in shard.colors {
+            self.open_append(worker, color, None, 24);
+        }
+        self.resend(worker);
+        self.rest()?;
+        self.position_dies(shard.place);
+        self.net.drop_streams(|stream| stream == link);
+        self.held.pop();
+
+        if self.chooser.one_in(4) {
+            late = vec![returning];
+        }
+        let stage = self.chooser.pick(&["recovery starts a copy", "a copy is durable", "recovery exchanges a member"]);
+        let visits = self.aiming.marks.get(stage).copied();
+        let latest = self.now.after(self.chooser.between(2, 20) * JOIN_MICROS);
+        self.held.push(Box::new(move |world, action| {
+matches!(world.next_message(action), Some(NodeMessage::ToLeader { from, .. }) if late.contains(&member_of(*from)))
+&& world.now < latest && world.aiming.marks.get(stage).copied() == visits }));
         Ok(())
     }
 

@@ -182,10 +182,9 @@ impl World {
         let small = tiered && chooser.one_in(4) && script.is_none() && !kind.small_areas && !config.nodes;
         // Enough for one append of any size, but not for all that clients may have open.
         let staged_limit = if chooser.one_in(3) { 5 * kind.payload + 600 } else { u64::MAX };
-        let staged_limit = if kind.small_areas { BULK_SEGMENT / 16 * 9 } else { staged_limit };
         // As on a server, an area has space for the staged appends of all members.
         let staged_limit =
-            if kind.many_files || kind.full_stores { staged_limit.min(options.limit_bytes / 10) } else { staged_limit };
+            if kind.small_areas { BULK_SEGMENT / 16 * 9 } else { staged_limit.min(options.limit_bytes / 10) };
         let ssd_limit = small.then_some(128 << 10);
         let storage = Storage { fences: kind.fences, options, has_ssd: tiered, ssd_limit, staged_limit };
         let machine = |member| Machine::new(member, shard_id(shape.shard_at(member)), storage);

@@ -3,6 +3,7 @@
 use std::ops::Range;
 use std::sync::Arc;
 
+use flexlog_planted::planted_bug;
 use flexlog_protocol::internal::PeerMessage;
 use flexlog_protocol::limits::COMPLETION_DELAY_MICROS;
 use flexlog_protocol::{Append, Assign, Color, Guard, ReplicaId, SeqNum, Token, mark};
@@ -58,6 +59,7 @@ impl Puller {
     /// An earlier append of the same session that is being pulled too, from whichever peer, unless this peer lacks it.
     /// Those of uncommitted entries count too, since these may be lost with the only member that has them.
     fn overtaken_pull(&self, peer: ReplicaId, append: &Append, sessions: &SessionTable) -> Option<Token> {
+        planted_bug!(PullsOvertake => return None);
         let token = append.token();
         let pull = *self.requested.get(&token)?;
         let session = sessions.open.get(&token.session)?;

@@ -3,11 +3,12 @@
 
 use flexlog_protocol::api::Answer;
 use flexlog_protocol::limits::SESSION_IDLE_MICROS;
-use flexlog_protocol::{Attributes, Time, UnixNanos};
+use flexlog_protocol::{Attributes, Condition, Record, SeqNum, Time, UnixNanos};
 use flexlog_replica::ConnId;
 
 use super::{Application, Socket, State, Submitted, TIMEOUTS};
 use crate::faults::Fault;
+use crate::finale::JOIN_MICROS;
 use crate::invariants::Checked;
 use crate::net::{Packet, Stream};
 use crate::world::{Owner, World};
@@ -221,6 +222,39 @@ impl World {
         Ok(())
     }
 
+    /// An instance appends and is frozen. Its records are moved or trimmed, and the cluster restarts. Then it goes on,
+    /// or a clone makes the same call, and members have little left to tell a retry from a new append.
+    fn return_after_restart(&mut self, at: usize) -> Checked {
+        let (color, member) = self.outside().color_and_replica();
+        let shard = self.history.home(member);
+        let condition = (!color.is_wide() && self.chooser.one_in(2)).then_some(Condition::Tail(SeqNum::MIN));
+        let call = |world: &mut Self, at: usize| {
+            let records = Vec::from_iter(Record::new(format!("{at}:last")));
+            world.application_submits(at, (color, shard), records, condition.clone(), TIMEOUTS[2]);
+            world.application_waits(at)
+        };
+        let snapshot = self.take_snapshot(at);
+        self.postpone_checkpoints(true);
+        call(self, at)?;
+        self.freeze(at);
+        self.move_records(shard, color)?;
+        if self.chooser.one_in(2) {
+            self.trim_everything();
+        }
+        self.rest()?;
+        self.wait(JOIN_MICROS)?;
+        self.power_cut();
+        self.resolve()?;
+        if self.chooser.one_in(3) {
+            self.thaw(at, Clocks::Both)?;
+        } else {
+            self.vanish(at);
+            let clone = self.start_clone(snapshot);
+            call(self, clone)?;
+        }
+        self.until_applications_are_done()
+    }
+
     /// Without faults, every append of an idle application's clones succeeds, and so does that of a thawed one.
     pub(crate) fn finish_instances(&mut self) -> Checked {
         self.living_applications().collect::<Vec<_>>().into_iter().for_each(|at| self.vanish(at));
@@ -252,6 +286,7 @@ impl World {
             let clocks = self.chooser.pick(&[Clocks::Both, Clocks::Wall]);
             self.thaw(late, clocks)?;
             self.serve_applications(&[late], 2)?;
+            self.return_after_restart(late)?;
         }
         (0..self.machines.len()).for_each(|member| self.reset_connections(member));
         Ok(())

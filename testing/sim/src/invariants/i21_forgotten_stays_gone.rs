@@ -1,7 +1,7 @@
 //! I21: a shard numbers nothing in a color that it has forgotten, and a color without a tombstone leaves no state and
 //! no records at any replica.
 
-use flexlog_protocol::{Color, Lsn, SeqNum, Token};
+use flexlog_protocol::{Color, Epoch, Lsn, SeqNum, Token};
 
 use super::{Checked, Invariant, check};
 use crate::history::History;
@@ -29,6 +29,16 @@ pub(crate) fn served_as_new(history: &History, member: usize, color: Color) -> C
 pub(crate) fn served_from_copy(history: &History, member: usize, commit: Lsn, color: Color) -> Checked {
     check(forgotten_at(history, history.home(member), color).is_none_or(|lsn| commit < lsn), I21, || {
         format!("member {member} has forgotten the color {color}, and serves it from a stale copy of the metadata")
+    })
+}
+
+/// The leader of `epoch` asks for a color's tail. If an earlier leader has forgotten the color, this one knows nothing
+/// of it, and the answer may make it write a hole.
+pub(crate) fn tail_asked(history: &History, shard: usize, epoch: Epoch, color: Color) -> Checked {
+    let entry = forgotten_at(history, shard, color)
+        .and_then(|lsn| history.shards[shard].committed.iter().find(|entry| entry.lsn == lsn));
+    check(entry.is_none_or(|entry| epoch <= entry.epoch), I21, || {
+        format!("a later leader asks for the tail of the forgotten color {color}")
     })
 }
 

@@ -136,7 +136,8 @@ impl World {
         if let Some(ssd) = self.machines[at].ssd.clone() {
             for block in locate(&ssd, color, number) {
                 let contents = ssd.contents(&block.file).unwrap_or_default();
-                if let Some(target) = self.whole_block(at, &block) {
+                let hits_head = self.chooser.one_in(3);
+                if let Some(target) = self.whole_block(at, &block, hits_head) {
                     targets.push(target);
                 } else if !block.is_compressed {
                     let found = find(&contents[block.body.clone()], &encoded);
@@ -154,8 +155,16 @@ impl World {
         }
     }
 
+    /// Changes some bits in the head of a record's block.
+    pub(crate) fn rot_head(&mut self, at: usize, (color, number): Key) {
+        let block = self.machines[at].ssd.as_ref().and_then(|ssd| locate(ssd, color, number).into_iter().next());
+        if let Some(target) = block.and_then(|block| self.whole_block(at, &block, true)) {
+            self.flip_bits(at, &[], target);
+        }
+    }
+
     /// A block's head or compressed body, if all records that depend on it may rot.
-    fn whole_block(&mut self, at: usize, block: &BlockPlace) -> Option<Target> {
+    fn whole_block(&self, at: usize, block: &BlockPlace, hits_head: bool) -> Option<Target> {
         let shard = self.history.home(at);
         // Only another member can tell that a gap has no record.
         let knows_gaps = |other: &usize| *other == at || self.history.ledgers[*other].rot.headless.is_empty();
@@ -163,7 +172,7 @@ impl World {
         let file = Some(block.file.clone());
         let mut target = Target { file, bytes: block.body.clone(), records: block.records.clone(), headless: vec![] };
         match &block.head {
-            Some(head) if may_lose_head && self.chooser.one_in(3) => {
+            Some(head) if may_lose_head && hits_head => {
                 target.bytes = head.clone();
                 target.headless = block.numbers.clone();
                 // Removed records in the gaps look damaged too.

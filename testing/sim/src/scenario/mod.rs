@@ -13,6 +13,7 @@ mod lost;
 mod names;
 mod operator;
 mod pace;
+mod rare;
 mod regressions;
 mod shard;
 mod store;
@@ -89,7 +90,7 @@ impl Scenario {
     /// All scenarios, by their executions.
     pub fn all() -> Vec<&'static Self> {
         let mut all: Vec<&Self> =
-            [shard::ALL, tree::ALL, store::ALL, deciding::ALL, lost::ALL, names::ALL, regressions::ALL]
+            [shard::ALL, tree::ALL, store::ALL, deciding::ALL, lost::ALL, names::ALL, regressions::ALL, rare::ALL]
                 .into_iter()
                 .flatten()
                 .collect();

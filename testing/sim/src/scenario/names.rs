@@ -68,7 +68,7 @@ fn forgotten_and_created_again(play: &mut Play<'_>) -> Checked {
     let unaware = play.world.chooser.draw() | Endpoint::Replica(0).site();
     let threshold = play.world.chooser.pick(&[1, 1, 2]);
     let (mut operator, [narrow, _, wide]) = begin(play, unaware)?;
-    let mut current = if operator.world().chooser.one_in(2) { narrow } else { wide };
+    let mut current = if operator.world().chooser.one_in(3) { wide } else { narrow };
     for _ in 0..GENERATIONS {
         if operator.world().chooser.one_in(3) {
             current = operator.relocate(&current)?;

@@ -33,7 +33,7 @@ impl<'a, 'w> Pace<'a, 'w> {
         world.clients = (0..world.shape.shards.len()).map(Client::pinned).collect();
         play.clients = world.clients.len();
         world.kind.eagerness = world.chooser.below(3);
-        world.kind.fault_every = world.chooser.pick(&[100, 200, 600]);
+        world.kind.fault_every = world.chooser.pick(&[100, 200, 600, 5000]);
         Ok(Self { play, store, lost: Vec::new() })
     }
 

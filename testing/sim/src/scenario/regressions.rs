@@ -17,7 +17,7 @@ use crate::versions::Versions;
 use crate::world::{Action, World};
 
 /// A leaf with one shard, below a root.
-const CLUSTER: Cluster = Cluster { shape: three_colors, ..shard(3, 0, 2) };
+pub(super) const CLUSTER: Cluster = Cluster { shape: three_colors, ..shard(3, 0, 2) };
 const ROOT: usize = 0;
 const LEAF: usize = 1;
 const TIMEOUT_MICROS: u64 = 20_000_000;
@@ -94,12 +94,12 @@ fn three_colors(cluster: &Cluster, kind: &Kind) -> Shape {
 }
 
 impl Play<'_> {
-    fn color(&self, index: usize) -> Color {
+    pub(super) fn color(&self, index: usize) -> Color {
         self.world.shape.colors[index].0
     }
 
     /// Starts a cluster with small segments that move at once. Returns a worker with a session.
-    fn begin_quietly(&mut self) -> Checked<usize> {
+    pub(super) fn begin_quietly(&mut self) -> Checked<usize> {
         for machine in &mut self.world.machines {
             machine.ssd = Some(SimFolder::new());
             machine.staged_limit = u64::MAX;
@@ -115,7 +115,7 @@ impl Play<'_> {
     }
 
     /// Adds application 0, of an earlier release, with an open session.
-    fn add_old_application(&mut self) -> Checked {
+    pub(super) fn add_old_application(&mut self) -> Checked {
         self.world.kind.clones = true;
         self.world.add_application();
         self.world.applications[0].is_current = false;
@@ -124,7 +124,7 @@ impl Play<'_> {
     }
 
     /// Has an application send an append to the second color.
-    fn submit(&mut self, at: usize, text: &'static str, condition: Option<Condition>) -> Checked {
+    pub(super) fn submit(&mut self, at: usize, text: &'static str, condition: Option<Condition>) -> Checked {
         let records = Vec::from_iter(Record::new(text));
         self.world.application_submits(at, (self.color(1), 0), records, condition, TIMEOUT_MICROS);
         // A clone's first write only shows that its connection is broken.

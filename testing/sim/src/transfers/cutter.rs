@@ -7,7 +7,7 @@ use super::tool::{Port, Step, pause};
 use crate::bug::Bug;
 use crate::invariants::i16_cuts_are_consistent as i16;
 
-pub(super) async fn run(port: Port) -> Step {
+pub(crate) async fn run(port: Port) -> Step {
     let (shards, is_held) = port.with(|world| (world.shape.shards.len(), !world.is_bug(Bug::CutWithoutHold))).await;
     let members = port.members(&Vec::from_iter(0..shards)).await;
     let (id, mut snapshots) = (port.fresh_id().await, Vec::new());

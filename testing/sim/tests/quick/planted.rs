@@ -93,6 +93,8 @@ fn broken_by(bug: Bug) -> &'static [Invariant] {
         | Bug::ForgottenWhileForwarded
         | Bug::StaleCopyTrusted
         | Bug::RepairedDamageReturns
+        | Bug::PullsOvertake
+        | Bug::DonorPinsNothing
         | Bug::RestoredInOldEpoch
         | Bug::GivenUpShardStillLed
         | Bug::RecalledReplicaNotAnnounced => &[],
