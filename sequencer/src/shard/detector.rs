@@ -149,10 +149,9 @@ impl Detector {
         members.iter().filter(|slot| self.contacts[*slot].heard.after(self.timeout / 2) <= now).collect()
     }
 
-    /// Returns the stalled ones of `members` that have no probe to answer. The caller sends them one.
-    pub(super) fn probe_stalled(&mut self, now: Time, members: MemberSet) -> MemberSet {
-        let probes: MemberSet =
-            (members & self.stalled).iter().filter(|slot| self.contacts[*slot].probed.is_none()).collect();
+    /// Returns the stalled members that have no probe to answer. The caller sends them one.
+    pub(super) fn probe_stalled(&mut self, now: Time) -> MemberSet {
+        let probes: MemberSet = self.stalled.iter().filter(|slot| self.contacts[*slot].probed.is_none()).collect();
         probes.iter().for_each(|slot| self.contacts[slot].probed = Some(now));
         probes
     }

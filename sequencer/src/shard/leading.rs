@@ -14,7 +14,7 @@ use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use flexlog_planted::planted_bug;
-use flexlog_protocol::fast_path::{Notice, PROBE_ROUND};
+use flexlog_protocol::fast_path::Notice;
 use flexlog_protocol::internal::{ToLeader, ToMember};
 use flexlog_protocol::limits::MAX_SESSIONS;
 use flexlog_protocol::peer::{FromParent, Range, Staged, ToParent};
@@ -266,9 +266,6 @@ impl Leading {
             let Some(source) = late.holders.iter().min_by_key(rank) else { continue };
             let from = cx.views.id(source);
             late.lacking.iter().for_each(|slot| cx.send(slot, ToMember::Complete { token: late.token, from }));
-            for slot in cx.detector.probe_stalled(cx.now, late.lacking).iter() {
-                cx.send(slot, ToMember::Confirm { round: PROBE_ROUND });
-            }
         }
         let room = if cx.views.writes_paused() { 0 } else { self.log.room_for_sessions() };
         for session in self.tokens.close_idle(cx.now, room) {

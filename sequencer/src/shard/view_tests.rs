@@ -66,9 +66,8 @@ fn entries(members: &[ReplicaId], first: u64, bodies: Vec<Body>, commit: u64) ->
     members.iter().map(|member| to(*member, message.clone())).collect()
 }
 
-fn puller(output: &Output) -> Option<ReplicaId> {
-    let Output::Member { to, message } = output else { return None };
-    matches!(message.message, ToMember::Complete { .. }).then_some(*to)
+fn is_pull(output: &Output) -> bool {
+    matches!(output, Output::Member { message: LeaderEnvelope { message: ToMember::Complete { .. }, .. }, .. })
 }
 
 fn change(from: View, next: View) -> Output {
@@ -123,7 +122,7 @@ impl Rig {
     }
 
     /// Advances the time with a tick at each deadline, and returns all outputs except requests to pull records and
-    /// their probes.
+    /// probes of stalled members.
     fn wait(&mut self, micros: u64) -> Vec<Output> {
         let until = self.now.after(micros);
         let mut all = Vec::new();
@@ -136,11 +135,12 @@ impl Rig {
                     self.receive(source, ToLeader::Confirmed { round: PROBE_ROUND });
                 }
             }
-            let pulling: Vec<ReplicaId> = outputs.iter().filter_map(puller).collect();
-            self.pulls += pulling.len();
-            let is_their_probe =
-                |it: &Output| pulling.iter().any(|id| *it == to(*id, ToMember::Confirm { round: PROBE_ROUND }));
-            all.extend(outputs.into_iter().filter(|it| puller(it).is_none() && !is_their_probe(it)));
+            self.pulls += outputs.extract_if(.., |it| is_pull(it)).count();
+            let cx = &self.leader.cx;
+            for slot in cx.detector.stalled.iter() {
+                outputs.retain(|it| *it != to(cx.views.id(slot), ToMember::Confirm { round: PROBE_ROUND }));
+            }
+            all.extend(outputs);
             all.extend(self.flush());
         }
         self.now = until;

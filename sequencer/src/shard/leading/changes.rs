@@ -42,13 +42,20 @@ impl Leading {
         let slow = if stalled.is_empty() { slow } else { MemberSet::default() };
         let gone = if self.serves() { stalled | slow | cx.views.retired() } else { stalled };
 
-        // A learner gets records from a member, so the last member with a numbered or complete record is not dropped.
-        let keeps_records = gone.is_empty() || self.is_held_by(members - gone);
-        let keeps_records = keeps_records && self.log.recovered_held_by(members - gone);
+        let keeps_records = self.can_spare(members, gone);
+        let dead = cx.detector.unresponsive(cx.now);
         if keeps_records && cx.propose(cx.views.without(gone)) {
             mark!("a member is dropped");
             cx.views.quarantine(cx.now, gone & slow);
             cx.views.count_relapses(cx.now, cx.detector.lagging(), cx.detector.timeout);
+        } else if !cx.views.is_changing() {
+            // Members may stall because they are full, and the trim that frees them cannot commit beside a dead one.
+            if self.can_spare(members, dead) {
+                cx.propose(cx.views.without(dead));
+            }
+            for slot in cx.detector.probe_stalled(cx.now).iter() {
+                cx.send(slot, ToMember::Confirm { round: PROBE_ROUND });
+            }
         }
         // A member that cannot be dropped blocks this leader permanently if it alone has records that are already in
         // the log, or during recovery, when the commit is unknown and no learner can join. A new leader seals the
@@ -72,6 +79,11 @@ impl Leading {
         if !(writes | confirmations).is_empty() || cx.views.has_work() {
             cx.detector.arm(cx.now);
         }
+    }
+
+    /// A learner gets records from a member, so the last member with a numbered or complete record is not dropped.
+    fn can_spare(&self, members: MemberSet, gone: MemberSet) -> bool {
+        (gone.is_empty() || self.is_held_by(members - gone)) && self.log.recovered_held_by(members - gone)
     }
 
     /// Whether these members together have the records of all appends that are complete and not committed.

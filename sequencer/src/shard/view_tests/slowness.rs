@@ -121,3 +121,12 @@ fn requests_to_pull_stop_until_a_silent_member_answers() {
     rig.wait(REPLICA_TIMEOUT_MICROS / 10);
     assert!(rig.pulls > sent);
 }
+
+#[test]
+fn a_dead_member_is_dropped_although_a_full_one_stalls_too() {
+    let mut rig = Rig::serving(&[A, B, C], 2);
+    rig.stage_on(1, &[A]);
+    rig.sources.push(B);
+    rig.flush();
+    assert_eq!(rig.wait(3 * REPLICA_TIMEOUT_MICROS), [change(view(1, &[A, B, C]), view(2, &[A, B]))]);
+}
