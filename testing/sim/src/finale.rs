@@ -1,7 +1,7 @@
 //! The end of a run: faults stop, all work in flight completes, and then all state is checked.
 
 use flexlog_protocol::media::{LogStore, Room};
-use flexlog_protocol::{Color, SeqNum, Token};
+use flexlog_protocol::{Color, SeqNum, Time, Token};
 use flexlog_sequencer::LeaderPhase;
 
 use crate::faults::Fault;
@@ -267,19 +267,16 @@ impl World {
         self.rest()
     }
 
-    /// Like [`Self::wait`], but does not jump over the members' short pauses. A donor pauses before each chunk of its
-    /// state, so it sends only one for each jump of the clock.
-    fn wait_in_steps(&mut self, mut micros: u64) -> Checked {
-        while micros > STEP_MICROS && self.is_member_due_within(STEP_MICROS) {
-            self.wait(STEP_MICROS)?;
-            micros -= STEP_MICROS;
+    /// Like [`Self::wait`], but does not jump over the members' pauses. A donor pauses before each chunk of its state, and
+    /// a learner whenever its area is full, so each jump of the clock allows only one such step.
+    fn wait_in_steps(&mut self, micros: u64) -> Checked {
+        let end = self.now.after(micros);
+        while self.now < end {
+            let deadlines = self.machines.iter().filter_map(|machine| machine.up()?.engine.next_deadline());
+            let next = deadlines.fold(end, Time::min);
+            self.wait(next.0.saturating_sub(self.now.0).max(STEP_MICROS))?;
         }
-        self.wait(micros)
-    }
-
-    fn is_member_due_within(&self, micros: u64) -> bool {
-        let mut members = self.machines.iter().filter_map(Machine::up);
-        members.any(|member| member.engine.next_deadline().is_some_and(|due| due <= self.now.after(micros)))
+        Ok(())
     }
 
     /// Trims everything in every tenth round of waiting, because a store may be full.

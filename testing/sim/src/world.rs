@@ -181,7 +181,7 @@ impl World {
         let tiered = kind.small_areas || kind.many_files || !kind.full_stores && !chooser.one_in(4);
         let small = tiered && chooser.one_in(4) && script.is_none() && !kind.small_areas && !config.nodes;
         // Enough for one append of any size, but not for all that clients may have open.
-        let staged_limit = if chooser.one_in(3) { 5 * kind.payload + 600 } else { u64::MAX };
+        let staged_limit = if chooser.one_in(3) { 5 * kind.payload.max(128) + 600 } else { u64::MAX };
         // As on a server, an area has space for the staged appends of all members.
         let staged_limit =
             if kind.small_areas { BULK_SEGMENT / 16 * 9 } else { staged_limit.min(options.limit_bytes / 10) };

@@ -26,6 +26,10 @@ pub(crate) fn goes_on(history: &mut History, shard: usize, color: Color, first: 
     })?;
     let end = first.plus(count).unwrap_or(SeqNum::MAX);
     (part.end, part.closed) = (Some(end), false);
+    // Entries in flight may still reach the replicas of a shard that was given up, with all of its records.
+    if truth.lost_shard == Some(shard) {
+        return Ok(());
+    }
     let ended = truth.ends.get(&first.epoch()).copied();
     check(ended.is_none_or(|ended| end <= ended), I6, || {
         format!("{color}/{first} settles, {count} in all, and their epoch ended at {ended:?}")
@@ -43,7 +47,7 @@ pub(crate) fn goes_on(history: &mut History, shard: usize, color: Color, first: 
 pub(crate) fn epoch_ends(history: &mut History, shard: usize, color: Color, end: SeqNum, next: Epoch) -> Checked {
     let truth = history.color(color);
     let before = truth.ends.get(&end.epoch());
-    check(truth.has_lost_shard || before.is_none_or(|before| *before == end), I6, || {
+    check(truth.lost_shard.is_some() || before.is_none_or(|before| *before == end), I6, || {
         format!("an epoch of color {color} ends at {end}, and did end at {before:?}")
     })?;
     let part = truth.parts_of.entry(shard).or_default();
@@ -53,7 +57,7 @@ pub(crate) fn epoch_ends(history: &mut History, shard: usize, color: Color, end:
     })?;
     (part.end, part.closed) = (Some(end), true);
     let behind = truth.records.range(end..SeqNum::new(end.epoch(), u32::MAX)).next();
-    check(truth.has_lost_shard || behind.is_none(), I6, || {
+    check(truth.lost_shard.is_some() || behind.is_none(), I6, || {
         format!("an epoch of color {color} ends at {end}, and has the record {behind:?}")
     })?;
     truth.ends.insert(end.epoch(), end);

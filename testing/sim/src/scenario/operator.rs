@@ -139,7 +139,8 @@ impl<'a, 'w> Operator<'a, 'w> {
     pub(super) fn give_up(&mut self, shard: usize) -> Checked {
         present(done(operations::give_up_shard(&self.store, shard_id(shard)))?.then_some(()))?;
         for record in done(operations::tombstones(&self.store))? {
-            self.world().history.color(record.color).has_lost_shard = record.shards.contains(&shard_id(shard));
+            self.world().history.color(record.color).lost_shard =
+                record.shards.contains(&shard_id(shard)).then_some(shard);
         }
         self.announce_tombstones()
     }
