@@ -190,7 +190,7 @@ impl World {
             self.reclaim_space()?;
             let pending = self.all_statuses().any(|status| status.pending > 0);
             if !pending && self.unresolved().is_none() {
-                return Ok(());
+                break;
             }
             // An area that is blocked by staged appends waits some seconds before each segment that it adds.
             let is_full = || self.machines.iter().filter_map(Machine::up).any(|it| it.store().room() != Room::Enough);
@@ -208,7 +208,9 @@ impl World {
             self.rest()?;
         }
         // A token that members have different records for stays pending until its session ends.
-        self.unresolved().map_or(Ok(()), |what| Err(liveness::stuck(what)))
+        self.unresolved().map_or(Ok(()), |what| Err(liveness::stuck(what)))?;
+        // A full member may have been dropped meanwhile.
+        self.join()
     }
 
     /// In a run with small areas, lets time pass until all of them accept appends again (I18).

@@ -90,6 +90,8 @@ pub(crate) struct Ledger {
     pub(crate) dropped: BTreeSet<Token>,
     /// Dropped, and then something else was staged under the token.
     replaced: BTreeMap<Token, Written>,
+    /// Every append that was ever staged here. A log that loses its end may bring back any of them.
+    ever_staged: Vec<Arc<Append>>,
     /// Numbers whose records were copied from another replica, and whether that is durable.
     pub(crate) copied: BTreeMap<(Color, SeqNum), bool>,
     /// Up to here the log was copied: its records need not have been staged here.
@@ -124,6 +126,7 @@ impl Ledger {
         let pending = match write {
             Write::Stage(append) => {
                 let token = append.token();
+                self.ever_staged.push(Arc::clone(&append));
                 // What was dropped is there still, until this is durable.
                 if let Some(before) = self.staged.insert(token, Written { append, durable: false }) {
                     self.replaced.insert(token, before);
@@ -264,6 +267,9 @@ impl Ledger {
         let may_be_lost = self.short == Some(Short::Unread);
         let is_other = |written: &Written| (may_be_lost || !written.durable) && !is_found(&written.append);
         let replaced = self.replaced.remove(&token).filter(|before| is_found(&before.append));
+        let mut earlier = self.ever_staged.iter().take_while(|_| may_be_lost).filter(|it| it.token() == token);
+        let replaced =
+            replaced.or_else(|| Some(Written { append: Arc::clone(earlier.find(|it| is_found(it))?), durable: true }));
         if let (Some(before), true) = (replaced, self.staged.get(&token).is_some_and(is_other)) {
             self.staged.insert(token, before);
         }

@@ -9,6 +9,7 @@ use rustix::time::{ClockId, clock_gettime};
 
 /// The rights and limits of tenants are simulated with each seed that is a multiple of this.
 const TENANTS_EVERY: u64 = 8;
+const SHOWN_PER_SYMPTOM: usize = 4;
 
 /// Configurations that take turns, with the flags that repeat them.
 struct Mode {
@@ -106,7 +107,7 @@ pub(crate) fn all_modes(seed: u64, seconds: u32, needs_marks: bool, out: &mut im
         }
         for (violation, flags) in found {
             let similar = failures.entry(symptom(&violation)).or_default();
-            if similar.is_empty() {
+            if similar.len() < SHOWN_PER_SYMPTOM {
                 writeln!(out, "after {:.1} s, {flags}: {:.400}", search.seconds(), violation.to_string())?;
             }
             similar.push(flags);
@@ -115,7 +116,7 @@ pub(crate) fn all_modes(seed: u64, seconds: u32, needs_marks: bool, out: &mut im
 
     for (symptom, runs) in &failures {
         writeln!(out, "{} times {symptom}", runs.len())?;
-        for flags in runs.iter().take(4) {
+        for flags in runs.iter().take(SHOWN_PER_SYMPTOM) {
             writeln!(out, "    {flags}")?;
         }
     }

@@ -131,6 +131,10 @@ matches!(world.next_message(action), Some(NodeMessage::ToLeader { from, .. }) if
             if last.is_none() {
                 break;
             }
+            // A member that was dropped for being full needs a trim. With none away, the caller has seen to that.
+            if !away.is_empty() {
+                self.make_room(round);
+            }
             self.enlarge_blocked_shards(round)?;
             // A member that owes nothing is not missed: a tail needs a word of every member.
             for shard in self.shape.shards.clone() {

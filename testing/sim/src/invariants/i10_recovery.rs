@@ -167,7 +167,9 @@ pub(crate) fn reads_back(history: &History, member: usize, store: &SimStore) -> 
             let is_gone = |number| history.may_lack(history.home(member), run.color, number);
             let was_rotten = ledger.rot.ever(run.color, range.start, range.end).any(is_gone);
             let is_punched = ledger.rot.is_punched(run.color, range.end.min(run.end()));
-            check(is_rotten || was_rotten || is_punched, I10, || format!("member {member}: {error}"))?;
+            // The lost end of a log may have had the entry that let the store discard this record.
+            let is_discarded = ledger.short.is_some() && range.end <= range.start.above() && is_gone(range.start);
+            check(is_rotten || was_rotten || is_punched || is_discarded, I10, || format!("member {member}: {error}"))?;
         }
         for (token, first) in run.each() {
             let staged = ledger.staged.get(&token).map(|written| &written.append);
