@@ -189,6 +189,16 @@ fn an_area_that_is_full_of_records_grows_only_for_numbered_appends() {
 }
 
 #[test]
+fn a_full_area_grows_for_a_checkpoint_only_if_that_ends_a_copy() {
+    let mut member = Member::new(open(&SimMedia::new(4 << 20), options(SEGMENT, 3)).unwrap().0);
+    member.fill();
+    while member.append(1000).is_ok() {}
+    let state = vec![7; 2 * SEGMENT as usize];
+    assert!(matches!(member.store.checkpoint(Lsn(member.lsn), &state), Err(StoreError::Full { .. })));
+    member.store.checkpoint(Lsn(member.lsn + 100), &state).unwrap();
+}
+
+#[test]
 fn the_smallest_area_accepts_appends_with_a_large_checkpoint() {
     for tenths in 1..=9 {
         let (media, folder) = (SimMedia::new(4 << 20), SimFolder::new());
