@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use flexlog_protocol::fast_path::Reporting;
 use flexlog_protocol::internal::PeerMessage;
-use flexlog_protocol::{Assign, Body, Entry, Lsn, ReplicaId, SeqNum, SessionId, Time, Token, limit, mark};
+use flexlog_protocol::{Assign, Body, Entry, Lsn, ReplicaId, SeqNum, SessionId, Time, Token, View, limit, mark};
 
 use super::verify::{Verdict, Verifier};
 use crate::io::Io;
@@ -282,11 +282,16 @@ impl Puller {
         self.blocked.iter().flat_map(|entry| missing(entry, &state.sessions))
     }
 
+    /// The newest view among the blocked entries, or else in the log.
+    pub(crate) fn newest_view<'a>(&'a self, state: &'a State) -> Option<&'a View> {
+        self.blocked.iter().rev().find_map(|entry| view_of(entry)).or(state.log.newest_view())
+    }
+
     /// The other members of the newest known view. A member that joined later has the records too, and an earlier
     /// member may have left. The donor follows if it is not among them: it may have joined under a leader that wrote
     /// nothing, and be the only member left.
     fn peers(&self, state: &State, me: ReplicaId) -> Vec<ReplicaId> {
-        let view = self.blocked.iter().rev().find_map(|entry| view_of(entry)).or(state.log.newest_view());
+        let view = self.newest_view(state);
         let mut peers: Vec<_> = view.iter().flat_map(|view| &view.members).copied().filter(|id| *id != me).collect();
         peers.sort_by_key(|id| (self.anchor != Some(*id), self.last_donor != Some(*id)));
         peers.extend(self.last_donor.filter(|donor| !peers.contains(donor)));

@@ -43,7 +43,9 @@ impl Replica {
     /// Whether this member's log cannot continue without an append, because an entry numbers it.
     #[must_use]
     pub fn is_numbered(&self, token: Token) -> bool {
-        self.role.is_member() && self.puller.awaits(token)
+        // A replica that has copied during recovery is a member before the entry that says so can commit.
+        let is_in_view = || self.puller.newest_view(&self.state).is_some_and(|view| view.members.contains(&self.io.id));
+        self.puller.awaits(token) && (self.role.is_member() || is_in_view())
     }
 
     /// The appends that clients have submitted for a numbered run, merged ones included.

@@ -108,3 +108,14 @@ fn a_refusal_outside_the_view_holds_even_beyond_the_window_that_the_replica_know
         [refused(session, low + 1, AppendRefusal::NotReady)]
     );
 }
+
+#[test]
+fn a_replica_may_use_its_reserve_as_soon_as_a_view_with_it_waits_for_an_append() {
+    let (mut harness, session) = Harness::serving();
+    let token = conditions::token(session, 1);
+    harness.commit(Body::NewView(View { members: vec![OTHER], ..view(2) }));
+    harness.write(assign(session, 1, n(1, 0)));
+    assert!(!harness.replica.is_numbered(token));
+    harness.write(Body::NewView(view(3)));
+    assert!(harness.replica.is_numbered(token));
+}
