@@ -48,7 +48,7 @@ impl Leading {
             mark!("a member is dropped");
             cx.views.quarantine(cx.now, gone & slow);
             cx.views.count_relapses(cx.now, cx.detector.lagging(), cx.detector.timeout);
-        } else if !cx.views.is_changing() {
+        } else {
             // Members may stall because they are full, and the trim that frees them cannot commit beside a dead one.
             if self.can_spare(members, dead) {
                 cx.propose(cx.views.without(dead));
