@@ -299,11 +299,17 @@ impl World {
             let is_sealing =
                 || self.leader(self.history.home(at)).is_some_and(|it| it.status().phase == LeaderPhase::Sealing);
             if round >= JOIN_ROUNDS / 4 && is_full && !self.kind.small_areas && is_sealing() {
-                self.end_one(at, true)?;
-                self.machines[at].options.limit_bytes *= 4;
-                self.machines[at].free_disk();
+                self.enlarge(at)?;
             }
         }
+        Ok(())
+    }
+
+    /// Restarts a replica with a larger area and a free disk.
+    pub(crate) fn enlarge(&mut self, at: usize) -> Checked {
+        self.end_one(at, true)?;
+        self.machines[at].options.limit_bytes *= 4;
+        self.machines[at].free_disk();
         Ok(())
     }
 

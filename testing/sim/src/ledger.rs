@@ -207,7 +207,10 @@ impl Ledger {
             self.rot.settles();
             match pending {
                 Pending::Stage(token) => {
-                    if let Some(written) = self.staged.get_mut(&token) {
+                    let is_replaced = self.replaced.contains_key(&token)
+                        && self.pending.iter().any(|later| matches!(later, Pending::Stage(of) if *of == token));
+                    let appends = if is_replaced { &mut self.replaced } else { &mut self.staged };
+                    if let Some(written) = appends.get_mut(&token) {
                         written.durable = true;
                         self.forgotten.remove(&token);
                     }

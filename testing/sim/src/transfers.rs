@@ -8,6 +8,7 @@ mod sweeper;
 pub(crate) mod tool;
 
 use flexlog_protocol::limits::SESSION_IDLE_MICROS;
+use flexlog_protocol::media::{LogStore, Room};
 use flexlog_protocol::{Color, Epoch};
 
 use crate::invariants::i17_positions_are_not_reused::Recreated;
@@ -206,6 +207,12 @@ impl World {
                 // What a leader refuses to import stays staged, and takes room, until its session is over.
                 let is_tight = !self.transfers.moves.is_empty() && self.machines[0].staged_limit < u64::MAX;
                 return if is_tight { self.wait(SESSION_IDLE_MICROS) } else { Ok(()) };
+            }
+            // A move needs space for both copies of its color, and neither can be trimmed.
+            for at in (0..self.machines.len()).filter(|_| round == ROUNDS / 2) {
+                if self.member(at).is_some_and(|member| member.store().room() == Room::None) {
+                    self.enlarge(at)?;
+                }
             }
             if round % ROOM_ROUNDS == 0 {
                 self.trim_everything();
