@@ -13,6 +13,7 @@ use crate::invariants::{
 };
 use crate::machine::{Machine, replica_id};
 use crate::readers::Reader;
+use crate::rounds::Rounds;
 use crate::world::{Action, Owner, World};
 use crate::{faults, probes};
 
@@ -186,7 +187,8 @@ impl World {
         self.rest()?;
         self.reclaim_space()?;
         self.join()?;
-        for round in 0..ROUNDS {
+        let mut rounds = Rounds::new(ROUNDS);
+        while let Some(round) = rounds.next(&self.history) {
             self.reclaim_space()?;
             let pending = self.all_statuses().any(|status| status.pending > 0);
             if !pending && self.unresolved().is_none() {
@@ -218,7 +220,8 @@ impl World {
         if !self.kind.small_areas {
             return Ok(());
         }
-        for _ in 0..JOIN_ROUNDS {
+        let mut rounds = Rounds::new(JOIN_ROUNDS);
+        while rounds.next(&self.history).is_some() {
             if i18::all_have_space(&self.machines).is_ok() {
                 break;
             }

@@ -44,6 +44,7 @@ mod refill;
 mod releases;
 mod removals;
 mod rot;
+mod rounds;
 mod scenario;
 mod schedule;
 mod sequencing;
