@@ -444,7 +444,10 @@ impl<A> ShardSession<A> {
             }
             self.session_expired();
         }
-        self.probe_at = now.after(PROBE_MICROS);
+        // Later appends may be refused for as long as the first has no answer.
+        if !self.state.window_mut().is_some_and(|window| window.is_after_first(token)) {
+            self.probe_at = now.after(PROBE_MICROS);
+        }
         self.refusing.retain(|(other, _)| *other != member);
         self.refusing.push((member, why));
         let mut windows = self.state.window_mut().into_iter().chain(&mut self.old);

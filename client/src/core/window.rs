@@ -219,6 +219,10 @@ impl<A> Window<A> {
         })));
     }
 
+    pub(super) fn is_after_first(&self, token: Token) -> bool {
+        token.session == self.session && token.seq > self.base
+    }
+
     /// The first open append, to resend over the same connections. `None` if it was not sent, or is stopped.
     pub(super) fn take_probe(&mut self) -> Option<Arc<Append>> {
         let reach = self.reach();

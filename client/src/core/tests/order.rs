@@ -164,6 +164,18 @@ fn silent_members_are_probed_with_the_first_append() {
 }
 
 #[test]
+fn refusals_of_later_appends_do_not_postpone_the_probe() {
+    let mut bench = Bench::with_appends(2);
+    let is_probe = |request: &Request| matches!(request, Request::Append(it) if it.appends[0].token().seq == 1);
+    let probed_after = (1..=20).find(|_| {
+        bench.refuse(&[1, 2, 3], 2, Busy);
+        bench.pass(500_000);
+        bench.send().iter().any(is_probe)
+    });
+    assert_eq!(probed_after, Some(10));
+}
+
+#[test]
 fn an_expired_session_resends_all_of_its_refused_appends() {
     let mut bench = Bench::new();
     for waiter in 1..=4 {
