@@ -19,6 +19,7 @@ mod withholding;
 use std::sync::Arc;
 
 use flexlog_protocol::api::{AppendRefusal, AppendRequest, Failure, RequestId, SpentTags};
+use flexlog_protocol::holes::Presence;
 use flexlog_protocol::internal::{Answer, AuxRequest, PeerMessage, Request, ToLeader};
 use flexlog_protocol::media::Recovered;
 use flexlog_protocol::transfer::{Ask, Command, Phase};
@@ -475,7 +476,10 @@ impl Replica {
             (Some(PeerFetch::Copy(request)), result) => self.repair().on_fetched(fetch, Read::Peer(request), result),
             (Some(PeerFetch::Pull(request)), Ok(records)) => self.on_append_read(request, Some(records)),
             (Some(PeerFetch::Pull(request)), Err(damage)) => {
-                self.on_append_read(request, None);
+                // Nothing repairs a record that is gone, so a later read would fail too.
+                let is_gone =
+                    matches!(self.state.presence(damage.color, damage.number), Presence::Hole | Presence::Trimmed);
+                self.on_append_read(request, is_gone.then(Records::new));
                 self.repair().on_read_damaged(damage, None);
             }
             // An unreadable record is treated as missing and is written. If the store has its number, it keeps the old

@@ -87,6 +87,16 @@ fn restarted_after_a_void_append() -> (Harness, SessionId) {
 }
 
 #[test]
+fn a_retry_does_not_wait_for_the_repair_of_a_void_record() {
+    let (mut harness, session) = restarted_after_a_void_append();
+    harness.records.insert((COLOR, n(1, 0)), Record::new("ann").unwrap());
+    harness.damaged.extend([(COLOR, n(1, 0))]);
+    harness.replica.enable_failure_codes(CLONE);
+    let shared = Verdict::SessionShared { token: token(session, 1), member: ME, why: AppendRefusal::TooOld };
+    assert_eq!(harness.clone_sends(vec![conditional(session, "ann")]), [shared]);
+}
+
+#[test]
 fn a_clone_is_not_told_the_outcome_of_a_void_append_with_its_condition() {
     let (mut harness, session) = restarted_after_a_void_append();
     harness.replica.enable_failure_codes(CLONE);
