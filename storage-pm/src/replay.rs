@@ -56,6 +56,8 @@ pub(crate) struct Replayed {
     absent: Vec<AbsentAppend>,
     /// Appends in segments that moved to SSD files.
     moved_appends: Vec<MovedAppend>,
+    /// The area offset of each record's last repair.
+    repairs: FxHashMap<(Color, SeqNum), u64>,
     /// The trim points in the log. The index learns them later, from the replica.
     trimmed: FxHashMap<Color, SeqNum>,
     /// The holes in the log and the packed ones of its checkpoint, which cover all removed records.
@@ -181,6 +183,11 @@ impl Replayed {
                 continue;
             }
             for (nth, number) in self.missing(tier, color, first, records) {
+                // The repair is not lost, so a trim of its tags has discarded the record.
+                if self.repairs.get(&(color, number)).is_some_and(|last| *last != entry) {
+                    mark!("recovery finds a discarded repair");
+                    continue;
+                }
                 mark!("recovery misses a moved record");
                 self.index.replace(color, number, Loc::new(entry, nth));
                 tags.iter().filter(|(of, _)| *of == nth).for_each(|(_, tag)| self.index.tag(color, number, tag));
@@ -251,6 +258,7 @@ impl Replayed {
     fn apply_repaired(&mut self, stored: StoredEntry<'_>) -> Option<()> {
         let (meta, number) = codec::decode_copied(stored.body).filter(|(meta, _)| meta.staged.records == 1)?;
         let color = meta.staged.color;
+        self.repairs.insert((color, number), stored.at);
         let before = self.index.find(color, number);
         if let Some(before) = before {
             let generation = self.segments.get(layout::slot_of(before.entry(), self.segment_bytes)).generation;

@@ -1,10 +1,12 @@
 //! Executions that lead to marks which drawn faults hardly reach.
 
+use flexlog_protocol::Note;
 use flexlog_protocol::peer::ToParent;
 
 use super::regressions::CLUSTER;
 use super::shard::shard;
 use super::{Cluster, Play, Scenario};
+use crate::client::nth_tag;
 use crate::finale::JOIN_MICROS;
 use crate::invariants::Checked;
 use crate::kind::Kind;
@@ -43,6 +45,13 @@ pub(super) const ALL: &[Scenario] = &[
         says: "one member says that a session has expired, another is slow, and the client learns of a third",
         cluster: CLUSTER,
         script: view_grows_after_an_expiry,
+    },
+    Scenario {
+        name: "repair-is-trimmed-by-its-tag",
+        execution: 46,
+        says: "a record is repaired at each member, its tag is trimmed, its segment moves, and the power fails",
+        cluster: CLUSTER,
+        script: repair_is_trimmed_by_its_tag,
     },
 ];
 
@@ -149,4 +158,24 @@ fn view_grows_after_an_expiry(play: &mut Play<'_>) -> Checked {
         play.world.applications_learn(play.color(1));
         Ok(())
     })
+}
+
+fn repair_is_trimmed_by_its_tag(play: &mut Play<'_>) -> Checked {
+    play.world.kind.compression = 0;
+    let worker = play.begin_quietly()?;
+    let color = play.color(0);
+    (0..3).for_each(|member| play.wants_checkpoint(member, false));
+    play.append_in_turn(&[worker, worker])?;
+    let upto = play.world.history.color(color).records.keys().next().copied().unwrap_or_default();
+    for member in 0..3 {
+        play.world.rot_record(member, (color, upto));
+        play.world.mend_everything()?;
+    }
+    if let Some(tag) = nth_tag(0) {
+        play.world.readers[0].notes.want(Note::TrimTag { color, tag, upto, forget: false }, 0);
+    }
+    play.world.resolve()?;
+    play.world.fill_segments(worker, color, 2400)?;
+    play.world.power_cut();
+    play.reach("recovery finds a discarded repair", |_| Ok(()))
 }
