@@ -135,7 +135,8 @@ impl World {
                     None => {
                         // The holder and some of its followers do not learn of the claim for a while.
                         let unaware = self.address(place).site() | self.chooser.draw();
-                        self.net.lagging = (unaware, self.history.event + self.chooser.below(1000));
+                        let events = self.chooser.below(1000);
+                        self.net.lagging = (if self.is_short() { 0 } else { unaware }, self.history.event + events);
                         self.supplant(place)?;
                     }
                 }

@@ -18,7 +18,7 @@ use flexlog_replica::ConnId;
 use uuid::Uuid;
 
 use crate::invariants::{self, Checked};
-use crate::ledger::{Ledger, Short, Write, assigned, numbers};
+use crate::ledger::{Ledger, Write, assigned, numbers};
 use crate::model::{Model, Outcome};
 use crate::shape::{Shape, Shard, shard_of};
 
@@ -510,9 +510,9 @@ impl History {
     pub(crate) fn advance(&mut self, shard: usize) -> Checked {
         self.look_at_short(shard)?;
         let durable = self.members(shard).map(|(_, ledger)| ledger.durable).min().unwrap_or_default();
-        // A member whose store refuses to open gets back what it had, and no more.
+        // No entry commits without the acknowledgement of a member that has lost the end of its log, before or since.
         let view = self.shards[shard].view.iter().map(|member| &self.ledgers[*member]);
-        let durable = view.filter(|it| it.short == Some(Short::Unread)).map(|it| it.durable).fold(durable, u64::min);
+        let durable = view.filter(|it| it.short.is_some()).map(Ledger::ever_durable).fold(durable, u64::min);
         while (self.shards[shard].committed.len() as u64) < durable {
             let at = self.shards[shard].committed.len();
             invariants::i02_on_every_member::entry_is_the_same(self, shard, at)?;

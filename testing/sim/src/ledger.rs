@@ -286,6 +286,11 @@ impl Ledger {
         self.rot.loses_trims(&self.trims);
     }
 
+    /// The length of a log that has lost its end: before that or now, whichever is greater.
+    pub(crate) fn ever_durable(&self) -> u64 {
+        self.durable.max(self.had.0)
+    }
+
     /// Whether a log that lost its end has all that is committed, and no leader counts it for more than it has, or has
     /// it copy what it lacked: it has an entry of a leader that it has told since what it has, or had lost none.
     pub(crate) fn is_whole_again(&self, committed: u64) -> bool {

@@ -152,9 +152,11 @@ impl Net {
         self.streams().filter(move |stream| !stalled(stream) && !away(stream) && !cut(stream))
     }
 
-    /// Whether no stream is stalled, and there is no partition.
+    /// Whether no stream is stalled, no process lags behind the metadata, and there is no partition.
     pub(crate) fn is_calm(&self, event: u64) -> bool {
-        self.stalled.values().all(|until| *until <= event) && self.cuts.iter().all(|cut| cut.until <= event)
+        self.stalled.values().all(|until| *until <= event)
+            && self.lagging.1 <= event
+            && self.cuts.iter().all(|cut| cut.until <= event)
     }
 
     /// Whether a process learns of changes in the metadata now.
