@@ -326,11 +326,12 @@ impl World {
             }
             self.make_room(round);
             self.enlarge_blocked_shards(round)?;
-            // Jumps are cheaper, and enough for all but the largest states.
+            // Jumps are cheaper, and enough unless a state is large or a leader must give up.
             if round < JOIN_ROUNDS / 2 {
                 self.wait(JOIN_MICROS)?;
             } else {
                 self.wait_in_steps(JOIN_MICROS)?;
+                self.leaders_look()?;
             }
         }
         let usage: Vec<_> = self.machines.iter().filter_map(Machine::up).map(|member| member.store().usage()).collect();
