@@ -467,7 +467,7 @@ impl<A> ShardSession<A> {
         if let Some(mut older) = self.old.take() {
             older.fail_all(&AppendFailure::SessionExpired, &mut self.ledger);
         }
-        let released = window.session_expired(&self.lanes, &mut self.ledger);
+        let released = window.session_expired(&self.lanes, self.probe_at, &mut self.ledger);
         self.old = Some(window);
         released.into_iter().rev().for_each(|queued| self.requeue(queued));
         self.apply_stops();

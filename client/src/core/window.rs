@@ -467,8 +467,9 @@ impl<A> Window<A> {
     }
 
     /// Marks the session as expired: nothing new is sent in it. Returns the appends that were never sent, in order, and
-    /// fails those sent more than once. The rest stay until their members have answered.
-    pub(super) fn session_expired(&mut self, lanes: &[Lane], ledger: &mut Ledger<A>) -> Vec<Queued<A>> {
+    /// fails those sent more than once. The rest stay until their members have answered. A stopped append is not sent
+    /// to a new member, so it waits only until `deadline`.
+    pub(super) fn session_expired(&mut self, lanes: &[Lane], deadline: Time, ledger: &mut Ledger<A>) -> Vec<Queued<A>> {
         let (reach, mut released) = (self.reach(), Vec::new());
         debug_assert_eq!(self.state, SessionState::Active);
         self.state = SessionState::Expired;
@@ -481,6 +482,10 @@ impl<A> Window<A> {
                 released.extend(self.release(slot));
             } else {
                 open.refuse_where_unsent(lanes, &self.unsent, AppendRefusal::SessionExpired);
+                if open.stopped.is_some() {
+                    open.deadline = open.deadline.min(deadline);
+                    self.earliest = self.earliest.min(deadline);
+                }
             }
         }
         let next = self.next_seq();

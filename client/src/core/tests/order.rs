@@ -77,6 +77,16 @@ fn a_stopped_append_that_a_member_never_answers_ends_before_its_deadline() {
 }
 
 #[test]
+fn a_stopped_append_of_an_expired_session_ends_before_its_deadline() {
+    let mut bench = Bench::with_appends(2);
+    bench.refuse(&[1, 2, 3], 1, Full);
+    bench.refuse(&[1], 2, SessionExpired);
+    assert_eq!(bench.done(), [(1, Err(AppendFailure::Full))]);
+    bench.pass(5_000_000);
+    assert_eq!(bench.done(), [(2, Err(AppendFailure::SessionExpired))]);
+}
+
+#[test]
 fn an_append_refused_for_its_content_fails_alone() {
     for why in [Conflict, Unsupported, AppendRefusal::TagsFull, AppendRefusal::HolesFull] {
         let mut bench = Bench::with_appends(2);
