@@ -510,14 +510,19 @@ impl World {
 
     pub(crate) fn until_applications_are_done(&mut self) -> Checked {
         let mut waits = None;
-        for round in 0..ROUNDS {
+        for round in 0.. {
             for _ in 0..2 {
                 (0..self.applications.len()).try_for_each(|at| self.application_waits(at))?;
                 self.rest()?;
             }
+            let before = waits;
             waits = self.applications.iter().find_map(|application| self.waits_for(application));
             if waits.is_none() {
                 return Ok(());
+            }
+            // A subscription gets only two windows of records in a round.
+            if round >= ROUNDS && (waits == before || self.applications.iter().any(|it| it.open().next().is_some())) {
+                break;
             }
             self.make_room(round);
             self.pass(if round < 5 { 60_000 } else { 1_000_000 })?;

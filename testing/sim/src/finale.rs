@@ -410,7 +410,7 @@ impl World {
             }
             self.rest()?;
             for _ in 0..MEND_ROUNDS {
-                if auditors.iter().any(|at| self.readers[*at].open() > 0) {
+                if members.iter().zip(&auditors).any(|(member, at)| self.is_auditor_waiting(*at, *member)) {
                     self.wait(JOIN_MICROS)?;
                 }
             }
@@ -431,6 +431,13 @@ impl World {
         self.disconnect_all(|owner| matches!(owner, Owner::Reader(at) if auditors.contains(&at)));
         self.rest()?;
         self.check_bounds()
+    }
+
+    /// Whether an auditor lacks an answer, or a record of a subscription.
+    fn is_auditor_waiting(&self, at: usize, member: usize) -> bool {
+        let reader = &self.readers[at];
+        let is_behind = |color| reader.subscribed_upto(color).is_some_and(|upto| upto < self.stable(member, color));
+        reader.open() > 0 || self.shape.colors.iter().any(|(color, _)| is_behind(*color))
     }
 
     /// Checks that the members of one shard give the same, complete answers for a color.

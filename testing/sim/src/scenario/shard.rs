@@ -200,12 +200,16 @@ fn seal_during_a_fence(play: &mut Play<'_>) -> Checked {
     play.hold(|w, action| action == Action::FinishFence(0) && fence_covers_an_assignment(w));
     play.hold_time();
     play.until("a fence that covers an assignment runs at member 0", fence_covers_an_assignment)?;
+    // The store may end it by waiting for it.
+    let running = play.world.member(0).and_then(|member| member.fence());
     let old = play.world.epoch(0).unwrap_or_default();
     play.position_dies(0);
     play.until("member 0 is asked to seal to a new leader", |w| {
         w.member(0).and_then(|m| m.sealing).is_some_and(|leader| leader.epoch > old)
     })?;
-    play.stays(150, "it says nothing while the fence runs", |w| w.member(0).is_some_and(|m| m.follows.is_none()))?;
+    play.stays(150, "it says nothing while the fence runs", |w| {
+        w.member(0).is_some_and(|m| m.follows.is_none() || m.fence() != running)
+    })?;
     if play.world.chooser.one_in(2) {
         play.world.loses(0)?;
         play.returns(0);
