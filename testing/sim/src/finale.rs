@@ -70,16 +70,19 @@ impl World {
         }
         // Few runs have a shard that can lose two replicas and still exchange a member.
         let is_large = self.shape.shards.iter().any(|shard| shard.replicas.len() > 3) && !self.chooser.one_in(4);
-        if faults && self.config.views && !self.config.nodes && (is_large || self.chooser.one_in(2)) {
-            if is_large || self.chooser.one_in(2) {
-                self.lose_in_turns()?;
-            } else if self.kind.full_stores {
+        let changes_views = faults && self.config.views && !self.config.nodes;
+        if changes_views && (is_large || self.chooser.one_in(4)) {
+            self.lose_in_turns()?;
+            self.resolve()?;
+            self.audit()?;
+        }
+        if changes_views && self.chooser.one_in(3) {
+            if self.kind.full_stores {
                 self.join_when_full()?;
             } else {
                 self.join_under_load()?;
             }
             self.resolve()?;
-            self.join()?;
             self.audit()?;
         }
         if self.chooser.one_in(2) {
@@ -272,8 +275,8 @@ impl World {
         self.rest()
     }
 
-    /// Like [`Self::wait`], but does not jump over the members' pauses. A donor pauses before each chunk of its state, and
-    /// a learner whenever its area is full, so each jump of the clock allows only one such step.
+    /// Like [`Self::wait`], but does not jump over the members' pauses. A donor pauses before each chunk of its state,
+    /// and a learner whenever its area is full, so each jump of the clock allows only one such step.
     fn wait_in_steps(&mut self, micros: u64) -> Checked {
         let end = self.now.after(micros);
         while self.now < end {

@@ -141,7 +141,8 @@ fn without_faults_nothing_is_lost_and_most_is_acknowledged() {
     let (mut acknowledged, mut without) = (0, 0);
     for seed in seeds(3001, 40) {
         let report = survives(seed, Config { faults: false, ..Config::default() });
-        assert!(report.counts.crashes <= 1, "seed {seed}: {report:?}");
+        // The end of a run restarts the cluster for its last audit, and for a late clone.
+        assert!(report.counts.crashes <= 2, "seed {seed}: {report:?}");
         acknowledged += report.acknowledged;
         without += u32::from(report.acknowledged == 0);
     }

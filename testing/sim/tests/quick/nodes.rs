@@ -12,7 +12,7 @@ fn nodes() -> Config {
 fn nodes_heal_without_an_operator() {
     let mut acknowledged = 0;
     let mut counts = Counts::default();
-    for seed in 1..=if is_exhaustive() { 20 } else { 3 } {
+    for seed in 1..=if is_exhaustive() { 20 } else { 6 } {
         let report = survives(seed, nodes());
         acknowledged += report.acknowledged;
         counts += report.counts;
