@@ -368,7 +368,7 @@ pub enum FromParent {
         /// The sealing incarnation: the parent, or an ancestor whose seal it forwards.
         by: Incarnation,
         /// The number of this parent's own earlier seals of this child. The parent ignores answers to those, and
-        /// everything sent in between. 0 for a forwarded seal, and for a shard.
+        /// everything sent in between. A forwarded seal has the number that it came with, or 0 from an earlier release.
         nth: u32,
     },
     /// Numbers for a request, all of one epoch.

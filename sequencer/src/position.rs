@@ -242,7 +242,7 @@ impl Sequencer {
 
     /// Seals the children, and asks the parent to seal this position.
     pub fn start(&mut self, out: &mut Vec<Output>) {
-        self.children.seal_all(self.me, out);
+        self.children.seal_all(self.me, 0, out);
         self.parent.detach(out);
     }
 
@@ -430,9 +430,14 @@ impl Sequencer {
             _ if self.children.incarnation(child) != Some(from) => self.ignored.stale += 1,
             _ if !self.children.has_reported(child) => self.ignored.out_of_turn += 1,
             ToParent::RequestSeal => self.ignored.out_of_turn += 1,
-            ToParent::Sealed { by, colors, .. } => {
-                if self.parent.add_report(by, child, colors) {
+            ToParent::Sealed { by, nth, colors } => {
+                if self.parent.add_report(by, nth, child, colors) {
                     self.answer_seals(out);
+                } else if let Some((_, nth)) = self.parent.pending_seals().find(|(pending, _)| *pending == by)
+                    && from != self.me
+                {
+                    // A position ignores an ancestor's seal while it has an earlier one to answer.
+                    self.children.seal(child, by, nth, out);
                 } else {
                     self.ignored.out_of_turn += 1;
                 }
@@ -460,7 +465,7 @@ impl Sequencer {
     fn reseal(&mut self, child: usize, incarnation: Option<Incarnation>, out: &mut Vec<Output>) {
         self.forget(child);
         self.children.reseal(child, incarnation, out);
-        self.parent.pending_seals().for_each(|by| self.children.seal(child, by, out));
+        self.parent.pending_seals().for_each(|(by, nth)| self.children.seal(child, by, nth, out));
     }
 
     /// Drops the requests and reports of a child's predecessor.
@@ -653,7 +658,7 @@ impl Sequencer {
                 None => self.ignored.out_of_turn += 1,
             }
         } else if self.parent.add_seal(from, by, nth) {
-            self.children.seal_all(by, out);
+            self.children.seal_all(by, nth, out);
             // If every child is skipped, no report will follow.
             if !self.missing.is_empty() {
                 self.answer_seals(out);

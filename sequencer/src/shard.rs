@@ -375,10 +375,10 @@ impl ShardLeader {
             (_, Input::View(ViewOutcome::Deposed)) => self.stop(Output::Stopped(StopReason::Deposed)),
 
             (Role::Leading(leading), Input::Parent(message)) if leading.serves() => leading.on_parent(cx, message),
-            (_, Input::Parent(FromParent::Seal { by, .. })) => {
+            (_, Input::Parent(FromParent::Seal { by, nth })) => {
                 // Only the latest incarnation of each position still waits for the answer.
-                cx.pending_seals.retain(|other| other.position != by.position);
-                cx.pending_seals.push(by);
+                cx.pending_seals.retain(|(other, _)| other.position != by.position);
+                cx.pending_seals.push((by, nth));
             }
             (_, Input::Parent(_)) => cx.ignored.out_of_turn += 1,
 

@@ -91,16 +91,15 @@ impl Children {
     pub(super) fn reseal(&mut self, child: usize, incarnation: Option<Incarnation>, out: &mut Vec<Output>) {
         self.all[child].state = State::Sealing(incarnation);
         self.all[child].reseals += 1;
-        self.seal(child, self.me, out);
+        self.seal(child, self.me, self.all[child].reseals, out);
     }
 
-    pub(super) fn seal_all(&self, by: Incarnation, out: &mut Vec<Output>) {
-        (0..self.len()).for_each(|child| self.seal(child, by, out));
+    pub(super) fn seal_all(&self, by: Incarnation, nth: u32, out: &mut Vec<Output>) {
+        (0..self.len()).for_each(|child| self.seal(child, by, nth, out));
     }
 
     /// Sends a seal, addressed to whichever incarnation holds the child's position.
-    pub(super) fn seal(&self, child: usize, by: Incarnation, out: &mut Vec<Output>) {
-        let nth = if by == self.me { self.all[child].reseals } else { 0 };
+    pub(super) fn seal(&self, child: usize, by: Incarnation, nth: u32, out: &mut Vec<Output>) {
         out.push(self.output(child, None, FromParent::Seal { by, nth }));
     }
 

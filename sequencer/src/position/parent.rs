@@ -35,6 +35,8 @@ pub(super) enum Link {
 struct PendingSeal {
     by: Incarnation,
     nth: u32,
+    /// The number that the children must answer with. An answer to an earlier seal may lack later grants.
+    forwarded: u32,
     reports: BTreeMap<usize, Vec<ColorEnd>>,
 }
 
@@ -88,7 +90,7 @@ impl Parent {
 
     /// Records an accepted seal. Returns whether it must be forwarded; otherwise the children already have it.
     pub(super) fn add_seal(&mut self, from: Incarnation, by: Incarnation, nth: u32) -> bool {
-        let seal = PendingSeal { by, nth, reports: BTreeMap::new() };
+        let seal = PendingSeal { by, nth, forwarded: nth, reports: BTreeMap::new() };
         if by != from {
             self.seals.retain(|other| other.by.position != by.position);
             self.seals.push_back(seal);
@@ -108,13 +110,13 @@ impl Parent {
         true
     }
 
-    pub(super) fn pending_seals(&self) -> impl Iterator<Item = Incarnation> {
-        self.seals.iter().map(|seal| seal.by)
+    pub(super) fn pending_seals(&self) -> impl Iterator<Item = (Incarnation, u32)> {
+        self.seals.iter().map(|seal| (seal.by, seal.forwarded))
     }
 
-    /// Records a child's answer to the seal of `by`. Returns whether that seal is pending.
-    pub(super) fn add_report(&mut self, by: Incarnation, child: usize, colors: Vec<ColorEnd>) -> bool {
-        let seal = self.seals.iter_mut().find(|seal| seal.by == by);
+    /// Records a child's answer to a seal. Returns whether that seal is pending.
+    pub(super) fn add_report(&mut self, by: Incarnation, nth: u32, child: usize, colors: Vec<ColorEnd>) -> bool {
+        let seal = self.seals.iter_mut().find(|seal| (seal.by, seal.forwarded) == (by, nth));
         seal.map(|seal| seal.reports.entry(child).or_insert(colors)).is_some()
     }
 
@@ -131,7 +133,7 @@ impl Parent {
         out: &mut Vec<Output>,
     ) -> Option<Incarnation> {
         let is_due = |seal: &mut PendingSeal| self.link != Link::Detached && seal.reports.len() == children;
-        let PendingSeal { by, nth, reports } = self.seals.pop_front_if(is_due)?;
+        let PendingSeal { by, nth, reports, .. } = self.seals.pop_front_if(is_due)?;
         let mut colors: BTreeMap<Color, ColorEnd> = BTreeMap::new();
         for end in reports.into_values().flatten().filter(|end| end.color.owner() != self.me.position) {
             colors.entry(end.color).and_modify(|known| merge(known, &end)).or_insert(end);
@@ -167,7 +169,12 @@ mod tests {
         assert_caught(attached(), |position| position.parent.link = Link::Root, "the root has no parent");
         assert_caught(attached(), |position| position.parent.sealed_to = None, "begins with a seal");
         let add_unknown_reporter = |position: &mut Sequencer| {
-            position.parent.seals.push_back(PendingSeal { by: me(), nth: 0, reports: [(9, vec![])].into() });
+            position.parent.seals.push_back(PendingSeal {
+                by: me(),
+                nth: 0,
+                forwarded: 0,
+                reports: [(9, vec![])].into(),
+            });
         };
         assert_caught(attached(), add_unknown_reporter, "only sealed children");
     }

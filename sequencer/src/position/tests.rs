@@ -266,6 +266,18 @@ fn a_new_child_gets_all_pending_seals_in_order() {
 }
 
 #[test]
+fn a_late_answer_to_an_earlier_seal_does_not_hide_a_grant() {
+    let wide = color(PARENT_POSITION, true);
+    let mut rig = Rig::attached();
+    rig.seal_again(parent(), parent(), 1);
+    rig.assert_ignored(|rig| rig.leader(sealed(parent(), &[])));
+    assert_eq!(rig.child(sealed(parent(), &[])), [seal_down_again(parent(), 1)]);
+    assert_eq!(rig.child(sealed_again(parent(), 1, &[])), []);
+    let report = sealed_again(parent(), 1, &[wide_end(wide, &[Range { first: n(4, 0), count: 3 }])]);
+    assert_eq!(rig.leader(report.clone()), [up(parent(), report)]);
+}
+
+#[test]
 fn requests_are_resent_after_each_new_seal_of_the_parent() {
     let above = color(PARENT_POSITION, false);
     let mut rig = Rig::attached();
@@ -278,8 +290,8 @@ fn requests_are_resent_after_each_new_seal_of_the_parent() {
     rig.assert_ignored(|rig| rig.seal(parent(), parent()));
     let again = |rig: &mut Rig, nth| {
         rig.seal_again(parent(), parent(), nth);
-        rig.child(sealed(parent(), &[]));
-        rig.leader(sealed(parent(), &[]))
+        rig.child(sealed_again(parent(), nth, &[]));
+        rig.leader(sealed_again(parent(), nth, &[]))
     };
     let told = |nth| [up(parent(), sealed_again(parent(), nth, &[])), up(parent(), order(1, above, 3))];
     assert_eq!(again(&mut rig, 1), told(1), "the same parent seals again");

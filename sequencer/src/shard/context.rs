@@ -23,7 +23,7 @@ pub(super) struct Context {
     /// Whether members include the times of records in their digests.
     pub(super) compares_times: bool,
     /// Seals from above that are answered once the leader serves.
-    pub(super) pending_seals: Vec<Incarnation>,
+    pub(super) pending_seals: Vec<(Incarnation, u32)>,
     /// Faults in members' logs that the caller has not taken yet.
     pub(super) faults: Vec<StopReason>,
     pub(super) ignored: Ignored,

@@ -369,7 +369,7 @@ impl Leading {
         if matches!(self.stage, Stage::Recovering(new_view) if self.log.commit() >= new_view) {
             self.stage = Stage::Recovered;
             cx.out.push(Output::Serving);
-            std::mem::take(&mut cx.pending_seals).into_iter().for_each(|by| self.answer_seal(cx, by));
+            std::mem::take(&mut cx.pending_seals).into_iter().for_each(|(by, nth)| self.answer_seal(cx, by, nth));
         }
     }
 
@@ -403,7 +403,7 @@ impl Leading {
     /// Handles a message from the parent. Call it only while the leader serves.
     pub(super) fn on_parent(&mut self, cx: &mut Context, message: FromParent) {
         match message {
-            FromParent::Seal { by, .. } => self.answer_seal(cx, by),
+            FromParent::Seal { by, nth } => self.answer_seal(cx, by, nth),
             FromParent::Grant { first, count, .. } if first.plus(count).is_none() => cx.ignored.malformed += 1,
             FromParent::Grant { batch, color, first, count, ends } => {
                 if !self.numbering.assign(&mut self.log, &mut self.tokens, color, batch, Range { first, count }, ends) {
@@ -428,11 +428,11 @@ impl Leading {
         }
     }
 
-    fn answer_seal(&mut self, cx: &mut Context, by: Incarnation) {
+    fn answer_seal(&mut self, cx: &mut Context, by: Incarnation, nth: u32) {
         self.stage = Stage::Attached;
         let mut colors = self.numbering.ends();
         colors.retain(|end| self.commands.phase(end.color) != Phase::Importing);
-        cx.out.push(Output::Parent(ToParent::Sealed { by, nth: 0, colors }));
+        cx.out.push(Output::Parent(ToParent::Sealed { by, nth, colors }));
         cx.out.extend(self.numbering.all_settled().map(Output::Parent));
     }
 }

@@ -672,7 +672,7 @@ fn a_wrong_state_is_caught() {
         leader.cx.views.start_learner(START, MemberSet::default(), false);
     };
     assert_caught(serving(&|leader| leader.deferred.push_back(Input::Tick)), "inputs wait only");
-    assert_caught(serving(&|leader| leader.cx.pending_seals.push(me())), "answered all seals");
+    assert_caught(serving(&|leader| leader.cx.pending_seals.push((me(), 0))), "answered all seals");
     assert_caught(serving(&|leader| leader.cx.views.propose(next(3, &[A, B, C]))), "follows the current one");
     assert_caught(sealing(&|leader| leader.cx.views.propose(next(2, &[A]))), "below min_view");
     assert_caught(
@@ -696,7 +696,7 @@ fn a_wrong_state_is_caught() {
 #[should_panic(expected = "answered all seals")]
 fn a_step_checks_the_invariants() {
     let mut rig = Rig::serving();
-    rig.leader.cx.pending_seals.push(me());
+    rig.leader.cx.pending_seals.push((me(), 0));
     rig.input(Input::Tick);
 }
 
