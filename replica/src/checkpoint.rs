@@ -215,7 +215,7 @@ fn without_tags(state: &State, is_journaled: bool, leaders: Vec<u64>) -> Vec<u8>
 }
 
 fn encode_head(state: &State, version: u32, leaders: Vec<u64>) -> StateBytes {
-    let State { log, sessions, colors, tags: _, undecided, decisions, phases } = state;
+    let State { log, sessions, colors, tags: _, undecided, decisions, phases, copied: _ } = state;
     let commit = log.commit();
     let view = log
         .view()
@@ -424,7 +424,7 @@ fn from_parts(upto: Lsn, state: StateBytes, tags: Tags, mut packed: PackedHoles)
     let phases: Option<Vec<_>> = state.phases.iter().map(change).collect();
     let phases = Phases::restore(phases.ok_or(RestoreError("the phase of a color is damaged".into()))?);
     log.leaders = state.leaders.as_chunks::<2>().0.iter().map(|[epoch, id]| (Epoch(*epoch as u32), *id)).collect();
-    Ok(State { log, sessions, colors, tags, undecided, decisions, phases })
+    Ok(State { log, sessions, colors, tags, undecided, decisions, phases, ..State::default() })
 }
 
 #[cfg(test)]

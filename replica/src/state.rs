@@ -51,6 +51,9 @@ pub(crate) struct State {
     pub(crate) undecided: Undecided,
     pub(crate) decisions: Decisions,
     pub(crate) phases: Phases,
+    /// By color: the latest snapshot that a copy began from, and the color's end there. An interrupted copy leaves
+    /// records that no local entry numbers. Checkpoints do not have this.
+    pub(crate) copied: BTreeMap<Color, (Lsn, SeqNum)>,
 }
 
 impl State {
@@ -434,15 +437,28 @@ impl State {
         io.out.extend(trims);
     }
 
+    /// Notes that the store may get the records of a donor's state.
+    pub(crate) fn begin_copy(&mut self, snapshot: &Self) {
+        for (color, end) in snapshot.ends() {
+            let known = self.copied.entry(color).or_insert(end);
+            *known = end.max(*known);
+        }
+    }
+
+    /// Each color with the commit and its end.
+    fn ends(&self) -> impl Iterator<Item = (Color, (Lsn, SeqNum))> {
+        self.colors.iter().filter_map(|(color, state)| Some((color, (self.log.commit(), state.end()?.0))))
+    }
+
     /// The trims that a donor's state has, and the local state `old` lacks. A checkpoint must follow them: no local
     /// entry has them, so the records would seem damaged once their space is reclaimed.
     pub(crate) fn trims_since(&self, old: &Self) -> Vec<Output> {
         let moved = self.colors.trim_points().filter(|(color, upto)| old.colors.trim_point(*color) != Some(*upto));
         let mut trims: Vec<_> = moved.collect();
         // Colors that the shard forgot while this replica was outside the view.
-        let is_newer = self.log.commit() > old.log.commit();
-        let forgotten = old.colors.iter().filter(|(color, _)| is_newer && self.colors.get(*color).is_none());
-        trims.extend(forgotten.filter_map(|(color, state)| Some((color, state.end()?.0.below()?))));
+        let known = old.ends().chain(old.copied.iter().map(|(color, end)| (*color, *end)));
+        let forgotten = known.filter(|(color, (lsn, _))| *lsn < self.log.commit() && self.colors.get(*color).is_none());
+        trims.extend(forgotten.filter_map(|(color, (_, end))| Some((color, end.below()?))));
         trims.sort_unstable();
         trims.into_iter().map(|(color, upto)| Output::Trim { color, upto }).collect()
     }
@@ -476,4 +492,32 @@ pub(crate) fn session_of(entry: &Entry) -> SessionId {
 /// The runs of appends that an entry numbers.
 pub(crate) fn runs_of(entry: &Entry) -> &[Assign] {
     if let Body::Assign(runs) = &entry.body { runs } else { &[] }
+}
+
+#[cfg(test)]
+mod tests {
+    use flexlog_protocol::Epoch;
+
+    use super::*;
+
+    #[test]
+    fn the_records_of_an_interrupted_copy_are_trimmed_with_their_color() {
+        let color = Color(1);
+        let first = SeqNum::new(Epoch(1), 0);
+        let at = |lsn| {
+            let mut state = State::default();
+            for lsn in 1..=lsn {
+                let body = Body::OpenSession { nonce: uuid::Uuid::from_u128(lsn.into()) };
+                state.append(&Arc::new(Entry { lsn: Lsn(lsn), epoch: Epoch(1), body }), Origin::Leader).unwrap();
+            }
+            while state.log.commit_next(Lsn(lsn)).is_some() {}
+            state
+        };
+        let mut snapshot = at(2);
+        assert!(snapshot.colors.entry(color).assign(first, 8).is_ok());
+        let mut own = State::default();
+        own.begin_copy(&snapshot);
+        assert_eq!(at(1).trims_since(&own), [], "an older snapshot may precede the color");
+        assert_eq!(at(3).trims_since(&own), [Output::Trim { color, upto: SeqNum::new(Epoch(1), 7) }]);
+    }
 }

@@ -51,6 +51,7 @@ impl Replica {
         self.state.truncate(common_end, &mut self.io);
         // The remaining entries are also in the donor's log, where they are committed.
         self.commit_upto(common_end);
+        self.state.begin_copy(&snapshot.state);
         if let Role::Learner(learner) = &mut self.role
             && let Some(snapshot) = learner.copy_records(snapshot, &self.state.colors, &mut self.io)
         {
