@@ -29,6 +29,11 @@ use connections::Connections;
 use openings::Openings;
 use retries::{Retries, Unverified};
 
+/// About the space that a store needs for a staged append, beside its records.
+const TOKEN_OVERHEAD_BYTES: u64 = 256;
+/// The smallest area has space for this many.
+const MIN_STAGED_TOKENS: usize = 32;
+
 /// The connections of appending clients: opens their sessions, stages their appends and acknowledges them.
 #[derive(Debug, Default)]
 pub(crate) struct Appenders {
@@ -196,13 +201,19 @@ impl Appenders {
             return Err(AppendRefusal::HolesFull);
         }
         let bytes = usage.bytes + u64::from(slot.bytes);
-        let is_busy = usage.tokens >= limit!(limits::MAX_STAGED_TOKENS) || bytes > self.max_staged_bytes;
+        let is_busy = usage.tokens >= self.max_staged_tokens() || bytes > self.max_staged_bytes;
         if let Some(why) = self.space_refusal().or(is_busy.then_some(AppendRefusal::Busy)) {
             return Err(session.refuse(color, seq, why));
         }
         session.stage(seq, slot, marks);
         usage.add(slot);
         Ok(())
+    }
+
+    /// A small area holds fewer appends: even an empty one takes space in the log and in checkpoints.
+    pub(crate) fn max_staged_tokens(&self) -> usize {
+        let affordable = (self.max_staged_bytes / TOKEN_OVERHEAD_BYTES) as usize;
+        affordable.max(MIN_STAGED_TOKENS).min(limit!(limits::MAX_STAGED_TOKENS))
     }
 
     fn space_refusal(&self) -> Option<AppendRefusal> {

@@ -23,7 +23,7 @@ use flexlog_protocol::holes::Presence;
 use flexlog_protocol::internal::{Answer, AuxRequest, PeerMessage, Request, ToLeader};
 use flexlog_protocol::media::Recovered;
 use flexlog_protocol::transfer::{Ask, Command, Phase};
-use flexlog_protocol::{Color, Epoch, Lsn, ReplicaId, SeqNum, ShardId, Time, View, limit, limits};
+use flexlog_protocol::{Color, Epoch, Lsn, ReplicaId, SeqNum, ShardId, Time, View, limits};
 
 use crate::appenders::Appenders;
 use crate::catch_up::donor::{CopyRequest, Donor, PeerFetch, PullRequest};
@@ -667,7 +667,7 @@ impl Replica {
     #[must_use]
     pub fn is_at_staged_limit(&self) -> bool {
         let usage = &self.state.sessions.usage;
-        usage.tokens >= limit!(limits::MAX_STAGED_TOKENS)
+        usage.tokens >= self.appenders.max_staged_tokens()
             || usage.bytes > self.appenders.max_staged_bytes.saturating_sub(limits::MAX_RECORD_BYTES as u64)
     }
 

@@ -93,8 +93,14 @@ impl Slot {
         let color = append.color();
         let records = append.count();
         let identity = Identity::of(append);
-        let bytes = append.encoded_len() as u32;
+        let bytes = Self::bytes_of(append);
         Self { color, records, identity, sender: None, bytes, merged: append.merged(), state: SlotState::Staging }
+    }
+
+    /// The size of an append for the limit on staged bytes. A store needs a row for each further record, however small.
+    pub(crate) fn bytes_of(append: &Append) -> u32 {
+        const ROW_BYTES: u32 = 8;
+        append.encoded_len() as u32 + ROW_BYTES * append.count().saturating_sub(1)
     }
 
     /// The slot of an append from before a restart. Its size is unknown.

@@ -252,7 +252,7 @@ impl SessionTable {
         let token = append.token();
         let Some(session) = self.open.get_mut(&token.session) else { return };
         let Some(old) = session.get(token.seq).filter(|slot| !slot.is_numbered()) else { return };
-        let new = Slot { bytes: append.encoded_len() as u32, identity: Identity::of(append), ..old };
+        let new = Slot { bytes: Slot::bytes_of(append), identity: Identity::of(append), ..old };
         session.put(token.seq, new);
         self.usage.remove(old);
         self.usage.add(new);

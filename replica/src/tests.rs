@@ -551,6 +551,17 @@ fn staged_bytes_stay_below_the_share_of_a_small_store() {
 }
 
 #[test]
+fn a_small_store_stages_few_empty_appends() {
+    let (mut harness, session) = Harness::serving();
+    harness.replica = harness.replica.with_staged_limit(40 * 256);
+    for seq in 1..=40 {
+        assert_eq!(harness.append(session, seq, ""), []);
+    }
+    assert_eq!(harness.append(session, 41, ""), [refused(session, 41, AppendRefusal::Busy)]);
+    assert_eq!(crate::session::Slot::bytes_of(&new_append(session, 1, &[""; 101])), 101 + 800);
+}
+
+#[test]
 fn staged_bytes_still_count_after_a_restart() {
     let (mut harness, session) = Harness::serving();
     harness.append(session, 1, "12345");
