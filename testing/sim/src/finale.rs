@@ -224,13 +224,33 @@ impl World {
             return Ok(());
         }
         let mut rounds = Rounds::new(JOIN_ROUNDS);
-        while rounds.next(&self.history).is_some() {
+        while let Some(round) = rounds.next(&self.history) {
             if i18::all_have_space(&self.machines).is_ok() {
                 break;
+            }
+            if round >= JOIN_ROUNDS / 2 {
+                self.enlarge_rotten_areas()?;
             }
             self.wait(JOIN_MICROS)?;
         }
         i18::all_have_space(&self.machines)
+    }
+
+    /// Plays the operator of an area with more damage than its extra segments have space to repair.
+    fn enlarge_rotten_areas(&mut self) -> Checked {
+        for at in 0..self.machines.len() {
+            let options = self.machines[at].options;
+            let is_exhausted = self.member(at).is_some_and(|member| {
+                let usage = member.store().usage();
+                member.damage.has_refused()
+                    && usage.room == Room::None
+                    && usage.area_bytes >= usage.limit_bytes + 4 * options.segment_bytes
+            });
+            if is_exhausted && !self.history.ledgers[at].rot.is_none() {
+                self.enlarge(at)?;
+            }
+        }
+        Ok(())
     }
 
     /// Finishes each atomic append, including those that their clients have abandoned.
@@ -294,21 +314,26 @@ impl World {
         }
     }
 
-    /// After a while, plays the operator who gives larger areas to learners without space, in shards that cannot serve.
-    /// No trim can commit there.
+    /// After a while, plays the operator who gives larger areas to learners without space, where no trim can help.
     pub(crate) fn enlarge_blocked_shards(&mut self, round: usize) -> Checked {
         for at in 0..self.machines.len() {
             let is_full = self.member(at).is_some_and(|member| {
                 member.observed().has_refused_copy
                     || member.replica().is_waiting_for_records() && member.store().room() == Room::None
             });
-            let is_sealing =
-                || self.leader(self.history.home(at)).is_some_and(|it| it.status().phase == LeaderPhase::Sealing);
-            if round >= JOIN_ROUNDS / 4 && is_full && !self.kind.small_areas && is_sealing() {
+            if round >= JOIN_ROUNDS / 4 && is_full && !self.kind.small_areas && self.trims_wait_for(at) {
                 self.enlarge(at)?;
             }
         }
         Ok(())
+    }
+
+    /// Whether no trim can commit before a replica has joined: its shard lacks members, or a move has closed a color.
+    fn trims_wait_for(&mut self, at: usize) -> bool {
+        let view = &self.history.of(at).view;
+        let replaces_lost = !view.contains(&at) && view.iter().any(|it| self.machines[*it].down_until == u64::MAX);
+        let is_sealing = self.leader(self.history.home(at)).is_some_and(|it| it.status().phase == LeaderPhase::Sealing);
+        replaces_lost || is_sealing || self.transfers.running().is_some()
     }
 
     /// Restarts a replica with a larger area and a free disk.

@@ -19,6 +19,8 @@ use crate::world::{Action, Owner, World};
 
 /// Together they exceed a leader's longest backoff, and then many copies.
 const ROUNDS: usize = 120;
+/// The limit for a learner that needs no second copy: ten seconds, since a small area pauses after each segment.
+const FIRST_COPY_ROUNDS: usize = 600;
 /// The rounds for which the end of each copy is delayed.
 const COPY_ROUNDS: usize = 4;
 /// The steps of the clock in a round with a learner. A donor sends one chunk of its state in each.
@@ -164,7 +166,10 @@ impl World {
 
     fn await_join(&mut self, at: usize, queue: &Queue) -> Checked {
         let mut delayed = 0;
-        for _ in 0..ROUNDS {
+        for round in 0..FIRST_COPY_ROUNDS {
+            if round >= ROUNDS && delayed > COPY_ROUNDS {
+                break;
+            }
             self.work_on(queue)?;
             let end = self.net.streams().map(Action::Deliver).find(|action| self.ends_copy(at, *action));
             if let Some(end) = end {

@@ -158,6 +158,10 @@ pub(crate) struct Found {
 }
 
 impl Found {
+    pub(crate) fn has_refused(&self) -> bool {
+        self.refused > 0
+    }
+
     pub(crate) fn on_refused(&mut self, event: u64) {
         self.told.clear();
         self.refused = event;

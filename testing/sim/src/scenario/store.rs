@@ -110,8 +110,14 @@ fn comes_again(play: &mut Play<'_>, append: &Arc<Append>, to: &[usize]) -> Check
 fn torn_entry_and_a_whole_one_behind(play: &mut Play<'_>) -> Checked {
     play.all_serve()?;
     for _ in 0..3 {
+        // The other clients may all be waiting for sessions, which need a fence.
+        let worker = play.world.add_worker(0);
+        play.world.resolve()?;
         play.hold(|_, action| matches!(action, Action::Idle(0) | Action::FinishFence(0)));
         play.hold_time();
+        let color = play.world.shape.shards[0].colors[0];
+        (0..4).for_each(|_| play.world.open_append(worker, color, None, 64));
+        play.world.resend(worker);
         play.until("writes are there that no fence covers", |w| {
             let lines = w.machines[0].media.lines().len();
             w.member(0).is_some_and(|member| member.observed().written >= member.observed().covered + 3) && lines >= 6
