@@ -233,10 +233,12 @@ impl<A> Window<A> {
     }
 
     /// Fails the stopped appends whose missing answers may never come: a member that rejoins the view drops its staged
-    /// appends in silence, and these are not resent.
+    /// appends in silence, a clone may get the answers of a shared session, and these are not resent.
     pub(super) fn fail_unanswered_stopped(&mut self, ledger: &mut Ledger<A>) {
+        let is_ending = self.is_ending();
         self.fail_where(ledger, |_, open| {
-            let is_in_doubt = open.is_resent() || !open.refused.is_empty();
+            let is_in_doubt =
+                open.is_resent() || !open.refused.is_empty() || is_ending && open.state != AppendState::NotStored;
             (open.stopped.is_some() && is_in_doubt).then_some(AppendFailure::Deadline)
         });
     }

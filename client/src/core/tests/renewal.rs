@@ -69,3 +69,17 @@ fn an_append_is_not_resent_behind_a_later_one() {
     bench.not_stored(1);
     assert_eq!(bench.done(), [(2, Ok(number(5))), (1, Err(AppendFailure::Refused(Conflict)))]);
 }
+
+#[test]
+fn a_stopped_append_whose_answer_went_to_a_clone_does_not_block_the_next_session() {
+    let mut bench = Bench::with_appends(3);
+    bench.refuse(&[1, 2, 3], 1, Full);
+    bench.not_stored(3);
+    assert_eq!(bench.done().len(), 1);
+    bench.pass(5_000_000);
+    let done = bench.done();
+    assert!(
+        matches!(&done[..], [(2, Err(AppendFailure::Deadline)), (3, Err(why))] if !why.is_outcome_unknown()),
+        "{done:?}"
+    );
+}
