@@ -443,6 +443,9 @@ impl World {
                 }
             }
         }
+        if auditors.iter().any(|at| self.readers[*at].open() > 0) {
+            self.await_takeovers()?;
+        }
         if let Some(at) = auditors.iter().find(|at| self.readers[**at].open() > 0) {
             return Err(liveness::stuck(format!("nobody answers {}", self.readers[*at].state())));
         }
@@ -459,6 +462,17 @@ impl World {
         self.disconnect_all(|owner| matches!(owner, Owner::Reader(at) if auditors.contains(&at)));
         self.rest()?;
         self.check_bounds()
+    }
+
+    /// Gives standbys a second to replace dead holders. They count heartbeats, and a jump of the clock is only one.
+    fn await_takeovers(&mut self) -> Checked {
+        for _ in 0..JOIN_MICROS / STEP_MICROS {
+            if (0..self.shape.places.len()).all(|place| self.holder(place).is_some()) {
+                break;
+            }
+            self.wait(STEP_MICROS)?;
+        }
+        Ok(())
     }
 
     /// Whether an auditor lacks an answer, or a record of a subscription.
