@@ -280,6 +280,8 @@ impl World {
     /// With faults at an end, everything that is damaged is found, and written again.
     pub(crate) fn mend_everything(&mut self) -> Checked {
         for round in 0..ROUNDS {
+            // A member that was dropped for being full lacks the latest records.
+            self.join()?;
             // What is left of a pass, and then a whole one.
             for _ in 0..2 {
                 (0..self.machines.len()).try_for_each(|at| self.act(Action::Scrub(at)))?;
