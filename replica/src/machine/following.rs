@@ -167,7 +167,9 @@ impl Replica {
                 }
                 self.reject_seal(leader, newest);
             }
-            Seal::Following(same) if same == leader => self.send_seal_report(leader),
+            Seal::Following(same) if same == leader && !self.has_unreported_entries(leader) => {
+                self.send_seal_report(leader)
+            }
             Seal::Sealing(same) if same == leader && self.io.writes.contains(Write::Fence(leader)) => {}
             _ => {
                 self.io.seal = Seal::Sealing(leader);
@@ -179,6 +181,14 @@ impl Replica {
                 self.io.persist(Persist::Fence(leader));
             }
         }
+    }
+
+    /// Whether entries of earlier leaders are blocked or not yet durable. A report would omit them, and a leader that
+    /// has lost their donor may then write other entries in their place.
+    fn has_unreported_entries(&self, leader: Incarnation) -> bool {
+        let log = &self.state.log;
+        let is_behind = self.puller.is_blocked() || log.durable_end() < log.last();
+        is_behind && log.last().0 < leader.epoch && !self.is_learning()
     }
 
     /// Tells a leader that this member follows a newer one, with an empty report in the newer epoch. If both have the
