@@ -72,6 +72,9 @@ struct StateBytes {
     /// Only 0.1.2 sets it, in place of [`ShardLog::forget_view`].
     #[prost(bool, tag = "13")]
     is_trimmed_ahead: bool,
+    /// [`State::copied`], as flattened triples of color, lsn and number. Older releases ignore it.
+    #[prost(uint64, repeated, tag = "16")]
+    copied: Vec<u64>,
 }
 
 /// Records that wait for a decision.
@@ -246,6 +249,7 @@ fn encode_head(state: &State, version: u32, leaders: Vec<u64>) -> StateBytes {
         phases: phases.list().into_iter().map(|change| Command::Enter(change).to_vec()).collect(),
         leaders,
         is_trimmed_ahead: false,
+        copied: state.copied_after(commit).flat_map(|(color, (lsn, end))| [color.0, lsn.0, end.to_raw()]).collect(),
     }
 }
 
@@ -424,7 +428,17 @@ fn from_parts(upto: Lsn, state: StateBytes, tags: Tags, mut packed: PackedHoles)
     let phases: Option<Vec<_>> = state.phases.iter().map(change).collect();
     let phases = Phases::restore(phases.ok_or(RestoreError("the phase of a color is damaged".into()))?);
     log.leaders = state.leaders.as_chunks::<2>().0.iter().map(|[epoch, id]| (Epoch(*epoch as u32), *id)).collect();
-    Ok(State { log, sessions, colors, tags, undecided, decisions, phases, ..State::default() })
+    let copied = state.copied.as_chunks::<3>().0.iter();
+    let copied = copied.map(|&[color, lsn, end]| (Color(color), (Lsn(lsn), SeqNum::from_raw(end)))).collect();
+    Ok(State { log, sessions, colors, tags, undecided, decisions, phases, copied })
+}
+
+/// The state after a restart, without its tags.
+#[cfg(test)]
+pub(crate) fn round_trip(state: &State) -> State {
+    let mut decoder = Decoder::default();
+    decoder.add(&without_tags(state, false, Vec::new()).into()).unwrap();
+    decoder.finish(state.log.commit()).unwrap().0
 }
 
 #[cfg(test)]

@@ -51,8 +51,8 @@ pub(crate) struct State {
     pub(crate) undecided: Undecided,
     pub(crate) decisions: Decisions,
     pub(crate) phases: Phases,
-    /// By color: the latest snapshot that a copy began from, and the color's end there. An interrupted copy leaves
-    /// records that no local entry numbers. Checkpoints do not have this.
+    /// By color: the commit of a snapshot that a copy began from, and the color's end there. An interrupted copy
+    /// leaves records that no local entry numbers.
     pub(crate) copied: BTreeMap<Color, (Lsn, SeqNum)>,
 }
 
@@ -437,12 +437,22 @@ impl State {
         io.out.extend(trims);
     }
 
-    /// Notes that the store may get the records of a donor's state.
-    pub(crate) fn begin_copy(&mut self, snapshot: &Self) {
-        for (color, end) in snapshot.ends() {
-            let known = self.copied.entry(color).or_insert(end);
-            *known = end.max(*known);
+    /// Notes that the store may get the records of a donor's state. Returns whether a checkpoint must precede them.
+    pub(crate) fn begin_copy(&mut self, snapshot: &Self) -> bool {
+        let mut has_grown = false;
+        for (color, (lsn, end)) in snapshot.ends() {
+            let own = self.colors.get(color).and_then(ColorState::end).map(|(end, _)| end);
+            if Some(end) > own.max(self.copied.get(&color).map(|(_, end)| *end)) {
+                self.copied.insert(color, (lsn, end));
+                has_grown = true;
+            }
         }
+        has_grown
+    }
+
+    /// The part of [`Self::copied`] that the entries up to `commit` do not cover.
+    pub(crate) fn copied_after(&self, commit: Lsn) -> impl Iterator<Item = (Color, (Lsn, SeqNum))> {
+        self.copied.iter().map(|(color, end)| (*color, *end)).filter(move |(_, (lsn, _))| *lsn > commit)
     }
 
     /// Each color with the commit and its end.
@@ -456,7 +466,7 @@ impl State {
         let moved = self.colors.trim_points().filter(|(color, upto)| old.colors.trim_point(*color) != Some(*upto));
         let mut trims: Vec<_> = moved.collect();
         // Colors that the shard forgot while this replica was outside the view.
-        let known = old.ends().chain(old.copied.iter().map(|(color, end)| (*color, *end)));
+        let known = old.ends().chain(old.copied_after(old.log.commit()));
         let forgotten = known.filter(|(color, (lsn, _))| *lsn < self.log.commit() && self.colors.get(*color).is_none());
         trims.extend(forgotten.filter_map(|(color, (_, end))| Some((color, end.below()?))));
         trims.sort_unstable();
@@ -516,7 +526,8 @@ mod tests {
         let mut snapshot = at(2);
         assert!(snapshot.colors.entry(color).assign(first, 8).is_ok());
         let mut own = State::default();
-        own.begin_copy(&snapshot);
+        assert!(own.begin_copy(&snapshot) && !own.begin_copy(&snapshot));
+        let own = crate::checkpoint::round_trip(&own);
         assert_eq!(at(1).trims_since(&own), [], "an older snapshot may precede the color");
         assert_eq!(at(3).trims_since(&own), [Output::Trim { color, upto: SeqNum::new(Epoch(1), 7) }]);
     }

@@ -51,7 +51,9 @@ impl Replica {
         self.state.truncate(common_end, &mut self.io);
         // The remaining entries are also in the donor's log, where they are committed.
         self.commit_upto(common_end);
-        self.state.begin_copy(&snapshot.state);
+        if self.state.begin_copy(&snapshot.state) && self.may_write_checkpoint() {
+            self.write_checkpoint();
+        }
         if let Role::Learner(learner) = &mut self.role
             && let Some(snapshot) = learner.copy_records(snapshot, &self.state.colors, &mut self.io)
         {
@@ -136,6 +138,7 @@ impl Replica {
         }
         self.appenders.forgotten.events += 1;
         self.journal = journal;
+        state.copied = self.state.copied_after(upto).collect();
         let checkpoint = self.journal.checkpoint(&mut state, &mut self.io);
         state.tags.succeed(std::mem::take(&mut self.state.tags));
         self.state.install(state, &mut self.io);

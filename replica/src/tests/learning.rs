@@ -347,7 +347,7 @@ fn records_refused_for_lack_of_space_are_requested_again_after_a_delay() {
     learner.step(Input::CopyRefused);
     let emitted = [learner.sync(), learner.sync()].concat();
     assert_eq!(emitted, [], "a refused write is not progress");
-    assert!(learner.checkpoint.is_none());
+    assert_eq!(learner.replica.commit(), Lsn(0), "the snapshot is not installed");
 
     assert_eq!(learner.step(Input::Tick), []);
     learner.now = learner.replica.next_deadline().unwrap();
@@ -678,4 +678,23 @@ fn a_donor_that_has_left_the_view_is_not_asked() {
     let pull = || Output::ToPeer { to: OTHER, message: PeerMessage::Pull { token } };
     assert_eq!(harness.write(assign(session, 1, n(1, 0))), [pull()]);
     assert_eq!(harness.step(Input::PeerReplaced(OTHER)), [pull()]);
+}
+
+#[test]
+fn a_repeated_report_omits_no_entry_of_an_earlier_leader_that_the_replica_keeps() {
+    for is_blocked in [true, false] {
+        let (mut harness, session) = Harness::serving();
+        let before = harness.seal(2).last;
+        let lsn = before.1.next();
+        let body = if is_blocked { assign(session, 1, n(1, 0)) } else { Body::CloseSession(session) };
+        let entries = vec![Arc::new(Entry { lsn, epoch: Epoch(1), body })];
+        harness.leader(ToMember::Entries { entries, commit: before.1 });
+
+        // The leader has lost the donor of that entry, and continues the log where the report ends.
+        let last = harness.seal(2).last;
+        assert_eq!(last, if is_blocked { before } else { (Epoch(1), lsn) });
+        harness.lsn = last.1.0;
+        harness.write(Body::NewView(view(1)));
+        assert!(harness.sync().contains(&to_leader(2, ToLeader::Acked(last.1.next()))));
+    }
 }
