@@ -236,17 +236,20 @@ impl World {
         i18::all_have_space(&self.machines)
     }
 
+    /// Whether a damaged area has filled its extra segments. A segment cannot move before its records are repaired.
+    pub(crate) fn is_full_of_damage(&self, at: usize) -> bool {
+        let machine = &self.machines[at];
+        let full = machine.up().map(|member| member.store()).filter(|store| store.room() == Room::None);
+        !self.history.ledgers[at].rot.is_none()
+            && full
+                .map(LogStore::usage)
+                .is_some_and(|usage| usage.area_bytes >= usage.limit_bytes + 4 * machine.options.segment_bytes)
+    }
+
     /// Plays the operator of an area with more damage than its extra segments have space to repair.
     fn enlarge_rotten_areas(&mut self) -> Checked {
         for at in 0..self.machines.len() {
-            let options = self.machines[at].options;
-            let is_exhausted = self.member(at).is_some_and(|member| {
-                let usage = member.store().usage();
-                member.damage.has_refused()
-                    && usage.room == Room::None
-                    && usage.area_bytes >= usage.limit_bytes + 4 * options.segment_bytes
-            });
-            if is_exhausted && !self.history.ledgers[at].rot.is_none() {
+            if self.is_full_of_damage(at) && self.member(at).is_some_and(|member| member.damage.has_refused()) {
                 self.enlarge(at)?;
             }
         }

@@ -410,8 +410,8 @@ impl World {
     /// Checks that a replica outside the view serves nobody, and that no member denies an open session.
     pub(crate) fn check_answer(&mut self, at: usize, answer: &Answer) -> Checked {
         let Some(member) = self.machines[at].up() else { return Ok(()) };
-        if self.kind.small_areas {
-            i18::is_not_full(at, answer)?;
+        if self.kind.small_areas && !self.is_full_of_damage(at) {
+            i18::is_not_full(at, member.store(), answer)?;
         }
         if let Answer::AppendRefused { why: AppendRefusal::StorageFailed, .. }
         | Answer::Failed { why: Failure::StorageFailed(_), .. } = answer

@@ -10,9 +10,11 @@ use super::{Checked, Invariant, check};
 use crate::machine::Machine;
 
 /// Checks an answer of the member `at`.
-pub(crate) fn is_not_full(at: usize, answer: &Answer) -> Checked {
+pub(crate) fn is_not_full(at: usize, store: &impl LogStore, answer: &Answer) -> Checked {
     let is_full = matches!(answer, Answer::AppendRefused { why: AppendRefusal::Full, .. });
-    check(!is_full, Invariant::SpaceIsReclaimed, || format!("member {at} has SSD space, and answers {answer:?}"))
+    check(!is_full, Invariant::SpaceIsReclaimed, || {
+        format!("member {at} has SSD space, and answers {answer:?}: {:?}", store.usage())
+    })
 }
 
 /// Checks that every running store accepts appends.
