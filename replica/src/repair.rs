@@ -284,13 +284,20 @@ impl RepairHandler<'_> {
         Some(number) <= self.state.colors.trim_point(color)
     }
 
-    fn start(&mut self, damage: Damage, read: Option<Read>, reported: Reported) {
+    fn start(&mut self, mut damage: Damage, read: Option<Read>, reported: Reported) {
+        let is_backward = read.as_ref().is_some_and(Read::is_backward);
+        // A backward read has no lower bound, and would meet trimmed damage again while the store keeps it.
+        if let Some(trim) = self.state.colors.trim_point(damage.color).filter(|_| is_backward && width(&damage) > 0) {
+            damage.number = damage.number.max(trim.above());
+            if width(&damage) == 0 {
+                return read.into_iter().for_each(|read| self.deliver(read, Vec::new()));
+            }
+        }
         let Damage { color, number, end, .. } = damage;
         if self.is_trimmed(color, number) {
             return self.retry_after_trim(read);
         }
         self.io.watch(&self.state.colors, color);
-        let is_backward = read.as_ref().is_some_and(Read::is_backward);
         let Some(Range { start: first, end: upto }) = range_to_request(self.state, &damage, is_backward) else {
             let stable = self.state.colors.stable(color);
             if !color.is_wide() && number < stable {

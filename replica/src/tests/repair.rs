@@ -610,3 +610,25 @@ fn a_backward_read_gets_the_last_record_of_a_damaged_block() {
     let (copy, ..) = copy_request(&harness.step(from_peer(OTHER, copied_range(copy, 3..4))));
     assert_eq!(numbers(&harness.step(from_peer(OTHER, copied_range(copy, 4..6)))), [n(1, 5)]);
 }
+
+#[test]
+fn a_backward_read_ends_although_the_store_keeps_trimmed_damage() {
+    for point in [n(1, 3), n(1, 4)] {
+        let (mut harness, session) = view_of_three();
+        for seq in 4..=7 {
+            send(&mut harness, &tagged(session, seq, None, &[if seq == 6 { "b" } else { "a" }]));
+        }
+        harness.sync();
+        harness.commit(Body::Assign(vec![run(session, 4, 4, n(1, 3))]));
+        harness.commit(Body::Trim { color: COLOR, upto: point });
+        harness.ask(Request::ReadPrev { id: 9, color: COLOR, tag: Tag::new("a").ok(), upto: n(1, 5), wait_micros: 0 });
+        let fetch = harness.fetches.pop().unwrap().id;
+        let outputs = harness.step(Input::Fetched { fetch, result: Err(Damage { end: n(1, 5), ..damage(3) }) });
+        if point == n(1, 4) {
+            assert_eq!(outputs, [answer(Answer::Trimmed { id: 9, point })]);
+        } else {
+            let (copy, ..) = copy_request(&outputs);
+            assert_eq!(numbers(&harness.step(from_peer(OTHER, copied_range(copy, 4..5)))), [n(1, 4)]);
+        }
+    }
+}
