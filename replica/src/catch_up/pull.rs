@@ -2,6 +2,7 @@
 //! until the append has arrived from its client or has been pulled from a peer.
 
 mod answers;
+mod in_flight;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -10,6 +11,7 @@ use flexlog_protocol::fast_path::Reporting;
 use flexlog_protocol::internal::PeerMessage;
 use flexlog_protocol::{Assign, Body, Entry, Lsn, ReplicaId, SeqNum, SessionId, Time, Token, View, limit, mark};
 
+use self::in_flight::InFlight;
 use super::verify::{Verdict, Verifier};
 use crate::io::Io;
 use crate::log::view_of;
@@ -60,6 +62,7 @@ pub(crate) struct Puller {
     forgotten: BTreeSet<Token>,
     /// The peers that have said that they lack records, since an entry was last appended.
     lacking: BTreeSet<ReplicaId>,
+    pub(crate) in_flight: InFlight,
     pub(crate) verifier: Verifier,
 }
 
@@ -273,7 +276,7 @@ impl Puller {
         if let Some(peer) = peers.get(nth % peers.len().max(1)) {
             for token in tokens {
                 self.requested.insert(token, Pull::Numbered);
-                io.send_peer(*peer, PeerMessage::Pull { token });
+                self.in_flight.pull(*peer, token, io);
             }
         }
     }
@@ -300,6 +303,7 @@ impl Puller {
 
     /// Pulls from the next peer, because messages to `peer` were lost.
     pub(crate) fn on_peer_replaced(&mut self, peer: ReplicaId, state: &State, io: &mut Io) {
+        self.in_flight.forget(peer);
         let next = self.peers(state, io.id).iter().position(|id| *id == peer).map_or(0, |at| at + 1);
         self.pull_each(self.all_missing(state).collect(), next, state, io);
     }

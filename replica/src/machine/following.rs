@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use flexlog_protocol::api::Failure;
-use flexlog_protocol::internal::{PeerMessage, ToLeader, ToMember};
+use flexlog_protocol::internal::{ToLeader, ToMember};
 use flexlog_protocol::peer::{LeaderEnvelope, SealReport};
 use flexlog_protocol::{Body, Color, Entry, Epoch, Incarnation, Lsn, Position, ReplicaId, Token, mark};
 
@@ -134,7 +134,7 @@ impl Replica {
             None => {
                 self.puller.end_grace(&self.state, &mut self.io);
                 self.puller.expect(token);
-                self.io.send_peer(peer, PeerMessage::Pull { token });
+                self.puller.in_flight.pull(peer, token, &mut self.io);
             }
         }
     }

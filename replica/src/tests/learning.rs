@@ -698,3 +698,20 @@ fn a_repeated_report_omits_no_entry_of_an_earlier_leader_that_the_replica_keeps(
         assert!(harness.sync().contains(&to_leader(2, ToLeader::Acked(last.1.next()))));
     }
 }
+
+#[test]
+fn a_slow_peer_is_asked_for_each_append_once_and_a_silent_one_less_and_less_often() {
+    let (mut harness, session) = Harness::serving();
+    let pulls_after_50_ms = |harness: &mut Harness| {
+        harness.now = harness.now.after(50_000);
+        let complete = |seq| ToMember::Complete { token: Token { shard: SHARD, session, seq }, from: OTHER };
+        (1..=10).flat_map(|seq| harness.leader(complete(seq))).filter(|it| matches!(it, Output::ToPeer { .. })).count()
+    };
+    assert_eq!(pulls_after_50_ms(&mut harness), 10);
+    for seq in 1..=8 {
+        assert_eq!(pulls_after_50_ms(&mut harness), 0);
+        harness.step(peer(PeerMessage::Pulled(Arc::new(new_append(session, seq, &["a"])))));
+    }
+    let repeats = (1..=100).filter(|_| pulls_after_50_ms(&mut harness) == 2);
+    assert_eq!(Vec::from_iter(repeats), [4, 12, 28, 60, 92]);
+}

@@ -28,6 +28,7 @@ impl Puller {
     }
 
     pub(crate) fn on_pulled(&mut self, peer: ReplicaId, append: Arc<Append>, sessions: &mut SessionTable, io: &mut Io) {
+        self.in_flight.on_answer(peer, append.token(), io.now);
         self.last_source = Some(peer);
         // If it were staged without its predecessor, it could be numbered first after that peer is lost (I13). The
         // leader will ask again.
@@ -36,7 +37,7 @@ impl Puller {
             Some(token) => {
                 mark!("a pull overtakes another");
                 self.last_repull = Some((token, io.now.after(COMPLETION_DELAY_MICROS)));
-                io.send_peer(peer, PeerMessage::Pull { token });
+                self.in_flight.pull(peer, token, io);
                 self.pull_unnumbered(token..append.token(), peer, sessions, io);
             }
             None => self.stage(append, sessions, io),
@@ -52,7 +53,7 @@ impl Puller {
         self.next_bulk_repull = io.now.after(RETRY_MICROS);
         let is_open = |(token, pull): &(&Token, &Pull)| pull.may_be_at(peer) && sessions.slot(**token).is_none();
         for (&token, _) in self.requested.range(tokens).skip(1).filter(is_open).take(MAX_RETRIED) {
-            io.send_peer(peer, PeerMessage::Pull { token });
+            self.in_flight.pull(peer, token, io);
         }
     }
 
@@ -105,6 +106,7 @@ impl Puller {
 
     /// A peer forgets a token that its client has abandoned, but may still have the records under their numbers.
     pub(crate) fn on_not_here(&mut self, peer: ReplicaId, token: Token, sessions: &SessionTable, io: &mut Io) {
+        self.in_flight.on_answer(peer, token, io.now);
         if let Some(Pull::Unnumbered { lacking }) = self.requested.get_mut(&token) {
             *lacking = Some(peer);
         }
