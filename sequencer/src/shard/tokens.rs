@@ -31,10 +31,9 @@ use uuid::Uuid;
 use super::members::MemberSet;
 use crate::checks::Ignored;
 
-/// The most tokens that are scanned for lagging members. A token that a member lacks stays queued, so the oldest
-/// suffice.
-const MAX_SCANNED: usize = 256;
-/// With more than [`MAX_SCANNED`] queued tokens, a late one is retried once in this many delays, which is well within a
+/// Up to this many queued tokens, a late one is retried after each delay.
+const FEW_TOKENS: usize = 256;
+/// With more than [`FEW_TOKENS`] queued tokens, a late one is retried once in this many delays, which is well within a
 /// member's timeout.
 const DELAYS_PER_RETRY: u32 = 10;
 /// With fewer queues in a session, pruning them is not worth the time.
@@ -491,16 +490,16 @@ impl Tokens {
 
     /// The members that lack a token which they can pull from a member that is not `stalled`.
     pub(super) fn lacking(&self, stalled: MemberSet) -> MemberSet {
-        let oldest = self.incomplete.iter().take(limit!(MAX_SCANNED)).filter_map(|(_, token)| self.awaited(*token));
-        oldest
+        let awaited = self.incomplete.iter().filter_map(|(_, token)| self.awaited(*token));
+        awaited
             .filter(|late| !late.holders.is_subset(stalled))
             .fold(MemberSet::default(), |all, late| all | late.lacking)
     }
 
     /// The members that have a token which others were told to pull.
     pub(super) fn sources(&self) -> MemberSet {
-        let oldest = self.incomplete.iter().take(limit!(MAX_SCANNED));
-        let pending = oldest.filter_map(|(_, token)| self.sessions.get(&token.session)?.pending.get(&token.seq));
+        let queued = self.incomplete.iter();
+        let pending = queued.filter_map(|(_, token)| self.sessions.get(&token.session)?.pending.get(&token.seq));
         let pulled = pending.filter(|it| !(it.lacking(self.needed) & it.pulling).is_empty());
         pulled.fold(MemberSet::default(), |all, it| all | it.holders)
     }
@@ -545,7 +544,7 @@ impl Tokens {
     /// once in [`DELAYS_PER_RETRY`] delays, so that a slow member's backlog does not keep growing.
     pub(super) fn take_late(&mut self, now: Time, unreachable: MemberSet) -> Vec<LateToken> {
         let mut list = Vec::new();
-        let are_few = self.incomplete.len() <= limit!(MAX_SCANNED);
+        let are_few = self.incomplete.len() <= limit!(FEW_TOKENS);
         let mut latest = FxHashMap::default();
         while let Some((_, token)) = self.incomplete.pop_front_if(|(deadline, _)| *deadline <= now) {
             if let Some(late) = self.awaited(token)

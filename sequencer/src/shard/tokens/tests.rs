@@ -114,6 +114,14 @@ fn many_late_tokens_are_retried_less_often() {
 }
 
 #[test]
+fn many_tokens_that_nobody_can_pull_do_not_hide_a_lagging_member() {
+    let mut t = tokens();
+    report(&mut t, START, 0, &(1..=1001).map(staged).collect::<Vec<_>>());
+    report(&mut t, START, 1, &[staged(1001)]);
+    assert_eq!(t.lacking(MemberSet::first(1)), MemberSet::from_iter([2]));
+}
+
+#[test]
 fn a_touched_session_is_not_idle() {
     let mut t = tokens();
     t.touch(START.after(1), SESSION);
