@@ -31,10 +31,9 @@ use uuid::Uuid;
 use super::members::MemberSet;
 use crate::checks::Ignored;
 
-/// Up to this many queued tokens, a late one is retried after each delay.
+/// Up to this many queued tokens, a late one also gets three early retries.
 const FEW_TOKENS: usize = 256;
-/// With more than [`FEW_TOKENS`] queued tokens, a late one is retried once in this many delays, which is well within a
-/// member's timeout.
+/// A late token is retried once in this many delays, which is well within a member's timeout.
 const DELAYS_PER_RETRY: u32 = 10;
 /// With fewer queues in a session, pruning them is not worth the time.
 const MIN_QUEUES_TO_PRUNE: usize = 64;
@@ -133,6 +132,7 @@ struct Pending {
     complete: bool,
     /// Whether an entry numbers it.
     has_entry: bool,
+    /// The delays that have passed since it can be pulled.
     times_late: u32,
 }
 
@@ -540,8 +540,8 @@ impl Tokens {
         true
     }
 
-    /// Returns the late tokens, and queues each again with the same delay. If there are many, each is returned only
-    /// once in [`DELAYS_PER_RETRY`] delays, so that a slow member's backlog does not keep growing.
+    /// Returns the late tokens, and queues each again with the same delay. Soon each is returned only once in
+    /// [`DELAYS_PER_RETRY`] delays, so that a slow member's backlog does not keep growing.
     pub(super) fn take_late(&mut self, now: Time, unreachable: MemberSet) -> Vec<LateToken> {
         let mut list = Vec::new();
         let are_few = self.incomplete.len() <= limit!(FEW_TOKENS);
@@ -550,12 +550,18 @@ impl Tokens {
             if let Some(late) = self.awaited(token)
                 && let Some(pending) = self.sessions.get_mut(&token.session).and_then(|s| s.pending.get_mut(&token.seq))
             {
-                pending.times_late = pending.times_late.saturating_add(1);
-                let is_due = are_few || pending.times_late == 1 || pending.times_late.is_multiple_of(DELAYS_PER_RETRY);
                 // An unreachable member is awaited, or dropped. What it has is unknown until it reports again.
                 let late =
                     LateToken { holders: late.holders - unreachable, lacking: late.lacking - unreachable, token };
-                if is_due && !late.holders.is_empty() {
+                let can_pull = !late.holders.is_empty() && !late.lacking.is_empty();
+                pending.times_late = if can_pull { pending.times_late.saturating_add(1) } else { 0 };
+                let is_due = match pending.times_late {
+                    0 => false,
+                    1 => true,
+                    2 | 3 | 5 => are_few,
+                    times => times.is_multiple_of(DELAYS_PER_RETRY),
+                };
+                if is_due {
                     pending.pulling = pending.pulling | late.lacking;
                     let known: &mut LateToken =
                         latest.entry((token.session, pending.color, late.lacking)).or_insert(late);

@@ -122,6 +122,15 @@ fn many_tokens_that_nobody_can_pull_do_not_hide_a_lagging_member() {
 }
 
 #[test]
+fn a_token_that_stays_late_is_retried_less_often() {
+    let mut t = tokens();
+    report(&mut t, START, 0, &[staged(1)]);
+    let is_retried =
+        |nth: &u64| !t.take_late(START.after(nth * COMPLETION_DELAY_MICROS), MemberSet::default()).is_empty();
+    assert_eq!(Vec::from_iter((1..=30).filter(is_retried)), [1, 2, 3, 5, 10, 20, 30]);
+}
+
+#[test]
 fn a_touched_session_is_not_idle() {
     let mut t = tokens();
     t.touch(START.after(1), SESSION);
