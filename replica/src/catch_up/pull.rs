@@ -308,12 +308,9 @@ impl Puller {
         self.pull_each(self.all_missing(state).collect(), next, state, io);
     }
 
-    /// Handles a peer that lacks numbered records, and returns whether they must have been trimmed. On the fast path it
-    /// may not have them yet, so all other peers are asked first.
+    /// Handles a peer that lacks numbered records, and returns whether they must have been trimmed. On the fast path and
+    /// during recovery it may not have them yet, so all other peers are asked first.
     pub(crate) fn are_trimmed(&mut self, peer: ReplicaId, state: &State, io: &mut Io) -> bool {
-        if io.budget.is_none() {
-            return self.last_donor.is_none_or(|donor| donor == peer);
-        }
         let peers = self.peers(state, io.id);
         let is_new = self.lacking.insert(peer);
         let next = peers.iter().position(|id| !self.lacking.contains(id));

@@ -715,3 +715,17 @@ fn a_slow_peer_is_asked_for_each_append_once_and_a_silent_one_less_and_less_ofte
     let repeats = (1..=100).filter(|_| pulls_after_50_ms(&mut harness) == 2);
     assert_eq!(Vec::from_iter(repeats), [4, 12, 28, 60, 92]);
 }
+
+#[test]
+fn a_learner_asks_all_members_before_it_concludes_that_records_are_trimmed() {
+    let third = ReplicaId(3);
+    let (mut learner, session) = Harness::serving();
+    learner.commit(Body::NewView(View { number: ViewNumber(2), members: vec![OTHER, ME, third] }));
+    learner.leader(ToMember::Learn { from: OTHER, behind: Lsn(learner.lsn) });
+    learner.write(assign(session, 1, n(1, 0)));
+    let none = || PeerMessage::Copied { copy: 0, color: COLOR, records: vec![], covered: n(1, 1), condition: None };
+    let message = PeerMessage::Pull { token: Token { shard: SHARD, session, seq: 1 } };
+    assert_eq!(learner.step(peer(none())), [Output::ToPeer { to: third, message }]);
+    let outputs = learner.step(Input::Peer { from: third, message: none() });
+    assert!(matches!(outputs[..], [Output::ToLeader(LeaderEnvelope { message: ToLeader::Sealed(_), .. })]));
+}
