@@ -204,6 +204,10 @@ impl World {
         self.counts.rotten_blocks += u64::from(target.records.len() > 1);
         self.counts.rotten_heads += u64::from(!target.headless.is_empty());
         let rot = &mut self.history.ledgers[at].rot;
+        // A repair that found the record intact, and wrote nothing, does not mend later damage.
+        for pending in rot.pending.iter_mut().filter(|pending| pending.says == 0) {
+            pending.mends.take_if(|key| target.records.contains(key));
+        }
         rot.rotten.extend(&target.records);
         rot.were.extend(target.records);
         for (color, numbers) in &target.headless {
