@@ -427,6 +427,9 @@ impl<A> Window<A> {
             Some(why) => AppendFailure::Refused(why),
             None if open.stopped.is_some() => open.stopped_outcome(why),
             None if is_expired && open.is_resent() => AppendFailure::SessionExpired,
+            None if is_expired && self.overtaking.get(&open.append.color()) > Some(&seq) => {
+                AppendFailure::Refused(AppendRefusal::Conflict)
+            }
             None if is_expired => {
                 mark!("an expired append is released");
                 let released = self.release(slot);

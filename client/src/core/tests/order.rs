@@ -87,6 +87,14 @@ fn a_stopped_append_of_an_expired_session_ends_before_its_deadline() {
 }
 
 #[test]
+fn an_overtaken_append_of_an_expired_session_is_not_sent_again() {
+    let mut bench = Bench::with_appends(2);
+    bench.say(&[1, 2, 3], 1, false, 2, 1, 50);
+    bench.refuse(&[1, 2, 3], 1, SessionExpired);
+    assert_eq!(bench.done(), [(2, Ok(number(50))), (1, Err(AppendFailure::Refused(Conflict)))]);
+}
+
+#[test]
 fn an_append_refused_for_its_content_fails_alone() {
     for why in [Conflict, Unsupported, AppendRefusal::TagsFull, AppendRefusal::HolesFull] {
         let mut bench = Bench::with_appends(2);
