@@ -316,7 +316,7 @@ impl Puller {
         let next = peers.iter().position(|id| !self.lacking.contains(id));
         if let Some(next) = next.filter(|_| is_new) {
             mark!("a peer lacks pulled records");
-            self.pull_each(self.all_missing(state).take(limit!(MAX_RETRIED)).collect(), next, state, io);
+            self.pull_each(self.all_missing(state).take(max_retried()).collect(), next, state, io);
         }
         let may_be_pinned = self.last_donor.is_some_and(|donor| !self.lacking.contains(&donor));
         next.is_none() || !may_be_pinned && self.retry.is_some_and(|(_, round)| round > peers.len())
@@ -358,7 +358,7 @@ impl Puller {
             Some(_) if is_replaying => round / 2,
             _ => round,
         };
-        self.pull_each(self.all_missing(state).take(limit!(MAX_RETRIED)).collect(), nth, state, io);
+        self.pull_each(self.all_missing(state).take(max_retried()).collect(), nth, state, io);
         self.blocked.front().into_iter().for_each(|entry| self.read_unconfirmed(entry, state, io));
         self.unblock(state, io);
     }
@@ -366,6 +366,11 @@ impl Puller {
     fn restart_grace(&mut self, now: Time) {
         self.grace = self.blocked.back().map(|last| (now.after(GRACE_MICROS), last.lsn));
     }
+}
+
+/// One retry must cover all that a learner pulls at once, also with a simulator's limits, or it would fall behind.
+fn max_retried() -> usize {
+    limit!(MAX_RETRIED).max(limit!(MAX_REPLAYED))
 }
 
 /// The appends that an entry numbers, each with its local slot. Those of unknown sessions are omitted: an earlier
