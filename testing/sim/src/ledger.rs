@@ -172,6 +172,11 @@ impl Ledger {
                 Pending::Truncate(gone)
             }
             Write::Commit(upto) => Pending::Commit(upto),
+            // Like a copied record, it outlives the truncation of its entry.
+            Write::Repair { color, number, written: true } => {
+                self.copied.entry((color, number)).or_insert(false);
+                Pending::Copy(vec![(color, number)])
+            }
             Write::Repair { .. } | Write::Nothing => Pending::Nothing,
         };
         self.pending.push_back(pending);
