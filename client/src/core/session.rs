@@ -437,7 +437,7 @@ impl<A> ShardSession<A> {
         if let Some(window) = self.state.window_mut().filter(|window| window.session == token.session)
             && why == AppendRefusal::SessionExpired
         {
-            if window.is_ending() || self.lanes.len() > 1 && window.has_resent() {
+            if window.is_ending() || self.lanes.len() > 1 && window.needs_outcomes() {
                 mark!("a member does not know a resent session");
                 window.on_unknown_to(token.seq, member, &self.members, &mut self.ledger);
                 return self.apply_stops();

@@ -249,3 +249,21 @@ fn parts_of_a_subscription_are_merged_and_credited_separately() {
     assert_eq!(bench.outcomes().deliveries, [(5, Delivery::Failed(why))]);
     assert_eq!(bench.send(), [Request::Unsubscribe { id: *b }]);
 }
+
+#[test]
+fn an_expired_session_asks_again_for_an_append_that_some_members_have_numbered() {
+    let (mut bench, nodes) = spread();
+    bench.submit(2);
+    let (at, id, _) = bench.opening(nodes);
+    bench.core.answer(bench.now, at, Answer::SessionOpened { id, session: bench.session });
+    for node in nodes {
+        bench.appends_to(node);
+    }
+    // The third member's answers have gone to a clone.
+    bench.say(&[1, 2], 1, false, 1, 2, 50);
+    bench.say(&[1], 1, true, 1, 1, 50);
+    bench.refuse(&[3], 1, SessionExpired);
+    bench.pass(5_000_000);
+    let sent = bench.sent_to(nodes[0]);
+    assert!(sent.iter().any(|it| matches!(it, Request::Append(it) if it.appends[0].token().seq == 2)), "{sent:?}");
+}

@@ -16,8 +16,8 @@ impl<A> Window<A> {
     }
 
     /// Whether refusals alone cannot prove the outcome of some append.
-    pub(in crate::core) fn has_resent(&self) -> bool {
-        self.slots.iter().flatten().any(|open| open.is_resent())
+    pub(in crate::core) fn needs_outcomes(&self) -> bool {
+        self.slots.iter().flatten().any(|open| open.is_resent() || !open.votes.is_empty())
     }
 
     pub(in crate::core) fn on_shared(&mut self, seq: u64) {
