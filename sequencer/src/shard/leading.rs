@@ -92,7 +92,7 @@ impl Leading {
             }
         }
         let stage = Stage::Recovering(log.append(Body::NewView(cx.views.view().clone())));
-        let numbering = Numbering::new(colors);
+        let numbering = Numbering::new(colors, last);
         let tails = Tails::default();
         let notes = BTreeSet::new();
         let commands = Commands::new(phases);
@@ -459,7 +459,7 @@ mod tests {
         assert_caught(planted(|leading| leading.stage = Stage::Recovered), "nothing is requested");
         let committed = |leading: &mut Leading| {
             leading.stage = Stage::Recovering(leading.log.commit());
-            leading.numbering = Numbering::new(vec![]);
+            leading.numbering = Numbering::new(vec![], Lsn(0));
         };
         assert_caught(planted(committed), "recovery ends");
     }

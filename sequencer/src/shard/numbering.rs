@@ -35,13 +35,16 @@ struct ColorState {
     settled: SeqNum,
     /// The last `EpochEnd` written in this incarnation: the epoch that it leads to, and its LSN.
     end_entry: Option<(Epoch, Lsn)>,
+    /// The LSN of the last recovered or imported entry. A replica below it would take their numbers for holes.
+    inherited_upto: Lsn,
     /// The highest trim written in this incarnation.
     trimmed: Option<SeqNum>,
 }
 
 impl Numbering {
-    pub(super) fn new(recovered: Vec<ColorEnd>) -> Self {
-        let colors = recovered.into_iter().map(|known| (known.color, ColorState::new(known))).collect();
+    pub(super) fn new(recovered: Vec<ColorEnd>, inherited_upto: Lsn) -> Self {
+        let state = |known| ColorState { inherited_upto, ..ColorState::new(known) };
+        let colors = recovered.into_iter().map(|known| (known.color, state(known))).collect();
         Self { colors, requests: Requests::new(), trims: BTreeMap::new(), unsent_stable: BTreeMap::new() }
     }
 
@@ -101,7 +104,7 @@ impl Numbering {
         }
         let lost = state.lost_below(tail);
         lost.inspect(|lost| extend(&mut state.known, *lost));
-        state.write_hole(log, lost).or(state.end_entry.map(|(_, lsn)| lsn)).unwrap_or_default()
+        state.write_hole(log, lost).or(state.end_entry.map(|(_, lsn)| lsn)).unwrap_or(state.inherited_upto)
     }
 
     /// Each color's end, including all grants so far: the answer to a seal.
@@ -164,7 +167,7 @@ impl Numbering {
     pub(super) fn finish_import(&mut self, log: &mut ShardLog, Finish { color, end, next, trim, .. }: Finish) {
         let state = self.color(color);
         if end > SeqNum::MIN {
-            log.append(Body::EpochEnd { color, end, next });
+            state.inherited_upto = log.append(Body::EpochEnd { color, end, next });
             state.known.end = end;
             state.known.closed = true;
         }
@@ -250,7 +253,7 @@ impl ColorState {
     fn new(known: ColorEnd) -> Self {
         // The recovered log is committed by the time that a seal is answered.
         let settled = known.own.last().map_or(known.end, Range::end);
-        Self { known, settled, end_entry: None, trimmed: None }
+        Self { known, settled, end_entry: None, inherited_upto: Lsn(0), trimmed: None }
     }
 
     /// The numbers below `next`, in its epoch, that are missing from this log: they were lost with a position or a
@@ -283,5 +286,18 @@ impl ColorState {
         if !color.is_wide() {
             self.known.stable = self.known.stable.max(SeqNum::first_of(next));
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_tail_is_valid_only_after_the_recovered_entries_of_its_color() {
+        let color = Color(1);
+        let known = ColorEnd { end: SeqNum::new(Epoch(2), 7), closed: true, ..unnumbered(color) };
+        let mut numbering = Numbering::new(vec![known], Lsn(9));
+        assert_eq!(numbering.advance_to(&mut ShardLog::default(), color, SeqNum::first_of(Epoch(3)), None), Lsn(9));
     }
 }
