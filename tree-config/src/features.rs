@@ -6,7 +6,7 @@ use crate::nodes::ROOT;
 use crate::operations::Tree;
 
 /// The first release that supports each level of finalization, from level 1 on. A release adds at most one level.
-const RELEASES: [&str; 3] = ["0.1.2", "0.1.2", "0.1.2"];
+const RELEASES: [&str; 4] = ["0.1.2", "0.1.2", "0.1.2", "0.1.3"];
 
 /// The level to which this program finalizes a cluster.
 pub const LEVEL: u32 = RELEASES.len() as u32;
@@ -32,6 +32,8 @@ pub enum Feature {
     TimeComparison,
     /// The removal of single records. An older member would stop at a hole among settled numbers.
     Compaction,
+    /// An older command could not restore them after a rollback.
+    CompressedBackups,
 }
 
 /// What a feature needs. Only [`Gate::Finalized`] takes new features: the others end a rollback unasked.
@@ -59,6 +61,7 @@ impl Feature {
             Self::TagRelease => (Gate::Finalized(2), "releasing tags"),
             Self::TimeComparison => (Gate::Finalized(2), "comparing timestamps"),
             Self::Compaction => (Gate::Finalized(3), "compaction"),
+            Self::CompressedBackups => (Gate::Finalized(4), "compressed backups"),
         }
     }
 
@@ -106,17 +109,22 @@ impl Tree {
 
 #[cfg(test)]
 mod tests {
-    use super::Feature::{Compaction, Compression, TagJournal, TagRelease, TimeComparison};
+    use super::Feature::{Compaction, CompressedBackups, Compression, TagJournal, TagRelease, TimeComparison};
     use super::*;
 
     #[test]
     fn features_keep_their_released_levels() {
-        for (feature, level) in
-            [(Compression, 1), (TagJournal, 2), (TagRelease, 2), (TimeComparison, 2), (Compaction, 3)]
-        {
+        for (feature, level) in [
+            (Compression, 1),
+            (TagJournal, 2),
+            (TagRelease, 2),
+            (TimeComparison, 2),
+            (Compaction, 3),
+            (CompressedBackups, 4),
+        ] {
             assert_eq!((0..=LEVEL).find(|level| feature.is_in_level(*level)), Some(level), "{feature:?}");
         }
-        assert_eq!([0, 1, 3].map(oldest_release), [None, Some("0.1.2"), Some("0.1.2")]);
+        assert_eq!([0, 1, 3, 4].map(oldest_release), [None, Some("0.1.2"), Some("0.1.2"), Some("0.1.3")]);
     }
 
     #[test]

@@ -108,6 +108,8 @@ pub enum Control {
     IsFullyFinalized,
     /// Likewise for level 3.
     AllowsRemoval,
+    /// Likewise for level 4.
+    HasLevel4,
     /// Finalizes the cluster, unless a process runs an older program. Replies with the processes that did not answer.
     Finalize,
     /// Replies with `true`. A program that cannot forget deleted colors does not know it.
@@ -187,6 +189,7 @@ impl Control {
             | Self::IsFinalized
             | Self::IsFullyFinalized
             | Self::AllowsRemoval
+            | Self::HasLevel4
             | Self::Alarms
             | Self::TagLimit => (Right::AnyRole, "status"),
             // It cannot be undone, so it is not aggregated with others.

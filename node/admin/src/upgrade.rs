@@ -7,7 +7,8 @@ use crate::control::Control;
 use crate::{Cluster, Error};
 
 /// The question whether a cluster has each level, from 1 on. A program knows those up to its own level.
-const PROBES: [Control; LEVEL as usize] = [Control::IsFinalized, Control::IsFullyFinalized, Control::AllowsRemoval];
+const PROBES: [Control; LEVEL as usize] =
+    [Control::IsFinalized, Control::IsFullyFinalized, Control::AllowsRemoval, Control::HasLevel4];
 
 /// The levels of finalization that a process reports.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]

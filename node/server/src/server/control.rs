@@ -143,6 +143,7 @@ impl ControlHandler {
             Control::IsFinalized => reply(catalog.tree().finalized_level() >= 1),
             Control::IsFullyFinalized => reply(catalog.tree().finalized_level() >= 2),
             Control::AllowsRemoval => reply(catalog.tree().finalized_level() >= 3),
+            Control::HasLevel4 => reply(catalog.tree().finalized_level() >= 4),
             Control::Finalize => reply(self.finalizer.finalize().await?),
             Control::CanForget => reply(true),
 
