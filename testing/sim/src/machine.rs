@@ -163,6 +163,8 @@ pub(crate) struct Machine {
     pub(crate) process: Process,
     /// Whether the medium has an injected fault pending, which usually also cuts the power.
     pub(crate) armed: bool,
+    /// The log entries after which a full disk is freed.
+    entries_while_full: Option<u64>,
     /// It is not started before this event.
     pub(crate) down_until: u64,
     /// It is paused until this event.
@@ -203,6 +205,7 @@ impl Machine {
             commit_file: CommitFile::default(),
             process: Process::Closed,
             armed: false,
+            entries_while_full: None,
             down_until: 0,
             still_until: 0,
             opened: 0,
@@ -267,18 +270,29 @@ impl Machine {
     }
 
     /// Takes all free space, as another program would. A store that does not exist yet can still be created.
-    pub(crate) fn fill_disk(&self) {
+    pub(crate) fn fill_disk(&mut self) {
         if self.opened == 0 {
             return;
         }
         self.media.set_limit(0);
+        self.entries_while_full = Some(self.options.segment_bytes / 100);
         if let Some(ssd) = &self.ssd {
             ssd.set_limit(LARGE_SSD_BYTES);
             ssd.set_limit(ssd.room().map_or(0, |(free, capacity)| capacity - free));
         }
     }
 
-    pub(crate) fn free_disk(&self) {
+    /// A store on a disk without a free byte has one segment for entries, and here that takes only about a hundred.
+    pub(crate) fn on_entry(&mut self) {
+        match &mut self.entries_while_full {
+            Some(0) => self.free_disk(),
+            Some(left) => *left -= 1,
+            None => {}
+        }
+    }
+
+    pub(crate) fn free_disk(&mut self) {
+        self.entries_while_full = None;
         self.media.set_limit(self.options.limit_bytes + SPARE_SEGMENTS * self.options.segment_bytes);
         if let Some(ssd) = &self.ssd {
             ssd.set_limit(LARGE_SSD_BYTES);

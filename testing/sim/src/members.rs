@@ -316,6 +316,7 @@ impl World {
                                 member.restaged.has_new |= self.history.ledgers[at].dropped.contains(&append.token());
                             }
                         }
+                        Write::Entry(_) => self.machines[at].on_entry(),
                         Write::Copy(_) => self.counts.copies += 1,
                         Write::Truncate(upto) => self.note_truncation(at, upto),
                         Write::Repair { color, number, written } => self.is_mended(at, color, number, written),
@@ -462,9 +463,9 @@ impl World {
                 i09::seals(&self.history, at, of.leader, report)?;
                 i02::reports_staged(&mut self.history, at, &report.staged, may_buffer, stamped)?;
                 if let Some(member) = self.machines[at].up_mut() {
-                    // If it has stopped learning, what it copied under the earlier leader is now its own log.
+                    // If it has stopped learning, the log is its own, and any view that it commits from now on counts.
                     if !member.replica().is_learning() {
-                        member.outside = member.outside.map(|copied| copied.min(report.last.1.0));
+                        member.outside = member.outside.map(|copied| copied.min(report.commit.0));
                     }
                     member.follows = Some(of.leader);
                 }
