@@ -50,6 +50,8 @@ extend_enum! {
         RefillAdvanced,
         /// A refill has ended. Its ranges are durable, except for `missing`.
         Refilled { copy: u64, missing: Vec<CopyRange> },
+        /// A read in flight has reached the archive, and may take long.
+        ReadsArchive(FetchId),
         /// The records that an [`Output::Scan`] has found.
         Scanned { fetch: FetchId, records: Block },
         /// The answer to an [`Output::Summarize`].
@@ -57,7 +59,7 @@ extend_enum! {
     }
     into_released {
         Self::Scanned { fetch, records } => Some(Released::Fetched { fetch, result: Ok(records.to_records()) }),
-        Self::JournalReady { .. } => None,
+        Self::JournalReady { .. } | Self::ReadsArchive(_) => None,
         Self::RefillAdvanced | Self::Refilled { .. } | Self::Summarized { .. } => None,
     }
 }

@@ -246,6 +246,7 @@ impl Replica {
             Input::LeftOut => self.leave_view(),
             Input::ColorDeleted(color) => self.reads().fail_all(color, &Failure::deleted(color)),
             Input::Fetched { fetch, result } => self.on_fetched(fetch, result),
+            Input::ReadsArchive(fetch) => self.reads().on_archive_read(fetch),
             Input::Scanned { fetch, records } => self.reads().on_scanned(fetch, records),
             Input::Summarized { fetch, query, summary } => self.reads().on_summarized(fetch, &query, *summary),
             Input::Unavailable { fetch, why } => self.on_unavailable(fetch, why),

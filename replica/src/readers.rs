@@ -116,8 +116,8 @@ impl Readers {
         let fetches = self.fetches.extract_if(|_, read| !matches!(read, ClientFetch::Subscription { .. }));
         let mut fetches: Vec<_> = fetches.map(|(fetch, read)| (fetch.0, read.caller())).collect();
         fetches.sort_unstable();
-        for (_, caller) in fetches {
-            self.backpressure.on_read_finished(caller.0);
+        for (fetch, caller) in fetches {
+            self.backpressure.on_read_finished(caller.0, FetchId(fetch));
             callers.push(caller);
         }
         callers.extend(self.backpressure.take_queries());
@@ -132,7 +132,7 @@ impl Readers {
     }
 
     pub(crate) fn finish_fetch(&mut self, fetch: FetchId) -> Option<ClientFetch> {
-        self.fetches.remove(&fetch).inspect(|read| self.backpressure.on_read_finished(read.caller().0))
+        self.fetches.remove(&fetch).inspect(|read| self.backpressure.on_read_finished(read.caller().0, fetch))
     }
 
     /// The tag that a read filters by.
@@ -162,6 +162,14 @@ impl ReadHandler<'_> {
                     self.feed_after((conn, id), |subscription| subscription.is_queued = false)
                 }
             }
+        }
+    }
+
+    /// Lets a client's other reads pass one that has reached the archive.
+    pub(crate) fn on_archive_read(&mut self, fetch: FetchId) {
+        if let Some((conn, _)) = self.readers.fetches.get(&fetch).map(ClientFetch::caller) {
+            self.readers.backpressure.on_archive_read(conn, fetch);
+            self.start_queued_reads(conn);
         }
     }
 

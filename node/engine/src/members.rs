@@ -36,6 +36,7 @@ pub(crate) enum Purpose {
 /// A read that may block on a disk, and so must run off the engine's thread.
 pub struct SlowRead {
     index: usize,
+    fetch: Option<FetchId>,
     read: Box<dyn FnOnce() -> ReadResult + Send>,
 }
 
@@ -50,20 +51,31 @@ enum ReadResult {
     Block(FetchId, Block),
     Chunk(ChunkRead),
     Scrub(FileScrub),
-    Summary(Box<Input>),
+    Input(Box<Input>),
 }
 
 impl SlowRead {
     pub(crate) fn of_records(index: usize, purpose: Purpose, read: LaterRead) -> Self {
-        Self { index, read: Box::new(move || ReadResult::Records(purpose, read())) }
+        let fetch = if let Purpose::Fetch(fetch) = &purpose { Some(fetch.id) } else { None };
+        Self { index, fetch, read: Box::new(move || ReadResult::Records(purpose, read())) }
     }
 
     pub(crate) fn of_chunk(index: usize, read: impl FnOnce() -> ChunkRead + Send + 'static) -> Self {
-        Self { index, read: Box::new(move || ReadResult::Chunk(read())) }
+        Self { index, fetch: None, read: Box::new(move || ReadResult::Chunk(read())) }
     }
 
     pub(crate) fn of_scrub(index: usize, check: LaterScrub) -> Self {
-        Self { index, read: Box::new(move || ReadResult::Scrub(check())) }
+        Self { index, fetch: None, read: Box::new(move || ReadResult::Scrub(check())) }
+    }
+
+    /// What to pass to [`Engine::read_done`] when the read reaches the archive, before its result.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn take_archive_notice(&mut self) -> Option<ReadDone> {
+        Some(ReadDone {
+            index: self.index,
+            result: ReadResult::Input(Box::new(Input::ReadsArchive(self.fetch.take()?))),
+        })
     }
 
     /// Performs the read. Call it on another thread.
@@ -364,7 +376,7 @@ impl<S: LogStore> Engine<S> {
         match result {
             ReadResult::Records(purpose, late) => self.on_records_read(index, purpose, late),
             ReadResult::Block(fetch, block) => self.scanned(index, fetch, block),
-            ReadResult::Summary(input) => self.queue.push_back(Message::Member(index, *input)),
+            ReadResult::Input(input) => self.queue.push_back(Message::Member(index, *input)),
             ReadResult::Scrub(found) => self.files_scrubbed(index, found),
             ReadResult::Chunk(read) => self.on_chunk_read(index, read),
         }
@@ -455,11 +467,12 @@ impl<S: LogStore> Engine<S> {
             None => self.fetch(index, fetch),
             Some(Scanning::Done(block)) => self.scanned(index, fetch.id, block),
             Some(Scanning::Later(scan)) => {
+                let id = fetch.id;
                 let read = Box::new(move || match scan() {
                     Scanned::Block(block) => ReadResult::Block(fetch.id, block),
                     Scanned::Records(late) => ReadResult::Records(Purpose::Fetch(fetch), late),
                 });
-                self.reads.push(SlowRead { index, read });
+                self.reads.push(SlowRead { index, fetch: Some(id), read });
             }
         }
     }
@@ -481,8 +494,8 @@ impl<S: LogStore> Engine<S> {
         match started {
             Summarizing::Done(summary) => self.queue.push_back(Message::Member(index, input(summary))),
             Summarizing::Later(summarize) => {
-                let read = Box::new(move || ReadResult::Summary(Box::new(input(summarize()))));
-                self.reads.push(SlowRead { index, read });
+                let read = Box::new(move || ReadResult::Input(Box::new(input(summarize()))));
+                self.reads.push(SlowRead { index, fetch: Some(fetch), read });
             }
         }
     }

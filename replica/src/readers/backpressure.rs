@@ -12,10 +12,12 @@ use rustc_hash::FxHashMap;
 
 use super::query::Query;
 use crate::io::Caller;
-use crate::message::ConnId;
+use crate::message::{ConnId, FetchId};
 
 /// The maximum number of store reads in flight for one client.
 const MAX_READS: usize = 8;
+/// This many reads of the archive do not count towards that: the users of a gateway share its connection.
+const MAX_ARCHIVE_READS: usize = 64;
 
 /// A request that is queued until its client may start another read.
 #[derive(Debug)]
@@ -27,6 +29,8 @@ pub(crate) enum QueuedRead {
 #[derive(Debug, Default)]
 struct Client {
     reads_in_flight: usize,
+    /// Those of them that have reached the archive.
+    archive_reads: Vec<FetchId>,
     is_full: bool,
     /// Oldest first.
     waiting: VecDeque<QueuedRead>,
@@ -40,7 +44,7 @@ pub(crate) struct Backpressure {
 
 impl Client {
     fn may_read(&self) -> bool {
-        !self.is_full && self.reads_in_flight < limit!(MAX_READS)
+        !self.is_full && self.reads_in_flight < limit!(MAX_READS) + self.archive_reads.len().min(MAX_ARCHIVE_READS)
     }
 }
 
@@ -70,9 +74,17 @@ impl Backpressure {
         self.clients.entry(client).or_default().reads_in_flight += 1;
     }
 
+    /// Notes that a read in flight has reached the archive.
+    pub(crate) fn on_archive_read(&mut self, client: ConnId, fetch: FetchId) {
+        self.change(client, |client| client.archive_reads.push(fetch));
+    }
+
     /// Counts a read as finished, so that another may start.
-    pub(crate) fn on_read_finished(&mut self, client: ConnId) {
-        self.change(client, |client| client.reads_in_flight = client.reads_in_flight.saturating_sub(1));
+    pub(crate) fn on_read_finished(&mut self, client: ConnId, fetch: FetchId) {
+        self.change(client, |client| {
+            client.reads_in_flight = client.reads_in_flight.saturating_sub(1);
+            client.archive_reads.retain(|other| *other != fetch);
+        });
     }
 
     /// Records whether the client's send queue is full.

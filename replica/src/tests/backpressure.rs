@@ -45,6 +45,23 @@ fn a_client_has_few_reads_in_flight_and_all_are_answered() {
 }
 
 #[test]
+fn a_bounded_number_of_archive_reads_let_others_pass() {
+    let mut harness = with_readers(100);
+    let mut started = 0;
+    while let Some(fetch) = harness.fetches.get(started) {
+        let mut outputs = Vec::new();
+        harness.replica.handle_internal(harness.now, crate::internal::Input::ReadsArchive(fetch.id), &mut outputs);
+        for output in outputs {
+            let Some(Output::Fetch(fetch)) = output.into_released() else { panic!("expected a read") };
+            harness.fetches.push(fetch);
+        }
+        started += 1;
+    }
+    assert_eq!(started, 8 + 64);
+    assert_eq!(records_received(harness.fetch()).values().sum::<usize>(), 100 * 10 + 10);
+}
+
+#[test]
 fn reads_pause_for_a_full_send_queue_and_others_are_served() {
     let mut harness = with_readers(0);
     harness.fetch();

@@ -11,23 +11,21 @@
 //! to read a block is [`Unavailable`], never damage, since even a missing object may mean a wrong address. Bytes that
 //! do arrive are checked like those of any file.
 
-use std::collections::VecDeque;
+mod cache;
+mod gate;
+pub(super) mod read_ahead;
+mod remote;
+
 use std::fmt::Debug;
 use std::io::{self, Read};
 use std::ops::Range;
 use std::sync::Arc;
 
-use bytes::Bytes;
-use parking_lot::Mutex;
-
 use super::folder::Reading;
-use super::format::{FOOTER, HEADER, file_name};
+use super::format::{FOOTER, HEADER};
 use super::manifest::FileMeta;
-
-/// The size of a read from the archive that continues the previous one. It takes about as long as reading one block.
-pub(super) const CHUNK: u64 = 1 << 20;
-/// The number of chunks cached in memory.
-const CACHED_CHUNKS: usize = 32;
+pub use gate::with_archive_gate;
+pub(crate) use remote::Remote;
 
 /// The objects of one store. Names contain no separators. Every call MUST end within a bounded time, and its error MUST
 /// name the object and the next step.
@@ -71,71 +69,6 @@ impl Unavailable {
     }
 }
 
-/// An archive with a cache of recently read chunks.
-#[derive(Debug)]
-pub(crate) struct Remote {
-    pub(super) archive: Arc<dyn Archive>,
-    /// Each with its file's id and its offset, the newest first.
-    chunks: Mutex<VecDeque<(u64, u64, Bytes)>>,
-    /// The error of the last read, until the archive answers again.
-    last_error: Mutex<Option<String>>,
-    /// Held by the one reader that retries during an outage. The others fail at once, because their threads also serve
-    /// local files.
-    retry_lock: Mutex<()>,
-    /// Whether the first failure is final, with no retry.
-    strict: bool,
-}
-
-impl Remote {
-    pub(super) fn new(archive: Arc<dyn Archive>) -> Self {
-        Self {
-            archive,
-            chunks: Mutex::default(),
-            last_error: Mutex::default(),
-            retry_lock: Mutex::default(),
-            strict: false,
-        }
-    }
-
-    /// A remote that gives up after the first failure, for a full verification, which one failure invalidates.
-    pub(crate) fn strict(archive: Arc<dyn Archive>) -> Arc<Self> {
-        Arc::new(Self { strict: true, ..Self::new(archive) })
-    }
-
-    /// The error of the last read, unless the archive has answered since.
-    pub(crate) fn last_error(&self) -> Option<String> {
-        self.last_error.lock().clone()
-    }
-
-    pub(super) fn clear_error(&self) {
-        *self.last_error.lock() = None;
-    }
-
-    /// Bytes from the start of `range` on. A sequential reader gets a whole chunk, up to `limit`.
-    fn chunk(&self, id: u64, mut range: Range<u64>, limit: u64) -> Result<Bytes, Unavailable> {
-        let at = range.start;
-        for (_, start, chunk) in self.chunks.lock().iter().filter(|(of, start, _)| *of == id && *start <= at) {
-            let end = start + chunk.len() as u64;
-            if at < end {
-                return Ok(chunk.slice((at - start) as usize..));
-            }
-            // A reader of a tag skips blocks.
-            if at < end + CHUNK / 8 {
-                range.end = range.end.max(limit.min(at + CHUNK));
-            }
-        }
-        let acquire = |why| self.retry_lock.try_lock().filter(|_| !self.strict).ok_or(Unavailable(why));
-        let _guard = self.last_error().map(acquire).transpose()?;
-        let read = self.archive.read(&file_name(id), range).map_err(|error| error.to_string());
-        *self.last_error.lock() = read.as_ref().err().cloned();
-        let chunk = Bytes::from(read.map_err(Unavailable)?);
-        let mut chunks = self.chunks.lock();
-        chunks.push_front((id, at, chunk.clone()));
-        chunks.truncate(CACHED_CHUNKS);
-        Ok(chunk)
-    }
-}
-
 /// The name of a file's stub.
 pub(super) fn stub_name(id: u64) -> String {
     format!("{id:010}.stub")
@@ -174,11 +107,9 @@ impl Archived {
 
     fn read_blocks(&self, mut at: u64, mut into: &mut [u8]) -> Result<(), Unavailable> {
         let remote = self.remote.as_ref().ok_or_else(|| Unavailable("no archive was named".to_owned()))?;
+        gate::enter()?;
         while !into.is_empty() {
-            let rest = remote.chunk(self.id, at..at + into.len() as u64, self.blocks_end)?;
-            if rest.is_empty() {
-                return Err(Unavailable("the archive gave too few bytes".to_owned()));
-            }
+            let rest = remote.read(self.id, at..at + into.len() as u64, self.blocks_end)?;
             let len = rest.len().min(into.len());
             into[..len].copy_from_slice(&rest[..len]);
             at += len as u64;

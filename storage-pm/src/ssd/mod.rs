@@ -43,6 +43,8 @@ mod tier;
 mod writer;
 
 pub use archive::Archive;
+#[doc(hidden)]
+pub use archive::with_archive_gate;
 pub(crate) use archive::{Remote, stub_id};
 pub(crate) use dead::Removal;
 pub use error::{Refusal, SsdError};

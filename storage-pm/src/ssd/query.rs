@@ -4,6 +4,7 @@
 //! complete by itself, so files may be replaced between two of them.
 
 mod summary;
+mod upcoming;
 
 use std::ops::Range;
 
@@ -12,6 +13,7 @@ use flexlog_protocol::media::Query;
 use flexlog_protocol::{Color, Record, SeqNum, Tag};
 use tracing::warn;
 
+use super::archive::read_ahead::ReadAhead;
 use super::catalog::{Entry, Stretch};
 use super::error::SsdError;
 use super::format::Format;
@@ -19,6 +21,7 @@ use super::postings::tag_hash;
 use super::read::{self, Budget, Cursor, Direction, Selection, merge};
 use super::tags::Part;
 use super::tier::{TagLookup, Tier};
+pub(super) use upcoming::Upcoming;
 
 /// The state of one read.
 struct Search<'a> {
@@ -57,15 +60,7 @@ impl<'a> Search<'a> {
             Direction::Forward => self.numbers.start = numbers.end,
             Direction::Backward => self.numbers.end = numbers.start,
         }
-        let cursor = |(file, selection)| {
-            let mut cursor = Cursor::new(file, self.color, numbers.clone(), selection);
-            if self.is_local {
-                cursor.bypass_cache();
-            } else if self.direction == Direction::Forward {
-                cursor.resume();
-            }
-            cursor
-        };
+        let cursor = |(file, selection)| Cursor::new(file, self.color, numbers.clone(), selection);
         Some(selected.into_iter().map(cursor).collect())
     }
 
@@ -170,6 +165,16 @@ impl Tier {
         let mut budget = Budget::of(query);
         let mut search = Search::new(self, query, Direction::Forward, is_local);
         while let Some(mut cursors) = search.next_stretch(budget.records) {
+            for cursor in &mut cursors {
+                if is_local {
+                    cursor.bypass_cache();
+                } else {
+                    cursor.resume();
+                }
+                if cursor.is_archived() {
+                    cursor.set_read_ahead(ReadAhead::new(self, query));
+                }
+            }
             if into.is_empty()
                 && let Some(block) = block.as_deref_mut()
             {

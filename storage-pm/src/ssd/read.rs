@@ -14,6 +14,7 @@ use flexlog_protocol::media::Query;
 use flexlog_protocol::{Color, Record, SeqNum, Tag};
 use tracing::warn;
 
+use super::archive::read_ahead::{Needed, ReadAhead};
 use super::block::{Block, Slot};
 use super::caches::Loaded;
 use super::error::{Refusal, SsdError, is_temporary};
@@ -23,7 +24,7 @@ use super::rows::{ALL_KEYS, Key, Row, Sums, clip};
 use crate::codec::decode_record;
 
 /// The most records that a cursor decodes ahead. A reader that wants as many is scanning.
-const BATCH: usize = 64;
+pub(super) const BATCH: usize = 64;
 
 /// A range `number..end` in which some records are unreadable.
 struct Unreadable {
@@ -90,16 +91,27 @@ pub(crate) struct Cursor {
     block: Option<Loaded>,
     items: VecDeque<Item>,
     selection: Selection,
+    read_ahead: Option<Box<ReadAhead>>,
 }
 
 impl Cursor {
     pub(crate) fn new(file: Arc<SsdFile>, color: Color, numbers: Range<SeqNum>, selection: Selection) -> Self {
-        Self { file, index: BlockIndex::default(), color, numbers, block: None, items: VecDeque::new(), selection }
+        let (index, items) = Default::default();
+        Self { file, index, color, numbers, block: None, items, selection, read_ahead: None }
     }
 
     /// Makes it read the block index from the disk.
     pub(crate) fn bypass_cache(&mut self) {
         self.index = BlockIndex::direct();
+    }
+
+    pub(super) fn is_archived(&self) -> bool {
+        self.file.meta().archived
+    }
+
+    /// Makes it prefetch. It must read an archived file forward.
+    pub(super) fn set_read_ahead(&mut self, read_ahead: ReadAhead) {
+        self.read_ahead = Some(Box::new(read_ahead));
     }
 
     /// Keeps its block for a read that starts at `next`.
@@ -120,7 +132,7 @@ impl Cursor {
     }
 
     /// A lower bound on the next item's number, or `None` at the end.
-    fn bound(&self) -> Option<SeqNum> {
+    pub(super) fn bound(&self) -> Option<SeqNum> {
         let number = |item: &Item| item.as_ref().map_or_else(|unreadable| unreadable.number, |(number, _)| *number);
         self.items.front().map(number).or((!self.numbers.is_empty()).then_some(self.numbers.start))
     }
@@ -164,12 +176,32 @@ impl Cursor {
         }
     }
 
+    fn needed(&self, row: Row) -> Needed<SeqNum> {
+        let end = if row.last.0 == self.color { row.last.1.above() } else { self.numbers.end };
+        Needed { file: self.file.meta().id, row, end }
+    }
+
+    /// Moves forward past the next block without reading it, and returns it if a read would need it.
+    pub(super) fn pass_block(&mut self) -> Option<Needed<SeqNum>> {
+        let row = self.find_block(Direction::Forward).ok().flatten();
+        let needed = row.filter(|row| self.wanted(&row.keys()).is_some()).map(|row| self.needed(row));
+        self.skip(&row.map_or(ALL_KEYS, |row| row.keys()), Direction::Forward);
+        needed
+    }
+
+    fn read_block(&self, row: Row) -> io::Result<Block> {
+        if let Some(read_ahead) = &self.read_ahead {
+            read_ahead.before_block(self.numbers.start, self.needed(row));
+        }
+        self.file.block(&row)
+    }
+
     /// Reads the next block. Returns `None` after moving past one that is not needed or not readable.
     fn load(&mut self, direction: Direction) -> Option<Loaded> {
         let (keys, failure) = match self.find_block(direction) {
             Ok(None) => (ALL_KEYS, None),
             Ok(Some(row)) if self.wanted(&row.keys()).is_none() => (row.keys(), None),
-            Ok(Some(row)) => match self.file.block(&row) {
+            Ok(Some(row)) => match self.read_block(row) {
                 Ok(block) => return Some((row, block)),
                 Err(source) => (row.keys(), Some((row.offset, Some(source)))),
             },

@@ -7,7 +7,8 @@ use std::time::{Duration, Instant};
 
 use flexlog_protocol::media::Background;
 use flexlog_protocol::{Incarnation, ShardId, Time, View};
-use tokio::sync::{Notify, Semaphore};
+use flexlog_storage_pm::ssd::with_archive_gate;
+use tokio::sync::{Notify, Semaphore, oneshot};
 use tokio::task::{spawn_blocking, spawn_local};
 use tokio::time::{Interval, MissedTickBehavior};
 
@@ -15,8 +16,10 @@ use super::polling::BusyPoll;
 use crate::engine::{Engine, Event, SlowRead, StoreAt};
 use crate::logging;
 
-/// The most concurrent reads of SSD files.
+/// The most concurrent reads of local SSD files.
 const SLOW_READERS: usize = 4;
+/// The most concurrent reads of the archive, which is half of a runtime's blocking threads. Clients retry any others.
+const ARCHIVE_READERS: usize = 256;
 /// Interval between checks of the stores' files and of the shards' members.
 const CHECK_EVERY: Duration = Duration::from_secs(1);
 
@@ -39,6 +42,7 @@ pub(super) struct Driver {
     armed: Cell<Option<Time>>,
     rearm: Notify,
     readers: Semaphore,
+    archive_readers: Arc<Semaphore>,
     /// Limits background work to one store for each core: a move compresses, and holds its segments in memory.
     worker: Semaphore,
     busy_poll: Option<BusyPoll>,
@@ -54,6 +58,7 @@ impl Driver {
             armed: Cell::new(None),
             rearm: Notify::new(),
             readers: Semaphore::new(SLOW_READERS),
+            archive_readers: Arc::new(Semaphore::new(ARCHIVE_READERS)),
             worker: Semaphore::new(std::thread::available_parallelism().map_or(1, usize::from)),
             busy_poll: BusyPoll::from_env(),
         }
@@ -143,10 +148,31 @@ impl Driver {
     }
 
     /// Runs a read on a thread where blocking on the disk delays nothing else.
-    async fn run_slow_read(self: Rc<Self>, read: SlowRead) {
+    async fn run_slow_read(self: Rc<Self>, mut read: SlowRead) {
         // The semaphores are never closed.
-        let Ok(_permit) = self.readers.acquire().await else { return };
-        match spawn_blocking(move || read.run()).await {
+        let Ok(permit) = self.readers.acquire().await else { return };
+        let notice = read.take_archive_notice();
+        let archive_readers = Arc::clone(&self.archive_readers);
+        let (sender, reached_archive) = oneshot::channel();
+        let mut sender = Some(sender);
+        let gate = move || {
+            if sender.is_some()
+                && let Ok(permit) = Arc::clone(&archive_readers).try_acquire_owned()
+                && let Some(sender) = sender.take()
+            {
+                let _ = sender.send(permit);
+            }
+            sender.is_none()
+        };
+        let running = spawn_blocking(move || with_archive_gate(gate, || read.run()));
+
+        // A read that reaches the archive trades its permit, so that no local read waits for it.
+        let archive_permit = reached_archive.await;
+        drop(permit);
+        if let (Ok(_), Some(notice)) = (&archive_permit, notice) {
+            self.step(|engine| engine.read_done(notice));
+        }
+        match running.await {
             Ok(done) => self.engine.borrow_mut().read_done(done),
             Err(error) => logging::error!(%error, "a read of SSD files panicked or was cancelled"),
         }

@@ -20,7 +20,7 @@ use tracing::info;
 
 use super::Tier;
 use super::rewrite::Rewrite;
-use crate::ssd::archive::{Archive, CHUNK, Remote, stub_name};
+use crate::ssd::archive::{Archive, Remote, stub_name};
 use crate::ssd::catalog::Entry;
 use crate::ssd::error::{SsdError, write_error};
 use crate::ssd::file::SsdFile;
@@ -35,7 +35,7 @@ const REWRITES_PER_ROUND: usize = 4;
 /// Bytes of a rewrite for which uploads wait.
 const STEP_BYTES: u64 = 64 << 20;
 /// The size of each read when an upload is verified.
-const READ_BACK_BYTES: u64 = 8 * CHUNK;
+const READ_BACK_BYTES: u64 = 8 << 20;
 
 /// A tier's archive, with its limit and state.
 #[derive(Debug)]
@@ -81,6 +81,10 @@ impl Tier {
     #[must_use]
     pub fn archiver(&self) -> Option<Archiver> {
         Some(Archiver { tier: self.clone(), archiving: self.0.archiving.clone()?, objects: None, rounds: 0 })
+    }
+
+    pub(in crate::ssd) fn remote(&self) -> Option<&Arc<Remote>> {
+        self.0.archiving.as_ref().map(|archiving| &archiving.remote)
     }
 
     /// A warning about the archive with the next step, if anything is wrong.

@@ -14,6 +14,7 @@ use tracing::warn;
 
 use super::Ranges;
 use super::chunk::Chunk;
+use crate::ssd::archive::read_ahead::{MAX_WINDOW, Needed, Window};
 use crate::ssd::block::Block;
 use crate::ssd::block_tags::BlockTags;
 use crate::ssd::error::{Refusal, SsdError, is_temporary};
@@ -30,6 +31,9 @@ const READ_BYTES: u64 = 256 << 10;
 const MAX_SOURCES: usize = 8;
 /// What a step or a record costs beyond its bytes, so that a chunk of tiny ones is bounded too.
 const ITEM_COST: u64 = 32;
+
+/// A file's place in the order of a pass: its `upto` and its id.
+type FileKey = (Lsn, u64);
 
 /// A file and the blocks that were last read from it.
 struct Source {
@@ -79,7 +83,7 @@ pub(super) struct ChunkReader {
     /// The ranges that no file has claimed yet.
     wanted: Ranges,
     /// The files still to visit, oldest first. They are listed by the first read, off the store's thread.
-    files: Option<BTreeSet<(Lsn, u64)>>,
+    files: Option<BTreeSet<FileKey>>,
     /// The current file, and its unread ranges.
     file: u64,
     unread: Ranges,
@@ -87,12 +91,15 @@ pub(super) struct ChunkReader {
     sources: VecDeque<Source>,
     /// A measure of the work and memory for the current chunk, in bytes.
     work: u64,
+    /// The archived blocks that are prefetched, and the file and ordinal of the next block to consider.
+    window: Window<(FileKey, Key)>,
+    frontier: (FileKey, usize),
 }
 
 impl ChunkReader {
     pub(super) fn new(tier: Tier, wanted: Ranges, store_version: u32) -> Self {
-        let (unread, sources) = Default::default();
-        Self { tier, store_version, wanted, files: None, file: 0, unread, sources, work: 0 }
+        let (unread, sources, window, frontier) = Default::default();
+        Self { tier, store_version, wanted, files: None, file: 0, unread, sources, work: 0, window, frontier }
     }
 
     fn next_file(&mut self) -> Option<Arc<SsdFile>> {
@@ -186,7 +193,35 @@ impl ChunkReader {
         self.unread.iter().next()
     }
 
+    /// Starts to download the next archived blocks of the pass. It will need them all, so the window starts at full size.
+    fn prefetch(&mut self) -> Option<()> {
+        let remote = self.tier.remote()?;
+        let (color, from, _) = self.first_unread()?;
+        let current = (self.tier.file(self.file)?.meta().upto, self.file);
+        self.frontier = self.frontier.max((current, 0));
+        let mut index = BlockIndex::direct();
+        let following = std::iter::from_fn(|| {
+            loop {
+                let (key @ (upto, id), ordinal) = self.frontier;
+                let file = self.tier.file(id).filter(|file| file.meta().archived);
+                let Some((_, row)) = file.and_then(|file| index.nth(&file, ordinal).ok()?) else {
+                    self.frontier = (*self.files.as_ref()?.range((upto, id + 1)..).next()?, 0);
+                    index = BlockIndex::direct();
+                    continue;
+                };
+                self.frontier.1 += 1;
+                let ranges = if key == current { &self.unread } else { &self.wanted };
+                if ranges.within(row.keys()).next().is_some() {
+                    return Some(Needed { file: id, row, end: (key, above(row.last)) });
+                }
+            }
+        });
+        self.window.advance(remote, &(current, (color, from)), MAX_WINDOW, following);
+        Some(())
+    }
+
     fn fill(&mut self, chunk: &mut Chunk) -> Result<(), SsdError> {
+        self.prefetch();
         let sizes = self.tier.0.settings.lock().sizes;
         self.work = 0;
         while self.work < sizes.short_run.max(sizes.block as u64)
