@@ -55,12 +55,27 @@ impl Client {
 
     /// Sends a request to a member of a shard whose addresses are known. It is in flight before the future is awaited.
     pub fn ask_shard(&self, shard: ShardId, ask: Ask) -> impl Future<Output = Result<api::Answer, StatusError>> {
+        let answer = self.ask_shard_internal(shard, ask);
+        async {
+            match answer.await?.into_released() {
+                Some(api::Answer::Failed { why, .. }) => Err(self.failed(Err(CallError::Failed(why)))),
+                answer => answer.ok_or_else(|| self.failed(Err(CallError::Unexpected))),
+            }
+        }
+    }
+
+    /// Like [`Client::ask_shard`], with the answers that the released type lacks.
+    pub fn ask_shard_internal(&self, shard: ShardId, ask: Ask) -> impl Future<Output = Result<Answer, StatusError>> {
         let request = move |id| AuxRequest::Shard(Box::new(ShardRequest { shard, ask })).with_id(id);
         let answer = self.handle.call(self.handle.deadline(), To::Shard(shard), request);
-        async {
-            let answer = answer.await.and_then(|answer| answer.into_released().ok_or(CallError::Unexpected));
-            answer.map_err(|error| self.failed(Err(error)))
-        }
+        async { answer.await.map_err(|error| self.failed(Err(error))) }
+    }
+
+    /// Reads the first record from `from` on at any member of a shard, and discards it.
+    pub async fn probe_record(&self, shard: ShardId, color: Color, from: SeqNum) -> Result<(), StatusError> {
+        let request = |id| Request::ReadNext { id, color, tag: None, from, wait_micros: 0 };
+        let answer = self.handle.call(self.handle.deadline(), To::Shard(shard), request).await;
+        answer.map(drop).map_err(|error| self.failed(Err(error)))
     }
 
     /// Records a note at a shard whose addresses are known. For a decision, returns whether the outcome is a commit.

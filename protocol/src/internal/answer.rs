@@ -56,6 +56,8 @@ extend_enum! {
         /// See [`Compacted::extents`](crate::holes::Compacted::extents).
         /// `trimmed_holes` are ranges near the trim point in which no trim deletes or has deleted a record.
         RemovedExtents { id: RequestId, extents: Vec<Range<SeqNum>>, trimmed_holes: Vec<Range<SeqNum>> },
+        /// To a read of a snapshot: its next records are among `numbers`, and no member has an intact copy of those.
+        Lost { id: RequestId, numbers: Range<SeqNum>, why: String },
         /// `count` is 0 except for [`QuotaRequest::Tags`].
         Quota { id: RequestId, count: u64 },
     }
@@ -66,6 +68,7 @@ extend_enum! {
             Some(Released::AppendRefused { token, member, why: AppendRefusal::SessionExpired })
         }
         Self::RemovedExtents { .. } => None,
+        Self::Lost { id, why, .. } => Some(Released::Failed { id, why: Failure::Unreadable(why) }),
         Self::Staged(report) => Some(report.to_answer()),
         Self::AppendNotice(notice) => Some(notice.to_answer()),
         Self::Stats { id, report } => Some(report.to_answer(id)),

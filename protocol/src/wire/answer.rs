@@ -42,6 +42,11 @@ impl Message for internal::Answer {
                     let (bounds, trimmed_holes) = (extents.to_wire(), trimmed_holes.to_wire());
                     (*id, Kind::RemovedExtents(proto::RemovedExtents { bounds, trimmed_holes }))
                 }
+                Self::Lost { id, numbers, why } if agreed.has(Capabilities::LOST_RECORDS) => {
+                    let lost =
+                        proto::Lost { first: numbers.start.to_raw(), end: numbers.end.to_raw(), why: why.clone() };
+                    (*id, Kind::Lost(lost))
+                }
                 other => match other.clone().into_released() {
                     Some(released) => Answer::to_wire(&released),
                     None => return Ok(()),
@@ -103,6 +108,12 @@ fn decode(frame: &Bytes, message: &[u8]) -> Result<internal::Answer, WireError> 
             extents: Wire::from_wire(bounds)?,
             trimmed_holes: Wire::from_wire(trimmed_holes)?,
         },
+        Kind::Lost(proto::Lost { first, end, .. }) if first >= end => {
+            return Err(WireError::Malformed("a range of lost records is empty"));
+        }
+        Kind::Lost(proto::Lost { first, end, why }) => {
+            internal::Answer::Lost { id, numbers: SeqNum::from_raw(first)..SeqNum::from_raw(end), why }
+        }
         released => match (Answer::from_wire((id, released))?, code) {
             (Answer::AppendRefused { token, member, why }, FailureCode::SessionShared) => {
                 internal::Answer::SessionShared { token, member, why }
@@ -141,7 +152,7 @@ fn deliveries(records: &[(SeqNum, Record)], upto: SeqNum) -> impl Iterator<Item 
 
 wire! {
     Answer as (u64, Kind), check: check_answer,
-    refuse: (_, Kind::DeliveredBlock(_) | Kind::RemovedExtents(_)) => UNKNOWN;
+    refuse: (_, Kind::DeliveredBlock(_) | Kind::RemovedExtents(_) | Kind::Lost(_)) => UNKNOWN;
     Self::Appended(appended) <=> (id, Kind::Appended(appended)), with id = 0;
     Self::AppendRefused { token: Token { shard, session, seq }, member, why }
         <=> (id, Kind::AppendRefused(proto::AppendRefused { shard, session, seq, member, why })), with id = 0;

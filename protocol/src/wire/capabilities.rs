@@ -31,6 +31,8 @@ impl Capabilities {
     pub const BLOCKS: Self = Self(1 << 12);
     /// Records can be removed from within a color.
     pub const REMOVAL: Self = Self(1 << 20);
+    /// A read of a snapshot is told which records are lost.
+    pub const LOST_RECORDS: Self = Self(1 << 21);
     /// Those of this program.
     pub const ALL: Self = Self(
         Self::FAST_PATH_MESSAGES.0
@@ -43,6 +45,7 @@ impl Capabilities {
             | Self::COMPARE_TIMES.0
             | Self::TAG_RELEASE.0
             | Self::REMOVAL.0
+            | Self::LOST_RECORDS.0
             | Self::PULL_ORDER.0
             | Self::PACED_STATE.0,
     );

@@ -250,6 +250,17 @@ pub struct RemovedExtents {
     #[prost(fixed64, repeated, tag = "2")]
     pub trimmed_holes: ::prost::alloc::vec::Vec<u64>,
 }
+/// With the capability 2097152, answers a read of a snapshot: no member has an intact copy of the next records.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Lost {
+    #[prost(fixed64, tag = "1")]
+    pub first: u64,
+    /// exclusive
+    #[prost(fixed64, tag = "2")]
+    pub end: u64,
+    #[prost(string, tag = "3")]
+    pub why: ::prost::alloc::string::String,
+}
 /// Needs the capability 64. Frees the slots of those tags that have no number above `upto`. Answered by `noted`.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ReleaseTags {
@@ -438,7 +449,7 @@ pub struct Answer {
     pub code: i32,
     #[prost(
         oneof = "answer::Kind",
-        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 40, 60"
+        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 40, 60, 61"
     )]
     pub kind: ::core::option::Option<answer::Kind>,
 }
@@ -495,6 +506,8 @@ pub mod answer {
         DeliveredBlock(super::DeliveredBlock),
         #[prost(message, tag = "60")]
         RemovedExtents(super::RemovedExtents),
+        #[prost(message, tag = "61")]
+        Lost(super::Lost),
     }
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

@@ -551,6 +551,16 @@ fn removals_keep_their_bytes() {
 }
 
 #[test]
+fn lost_records_keep_their_bytes_and_are_a_failure_without_the_capability() {
+    let lost = [internal::Answer::Lost { id: 2, numbers: SeqNum::from_raw(5)..SeqNum::from_raw(7), why: "a".into() }];
+    let encode = |_: &internal::Answer, out: &mut BytesMut| Message::encode_for(&lost, Capabilities::ALL, out).unwrap();
+    check(include_str!("golden/lost.hex"), &lost, encode, only_message);
+    let mut older = BytesMut::new();
+    Message::encode(&lost, &mut older).unwrap();
+    assert_eq!(only_message::<Answer>(older), Answer::Failed { id: 2, why: Failure::Unreadable("a".into()) });
+}
+
+#[test]
 fn failure_codes_keep_their_bytes_and_override_the_text() {
     let why = Failure::NotReady("a".into());
     let failed = |code| internal::Answer::Failed { id: 1, code, why: why.clone() };
