@@ -164,6 +164,9 @@ fields! {
         moved_to, with_moved_to: Option<Color>;
         /// Why its last move failed.
         move_failure, with_move_failure: Option<String>;
+        /// While it is being restored: the random number of the run, by which a repeated request is recognized.
+        #[doc(hidden)]
+        restore_run, with_restore_run: Option<u64>;
         /// Its labels.
         labels, with_labels: Labels;
         /// The random number of the last change of its labels, by which a retry is recognized.

@@ -78,6 +78,32 @@ pub async fn try_begin_transfer(
     placement: &Placement,
     deletions: Deletions,
 ) -> Result<Option<Transfer>, OperationError> {
+    try_begin(store, name, from, placement, deletions, None).await
+}
+
+/// Like [`try_begin_transfer`] for a restore. A repeat with the same `run` returns the same transfer.
+///
+/// # Errors
+/// As [`begin_transfer`].
+#[doc(hidden)]
+pub async fn try_begin_restore(
+    store: &dyn Metadata,
+    name: &ColorName,
+    placement: &Placement,
+    deletions: Deletions,
+    run: Option<u64>,
+) -> Result<Option<Transfer>, OperationError> {
+    try_begin(store, name, None, placement, deletions, run).await
+}
+
+async fn try_begin(
+    store: &dyn Metadata,
+    name: &ColorName,
+    from: Option<Color>,
+    placement: &Placement,
+    deletions: Deletions,
+    run: Option<u64>,
+) -> Result<Option<Transfer>, OperationError> {
     let refused = |why: &str| Err(OperationError::Transfer { name: name.to_string(), why: why.to_owned() });
     loop {
         let (version, cluster): (_, ClusterRecord) = read(store, &Key::Cluster).await?;
@@ -94,7 +120,8 @@ pub async fn try_begin_transfer(
             let (_, target): (_, ColorRecord) = read(store, &Key::Color(known.to)).await?;
             let is_same = (known.from, target.owner, &target.shards) == (from, placement.owner, &placement.shards);
             match known.from {
-                // A restore that was interrupted.
+                None if run.is_some() && target.restore_run() == run => return Ok(Some(known.clone())),
+                // Another run was interrupted, and may have had another backup.
                 None => abandon_transfer(store, known.to).await?,
                 Some(_) if is_same && known.failure.is_none() => return Ok(Some(known.clone())),
                 Some(_) => return refused("it is being moved: wait for that, or run `flexlog color move --cancel`"),
@@ -108,7 +135,7 @@ pub async fn try_begin_transfer(
         let transfer = Transfer { name, from, to: record.color, attempt: next_attempt(&cluster), failure: None };
         transfers.push(transfer.clone());
         let cluster = cluster.with_transfers(transfers).with_attempts(transfer.attempt);
-        let mut transaction = Transaction::new().put(Key::Color(record.color), record);
+        let mut transaction = Transaction::new().put(Key::Color(record.color), record.with_restore_run(run));
         if let Some(from) = from {
             // Every move ends with a change of its source, by which a server recognizes a late request.
             let (version, _): (_, ColorRecord) = read(store, &Key::Color(from)).await?;
@@ -240,7 +267,7 @@ pub async fn finish_transfer(store: &dyn Metadata, to: Color, attempt: u64) -> R
         }
         let cluster = cluster.with_restored_epoch(restored_epoch);
         let mut transaction = Transaction::new().replace(Key::Cluster, version, cluster.with_transfers(transfers));
-        let mut finished = target.clone();
+        let mut finished = target.clone().with_restore_run(None);
         match from {
             Some(from) => {
                 let (version, source): (_, ColorRecord) = read(store, &Key::Color(from)).await?;
