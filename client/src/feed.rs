@@ -4,10 +4,12 @@ use std::time::Duration;
 
 use flexlog_protocol::limits::MAX_CREDIT_BYTES;
 use flexlog_protocol::{Record, SeqNum, Tag};
+use tokio::task::JoinHandle;
 
 use crate::error::{CallError, ReadError, SubscribeError};
 use crate::log::Log;
 use crate::read::PrevOutcome;
+use crate::read_end::ReadEnd;
 use crate::subscription::{Event, Subscription};
 use crate::tagged::Tagged;
 
@@ -44,14 +46,21 @@ impl FeedOptions {
 
 /// A [`Subscription`] whose first [`Event::Progress`] follows all records that were acknowledged before the feed began.
 /// That event also arrives for an empty color, and however fast new records follow.
+///
+/// In a compacted color it also follows the replacements of records that were removed meanwhile, so the reader then has
+/// every key. It does not arrive while compaction stays ahead of the reader.
 #[derive(Debug)]
 pub struct Feed {
     log: Log,
     /// `from` is the first number not yet delivered.
     options: FeedOptions,
     subscription: Subscription,
-    /// The end of the records at the feed's start; `None` once it has caught up.
+    /// The end of the records at the start of the round; `None` once the feed has caught up.
     end: Option<SeqNum>,
+    /// `None` if no further round can follow.
+    round: Option<ReadEnd>,
+    /// Finds the end of the next round. It is a task, so that cancelling [`Feed::next`] does not restart it.
+    next_end: Option<JoinHandle<Result<Option<SeqNum>, ReadError>>>,
 }
 
 /// The records of a tag up to its end.
@@ -79,8 +88,18 @@ impl Feed {
     pub async fn next(&mut self) -> Result<Event, ReadError> {
         loop {
             let next = self.options.from;
-            if self.end.take_if(|end| *end <= next).is_some() {
-                return Ok(Event::Progress { upto: next });
+            if self.end.is_some_and(|end| end <= next) {
+                self.end = match self.next_end().await {
+                    Err(error @ ReadError::Failed { .. }) if error.is_retryable() => {
+                        tokio::time::sleep(PATIENCE).await;
+                        continue;
+                    }
+                    end => end?.filter(|end| *end > next),
+                };
+                self.round = self.end.map(|end| ReadEnd::new(next..end));
+                if self.end.is_none() {
+                    return Ok(Event::Progress { upto: next });
+                }
             }
             let event = match self.end.and_then(SeqNum::below) {
                 None => self.subscription.next().await,
@@ -103,6 +122,9 @@ impl Feed {
             self.options.from = match &mut event {
                 Event::Record { number, record } => {
                     record.omit_payload_of(&self.options.omitted);
+                    if let Some(round) = &mut self.round {
+                        round.on_record(*number);
+                    }
                     number.above()
                 }
                 Event::Trimmed { point } => point.above(),
@@ -112,6 +134,39 @@ impl Feed {
                 return Ok(event);
             }
         }
+    }
+
+    async fn collect(mut self) -> Result<Records, ReadError> {
+        let (mut records, mut trimmed) = (Vec::new(), None);
+        loop {
+            match self.next().await? {
+                Event::Record { number, record } => records.push((number, record)),
+                Event::Trimmed { point } => (records, trimmed) = (Vec::new(), Some(point)),
+                Event::Progress { upto } => return Ok(Records { records, trimmed, next: upto }),
+            }
+        }
+    }
+
+    /// The current end, if the round that has ended may have passed a removed record.
+    async fn next_end(&mut self) -> Result<Option<SeqNum>, ReadError> {
+        let Some(mut round) = self.round.clone() else { return Ok(None) };
+        round.skip_to(self.options.from);
+        if round.is_dense() {
+            return Ok(None);
+        }
+        let task = self.next_end.get_or_insert_with(|| {
+            let log = self.log.clone();
+            let tag = self.options.tag.clone();
+            tokio::spawn(async move {
+                if !round.has_passed_removed(&log).await? {
+                    return Ok(None);
+                }
+                log.end_of(tag.as_ref(), SeqNum::MAX).await.map(Some)
+            })
+        });
+        let end = task.await;
+        self.next_end = None;
+        end.unwrap_or_else(|_| Err(self.log.read_error(CallError::Stopped, "the end")))
     }
 }
 
@@ -127,7 +182,8 @@ impl Log {
         if Some(options.from) > end {
             self.check_start(options.from).await?;
         }
-        Ok(Feed { log: self.clone(), options, subscription, end })
+        let round = end.map(|end| ReadEnd::new(options.from..end));
+        Ok(Feed { log: self.clone(), options, subscription, end, round, next_end: None })
     }
 
     /// The number after the last record or trim point at or before `upto`.
@@ -146,14 +202,16 @@ impl Tagged {
     /// # Errors
     /// [`ReadError`].
     pub async fn read_all(&self, from: SeqNum) -> Result<Records, ReadError> {
-        let mut feed = self.log().feed(FeedOptions::from(from).tag(self.tag().clone())).await?;
-        let (mut records, mut trimmed) = (Vec::new(), None);
-        loop {
-            match feed.next().await? {
-                Event::Record { number, record } => records.push((number, record)),
-                Event::Trimmed { point } => (records, trimmed) = (Vec::new(), Some(point)),
-                Event::Progress { upto } => return Ok(Records { records, trimmed, next: upto }),
-            }
-        }
+        self.feed(from).await?.collect().await
+    }
+
+    /// Like [`Tagged::read_all`], with one request less, for records that have no keys and so are never compacted.
+    #[doc(hidden)]
+    pub async fn read_all_keyless(&self, from: SeqNum) -> Result<Records, ReadError> {
+        Feed { round: None, ..self.feed(from).await? }.collect().await
+    }
+
+    async fn feed(&self, from: SeqNum) -> Result<Feed, ReadError> {
+        self.log().feed(FeedOptions::from(from).tag(self.tag().clone())).await
     }
 }

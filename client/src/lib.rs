@@ -48,6 +48,7 @@ mod planted;
 mod position;
 mod quota;
 mod read;
+mod read_end;
 mod seek;
 mod shell;
 mod stats;
@@ -85,6 +86,8 @@ pub use labels::LabelOutcome;
 pub use log::{Log, Pending};
 pub use payload::IntoPayload;
 pub use read::{NextOutcome, PrevOutcome, ReadOutcome};
+#[doc(hidden)]
+pub use read_end::ReadEnd;
 pub use shell::{Client, ClientBuilder, ColorSpec, Dialer};
 pub use stats::ColorStats;
 #[doc(hidden)]

@@ -175,7 +175,7 @@ impl Log for Color {
         let tagged = self.log.tag(tag.clone());
         let _permit = self.reads.acquire().await;
         loop {
-            match tagged.read_all(from).await {
+            match tagged.read_all_keyless(from).await {
                 Ok(all) => {
                     let records = all.records.into_iter().map(|(number, record)| (number, record.into_payload()));
                     return Read { records: records.collect(), is_trimmed: all.trimmed.is_some() };

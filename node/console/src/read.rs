@@ -2,6 +2,7 @@
 
 mod follow;
 mod last;
+mod table;
 mod tail;
 mod waiting;
 
@@ -123,9 +124,8 @@ async fn read_command(args: ReadArgs) -> Result<(), Stop> {
         let tail = stream.log.tail().await?;
         args.start.check(&stream.log, tail).await?;
         // A record requested by number may be about to arrive; all other reads end at the current tail.
-        let end = args.to.map_or(tail, |to| tail.min(to.above()));
-        let span = Span { from: args.start.number().unwrap_or(SeqNum::MIN), end, limit: args.limit };
-        span.walk(&stream, |event| stream.print(&mut output, event)).await?;
+        let span = Span { from: args.start.number().unwrap_or(SeqNum::MIN), end: tail, limit: args.limit };
+        table::print(&stream, span, args.to, &mut output).await?;
     }
     output.flush()
 }
@@ -151,6 +151,7 @@ async fn read_one(stream: &Stream, number: SeqNum, output: &mut Output) -> Resul
 }
 
 /// Records to read.
+#[derive(Clone, Copy)]
 struct Span {
     from: SeqNum,
     /// Exclusive.

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use axum::http::{HeaderValue, header};
 use axum::response::Response;
-use flexlog_client::{BlockEvent, Log, NextOutcome, PrevOutcome, ReadError, ReadOutcome, Record, SeqNum, Tag};
+use flexlog_client::{BlockEvent, Log, NextOutcome, PrevOutcome, ReadEnd, ReadError, ReadOutcome, Record, SeqNum, Tag};
 use futures::future::join_all;
 use serde::Serialize;
 use serde_json::json;
@@ -80,6 +80,9 @@ struct Page {
     next: Number,
     previous: Option<Number>,
     trimmed: Option<Number>,
+    /// Records above `to` may have replaced some of this page.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    replaced: bool,
 }
 
 pub(crate) async fn page(call: Call) -> Result<Response, Problem> {
@@ -100,7 +103,8 @@ pub(crate) async fn page(call: Call) -> Result<Response, Problem> {
             Some(time) => log.since(time).await?,
             None => from.unwrap_or(SeqNum::MIN),
         };
-        let end = log.tail().await?.min(to.map_or(SeqNum::MAX, SeqNum::above));
+        let bound = to.map_or(SeqNum::MAX, SeqNum::above);
+        let end = log.tail().await?.min(bound);
         if start > end {
             log.check_start(start).await?;
         }
@@ -115,12 +119,26 @@ pub(crate) async fn page(call: Call) -> Result<Response, Problem> {
         } else {
             Vec::new()
         };
-        let Found { records, rest, trimmed } = scan.run_after(first, &log, Some(deadline)).await?;
+        let mut found = scan.run_after(first, &log, Some(deadline)).await?;
         let is_backwards = direction == Direction::Backwards;
+
+        // Compaction may have replaced records by ones above `end`. Without `to`, only the last page has to know.
+        let is_last = found.rest.is_empty() && !(is_backwards && found.records.len() == limit);
+        let mut later = if is_last || to.is_some() { scan.next_round(&found, &log).await? } else { None };
+        let replaced = later.take_if(|later| later.end > bound).is_some();
+        if is_backwards && let Some(later) = later.take() {
+            found = scan.add_later(found, later, &log).await?;
+        }
+        let Found { records, rest, trimmed } = found;
         let without_records = if is_backwards { end.max(start) } else { trimmed.map_or(start, SeqNum::above) };
+        let next = match &later {
+            Some(later) if is_last => later.start,
+            _ => records.last().map_or(without_records, |(number, _)| number.above()),
+        };
         Ok(Page {
-            more: !rest.is_empty(),
-            next: Number(records.last().map_or(without_records, |(number, _)| number.above())),
+            more: !rest.is_empty() || later.is_some(),
+            next: Number(next),
+            replaced,
             previous: rest.end.below().filter(|_| is_backwards && !rest.is_empty()).map(Number),
             trimmed: trimmed.map(Number),
             records: records.iter().map(|(number, record)| StoredRecord::new(*number, record)).collect(),
@@ -168,6 +186,54 @@ enum Nearest {
 impl Scan {
     pub(crate) async fn run(&self, log: &Log) -> Result<Found, ReadError> {
         self.run_after(Vec::new(), log, None).await
+    }
+
+    /// The numbers above the range, if they may have keys that the searched part has lost to compaction.
+    async fn next_round(&self, found: &Found, log: &Log) -> Result<Option<Range<SeqNum>>, ReadError> {
+        let mut round = ReadEnd::new(match self.direction {
+            _ if found.rest.is_empty() => self.range.clone(),
+            Direction::Forwards => self.range.start..found.rest.start,
+            Direction::Backwards => found.rest.end..self.range.end,
+        });
+        for (number, _) in &found.records {
+            round.on_record(*number);
+        }
+        Ok(round.next_round(log).await?.map(|later| self.range.end..later.end).filter(|later| !later.is_empty()))
+    }
+
+    /// Moves the end of a backward scan's result past the `later` numbers.
+    async fn add_later(&self, mut found: Found, mut later: Range<SeqNum>, log: &Log) -> Result<Found, Problem> {
+        for _ in 0..ReadEnd::MAX_ROUNDS {
+            let scan = Self { tag: self.tag.clone(), range: later, ..*self };
+            let newer = scan.run(log).await?;
+            if newer.trimmed.is_some() {
+                return Ok(newer);
+            }
+            if !newer.rest.is_empty() {
+                return Ok(Found { rest: self.range.start..newer.rest.end, ..newer });
+            }
+            let next = scan.next_round(&newer, log).await?;
+            found.records.extend(newer.records);
+            self.drop_excess(&mut found);
+            let Some(next) = next else { return Ok(found) };
+            later = next;
+        }
+        let detail = format!("color '{}' is compacted faster than it is read, so keys may be missing", log.name());
+        Err(Problem::new(Code::UNAVAILABLE, detail).next_step("Read forwards, or give the color a min_lag_ms."))
+    }
+
+    /// Leaves the oldest records to the previous page, if they exceed the limits.
+    fn drop_excess(&self, found: &mut Found) {
+        let mut excess = found.records.len();
+        let mut bytes = 0;
+        while excess > 0 && found.records.len() - excess < self.limit && bytes < self.bytes {
+            excess -= 1;
+            bytes += found.records[excess].1.read_len();
+        }
+        if let Some((number, _)) = found.records.drain(..excess).next_back() {
+            found.rest = self.range.start..number.above();
+            found.trimmed = None;
+        }
     }
 
     /// A subscription to a tag would not report that it has passed the end of the range.

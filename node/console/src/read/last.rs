@@ -82,6 +82,10 @@ impl Last {
         }
     }
 
+    pub(super) fn buffered(&self) -> u64 {
+        self.records.len() as u64
+    }
+
     /// Prints the buffered records. Returns the number to continue from.
     pub(super) fn print(self, stream: &Stream, tail: SeqNum, to: &mut Output) -> Result<SeqNum, Stop> {
         if self.dropped {

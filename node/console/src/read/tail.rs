@@ -7,7 +7,7 @@ use flexlog_protocol::{SeqNum, Tag};
 
 use super::follow::{Followed, follow};
 use super::last::Last;
-use super::{Span, Start, Stream};
+use super::{Span, Start, Stream, table};
 use crate::moment::{self, Moment};
 use crate::output::{Output, Shape};
 use crate::{Common, Running, Stop, amount, note, tags};
@@ -60,26 +60,33 @@ impl TailArgs {
         self.follow || self.now
     }
 
-    /// Returns the number to continue from, after printing any of the last records that are buffered.
+    /// Returns the number to continue from, after printing any of the last records that are buffered, and whether
+    /// any others are wanted.
     async fn begin(
         &self,
         stream: &Stream,
         saved: Option<SeqNum>,
         tail: SeqNum,
         output: &mut Output,
-    ) -> Result<SeqNum, Stop> {
+    ) -> Result<(SeqNum, bool), Stop> {
         self.start.check(&stream.log, tail).await?;
         if let Some(saved) = saved.filter(|saved| *saved > tail && self.start.number().is_none()) {
             stream.log.check_position(saved).await?;
         }
         let last = self.last.or(self.cursor.is_none().then_some(LAST));
-        Ok(match (self.start.number().or(saved), &self.since, last) {
+        let from = match (self.start.number().or(saved), &self.since, last) {
             (Some(from), ..) => from,
             (None, Some(since), _) => stream.log.since(since.time).await?,
             (None, None, _) if self.now => tail,
-            (None, None, Some(last)) => Last::find(stream, last, tail).await?.print(stream, tail, output)?,
+            (None, None, Some(count)) => {
+                let last = Last::find(stream, count, tail).await?;
+                // If there are too few, compaction may have replaced some during the search.
+                let wants_more = last.buffered() < count;
+                return Ok((last.print(stream, tail, output)?, wants_more));
+            }
             (None, None, None) => SeqNum::MIN,
-        })
+        };
+        Ok((from, from < tail))
     }
 }
 
@@ -129,16 +136,17 @@ async fn tail(client: &Client, args: &TailArgs) -> Result<(), Stop> {
             Some(name) => Some(stream.log.cursor(name).await?),
             None => None,
         };
-        let from = args.begin(&stream, cursor.as_ref().and_then(Cursor::position), tail, &mut output).await?;
+        let (from, wants_more) =
+            args.begin(&stream, cursor.as_ref().and_then(Cursor::position), tail, &mut output).await?;
         let mut color = Followed { stream, cursor, next: from };
         if args.follows() {
             followed.push(color);
             continue;
         }
-        let span = Span { from, end: tail, limit: None };
-        span.walk(&color.stream, |event| color.stream.print(&mut output, event)).await?;
+        if wants_more {
+            color.next = table::print(&color.stream, Span { from, end: tail, limit: None }, None, &mut output).await?;
+        }
         output.flush()?;
-        color.next = from.max(tail);
         color.save().await?;
     }
     follow(client, followed, &mut output).await
