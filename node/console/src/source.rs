@@ -47,15 +47,17 @@ pub(crate) struct Additions {
 
 impl Additions {
     /// A record with its own tags and headers, and then these.
-    fn record(&self, mut payload: Vec<u8>, own_tags: &[Tag], own_headers: &[Header]) -> Result<Record, String> {
-        let key = self.keys.as_ref().map_or(Ok(Vec::new()), |keys| keys.take(&mut payload))?;
+    fn record(&self, mut payload: Vec<u8>, own_tags: &[Tag], own_headers: Option<&[Header]>) -> Result<Record, String> {
+        let key = self.keys.as_ref().map_or(Ok(Vec::new()), |keys| keys.take(&mut payload, own_headers))?;
+        let own_headers = own_headers.unwrap_or_default();
         let more = self.tags.iter().filter(|tag| !own_tags.contains(tag));
         let record = Record::with_tags(payload, own_tags.iter().chain(more).cloned().collect());
         let record = record.map_err(|error| error.to_string())?;
         if own_headers.is_empty() && self.headers.is_empty() && key.is_empty() {
             return Ok(record);
         }
-        let headers = own_headers.iter().chain(&self.headers).chain(&key);
+        let kept = own_headers.iter().filter(|(name, _)| key.iter().all(|(replaced, _)| replaced != name));
+        let headers = kept.chain(&self.headers).chain(&key);
         record.with_headers(headers.map(|(name, value)| (name, value.as_ref()))).map_err(|error| error.to_string())
     }
 }
@@ -189,7 +191,7 @@ fn read_bytes(name: &str, input: impl Read, additions: &Additions) -> Batch {
              without --raw"
         ));
     }
-    let record = additions.record(bytes, &[], &[]).map_err(|error| format!("{name}: {error}"))?;
+    let record = additions.record(bytes, &[], None).map_err(|error| format!("{name}: {error}"))?;
     Ok(vec![Item { bytes: record.payload().len() as u64, record, color: None, line: 1 }])
 }
 

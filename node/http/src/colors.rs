@@ -7,6 +7,7 @@ use std::time::Duration;
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 use flexlog_client::{BoundChange, Client, ColorInfo, ColorSpec, Failure, LabelOutcome, Labels, Log, RetentionChange};
+use flexlog_protocol::api::functions_state_of;
 use flexlog_protocol::labels;
 use futures::future::join_all;
 use serde::{Deserialize, Deserializer};
@@ -163,6 +164,26 @@ impl Settings {
     }
 }
 
+/// Why a color must not get this retention unless the user insists.
+#[doc(hidden)]
+#[must_use]
+pub fn retention_hazard(color: &str, change: RetentionChange) -> Option<String> {
+    let application = color.trim().strip_suffix(&functions_state_of(""))?;
+    let sets_bound = [change.max_age_secs, change.max_bytes].iter().any(|bound| matches!(bound, BoundChange::Set(_)));
+    sets_bound.then(|| {
+        format!("color '{color}' holds the state of the application '{application}', which a retention would delete")
+    })
+}
+
+fn check_retention(call: &Call, settings: &Settings) -> Result<(), Problem> {
+    if !call.query(&["force"])?.flag("force")?
+        && let Some(why) = retention_hazard(call.color(), settings.retention())
+    {
+        return Err(Problem::bad_request(why).next_step("Leave its size to the workers, or add ?force=true."));
+    }
+    Ok(())
+}
+
 fn check_labels(labels: &Labels) -> Result<(), Problem> {
     let problem = |why| match why {
         Failure::Unsupported(what) => Problem::bad_request(format!("a color cannot have {what}")),
@@ -172,8 +193,8 @@ fn check_labels(labels: &Labels) -> Result<(), Problem> {
 }
 
 pub(crate) async fn create(call: Call) -> Result<Response, Problem> {
-    call.query(&[])?;
     let settings: Settings = if call.body.is_empty() { Settings::default() } else { call.json()? };
+    check_retention(&call, &settings)?;
     settings.labels.iter().try_for_each(check_labels)?;
     let client = &call.caller.reader.client;
     // An existing color must not lose records to a retention that was meant for a new one.
@@ -200,8 +221,8 @@ pub(crate) async fn create(call: Call) -> Result<Response, Problem> {
 }
 
 pub(crate) async fn set_retention(call: Call) -> Result<Response, Problem> {
-    call.query(&[])?;
     let settings: Settings = call.json()?;
+    check_retention(&call, &settings)?;
     if settings.owner.is_some() || settings.width.is_some() {
         let problem = Problem::bad_request("the owner and the width of a color are fixed at its creation");
         return Err(problem.next_step("Leave them out, or create another color."));

@@ -36,6 +36,8 @@ use axum::Router;
 use flexlog_client::Client;
 
 #[doc(hidden)]
+pub use colors::retention_hazard;
+#[doc(hidden)]
 pub use compaction::{compaction_json, default_compaction};
 pub use problem::Problem;
 pub use server::serve;

@@ -74,6 +74,9 @@ struct Bounds {
     /// until its records are trimmed.
     #[arg(long, value_name = "AGE", value_parser = parse_key_lifetime)]
     key_lifetime: Option<BoundChange>,
+    /// Allow a retention on the state of an application's functions, although it deletes live data.
+    #[arg(long)]
+    force: bool,
 }
 
 fn parse_key_lifetime(text: &str) -> Result<BoundChange, String> {
@@ -89,6 +92,15 @@ pub(super) async fn needs_finalizing(client: &Client) -> bool {
 }
 
 impl Bounds {
+    fn check(&self, color: &str) -> Result<(), Stop> {
+        match flexlog_http::retention_hazard(color, self.change()) {
+            Some(why) if !self.force => {
+                Err(Stop::Failed(format!("{why}: leave its size to the workers, or add --force")))
+            }
+            _ => Ok(()),
+        }
+    }
+
     async fn warn_of_inactive_lifetime(&self, client: &Client) {
         if matches!(self.key_lifetime, Some(BoundChange::Set(_))) && needs_finalizing(client).await {
             note(
@@ -187,6 +199,7 @@ pub(crate) async fn run_color(command: ColorCommand) -> Result<(), Stop> {
 
 async fn create(args: CreateArgs) -> Result<(), Stop> {
     labels::check_distinct(args.labels.iter().map(|(name, _)| name))?;
+    args.bounds.check(&args.color)?;
     args.bounds.say_minutes(&args.color);
     let client = args.common.connect().await?;
     args.bounds.warn_of_inactive_lifetime(&client).await;
@@ -237,6 +250,7 @@ fn place(info: &ColorInfo) -> String {
 }
 
 async fn set(args: SetArgs) -> Result<(), Stop> {
+    args.bounds.check(&args.color)?;
     args.bounds.say_minutes(&args.color);
     let client = args.common.connect().await?;
     let changed = client.set_retention(&args.color, args.bounds.change()).await;

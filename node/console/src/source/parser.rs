@@ -86,6 +86,10 @@ impl Parser {
             *self.format.get_or_insert_with(|| Printed::read(&bytes).map_or(LineFormat::Text, |_| LineFormat::Json));
         let parsed = match format {
             LineFormat::Json => self.parse_json(&bytes),
+            _ if self.additions.keys.as_ref().is_some_and(|keys| keys.is_blank(&bytes, self.keeps_bytes())) => {
+                self.note_line("is blank, and so has no key: blank lines are skipped");
+                Ok(None)
+            }
             LineFormat::Bytes | LineFormat::Text => self.parse_text(bytes).map(|record| Some((record, None))),
         };
         if let Some((record, color)) = parsed.map_err(|why| Fault::Line(self.line, why))? {
@@ -129,7 +133,7 @@ impl Parser {
                 );
             }
         }
-        self.additions.record(bytes, &[], &[])
+        self.additions.record(bytes, &[], None)
     }
 
     /// The line's record, and the color that it names.
@@ -145,7 +149,7 @@ impl Parser {
             self.note_conversion("lines that report a trim are skipped", KEEP_LINES);
             return Ok(None);
         };
-        let record = self.additions.record(payload, &tags, &headers)?;
+        let record = self.additions.record(payload, &tags, Some(&headers))?;
         let record = trace.into_iter().fold(record, Record::with_trace_context);
         Ok(Some((time.into_iter().try_fold(record, with_time)?, color)))
     }
