@@ -27,7 +27,7 @@ mod voters;
 
 use std::collections::BTreeSet;
 
-use flexlog_protocol::api::RetentionChange;
+use flexlog_protocol::api::{BoundChange, RetentionChange};
 use flexlog_protocol::limits::MAX_COLORS;
 use flexlog_protocol::{Color, Epoch, Position, ReplicaId, ShardId, StoreId};
 use futures::future::try_join_all;
@@ -58,7 +58,7 @@ pub use self::reshape::{
 };
 pub use self::transfer::{
     MAX_TRANSFERS, abandon_transfer, begin_transfer, claim_transfer, fail_transfer, finish_transfer, locate,
-    name_lost_transfer, note_served, prepare, set_balance, try_begin_transfer, want_epoch,
+    name_lost_transfer, note_served, prepare, set_balance, try_begin_restore, try_begin_transfer, want_epoch,
 };
 pub use self::tree::{Tree, tree};
 pub use self::view::{ViewChange, change_view};
@@ -405,11 +405,16 @@ pub async fn set_retention(
     mut color: Color,
     change: RetentionChange,
 ) -> Result<ColorRecord, OperationError> {
+    let unchanged = topics::Unchanged {
+        max_age: change.max_age_secs == BoundChange::Keep,
+        max_bytes: change.max_bytes == BoundChange::Keep,
+        compaction: true,
+    };
     let changed = move |record: ColorRecord| {
         Ok(if record.is_tombstone() {
             record
         } else {
-            ColorRecord { retention: change.apply(record.retention), ..record }.with_shared_change(None)
+            ColorRecord { retention: change.apply(record.retention), ..record }.with_shared_change(None, unchanged)
         })
     };
     loop {

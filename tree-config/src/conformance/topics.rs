@@ -4,7 +4,7 @@ use flexlog_protocol::labels::KAFKA_PARTITIONS;
 use flexlog_protocol::topic::{Definition, color_of};
 
 use super::{Fixture, cluster, name, on};
-use crate::operations::topics::{self, BATCH, First, Unfinished};
+use crate::operations::topics::{self, BATCH, First, Unchanged, Unfinished};
 use crate::operations::{self, Deletions, LabelChange};
 
 /// A batch is one transaction whatever its size, and none commits after the topic has changed again.
@@ -15,7 +15,7 @@ pub(super) async fn topics(fixture: &mut dyn Fixture) {
     let definition = Definition { labels: [(KAFKA_PARTITIONS.into(), "100".into())].into(), ..Definition::default() };
     let color = topics::try_create(store, &name("t"), &placement, deletions, &definition).await.unwrap().unwrap().color;
     let first = First::read(store, color).await.unwrap().unwrap();
-    assert_eq!(first.record.unfinished(), Some(Unfinished::Change { new_from: 1 }));
+    assert_eq!(first.record.unfinished(), Some(Unfinished::Change { new_from: 1, unchanged: Unchanged::default() }));
 
     let names: Vec<_> = (1..100).map(|index| (index, name(&color_of("t", index)))).collect();
     let (rest, batches) = names.split_at(names.len() - BATCH - BATCH / 10);

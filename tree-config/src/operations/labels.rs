@@ -6,6 +6,7 @@ use flexlog_protocol::Color;
 use flexlog_protocol::compaction::POLICY_LABEL;
 use flexlog_protocol::labels::Labels;
 
+use super::topics::Unchanged;
 use super::{OperationError, find_colors, try_commit, update};
 use crate::key::Key;
 use crate::metadata::Metadata;
@@ -27,7 +28,7 @@ fn replaced(mut record: ColorRecord, change: u64, expected: &Labels, labels: &La
         return record;
     }
     if labels.get(POLICY_LABEL) != expected.get(POLICY_LABEL) {
-        record = record.with_shared_change(None);
+        record = record.with_shared_change(None, Unchanged { max_age: true, max_bytes: true, compaction: false });
     }
     record.with_labels(labels.clone()).with_label_change(Some(change))
 }

@@ -27,21 +27,48 @@ pub const BATCH: usize = (MAX_OPERATIONS - 1) / 2;
 #[serde(rename_all = "kebab-case")]
 pub enum Unfinished {
     /// They need the topic's settings. Those from this index on are new; any other that is missing awaits a restore.
-    Change { new_from: u32 },
+    Change {
+        new_from: u32,
+        /// Version 0.1.2 ignores it, and passes on all settings.
+        #[serde(default, skip_serializing_if = "Unchanged::is_none")]
+        unchanged: Unchanged,
+    },
     /// They are to be deleted, and then the first.
     Deletion,
 }
 
+/// The settings that a change does not name, of which each partition keeps its own.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub struct Unchanged {
+    pub(super) max_age: bool,
+    pub(super) max_bytes: bool,
+    pub(super) compaction: bool,
+}
+
+impl Unchanged {
+    fn is_none(&self) -> bool {
+        *self == Self::default()
+    }
+
+    fn and(self, other: Self) -> Self {
+        Self {
+            max_age: self.max_age && other.max_age,
+            max_bytes: self.max_bytes && other.max_bytes,
+            compaction: self.compaction && other.compaction,
+        }
+    }
+}
+
 impl ColorRecord {
     /// Notes a change of what all partitions share, if this is the first of several.
-    pub(super) fn with_shared_change(self, new_from: Option<u32>) -> Self {
+    pub(super) fn with_shared_change(self, new_from: Option<u32>, unchanged: Unchanged) -> Self {
         let count = partitions(&self.labels());
-        let earlier = match self.unfinished() {
-            Some(Unfinished::Change { new_from }) => new_from,
-            None if count > 1 => count,
+        let (earlier, unchanged) = match self.unfinished() {
+            Some(Unfinished::Change { new_from, unchanged: before }) => (new_from, unchanged.and(before)),
+            None if count > 1 => (count, unchanged),
             Some(Unfinished::Deletion) | None => return self,
         };
-        self.with_unfinished(Some(Unfinished::Change { new_from: earlier.min(new_from.unwrap_or(count)) }))
+        self.with_unfinished(Some(Unfinished::Change { new_from: earlier.min(new_from.unwrap_or(count)), unchanged }))
     }
 
     fn with_definition(self, definition: Definition) -> Self {
@@ -58,14 +85,22 @@ impl ColorRecord {
 
 /// Gives a color its index, and the settings that all partitions of a topic share.
 #[must_use]
-pub fn as_partition(record: ColorRecord, topic: &Definition, index: u32) -> ColorRecord {
+pub fn as_partition(record: ColorRecord, topic: &Definition, unchanged: Unchanged, index: u32) -> ColorRecord {
     let mut labels = record.labels();
     labels.insert(PARTITION_LABEL.to_owned(), index.to_string());
     match topic.labels.get(POLICY_LABEL) {
+        _ if unchanged.compaction => None,
         Some(policy) => labels.insert(POLICY_LABEL.to_owned(), policy.clone()),
         None => labels.remove(POLICY_LABEL),
     };
-    record.with_definition(Definition { labels, retention: topic.retention })
+    let mut retention = topic.retention;
+    if unchanged.max_age {
+        retention.max_age_secs = record.retention.max_age_secs;
+    }
+    if unchanged.max_bytes {
+        retention.max_bytes = record.retention.max_bytes;
+    }
+    record.with_definition(Definition { labels, retention })
 }
 
 fn with_new(transaction: Transaction, record: &ColorRecord) -> Transaction {
@@ -91,7 +126,7 @@ pub async fn try_create(
     }
     check_available(&cluster, std::slice::from_ref(name), deletions.tombstones)?;
     let (record, cluster) = super::create::new_color(store, cluster, name.clone(), placement, deletions).await?;
-    let record = record.with_definition(definition.clone()).with_shared_change(Some(1));
+    let record = record.with_definition(definition.clone()).with_shared_change(Some(1), Unchanged::default());
     let transaction = with_new(Transaction::new(), &record).replace(Key::Cluster, version, cluster);
     Ok(try_commit(store, transaction).await?.then_some(record))
 }
@@ -142,7 +177,7 @@ impl First {
         let mut record = self.record.clone().with_definition(definition.clone());
         // Repeating the same settings resets a partition that was changed on its own.
         if before == *definition || shared(&before) != shared(definition) {
-            record = record.with_shared_change(Some(partitions(&before.labels)));
+            record = record.with_shared_change(Some(partitions(&before.labels)), Unchanged::default());
         }
         let mut transaction = self.replaced(record.clone());
         if let Some(version) = names_checked {
@@ -183,8 +218,11 @@ impl First {
         check_available(&cluster, &names, deletions.tombstones)?;
         let (records, cluster) = new_colors(store, cluster, names, placement, deletions).await?;
         let topic = self.record.definition();
-        let records: Vec<ColorRecord> =
-            records.into_iter().zip(batch).map(|(record, (index, _))| as_partition(record, &topic, *index)).collect();
+        let records: Vec<ColorRecord> = records
+            .into_iter()
+            .zip(batch)
+            .map(|(record, (index, _))| as_partition(record, &topic, Unchanged::default(), *index))
+            .collect();
         let transaction = records.iter().fold(self.unchanged(), with_new);
         match store.commit(transaction.replace(Key::Cluster, version, cluster)).await {
             Ok(_) => Ok(Some(records)),
@@ -199,6 +237,7 @@ impl First {
         &self,
         store: &dyn Metadata,
         batch: &[(u32, Color)],
+        unchanged: Unchanged,
     ) -> Result<Vec<ColorRecord>, OperationError> {
         let colors: Vec<Color> = batch.iter().map(|(_, color)| *color).collect();
         let topic = self.record.definition();
@@ -206,7 +245,7 @@ impl First {
         let mut records = Vec::new();
         for (found, (index, color)) in find_colors(store, &colors).await?.into_iter().zip(batch) {
             let Some((version, record)) = found.filter(|(_, it)| !it.is_tombstone()) else { return Ok(Vec::new()) };
-            let record = as_partition(record, &topic, *index);
+            let record = as_partition(record, &topic, unchanged, *index);
             if let Err(why) = labels::check(&record.labels()) {
                 return Err(OperationError::Shape(format!("color '{}': {why}", record.name)));
             }

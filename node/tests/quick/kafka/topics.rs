@@ -115,6 +115,15 @@ fn a_description_shows_what_was_set_on_single_partitions() {
     up.server.run(&["color", "labels", "t/1", "--set", "flexlog.compaction=key_header=id"]);
     let keys = ["cleanup.policy", "flexlog.differing.partitions"];
     assert_eq!(keys.map(|key| setting(&mut kafka, "t", key).unwrap()), ["compact,delete", "1,2,69"]);
+    // A change of the topic passes on only the settings that it names.
+    up.server.run(&["color", "set", "t", "--max-bytes", "1GiB"]);
+    assert_eq!(keys.map(|key| setting(&mut kafka, "t", key).unwrap()), ["compact,delete", "1,2,69"]);
+    up.server.run(&["color", "set", "t", "--compact"]);
+    up.server.run(&["color", "set", "t", "--no-compact"]);
+    assert_eq!(keys.map(|key| setting(&mut kafka, "t", key).unwrap()), ["delete", "2,69"]);
+    for partition in ["t", "t/1"] {
+        assert!(up.server.fails(&["append", partition, "--tombstones"], b"", 1).contains("several partitions"));
+    }
     up.server.run(&["color", "set", "t", "--max-age", "none"]);
     assert_eq!(retention(&mut kafka, "t"), "-1");
     assert_eq!(keys.map(|key| setting(&mut kafka, "t", key)), [Some("delete".to_owned()), None]);

@@ -10,7 +10,7 @@ use flexlog_protocol::Color;
 use flexlog_protocol::api::{Failure, cursors_of};
 use flexlog_protocol::topic::{color_of, is_partition, partitions};
 use flexlog_tree_config::operations::Placement;
-use flexlog_tree_config::operations::topics::{BATCH, First, Unfinished, as_partition};
+use flexlog_tree_config::operations::topics::{BATCH, First, Unchanged, Unfinished, as_partition};
 use flexlog_tree_config::{ColorName, ColorRecord, Revision};
 use tokio::sync::Mutex;
 use tokio::task::spawn_local;
@@ -96,14 +96,20 @@ impl Finisher {
             let Some(unfinished) = first.record.unfinished() else { break };
             let names = names_of(first.record.name.as_str(), 1..partitions(&first.record.labels()))?;
             match unfinished {
-                Unfinished::Change { new_from } => self.change(&first, names, new_from).await?,
+                Unfinished::Change { new_from, unchanged } => self.change(&first, names, new_from, unchanged).await?,
                 Unfinished::Deletion => self.delete(&first, &names).await?,
             }
         }
         Ok(())
     }
 
-    async fn change(&self, first: &First, names: Vec<ColorName>, new_from: u32) -> Result<(), Failure> {
+    async fn change(
+        &self,
+        first: &First,
+        names: Vec<ColorName>,
+        new_from: u32,
+        unchanged: Unchanged,
+    ) -> Result<(), Failure> {
         let store = self.catalog.metadata();
         let (version, _) = self.creator.versioned_cluster().await.map_err(failure)?;
         self.names.wait_for(version.max(first.version)).await?;
@@ -116,7 +122,7 @@ impl Finisher {
             let is_new = index >= new_from;
             if let Some(record) = self.names.get(&name).await? {
                 let belongs = is_new || is_partition(name.as_str(), &record.labels());
-                if belongs && as_partition(record.clone(), &topic, index) != record {
+                if belongs && as_partition(record.clone(), &topic, unchanged, index) != record {
                     outdated.push((index, record.color));
                 }
             } else if is_new {
@@ -127,7 +133,7 @@ impl Finisher {
 
         // Settings come first, so that a shard that is down delays only new partitions.
         for batch in outdated.chunks(BATCH) {
-            let updated = first.try_update_partitions(store, batch).await.map_err(failure)?;
+            let updated = first.try_update_partitions(store, batch, unchanged).await.map_err(failure)?;
             if updated.is_empty() {
                 return Ok(());
             }
