@@ -192,8 +192,9 @@ impl Control {
             | Self::HasLevel4
             | Self::Alarms
             | Self::TagLimit => (Right::AnyRole, "status"),
-            // It cannot be undone, so it is not aggregated with others.
+            // These cannot be undone, so they are not aggregated with others.
             Self::Finalize => (Right::Admin, "finalize"),
+            Self::Recovery(RecoveryOperation::Execute(_)) => (Right::Admin, "recover"),
             Self::GetTopic(_) | Self::PeekTopic(_) | Self::ListTopics { .. } | Self::DescribeTopic(_) => {
                 (Right::Admin, "look")
             }
@@ -235,6 +236,26 @@ impl Control {
             | Self::ChangeTopic { .. }
             | Self::DeleteTopic(_) => (Right::Admin, "manage"),
         }
+    }
+
+    /// Its detail in the audit log, if it is a change that an operator asks for.
+    #[must_use]
+    pub fn audit_detail(&self) -> Option<String> {
+        const MAX_CHARS: usize = 300;
+        let detail = match self {
+            Self::Recovery(RecoveryOperation::Execute(plan)) => {
+                let lost = Vec::from_iter(plan.lost.iter().map(|node| node.name.as_str()));
+                format!("from node {}, without [{}]", plan.node, lost.join(", "))
+            }
+            Self::Move { name, .. } => format!("move {name}"),
+            Self::Restore { name, .. } => format!("restore {name}"),
+            Self::GiveUp(shard) => format!("give up shard {shard}"),
+            Self::Remove(node) => format!("remove node {node}"),
+            Self::Keep(node) => format!("keep node {node}"),
+            Self::Configure(_) => "cluster settings".to_owned(),
+            _ => return None,
+        };
+        Some(detail.chars().take(MAX_CHARS).collect())
     }
 
     /// The operation to send instead to a server that does not support this one.

@@ -101,7 +101,7 @@ pub struct Entry {
     pub count: u64,
     pub records: u64,
     pub bytes: u64,
-    /// The detail of the last request.
+    /// The detail of the last request that had one.
     pub detail: Option<String>,
 }
 
@@ -178,7 +178,9 @@ impl Audit {
         aggregate.count += count;
         aggregate.cost =
             Cost { records: aggregate.cost.records + cost.records, bytes: aggregate.cost.bytes + cost.bytes };
-        aggregate.detail = detail;
+        if detail.is_some() {
+            aggregate.detail = detail;
+        }
     }
 
     /// Writes a policy change to disk at once.

@@ -9,7 +9,7 @@ async fn every_operation_needs_its_pinned_right_and_has_its_audit_name() {
     let Some(up) = Up::start(&["--replicas", "1"]) else { return };
     let admin = up.admin();
     let mut clients = BTreeMap::new();
-    for action in ["status", "look", "manage", "finalize"] {
+    for action in ["status", "look", "manage", "finalize", "recover"] {
         clients.insert(action, admin.principal(action, &["admin shop/"]).client().await);
     }
     let anonymous = up.nobody().client().await;
@@ -26,6 +26,7 @@ async fn every_operation_needs_its_pinned_right_and_has_its_audit_name() {
     }
     // Each principal is named after the action of all its operations.
     let entries = admin.audit("");
+    assert!(entries.iter().any(|entry| entry["action"] == "recover" && entry["detail"] == "from node n1, without []"));
     for principal in clients.into_keys() {
         let own = Vec::from_iter(
             entries.iter().filter(|entry| entry["principal"] == principal && entry["action"] != "connect"),

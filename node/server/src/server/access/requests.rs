@@ -73,7 +73,10 @@ fn detached(append: &Arc<Append>) -> Arc<Append> {
 }
 
 /// The detail of a request for the audit log.
-fn detail_of(request: &Request) -> Option<String> {
+fn detail_of(request: &Request, operation: Option<&Result<Control, Failure>>) -> Option<String> {
+    if let Some(Ok(control)) = operation {
+        return control.audit_detail();
+    }
     match request {
         Request::Trim { upto, .. } | Request::Note { note: Note::TrimTag { upto, .. }, .. } => {
             Some(format!("up to {upto}"))
@@ -252,10 +255,10 @@ impl Admission<'_> {
     }
 
     /// Audits a refusal.
-    fn refuse(&self, Authorized { request, audit_key, .. }: Authorized, refusal: Refusal) -> Failure {
+    fn refuse(&self, Authorized { request, audit_key, operation }: Authorized, refusal: Refusal) -> Failure {
         if let Some(audit_key) = audit_key {
             let audit_key = AuditKey { outcome: Outcome::of(&refusal), ..audit_key };
-            self.rights.access.audit.count(audit_key, 1, Cost::NOTHING, detail_of(&request));
+            self.rights.access.audit.count(audit_key, 1, Cost::NOTHING, detail_of(&request, operation.as_deref()));
         }
         refusal.into()
     }
@@ -272,7 +275,7 @@ impl Admission<'_> {
             return Ok(());
         }
         let name = audit_key.color.clone();
-        self.rights.access.audit.count(audit_key, 1, Cost::NOTHING, detail_of(&request));
+        self.rights.access.audit.count(audit_key, 1, Cost::NOTHING, detail_of(&request, operation.as_deref()));
         if let (&Request::Aux { id, .. }, Some(decoded)) = (&request, operation) {
             self.flush().await;
             self.client.outbox.on_request(&request);
