@@ -7,6 +7,8 @@
 mod base;
 mod checkpoint;
 mod commit;
+mod compressed;
+mod damage;
 mod epoch;
 mod error;
 mod format;
@@ -26,6 +28,7 @@ mod verify;
 
 use std::time::Duration;
 
+pub use damage::LostRecords;
 pub use error::Error;
 pub use keep::{Kept, keep, keep_of};
 pub use manifest::Summary;

@@ -37,6 +37,9 @@ pub enum Control {
     Restore {
         name: String,
         target: Target,
+        /// A random number. A repeat with the same one gets the same transfer, except from servers up to 0.1.2.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        run: Option<u64>,
     },
     Balance(Balance),
     Epoch(Position),

@@ -263,6 +263,12 @@ impl Import {
     /// # Errors
     /// A request failed.
     pub async fn finish(mut self, source: &ColorImage, after: Option<Position>) -> Result<(), Error> {
+        self.open(source, after).await?;
+        self.cluster.operate(&Operation::Finish { to: self.info.color, attempt: self.attempt }).await
+    }
+
+    /// All of [`Import::finish`] but naming the color.
+    pub(crate) async fn open(&mut self, source: &ColorImage, after: Option<Position>) -> Result<(), Error> {
         while let Some(edge) = self.edges.pop_front() {
             self.push_edge(edge).await?;
         }
@@ -280,8 +286,7 @@ impl Import {
             let finish = Finish { color, attempt, own_end: part.end, end, next, trim };
             self.cluster.command(part.shard, Command::Finish(finish))
         });
-        try_join_all(open).await?;
-        self.cluster.operate(&Operation::Finish { to: color, attempt }).await
+        try_join_all(open).await.map(drop)
     }
 }
 

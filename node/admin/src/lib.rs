@@ -28,6 +28,7 @@ pub mod lost;
 pub mod mover;
 pub mod node;
 pub mod operation;
+mod ranges;
 #[doc(hidden)]
 pub mod recovery;
 mod restore_epoch;

@@ -3,17 +3,20 @@
 //! A snapshot is held by one member of each shard. Reading fails if that member is lost. What was read before stays
 //! valid, since a number always identifies the same record.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use bytes::Bytes;
-use flexlog_client::transport::Answer;
+use flexlog_client::Failure;
 use flexlog_protocol::holes::{Compacted, NumberSet, PackedHoles, counted};
+use flexlog_protocol::internal::Answer;
 use flexlog_protocol::peer::Range;
 use flexlog_protocol::transfer::{Ask, ColorImage, Command, Image, Phase, Scope};
 use flexlog_protocol::{Color, Record, SeqNum, ShardId, Tag, Token};
 use futures::future::{join_all, try_join_all};
+use parking_lot::Mutex;
 use uuid::Uuid;
 
+use crate::ranges::Ranges;
 use crate::{Cluster, Error};
 
 /// Larger images are decoded on another thread.
@@ -30,6 +33,8 @@ pub struct Snapshot {
     images: BTreeMap<ShardId, Image>,
     /// The holes that the images do not list, merged over the shards.
     packed: PackedHoles,
+    /// The starts of the reads that have failed, or were not answered.
+    unfinished: Mutex<BTreeSet<(ShardId, Color, SeqNum)>>,
 }
 
 impl Drop for Snapshot {
@@ -47,8 +52,13 @@ impl Snapshot {
     /// A request fails, or [`Error::Refused`] if a shard resumed before all were paused.
     pub async fn take(cluster: &Cluster, shards: &[ShardId], scope: Scope, is_held: bool) -> Result<Self, Error> {
         let (id, images) = (Uuid::new_v4().as_u64_pair().1, shards.iter().map(|shard| (*shard, Image::default())));
-        let mut snapshot =
-            Self { cluster: cluster.clone(), id, images: images.collect(), packed: PackedHoles::default() };
+        let mut snapshot = Self {
+            cluster: cluster.clone(),
+            id,
+            images: images.collect(),
+            packed: PackedHoles::default(),
+            unfinished: Mutex::default(),
+        };
         let everywhere =
             |command: Command| join_all(shards.iter().map(move |it| cluster.command(*it, command.clone())));
         let held = if is_held { everywhere(Command::Hold(id)).await } else { Vec::new() };
@@ -67,7 +77,7 @@ impl Snapshot {
     async fn fetch_image(&self, shard: ShardId) -> Result<Bytes, Error> {
         let (client, mut bytes) = (self.cluster.client(), Vec::new());
         loop {
-            match client.ask_shard(shard, Ask::Image { id: self.id, offset: bytes.len() as u64 }).await? {
+            match client.ask_shard_internal(shard, Ask::Image { id: self.id, offset: bytes.len() as u64 }).await? {
                 Answer::Aux { value: Some(piece), .. } if !piece.is_empty() => bytes.extend_from_slice(&piece),
                 _ => return Ok(bytes.into()),
             }
@@ -116,6 +126,11 @@ impl Snapshot {
     pub(crate) fn compacted(&self, color: Color) -> &Compacted {
         static NONE: Compacted = Compacted { holes: NumberSet::new(), extents: NumberSet::new() };
         self.packed.0.get(&color).unwrap_or(&NONE)
+    }
+
+    /// The starts of the reads that have failed, or were not answered.
+    pub(crate) fn unfinished_reads(&self) -> BTreeSet<(ShardId, Color, SeqNum)> {
+        self.unfinished.lock().clone()
     }
 
     /// Whether a decision was a commit; `None` if its shard is not among these.
@@ -207,10 +222,24 @@ impl Reader<'_> {
     /// # Errors
     /// Those of the requests; [`Error::Missing`].
     pub async fn next(&mut self) -> Result<Option<Records>, Error> {
+        self.advance(None).await
+    }
+
+    /// Like [`Reader::next`], but skips the records without an intact copy, and adds their numbers to `lost`.
+    pub(crate) async fn next_intact(&mut self, lost: &mut Ranges) -> Result<Option<Records>, Error> {
+        self.advance(Some(lost)).await
+    }
+
+    async fn advance(&mut self, mut lost: Option<&mut Ranges>) -> Result<Option<Records>, Error> {
         let snapshot = self.snapshot;
         loop {
             let drained = self.parts.iter_mut().filter(|part| part.read.is_empty() && part.next < part.upto);
-            try_join_all(drained.map(|part| part.fill(snapshot))).await?;
+            let skipped = try_join_all(drained.map(|part| part.fill(snapshot, lost.is_some()))).await?;
+            if let Some(lost) = &mut lost {
+                for numbers in skipped.into_iter().flatten() {
+                    lost.insert(numbers);
+                }
+            }
             // An unfinished part may still yield any number from its `next` on.
             let bound = self.parts.iter().filter(|part| part.next < part.upto).map(|part| part.next).min();
             let mut records = Records::new();
@@ -227,20 +256,33 @@ impl Reader<'_> {
 }
 
 impl Part<'_> {
-    async fn fill(&mut self, Snapshot { cluster, id, .. }: &Snapshot) -> Result<(), Error> {
-        let ask = Ask::Records { id: *id, color: self.image.color, from: self.next, upto: self.upto };
-        let Answer::Delivered { records, upto, .. } = cluster.client().ask_shard(self.shard, ask).await? else {
-            return Err(Error::Outdated(cluster.client().address()));
+    /// Reads the next records. With `may_skip`, it returns their numbers instead of failing if they are lost.
+    async fn fill(&mut self, snapshot: &Snapshot, may_skip: bool) -> Result<Option<std::ops::Range<SeqNum>>, Error> {
+        let client = snapshot.cluster.client();
+        let ask = Ask::Records { id: snapshot.id, color: self.image.color, from: self.next, upto: self.upto };
+        let start = (self.shard, self.image.color, self.next);
+        snapshot.unfinished.lock().insert(start);
+        let answer = client.ask_shard_internal(self.shard, ask).await?;
+        snapshot.unfinished.lock().remove(&start);
+        let (records, upto) = match answer {
+            Answer::Delivered { records, upto, .. } => (records, upto),
+            Answer::Lost { numbers, .. } if may_skip && numbers.start >= self.next => {
+                self.pass(numbers.start)?;
+                self.next = numbers.end;
+                return Ok(Some(numbers));
+            }
+            Answer::Lost { why, .. } => return Err(Error::Failed(Failure::Unreadable(why))),
+            _ => return Err(Error::Outdated(client.address())),
         };
         let mut holes = self.packed.probe();
-        for (number, record) in records {
+        for (number, record) in records.to_records() {
             self.pass(number)?;
             self.next = number.above();
             if !holes.contains(number) && shows(self.image, number, &record) {
                 self.read.push_back((number, record));
             }
         }
-        self.pass(upto)
+        self.pass(upto).map(|()| None)
     }
 
     /// Advances to `upto`, and checks that no record is skipped. Only a narrow color's image lists its numbers.

@@ -5,7 +5,7 @@ use std::time::{Duration, SystemTime};
 
 use clap::parser::ValueSource;
 use clap::{ArgMatches, Args, FromArgMatches};
-use flexlog_admin::backup::{self, Kept, Repository, RestoreOptions, Restored, Summary, Taken, Verified};
+use flexlog_admin::backup::{self, Kept, LostRecords, Repository, RestoreOptions, Restored, Summary, Taken, Verified};
 use flexlog_objects::Location;
 use flexlog_protocol::ClusterId;
 use serde_json::{Value, json};
@@ -14,7 +14,7 @@ use super::{Common, Running, Stop, amount, count, moment, note, suggest};
 
 /// How long `--keep` and `--verify`, which work without a cluster, wait for one to identify itself.
 const IDENTIFY_TIMEOUT: Duration = Duration::from_secs(5);
-/// The number of omitted colors that an error names.
+/// The number of omitted colors and lost ranges that an error names.
 const NAMES_SHOWN: usize = 10;
 
 /// Arguments of `flexlog backup`.
@@ -44,11 +44,11 @@ pub struct BackupArgs {
     /// With --list, --verify or --keep: only the backups of the cluster with this id prefix.
     #[arg(long, value_name = "ID", requires = "offline", conflicts_with_all = ["id", "color"])]
     of: Option<String>,
-    /// How long to wait for an unavailable shard before backing up the other colors without it.
+    /// How long to wait for an unavailable shard or color before backing up the other colors without it.
     #[arg(long, value_name = "TIME", default_value = "15s", conflicts_with = "offline",
           value_parser = |text: &str| amount::wait(text, 86_400))]
     wait: Duration,
-    /// Exit with 0 even if the colors of an unavailable shard were left out.
+    /// Exit with 0 even if unavailable colors or lost records were left out.
     #[arg(long, conflicts_with = "offline")]
     allow_partial: bool,
     #[command(flatten)]
@@ -162,18 +162,22 @@ async fn backup_command(args: BackupArgs) -> Result<(), Stop> {
     }
     let taken = backup::take_available(&cluster, &store, &args.color, args.wait, &note).await?;
     common.output().result(&as_json(&taken), [as_text(&taken)])?;
-    let Some(lack) = describe_omitted(&taken) else { return Ok(()) };
+    let Some(lack) = describe_lack(&taken) else { return Ok(()) };
     if args.allow_partial {
         note(&lack);
         return Ok(());
     }
-    Err(Stop::Failed(format!("{lack}. Recover the shard and run this again, or accept that with --allow-partial")))
+    Err(Stop::Failed(format!("{lack}. See `flexlog status` and run this again, or accept that with --allow-partial")))
 }
 
-fn describe_omitted(Taken { summary, omitted, .. }: &Taken) -> Option<String> {
-    let names = omitted.chunks(NAMES_SHOWN).next()?.join("', '");
-    let more = if omitted.len() > NAMES_SHOWN { " and more (see --list --json)" } else { "" };
-    Some(format!("backup {} is stored, but lacks '{names}'{more}, as a shard was unavailable", summary.id))
+fn describe_lack(Taken { summary, omitted, lost_records, .. }: &Taken) -> Option<String> {
+    let colors = omitted.iter().map(|name| format!("'{name}'"));
+    let parts: Vec<String> = colors.chain(lost_records.iter().map(ToString::to_string)).collect();
+    let shown = parts.chunks(NAMES_SHOWN).next()?.join(", ");
+    let more = if parts.len() > NAMES_SHOWN { " and more (see --list --json)" } else { "" };
+    let cause =
+        if omitted.is_empty() { "no replica had an intact copy" } else { "a shard or a record was unavailable" };
+    Some(format!("backup {} is stored, but lacks {shown}{more}, as {cause}", summary.id))
 }
 
 /// Runs `flexlog restore`.
@@ -206,7 +210,7 @@ fn time_of(summary: &Summary) -> SystemTime {
     SystemTime::UNIX_EPOCH + Duration::from_millis(summary.time_ms)
 }
 
-fn as_json(Taken { summary, omitted, .. }: &Taken) -> Value {
+fn as_json(Taken { summary, omitted, lost_records, .. }: &Taken) -> Value {
     let Summary { id, cluster, is_whole, colors, bytes, new_records, new_bytes, .. } = summary;
     let mut object = json!({
         "backup": id, "time": moment::exact(time_of(summary)), "cluster": cluster.to_string(), "whole": is_whole,
@@ -215,16 +219,25 @@ fn as_json(Taken { summary, omitted, .. }: &Taken) -> Value {
     if !omitted.is_empty() {
         object["omitted"] = json!(omitted);
     }
+    if !lost_records.is_empty() {
+        let range =
+            |it: &LostRecords| json!({ "color": it.color, "first": it.first.to_string(), "last": it.last.to_string() });
+        object["lost_records"] = lost_records.iter().map(range).collect();
+    }
     object
 }
 
-fn as_text(Taken { summary, omitted, .. }: &Taken) -> String {
-    let lack = if omitted.is_empty() { String::new() } else { format!("; lacks {}", count(omitted.len(), "color")) };
+fn as_text(Taken { summary, omitted, lost_records, .. }: &Taken) -> String {
+    let mut lack =
+        if omitted.is_empty() { String::new() } else { format!("; lacks {}", count(omitted.len(), "color")) };
+    if !lost_records.is_empty() {
+        lack += "; lacks lost records";
+    }
     format!(
         "backup {} of {}: {}, {}; new: {}, {}{lack}",
         summary.id,
         moment::short(time_of(summary)),
-        count(summary.colors, if summary.is_whole || !omitted.is_empty() { "color" } else { "chosen color" }),
+        count(summary.colors, if summary.is_whole || !lack.is_empty() { "color" } else { "chosen color" }),
         count(summary.bytes, "byte"),
         count(summary.new_records, "record"),
         count(summary.new_bytes, "byte"),
@@ -267,7 +280,7 @@ async fn verify(store: &Repository, args: &BackupArgs) -> Result<(), Stop> {
     if let Some(owner) = owner.filter(|owner| *owner != summary.cluster) {
         note(&format!("cluster {owner} has no backup here: backup {id} is of cluster {}", summary.cluster));
     }
-    if let Some(lack) = describe_omitted(&store.details(id).await?) {
+    if let Some(lack) = describe_lack(&store.details(id).await?) {
         note(&lack);
     }
     let faults: Vec<String> = faults.iter().map(ToString::to_string).collect();

@@ -41,6 +41,7 @@ const TARGETS: &[Target] = &[
     Target { max_allocation: 64 << 20, ..Target::new("kafka-batch", kafka::batch, kafka::batch_seeds) },
     Target::new("backup-manifest", backup::manifest, backup::manifest_seeds),
     Target::new("backup-chunk", backup::chunk, backup::chunk_seeds),
+    Target::new("backup-compressed", backup::compressed_chunk, backup::compressed_chunk_seeds),
     Target::new("cache-message", cache::message, cache::message_seeds),
     Target::new("cache-text", cache::text, cache::text_seeds),
 ];

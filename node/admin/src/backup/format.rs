@@ -8,7 +8,8 @@
 //! ```
 //!
 //! An object has format 2 if it has or refers to labels, headers or more than eight tags, and otherwise format 1.
-//! A manifest whose records have released tags has format 3, and one with a compacted color format 4.
+//! A manifest whose records have released tags has format 3, and one with a compacted color format 4. An object
+//! that has or refers to a [compressed](super::compressed) chunk has format 5.
 
 use bytes::{Buf, Bytes};
 use flexlog_protocol::checksum::crc32c;
@@ -19,10 +20,11 @@ use super::Error;
 use crate::snapshot::Records;
 
 const MAGIC: &[u8; 8] = b"FLEXBKUP";
-const FORMATS: Versions = Versions::new(1, WITH_PACKED_HOLES);
-const EXTENDED: u32 = 2;
-const WITH_RELEASED_TAGS: u32 = 3;
-const WITH_PACKED_HOLES: u32 = 4;
+const FORMATS: Versions = Versions::new(1, COMPRESSED);
+pub(super) const EXTENDED: u32 = 2;
+pub(super) const WITH_RELEASED_TAGS: u32 = 3;
+pub(super) const WITH_PACKED_HOLES: u32 = 4;
+pub(super) const COMPRESSED: u32 = 5;
 /// The sizes of an object's header and trailer.
 pub(super) const HEAD: usize = MAGIC.len() + 4;
 pub(super) const TAIL: usize = 4;
@@ -33,18 +35,10 @@ pub(super) fn begin() -> Vec<u8> {
 }
 
 /// Raises the format of an object that was begun, so that an older release refuses it.
-pub(super) fn mark_extended(object: &mut [u8]) {
-    object[MAGIC.len()..HEAD].copy_from_slice(&EXTENDED.to_le_bytes());
-}
-
-/// Like [`mark_extended`], for a manifest with released tags. An older release would hide their records.
-pub(super) fn mark_released_tags(object: &mut [u8]) {
-    object[MAGIC.len()..HEAD].copy_from_slice(&WITH_RELEASED_TAGS.to_le_bytes());
-}
-
-/// Like [`mark_extended`], for a manifest with a compacted color.
-pub(super) fn mark_packed_holes(object: &mut [u8]) {
-    object[MAGIC.len()..HEAD].copy_from_slice(&WITH_PACKED_HOLES.to_le_bytes());
+pub(super) fn raise(object: &mut [u8], format: u32) {
+    let field = &mut object[MAGIC.len()..HEAD];
+    let highest = format.max((&*field).get_u32_le());
+    field.copy_from_slice(&highest.to_le_bytes());
 }
 
 pub(super) fn seal(mut object: Vec<u8>) -> Vec<u8> {
@@ -65,9 +59,19 @@ pub(super) fn open(address: &str, object: &Bytes) -> Result<Bytes, Error> {
     Ok(object.slice_ref(rest))
 }
 
-pub(super) fn put_record(into: &mut Vec<u8>, number: SeqNum, record: &Record) {
-    into.extend(number.to_raw().to_le_bytes());
-    into.extend(record.full_crc().to_le_bytes());
+/// Encodes a chunk without compression.
+pub(super) fn encode(records: &Records) -> Vec<u8> {
+    let mut chunk = Vec::new();
+    for (number, record) in records {
+        chunk.extend(number.to_raw().to_le_bytes());
+        chunk.extend(record.full_crc().to_le_bytes());
+        put_fields(&mut chunk, record);
+    }
+    chunk
+}
+
+/// Writes the part of a record that follows its checksum.
+pub(super) fn put_fields(into: &mut Vec<u8>, record: &Record) {
     into.push(record.attributes().encoded_len() as u8);
     record.attributes().encode(|piece| into.extend_from_slice(piece));
     headers::encode_section(record.encoded_headers(), |piece| into.extend_from_slice(piece));
@@ -85,15 +89,19 @@ pub(super) fn records(mut chunk: Bytes) -> Option<Records> {
     let mut records = Records::new();
     while !chunk.is_empty() {
         let (number, crc) = (SeqNum::from_raw(chunk.try_get_u64_le().ok()?), chunk.try_get_u32_le().ok()?);
-        let attributes = Attributes::decode(&short(&mut chunk)?)?;
-        let (headers, rest) = headers::split_section(&chunk)?;
-        let headers = chunk.slice_ref(headers);
-        chunk = chunk.slice_ref(rest);
-        let tags = (0..chunk.try_get_u8().ok()?).map(|_| Tag::new(short(&mut chunk)?).ok()).collect::<Option<_>>()?;
-        let record = Record::from_parts(long(&mut chunk)?, tags, headers).ok()?;
-        records.push((number, record.with_checked_attributes(attributes, crc).ok()?));
+        records.push((number, take_fields(&mut chunk).filter(|record| record.full_crc() == crc)?));
     }
     Some(records)
+}
+
+/// Reads what [`put_fields`] writes.
+pub(super) fn take_fields(chunk: &mut Bytes) -> Option<Record> {
+    let attributes = Attributes::decode(&short(chunk)?)?;
+    let (headers, rest) = headers::split_section(chunk)?;
+    let headers = chunk.slice_ref(headers);
+    *chunk = chunk.slice_ref(rest);
+    let tags = (0..chunk.try_get_u8().ok()?).map(|_| Tag::new(short(chunk)?).ok()).collect::<Option<_>>()?;
+    Some(Record::from_parts(long(chunk)?, tags, headers).ok()?.with_attributes(attributes))
 }
 
 /// Reads a field with a one-byte length prefix.

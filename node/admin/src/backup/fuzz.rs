@@ -7,9 +7,8 @@ use flexlog_protocol::holes::counted;
 use flexlog_protocol::transfer::TagState;
 use flexlog_protocol::{ClusterId, Color};
 
-use super::format;
 use super::manifest::{Chunk, Entry, Manifest, Pack, Summary};
-use crate::snapshot::Records;
+use super::{compressed, format};
 
 fn decode(object: Vec<u8>) -> Option<Manifest> {
     Manifest::from_body(format::open("manifest", &object.into()).ok()?)
@@ -29,10 +28,21 @@ pub fn manifest_seeds() -> Vec<Vec<u8>> {
     let summary =
         Summary { id: 1, cluster, time_ms: 2, is_whole: true, colors: 1, bytes: 9, new_records: 3, new_bytes: 9 };
     let pack = Pack(1, 2, 0);
-    let chunk = Chunk { pack, offset: 12, len: 9, crc: 0, records: 3, last: number(5), last_crc: 0, is_extended: true };
+    let chunk = Chunk {
+        pack,
+        offset: 12,
+        len: 9,
+        crc: 0,
+        records: 3,
+        last: number(5),
+        last_crc: 0,
+        is_extended: true,
+        is_compressed: true,
+    };
     let mut entry = Entry { name: "orders".into(), chunks: vec![chunk], released_upto: Some(1), ..Entry::default() };
     entry.labels.insert("key".into(), "value".into());
     let run = number(2)..number(4);
+    entry.lost_records.insert(run.clone());
     entry.image.color = Color(1);
     entry.image.holes.push(counted(run.clone()));
     entry.image.undecided.push((counted(run.clone()), TOKEN));
@@ -43,20 +53,24 @@ pub fn manifest_seeds() -> Vec<Vec<u8>> {
     [entry, compacted].map(|entry| Manifest::new(summary.clone(), vec![entry]).to_object().unwrap()).into()
 }
 
-fn encode_chunk(records: &Records) -> Vec<u8> {
-    let mut bytes = Vec::new();
-    for (number, record) in records {
-        format::put_record(&mut bytes, *number, record);
-    }
-    bytes
-}
-
 pub fn chunk(input: &[u8]) -> Option<()> {
     let records = format::records(Bytes::copy_from_slice(input))?;
-    assert_eq!(format::records(encode_chunk(&records).into()), Some(records));
+    assert_eq!(format::records(format::encode(&records).into()), Some(records));
     Some(())
 }
 
 pub fn chunk_seeds() -> Vec<Vec<u8>> {
-    vec![encode_chunk(&numbered_records())]
+    vec![format::encode(&numbered_records())]
+}
+
+/// Also takes the input for a chunk's content, since few mutations survive decompression.
+pub fn compressed_chunk(input: &[u8]) -> Option<()> {
+    let input = Bytes::copy_from_slice(input);
+    let records = compressed::records(input.clone()).or_else(|| compressed::decode_content(input))?;
+    assert_eq!(compressed::records(compressed::encode(&records).unwrap().into()), Some(records));
+    Some(())
+}
+
+pub fn compressed_chunk_seeds() -> Vec<Vec<u8>> {
+    vec![compressed::encode(&numbered_records()).unwrap(), compressed::encode_content(&numbered_records())]
 }

@@ -132,9 +132,9 @@ impl Selection {
             self.recent_left -= 1;
             self.pinned.extend(manifest.lost.colors.iter().map(|lost| (lost.backup, lost.name.clone())));
         } else if let Some(name) = self.pinned.get(&id) {
-            remark(&format!("backup {id} stays too: it is the last with '{name}', whose shard was lost"));
+            remark(&format!("backup {id} stays too: it is the last with '{name}', which was lost or unavailable"));
         } else if is_base {
-            remark(&format!("backup {id} stays too: later ones cover only selected colors"));
+            remark(&format!("backup {id} stays too: later ones lack colors or records"));
         } else {
             return false;
         }

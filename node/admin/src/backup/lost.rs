@@ -1,4 +1,4 @@
-//! Colors whose shard is unavailable or was given up.
+//! Colors that cannot be read, or whose shard is unavailable or was given up.
 //!
 //! Each manifest lists them with the last backup that has them, which `keep` then retains. A color stays on the list
 //! until a backup has its records again: neither deleting it nor reusing its name removes it.
@@ -14,6 +14,7 @@ use super::manifest::{Chunk, Entry};
 use crate::Cluster;
 use crate::cut::{Cut, Gaps};
 use crate::operation::{Operation, Survey};
+use crate::ranges::Ranges;
 
 /// What a manifest records about lost shards.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -48,7 +49,8 @@ impl LostColor {
         if cluster.locate(self.color).await?.is_some_and(|now| now.color == color) {
             return Ok(true);
         }
-        let records = cut.snapshot.read(color, last, last.above()).next().await?.unwrap_or_default();
+        let mut reader = cut.snapshot.read(color, last, last.above());
+        let records = reader.next_intact(&mut Ranges::default()).await?.unwrap_or_default();
         Ok(records.first().is_some_and(|(_, record)| record.full_crc() == last_crc))
     }
 }

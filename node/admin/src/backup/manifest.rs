@@ -16,7 +16,8 @@ use flexlog_protocol::{ClusterId, Labels, SeqNum, ShardId};
 use serde::{Deserialize, Serialize};
 
 use super::lost::Losses;
-use super::{Error, format};
+use super::{Error, LostRecords, Taken, compressed, format};
+use crate::ranges::Ranges;
 use crate::snapshot::Records;
 
 /// A backup's identity, time and size.
@@ -28,7 +29,7 @@ pub struct Summary {
     pub cluster: ClusterId,
     /// The time of its cut, in Unix milliseconds by the command's clock.
     pub time_ms: u64,
-    /// Whether it has all colors of the cluster.
+    /// Whether it has all colors of the cluster, and lacks no record.
     pub is_whole: bool,
     /// How many colors it has.
     pub colors: u64,
@@ -45,7 +46,7 @@ pub(super) struct Manifest {
     pub summary: Summary,
     /// Sorted by name.
     pub entries: Vec<Entry>,
-    /// The colors that were left out because a shard was unavailable.
+    /// The colors that were left out because no replica served them.
     pub omitted: Vec<String>,
     pub lost: Losses,
 }
@@ -88,6 +89,9 @@ pub(super) struct Entry {
     /// An upper bound on the removed records in its chunks.
     #[serde(default)]
     pub removed: u64,
+    /// The numbers of the records that it lacks, because no replica had an intact copy.
+    #[serde(default, skip_serializing_if = "Ranges::is_empty")]
+    pub lost_records: Ranges,
 }
 
 /// A pack's name: the next free backup id when its run began, the run's random number, and a counter.
@@ -112,6 +116,8 @@ pub(super) struct Chunk {
     /// Whether one of its records has headers or more than eight tags.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_extended: bool,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_compressed: bool,
 }
 
 impl Chunk {
@@ -120,13 +126,23 @@ impl Chunk {
         packs.get(&self.pack).is_some_and(|len| *len >= self.range().end + format::TAIL as u64)
     }
 
+    /// The format that an object needs to have it, or to refer to it.
+    pub fn format(&self) -> u32 {
+        match self {
+            Self { is_compressed: true, .. } => format::COMPRESSED,
+            Self { is_extended: true, .. } => format::EXTENDED,
+            _ => 1,
+        }
+    }
+
     pub fn range(&self) -> Range<u64> {
         self.offset.into()..u64::from(self.offset) + u64::from(self.len)
     }
 
     /// Verifies and decodes its bytes, which were read from the pack at `address`.
     pub fn records(&self, address: &str, bytes: Option<Bytes>) -> Result<Records, Error> {
-        let records = bytes.filter(|bytes| crc32c(bytes) == self.crc).and_then(format::records);
+        let decode = if self.is_compressed { compressed::records } else { format::records };
+        let records = bytes.filter(|bytes| crc32c(bytes) == self.crc).and_then(decode);
         records.ok_or_else(|| Error::Damaged { object: address.to_owned(), why: "records do not match their checksum" })
     }
 }
@@ -154,15 +170,18 @@ impl Manifest {
         let compacted = self.entries.iter().filter(|entry| !entry.compacted.extents.is_empty());
         let packed = PackedHoles(compacted.map(|entry| (entry.image.color, entry.compacted.clone())).collect());
         if !packed.0.is_empty() {
-            format::mark_packed_holes(&mut object);
-        } else if self.entries.iter().any(|entry| entry.released_upto.is_some()) {
-            format::mark_released_tags(&mut object);
-        } else if self
-            .entries
-            .iter()
-            .any(|entry| !entry.labels.is_empty() || entry.chunks.iter().any(|it| it.is_extended))
-        {
-            format::mark_extended(&mut object);
+            format::raise(&mut object, format::WITH_PACKED_HOLES);
+        }
+        for entry in &self.entries {
+            if entry.released_upto.is_some() {
+                format::raise(&mut object, format::WITH_RELEASED_TAGS);
+            }
+            if !entry.labels.is_empty() {
+                format::raise(&mut object, format::EXTENDED);
+            }
+            for chunk in &entry.chunks {
+                format::raise(&mut object, chunk.format());
+            }
         }
         object.extend(u32::try_from(json.len()).map_err(|_| too_large())?.to_le_bytes());
         object.extend(json);
@@ -180,6 +199,11 @@ impl Manifest {
             entry.image = image;
         }
         Some(Self { summary: header.summary, entries, omitted: header.omitted, lost: header.lost })
+    }
+
+    pub fn details(&self) -> Taken {
+        let lost_records = self.entries.iter().flat_map(LostRecords::of).collect();
+        Taken { summary: self.summary.clone(), omitted: self.omitted.clone(), lost_records }
     }
 
     /// Its chunks, grouped by pack.

@@ -10,6 +10,7 @@ use super::checkpoint::Checkpoint;
 use super::manifest::{Chunk, Entry, Manifest, Pack, Summary};
 use super::repository::{WriteMode, pack_name};
 use super::{Error, Repository, format};
+use crate::ranges::Ranges;
 
 const PACK_BYTES: usize = 8 << 20;
 /// Bytes of packs to upload for each byte of checkpoints, which grow with the backup.
@@ -23,6 +24,9 @@ pub(super) struct Piece {
     pub last: SeqNum,
     pub last_crc: u32,
     pub is_extended: bool,
+    pub is_compressed: bool,
+    /// The lost records that were skipped since the preceding piece.
+    pub lost: Ranges,
     /// The raw number of its last record with a released tag.
     pub released_upto: Option<u64>,
 }
@@ -56,19 +60,19 @@ impl<'a> Packer<'a> {
 
     /// `entries` has all chunks that were returned before.
     pub async fn add(&mut self, piece: &Piece, entries: &BTreeMap<String, Entry>) -> Result<Chunk, Error> {
-        let &Piece { ref bytes, records, last, last_crc, is_extended, .. } = piece;
+        let &Piece { ref bytes, records, last, last_crc, is_extended, is_compressed, .. } = piece;
         if self.object.len() + bytes.len() + format::TAIL >= PACK_BYTES {
             self.send(entries).await?;
-        }
-        if is_extended {
-            format::mark_extended(&mut self.object);
         }
         let offset = self.object.len() as u32;
         let len = bytes.len() as u32;
         self.object.extend_from_slice(bytes);
         self.summary.new_records += records;
         self.summary.new_bytes += u64::from(len);
-        Ok(Chunk { pack: self.pack, offset, len, crc: crc32c(bytes), records, last, last_crc, is_extended })
+        let crc = crc32c(bytes);
+        let chunk = Chunk { pack: self.pack, offset, len, crc, records, last, last_crc, is_extended, is_compressed };
+        format::raise(&mut self.object, chunk.format());
+        Ok(chunk)
     }
 
     /// Uploads the rest, and returns the summary with its counts.

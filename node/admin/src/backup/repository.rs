@@ -97,13 +97,12 @@ impl Repository {
         Ok(clusters)
     }
 
-    /// A backup's summary, and the colors that it lacks because a shard was unavailable.
+    /// A backup's summary, and the colors and records that it lacks.
     ///
     /// # Errors
     /// As [`Repository::summary`].
     pub async fn details(&self, id: u64) -> Result<Taken, Error> {
-        let Manifest { summary, omitted, .. } = self.manifest(id).await?;
-        Ok(Taken { summary, omitted })
+        Ok(self.manifest(id).await?.details())
     }
 
     /// The ids of the backups, ascending.

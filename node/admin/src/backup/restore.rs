@@ -3,25 +3,31 @@
 //! A restore does not record its progress: it recognizes a color that was already restored by its records.
 
 use std::cell::Cell;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::num::NonZeroU64;
 use std::time::Instant;
 
 use flexlog_client::{ColorInfo, Failure};
 use flexlog_protocol::api::{BoundChange, Retention, RetentionChange};
 use flexlog_protocol::compaction::POLICY_LABEL;
+use flexlog_protocol::holes::{Compacted, is_run};
 use flexlog_protocol::transfer::Scope;
-use flexlog_protocol::{Record, SeqNum};
+use flexlog_protocol::{Color, Record, SeqNum};
 use flexlog_tree_config::access::composed;
+use flexlog_tree_config::features::Feature;
 use flexlog_tree_config::operations::{MAX_TRANSFERS, Reservation};
 use futures::{Stream, StreamExt, TryStreamExt, future, stream};
+use serde::de::DeserializeOwned;
+use tokio::sync::Mutex;
 use tokio::time::sleep;
+use uuid::Uuid;
 
 use super::epoch::{self, Choice};
 use super::manifest::Entry;
-use super::{Error, GIVE_UP_AFTER, RETRY_AFTER, Remarks, Repository, select};
+use super::{Error, GIVE_UP_AFTER, LostRecords, RETRY_AFTER, Remarks, Repository, select};
 use crate::Cluster;
 use crate::cluster::shards_of;
+use crate::control::Control;
 use crate::import::Import;
 use crate::operation::{NameOperation, Operation, Survey, Target, Transfer};
 use crate::snapshot::{Records, Snapshot, shows};
@@ -41,7 +47,8 @@ pub struct Restored {
     pub colors: u64,
     /// The number of their records.
     pub records: u64,
-    /// The number of colors that an earlier run restored, or with [`RestoreOptions::only_missing`] that exist.
+    /// The number of colors that an earlier run restored, or with [`RestoreOptions::only_missing`] that exist or belong
+    /// to a different color of their name.
     pub skipped: u64,
 }
 
@@ -101,8 +108,8 @@ pub async fn restore_with(
     let cluster = &cluster;
     let mut entries = select::entries(repository, manifest, options, remark).await?;
     let twins = select::remove_twins(&mut entries);
-    let shards = cluster.operate::<Survey>(&Operation::Survey).await?.shards.len() as u32;
-    let colors = cluster.client().colors().await?;
+    let shards = retry_call(async || cluster.operate::<Survey>(&Operation::Survey).await).await?.shards.len() as u32;
+    let colors = retry_call(async || cluster.client().colors().await).await?;
     let mut existing: BTreeMap<_, _> = colors.iter().map(|info| (composed(&info.name), info)).collect();
     // An exact name takes precedence over another normalization form.
     existing.extend(colors.iter().map(|info| (info.name.clone(), info)));
@@ -110,50 +117,35 @@ pub async fn restore_with(
     let (mut there, mut missing) = (Vec::new(), Vec::new());
     for entry in &entries {
         match existing.get(&entry.name).or_else(|| existing.get(&composed(&entry.name))) {
-            Some(info) if options.only_missing => {
-                if is_origin && info.color != entry.image.color && cluster.locate(entry.image.color).await?.is_none() {
-                    remark(&format!(
-                        "color '{}' is skipped, though it was deleted and created again: unless a restore did that, \
-                         get its old records with --color and --rename",
-                        entry.name
-                    ));
-                }
-            }
             Some(info) => there.push((entry, *info)),
             None => missing.push(entry),
         }
     }
-    let run = Run { cluster, repository, shards, remark };
-    let compare = async |(entry, info): &(&Entry, &ColorInfo)| {
-        let now = if is_origin { cluster.locate(entry.image.color).await? } else { None };
-        let is_original = now.is_some_and(|now| now.color == info.color);
-        if !is_original && retry(&Cell::default(), async || run.is_restored(entry, info).await).await? {
-            return Ok(());
-        }
-        Err(Error::Impossible(format!(
-            "color '{}' exists, and was not restored from backup {id}, so nothing was changed: delete it, choose \
-             others with --color or --missing, or restore it under another name with --color and --rename",
-            entry.name
-        )))
+    let run = Run {
+        cluster,
+        repository,
+        shards,
+        remark,
+        is_origin,
+        id: Uuid::new_v4().as_u64_pair().1,
+        turn: Mutex::default(),
     };
-    stream::iter(&there).map(compare).buffered(COLORS).try_collect::<()>().await?;
-    // A restore may have been interrupted just before this step.
-    for (entry, info) in
-        there.iter().filter(|(entry, info)| info.retention.is_unlimited() && !entry.retention.is_unlimited())
-    {
-        let snapshot = Snapshot::take(cluster, &shards_of(info), Scope::Color(info.color), false).await?;
-        if snapshot.read(info.color, entry.image.end, SeqNum::MAX).next().await?.is_none() {
-            run.set_retention(entry).await?;
-        } else {
-            remark(&format!("color '{}' is in use, so it does not get the backup's retention", entry.name));
-        }
+    if options.only_missing {
+        run.skip_existing(&there, &mut missing).await?;
+    } else {
+        run.resume(id, &there).await?;
+    }
+    for records in missing.iter().flat_map(|entry| LostRecords::of(entry)) {
+        remark(&format!("the backup lacks {records}: no replica had an intact copy, but an older backup may have one"));
     }
 
     let mut done = Restored { id, skipped: (entries.len() - missing.len()) as u64, ..Restored::default() };
     let outcome = run.restore_all(missing, choice, &mut done).await;
     // This includes the reservation of an interrupted run.
     let is_own = |names: &Reservation| names.is_within(entries.iter().map(|entry| entry.name.as_str()));
-    if let Err(why) = cluster.release_names(is_own).await {
+    let release = async || Ok::<_, Error>(cluster.release_names(is_own).await?);
+    let released = if outcome.is_ok() { retry_call(release).await } else { release().await };
+    if let Err(why) = released {
         remark(&format!("the names of the colors stay reserved until the restore is run again: {why}"));
     }
     outcome?;
@@ -167,19 +159,26 @@ pub async fn restore_with(
     Ok(done)
 }
 
-/// Retries after transient errors, as long as `progress` has advanced recently.
+/// Retries after transient errors, until they have lasted for some time in which `progress` has not advanced.
 async fn retry<T>(progress: &Cell<SeqNum>, mut attempt: impl AsyncFnMut() -> Result<T, Error>) -> Result<T, Error> {
-    let mut last = (Instant::now(), progress.get());
+    let mut first_failure = None;
     loop {
+        let before = progress.get();
         let outcome = attempt().await;
-        if progress.get() > last.1 {
-            last = (Instant::now(), progress.get());
+        if progress.get() > before {
+            first_failure = None;
         }
+        let failing_for = first_failure.get_or_insert_with(Instant::now).elapsed();
         match outcome {
-            Err(error) if error.is_transient() && last.0.elapsed() < GIVE_UP_AFTER => sleep(RETRY_AFTER).await,
+            Err(error) if error.is_transient() && failing_for < GIVE_UP_AFTER => sleep(RETRY_AFTER).await,
             outcome => return outcome,
         }
     }
+}
+
+/// Like [`retry`], for a step without partial progress.
+async fn retry_call<T, E: Into<Error>>(call: impl AsyncFn() -> Result<T, E>) -> Result<T, Error> {
+    retry(&Cell::default(), async || call().await.map_err(Into::into)).await
 }
 
 struct Run<'a> {
@@ -188,9 +187,94 @@ struct Run<'a> {
     /// The number of shards that accept colors.
     shards: u32,
     remark: Remarks<'a>,
+    /// Whether the backup is of this cluster.
+    is_origin: bool,
+    /// A random number, by which servers recognize its repeated requests.
+    id: u64,
+    /// Held during a change of the cluster's record. Concurrent ones would conflict until they time out.
+    turn: Mutex<()>,
 }
 
 impl Run<'_> {
+    /// The current id of the very color that was backed up, if the cluster has it.
+    async fn original(&self, entry: &Entry, info: &ColorInfo) -> Result<Option<Color>, Error> {
+        if !self.is_origin {
+            return Ok(None);
+        }
+        if info.color == entry.image.color {
+            return Ok(Some(info.color));
+        }
+        Ok(retry_call(async || self.cluster.locate(entry.image.color).await).await?.map(|now| now.color))
+    }
+
+    /// Checks that an earlier run has restored the existing colors, and completes them.
+    async fn resume(&self, id: u64, existing: &[(&Entry, &ColorInfo)]) -> Result<(), Error> {
+        let compare = async |(entry, info): &(&Entry, &ColorInfo)| {
+            let is_original = self.original(entry, info).await? == Some(info.color);
+            if !is_original && retry_call(async || self.is_restored(entry, info).await).await? {
+                return Ok(());
+            }
+            Err(Error::Impossible(format!(
+                "color '{}' exists, and was not restored from backup {id}, so nothing was changed: delete it, choose \
+                 others with --color or --missing, or restore it under another name with --color and --rename",
+                entry.name
+            )))
+        };
+        stream::iter(existing).map(compare).buffered(COLORS).try_collect::<()>().await?;
+        // A restore may have been interrupted just before this step.
+        for (entry, info) in
+            existing.iter().filter(|(entry, info)| info.retention.is_unlimited() && !entry.retention.is_unlimited())
+        {
+            let read_new = async || {
+                let snapshot = Snapshot::take(self.cluster, &shards_of(info), Scope::Color(info.color), false).await?;
+                snapshot.read(info.color, entry.image.end, SeqNum::MAX).next().await
+            };
+            if retry_call(read_new).await?.is_none() {
+                self.set_retention(entry).await?;
+            } else {
+                (self.remark)(&format!("color '{}' is in use, so it does not get the backup's retention", entry.name));
+            }
+        }
+        Ok(())
+    }
+
+    /// Takes from `missing` what belongs to a color whose name a different color has now. A cursor, for example, would
+    /// skip records there.
+    async fn skip_existing(&self, existing: &[(&Entry, &ColorInfo)], missing: &mut Vec<&Entry>) -> Result<(), Error> {
+        let mut wanted: BTreeSet<String> = missing.iter().map(|entry| composed(&entry.name)).collect();
+        for (entry @ Entry { name, .. }, info) in existing {
+            if self.original(entry, info).await? == Some(info.color) {
+                continue;
+            }
+            if self.is_origin {
+                (self.remark)(&format!(
+                    "color '{name}' is skipped, though it was deleted and created again: unless a restore did that, \
+                     get its old records with --color and --rename"
+                ));
+            }
+            let family = select::family_suffixes(&entry.labels).map(|suffix| composed(&format!("{name}{suffix}")));
+            let family: Vec<String> = family.filter(|member| wanted.contains(member)).collect();
+            if family.is_empty() || retry_call(async || self.is_restored(entry, info).await).await? {
+                continue;
+            }
+            for member in family {
+                (self.remark)(&format!(
+                    "color '{member}' is skipped, as the cluster's '{name}' differs from the backup's: to restore it \
+                     all the same, name only it with --color"
+                ));
+                wanted.remove(&member);
+            }
+        }
+        missing.retain(|entry| wanted.contains(&composed(&entry.name)));
+        Ok(())
+    }
+
+    /// Sends an operation that changes the cluster's record.
+    async fn change<T: DeserializeOwned>(&self, operation: &Control) -> Result<T, crate::Error> {
+        let _turn = self.turn.lock().await;
+        self.cluster.control(operation).await
+    }
+
     /// The records that a color had at the cut, from the chunk with `from` on.
     fn records(&self, entry: &Entry, from: SeqNum) -> impl Stream<Item = Result<Records, Error>> + Unpin {
         let chunks = stream::iter(&entry.chunks).filter(move |chunk| future::ready(chunk.last >= from));
@@ -210,8 +294,7 @@ impl Run<'_> {
             choice.record(self.repository, self.remark).await?;
         }
         let reserve = NameOperation::Reserve(names, choice.epoch);
-        if retry(&Cell::default(), async || Ok(self.cluster.send_if_supported::<()>(&reserve).await?)).await?.is_none()
-        {
+        if retry_call(async || self.cluster.send_if_supported::<()>(&reserve).await).await?.is_none() {
             (self.remark)(
                 "the node runs an earlier release, which cannot reserve names: start clients after the restore",
             );
@@ -248,7 +331,7 @@ impl Run<'_> {
         let mut first = Some(transfer);
         let filled = retry(&sent, async || {
             let transfer = match first.take() {
-                None => self.cluster.operate(&Operation::Claim(to)).await?,
+                None => self.change(&Control::Claim(to)).await?,
                 first => first,
             };
             match transfer {
@@ -285,7 +368,7 @@ impl Run<'_> {
     async fn begin(&self, entry: &Entry) -> Result<Transfer, Error> {
         let begin = async |owner| {
             let target = Target { owner, width: Some(entry.width.min(self.shards)), shards: Vec::new() };
-            self.cluster.operate(&Operation::Restore { name: entry.name.clone(), target }).await
+            self.change(&Control::Restore { name: entry.name.clone(), target, run: Some(self.id) }).await
         };
         match begin(Some(entry.owner.clone())).await {
             Err(crate::Error::Failed(Failure::Placement(_))) => Ok(begin(None).await?),
@@ -302,7 +385,7 @@ impl Run<'_> {
         count: &Cell<u64>,
     ) -> Result<ColorInfo, Error> {
         let mut import = Import::begin(self.cluster, transfer).await?;
-        import.copy_removals(&entry.compacted).await?;
+        import.copy_removals(&self.removals(entry).await?).await?;
         let mut chunks = self.records(entry, import.next_number());
         while let Some(records) = chunks.try_next().await? {
             count.set(count.get() + records.iter().filter(|(number, _)| *number >= sent.get()).count() as u64);
@@ -313,8 +396,24 @@ impl Run<'_> {
         if !entry.labels.is_empty() {
             self.cluster.client().import_labels(&entry.name, info.color, &entry.labels).await?;
         }
-        import.finish(&entry.image, None).await?;
+        import.open(&entry.image, None).await?;
+        // Repeated by itself, since a new attempt would cancel a request that is only slow.
+        let finish = Control::Finish { to: transfer.to, attempt: transfer.attempt };
+        retry_call(async || self.change::<()>(&finish).await).await?;
         Ok(info)
+    }
+
+    /// Lost records are imported as removed ones where possible, so that Kafka's offsets stay the same.
+    async fn removals(&self, entry: &Entry) -> Result<Compacted, Error> {
+        let mut removals = entry.compacted.clone();
+        let has_lost = !entry.lost_records.is_empty() && !entry.image.color.is_wide();
+        if has_lost && self.cluster.is_finalized_for(Feature::Compaction).await? {
+            for run in entry.lost_records.iter().filter(is_run) {
+                removals.holes.insert(run.clone());
+                removals.extents.insert(run);
+            }
+        }
+        Ok(removals)
     }
 
     async fn set_retention(&self, entry: &Entry) -> Result<(), Error> {
@@ -324,8 +423,7 @@ impl Run<'_> {
         let bound = |bound: Option<NonZeroU64>| bound.map_or(BoundChange::Keep, BoundChange::Set);
         let Retention { max_age_secs, max_bytes } = entry.retention;
         let change = RetentionChange { max_age_secs: bound(max_age_secs), max_bytes: bound(max_bytes) };
-        let set = async || Ok(self.cluster.client().set_retention(&entry.name, change).await?);
-        retry(&Cell::default(), set).await.map(drop)
+        retry_call(async || self.cluster.client().set_retention(&entry.name, change).await).await.map(drop)
     }
 
     /// Whether a color is a restored copy of `entry`. It may since have been appended to, in a later epoch, and trimmed

@@ -2,9 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use flexlog_protocol::ClusterId;
 use flexlog_protocol::api::{cursors_of, functions_state_of};
 use flexlog_protocol::labels::{RestoredFrom, TRANSIENT};
+use flexlog_protocol::{ClusterId, Labels};
 use flexlog_tree_config::ColorName;
 use flexlog_tree_config::access::composed;
 use uuid::Uuid;
@@ -44,6 +44,12 @@ pub async fn newest(repository: &Repository, preferred: Option<ClusterId>, remar
 fn resolve(known: &BTreeSet<String>, name: &str) -> Option<String> {
     let normal = composed(name);
     known.get(name).or_else(|| known.iter().find(|other| composed(other) == normal)).cloned()
+}
+
+/// What the names of a color's partitions, state and cursors add to its own. The empty suffix stands for itself.
+pub(super) fn family_suffixes(labels: &Labels) -> impl Iterator<Item = String> + use<> {
+    let colors = partition_suffixes(labels).chain([String::new(), functions_state_of("")]);
+    colors.flat_map(|suffix| [cursors_of(&suffix), suffix])
 }
 
 /// The partitions that the `named` topics, or all, lacked at the cut, which may fall within a topic's creation.
@@ -113,10 +119,8 @@ pub(super) async fn entries(
             Error::Impossible(format!("backup {id} has no color '{name}'{hint}: check the name, or `--id`"))
         };
         let name = resolve(&known, name).ok_or_else(unknown)?;
-        let partitions =
-            entries.iter().filter(|entry| entry.name == name).flat_map(|it| partition_suffixes(&it.labels));
-        let colors = partitions.chain([String::new(), functions_state_of("")]);
-        for suffix in colors.flat_map(|suffix| [cursors_of(&suffix), suffix]) {
+        let labels = entries.iter().find(|entry| entry.name == name).map(|entry| entry.labels.clone());
+        for suffix in family_suffixes(&labels.unwrap_or_default()) {
             let found =
                 if suffix.is_empty() { Some(name.clone()) } else { resolve(&known, &format!("{name}{suffix}")) };
             suffixes.extend(found.map(|found| (found, suffix)));
@@ -138,7 +142,7 @@ pub(super) async fn entries(
     let mut sources = BTreeMap::<u64, BTreeSet<String>>::new();
     for (name, backup) in &older {
         if wanted.contains(name) && !present.contains(name) {
-            remark(&format!("color '{name}' comes from the older backup {backup}: its shard was lost at backup {id}"));
+            remark(&format!("color '{name}' comes from the older backup {backup}: it was unavailable at backup {id}"));
             let names = sources.entry(*backup).or_default();
             names.insert(name.clone());
             // Cursors on an intact shard are deleted with their color.
@@ -148,7 +152,7 @@ pub(super) async fn entries(
         }
     }
     for name in wanted.difference(&known) {
-        remark(&format!("color '{name}' is in no backup: its shard was unavailable"));
+        remark(&format!("color '{name}' is in no backup: it was unavailable"));
     }
     for (backup, names) in sources {
         let found = repository.chosen(Some(backup)).await?.entries;

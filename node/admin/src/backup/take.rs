@@ -8,6 +8,7 @@ use flexlog_protocol::api::{cursors_of, functions_state_of};
 use flexlog_protocol::holes::Compacted;
 use flexlog_protocol::transfer::{ColorImage, SNAPSHOT_IDLE_MICROS};
 use flexlog_protocol::{Color, Labels, SeqNum};
+use flexlog_tree_config::features::Feature;
 use futures::{Stream, StreamExt, TryStreamExt, stream};
 use tokio::time::sleep;
 use uuid::Uuid;
@@ -17,12 +18,13 @@ use super::commit::commit;
 use super::lost::{self, Losses};
 use super::manifest::{Entry, Manifest, Pack, Summary};
 use super::packer::{Packer, Piece};
-use super::{Error, GIVE_UP_AFTER, RETRY_AFTER, Remarks, Repository, format};
+use super::{Error, GIVE_UP_AFTER, LostRecords, RETRY_AFTER, Remarks, Repository, compressed, damage, format};
 use crate::Cluster;
 use crate::cluster::shards_of;
 use crate::cut::{Cut, CutColor, Gaps};
 use crate::import::{is_released, last_released};
-use crate::snapshot::Snapshot;
+use crate::ranges::Ranges;
+use crate::snapshot::{Records, Snapshot, off_thread};
 
 /// The size at which a chunk is closed.
 const CHUNK_BYTES: usize = 1 << 20;
@@ -38,8 +40,10 @@ const KEEP_ALIVE: Duration = Duration::from_micros(SNAPSHOT_IDLE_MICROS / 5);
 pub struct Taken {
     /// Its id, time and size.
     pub summary: Summary,
-    /// The colors that it lacks, wholly or in part, because a shard was unavailable.
+    /// The colors that it lacks, wholly or in part, because no replica served them.
     pub omitted: Vec<String>,
+    /// The records that it lacks of its other colors.
+    pub lost_records: Vec<LostRecords>,
 }
 
 /// Backs up the named colors and their cursors, or all colors if `names` is empty.
@@ -55,7 +59,7 @@ pub async fn take(
     Ok(back_up(cluster, repository, names, None, remark).await?.summary)
 }
 
-/// Like [`take`], but leaves out the colors of shards that stay unavailable for `wait`.
+/// Like [`take`], but leaves out lost records, and the colors that stay unavailable for `wait`.
 ///
 /// # Errors
 /// As [`take`], also if that leaves no color.
@@ -105,7 +109,19 @@ async fn back_up(
     };
     let packer = Packer::new(repository, mode, empty, Pack(id, Uuid::new_v4().as_u64_pair().1, base.next_pack));
     let entries = std::mem::take(&mut base.entries);
-    let mut run = Run { cluster, base: &base, wait, entries, packer, goals: BTreeMap::new(), steps: 0 };
+    let compresses = cluster.is_finalized_for(Feature::CompressedBackups).await?;
+    let mut run = Run {
+        cluster,
+        base: &base,
+        wait,
+        compresses,
+        remark,
+        unreadable: BTreeSet::new(),
+        entries,
+        packer,
+        goals: BTreeMap::new(),
+        steps: 0,
+    };
     let Copied { time, colors, gaps, lost } = run.copy_with_retries(&names).await?;
 
     let mut summary = run.packer.finish(&run.entries).await?;
@@ -113,13 +129,18 @@ async fn back_up(
     for shard in &gaps.shards {
         remark(&format!("shard {shard} is unavailable, and was left out: see `flexlog status`"));
     }
+    let lost_record = entries.iter().flat_map(LostRecords::of).next();
+    if let (Some(records), None) = (&lost_record, wait) {
+        return Err(Error::Impossible(format!("no replica has an intact copy of {records}: trim the color past that")));
+    }
     let omitted = Vec::from_iter(gaps.colors);
     summary.time_ms = time.duration_since(SystemTime::UNIX_EPOCH).map_or(0, |since| since.as_millis() as u64);
-    summary.is_whole = names.is_empty() && omitted.is_empty();
+    summary.is_whole = names.is_empty() && omitted.is_empty() && lost_record.is_none();
     summary.colors = entries.len() as u64;
     summary.bytes = entries.iter().flat_map(|entry| &entry.chunks).map(|chunk| u64::from(chunk.len)).sum();
-    let manifest = Manifest { summary, entries, omitted: omitted.clone(), lost };
-    Ok(Taken { summary: commit(repository, mode, base.last_id, manifest).await?, omitted })
+    let manifest = Manifest { summary, entries, omitted, lost };
+    let details = manifest.details();
+    Ok(Taken { summary: commit(repository, mode, base.last_id, manifest).await?, ..details })
 }
 
 /// A cut whose records are all in packs.
@@ -135,6 +156,10 @@ struct Run<'a> {
     base: &'a Base,
     /// How long to wait for a shard before leaving it out. `None`: all are required.
     wait: Option<Duration>,
+    compresses: bool,
+    remark: Remarks<'a>,
+    /// The colors that are left out, because no replica served one of their records for `wait`.
+    unreadable: BTreeSet<Color>,
     /// What is stored of each color: by earlier backups, and from earlier cuts of this one.
     entries: BTreeMap<String, Entry>,
     packer: Packer<'a>,
@@ -175,16 +200,25 @@ impl Run<'_> {
     async fn copy_cut(&mut self, names: &[String]) -> Result<Copied, Error> {
         let chosen: Vec<String> =
             names.iter().flat_map(|name| [name.clone(), cursors_of(name), functions_state_of(name)]).collect();
-        let (cut, gaps) = Cut::take_available(self.cluster, (!names.is_empty()).then_some(&chosen), self.wait).await?;
+        let (mut cut, mut gaps) =
+            Cut::take_available(self.cluster, (!names.is_empty()).then_some(&chosen), self.wait).await?;
         let time = SystemTime::now();
+        let unreadable = cut.colors.extract_if(.., |color| self.unreadable.contains(&color.info.color));
+        gaps.colors.extend(unreadable.map(|color| color.info.name));
         let colors: BTreeSet<String> = cut.colors.iter().map(|color| color.info.name.clone()).collect();
         if let Some(shard) = gaps.shards.first().filter(|_| colors.is_empty() && !gaps.colors.is_empty()) {
             return Err(crate::Error::NoCut(*shard).into());
         }
+        if colors.is_empty() && !gaps.colors.is_empty() {
+            return Err(Error::Impossible("none of the colors can be read: see `flexlog status`".to_owned()));
+        }
         if let Some(name) = names.iter().find(|name| !colors.contains(*name) && !gaps.colors.contains(*name)) {
             return Err(Error::Impossible(format!("color '{name}' was deleted just now: leave it out")));
         }
-        let lost = lost::find(self.cluster, self.base, &cut, &gaps).await?;
+        let copy = async {
+            let lost = lost::find(self.cluster, self.base, &cut, &gaps).await?;
+            self.copy(&cut).await.map(|()| lost)
+        };
         let keep_alive = async {
             loop {
                 sleep(KEEP_ALIVE).await;
@@ -194,9 +228,25 @@ impl Run<'_> {
                 }
             }
         };
-        tokio::select! {
-            copied = self.copy(&cut) => copied.map(|()| Copied { time, colors, gaps, lost }),
+        let outcome = tokio::select! {
+            outcome = copy => outcome,
             never = keep_alive => never,
+        };
+        if outcome.as_ref().is_err_and(Error::is_transient) {
+            self.leave_out_unreadable(&cut).await;
+        }
+        outcome.map(|lost| Copied { time, colors, gaps, lost })
+    }
+
+    async fn leave_out_unreadable(&mut self, cut: &Cut) {
+        let Some(wait) = self.wait else { return };
+        let causes = damage::unreadable_colors(self.cluster, &cut.snapshot, wait).await;
+        for CutColor { info, .. } in &cut.colors {
+            if let Some(cause) = causes.get(&info.color) {
+                (self.remark)(&format!("color '{}' cannot be read, and is left out: {cause}", info.name));
+                self.unreadable.insert(info.color);
+                self.steps += 1;
+            }
         }
     }
 
@@ -214,16 +264,18 @@ impl Run<'_> {
         let labels: Vec<Labels> = labels.buffered(LABEL_READERS).try_collect().await?;
         let mut wanted = Vec::new();
         for ((CutColor { info, image }, is_continued), labels) in cut.colors.iter().zip(continued).zip(labels) {
+            if is_continued && let Some(entry) = self.entries.get_mut(&info.name) {
+                damage::recheck(&cut.snapshot, info.color, entry).await?;
+            }
             let known = self.entries.remove(&info.name).filter(|_| is_continued);
             let compacted = cut.snapshot.compacted(info.color).clone();
             let known = known.and_then(|entry| unless_mostly_removed(entry, &compacted));
-            let removed = known.as_ref().map_or(0, |entry| entry.removed);
             // Reused chunks are not read again, so the two images must show which of their tags were released.
             let released_upto = known.as_ref().and_then(|entry| {
                 let earlier = entry.released_upto.map(SeqNum::from_raw).filter(|upto| Some(*upto) > image.trim);
                 earlier.max(last_released(image, &entry.image.tags)).map(SeqNum::to_raw)
             });
-            let (from, mut chunks) = known.map(|entry| (entry.settled, entry.chunks)).unwrap_or_default();
+            let Entry { settled: from, mut chunks, removed, lost_records, .. } = known.unwrap_or_default();
             chunks.retain(|chunk| chunk.last < from && Some(chunk.last) > image.trim);
             self.goals.entry(info.name.clone()).or_insert(image.end);
             let settled = from..from.max(settled(&cut.snapshot, image));
@@ -241,17 +293,27 @@ impl Run<'_> {
                 image: image.clone(),
                 compacted,
                 removed,
+                lost_records,
             };
             self.entries.insert(info.name.clone(), entry);
         }
+        let compresses = self.compresses;
         let mut pieces = stream::iter(&wanted)
             .map(|wanted| {
-                let read = |numbers| pieces(&cut.snapshot, wanted.color, wanted.image, numbers);
+                let read = |numbers| pieces(&cut.snapshot, wanted.color, wanted.image, numbers, compresses);
                 let both = read(wanted.settled.clone()).chain(read(wanted.settled.end..SeqNum::MAX));
                 Box::pin(both.map_ok(move |piece| (wanted, piece)))
             })
             .flatten_unordered(READERS);
         while let Some((wanted, piece)) = pieces.try_next().await? {
+            if let Some(entry) = self.entries.get_mut(wanted.name) {
+                for numbers in piece.lost.iter() {
+                    entry.lost_records.insert(numbers);
+                }
+            }
+            if piece.records == 0 {
+                continue;
+            }
             let chunk = self.packer.add(&piece, &self.entries).await?;
             if let Some(entry) = self.entries.get_mut(wanted.name) {
                 entry.chunks.push(chunk);
@@ -285,8 +347,12 @@ impl Run<'_> {
         // A cluster that was rolled back reuses numbers for other records.
         let last = entry.chunks.iter().rfind(|chunk| chunk.last < entry.settled);
         let Some(chunk) = last.filter(|chunk| is_same && Some(chunk.last) > image.trim) else { return Ok(is_same) };
-        let now = snapshot.read(info.color, chunk.last, chunk.last.above()).next().await?.unwrap_or_default();
-        let may_be_gone = || holes.contains(chunk.last) || image.tags.iter().any(|tag| tag.trim >= Some(chunk.last));
+        let mut lost = Ranges::default();
+        let mut reader = snapshot.read(info.color, chunk.last, chunk.last.above());
+        let now = reader.next_intact(&mut lost).await?.unwrap_or_default();
+        let may_be_gone = || {
+            !lost.is_empty() || holes.contains(chunk.last) || image.tags.iter().any(|tag| tag.trim >= Some(chunk.last))
+        };
         Ok(now.first().map_or_else(may_be_gone, |(_, record)| record.full_crc() == chunk.last_crc))
     }
 }
@@ -314,28 +380,45 @@ fn settled(snapshot: &Snapshot, image: &ColorImage) -> SeqNum {
     undecided.fold(end, |settled, (numbers, _)| settled.min(numbers.first))
 }
 
+/// Reads and encodes `numbers`. The last piece may have only lost records.
 fn pieces(
     snapshot: &Snapshot,
     color: Color,
     image: &ColorImage,
     numbers: Range<SeqNum>,
+    compresses: bool,
 ) -> impl Stream<Item = Result<Piece, Error>> {
-    stream::try_unfold(snapshot.read(color, numbers.start, numbers.end), move |mut reader| async move {
+    let start = (snapshot.read(color, numbers.start, numbers.end), Records::new().into_iter());
+    stream::try_unfold(start, move |(mut reader, mut batch)| async move {
         let mut piece = Piece::default();
-        while piece.bytes.len() < CHUNK_BYTES
-            && let Some(records) = reader.next().await?
-        {
-            for (number, record) in records {
-                format::put_record(&mut piece.bytes, number, &record);
-                piece.records += 1;
-                piece.last = number;
-                piece.is_extended |= record.is_extended();
-                piece.last_crc = record.full_crc();
-                if record.tags().iter().any(|tag| is_released(image, tag, number)) {
-                    piece.released_upto = Some(number.to_raw());
-                }
+        let mut records = Records::new();
+        let mut bytes = 0;
+        while bytes < CHUNK_BYTES && records.len() < compressed::MAX_RECORDS {
+            if batch.len() == 0 {
+                batch = reader.next_intact(&mut piece.lost).await?.unwrap_or_default().into_iter();
             }
+            let Some((number, record)) = batch.next() else { break };
+            bytes += record.encoded_len();
+            piece.records += 1;
+            piece.last = number;
+            piece.is_extended |= record.is_extended();
+            piece.last_crc = record.full_crc();
+            if record.tags().iter().any(|tag| is_released(image, tag, number)) {
+                piece.released_upto = Some(number.to_raw());
+            }
+            records.push((number, record));
         }
-        Ok((piece.records > 0).then_some((piece, reader)))
+        if records.is_empty() && piece.lost.is_empty() {
+            return Ok(None);
+        }
+        let encode = move || {
+            let compressed = if compresses { compressed::encode(&records).filter(|it| it.len() < bytes) } else { None };
+            Piece {
+                is_compressed: compressed.is_some(),
+                bytes: compressed.unwrap_or_else(|| format::encode(&records)),
+                ..piece
+            }
+        };
+        Ok(Some((off_thread(encode).await?, (reader, batch))))
     })
 }

@@ -79,7 +79,7 @@ impl ControlHandler {
         match control {
             Control::Prepare => reply(versions.require(Feature::ShardCommands).await?),
             Control::Move { name, target } => reply(transfers.begin_move(fence, &name, &target).await?),
-            Control::Restore { name, target } => reply(transfers.begin_restore(fence, &name, &target).await?),
+            Control::Restore { name, target, run } => reply(transfers.begin_restore(fence, &name, &target, run).await?),
             Control::Balance(balance) => reply(self.set_balance(fence, balance).await?),
             Control::Epoch(position) => {
                 let holder = operations::position(fence, position).await.map_err(failure)?.holder;

@@ -1,7 +1,7 @@
-//! Adapts the connection of a client that knows neither headers nor more than eight tags.
+//! Adapts the connection of a client that does not know compaction, and perhaps neither headers nor more than 8 tags.
 //!
-//! Such a client would take those records for damaged. It gets them without headers and with their first eight tags,
-//! unless it copies them for a backup or a move: that fails instead.
+//! The latter would take such records for damaged. It gets them without headers and with their first eight tags, unless
+//! it copies them for a backup or a move: that fails instead. So does reading the image of a compacted color.
 
 use std::mem;
 use std::sync::Arc;
@@ -14,8 +14,10 @@ use flexlog_protocol::internal::{Answer, AuxRequest, Request};
 use flexlog_protocol::net::internal::NodeConnection;
 use flexlog_protocol::net::{NetError, Receiver, Sender};
 use flexlog_protocol::record::EXTENDED_WIRE_VERSION;
+use flexlog_protocol::transfer::Ask;
+use flexlog_protocol::wire::Capabilities;
 use parking_lot::Mutex;
-use rustc_hash::FxHashMap;
+use rustc_hash::{FxHashMap, FxHashSet};
 use tokio::sync::Notify;
 
 use crate::logging;
@@ -25,14 +27,27 @@ use crate::logging;
 struct Shared {
     /// Whether the client has sent a request of a backup or a move.
     is_copying: AtomicBool,
+    /// The unanswered requests for the start of an image.
+    image_requests: Mutex<FxHashSet<RequestId>>,
     /// By subscription: the credit that the removed parts consumed, and that the client will not return.
     refunds: Mutex<FxHashMap<RequestId, u64>>,
     has_refunds: Notify,
 }
 
+impl Shared {
+    fn on_request(&self, request: &Request) {
+        let Request::Aux { id, request: AuxRequest::Shard(request), .. } = request else { return };
+        self.is_copying.store(true, Ordering::Relaxed);
+        if matches!(request.ask, Ask::Image { offset: 0, .. }) {
+            self.image_requests.lock().insert(*id);
+        }
+    }
+}
+
 struct OlderSender {
     inner: Box<dyn Sender<Answer>>,
     shared: Arc<Shared>,
+    knows_extensions: bool,
     /// Taken by the first warning.
     peer: Option<String>,
 }
@@ -44,18 +59,35 @@ struct OlderReceiver {
 
 /// Returns a current client's connection unchanged.
 pub(super) fn adapt(connection: NodeConnection) -> NodeConnection {
-    if connection.hello.version >= EXTENDED_WIRE_VERSION {
+    let knows_extensions = connection.hello.version >= EXTENDED_WIRE_VERSION;
+    if knows_extensions && connection.sender.capabilities().has(Capabilities::REMOVAL) {
         return connection;
     }
     let NodeConnection { sender, receiver, hello, peer } = connection;
     let shared = Arc::<Shared>::default();
-    let sender = Box::new(OlderSender { inner: sender, shared: Arc::clone(&shared), peer: Some(peer.clone()) });
+    let sender = Box::new(OlderSender {
+        inner: sender,
+        shared: Arc::clone(&shared),
+        knows_extensions,
+        peer: Some(peer.clone()),
+    });
     NodeConnection { sender, receiver: Box::new(OlderReceiver { inner: receiver, shared }), hello, peer }
 }
 
 impl OlderSender {
     fn convert(&mut self, answer: &mut Answer) {
         match answer {
+            Answer::Aux { id, value } => {
+                // See `PackedHoles::image_prefix`. The client would blame the node's release for it.
+                if self.shared.image_requests.lock().remove(id) && value.as_ref().is_some_and(|it| it.starts_with(&[0]))
+                {
+                    let why =
+                        "this command is too old to copy from a shard with compacted records: use the nodes' release";
+                    *answer = Answer::failed(*id, Failure::Metadata(why.to_owned()));
+                }
+            }
+            Answer::Failed { id, .. } => _ = self.shared.image_requests.lock().remove(id),
+            _ if self.knows_extensions => {}
             Answer::Record { record, .. } => _ = self.reduce(record),
             Answer::Delivered { id, records, .. } if records.iter().any(|(_, record)| record.is_extended()) => {
                 if self.shared.is_copying.load(Ordering::Relaxed) {
@@ -97,6 +129,14 @@ impl Sender<Answer> for OlderSender {
     async fn finish(&mut self) -> Result<(), NetError> {
         self.inner.finish().await
     }
+
+    fn is_kernel_buffered(&self) -> bool {
+        self.inner.is_kernel_buffered()
+    }
+
+    fn capabilities(&self) -> Capabilities {
+        self.inner.capabilities()
+    }
 }
 
 #[async_trait]
@@ -114,8 +154,8 @@ impl Receiver<Request> for OlderReceiver {
                     }
                 }
                 received = self.inner.recv(into) => {
-                    if into[before..].iter().any(is_shard_request) {
-                        self.shared.is_copying.store(true, Ordering::Relaxed);
+                    for request in &into[before..] {
+                        self.shared.on_request(request);
                     }
                     return received;
                 }
@@ -130,8 +170,4 @@ impl Receiver<Request> for OlderReceiver {
     fn received_bytes(&self) -> u64 {
         self.inner.received_bytes()
     }
-}
-
-fn is_shard_request(request: &Request) -> bool {
-    matches!(request, Request::Aux { request: AuxRequest::Shard(_), .. })
 }

@@ -100,8 +100,14 @@ impl Transfers {
             .map_err(failure)
     }
 
-    /// Starts a restore, abandoning any interrupted restore of the same name.
-    pub(super) async fn begin_restore(&self, fence: &Fence, name: &str, target: &Target) -> Result<Transfer, Failure> {
+    /// Starts a restore, abandoning another run's restore of the same name.
+    pub(super) async fn begin_restore(
+        &self,
+        fence: &Fence,
+        name: &str,
+        target: &Target,
+        run: Option<u64>,
+    ) -> Result<Transfer, Failure> {
         let name = color_name(name)?;
         let metadata = self.catalog.metadata();
         let placement = resolve(&operations::tree(metadata).await.map_err(failure)?, &name, target, None)?;
@@ -111,7 +117,7 @@ impl Transfers {
             |tree: &Tree| resolve(tree, &name, target, None).or_else(|_| resolve(tree, &name, &anywhere, None));
         let placement = self.creator.avoid_lost_shards(placement, choose).await;
         let before = operations::cluster(metadata).await.map_err(failure)?.map(|cluster| cluster.transfers());
-        let begin = async |deletions| operations::try_begin_transfer(fence, &name, None, &placement, deletions).await;
+        let begin = async |deletions| operations::try_begin_restore(fence, &name, &placement, deletions, run).await;
         let transfer =
             self.creator.take_names(fence, std::slice::from_ref(&name), placement.owner, failure, begin).await?;
         for earlier in before.iter().flatten().filter(|earlier| earlier.name == transfer.name) {

@@ -109,8 +109,8 @@ impl Report {
     /// How to finish an upgrade, if that is still to do.
     pub(super) fn upgrade_advice(&self) -> Option<&'static str> {
         (self.is_finalized == Some(false)).then_some(
-            "not finalized: once every node or process is upgraded, `flexlog cluster finalize` starts compressing SSD \
-             files, allows more tags, and rules out a rollback to an earlier release",
+            "not finalized: once every node or process is upgraded, `flexlog cluster finalize` turns on the new formats \
+             and features, and rules out a rollback to an earlier release",
         )
     }
 

@@ -17,7 +17,7 @@ use serde_json::{Value, json};
 /// The operations that change no metadata.
 const READS: &str = "list is-finalized is-fully-finalized allows-removal alarms tag-limit get-topic peek-topic \
     list-topics describe-topic epoch survey await given-up drained probe-holder reservations describe introduce \
-    includes can-forget ages pending-parts";
+    includes has-level4 can-forget ages pending-parts";
 /// Only released programs send the first two. The others are refused while the nodes run.
 const UNTESTED: &str = "drain take-over recovery give-up";
 const ID: u64 = 1;
@@ -176,7 +176,11 @@ async fn transfers(rig: &mut Rig) {
     let abandoned = rig.operate(restore("abandoned")).await;
     rig.operate(json!({ "fail": { "to": abandoned["to"], "attempt": abandoned["attempt"], "why": "full" } })).await;
     rig.operate(json!({ "abandon": abandoned["to"] })).await;
-    let running = rig.operate(restore("running")).await;
+    let of_run = |run: u64| json!({ "restore": { "name": "running", "target": { "shards": [] }, "run": run } });
+    let [first, repeated] = rig.send_copies(operation(&of_run(1))).await.map(value_of);
+    assert_eq!(first, repeated);
+    let running = rig.operate(of_run(2)).await;
+    assert_ne!(running["to"], first["to"]);
     let claimed = rig.operate(json!({ "claim": running["to"] })).await;
     rig.deliver().await;
     rig.operate(json!({ "finish": { "to": claimed["to"], "attempt": claimed["attempt"] } })).await;
