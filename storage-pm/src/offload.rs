@@ -288,6 +288,8 @@ impl Offload {
                 self.pause_until = Some(now.after(PAUSE_MICROS));
                 let lacks_descriptor = matches!(outcome, Outcome::NoDescriptor(_));
                 self.failure = Some(MoveFailure { why: why.clone(), lacks_descriptor, count: self.failed_moves() + 1 });
+                // A file is sampled only once its source segments are free, which may have happened since.
+                self.request_maintenance();
             }
             Outcome::Moved { .. } => {
                 self.failure = None;

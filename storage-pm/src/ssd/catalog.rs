@@ -56,12 +56,24 @@ pub(super) enum Condition {
     Normal,
     /// Merging it with its neighbors would not make its runs longer.
     Settled,
-    /// It has many removed records, a damaged tag index, or damaged records of which another file now has a copy.
+    /// It has a damaged tag index, or damaged records of which another file now has a copy.
     NeedsRewrite,
-    /// It is archived, and compaction has removed many of its records.
-    Sparse,
     /// A rewrite met damage that is not repaired. The file must stay, so that readers find the damage.
     Damaged,
+}
+
+/// The estimate of a file's dead records, and the work that was spent on them.
+#[derive(Clone, Copy, Default, Debug)]
+pub(super) struct DeadBytes {
+    /// The trimmed bytes of its blocks, punched or not.
+    pub(super) trimmed: u64,
+    /// How many of a thousand other bytes are void, compacted away, or trimmed under all of their tags.
+    pub(super) removed_per_mille: u16,
+    /// Its rewrites on a full disk that have not succeeded.
+    pub(super) attempts: u16,
+    /// Its samples in the archive, and the archiver's first turn for the next one.
+    pub(super) samples: u8,
+    pub(super) next_sample: u64,
 }
 
 /// A file that the manifest lists.
@@ -72,8 +84,7 @@ pub(super) struct Entry {
     pub(super) runs: u64,
     /// Bytes of its encoded records.
     pub(super) encoded: u64,
-    /// An estimate of the trimmed bytes of its blocks, punched or not.
-    pub(super) trimmed: u64,
+    pub(super) dead: DeadBytes,
     pub(super) condition: Condition,
     /// The tag file that covers it.
     pub(super) tag_file: Option<Arc<TagFile>>,

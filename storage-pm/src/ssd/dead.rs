@@ -49,8 +49,8 @@ struct Removed {
 pub(super) struct Dead {
     trims: FxHashMap<Color, SeqNum>,
     removed: FxHashMap<Color, Removed>,
-    /// Rises with each [`Removal::Numbers`].
-    pub(super) compactions: u64,
+    /// Rises with each [`Removal`].
+    pub(super) removals: u64,
 }
 
 impl Dead {
@@ -93,11 +93,9 @@ impl Dead {
                 *known = (*upto).max(*known);
             }
             Removal::Void { .. } => removed.voids.insert(numbers),
-            Removal::Numbers { numbers, .. } => {
-                removed.voids.merge(numbers.clone());
-                self.compactions += 1;
-            }
+            Removal::Numbers { numbers, .. } => removed.voids.merge(numbers.clone()),
         }
+        self.removals += 1;
     }
 
     pub(super) fn forget(&mut self, color: Color) {

@@ -29,7 +29,7 @@ use tracing::{info, warn};
 
 use super::archive::stub_id;
 use super::caches::Caches;
-use super::catalog::{Catalog, Condition, Entry, Run};
+use super::catalog::{Catalog, Condition, DeadBytes, Entry, Run};
 use super::dead::Dead;
 use super::error::{Refusal, SsdError};
 use super::file::{Fault, SsdFile, local_name};
@@ -120,8 +120,8 @@ struct WriterState {
     /// The same for removals.
     unsampled: BTreeSet<u64>,
     next_sampled: u64,
-    /// The files that compaction may have made sparse. Only these are sampled in the archive.
-    compacted: BTreeSet<u64>,
+    /// How often the archiver has offered to sample a file.
+    archive_turns: u64,
 }
 
 #[derive(Debug)]
@@ -239,7 +239,8 @@ impl Tier {
         let file = Arc::new(SsdFile::open_in(&**folder, Ok(handle.clone()), caches.clone(), *store, meta, remote)?);
         let rows = file.runs()?;
         let (runs, encoded) = (rows.len() as u64, Sums::total(&rows).encoded);
-        Ok((Entry { file, handle, runs, encoded, trimmed: 0, condition: Condition::Normal, tag_file: None }, rows))
+        let dead = DeadBytes::default();
+        Ok((Entry { file, handle, runs, encoded, dead, condition: Condition::Normal, tag_file: None }, rows))
     }
 
     /// Writes new files in format 2 from now on. The store must first have a version that older programs refuse.
@@ -447,11 +448,9 @@ impl Tier {
     /// catalog is not locked between two colors, since the store's thread waits for it.
     fn update_catalog(&self, state: &mut WriterState, added: Vec<(Entry, Vec<Row>)>, removed: &[u64]) {
         let mut colors: BTreeMap<Color, Vec<Run>> = BTreeMap::new();
-        let mut is_unsampled = false;
         for file in removed.iter().filter_map(|id| self.file(*id)) {
             colors.extend(self.runs_of(&file).iter().map(|run| (run.first.0, Vec::new())));
-            is_unsampled |= state.unsampled.remove(&file.meta().id);
-            state.compacted.remove(&file.meta().id);
+            state.unsampled.remove(&file.meta().id);
         }
         for (entry, runs) in added {
             let id = entry.file.meta().id;
@@ -459,7 +458,8 @@ impl Tier {
             if runs.is_empty() || runs.iter().any(|run| self.dead().trim_point(run.first.0) >= Some(run.first.1)) {
                 state.trimmed.insert(id);
             }
-            if is_unsampled {
+            // A learner copies records that it may know to be removed. A rewrite has left those out.
+            if removed.is_empty() && runs.iter().any(|run| self.dead().may_be_removed(run.first)) {
                 state.unsampled.insert(id);
             }
             for run in &runs {

@@ -178,10 +178,10 @@ impl Archiver {
 
     /// Rewrites archived files that are mostly dead, or small. The new files are local, and move like any others.
     fn compact(&self, objects: &mut BTreeMap<u64, u64>) -> Result<(), String> {
-        for nth in 0..REWRITES_PER_ROUND {
+        for _ in 0..REWRITES_PER_ROUND {
             // A missing object must not hold up the others.
             let is_readable = |meta: &FileMeta| meta.archived && objects.get(&meta.id) == Some(&meta.bytes);
-            self.tier.sample_archived(self.rounds as usize + nth, is_readable);
+            self.tier.sample_archived(is_readable);
             let Some(plan) = self.tier.plan(is_readable).filter(|_| !self.is_stopped()) else { break };
             let object = plan.inputs[0].file.blocks_location().to_owned();
             let failed = |error| format!("trimmed records stay in {object}: {error}");

@@ -6,7 +6,6 @@ use flexlog_protocol::{Color, SeqNum};
 use rustc_hash::FxHashMap;
 use tracing::warn;
 
-use super::plan::plan_for_full_disk;
 use super::rewrite::Rewrite;
 use super::tag_files::TagMerge;
 use super::{Reclaimed, Tier};
@@ -64,6 +63,7 @@ impl Tier {
             Ok(match self.next_unsampled(state).map(|id| self.sample(state, id)) {
                 _ if !state.trimmed.is_empty() => NextStep::Soon,
                 Some(true) => NextStep::Soon,
+                Some(false) if self.is_nearly_full() => NextStep::Soon,
                 Some(false) => NextStep::AfterPause,
                 None => NextStep::Never,
             })
@@ -82,19 +82,30 @@ impl Tier {
     }
 
     /// Frees space for a move that found the disk full, and returns whether it should try again. It gives up unfinished
-    /// rewrites, or else rewrites one file with many dead records in the space that the move could not use.
+    /// merges, or else rewrites one file with dead records in the space that the move could not use.
     pub(crate) fn free_space_for_move(&self) -> bool {
         let mut work = self.0.maintenance.lock();
-        if work.rewrite.is_some() || work.tags.is_some() {
+        let begun = work.rewrite.take_if(|rewrite| rewrite.may_use_reserve);
+        if begun.is_none() && (work.rewrite.is_some() || work.tags.is_some()) {
             work.abandon(self);
             return true;
         }
-        let space = self.room().map_or(0, |(available, _)| available / 4 * 3);
-        let Some(plan) = plan_for_full_disk(self.catalog().files.values(), space) else { return false };
-        let Some(mut rewrite) = Rewrite::begin(self, plan) else { return false };
-        rewrite.may_use_reserve = true;
+        let Some(rewrite) = begun.or_else(|| self.begin_with_spare()) else { return false };
+        let result = rewrite.step(self, u64::MAX, &|| false);
+        self.restore_spare();
         // The move reports a lack of space, and meets a final failure when it tries again.
-        !matches!(rewrite.step(self, u64::MAX, &|| false), Err(SsdError::Full { .. }))
+        !matches!(result, Err(SsdError::Full { .. }))
+    }
+
+    /// Begins a rewrite that may take all free space, and that of the spare file.
+    fn begin_with_spare(&self) -> Option<Rewrite> {
+        let available = self.space().map_or(0, |space| space.available);
+        let spare = self.spare_for_records();
+        let rewrite = Rewrite::begin_in_reserve(self, available.saturating_add(spare), true)?;
+        if rewrite.bytes + spare >= available {
+            self.give_up_spare(0, &io::ErrorKind::StorageFull.into());
+        }
+        Some(rewrite)
     }
 
     /// Fails unless a rewrite may write more than `bytes`.
@@ -119,6 +130,15 @@ impl Maintenance {
         if let Some(plan) = plan.filter(|_| self.rewrite.is_none()) {
             self.rewrite = Rewrite::begin(tier, plan);
             next = NextStep::Soon;
+        } else if self.rewrite.is_none()
+            && let Some(space) = tier.space()
+        {
+            // This does not wait for a move to fail, since it may be another store that needs the space.
+            self.rewrite = Rewrite::begin_in_reserve(tier, space.available / 4 * 3, tier.is_nearly_full());
+        }
+        if let Some(rewrite) = self.rewrite.take_if(|rewrite| rewrite.may_use_reserve) {
+            self.rewrite = rewrite.step(tier, if is_behind { OVERDUE_STEPS * step } else { step }, &|| false)?;
+            return Ok(NextStep::Soon);
         }
         if let Some(rewrite) = self.rewrite.take() {
             let bytes = match is_behind {

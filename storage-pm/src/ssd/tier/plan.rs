@@ -4,6 +4,8 @@
 //! Small files, and files with short runs, are merged with neighbors of a similar size, so each merge of a record
 //! multiplies the size of its file.
 
+use std::cmp::Reverse;
+
 use flexlog_planted::planted_bug;
 use flexlog_protocol::limits;
 
@@ -72,10 +74,20 @@ impl Settings {
 }
 
 impl Entry {
-    /// The share of `bytes` that is not trimmed.
+    /// The share of `bytes` that is neither trimmed nor removed.
     fn live(&self, bytes: u64) -> u64 {
         let blocks = (self.file.blocks_end() - HEADER as u64).max(1);
-        (u128::from(bytes) * u128::from(blocks.saturating_sub(self.trimmed)) / u128::from(blocks)) as u64
+        let live = u128::from(blocks.saturating_sub(self.dead.trimmed)) * u128::from(self.kept_per_mille());
+        (u128::from(bytes) * live / (1000 * u128::from(blocks))) as u64
+    }
+
+    fn kept_per_mille(&self) -> u64 {
+        1000 - u64::from(self.dead.removed_per_mille)
+    }
+
+    /// An estimate of the local bytes that a rewrite frees.
+    fn gain(&self) -> u64 {
+        self.file.local_bytes().saturating_sub(self.live_bytes())
     }
 
     /// An estimate of its size after a rewrite.
@@ -83,11 +95,11 @@ impl Entry {
         self.live(self.file.meta().bytes)
     }
 
-    fn is_due(&self, format: Format) -> bool {
+    pub(super) fn is_due(&self, format: Format) -> bool {
         match self.file.meta() {
             // This costs a download and an upload.
             FileMeta { archived: true, bytes, .. } => {
-                *bytes > 2 * self.live_bytes() || self.condition == Condition::Sparse
+                *bytes > 2 * self.live_bytes() || is_sparse(self.kept_per_mille(), 1000)
             }
             _ => {
                 is_sparse(self.live_bytes(), self.file.local_bytes())
@@ -112,7 +124,7 @@ impl Entry {
 
 /// Whether a local file with this share of live bytes is rewritten. With headers and indexes, files then stay below
 /// twice the size of their live records.
-pub(super) fn is_sparse(live: u64, total: u64) -> bool {
+fn is_sparse(live: u64, total: u64) -> bool {
     5 * live < 3 * total
 }
 
@@ -155,11 +167,20 @@ pub(super) fn plan(mut files: Vec<&Entry>, settings: &Settings, space: u64) -> O
     Some(Plan { inputs: owned(due.get(..count)?), must_join_runs: false, is_overdue })
 }
 
-/// Plans the rewrite of one local file that frees the most, and writes at most `space` bytes.
-pub(super) fn plan_for_full_disk<'a>(files: impl Iterator<Item = &'a Entry>, space: u64) -> Option<Plan> {
+/// Plans the rewrite of one local file that frees the most, and writes at most `space` bytes. If the disk `is_full`, an
+/// eighth of a file is worth that. Estimates may be low, so files that did not fit go last.
+pub(super) fn plan_for_full_disk<'a>(
+    files: impl Iterator<Item = &'a Entry>,
+    space: u64,
+    is_full: bool,
+) -> Option<Plan> {
+    let is_worthwhile = |entry: &Entry| {
+        let bytes = entry.file.local_bytes();
+        if is_full { 8 * entry.gain() > bytes } else { is_sparse(entry.live_bytes(), bytes) }
+    };
     let local = files.filter(|entry| !entry.file.meta().archived && entry.condition != Condition::Damaged);
-    let due = local.filter(|entry| entry.is_due(Format::Plain) && entry.live_bytes() <= space);
-    let best = due.max_by_key(|entry| entry.file.local_bytes().saturating_sub(entry.live_bytes()))?;
+    let due = local.filter(|entry| is_worthwhile(entry) && entry.live_bytes() <= space);
+    let best = due.max_by_key(|entry| (Reverse(entry.dead.attempts), entry.gain()))?;
     Some(Plan { inputs: vec![best.clone()], must_join_runs: false, is_overdue: true })
 }
 

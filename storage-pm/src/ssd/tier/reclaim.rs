@@ -5,12 +5,12 @@ use flexlog_protocol::{Color, SeqNum};
 use rustc_hash::FxHashMap;
 use tracing::warn;
 
-use super::plan::is_sparse;
 use super::{Reclaimed, Tier, WriterState};
-use crate::ssd::catalog::Condition;
+use crate::ssd::catalog::{Condition, DeadBytes};
 use crate::ssd::dead::Removal;
 use crate::ssd::error::{Refusal, SsdError, lacks_descriptor};
 use crate::ssd::file::{BlockIndex, SsdFile, is_trimmed};
+use crate::ssd::format::Format;
 use crate::ssd::manifest::FileMeta;
 use crate::ssd::rows::ALL_KEYS;
 
@@ -19,13 +19,8 @@ const MAX_FILES: usize = 64;
 const MAX_BYTES: u64 = 512 << 20;
 /// The number of blocks from which the removed share of a file is estimated.
 const SAMPLES: usize = 16;
-
-impl WriterState {
-    pub(super) fn note_compacted(&mut self, file: u64) {
-        self.unsampled.insert(file);
-        self.compacted.insert(file);
-    }
-}
+/// The pause between two samples of an archived file grows fourfold this many times, to some hours.
+const MAX_BACKOFF: u8 = 7;
 
 impl Tier {
     /// Reclaims the space of trimmed records: whole files if nothing else is in them, otherwise blocks. Works on a full
@@ -72,7 +67,7 @@ impl Tier {
             } else if let Removal::Numbers { numbers: removed, .. } = removal {
                 for run in self.catalog().overlapping(color, numbers) {
                     if removed.overlapping(run.first..run.last.above()).next().is_some() {
-                        state.note_compacted(run.file);
+                        state.unsampled.insert(run.file);
                     }
                 }
             } else if self.highest(color) >= Some(numbers.start) {
@@ -105,7 +100,12 @@ impl Tier {
             state.next_trimmed = id + 1;
             let Some(file) = self.file(id) else { continue };
             match self.punch(&file, reclaimed) {
-                Ok(false) => {}
+                Ok(false) => {
+                    // The removed share of the rest may differ.
+                    if self.catalog().files.get(&id).is_some_and(|entry| entry.dead.removed_per_mille > 0) {
+                        state.unsampled.insert(id);
+                    }
+                }
                 Ok(true) => {
                     dead.push(id);
                     dead_bytes += file.local_bytes();
@@ -143,15 +143,19 @@ impl Tier {
             Ok(bytes) => reclaimed.bytes += bytes,
             Err(error) => warn!(file = file.name(), %error, "cannot give space back"),
         }
-        self.0.catalog.write().files.entry(file.meta().id).and_modify(|entry| {
-            // The damage may be trimmed by now. Attempts stay few, since each needs half of the rest to go first.
+        self.update_dead_bytes(file.meta().id, |dead| dead.trimmed = trimmed.bytes);
+        Ok(is_dead)
+    }
+
+    pub(super) fn update_dead_bytes(&self, id: u64, update: impl FnOnce(&mut DeadBytes)) {
+        self.0.catalog.write().files.entry(id).and_modify(|entry| {
+            // The damage may be dead by now. Attempts stay few, since each needs half of the rest to go first.
             let live_bits = entry.live_bytes().checked_ilog2();
-            entry.trimmed = trimmed.bytes;
+            update(&mut entry.dead);
             if entry.condition == Condition::Damaged && entry.live_bytes().checked_ilog2() < live_bits {
                 entry.condition = Condition::Normal;
             }
         });
-        Ok(is_dead)
     }
 
     /// The next local file that may have more removed records than when it was last sampled.
@@ -163,59 +167,67 @@ impl Tier {
         metas.find(|meta| !meta.archived && !settings.has_live_source(meta)).map(|meta| meta.id)
     }
 
-    /// Estimates a file's share of dead records from a few blocks, and returns whether it is to be rewritten. Counting
+    /// Estimates a file's share of removed records from a few blocks, and returns whether a rewrite is due. Counting
     /// them would cost a search of all tag indexes for each trim of a tag.
     pub(super) fn sample(&self, state: &mut WriterState, id: u64) -> bool {
         state.unsampled.remove(&id);
         state.next_sampled = id + 1;
-        let entry = self.catalog().files.get(&id).cloned();
-        let entry = entry.filter(|entry| entry.condition != Condition::Damaged);
         // Errors are left to readers and the scrub.
-        let is_due = entry.is_some_and(|entry| self.is_mostly_dead(&entry.file) == Some(true));
-        if is_due {
-            self.set_condition(id, Condition::NeedsRewrite);
-        } else {
-            state.compacted.remove(&id);
-        }
-        is_due
+        let Some(share) = self.file(id).and_then(|file| self.removed_per_mille(&file)) else { return false };
+        self.update_dead_bytes(id, |dead| dead.removed_per_mille = share);
+        self.catalog().files.get(&id).is_some_and(|entry| entry.is_due(Format::Plain))
     }
 
-    /// Like [`Self::sample`], for one of the archived files that `is_readable` accepts; `turn` selects it. It holds no
-    /// lock while it waits for the archive.
-    pub(super) fn sample_archived(&self, turn: usize, is_readable: impl Fn(&FileMeta) -> bool) {
+    /// Like [`Self::sample`], for one of the archived files that `is_readable` accepts. A sample costs downloads, and
+    /// any trim of a tag asks for one, so a file gets them ever less often. It holds no lock while it waits.
+    pub(super) fn sample_archived(&self, is_readable: impl Fn(&FileMeta) -> bool) {
         let settings = self.0.settings.lock().clone();
         let mut state = self.0.state.lock();
-        let files = state.compacted.iter().filter_map(|id| self.file(*id));
-        let files: Vec<_> = files.filter(|it| is_readable(it.meta()) && !settings.has_live_source(it.meta())).collect();
-        let Some(file) = files.get(turn % files.len().max(1)) else { return };
+        state.archive_turns += 1;
+        let turn = state.archive_turns;
+        let catalog = self.catalog();
+        let entries = state.unsampled.iter().filter_map(|id| catalog.files.get(id));
+        let entries = entries.filter(|it| is_readable(it.file.meta()) && !settings.has_live_source(it.file.meta()));
+        let next = entries.min_by_key(|it| it.dead.next_sample).filter(|it| it.dead.next_sample <= turn);
+        let Some(file) = next.map(|entry| entry.file.clone()) else { return };
         let id = file.meta().id;
-        state.compacted.remove(&id);
-        drop(state);
-        match self.is_mostly_dead(file) {
-            Some(true) => self.set_condition(id, Condition::Sparse),
-            Some(false) => {}
-            None => _ = self.0.state.lock().compacted.insert(id),
+        state.unsampled.remove(&id);
+        drop((catalog, state));
+
+        let share = self.removed_per_mille(&file);
+        self.update_dead_bytes(id, |dead| {
+            dead.removed_per_mille = share.unwrap_or(dead.removed_per_mille);
+            dead.next_sample = turn + 4_u64.pow(dead.samples.into());
+            dead.samples = MAX_BACKOFF.min(dead.samples + 1);
+        });
+        if share.is_none() {
+            self.0.state.lock().unsampled.insert(id);
         }
     }
 
-    fn is_mostly_dead(&self, file: &SsdFile) -> Option<bool> {
+    /// Measures [`DeadBytes::removed_per_mille`].
+    fn removed_per_mille(&self, file: &SsdFile) -> Option<u16> {
         let mut index = BlockIndex::direct();
         let blocks = index.last_below(file, ALL_KEYS.end).ok()??.0 + 1;
         let stride = blocks.div_ceil(SAMPLES);
-        let (mut live, mut total) = (0, 0);
+        let (mut removed, mut untrimmed) = (0, 0);
         for ordinal in (stride / 2..blocks).step_by(stride) {
-            let block = file.block(&index.nth(file, ordinal).ok()??.1).ok()?;
+            let (_, row) = index.nth(file, ordinal).ok()??;
+            let block = file.block(&row).ok()?;
+            // Blocks compress differently, and it is their stored bytes that count.
+            let weight = (1024 * row.len).div_ceil(block.bytes.len().max(1) as u64);
             let dead = self.dead();
             let voids = dead.are_void(block.slots.iter().map(|slot| slot.keys.start));
             for (slot, is_void) in block.slots.iter().zip(voids) {
                 let Some((_, encoded)) = block.intact(slot) else { continue };
                 let key = slot.keys.start;
-                total += encoded.len() as u64;
-                if dead.trim_point(key.0) < Some(key.1) && !is_void && !dead.is_trimmed_by_tags(key, encoded) {
-                    live += encoded.len() as u64;
+                let bytes = if dead.trim_point(key.0) < Some(key.1) { weight * encoded.len() as u64 } else { 0 };
+                untrimmed += bytes;
+                if is_void || dead.is_trimmed_by_tags(key, encoded) {
+                    removed += bytes;
                 }
             }
         }
-        Some(is_sparse(live, total))
+        Some((1000 * removed / untrimmed.max(1)) as u16)
     }
 }

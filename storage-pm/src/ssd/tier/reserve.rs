@@ -1,8 +1,8 @@
 //! The space that lets a store free more of it on a full disk.
 //!
 //! Moves stop short of the file system's [reserve](Space::reserve). Other programs do not, so the tier also keeps a
-//! placeholder file. It is deleted for the manifest that a trim must write, and for a small move: that of the few
-//! records which keep an otherwise trimmed segment in use.
+//! placeholder file. It is deleted for the manifest that a trim must write, and for a small move or rewrite: that
+//! of the few records which keep an otherwise dead segment or file in use.
 
 use std::io;
 
@@ -51,6 +51,12 @@ impl Tier {
             self.ensure_spare(state);
             Ok(())
         });
+    }
+
+    /// The most bytes for which [`Tier::give_up_spare`] succeeds.
+    pub(super) fn spare_for_records(&self) -> u64 {
+        let state = self.0.state.lock();
+        state.spare.saturating_sub(self.spare_for_manifest(&state)) as u64
     }
 
     /// [`Tier::remove_spare`] between two jobs, unless a move of `bytes` would take the manifest's part.

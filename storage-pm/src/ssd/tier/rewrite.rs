@@ -2,7 +2,8 @@
 //! dead records, drops repaired damage and upgrades the format, for local and archived files alike.
 //!
 //! It runs in steps, between which records move. One manifest replaces all inputs by all outputs, so after a crash it
-//! lists either. It gives way whenever the disk could not hold the rest of it beside a reserve for appends.
+//! lists either. It gives way whenever the disk could not hold the rest of it beside a reserve for appends,
+//! unless it is what frees that disk. Without live records it writes only the manifest.
 
 use flexlog_planted::planted_bug;
 use flexlog_protocol::{Color, SeqNum};
@@ -11,7 +12,7 @@ use tracing::warn;
 
 use super::merge::{InputError, Merge, Piece};
 use super::output::Output;
-use super::plan::{Plan, Sizes, plan};
+use super::plan::{Plan, Sizes, plan, plan_for_full_disk};
 use super::{Tier, WriterState};
 use crate::ssd::catalog::{Condition, Entry};
 use crate::ssd::error::{Refusal, SsdError, is_temporary};
@@ -35,10 +36,10 @@ pub(super) struct Rewrite {
     large: FxHashSet<Color>,
     sizes: Sizes,
     /// An estimate of the bytes that it writes.
-    bytes: u64,
-    /// The count of compactions whose records it leaves out.
-    compactions: u64,
-    /// It runs in place of a move that did not fit, so no append could use the reserve.
+    pub(super) bytes: u64,
+    /// The count of removals whose records it leaves out.
+    removals: u64,
+    /// It frees a disk on which no other rewrite fits.
     pub(super) may_use_reserve: bool,
 }
 
@@ -48,6 +49,12 @@ impl Tier {
         planted_bug!(RewriteTakesReserve => return u64::MAX);
         let reserve = self.0.settings.lock().sizes.reserve;
         self.room().map_or(u64::MAX, |(available, total)| available.saturating_sub(reserve.min(total / 4)))
+    }
+
+    /// Whether a move may not fit.
+    pub(super) fn is_nearly_full(&self) -> bool {
+        let segment = self.0.settings.lock().sizes.step;
+        self.space().is_some_and(|space| space.for_files() < segment)
     }
 
     /// The next rewrite among the files that `is_eligible` accepts.
@@ -147,10 +154,20 @@ impl Rewrite {
             inputs,
             large,
             may_use_reserve: false,
-            compactions: if sourced.is_none() { tier.dead().compactions } else { 0 },
+            removals: if sourced.is_none() { tier.dead().removals } else { 0 },
             sizes,
             bytes: plan.inputs.iter().map(Entry::live_bytes).sum(),
         })
+    }
+
+    /// Begins the rewrite of one local file with dead records, which writes about `space` bytes at most.
+    pub(super) fn begin_in_reserve(tier: &Tier, space: u64, is_full: bool) -> Option<Self> {
+        let plan = plan_for_full_disk(tier.catalog().files.values(), space, is_full)?;
+        let rewrite = Self::begin(tier, plan)?;
+        for id in &rewrite.inputs {
+            tier.update_dead_bytes(*id, |dead| dead.attempts = dead.attempts.wrapping_add(1));
+        }
+        Some(Self { may_use_reserve: true, ..rewrite })
     }
 
     /// Does about `bytes` of work, and returns the rewrite unless it has ended. Once `is_stopped`, it leaves the folder
@@ -191,10 +208,8 @@ impl Rewrite {
                 Ok(()) if self.merge.is_done() => {
                     drop(self.merge);
                     let outputs = tier.publish(state, self.outputs.into(), &self.inputs)?;
-                    if tier.dead().compactions > self.compactions {
-                        for meta in outputs {
-                            state.note_compacted(meta.id);
-                        }
+                    if tier.dead().removals > self.removals {
+                        state.unsampled.extend(outputs.iter().map(|meta| meta.id));
                     }
                     return Ok(None);
                 }

@@ -175,10 +175,59 @@ fn a_disk_too_full_for_a_move_is_freed_of_colors_that_share_their_blocks() {
         log.trim(key(color, 9));
     }
     log.step();
-    assert_eq!(log.tier.usage().bytes, before);
     assert_eq!((0..20).take_while(|_| log.tier.free_space_for_move()).count(), 10);
     assert!(log.tier.usage().bytes < before / 3);
     log.check(&[]).unwrap();
+}
+
+/// Ten files on a disk with `free` bytes left, in which `dead` of any 50 records are then removed in one of three ways.
+/// Returns the bytes of the files too.
+fn full_of_removed_records(way: u32, dead: u32, free: u64) -> (Harness, u64) {
+    let mut log = Harness::new(1, SEGMENT, true);
+    log.tier.keep_spare_for_move(SEGMENT);
+    for first in (0..1000).step_by(100) {
+        let records = (first..first + 100).map(|at| (key(1, at), log.noise(120, vec![tag(at % 50 < dead)]))).collect();
+        log.add(records);
+    }
+    log.settle();
+    log.folder.set_limit(log.folder.used() + free);
+    for at in (0..1000).step_by(50) {
+        let (color, first) = key(1, at);
+        let (_, end) = key(1, at + dead);
+        log.remove(match way {
+            0 => Removal::Void { color, first, count: dead },
+            1 => Removal::Tag { color, tag: tag(true), upto: end },
+            _ => Removal::Numbers { color, numbers: std::iter::once(first..end).collect() },
+        });
+    }
+    let bytes = log.tier.usage().bytes;
+    (log, bytes)
+}
+
+#[test]
+fn files_without_live_records_are_deleted_without_free_space() {
+    for way in 0..3 {
+        let (mut log, _) = full_of_removed_records(way, 50, 0);
+        let written = log.counts.written.load(Ordering::Relaxed);
+        log.settle();
+        assert_eq!((log.tier.usage().files, log.counts.written.load(Ordering::Relaxed)), (0, written), "way {way}");
+    }
+}
+
+#[test]
+fn a_full_disk_needs_space_only_for_the_live_records_of_one_file() {
+    for way in 0..3 {
+        for (dead, free, percent_left) in [(49, 0, 15), (40, 2 * SEGMENT, 35), (12, 3 * SEGMENT, 85)] {
+            let (mut log, before) = full_of_removed_records(way, dead, free);
+            for _ in 0..40 {
+                log.step();
+                log.tier.free_space_for_move();
+            }
+            let after = log.tier.usage().bytes;
+            assert!(100 * after < percent_left * before, "way {way}, {dead} dead: {after} of {before}");
+            log.check(&[tag(false)]).unwrap();
+        }
+    }
 }
 
 #[test]
