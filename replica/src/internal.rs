@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use flexlog_protocol::api::{AppendRequest, StagedReport};
+use flexlog_protocol::api::{AppendRequest, RequestId, StagedReport};
 use flexlog_protocol::block::Block;
 use flexlog_protocol::holes::NumberSet;
 use flexlog_protocol::internal::{
@@ -56,10 +56,14 @@ extend_enum! {
         Scanned { fetch: FetchId, records: Block },
         /// The answer to an [`Output::Summarize`].
         Summarized { fetch: FetchId, query: Box<SummaryQuery>, summary: Box<Summary> },
+        /// Asks which records are followed by `limit` bytes of visible records below `upto`, to within a 64th of that.
+        /// [`Answer::Since`] has the number above them. If there are none, or the count is unfinished, the answer is
+        /// that to a request for statistics.
+        FindExcess { from: ConnId, id: RequestId, color: Color, upto: SeqNum, limit: u64 },
     }
     into_released {
         Self::Scanned { fetch, records } => Some(Released::Fetched { fetch, result: Ok(records.to_records()) }),
-        Self::JournalReady { .. } | Self::ReadsArchive(_) => None,
+        Self::FindExcess { .. } | Self::JournalReady { .. } | Self::ReadsArchive(_) => None,
         Self::RefillAdvanced | Self::Refilled { .. } | Self::Summarized { .. } => None,
     }
 }

@@ -100,8 +100,7 @@ impl Replica {
         };
         let Self { state, io, .. } = &mut replica;
         io.out.extend(state.colors.trim_points().map(|(color, upto)| Output::Trim { color, upto }));
-        state.announce_removed(io);
-        state.announce_packed(io);
+        io.out.extend(state.removals());
         for entry in entries {
             state.append(&Arc::new(entry), Origin::Store(&mut marks)).map_err(RestoreError)?;
         }
@@ -249,7 +248,11 @@ impl Replica {
             Input::ReadsArchive(fetch) => self.reads().on_archive_read(fetch),
             Input::Scanned { fetch, records } => self.reads().on_scanned(fetch, records),
             Input::Summarized { fetch, query, summary } => self.reads().on_summarized(fetch, &query, *summary),
-            Input::Unavailable { fetch, why } => self.on_unavailable(fetch, why),
+            Input::FindExcess { from, id, .. } if !self.role.is_member() => self.io.fail((from, id), self.io.catching_up()),
+Input::FindExcess { from, id, color, upto, limit } => {
+self.reads().query((from, id), color, QueryKind::Stats(Count::new(upto, Goal::Excess(limit))), None, 0);
+}
+Input::Unavailable { fetch, why } => self.on_unavailable(fetch, why),
             Input::Damaged { damage, since } => self.repair().on_scrub_damaged(damage, since),
             Input::Tick => self.tick(),
         }
@@ -739,6 +742,20 @@ impl Replica {
     #[must_use]
     pub fn stable(&self, color: Color) -> SeqNum {
         self.state.colors.stable(color)
+    }
+
+    /// The number that no reader of `color` passes here.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn readable_end(&self, color: Color) -> SeqNum {
+        self.state.readable_end(color)
+    }
+
+    /// A number above all records of `color` here, committed or not.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn numbered_end(&self, color: Color) -> SeqNum {
+        self.state.numbered_end(color)
     }
 
     /// An upper bound on the committed numbers of `color` in this shard, or `None` if there are none.

@@ -254,7 +254,7 @@ impl ReadHandler<'_> {
     }
 
     pub(crate) fn fail(&mut self, read: &ClientFetch, why: Failure) {
-        if self.readers.subscriptions.is_stale(read) {
+        if self.readers.subscriptions.is_stale(read) || self.skip_unreadable(read) {
             return;
         }
         if let ClientFetch::Subscription { caller, .. } = *read {

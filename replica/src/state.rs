@@ -433,7 +433,7 @@ impl State {
         let trims = snapshot.trims_since(self);
         let old = std::mem::replace(self, snapshot);
         self.sessions.succeed(old.sessions);
-        self.announce_removed(io);
+        io.out.extend(self.voids_and_tag_trims());
         io.out.extend(trims);
     }
 
@@ -473,24 +473,26 @@ impl State {
         trims.into_iter().map(|(color, upto)| Output::Trim { color, upto }).collect()
     }
 
-    /// Sends the packed holes to the store, which does not persist them.
-    pub(crate) fn announce_packed(&self, io: &mut Io) {
-        for (color, packed) in self.colors.packed(|_| true).0 {
-            io.out.push(Output::Remove { color, numbers: packed.holes });
-        }
+    /// The packed holes for the store, which does not persist them.
+    pub(crate) fn packed_holes(&self) -> impl Iterator<Item = Output> {
+        self.colors
+            .packed(|_| true)
+            .0
+            .into_iter()
+            .map(|(color, packed)| Output::Remove { color, numbers: packed.holes })
     }
 
-    /// Sends the listed holes and the tag trims to the store, which does not persist them.
-    pub(crate) fn announce_removed(&self, io: &mut Io) {
-        for (color, state) in self.colors.iter() {
-            io.out.extend(state.settled().listed_holes().map(|it| Output::Void {
-                color,
-                first: it.first,
-                count: it.count,
-            }));
-        }
-        let trims = self.tags.trim_points().into_iter();
-        io.out.extend(trims.map(|(color, tag, upto)| Output::TrimTag { color, tag, upto }));
+    /// The listed holes and the tag trims for the store, which does not persist them.
+    pub(crate) fn voids_and_tag_trims(&self) -> impl Iterator<Item = Output> {
+        let voids = self.colors.iter().flat_map(|(color, state)| {
+            state.settled().listed_holes().map(move |it| Output::Void { color, first: it.first, count: it.count })
+        });
+        voids.chain(self.tags.trim_points().into_iter().map(|(color, tag, upto)| Output::TrimTag { color, tag, upto }))
+    }
+
+    /// All that the store may discard above the trim points.
+    pub(crate) fn removals(&self) -> impl Iterator<Item = Output> {
+        self.voids_and_tag_trims().chain(self.packed_holes())
     }
 }
 

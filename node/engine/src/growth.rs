@@ -1,4 +1,7 @@
 //! Tracks the growth of colors in this process, for retention.
+//!
+//! Its bytes only say when a color is worth counting again. They include refused appends and removed records, so no
+//! trim may follow from them.
 
 use std::mem;
 

@@ -710,6 +710,14 @@ impl<S: LogStore> Engine<S> {
         self.members.get(self.reader_of(OWN)).map(|member| member.replica.spent_tags(color))
     }
 
+    /// Passes [`Input::FindExcess`] to the member that answers the server's internal requests.
+    #[doc(hidden)]
+    pub fn find_excess(&mut self, id: u64, color: Color, upto: SeqNum, limit: u64) {
+        let input = Input::FindExcess { from: OWN, id, color, upto, limit };
+        let reader = self.reader_of(OWN);
+        self.queue.push_back(internal::Message::Member(reader, input));
+    }
+
     /// The growth of colors, for retention.
     #[must_use]
     pub fn growth(&self) -> &Growth {

@@ -374,8 +374,7 @@ impl Server {
         let mut engine = driver.engine_mut();
         let now = driver.advance(&mut engine);
         if engine.growth().has_marked() {
-            // Check immediately: a separate task would see a whole burst as one sample.
-            retention.enforcer().check_marked(&mut engine);
+            retention.check_marked(&mut engine);
             driver.run_again();
         }
         self.monitor.report().set_written(engine.written());

@@ -63,7 +63,7 @@ struct Transfer {
     /// Ranges whose writes the store may still refuse.
     written: Vec<CopyRange>,
     batch: Option<Batch>,
-    /// The store has the snapshot's trims.
+    /// The store has the snapshot's trims and removals.
     is_trimmed: bool,
 }
 
@@ -292,11 +292,13 @@ impl Learner {
         if transfer.remaining.is_empty() { self.advance(io) } else { None }
     }
 
-    /// The snapshot's trims that the local state lacks. Each copy returns them once.
-    pub(crate) fn take_trims(&mut self, own: &State) -> Vec<Output> {
-        let Some(transfer) = self.transfer().filter(|it| !it.is_trimmed) else { return Vec::new() };
+    /// The snapshot's trims that the local state lacks, and its removals if they differ. Each copy returns them once.
+    pub(crate) fn take_discards(&mut self, own: &State) -> (Vec<Output>, Vec<Output>) {
+        let Some(transfer) = self.transfer().filter(|it| !it.is_trimmed) else { return Default::default() };
         transfer.is_trimmed = true;
-        transfer.snapshot.state.trims_since(own)
+        let state = &transfer.snapshot.state;
+        let removals = if state.removals().eq(own.removals()) { Vec::new() } else { state.removals().collect() };
+        (state.trims_since(own), removals)
     }
 
     /// Called when the store had no space for copied records. They are requested again after a delay, and answers in

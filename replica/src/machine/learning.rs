@@ -94,18 +94,20 @@ impl Replica {
         }
     }
 
-    /// Called when the store has no space for copied records. The donor's trims then cannot wait for the end of the
-    /// copy, and the replica stays outside the view until it joins, even after a restart.
+    /// Called when the store has no space for copied records. The donor's trims and removals then cannot wait for the
+    /// end of the copy, and the replica stays outside the view until it joins, even after a restart.
     pub(super) fn on_copy_refused(&mut self) {
         let Role::Learner(learner) = &mut self.role else { return };
-        let trims = learner.take_trims(&self.state);
+        let (trims, removals) = learner.take_discards(&self.state);
         planted_bug!(FullLearnerIgnoresTrims => let trims = Vec::new());
-        if !trims.is_empty() && self.may_write_checkpoint() {
+        if !(trims.is_empty() && removals.is_empty()) && self.may_write_checkpoint() {
             mark!("a learner trims ahead");
             // Reads would skip the records that this log has not trimmed.
             self.state.log.forget_view();
             self.io.out.extend(trims);
             self.write_checkpoint();
+            // The store applies these once all earlier writes are durable.
+            self.io.out.extend(removals);
         }
         self.step_learner(Learner::on_refused);
     }
@@ -144,7 +146,7 @@ impl Replica {
         self.state.install(state, &mut self.io);
         self.io.persist(checkpoint);
         // Only that checkpoint says that these records may be missing.
-        self.state.announce_packed(&mut self.io);
+        self.io.out.extend(self.state.packed_holes());
         self.io.watched.clear();
         self.follower.await_commit(upto);
     }

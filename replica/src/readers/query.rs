@@ -11,7 +11,7 @@ use flexlog_protocol::{Color, Lsn, Note, SeqNum, Tag, Time};
 use rustc_hash::FxHashMap;
 
 use super::by_color::ByColor;
-use super::stats::Count;
+use super::stats::{Count, Goal};
 use crate::color::{ColorState, NumberStatus, predecessor};
 use crate::io::Caller;
 use crate::message::ConnId;
@@ -196,6 +196,10 @@ impl Query {
                 extents: color.settled().removed_extents.iter().collect(),
                 trimmed_holes: color.holes_near_trim(),
             }),
+            // Later records only add to an excess, so it needs no tail.
+            QueryKind::Stats(Count { upto, goal: Goal::Excess(_), .. }) => {
+                Verdict::Search { from: SeqNum::MIN, upto: upto.min(stable) }
+            }
             QueryKind::Stats(Count { upto, .. }) => match tail.map(|tail| tail.min(upto)) {
                 None => Verdict::NeedTail,
                 Some(upto) if stable < upto => Verdict::Wait,

@@ -11,7 +11,8 @@
 //! A trim of a tag outdates the sums before it, and a count starts over. After a few such restarts it is *frozen*: it
 //! continues on a copy that later trims of tags leave alone, or it would never end while tags are trimmed steadily.
 //!
-//! A search by time looks into the first range whose highest time is high enough.
+//! A search by time looks into the first range whose highest time is high enough. A search for the records
+//! beyond a limit of bytes adds up ranges from the newest, and halves the one in which it reaches the limit.
 
 mod tallies;
 
@@ -22,8 +23,8 @@ use flexlog_protocol::internal::Answer;
 use flexlog_protocol::summary::{Hidden, Summary, SummaryQuery, Totals, Wanted};
 use flexlog_protocol::{Color, SeqNum, UnixNanos, media};
 
-use self::tallies::Chunks;
 pub(crate) use self::tallies::Tallies;
+use self::tallies::{Chunks, Excess};
 use super::query::{Query, QueryKind};
 use super::{ClientFetch, ReadHandler};
 use crate::color::{ColorState, Narrow};
@@ -59,11 +60,15 @@ pub(crate) struct Count {
     /// The value of [`Tallies::tag_trims`] that its result must reflect, and that at its last question to the store.
     as_of: u64,
     asked_at: u64,
+    /// No question to the store spans this number.
+    split: SeqNum,
+    /// It does not read below this number, since a read has failed there.
+    floor: SeqNum,
 }
 
 impl Count {
     pub(crate) fn new(upto: SeqNum, goal: Goal) -> Self {
-        Self { upto, goal, restarts: 0, discards: None, as_of: 0, asked_at: 0 }
+        Self { upto, goal, restarts: 0, discards: None, as_of: 0, asked_at: 0, split: SeqNum::MIN, floor: SeqNum::MIN }
     }
 }
 
@@ -75,6 +80,13 @@ pub(crate) enum Goal {
     Latest,
     /// The first record at or after this time.
     FirstAt(UnixNanos),
+    /// The records that are followed by this many bytes.
+    Excess(u64),
+}
+
+/// The number halfway between two. It is above `low`.
+fn middle(low: SeqNum, high: SeqNum) -> SeqNum {
+    SeqNum::from_raw(low.to_raw().midpoint(high.to_raw()).saturating_add(1))
 }
 
 impl Query {
@@ -98,14 +110,19 @@ impl ReadHandler<'_> {
         }
         self.readers.tallies.refresh(color, &mut count);
         query.kind = QueryKind::Stats(count);
+        if let Goal::Excess(limit) = goal {
+            for chunks in self.readers.tallies.targets(color, count.frozen_at()) {
+                chunks.set_limit(limit);
+            }
+        }
         let no_chunks = Chunks::default();
         let chunks = self.readers.tallies.chunks(color, &count).unwrap_or(&no_chunks);
         // Another query may have counted further. The total includes its chunks, so no gap may remain below them.
         let upto = upto.max(chunks.end());
         let holes = self.state.colors.holes(color);
         let searched_upto = if query.sought_time().is_some() { holes.skip(query.searched_upto) } else { SeqNum::MIN };
-        let from = self.first_untrimmed(color).max(searched_upto);
-        let gap = chunks.gap(from..upto);
+        let from = self.first_untrimmed(color).max(searched_upto).max(count.floor);
+        let gap = chunks.gap(from..upto.min(count.split)).or_else(|| chunks.gap(from..upto));
         // A search needs no sums beyond its first match.
         if let Goal::FirstAt(time) = goal
             && let Some(numbers) = chunks.first_at(time, from..gap.as_ref().map_or(upto, |gap| gap.start))
@@ -121,12 +138,24 @@ impl ReadHandler<'_> {
             (Some(gap), ..) if query.skips < MAX_READS => {
                 return self.summarize(query, self.first_totals_query(color, gap));
             }
-            (Some(_), Goal::Tally, _) => {
+            (Some(_), Goal::Tally | Goal::Excess(_), _) => {
                 self.readers.tallies.pause(conn, color, Count { upto, ..count });
                 Answer::Stats { id, report: StatsReport::Counting(upto) }
             }
             (Some(_), ..) => Answer::NotYet { id, tail: upto },
             (None, Goal::Tally, _) => Answer::Stats { id, report: StatsReport::Counted(tally) },
+            (None, Goal::Excess(limit), _) => match chunks.excess(limit) {
+                Excess::Around(split) => {
+                    self.readers.tallies.forget_chunk(color, &count, split);
+                    return self.count(Query { kind: QueryKind::Stats(Count { split, ..count }), ..query }, upto);
+                }
+                Excess::Below(number) => Answer::Since { id, number },
+                Excess::None if count.floor == SeqNum::MIN => Answer::Stats { id, report: StatsReport::Counted(tally) },
+                Excess::None => {
+                    let why = format!("replica {} cannot read all records below {}", self.io.id, count.floor);
+                    Answer::failed(id, Failure::Unreadable(why))
+                }
+            },
             (None, Goal::Latest, Some(time)) => {
                 let kind = QueryKind::Stats(Count { goal: Goal::FirstAt(time), ..count });
                 return self.count(Query { kind, searched_upto: SeqNum::MIN, ..query }, upto);
@@ -134,6 +163,20 @@ impl ReadHandler<'_> {
             (None, ..) => Answer::NothingBefore { id },
         };
         self.io.answer(conn, answer);
+    }
+
+    /// Lets a search for an excess continue in the newer half of what follows a failed read, so that damage only delays
+    /// a trim. Returns whether it was such a search.
+    pub(super) fn skip_unreadable(&mut self, read: &ClientFetch) -> bool {
+        let ClientFetch::Search { query, upto } = read else { return false };
+        let QueryKind::Stats(count @ Count { goal: Goal::Excess(_), .. }) = query.kind else { return false };
+        let (conn, id) = query.caller;
+        let narrow = self.state.colors.get(query.color).and_then(ColorState::narrow);
+        let failed = narrow.and_then(|state| state.next_record(query.searched_upto)).unwrap_or(query.searched_upto);
+        let floor = middle(failed, count.upto.max(*upto));
+        self.readers.tallies.pause(conn, query.color, Count { floor, ..count });
+        self.io.answer(conn, Answer::Stats { id, report: StatsReport::Counting(count.upto) });
+        true
     }
 
     /// The state of a color, if the store has a record for each of its numbers from `from` on that is no hole.

@@ -1,5 +1,7 @@
 //! Backpressure: reads for a client whose send queue is full.
 
+use flexlog_protocol::internal::Extends;
+
 use super::*;
 
 const OTHER: ConnId = ConnId(8);

@@ -54,8 +54,16 @@ fn summarize(harness: &Harness, SummaryQuery { numbers, wanted, .. }: &SummaryQu
 }
 
 /// Runs a request to its answer. `meanwhile` commits while the first summary is in flight.
-fn ask(harness: &mut Harness, request: api::Request, has_sums: bool, mut meanwhile: Option<Body>) -> api::Answer {
-    let mut input = internal::Input::Request { from: CLIENT, request };
+fn ask(harness: &mut Harness, request: api::Request, has_sums: bool, meanwhile: Option<Body>) -> api::Answer {
+    answer_to(harness, internal::Input::Request { from: CLIENT, request }, has_sums, meanwhile)
+}
+
+fn answer_to(
+    harness: &mut Harness,
+    mut input: internal::Input,
+    has_sums: bool,
+    mut meanwhile: Option<Body>,
+) -> api::Answer {
     loop {
         let mut outputs = Vec::new();
         harness.replica.handle_internal(harness.now, input, &mut outputs);
@@ -222,4 +230,52 @@ fn a_count_ends_although_a_tag_is_trimmed_between_any_two_requests() {
     assert!(matches!(ended, Some((13.., 10))), "{ended:?}");
     harness.commit(trim(1));
     assert_eq!((0..9).find_map(|_| request(&mut harness)), Some(9));
+}
+
+fn find_excess(limit: u64) -> internal::Input {
+    internal::Input::FindExcess { from: CLIENT, id: 9, color: COLOR, upto: n(1, 10), limit }
+}
+
+/// The counter above the records that are followed by `limit` bytes, or 0.
+fn excess(harness: &mut Harness, limit: u64, has_sums: bool) -> u32 {
+    let found = (0..20).find_map(|_| match answer_to(harness, find_excess(limit), has_sums, None) {
+        api::Answer::Since { number, .. } => Some(number.counter()),
+        api::Answer::Stats { report: StatsReport::Counted(_), .. } => Some(0),
+        _ => None,
+    });
+    found.expect("the search ends")
+}
+
+#[test]
+fn only_visible_records_count_against_a_limit() {
+    let compaction = Body::Hole { color: COLOR, first: n(1, 5), count: 2 };
+    let cases = [
+        (None, [7, 6, 5, 4, 3, 2, 1, 0]),
+        (Some(trim_tag()), [7, 6, 5, 4, 2, 1, 0, 0]),
+        (Some(compaction), [5, 4, 3, 2, 1, 0, 0, 0]),
+    ];
+    for (has_sums, (change, expected)) in cases.iter().flat_map(|case| [(true, case), (false, case)]) {
+        for (limit, expected) in (1..).zip(expected) {
+            let mut harness = timed();
+            harness.records.insert((COLOR, n(1, 8)), Record::new("void").unwrap());
+            assert_eq!(excess(&mut harness, 1000, has_sums), 0);
+            if let Some(body) = change.clone() {
+                harness.commit(body);
+            }
+            assert_eq!(excess(&mut harness, limit, has_sums), *expected, "{change:?}, {limit}, sums: {has_sums}");
+        }
+    }
+}
+
+#[test]
+fn an_unreadable_record_does_not_stop_a_limit() {
+    let mut harness = timed();
+    let mut outputs = Vec::new();
+    harness.replica.handle_internal(harness.now, find_excess(1), &mut outputs);
+    let [internal::Output::Summarize { fallback, .. }] = &outputs[..] else { panic!("{outputs:?}") };
+    let failure = internal::Input::Unavailable { fetch: fallback.id, why: String::new() };
+    let report = StatsReport::Counting(n(1, 10));
+    assert_eq!(answer_to(&mut harness, failure, false, None), api::Answer::Stats { id: 9, report });
+    harness.damaged.insert((COLOR, n(1, 0)));
+    assert_eq!(excess(&mut harness, 1, false), 7);
 }

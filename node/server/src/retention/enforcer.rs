@@ -20,9 +20,9 @@ use flexlog_protocol::{ClusterId, Color, SeqNum};
 use rustc_hash::FxHashMap;
 
 use super::clock::{Anchor, Clock, Reading, Start};
+use super::counts::{Count, Counts, Question, slack};
 use super::file::{self, Journal, ReadError, Snapshot};
 use super::reaper::Reaper;
-use super::recount::Recount;
 use super::schedule::Schedule;
 use super::sweeper::Sweeper;
 use super::times::{Point, Times};
@@ -47,9 +47,11 @@ pub(crate) struct Enforcer {
     pub(crate) sweeper: Sweeper,
     /// Whether a local store was full at the last check. The server then trims too, since the first member may not be.
     is_full: bool,
-    /// The colors whose samples may lack bytes: those from before their limit, or before a crash.
-    uncounted: BTreeSet<Color>,
-    recount: Option<Recount>,
+    /// The value of `may_trim` at that check.
+    was_trimming: bool,
+    counts: Counts,
+    /// A limit of bytes was set since the last write. Until the next, a restart would take it for an inherited one.
+    pub(crate) has_new_limit: bool,
     path: PathBuf,
     cluster: ClusterId,
     clock: Clock,
@@ -92,7 +94,7 @@ impl Enforcer {
         let mut planner = Planner::default();
         let colors: Vec<Color> = bounds.iter().map(|(color, _)| *color).collect();
         for (color, bounds) in bounds {
-            planner.set(color, bounds);
+            planner.inherit(color, bounds);
         }
         let last_reading = Reading::now();
         let Start { clock, shift, warning } =
@@ -111,8 +113,9 @@ impl Enforcer {
             reaper: Reaper::default(),
             sweeper: Sweeper::default(),
             is_full: false,
-            uncounted: colors.iter().copied().collect(),
-            recount: None,
+            was_trimming: false,
+            counts: Counts::default(),
+            has_new_limit: false,
             path: path.to_owned(),
             cluster,
             clock,
@@ -128,7 +131,7 @@ impl Enforcer {
             journal: Journal::default(),
             unwritten: is_damaged.then_some(0),
         };
-        colors.into_iter().for_each(|color| enforcer.count(engine, color));
+        colors.into_iter().for_each(|color| enforcer.watch(engine, color));
         Ok(enforcer)
     }
 
@@ -149,8 +152,8 @@ impl Enforcer {
         self.planner.held_since.is_some()
     }
 
-    fn count(&mut self, engine: &mut Engine, color: Color) {
-        engine.growth_mut().start_counting(color, self.planner.bytes(color));
+    fn watch(&mut self, engine: &mut Engine, color: Color) {
+        engine.growth_mut().start_counting(color, 0);
         self.wake(engine, color);
     }
 
@@ -162,7 +165,12 @@ impl Enforcer {
 
     /// Sets the byte threshold at which the engine triggers the color's next check.
     fn mark(&self, engine: &mut Engine, color: Color) {
-        engine.growth_mut().mark(color, self.planner.next_mark(color).unwrap_or(u64::MAX));
+        let next = engine.growth().bytes(color).zip(self.limit(color)).map(|(staged, limit)| staged + slack(limit));
+        engine.growth_mut().mark(color, next.unwrap_or(u64::MAX));
+    }
+
+    fn limit(&self, color: Color) -> Option<u64> {
+        self.bounds(color).max_bytes.map(u64::from)
     }
 
     /// The samples of the colors above `after`, for another member.
@@ -174,24 +182,22 @@ impl Enforcer {
 
     /// Merges another member's samples of a color, which arrived at time `received`.
     pub(crate) fn adopt(&mut self, engine: &mut Engine, received: u64, color: Color, ages: &[Age]) {
-        let Some(bytes) = engine.growth().bytes(color) else { return };
-        self.planner.adopt(received, color, bytes, ages);
+        self.planner.adopt(received, color, ages);
         self.changed.insert(color);
-        engine.growth_mut().stop_counting(color);
-        self.count(engine, color);
+        self.wake(engine, color);
     }
 
     /// Sets a color's limits.
     pub(crate) fn set(&mut self, engine: &mut Engine, color: Color, bounds: Retention) {
         self.changed.insert(color);
+        self.has_new_limit |= bounds.max_bytes.is_some();
+        self.counts.forget(color);
         if self.planner.set(color, bounds) {
-            self.uncounted.insert(color);
-            self.count(engine, color);
+            self.watch(engine, color);
             self.check(engine, color);
         } else {
             engine.growth_mut().stop_counting(color);
             self.ends.remove(&color);
-            self.uncounted.remove(&color);
             // The next round drops it.
             self.schedule.wake(color);
         }
@@ -220,7 +226,15 @@ impl Enforcer {
 
     /// Checks the next [`MAX_CHECKS`] active colors, and lets those sleep that have nothing to do.
     pub(crate) fn check_active(&mut self, engine: &mut Engine) {
-        self.is_full = engine.members().iter().any(|member| member.store().room() == Room::None);
+        let is_full = engine.members().iter().any(|member| member.store().room() == Room::None);
+        if (is_full && !self.is_full) || (self.may_trim && !self.was_trimming) {
+            // Sleeping colors may never have been counted here.
+            for color in self.planner.colors(None) {
+                self.schedule.wake(color);
+            }
+        }
+        self.is_full = is_full;
+        self.was_trimming = self.may_trim;
         if engine.current_member().is_none() {
             return;
         }
@@ -242,33 +256,46 @@ impl Enforcer {
         }
     }
 
-    /// Whether [`Enforcer::recount`] has work.
-    pub(crate) fn is_recounting(&self) -> bool {
-        self.recount.is_some() || (self.is_full && !self.uncounted.is_empty() && !self.is_held())
+    /// Whether [`Enforcer::count`] has work.
+    pub(crate) fn is_counting(&self) -> bool {
+        !self.counts.is_idle()
     }
 
-    /// Continues to count the bytes of one color, and trims what exceeds its limit.
-    pub(crate) fn recount(&mut self, engine: &mut Engine) {
-        if engine.current_member().is_none() {
-            return;
-        }
-        while self.recount.is_none()
-            && let Some(color) = self.uncounted.pop_first()
-        {
-            let limit = self.bounds(color).max_bytes;
-            self.recount = limit.map(|limit| Recount::new(color, limit.get(), engine.stable(color)));
-        }
-        let Some(mut recount) = self.recount.take() else { return };
-        let color = recount.color;
-        engine.decoded_request(OWN, recount.poll());
+    /// Trims what finished counts have found, and continues the others.
+    pub(crate) fn count(&mut self, engine: &mut Engine) {
         let now = self.now();
-        self.adopt(engine, now, color, &recount.ages());
-        self.check(engine, color);
-        if recount.has_given_up() {
-            logging::warn!(%color, "cannot read the color to apply its limit of bytes; use `flexlog trim`");
-        } else if !recount.is_complete() {
-            self.recount = Some(recount);
+        while let Some((Count { color, question, .. }, outcome)) = self.counts.next_outcome(now) {
+            match outcome {
+                _ if self.limit(color) != Some(question.limit) => self.counts.forget(color),
+                Ok(excess) => {
+                    if self.planner.counted(color, excess) {
+                        self.changed.insert(color);
+                    }
+                }
+                Err(why) => logging::warn!(%color, %why, "cannot count the color's bytes now; retention will retry"),
+            }
+            self.check(engine, color);
         }
+        while let Some(count) = self.counts.next_request() {
+            engine.find_excess(count.id(), count.color, count.question.end, count.question.limit);
+        }
+    }
+
+    /// Has a color counted if that is due. Returns whether it has records that this server has yet to count.
+    fn check_size(&mut self, engine: &Engine, now: u64, color: Color, staged: u64) -> bool {
+        let Some((limit, member)) = self.limit(color).zip(engine.current_member()) else { return false };
+        if self.is_full && self.planner.cover_all(color) {
+            self.changed.insert(color);
+        }
+        let inherited_end = self.planner.inherited_end(color, || member.numbered_end(color));
+        if !self.may_trim && !self.is_full {
+            self.counts.forget(color);
+            self.planner.forget_excess(color);
+            return false;
+        }
+        let end = member.readable_end(color);
+        let question = Question { limit, is_inherited: inherited_end.is_some(), end };
+        Some(end) < inherited_end || self.counts.ask(now, color, question, staged) || end < member.stable(color)
     }
 
     /// Wakes or checks the colors that have reached their byte thresholds.
@@ -293,7 +320,10 @@ impl Enforcer {
             last = last.max(self.planner.samples_of(color).next_back().map(|newest| newest.last));
         }
         let is_trimmed = engine.trim_point(color).is_some_and(|point| self.planner.trimmed(color, point));
-        let is_sampled = last.is_some_and(|last| self.planner.observe(now, color, last, bytes));
+        if self.check_size(engine, now, color, bytes) {
+            self.schedule.wake(color);
+        }
+        let is_sampled = last.is_some_and(|last| self.planner.observe(now, color, last));
         if is_trimmed || is_sampled {
             self.changed.insert(color);
         }
@@ -420,9 +450,7 @@ impl Enforcer {
     pub(crate) fn answered(&mut self, answer: Answer) {
         let Some(answer) = self.reaper.answered(answer) else { return };
         let Some(answer) = self.sweeper.answered(answer) else { return };
-        if self.recount.as_mut().is_some_and(|recount| recount.answered(&answer)) {
-            return;
-        }
+        let Some(answer) = self.counts.answered(answer) else { return };
         let (id, end) = match answer {
             Answer::TrimDone { id, point } => {
                 logging::debug!(color = id, %point, "trimmed a color to its retention");
@@ -463,6 +491,7 @@ impl Enforcer {
     fn take_write(&mut self) -> PendingWrite {
         let time = self.now();
         self.unwritten = None;
+        self.has_new_limit = false;
         let changed = mem::take(&mut self.changed).into_iter();
         let colors = changed.map(|color| (color, self.planner.lasting_samples(color))).collect();
         let mut snapshot = Snapshot { time, colors, points: mem::take(&mut self.new_points) };

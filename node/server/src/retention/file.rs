@@ -5,7 +5,7 @@
 //! | `version` | [`VERSIONS`] |
 //! | `cluster` | the cluster's id |
 //! | `time` | the highest time seen, in seconds since 1970 |
-//! | `colors` | `[color, [[at, last, bytes], …]]` for each color with samples, see [`super::Sample`] |
+//! | `colors` | `[color, [[at, last, 0], …]]` for each color with samples, see [`super::Sample`] |
 //! | `points` | `[at, [[color, next], …]]` for each [`Point`]; not in version 1 |
 //!
 //! It is replaced atomically: written under another name, synced and renamed. Losing it is safe: all ages restart from
@@ -245,8 +245,7 @@ mod tests {
         write(&path, OURS, snapshot()).unwrap();
         assert_eq!(read(&path, OURS).unwrap(), Some(snapshot()));
         let uuid = "00000000-0000-0000-0000-000000000007";
-        let rest =
-            format!(r#""cluster":"{uuid}","time":12,"colors":[[2,[[10,12884901892,100],[11,12884901897,150]]]]"#);
+        let rest = format!(r#""cluster":"{uuid}","time":12,"colors":[[2,[[10,12884901892,0],[11,12884901897,0]]]]"#);
         let text = format!(r#"{{"version":2,{rest},"points":[[11,[[2,12884901898]]]]}}"#);
         assert_eq!(fs::read_to_string(&path).unwrap(), text + "\n");
         assert_eq!(fs::read_dir(folder.path()).unwrap().count(), 1, "nothing is left beside it");

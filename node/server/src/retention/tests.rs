@@ -41,18 +41,18 @@ fn the_downtime_of_a_reboot_counts_once_and_only_for_earlier_records() {
             (restored, clock)
         };
         let mut peer = planner(2 * DAY, 0);
-        assert!(peer.observe(NOW - 3600, RED, n(1), 0));
+        assert!(peer.observe(NOW - 3600, RED, n(1)));
         assert_eq!(peer.due(NOW, RED), None);
 
         let (mut own, mut clock) = start(&peer, None, after("b", 0));
         let now = own.advance(&mut clock, &after("b", 0));
-        assert!(own.observe(now, RED, n(2), 0));
-        own.adopt(now, RED, 0, &peer.ages(NOW + DAY, RED));
+        assert!(own.observe(now, RED, n(2)));
+        own.adopt(now, RED, &peer.ages(NOW + DAY, RED));
         own.advance(&mut clock, &after("b", 100));
         if let Some(boot) = second_boot {
             (own, clock) = start(&own, Some(clock.note(after("b", 100))), after(boot, 110));
             let now = own.advance(&mut clock, &after(boot, 110));
-            assert!(own.observe(now, RED, n(2), 0), "the sample of the hold was not saved");
+            assert!(own.observe(now, RED, n(2)), "the sample of the hold was not saved");
         }
         for secs in 110..800 {
             let now = own.advance(&mut clock, &after(second_boot.unwrap_or("b"), secs));
@@ -60,7 +60,7 @@ fn the_downtime_of_a_reboot_counts_once_and_only_for_earlier_records() {
         }
         assert_eq!((own.now, own.held_since), (NOW + DAY + 799, None));
 
-        own.adopt(own.now, RED, 0, &peer.ages(NOW + DAY + 799, RED));
+        own.adopt(own.now, RED, &peer.ages(NOW + DAY + 799, RED));
         let due = [2 * DAY - 3600, 2 * DAY - 3599, 3 * DAY, 3 * DAY + 120].map(|secs| own.due(NOW + secs, RED));
         assert_eq!(due, [None, Some(n(1)), Some(n(1)), Some(n(2))], "{second_boot:?}");
     }
@@ -69,8 +69,8 @@ fn the_downtime_of_a_reboot_counts_once_and_only_for_earlier_records() {
 #[test]
 fn records_older_than_the_age_limit_are_due() {
     let mut planner = planner(10, 0);
-    assert!(planner.observe(100, RED, n(4), 0));
-    assert!(planner.observe(105, RED, n(9), 0));
+    assert!(planner.observe(100, RED, n(4)));
+    assert!(planner.observe(105, RED, n(9)));
     assert_eq!(planner.due(110, RED), None, "just as old as the bound is not older");
     assert_eq!(planner.due(111, RED), Some(n(4)));
     assert_eq!(planner.due(115, RED), Some(n(4)));
@@ -78,30 +78,58 @@ fn records_older_than_the_age_limit_are_due() {
     assert_eq!(planner.due(115, RED), None);
     assert_eq!(planner.due(116, RED), Some(n(9)));
     assert!(planner.trimmed(RED, n(9)));
-    assert!(!planner.observe(200, RED, n(9), 0), "all of it is gone, and nothing is left to remember");
+    assert!(!planner.observe(200, RED, n(9)), "all of it is gone, and nothing is left to remember");
     assert_eq!(planner.due(1000, RED), None);
 }
 
+/// A member that starts with a limit of bytes and the records below 100, and has counted `excess`.
+fn started(samples: Vec<Sample>, excess: u32) -> Planner {
+    let mut planner = Planner::default();
+    planner.inherit(RED, bounds(0, 100));
+    planner.restore(10, RED, samples);
+    planner.trimmed(RED, n(5));
+    planner.inherited_end(RED, || n(100));
+    planner.observe(10, RED, n(99));
+    planner.counted(RED, Some(n(excess)));
+    planner
+}
+
 #[test]
-fn records_followed_by_the_size_limit_are_due() {
-    let mut planner = planner(0, 100);
-    planner.observe(1, RED, n(0), 40);
-    planner.observe(1, RED, n(1), 80);
-    planner.observe(1, RED, n(2), 139);
-    assert_eq!(planner.due(1, RED), None);
-    planner.observe(1, RED, n(3), 179);
-    assert_eq!(planner.due(1, RED), Some(n(0)));
-    planner.observe(1, RED, n(4), 180);
-    assert_eq!(planner.due(1, RED), Some(n(1)));
-    assert_eq!(planner.due(u64::MAX, RED), Some(n(1)), "there is no age limit");
+fn an_inherited_limit_waits_until_appends_push_a_sample_beyond_it() {
+    for (lasts, next) in [(&[][..], 99), (&[90], 90), (&[3, 20, 85, 90], 85), (&[20], 99)] {
+        let samples = lasts.iter().map(|last| Sample { at: 1, last: n(*last) }).collect();
+        let mut member = started(all_samples(&started(samples, 80)), 80);
+        member.adopt(10, RED, &member.ages(10, RED));
+        member.set(RED, bounds(1000, 100));
+        for excess in 80..110 {
+            assert_eq!(member.counted(RED, Some(n(excess))), excess == next);
+            assert_eq!(member.due(10, RED), (excess >= next).then(|| n(excess)), "{lasts:?}");
+        }
+    }
+}
+
+#[test]
+fn a_new_limit_covers_all_records_also_after_a_restart_and_on_a_new_member() {
+    let mut changed = started(Vec::new(), 80);
+    changed.set(RED, bounds(0, 99));
+    let restarted = started(all_samples(&changed), 80);
+    let mut joined = started(Vec::new(), 80);
+    joined.adopt(10, RED, &changed.ages(10, RED));
+    for mut member in [changed, restarted, joined] {
+        member.counted(RED, Some(n(80)));
+        assert_eq!(member.due(10, RED), Some(n(80)));
+        member.set(RED, bounds(0, 1000));
+        assert_eq!(member.due(10, RED), None, "the count was for a lower limit");
+    }
 }
 
 #[test]
 fn the_tighter_bound_wins() {
     let mut planner = planner(10, 100);
-    planner.observe(1, RED, n(0), 0);
-    planner.observe(5, RED, n(1), 50);
-    planner.observe(6, RED, n(2), 140);
+    planner.observe(1, RED, n(0));
+    planner.observe(5, RED, n(1));
+    planner.observe(6, RED, n(2));
+    planner.counted(RED, Some(n(0)));
     assert_eq!(planner.due(6, RED), Some(n(0)));
     assert_eq!(planner.due(16, RED), Some(n(1)));
     assert_eq!(planner.due(17, RED), Some(n(2)));
@@ -110,25 +138,21 @@ fn the_tighter_bound_wins() {
 #[test]
 fn samples_are_a_64th_of_a_bound_apart() {
     let mut planner = planner(6400, 0);
-    assert!(planner.observe(0, RED, n(0), 0));
-    assert!(!planner.observe(99, RED, n(1), 1 << 40));
-    assert!(planner.observe(100, RED, n(2), 1 << 40));
-    assert!(!planner.observe(300, RED, n(2), 1 << 40), "nothing new");
-    planner.set(RED, bounds(0, 6400));
-    assert!(!planner.observe(500, RED, n(3), (1 << 40) + 99));
-    assert!(planner.observe(500, RED, n(3), (1 << 40) + 100));
-    assert_eq!(planner.next_mark(RED), Some((1 << 40) + 100 + MIN_MARK_BYTES));
+    assert!(planner.observe(0, RED, n(0)));
+    assert!(!planner.observe(99, RED, n(1)));
+    assert!(planner.observe(100, RED, n(2)));
+    assert!(!planner.observe(300, RED, n(2)), "nothing new");
 }
 
 #[test]
 fn a_clock_that_goes_back_ages_nothing() {
     let mut planner = planner(10, 0);
-    planner.observe(1000, RED, n(0), 0);
-    planner.observe(5, RED, n(1), 0);
+    planner.observe(1000, RED, n(0));
+    planner.observe(5, RED, n(1));
     assert_eq!(all_samples(&planner), [(1000, n(0).to_raw(), 0)].map(Sample::from), "no time has passed");
     assert_eq!(planner.due(20, RED), None);
     assert_eq!(planner.due(1010, RED), None);
-    planner.observe(1010, RED, n(1), 0);
+    planner.observe(1010, RED, n(1));
     assert_eq!(planner.due(1011, RED), Some(n(0)));
     assert_eq!(planner.due(7, RED), Some(n(0)), "what was due stays so");
     assert_eq!(planner.due(1021, RED), Some(n(1)));
@@ -137,10 +161,10 @@ fn a_clock_that_goes_back_ages_nothing() {
 #[test]
 fn a_color_without_bounds_is_not_known() {
     let mut planner = planner(0, 0);
-    assert!(!planner.observe(1, RED, n(3), 5));
-    assert_eq!((planner.due(100, RED), planner.next_mark(RED), planner.colors(None).count()), (None, None, 0));
+    assert!(!planner.observe(1, RED, n(3)));
+    assert_eq!((planner.due(100, RED), planner.colors(None).count()), (None, 0));
     planner.set(RED, bounds(1, 0));
-    planner.observe(1, RED, n(3), 5);
+    planner.observe(1, RED, n(3));
     planner.set(RED, bounds(0, 0));
     assert_eq!(planner.due(100, RED), None);
     planner.set(RED, bounds(1, 0));
@@ -150,9 +174,9 @@ fn a_color_without_bounds_is_not_known() {
 #[test]
 fn samples_of_another_history_are_left_out() {
     let mut planner = planner(10, 0);
-    planner.observe(1, RED, n(3), 0);
-    planner.observe(2, RED, n(8), 0);
-    assert!(planner.observe(3, RED, n(5), 0), "the log lost its end");
+    planner.observe(1, RED, n(3));
+    planner.observe(2, RED, n(8));
+    assert!(planner.observe(3, RED, n(5)), "the log lost its end");
     assert_eq!(planner.due(100, RED), Some(n(5)));
     let mut fresh = Planner::default();
     fresh.set(RED, bounds(10, 0));
@@ -169,50 +193,48 @@ fn samples_of_another_history_are_left_out() {
 
 #[test]
 fn a_full_ring_keeps_every_second_sample_and_the_newest() {
-    let mut planner = planner(u64::MAX, 64);
+    let mut planner = planner(64, 0);
     for i in 0..MAX_SAMPLES as u32 {
-        assert!(planner.observe(i.into(), RED, n(i), i.into()));
+        assert!(planner.observe(i.into(), RED, n(i)));
     }
     assert_eq!(all_samples(&planner).len(), MAX_SAMPLES);
-    planner.observe(500, RED, n(500), 500);
+    planner.observe(500, RED, n(500));
     let left: Vec<u32> = all_samples(&planner).iter().map(|sample| sample.last.counter()).collect();
     let expected: Vec<u32> = (0..MAX_SAMPLES as u32).filter(|i| i % 2 == 1).chain([500]).collect();
     assert_eq!(left, expected);
 }
 
 #[test]
-fn ages_and_sizes_survive_a_series_of_new_members_with_other_clocks() {
-    for (age, bytes) in [(6400, 0), (0, 64_000)] {
-        let mut member = planner(age, bytes);
-        let mut now = 100_000;
-        let mut trimmed = 0;
-        for counter in 0..2000 {
-            now += 10;
-            member.observe(now, RED, n(counter), member.bytes(RED) + 100);
-            if counter % 77 == 0 {
-                let ages = member.ages(now, RED);
-                now = 50_000 + now * 7 % 90_001;
-                member = planner(age, bytes);
-                member.observe(now, RED, n(counter), 0);
-                member.adopt(now, RED, 0, &ages);
-                member.adopt(now, RED, member.bytes(RED), &ages);
-            }
-            if let Some(upto) = member.due(now, RED) {
-                member.trimmed(RED, upto);
-                trimmed = upto.counter();
-            }
-            let kept = counter - trimmed;
-            assert!((counter.min(640)..=652).contains(&kept), "{kept} records at {counter}");
+fn ages_survive_a_series_of_new_members_with_other_clocks() {
+    let mut member = planner(6400, 0);
+    let mut now = 100_000;
+    let mut trimmed = 0;
+    for counter in 0..2000 {
+        now += 10;
+        member.observe(now, RED, n(counter));
+        if counter % 77 == 0 {
+            let ages = member.ages(now, RED);
+            now = 50_000 + now * 7 % 90_001;
+            member = planner(6400, 0);
+            member.observe(now, RED, n(counter));
+            member.adopt(now, RED, &ages);
+            member.adopt(now, RED, &ages);
         }
+        if let Some(upto) = member.due(now, RED) {
+            member.trimmed(RED, upto);
+            trimmed = upto.counter();
+        }
+        let kept = counter - trimmed;
+        assert!((counter.min(640)..=652).contains(&kept), "{kept} records at {counter}");
     }
 }
 
 #[test]
 fn an_idle_color_has_a_deadline_for_its_last_sample_and_then_for_its_trim() {
     let mut planner = planner(6400, 0);
-    planner.observe(10, RED, n(0), 0);
+    planner.observe(10, RED, n(0));
     assert_eq!(planner.deadline(RED, Some(n(1))), Some(110));
-    assert!(planner.observe(110, RED, n(1), 0));
+    assert!(planner.observe(110, RED, n(1)));
     assert_eq!(planner.deadline(RED, Some(n(1))), Some(6411));
     assert_eq!(planner.due(6411, RED), Some(n(0)));
     planner.trimmed(RED, n(1));
@@ -225,10 +247,8 @@ enum Step {
     Pass(u64),
     /// The clock is set back permanently by this many seconds.
     SetBack(u64),
-    /// This many records of this many bytes each are appended.
-    Append(u32, u64),
-    /// A record is staged, and has no number until after the next check.
-    Stage(u64),
+    /// This many records are appended.
+    Append(u32),
     NewEpoch,
     /// The server checks, and trims the due records.
     Check,
@@ -236,7 +256,7 @@ enum Step {
     FailedCheck,
     /// A client trims this many of the remaining records.
     Trim(usize),
-    Bounds(u64, u64),
+    Bounds(u64),
     /// The server restarts, with the state saved at the last check or (`true`) with none.
     Restart(bool),
     /// A new member takes over, with the samples of this one.
@@ -245,18 +265,16 @@ enum Step {
 
 fn step() -> impl Strategy<Value = Step> {
     let age = || prop_oneof![Just(0), 1_u64..200];
-    let bytes = || prop_oneof![Just(0), 1_u64..5000];
     prop_oneof![
         6 => (0_u64..40).prop_map(Step::Pass),
         1 => (0_u64..300).prop_map(Step::SetBack),
-        6 => (1_u32..20, 0_u64..200).prop_map(|(count, each)| Step::Append(count, each)),
-        1 => (0_u64..500).prop_map(Step::Stage),
+        6 => (1_u32..20).prop_map(Step::Append),
         1 => Just(Step::NewEpoch),
         1 => Just(Step::Replace),
         8 => Just(Step::Check),
         1 => Just(Step::FailedCheck),
         1 => (0_usize..10).prop_map(Step::Trim),
-        1 => (age(), bytes()).prop_map(|(age, bytes)| Step::Bounds(age, bytes)),
+        1 => age().prop_map(Step::Bounds),
         1 => any::<bool>().prop_map(Step::Restart),
     ]
 }
@@ -267,8 +285,6 @@ struct Kept {
     number: SeqNum,
     /// The true time of its append.
     at: u64,
-    /// Bytes appended up to and including it.
-    bytes: u64,
 }
 
 /// The log, the true time, and a clock that may be set back.
@@ -279,9 +295,6 @@ struct World {
     clock: u64,
     kept: Vec<Kept>,
     next: SeqNum,
-    /// Bytes appended in total, and bytes counted by this process's engine.
-    bytes: u64,
-    counted: u64,
     trimmed: Option<SeqNum>,
     saved: (u64, Vec<Sample>),
 }
@@ -297,7 +310,7 @@ impl World {
             return Ok(());
         }
         if let Some(last) = self.last() {
-            self.planner.observe(self.clock, RED, last, self.counted);
+            self.planner.observe(self.clock, RED, last);
         }
         prop_assert!(all_samples(&self.planner).len() <= MAX_SAMPLES);
         let due = self.planner.due(self.clock, RED);
@@ -305,9 +318,7 @@ impl World {
             prop_assert!(Some(upto) <= self.last(), "{} is beyond what is settled", upto);
             for record in self.kept.iter().filter(|record| record.number <= upto) {
                 let aged = self.bounds.max_age_secs.is_some_and(|age| self.truth - record.at > age.get());
-                let newer = self.counted_after(record);
-                let full = self.bounds.max_bytes.is_some_and(|limit| newer >= limit.get());
-                prop_assert!(aged || full, "{:?} goes early, with {} newer bytes", record, newer);
+                prop_assert!(aged, "{:?} goes early", record);
             }
             if trims {
                 self.forget(upto);
@@ -315,11 +326,6 @@ impl World {
         }
         self.saved = (self.planner.now, all_samples(&self.planner));
         Ok(())
-    }
-
-    /// Bytes appended after a record, including staged ones, which will soon be in the log.
-    fn counted_after(&self, record: &Kept) -> u64 {
-        self.bytes - record.bytes
     }
 
     fn forget(&mut self, upto: SeqNum) {
@@ -336,7 +342,6 @@ impl World {
             self.planner.restore(time, RED, samples);
             self.clock = self.clock.max(time);
         }
-        self.counted = self.planner.bytes(RED);
     }
 }
 
@@ -344,18 +349,15 @@ proptest! {
     #[test]
     fn records_are_never_trimmed_early_and_always_trimmed_eventually(
         age in 0_u64..200,
-        bytes in 0_u64..5000,
         steps in prop::collection::vec(step(), 0..120),
     ) {
         let mut world = World {
-            planner: planner(age, bytes),
-            bounds: bounds(age, bytes),
+            planner: planner(age, 0),
+            bounds: bounds(age, 0),
             truth: 1000,
             clock: 1000,
             kept: Vec::new(),
             next: n(0),
-            bytes: 0,
-            counted: 0,
             trimmed: None,
             saved: (0, Vec::new()),
         };
@@ -366,21 +368,11 @@ proptest! {
                     world.clock += seconds;
                 }
                 Step::SetBack(seconds) => world.clock = world.clock.saturating_sub(seconds),
-                Step::Append(count, each) => {
+                Step::Append(count) => {
                     for _ in 0..count {
-                        world.bytes += each;
-                        world.counted += each;
-                        world.kept.push(Kept { number: world.next, at: world.truth, bytes: world.bytes });
+                        world.kept.push(Kept { number: world.next, at: world.truth });
                         world.next = world.next.plus(1).unwrap();
                     }
-                }
-                Step::Stage(each) => {
-                    world.bytes += each;
-                    world.counted += each;
-                    world.check(true)?;
-                    // Its bytes were counted when it was staged; now it enters the log.
-                    world.kept.push(Kept { number: world.next, at: world.truth, bytes: world.bytes });
-                    world.next = world.next.plus(1).unwrap();
                 }
                 Step::NewEpoch => world.next = SeqNum::first_of(world.next.epoch().next().unwrap()),
                 Step::Check => world.check(true)?,
@@ -391,11 +383,9 @@ proptest! {
                         world.trimmed = Some(record.number);
                     }
                 }
-                Step::Bounds(age, bytes) => {
-                    world.bounds = bounds(age, bytes);
-                    if !world.planner.set(RED, world.bounds) {
-                        world.counted = 0;
-                    }
+                Step::Bounds(age) => {
+                    world.bounds = bounds(age, 0);
+                    world.planner.set(RED, world.bounds);
                 }
                 Step::Restart(lost) => world.restart(lost),
                 Step::Replace => {
@@ -405,8 +395,7 @@ proptest! {
                     world.saved = (0, Vec::new());
                     world.clock += 10_000;
                     world.check(false)?;
-                    world.planner.adopt(world.clock, RED, world.counted, &ages);
-                    world.counted = world.planner.bytes(RED);
+                    world.planner.adopt(world.clock, RED, &ages);
                 }
             }
         }
@@ -421,22 +410,6 @@ proptest! {
             }
             world.check(true)?;
             prop_assert!(world.kept.is_empty(), "{:?} of {} s", world.kept, age);
-        }
-        // The remaining bytes are at most the limit, a 64th of it, and one record per check.
-        if let Some(limit) = world.bounds.max_bytes {
-            for _ in 0..200 {
-                let each = (limit.get() / 100).max(1);
-                world.bytes += each;
-                world.counted += each;
-                world.kept.push(Kept { number: world.next, at: world.truth, bytes: world.bytes });
-                world.next = world.next.plus(1).unwrap();
-                world.check(true)?;
-            }
-            let first = world.kept.first().unwrap();
-            let left = world.bytes - first.bytes;
-            prop_assert!(
-                left <= limit.get() + limit.get() / PARTS + 2 * (limit.get() / 100).max(1), "{left} of {limit}"
-            );
         }
     }
 }

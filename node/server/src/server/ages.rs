@@ -15,7 +15,7 @@ use flexlog_protocol::net::internal::{recv, send};
 use flexlog_protocol::{Color, ReplicaId};
 use flexlog_replica::Replica;
 use futures::future::join_all;
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 
 use super::catalog::Catalog;
 use super::dialer::{DIAL_TIMEOUT, Dialer};
@@ -28,8 +28,6 @@ use crate::retention::Age;
 const CHECK_EVERY: Duration = Duration::from_secs(1);
 /// The delay before a member that is unreachable, or of an earlier release, is asked again.
 const RETRY_AFTER: Duration = Duration::from_secs(5);
-/// The delay before copied byte counts are used. Appends in flight would otherwise count there, and again here.
-const IN_FLIGHT: Duration = Duration::from_secs(1);
 /// The most colors in one reply.
 const PAGE_COLORS: usize = 64;
 
@@ -101,7 +99,6 @@ impl Collector {
     /// Merges the samples of the member at `address` into this server's.
     async fn copy(&self, dialer: &Dialer, address: &str) -> Result<(), Box<dyn Error>> {
         let mut connection = timeout(DIAL_TIMEOUT, dialer.dial(address)).await??;
-        let mut pages = Vec::new();
         let mut after = None;
         loop {
             let page = timeout(RETRY_AFTER, read_page(&mut connection, after)).await??;
@@ -110,11 +107,7 @@ impl Collector {
                 break;
             }
             after = last;
-            pages.push((self.retention.enforcer().now(), page));
-        }
-        drop(connection);
-        sleep(IN_FLIGHT).await;
-        for (received, page) in pages {
+            let received = self.retention.enforcer().now();
             for (color, ages) in page {
                 self.retention.enforcer().adopt(&mut self.driver.engine_mut(), received, color, &ages);
             }

@@ -30,6 +30,8 @@ const CHECK_EVERY: Duration = Duration::from_secs(1);
 const WRITE_EVERY: Duration = Duration::from_secs(10);
 /// Interval between batches of trims for deleted colors or spent idempotency keys, while any remain.
 const REAP_EVERY: Duration = Duration::from_millis(50);
+/// Interval between the requests of a count of bytes.
+const COUNT_EVERY: Duration = Duration::from_millis(10);
 
 /// The replica's shard, if the replica is the first member of its view and therefore trims for all.
 pub(super) fn trimmed_by(tree: &Tree, (replica, shard): (ReplicaId, ShardId)) -> Option<ShardId> {
@@ -49,7 +51,7 @@ pub(crate) async fn bounds_of(
 /// The enforcer, and the task that drives it.
 pub(super) struct RetentionTask {
     enforcer: RefCell<Enforcer>,
-    bounds_changed: Notify,
+    has_work: Notify,
     /// The texts of the compaction policies, and a count of their changes, which is `None` until they are loaded.
     policies: RefCell<BTreeMap<Color, String>>,
     policy_version: Cell<Option<u64>>,
@@ -72,7 +74,7 @@ impl RetentionTask {
     ) -> Self {
         Self {
             enforcer: RefCell::new(enforcer),
-            bounds_changed: Notify::new(),
+            has_work: Notify::new(),
             policies: RefCell::default(),
             policy_version: Cell::new(None),
             changing: Mutex::new(()),
@@ -122,13 +124,13 @@ impl RetentionTask {
         let mut written = Instant::now();
         let mut reaps = ticks(REAP_EVERY);
         let mut sweeps = ticks(REAP_EVERY);
-        let mut recounts = ticks(REAP_EVERY);
+        let mut counts = ticks(COUNT_EVERY);
         loop {
-            let is_recounting = self.enforcer().is_recounting();
+            let is_counting = self.enforcer().is_counting();
             let is_swept = self.enforcer().sweeper.is_idle();
             let is_reaped = self.enforcer().reaper.is_idle();
             tokio::select! {
-                () = self.bounds_changed.notified() => {}
+                () = self.has_work.notified() => {}
                 _ = checks.tick() => self.enforce(|enforcer, engine| {
                     enforcer.check_active(engine);
                     let tree = self.catalog.tree();
@@ -137,13 +139,14 @@ impl RetentionTask {
                 }),
                 _ = sweeps.tick(), if !is_swept => self.enforce(Enforcer::sweep),
                 _ = reaps.tick(), if !is_reaped => self.enforce(|enforcer, engine| enforcer.reaper.reap(engine)),
-                _ = recounts.tick(), if is_recounting => self.enforce(Enforcer::recount),
+                _ = counts.tick(), if is_counting => self.enforce(Enforcer::count),
                 _ = samples.tick() => while self.enforce(Enforcer::sample) {
                     tokio::task::yield_now().await;
                 },
                 () = self.lifecycle.stopping() => return,
             }
-            if written.elapsed() >= WRITE_EVERY {
+            let pause = if self.enforcer().has_new_limit { CHECK_EVERY } else { WRITE_EVERY };
+            if written.elapsed() >= pause {
                 written = Instant::now();
                 let changed = self.enforcer().take_changed();
                 self.write(changed).await;
@@ -158,10 +161,18 @@ impl RetentionTask {
         result
     }
 
+    /// Checks the colors that have grown much, so that a burst of appends does not wait for the next round.
+    pub(super) fn check_marked(&self, engine: &mut Engine) {
+        self.enforcer().check_marked(engine);
+        if self.enforcer().is_counting() {
+            self.has_work.notify_one();
+        }
+    }
+
     /// Changes the enforced limits, and wakes the task.
     pub(super) fn change_bounds(&self, change: impl FnOnce(&mut Enforcer, &mut Engine)) {
         self.enforce(change);
-        self.bounds_changed.notify_one();
+        self.has_work.notify_one();
     }
 
     /// Reads the key lifetimes and compaction policies of all colors, if this server has records.

@@ -8,7 +8,7 @@ use flexlog_protocol::summary::Totals;
 use flexlog_protocol::{Color, SeqNum, UnixNanos};
 use rustc_hash::FxHashMap;
 
-use super::{Count, Goal};
+use super::{Count, Goal, middle};
 use crate::ConnId;
 use crate::message::Records;
 
@@ -16,6 +16,8 @@ use crate::message::Records;
 const MAX_CHUNKS: usize = 256;
 /// Adjacent chunks are merged if rereading both costs at most this.
 const MERGE_COST: u64 = 1 << 20;
+/// The precision of a limit of bytes is this part of it.
+const LIMIT_PARTS: u64 = 64;
 /// The number of times that trims of tags make a count start over.
 const MAX_RESTARTS: u8 = 3;
 /// The maximum number of counts that are remembered between their requests.
@@ -26,7 +28,7 @@ const MAX_FROZEN: usize = 64;
 impl Count {
     /// The number of trims of tags that it reflects, if it no longer starts over.
     pub(super) fn frozen_at(&self) -> Option<u64> {
-        (self.restarts >= MAX_RESTARTS && self.goal == Goal::Tally).then_some(self.as_of)
+        (self.restarts >= MAX_RESTARTS && matches!(self.goal, Goal::Tally | Goal::Excess(_))).then_some(self.as_of)
     }
 }
 
@@ -41,17 +43,30 @@ struct Chunk {
 
 /// The chunks of one color, ascending and disjoint.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Chunks(Vec<Chunk>);
+pub(super) struct Chunks {
+    list: Vec<Chunk>,
+    /// If the color has a limit of bytes: the most bytes that a merge gives a chunk. Trims then fall between chunks.
+    grain: Option<u64>,
+}
+
+/// The records that are followed by a limit of bytes.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Excess {
+    None,
+    Below(SeqNum),
+    /// They end within a large chunk, whose middle this is.
+    Around(SeqNum),
+}
 
 impl Chunks {
     pub(super) fn end(&self) -> SeqNum {
-        self.0.last().map_or(SeqNum::MIN, |last| last.numbers.end)
+        self.list.last().map_or(SeqNum::MIN, |last| last.numbers.end)
     }
 
     /// The first range in `within` that no chunk covers.
     pub(super) fn gap(&self, within: Range<SeqNum>) -> Option<Range<SeqNum>> {
         let Range { mut start, mut end } = within;
-        for chunk in &self.0 {
+        for chunk in &self.list {
             if chunk.numbers.start > start {
                 end = end.min(chunk.numbers.start);
                 break;
@@ -76,59 +91,87 @@ impl Chunks {
         if self.gap(numbers.clone()).as_ref() != Some(&numbers) {
             return;
         }
-        let at = self.0.partition_point(|chunk| chunk.numbers.start < numbers.start);
-        self.0.insert(at, Chunk { numbers, totals, valid_upto });
+        let at = self.list.partition_point(|chunk| chunk.numbers.start < numbers.start);
+        self.list.insert(at, Chunk { numbers, totals, valid_upto });
         for at in [at + 1, at] {
-            if self.joint_cost(at).is_some_and(|cost| cost <= MERGE_COST) {
+            if self.joint_cost(at).is_some_and(|cost| cost <= MERGE_COST) && self.fits_grain(at) {
                 self.join(at);
             }
         }
-        if self.0.len() > MAX_CHUNKS {
+        if self.list.len() > MAX_CHUNKS {
             self.shrink();
         }
     }
 
     /// The combined cost of the chunk at `at` and its predecessor, if they are adjacent.
     fn joint_cost(&self, at: usize) -> Option<u64> {
-        let before = self.0.get(at.checked_sub(1)?)?;
-        let chunk = self.0.get(at)?;
+        let before = self.list.get(at.checked_sub(1)?)?;
+        let chunk = self.list.get(at)?;
         (before.numbers.end == chunk.numbers.start).then(|| before.totals.cost + chunk.totals.cost)
     }
 
+    /// Whether the chunk at `at` and its predecessor are small enough to be one.
+    fn fits_grain(&self, at: usize) -> bool {
+        let [before, own] = [at - 1, at].map(|at| self.list[at].totals.tally);
+        before.records == 0 || own.records == 0 || self.grain.is_none_or(|grain| before.bytes + own.bytes <= grain)
+    }
+
     fn join(&mut self, at: usize) {
-        let chunk = self.0.remove(at);
-        let before = &mut self.0[at - 1];
+        let chunk = self.list.remove(at);
+        let before = &mut self.list[at - 1];
         before.numbers.end = chunk.numbers.end;
         before.totals.add(&chunk.totals);
         before.valid_upto = before.valid_upto.min(chunk.valid_upto);
     }
 
     /// Merges the two adjacent chunks that are smallest relative to all before them, so that chunks stay small where
-    /// the next trim will cut.
+    /// the next trim will cut. If no two fit the grain, the oldest are far beyond the limit, and are merged.
     fn shrink(&mut self) {
         let mut before = MERGE_COST;
         let mut shares = Vec::new();
-        for (at, chunk) in self.0.iter().enumerate() {
+        for (at, chunk) in self.list.iter().enumerate() {
             before += chunk.totals.cost;
-            shares.extend(self.joint_cost(at).map(|cost| ((u128::from(cost) << 32) / u128::from(before), at)));
+            let Some(cost) = self.joint_cost(at) else { continue };
+            let share = if self.fits_grain(at) { (u128::from(cost) << 32) / u128::from(before) } else { u128::MAX };
+            shares.push((share, at));
         }
         match shares.into_iter().min() {
             Some((_, at)) => self.join(at),
-            None => drop(self.0.pop()),
+            None => drop(self.list.pop()),
         }
     }
 
     pub(super) fn total(&self) -> Totals {
         let mut total = Totals::default();
-        for chunk in &self.0 {
+        for chunk in &self.list {
             total.add(&chunk.totals);
         }
         total
     }
 
+    pub(super) fn set_limit(&mut self, limit: u64) {
+        self.grain = Some(limit.div_ceil(LIMIT_PARTS));
+    }
+
+    /// Adds up chunks from the newest. Gaps between them only make the result smaller.
+    pub(super) fn excess(&self, limit: u64) -> Excess {
+        let mut bytes = 0;
+        for tally in self.list.iter().rev().map(|chunk| chunk.totals.tally) {
+            let Some(((first, _), (last, _))) = tally.first.zip(tally.last) else { continue };
+            if bytes >= limit {
+                return Excess::Below(last.above());
+            }
+            bytes += tally.bytes;
+            if first < last && bytes.saturating_sub(limit) >= limit.div_ceil(LIMIT_PARTS) {
+                return Excess::Around(middle(first, last));
+            }
+        }
+        Excess::None
+    }
+
     /// The part within `within` of the first chunk there that has a record at or after `time`.
     pub(super) fn first_at(&self, time: UnixNanos, within: Range<SeqNum>) -> Option<Range<SeqNum>> {
-        self.0.iter().filter(|chunk| chunk.totals.max_time >= Some(time)).find_map(|chunk| {
+        self.list.iter().filter(|chunk| chunk.totals.max_time >= Some(time)).find_map(|chunk| {
             let (first, _) = chunk.totals.tally.first?;
             Some(first.max(within.start)..chunk.numbers.end.min(within.end)).filter(|part| !part.is_empty())
         })
@@ -162,7 +205,7 @@ impl Tallies {
             chunk.numbers.end <= upto.above() || chunk.totals.tally.first.is_some_and(|(first, _)| first <= upto)
         };
         for (_, chunks) in self.frozen.iter_mut().filter(|(key, _)| key.0 == color) {
-            chunks.0.retain(|chunk| !is_cut(chunk));
+            chunks.list.retain(|chunk| !is_cut(chunk));
         }
         self.discard(color, is_cut);
     }
@@ -170,7 +213,8 @@ impl Tallies {
     /// Outdates the sums affected by moving a tag's inclusive trim point from `before` to `upto`.
     pub(crate) fn trim_tag(&mut self, color: Color, before: Option<SeqNum>, upto: SeqNum) {
         let trimmed = before.map_or(SeqNum::MIN, SeqNum::above)..upto.above();
-        for Chunk { numbers, totals, valid_upto } in self.colors.get_mut(&color).into_iter().flat_map(|it| &mut it.0) {
+        for Chunk { numbers, totals, valid_upto } in self.colors.get_mut(&color).into_iter().flat_map(|it| &mut it.list)
+        {
             if totals.is_tagged && numbers.start.max(trimmed.start) < numbers.end.min(trimmed.end) {
                 *valid_upto = self.tag_trims.min(*valid_upto);
             }
@@ -180,7 +224,7 @@ impl Tallies {
 
     /// Outdates the sums that may include these removed records.
     pub(crate) fn remove(&mut self, color: Color, removed: &NumberSet) {
-        for Chunk { numbers, valid_upto, .. } in self.colors.get_mut(&color).into_iter().flat_map(|it| &mut it.0) {
+        for Chunk { numbers, valid_upto, .. } in self.colors.get_mut(&color).into_iter().flat_map(|it| &mut it.list) {
             if removed.overlapping(numbers.clone()).next().is_some() {
                 *valid_upto = self.tag_trims.min(*valid_upto);
             }
@@ -224,6 +268,13 @@ impl Tallies {
         std::iter::once(self.colors.entry(color).or_default()).chain(copy.map(|(_, chunks)| chunks))
     }
 
+    /// Has a count read the chunk again that includes `number`.
+    pub(super) fn forget_chunk(&mut self, color: Color, count: &Count, number: SeqNum) {
+        for chunks in self.targets(color, count.frozen_at()) {
+            chunks.list.retain(|chunk| !chunk.numbers.contains(&number));
+        }
+    }
+
     pub(super) fn pause(&mut self, conn: ConnId, color: Color, count: Count) {
         self.paused.push_front((conn, color, count));
         self.paused.truncate(MAX_PAUSED);
@@ -239,7 +290,7 @@ impl Tallies {
 
     /// Returns whether any chunk was stale.
     fn discard(&mut self, color: Color, is_stale: impl Fn(&Chunk) -> bool) -> bool {
-        let Some(Chunks(chunks)) = self.colors.get_mut(&color) else { return false };
+        let Some(Chunks { list: chunks, .. }) = self.colors.get_mut(&color) else { return false };
         let discarded = chunks.extract_if(.., |chunk| is_stale(chunk)).count();
         if chunks.is_empty() {
             self.colors.remove(&color);
@@ -267,7 +318,7 @@ mod tests {
         let mut reads = 0;
         while let Some(Range { start, .. }) = chunks.gap(n(within.start)..n(within.end)) {
             chunks.add(start..start.above(), &vec![(start, record.clone())]);
-            assert!(chunks.0.len() <= MAX_CHUNKS);
+            assert!(chunks.list.len() <= MAX_CHUNKS);
             reads += 1;
         }
         let total = chunks.total().tally;
@@ -326,12 +377,23 @@ mod tests {
     }
 
     #[test]
+    fn an_excess_is_found_among_more_records_than_chunks() {
+        let mut chunks = Chunks::default();
+        chunks.set_limit(640);
+        for raw in 0..2000 {
+            chunks.add(n(raw)..n(raw + 1), &vec![(n(raw), Record::new("ten bytes.").unwrap())]);
+            assert_eq!(chunks.excess(640), if raw < 64 { Excess::None } else { Excess::Below(n(raw - 63)) });
+        }
+        assert_eq!(chunks.list.len(), MAX_CHUNKS);
+    }
+
+    #[test]
     fn records_read_by_two_queries_are_counted_once() {
         let records: Records = (0..6).map(|raw| (n(raw), Record::new("x").unwrap())).collect();
         let mut chunks = Chunks::default();
         for numbers in [n(0)..n(3), n(0)..n(3), n(0)..n(5), n(1)..n(2)] {
             chunks.add(numbers, &records);
         }
-        assert_eq!((chunks.0.len(), chunks.total().tally.records, chunks.gap(n(0)..n(9))), (1, 5, Some(n(5)..n(9))));
+        assert_eq!((chunks.list.len(), chunks.total().tally.records, chunks.gap(n(0)..n(9))), (1, 5, Some(n(5)..n(9))));
     }
 }
