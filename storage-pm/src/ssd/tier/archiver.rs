@@ -117,6 +117,13 @@ impl Archiver {
         self.tier.archive_warning()
     }
 
+    /// Whether the last listing lacked any archived file.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn lacks_objects(&self) -> bool {
+        self.archiving.missing.lock().is_some()
+    }
+
     /// Does all pending work, blocking on the archive as needed. When idle, only every 600th round contacts the
     /// archive. Returns whether everything succeeded; if not, [`Archiver::warning`] gives the reason and the next round
     /// retries.
