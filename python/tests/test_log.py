@@ -3,6 +3,7 @@
 import asyncio
 import inspect
 import pickle
+import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import aclosing, closing
 from datetime import datetime, timedelta, timezone
@@ -71,6 +72,33 @@ def test_a_compacted_color_has_keys_tombstones_and_a_horizon(log: Log) -> None:
     after = log.tombstone_horizon()
     assert [after.has_overtaken(before, start) for start in ("1.9", "1.10")] == [True, False]
     assert not after.has_overtaken(after, "0.0")
+
+
+def test_a_reader_that_compaction_overtakes_gets_all_keys_or_fails(log: Log) -> None:
+    policy = flexlog.Compaction(max_lag=timedelta(0))
+    log.create(compaction=policy)
+    keys = [str(key).encode() for key in range(1100)]
+    last = log.append_batch(policy.record(key, key) for key in keys)[-1]
+
+    def replace(key: bytes) -> None:
+        log.append_batch([policy.record(key, key)])
+        deadline = time.monotonic() + 60
+        while log.stats().count > len(keys):
+            assert time.monotonic() < deadline
+            time.sleep(0.05)
+
+    whole, bounded = log.records(), log.records(upto=last)
+    assert next(whole) == next(bounded)
+    replace(keys[1050])
+    assert {record.data for record in whole} == set(keys[1:])
+    with pytest.raises(flexlog.Error, match="compacted while it was read"):
+        list(bounded)
+
+    # Old gaps neither fail a range nor move an end.
+    assert len(list(log.records(upto=last))) == len(keys) - 1
+    whole = log.records()
+    replace(next(whole).data)
+    assert len(list(whole)) == len(keys) - 1
 
 
 def test_labels_are_replaced_only_if_as_expected(client: Client, log: Log) -> None:

@@ -126,7 +126,10 @@ export class Log {
     return this.#call({ method: "GET", path: "/tail", signal: options.signal }, (json) => SeqNum.parse(json.tail));
   }
 
-  /** The records that are there when the iteration begins, in order. */
+  /**
+   * The records that are there when the iteration begins, in order. If compaction removes some meanwhile, it continues
+   * to their replacements, or throws.
+   */
   records(options: RecordsOptions = {}): AsyncGenerator<LogRecord, void> {
     checkMembers(options, [...READ_OPTIONS, "to"], "records");
     const pager = new Pager(this.#source, { ...options });

@@ -2,6 +2,7 @@
 
 import { InvalidRequest, failure } from "./errors.js";
 import type { Json } from "./json.js";
+import { ReadEnd } from "./read-end.js";
 import { type ReadOptions, type Source, checkNothingMissed, firstQuery } from "./reading.js";
 import { LogRecord } from "./records.js";
 import { type ApiRequest, ClusterCheck } from "./request.js";
@@ -45,42 +46,56 @@ export class Pager {
   async *records(signal: AbortSignal): AsyncGenerator<LogRecord, void> {
     this.#signal = signal;
     let query = this.#query;
-    let end: SeqNum | undefined;
+    let end: ReadEnd | undefined;
     let colorId: string | undefined;
     let previous: SeqNum | undefined;
     for (;;) {
       const { records, next, trimmed } = await this.#get("/records", query, decodePage);
       if (trimmed && !this.#options.skipTrimmed) checkNothingMissed(this.#source, query.from, trimmed);
       if (next && end === undefined) {
-        end = await this.#get("/tail", {}, (json) => SeqNum.parse(json.tail));
-        colorId = await this.#colorId();
+        const tail = await this.#get("/tail", {}, (json) => SeqNum.parse(json.tail));
+        const color = await this.#color();
+        colorId = color?.id;
+        end = new ReadEnd(tail, color, query.to);
+        // The page must not be older than the stats.
+        if (color?.compaction) continue;
       }
       if (previous && colorId && !records[0]?.number.equals(previous.next())) {
         await this.#checkNotReplaced(colorId, previous);
       }
       for (const record of records) {
-        if (end && record.number >= end) return;
+        if (end && record.number >= end.number && !(await this.#advance(end, record.number))) return;
+        end?.onRecord(record.number);
         signal.throwIfAborted();
         previous = record.number;
         yield record;
       }
-      if (next === undefined) return;
-      query = { ...query, from: next, since: undefined };
+      // Without `to`, the last page has reached the current tail.
+      if (next === undefined && !(query.to && end && (await this.#advance(end, end.number)))) return;
+      query = { ...query, from: next ?? previous?.next() ?? query.from, since: undefined };
     }
+  }
+
+  /** Moves the end past `number`, if compaction requires that. */
+  async #advance(end: ReadEnd, number: SeqNum): Promise<boolean> {
+    while (number >= end.number) {
+      if (!end.hasGap || !end.advance(await this.#color())) return false;
+    }
+    return true;
   }
 
   /** Throws if the gap after the record `previous` hides deleted records. */
   async #checkNotReplaced(colorId: string, previous: SeqNum): Promise<void> {
     const { records, trimmed } = await this.#get("/records", { from: previous, to: previous, limit: 1 }, decodePage);
     // Neither sign is enough: a trim of its tag also removes the record, and a move also changes the id.
-    if (records.length > 0 || trimmed || (await this.#colorId()) === colorId) return;
+    if (records.length > 0 || trimmed || (await this.#color())?.id === colorId) return;
     const detail = `'${this.#source.name}' was deleted and created again while it was read`;
     throw failure("no_such_color", detail, "Read the new color from its start");
   }
 
-  async #colorId(): Promise<string | undefined> {
+  async #color(): Promise<Json | undefined> {
     try {
-      return await this.#get("", {}, (json): string => json.id);
+      return await this.#get("", {}, (json) => json);
     } catch (error) {
       // Replicas of the first release have no stats, which this route includes.
       if (error instanceof InvalidRequest && error.code === "unsupported") return undefined;

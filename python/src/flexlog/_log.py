@@ -16,6 +16,7 @@ from ._connection import ClusterCheck, Connection, Request, backoff, logger
 from ._errors import Error, InvalidRequest, error, error_of
 from ._events import Event, Parser
 from ._pool import ClosedError
+from ._read_end import ReadEnd
 from ._values import Color, Data, Headers, Json, NewRecord, Record, SeqNum, Stats, Tag
 
 try:
@@ -152,6 +153,8 @@ class AsyncLog:
     ) -> AsyncGenerator[Record, None]:
         """The records that are there when the iteration begins, in order.
 
+        If compaction removes some meanwhile, it continues to their replacements, or raises `Error`.
+
         Args:
             start: The first number, or a time; by default the first record that is left. From a time, some earlier
                 records may come too.
@@ -160,7 +163,7 @@ class AsyncLog:
             skip_trimmed: Skip records that were trimmed before they were read, instead of raising `Trimmed`.
         """
         begin, end = _begin(start), None
-        previous = color_id = None
+        previous = color = None
         check_cluster = ClusterCheck()
         while True:
             query = [*begin.items(), ("to", _number(upto)), ("tag", tag), ("limit", _PAGE)]
@@ -168,20 +171,30 @@ class AsyncLog:
             if page["trimmed"] and not skip_trimmed:
                 self._check_nothing_missed(begin.get("from"), page["trimmed"])
             if page["more"] and end is None:
-                end = await self.tail()
+                tail = await self.tail()
                 # Replicas of the first release have no stats.
                 with suppress(InvalidRequest):
-                    color_id = (await self._get(""))["id"]
+                    color = await self._get("")
+                end = ReadEnd(tail, color, None if upto is None else values.to_number(upto))
+                if color and "compaction" in color:
+                    # The page must not be older than the stats.
+                    continue
             records = [values.record_of(record) for record in page["records"]]
-            if previous and color_id and not (records and records[0].number == previous.next()):
-                await self._check_not_replaced(color_id, previous)
+            if previous and color and not (records and records[0].number == previous.next()):
+                await self._check_not_replaced(color["id"], previous)
             for record in records:
-                if end and record.number >= end:
-                    return
+                if end:
+                    while record.number >= end.number:
+                        if not (color and end.has_gap() and end.advance(await self._get(""))):
+                            return
+                    end.on_record(record.number)
                 previous = record.number
                 yield record
             if not page["more"]:
-                return
+                # Without `upto`, the last page has reached the current tail.
+                may_lack_keys = upto is not None and color and end and end.has_gap()
+                if not (may_lack_keys and end and end.advance(await self._get(""))):
+                    return
             begin = {"from": page["next"]}
 
     async def _check_not_replaced(self, color_id: str, previous: SeqNum) -> None:

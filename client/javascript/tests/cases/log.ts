@@ -77,6 +77,20 @@ export const LOG: Cases = {
     assert(!after.hasOvertaken(before, "1.10") && !after.hasOvertaken(after, "0.0"));
   },
 
+  async "a reader that compaction overtakes gets all keys, or fails"({ log }) {
+    await log.create({ compaction: { maxLagMs: 0 } });
+    const keys = Array.from({ length: 1100 }, (_, key) => String(key));
+    const to = (await log.appendBatch(keys.map((key) => ({ data: key, headers: { key } })))).at(-1);
+    const whole = log.records();
+    const bounded = log.records({ to });
+    await Promise.all([whole.next(), bounded.next()]);
+    await log.append("1050", { headers: { key: "1050" } });
+    while ((await log.stats()).count > keys.length) await new Promise((resolve) => setTimeout(resolve, 50));
+    assert.deepEqual(await texts(whole), [...keys.slice(1, 1050), ...keys.slice(1051), "1050"]);
+    await fails(take(bounded), FlexLogError, /compacted while it was read/);
+    assert.lengthOf(await take(log.records({ to })), keys.length - 1);
+  },
+
   async "labels are replaced only if they are as expected"({ log }) {
     assert.deepEqual((await log.create({ labels: { team: "a" } })).labels, { team: "a" });
     const { labels } = await fails(log.replaceLabels({}, { team: "b" }), ConditionFailed);
