@@ -3,6 +3,7 @@
 mod costs;
 mod disk;
 mod probes;
+mod recovery;
 mod rig;
 mod workload;
 
@@ -40,6 +41,9 @@ pub(crate) struct AgeArgs {
     /// Only append the last size, without small colors, and measure the rate and the files.
     #[arg(long, conflicts_with_all = ["check", "plot"])]
     only_ingest: bool,
+    /// Only measure a backup, a restore and reads of an archive, which takes about a minute.
+    #[arg(long, conflicts_with_all = ["only_ingest", "plot", "form", "megabytes"])]
+    only_recovery: bool,
     /// Fail if a count grows with the size or misses its target. Rates are not judged.
     #[arg(long)]
     check: bool,
@@ -96,19 +100,31 @@ pub(crate) fn run(args: &AgeArgs) -> Outcome<()> {
     }
     // A run is long, so its figures are reported even if it fails.
     let mut stages = Vec::new();
-    let outcome = runtime()?.block_on(grow(args, &lines, &mut stages));
-    if stages.is_empty() {
+    let mut recovery = Vec::new();
+    let outcome = runtime()?.block_on(async {
+        if !args.only_recovery {
+            grow(args, &lines, &mut stages).await?;
+        }
+        if !args.only_ingest {
+            recovery.push(Stage::new());
+            recovery::measure(&args.disk, &lines, &mut recovery[0]).await?;
+        }
+        Ok(())
+    });
+    if stages.is_empty() && recovery.is_empty() {
         return outcome;
     }
-    let misses = costs::misses(&stages, args.random.is_none());
+    let tables = [&stages[..], &recovery[..]];
+    let misses = tables.map(|stages| costs::misses(stages, args.random.is_none())).concat();
     let object = json!({
         "source": lines.source,
         "segment_bytes": args.form.sizes().segment,
         "stages": stages,
+        "recovery": recovery.first(),
         "misses": misses,
         "error": outcome.as_ref().err().map(ToString::to_string),
     });
-    args.output.tell(&object, || costs::print(&lines.source, &stages, &misses))?;
+    args.output.tell(&object, || costs::print(&lines.source, &tables, &misses))?;
     if let Some(folder) = &args.plot {
         costs::draw(folder, &stages)?;
     }
@@ -131,7 +147,7 @@ async fn grow(args: &AgeArgs, lines: &Lines, stages: &mut Vec<Stage>) -> Outcome
     disk::require_space(&args.disk, NODES as u64 * (stored + sizes.area.min(2 * last)))?;
 
     let begin = Instant::now();
-    let rig = Rig::start(&args.disk, sizes).await?;
+    let rig = Rig::start(&args.disk, sizes, |_| {}).await?;
     let mut workload = Workload::new(lines, sizes);
     let totals = if args.only_ingest { vec![last] } else { vec![last / 100, last / 10, last] };
     for (index, total) in totals.into_iter().enumerate() {

@@ -199,11 +199,16 @@ impl Operator {
         self.wait_until_whole()
     }
 
-    /// Repeats a command until it succeeds and `is_done` accepts its output, for at most a minute.
-    pub(crate) fn retry(&self, command: &[&str], is_done: impl Fn(&str) -> bool) -> Outcome<()> {
+    /// Runs a command once, and returns its output.
+    pub(crate) fn run(&self, command: &[&str]) -> Outcome<String> {
         let mut words = command.to_vec();
         words.extend(self.options.iter().map(String::as_str));
-        let attempt = || match cluster::output_of(flexlog(self.program.as_deref())?, &words)? {
+        cluster::output_of(flexlog(self.program.as_deref())?, &words)
+    }
+
+    /// Repeats a command until it succeeds and `is_done` accepts its output, for at most a minute.
+    pub(crate) fn retry(&self, command: &[&str], is_done: impl Fn(&str) -> bool) -> Outcome<()> {
+        let attempt = || match self.run(command)? {
             output if is_done(&output) => Outcome::Ok(()),
             output => Err(format!("`flexlog {}` still prints: {output}", command.join(" ")).into()),
         };

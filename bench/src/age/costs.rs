@@ -41,6 +41,16 @@ pub(super) enum Cost {
     ViewChanges,
     RefillS,
     RefillToCp,
+    BackupPerByte,
+    BackupMbPerS,
+    RestoreMbPerS,
+    ArchiveMbPerS,
+    ArchivePerByte,
+    CrowdMbPerS,
+    CrowdPerByte,
+    LocalReadMs,
+    LocalReadSlowdown,
+    ArchiveRefillMbPerS,
 }
 
 impl Cost {
@@ -73,6 +83,16 @@ impl Cost {
             Self::ViewChanges => "ingest: view changes",
             Self::RefillS => "refill: seconds",
             Self::RefillToCp => "refill: rate against cp and sync",
+            Self::BackupPerByte => "backup: bytes for a byte of payload",
+            Self::BackupMbPerS => "backup: MB/s",
+            Self::RestoreMbPerS => "restore: MB/s",
+            Self::ArchiveMbPerS => "one reader of the archive: MB/s",
+            Self::ArchivePerByte => "one reader: bytes downloaded for each read",
+            Self::CrowdMbPerS => "40 readers of the archive: MB/s",
+            Self::CrowdPerByte => "40 readers: bytes downloaded for each read",
+            Self::LocalReadMs => "a local read: ms",
+            Self::LocalReadSlowdown => "a local read beside 40 readers, against alone",
+            Self::ArchiveRefillMbPerS => "refill from the archive: MB/s",
         }
     }
 
@@ -89,6 +109,8 @@ impl Cost {
             Self::FilesToLive => Some(2.0),
             Self::CatchUpPerByte if is_compressible => Some(1.1),
             Self::StoredPerByte if is_compressible => Some(0.3),
+            Self::BackupPerByte if is_compressible => Some(0.25),
+            Self::ArchivePerByte => Some(1.2),
             _ => None,
         }
     }
@@ -116,7 +138,7 @@ pub(super) fn misses(stages: &[Stage], is_compressible: bool) -> Vec<String> {
         let size = stage[&Cost::AppendedMb];
         for (cost, value) in stage.iter().filter(|(cost, _)| cost.is_lookup() || index + 1 == stages.len()) {
             if let Some(target) = cost.target(stage, is_compressible).filter(|target| value > target) {
-                misses.push(format!("{}: {value:.3} at {size} MB, above {target:.1}", cost.label()));
+                misses.push(format!("{}: {value:.3} at {size} MB, above {target:.2}", cost.label()));
             }
         }
     }
@@ -143,7 +165,15 @@ fn measured(stages: &[Stage]) -> BTreeSet<Cost> {
     stages.iter().flat_map(Stage::keys).copied().filter(|cost| *cost != Cost::AppendedMb).collect()
 }
 
-pub(super) fn print(source: &str, stages: &[Stage], misses: &[String]) {
+pub(super) fn print(source: &str, tables: &[&[Stage]], misses: &[String]) {
+    columns([[("payloads", source.to_owned())]]);
+    for stages in tables.iter().filter(|stages| !stages.is_empty()) {
+        print_table(stages);
+    }
+    columns(misses.iter().map(|miss| [("MISSED", miss.clone())]));
+}
+
+fn print_table(stages: &[Stage]) {
     let row = |cost: Cost| {
         let cells = stages.iter().map(|stage| match stage.get(&cost) {
             Some(value) if value.fract() == 0.0 || *value >= 100.0 => format!("{value:.0}"),
@@ -152,10 +182,8 @@ pub(super) fn print(source: &str, stages: &[Stage], misses: &[String]) {
         });
         Vec::from_iter([cost.label().to_owned()].into_iter().chain(cells))
     };
-    columns([[("payloads", source.to_owned())]]);
     let (head, rows) = (row(Cost::AppendedMb), Vec::from_iter(measured(stages).into_iter().map(row)));
     table(&Vec::from_iter(head.iter().map(String::as_str)), &rows);
-    columns(misses.iter().map(|miss| [("MISSED", miss.clone())]));
 }
 
 /// Writes a plot for each cost, named like its field in JSON.

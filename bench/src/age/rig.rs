@@ -2,6 +2,7 @@
 
 use std::fs;
 use std::path::Path;
+use std::process::Command;
 use std::time::{Duration, Instant};
 
 use flexlog_client::status::ReplicaStatus;
@@ -52,12 +53,17 @@ fn patient_client() -> ClientBuilder {
 }
 
 impl Rig {
-    pub(super) async fn start(parent: &str, sizes: Sizes) -> Outcome<Self> {
+    pub(super) async fn start(
+        parent: &str,
+        sizes: Sizes,
+        configure: impl Fn(&mut Command) + Send + Sync + 'static,
+    ) -> Outcome<Self> {
         let kafka = free_addresses(NODES);
         let (ports, is_small) = (kafka.clone(), sizes.segment != SEGMENT_BYTES);
         let nodes = Nodes::launch_with(parent, Endpoint::direct(NODES), false, move |node, command| {
             // The scrubber's reads would count as those of a request. The timeouts keep a saturated node in the view.
             command.args(["--kafka", &ports[node], "--scrub-mib-s", "0", "--detect", "1s", "--replica-timeout", "10s"]);
+            configure(command);
             if is_small {
                 command.args(["--segment", "8MiB", "--high-mark", "1", "--area-limit", &sizes.area.to_string()]);
             }
@@ -78,6 +84,13 @@ impl Rig {
 
     pub(super) fn folder(&self) -> &Path {
         self.nodes.folder.path()
+    }
+
+    /// Runs a `flexlog` command, and returns its time.
+    pub(super) fn time(&self, command: &[&str]) -> Outcome<Duration> {
+        let begin = Instant::now();
+        self.nodes.operator()?.run(command)?;
+        Ok(begin.elapsed())
     }
 
     pub(super) async fn connect(&self) -> Outcome<Client> {
