@@ -13,7 +13,7 @@ mod tests;
 use bytes::Bytes;
 use flexlog_protocol::api::Failure;
 use flexlog_protocol::topic::{Definition, TopicRecord};
-use flexlog_protocol::{Color, Epoch, Position, ReplicaId, ShardId};
+use flexlog_protocol::{Color, Epoch, Position, ReplicaId, ShardId, StoreId};
 use flexlog_tree_config::nodes::Settings;
 use flexlog_tree_config::operations::Reservation;
 use flexlog_tree_config::placement::Basis;
@@ -134,6 +134,14 @@ pub enum Control {
         after: Option<([u8; 24], Color)>,
     },
 
+    // The archive.
+    /// Replies with a node's [`NodeStores`](crate::orphans::NodeStores).
+    Stores,
+    /// For the root's holder. Lists the archive, and replies with its [`Orphans`](crate::orphans::Orphans).
+    Orphans,
+    /// For the root's holder. Deletes some objects of a store if it is an orphan, and replies whether none are left.
+    DeleteOrphan(ReplicaId, StoreId),
+
     // Kafka's topics.
     /// Replies with an optional [`TopicRecord`], like a lookup.
     GetTopic(String),
@@ -233,6 +241,9 @@ impl Control {
             | Self::Recovery(_)
             | Self::Includes { .. }
             | Self::CanForget
+            | Self::Stores
+            | Self::Orphans
+            | Self::DeleteOrphan(..)
             | Self::Ages { .. }
             | Self::PendingParts { .. }
             | Self::CreateTopic { .. }
@@ -255,6 +266,7 @@ impl Control {
             Self::GiveUp(shard) => format!("give up shard {shard}"),
             Self::Remove(node) => format!("remove node {node}"),
             Self::Keep(node) => format!("keep node {node}"),
+            Self::DeleteOrphan(replica, _) => format!("prune the archive of replica {replica}"),
             Self::Configure(_) => "cluster settings".to_owned(),
             _ => return None,
         };

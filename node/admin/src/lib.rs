@@ -28,6 +28,8 @@ pub mod lost;
 pub mod mover;
 pub mod node;
 pub mod operation;
+#[doc(hidden)]
+pub mod orphans;
 mod ranges;
 #[doc(hidden)]
 pub mod recovery;

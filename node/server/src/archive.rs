@@ -1,13 +1,14 @@
 //! A replica's archive: the location of its objects in a bucket or folder, and the thread that uploads SSD files.
 
+use std::collections::BTreeMap;
 use std::io::{self, Read};
 use std::ops::Range;
 use std::sync::Arc;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use flexlog_objects::{Environment, Error, Location, Objects, Settings};
-use flexlog_protocol::{ReplicaId, StoreId};
+use flexlog_objects::{Environment, Error, Listed, Location, Objects, Settings};
+use flexlog_protocol::{ClusterId, ReplicaId, StoreId};
 use flexlog_storage_pm::Owner;
 use flexlog_storage_pm::ssd::{Archive, Archiver, Archiving};
 
@@ -21,11 +22,12 @@ const PAUSE: Duration = Duration::from_secs(1);
 const MAX_PAUSE: Duration = Duration::from_secs(30);
 /// Interval between repeats of the same warning.
 const WARN_EVERY: Duration = Duration::from_secs(600);
-/// Short, because a blocked read occupies a thread that also reads local files, and the client can ask another replica.
+/// Short, because the client can ask another replica.
 const TIMEOUT: Duration = Duration::from_secs(4);
 const READ_ATTEMPTS: u32 = 2;
 /// Enough for an upload to survive throttled parts. A longer outage fails the round, which warns and is repeated.
 const WRITE_ATTEMPTS: u32 = 6;
+const CONCURRENT_DELETIONS: usize = 8;
 
 /// The archive of all stores of a process.
 pub struct Archives {
@@ -43,6 +45,15 @@ fn prefix_of(Owner { cluster, replica }: Owner, store: StoreId) -> String {
     format!("{}/replica-{replica}/{}/", cluster.0, store.0)
 }
 
+/// The store that has an object of this name. `None` if no store of the cluster would write that name.
+fn store_of(cluster: ClusterId, name: &str) -> Option<(ReplicaId, StoreId)> {
+    let mut parts = name.split('/').skip(1);
+    let replica = ReplicaId(parts.next()?.strip_prefix("replica-")?.parse().ok()?);
+    let store = StoreId(parts.next()?.parse().ok()?);
+    let id = name.strip_prefix(&prefix_of(Owner { cluster, replica }, store))?.strip_suffix(".ssd")?;
+    id.parse::<u64>().is_ok().then_some((replica, store))
+}
+
 impl Archives {
     /// Opens an archive for an offline command, whose requests are retried for minutes. Sends no request.
     pub fn open(address: &str) -> Result<Self, Error> {
@@ -51,7 +62,7 @@ impl Archives {
     }
 
     /// Sends no request, so an unreachable archive does not prevent a start.
-    fn open_for_server(address: &str) -> Result<Self, Error> {
+    pub(crate) fn open_for_server(address: &str) -> Result<Self, Error> {
         Ok(Self { objects: open_objects(address, WRITE_ATTEMPTS)?, reader: open_objects(address, READ_ATTEMPTS)? })
     }
 
@@ -79,12 +90,49 @@ impl Archives {
     /// node may have the same replica id.
     #[cfg(feature = "raft")]
     pub(crate) fn delete_store(&self, owner: Owner, store: StoreId) {
-        let prefix = prefix_of(owner, store);
-        let delete = || self.objects.list(&prefix)?.iter().try_for_each(|object| self.objects.delete(&object.name));
-        if let Err(error) = delete() {
-            let objects = self.objects.describe(&prefix);
-            logging::warn!(%error, objects, "cannot delete the archived files of a retired replica; delete them by hand");
+        let listed = self.objects.list(&prefix_of(owner, store)).map_err(io::Error::from);
+        if let Err(error) = listed.and_then(|objects| self.delete(&objects)) {
+            let objects = self.describe_store(owner, store);
+            logging::warn!(%error, objects, "a retired replica's objects stay; run `flexlog cluster prune-archive`");
         }
+    }
+
+    pub(crate) fn describe_store(&self, owner: Owner, store: StoreId) -> String {
+        self.objects.describe(&prefix_of(owner, store))
+    }
+
+    /// The objects of each store of a cluster, or of `only` one. Blocks.
+    pub(crate) fn list_stores(
+        &self,
+        cluster: ClusterId,
+        only: Option<(ReplicaId, StoreId)>,
+    ) -> io::Result<BTreeMap<(ReplicaId, StoreId), Vec<Listed>>> {
+        let prefix = match only {
+            Some((replica, store)) => prefix_of(Owner { cluster, replica }, store),
+            None => format!("{}/", cluster.0),
+        };
+        let mut stores: BTreeMap<_, Vec<_>> = BTreeMap::new();
+        for object in self.reader.list(&prefix)? {
+            if let Some(store) = store_of(cluster, &object.name) {
+                stores.entry(store).or_default().push(object);
+            }
+        }
+        Ok(stores)
+    }
+
+    /// Deletes objects, several at a time. Blocks.
+    pub(crate) fn delete(&self, objects: &[Listed]) -> io::Result<()> {
+        thread::scope(|scope| {
+            let mut threads = Vec::new();
+            for part in objects.chunks(objects.len().div_ceil(CONCURRENT_DELETIONS).max(1)) {
+                let delete = move || part.iter().try_for_each(|object| self.objects.delete(&object.name));
+                threads.push(thread::Builder::new().spawn_scoped(scope, delete)?);
+            }
+            for thread in threads {
+                thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))?;
+            }
+            Ok(())
+        })
     }
 
     pub(crate) fn archiving(&self, options: &Options, owner: Owner, store: StoreId) -> Archiving {
@@ -155,7 +203,6 @@ fn run(replica: ReplicaId, mut archiver: Archiver) {
 #[cfg(test)]
 #[cfg(feature = "raft")]
 mod tests {
-    use flexlog_protocol::ClusterId;
     use uuid::Uuid;
 
     use super::*;

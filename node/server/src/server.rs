@@ -37,6 +37,7 @@ mod mode;
 mod monitor;
 mod older_clients;
 mod operations;
+mod orphans;
 mod outbox;
 mod peers;
 mod piggyback;
@@ -102,6 +103,9 @@ use self::monitor::Monitor;
 use self::operations::Transfers;
 #[cfg(feature = "raft")]
 pub(crate) use self::operations::{failure, reply};
+use self::orphans::OrphanFinder;
+#[cfg(feature = "raft")]
+pub(crate) use self::orphans::is_unneeded;
 use self::peers::LinkEvents;
 #[cfg(feature = "raft")]
 pub(crate) use self::peers::Peers;
@@ -180,6 +184,7 @@ pub(crate) struct Server {
     versions: Rc<Versions>,
     finalizer: Rc<Finalizer>,
     monitor: Rc<Monitor>,
+    orphans: Rc<OrphanFinder>,
     reporter: Rc<StatusReporter>,
     rights: Rc<Rights>,
     dispatcher: Rc<Dispatcher>,
@@ -247,8 +252,18 @@ impl Server {
                 holder,
                 &connections,
             ));
-            let reporter =
-                StatusReporter::new(&identity, &driver, &catalog, &mode, holder, &connections, &monitor, &rights);
+            let orphans = Rc::new(OrphanFinder::new(options, cluster, &catalog, &mode));
+            let reporter = StatusReporter::new(
+                &identity,
+                &driver,
+                &catalog,
+                &mode,
+                holder,
+                &connections,
+                &monitor,
+                &rights,
+                &orphans,
+            );
             let reporter = Rc::new(reporter);
 
             // The path of a request, from its end to its beginning.
@@ -265,6 +280,7 @@ impl Server {
                 versions: Rc::clone(&versions),
                 finalizer: Rc::clone(&finalizer),
                 monitor: Rc::clone(&monitor),
+                orphans: Rc::clone(&orphans),
             };
             let requests =
                 MetadataRequests::new(control, &catalog, &creator, &deleter, &retention, &versions, &reporter);
@@ -288,6 +304,7 @@ impl Server {
                 versions,
                 finalizer,
                 monitor,
+                orphans,
                 reporter,
                 rights,
                 dispatcher,
@@ -334,6 +351,7 @@ impl Server {
         }
         if let Some(holder) = holder {
             spawn_local(Rc::clone(holder).run_standby());
+            spawn_local(Rc::clone(&self.orphans).run(Rc::clone(holder)));
             let claim = Rc::clone(holder.claim());
             spawn_local(Rc::clone(rebalancer).run(claim, metadata, Rc::clone(lifecycle), connect()));
         }

@@ -7,6 +7,7 @@ mod balance;
 mod finalize;
 mod give_up;
 pub(super) mod init;
+mod prune_archive;
 mod recover;
 mod set;
 
@@ -62,6 +63,8 @@ pub(crate) enum ClusterCommand {
     Recover(recover::RecoverArgs),
     /// Remove a shard that has lost all replicas, and delete its colors so that they can be restored.
     GiveUp(give_up::GiveUpArgs),
+    /// Delete the archived objects that no replica owns, such as those of a wiped node.
+    PruneArchive(prune_archive::PruneArchiveArgs),
     /// Finish an upgrade: turn on new formats, such as compressed SSD files. The cluster can no longer be rolled back.
     Finalize(finalize::FinalizeArgs),
 }
@@ -137,6 +140,7 @@ pub(crate) async fn run(command: ClusterCommand) -> Result<(), Stop> {
         ClusterCommand::Compare(common) => return flexlog_console::compare::run(common).await,
         ClusterCommand::Recover(args) => return recover::run(args).await,
         ClusterCommand::GiveUp(args) => return give_up::run(args).await,
+        ClusterCommand::PruneArchive(args) => return prune_archive::run(args).await,
         ClusterCommand::Finalize(args) => return finalize::run(args).await,
     };
     let topology = Topology::load(&file)?;

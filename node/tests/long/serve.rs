@@ -1,6 +1,7 @@
 //! Clusters of `flexlog serve` nodes, as real processes.
 
 mod abandoned;
+mod archive;
 mod bootstrap;
 mod chaos;
 mod commands;

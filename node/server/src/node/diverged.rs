@@ -59,10 +59,15 @@ pub(super) fn update_alarm(node: &LocalNode) {
     }
 }
 
+/// The replicas of which a copy is kept.
+pub(super) fn replicas(data: &Path) -> Vec<ReplicaId> {
+    let id_in = |name: &String| name[PREFIX.len()..].strip_prefix("replica-")?.split('.').next()?.parse().ok();
+    list(data).iter().filter_map(id_in).map(ReplicaId).collect()
+}
+
 /// Whether a copy of this replica is kept.
 pub(super) fn has_replica(data: &Path, replica: ReplicaId) -> bool {
-    let wanted = format!("{PREFIX}replica-{replica}");
-    list(data).iter().any(|name| name.split('.').next() == Some(wanted.as_str()))
+    replicas(data).contains(&replica)
 }
 
 /// Sets the store of a replica aside. It must be closed.

@@ -7,6 +7,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use bytes::Bytes;
 use flexlog_admin::node::{Founded, NodeList, SettingsChange};
+use flexlog_admin::orphans::NodeStores;
 use flexlog_admin::recovery::RecoveryOperation;
 use flexlog_protocol::ReplicaId;
 use flexlog_protocol::api::Failure;
@@ -41,6 +42,15 @@ impl NodeControl for LocalNode {
 
     fn includes(&self, replica: ReplicaId, end: Term) -> Option<bool> {
         diverged::includes(self, replica, end)
+    }
+
+    fn stores(&self) -> NodeStores {
+        let state = self.state();
+        let is_running = |replica: &ReplicaId| state.running.contains(&format!("replica-{replica}"));
+        let (running, mut idle): (Vec<_>, Vec<_>) = self.folder.replicas().into_iter().partition(is_running);
+        // Listed last, so that a store that is renamed meanwhile is not missed.
+        idle.extend(diverged::replicas(self.folder.path()));
+        NodeStores { state, running, idle }
     }
 
     async fn list(&self) -> NodeList {

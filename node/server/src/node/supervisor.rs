@@ -26,7 +26,7 @@ use crate::error::StartError;
 use crate::logging;
 use crate::options::SsdPlace;
 use crate::rollback::is_missing;
-use crate::server::Directory;
+use crate::server::{Directory, is_unneeded};
 use crate::stores::replica_folder;
 use crate::threads::Threads;
 
@@ -250,17 +250,6 @@ fn is_unused(tree: &Tree, node: &str, replica: ReplicaId) -> bool {
         || tree.replica(replica).and_then(|record| record.node()).is_some_and(|host| host != node)
 }
 
-/// Whether no shard can depend on a replica's store. A retired replica's shard is unknown, so all must be complete.
-fn is_unneeded(tree: &Tree, replica: ReplicaId) -> bool {
-    let is_complete = |shard: &flexlog_tree_config::record::ShardRecord| {
-        let members = &shard.view.members;
-        let listed = members.iter().filter(|member| tree.replica(**member).is_some()).count();
-        let is_given_up = tree.replicas_of(shard.shard).next().is_none();
-        is_given_up || (!members.contains(&replica) && listed >= shard.min_view as usize)
-    };
-    tree.replica(replica).is_none() && tree.shards.iter().all(is_complete)
-}
-
 /// Deletes the files of a replica if the metadata confirms that it is retired, and its shard that it has all its
 /// commits. Succeeds if that cannot be asked now.
 async fn delete_store(node: &LocalNode, replica: ReplicaId) -> Result<(), String> {
@@ -300,7 +289,7 @@ async fn delete_store(node: &LocalNode, replica: ReplicaId) -> Result<(), String
     let identity = inspect::identity_of(&folder).ok().flatten().filter(|(owner, _)| owner.replica == replica);
     // The operator may have moved the store to another volume, where it still needs them.
     if identity.is_none() && archives.is_some() {
-        logging::warn!(%replica, "keeping the archived files of a missing store; delete them once no copy needs them");
+        logging::warn!(%replica, "keeping the archived files of a missing store; see `flexlog cluster prune-archive`");
     }
     let devices = node.options.devdax.clone();
     // The replica's own folder goes last, so that a deletion that is interrupted is found again.

@@ -7,6 +7,7 @@ use bytes::Bytes;
 use flexlog_admin::control::Control;
 use flexlog_admin::node::{Founded, NodeList, SettingsChange};
 use flexlog_admin::operation::Balance;
+use flexlog_admin::orphans::NodeStores;
 use flexlog_admin::recovery::RecoveryOperation;
 use flexlog_engine::standby::Input;
 use flexlog_protocol::api::Failure;
@@ -27,6 +28,7 @@ use super::lost_shards::give_up;
 use super::mode::Mode;
 use super::monitor::Monitor;
 use super::operations::{Transfers, failure, renew, reply};
+use super::orphans::OrphanFinder;
 use super::position::{PositionHolder, witness};
 use super::rebalancer::Rebalancer;
 use super::reconcile::Roster;
@@ -40,6 +42,7 @@ pub(crate) trait NodeControl {
     fn own_state(&self) -> NodeState;
     fn introduce(&self, member: String);
     fn includes(&self, replica: ReplicaId, end: Term) -> Option<bool>;
+    fn stores(&self) -> NodeStores;
     async fn list(&self) -> NodeList;
     async fn set_leaving(&self, store: &dyn Metadata, name: &str, is_leaving: bool) -> Result<(), Failure>;
     async fn configure(&self, store: &dyn Metadata, change: SettingsChange) -> Result<Settings, Failure>;
@@ -61,6 +64,7 @@ pub(super) struct ControlHandler {
     pub(super) versions: Rc<Versions>,
     pub(super) finalizer: Rc<Finalizer>,
     pub(super) monitor: Rc<Monitor>,
+    pub(super) orphans: Rc<OrphanFinder>,
 }
 
 impl ControlHandler {
@@ -151,6 +155,10 @@ impl ControlHandler {
             Control::TagLimit => reply(self.driver.engine().replicas().map(Replica::max_tag_slots).min()),
             Control::Ages { after } => reply(ages::page(&self.retention, after)),
             Control::PendingParts { shard, after } => reply(pending_page(&self.driver.engine(), shard, after)?),
+
+            Control::Stores => reply(self.node()?.stores()),
+            Control::Orphans => reply(self.orphans.search().await?),
+            Control::DeleteOrphan(replica, store) => reply(self.orphans.delete((replica, store)).await?),
 
             Control::GetTopic(name) => reply(topics.get(color_name(&name)?).await?),
             Control::PeekTopic(name) => reply(topics.peek(color_name(&name)?).await?),

@@ -16,6 +16,7 @@ use super::connections::Connections;
 use super::driver::Driver;
 use super::mode::Mode;
 use super::monitor::Monitor;
+use super::orphans::OrphanFinder;
 use super::position::PositionHolder;
 
 /// Timeout for reading the metadata. The status must be available even while the metadata is unreachable.
@@ -57,6 +58,7 @@ pub(super) struct StatusReporter {
     connections: Rc<Connections>,
     monitor: Rc<Monitor>,
     rights: Rc<Rights>,
+    orphans: Rc<OrphanFinder>,
 }
 
 impl StatusReporter {
@@ -70,6 +72,7 @@ impl StatusReporter {
         connections: &Rc<Connections>,
         monitor: &Rc<Monitor>,
         rights: &Rc<Rights>,
+        orphans: &Rc<OrphanFinder>,
     ) -> Self {
         Self {
             identity: Rc::clone(identity),
@@ -80,6 +83,7 @@ impl StatusReporter {
             connections: Rc::clone(connections),
             monitor: Rc::clone(monitor),
             rights: Rc::clone(rights),
+            orphans: Rc::clone(orphans),
         }
     }
 
@@ -150,6 +154,7 @@ impl StatusReporter {
                 .chain(transfers.iter().filter(|_| holds_root).map(transfer_warning))
                 .chain(reservations.iter().filter(|_| holds_root).map(reservation_warning))
                 .chain(engine.archive_warnings())
+                .chain(self.orphans.warning())
                 .chain(engine.location_warnings())
                 .collect(),
         }

@@ -14,6 +14,7 @@ const LINES: &[&str] = &[
     "flexlog cluster compare",
     "flexlog cluster recover --dry-run",
     "flexlog cluster give-up 2",
+    "flexlog cluster prune-archive --dry-run",
     "flexlog cluster finalize",
     "flexlog cluster up cluster.toml",
     "flexlog cluster apply cluster.toml --dry-run",

@@ -3,29 +3,31 @@
 use std::io::{BufRead as _, BufReader};
 use std::path::Path;
 use std::process::{Command, Output, Stdio};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use flexlog_client::{Client, Log, SeqNum, Status};
 use flexlog_testkit::process::Guard;
-use flexlog_testkit::s3::S3Server;
+use flexlog_testkit::s3::{MinimalS3, S3Server};
 use flexlog_testkit::{On, Server, binary, folder, run, text};
 
 use super::{connect, incompressible, read_all, replicas, wait_for};
 
-fn flexlog(s3: &S3Server, args: &[&str], data: &Path) -> Command {
+fn flexlog(env: Vec<(&str, String)>, args: &[&str], data: &Path) -> Command {
     let mut command = Command::new(binary());
-    command.args(args).arg(data).envs(s3.env());
+    command.args(args).arg(data).envs(env);
     command
 }
 
-fn up(s3: &S3Server, data: &Path) -> Command {
-    let mut command = flexlog(s3, &["up", "--listen", "127.0.0.1:0", "--http", "none", "--dir"], data);
+fn up(env: Vec<(&str, String)>, data: &Path) -> Command {
+    let mut command = flexlog(env, &["up", "--listen", "127.0.0.1:0", "--http", "none", "--dir"], data);
     command.args(["--segment", "8MiB", "--area-limit", "64MiB", "--high-mark", "10"]);
     command
 }
 
 async fn start(s3: &S3Server, data: &Path) -> (Server, Client, Log) {
-    let mut command = up(s3, data);
+    let mut command = up(s3.env(), data);
     command.args(["--archive", &s3.address("logs"), "--ssd-limit", "0"]);
     let server = Server::spawn(command).unwrap();
     let client = connect(&server.address).await;
@@ -52,7 +54,7 @@ fn are_archived(status: &Status, files: u64) -> bool {
 }
 
 fn warns(status: &Status) -> bool {
-    status.warnings.iter().any(|warning| warning.contains("archive"))
+    status.warnings.iter().any(|warning| warning.contains("archive") && !warning.contains("prune-archive"))
 }
 
 #[tokio::test]
@@ -65,16 +67,16 @@ async fn old_records_live_in_a_bucket() {
     assert_eq!(objects.list("").unwrap().len(), 3);
     server.kill();
 
-    let (status, said) = Server::spawn(up(&s3, data)).err().unwrap();
+    let (status, said) = Server::spawn(up(s3.env(), data)).err().unwrap();
     assert!(!status.success() && said.contains("--archive"), "{said}");
     let address = s3.address("logs");
     let verify = |s3: &S3Server, more: &[&str]| {
-        let Output { status, stdout, stderr } = run(flexlog(s3, &[&["verify"], more].concat(), data), b"");
+        let Output { status, stdout, stderr } = run(flexlog(s3.env(), &[&["verify"], more].concat(), data), b"");
         (status.code().unwrap(), text(&stdout) + &text(&stderr))
     };
     assert!(matches!(verify(&s3, &[]), (2, said) if said.contains("--archive")));
     assert!(matches!(verify(&s3, &["--archive", &address]), (0, said) if said.contains("30 records")));
-    let inspected = run(flexlog(&s3, &["inspect"], data), b"");
+    let inspected = run(flexlog(s3.env(), &["inspect"], data), b"");
     assert!(text(&inspected.stdout).contains("bytes in the archive"), "{inspected:?}");
 
     s3.stop();
@@ -106,7 +108,7 @@ async fn old_records_live_in_a_bucket() {
 
     // A new replica copies from the others' archives, and has one of its own.
     std::fs::remove_dir_all(data.join("replica-3")).unwrap();
-    let (_server, client, log) = start(&s3, data).await;
+    let (server, client, log) = start(&s3, data).await;
     // A refill joins the files of both fills.
     let has_both = |status: &Status| replicas(status).filter(|replica| replica.ssd_records > 30).count() == 3;
     let is_calm = |status: &Status| has_both(status) && are_archived(status, 1) && !warns(status);
@@ -119,4 +121,43 @@ async fn old_records_live_in_a_bucket() {
     let are_deleted = |_: &Status| count("/replica-1/") + count("/replica-2/") + count("/replica-4/") == 0;
     wait_for(&client, "the objects to be deleted", are_deleted).await;
     assert!(count("/replica-3/") > 0, "what a replaced replica left is the operator's to delete");
+    wait_for(&client, "them to be named", |status| status.warnings.iter().any(|it| it.contains("/replica-3/"))).await;
+    let mut prune = Command::new(binary());
+    prune.args(["cluster", "prune-archive", "--yes", "--cluster", &server.address]);
+    flexlog_testkit::outcome(prune, "").unwrap();
+    assert_eq!(count("/replica-3/"), 0);
+}
+
+#[tokio::test]
+async fn a_local_read_passes_blocked_reads_of_the_archive_on_its_connection() {
+    let Some(folder) = folder(On::Tmpfs) else { return };
+    let shared = Arc::new((tokio::sync::RwLock::new(()), AtomicUsize::new(0)));
+    let (gate, blocked) = &*shared;
+    let service = shared.clone();
+    let s3 = MinimalS3::with_ranges(move |_, key| {
+        if !key.is_empty() && service.0.try_read().is_err() {
+            service.1.fetch_add(1, Ordering::Relaxed);
+            drop(service.0.blocking_read());
+        }
+        false
+    });
+    let mut command = up(s3.env(), folder.path());
+    command.args(["--replicas", "1", "--shards", "1", "--archive", "s3://bucket/logs", "--ssd-limit", "10MiB"]);
+    let server = Server::spawn(command).unwrap();
+    let client = connect(&server.address).await;
+    let (log, mut numbers) = (client.color("c").await.unwrap(), Vec::new());
+    fill(&log, &mut numbers).await;
+    fill(&log, &mut numbers).await;
+    let is_split = |status: &Status| replicas(status).all(|it| it.ssd_files == 2 && it.ssd_bytes < 10 << 20);
+    wait_for(&client, "an archived file and a local one", is_split).await;
+
+    let closed = gate.write().await;
+    let archived = futures::future::try_join_all(numbers[..24].iter().step_by(2).map(|number| log.read(*number)));
+    let local = async {
+        wait_for(&client, "the reads to block", |_| blocked.load(Ordering::Relaxed) >= 12).await;
+        log.read(numbers[40]).await.unwrap();
+        assert!(!warns(&client.status().await.unwrap()), "it has waited until the others failed");
+        drop(closed);
+    };
+    tokio::join!(archived, local).0.unwrap();
 }
