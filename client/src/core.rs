@@ -801,6 +801,7 @@ fn id_of(answer: &Answer) -> Option<RequestId> {
         | Answer::Tail { id, .. }
         | Answer::TrimDone { id, .. }
         | Answer::RemovedExtents { id, .. }
+        | Answer::ProducerState { id, .. }
         | Answer::Lost { id, .. }
         | Answer::Noted { id, .. }
         | Answer::Aux { id, .. }

@@ -48,6 +48,18 @@ pub fn counted(run: Range<SeqNum>) -> peer::Range {
     peer::Range { first: run.start, count: run.end.counter() - run.start.counter() }
 }
 
+/// The numbers from the first to the last record of a narrow color's epoch, which ends at the exclusive `end`. Records
+/// that are trimmed only by their tags count.
+#[must_use]
+pub fn epoch_extent(mut end: SeqNum, trim: Option<SeqNum>, holes: &NumberSet) -> Option<Range<SeqNum>> {
+    let start = holes.skip(trim.map_or(SeqNum::MIN, SeqNum::above).max(SeqNum::first_of(end.epoch())));
+    while start < end {
+        let Some(hole) = holes.run_at(end.below()?) else { return Some(start..end) };
+        end = hole.start;
+    }
+    None
+}
+
 /// Whether a message asks for a removal or reports the entry of one. A leader has no other source of such entries.
 #[inline]
 #[must_use]

@@ -14,6 +14,17 @@ pub const INDEXED_DIGEST_PREFIX: &str = "idempotency-key:+";
 /// The prefix of the tags of idempotent Kafka producers.
 pub const PRODUCER_PREFIX: &str = "idempotency-key:kafka:";
 
+/// Separates a producer's tag from the state in a *state tag*. A producer has a slot for one of those: it passes to the
+/// next, and ends with the slot of the producer's own tag. So the state outlives the record that brought it.
+pub const STATE_SEPARATOR: u8 = b'/';
+
+/// The producer's own tag, if this is a [state tag](STATE_SEPARATOR).
+#[must_use]
+pub fn producer_of_state(tag: &[u8]) -> Option<&[u8]> {
+    let id_len = tag.strip_prefix(PRODUCER_PREFIX.as_bytes())?.iter().position(|byte| *byte == STATE_SEPARATOR)?;
+    Some(&tag[..PRODUCER_PREFIX.len() + id_len])
+}
+
 /// The most tags in one request for a release.
 pub const MAX_RELEASED_TAGS: usize = 1024;
 

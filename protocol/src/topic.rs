@@ -8,6 +8,8 @@ use crate::api::Retention;
 use crate::labels::{KAFKA_PARTITIONS, MAX_KAFKA_PARTITIONS};
 use crate::{Color, Labels};
 
+/// The label of a topic that a Kafka client has created. Its value is random.
+pub const ID_LABEL: &str = "kafka.id";
 /// The label with the index of a further partition.
 pub const PARTITION_LABEL: &str = "kafka.partition";
 /// Replaces [`KAFKA_PARTITIONS`] in a deleted topic, until its colors are gone.

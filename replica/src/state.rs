@@ -10,7 +10,7 @@ use flexlog_protocol::block::Block;
 use flexlog_protocol::holes::Presence;
 use flexlog_protocol::internal::ToLeader;
 use flexlog_protocol::peer::Staged;
-use flexlog_protocol::quota::INLINE_DIGEST_PREFIX;
+use flexlog_protocol::quota::{INLINE_DIGEST_PREFIX, producer_of_state};
 use flexlog_protocol::transfer::{Command, Phase, PhaseChange, Placement, TagState};
 use flexlog_protocol::{Assign, Body, Color, Entry, Lsn, Marks, Note, Record, SeqNum, SessionId, Tag, Token};
 
@@ -82,7 +82,8 @@ impl State {
     /// A number above all visible records that have `tag`, committed or not, if one is known.
     pub(crate) fn tag_end(&self, color: Color, tag: &Tag) -> Option<SeqNum> {
         let is_digest = tag.as_bytes().starts_with(INLINE_DIGEST_PREFIX.as_bytes());
-        if color.is_wide() || is_digest || self.phases.committed(color) == Phase::Importing {
+        let is_state = producer_of_state(tag.as_bytes()).is_some();
+        if color.is_wide() || is_digest || is_state || self.phases.committed(color) == Phase::Importing {
             return None;
         }
         let last = match self.tags.last(color, tag) {

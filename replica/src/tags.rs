@@ -12,11 +12,13 @@ pub(crate) mod codec;
 mod committed;
 mod table;
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use bytes::Bytes;
 use flexlog_protocol::internal::{TAG_MEMORY_BYTES, TAG_SLOT_BYTES};
-use flexlog_protocol::quota::{INDEXED_DIGEST_PREFIX, INLINE_DIGEST_PREFIX, KEY_PREFIX};
+use flexlog_protocol::quota::{
+    INDEXED_DIGEST_PREFIX, INLINE_DIGEST_PREFIX, KEY_PREFIX, PRODUCER_PREFIX, STATE_SEPARATOR, producer_of_state,
+};
 use flexlog_protocol::tag_map::TagId;
 use flexlog_protocol::{Assign, Color, Condition, Extended, Guard, Lsn, Marks, Record, SeqNum, Tag, Token, limits};
 use rustc_hash::FxHashMap;
@@ -87,6 +89,8 @@ struct UndoRecord {
 struct Uncommitted {
     /// Each tag's last number, and its number of undo records.
     lasts: BTreeMap<Bytes, (Option<SeqNum>, usize)>,
+    /// The state tags among them that have a last number.
+    states: BTreeSet<Bytes>,
     added_slots: isize,
 }
 
@@ -207,7 +211,32 @@ impl Tags {
 
     /// Whether `tag` would occupy another slot.
     pub(crate) fn is_new(&self, color: Color, tag: &Tag) -> bool {
-        occupies_slot(color, tag) && self.last(color, tag).is_none()
+        occupies_slot(color, tag)
+            && match producer_of_state(tag.as_bytes()) {
+                Some(producer) => self.state_tag(color, producer).is_none(),
+                None => self.last(color, tag).is_none(),
+            }
+    }
+
+    /// The [state tag](STATE_SEPARATOR) of a producer that has a slot.
+    fn state_tag(&self, color: Color, producer: &[u8]) -> Option<&[u8]> {
+        let prefix = Bytes::from([producer, &[STATE_SEPARATOR]].concat());
+        let changed = self.uncommitted.get(&color);
+        if let Some(tag) = changed.and_then(|it| it.states.range(prefix.clone()..).next())
+            && tag.starts_with(&prefix)
+        {
+            return Some(&tag[..]);
+        }
+        let (tag, _) = self.of(color)?.lasts.scan(&prefix, SeqNum::MAX).next()?;
+        (tag.starts_with(&prefix) && changed.is_none_or(|it| !it.lasts.contains_key(tag))).then_some(tag)
+    }
+
+    /// The state tag and the number of a producer's last committed record, if that had such a tag.
+    pub(crate) fn producer_state(&self, color: Color, producer: &Tag) -> Option<(Tag, SeqNum)> {
+        let prefix = [&producer.as_bytes()[..], &[STATE_SEPARATOR]].concat();
+        let (tag, last) = self.of(color)?.lasts.scan(&prefix, SeqNum::MAX).next()?;
+        let is_current = tag.starts_with(&prefix) && self.committed_last(color, producer) == Some(last);
+        is_current.then_some((to_tag(tag)?, last))
     }
 
     /// Whether there are free slots for the tags of an append that are new to `color`.
@@ -234,6 +263,7 @@ impl Tags {
             *last = undo.before;
         }
         *records -= 1;
+        track_state(&mut changed.states, &undo.tag, *records > 0 && last.is_some());
         if *records == 0 {
             changed.lasts.remove(undo.tag.as_bytes());
         }
@@ -318,12 +348,27 @@ impl Tags {
         }
     }
 
-    /// Sets the tag's last number for the entry at `lsn`.
+    /// Sets the tag's last number for the entry at `lsn`. A producer's state tag loses its slot to the next one, or
+    /// together with the producer's own tag.
     pub(crate) fn set_last(&mut self, lsn: Lsn, color: Color, tag: &Tag, last: Option<SeqNum>) {
+        let bytes = &tag.as_bytes()[..];
+        let producer = match (producer_of_state(bytes), last) {
+            (producer, Some(_)) => producer,
+            (None, None) if bytes.starts_with(PRODUCER_PREFIX.as_bytes()) => Some(bytes),
+            (_, None) => None,
+        };
+        if let Some(outdated) = producer.and_then(|producer| to_tag(self.state_tag(color, producer)?)) {
+            self.set_slot(lsn, color, &outdated, None);
+        }
+        self.set_slot(lsn, color, tag, last);
+    }
+
+    fn set_slot(&mut self, lsn: Lsn, color: Color, tag: &Tag, last: Option<SeqNum>) {
         let changed = self.uncommitted.entry(color).or_default();
         let committed = || self.committed.colors.get(&color)?.lasts.get(tag.as_bytes());
         let (current, records) = changed.lasts.entry(tag.as_bytes().clone()).or_insert_with(|| (committed(), 0));
         let before = std::mem::replace(current, last);
+        track_state(&mut changed.states, tag, last.is_some());
         changed.added_slots += added_slots(before, last);
         self.added_slots += added_slots(before, last);
         match self.undo_log.back_mut() {
@@ -440,6 +485,18 @@ impl Tags {
     }
 }
 
+/// Updates [`Uncommitted::states`].
+fn track_state(states: &mut BTreeSet<Bytes>, tag: &Tag, has_last: bool) {
+    if producer_of_state(tag.as_bytes()).is_none() {
+        return;
+    }
+    if has_last {
+        states.insert(tag.as_bytes().clone());
+    } else {
+        states.remove(tag.as_bytes());
+    }
+}
+
 fn added_slots(before: Option<SeqNum>, after: Option<SeqNum>) -> isize {
     isize::from(after.is_some()) - isize::from(before.is_some())
 }
@@ -519,6 +576,45 @@ mod tests {
 
     fn if_last(name: &'static str, last: Option<SeqNum>) -> Option<Condition> {
         Some(Condition::Tag { tag: tag(name), last })
+    }
+
+    #[test]
+    fn a_producer_has_one_state_through_any_commits_and_rollbacks() {
+        const OWN: &str = "idempotency-key:kafka:7";
+        const STATES: [&str; 2] = ["idempotency-key:kafka:7/a", "idempotency-key:kafka:7/b"];
+        for steps in 0..5_u32.pow(6) {
+            let mut tags = Tags::restore([(COLOR, tag("idempotency-key:kafka:70/a"), n(0))], []);
+            // The state after each entry.
+            let (mut log, mut commit) = (vec![None], 0);
+            for at in 0..6 {
+                let lsn = Lsn(log.len() as u64);
+                match steps / 5_u32.pow(at) % 5 {
+                    which @ (0 | 1) => {
+                        let state = tag(STATES[which as usize]);
+                        tags.set_last(lsn, COLOR, &tag(OWN), Some(n(at)));
+                        tags.set_last(lsn, COLOR, &state, Some(n(at)));
+                        log.push(Some((state, n(at))));
+                    }
+                    2 => {
+                        tags.forget(lsn, COLOR, &tag(OWN), n(at));
+                        log.push(None);
+                    }
+                    _ if commit + 1 == log.len() => {}
+                    3 => {
+                        commit += 1;
+                        tags.commit(Lsn(commit as u64));
+                    }
+                    _ => {
+                        log.pop();
+                        tags.truncate(Lsn(log.len() as u64 - 1));
+                    }
+                }
+                let has_state = log[log.len() - 1].is_some();
+                assert_eq!(tags.producer_state(COLOR, &tag(OWN)), log[commit], "{steps}");
+                assert_eq!(tags.occupied_slots(), if has_state { 3 } else { 1 }, "{steps}");
+                assert_eq!(tags.is_new(COLOR, &tag(STATES[0])), !has_state, "{steps}");
+            }
+        }
     }
 
     #[test]

@@ -34,6 +34,8 @@ pub enum Feature {
     Compaction,
     /// An older command could not restore them after a rollback.
     CompressedBackups,
+    /// The state tags of Kafka producers. An older member would keep a slot for each batch.
+    ProducerStates,
 }
 
 /// What a feature needs. Only [`Gate::Finalized`] takes new features: the others end a rollback unasked.
@@ -62,6 +64,7 @@ impl Feature {
             Self::TimeComparison => (Gate::Finalized(2), "comparing timestamps"),
             Self::Compaction => (Gate::Finalized(3), "compaction"),
             Self::CompressedBackups => (Gate::Finalized(4), "compressed backups"),
+            Self::ProducerStates => (Gate::Finalized(4), "the states of Kafka producers"),
         }
     }
 

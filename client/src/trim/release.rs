@@ -3,12 +3,12 @@
 use std::num::NonZeroU64;
 use std::time::Duration;
 
-use flexlog_protocol::api::BoundChange;
+use flexlog_protocol::api::{BoundChange, Failure};
 use flexlog_protocol::internal::{Answer, Request};
 use flexlog_protocol::quota::MAX_RELEASED_TAGS;
 use flexlog_protocol::{SeqNum, Tag, labels};
 
-use crate::error::{CallError, ColorError, TrimError};
+use crate::error::{CallError, ColorError, ReadError, TrimError};
 use crate::log::Log;
 
 impl Log {
@@ -35,6 +35,20 @@ impl Log {
         match self.ask(0, |id, color| Request::TagSlot { id, color, tag: tag.clone() }).await {
             Ok(Answer::Noted { commit, .. }) => Some(commit),
             _ => None,
+        }
+    }
+
+    /// The state tag and the number of the last record of a Kafka producer's tag, even if that record is gone.
+    ///
+    /// # Errors
+    /// [`ReadError`].
+    #[doc(hidden)]
+    pub async fn producer_state(&self, tag: Tag) -> Result<Option<(Tag, SeqNum)>, ReadError> {
+        match self.ask(0, |id, color| Request::ProducerState { id, color, tag: tag.clone() }).await {
+            Ok(Answer::ProducerState { state, .. }) => Ok(state),
+            // No state is written while a cluster has an older node.
+            Err(CallError::Failed(Failure::Unsupported(_))) => Ok(None),
+            other => Err(self.read_error(CallError::of(other), "the state of a Kafka producer")),
         }
     }
 

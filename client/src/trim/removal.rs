@@ -18,6 +18,17 @@ use crate::log::Log;
 struct Gone {
     extents: Vec<Range<SeqNum>>,
     trimmed_holes: Vec<Range<SeqNum>>,
+    tag_trimmed: Vec<Range<SeqNum>>,
+}
+
+/// Merges the ranges of each epoch.
+fn by_epoch(ranges: Vec<Range<SeqNum>>) -> Vec<RangeInclusive<SeqNum>> {
+    let mut merged = BTreeMap::new();
+    for Range { start, end } in ranges {
+        let known = merged.entry(start.epoch()).or_insert(start..end);
+        *known = start.min(known.start)..end.max(known.end);
+    }
+    merged.into_values().filter_map(|extent| Some(extent.start..=extent.end.below()?)).collect()
 }
 
 impl Log {
@@ -55,12 +66,18 @@ impl Log {
     /// [`ReadError`].
     #[doc(hidden)]
     pub async fn removed_extents(&self) -> Result<Vec<RangeInclusive<SeqNum>>, ReadError> {
-        let mut by_epoch = BTreeMap::new();
-        for Range { start, end } in self.gone().await?.extents {
-            let known = by_epoch.entry(start.epoch()).or_insert(start..end);
-            *known = start.min(known.start)..end.max(known.end);
-        }
-        Ok(by_epoch.into_values().filter_map(|extent| Some(extent.start..=extent.end.below()?)).collect())
+        Ok(by_epoch(self.gone().await?.extents))
+    }
+
+    /// Like [`Log::removed_extents`], but wide enough for the records that are trimmed by their tags too. Both ends of a
+    /// range have or had a record.
+    ///
+    /// # Errors
+    /// [`ReadError`].
+    #[doc(hidden)]
+    pub async fn hidden_extents(&self) -> Result<Vec<RangeInclusive<SeqNum>>, ReadError> {
+        let Gone { extents, tag_trimmed, .. } = self.gone().await?;
+        Ok(by_epoch([extents, tag_trimmed].concat()))
     }
 
     /// Whether these numbers, which end at the trim point, are known to have had no record when they were trimmed.
@@ -91,7 +108,8 @@ impl Log {
             self.ask_all(&location, self.handle().deadline(), |id| Request::RemovedExtents { id, color }).await
         {
             match answer {
-                Ok(Answer::RemovedExtents { extents, trimmed_holes, .. }) => {
+                Ok(Answer::RemovedExtents { extents, trimmed_holes, tag_trimmed, .. }) => {
+                    gone.tag_trimmed.extend(tag_trimmed);
                     gone.extents.extend(extents);
                     gone.trimmed_holes.extend(trimmed_holes);
                 }

@@ -10,9 +10,9 @@ use std::collections::{BTreeSet, VecDeque};
 use flexlog_client::{ColorInfo, Pending};
 use flexlog_protocol::holes::NumberSet;
 use flexlog_protocol::limits::{MAX_RECORDS_PER_TOKEN, MAX_TOKEN_BYTES};
-use flexlog_protocol::quota::INLINE_DIGEST_PREFIX;
+use flexlog_protocol::quota::{INLINE_DIGEST_PREFIX, producer_of_state};
 use flexlog_protocol::transfer::{ColorImage, Command, Finish, Phase, PhaseChange, Placement, Scope, TagState};
-use flexlog_protocol::{Epoch, Position, SeqNum, ShardId, Tag};
+use flexlog_protocol::{Epoch, Position, Record, SeqNum, ShardId, Tag};
 use flexlog_tree_config::features::Feature;
 use futures::future::try_join_all;
 
@@ -50,6 +50,8 @@ pub struct Import {
     excluded: NumberSet,
     /// The edges of the source's removed extents that are still to be imported, ascending.
     edges: VecDeque<SeqNum>,
+    /// Stand-ins for the first and last records of epochs, in case those are trimmed by their tags. Ascending.
+    stand_ins: VecDeque<(SeqNum, Record)>,
 }
 
 #[derive(Debug)]
@@ -96,6 +98,7 @@ impl Import {
             may_release: false,
             excluded,
             edges: VecDeque::new(),
+            stand_ins: VecDeque::new(),
         })
     }
 
@@ -269,6 +272,8 @@ impl Import {
 
     /// All of [`Import::finish`] but naming the color.
     pub(crate) async fn open(&mut self, source: &ColorImage, after: Option<Position>) -> Result<(), Error> {
+        let stand_ins = std::mem::take(&mut self.stand_ins);
+        self.push_with_edges(stand_ins.into_iter().collect()).await?;
         while let Some(edge) = self.edges.pop_front() {
             self.push_edge(edge).await?;
         }
@@ -292,6 +297,10 @@ impl Import {
 
 /// Whether the record at `number` is visible under `tag`, although the tag has given up its slot.
 pub(crate) fn is_released(image: &ColorImage, tag: &Tag, number: SeqNum) -> bool {
+    // Its slot follows that of its producer's own tag.
+    if producer_of_state(tag.as_bytes()).is_some() {
+        return false;
+    }
     let state = image.tags.binary_search_by(|state| state.tag.cmp(tag)).ok().map(|at| &image.tags[at]);
     let had_slot = !image.color.is_wide() && !tag.as_bytes().starts_with(INLINE_DIGEST_PREFIX.as_bytes());
     had_slot && Some(number) > image.trim && state.is_none_or(|state| state.last.is_none() && Some(number) > state.trim)

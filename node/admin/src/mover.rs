@@ -218,7 +218,7 @@ impl Attempt<'_> {
         import: &mut Import,
         numbers: std::ops::Range<SeqNum>,
     ) -> Result<(), Error> {
-        import.copy_removals(snapshot.compacted(source.color)).await?;
+        import.copy_removals(source, snapshot.compacted(source.color)).await?;
         let mut reader = snapshot.read(source.color, numbers.start, numbers.end);
         while let Some(records) = reader.next().await? {
             let bytes = records.iter().map(|(_, record)| record.encoded_len() as u64 + RECORD_OVERHEAD).sum();

@@ -13,7 +13,7 @@ use crate::block::Block;
 use crate::labels::LabelReply;
 use crate::quota::QuotaRequest;
 use crate::wire::legacy;
-use crate::{Record, ReplicaId, SeqNum, SessionId, Token, extend_enum};
+use crate::{Record, ReplicaId, SeqNum, SessionId, Tag, Token, extend_enum};
 
 extend_enum! {
     /// From a node to a client.
@@ -55,7 +55,15 @@ extend_enum! {
         Labels { id: RequestId, reply: LabelReply },
         /// See [`Compacted::extents`](crate::holes::Compacted::extents).
         /// `trimmed_holes` are ranges near the trim point in which no trim deletes or has deleted a record.
-        RemovedExtents { id: RequestId, extents: Vec<Range<SeqNum>>, trimmed_holes: Vec<Range<SeqNum>> },
+        /// `tag_trimmed` are the [extents](crate::holes::epoch_extent) of the epochs that a trim of a tag has reached.
+        RemovedExtents {
+            id: RequestId,
+            extents: Vec<Range<SeqNum>>,
+            trimmed_holes: Vec<Range<SeqNum>>,
+            tag_trimmed: Vec<Range<SeqNum>>
+        },
+        /// The [state tag](crate::quota::STATE_SEPARATOR) and the number of a producer's last record.
+        ProducerState { id: RequestId, state: Option<(Tag, SeqNum)> },
         /// To a read of a snapshot: its next records are among `numbers`, and no member has an intact copy of those.
         Lost { id: RequestId, numbers: Range<SeqNum>, why: String },
         /// `count` is 0 except for [`QuotaRequest::Tags`].
@@ -67,7 +75,7 @@ extend_enum! {
         Self::NotStored { token, member } => {
             Some(Released::AppendRefused { token, member, why: AppendRefusal::SessionExpired })
         }
-        Self::RemovedExtents { .. } => None,
+        Self::RemovedExtents { .. } | Self::ProducerState { .. } => None,
         Self::Lost { id, why, .. } => Some(Released::Failed { id, why: Failure::Unreadable(why) }),
         Self::Staged(report) => Some(report.to_answer()),
         Self::AppendNotice(notice) => Some(notice.to_answer()),

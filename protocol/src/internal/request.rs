@@ -55,9 +55,11 @@ extend_enum! {
         Remove { id: RequestId, color: Color, ranges: Vec<Range<SeqNum>> },
         /// Answered by `RemovedExtents`, once the member knows the tail.
         RemovedExtents { id: RequestId, color: Color },
+        /// Answered by `ProducerState`, once the member knows the tail. `tag` is the producer's own.
+        ProducerState { id: RequestId, color: Color, tag: Tag },
     }
     into_released {
-        Self::Remove { .. } | Self::RemovedExtents { .. } => None,
+        Self::Remove { .. } | Self::RemovedExtents { .. } | Self::ProducerState { .. } => None,
         Self::OpenSession { id, shard, nonce, .. } => Some(Released::OpenSession { id, shard, nonce }),
         Self::Bind { shard } => Some(Released::bind(shard)),
         Self::Aux { id, color, request } => Some(request.encode(id, color)),
@@ -79,6 +81,7 @@ impl Request {
             Self::SeekTime { .. } => Capabilities::SEEK_TIME,
             Self::ReleaseTags { .. } | Self::TagSlot { .. } => Capabilities::TAG_RELEASE,
             Self::Remove { .. } | Self::RemovedExtents { .. } => Capabilities::REMOVAL,
+            Self::ProducerState { .. } => Capabilities::PRODUCER_STATES,
             _ => Capabilities::NONE,
         }
     }

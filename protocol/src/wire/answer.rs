@@ -38,14 +38,16 @@ impl Message for internal::Answer {
                 }
                 Self::Appended(appended) => (0, Kind::Appended(appended.to_wire())),
                 // Only a client with the capability asks for it.
-                Self::RemovedExtents { id, extents, trimmed_holes } => {
-                    let (bounds, trimmed_holes) = (extents.to_wire(), trimmed_holes.to_wire());
-                    (*id, Kind::RemovedExtents(proto::RemovedExtents { bounds, trimmed_holes }))
+                Self::RemovedExtents { id, extents, trimmed_holes, tag_trimmed } => {
+                    let [bounds, trimmed_holes, tag_trimmed] =
+                        [extents, trimmed_holes, tag_trimmed].map(|it| it.to_wire());
+                    (*id, Kind::RemovedExtents(proto::RemovedExtents { bounds, trimmed_holes, tag_trimmed }))
                 }
-                Self::Lost { id, numbers, why } if agreed.has(Capabilities::LOST_RECORDS) => {
-                    let lost =
-                        proto::Lost { first: numbers.start.to_raw(), end: numbers.end.to_raw(), why: why.clone() };
-                    (*id, Kind::Lost(lost))
+                Self::ProducerState { id, state } => {
+                    let state = state
+                        .as_ref()
+                        .map(|(tag, last)| proto::ProducerState { tag: tag.to_wire(), last: last.to_raw() });
+                    (*id, Kind::ProducerState(state.unwrap_or_default()))
                 }
                 other => match other.clone().into_released() {
                     Some(released) => Answer::to_wire(&released),
@@ -103,11 +105,18 @@ fn decode(frame: &Bytes, message: &[u8]) -> Result<internal::Answer, WireError> 
         Kind::Failed(why) if code != FailureCode::Unspecified => {
             internal::Answer::Failed { id, code, why: Wire::from_wire(why.kind)? }
         }
-        Kind::RemovedExtents(proto::RemovedExtents { bounds, trimmed_holes }) => internal::Answer::RemovedExtents {
-            id,
-            extents: Wire::from_wire(bounds)?,
-            trimmed_holes: Wire::from_wire(trimmed_holes)?,
-        },
+        Kind::RemovedExtents(proto::RemovedExtents { bounds, trimmed_holes, tag_trimmed }) => {
+            internal::Answer::RemovedExtents {
+                id,
+                extents: Wire::from_wire(bounds)?,
+                trimmed_holes: Wire::from_wire(trimmed_holes)?,
+                tag_trimmed: Wire::from_wire(tag_trimmed)?,
+            }
+        }
+        Kind::ProducerState(proto::ProducerState { tag, last }) => {
+            let state = if tag.is_empty() { None } else { Some((Wire::from_wire(tag)?, SeqNum::from_raw(last))) };
+            internal::Answer::ProducerState { id, state }
+        }
         Kind::Lost(proto::Lost { first, end, .. }) if first >= end => {
             return Err(WireError::Malformed("a range of lost records is empty"));
         }
@@ -152,7 +161,8 @@ fn deliveries(records: &[(SeqNum, Record)], upto: SeqNum) -> impl Iterator<Item 
 
 wire! {
     Answer as (u64, Kind), check: check_answer,
-    refuse: (_, Kind::DeliveredBlock(_) | Kind::RemovedExtents(_) | Kind::Lost(_)) => UNKNOWN;
+    refuse: (_, Kind::DeliveredBlock(_) | Kind::RemovedExtents(_)
+        | Kind::ProducerState(_) | Kind::Lost(_)) => UNKNOWN;
     Self::Appended(appended) <=> (id, Kind::Appended(appended)), with id = 0;
     Self::AppendRefused { token: Token { shard, session, seq }, member, why }
         <=> (id, Kind::AppendRefused(proto::AppendRefused { shard, session, seq, member, why })), with id = 0;

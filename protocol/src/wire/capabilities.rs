@@ -33,6 +33,8 @@ impl Capabilities {
     pub const REMOVAL: Self = Self(1 << 20);
     /// A read of a snapshot is told which records are lost.
     pub const LOST_RECORDS: Self = Self(1 << 21);
+    /// A member keeps the state of each Kafka producer in a tag slot.
+    pub const PRODUCER_STATES: Self = Self(1 << 24);
     /// Those of this program.
     pub const ALL: Self = Self(
         Self::FAST_PATH_MESSAGES.0
@@ -45,6 +47,7 @@ impl Capabilities {
             | Self::COMPARE_TIMES.0
             | Self::TAG_RELEASE.0
             | Self::REMOVAL.0
+            | Self::PRODUCER_STATES.0
             | Self::LOST_RECORDS.0
             | Self::PULL_ORDER.0
             | Self::PACED_STATE.0,

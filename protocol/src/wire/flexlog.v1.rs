@@ -58,7 +58,7 @@ pub struct Request {
     pub id: u64,
     #[prost(
         oneof = "request::Kind",
-        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 24, 25, 60, 61"
+        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 24, 25, 60, 61, 70"
     )]
     pub kind: ::core::option::Option<request::Kind>,
 }
@@ -112,6 +112,8 @@ pub mod request {
         Remove(super::Remove),
         #[prost(uint64, tag = "61")]
         RemovedExtents(u64),
+        #[prost(message, tag = "70")]
+        ProducerState(super::TagSlot),
     }
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -249,6 +251,18 @@ pub struct RemovedExtents {
     /// The bounds of ranges near the trim point in which no trim deletes or has deleted a record.
     #[prost(fixed64, repeated, tag = "2")]
     pub trimmed_holes: ::prost::alloc::vec::Vec<u64>,
+    /// For each epoch that a trim of a tag has reached, the range from its first record to its last, trimmed or not.
+    #[prost(fixed64, repeated, tag = "3")]
+    pub tag_trimmed: ::prost::alloc::vec::Vec<u64>,
+}
+/// Needs the capability 2^24. Answers `producer_state`, which names the tag of a Kafka producer.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ProducerState {
+    /// The state tag of its last record; empty without one.
+    #[prost(bytes = "bytes", tag = "1")]
+    pub tag: ::prost::bytes::Bytes,
+    #[prost(fixed64, tag = "2")]
+    pub last: u64,
 }
 /// With the capability 2097152, answers a read of a snapshot: no member has an intact copy of the next records.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -449,7 +463,7 @@ pub struct Answer {
     pub code: i32,
     #[prost(
         oneof = "answer::Kind",
-        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 40, 60, 61"
+        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 40, 60, 61, 70"
     )]
     pub kind: ::core::option::Option<answer::Kind>,
 }
@@ -506,6 +520,8 @@ pub mod answer {
         DeliveredBlock(super::DeliveredBlock),
         #[prost(message, tag = "60")]
         RemovedExtents(super::RemovedExtents),
+        #[prost(message, tag = "70")]
+        ProducerState(super::ProducerState),
         #[prost(message, tag = "61")]
         Lost(super::Lost),
     }

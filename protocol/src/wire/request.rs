@@ -43,6 +43,9 @@ impl Message for internal::Request {
                     (id, Kind::Remove(proto::Remove { color: color.0, bounds: ranges.to_wire() }))
                 }
                 Self::RemovedExtents { id, color } => (id, Kind::RemovedExtents(color.0)),
+                Self::ProducerState { id, color, ref tag } => {
+                    (id, Kind::ProducerState(proto::TagSlot { color: color.0, tag: tag.to_wire() }))
+                }
                 Self::TagSlot { id, color, ref tag } => {
                     (id, Kind::TagSlot(proto::TagSlot { color: color.0, tag: tag.to_wire() }))
                 }
@@ -75,6 +78,9 @@ impl Message for internal::Request {
             }
             (id, Kind::Remove(proto::Remove { color, bounds })) => {
                 Ok(Self::Remove { id, color: Color(color), ranges: Wire::from_wire(bounds)? })
+            }
+            (id, Kind::ProducerState(proto::TagSlot { color, tag })) => {
+                Ok(Self::ProducerState { id, color: Color(color), tag: Wire::from_wire(tag)? })
             }
             (id, Kind::RemovedExtents(color)) => Ok(Self::RemovedExtents { id, color: Color(color) }),
             released => Request::from_wire(released).map(Self::from),
@@ -151,7 +157,7 @@ wire! {
     // The module `append` encodes and decodes appends. One reaches this table only if it followed another kind's field.
     write: Self::Append(_) => (0, Kind::Append(proto::Append::default())),
     refuse: (_, kind @ (Kind::Append(_) | Kind::SeekTime(_) | Kind::ReleaseTags(_) | Kind::TagSlot(_)
-        | Kind::Remove(_) | Kind::RemovedExtents(_)))
+        | Kind::Remove(_) | Kind::RemovedExtents(_) | Kind::ProducerState(_)))
         => if matches!(kind, Kind::Append(_)) { "a request has two types" } else { UNKNOWN };
     Self::Lookup { id, name, create, retention } <=> (id, Kind::Lookup(proto::Lookup { name, create, retention }));
     Self::Colors { id, after } <=> (id, Kind::Colors(proto::Colors { after }));

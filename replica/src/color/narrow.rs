@@ -4,7 +4,7 @@
 
 use std::ops::Range;
 
-use flexlog_protocol::holes::run_of;
+use flexlog_protocol::holes::{epoch_extent, run_of};
 use flexlog_protocol::{Epoch, SeqNum};
 
 use super::{NumberStatus, OutOfOrder, Settled};
@@ -150,6 +150,13 @@ impl Narrow {
             }
         }
         None
+    }
+
+    /// The [`epoch_extent`] of each epoch up to `last`, among the numbers below `end`.
+    pub(crate) fn epoch_extents(&self, last: Epoch, end: SeqNum) -> Vec<Range<SeqNum>> {
+        let spans = self.spans.iter().take_while(|span| span.epoch <= last.min(end.epoch()));
+        let ends = spans.map(|span| SeqNum::new(span.epoch, span.end).min(end));
+        ends.filter_map(|end| epoch_extent(end, self.settled.trim, &self.settled.holes)).collect()
     }
 
     /// The exclusive end of the last epoch with numbers, and whether it is closed.

@@ -275,6 +275,7 @@ impl ReadHandler<'_> {
                 QueryKind::Read(_)
                 | QueryKind::Tail
                 | QueryKind::RemovedExtents
+                | QueryKind::ProducerState
                 | QueryKind::Stats(_)
                 | QueryKind::Trim(_)
                 | QueryKind::TrimTag { .. },

@@ -26,6 +26,8 @@ pub(crate) enum QueryKind {
     Prev(SeqNum),
     Tail,
     RemovedExtents,
+    /// The state of the producer whose tag the query has.
+    ProducerState,
     /// Statistics, or a search by time.
     Stats(Count),
     Trim(SeqNum),
@@ -101,9 +103,7 @@ impl Query {
     pub(super) fn verdict(&self, state: &State) -> Verdict {
         let unknown = ColorState::new(self.color);
         let color = state.colors.get(self.color).unwrap_or(&unknown);
-        let evaluate = |first_pending| {
-            self.evaluate(color, state.log.commit(), state.log.uncommitted_trim(self.color), first_pending)
-        };
+        let evaluate = |first_pending| self.evaluate(state, color, first_pending);
         let Some((number, decision, is_overdue)) = state.undecided.first(self.color) else { return evaluate(None) };
         match evaluate(Some(number)) {
             // Only an overdue decision blocks the query.
@@ -114,15 +114,10 @@ impl Query {
         }
     }
 
-    /// Evaluates the query against `color`. `trim_in_flight` is the color's highest uncommitted trim. `first_pending`
-    /// is its first number that waits for a decision, which no reader gets or skips.
-    fn evaluate(
-        &self,
-        color: &ColorState,
-        commit: Lsn,
-        trim_in_flight: Option<SeqNum>,
-        first_pending: Option<SeqNum>,
-    ) -> Verdict {
+    /// Evaluates the query against `color`. `first_pending` is its first number that waits for a decision, which no
+    /// reader gets or skips.
+    fn evaluate(&self, state: &State, color: &ColorState, first_pending: Option<SeqNum>) -> Verdict {
+        let (commit, trim_in_flight) = (state.log.commit(), state.log.uncommitted_trim(self.color));
         let stable = first_pending.map_or(color.stable(), |first_pending| color.stable().min(first_pending));
         let id = self.caller.1;
         let tail = match self.tail {
@@ -190,11 +185,19 @@ impl Query {
                 Some(tail) => Verdict::Answer(Answer::Tail { id, tail }),
             },
             // The tail follows every commit that another member may have shown.
-            QueryKind::RemovedExtents if tail.is_none() => Verdict::NeedTail,
+            QueryKind::RemovedExtents | QueryKind::ProducerState if tail.is_none() => Verdict::NeedTail,
+            QueryKind::ProducerState => Verdict::Answer(Answer::ProducerState {
+                id,
+                state: self.tag.as_ref().and_then(|tag| state.tags.producer_state(self.color, tag)),
+            }),
             QueryKind::RemovedExtents => Verdict::Answer(Answer::RemovedExtents {
                 id,
                 extents: color.settled().removed_extents.iter().collect(),
                 trimmed_holes: color.holes_near_trim(),
+                tag_trimmed: match (color, state.tags.may_lack_upto(self.color)) {
+                    (ColorState::Narrow(narrow), Some(upto)) => narrow.epoch_extents(upto.epoch(), stable),
+                    _ => Vec::new(),
+                },
             }),
             // Later records only add to an excess, so it needs no tail.
             QueryKind::Stats(Count { upto, goal: Goal::Excess(_), .. }) => {

@@ -385,7 +385,7 @@ impl Run<'_> {
         count: &Cell<u64>,
     ) -> Result<ColorInfo, Error> {
         let mut import = Import::begin(self.cluster, transfer).await?;
-        import.copy_removals(&self.removals(entry).await?).await?;
+        import.copy_removals(&entry.image, &self.removals(entry).await?).await?;
         let mut chunks = self.records(entry, import.next_number());
         while let Some(records) = chunks.try_next().await? {
             count.set(count.get() + records.iter().filter(|(number, _)| *number >= sent.get()).count() as u64);

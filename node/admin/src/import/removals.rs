@@ -1,18 +1,40 @@
 //! Keeps removed records out of an import (I26), and rebuilds their extents.
 //!
 //! A record may be removed at the source after it was copied, so each pass first removes those from the copy. The
-//! lowest and the highest removed record of each epoch are imported as empty ones, and removed again.
+//! lowest and the highest removed record of each epoch are imported as empty ones, and removed again. Kafka's offsets
+//! depend on them, and on the first and last record of an epoch that is trimmed by tags. Those are imported as empty
+//! ones with a tag that is trimmed beyond them.
 
-use flexlog_protocol::holes::{Compacted, MAX_REMOVED_RANGES};
+use flexlog_protocol::holes::{Compacted, MAX_REMOVED_RANGES, epoch_extent};
+use flexlog_protocol::transfer::ColorImage;
 use flexlog_protocol::{Record, SeqNum};
 
 use super::Import;
 use crate::Error;
 use crate::snapshot::{Records, off_thread};
 
+/// Invisible records for the edges of the epochs that a trim of a tag has reached.
+fn stand_ins(image: &ColorImage, compacted: &Compacted) -> Result<Records, Error> {
+    let Some(highest) = image.tags.iter().filter(|state| state.trim.is_some()).max_by_key(|state| state.trim) else {
+        return Ok(Records::new());
+    };
+    let record =
+        Record::with_tags("", vec![highest.tag.clone()]).map_err(|error| Error::Impossible(error.to_string()))?;
+    let mut holes = compacted.holes.clone();
+    for hole in &image.holes {
+        holes.insert(hole.first..hole.end());
+    }
+    let extents = image.epochs.iter().filter_map(|end| epoch_extent(*end, image.trim, &holes));
+    let edges = extents.flat_map(|extent| [Some(extent.start), extent.end.below()]);
+    Ok(edges.filter(|edge| *edge <= highest.trim).flatten().map(|edge| (edge, record.clone())).collect())
+}
+
 impl Import {
     /// Removes the imported records that are holes of `source`. Later pushes must have none of them.
-    pub(crate) async fn copy_removals(&mut self, source: &Compacted) -> Result<(), Error> {
+    pub(crate) async fn copy_removals(&mut self, image: &ColorImage, source: &Compacted) -> Result<(), Error> {
+        if !self.parts.iter().any(|part| part.is_finished) {
+            self.stand_ins = stand_ins(image, source)?.into();
+        }
         let edges = source.extents.iter().flat_map(|extent| [Some(extent.start), extent.end.below()]);
         self.edges = edges.flatten().collect();
         let known = std::mem::replace(&mut self.excluded, source.holes.clone());
@@ -38,6 +60,12 @@ impl Import {
 
     /// Pushes records, and the edges of extents below the last of them.
     pub(super) async fn push_with_edges(&mut self, mut records: Records) -> Result<(), Error> {
+        let last = records.last().map(|(last, _)| *last);
+        while let Some((edge, record)) = self.stand_ins.pop_front_if(|(edge, _)| Some(*edge) <= last) {
+            if let Err(at) = records.binary_search_by_key(&edge, |(number, _)| *number) {
+                records.insert(at, (edge, record));
+            }
+        }
         while let Some(edge) = self.edges.pop_front_if(|edge| records.last().is_some_and(|(last, _)| *edge < *last)) {
             let later = records.split_off(records.partition_point(|(number, _)| *number < edge));
             self.push(std::mem::replace(&mut records, later)).await?;

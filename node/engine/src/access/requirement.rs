@@ -44,6 +44,7 @@ impl<'a> Requirement<'a> {
             | Request::ReadPrev { color, .. }
             | Request::SeekTime { color, .. }
             | Request::TagSlot { color, .. }
+            | Request::ProducerState { color, .. }
             | Request::RemovedExtents { color, .. }
             | Request::Subscribe { color, .. } => Self::ById(Action::Read, color),
             Request::Trim { color, .. } | Request::Remove { color, .. } => Self::ById(Action::Trim, color),

@@ -203,6 +203,7 @@ impl<'a> Relays<'a> {
             | Request::Remove { color, .. }
             | Request::RemovedExtents { color, .. }
             | Request::TagSlot { color, .. }
+            | Request::ProducerState { color, .. }
             | Request::Subscribe { color, .. } => *color,
             Request::Aux { color, request, .. } => match request {
                 AuxRequest::StagedQuery(query) => return Ok(Some(query.shard)),

@@ -168,6 +168,7 @@ impl Dispatcher {
                 | Request::Remove { .. }
                 | Request::RemovedExtents { .. }
                 | Request::TagSlot { .. }
+                | Request::ProducerState { .. }
                 | Request::Subscribe { .. }
                 | Request::Credit { .. }
                 | Request::Unsubscribe { .. } => {

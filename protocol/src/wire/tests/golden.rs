@@ -546,8 +546,27 @@ fn removals_keep_their_bytes() {
     check_frames(include_str!("golden/removal_requests.hex"), &requests);
     check_frames(
         include_str!("golden/removed_extents.hex"),
-        &[internal::Answer::RemovedExtents { id: 2, extents: ranges, trimmed_holes: Vec::new() }],
+        &[internal::Answer::RemovedExtents {
+            id: 2,
+            extents: ranges.clone(),
+            trimmed_holes: vec![],
+            tag_trimmed: vec![],
+        }],
     );
+    check_frames(
+        include_str!("golden/tag_trimmed_extents.hex"),
+        &[internal::Answer::RemovedExtents { id: 2, extents: vec![], trimmed_holes: vec![], tag_trimmed: ranges }],
+    );
+}
+
+#[test]
+fn producer_states_keep_their_bytes() {
+    let tag = Tag::new("a").unwrap();
+    let request = internal::Request::ProducerState { id: 1, color: Color(3), tag: tag.clone() };
+    check_frames(include_str!("golden/producer_state_request.hex"), &[request]);
+    let answers =
+        [Some((tag, SeqNum::from_raw(5))), None].map(|state| internal::Answer::ProducerState { id: 1, state });
+    check_frames(include_str!("golden/producer_state.hex"), &answers);
 }
 
 #[test]
