@@ -10,12 +10,14 @@
 //! | C1 | a value is removed only for a later record with its key |
 //! | C2 | a key's last tombstone goes only the delete retention after all its earlier records, and is announced first |
 //! | C3 | records without a key, younger ones than the minimum lag, pinned ones and the color's last one stay |
+//! | C4 | the records of a topic's newest [`Segment`] stay, and replace no others |
 //!
 //! The reason for a removal stays true, so removals may arrive late or twice, and two cleaners need no lock. A round
 //! reads all that it relies on. So a [`Progress`] that is lost or wrong can change timing, but cannot revive a key.
 
 mod keys;
 mod progress;
+mod segment;
 #[cfg(test)]
 mod tests;
 
@@ -29,6 +31,7 @@ pub use self::keys::MAX_KEYS;
 use self::keys::{Earlier, Keys};
 use self::progress::Pass;
 pub use self::progress::Progress;
+pub use self::segment::Segment;
 
 /// The most ranges, and the most records, in one removal.
 const MAX_RANGES: usize = 4096;
@@ -41,6 +44,7 @@ pub struct Observation {
     pub end: SeqNum,
     /// The tag slots that it occupies. If they become fewer, pinned records may have become free.
     pub tag_slots: u64,
+    pub segment: Segment,
     /// Milliseconds on a clock that never goes back, read after `end`.
     pub now: u64,
 }
@@ -69,6 +73,8 @@ pub struct Removal {
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Phase {
+    /// Adds up the sizes of the newest segment.
+    Count,
     Measure,
     Map,
     Sweep,
@@ -100,7 +106,7 @@ impl Turn {
         progress.observe(&policy, seen);
         let (phase, unread, pass) = match progress.pass.take() {
             Some(pass) => (Phase::Map, pass.unmapped(), pass),
-            None => (Phase::Measure, progress.unmeasured(&policy, seen.now), Pass::default()),
+            None => (Phase::Count, progress.uncounted(&policy, seen.end), Pass::default()),
         };
         Self {
             policy,
@@ -131,6 +137,10 @@ impl Turn {
         while self.unread.is_empty() {
             let end = self.unread.end;
             match self.phase {
+                Phase::Count => {
+                    self.phase = Phase::Measure;
+                    self.unread = self.progress.unmeasured(&self.policy, self.seen.now);
+                }
                 Phase::Measure => {
                     let Some(pass) = self.progress.plan(&self.policy, end, self.seen.now) else { return self.done() };
                     self.phase = Phase::Map;
@@ -162,6 +172,7 @@ impl Turn {
         assert!(self.is_reading && self.unread.contains(&number), "{number} was not asked for");
         self.unread.start = number.above();
         match self.phase {
+            Phase::Count => self.progress.count(number, record.read_len() as u64),
             Phase::Measure => {
                 self.progress.add_dirty(1, record.stored_len() as u64, self.seen.now);
                 if self.progress.is_dirty_enough(&self.policy) {

@@ -12,4 +12,6 @@ pub(crate) enum Bug {
     TombstonesDoNotWait,
     /// Readers cannot learn that a tombstone has gone.
     HorizonIsNotAnnounced,
+    /// The cleaner compacts a topic's newest segment.
+    SegmentIsNotSpared,
 }

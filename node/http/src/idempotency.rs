@@ -17,7 +17,7 @@
 use flexlog_client::{AppendError, Color, Condition, Log, PrevOutcome, ReadOutcome, Record, SeqNum, SpentTags, Tag};
 use flexlog_protocol::limits::{BASE_TAGS, MAX_TAG_BYTES, MAX_TOKEN_BYTES};
 pub(crate) use flexlog_protocol::quota::KEY_PREFIX as PREFIX;
-use flexlog_protocol::quota::{INDEXED_DIGEST_PREFIX, INLINE_DIGEST_PREFIX};
+use flexlog_protocol::quota::{INDEXED_DIGEST_PREFIX, INLINE_DIGEST_PREFIX, PRODUCER_PREFIX};
 use quick_cache::sync::Cache;
 
 use crate::append::{Append, Outcome};
@@ -258,7 +258,11 @@ fn hash_of(record: &Record) -> blake3::Hash {
 pub(crate) async fn sweep(log: Log) {
     let swept = async {
         let SpentTags { point, tags } = log.spent_tags().await?;
-        Ok::<(), Problem>(log.forget_tags(tags.into_iter().filter(is_key).collect::<Vec<_>>(), point).await?)
+        // A Kafka producer may still retry.
+        let keys = Vec::from_iter(
+            tags.into_iter().filter(|tag| is_key(tag) && !tag.as_bytes().starts_with(PRODUCER_PREFIX.as_bytes())),
+        );
+        Ok::<(), Problem>(log.forget_tags(keys, point).await?)
     };
     if let Err(problem) = swept.await {
         tracing::debug!(color = log.name(), ?problem, "spent idempotency keys are left to the shard's sweep");

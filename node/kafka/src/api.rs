@@ -2,6 +2,7 @@
 
 mod commits;
 mod configs;
+mod declined;
 pub(crate) mod fetch;
 mod groups;
 mod leader_epochs;
@@ -73,6 +74,9 @@ apis! {
     DeleteRecords = 21, 0..=2, flexible 2;
     InitProducerId = 22, 0..=5, flexible 2;
     OffsetForLeaderEpoch = 23, 0..=4, flexible 4;
+    DescribeAcls = 29, 0..=3, flexible 2;
+    CreateAcls = 30, 0..=3, flexible 2;
+    DeleteAcls = 31, 0..=3, flexible 2;
     DescribeConfigs = 32, 0..=4, flexible 4;
     AlterConfigs = 33, 0..=2, flexible 2;
     DescribeLogDirs = 35, 0..=4, flexible 2;
@@ -82,6 +86,7 @@ apis! {
     IncrementalAlterConfigs = 44, 0..=1, flexible 1;
     OffsetDelete = 47, 0..=0, flexible i16::MAX;
     DescribeCluster = 60, 0..=1, flexible 0;
+    ConsumerGroupHeartbeat = 68, 0..=1, flexible 0;
     DescribeTopicPartitions = 75, 0..=0, flexible 0;
 }
 
@@ -121,7 +126,7 @@ impl Request {
         let (key, version, correlation_id) = (input.i16()?, input.i16()?, input.i32()?);
         let index = APIS.iter().position(|api| api.key as i16 == key).ok_or(Malformed(match key {
             24..=28 | 65 | 66 => "transactions are not supported: remove transactional.id from the producer",
-            68 | 69 | 76..=79 | 88 | 89 => "only the classic group protocol is supported: set group.protocol=classic",
+            69 | 76..=79 | 88 | 89 => declined::ONLY_CLASSIC,
             _ => "its API is not supported: see the table in docs/reference/kafka.md",
         }))?;
         let api = &APIS[index];
@@ -203,6 +208,9 @@ pub(crate) async fn handle(session: &Rc<Session>, request: Request) -> Decoded<R
         Key::DescribeConfigs => configs::describe(session, r, w).await?,
         Key::AlterConfigs => configs::alter(session, r, w, false).await?,
         Key::IncrementalAlterConfigs => configs::alter(session, r, w, true).await?,
+        Key::DescribeAcls => declined::describe_acls(w),
+        Key::CreateAcls | Key::DeleteAcls => declined::change_acls(r, w, key == Key::DeleteAcls)?,
+        Key::ConsumerGroupHeartbeat => declined::consumer_group_heartbeat(w),
     }
     let mut response = Response::of(output, reserved)?;
     if key != Key::Fetch && response.frame.len() > fetch::UNCOUNTED_BYTES {

@@ -10,6 +10,7 @@
 //! A record's integers are zigzag varints, and its bytes follow such a length, which is -1 for null.
 
 mod buffer;
+mod codec;
 mod compression;
 mod decode;
 mod encode;
@@ -17,6 +18,7 @@ mod encode;
 mod tests;
 mod workers;
 
+pub(crate) use self::codec::{Codec, add_notes, notes_len};
 pub(crate) use self::compression::Compression;
 pub(crate) use self::decode::{Batch, no_transactions};
 pub(crate) use self::encode::{Draft, Run, record_size};

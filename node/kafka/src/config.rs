@@ -4,24 +4,25 @@ mod settings;
 
 use std::collections::BTreeMap;
 use std::num::NonZeroU64;
+use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use flexlog_client::{Labels, Retention};
 use flexlog_protocol::compaction::{self, Compaction};
 use flexlog_protocol::labels;
-use flexlog_protocol::topic::{Definition, OFFSETS_LABEL, SETTING_PREFIX};
+use flexlog_protocol::topic::{Definition, ID_LABEL, OFFSETS_LABEL, SETTING_PREFIX};
 
 pub(crate) use self::settings::CODECS;
 use self::settings::{
     CLEANUP_POLICY, COMPRESSION, DELETE_RETENTION, DIRTY_RATIO, FOREVER, Kind, MAX_LAG, MAX_MESSAGE_BYTES, MIN_LAG,
-    RETENTION_BYTES, RETENTION_MS, SETTINGS, items,
+    RETENTION_BYTES, RETENTION_MS, SETTINGS, TIME_AFTER, TIME_BEFORE, TIME_DIFFERENCE, items,
 };
 use crate::error::{Code, Result};
 use crate::record::{KEY, NULL_VALUE};
 
-/// The label of a topic that a Kafka client has created. Its value is random.
-pub(crate) const ID_LABEL: &str = "kafka.id";
-/// The label with the codec that producers use. A topic without it is fetched uncompressed.
+/// The label that keeps the id of a plain color across moves and restores.
+pub(crate) const ORIGIN_LABEL: &str = "kafka.origin";
+/// A topic without this label is fetched uncompressed. 0.1.2 has written its producers' codec there.
 pub(crate) const CODEC_LABEL: &str = "kafka.codec";
 /// The space that settings leave for the value of each label that nodes must write later.
 const RESERVED_BYTES: usize = 48;
@@ -66,9 +67,11 @@ fn retention_settings(retention: Retention) -> [(&'static str, String); 2] {
     [(RETENTION_MS, text(retention.max_age_secs, 1000)), (RETENTION_BYTES, text(retention.max_bytes, 1))]
 }
 
-fn check_space(labels: &Labels) -> Result<()> {
+/// Checks that the labels fit together with those that nodes must write later.
+pub(crate) fn check_space(labels: &Labels) -> Result<()> {
     let mut later = labels.clone();
-    for label in [OFFSETS_LABEL, compaction::HORIZON_LABEL] {
+    let horizon = labels.contains_key(compaction::POLICY_LABEL).then_some(compaction::HORIZON_LABEL);
+    for label in horizon.into_iter().chain([OFFSETS_LABEL]) {
         later.entry(label.to_owned()).or_insert_with(|| " ".repeat(RESERVED_BYTES));
     }
     labels::check(&later)
@@ -189,6 +192,13 @@ impl TopicConfig {
     /// The largest batch as it is sent, in bytes.
     pub fn max_batch_bytes(&self) -> u64 {
         self.number(MAX_MESSAGE_BYTES).unwrap_or(u64::MAX)
+    }
+
+    /// The milliseconds by which a timestamp may differ from the clock, if that is limited.
+    pub fn timestamp_skew(&self) -> Option<RangeInclusive<i64>> {
+        let limit = |name: &str| self.value(name).parse::<i64>().ok().filter(|limit| (0..i64::MAX).contains(limit));
+        let [before, after] = [TIME_BEFORE, TIME_AFTER].map(|name| limit(name).or(limit(TIME_DIFFERENCE)));
+        before.or(after).map(|_| before.map_or(i64::MIN, |before| -before)..=after.unwrap_or(i64::MAX))
     }
 
     /// The number of the codec for fetches; `None` for the producers'.

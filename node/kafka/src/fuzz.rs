@@ -16,7 +16,7 @@ use flexlog_protocol::fuzz::{number, records};
 use flexlog_protocol::net::in_process;
 
 use crate::api::{APIS, Key, Request};
-use crate::batch::{Batch, Compression, Draft, Run};
+use crate::batch::{Batch, Codec, Compression, Draft, Run};
 use crate::gateway::Gateway;
 use crate::session::Session;
 use crate::socket::SocketWatch;
@@ -104,7 +104,11 @@ fn fetched(records: Vec<Record>, compression: Option<Compression>) -> Vec<Vec<u8
     let mut block = Block::from_iter((0..).map(number).zip(records));
     let mut drafts = Vec::new();
     while let Some(first) = block.first() {
-        Draft::add(&mut drafts, Run::take(&mut block, first.counter().into(), usize::MAX).unwrap(), compression);
+        Draft::add(
+            &mut drafts,
+            Run::take(&mut block, first.counter().into(), usize::MAX).unwrap(),
+            Codec::Fixed(compression),
+        );
     }
     drafts.iter().map(|draft| draft.encode().to_vec()).collect()
 }

@@ -18,6 +18,7 @@ use crate::brokers::{Broker, Brokers, View, epoch_floor};
 use crate::callers::Callers;
 use crate::connection::{self, LOGIN_TIMEOUT};
 use crate::group::coordinator::Coordinator;
+use crate::producer::state_tag::StateTags;
 use crate::session::Session;
 use crate::socket::Socket;
 use crate::topics::Topics;
@@ -39,6 +40,7 @@ pub(crate) struct Gateway {
     pub callers: Callers,
     pub topics: Rc<Topics>,
     pub groups: Coordinator,
+    pub state_tags: StateTags,
     /// `None` if it is alone.
     pub brokers: Option<Brokers>,
     /// The leader epoch if it is alone.
@@ -53,6 +55,7 @@ impl Gateway {
             topics: Topics::new(client.clone(), config.node.clone()),
             groups: Coordinator::new(client.clone()),
             brokers: advertised.map(|(host, port)| Brokers::new(Broker::at(host, port), config.node.clone())),
+            state_tags: StateTags::default(),
             sole_epoch: epoch_floor(),
             client,
             config,

@@ -8,6 +8,8 @@ use std::fmt::Write as _;
 use flexlog_client::{Epoch, Labels, SeqNum};
 use flexlog_protocol::labels;
 
+use crate::config::{ORIGIN_LABEL, check_space};
+
 /// The label, with rows such as `1.0=0 4.0=1500`.
 pub(crate) const LABEL: &str = flexlog_protocol::topic::OFFSETS_LABEL;
 /// The most rows in the label. Older ones are derived from the records that they describe.
@@ -43,11 +45,10 @@ impl Row {
         Self { first, offset: self.offset - distance }
     }
 
-    /// The row of the epoch before this one, which has the records `first` to `last`.
+    /// The row of the epoch before this one, which has the records `first` to `last`. No offset gets negative.
     pub fn before(self, first: SeqNum, last: SeqNum) -> Option<Self> {
-        let offset = self.offset - 1 - i64::from(last.counter().checked_sub(first.counter())?);
-        (offset >= 0 && first.epoch() == last.epoch() && last.epoch() < self.first.epoch())
-            .then_some(Self { first, offset })
+        let is_valid = self.offset > 0 && first.epoch() == last.epoch() && last.epoch() < self.first.epoch();
+        is_valid.then(|| Self { first: last, offset: self.offset - 1 }.extended_to(first.counter()))
     }
 }
 
@@ -76,9 +77,13 @@ impl Table {
                 let _ = write!(text, "{}{first}={offset}", if text.is_empty() { "" } else { " " });
             }
             saved.insert(LABEL.to_owned(), text);
-            if labels::check(&saved).is_ok() {
+            if check_space(&saved).is_ok() {
                 break;
             }
+        }
+        // A topic can do without a stored id, but not without offsets.
+        if labels::check(&saved).is_err() {
+            saved.remove(ORIGIN_LABEL);
         }
         saved
     }
@@ -116,8 +121,9 @@ impl Table {
         self.0.push(row);
     }
 
-    pub fn prepend(&mut self, row: Row) {
-        self.0.insert(0, row);
+    /// Adds earlier rows, which are in descending order.
+    pub fn prepend(&mut self, rows: Vec<Row>) {
+        self.0.splice(..0, rows.into_iter().rev());
     }
 
     #[inline]
@@ -199,7 +205,7 @@ mod tests {
         assert_eq!(read.0.len(), MAX_SAVED_ROWS);
         while let Some(next) = read.first().filter(|row| row.offset > 0) {
             let epoch = next.first.epoch().0 - 1;
-            read.prepend(next.before(n(epoch, 2), n(epoch, 8)).unwrap());
+            read.prepend(vec![next.before(n(epoch, 2), n(epoch, 8)).unwrap()]);
         }
         assert_eq!(read, full);
     }

@@ -3,6 +3,7 @@
 //! Its reads use the gateway's own client, so callers must have checked the right to describe it.
 
 use std::cell::{Cell, RefCell};
+use std::ops::RangeInclusive;
 use std::pin::pin;
 use std::rc::{Rc, Weak};
 use std::time::Duration;
@@ -84,10 +85,9 @@ impl Partition {
         while self.table.borrow().last().is_none_or(|row| row.first.epoch() < number.epoch()) {
             self.add_next_row(number).await?;
         }
-        while self.table.borrow().first().is_some_and(|row| row.first.epoch() > number.epoch()) {
-            if !self.add_previous_row().await? {
-                break;
-            }
+        let oldest = self.table.borrow().first();
+        if let Some(oldest) = oldest.filter(|row| row.offset > 0 && row.first.epoch() > number.epoch()) {
+            Box::pin(self.add_rows_before(oldest)).await?;
         }
         Ok(self.known_offset_of(number))
     }
@@ -101,9 +101,9 @@ impl Partition {
         if from > wanted {
             return Ok(());
         }
-        let first = self.first_from(from).await?.record.map_or(wanted, |first| first.min(wanted));
+        let first = self.first_from(from, Counted::All).await?.record.map_or(wanted, |first| first.min(wanted));
         let last_before = match first.below().filter(|_| table.last().is_some()) {
-            Some(upto) => self.last_upto(upto).await?.number(),
+            Some(upto) => self.last_upto(upto, Counted::All).await?.number(),
             None => None,
         };
         let is_untrimmed = async || {
@@ -190,42 +190,63 @@ impl Partition {
         }
     }
 
-    /// Derives the row before the first from its records. Returns whether there is one.
-    async fn add_previous_row(&self) -> Result<bool> {
-        let next = self.table.borrow().first();
-        let Some((next, upto)) = next.and_then(|row| Some((row, row.first.below()?))) else { return Ok(false) };
-        let Last::Record(last) = self.last_upto(upto).await? else {
-            return Ok(false);
-        };
-        let found = self.first_from(SeqNum::first_of(last.epoch())).await?;
-        let mut row = found.record.and_then(|first| next.before(first, last));
-        // Void numbers between the trim point and the first record have offsets too.
-        if let Some(point) = found.trim_point {
-            row = row.map(|row| row.extended_to(point.above().counter()));
+    /// Derives the rows that have left the label from their epochs' first and last records.
+    async fn add_rows_before(&self, oldest: Row) -> Result<()> {
+        let mut rows = self.rows_before(oldest, Counted::All).await?;
+        let lowest = rows.last().unwrap_or(&oldest).first;
+        // Too few offsets are left for the records, so an earlier release has given them without counting all.
+        if self.first_surviving(SeqNum::MIN).await?.record.is_some_and(|first| first < lowest) {
+            rows = self.rows_before(oldest, Counted::WithoutTagTrims).await?;
         }
-        row.into_iter().for_each(|row| self.table.borrow_mut().prepend(row));
-        Ok(row.is_some())
+        self.table.borrow_mut().prepend(rows);
+        Ok(())
     }
 
-    /// Counts removed records too, so that compaction changes no row.
-    async fn first_from(&self, mut from: SeqNum) -> Result<First> {
-        let mut trim_point = None;
-        let surviving = loop {
-            match self.observe(self.log.read_next(from).await)? {
-                NextOutcome::Record { number, .. } => break Some(number),
-                NextOutcome::Trimmed { point } => (from, trim_point) = (point.above(), Some(point)),
-                NextOutcome::NotYet { .. } => break None,
-            }
-        };
-        let extents = self.observe(self.log.removed_extents().await)?;
+    /// In descending order.
+    async fn rows_before(&self, mut next: Row, counted: Counted) -> Result<Vec<Row>> {
+        let mut rows = Vec::new();
+        while let Some(upto) = next.first.below()
+            && let Last::Record(last) = self.last_upto(upto, counted).await?
+        {
+            let found = self.first_from(SeqNum::first_of(last.epoch()), counted).await?;
+            let Some(row) = found.record.and_then(|first| next.before(first, last)) else { break };
+            // Void numbers between the trim point and the first record have offsets too.
+            next = found.trim_point.map_or(row, |point| row.extended_to(point.above().counter()));
+            rows.push(next);
+        }
+        Ok(rows)
+    }
+
+    async fn extents(&self, counted: Counted) -> Result<Vec<RangeInclusive<SeqNum>>> {
+        self.observe(match counted {
+            Counted::All => self.log.hidden_extents().await,
+            Counted::WithoutTagTrims => self.log.removed_extents().await,
+        })
+    }
+
+    async fn first_from(&self, from: SeqNum, counted: Counted) -> Result<First> {
+        let First { record, trim_point } = self.first_surviving(from).await?;
+        let from = trim_point.map_or(from, SeqNum::above);
+        let extents = self.extents(counted).await?;
         let removed = extents.iter().find(|extent| *extent.end() >= from).map(|extent| from.max(*extent.start()));
-        Ok(First { record: surviving.into_iter().chain(removed).min(), trim_point })
+        Ok(First { record: record.into_iter().chain(removed).min(), trim_point })
     }
 
-    /// Counts removed records too. `upto` must not be between two records of an epoch.
-    async fn last_upto(&self, upto: SeqNum) -> Result<Last> {
+    async fn first_surviving(&self, from: SeqNum) -> Result<First> {
+        let mut trim_point = None;
+        loop {
+            match self.observe(self.log.read_next(trim_point.map_or(from, SeqNum::above)).await)? {
+                NextOutcome::Record { number, .. } => return Ok(First { record: Some(number), trim_point }),
+                NextOutcome::Trimmed { point } => trim_point = Some(point),
+                NextOutcome::NotYet { .. } => return Ok(First { record: None, trim_point }),
+            }
+        }
+    }
+
+    /// `upto` must not be between two records of an epoch.
+    async fn last_upto(&self, upto: SeqNum, counted: Counted) -> Result<Last> {
         let before = self.last_surviving(upto).await?;
-        let extents = self.observe(self.log.removed_extents().await)?;
+        let extents = self.extents(counted).await?;
         let removed = extents.iter().map(|extent| *extent.end()).rfind(|end| *end <= upto).map(Last::Record);
         // A trim may have taken an extent away in between. Of equal numbers, the last one counts.
         let after = self.last_surviving(upto).await?;
@@ -274,7 +295,7 @@ impl Partition {
         }
         let mut last = self.last_surviving(SeqNum::MAX).await?;
         if last.number().map_or(SeqNum::MIN, SeqNum::above) < tail {
-            last = self.last_upto(SeqNum::MAX).await?;
+            last = self.last_upto(SeqNum::MAX, Counted::All).await?;
         }
         let offset = if let Last::Record(number) = last { self.offset_of(number).await? } else { None };
         let end = match offset {
@@ -311,7 +332,7 @@ impl Partition {
     pub async fn bounds(&self) -> Result<Bounds> {
         // In this order, a record that is appended in between is not skipped.
         let end = self.end().await?;
-        let First { record, trim_point } = self.first_from(SeqNum::MIN).await?;
+        let First { record, trim_point } = self.first_from(SeqNum::MIN, Counted::All).await?;
         let first_offset = match record {
             Some(number) => self.offset_of(number).await?.unwrap_or(end),
             None => end,
@@ -342,6 +363,15 @@ impl Partition {
     pub fn last_below(&self, offset: i64, bounds: &Bounds) -> Option<SeqNum> {
         (offset > bounds.start).then(|| self.table.borrow().number_of(offset - 1))
     }
+}
+
+/// The records that count as the first or last of an epoch.
+#[derive(Clone, Copy)]
+enum Counted {
+    /// Also those that are compacted or trimmed by their tags, so that neither changes a row.
+    All,
+    /// As up to 0.1.2.
+    WithoutTagTrims,
 }
 
 /// The first untrimmed record from some number on, and the trim point if that number is trimmed.

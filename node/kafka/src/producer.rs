@@ -5,9 +5,11 @@
 //! same batch only one stores it. A gateway's copy of the state is only a cache.
 //!
 //! The shard may release the slot of an idle producer's tag. The state stays in its last record, so nothing is lost.
+//! Conversely, a [`state_tag`] keeps it in a slot when that record is trimmed or compacted.
 
 pub(crate) mod parts;
 pub(crate) mod plain;
+pub(crate) mod state_tag;
 pub(crate) mod target;
 pub(crate) mod throttle;
 
@@ -27,9 +29,9 @@ use self::target::Target;
 use crate::error::{Code, Error, Result};
 use crate::record::PRODUCER;
 
-/// Upper bounds of what the headers add to a record, without and with the tag.
+/// Upper bounds of what the headers add to a record, without and with the tags.
 pub(crate) const MARK_HEADER_BYTES: usize = 160;
-const MARK_BYTES: usize = 192;
+const MARK_BYTES: usize = 272;
 /// How many appends back a duplicate finds its offset. Clients have at most five batches in flight.
 const MAX_LOOKBACK: usize = 256;
 /// The most producers of a partition whose state stays cached while they are idle.
@@ -123,7 +125,7 @@ struct State {
     last: Option<SeqNum>,
     /// Whether it has lost its slot, so that conditions find no last number.
     is_released: bool,
-    /// `None` for a new producer, and once its records are trimmed.
+    /// `None` for a new producer, and once both its last record and its state tag are gone.
     mark: Option<Mark>,
 }
 
@@ -272,7 +274,8 @@ impl IdempotentAppend<'_> {
         let start = start_of(self.batch, previous);
         let mark = Mark { batch: self.batch, stored: (from + part.records.len()) as u32, first, start };
         if let Some(last) = part.records.last_mut() {
-            *last = mark.put_on(last)?;
+            let marked = mark.put_on(last)?;
+            *last = if self.target.keeps_state { marked.with_tag(state_tag::encode(mark)?)? } else { marked };
         }
         Ok((part, mark))
     }
@@ -285,7 +288,23 @@ impl IdempotentAppend<'_> {
         Ok(self.target.partition.log.tag(self.batch.tag()?).read_prev(upto).await?)
     }
 
+    /// The state in the producer's state tag, if it has one.
+    async fn kept_state(&self) -> Result<Option<State>> {
+        let log = &self.target.partition.log;
+        let Some((tag, last)) = log.producer_state(self.batch.tag()?).await? else { return Ok(None) };
+        let Some(mark) = state_tag::decode(&tag, last) else { return Ok(None) };
+        if mark.first == Some(state_tag::UNKNOWN_FIRST)
+            && let ReadOutcome::Record(record) = log.read(last).await?
+        {
+            return Ok(Some(State::at(last, &record)));
+        }
+        Ok(Some(State { last: Some(last), is_released: false, mark: Some(mark) }))
+    }
+
     async fn load(&self) -> Result<State> {
+        if let Some(state) = Box::pin(self.kept_state()).await? {
+            return Ok(state);
+        }
         match self.last_upto(SeqNum::MAX).await? {
             PrevOutcome::Record { number, record } => {
                 return Ok(State { is_released: self.lacks_slot().await?, ..State::at(number, &record) });
@@ -305,8 +324,11 @@ impl IdempotentAppend<'_> {
         let Some(number) = last else { return Ok(State { is_released: true, ..self.load().await? }) };
         Ok(match self.target.partition.log.read(number).await? {
             ReadOutcome::Record(record) => State::at(number, &record),
-            // Compaction removes it only once the tag has a later record or no slot, so the next condition fails too.
-            ReadOutcome::Hole | ReadOutcome::Trimmed { .. } => State { last, ..State::default() },
+            // Without a state tag, compaction removes it only once the tag has a later record or no slot. So the next
+            // condition fails too.
+            ReadOutcome::Hole | ReadOutcome::Trimmed { .. } => {
+                Box::pin(self.kept_state()).await?.unwrap_or(State { last, ..State::default() })
+            }
             ReadOutcome::NotYet { .. } => {
                 return Err(Error::unavailable("the producer's last record is not readable yet"));
             }
@@ -410,7 +432,12 @@ mod tests {
             start: Some(i32::MAX),
         };
         let plain = Record::new("").unwrap();
-        let marked = mark.put_on(&plain).unwrap();
+        let state = state_tag::encode(mark).unwrap();
+        assert_eq!(
+            state_tag::decode(&state, SeqNum::MIN),
+            Some(Mark { first: Some(state_tag::UNKNOWN_FIRST), ..mark })
+        );
+        let marked = mark.put_on(&plain).unwrap().with_tag(state).unwrap();
         assert_eq!(marked.header(PRODUCER), Some(mark.to_string().as_bytes()), "what older releases read");
         assert!(marked.encoded_headers().len() <= MARK_HEADER_BYTES);
         assert!(marked.encoded_len() - plain.encoded_len() <= MARK_BYTES);

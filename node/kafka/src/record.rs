@@ -20,7 +20,7 @@ pub(crate) const KEY: &str = "kafka.key";
 pub(crate) const NULL_VALUE: &str = "kafka.null";
 /// A timestamp that a record's time cannot represent, in decimal.
 const TIMESTAMP: &str = "kafka.timestamp";
-/// The state of an idempotent producer, on the last record of each of its appends.
+/// How a batch was sent: its codec, and the state of an idempotent producer on the last record of each append.
 pub(crate) const PRODUCER: &str = "kafka.producer";
 /// Kafka's timestamp of a record that has none.
 pub(crate) const NO_TIMESTAMP: i64 = -1;

@@ -13,17 +13,16 @@ use flexlog_admin::control::Control;
 use flexlog_client::Client;
 use flexlog_protocol::labels::KAFKA_PARTITIONS;
 pub(crate) use flexlog_protocol::topic::color_of;
-use flexlog_protocol::topic::{Definition, Description, TopicPage, TopicRecord};
+use flexlog_protocol::topic::{Definition, Description, ID_LABEL, TopicPage, TopicRecord};
 use tokio::sync::Mutex;
 use tokio::task::spawn_local;
 use tokio::time::{sleep, timeout};
 use uuid::Uuid;
 
 use self::store::Store;
-use self::topic::ORIGIN_LABEL;
 pub(crate) use self::topic::{Topic, check_count, check_name};
 use crate::Node;
-use crate::config::{CODEC_LABEL, CODECS, ID_LABEL, TopicConfig};
+use crate::config::TopicConfig;
 use crate::error::{Code, Error, Result};
 use crate::partition::Partition;
 
@@ -35,8 +34,6 @@ const EVICT_AFTER: Duration = Duration::from_secs(3600);
 const STORE_ID_TIMEOUT: Duration = Duration::from_millis(500);
 /// After a search of all topics has not found an id, no other begins for this long.
 const SEARCH_PAUSE: Duration = Duration::from_millis(100);
-/// How long the producers' codec outlasts its last batch. A producer that compresses also sends plain batches.
-const KEEP_CODEC: Duration = Duration::from_secs(60);
 const RETRY_AFTER: Duration = Duration::from_millis(10);
 
 fn unknown(name: &str) -> Error {
@@ -120,9 +117,6 @@ impl Topics {
             // A restore keeps the id, but replaces the colors.
             let has_same_color = topic.record.color == before.record.color;
             topic.shared.open.borrow_mut().retain(|_, partition| has_same_color && !partition.is_deleted());
-            if topic.stored_codec != before.stored_codec {
-                topic.shared.codec.set((topic.stored_codec, Instant::now()));
-            }
         }
         // The client may use another Unicode form.
         name.clone_into(&mut topic.name);
@@ -156,47 +150,27 @@ impl Topics {
             }
             record => self.install(name, record?)?,
         };
-        if topic.stored_id().is_some() || topic.shared.is_storing_id.replace(true) {
+        if topic.labels_with_id().is_none() || topic.shared.is_storing_id.replace(true) {
             return Ok(topic);
         }
-        let (shared, storing) = (Rc::clone(&topic.shared), self.set_label(&topic, ORIGIN_LABEL, &topic.origin));
-        let task = spawn_local(async move { shared.is_storing_id.set(storing.await) });
+        let (topics, plain) = (Rc::clone(self), Rc::clone(&topic));
+        let task = spawn_local(async move { plain.shared.is_storing_id.set(topics.store_id(&plain).await) });
         let _ = timeout(STORE_ID_TIMEOUT, task).await;
         Ok(self.cached(name).unwrap_or(topic))
     }
 
-    /// Stores one of the gateways' own labels. Yields `false` if that is worth trying again.
-    fn set_label(
-        self: &Rc<Self>,
-        topic: &Topic,
-        label: &'static str,
-        value: &str,
-    ) -> impl Future<Output = bool> + use<> {
-        let (topics, name, id, value) = (Rc::clone(self), topic.name.clone(), topic.id(), value.to_owned());
-        async move {
-            let edit = |topic: &Topic, definition: &mut Definition| {
-                let before = definition.labels.insert(label.to_owned(), value.clone());
-                Ok(topic.id() == id && before.as_ref() != Some(&value))
-            };
-            let Err(error) = topics.change(&name, edit).await else { return true };
-            if !error.is_unknown_topic() {
-                tracing::warn!(topic = name, label, error = error.message, "cannot store a label of a Kafka topic");
-            }
-            !error.is_unavailable()
+    /// Stores the id of a plain color. Returns `false` if that is worth trying again.
+    async fn store_id(&self, topic: &Topic) -> bool {
+        let edit = |current: &Topic, definition: &mut Definition| {
+            let Some(labels) = current.labels_with_id() else { return Ok(false) };
+            definition.labels = labels;
+            Ok(current.id() == topic.id())
+        };
+        let Err(error) = self.change(&topic.name, edit).await else { return true };
+        if !error.is_unknown_topic() {
+            tracing::warn!(topic = topic.name, error = error.message, "cannot store the id of a Kafka topic");
         }
-    }
-
-    /// Notes the codec of a produced batch, which fetches at all gateways then use.
-    pub fn note_codec(self: &Rc<Self>, topic: &Topic, codec: u8) {
-        let (known, seen) = topic.shared.codec.get();
-        if topic.fixed_codec.is_some() || codec != known && known != 0 && seen.elapsed() < KEEP_CODEC {
-            return;
-        }
-        let Some(name) = CODECS.get(usize::from(codec)) else { return };
-        topic.shared.codec.set((codec, Instant::now()));
-        if codec != known {
-            spawn_local(self.set_label(topic, CODEC_LABEL, name));
-        }
+        !error.is_unavailable()
     }
 
     /// The cached topic if it is recent and `is_usable`, or else the current one.

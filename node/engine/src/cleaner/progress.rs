@@ -5,11 +5,13 @@
 use std::ops::Range;
 use std::time::Duration;
 
+use flexlog_planted::planted_bug;
 use flexlog_protocol::compaction::millis;
 use flexlog_protocol::{Compaction, SeqNum};
 use serde::{Deserialize, Serialize};
 
 use super::Observation;
+use super::segment::{Segment, Sizes};
 
 /// A color without appends for this long counts as quiet.
 const QUIET: u64 = 2000;
@@ -103,6 +105,16 @@ struct Dirty {
     bytes: u64,
 }
 
+/// Where the newest segment begins.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+struct Spared {
+    /// With an age of at most the maximum lag.
+    segment: Segment,
+    /// When records were known to exist.
+    appended: Vec<Mark>,
+    sizes: Sizes,
+}
+
 /// What the cleaner remembers of a color. Its size does not depend on the color's.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct Progress {
@@ -121,6 +133,8 @@ pub struct Progress {
     measured: Option<u64>,
     dirty: Option<Dirty>,
     tag_slots: u64,
+    #[serde(default)]
+    spared: Spared,
 }
 
 impl Progress {
@@ -134,19 +148,30 @@ impl Progress {
     #[must_use]
     pub fn deadline(&self, policy: &Compaction) -> Option<u64> {
         let Some(measured) = self.measured else { return Some(0) };
-        let lagging = self.appended.iter().find(|mark| mark.end > measured);
-        lagging.map(|mark| mark.expiry(policy.min_lag)).into_iter().chain(self.next_pass(policy)).min()
+        let expiry = |marks: &[Mark], period| marks.iter().find(|mark| mark.end > measured).map(|it| it.expiry(period));
+        let mut lagging = expiry(&self.appended, policy.min_lag);
+        if self.spared.sizes.rolled <= measured {
+            lagging = lagging.max(expiry(&self.spared.appended, self.spared.segment.age));
+        }
+        lagging.into_iter().chain(self.next_pass(policy)).min()
     }
 
-    pub(super) fn observe(&mut self, policy: &Compaction, Observation { end, tag_slots, now }: Observation) {
+    pub(super) fn observe(&mut self, policy: &Compaction, Observation { end, tag_slots, segment, now }: Observation) {
         let end = end.to_raw();
         let text = policy.to_string();
         // A log that has lost its end will give those numbers to other records.
         if self.policy != text || self.appended.last().is_some_and(|mark| mark.end > end) {
             *self = Self { policy: text, passes: self.passes, ..Self::default() };
         }
-        if self.appended.last().is_none_or(|mark| mark.end < end) {
-            Mark { at: now, end, except: Vec::new() }.add_to(&mut self.appended, policy.min_lag);
+        if self.spared.segment.bytes != segment.bytes {
+            self.spared.sizes = Sizes::default();
+        }
+        let age = segment.age.min(policy.max_lag.unwrap_or(Duration::MAX));
+        self.spared.segment = Segment { age, ..segment };
+        for (marks, period) in [(&mut self.appended, policy.min_lag), (&mut self.spared.appended, age)] {
+            if marks.last().is_none_or(|mark| mark.end < end) {
+                Mark { at: now, end, except: Vec::new() }.add_to(marks, period);
+            }
         }
         if self.pass.is_none() {
             if self.last.has_pinned && tag_slots < self.tag_slots {
@@ -156,11 +181,25 @@ impl Progress {
         }
     }
 
-    /// The records that are older than the minimum lag, and not counted yet.
+    /// The records below `end` whose sizes the newest segment lacks, unless the minimum lag spares them all anyway.
+    pub(super) fn uncounted(&self, policy: &Compaction, end: SeqNum) -> Range<SeqNum> {
+        if self.spared.segment.age <= policy.min_lag {
+            return end..end;
+        }
+        SeqNum::from_raw(self.spared.sizes.end().max(self.measured.unwrap_or(self.last.end)))..end
+    }
+
+    pub(super) fn count(&mut self, number: SeqNum, bytes: u64) {
+        self.spared.sizes.add(number.above().to_raw(), bytes, self.spared.segment.bytes);
+    }
+
+    /// The records that are older than the minimum lag and the newest segment, and not measured yet.
     pub(super) fn unmeasured(&self, policy: &Compaction, now: u64) -> Range<SeqNum> {
         let start = self.measured.unwrap_or(self.last.end);
-        let old = self.appended.iter().rfind(|mark| mark.expiry(policy.min_lag) <= now);
-        SeqNum::from_raw(start)..SeqNum::from_raw(old.map_or(start, |mark| mark.end.max(start)))
+        let older = |marks: &[Mark], period| marks.iter().rfind(|it| it.expiry(period) <= now).map_or(0, |it| it.end);
+        let rolled = older(&self.spared.appended, self.spared.segment.age).max(self.spared.sizes.rolled);
+        planted_bug!(SegmentIsNotSpared => let rolled = u64::MAX);
+        SeqNum::from_raw(start)..SeqNum::from_raw(older(&self.appended, policy.min_lag).min(rolled).max(start))
     }
 
     pub(super) fn add_dirty(&mut self, records: u64, bytes: u64, now: u64) {
@@ -189,7 +228,8 @@ impl Progress {
             let wait = cost.saturating_mul(if is_worthwhile { 20 } else { 1000 });
             times.push(dirty.since + wait.clamp(MIN_WAIT, MAX_WAIT));
             if let Some(lag) = policy.max_lag {
-                times.push(dirty.since.saturating_add(millis(lag.saturating_sub(policy.min_lag))));
+                let waited = policy.min_lag.max(self.spared.segment.age);
+                times.push(dirty.since.saturating_add(millis(lag.saturating_sub(waited))));
             }
         }
         if let Some(number) = self.last.first_tombstone {

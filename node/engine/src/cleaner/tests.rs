@@ -21,6 +21,9 @@ fn require(holds: bool, violation: &'static str) -> Verdict {
 #[derive(Default)]
 struct Log {
     policy: Compaction,
+    segment: Segment,
+    /// The time and size of every append.
+    appends: BTreeMap<SeqNum, (u64, u64)>,
     now: u64,
     tail: SeqNum,
     /// Each with the time of its append.
@@ -49,6 +52,7 @@ impl Log {
         if let Some(key) = self.policy.key(&record) {
             self.keys.entry(key.to_vec()).or_default().0.insert(number);
         }
+        self.appends.insert(number, (self.now, record.read_len() as u64));
         self.records.insert(number, (record, self.now));
         number
     }
@@ -62,6 +66,12 @@ impl Log {
         self.records.last_key_value().map_or(SeqNum::MIN, |(last, _)| last.above())
     }
 
+    fn is_spared(&self, number: SeqNum) -> bool {
+        let age = self.segment.age.min(self.policy.max_lag.unwrap_or(Duration::MAX));
+        let later = self.appends.range(number.above()..).map(|(_, (_, bytes))| bytes);
+        self.now < self.appends[&number].0 + millis(age) && later.sum::<u64>() < self.segment.bytes
+    }
+
     fn remove(&mut self, range: Range<SeqNum>) -> Verdict {
         let numbers: Vec<SeqNum> = self.records.range(range).map(|(number, _)| *number).collect();
         for number in numbers {
@@ -69,6 +79,7 @@ impl Log {
             let (record, at) = self.records.remove(&number).unwrap();
             require(at + millis(self.policy.min_lag) <= self.now, "C3: a young record is lost")?;
             let key = self.policy.key(&record).ok_or("C3: a record without a key is lost")?;
+            require(!self.is_spared(number), "C4: a spared record is lost")?;
             let (left, removed_at) = self.keys.get_mut(key).unwrap();
             if left.last() == Some(&number) {
                 require(self.policy.is_tombstone(&record), "C1: a value is lost")?;
@@ -94,7 +105,8 @@ impl Cleaner {
     /// Does the smallest unit of work: one record, or one range.
     fn advance(&mut self, log: &mut Log) -> Verdict {
         let Some((turn, step)) = &mut self.turn else {
-            let seen = Observation { end: log.end(), tag_slots: log.pinned.len() as u64, now: log.now };
+            let seen =
+                Observation { end: log.end(), tag_slots: log.pinned.len() as u64, segment: log.segment, now: log.now };
             let mut turn = Turn::new(log.policy.clone(), self.progress.clone(), seen, 7, self.max_keys);
             let step = turn.step(log.now);
             self.turn = Some((turn, step));
@@ -180,6 +192,7 @@ fn simulate(seed: u64) -> Verdict {
     let mut log = Log::default();
     log.policy.delete_retention = Duration::from_secs(below(3) * 10);
     log.policy.min_lag = Duration::from_secs(below(2) * 5);
+    log.segment = Segment { age: Duration::from_secs(below(2) * 40), bytes: below(300) };
     let mut cleaners = [3, 100].map(|max_keys| Cleaner { max_keys, ..Cleaner::default() });
     let mut saved = [Progress::default(), Progress::default()];
     let mut late = Vec::new();
@@ -237,6 +250,7 @@ fn planted_bugs_of_the_cleaner_are_found() {
         (Bug::RunsSpanKeptRecords, "C1: a value is lost"),
         (Bug::PinnedValuesAreForgotten, "C2: a key is revived"),
         (Bug::TombstonesDoNotWait, "C2: a tombstone went early"),
+        (Bug::SegmentIsNotSpared, "C4: a spared record is lost"),
         (Bug::HorizonIsNotAnnounced, "a reader has a wrong table"),
     ] {
         flexlog_planted::plant(Some(bug));
@@ -291,6 +305,32 @@ fn the_maximum_lag_starts_a_pass_for_one_record() {
     log.put(0, Some(1));
     cleaner.run_for(&mut log, 100).unwrap();
     assert_eq!(log.records.len(), 100);
+}
+
+#[test]
+fn a_segment_is_spared_until_its_age_its_size_or_the_maximum_lag() {
+    let minute = Duration::from_secs(60);
+    for (segment, max_lag, expected) in [
+        (Segment::KAFKA, None, [10, 10, 1]),
+        (Segment { age: minute, ..Segment::KAFKA }, None, [10, 1, 1]),
+        (Segment::KAFKA, Some(minute), [10, 1, 1]),
+        // Three records are spared, and do not replace the one before them.
+        (Segment { bytes: 3000, ..Segment::KAFKA }, None, [4, 4, 1]),
+    ] {
+        let mut log = Log { segment: Segment::KAFKA, ..Log::default() };
+        log.policy.max_lag = max_lag;
+        for _ in 0..10 {
+            log.put(0, Some(1000));
+        }
+        let mut cleaner = Cleaner { max_keys: MAX_KEYS, ..Cleaner::default() };
+        cleaner.run_for(&mut log, 0).unwrap();
+        log.segment = segment;
+        let left = [59_000, 63_000, 1 << 30].map(|period| {
+            cleaner.run_for(&mut log, period).unwrap();
+            log.records.len()
+        });
+        assert_eq!(left, expected, "{segment:?}");
+    }
 }
 
 #[test]

@@ -18,7 +18,7 @@ use self::collect::{Demand, Part, collect};
 use super::each;
 use super::metadata::NO_LEADER_EPOCH;
 use crate::Right;
-use crate::batch::{Compression, encode_all};
+use crate::batch::encode_all;
 use crate::error::{Code, Error, Result};
 use crate::reader::Reader as PartitionReader;
 use crate::session::Session;
@@ -141,9 +141,8 @@ async fn open(session: &Session, key: &TopicKey, name: &str, wanted: &Wanted, ve
             Kept { reader, used: now, busy: now, polled: now, served }
         }
     };
-    let compression = Compression::of(topic.codec().into())?;
-    let readable = compression.filter(|codec| *codec != Compression::Zstd || version >= WITH_ZSTD);
-    Ok(Part::new(kept, wanted.max_bytes, readable))
+    let codec = if version >= WITH_ZSTD { topic.codec() } else { topic.codec().without_zstd() };
+    Ok(Part::new(kept, wanted.max_bytes, codec))
 }
 
 /// Finds the partition's end, by which consumers know whether they have read everything, and keeps its reader.

@@ -1,7 +1,8 @@
 //! `Produce` and `InitProducerId`.
 
+use std::ops::RangeInclusive;
 use std::rc::Rc;
-use std::time::Duration;
+use std::time::{Duration, UNIX_EPOCH};
 
 use bytes::Bytes;
 use flexlog_client::Record;
@@ -12,13 +13,13 @@ use tokio::time::{Instant, sleep, timeout_at};
 
 use super::{Request, Response};
 use crate::Right;
-use crate::batch::{Batch, no_transactions};
+use crate::batch::{Batch, Codec, no_transactions};
 use crate::callers::{Appender, Caller};
 use crate::error::{Code, Error, Malformed, Result};
 use crate::producer::parts::Part;
 use crate::producer::target::{Source, Target, Terms};
 use crate::producer::{IdempotentAppend, plain, throttle};
-use crate::record::{KEY, NULL_VALUE};
+use crate::record::{KEY, KafkaRecord, NO_TIMESTAMP, NULL_VALUE};
 use crate::session::Session;
 use crate::wire::{ByTopic, Decoded, Reader, Writer};
 
@@ -48,8 +49,8 @@ struct Entry<'a> {
     terms: Terms,
     topic: &'a str,
     index: i32,
-    /// The indexes of the records that lack a required key.
-    keyless: Vec<i32>,
+    /// The indexes of the records for which the batch is refused.
+    invalid: Vec<i32>,
 }
 
 /// Starts the appends of a request, in order. The returned future waits for them. `probe` sends the client a byte,
@@ -94,9 +95,9 @@ pub(crate) async fn start(
         };
         let mut started = Vec::with_capacity(partitions.len());
         for (index, bytes) in partitions {
-            let mut entry = Entry { source, terms, topic: &name, index, keyless: Vec::new() };
+            let mut entry = Entry { source, terms, topic: &name, index, invalid: Vec::new() };
             let task = entry.start(bytes, &allowed).await;
-            started.push((index, task, entry.keyless));
+            started.push((index, task, entry.invalid));
         }
         topics.push((name, started));
     }
@@ -106,17 +107,17 @@ pub(crate) async fn start(
         let mut has_failed = false;
         for (name, started) in topics {
             let mut ended = Vec::with_capacity(started.len());
-            for (index, task, keyless) in started {
+            for (index, task, invalid) in started {
                 let offset = outcome(task, deadline).await;
                 has_failed |= offset.is_err();
-                ended.push((index, offset, keyless));
+                ended.push((index, offset, invalid));
             }
             outcomes.push((name, ended));
         }
-        w.topics(outcomes, |w, (index, offset, keyless)| {
+        w.topics(outcomes, |w, (index, offset, invalid)| {
             w.i32(index).code(&offset).i64(*offset.as_ref().unwrap_or(&NO_OFFSET)).since(2, |w| w.i64(-1));
             w.since(5, |w| w.i64(NO_OFFSET));
-            w.since(8, |w| w.array(keyless, |w, record| w.i32(record).nullable_string(None)).message(&offset))
+            w.since(8, |w| w.array(invalid, |w, record| w.i32(record).nullable_string(None)).message(&offset))
         });
         w.throttle(1);
         match acks {
@@ -207,13 +208,15 @@ impl Entry<'_> {
         let partition = gateway.topics.open(&topic, index as u32).await?;
         let appender = caller.appender(&partition).await?;
         let mut memory = caller.shares.batches.wait_for(batch.memory_bound() + TASK_BYTES).await;
-        let (codec, has_peers) = (batch.codec, !gateway.config.is_alone);
-        let (parts, bytes) = match batch.is_compressed() {
+        let (codec, has_peers) = (topic.codec(), !gateway.config.is_alone);
+        let keeps_state = batch.sequence.is_some() && gateway.state_tags.are_allowed(&gateway.client).await;
+        let (parts, bytes) = if batch.is_compressed() {
             // Codecs would delay all other connections.
-            true => {
-                spawn_blocking(move || decode(batch, has_peers.then_some(size))).await.map_err(Error::unavailable)??
-            }
-            false => decode(batch, None)?,
+            spawn_blocking(move || decode(batch, codec, has_peers.then_some(size)))
+                .await
+                .map_err(Error::unavailable)??
+        } else {
+            decode(batch, codec, None)?
         };
         if let Some(memory) = &mut memory {
             memory.shrink_to(bytes + TASK_BYTES);
@@ -222,22 +225,44 @@ impl Entry<'_> {
         if let Some(header) = topic.key_header() {
             self.require_keys(&parts, header)?;
         }
-        gateway.topics.note_codec(&topic, codec);
+        if let Some(skew) = topic.timestamp_skew() {
+            self.check_timestamps(&parts, skew)?;
+        }
         if terms.admission.is_some() {
             throttle::announce(&appender.log, &parts).await;
         }
         let (source, topic) = (Rc::clone(source), name.to_owned());
-        let target = Target { source, terms, topic, index, is_compacted, partition, appender };
+        let target = Target { source, terms, topic, index, is_compacted, keeps_state, partition, appender };
         Ok(Prepared { target, parts, memory })
+    }
+
+    /// Notes the invalid records, and returns whether there are any.
+    fn find_invalid(&mut self, parts: &[Part], is_invalid: impl Fn(&Record) -> bool) -> bool {
+        let records = (0..).zip(parts.iter().flat_map(|part| &part.records));
+        let invalid = records.filter(|(_, record)| is_invalid(record));
+        self.invalid = invalid.map(|(index, _)| index).take(MAX_RECORD_ERRORS).collect();
+        !self.invalid.is_empty()
+    }
+
+    fn check_timestamps(&mut self, parts: &[Part], skew: &RangeInclusive<i64>) -> Result<()> {
+        let now = UNIX_EPOCH.elapsed().unwrap_or_default().as_millis() as i64;
+        let is_invalid = |record: &Record| {
+            let timestamp = KafkaRecord::of_owned(record).timestamp;
+            timestamp != NO_TIMESTAMP && !skew.contains(&timestamp.saturating_sub(now))
+        };
+        if !self.find_invalid(parts, is_invalid) {
+            return Ok(());
+        }
+        Err(Code::INVALID_TIMESTAMP.because(format_args!(
+            "a timestamp is too far from the node's time {now}: correct it, or raise message.timestamp.after.max.ms \
+             or message.timestamp.before.max.ms of the topic '{}'",
+            self.topic
+        )))
     }
 
     /// Compaction by another header than Kafka's key allows records without any key, but none whose key it would ignore.
     fn require_keys(&mut self, parts: &[Part], header: &str) -> Result<()> {
-        let records = (0..).zip(parts.iter().flat_map(|part| &part.records));
-        let keyless =
-            records.filter(|(_, it)| it.header(header).is_none() && (header == KEY || it.header(KEY).is_some()));
-        self.keyless = keyless.map(|(index, _)| index).take(MAX_RECORD_ERRORS).collect();
-        if self.keyless.is_empty() {
+        if !self.find_invalid(parts, |it| it.header(header).is_none() && (header == KEY || it.header(KEY).is_some())) {
             return Ok(());
         }
         let topic = self.topic;
@@ -254,11 +279,12 @@ impl Entry<'_> {
 
 /// Returns a batch's appends, and the memory that they take. They are compressed for the replicas if the batch's
 /// `compressed_size` shows that this saves an eighth.
-fn decode(batch: Batch, compressed_size: Option<usize>) -> Result<(Vec<Part>, usize)> {
+fn decode(batch: Batch, codec: Codec, compressed_size: Option<usize>) -> Result<(Vec<Part>, usize)> {
+    let noted = if let Codec::AsSent { .. } = codec { batch.compression } else { None };
     let (records, mut memory) = batch.decode()?;
     let plain_size = || records.iter().map(Record::read_len).sum::<usize>();
     let is_compressible = compressed_size.is_some_and(|size| size < plain_size() / 8 * 7);
-    let mut parts = Part::split(records);
+    let mut parts = Part::split(records, noted);
     if is_compressible {
         for part in &mut parts {
             memory += part.compress();

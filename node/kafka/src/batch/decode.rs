@@ -30,9 +30,7 @@ pub(crate) fn no_transactions() -> Error {
 pub(crate) struct Batch {
     /// Set for an idempotent producer.
     pub sequence: Option<Sequence>,
-    /// Kafka's number of its compression.
-    pub codec: u8,
-    compression: Option<Compression>,
+    pub compression: Option<Compression>,
     base_timestamp: i64,
     count: usize,
     body: Bytes,
@@ -71,7 +69,6 @@ impl Batch {
         }
         Ok(Self {
             sequence: (producer >= 0).then_some(Sequence { producer, epoch, first, count: count as u32 }),
-            codec: (attributes & COMPRESSION_BITS) as u8,
             compression: Compression::of(attributes & COMPRESSION_BITS)?,
             base_timestamp,
             count: count as usize,

@@ -5,6 +5,7 @@ use flexlog_client::{Block, RecordRef, SeqNum};
 use flexlog_protocol::checksum::crc32c;
 
 use super::buffer::Buffer;
+use super::codec::{Codec, NOTE_EVERY_BYTES, Sent};
 use super::compression::Compression;
 use super::{CRC_END, FORMAT, FORMAT_AT, HEADER_BYTES, LENGTH_END};
 use crate::record::{KafkaRecord, NO_TIMESTAMP};
@@ -90,7 +91,7 @@ pub(crate) struct Draft {
     /// None for a [marker](Draft::marker).
     runs: Vec<Run>,
     size: usize,
-    compression: Option<Compression>,
+    codec: Codec,
 }
 
 impl Draft {
@@ -98,11 +99,11 @@ impl Draft {
 
     /// A batch that only moves a consumer past `offset`. An empty one would not move librdkafka's position.
     pub fn marker(offset: i64) -> Self {
-        Self { base_offset: offset, runs: Vec::new(), size: Self::MARKER_BYTES, compression: None }
+        Self { base_offset: offset, runs: Vec::new(), size: Self::MARKER_BYTES, codec: Codec::Fixed(None) }
     }
 
     /// Adds a run to a partition's batches. Offsets must ascend.
-    pub fn add(drafts: &mut Vec<Self>, run: Run, compression: Option<Compression>) {
+    pub fn add(drafts: &mut Vec<Self>, run: Run, codec: Codec) {
         let size = run.size();
         if let Some(last) = drafts.last_mut()
             && !last.runs.is_empty()
@@ -112,24 +113,37 @@ impl Draft {
             last.size += size;
             last.runs.push(run);
         } else {
-            drafts.push(Self { base_offset: run.first_offset, runs: vec![run], size, compression });
+            drafts.push(Self { base_offset: run.first_offset, runs: vec![run], size, codec });
         }
     }
 
-    /// The work to encode it, in bytes without compression.
+    /// The work to encode it, in bytes without compression. Its first records stand for all.
     pub(super) fn cost(&self) -> usize {
-        if self.compression.is_some() { self.size * COMPRESSION_COST } else { self.size }
+        let (mut sent, mut bytes) = (Sent::default(), 0);
+        for (offset, record) in self.runs.iter().flat_map(Run::records) {
+            sent.add(offset, KafkaRecord::of(record).producer);
+            if self.codec.choose(&sent).is_some() {
+                return self.size * COMPRESSION_COST;
+            }
+            bytes += record_size(record);
+            if bytes > NOTE_EVERY_BYTES.min(self.size / 16) {
+                break;
+            }
+        }
+        self.size
     }
 
     pub fn encode(&self) -> Bytes {
         let first = self.runs.first().and_then(|run| run.records().next());
         let base_timestamp = first.map_or(NO_TIMESTAMP, |(_, record)| KafkaRecord::of(record).timestamp);
         let mut largest_timestamp = base_timestamp;
+        let mut sent = Sent::default();
         let mut batch = Buffer::with_capacity(self.size);
         batch.0.resize(HEADER_BYTES, 0);
         for run in &self.runs {
             for (offset, record) in run.records() {
                 let record = KafkaRecord::of(record);
+                sent.add(offset, record.producer);
                 largest_timestamp = largest_timestamp.max(record.timestamp);
                 let time_delta = record.timestamp.wrapping_sub(base_timestamp);
                 put_record(&mut batch.0, &record, time_delta, offset - self.base_offset);
@@ -140,7 +154,7 @@ impl Draft {
         if self.runs.is_empty() {
             batch.0.extend_from_slice(COMMIT_RECORD);
             (count, attributes) = (1, CONTROL);
-        } else if let Some(compression) = self.compression
+        } else if let Some(compression) = self.codec.choose(&sent)
             && let Some(smaller) = compressed(&batch.0[HEADER_BYTES..], compression)
         {
             batch.0.truncate(HEADER_BYTES);

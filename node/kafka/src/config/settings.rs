@@ -11,6 +11,9 @@ pub(super) const MAX_MESSAGE_BYTES: &str = "max.message.bytes";
 pub(super) const MIN_LAG: &str = "min.compaction.lag.ms";
 pub(super) const RETENTION_BYTES: &str = "retention.bytes";
 pub(super) const RETENTION_MS: &str = "retention.ms";
+pub(super) const TIME_AFTER: &str = "message.timestamp.after.max.ms";
+pub(super) const TIME_BEFORE: &str = "message.timestamp.before.max.ms";
+pub(super) const TIME_DIFFERENCE: &str = "message.timestamp.difference.max.ms";
 /// Kafka's value for a duration without a limit.
 pub(super) const FOREVER: &str = "9223372036854775807";
 /// The codecs, by their numbers in a batch.
@@ -29,8 +32,6 @@ pub(super) enum Kind {
     Ignored,
     IgnoredList,
 }
-
-const TIME_LIMIT: Kind = Kind::Fixed("a limit on timestamps");
 
 /// A setting's name, default and kind.
 pub(super) type Known = (&'static str, &'static str, Kind);
@@ -54,9 +55,9 @@ pub(super) const SETTINGS: &[Known] = &[
     (MAX_MESSAGE_BYTES, "33554432", Kind::Number(0)),
     ("message.downconversion.enable", "true", Kind::Ignored),
     ("message.format.version", "3.0-IV1", Kind::Ignored),
-    ("message.timestamp.after.max.ms", FOREVER, TIME_LIMIT),
-    ("message.timestamp.before.max.ms", FOREVER, TIME_LIMIT),
-    ("message.timestamp.difference.max.ms", FOREVER, TIME_LIMIT),
+    (TIME_AFTER, FOREVER, Kind::Number(0)),
+    (TIME_BEFORE, FOREVER, Kind::Number(0)),
+    (TIME_DIFFERENCE, FOREVER, Kind::Number(0)),
     ("message.timestamp.type", "CreateTime", Kind::Fixed("LogAppendTime")),
     (DIRTY_RATIO, "0.5", Kind::Ratio),
     (MIN_LAG, "0", Kind::Number(0)),
@@ -67,10 +68,10 @@ pub(super) const SETTINGS: &[Known] = &[
     ("remote.storage.enable", "false", Kind::Ignored),
     (RETENTION_BYTES, "-1", Kind::Number(-1)),
     (RETENTION_MS, "604800000", Kind::Number(-1)),
-    ("segment.bytes", "1073741824", Kind::Ignored),
+    ("segment.bytes", "1073741824", Kind::Number(-1)),
     ("segment.index.bytes", "10485760", Kind::Ignored),
     ("segment.jitter.ms", "0", Kind::Ignored),
-    ("segment.ms", "604800000", Kind::Ignored),
+    ("segment.ms", "604800000", Kind::Number(-1)),
     ("unclean.leader.election.enable", "false", Kind::Ignored),
 ];
 

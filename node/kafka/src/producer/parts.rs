@@ -1,11 +1,12 @@
 //! Splits a batch into appends.
 
 use flexlog_client::Record;
-use flexlog_protocol::limits::{MAX_RECORDS_PER_TOKEN, MAX_TOKEN_BYTES};
+use flexlog_protocol::limits::{MAX_RECORD_BYTES, MAX_RECORDS_PER_TOKEN, MAX_TOKEN_BYTES};
 use flexlog_protocol::record::Compressed;
 use flexlog_protocol::wire::compress;
 
-use super::MARK_BYTES;
+use super::{MARK_BYTES, MARK_HEADER_BYTES};
+use crate::batch::{Compression, add_notes, notes_len};
 
 /// The records of one append. The last one may still get a tag and a header.
 #[derive(Clone)]
@@ -15,12 +16,14 @@ pub(crate) struct Part {
 }
 
 impl Part {
-    pub fn split(mut records: Vec<Record>) -> Vec<Self> {
+    /// `noted` is the batch's codec, if fetches are to use it.
+    pub fn split(mut records: Vec<Record>, noted: Option<Compression>) -> Vec<Self> {
+        let reserved = MARK_BYTES + noted.map_or(0, |_| notes_len(MAX_TOKEN_BYTES));
         let mut starts = Vec::new();
-        let mut start = fitting(&records);
+        let mut start = fitting(&records, reserved);
         while start < records.len() {
             starts.push(start);
-            start += fitting(&records[start..]);
+            start += fitting(&records[start..], reserved);
         }
         // From the end, so that each record is moved at most once.
         let mut parts = Vec::with_capacity(starts.len() + 1);
@@ -29,6 +32,11 @@ impl Part {
         }
         parts.push(Self { records, compressed: None });
         parts.reverse();
+        if let Some(compression) = noted {
+            for part in &mut parts {
+                add_notes(&mut part.records, compression, MAX_RECORD_BYTES - MARK_HEADER_BYTES);
+            }
+        }
         parts
     }
 
@@ -54,8 +62,8 @@ impl Part {
 }
 
 /// How many of these records fit into one append.
-fn fitting(records: &[Record]) -> usize {
-    let mut bytes = MARK_BYTES;
+fn fitting(records: &[Record], reserved: usize) -> usize {
+    let mut bytes = reserved;
     let fits = |record: &&Record| {
         bytes += record.encoded_len();
         bytes <= MAX_TOKEN_BYTES

@@ -23,6 +23,8 @@ pub(crate) struct KafkaRecord<'a> {
     pub key: Option<&'a [u8]>,
     pub value: Option<&'a [u8]>,
     pub timestamp: i64,
+    /// The first header `kafka.producer`.
+    pub producer: Option<&'a [u8]>,
     /// The encoded headers, if any is the client's own.
     headers: &'a [u8],
 }
@@ -40,7 +42,7 @@ impl<'a> KafkaRecord<'a> {
     #[inline]
     fn new(payload: &'a [u8], headers: &'a [u8], time: Option<UnixNanos>) -> Self {
         let timestamp = if time.is_some() { (UnixNanos::to_raw(time) / 1_000_000) as i64 } else { NO_TIMESTAMP };
-        let mut view = Self { key: None, value: Some(payload), timestamp, headers: &[] };
+        let mut view = Self { key: None, value: Some(payload), timestamp, producer: None, headers: &[] };
         for (name, value) in headers_in(headers) {
             if name == KEY.as_bytes() {
                 view.key = value;
@@ -50,7 +52,9 @@ impl<'a> KafkaRecord<'a> {
             } else if name == TIMESTAMP.as_bytes() {
                 let parsed = value.and_then(|text| str::from_utf8(text).ok()?.parse().ok());
                 view.timestamp = parsed.unwrap_or(view.timestamp);
-            } else if name != PRODUCER.as_bytes() {
+            } else if name == PRODUCER.as_bytes() {
+                view.producer = view.producer.or(value);
+            } else {
                 view.headers = headers;
             }
         }

@@ -2,21 +2,21 @@
 
 use std::cell::{Cell, RefCell};
 use std::collections::HashMap;
+use std::ops::RangeInclusive;
 use std::rc::Rc;
 use std::time::Instant;
 
-use flexlog_client::ClusterId;
+use flexlog_client::{ClusterId, Labels};
 use flexlog_protocol::labels::MAX_KAFKA_PARTITIONS as MAX_PARTITIONS;
-use flexlog_protocol::topic::{DELETING_LABEL, TopicRecord, is_partition, partitions};
+use flexlog_protocol::topic::{DELETING_LABEL, ID_LABEL, TopicRecord, is_partition, partitions};
 use uuid::{Builder, Uuid};
 
-use crate::config::{CODEC_LABEL, CODECS, ID_LABEL, TopicConfig};
+use crate::batch::{Codec, Compression};
+use crate::config::{CODEC_LABEL, CODECS, ORIGIN_LABEL, TopicConfig, check_space};
 use crate::error::{Code, Result};
 use crate::internal;
 use crate::partition::Partition;
 
-/// The label that keeps the id of a plain color across moves and restores.
-pub(super) const ORIGIN_LABEL: &str = "kafka.origin";
 /// Kafka's limit. It leaves room for the suffix of a partition.
 const MAX_NAME_BYTES: usize = 249;
 
@@ -46,8 +46,6 @@ pub(super) struct Shared {
     pub refreshed: Cell<Instant>,
     pub is_refreshing: Cell<bool>,
     pub is_storing_id: Cell<bool>,
-    /// The producers' codec, and when it was last seen.
-    pub codec: Cell<(u8, Instant)>,
 }
 
 pub(crate) struct Topic {
@@ -55,13 +53,13 @@ pub(crate) struct Topic {
     pub(super) record: TopicRecord,
     /// With the name, it determines the id. So a copy under another name has another id.
     pub(super) origin: String,
-    pub(super) stored_codec: u8,
     pub(super) shared: Rc<Shared>,
     id: Uuid,
     count: u32,
     max_batch_bytes: u64,
     key_header: Option<String>,
-    pub(super) fixed_codec: Option<u8>,
+    codec: Codec,
+    timestamp_skew: Option<RangeInclusive<i64>>,
 }
 
 impl Topic {
@@ -77,26 +75,30 @@ impl Topic {
             None => blake3::hash(format!("{cluster} {}", record.color.0).as_bytes()).to_hex()[..16].to_owned(),
         };
         let hash = blake3::hash(format!("{origin} {name}").as_bytes());
-        let codec = CODECS.iter().position(|codec| labels.get(CODEC_LABEL).is_some_and(|it| it == codec));
-        let stored_codec = codec.unwrap_or(0) as u8;
         let config = TopicConfig::of(&record.definition);
+        let codec = match config.codec() {
+            Some(number) => Codec::Fixed(Compression::of(number.into())?),
+            None => Codec::AsSent {
+                compresses_all: labels.get(CODEC_LABEL).is_some_and(|it| it != CODECS[0]),
+                allows_zstd: true,
+            },
+        };
         let shared = Shared {
             open: RefCell::default(),
             refreshed: Cell::new(Instant::now()),
             is_refreshing: Cell::new(false),
             is_storing_id: Cell::new(false),
-            codec: Cell::new((stored_codec, Instant::now())),
         };
         Ok(Self {
             id: Builder::from_random_bytes(std::array::from_fn(|at| hash.as_bytes()[at])).into_uuid(),
             count: partitions(labels),
             max_batch_bytes: config.max_batch_bytes(),
             key_header: config.key_header(),
-            fixed_codec: config.codec(),
+            timestamp_skew: config.timestamp_skew(),
             shared: Rc::new(shared),
             name,
             origin,
-            stored_codec,
+            codec,
             record,
         })
     }
@@ -109,6 +111,16 @@ impl Topic {
     pub fn stored_id(&self) -> Option<Uuid> {
         let labels = &self.record.definition.labels;
         (labels.contains_key(ID_LABEL) || labels.contains_key(ORIGIN_LABEL)).then_some(self.id)
+    }
+
+    /// Its labels with its id, unless that is stored already or would take the space of a required label.
+    pub(super) fn labels_with_id(&self) -> Option<Labels> {
+        if self.stored_id().is_some() {
+            return None;
+        }
+        let mut labels = self.record.definition.labels.clone();
+        labels.insert(ORIGIN_LABEL.to_owned(), self.origin.clone());
+        check_space(&labels).is_ok().then_some(labels)
     }
 
     pub fn partitions(&self) -> u32 {
@@ -132,9 +144,13 @@ impl Topic {
         self.key_header.as_deref()
     }
 
-    /// Kafka's number of the codec for fetches.
-    pub fn codec(&self) -> u8 {
-        self.fixed_codec.unwrap_or(self.shared.codec.get().0)
+    pub fn codec(&self) -> Codec {
+        self.codec
+    }
+
+    /// See [`TopicConfig::timestamp_skew`].
+    pub fn timestamp_skew(&self) -> Option<&RangeInclusive<i64>> {
+        self.timestamp_skew.as_ref()
     }
 
     pub(super) fn is_deleted(&self) -> bool {

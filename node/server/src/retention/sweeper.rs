@@ -2,7 +2,8 @@
 //!
 //! | tag | is | once |
 //! |---|---|---|
-//! | either | forgotten | its records are trimmed |
+//! | a key | forgotten | its records are trimmed |
+//! | a producer | forgotten | its records are trimmed, and it has been idle for too long to retry |
 //! | a key | released | it is older than its color's key lifetime |
 //! | a producer | released | it has been idle for a day, while slots are short |
 //! | either | released | its color is compacted, and it is a day old and has no lifetime: it pins a record there |
@@ -36,8 +37,10 @@ const MAX_RELEASES: usize = 16;
 const SHORT_PERCENT: usize = 25;
 /// The default of Kafka's `producer.id.expiration.ms`, in seconds.
 const PRODUCER_IDLE_SECS: u64 = 86_400;
-/// Compacted colors are scanned in one of this many plans.
-const COMPACTED_EVERY: u64 = 600;
+/// How long a producer's state outlasts its last batch, in seconds. Clients retry for two to five minutes by default.
+const PRODUCER_RETRY_SECS: u64 = 900;
+/// All colors with keys or producers are scanned in one of this many plans.
+const SCAN_ALL_EVERY: u64 = 600;
 /// The lowest tag above those of all producers.
 const AFTER_PRODUCERS: &str = "idempotency-key:kafka;";
 
@@ -45,6 +48,7 @@ const AFTER_PRODUCERS: &str = "idempotency-key:kafka;";
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Reason {
     Trimmed,
+    TrimmedProducer,
     ExpiredKey,
     IdleProducer,
 }
@@ -57,7 +61,8 @@ impl Reason {
     {
         let under =
             |from, prefix: &'static str| idle(from).take_while(move |(tag, _)| tag.starts_with(prefix.as_bytes()));
-        let keys = under(KEY_PREFIX, KEY_PREFIX);
+        let before = under(KEY_PREFIX, KEY_PREFIX).take_while(|(tag, _)| *tag < PRODUCER_PREFIX.as_bytes());
+        let keys = before.chain(under(AFTER_PRODUCERS, KEY_PREFIX));
         let found: Vec<_> = match self {
             Self::Trimmed => {
                 // An indexed digest also applies to the record after its own.
@@ -65,11 +70,8 @@ impl Reason {
                     keys.filter(|(tag, last)| *last < upto || !tag.starts_with(INDEXED_DIGEST_PREFIX.as_bytes()));
                 spent.take(limit).collect()
             }
-            Self::ExpiredKey => {
-                let before = keys.take_while(|(tag, _)| *tag < PRODUCER_PREFIX.as_bytes());
-                before.chain(under(AFTER_PRODUCERS, KEY_PREFIX)).take(limit).collect()
-            }
-            Self::IdleProducer => under(PRODUCER_PREFIX, PRODUCER_PREFIX).take(limit).collect(),
+            Self::ExpiredKey => keys.take(limit).collect(),
+            Self::TrimmedProducer | Self::IdleProducer => under(PRODUCER_PREFIX, PRODUCER_PREFIX).take(limit).collect(),
         };
         found.into_iter().flat_map(|(tag, _)| Tag::new(tag.to_vec())).collect()
     }
@@ -123,18 +125,17 @@ impl Sweeper {
 
         self.may_release = may_release;
         self.is_short = member.tag_fill_percent() >= SHORT_PERCENT;
-        if may_release {
-            let mut expiring: FxHashSet<Color> =
-                if self.is_short { member.keyed_colors().collect() } else { self.lifetimes.keys().copied().collect() };
-            if self.plans.is_multiple_of(COMPACTED_EVERY) {
-                expiring.extend(&self.compacted);
-            }
-            self.plans += 1;
-            for color in &self.scans {
-                expiring.remove(color);
-            }
-            self.scans.extend(expiring.into_iter().filter(|color| member.tag_slots_of(*color) > 0));
+        let mut expiring = FxHashSet::default();
+        if may_release && self.is_short || self.plans.is_multiple_of(SCAN_ALL_EVERY) {
+            expiring.extend(member.keyed_colors());
+        } else if may_release {
+            expiring.extend(self.lifetimes.keys().copied());
         }
+        self.plans += 1;
+        for color in &self.scans {
+            expiring.remove(color);
+        }
+        self.scans.extend(expiring.into_iter().filter(|color| member.tag_slots_of(*color) > 0));
     }
 
     fn plan_at(&mut self, commit: Lsn, trim_points: impl Iterator<Item = (Color, Option<SeqNum>)>) {
@@ -180,19 +181,25 @@ impl Sweeper {
             let Some(color) = self.scans.pop_front().filter(|color| member.phase(*color) == Phase::Open) else {
                 continue;
             };
-            for reason in [Reason::Trimmed, Reason::ExpiredKey, Reason::IdleProducer] {
+            let select = |reason: Reason, upto, limit| {
+                reason.select(|from| member.idle_tags(color, from.as_bytes(), upto), upto, limit)
+            };
+            for reason in [Reason::Trimmed, Reason::TrimmedProducer, Reason::ExpiredKey, Reason::IdleProducer] {
                 let upto = match reason {
                     Reason::Trimmed => member.trim_point(color),
+                    Reason::TrimmedProducer => {
+                        let point = member.trim_point(color).filter(|point| !select(reason, *point, 1).is_empty());
+                        point.and_then(|point| Some(older_than(color, PRODUCER_RETRY_SECS)?.min(point)))
+                    }
                     _ => self.max_age(color, reason).and_then(|age| older_than(color, age)),
                 };
                 let Some(upto) = upto else { continue };
-                let tags =
-                    reason.select(|from| member.idle_tags(color, from.as_bytes(), upto), upto, MAX_TAGS - selected);
+                let tags = select(reason, upto, MAX_TAGS - selected);
                 if tags.is_empty() {
                     continue;
                 }
                 selected += tags.len();
-                if reason == Reason::Trimmed {
+                if matches!(reason, Reason::Trimmed | Reason::TrimmedProducer) {
                     let notes = tags.into_iter().map(|tag| Note::TrimTag { color, tag, upto, forget: true });
                     requests.extend(notes.map(|note| Request::Note { id: ID, shard, note }));
                 } else {
@@ -259,7 +266,7 @@ mod tests {
             };
             assert_eq!(select(Reason::ExpiredKey), keys);
             assert_eq!(select(Reason::IdleProducer), first_producers);
-            assert_eq!(select(Reason::Trimmed), [&keys[1..2], &first_producers[..3]].concat());
+            assert_eq!(select(Reason::Trimmed), keys[1..]);
             assert_eq!(visited.get(), 14);
         }
     }

@@ -5,6 +5,7 @@
 
 mod file;
 mod lane;
+mod segment;
 mod turn;
 
 use std::cell::RefCell;
@@ -15,9 +16,11 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
+use flexlog_engine::cleaner::Segment;
 use flexlog_protocol::transfer::Phase;
 use flexlog_protocol::{ClusterId, Color, Compaction, Lsn, SeqNum, ShardId};
 use flexlog_tree_config::access::composed;
+use flexlog_tree_config::operations::OperationError;
 use futures::future::join_all;
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
@@ -28,6 +31,7 @@ use self::turn::{Job, Runner, TurnError};
 use super::NodeConnector;
 use super::catalog::Catalog;
 use super::driver::{Driver, ticks};
+use super::follow::revision;
 use super::lifecycle::Lifecycle;
 use super::mode::Mode;
 use super::retention::RetentionTask;
@@ -36,6 +40,8 @@ use crate::logging;
 use crate::metrics::Report;
 
 const PLAN_EVERY: Duration = Duration::from_secs(1);
+/// The interval between looks at the settings of topics, while the metadata changes.
+const SEGMENTS_EVERY: Duration = Duration::from_secs(3);
 /// Milliseconds between looks at a wide color, whose appends to other shards this server does not see.
 const POLL_WIDE_EVERY: u64 = 10_000;
 /// The most concurrent turns in the short lane, and the bytes that each may read.
@@ -55,6 +61,8 @@ struct Tracked {
     name: String,
     /// The label's text.
     policy: String,
+    /// As of its last turn.
+    segment: Segment,
     /// Its stable number and tag slots when it was last queued.
     seen: Option<(SeqNum, usize)>,
     deadline: Option<u64>,
@@ -130,7 +138,7 @@ impl Compactor {
             }
         };
         let workers = join_all((0..=SHORT_TURNS).map(|worker| self.work(&file, worker == SHORT_TURNS)));
-        tokio::join!(plans, lifecycle.until_stopped(workers));
+        tokio::join!(plans, lifecycle.until_stopped(workers), lifecycle.until_stopped(self.follow_segments()));
         file.save().await;
     }
 
@@ -164,6 +172,44 @@ impl Compactor {
             }
         }
         self.state.borrow_mut().version = Some(version);
+    }
+
+    async fn segment_of(&self, name: &str) -> Result<Segment, OperationError> {
+        segment::find(name, self.catalog.finder().mirror(), self.catalog.metadata()).await
+    }
+
+    /// Gives a partition a turn when its segment changes. That is set on another color, which may be on another shard.
+    async fn follow_segments(&self) {
+        let mut due = ticks(SEGMENTS_EVERY);
+        let mut known = None;
+        loop {
+            due.tick().await;
+            if self.state.borrow().colors.is_empty() {
+                continue;
+            }
+            let current = match self.catalog.finder().mirror() {
+                Some(mirror) => Some(mirror.revision()),
+                None => revision(self.catalog.metadata()).await.ok(),
+            };
+            if mem::replace(&mut known, current) == current {
+                continue;
+            }
+            let sparing =
+                |(color, it): (&Color, &Tracked)| (it.segment != Segment::default()).then(|| (*color, it.name.clone()));
+            let partitions: Vec<_> = self.state.borrow().colors.iter().filter_map(sparing).collect();
+            for (index, (color, name)) in partitions.into_iter().enumerate() {
+                if index % LOOKUPS_AT_ONCE == 0 {
+                    tokio::task::yield_now().await;
+                }
+                // The turn reports a failure.
+                let segment = self.segment_of(&name).await.ok();
+                let mut state = self.state.borrow_mut();
+                if let Some(tracked) = state.colors.get_mut(&color).filter(|it| Some(it.segment) != segment) {
+                    tracked.seen = None;
+                    state.deadline = Some(0);
+                }
+            }
+        }
     }
 
     /// Queues the colors that have changed or are due, and reports the state of all.
@@ -218,7 +264,11 @@ impl Compactor {
             let is_wanted = || self.shard().is_some() && self.retention.has_policy(color, &text);
             let turn = async {
                 let policy: Compaction = text.parse().map_err(TurnError::failed)?;
-                let job = Job { color, name: &name, policy: &policy, budget, is_wanted: &is_wanted };
+                let segment = self.segment_of(&name).await.map_err(TurnError::failed)?;
+                if let Some(tracked) = self.state.borrow_mut().colors.get_mut(&color) {
+                    tracked.segment = segment;
+                }
+                let job = Job { color, name: &name, policy: &policy, segment, budget, is_wanted: &is_wanted };
                 let progress = self.runner.run(job, file.get(color), || file.now()).await?;
                 let deadline = progress.deadline(&policy);
                 file.set(color, progress);

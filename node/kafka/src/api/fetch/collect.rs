@@ -12,7 +12,7 @@ use tokio::time::{Instant, timeout_at};
 
 use super::{Kept, POLL_EVERY, STEP_TIMEOUT, UNCOUNTED_BYTES, within_step};
 use crate::api::each;
-use crate::batch::{Compression, Draft, Run};
+use crate::batch::{Codec, Draft, Run};
 use crate::callers::Caller;
 use crate::error::Error;
 
@@ -36,7 +36,7 @@ pub(super) struct Part {
     pub bytes: usize,
     pub failure: Option<Error>,
     max_bytes: usize,
-    compression: Option<Compression>,
+    codec: Codec,
     has_turn: bool,
     /// It takes no more records in this response.
     is_done: bool,
@@ -65,14 +65,14 @@ impl Budget<'_> {
 }
 
 impl Part {
-    pub fn new(kept: Kept, max_bytes: usize, compression: Option<Compression>) -> Self {
+    pub fn new(kept: Kept, max_bytes: usize, codec: Codec) -> Self {
         Self {
             kept,
             drafts: Vec::new(),
             bytes: 0,
             failure: None,
             max_bytes,
-            compression,
+            codec,
             has_turn: false,
             is_done: false,
             is_crowded_out: false,
@@ -103,7 +103,7 @@ impl Part {
             let size = match within_step(reader.take(granted)).await {
                 Ok(Some(run)) => {
                     let size = run.size();
-                    Draft::add(&mut self.drafts, run, self.compression);
+                    Draft::add(&mut self.drafts, run, self.codec);
                     size
                 }
                 Ok(None) => {

@@ -7,15 +7,16 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use flexlog_client::{Client, Event, Log, PrevOutcome};
-use flexlog_engine::cleaner::{MAX_KEYS, Observation, Progress, Step, Turn};
+use flexlog_engine::cleaner::{MAX_KEYS, Observation, Progress, Segment, Step, Turn};
 use flexlog_protocol::compaction::HORIZON_LABEL;
-use flexlog_protocol::quota::KAFKA_LEADER_TAG;
+use flexlog_protocol::quota::{KAFKA_LEADER_TAG, PRODUCER_PREFIX, producer_of_state};
 use flexlog_protocol::{Color, Compaction, Labels, Record, SeqNum, TombstoneHorizon};
 use flexlog_tree_config::operations;
 use rustc_hash::FxHashMap;
 use tokio::time::timeout;
 use uuid::Uuid;
 
+use super::segment;
 use crate::access::unix_now;
 use crate::metrics::Report;
 use crate::server::NodeConnector;
@@ -52,6 +53,7 @@ pub(super) struct Job<'a> {
     pub(super) color: Color,
     pub(super) name: &'a str,
     pub(super) policy: &'a Compaction,
+    pub(super) segment: Segment,
     /// The bytes that it may still read.
     pub(super) budget: u64,
     pub(super) is_wanted: &'a dyn Fn() -> bool,
@@ -134,7 +136,8 @@ impl Runner {
             PrevOutcome::Nothing => SeqNum::MIN,
         };
         let tag_slots = self.driver.engine().current_member().map(|member| member.tag_slots_of(job.color) as u64);
-        let seen = Observation { end, tag_slots: tag_slots.ok_or(TurnError::Unwanted)?, now: now() };
+        let seen =
+            Observation { end, tag_slots: tag_slots.ok_or(TurnError::Unwanted)?, segment: job.segment, now: now() };
         let passes = progress.passes();
         let mut turn = Turn::new(job.policy.clone(), progress, seen, Uuid::new_v4().as_u128(), MAX_KEYS);
         let mut is_confirmed = false;
@@ -146,6 +149,10 @@ impl Runner {
                     // This server may not have learned yet that the policy had ended before these records came.
                     if !is_confirmed {
                         self.current_labels(&job).await?;
+                        let segment = segment::find(job.name, None, self.catalog.metadata()).await;
+                        if segment.map_err(TurnError::failed)? != job.segment {
+                            return Err(TurnError::Unwanted);
+                        }
                         is_confirmed = true;
                     }
                     log.remove_records(&removal.ranges).await.map_err(TurnError::failed)?;
@@ -209,8 +216,11 @@ impl Runner {
             return Some(false);
         }
         let engine = self.driver.engine();
-        // The leader of a Kafka partition needs only the number of its tag.
-        for tag in record.tags().iter().filter(|tag| tag.as_bytes() != KAFKA_LEADER_TAG) {
+        // The leader of a Kafka partition needs only its slot, and so does a producer with a state tag.
+        let has_state = record.tags().iter().any(|tag| producer_of_state(tag.as_bytes()).is_some());
+        let needs_only_slot =
+            |tag: &[u8]| tag == KAFKA_LEADER_TAG.as_bytes() || has_state && tag.starts_with(PRODUCER_PREFIX.as_bytes());
+        for tag in record.tags().iter().filter(|tag| !needs_only_slot(tag.as_bytes())) {
             if engine.current_member()?.is_last_of_tag(color, tag, number)? {
                 return Some(true);
             }
