@@ -4,13 +4,14 @@ mod meter;
 mod workload;
 
 use std::num::NonZeroU64;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use std::{fs, io};
 
 use clap::Args;
 use flexlog_admin::{Cluster, spare_bytes};
 use flexlog_client::{AccessRefusal, BoundChange, Client, ColorInfo, ColorSpec, RetentionChange, Uuid};
 use flexlog_protocol::limits::MAX_RECORD_BYTES;
+use flexlog_protocol::quota::QuotaRequest;
 use flexlog_service::lifecycle::shutdown_signal;
 use serde_json::json;
 use tokio::signal::unix::{SignalKind, signal};
@@ -28,6 +29,9 @@ const RECORD_OVERHEAD_BYTES: u64 = 256;
 const MAX_BYTES_IN_FLIGHT: usize = 256 << 20;
 /// Limits the cleanup after a failed measurement, which has usually waited for the cluster already.
 const CLEANUP_TIMEOUT: Duration = Duration::from_secs(2);
+/// The pause after a rate limit has refused a request, and how long the cleanup repeats one.
+const OVER_LIMIT_PAUSE: Duration = Duration::from_millis(250);
+const OVER_LIMIT_TIMEOUT: Duration = Duration::from_secs(120);
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Arguments of `flexlog perf`.
@@ -101,6 +105,7 @@ async fn on_temporary_color(client: &Client, args: &PerfArgs) -> Result<(), Stop
         Err(error) if !error.is_outcome_unknown() => return Err(error.into()),
         created => created,
     };
+    let color = created.as_ref().ok().cloned();
     let measure = async {
         let color = created?;
         let records = record_limit(client, &color, args).await?;
@@ -117,8 +122,16 @@ async fn on_temporary_color(client: &Client, args: &PerfArgs) -> Result<(), Stop
         () = hung_up => Err(Stop::Failed("the measurement was interrupted by SIGHUP".to_owned())),
     };
 
+    let is_limited = match &color {
+        Some(color) if has_failed => is_over_limit(client, color).await,
+        _ => false,
+    };
+    if is_limited {
+        note("a rate limit delays this many requests for too long: lower --concurrency. The cleanup waits for them");
+    }
+
     // Delete first: printing may block or fail.
-    let deleted = delete(client, &name, has_failed).await;
+    let deleted = delete(client, &name, has_failed && !is_limited, is_limited).await;
     let printed = measured.and_then(|phases| print(&name, &phases, args));
     let Err(why) = deleted else { return printed };
     if let Err(Stop::Failed(cause) | Stop::Usage(cause)) = &printed {
@@ -163,16 +176,38 @@ async fn record_limit(client: &Client, color: &ColorInfo, args: &PerfArgs) -> Re
     Ok(wanted.min(fitting))
 }
 
+/// Whether a rate limit delays the color's appends. The question itself does not wait for it.
+async fn is_over_limit(client: &Client, color: &ColorInfo) -> bool {
+    let Ok(log) = client.log(color) else { return false };
+    let answer = tokio::time::timeout(CLOSE_TIMEOUT, log.quota(QuotaRequest::Peek)).await;
+    matches!(answer, Ok(Err(error)) if error.access_refusal() == Some(AccessRefusal::OverLimit))
+}
+
 /// Deletes the color. A new signal ends the wait for an unreachable cluster.
-async fn delete(client: &Client, name: &str, has_failed: bool) -> Result<(), String> {
+async fn delete(client: &Client, name: &str, has_failed: bool, is_limited: bool) -> Result<(), String> {
     let interrupted = shutdown_signal().map_err(|error| error.to_string())?;
     let abandoned = async {
         interrupted.await;
         // Ctrl-C is often pressed twice, and a healthy cluster needs only a moment.
         tokio::time::sleep(CLOSE_TIMEOUT).await;
     };
+    let deadline = Instant::now() + OVER_LIMIT_TIMEOUT;
+    let deletion = async {
+        loop {
+            match client.delete_color(name).await {
+                Err(error)
+                    if error.is_retryable()
+                        && (is_limited || error.access_refusal().is_some())
+                        && Instant::now() < deadline =>
+                {
+                    tokio::time::sleep(OVER_LIMIT_PAUSE).await
+                }
+                deleted => return deleted.map(drop).map_err(|error| error.to_string()),
+            }
+        }
+    };
     tokio::select! {
-        deleted = client.delete_color(name) => deleted.map(|_| ()).map_err(|error| error.to_string()),
+        deleted = deletion => deleted,
         () = tokio::time::sleep(CLEANUP_TIMEOUT), if has_failed => Err("the cluster did not answer".to_owned()),
         () = abandoned => Err("its deletion was interrupted".to_owned()),
     }

@@ -2,12 +2,12 @@
 
 use std::time::{Duration, Instant};
 
-use flexlog_client::{AppendError, Bytes, Event, Log, ReadOutcome, SeqNum};
+use flexlog_client::{AccessRefusal, AppendError, Bytes, Event, Log, ReadOutcome, SeqNum};
 use futures::{StreamExt as _, stream};
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 use super::meter::{Measurement, Meter};
-use super::{MIN_RECORD_BYTES, PerfArgs};
+use super::{MIN_RECORD_BYTES, OVER_LIMIT_PAUSE, PerfArgs};
 use crate::Stop;
 
 /// How long a phase waits without any response. Appends by themselves wait longer, and a subscription forever.
@@ -26,7 +26,7 @@ pub(super) async fn run(log: &Log, limit: u64, args: &PerfArgs) -> Result<[Measu
     // One untimed record opens the session, whose setup would otherwise count as latency.
     let first = async { log.append(Bytes::from(payload(0, MIN_RECORD_BYTES))).await };
     let number = unless_stalled("append", first).await?.map_err(append_failed)?;
-    read_one(log, Written { number, index: 0 }, MIN_RECORD_BYTES).await?;
+    unless_stalled("read", read_one(log, Written { number, index: 0 }, MIN_RECORD_BYTES)).await??;
 
     let mut written: Vec<Written> = Vec::new();
     let append = |index: u64| async move {
@@ -80,7 +80,13 @@ async fn closed_loop<T, F: Future<Output = Result<(Duration, T), Stop>>>(
 
 async fn read_one(log: &Log, expected: Written, size: usize) -> Result<(Duration, ()), Stop> {
     let started = Instant::now();
-    let outcome = log.read(expected.number).await?;
+    // A rate limit delays appends, but refuses a read that would wait long.
+    let outcome = loop {
+        match log.read(expected.number).await {
+            Err(error) if error.access_refusal() == Some(AccessRefusal::OverLimit) => sleep(OVER_LIMIT_PAUSE).await,
+            outcome => break outcome?,
+        }
+    };
     let latency = started.elapsed();
     let ReadOutcome::Record(record) = outcome else { return Err(mismatch(expected, "is missing")) };
     verify(expected, size, expected.number, record.payload())?;

@@ -17,3 +17,16 @@ fn perf_gives_up_on_a_dead_cluster_before_an_append_would() {
     let (status, errors) = perf.wait();
     assert!(status.code() == Some(1) && errors.contains("flexlog color delete 'perf-"), "{status}: {errors}");
 }
+
+#[test]
+fn perf_waits_for_a_low_rate_limit() {
+    let folder = flexlog_testkit::memory_folder();
+    let server = flexlog_testkit::Server::start(folder.path());
+    let admin = server.run(&["rights", "enable"]);
+    let shop = server.run(&["token", "create", "shop", "--token", admin.trim()]);
+    server.run(&["role", "grant", "shop", "admin", "perf-", "--token", admin.trim()]);
+    server.run(&["limit", "set", "--principal", "shop", "--rate", "20", "--token", admin.trim()]);
+    let output = server.run_with(&["perf", "--records", "64", "--token", shop.trim()], b"");
+    assert!(output.status.success(), "{output:?}");
+    assert_eq!(server.run(&["colors", "--json", "--token", admin.trim()]), "");
+}
