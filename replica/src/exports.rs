@@ -1,7 +1,7 @@
 //! Clients that wait for a command, and the snapshots that they read from.
 //!
 //! While a color has a snapshot, its [discards](crate::discards) are withheld, so the store keeps the image's records.
-//! A restart loses the snapshots.
+//! A restart loses the snapshots. A read that meets damage waits for its [repair](crate::repair).
 
 mod image;
 
@@ -28,6 +28,17 @@ const RECENT_HOLDS: usize = 256;
 const READ_LIMIT: Limit = (4096, 256 << 10);
 /// How long a command may take, in microseconds.
 const COMMAND_TIMEOUT_MICROS: u64 = 10_000_000;
+/// How long a snapshot outlasts a read that sent its client to another member, in microseconds.
+const ABANDONED_MICROS: u64 = 5_000_000;
+
+/// A client's read of a snapshot.
+#[derive(Debug)]
+pub(crate) struct SnapshotRead {
+    pub(crate) caller: Caller,
+    snapshot: u64,
+    color: Color,
+    numbers: Range<SeqNum>,
+}
 
 #[derive(Debug)]
 struct FrozenColor {
@@ -50,8 +61,8 @@ pub(crate) struct Exports {
     /// Commands in progress, with their callers and deadlines, oldest first.
     waiting: Vec<(Command, Caller, Time)>,
     snapshots: BTreeMap<(ConnId, u64), Snapshot>,
-    /// Reads in progress, each with its snapshot id, color and numbers.
-    reads: Vec<(FetchId, Caller, u64, Color, Range<SeqNum>)>,
+    /// Reads that wait for the store.
+    reads: Vec<(FetchId, SnapshotRead)>,
     /// The ids of the last holds that were committed, the newest last.
     holds: VecDeque<u64>,
     /// The number of snapshots at the last [`Self::take_change`].
@@ -106,7 +117,8 @@ impl Exports {
         }
         let numbers = numbers.start.min(numbers.end)..numbers.end;
         let limit = (limit!(READ_LIMIT.0), READ_LIMIT.1);
-        self.reads.push((io.fetch(color, None, numbers.clone(), limit), caller, id, color, numbers));
+        let fetch = io.fetch(color, None, numbers.clone(), limit);
+        self.reads.push((fetch, SnapshotRead { caller, snapshot: id, color, numbers }));
     }
 
     /// Whether this read was for a snapshot.
@@ -114,46 +126,98 @@ impl Exports {
         self.reads.iter().any(|(known, ..)| *known == fetch)
     }
 
-    /// Answers a read. Returns the damage that it found, if any.
-    pub(crate) fn on_fetched(&mut self, fetch: FetchId, read: Result<Records, Damage>, io: &mut Io) -> Option<Damage> {
-        let (_, caller, id, color, numbers) = self.reads.extract_if(.., |(known, ..)| *known == fetch).next()?;
-        let snapshot = self.snapshots.get(&(caller.0, id));
-        match read {
-            // The snapshot was released during the read, so the store may have applied its deferred trims.
-            Ok(_) if snapshot.is_none() => io.fail(caller, snapshot_expired(io)),
-            Ok(records) => {
-                let upto = records.last().map_or(numbers.end, |(last, _)| last.above());
+    /// Answers a read, or returns it with the damage that must be repaired first.
+    pub(crate) fn on_fetched(
+        &mut self,
+        fetch: FetchId,
+        result: Result<Records, Damage>,
+        io: &mut Io,
+    ) -> Option<(SnapshotRead, Damage)> {
+        let (_, read) = self.reads.extract_if(.., |(known, _)| *known == fetch).next()?;
+        let Some(snapshot) = self.snapshots.get(&read.key()) else {
+            // It was released during the read, so the store may have applied its deferred trims.
+            io.fail(read.caller, snapshot_expired(io));
+            return None;
+        };
+        let color = read.color;
+        let Range { start, end } = read.numbers;
+        match result {
+            Ok(mut records) => {
+                let upto = records.last().map_or(end, |(last, _)| last.above());
                 let found = records.iter().map(|(number, _)| *number);
-                let frozen = snapshot.and_then(|snapshot| snapshot.colors.get(&color));
-                if let Some(number) =
-                    frozen.and_then(|it| it.state.first_missing(numbers.start..upto, found, it.tag_trim))
-                {
-                    let why = format!("replica {} does not find the record {color}/{number}: try again", io.id);
-                    io.fail(caller, Failure::Unreadable(why.clone()));
-                    return Some(Damage { color, number, end: number.above(), why });
+                let missing =
+                    snapshot.colors.get(&color).and_then(|it| it.state.first_missing(start..upto, found, it.tag_trim));
+                if let Some(number) = missing {
+                    records.retain(|(found, _)| *found < number);
+                    if records.is_empty() {
+                        let why = format!("replica {} does not find the record {color}/{number}", io.id);
+                        return Some((read, Damage { color, number, end: number.above(), why }));
+                    }
                 }
-                io.answer(caller.0, Answer::Delivered { id: caller.1, records: records.into_iter().collect(), upto });
+                read.deliver(records, missing.unwrap_or(upto), io);
             }
             Err(damage) => {
-                let rest = damage.number.max(numbers.start)..numbers.end;
-                match snapshot.and_then(|snapshot| snapshot.gap_end(damage.color, &rest)) {
+                let number = damage.number.max(start);
+                match snapshot.gap_end(color, &(number..end)) {
                     // The store has kept a void or removed record, which no repair rewrites.
-                    Some(upto) => {
-                        io.answer(caller.0, Answer::Delivered { id: caller.1, records: Default::default(), upto })
+                    Some(upto) => read.deliver(Records::new(), upto, io),
+                    None => {
+                        let damage = Damage { number, end: damage.end.min(end).max(number), ..damage };
+                        return Some((SnapshotRead { numbers: number..end, ..read }, damage));
                     }
-                    None => io.fail(caller, Failure::Unreadable(damage.why.clone())),
                 }
-                return Some(damage);
             }
         }
         None
     }
 
+    /// Answers a read with the records below `upto` that a repair has found. Other members keep nothing for a snapshot, so
+    /// it fails if one may have been deleted since.
+    pub(crate) fn on_repaired(
+        &self,
+        read: &SnapshotRead,
+        mut records: Records,
+        upto: SeqNum,
+        state: &State,
+        io: &mut Io,
+    ) {
+        let numbers = read.numbers.start..upto.min(read.numbers.end);
+        records.retain(|(number, _)| numbers.contains(number));
+        if self.is_complete(read, numbers.clone(), &records, state) {
+            read.deliver(records, numbers.end, io);
+        } else {
+            read.fail_as_outdated(io);
+        }
+    }
+
+    /// Tells a read that no member has its next records.
+    pub(crate) fn on_lost(&self, read: &SnapshotRead, lost: &Damage, state: &State, io: &mut Io) {
+        let numbers = lost.number..lost.end.min(read.numbers.end);
+        if numbers.is_empty() || !self.is_complete(read, read.numbers.start..numbers.start, &Records::new(), state) {
+            return read.fail_as_outdated(io);
+        }
+        io.answer(read.caller.0, Answer::Lost { id: read.caller.1, numbers, why: lost.why.clone() });
+    }
+
+    /// Whether the snapshot has no other records in `numbers` than these, which are the current ones.
+    fn is_complete(&self, read: &SnapshotRead, numbers: Range<SeqNum>, records: &Records, state: &State) -> bool {
+        let color = read.color;
+        let Some(frozen) = self.snapshots.get(&read.key()).and_then(|it| it.colors.get(&color)) else { return false };
+        if !color.is_wide() {
+            return frozen.state.first_missing(numbers, records.iter().map(|(number, _)| *number), None).is_none();
+        }
+        let holes = frozen.state.settled().holes.count_in(numbers.clone());
+        state.colors.trim_point(color) < Some(numbers.start) && state.colors.holes(color).count_in(numbers) == holes
+    }
+
     /// Fails a read that the archive did not serve.
     pub(crate) fn on_unavailable(&mut self, fetch: FetchId, why: String, io: &mut Io) {
-        if let Some((_, caller, ..)) = self.reads.extract_if(.., |(known, ..)| *known == fetch).next() {
-            io.fail(caller, Failure::NotReady(why));
-        }
+        let Some((_, read)) = self.reads.extract_if(.., |(known, _)| *known == fetch).next() else { return };
+        let Some(snapshot) = self.snapshots.get_mut(&read.key()) else {
+            return io.fail(read.caller, snapshot_expired(io));
+        };
+        snapshot.expires = io.now.after(ABANDONED_MICROS);
+        io.fail(read.caller, Failure::NotReady(why));
     }
 
     /// Resends the commands that an earlier leader did not write.
@@ -221,6 +285,21 @@ impl Exports {
     pub(crate) fn take_all(&mut self) -> Vec<Caller> {
         self.snapshots.clear();
         self.waiting.drain(..).map(|(_, caller, _)| caller).collect()
+    }
+}
+
+impl SnapshotRead {
+    fn key(&self) -> (ConnId, u64) {
+        (self.caller.0, self.snapshot)
+    }
+
+    fn deliver(&self, records: Records, upto: SeqNum, io: &mut Io) {
+        io.answer(self.caller.0, Answer::Delivered { id: self.caller.1, records: records.into_iter().collect(), upto });
+    }
+
+    pub(crate) fn fail_as_outdated(&self, io: &mut Io) {
+        let why = format!("replica {} cannot repair deleted records of that snapshot: take another one", io.id);
+        io.fail(self.caller, Failure::Unreadable(why));
     }
 }
 

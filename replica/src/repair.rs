@@ -14,16 +14,17 @@
 //! which numbers are settled, may be in no view, or may not reach the others. It is thus reported once, however early
 //! it is found. Damage that a reader found is forgotten with the reader, and found again later.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
 
 use flexlog_protocol::api::Failure;
-use flexlog_protocol::holes::Presence;
+use flexlog_protocol::holes::{NumberSet, Presence, is_run};
 use flexlog_protocol::internal::PeerMessage;
 use flexlog_protocol::{Color, ReplicaId, SeqNum, Tag, Time, limit, mark};
 
 use crate::catch_up::donor::{CopyRequest, Donor};
 use crate::color::ColorState;
+use crate::exports::{Exports, SnapshotRead};
 use crate::internal::Output;
 use crate::io::Io;
 use crate::message::{CopyPurpose, Damage, FetchId, Persist, Records};
@@ -55,6 +56,7 @@ const MAX_REQUESTED: u64 = 4 * MAX_RANGE;
 pub(crate) enum Read {
     Client(ClientFetch),
     Peer(CopyRequest),
+    Snapshot(SnapshotRead),
 }
 
 impl Read {
@@ -105,6 +107,8 @@ pub(crate) struct Repairs {
     backoff: u64,
     /// The most recently rewritten records, each with the id of the newest fetch at that time.
     repaired: VecDeque<(Color, SeqNum, FetchId)>,
+    /// The numbers that were reported as lost, and not repaired since. Of a wide color's range, only the first.
+    lost: BTreeMap<Color, NumberSet>,
 }
 
 fn same_numbers(one: &Damage, other: &Damage) -> bool {
@@ -159,6 +163,37 @@ impl Repairs {
         ensure(self.deferred.is_empty() || self.retry_at.is_some(), "deferred damage has a timer")
     }
 
+    /// The first lost record that is neither trimmed nor removed.
+    pub(crate) fn first_lost(&self, state: &State) -> Option<(Color, SeqNum)> {
+        self.lost.iter().find_map(|(color, numbers)| {
+            let known = state.colors.get(*color)?;
+            Some((*color, numbers.iter().find_map(|run| known.removable(&run))?.start))
+        })
+    }
+
+    fn is_lost(&self, color: Color, number: SeqNum) -> bool {
+        self.lost.get(&color).is_some_and(|lost| lost.contains(number))
+    }
+
+    /// Returns whether the loss is new.
+    fn note_lost(&mut self, color: Color, number: SeqNum) -> bool {
+        let is_new = !self.is_lost(color, number);
+        let run = number..number.above();
+        if is_new && is_run(&run) {
+            self.lost.entry(color).or_default().insert(run);
+        }
+        is_new
+    }
+
+    fn note_found(&mut self, color: Color, numbers: &Range<SeqNum>) {
+        let Some(lost) = self.lost.get_mut(&color) else { return };
+        let mut found = NumberSet::new();
+        for run in lost.overlapping(numbers.clone()) {
+            found.insert(run.start.max(numbers.start)..run.end.min(numbers.end));
+        }
+        *lost = lost.difference(&found);
+    }
+
     fn was_repaired(&self, color: Color, number: SeqNum) -> bool {
         self.repaired.iter().any(|&(of, repaired, _)| (of, repaired) == (color, number))
     }
@@ -187,6 +222,7 @@ pub(crate) struct RepairHandler<'a> {
     pub(crate) repairs: &'a mut Repairs,
     pub(crate) readers: &'a mut Readers,
     pub(crate) donor: &'a mut Donor,
+    pub(crate) exports: &'a Exports,
     pub(crate) state: &'a State,
     pub(crate) io: &'a mut Io,
     pub(crate) is_member: bool,
@@ -215,7 +251,7 @@ impl RepairHandler<'_> {
                 mark!("a repair's source is damaged too");
                 request.refuse(damage.why, true, self.io)
             }
-            Read::Peer(_) => self.on_read_damaged(damage, Some(read)),
+            Read::Peer(_) | Read::Snapshot(_) => self.on_read_damaged(damage, Some(read)),
         }
     }
 
@@ -322,8 +358,9 @@ impl RepairHandler<'_> {
         let damage = Damage { number: first, end: upto, ..damage };
         let has_first =
             |Repair { damage, .. }: &Repair| damage.color == color && (damage.number..damage.end).contains(&first);
-        // A read by tag meets repaired damage again; see `ask_next_member`.
+        // A read by tag meets repaired damage again; see `ask_next_member`. One after a lost record meets its block.
         let is_repeated = self.repairs.running.iter().any(has_first)
+            || [Some(first), first.below()].into_iter().flatten().any(|number| self.repairs.is_lost(color, number))
             || read.as_ref().is_some_and(|read| read.tag(self.readers).is_some())
                 && self.repairs.was_repaired(color, first);
         let running = &mut self.repairs.running;
@@ -399,8 +436,7 @@ impl RepairHandler<'_> {
             let shard = self.io.shard;
             let why =
                 format!("{}; and no other member of shard {shard} has the record {color}/{number} whole", damage.why);
-            self.io.out.push(Output::Lost(Damage { why: why.clone(), ..damage }));
-            return self.fail(waiting.into_iter().map(|(_, read)| read), &Failure::Unreadable(why));
+            return self.report_lost(&Damage { why, ..damage }, waiting);
         }
         repair.unresponsive.clear();
         repair.rounds += 1;
@@ -410,6 +446,19 @@ impl RepairHandler<'_> {
             if repair.is_deferrable {
                 mark!("a repair is deferred");
                 self.repairs.defer(now, repair.damage, Reported::Yes);
+            }
+        }
+    }
+
+    /// Reports a loss to the waiting reads, and once to the engine.
+    fn report_lost(&mut self, lost: &Damage, waiting: Vec<(Time, Read)>) {
+        if self.repairs.note_lost(lost.color, lost.number) {
+            self.io.out.push(Output::Lost(lost.clone()));
+        }
+        for (_, read) in waiting {
+            match read {
+                Read::Snapshot(read) => self.exports.on_lost(&read, lost, self.state, self.io),
+                read => self.fail([read], &Failure::Unreadable(lost.why.clone())),
             }
         }
     }
@@ -474,6 +523,7 @@ impl RepairHandler<'_> {
                 self.repairs.repaired.push_back((color, *number, self.io.newest_fetch()));
             }
         }
+        self.repairs.note_found(color, &(number..covered));
         // A read that begins from here on sees the repair.
         self.io.next_fetch();
         self.repairs.repaired.drain(..self.repairs.repaired.len().saturating_sub(MAX_REPAIRS));
@@ -567,6 +617,10 @@ impl RepairHandler<'_> {
         match read {
             Read::Client(read) => self.reads().on_found(read, records),
             Read::Peer(request) => request.answer(records, self.is_member, &self.donor.pin, self.state, self.io),
+            Read::Snapshot(read) => {
+                let upto = records.last().map_or(SeqNum::MAX, |(last, _)| last.above());
+                self.exports.on_repaired(&read, records, upto, self.state, self.io);
+            }
         }
     }
 
@@ -575,6 +629,7 @@ impl RepairHandler<'_> {
         match read {
             Read::Client(read) => self.reads().skip(read, gap),
             Read::Peer(request) => self.donor.resume(request, gap.end, self.io),
+            Read::Snapshot(read) => self.exports.on_repaired(&read, Records::new(), gap.end, self.state, self.io),
         }
     }
 
@@ -582,6 +637,7 @@ impl RepairHandler<'_> {
         for read in reads {
             match read {
                 Read::Client(read) => self.reads().retry(read),
+                Read::Snapshot(read) => read.fail_as_outdated(self.io),
                 Read::Peer(request) => {
                     let from = self.state.colors.trim_point(request.color).map_or(request.upto, SeqNum::above);
                     self.donor.resume(request, from, self.io);
@@ -594,6 +650,8 @@ impl RepairHandler<'_> {
         for read in reads {
             match read {
                 Read::Client(read) => self.reads().fail(&read, why.clone()),
+                // After `NotReady` the client would ask a member that lacks the snapshot.
+                Read::Snapshot(read) => self.io.fail(read.caller, Failure::Unreadable(why.to_string())),
                 Read::Peer(request) => request.refuse(why.to_string(), matches!(why, Failure::Unreadable(_)), self.io),
             }
         }

@@ -1,7 +1,7 @@
 //! Buffers answers to clients until the server sends them, and applies backpressure: no more records are read for a
 //! client whose outbound buffer is full.
 
-use flexlog_protocol::api::Appended;
+use flexlog_protocol::api::{Appended, Failure};
 use flexlog_protocol::internal::Answer;
 use flexlog_protocol::limits::MAX_OUTBOUND_BYTES;
 use flexlog_protocol::media::LogStore;
@@ -10,7 +10,7 @@ use flexlog_replica::internal::Input;
 use rustc_hash::{FxHashMap, FxHashSet};
 
 use crate::internal::Message;
-use crate::{Engine, Mark};
+use crate::{Engine, Mark, OWN};
 
 /// Outbound bytes above which a client counts as full. Half the limit, because as much again may be queued before the
 /// backpressure takes effect.
@@ -31,6 +31,8 @@ struct Pending {
 pub(crate) struct Answers {
     pending: FxHashMap<ConnId, Pending>,
     full: FxHashSet<ConnId>,
+    /// The index of the member to try first, for connections whose reader was not ready.
+    pub(crate) next_readers: FxHashMap<ConnId, usize>,
 }
 
 impl Answers {
@@ -40,6 +42,15 @@ impl Answers {
 }
 
 impl<S: LogStore> Engine<S> {
+    /// Buffers a member's answer. After `NotReady` a client tries the next member, which may have the same address.
+    pub(crate) fn answer_from(&mut self, index: usize, to: ConnId, answer: Answer) {
+        let is_not_ready = matches!(answer, Answer::Failed { why: Failure::NotReady(_), .. });
+        if is_not_ready && to != OWN && self.members.len() > 1 && index == self.reader_of(to) {
+            self.answers.next_readers.insert(to, index + 1);
+        }
+        self.answer(to, answer);
+    }
+
     /// Buffers an answer for a connection. Identical acknowledgements from several members are merged into one message.
     pub(crate) fn answer(&mut self, to: ConnId, answer: Answer) {
         if matches!(answer, Answer::Appended(_)) {

@@ -470,7 +470,7 @@ impl<S: LogStore> Engine<S> {
     /// The index of the member that serves a connection's reads.
     fn reader_of(&self, conn: ConnId) -> usize {
         // A connection sticks to one member, so that a record that it has read stays readable for it.
-        let first = conn.0 as usize;
+        let first = self.answers.next_readers.get(&conn).copied().unwrap_or(conn.0 as usize);
         let count = self.members.len().max(1);
         let is_available = |member: &Member<S>| !member.replica.is_outside() && self.is_in_view(member);
         let serves = |index: &usize| self.members.get(*index).is_some_and(is_available);
@@ -533,6 +533,7 @@ impl<S: LogStore> Engine<S> {
     /// Reports that a client has disconnected. Its appends continue.
     pub fn disconnected(&mut self, conn: ConnId) {
         self.set_full(conn, false);
+        self.answers.next_readers.remove(&conn);
         self.broadcast(|| Input::Disconnected(conn));
     }
 

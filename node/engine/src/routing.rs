@@ -152,7 +152,7 @@ impl<S: LogStore> Engine<S> {
                 }
                 Output::ToLeader(message) => self.send_to_leader(self.members[index].replica.shard(), from, message),
                 Output::ToPeer { to, message } => self.send_to_peer(from, to, message),
-                Output::Answer { to, answer } => self.answer(to, answer),
+                Output::Answer { to, answer } => self.answer_from(index, to, answer),
                 Output::Staged { to, report } => self.answer(to, Answer::Staged(report)),
                 Output::Damaged(damage) => {
                     // Only a narrow color's range is known to have no gaps.

@@ -1,6 +1,7 @@
 //! What the first release (commit `ae97ad9`) stored opens whole, and its programs and this one's work with each other's
 //! servers. What is in the folder `released` is as that release made it.
 
+mod backups;
 mod finalize;
 mod headers;
 mod learner;

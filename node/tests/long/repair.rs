@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use flexlog_protocol::Color;
 use flexlog_storage_pm::ssd::{BlockPlace, DirFolder, locate};
 use flexlog_testkit::{Lost, On, Server, binary, damage_log, folder, lose_end, numbers, run, text, turn};
-use serde_json::Value;
+use serde_json::{Value, json};
 
 const PATIENCE: Duration = Duration::from_secs(60);
 /// Records of 32 KiB: three segments and more.
@@ -242,6 +242,45 @@ fn a_compressed_block_is_repaired_whole_and_reported_once() {
     }
     let (code, said) = verify(folder.path());
     assert_eq!(code, Some(0), "{said}");
+}
+
+#[test]
+fn a_backup_skips_and_names_lost_records_until_they_are_repaired() {
+    let _turn = turn();
+    let Some(folder) = folder(On::Tmpfs) else { return };
+    let data = &folder.path().join("data");
+    let backups = &folder.path().join("backups").display().to_string();
+    let lines: String = (0..3000).map(|i| format!("line {i}\n")).collect();
+    let (server, numbers) = filled_after(data, &lines);
+    assert!(server.terminate().0.success());
+    for replica in 1..=3 {
+        rot_block(data, replica, &numbers[1500]).unwrap();
+        // The other replicas have this one.
+        rot_block(data, replica, &numbers[3010 + replica as usize]).unwrap();
+    }
+
+    let server = start(data, "0");
+    let named = format!("records {} to {} of 'red'", numbers[1024], numbers[2047]);
+    let error = server.fails(&["backup", backups], b"", 1);
+    assert!(error.contains(&named), "{error}");
+    assert_eq!(sum(&server, "lost"), 1024);
+    flexlog_testkit::until("the check fails", || !run(server.command(&["status", "--check"]), b"").status.success());
+    let back_up = || {
+        let taken: Value =
+            serde_json::from_str(&server.run(&["backup", backups, "--allow-partial", "--json"])).unwrap();
+        json!([taken["whole"], taken["new_records"] == 0, taken["lost_records"]])
+    };
+    assert_eq!(back_up(), json!([false, true, [{ "color": "red", "first": numbers[1024], "last": numbers[2047] }]]));
+    let restore =
+        |name| text(&server.run_with(&["restore", backups, "--color", "red", "--rename", name, "--json"], b"").stdout);
+    assert!(restore("partial").contains(&format!(r#""records":{}"#, numbers.len() - 1024)));
+
+    // A second flip undoes the first.
+    rot_block(data, 2, &numbers[1500]).unwrap();
+    assert_eq!(back_up(), json!([true, false, null]));
+    assert!(restore("whole").contains(&format!(r#""records":{}"#, numbers.len())));
+    server.run(&["color", "delete", "red", "--yes"]);
+    flexlog_testkit::until("the check passes", || run(server.command(&["status", "--check"]), b"").status.success());
 }
 
 /// Damage that is there before the replica knows what is settled.

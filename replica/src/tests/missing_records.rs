@@ -30,11 +30,17 @@ fn a_subscription_ends_before_a_missing_record() {
 }
 
 #[test]
-fn a_read_of_a_snapshot_fails_at_a_missing_record() {
+fn a_read_of_a_snapshot_repairs_a_missing_record() {
     let mut harness = without_the_second_of_three();
     assert!(transfers::snapshot(&mut harness, 1, false));
     transfers::ask(&mut harness, Ask::Records { id: 1, color: COLOR, from: n(1, 0), upto: n(1, 3) });
-    assert!(is_unreadable(&harness.fetch()[0]));
+    assert!(
+        matches!(harness.fetch()[..], [Output::Answer { answer: Answer::Delivered { upto, .. }, .. }] if upto == n(1, 1))
+    );
+    transfers::ask(&mut harness, Ask::Records { id: 1, color: COLOR, from: n(1, 1), upto: n(1, 3) });
+    assert!(
+        matches!(&harness.fetch()[..], [Output::Damaged(damage), Output::ToPeer { .. }] if damage.number == n(1, 1))
+    );
 }
 
 #[test]

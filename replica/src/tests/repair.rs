@@ -136,8 +136,13 @@ fn a_record_is_lost_only_when_no_member_has_an_intact_copy() {
     assert!(why.contains("1/1.1") && why.contains("no other member"), "{why}");
     assert_eq!((lost.number, &lost.why), (n(1, 1), why));
     assert_eq!(harness.written, []);
-    // The next read starts another repair.
-    copy_request(&harness.read(n(1, 1)));
+    // The next read starts another repair, but the loss is not counted again.
+    let (copy, ..) = copy_request(&harness.read(n(1, 1)));
+    let outputs = [OTHER, THIRD, ME].map(|member| harness.step(from_peer(member, damaged_reply(copy))));
+    assert!(matches!(outputs[2][..], [Output::Answer { .. }]), "{outputs:?}");
+    assert_eq!(harness.replica.first_lost(), Some((COLOR, n(1, 1))));
+    harness.commit(Body::Hole { color: COLOR, first: n(1, 1), count: 1 });
+    assert_eq!(harness.replica.first_lost(), None);
 }
 
 #[test]

@@ -114,11 +114,14 @@ fn a_snapshot_skips_only_the_damaged_records_that_were_removed_before_it() {
     harness.commit(remove(1));
 
     let skipped = |upto| Answer::Delivered { id: 5, records: Default::default(), upto };
-    let failed = |number| Answer::Failed { id: 5, why: Failure::Unreadable(damage((COLOR, number)).why) };
-    for (counter, expected) in (0..).zip([skipped(n(1, 1)), failed(n(1, 1)), failed(n(1, 2)), skipped(n(1, 4))]) {
+    let mut read = |counter| {
         ask(&mut harness, Ask::Records { id: 1, color: COLOR, from: n(1, counter), upto: n(1, 4) });
-        assert_eq!(harness.fetch().first(), Some(&answer(expected)), "{counter}");
-    }
+        harness.fetch()
+    };
+    assert_eq!(read(0), [answer(skipped(n(1, 1)))]);
+    assert!(matches!(read(1)[..], [Output::Answer { answer: Answer::Failed { why: Failure::Unreadable(_), .. }, .. }]));
+    assert!(matches!(read(2)[..], [Output::Damaged(_), Output::ToPeer { .. }]));
+    assert_eq!(read(3), [answer(skipped(n(1, 4)))]);
 }
 
 #[test]

@@ -24,7 +24,7 @@ const FILLING_WITHIN: Duration = Duration::from_secs(24 * 3600);
 /// The findings that no other part of the process logs or reports to `flexlog status`.
 const ADVISORIES: [&str; 3] = ["slow_replica", "filling", "many_decisions"];
 /// The findings that fail `flexlog status --check`, although no field of the status shows them.
-const ALARMS: &[&str] = &["cut_off", "link_down", "expiring", "diverged", "decisions_full"];
+const ALARMS: &[&str] = &["cut_off", "link_down", "expiring", "diverged", "decisions_full", "records_lost"];
 
 /// The findings that do not make a node unready, because their cause may be at another node or outlast a restart. If
 /// they did, one failure could stall a rolling update, or take all nodes out of a load balancer.
@@ -135,6 +135,7 @@ pub(crate) fn findings(snapshot: &Snapshot, now: Instant) -> Vec<Finding> {
     for shard in &snapshot.shards {
         found.shard(snapshot, shard);
         found.decisions(shard);
+        found.lost_records(shard);
         shard.status.replicas.iter().for_each(|replica| found.replica(snapshot, shard, replica));
     }
     if snapshot.is_hosted {
@@ -280,6 +281,16 @@ impl Findings {
         self.add(Severity::Warning, reason, detail);
     }
 
+    fn lost_records(&mut self, shard: &ShardState) {
+        let Some((color, number)) = shard.lost else { return };
+        let detail = format!(
+            "shard {} has no intact copy of record {number} of color {color} (see `flexlog colors --json`); the log \
+             names any others. Restore the color from a backup, or trim it past them",
+            shard.status.shard
+        );
+        self.add(Severity::Warning, "records_lost", detail);
+    }
+
     fn replica(&mut self, snapshot: &Snapshot, shard: &ShardState, status: &ReplicaStatus) {
         let id = status.replica;
         let state = shard.members.iter().find(|member| member.replica == id).copied().unwrap_or_default();
@@ -310,10 +321,6 @@ impl Findings {
             let detail =
                 format!("replica {id} has waited {} s for its disk: is that full, or failing?", syncing.as_secs());
             self.add(severity, "sync_stuck", detail);
-        }
-        if status.lost > 0 {
-            let detail = format!("replica {id} has damaged records with no intact copy: its log names them");
-            self.add(Severity::Warning, "records_lost", detail);
         }
     }
 }
@@ -390,6 +397,7 @@ mod tests {
             status: ShardStatus { replicas, ..ShardStatus::default() },
             max_tags: 0,
             decisions: 0,
+            lost: None,
             leaf: LEAF,
             view: Vec::new(),
             min_view: 2,

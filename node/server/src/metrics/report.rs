@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use flexlog_engine::{MemberState, Slow, Stopwatch, Written};
 use flexlog_protocol::api::{PositionStatus, ShardStatus};
 use flexlog_protocol::peer::Peer;
-use flexlog_protocol::{ClusterId, ReplicaId, ShardId};
+use flexlog_protocol::{ClusterId, Color, ReplicaId, SeqNum, ShardId};
 use parking_lot::Mutex;
 use prometheus::{Histogram, HistogramOpts};
 
@@ -227,6 +227,8 @@ pub(crate) struct ShardState {
     pub(crate) max_tags: u64,
     /// The used slots for decisions on atomic appends.
     pub(crate) decisions: usize,
+    /// The first record without an intact copy.
+    pub(crate) lost: Option<(Color, SeqNum)>,
     /// The position that leads it.
     pub(crate) leaf: Peer,
     pub(crate) view: Vec<ReplicaId>,

@@ -113,7 +113,9 @@ impl Monitor {
             let lasts = forecast.time_until_full(Instant::now(), replica.left_bytes, !replica.shortage.is_empty());
             Some((replica.replica, lasts?))
         };
+        let lost = engine.replicas().find_map(|member| member.first_lost());
         Some(ShardState {
+            lost,
             max_tags: engine.replicas().map(|member| member.max_tag_slots() as u64).min().unwrap_or(0),
             decisions: engine.current_member().map_or(0, |member| member.decision_slots()),
             slow: engine.slow_member(status.shard, now),

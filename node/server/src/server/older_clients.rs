@@ -78,9 +78,9 @@ impl OlderSender {
     fn convert(&mut self, answer: &mut Answer) {
         match answer {
             Answer::Aux { id, value } => {
+                let is_image = self.shared.image_requests.lock().remove(id);
                 // See `PackedHoles::image_prefix`. The client would blame the node's release for it.
-                if self.shared.image_requests.lock().remove(id) && value.as_ref().is_some_and(|it| it.starts_with(&[0]))
-                {
+                if is_image && value.as_ref().is_some_and(|it| it.starts_with(&[0])) {
                     let why =
                         "this command is too old to copy from a shard with compacted records: use the nodes' release";
                     *answer = Answer::failed(*id, Failure::Metadata(why.to_owned()));

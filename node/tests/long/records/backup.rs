@@ -1,5 +1,6 @@
 //! Backups and restores: what comes back, the cut under load, damage, kills, and where it all works.
 
+mod archive;
 mod destination;
 mod https;
 mod recovery;
@@ -17,7 +18,7 @@ use flexlog_testkit::s3::S3Server;
 use flexlog_testkit::{On, Server, folder, json_lines, run, text};
 use serde_json::{Value, json};
 
-use super::{PATIENCE, connect, create, read_all, start, tag, wide};
+use super::{PATIENCE, connect, create, incompressible, read_all, start, tag, wide};
 
 fn path(root: &Path, name: &str) -> String {
     root.join(name).display().to_string()
@@ -205,7 +206,7 @@ fn damage_is_named_and_no_color_is_made_of_it() {
 
     let whole = fs::read(&manifest).unwrap();
     let mut newer = whole[..whole.len() - 4].to_vec();
-    newer[8] = 5;
+    newer[8] = 6;
     newer.extend(crc32c(&newer).to_le_bytes());
     fs::write(&manifest, &newer).unwrap();
     for args in [&["restore", backups][..], &["backup", backups], &["backup", backups, "--keep", "1"]] {
@@ -293,7 +294,7 @@ async fn a_backup_and_a_restore_that_are_killed_are_run_again() {
     old.run(&["backup", backups]);
     let large: Log = connect(&old.address).await.color("large").await.unwrap();
     for nth in 0..20 {
-        large.append(vec![nth; 1_000_000]).await.unwrap();
+        large.append(incompressible(nth, 1_000_000)).await.unwrap();
     }
     kill_when(old.command(&["backup", backups]), async || packs(backups).len() > 1).await;
     assert_eq!(said(&old, &["backup", backups, "--verify", "--id", "1"])["records"], 1);

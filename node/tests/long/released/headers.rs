@@ -19,7 +19,7 @@ fn command(program: &Path, address: &str, words: &[&str]) -> Command {
 }
 
 #[track_caller]
-fn assert_refused(program: &Path, address: &str, words: &[&str], why: &str) {
+pub(super) fn assert_refused(program: &Path, address: &str, words: &[&str], why: &str) {
     let said = outcome(command(program, address, words), "refused\n").unwrap_err();
     assert!(said.contains(why), "{words:?}: {said}");
 }

@@ -12,7 +12,7 @@ use flexlog_testkit::s3::MinimalS3;
 use flexlog_testkit::{On, binary, folder, json_lines, run, text};
 use serde_json::json;
 
-use super::{assert_same, connect, packs, path, said, start};
+use super::{assert_same, connect, incompressible, packs, path, said, start};
 
 #[test]
 fn clusters_that_share_a_destination_are_told_apart() {
@@ -60,7 +60,7 @@ async fn an_interrupted_backup_resumes_even_after_another_clusters_keep() {
     let [old, new] = ["old", "new"].map(|name| start(&root.path().join(name), "1"));
     let log = connect(&old.address).await.color("large").await.unwrap();
     for nth in 0..20 {
-        log.append(vec![nth; 1_000_000]).await.unwrap();
+        log.append(incompressible(nth, 1_000_000)).await.unwrap();
     }
     // A file in place of the folder of manifests fails the last step.
     let obstacle = root.path().join("backups/backups");

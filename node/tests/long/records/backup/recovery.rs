@@ -119,3 +119,29 @@ async fn each_shard_of_a_single_process_can_be_given_up() {
     let last = said(&server, &["backup", backups])["backup"].clone();
     assert_eq!(said(&server, &["backup", backups, "--keep", "1"])["kept"], json!([last]));
 }
+
+#[tokio::test]
+async fn cursors_and_state_are_only_restored_beside_their_own_color() {
+    let Some(root) = folder(On::Tmpfs) else { return };
+    let backups = &path(root.path(), "backups");
+    let [old, new] = ["old", "new"].map(|name| start(&root.path().join(name), "1"));
+    let client = connect(&old.address).await;
+    for name in ["other", "same"] {
+        let log = client.color(name).await.unwrap();
+        let number = log.append("old").await.unwrap();
+        log.cursor("reader").await.unwrap().save(number).await.unwrap();
+    }
+    client.color("other.functions-state").await.unwrap();
+    old.run(&["backup", backups]);
+
+    new.run_with(&["append", "other"], b"new\n");
+    let notes = text(&new.run_with(&["restore", backups, "--missing"], b"").stderr);
+    assert!(notes.contains("'other.cursors' is skipped"), "{notes}");
+    let colors = connect(&new.address).await.colors().await.unwrap();
+    assert_eq!(Vec::from_iter(colors.iter().map(|info| &info.name)), ["other", "same", "same.cursors"]);
+    for server in [&old, &new] {
+        server.run_with(&["append", "same"], b"later\n");
+        server.run(&["color", "delete", "same.cursors", "--yes"]);
+        assert_eq!(said(server, &["restore", backups, "--missing"])["colors"], 1);
+    }
+}
