@@ -314,7 +314,10 @@ impl Offload {
     fn start(&mut self, batch: Batch, run: impl FnOnce() -> Outcome + Send + 'static) -> Background {
         let (sender, done) = sync_channel(1);
         self.running = Some((batch, done));
+        let tier = self.tier.clone();
         Box::new(move || {
+            let _turn = tier.take_turn();
+            drop(tier);
             // The send fails only if the store was dropped.
             let _ = sender.send(run());
         })

@@ -7,6 +7,7 @@
 use std::io;
 
 use flexlog_protocol::disk::space::{Space, is_full};
+use parking_lot::{ReentrantMutex, ReentrantMutexGuard};
 use tracing::warn;
 
 use super::{Tier, WriterState};
@@ -20,7 +21,15 @@ const SPARE_BYTES: usize = 64 << 10;
 /// The most bytes of records that a move writes between two checks of the free space.
 const MAX_ALLOWANCE: u64 = 4 << 20;
 
+/// Held by the process's one job that may write to a full disk. A crash test runs jobs within jobs.
+static FULL_DISK: ReentrantMutex<()> = ReentrantMutex::new(());
+
 impl Tier {
+    /// On a full disk, waits for the jobs of other stores. They would take the space of a spare file that is given up.
+    pub(crate) fn take_turn(&self) -> Option<ReentrantMutexGuard<'static, ()>> {
+        self.space().filter(|space| space.for_files() == 0).map(|_| FULL_DISK.lock())
+    }
+
     pub(crate) fn space(&self) -> Option<Space> {
         self.room().map(|(available, total)| Space { available, total })
     }
@@ -86,9 +95,8 @@ impl Tier {
     pub(super) fn ensure_spare(&self, state: &mut WriterState) {
         let for_manifest = self.spare_for_manifest(state);
         let available = self.space().map_or(u64::MAX, |space| {
-            // A restart forgets what was given up, so the manifest's part may always take a share of the reserve.
-            let share = (space.available / 4).min(for_manifest as u64);
-            space.for_files().max(share).max(space.available.min(state.spare_given_up as u64))
+            // A restart forgets what was given up, so the file may always take a share of the reserve.
+            space.for_files().max(space.available / 4).max(space.available.min(state.spare_given_up as u64))
         });
         // A move takes whole blocks, and so may leave less than the manifest's part. Later moves must not get that.
         let least = if state.spare_given_up > 0 { SPARE_BYTES / 4 } else { SPARE_BYTES };
