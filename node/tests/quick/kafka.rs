@@ -42,6 +42,27 @@ impl Up {
         Kafka::connect(&self.address)
     }
 
+    /// Connects, and creates the topic `t` with two partitions.
+    fn with_settings(&self, settings: &[(&str, &str)]) -> Kafka {
+        use create_topics_request::{CreatableTopic, CreatableTopicConfig};
+
+        let mut topic = CreatableTopic::default().with_name(s("t")).with_num_partitions(2).with_replication_factor(-1);
+        for (name, value) in settings {
+            topic.configs.push(CreatableTopicConfig::default().with_name(s(name)).with_value(Some(s(value))));
+        }
+        let mut kafka = self.connect();
+        assert_eq!(kafka.call(5, &CreateTopicsRequest::default().with_topics(vec![topic])).topics[0].error_code, 0);
+        kafka
+    }
+
+    /// Replaces the topic `t` with a copy from a backup.
+    fn back_up_and_restore(&self) {
+        let backups = self.folder.path().join("backups").display().to_string();
+        self.server.run(&["backup", &backups, "--color", "t"]);
+        self.server.run(&["color", "delete", "t", "--yes"]);
+        self.server.run(&["restore", &backups, "--color", "t"]);
+    }
+
     /// Connects, and creates the topic `t`.
     fn with_topic(&self) -> Kafka {
         let mut kafka = self.connect();

@@ -147,6 +147,9 @@ class Kafka:
         entries = self.ask(32, 0, [*"bsi"], [(2, topic, -1)], ("i", [*"esbs", [*"ssbbb"]]))[1][0][4]
         return {name: value for name, value, *_ in entries}
 
+    def configure(self, topic: str, name: str, value: str) -> None:
+        self.ask(44, 0, ([*"bs", [*"sbs"]], "b"), ([(2, topic, [(name, 0, value)])], 0), ("i", [*"esbs"]))
+
     def produce(self, topic: str, partition: int, stored: Json) -> Json:
         """Sends a batch, given as the arguments of `batch`, and returns its offset."""
         request = (None, -1, 30000, [(topic, [(partition, batch(**stored))])])

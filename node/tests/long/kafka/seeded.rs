@@ -177,17 +177,15 @@ impl Run<'_> {
         self.acknowledged(offset, batch, sent);
     }
 
-    /// Repeats the last idempotent batch at any gateway. A producer may be forgotten once its records are deleted.
+    /// Repeats the last idempotent batch at any gateway, even if its records are deleted.
     fn repeat(&mut self) {
         let node = self.any_node();
         let Some((request, first)) = self.last_request.clone() else { return };
-        if self.policy != Policy::Expire && first >= self.model.trimmed {
-            let offset = self.gateways.call(node, 9, &request, |response| match base_offset(response) {
-                Err(DUPLICATE_SEQUENCE_NUMBER) => Ok(first),
-                answer => answer,
-            });
-            self.check(Event::Repeated { first, offset });
-        }
+        let offset = self.gateways.call(node, 9, &request, |response| match base_offset(response) {
+            Err(DUPLICATE_SEQUENCE_NUMBER) => Ok(first),
+            answer => answer,
+        });
+        self.check(Event::Repeated { first, offset });
     }
 
     /// The records from an offset on, and the consumer's next offset. `None` if the offset is out of range.

@@ -114,11 +114,7 @@ fn responses_from_several_threads_keep_their_order() {
 #[test]
 fn only_versions_that_allow_zstd_get_it() {
     let up = Up::start();
-    let mut kafka = up.connect();
-    let zstd = create_topics_request::CreatableTopicConfig::default().with_name(s("compression.type"));
-    let topic = create_topics_request::CreatableTopic::default().with_name(s("t")).with_num_partitions(1);
-    let topic = topic.with_replication_factor(1).with_configs(vec![zstd.with_value(Some(s("zstd")))]);
-    assert_eq!(kafka.call(5, &CreateTopicsRequest::default().with_topics(vec![topic])).topics[0].error_code, 0);
+    let mut kafka = up.with_settings(&[("compression.type", "zstd")]);
     kafka.produce("t", batch(NO_PRODUCER, ["x".repeat(10_000)])).unwrap();
     let codecs = [9, 10].map(|version| {
         let response = kafka.call(version, &fetch_request("t", 0).with_max_wait_ms(60_000));
@@ -126,6 +122,24 @@ fn only_versions_that_allow_zstd_get_it() {
         (bytes[22], bytes.len() / 1000)
     });
     assert_eq!(codecs, [(0, 10), (4, 0)]);
+}
+
+#[test]
+fn only_records_that_were_sent_with_an_optional_codec_are_fetched_with_it() {
+    let up = Up::start();
+    let mut kafka = up.with_settings(&[("compression.type", "snappy")]);
+    let plain = batch(NO_PRODUCER, ["x".repeat(10_000)]);
+    let fetch = |kafka: &mut Kafka, topic, offset| {
+        let request = fetch_request(topic, offset).with_max_wait_ms(60_000).with_max_bytes(1);
+        kafka.call(12, &request).responses.remove(0).partitions.remove(0).records.unwrap()
+    };
+    kafka.produce("t", plain.clone()).unwrap();
+    let snappy = fetch(&mut kafka, "t", 0);
+    kafka.create("mixed");
+    for batch in [plain.clone(), snappy, plain] {
+        kafka.produce("mixed", batch).unwrap();
+    }
+    assert_eq!([0, 1, 2].map(|offset| fetch(&mut kafka, "mixed", offset)[22]), [0, 2, 0]);
 }
 
 /// Removes the records whose numbers a command has printed.

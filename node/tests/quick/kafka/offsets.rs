@@ -28,6 +28,46 @@ fn offsets_survive_more_restarts_than_the_label_has_rows() {
     assert_eq!((kafka.fetch("t", 28), kafka.produce("t", batch(NO_PRODUCER, [28]))), (Ok(Vec::new()), Ok(28)));
 }
 
+/// Appends records and trims them by their tag.
+fn append_and_trim(up: &Up) {
+    let printed = up.server.run_with(&["append", "t", "--tag", "a"], b"x\ny\n").stdout;
+    up.server.run(&["trim", "t", str::from_utf8(&printed).unwrap().lines().last().unwrap(), "--tag", "a"]);
+}
+
+#[test]
+fn a_trim_by_tag_changes_no_offset() {
+    let mut up = Up::start();
+    // It leaves space for one row, so all others are derived.
+    up.server.run(&["color", "create", "t", "--label", &format!("l={}", "v".repeat(990))]);
+    let mut stored = Vec::new();
+    for offset in [Some(2), None, Some(11)] {
+        append_and_trim(&up);
+        if let Some(offset) = offset {
+            assert_eq!(up.connect().produce("t", batch(NO_PRODUCER, [offset])), Ok(offset));
+            stored.extend(dense(offset, [offset]));
+        }
+        append_and_trim(&up);
+        up = up.restart();
+    }
+    let with_marker = [stored.clone(), dense(13, ["\0".repeat(6)])].concat();
+    assert_eq!(up.connect().read_all("t"), with_marker);
+    up.back_up_and_restore();
+    let up = up.restart();
+    assert_eq!(up.connect().produce("t", batch(NO_PRODUCER, [14])), Ok(14));
+    assert_eq!(up.connect().read_all("t"), [stored, dense(14, [14])].concat());
+}
+
+#[test]
+fn offsets_that_an_earlier_release_gave_after_a_trim_by_tag_stay() {
+    let up = Up::start();
+    up.server.run_with(&["append", "t"], b"0\n");
+    append_and_trim(&up);
+    let up = up.restart();
+    let first = String::from_utf8(up.server.run_with(&["append", "t"], b"1\n").stdout).unwrap();
+    up.server.run(&["color", "labels", "t", "--set", &format!("kafka.offsets={}=1", first.trim())]);
+    assert_eq!(up.connect().read_all("t"), dense(0, 0..2));
+}
+
 #[test]
 fn a_trimmed_epoch_without_a_row_does_not_lower_the_end() {
     let up = Up::start();

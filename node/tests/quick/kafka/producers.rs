@@ -63,15 +63,46 @@ fn a_batch_does_not_overtake_a_failed_first_one() {
 }
 
 #[test]
-fn a_producer_continues_after_its_records_are_trimmed() {
+fn a_retry_after_a_trim_is_stored_once() {
     let up = Up::start();
     let mut kafka = up.with_topic();
-    assert_eq!(kafka.produce("t", batch((9, 0, 0), 0..2)), Ok(0));
+    // The last needs two appends.
+    let batches = [batch((9, 0, 0), 0..2), batch((9, 0, 2), 2..4), batch((8, 0, 0), 4..5000)];
+    assert_eq!(batches.clone().map(|batch| kafka.produce("t", batch)), [Ok(0), Ok(2), Ok(4)]);
     kafka.call(2, &delete_records_request("t", LATEST));
+    let (duplicate, no_offset) = (Err(46), Ok(-1));
+    assert_eq!(batches.clone().map(|batch| kafka.produce("t", batch)), [duplicate, Ok(2), no_offset]);
+
+    up.back_up_and_restore();
     let up = up.restart();
     let mut kafka = up.connect();
-    let offset = kafka.produce("t", batch((9, 0, 2), [2])).unwrap();
-    assert_eq!((offset, kafka.read_all("t")), (2, dense(2, [2])));
+    assert_eq!(batches.map(|batch| kafka.produce("t", batch)), [duplicate, Ok(2), no_offset]);
+    assert_eq!(kafka.produce("t", batch((9, 0, 4), ["next"])), Ok(5000));
+    assert_eq!(kafka.read_all("t"), dense(5000, ["next"]));
+}
+
+#[test]
+fn a_producers_last_record_is_compacted_and_its_retry_does_not_revive_it() {
+    let up = Up::start();
+    let mut kafka = up.with_settings(&[("cleanup.policy", "compact"), ("max.compaction.lag.ms", "1")]);
+    let put = |producer, value: &str| keyed_batch((producer, 0, 0), &[("key".to_owned(), Some(value.to_owned()))]);
+    assert_eq!([put(8, "old"), put(9, "new")].map(|batch| kafka.produce("t", batch)), [Ok(0), Ok(1)]);
+    flexlog_testkit::until("the old value is gone", || kafka.read_all("t").len() == 1);
+    assert_eq!((kafka.produce("t", put(8, "old")), kafka.read_all("t")), (Ok(0), dense(1, ["new"])));
+}
+
+#[test]
+fn timestamps_are_limited_on_both_sides() {
+    let up = Up::start();
+    let mut kafka = up.with_settings(&[
+        ("message.timestamp.after.max.ms", "3600000"),
+        ("message.timestamp.difference.max.ms", "36000000"),
+    ]);
+    let hours = |hours: i64| std::time::UNIX_EPOCH.elapsed().unwrap().as_millis() as i64 + hours * 3_600_000;
+    let mut send = |timestamp| kafka.produce("t", timed_batch(NO_PRODUCER, [(String::new(), timestamp)]));
+    assert_eq!([hours(0), hours(-9), -1].map(&mut send), [Ok(0), Ok(1), Ok(2)]);
+    let invalid_timestamp = Err(32);
+    assert_eq!([hours(2), hours(-11), i64::MAX].map(send), [invalid_timestamp; 3]);
 }
 
 #[test]
@@ -133,14 +164,7 @@ fn a_rate_limit_admits_whole_batches_and_drops_those_of_closed_connections() {
 }
 
 fn with_compacted_topic(up: &Up) -> Kafka {
-    use create_topics_request::{CreatableTopic, CreatableTopicConfig};
-
-    let mut kafka = up.connect();
-    let policy = CreatableTopicConfig::default().with_name(s("cleanup.policy")).with_value(Some(s("compact")));
-    let topic = CreatableTopic::default().with_name(s("t")).with_num_partitions(1).with_replication_factor(-1);
-    let create = CreateTopicsRequest::default().with_topics(vec![topic.with_configs(vec![policy])]);
-    assert_eq!(kafka.call(5, &create).topics[0].error_code, 0);
-    kafka
+    up.with_settings(&[("cleanup.policy", "compact")])
 }
 
 #[test]

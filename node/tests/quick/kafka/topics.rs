@@ -183,3 +183,31 @@ fn a_key_that_compaction_would_ignore_is_refused() {
     assert_eq!(kafka.produce("t", keyed_batch(NO_PRODUCER, &[("k".to_owned(), None)])), Err(INVALID_RECORD));
     assert_eq!(kafka.produce("t", batch(NO_PRODUCER, ["no key"])), Ok(0));
 }
+
+#[test]
+fn every_partition_spares_its_newest_segment() {
+    let up = Up::start();
+    up.with_settings(&[("cleanup.policy", "compact"), ("segment.bytes", "2000")]);
+    let lines = format!("{}\n", "x".repeat(1000)).repeat(5);
+    for color in ["t", "t/1"] {
+        up.server.run_with(&["append", color, "--header", "kafka.key=k"], lines.as_bytes());
+    }
+    let counts = || ["t", "t/1"].map(|color| up.server.run(&["read", color]).lines().count());
+    flexlog_testkit::until("two records are spared", || counts() == [3, 3]);
+    up.server.run(&["color", "labels", "t", "--set", "kafka.config.segment.ms=1"]);
+    flexlog_testkit::until("no record is spared", || counts() == [1, 1]);
+}
+
+#[test]
+fn a_color_needs_space_only_for_its_offsets() {
+    let up = Up::start();
+    let many = Vec::from_iter((0..31).map(|n| format!("--label=l{n}=v")));
+    let with_id = [&many[..], &["--label=kafka.origin=0".to_owned()]].concat();
+    for (name, labels) in [("many", many), ("id", with_id), ("long", vec![format!("--label=l={}", "v".repeat(990))])] {
+        up.server.run(&Vec::from_iter(["color", "create", name].into_iter().chain(labels.iter().map(String::as_str))));
+        up.server.run_with(&["append", name], b"x\n");
+        let mut kafka = up.connect();
+        assert_eq!(kafka.read_all(name), dense(0, ["x"]));
+        assert_eq!((kafka.commit(&commit_request("g", name, 1, "")), kafka.committed("g", name)), (Ok(()), Ok(1)));
+    }
+}

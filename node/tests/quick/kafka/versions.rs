@@ -242,6 +242,16 @@ impl Tour {
         assert_eq!(["g0", "g5", "g6"].map(|group| self.kafka.committed(group, "t")), [Ok(-1), Ok(4), Ok(-1)]);
     }
 
+    fn declined(&mut self) {
+        let (security_disabled, unsupported_version) = (54, 35);
+        self.each(|_| DescribeAclsRequest::default(), |_, it| it.error_code == security_disabled);
+        let create = CreateAclsRequest::default().with_creations(vec![Default::default(); 2]);
+        self.each(|_| create.clone(), |_, it| it.results[1].error_code == security_disabled);
+        let delete = DeleteAclsRequest::default().with_filters(vec![Default::default(); 2]);
+        self.each(|_| delete.clone(), |_, it| it.filter_results[1].error_code == security_disabled);
+        self.each(|_| ConsumerGroupHeartbeatRequest::default(), |_, it| it.error_code == unsupported_version);
+    }
+
     fn logins(&mut self, up: &Up) {
         let handshake = SaslHandshakeRequest::default().with_mechanism(s("PLAIN"));
         assert_eq!(self.versions::<SaslHandshakeRequest>(), 0..=1);
@@ -272,6 +282,7 @@ fn every_listed_version_is_answered() {
     tour.commits();
     tour.operations();
     tour.static_leader();
+    tour.declined();
     tour.logins(&up);
     assert_eq!(tour.tried, listed.iter().map(|api| api.api_key).collect());
 

@@ -126,17 +126,38 @@ async fn a_crowded_shard_warns_and_releases_the_producers_that_were_idle_for_a_d
     assert!(status.contains("color 't' has 4200") && status.contains("4200 of 8192 tags"), "{status}");
     server.terminate();
 
-    // Make the time index 25 hours older.
-    let path = data.join("retention.json");
-    let mut index = json_lines(&std::fs::read_to_string(&path).unwrap()).remove(0);
-    for point in index["points"].as_array_mut().unwrap() {
-        point[0] = (point[0].as_u64().unwrap() - 25 * 3600).into();
-    }
-    std::fs::write(path, index.to_string()).unwrap();
-
+    age_time_index(&data, 25 * 3600);
     let server = start();
     let log = topic(&server).await;
     append_tagged(&log, &tags("idempotency-key:kafka:", 1)).await;
     eventually("the idle producers are released", async || log.tags_in_use().await.unwrap() == 2101).await;
     assert!(!server.run(&["status"]).contains("color 't'"));
+}
+
+fn age_time_index(data: &std::path::Path, seconds: u64) {
+    let path = data.join("retention.json");
+    let mut index = json_lines(&std::fs::read_to_string(&path).unwrap()).remove(0);
+    for point in index["points"].as_array_mut().unwrap() {
+        point[0] = (point[0].as_u64().unwrap() - seconds).into();
+    }
+    std::fs::write(path, index.to_string()).unwrap();
+}
+
+#[tokio::test]
+async fn a_trimmed_producer_keeps_its_slots_while_it_may_retry() {
+    let folder = memory_folder();
+    let data = folder.path().join("data");
+    for producer in ["idempotency-key:kafka:1", "idempotency-key:kafka:2"] {
+        let server = Server::start_at(&data, "127.0.0.1:0", &[]);
+        let log = Client::connect(&server.address).await.unwrap().color("t").await.unwrap();
+        append_tagged(
+            &log,
+            &[tags(producer, 1), tags(&format!("{producer}0/"), 5), tags("idempotency-key:", 1)].concat(),
+        )
+        .await;
+        log.trim(log.tail().await.unwrap().below().unwrap()).await.unwrap();
+        eventually("only the latest producer has slots", async || log.tags_in_use().await.unwrap() == 2).await;
+        server.terminate();
+        age_time_index(&data, 1000);
+    }
 }

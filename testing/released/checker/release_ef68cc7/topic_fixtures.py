@@ -19,6 +19,8 @@ def check_topics(client: Kafka, expected: Json) -> None:
     keyless: Json = {"records": [[None, "refused", []]]}
     check_refused("a null key", INVALID_RECORD, lambda: client.produce("shop.table", 0, keyless))
     same("the next offset", 7, client.produce("shop.table", 0, {"records": [["key 0", "new", []]] * 10}))
+    # Later releases spare the newest segment, as Kafka does.
+    client.configure("shop.table", "segment.ms", "1")
     until("compaction continues", lambda: [record[0] for record in client.read("shop.table", 0)] == [2, 6, 16])
 
 
