@@ -265,8 +265,8 @@ Input::Unavailable { fetch, why } => self.on_unavailable(fetch, why),
     fn repair(&mut self) -> RepairHandler<'_> {
         let is_member = self.role.is_member();
         let is_led = self.is_led();
-        let Self { repairs, readers, donor, state, io, .. } = self;
-        RepairHandler { repairs, readers, donor, state, io, is_member, is_led }
+        let Self { repairs, readers, donor, exports, state, io, .. } = self;
+        RepairHandler { repairs, readers, donor, exports, state, io, is_member, is_led }
     }
 
     fn on_request(&mut self, from: ConnId, request: Request) {
@@ -319,6 +319,9 @@ Input::Unavailable { fetch, why } => self.on_unavailable(fetch, why),
                 self.io.answer(from, Answer::Noted { id, commit: self.state.tags.last(color, &tag).is_some() });
             }
             Request::Remove { id, color, ranges } => self.removals.request((from, id), color, ranges, &mut self.io),
+            Request::ProducerState { id, color, tag } => {
+                self.reads().query((from, id), color, QueryKind::ProducerState, Some(tag), 0)
+            }
             Request::RemovedExtents { id, color } => {
                 self.reads().query((from, id), color, QueryKind::RemovedExtents, None, 0)
             }
@@ -470,8 +473,10 @@ Input::Unavailable { fetch, why } => self.on_unavailable(fetch, why),
             return self.reads().start_queued_reads(conn);
         }
         if self.exports.has_read(fetch) {
-            let damage = self.exports.on_fetched(fetch, result, &mut self.io);
-            return damage.into_iter().for_each(|damage| self.repair().on_read_damaged(damage, None));
+            if let Some((read, damage)) = self.exports.on_fetched(fetch, result, &mut self.io) {
+                self.repair().on_read_damaged(damage, Some(Read::Snapshot(read)));
+            }
+            return;
         }
         let Some(result) = result.map(|records| self.donor.collect(fetch, records, &mut self.io)).transpose() else {
             return;
@@ -698,6 +703,13 @@ Input::Unavailable { fetch, why } => self.on_unavailable(fetch, why),
     #[must_use]
     pub fn untold_damage(&self) -> u64 {
         self.repairs.unreported() as u64
+    }
+
+    /// The first record that was found without an intact copy, and is not repaired or deleted yet.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn first_lost(&self) -> Option<(Color, SeqNum)> {
+        self.repairs.first_lost(&self.state)
     }
 
     /// The replica's shard.

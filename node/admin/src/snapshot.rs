@@ -25,6 +25,8 @@ const INLINE_BYTES: usize = 256 << 10;
 /// Records in the order of their numbers.
 pub type Records = Vec<(SeqNum, Record)>;
 
+pub(crate) type ReadStart = (ShardId, Color, SeqNum);
+
 /// A point-in-time view of some shards. The members retain trimmed records for it until it is dropped.
 #[derive(Debug)]
 pub struct Snapshot {
@@ -34,7 +36,7 @@ pub struct Snapshot {
     /// The holes that the images do not list, merged over the shards.
     packed: PackedHoles,
     /// The starts of the reads that have failed, or were not answered.
-    unfinished: Mutex<BTreeSet<(ShardId, Color, SeqNum)>>,
+    unfinished: Mutex<BTreeSet<ReadStart>>,
 }
 
 impl Drop for Snapshot {
@@ -129,7 +131,7 @@ impl Snapshot {
     }
 
     /// The starts of the reads that have failed, or were not answered.
-    pub(crate) fn unfinished_reads(&self) -> BTreeSet<(ShardId, Color, SeqNum)> {
+    pub(crate) fn unfinished_reads(&self) -> BTreeSet<ReadStart> {
         self.unfinished.lock().clone()
     }
 

@@ -49,6 +49,11 @@ impl Message for internal::Answer {
                         .map(|(tag, last)| proto::ProducerState { tag: tag.to_wire(), last: last.to_raw() });
                     (*id, Kind::ProducerState(state.unwrap_or_default()))
                 }
+                Self::Lost { id, numbers, why } if agreed.has(Capabilities::LOST_RECORDS) => {
+                    let lost =
+                        proto::Lost { first: numbers.start.to_raw(), end: numbers.end.to_raw(), why: why.clone() };
+                    (*id, Kind::Lost(lost))
+                }
                 other => match other.clone().into_released() {
                     Some(released) => Answer::to_wire(&released),
                     None => return Ok(()),

@@ -14,7 +14,7 @@ use tokio::time::sleep;
 use super::RETRY_AFTER;
 use super::manifest::Entry;
 use crate::ranges::Ranges;
-use crate::snapshot::Snapshot;
+use crate::snapshot::{ReadStart, Snapshot};
 use crate::{Cluster, Error};
 
 /// Records that a backup lacks, because no replica had an intact copy.
@@ -72,14 +72,14 @@ pub(super) async fn recheck(snapshot: &Snapshot, color: Color, entry: &mut Entry
     Ok(())
 }
 
-/// After a failure: the colors whose next record no replica serves within `wait`, with the causes.
+/// The colors of those `reads` whose first record no replica serves within `wait`, with the causes.
 pub(super) async fn unreadable_colors(
     cluster: &Cluster,
-    snapshot: &Snapshot,
+    reads: Vec<ReadStart>,
     wait: Duration,
 ) -> BTreeMap<Color, Error> {
     let begun = Instant::now();
-    let probes = snapshot.unfinished_reads().into_iter().map(|(shard, color, from)| async move {
+    let probes = reads.into_iter().map(|(shard, color, from)| async move {
         loop {
             match Error::from(cluster.client().probe_record(shard, color, from).await.err()?) {
                 error if !error.is_transient() => return None,

@@ -227,3 +227,29 @@ mod raw {
         u64::deserialize(from).map(SeqNum::from_raw)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_manifest_has_the_lowest_format_that_its_entries_allow() {
+        let cluster = ClusterId::default();
+        let summary =
+            Summary { id: 1, cluster, time_ms: 0, is_whole: true, colors: 1, bytes: 0, new_records: 0, new_bytes: 0 };
+        let format = |entry: &Entry| Manifest::new(summary.clone(), vec![entry.clone()]).to_object().unwrap()[8];
+        let chunk = r#"{"pack":[1,2,3],"offset":12,"len":0,"crc":0,"last":0,"last_crc":0}"#;
+        let mut entry = Entry { chunks: vec![serde_json::from_str(chunk).unwrap()], ..Entry::default() };
+        let run = SeqNum::from_raw(1)..SeqNum::from_raw(2);
+        entry.lost_records.insert(run.clone());
+        assert_eq!(format(&entry), 1);
+        entry.chunks[0].is_extended = true;
+        assert_eq!(format(&entry), 2);
+        entry.released_upto = Some(1);
+        assert_eq!(format(&entry), 3);
+        entry.compacted.extents.insert(run);
+        assert_eq!(format(&entry), 4);
+        entry.chunks[0].is_compressed = true;
+        assert_eq!(format(&entry), 5);
+    }
+}

@@ -24,7 +24,7 @@ use crate::cluster::shards_of;
 use crate::cut::{Cut, CutColor, Gaps};
 use crate::import::{is_released, last_released};
 use crate::ranges::Ranges;
-use crate::snapshot::{Records, Snapshot, off_thread};
+use crate::snapshot::{ReadStart, Records, Snapshot, off_thread};
 
 /// The size at which a chunk is closed.
 const CHUNK_BYTES: usize = 1 << 20;
@@ -117,6 +117,7 @@ async fn back_up(
         compresses,
         remark,
         unreadable: BTreeSet::new(),
+        unfinished: BTreeSet::new(),
         entries,
         packer,
         goals: BTreeMap::new(),
@@ -160,6 +161,8 @@ struct Run<'a> {
     remark: Remarks<'a>,
     /// The colors that are left out, because no replica served one of their records for `wait`.
     unreadable: BTreeSet<Color>,
+    /// The reads that were in flight when earlier cuts failed.
+    unfinished: BTreeSet<ReadStart>,
     /// What is stored of each color: by earlier backups, and from earlier cuts of this one.
     entries: BTreeMap<String, Entry>,
     packer: Packer<'a>,
@@ -240,7 +243,11 @@ impl Run<'_> {
 
     async fn leave_out_unreadable(&mut self, cut: &Cut) {
         let Some(wait) = self.wait else { return };
-        let causes = damage::unreadable_colors(self.cluster, &cut.snapshot, wait).await;
+        // One failure may have interrupted a read that would have skipped a lost record.
+        let mut reads = cut.snapshot.unfinished_reads();
+        let repeated = reads.intersection(&self.unfinished).copied().collect();
+        self.unfinished.append(&mut reads);
+        let causes = damage::unreadable_colors(self.cluster, repeated, wait).await;
         for CutColor { info, .. } in &cut.colors {
             if let Some(cause) = causes.get(&info.color) {
                 (self.remark)(&format!("color '{}' cannot be read, and is left out: {cause}", info.name));

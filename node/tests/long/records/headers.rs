@@ -119,7 +119,7 @@ fn formats(backups: &Path, kind: &str) -> Vec<u8> {
 }
 
 #[tokio::test]
-async fn they_outlast_a_move_and_a_backup_whose_format_rises_only_with_them() {
+async fn they_outlast_a_move_and_a_backup_whose_format_rises_only_as_needed() {
     let Some(folder) = folder(On::Tmpfs) else { return };
     let backups = folder.path().join("backups");
     let destination = backups.to_str().unwrap();
@@ -143,7 +143,8 @@ async fn they_outlast_a_move_and_a_backup_whose_format_rises_only_with_them() {
     old.run(&["backup", destination]);
     held.update_labels(|current| *current = labels()).await.unwrap();
     old.run(&["backup", destination]);
-    assert_eq!((formats(&backups, "backups"), formats(&backups, "packs")), (vec![1, 2, 1, 2, 2, 2], vec![1, 2]));
+    // The records with headers are large enough to be compressed.
+    assert_eq!((formats(&backups, "backups"), formats(&backups, "packs")), (vec![1, 2, 1, 5, 5, 5], vec![1, 5]));
     let new = start(&folder.path().join("new"), "2");
     new.run(&["restore", destination]);
     assert_kept(&new, &written, "after a restore").await;
