@@ -35,6 +35,7 @@ const SLEEPING_TESTS: &[(&str, &str)] = &[
     ("node/tests/long/chaos/backups.rs", "how far apart backups are, drawn from the seed"),
     ("node/tests/long/chaos/changes.rs", "how far apart changes and kills are, drawn from the seed"),
     ("node/tests/long/serve/chaos.rs", "how long faults last, drawn from the seed"),
+    ("node/tests/long/serve/chaos/product.rs", "the pace of clients and the moments of kills, drawn from the seed"),
     ("node/tests/long/monitoring/scrape.rs", "the pace of a scraper, which asks until it has its answer"),
     ("node/tests/long/reshape/rig.rs", "the pace at which a condition is looked at"),
     ("tree-config/src/stores/raft/tests/replication.rs", "the length of a partition, by a simulated clock"),

@@ -10,14 +10,14 @@ use flexlog_protocol::disk::space::Space;
 use flexlog_testkit::nodes::{Nodes, Plan};
 use flexlog_testkit::{Seeded, Server, json_lines, memory_folder, outcome, skipped, turn, until};
 
-const SMALL_AREA: [&str; 4] = ["--area-limit", "25MiB", "--segment", "8MiB"];
+pub(crate) const SMALL_AREA: [&str; 4] = ["--area-limit", "25MiB", "--segment", "8MiB"];
 const LINE_BYTES: usize = 10_000;
 
 /// A mounted tmpfs.
-struct Volume(PathBuf);
+pub(crate) struct Volume(PathBuf);
 
 impl Volume {
-    fn mount(path: &Path, mib: u64) -> Option<Self> {
+    pub(crate) fn mount(path: &Path, mib: u64) -> Option<Self> {
         fs::create_dir_all(path).unwrap();
         let mut mount = Command::new("mount");
         mount.args(["-t", "tmpfs", "-o", &format!("size={mib}m"), "none"]).arg(path);
@@ -26,6 +26,28 @@ impl Volume {
             return None;
         }
         Some(Self(path.to_owned()))
+    }
+
+    pub(crate) fn path(&self) -> &Path {
+        &self.0
+    }
+
+    pub(crate) fn used(&self) -> u64 {
+        let space = self.space();
+        space.total - space.available
+    }
+
+    /// Resizes it so that `bytes` are free beyond the reserve, and returns the bytes in use.
+    pub(crate) fn leave(&self, bytes: u64) -> u64 {
+        // This fails if a writer has passed the new size meanwhile.
+        until("the volume is resized", || {
+            let used = self.used();
+            // A size of 0 would be unlimited.
+            let size = ((used + bytes) * 32 / 31).max(1);
+            let mut mount = Command::new("mount");
+            mount.args(["-o", &format!("remount,size={size}")]).arg(&self.0);
+            outcome(mount, "").map(|_| used)
+        })
     }
 
     /// Takes all free space, as another program would.

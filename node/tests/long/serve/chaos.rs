@@ -10,6 +10,7 @@
 
 mod instances;
 mod lasting;
+mod product;
 
 use std::path::{Path, PathBuf};
 use std::thread::sleep;

@@ -1,0 +1,206 @@
+//! Reads through each port, and their comparison with the model.
+
+use std::io::{BufRead as _, BufReader};
+use std::process::Stdio;
+use std::time::Instant;
+
+use flexlog_client::{Event, FeedOptions, NextOutcome, SeqNum};
+use flexlog_testkit::{Seeded, text};
+use kafka_protocol::records::RecordBatchDecoder;
+use serde_json::Value;
+
+use super::cluster::kafka_result;
+use super::features::Feature;
+use super::model::{Observation, Place};
+use super::records::{Item, TAGS, tag};
+use super::{Color, Round, describe, one_in, pick};
+use crate::kafka::client::{EARLIEST, LATEST, fetch_request, list_offsets_request};
+
+/// Larger colors are mostly read natively, which costs least.
+pub const SMALL_BYTES: usize = 3 << 20;
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Reader {
+    Feed,
+    Command,
+    Pages,
+    PagesBackwards,
+    Kafka,
+}
+
+pub const READERS: [Reader; 5] = [Reader::Feed, Reader::Command, Reader::Pages, Reader::PagesBackwards, Reader::Kafka];
+
+#[derive(Debug)]
+pub struct Read {
+    pub reader: Reader,
+    pub tag: Option<&'static str>,
+    /// Only for a feed.
+    pub from: SeqNum,
+}
+
+impl Read {
+    pub fn all(reader: Reader) -> Self {
+        Self { reader, tag: None, from: SeqNum::MIN }
+    }
+
+    pub fn draw(color: &Color, random: &mut Seeded) -> Self {
+        let reader = pick(random, &READERS);
+        if !one_in(random, 4) && color.model().bytes() > SMALL_BYTES {
+            return Self::all(Reader::Feed);
+        }
+        let has_tag = reader != Reader::Kafka && one_in(random, 4);
+        Self { tag: has_tag.then(|| pick(random, &TAGS)), ..Self::all(reader) }
+    }
+}
+
+pub fn number(value: &Value) -> Option<SeqNum> {
+    value.as_str().map(|number| number.parse().unwrap())
+}
+
+/// What a reader has got so far.
+struct Output<'a> {
+    records: Vec<(Place, Item)>,
+    trimmed: Option<SeqNum>,
+    after_first: &'a mut dyn FnMut(),
+}
+
+impl Output<'_> {
+    fn push(&mut self, place: Place, item: Item) {
+        self.records.push((place, item));
+        if self.records.len() == 1 {
+            (self.after_first)();
+        }
+    }
+
+    /// Takes a record or a trim point.
+    fn push_json(&mut self, line: &Value) {
+        self.trimmed = self.trimmed.max(number(&line["trimmed"]));
+        if let Some(number) = number(&line["number"]) {
+            self.push(Place::Number(number), Item::from_json(line));
+        }
+    }
+}
+
+impl Round<'_> {
+    pub fn check(&self, color: &Color, read: &Read) {
+        self.cluster.retry("a read", || self.try_check(color, read, &mut || ()));
+    }
+
+    /// Reads a color and its statistics, and calls `after_first` after the first record. Returns an error if the
+    /// product reports one, and panics if its answer is wrong.
+    pub fn try_check(&self, color: &Color, read: &Read, after_first: &mut dyn FnMut()) -> Result<(), String> {
+        let cluster = &self.cluster;
+        let (settled, began) = (cluster.settled(), Instant::now());
+        // A consumer of Kafka chooses its own end.
+        let has_all_keys = match read.reader {
+            Reader::Feed | Reader::Command => true,
+            Reader::Pages => !cluster.is_old(),
+            Reader::PagesBackwards | Reader::Kafka => false,
+        };
+        let stats = cluster.block_on(color.log.stats()).map_err(describe)?;
+        let mut output = Output { records: Vec::new(), trimmed: None, after_first };
+        let outcome = match read.reader {
+            Reader::Feed => self.read_feed(color, read, &mut output),
+            Reader::Command => self.read_command(color, read, &mut output),
+            Reader::Pages | Reader::PagesBackwards => self.read_pages(color, read, &mut output),
+            Reader::Kafka => self.read_kafka(color, &mut output),
+        };
+        let Output { records, mut trimmed, .. } = output;
+        let ends = [records.first(), records.last()].map(|record| record.map(|(place, _)| place));
+        let (name, count, time) = (color.name, records.len(), began.elapsed());
+        cluster
+            .note(format!("{name}: {read:?} gets {count} in {time:.1?}, {ends:?}, trimmed {trimmed:?}: {outcome:?}"));
+        outcome?;
+
+        // Retention may have overtaken the reader.
+        if let NextOutcome::Trimmed { point } = cluster.block_on(color.log.read_next(SeqNum::MIN)).map_err(describe)? {
+            trimmed = trimmed.max(Some(point));
+        }
+        let mut model = color.model();
+        if let Some(point) = trimmed {
+            model.check_trim(point);
+        }
+        let is_whole_table = has_all_keys && read.tag.is_none() && read.from == SeqNum::MIN;
+        model.check_read(&Observation { began, settled, from: read.from, tag: read.tag, is_whole_table, records });
+        model.check_stats(began, stats.count as usize, stats.bytes as usize);
+        if read.tag.is_some() && count > 0 {
+            color.set(Feature::Tags, true);
+        }
+        Ok(())
+    }
+
+    fn read_feed(&self, color: &Color, read: &Read, output: &mut Output<'_>) -> Result<(), String> {
+        let mut options = FeedOptions::from(read.from);
+        if let Some(name) = read.tag {
+            options = options.tag(tag(name));
+        }
+        let mut feed = self.cluster.block_on(color.log.feed(options)).map_err(describe)?;
+        loop {
+            match self.cluster.block_on(feed.next()).map_err(describe)? {
+                Event::Record { number, record } => output.push(Place::Number(number), Item::from_native(&record)),
+                Event::Trimmed { point } => output.trimmed = Some(point),
+                Event::Progress { .. } => return Ok(()),
+            }
+        }
+    }
+
+    fn read_command(&self, color: &Color, read: &Read, output: &mut Output<'_>) -> Result<(), String> {
+        let mut command = self.cluster.command(&["read", color.name, "--json", "--text"]);
+        command.args(read.tag.map(|tag| format!("--tag={tag}")));
+        let mut child = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
+        for line in BufReader::new(child.stdout.take().unwrap()).lines() {
+            output.push_json(&line.unwrap().parse().unwrap());
+        }
+        let ended = child.wait_with_output().unwrap();
+        if ended.status.success() { Ok(()) } else { Err(text(&ended.stderr)) }
+    }
+
+    fn read_pages(&self, color: &Color, read: &Read, output: &mut Output<'_>) -> Result<(), String> {
+        let is_backwards = read.reader == Reader::PagesBackwards;
+        let (size, bound, link) = if is_backwards { ("last", "to", "previous") } else { ("limit", "from", "next") };
+        let tag = read.tag.map(|tag| format!("&tag={tag}")).unwrap_or_default();
+        let (http, mut position) = (self.cluster.http()?, String::new());
+        loop {
+            let line = format!("GET /v1/colors/{}/records?{size}=100{tag}{position}", color.name);
+            let page = http.call(&line, "", "").map_err(describe)?;
+            let records = page["records"].as_array().unwrap();
+            for line in records.iter().chain([&page]) {
+                output.push_json(line);
+            }
+            if is_backwards {
+                output.records.rotate_right(records.len());
+            }
+            if page["more"] == false {
+                return Ok(());
+            }
+            position = format!("&{bound}={}", number(&page[link]).expect("a link to the further page"));
+        }
+    }
+
+    fn read_kafka(&self, color: &Color, output: &mut Output<'_>) -> Result<(), String> {
+        let mut kafka = self.cluster.kafka(color.name, false)?;
+        let mut offset = |which| {
+            let response = kafka.try_call(7, &list_offsets_request(color.name, which)).ok_or("no response")?;
+            let partition = &response.topics[0].partitions[0];
+            kafka_result(partition.error_code, partition.offset)
+        };
+        let (mut next, end) = (offset(EARLIEST)?, offset(LATEST)?);
+        while next < end {
+            let from = next;
+            let request = fetch_request(color.name, from).with_max_wait_ms(10_000);
+            let response = kafka.try_call(12, &request).ok_or("no response")?;
+            let partition = &response.responses[0].partitions[0];
+            let mut bytes = kafka_result(partition.error_code, partition.records.clone().unwrap_or_default())?;
+            for record in RecordBatchDecoder::decode_all(&mut bytes).unwrap().iter().flat_map(|batch| &batch.records) {
+                next = next.max(record.offset + 1);
+                if !record.control && record.offset >= from {
+                    output.push(Place::Offset(record.offset), Item::from_kafka(record));
+                }
+            }
+            if next == from {
+                return Err(format!("no progress at the offset {from} of {end}"));
+            }
+        }
+        Ok(())
+    }
+}
