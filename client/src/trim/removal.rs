@@ -69,7 +69,7 @@ impl Log {
         Ok(by_epoch(self.gone().await?.extents))
     }
 
-    /// Like [`Log::removed_extents`], but wide enough for the records that are trimmed by their tags too. Both ends of a
+    /// Like [`Log::removed_extents`], but wide enough for records that are trimmed by their tags too. Both ends of a
     /// range have or had a record.
     ///
     /// # Errors
