@@ -67,15 +67,22 @@ impl Drop for Volume {
     }
 }
 
-/// Appends records that hardly compress to the color `logs`, until they are refused.
-fn append_until_full(command: impl Fn(&[&str]) -> Command) {
+/// 2 MB of lines that hardly compress, all with the key `k`.
+fn lines() -> String {
     let mut random = Seeded::new(1);
     let mut input = String::new();
     for _ in 0..200 {
         let bytes: Vec<u8> = (0..LINE_BYTES / 4 * 3).map(|_| random.draw() as u8).collect();
+        input.push_str("k=");
         BASE64_STANDARD.encode_string(bytes, &mut input);
         input.push('\n');
     }
+    input
+}
+
+/// Appends to the color `logs` until that is refused.
+fn append_until_full(command: impl Fn(&[&str]) -> Command) {
+    let input = lines();
     until("storage is full", || {
         let appended = outcome(command(&["append", "logs", "--quiet", "--timeout", "3s"]), &input);
         appended.is_err_and(|error| error.contains("storage is full"))
@@ -83,9 +90,9 @@ fn append_until_full(command: impl Fn(&[&str]) -> Command) {
 }
 
 /// Three nodes with a volume each, and one record in `orders`.
-fn cluster() -> Option<(Nodes, Vec<Volume>)> {
+fn cluster(mib: u64) -> Option<(Nodes, Vec<Volume>)> {
     let nodes = Plan::new(3).options(&SMALL_AREA).prepare();
-    let volumes = nodes.all().map(|node| Volume::mount(&nodes.dir(node), 40)).collect::<Option<_>>()?;
+    let volumes = nodes.all().map(|node| Volume::mount(&nodes.dir(node), mib)).collect::<Option<_>>()?;
     for node in nodes.all() {
         nodes.restart(node);
         nodes.wait_until_listening(node);
@@ -99,7 +106,7 @@ fn cluster() -> Option<(Nodes, Vec<Volume>)> {
 #[test]
 fn full_nodes_restart_and_a_limit_of_bytes_frees_them() {
     let _turn = turn();
-    let Some((nodes, volumes)) = cluster() else { return };
+    let Some((nodes, volumes)) = cluster(40) else { return };
     append_until_full(|words| nodes.command(words));
     for node in nodes.all() {
         nodes.kill(node);
@@ -122,9 +129,34 @@ fn full_nodes_restart_and_a_limit_of_bytes_frees_them() {
 }
 
 #[test]
+fn removed_records_free_full_nodes_and_one_that_returns() {
+    let _turn = turn();
+    for options in [["--tag", "old"], ["--key-separator", "="]] {
+        let Some((nodes, volumes)) = cluster(70) else { return };
+        append_until_full(|words| nodes.command(&[words, &options].concat()));
+        nodes.kill(2);
+        let last = nodes.wait_until("a read", || nodes.try_run(&["tail", "logs", "--last", "1", "--json"]));
+        let last = json_lines(&last).remove(0);
+        nodes.wait_until("the removal", || match options[0] {
+            "--tag" => nodes.try_run(&["trim", "logs", last["number"].as_str().unwrap(), "--tag", "old"]),
+            _ => nodes.try_run(&["color", "set", "logs", "--compact"]),
+        });
+        nodes.wait_until("free space", || volumes[..2].iter().all(|volume| volume.space().available > 30 << 20));
+        let input = lines();
+        for _ in 0..8 {
+            nodes.wait_until("an append", || outcome(nodes.command(&["append", "new", "--quiet"]), &input));
+        }
+        nodes.restart(2);
+        nodes.wait_until_settled();
+        assert_eq!(nodes.run(&["read", "orders"]), "kept\n");
+        assert!(nodes.all().all(|node| !nodes.log(node).contains("is lost")));
+    }
+}
+
+#[test]
 fn the_metadata_changes_without_end_on_disks_that_stay_full() {
     let _turn = turn();
-    let Some((nodes, volumes)) = cluster() else { return };
+    let Some((nodes, volumes)) = cluster(40) else { return };
     // This voter will need a snapshot.
     nodes.kill(2);
     // Together they are more than the journal has allocated.

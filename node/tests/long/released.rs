@@ -5,6 +5,7 @@ mod backups;
 mod finalize;
 mod headers;
 mod learner;
+mod retention;
 #[cfg(feature = "quic")]
 mod update;
 
