@@ -15,7 +15,7 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} is not ready. Its /ready says why."
       - alert: FlexLogBroken
-        expr: flexlog_problem{reason=~"stuck|sync_stuck|stalled|no_leader|full|decisions_full|storage_failed|cut_off|expiring|diverged"} == 1
+        expr: flexlog_problem{reason=~"stuck|sync_stuck|stalled|no_leader|full|decisions_full|storage_failed|cut_off|expiring|diverged|objects_missing"} == 1
         for: 1m
         labels: {severity: critical}
         annotations:

@@ -24,14 +24,15 @@ const FILLING_WITHIN: Duration = Duration::from_secs(24 * 3600);
 /// The findings that no other part of the process logs or reports to `flexlog status`.
 const ADVISORIES: [&str; 3] = ["slow_replica", "filling", "many_decisions"];
 /// The findings that fail `flexlog status --check`, although no field of the status shows them.
-const ALARMS: &[&str] = &["cut_off", "link_down", "expiring", "diverged", "decisions_full", "records_lost"];
+const ALARMS: &[&str] =
+    &["cut_off", "link_down", "expiring", "objects_missing", "diverged", "decisions_full", "records_lost"];
 
 /// The findings that do not make a node unready, because their cause may be at another node or outlast a restart. If
 /// they did, one failure could stall a rolling update, or take all nodes out of a load balancer.
 const TOLERATED_BY_NODES: [&str; 4] = ["no_leader", "stalled", "peer_away", "full"];
 
 /// The reasons that a [`Finding`] may have.
-pub(super) const REASONS: [&str; 23] = [
+pub(super) const REASONS: [&str; 24] = [
     "stuck",
     "starting",
     "stopping",
@@ -49,6 +50,7 @@ pub(super) const REASONS: [&str; 23] = [
     "many_decisions",
     "decisions_full",
     "records_lost",
+    "objects_missing",
     "metadata_away",
     "certificate",
     "expiring",
@@ -137,6 +139,10 @@ pub(crate) fn findings(snapshot: &Snapshot, now: Instant) -> Vec<Finding> {
         found.decisions(shard);
         found.lost_records(shard);
         shard.status.replicas.iter().for_each(|replica| found.replica(snapshot, shard, replica));
+    }
+    for replica in &snapshot.lacking_objects {
+        let detail = format!("the archive lacks files of replica {replica}: restore them, or replace the replica");
+        found.add(Severity::Warning, "objects_missing", detail);
     }
     if snapshot.is_hosted {
         let tolerated = found.0.iter_mut().filter(|finding| TOLERATED_BY_NODES.contains(&finding.reason));

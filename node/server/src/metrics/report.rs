@@ -171,6 +171,8 @@ pub(crate) struct Snapshot {
     pub(crate) has_certificate_warning: bool,
     /// A certificate is in its last days.
     pub(crate) is_certificate_expiring: bool,
+    /// Its replicas whose archived files are missing or cut.
+    pub(crate) lacking_objects: Vec<ReplicaId>,
 }
 
 impl Snapshot {
@@ -188,6 +190,7 @@ impl Snapshot {
             colors: None,
             has_certificate_warning: false,
             is_certificate_expiring: false,
+            lacking_objects: Vec::new(),
         }
     }
 

@@ -23,7 +23,7 @@ use super::lifecycle::Lifecycle;
 use super::mode::Mode;
 use super::position::PositionHolder;
 use super::throttle::Throttle;
-use crate::engine::Engine;
+use crate::engine::{Engine, Member};
 use crate::logging;
 use crate::metrics::{
     Finding, Forecast, Link, Monitoring, Phase, PositionState, Report, ShardState, Snapshot, Stalls, Wait, findings,
@@ -310,6 +310,7 @@ impl Monitor {
             is_up: down.is_none(),
             queued_bytes,
         };
+        let lacks_objects = |member: &&Member| member.store().archiver().is_some_and(|it| it.lacks_objects());
         Snapshot {
             taken: Instant::now(),
             phase: self.lifecycle.phase(),
@@ -323,6 +324,7 @@ impl Monitor {
             colors: self.colors.get(),
             has_certificate_warning: !self.mode.certificate_warnings().is_empty(),
             is_certificate_expiring: self.mode.is_certificate_expiring(),
+            lacking_objects: engine.members().iter().filter(lacks_objects).map(Member::id).collect(),
         }
     }
 

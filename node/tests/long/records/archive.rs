@@ -161,3 +161,27 @@ async fn a_local_read_passes_blocked_reads_of_the_archive_on_its_connection() {
     };
     tokio::join!(archived, local).0.unwrap();
 }
+
+#[tokio::test]
+async fn a_missing_object_fails_the_check() {
+    let (Some(data), Some(archive)) = (folder(On::Tmpfs), folder(On::Tmpfs)) else { return };
+    let mut command = up(Vec::new(), data.path());
+    command
+        .args(["--replicas", "1", "--shards", "1", "--ssd-limit", "0", "--archive"])
+        .arg(archive.path().join("logs"));
+    let server = Server::spawn(command).unwrap();
+    let client = Client::builder().request_timeout(Duration::from_secs(5)).connect(&server.address).await.unwrap();
+    let (log, mut numbers) = (client.color("c").await.unwrap(), Vec::new());
+    fill(&log, &mut numbers).await;
+    wait_for(&client, "an archived file", |status| are_archived(status, 1)).await;
+    let check = || {
+        let mut command = Command::new(binary());
+        command.args(["status", "--check", "--cluster", &server.address]);
+        flexlog_testkit::outcome(command, "")
+    };
+    std::fs::rename(archive.path().join("logs"), archive.path().join("moved")).unwrap();
+    log.read(numbers[0]).await.unwrap_err();
+    wait_for(&client, "the alarm", |_| check().is_err_and(|said| said.contains("lacks files"))).await;
+    std::fs::rename(archive.path().join("moved"), archive.path().join("logs")).unwrap();
+    wait_for(&client, "its end", |_| check().is_ok()).await;
+}
