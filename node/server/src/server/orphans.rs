@@ -235,7 +235,7 @@ fn warning_of(Orphans { stores, obstacle }: &Orphans) -> String {
 
 #[cfg(test)]
 mod tests {
-    use flexlog_protocol::{Position, ShardId};
+    use flexlog_protocol::{Position, ShardId, View, ViewNumber};
     use flexlog_tree_config::record::ReplicaRecord;
     use uuid::Uuid;
 
@@ -244,12 +244,25 @@ mod tests {
     #[test]
     fn only_retired_and_superseded_stores_are_dropped() {
         let [own, other] = [1, 2].map(|id| StoreId(Uuid::from_u128(id)));
-        let replica = |id, store| ReplicaRecord { store, ..ReplicaRecord::new(ReplicaId(id), ShardId(1), Vec::new()) };
+        let replica = |id, store| ReplicaRecord {
+            replica: ReplicaId(id),
+            shard: ShardId(1),
+            addresses: Vec::new(),
+            store,
+            more: Default::default(),
+        };
+        let view = View { number: ViewNumber(1), members: vec![ReplicaId(2), ReplicaId(3)] };
         // 1 is retired, 2 is replaced but in the view, 3 is a member, 4 is outside the view, 5 joins, 6 is unknown.
         let opened = StoreState::Opened { store: own, n: 1 };
         let mut tree = Tree {
             positions: Vec::new(),
-            shards: vec![ShardRecord::new(ShardId(1), Position(0), vec![ReplicaId(2), ReplicaId(3)], 1)],
+            shards: vec![ShardRecord {
+                shard: ShardId(1),
+                leaf: Position(0),
+                view,
+                min_view: 1,
+                more: Default::default(),
+            }],
             replicas: vec![replica(3, opened), replica(4, opened), replica(5, StoreState::Fresh)],
         };
         let dropped = |tree: &Tree, store| {
