@@ -60,8 +60,11 @@ impl Default for Keys {
 /// Appends the records, unless their key has appended them before.
 pub(crate) async fn append(caller: &Caller, append: &Append, key: &Tag, log: &Log) -> Result<Outcome, Problem> {
     if log.color().is_wide() {
-        // The color may have been moved to one shard, which any request reveals.
-        let _ = log.tail().await;
+        // The color may have been moved to one shard, or deleted, which any request reveals.
+        match log.tail().await.map_err(Problem::from) {
+            Err(problem) if problem.is(Code::NO_SUCH_COLOR) || problem.is_retryable => return Err(problem),
+            _ => {}
+        }
     }
     if log.color().is_wide() {
         let problem = Problem::new(Code::UNSUPPORTED, "an Idempotency-Key needs a color that is on one shard");

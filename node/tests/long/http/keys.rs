@@ -59,6 +59,9 @@ fn a_key_goes_with_conditions_and_not_with_wide_colors() {
     assert!(!append("bob", "/v1/colors/a/records").is_replay(), "what was not appended has not used its key");
     node.send("PUT", "/v1/colors/wide", r#"{"width":2}"#).ok();
     append("ann", "/v1/colors/wide/records").problem("unsupported");
+    node.run(&["color", "delete", "wide", "--yes"]);
+    node.run(&["color", "create", "wide"]);
+    append("ann", "/v1/colors/wide/records").number();
     append(&"k".repeat(256), "/v1/colors/a/records").problem("bad_request");
     let most: String = (0..64).map(|n| format!("&tag={n}")).collect();
     append("eve", &format!("/v1/colors/a/records?{most}")).problem("bad_request");
