@@ -1,7 +1,7 @@
 //! I21: a shard numbers nothing in a color that it has forgotten, and a color without a tombstone leaves no state and
 //! no records at any replica.
 
-use flexlog_protocol::{Color, Epoch, Lsn, SeqNum, Token};
+use flexlog_protocol::{Body, Color, Epoch, Lsn, SeqNum, Token};
 
 use super::{Checked, Invariant, check};
 use crate::history::History;
@@ -33,11 +33,16 @@ pub(crate) fn served_from_copy(history: &History, member: usize, commit: Lsn, co
 }
 
 /// The leader of `epoch` asks for a color's tail. If an earlier leader has forgotten the color, this one knows nothing
-/// of it, and the answer may make it write a hole.
+/// of it, and the answer may make it write a hole. A repeated batch closes the color anew, and forgets it again.
 pub(crate) fn tail_asked(history: &History, shard: usize, epoch: Epoch, color: Color) -> Checked {
-    let entry = forgotten_at(history, shard, color)
-        .and_then(|lsn| history.shards[shard].committed.iter().find(|entry| entry.lsn == lsn));
-    check(entry.is_none_or(|entry| epoch <= entry.epoch), I21, || {
+    let Some(lsn) = forgotten_at(history, shard, color) else { return Ok(()) };
+    let later = history.shards[shard].committed.iter().rev().take_while(|entry| entry.lsn >= lsn);
+    let mut changes = later.filter_map(|entry| match &entry.body {
+        Body::Command(command) => Some((entry.epoch, command.phase_change()?)),
+        _ => None,
+    });
+    let last = changes.find(|(_, change)| change.color == color);
+    check(last.is_none_or(|(written, change)| epoch <= written || !change.is_forget()), I21, || {
         format!("a later leader asks for the tail of the forgotten color {color}")
     })
 }

@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Mutex, OnceLock};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use flexlog_client::Client;
 use flexlog_testkit::nodes::{Nodes, Plan};
@@ -26,6 +26,8 @@ use crate::kafka::client::{Kafka, metadata_request, or_code};
 
 pub const NODES: u64 = 3;
 pub const VOLUME_MIB: u64 = 1024;
+/// A call that takes longer is repeated.
+const CLIENT_TIMEOUT: Duration = Duration::from_secs(15);
 
 pub struct Cluster {
     pub client: Client,
@@ -69,7 +71,7 @@ impl Cluster {
         nodes.wait_until_settled();
         let runtime = Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
         Some(Self {
-            client: runtime.block_on(nodes.client(PATIENCE / 4)),
+            client: runtime.block_on(nodes.client(CLIENT_TIMEOUT)),
             runtime,
             volumes,
             archive,

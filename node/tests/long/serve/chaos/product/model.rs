@@ -83,8 +83,6 @@ pub enum Permission {
     Compact,
     ExpireByAge,
     ExpireBySize,
-    /// Each shard of a wide color applies its share of the bound on size to its own records.
-    DivideBound,
     /// The previous release counts dead bytes towards the bound on size.
     CountDeadBytes,
     /// The previous release shifts offsets after a trim by tag.
@@ -263,9 +261,8 @@ impl Model {
         let expired = self.required(Instant::now()).filter(|entry| entry.highest <= point);
         if let Some(newest) = expired.max_by_key(|entry| entry.highest) {
             let (age, bytes) = (newest.sent.elapsed(), self.peak_bytes_from(newest));
-            let bound = if self.may(Permission::DivideBound) { MAX_BYTES / 2 } else { MAX_BYTES };
             let by_size =
-                self.may(Permission::ExpireBySize) && (bytes >= bound || self.may(Permission::CountDeadBytes));
+                self.may(Permission::ExpireBySize) && (bytes >= MAX_BYTES || self.may(Permission::CountDeadBytes));
             let by_age = self.may(Permission::ExpireByAge) && age >= MAX_AGE;
             assert!(by_size || by_age, "{newest} expired early: after {age:.1?} and at most {bytes} live bytes");
         }
@@ -273,9 +270,11 @@ impl Model {
     }
 
     /// Checks the statistics of a request that began at `began`.
-    pub fn check_stats(&self, began: Instant, count: usize, bytes: usize) {
+    pub fn check_stats(&self, began: Instant, is_wide: bool, count: usize, bytes: usize) {
         let least: Vec<usize> = self.required(began).map(|entry| entry.item.payload().len()).collect();
-        let possible = self.entries.values().filter(|entry| !entry.was_gone_before(began));
+        // Readers of a wide color follow the first shard that has a trim, while each shard counts by its own.
+        let may_await_trim = |entry: &Entry| is_wide && self.trim >= Some(entry.lowest);
+        let possible = self.entries.values().filter(|entry| !entry.was_gone_before(began) || may_await_trim(entry));
         let most: Vec<usize> = possible.map(Entry::most_bytes).collect();
         let (counts, sizes) = (least.len()..=most.len(), least.iter().sum::<usize>()..=most.iter().sum());
         assert!(counts.contains(&count), "the statistics have {count} records, instead of {counts:?}");

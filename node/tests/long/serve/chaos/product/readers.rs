@@ -97,7 +97,9 @@ impl Round<'_> {
             Reader::Pages => !cluster.is_old(),
             Reader::PagesBackwards | Reader::Kafka => false,
         };
+        let was_wide = color.log.color().is_wide();
         let stats = cluster.block_on(color.log.stats()).map_err(describe)?;
+        let is_wide = was_wide || color.log.color().is_wide();
         let mut output = Output { records: Vec::new(), trimmed: None, after_first };
         let outcome = match read.reader {
             Reader::Feed => self.read_feed(color, read, &mut output),
@@ -122,7 +124,7 @@ impl Round<'_> {
         }
         let is_whole_table = has_all_keys && read.tag.is_none() && read.from == SeqNum::MIN;
         model.check_read(&Observation { began, settled, from: read.from, tag: read.tag, is_whole_table, records });
-        model.check_stats(began, stats.count as usize, stats.bytes as usize);
+        model.check_stats(began, is_wide, stats.count as usize, stats.bytes as usize);
         if read.tag.is_some() && count > 0 {
             color.set(Feature::Tags, true);
         }

@@ -23,6 +23,8 @@ use crate::kafka::client::delete_records_request;
 const SEGMENT_APPENDS: u64 = 18;
 const BUFFER_APPENDS: u64 = 11;
 const KEPT_BACKUPS: usize = 2;
+/// More than a label or a client remembers.
+const MANY_EPOCHS: usize = 18;
 const NEED_ONE_SHARD: [Feature; 5] =
     [Feature::Release, Feature::Retry, Feature::Atomic, Feature::TagTrim, Feature::FullDisk];
 
@@ -43,7 +45,7 @@ impl Round<'_> {
     pub fn apply(&self, step: &Step, random: &mut Seeded) {
         let color = &*self.colors().swap_remove(step.color);
         if NEED_ONE_SHARD.contains(&step.feature) && color.has(Feature::Wide) {
-            self.move_around(color, 1, random);
+            self.move_away(color);
         }
         match step.feature {
             Feature::Wide if color.has(Feature::TagTrim) => {}
@@ -59,7 +61,7 @@ impl Round<'_> {
             }
             Feature::Cursor => self.resume_cursor(color),
             Feature::SlowReader => self.read_slowly(color, step, random),
-            Feature::Move => self.move_around(color, pick(random, &[14, 1, 1]), random),
+            Feature::Move => self.move_around(color, step, random),
             Feature::Wide => self.widen(color),
             Feature::Deletion => self.recreate(step.color, random),
             Feature::Files => self.fill_segment(color, random),
@@ -185,7 +187,9 @@ impl Round<'_> {
     fn repeat_append(&self, color: &Color, random: &mut Seeded) {
         let _writer = lock(&color.writer);
         let items = if one_in(random, 2) { Item::large(0, &[]) } else { Item::plain(random) };
-        let (is_kafka, purges) = (one_in(random, 2), one_in(random, 4));
+        // The previous release refuses keys for a color that has replaced a wide one.
+        let may_refuse_keys = self.cluster.is_old() && (color.has(Feature::Deletion) || color.has(Feature::Restore));
+        let (is_kafka, purges) = (one_in(random, 2) || may_refuse_keys, one_in(random, 4));
         let writer = if is_kafka { Writer::Kafka((items[0].id as i64, 0, 0)) } else { Writer::HttpOnce(items[0].id) };
         let outlives_records = is_kafka && !self.cluster.is_old();
         let may_expire = [Permission::ExpireByAge, Permission::CountDeadBytes].iter().any(|it| color.model().may(*it));
@@ -301,22 +305,29 @@ impl Round<'_> {
         }
     }
 
-    /// Each move begins an epoch, so a series gives the color the history of many failovers.
-    fn move_around(&self, color: &Color, moves: usize, random: &mut Seeded) {
-        let moves = if color.model().bytes() < SMALL_BYTES { moves } else { 1 };
+    fn move_away(&self, color: &Color) {
         let info = json_lines(&self.cluster.run(&format!("info {} --json", color.name))).remove(0);
-        let mut shard = info["shards"][0].as_u64().unwrap();
-        for _ in 0..moves {
-            shard = 1 + shard % 2;
-            self.cluster.run(&format!("color move {} --shard {shard}", color.name));
-            self.append_any(color, random);
-        }
+        let shard = 1 + info["shards"][0].as_u64().unwrap() % 2;
+        self.cluster.run(&format!("color move {} --shard {shard}", color.name));
         color.set(Feature::Wide, false);
         color.set(Feature::Move, true);
     }
 
+    /// Each move begins an epoch, so a series gives the color the history of many failovers.
+    fn move_around(&self, color: &Color, step: &Step, random: &mut Seeded) {
+        let moves = if one_in(random, 3) && color.model().bytes() < SMALL_BYTES { MANY_EPOCHS } else { 1 };
+        for _ in 1..moves {
+            self.move_away(color);
+            self.append_any(color, random);
+            self.check(color, &Read::draw(color, random));
+            if one_in(random, 3) {
+                self.interleave(step, &[Feature::TagTrim, Feature::Release, Feature::Cursor], random);
+            }
+        }
+        self.move_away(color);
+    }
+
     fn widen(&self, color: &Color) {
-        color.model().permissions.insert(Permission::DivideBound);
         color.model().register = None;
         self.cluster.run(&format!("color move {} --shard 1 --shard 2", color.name));
         color.set(Feature::Wide, true);

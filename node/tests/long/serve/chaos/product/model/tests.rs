@@ -47,7 +47,7 @@ fn wrong_reads_are_rejected() {
     ] {
         assert_rejects(model, verdict, |model| model.check_read(&wrong));
     }
-    assert_rejects(model, "statistics", |model| model.check_stats(Instant::now(), 2, 3 * MAX_BYTES / 4));
+    assert_rejects(model, "statistics", |model| model.check_stats(Instant::now(), false, 2, 3 * MAX_BYTES / 4));
     append(model, Item { value: None, ..value("busy") });
     let prompt = Observation { began: Instant::now() + MAX_AGE, ..read(&[&quiet, &new]) };
     assert_rejects(model, "a deleted key", |model| model.check_read(&prompt));

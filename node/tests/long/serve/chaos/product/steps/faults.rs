@@ -136,6 +136,8 @@ impl Round<'_> {
         let is_refused = |_| {
             let append = || match self.try_append(color, &Writer::Native(None), &Item::large(0, &TAGS[..1])) {
                 Err(Failure::Full) => Ok(true),
+                // An append that some replica has taken waits for the others.
+                Err(Failure::Unknown(why)) if why.contains("storage is full") => Ok(true),
                 outcome => outcome.map(|_| false),
             };
             cluster.retry("an append is stored, or refused for lack of space", append)
