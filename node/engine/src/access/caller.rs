@@ -12,6 +12,8 @@ use super::refusal::Refusal;
 
 /// The name suffix of the colors in which clients store cursors.
 const CURSORS_SUFFIX: &str = ".cursors";
+/// The name suffix of the color that holds the tables of an application of functions.
+const STATE_SUFFIX: &str = ".functions-state";
 
 /// The version bits in the first half of a UUID, and their value in a principal's nonces: 8 (custom). Clients generate
 /// version 4.
@@ -88,6 +90,12 @@ impl Action {
     }
 }
 
+/// Whether a role on `prefix` applies to `color`. The state of the application `shop` belongs to that name, so a prefix
+/// such as `shop.` does not reach it by accident.
+fn applies(prefix: &str, color: &str) -> bool {
+    prefix == color || color.strip_suffix(STATE_SUFFIX).unwrap_or(color).starts_with(prefix)
+}
+
 /// A principal with its roles under one policy.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Caller {
@@ -160,9 +168,7 @@ impl Caller {
     /// Whether it may perform `action` on the color with this composed name. The empty name means every color.
     pub fn may(&self, action: Action, color: &str) -> bool {
         let roles = action.roles(color);
-        self.roles
-            .iter()
-            .any(|(prefix, role)| (*role == Role::Admin || roles.contains(role)) && color.starts_with(prefix))
+        self.roles.iter().any(|(prefix, role)| (*role == Role::Admin || roles.contains(role)) && applies(prefix, color))
     }
 
     /// Whether it may perform `action` on some possible color.
@@ -173,7 +179,7 @@ impl Caller {
     /// Whether it lacks a role that it had `before`.
     pub fn has_lost(&self, before: &Self) -> bool {
         let covers = |had: &(String, Role), (prefix, role): &(String, Role)| {
-            (*role == had.1 || *role == Role::Admin) && had.0.starts_with(prefix)
+            (*role == had.1 || *role == Role::Admin) && applies(prefix, &had.0)
         };
         before.roles.iter().any(|had| !self.roles.iter().any(|has| covers(had, has)))
     }
@@ -182,7 +188,10 @@ impl Caller {
     pub fn refusal(&self, action: Action, color: Option<&str>) -> Refusal {
         match color {
             Some("") => self.missing_role(action, "all colors", "'*'"),
-            Some(color) => self.missing_role(action, &format!("color '{}'", color.escape_debug()), "PREFIX"),
+            Some(color) => {
+                let prefix = if color.ends_with(STATE_SUFFIX) { "APPLICATION" } else { "PREFIX" };
+                self.missing_role(action, &format!("color '{}'", color.escape_debug()), prefix)
+            }
             None => self.missing_role(action, "this color", "PREFIX"),
         }
     }
@@ -294,6 +303,19 @@ mod tests {
             assert_eq!([allowed("a"), allowed("b/a/"), allowed("")], [[]; 3], "{role}");
             assert_eq!(caller.may(TrimTag, "a/x.cursors"), role != Role::Read);
         }
+    }
+
+    #[test]
+    fn state_of_functions_needs_a_role_on_its_application() {
+        let state = flexlog_protocol::api::functions_state_of("shop");
+        let granted = |prefix| app(&policy(&[("app", Role::Admin, prefix)]), 0);
+        for action in [Action::Describe, Action::Read, Action::Append, Action::Trim, Action::Delete] {
+            let may = |prefix| granted(prefix).may(action, &state);
+            assert_eq!(["", "sh", "shop", &state].map(may), [true; 4], "{action:?}");
+            assert_eq!(["shop.", "shop.functions", "shop/"].map(may), [false; 3], "{action:?}");
+        }
+        assert!(granted("shop.").may(Action::Read, "shop.orders"));
+        assert!(granted("shop.").has_lost(&granted(&state)) && !granted("shop").has_lost(&granted(&state)));
     }
 
     #[test]
