@@ -37,7 +37,7 @@ fn append_and_trim(up: &Up) {
 #[test]
 fn a_trim_by_tag_changes_no_offset() {
     let mut up = Up::start();
-    // It leaves space for one row, so all others are derived.
+    // It leaves space for only a few rows, so the others are derived.
     up.server.run(&["color", "create", "t", "--label", &format!("l={}", "v".repeat(990))]);
     let mut stored = Vec::new();
     for offset in [Some(2), None, Some(11)] {
