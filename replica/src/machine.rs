@@ -248,11 +248,14 @@ impl Replica {
             Input::ReadsArchive(fetch) => self.reads().on_archive_read(fetch),
             Input::Scanned { fetch, records } => self.reads().on_scanned(fetch, records),
             Input::Summarized { fetch, query, summary } => self.reads().on_summarized(fetch, &query, *summary),
-            Input::FindExcess { from, id, .. } if !self.role.is_member() => self.io.fail((from, id), self.io.catching_up()),
-Input::FindExcess { from, id, color, upto, limit } => {
-self.reads().query((from, id), color, QueryKind::Stats(Count::new(upto, Goal::Excess(limit))), None, 0);
-}
-Input::Unavailable { fetch, why } => self.on_unavailable(fetch, why),
+            Input::FindExcess { from, id, .. } if !self.role.is_member() => {
+                self.io.fail((from, id), self.io.catching_up())
+            }
+            Input::FindExcess { from, id, color, upto, limit } => {
+                let count = Count::new(upto, Goal::Excess(limit));
+                self.reads().query((from, id), color, QueryKind::Stats(count), None, 0);
+            }
+            Input::Unavailable { fetch, why } => self.on_unavailable(fetch, why),
             Input::Damaged { damage, since } => self.repair().on_scrub_damaged(damage, since),
             Input::Tick => self.tick(),
         }

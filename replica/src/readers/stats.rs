@@ -89,6 +89,18 @@ fn middle(low: SeqNum, high: SeqNum) -> SeqNum {
     SeqNum::from_raw(low.to_raw().midpoint(high.to_raw()).saturating_add(1))
 }
 
+/// The number above the older half of the records from `low` to below `high`. It is above `low`. Unlike [`middle`], it
+/// is not misled by the unused numbers between epochs.
+fn middle_record(state: &Narrow, low: SeqNum, high: SeqNum) -> SeqNum {
+    let (mut below, mut above) = (low, high.max(low.above()));
+    let half = state.count_records(low..above).div_ceil(2);
+    while below.above() < above {
+        let at = SeqNum::from_raw(below.to_raw().midpoint(above.to_raw()));
+        if state.count_records(low..at) < half { below = at } else { above = at }
+    }
+    above
+}
+
 impl Query {
     fn frozen_at(&self) -> Option<u64> {
         if let QueryKind::Stats(count) = self.kind { count.frozen_at() } else { None }
@@ -173,7 +185,8 @@ impl ReadHandler<'_> {
         let (conn, id) = query.caller;
         let narrow = self.state.colors.get(query.color).and_then(ColorState::narrow);
         let failed = narrow.and_then(|state| state.next_record(query.searched_upto)).unwrap_or(query.searched_upto);
-        let floor = middle(failed, count.upto.max(*upto));
+        let end = count.upto.max(*upto);
+        let floor = narrow.map_or(middle(failed, end), |state| middle_record(state, failed, end));
         self.readers.tallies.pause(conn, query.color, Count { floor, ..count });
         self.io.answer(conn, Answer::Stats { id, report: StatsReport::Counting(count.upto) });
         true
@@ -296,5 +309,21 @@ impl ReadHandler<'_> {
 
     fn first_untrimmed(&self, color: Color) -> SeqNum {
         self.state.colors.trim_point(color).map_or(SeqNum::MIN, SeqNum::above)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use flexlog_protocol::Epoch;
+
+    use super::*;
+
+    #[test]
+    fn half_of_an_earlier_epoch_is_counted_after_a_failed_read() {
+        let n = |epoch, counter| SeqNum::new(Epoch(epoch), counter);
+        let mut state = Narrow::default();
+        assert!(state.assign(n(1, 0), 200).is_ok());
+        assert_eq!(middle_record(&state, n(1, 0), n(3, 0)), n(1, 100));
+        assert_eq!(middle_record(&state, n(1, 199), n(3, 0)), n(1, 200));
     }
 }
