@@ -8,6 +8,7 @@ use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use flexlog_client::{Labels, Retention};
+use flexlog_protocol::api::functions_state_of;
 use flexlog_protocol::compaction::{self, Compaction};
 use flexlog_protocol::labels;
 use flexlog_protocol::topic::{Definition, ID_LABEL, OFFSETS_LABEL, SETTING_PREFIX};
@@ -65,6 +66,17 @@ fn retention_settings(retention: Retention) -> [(&'static str, String); 2] {
         bound.map_or(-1, |bound| bound.get().saturating_mul(unit).try_into().unwrap_or(i64::MAX)).to_string()
     };
     [(RETENTION_MS, text(retention.max_age_secs, 1000)), (RETENTION_BYTES, text(retention.max_bytes, 1))]
+}
+
+/// Refuses a new retention for the state of functions. Unlike the command, Kafka's requests cannot force one.
+pub(crate) fn check_retention(topic: &str, before: Retention, after: Retention) -> Result<()> {
+    if after == before || after.is_unlimited() || !topic.ends_with(&functions_state_of("")) {
+        return Ok(());
+    }
+    Err(Code::POLICY_VIOLATION.because(format_args!(
+        "'{topic}' is for the state of functions, which a retention would delete: use another name, or set \
+         {RETENTION_MS} and {RETENTION_BYTES} to -1"
+    )))
 }
 
 /// Checks that the labels fit together with those that nodes must write later.

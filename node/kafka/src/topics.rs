@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use flexlog_admin::control::Control;
-use flexlog_client::Client;
+use flexlog_client::{Client, Retention};
 use flexlog_protocol::labels::KAFKA_PARTITIONS;
 pub(crate) use flexlog_protocol::topic::color_of;
 use flexlog_protocol::topic::{Definition, Description, ID_LABEL, TopicPage, TopicRecord};
@@ -22,7 +22,7 @@ use uuid::Uuid;
 use self::store::Store;
 pub(crate) use self::topic::{Topic, check_count, check_name};
 use crate::Node;
-use crate::config::TopicConfig;
+use crate::config::{TopicConfig, check_retention};
 use crate::error::{Code, Error, Result};
 use crate::partition::Partition;
 
@@ -277,6 +277,7 @@ impl Topics {
 
     /// Returns the topic of this name, and whether it is new.
     pub async fn create(&self, name: &str, definition: Definition) -> Result<(Rc<Topic>, bool)> {
+        check_retention(name, Retention::default(), definition.retention)?;
         let origin = definition.labels.get(ID_LABEL).cloned();
         let record = self.store.send(name, Control::CreateTopic { name: name.to_owned(), definition }).await?;
         let topic = self.install(name, Some(record))?;

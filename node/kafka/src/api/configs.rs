@@ -6,7 +6,7 @@ use flexlog_protocol::topic::{Definition, Description};
 
 use super::each;
 use crate::Right;
-use crate::config::{Setting, TopicConfig};
+use crate::config::{Setting, TopicConfig, check_retention};
 use crate::error::{Code, Error, Result};
 use crate::session::Session;
 use crate::topics::{Topic, charge};
@@ -113,7 +113,10 @@ async fn configure(
                 }
             }
         }
-        config.save_in(definition).map(|()| !only_validates)
+        let before = definition.retention;
+        config.save_in(definition)?;
+        check_retention(name, before, definition.retention)?;
+        Ok(!only_validates)
     };
     session.gateway.topics.change(name, edit).await
 }

@@ -199,6 +199,34 @@ fn every_partition_spares_its_newest_segment() {
 }
 
 #[test]
+fn a_partition_spares_at_most_a_quarter_of_its_bound() {
+    let up = Up::start();
+    up.with_settings(&[("cleanup.policy", "compact,delete"), ("retention.bytes", "8000")]);
+    let lines = format!("{}\n", "x".repeat(1000)).repeat(5);
+    for color in ["t", "t/1"] {
+        up.server.run_with(&["append", color, "--header", "kafka.key=k"], lines.as_bytes());
+    }
+    let counts = || ["t", "t/1"].map(|color| up.server.run(&["read", color]).lines().count());
+    flexlog_testkit::until("two records are spared", || counts() == [3, 3]);
+}
+
+#[test]
+fn state_of_functions_gets_no_retention() {
+    use incremental_alter_configs_request::{AlterConfigsResource, AlterableConfig};
+
+    let up = Up::start();
+    let mut kafka = up.connect();
+    assert_eq!(create(&mut kafka, "new.functions-state", 1), POLICY_VIOLATION);
+    up.server.run(&["color", "create", "shop.functions-state"]);
+    for (value, code) in [("1000", POLICY_VIOLATION), ("-1", 0)] {
+        let setting = AlterableConfig::default().with_name(s("retention.ms")).with_value(Some(s(value)));
+        let topic = AlterConfigsResource::default().with_resource_type(2).with_resource_name(s("shop.functions-state"));
+        let request = IncrementalAlterConfigsRequest::default().with_resources(vec![topic.with_configs(vec![setting])]);
+        assert_eq!(kafka.call(1, &request).responses[0].error_code, code);
+    }
+}
+
+#[test]
 fn a_color_needs_space_only_for_its_offsets() {
     let up = Up::start();
     let many = Vec::from_iter((0..31).map(|n| format!("--label=l{n}=v")));
