@@ -10,6 +10,7 @@ use flexlog_protocol::{Epoch, SeqNum};
 
 use crate::error::ReadError;
 use crate::log::Log;
+use crate::read::ReadOutcome;
 
 /// One round of a reader that stops at an end.
 #[derive(Debug, Clone)]
@@ -17,6 +18,8 @@ pub struct ReadEnd {
     unread: Range<SeqNum>,
     /// From the first to the last number that the round has passed without a record.
     gaps: Option<Range<SeqNum>>,
+    /// The first record that the reader got.
+    first: Option<SeqNum>,
 }
 
 impl ReadEnd {
@@ -27,13 +30,14 @@ impl ReadEnd {
     #[must_use]
     pub fn new(numbers: Range<SeqNum>) -> Self {
         // Epoch 0 has no records.
-        Self { unread: numbers.start.max(SeqNum::first_of(Epoch(1)))..numbers.end, gaps: None }
+        Self { unread: numbers.start.max(SeqNum::first_of(Epoch(1)))..numbers.end, gaps: None, first: None }
     }
 
     /// Notes the next record that the reader got.
     #[inline]
     pub fn on_record(&mut self, number: SeqNum) {
         self.skip_to(number);
+        self.first.get_or_insert(number);
         self.unread.start = number.above();
     }
 
@@ -55,7 +59,13 @@ impl ReadEnd {
     pub(crate) async fn has_passed_removed(mut self, log: &Log) -> Result<bool, ReadError> {
         self.skip_to(self.unread.end);
         let Some(gaps) = self.gaps else { return Ok(false) };
-        Ok(log.removed_extents().await?.iter().any(|extent| *extent.start() < gaps.end && gaps.start <= *extent.end()))
+        let extents = log.removed_extents().await?;
+        if extents.iter().any(|extent| *extent.start() < gaps.end && gaps.start <= *extent.end()) {
+            return Ok(true);
+        }
+        // A trim during the round also takes replaced records away, and the extents below it.
+        let Some(first) = self.first.filter(|first| *first < gaps.end) else { return Ok(false) };
+        Ok(matches!(log.read(first).await?, ReadOutcome::Trimmed { .. }) && !matches!(log.compaction().await, Ok(None)))
     }
 
     /// Ends the round. Returns the numbers of the next one, if they may have keys that the reader lacks.

@@ -101,6 +101,20 @@ def test_a_reader_that_compaction_overtakes_gets_all_keys_or_fails(log: Log) -> 
     assert len(list(whole)) == len(keys) - 1
 
 
+def test_a_page_from_before_a_round_does_not_count_for_it(log: Log) -> None:
+    policy, count = flexlog.Compaction(max_lag=timedelta(0)), 2500
+    log.create(compaction=policy)
+    records, seen = log.records(), set()
+    for first, taken in [(0, 1000), (1500, 1), (0, 500), (2000, 0)]:
+        log.append_batch(policy.record(str(key), str(key)) for key in range(first, count))
+        deadline = time.monotonic() + 60
+        while log.stats().count > count:
+            assert time.monotonic() < deadline
+            time.sleep(0.05)
+        seen |= {next(records).data for _ in range(taken)}
+    assert len(seen | {record.data for record in records}) == count
+
+
 def test_labels_are_replaced_only_if_as_expected(client: Client, log: Log) -> None:
     assert log.create(labels={"team": "a"}).labels == {"team": "a"}
     with pytest.raises(flexlog.ConditionFailed) as failed:

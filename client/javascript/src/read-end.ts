@@ -56,7 +56,9 @@ export class ReadEnd {
     if (tail <= this.number) return false;
     // The shards of a wide color count at different moments, so prefer another round.
     const isExact = color.shards.length === 1 || this.#to || this.#rounds > 1;
-    if (before && isExact && (this.#count === before.count || absent(color.stats) === absent(before))) return false;
+    // A later round may begin with a page that is older than its stats, so its count proves nothing.
+    const hasAll = this.#rounds === 1 && this.#count === before?.count;
+    if (before && isExact && (hasAll || absent(color.stats) === absent(before))) return false;
     const detail = `'${color.name}' was compacted while it was read, so keys may be missing`;
     if (this.#to && this.#to < SeqNum.parse(color.stats.last)) {
       throw failure("failed", detail, `Omit the option 'to', or read the rest from ${this.number}`);

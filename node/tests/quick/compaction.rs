@@ -155,6 +155,12 @@ async fn readers_that_compaction_overtakes_get_all_keys_or_fail() {
         let page = http::request(&address, &format!("GET /v1/colors/t/records?{query}"), "", b"").unwrap();
         assert_eq!(text(&page.body).contains(r#""replaced":true"#), is_replaced, "{query}");
     }
+
+    // A trim takes the extents of the removed records away.
+    let (finish, tail) = (stall("read t"), log.tail().await.unwrap());
+    replace(96).await;
+    log.trim(tail.below().unwrap()).await.unwrap();
+    assert!(finish().unwrap().contains(&"96".to_owned()));
 }
 
 #[test]

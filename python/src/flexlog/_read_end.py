@@ -51,7 +51,9 @@ class ReadEnd:
             return False
         # The shards of a wide color count at different moments, so prefer another round.
         is_exact = len(color["shards"]) == 1 or self._upto or self._rounds > 1
-        if before and is_exact and (self._count == before["count"] or _absent(stats) == _absent(before)):
+        # A later round may begin with a page that is older than its stats, so its count proves nothing.
+        has_all = before and self._rounds == 1 and self._count == before["count"]
+        if before and is_exact and (has_all or _absent(stats) == _absent(before)):
             return False
         detail = f"{color['name']!r} was compacted while it was read, so keys may be missing"
         if self._upto and self._upto < SeqNum.parse(stats["last"]):
