@@ -38,6 +38,19 @@ fn counter() {
 }
 
 #[test]
+fn runtime() {
+    let Some(folder) = folder(On::Tmpfs) else { return };
+    let server = Server::start(folder.path());
+    let output = run(&server, "runtime", &["account"]);
+    assert_eq!(output.matches("killed after").count(), 16, "{output}");
+    assert!(output.ends_with("24 deposits, each once: the balance is 300\n"), "{output}");
+    // Its check notices a doubled deposit.
+    server.run_with(&["append", "account", "--tag", "deposits"], b"7\n");
+    let doubled = start(&server, "runtime", &["account"]).wait_with_output().unwrap();
+    assert!(String::from_utf8_lossy(&doubled.stderr).contains("a deposit was doubled"), "{doubled:?}");
+}
+
+#[test]
 fn queue() {
     let Some(folder) = folder(On::Tmpfs) else { return };
     let server = Server::start(folder.path());

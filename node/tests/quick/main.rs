@@ -19,6 +19,7 @@ mod json;
 mod kafka;
 mod labels;
 mod links;
+mod manual;
 mod perf;
 mod removal;
 mod rights;
