@@ -133,7 +133,9 @@ def test_the_readme_starts_three_nodes_on_one_machine(network: Network) -> None:
     [block] = [block for block in shell_blocks("README.md") if "flexlog serve" in block]
     host = Host(network, "readme", user=0)
     host.variables |= TEST_VARIABLES
-    *nodes, init, append = [shlex.split(line.removesuffix("&"), comments=True) for line in block.splitlines()]
+    peers, *lines = block.splitlines()
+    lines = [line.replace("$peers", peers.removeprefix("peers=")).removesuffix("&") for line in lines]
+    *nodes, init, append = [shlex.split(line, comments=True) for line in lines]
     for command in nodes:
         host.start(*command)
     host.run(*init, f"--timeout={PATIENCE}s")
