@@ -88,7 +88,8 @@ class Interpreter:
                 return (ctx.now() - EPOCH) // MILLISECOND
             case "random":
                 return str(ctx.random())
-        operand = await self.evaluate(ctx, step["step"]) if step["do"] in ("write", "sleep_until", "cancel") else None
+        has_operand = step["do"] in ("write", "sleep_until", "cancel", "send_message")
+        operand = await self.evaluate(ctx, step["step"]) if has_operand else None
         try:
             value = await self._operate(ctx, step, operand)
         except Error:
@@ -128,6 +129,8 @@ class Interpreter:
                 return await ctx.append(step["color"], *map(new_record, step["records"]))
             case "cancel":
                 return await ctx.cancel(operand)
+            case "send_message":
+                return await ctx.send_message(operand, step["name"], step["value"])
             case "sync":
                 return await ctx.sync()
         return await self._begin(ctx, step)
@@ -138,6 +141,10 @@ class Interpreter:
                 return ctx.sleep(step["seconds"])
             case "promise":
                 return ctx.promise()
+            case "signal":
+                return ctx.signal(step["name"])
+            case "receive":
+                return ctx.receive(step["name"])
             case "call":
                 return ctx.call(*self._callee(step), after=step.get("after"))
             case "effect":

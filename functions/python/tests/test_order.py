@@ -4,6 +4,7 @@ import asyncio
 import dataclasses
 import enum
 import itertools
+import random
 import secrets
 import time
 import uuid
@@ -14,6 +15,9 @@ import pydantic
 import pytest
 
 from flexlog_functions import App, Context, Table
+from flexlog_functions._errors import Misuse
+from flexlog_functions._fingerprint import Memos
+from flexlog_functions._order import Order
 from flexlog_functions.testing import Nondeterminism, Worker
 from programs import echo
 from test_functions import run
@@ -49,29 +53,158 @@ def test_repeated_effects_may_take_fresh_arguments(fresh: Any, loop: Any, custom
     assert run(main) == customers
 
 
+def call(main: Any, input: Any, strict: bool = False) -> Any:
+    app = App()
+    function = app.function()(main)
+    return Worker(app, strict=strict).call(function, input)
+
+
 @pytest.mark.parametrize("steady_runs", [1, 2, 3])
 @pytest.mark.parametrize("customers", [["ann", "bob", "cy"], [1, 2, 3]])
 @pytest.mark.parametrize("loop", [in_turn, together, from_stack])
-def test_a_fresh_argument_does_not_hide_a_swap(loop: Any, customers: list[Any], steady_runs: int) -> None:
+def test_a_token_of_the_run_does_not_hide_a_swap(loop: Any, customers: list[Any], steady_runs: int) -> None:
     runs = itertools.count()
 
     async def main(ctx: Context) -> None:
         order = customers if next(runs) < steady_runs else customers[::-1]
-        await loop(lambda each: ctx.run("post", echo, {"to": each, "token": secrets.token_hex()}), order)
+        token = secrets.token_hex()
+        await loop(lambda each: ctx.run("post", echo, {"to": each, "token": token}), order)
 
     with pytest.raises(Nondeterminism, match="in another order"):
         run(main)
 
 
-def test_a_loop_in_another_order_never_sees_a_wrong_result() -> None:
+@pytest.mark.parametrize("is_result", [False, True])
+@pytest.mark.parametrize("customers", [["ann", "bob", "cy"], [100_001, 100_002]])
+@pytest.mark.parametrize("loop", [in_turn, together, from_stack])
+@pytest.mark.parametrize("wrap", [lambda each: {"to": each, "at": time.time_ns()}, "/{}/invoice?at={at}"])
+def test_a_fresh_argument_does_not_hide_a_swap_of_the_calls_data(
+    wrap: Any, loop: Any, customers: list[Any], is_result: bool
+) -> None:
     runs = itertools.count()
+
+    async def main(ctx: Context, given: Any) -> None:
+        listed = given or await ctx.run("list", echo, customers)
+        order = listed if next(runs) < (5 if is_result else 3) else listed[::-1]
+        make = wrap if callable(wrap) else lambda each: wrap.format(each, at=time.time_ns())
+        await loop(lambda each: ctx.run("post", echo, make(each)), order)
+
+    with pytest.raises(Nondeterminism, match="in another order"):
+        call(main, None if is_result else customers)
+
+
+def test_a_loop_in_another_order_repeats_no_effect() -> None:
+    runs = itertools.count()
+    charged: list[str] = []
 
     async def main(ctx: Context) -> None:
         for customer in sorted(["ann", "bob"], reverse=next(runs) > 1):
-            assert customer in await ctx.run("get", echo, f"/{customer}?token={secrets.token_hex()}")
+            await ctx.run("charge", charged.append, customer)
 
     with pytest.raises(Nondeterminism, match="operation 0 would get"):
         run(main)
+    assert charged == ["ann"]
+
+
+@dataclasses.dataclass
+class Link:
+    url: pydantic.HttpUrl
+
+
+GUESTS = ["ann", "bob", "cy", "dee"]
+
+
+def first(guest: str, *_rest: object) -> str:
+    return guest
+
+
+ROTATIONS: list[Callable[[Any, str, str], Awaitable[Any]]] = [
+    lambda ctx, guest, key: ctx.run("mail", first, guest, key),
+    lambda ctx, guest, key: ctx.run("mail", lambda: first(guest, key)),
+    lambda ctx, guest, key: ctx.run("mail", first, guest, {"Authorization": key, "id": uuid.uuid4()}),
+    lambda ctx, guest, key: ctx.run("mail", first, guest, Account(key)),
+    lambda ctx, guest, key: ctx.run("mail", lambda account, _: account.name, Account(guest), key),
+    lambda ctx, guest, key: ctx.run("mail", lambda to, _: to[0][0].name, [[Account(guest)]], key),
+    lambda ctx, guest, key: ctx.run("mail", lambda url, _: url.split("/")[1], f"{key}/{guest}", {"key": key}),
+    lambda ctx, guest, key: ctx.run("mail", lambda text, _: text.split()[0], f"{guest} {time.time_ns()}", key),
+    lambda ctx, guest, key: ctx.run("mail", lambda to, _: to.url.host, Link(pydantic.HttpUrl(f"http://{guest}")), key),
+    lambda ctx, guest, key: ctx.run("mail", lambda to, _: GUESTS[to.start], range(GUESTS.index(guest), 9), key),
+]
+
+
+@pytest.mark.parametrize("count", [2, 3, 4])
+@pytest.mark.parametrize("loop", [in_turn, together])
+@pytest.mark.parametrize("effect", ROTATIONS)
+def test_keys_and_hosts_may_rotate(effect: Any, loop: Any, count: int) -> None:
+    keys = itertools.cycle([f"key-{number}" for number in range(count)])
+
+    async def main(ctx: Context, guests: list[str]) -> Any:
+        next(keys)
+        return await loop(lambda guest: effect(ctx, guest, next(keys)), guests)
+
+    assert call(main, GUESTS) == GUESTS
+
+
+def test_hosts_from_the_input_may_be_chosen_at_random() -> None:
+    dice = random.Random(0)
+
+    async def main(ctx: Context, hosts: list[str]) -> Any:
+        return [await ctx.run("get", first, guest, dice.choice(hosts)) for guest in GUESTS]
+
+    assert call(main, ["east", "west", "north"]) == GUESTS
+
+
+def test_a_corrected_argument_is_one_warning(caplog: pytest.LogCaptureFixture) -> None:
+    app = App()
+    field = "billing"
+
+    @app.function()
+    async def corrected(ctx: Context, order: dict[str, str]) -> list[str]:
+        sent = [await ctx.run("label", first, f"{order[field]} {number}") for number in (1, 2)]
+        await ctx.signal("go")
+        return [*sent, await ctx.run("label", first, order[field])]
+
+    worker = Worker(app)
+    calls = [worker.start(corrected, {"billing": "Oslo", "shipping": "Rome"}) for _ in range(2)]
+    field = "shipping"
+    for each in calls:
+        each.signal("go")
+        assert each.result() == ["Oslo 1", "Oslo 2", "Rome"]
+    [warning] = worker.warnings
+    assert "'corrected' may have a bug: its effect 'label' has other arguments" in warning
+    assert caplog.messages == [warning]
+
+
+def test_what_outlives_the_call_causes_no_warning() -> None:
+    outbox: list[str] = []
+    mailer = Mailer()
+
+    async def main(ctx: Context, guests: list[str]) -> None:
+        for guest in guests:
+            await ctx.run("a", lambda: outbox.append(guest))  # noqa: B023
+            await ctx.run("b", list.append, outbox, guest)
+            await ctx.run("c", outbox.append, guest)
+            await ctx.run("d", setattr, mailer, "name", guest)
+            await ctx.run("e", setattr, SERVICES, "last", guest)
+
+    call(main, ["ann", "bob"], strict=True)
+    assert outbox == ["ann"] * 3 + ["bob"] * 3
+
+
+def test_the_memos_of_0_1_2_are_compared() -> None:
+    def replay(*customers: str) -> list[str]:
+        warnings: list[str] = []
+        order = Order(warnings.append)
+        for position, customer in enumerate(customers):
+            order.add(position, "get", Memos(None).memo_of(str, (customer,)))
+        order.compare(0, "~0 e7207273 | e7207273")
+        order.compare(1, "~0 f5cbb140 | f5cbb140 ; 1234")
+        return warnings
+
+    assert replay("ann", "bob") == []
+    assert len(replay("ann", "cy")) == 1
+    with pytest.raises(Misuse, match="in another order"):
+        replay("bob", "ann")
 
 
 def test_effects_that_differ_only_in_their_code_cannot_change_places() -> None:
@@ -107,15 +240,15 @@ async def from_generator(step: Step, customers: list[Any]) -> list[Any]:
 def check_only_a_swap_is_stuck(loop: Any, effect: Any, customers: list[Any]) -> None:
     is_swapping = False
 
-    async def main(ctx: Context) -> Any:
+    async def main(ctx: Context, _names: list[str]) -> Any:
         if is_swapping:
             customers.reverse()
         return await loop(lambda each: effect(ctx, each), customers)
 
-    assert run(main) == ["ann", "bob"]
+    assert call(main, ["ann", "bob"]) == ["ann", "bob"]
     is_swapping = True
     with pytest.raises(Nondeterminism, match="in another order"):
-        run(main)
+        call(main, ["ann", "bob"])
 
 
 @pytest.mark.parametrize("loop", [in_turn, together, in_tasks, from_generator])
@@ -188,7 +321,7 @@ class Model(pydantic.BaseModel, Account):
     [
         lambda ctx, each: ctx.run("get", each.invoice),
         lambda ctx, each: ctx.run("get", lambda: each.invoice()),
-        lambda ctx, each: ctx.run("get", lambda url: url[:3], each.invoice() + secrets.token_hex()),
+        lambda ctx, each: ctx.run("get", lambda url: url[:3], f"{each.invoice()}/{secrets.token_hex()}"),
     ],
 )
 def test_objects_of_any_class_cannot_change_places(effect: Any, loop: Any, kind: Any) -> None:
@@ -196,12 +329,6 @@ def test_objects_of_any_class_cannot_change_places(effect: Any, loop: Any, kind:
         return await loop(step, [kind(name=name) for name in names])
 
     check_only_a_swap_is_stuck(over_objects, effect, ["ann", "bob"])
-
-
-def call(main: Any, input: Any) -> Any:
-    app = App()
-    function = app.function()(main)
-    return Worker(app).call(function, input)
 
 
 @pytest.mark.parametrize("loop", [in_turn, in_tasks, from_stack])
@@ -242,16 +369,17 @@ def test_what_a_client_remembers_is_no_choice() -> None:
 
 @pytest.mark.parametrize("is_result", [False, True])
 @pytest.mark.parametrize("wrap", [str, uuid.UUID, Slotted, Stamped, lambda each: {"to": each, "at": time.time()}])
-def test_a_lone_effect_cannot_get_another_choice(wrap: Any, is_result: bool) -> None:
+def test_another_choice_for_a_lone_effect_fails_only_a_strict_worker(wrap: Any, is_result: bool) -> None:
     ids = [str(uuid.UUID(int=number)) for number in (1, 2)]
     runs = itertools.count()
 
-    async def main(ctx: Context, given: Any) -> None:
+    async def main(ctx: Context, given: Any) -> str:
         choices = given or await ctx.run("list", lambda: ids)
-        await ctx.run("pay", echo, None, wrap(choices.pop(next(runs) % 2)))
+        return await ctx.run("pay", first, "paid", wrap(choices.pop(next(runs) % 2)))
 
-    with pytest.raises(Nondeterminism, match="'pay' gets another choice"):
-        call(main, None if is_result else ids)
+    assert call(main, None if is_result else ids) == "paid"
+    with pytest.raises(Nondeterminism, match="'pay' has other arguments"):
+        call(main, None if is_result else ids, strict=True)
 
 
 def test_a_batch_in_another_order_or_a_fresh_field_is_no_choice() -> None:

@@ -6,9 +6,11 @@ import functools
 import gc
 import json
 import pstats
+import re
 import weakref
 from collections.abc import Callable, Coroutine, Mapping, MutableMapping
 from typing import Any
+from unittest.mock import ANY
 
 import pytest
 
@@ -392,7 +394,8 @@ async def test_a_running_attempt_outlasts_its_function(revision: int, is_dropped
     may_end.set()
     if not is_dropped:
         assert replies == [{"idle": {"returned": True}} if revision else IDLE]
-        assert await request.read() == [{"attempted": {"op": 0, "number": 1, "fail": "OSError: down", "final": True}}]
+        failure = {"fail": "OSError: down", "final": True, "stack": ANY}
+        assert await request.read() == [{"attempted": {"op": 0, "number": 1, **failure}}]
         replies = await request.exchange(answer(0, fail={"kind": "failed", "message": "down"}))
     assert replies[-1] == {"end": {"done": 7}}
     await request.task
@@ -436,3 +439,76 @@ async def test_only_an_instant_effect_shares_the_write_of_its_turn(
     await first.exchange(start("greet", "ann", eager=True))
     await first.read()
     assert len(await Request().exchange(start("greet", "ann", eager=True, revision=1))) == lines
+
+
+@pytest.mark.parametrize("revision", [1, 2])
+@in_loop
+async def test_only_a_worker_that_knows_warnings_gets_them(revision: int) -> None:
+    own = App(signing_keys=KEY)
+
+    @own.function()
+    async def main(ctx: Context) -> list[str]:
+        return [await ctx.run("mail", str, "new") for _ in range(2)]
+
+    replies = await Request(own).exchange(
+        start("main", revision=revision), answer(0, "a", memo="~0.1"), answer(1, "b", memo="~0.2")
+    )
+    warnings = [each["warning"]["message"] for each in replies if "warning" in each]
+    assert [text.partition(" than")[0] for text in warnings] == ["its effect 'mail' has other arguments"][
+        2 - revision :
+    ]
+    assert replies[-1] == {"end": {"done": ["a", "b"]}}
+
+
+faulty = App(signing_keys=KEY)
+
+
+def parse_reply(text: str) -> Any:
+    return json.loads(text)
+
+
+@faulty.function()
+async def fail(ctx: Context, how: str) -> Any:
+    match how:
+        case "library":
+            parse_reply("<html>")
+        case "effect":
+            await ctx.run("parse", parse_reply, "<html>")
+        case "read":
+            await ctx.read(COUNTS, "k")
+        case "receive":
+            await ctx.receive("chat")
+        case "result":
+            return float("nan")
+    return None
+
+
+@in_loop
+async def test_an_error_in_a_library_names_the_applications_line_and_has_a_stack() -> None:
+    [reply] = await Request(faulty).exchange(start("fail", "library"))
+    places = r"\(in parse_reply, \S*test_protocol.py:\d+; raised in raw_decode, \S*decoder.py:\d+\)$"
+    assert re.search(places, reply["stuck"]["message"])
+    assert re.search(r"in fail\n.*in parse_reply\n.*JSONDecodeError", reply["stuck"]["stack"], re.DOTALL)
+
+    request = Request(faulty)
+    await request.exchange(start("fail", "effect"))
+    [reply] = await request.exchange(attempt(0, "parse"))
+    assert reply["attempted"]["fail"] == "JSONDecodeError: Expecting value: line 1 column 1 (char 0)"
+    assert "in parse_reply\n" in reply["attempted"]["stack"]
+
+
+@pytest.mark.parametrize(
+    ("messages", "has_crashed"),
+    [
+        ([start("fail", "library")], True),
+        ([start("fail", 5, triggered=True)], True),
+        ([start("absent")], False),
+        ([start("fail", "read"), answer(0, "text")], False),
+        ([start("fail", "effect"), attempt(0, "other")], False),
+        ([start("fail", "receive", revision=1)], False),
+        ([start("fail", "result")], False),
+    ],
+)
+@in_loop
+async def test_only_a_fault_of_the_function_or_its_input_is_a_crash(messages: list[Message], has_crashed: bool) -> None:
+    assert (await Request(faulty).exchange(*messages))[-1]["stuck"]["crashed"] is has_crashed

@@ -17,7 +17,6 @@ FIRST_SEED = int(os.environ.get("FLEXLOG_SEED", "0"))
 SEEDS = range(FIRST_SEED, FIRST_SEED + (150 if IS_EXHAUSTIVE else 12))
 # The steps of a call go to these processes in turn.
 PROCESSES = 20 if IS_EXHAUSTIVE else 2
-RELEASE = "fdda944"
 
 
 def in_new_process(jobs: list[Job], **variables: str) -> list[list[Turn]]:
@@ -53,13 +52,23 @@ def test_random_programs_are_the_same_with_and_without_replays() -> None:
         assert without_memos(replayed) == without_memos(first), f"seed {seed}"
 
 
-def test_calls_that_began_under_the_released_sdk_finish(tmp_path: Path) -> None:
-    command = ["git", "archive", f"{RELEASE}:functions/python/src"]
+def unpack(release: str, folder: Path) -> None:
+    command = ["git", "archive", f"{release}:functions/python/src"]
     archive = subprocess.run(command, cwd=Path(__file__).parents[3], capture_output=True)
     if archive.returncode:
-        pytest.skip(f"the git history lacks {RELEASE}")
-    subprocess.run(["tar", "x"], cwd=tmp_path, input=archive.stdout, check=True)
+        pytest.skip(f"the git history lacks {release}")
+    subprocess.run(["tar", "x"], cwd=folder, input=archive.stdout, check=True)
+
+
+def test_calls_that_began_under_0_1_1_finish(tmp_path: Path) -> None:
+    unpack("fdda944", tmp_path)
     for seed, first, replayed in pairs_of_runs(is_released=True, PYTHONPATH=str(tmp_path)):
         # The release did not wait for open effects after its last turn.
         assert replayed[: len(first) - 1] == first[:-1], f"seed {seed}"
         assert replayed[-1][1][-1] == first[-1][1][-1], f"seed {seed}"
+
+
+def test_calls_that_began_under_0_1_2_finish(tmp_path: Path) -> None:
+    unpack("ef68cc7", tmp_path)
+    for seed, first, replayed in pairs_of_runs(is_released=False, PYTHONPATH=str(tmp_path)):
+        assert without_memos(replayed) == without_memos(first), f"seed {seed}"

@@ -30,6 +30,15 @@ def test_as_completed_starts_coroutines_in_their_order() -> None:
     assert run(main) == list(range(20))
 
 
+def test_a_set_of_coroutines_is_a_warning() -> None:
+    async def main(ctx: Context) -> int:
+        return sum([await each for each in asyncio.as_completed({asyncio.sleep(1, count) for count in (1, 2)})])
+
+    worker, call = start(main)
+    assert call.result() == 3
+    assert "pass a list" in worker.warnings[0]
+
+
 def test_an_asyncio_that_ignores_the_replacements_is_refused(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.delattr(asyncio.tasks, "set")
     with pytest.raises(ImportError, match="cannot replay calls"):
@@ -180,25 +189,32 @@ def test_every_wait_gets_the_first_value_of_a_signal() -> None:
     call.signal("go")
     worker.call(approve, "17")
     assert call.result() == [True, True, 1]
+    [warning] = worker.warnings
+    assert "waits again for the signal 'approval'" in warning
     with pytest.raises(Failed, match="no unfinished call"):
         worker.call(approve, "17")
 
 
 @pytest.mark.parametrize("is_bounded", [False, True])
-@pytest.mark.parametrize("channel", ["event", "queue", "lock"])
+@pytest.mark.parametrize("channel", ["event", "queue", "lock", "semaphore", "space", "join"])
 def test_a_message_passes_a_cancellation_on_and_a_lock_does_not(channel: str, is_bounded: bool) -> None:
     async def main(ctx: Context) -> str:
         event, lock, queue = asyncio.Event(), asyncio.Lock(), asyncio.Queue[int]()
+        semaphore, work = asyncio.Semaphore(), asyncio.Queue[int](1)
+        work.put_nowait(1)
 
         async def watch() -> None:
-            async with lock:
+            async with lock, semaphore:
                 await handles(ctx)
             event.set()
             queue.put_nowait(1)
+            work.get_nowait()
+            work.task_done()
 
         watcher = asyncio.create_task(watch())
         await ctx.sync()
         waits: dict[str, Any] = {"event": event.wait, "queue": queue.get, "lock": lock.acquire}
+        waits |= {"semaphore": semaphore.acquire, "space": lambda: work.put(2), "join": work.join}
         await asyncio.wait_for(waits[channel](), 60 if is_bounded else None)
         assert watcher.done()
         with contextlib.suppress(Cancelled):
@@ -207,7 +223,7 @@ def test_a_message_passes_a_cancellation_on_and_a_lock_does_not(channel: str, is
 
     worker, call = start(main)
     worker.cancel(call.id)
-    assert call.result() == ("cancelled" if channel == "lock" else "ran")
+    assert call.result() == ("ran" if channel in ("event", "queue") else "cancelled")
 
 
 @pytest.mark.parametrize("revision", [0, 1])
@@ -263,7 +279,12 @@ def test_a_message_that_is_read_later_passes_a_cancellation_on(channel: str) -> 
 @pytest.mark.parametrize("name", ["", "é" * 129])
 def test_an_invalid_signal_name_fails_the_operation(name: str) -> None:
     async def main(ctx: Context) -> None:
-        for operation in ctx.signal(name), ctx.send_signal(ctx.id, name):
+        for operation in (
+            ctx.signal(name),
+            ctx.send_signal(ctx.id, name),
+            ctx.receive(name),
+            ctx.send_message(ctx.id, name),
+        ):
             with pytest.raises(Failed, match="1 to 256 bytes"):
                 await operation
 

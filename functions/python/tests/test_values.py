@@ -1,10 +1,14 @@
 """A value reaches a function as it was sent and is the same in each replay, or the call says why not."""
 
 import asyncio
+import copy
 import datetime as dt
 import enum
 import functools
 import itertools
+import logging
+import os
+import random
 import secrets
 import time
 import uuid
@@ -20,8 +24,9 @@ from pydantic import BaseModel, Field, HttpUrl, PositiveInt, SecretStr
 
 from flexlog_functions import App, Context, Failed, Function, KafkaRecord, Stuck, Table
 from flexlog_functions._errors import Misuse
-from flexlog_functions._fingerprint import memo_of
-from flexlog_functions._results import record_plainly
+from flexlog_functions._fingerprint import Memos
+from flexlog_functions._json import from_json
+from flexlog_functions._results import record_plainly, restore
 from flexlog_functions._run import Run
 from flexlog_functions.testing import Nondeterminism, Worker
 from programs import Approved, Declined, Line, Size, echo
@@ -63,7 +68,7 @@ class Row(NamedTuple):
     at: dt.datetime
 
 
-def receive(value: Any, hint: Any, is_raw: bool = False) -> list[Any]:
+def receive(value: Any, hint: Any, is_raw: bool = False, strict: bool = False) -> list[Any]:
     """The input of a callee in each of its replays."""
     app = App()
     seen = []
@@ -78,7 +83,8 @@ def receive(value: Any, hint: Any, is_raw: bool = False) -> list[Any]:
     async def main(ctx: Context) -> None:
         await ctx.call(Function("callee") if is_raw else function, value)
 
-    run(main, app)
+    caller = app.function()(main)
+    Worker(app, strict=strict).call(caller, None)
     return seen
 
 
@@ -105,25 +111,154 @@ def test_a_value_arrives_unchanged(transfer: Callable[..., Any], value: Any, hin
     assert transfer(value, hint)[0] == value
 
 
+class Rounded(BaseModel):
+    total: float
+    margin: int = Field(default=0, exclude=True)
+    user_name: str = Field(default="", serialization_alias="userName")
+
+    @pydantic.field_serializer("total")
+    def cents(self, total: float) -> float:
+        return round(total, 2)
+
+
+class Outcome(BaseModel):
+    price: Rounded
+    verdict: "Approved | Later"
+
+
+class Later(BaseModel):
+    order: str
+
+
+@dataclass
+class Tally:
+    items: list[int]
+    seen: int = field(default=0, init=False)
+
+    def __eq__(self, other: Any) -> bool:
+        return bool(self.items == other.items)
+
+
+ROUNDED = Rounded(total=10 / 3, margin=2, user_name="ann")
+COUNTED = Tally([1])
+COUNTED.seen = 1
+
+
 @pytest.mark.parametrize("transfer", [receive, receive_result])
 @pytest.mark.parametrize(
     ("value", "hint"),
     [
         (Withdrawn(order="17"), Approved | Withdrawn),
-        (Withdrawn(order="17"), Approved),
-        (Box(NOON), Box[str | dt.datetime]),
-        (Size.SMALL, str | Size),
-        ("1.0", Decimal | str),
-        (Login(password=SecretStr("sesame")), Login),
-        ([Login(password=SecretStr("sesame"))], Any),
-        (Counts(by_id={1: 2}), Counts),
-        (Doubled(cents=1), Doubled),
-        (2**53 + 1, float),
+        ({"a": [Later(order="17")]}, dict[str, list[Approved] | list[Later]]),
+        (Box(Later(order="17")), Box[Approved | Later | None]),
+        (Outcome(price=ROUNDED, verdict=Later(order="17")), Outcome),
     ],
 )
-def test_a_value_that_would_change_is_not_sent(transfer: Callable[..., Any], value: Any, hint: Any) -> None:
-    with pytest.raises(Stuck, match=r"would read back|asterisks"):
+def test_a_class_that_would_arrive_as_another_member_is_not_sent(transfer: Any, value: Any, hint: Any) -> None:
+    with pytest.raises(Stuck, match="would read back as Approved"):
         transfer(value, hint)
+
+
+@pytest.mark.parametrize(("value", "hint"), [(Box(NOON), Box[str | dt.datetime]), ("1.0", Decimal | str)])
+def test_an_input_that_would_arrive_as_another_member_is_not_sent(value: Any, hint: Any) -> None:
+    with pytest.raises(Stuck, match="would read back"):
+        receive(value, hint)
+
+
+@pytest.mark.parametrize(
+    ("value", "hint", "json", "warnings"),
+    [
+        (ROUNDED, Rounded, {"total": 3.33, "userName": "ann"}, 0),
+        (ROUNDED, Approved | Rounded, {"total": 3.33, "userName": "ann"}, 0),
+        (Withdrawn(order="17"), Approved, {"order": "17"}, 0),
+        (Withdrawn(order="17"), Approved | Rounded, {"order": "17"}, 0),
+        (Withdrawn(order="17"), BaseModel, {"order": "17"}, 0),
+        (Login(password=SecretStr("sesame")), Login, {"password": "**********"}, 0),
+        (Doubled(cents=1), Doubled, {"cents": 2}, 0),
+        (COUNTED, Tally, {"items": [1]}, 0),
+        ({"a": {"order": "17"}}, dict[str, Approved] | None, {"a": {"order": "17"}}, 0),
+        ({"at": NOON}, dict[str, str | dt.datetime], {"at": NOON.isoformat()}, 1),
+        (Size.SMALL, str | Size, "s", 1),
+    ],
+)
+def test_a_result_is_what_its_class_writes(value: Any, hint: Any, json: Any, warnings: int) -> None:
+    async def main(ctx: Context) -> Any:
+        return value
+
+    main.__annotations__["return"] = hint
+    app = App()
+    app.function()(main)
+    worker = Worker(app)
+    assert worker.call(Function[None, Any]("main"), None) == json
+    assert len(worker.warnings) == warnings
+
+
+def test_an_input_is_what_its_class_writes_and_reads() -> None:
+    assert receive(ROUNDED, Rounded, strict=True)[0] == Rounded(total=3.33)
+    assert receive(Withdrawn(order="17"), Approved, strict=True)[0] == Approved(order="17")
+    assert receive(COUNTED, Tally, strict=True)[0].items == [1]
+    assert receive(Size.SMALL, str | Size)[0] == "s"
+
+
+@pytest.mark.parametrize("is_result", [False, True])
+def test_a_secret_that_reaches_a_function_masked_is_a_warning(is_result: bool) -> None:
+    app = App()
+    login = Login(password=SecretStr("sesame"))
+
+    @app.function()
+    async def callee(ctx: Context, given: Login | None) -> Login | str:
+        return given.password.get_secret_value() if given else login
+
+    @app.function()
+    async def main(ctx: Context) -> str:
+        result = await ctx.call(callee, None if is_result else login)
+        return result if isinstance(result, str) else result.password.get_secret_value()
+
+    worker = Worker(app)
+    assert worker.call(main, None) == "**********"
+    [warning] = worker.warnings
+    assert "arrives as asterisks" in warning
+
+
+def test_an_effect_may_return_a_model_that_rounds_but_no_secret() -> None:
+    app = App()
+
+    @app.function()
+    async def main(ctx: Context, is_secret: bool) -> str:
+        return repr(await ctx.run("make", lambda: Login(password=SecretStr("sesame")) if is_secret else ROUNDED))
+
+    worker = Worker(app)
+    assert worker.call(main, False) == repr(Rounded(total=3.33))
+    assert "Rounded reads back changed" in worker.warnings[0]
+    with pytest.raises(Stuck, match="could not be recorded"):
+        worker.call(main, True)
+
+
+class Shade(enum.Enum):
+    DARK = "s"
+
+
+@pytest.mark.parametrize(
+    ("node", "hint", "value"),
+    [
+        (["class", "old:Paid", {"order": "17"}], Approved, Approved(order="17")),
+        (["class", "old:No", {"order": "17", "reasons": ["fraud"]}], Approved | Declined, DECLINED),
+        (["class", "old:Paid", {"order": "17"}], Approved | Later, None),
+        (["class", "old:Paid", {"order": "17"}], Any, None),
+        (["list", [["class", "old:Tone", "s"]]], list[Shade], [Shade.DARK]),
+        (["fields", "old:Paid", {"order": ["json", "17"]}], Approved, Approved(order="17")),
+        (["fields", "old:Crate", {"item": ["bytes", "/w=="]}], Box, Box(b"\xff")),
+        (["fields", "old:Crate", {"item": ["class", "old:Tone", "s"]}], Box[Shade], Box(Shade.DARK)),
+        (["fields", "old:R", {"id": ["json", 7], "at": ["json", 8]}], Row, (7, 8)),
+    ],
+)
+def test_returns_names_the_successor_of_a_renamed_class(node: Any, hint: Any, value: Any) -> None:
+    restored = restore({"flexlog.python": node}, hint, "it", from_json, None)
+    if value is None:
+        with pytest.raises(Misuse, match="no loaded module has: pass `returns=`"):
+            repr(restored)
+    else:
+        assert restored == value
 
 
 @pytest.mark.parametrize(
@@ -165,25 +300,123 @@ def test_a_generated_default_has_one_value(hint: Any, factory: Callable[[], Any]
         assert (first[0] != first[1]) == (hint in (uuid.UUID, str))
 
 
-def test_a_default_that_cannot_be_repeated_matters_only_if_it_is_used() -> None:
-    class Private(BaseModel):
-        _made: str = pydantic.PrivateAttr(default_factory=secrets.token_hex)
+@pytest.mark.parametrize(
+    "factory",
+    [
+        secrets.token_hex,
+        lambda: secrets.token_urlsafe(8),
+        lambda: os.urandom(8).hex(),
+        lambda: f"{random.randrange(10**12)} {secrets.randbelow(10**12)}",
+        lambda: "".join(random.choices("abcdef", k=20)),
+    ],
+)
+def test_a_random_default_has_one_value(factory: Callable[[], str]) -> None:
+    for kind in classes_with(str, factory):
+        first, *replays = receive([{}, {}], list[kind], is_raw=True, strict=True)  # type: ignore[valid-type]
+        assert replays == [first, first]
+        assert first[0] != first[1]
 
-    for kind in [*classes_with(str, secrets.token_hex), Private]:
-        assert len(receive([{}, {}], list[kind], is_raw=True)) == 3  # type: ignore[valid-type]
+
+def test_a_default_that_cannot_be_repeated_is_a_warning_and_cannot_be_written() -> None:
+    app = App()
+    numbers = itertools.count()
+
+    class Traced(BaseModel):
+        writes: bool
+        trace: int = Field(default_factory=numbers.__next__)
+
+    @app.function()
+    async def main(ctx: Context, input: Traced) -> str:
+        logging.getLogger("shop").debug(f"got {input}")
+        if input.writes:
+            await ctx.write(Table[int]("traces"), "k", input.trace)
+        return await ctx.run("ship", str, "shipped")
+
+    raw = Function[Any, str]("main")
+    worker = Worker(app)
+    assert worker.call(raw, {"writes": False}) == "shipped"
+    [warning] = worker.warnings
+    assert "the field 'trace' of Traced reads as another value each time" in warning
+    with pytest.raises(Nondeterminism, match="reads as another value"):
+        Worker(app, strict=True).call(raw, {"writes": False})
+    with pytest.raises(Nondeterminism, match="first sent"):
+        worker.call(raw, {"writes": True})
 
 
-@pytest.mark.parametrize("is_in_effect", [False, True])
-@pytest.mark.parametrize("use", [repr, lambda order: order, lambda order: "#" + order.made, lambda order: {order.made}])
-def test_using_a_default_that_cannot_be_repeated_is_stuck(use: Callable[[Any], Any], is_in_effect: bool) -> None:
-    async def main(ctx: Context) -> Any:
-        await ctx.write(Table[Any]("t"), "k", {})
-        order = await ctx.read(Table[kind]("t"), "k")  # type: ignore[valid-type]
-        return await ctx.run("use", use, order) if is_in_effect else use(order)
+class Address(BaseModel):
+    id: uuid.UUID = Field(default_factory=uuid.uuid4)
+    city: str = ""
 
-    for kind in classes_with(str, secrets.token_hex)[:2]:  # noqa: B007
-        with pytest.raises(Stuck, match=r"made'\] reads as .* would change in a replay|could not be recorded"):
-            run(main)
+
+class Customer(BaseModel, extra="forbid", strict=True):
+    address: "Address | Postbox | None" = None
+    id: uuid.UUID = Field(default_factory=uuid.uuid4)
+    created: pydantic.PastDatetime = Field(default_factory=lambda: dt.datetime.now(dt.timezone.utc))
+    name: str = ""
+    sent: list[str] = Field(default_factory=list)
+    reference: str = Field(default_factory=lambda data: f"c-{data['id']}")
+
+    @pydantic.field_validator("id")
+    @classmethod
+    def refuse_id(cls, _: uuid.UUID) -> uuid.UUID:
+        raise ValueError("the id is read-only")
+
+    @pydantic.model_validator(mode="after")
+    def note_sent(self) -> "Customer":
+        self.sent.extend(sorted(self.model_fields_set))
+        return self
+
+
+class Postbox(BaseModel):
+    number: int
+    id: uuid.UUID = Field(default_factory=uuid.uuid4)
+
+
+@pytest.mark.parametrize("address", [{"city": "Rome"}, {"number": 7}])
+def test_a_generated_default_is_neither_sent_nor_validated(address: Any) -> None:
+    first, *replays = receive({"address": address}, Customer, is_raw=True, strict=True)
+    assert replays == [first, first]
+    assert first.model_dump(exclude_unset=True) == {"address": address}
+    assert (first.sent, first.reference, first.created.year) == (["address"], f"c-{first.id}", 2030)
+    with pytest.raises(Failed, match="read-only"):
+        receive({"id": str(first.id)}, Customer, is_raw=True)
+
+
+class Built(BaseModel):
+    id: uuid.UUID = Field(default_factory=uuid.uuid4)
+
+    def __init__(self, **fields: Any) -> None:
+        super().__init__(**fields)
+
+
+class Folder(BaseModel):
+    folders: "list[Folder]" = []
+    home: Address = Field(default_factory=Address)
+    built: Built | None = None
+    id: str = Field(default_factory=new_id, validate_default=True)
+
+    @pydantic.field_validator("id")
+    @classmethod
+    def shorten(cls, id: str) -> str:
+        return id[:14]
+
+
+@dataclass
+class Drive:
+    root: Folder
+    id: uuid.UUID = field(default_factory=uuid.uuid4)
+
+
+DRIVE = {"root": {"built": {}, "folders": [{}, {"id": "given"}]}}
+
+
+def test_generated_defaults_are_those_of_0_1_2() -> None:
+    run = Run(start("f", seed="secret")["start"], print, None, True)
+    drive, second = (run.read(copy.deepcopy(DRIVE), Drive, "it") for _ in range(2))
+    folders = [drive.root, *drive.root.folders]
+    ids = [drive.id, drive.root.built.id, *(each.home.id for each in folders), second.id]
+    assert [each.hex[:8] for each in ids] == ["9b040f7d", "6afbfe2e", "8ed05505", "bf652f63", "6361e723", "a9083582"]
+    assert [each.id for each in folders] == ["order-d3acae65", "order-00925b4f", "given"]
 
 
 def test_a_stored_row_that_lacks_a_generated_field_has_one_value() -> None:
@@ -293,10 +526,10 @@ def test_the_fingerprint_is_fixed_and_bounded() -> None:
     arguments = "é", 1, 1.5, NOON, DECLINED.model_copy(), Size.SMALL, cycle
     # Calls in progress depend on this very text.
     assert (
-        memo_of(str, arguments, None, None, {})
-        == "~0 e048d3e ~6d12cf46 ~875c9bba c77fa53a 918911df 3f39b042 91fad2ab 1b0ecf0b 27787f52"
+        Memos(None).memo_of(str, arguments)
+        == "~0.e048d3e.~6d12cf46.~875c9bba.c77fa53a.918911df.3f39b042.91fad2ab.1b0ecf0b.27787f52"
     )
-    assert len(memo_of(str, ([[list(range(7))] * 7],) * 99, None, None, {})) < 1024
+    assert len(Memos(None).memo_of(str, ([[list(range(7))] * 7],) * 99)) < 1024
 
 
 def test_a_kafka_record_has_its_key_and_headers() -> None:
@@ -309,7 +542,7 @@ def test_a_kafka_record_has_its_key_and_headers() -> None:
 
 def test_an_earlier_worker_gets_no_envelope() -> None:
     assert record_plainly({"sizes": [Size.SMALL]}, dict[str, Any], "e") == {"sizes": [Size.SMALL.value]}
-    for value, hint in (Size.SMALL, str | Size), (b"", Any), (DECLINED, Any):
+    for value, hint in (NOON, str | dt.datetime), (b"", Any), (DECLINED, Any):
         with pytest.raises(Misuse, match=r"newer workers.*--answer"):
             record_plainly(value, hint, "e")
 
@@ -353,7 +586,7 @@ def test_a_generated_uuid_needs_the_seed() -> None:
         return Run(start("f", seed=seed)["start"], print, None, True).read({}, kind, "it").made
 
     assert made("a") == made("a") != made("b")
-    assert type(made(None)) is not uuid.UUID
+    assert made(None) != made(None)
 
 
 def test_the_only_effect_of_a_name_may_take_fresh_arguments() -> None:

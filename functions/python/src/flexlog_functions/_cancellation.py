@@ -8,7 +8,6 @@ are marked `unaware`. The worker fails them, unless its journal shows that an ea
 
 import asyncio
 import sys
-from types import FrameType
 from typing import Any
 
 from ._errors import Error, inner_errors
@@ -24,18 +23,16 @@ class Cancellation:
         self._messages: dict[tuple[object, int], tuple[int, object]] = {}
         """By channel and the item's id: the sender's number, and the item, so that no other gets its id."""
         self._observed = 0
+        self.is_silent = False
+        """The current task releases a lock or works off a queue, which tells the task that it wakes nothing."""
 
     def add(self, error: BaseException) -> None:
         self.errors[error] = len(self.errors) + 1
 
-    def on_result(self, future: asyncio.Future[Any], setter: FrameType) -> None:
-        """The current task wakes another. Releasing a lock, or working off a queue, tells that one nothing."""
-        if self.errors and asyncio._get_running_loop() is future.get_loop():
-            owner: Any = setter.f_locals.get("self")
-            makes_room = isinstance(owner, asyncio.Queue) and setter.f_locals.get("waiters") is vars(owner)["_putters"]
-            is_join = setter.f_back and setter.f_back.f_code is asyncio.Queue.task_done.__code__
-            if not makes_room and not is_join and not isinstance(owner, asyncio.Lock | asyncio.Semaphore):
-                self._inform(future, self._current_number())
+    def on_result(self, future: asyncio.Future[Any]) -> None:
+        """The current task wakes another."""
+        if self.errors and not self.is_silent and asyncio._get_running_loop() is future.get_loop():
+            self._inform(future, self._current_number())
 
     def on_send(self, channel: object, item: object) -> None:
         self._messages[channel, id(item)] = self._current_number(), item

@@ -69,13 +69,17 @@ def _settle(promise: str, outcome: str, value: object, is_strict: bool) -> _Requ
     return _Request("POST", path, {outcome: to_json_for(value, Any, "the promise's value")})
 
 
-def _signal(call: str | Function[Any, Any], name: str, value: object) -> _Request:
+def _deliver(
+    call: str | Function[Any, Any], what: str, name: str, value: object, idempotency_key: str | None = None
+) -> _Request:
+    """`what` is "signal" or "message"."""
     target = signal_target(call)
     parts = ["calls", target["id"]] if "id" in target else [target["function"], target["key"]]
     if not all([*parts, name]):
-        raise ValueError("a signal's name, call or key is empty, which a URL cannot express: use another")
-    body = to_json_for(value, Any, f"the value of the signal {name!r}")
-    return _Request("POST", _path(*parts, "signals", name), body, decode=lambda reply: reply["id"])
+        raise ValueError(f"a {what}'s name, call or key is empty, which a URL cannot express: use another")
+    body = to_json_for(value, Any, f"the value of the {what} {name!r}")
+    headers = {"Idempotency-Key": idempotency_key}
+    return _Request("POST", _path(*parts, f"{what}s", name), body, headers, lambda reply: reply["id"])
 
 
 def _cancel(call: str) -> _Request:
@@ -245,7 +249,16 @@ class Client(_Endpoint):
 
         Only by id is it safe to repeat: by key, a repetition may reach the next call.
         """
-        return str(self._exchange(_signal(call, name, value)))
+        return str(self._exchange(_deliver(call, "signal", name, value)))
+
+    def send_message(
+        self, call: str | Function[Any, Any], name: str, value: object = None, *, idempotency_key: str | None = None
+    ) -> str:
+        """Queues a message for `ctx.receive` in a call, which is named as for `signal`, and returns the call's id.
+
+        Requests with the same idempotency key are one message. A full queue raises `Refused`, with the status 429.
+        """
+        return str(self._exchange(_deliver(call, "message", name, value, idempotency_key)))
 
     def cancel(self, call: str) -> None:
         """Cancels the call with this id. It can undo its changes before it ends."""
@@ -317,7 +330,13 @@ class AsyncClient(_Endpoint):
 
     async def signal(self, call: str | Function[Any, Any], name: str, value: object = None) -> str:
         """See `Client.signal`."""
-        return str(await self._exchange(_signal(call, name, value)))
+        return str(await self._exchange(_deliver(call, "signal", name, value)))
+
+    async def send_message(
+        self, call: str | Function[Any, Any], name: str, value: object = None, *, idempotency_key: str | None = None
+    ) -> str:
+        """See `Client.send_message`."""
+        return str(await self._exchange(_deliver(call, "message", name, value, idempotency_key)))
 
     async def cancel(self, call: str) -> None:
         """See `Client.cancel`."""

@@ -3,7 +3,6 @@
 import asyncio
 import collections.abc
 import contextvars
-import sys
 import typing
 import uuid
 from collections.abc import AsyncIterator, Awaitable, Callable
@@ -12,12 +11,12 @@ from typing import TYPE_CHECKING, Any, Literal, TypeVar, overload
 
 from ._effects import Effect, idempotency_key, result_hint
 from ._errors import Misuse
-from ._fingerprint import memo_of
-from ._json import Decoder, check_text, from_json, to_json, to_json_exactly, to_json_for
+from ._json import Decoder, check_text, from_json, to_json, to_json_exactly, to_json_for, warn_of_secret
 from ._names import Function, In, Out, Table, check_callable, signal_target
 from ._results import restore
 from ._run import Operation, Promise, Run
 from ._values import Duration, NewRecord, Page, Retry, milliseconds_of, seconds_of, time_of
+from ._warnings import Warn
 
 if TYPE_CHECKING:
     from typing_extensions import TypeVarTuple, Unpack
@@ -92,7 +91,12 @@ class Context:
 
     def write(self, table: Table[T], key: str, value: T) -> Operation[None]:
         """Sets the key's value."""
-        encoded = to_json_exactly(value, table._hints[0], _cell(table, key), "declare the table as `Table[TYPE](NAME)`")
+        cell = _cell(table, key)
+
+        def warn(text: str) -> None:
+            self._run.warn(text.replace(cell, f"a value of the table {table.name!r}"))
+
+        encoded = to_json_exactly(value, table._hints[0], cell, "declare the table as `Table[TYPE](NAME)`", warn)
         return self._begin("write", _address(table, key) | {"value": encoded})
 
     def delete(self, table: Table[T], key: str) -> Operation[None]:
@@ -137,13 +141,19 @@ class Context:
 
     def call(self, function: Function[In, Out], input: In, *, after: Duration | None = None) -> Operation[Out]:
         """Calls a function, at once or `after` a time, for its result."""
-        fields = _call(function, input, after) | self._shield
+        fields = _call(function, input, after, self._run.warn) | self._shield
         subject = f"the result of {function.name!r}"
-        return self._begin("call", fields, lambda value: self._run.read(value, function._hints[1], subject))
+
+        def decode(value: Any) -> Any:
+            result = self._run.read(value, function._hints[1], subject)
+            warn_of_secret(result, value, subject, self._run.warn)
+            return result
+
+        return self._begin("call", fields, decode)
 
     def send(self, function: Function[In, Out], input: In, *, after: Duration | None = None) -> Operation[str]:
         """Starts a call that runs on its own, at once or `after` a time. The result is its id."""
-        return self._begin("send", _call(function, input, after), str)
+        return self._begin("send", _call(function, input, after, self._run.warn), str)
 
     def cancel(self, call: str) -> Operation[None]:
         """Cancels the call with this id."""
@@ -194,7 +204,7 @@ class Context:
         if retry:
             fields["retry"] = retry._to_json()
         if run.revision >= 1:
-            fields["memo"] = memo = memo_of(effect, arguments, run.code, sys._getframe(1), run.order.seen)
+            fields["memo"] = memo = run.memos.memo_of(effect, arguments)
             run.add_memo(name, memo)
         eager_effects = None if retry and retry.attempts else run.eager_effects
         if eager_effects is not None:
@@ -240,8 +250,11 @@ class Context:
     def signal(self, name: str, returns: Any = ...) -> Operation[Any]: ...
 
     def signal(self, name: str, returns: Any = Any) -> Operation[Any]:
-        """The first value that this call is sent under the name, before or after. Another type raises `Failed`."""
-        fields = self._signal_name(name) | self._shield
+        """The first value that this call is sent under the name, before or after. Another type raises `Failed`.
+
+        Each wait for the name gets that value again. In a loop, use `receive`.
+        """
+        fields = self._address_by_name("signal", name, 1) | self._shield
         subject = f"the value of the signal {name!r}"
         return self._begin("signal", fields, lambda value: self._run.read_from_outside(value, returns, subject))
 
@@ -250,15 +263,40 @@ class Context:
 
         It raises `Failed` if there is no such unfinished call, or the name already has another value.
         """
-        encoded = to_json_for(value, Any, f"the value of the signal {name!r}")
-        return self._begin("notify", self._signal_name(name) | {"value": encoded} | signal_target(call))
+        encoded = to_json_for(value, Any, f"the value of the signal {name!r}", self._run.warn)
+        fields = self._address_by_name("signal", name, 1) | {"value": encoded}
+        return self._begin("notify", fields | signal_target(call))
 
-    def _signal_name(self, name: str) -> dict[str, Any]:
-        if self._run.revision < 1:
-            error = Misuse("signals need a newer worker: upgrade all workers, and retry the call")
+    @overload
+    def receive(self, name: str, returns: type[T]) -> Operation[T]: ...
+
+    @overload
+    def receive(self, name: str, returns: Any = ...) -> Operation[Any]: ...
+
+    def receive(self, name: str, returns: Any = Any) -> Operation[Any]:
+        """Takes the oldest message that this call was sent under the name, or waits for one.
+
+        A wait that is dropped takes none. A message of another type is used up, and raises `Failed`.
+        """
+        fields = self._address_by_name("message", name, 2) | self._shield
+        subject = f"the message {name!r}"
+        return self._begin("receive", fields, lambda value: self._run.read_from_outside(value, returns, subject))
+
+    def send_message(self, call: str | Function[Any, Any], name: str, value: object = None) -> Operation[None]:
+        """Queues a message for the call with this id, or the oldest unfinished call of `function.key(KEY)`.
+
+        It raises `Failed` if there is no such unfinished call, or its queue is full.
+        """
+        encoded = to_json_for(value, Any, f"the message {name!r}", self._run.warn)
+        fields = self._address_by_name("message", name, 2) | {"value": encoded}
+        return self._begin("post", fields | signal_target(call))
+
+    def _address_by_name(self, what: str, name: str, revision: int) -> dict[str, Any]:
+        if self._run.revision < revision:
+            error = Misuse(f"{what}s need a newer worker: upgrade all workers, and retry the call")
             self._run.loop.fault = self._run.loop.fault or error
             raise error
-        return {"name": check_text(name, "the signal's name")}
+        return {"name": check_text(name, f"the {what}'s name")}
 
     def append(self, color: str, *records: str | bytes | NewRecord) -> Operation[None]:
         """Appends records to a color of the log, exactly once."""
@@ -305,9 +343,9 @@ def _cell(table: Table[Any], key: str) -> str:
     return f"the value of {key!r:.100} in the table {table.name!r}"
 
 
-def _call(function: Function[Any, Any], input: object, after: Duration | None) -> dict[str, Any]:
+def _call(function: Function[Any, Any], input: object, after: Duration | None, warn: Warn) -> dict[str, Any]:
     check_callable(function)
-    fields = {"function": function.name, "input": function._encode_input(input)}
+    fields = {"function": function.name, "input": function._encode_input(input, warn)}
     if function._key is not None:
         fields["key"] = function._key
     if after is not None:

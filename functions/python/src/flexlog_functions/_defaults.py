@@ -1,110 +1,183 @@
 """Reads JSON so that every replay gets the same value, although classes generate defaults.
 
 Recording the generated values would take an operation, which the journals of calls in progress lack. So a
-`default_factory` runs with the call's clock and UUIDs, and a field that still differs between two readings makes the
-call stuck if it is used.
+`default_factory` runs with the call's clock and random numbers. A value that still differs between two readings causes
+a warning.
 """
 
+import contextlib
 import datetime
-import enum
 import functools
+import os
+import random
 import time
 import types
 import uuid
-from collections.abc import Callable
-from typing import Any
+from collections import defaultdict, deque
+from collections.abc import Callable, Iterator
+from typing import Any, NamedTuple
 
-from ._errors import Misuse
-from ._json import Mismatch, from_json, to_json_for
-from ._results import Unrecorded
-from ._shapes import Change, fields_of, find_change, is_model, json_keys, parts_of, with_json
+from ._json import from_json
+from ._pydantic import Factory, run_factory
+from ._shapes import factories_of, find_change, has_factories, is_model, json_keys, parts_of, parts_with_json
+from ._warnings import Warn
 
 # A factory may reach the clock through this many functions, modules and classes.
 _MAX_DEPTH = 5
 
-_NewUuid = Callable[[], uuid.UUID]
+Digest = Callable[[str], bytes]
 
 
-def read_repeatably(encoded: Any, hint: Any, subject: str, now: int, new_uuid: _NewUuid | None) -> Any:
-    value = from_json(encoded, hint, subject)
-    if value is encoded or (type(value) in (dict, list) and value == encoded):
-        return value
-    sources = _Sources(now, new_uuid)
-    try:
-        if sources.fill_in(value, encoded):
-            value = from_json(encoded, hint, subject)
-    except Mismatch as mismatch:
-        raise Misuse(f"a generated default in {subject} cannot be kept for replays: {mismatch}") from None
-    again = from_json(encoded, hint, subject)
-    if find_change(value, again):
-        _withhold_changes(value, again, encoded, subject)
-        if change := find_change(value, again):
-            raise Misuse(_describe(change, subject))
-    return value
+class _Field(NamedTuple):
+    """One that a factory has filled."""
+
+    owner: Any
+    name: str
+    factory: Factory
+    path: tuple[int, ...]
+    """The indexes that lead to it. Fields are validated in this order."""
 
 
-def _describe(change: Change, subject: str) -> str:
-    advice = "have the sender supply it, or generate it in the function, with `ctx.uuid` or `ctx.run`"
-    reason = f"reads as another value each time, so it would change in a replay: {advice}"
-    return str(Mismatch(reason, subject, change.path))
+class _Random(random.SystemRandom):
+    """Follows from a secret digest, so it is as hard to guess as the system's."""
+
+    def __init__(self, digest: Digest) -> None:
+        super().__init__()
+        self._digest = digest
+        self.draws = 0
+
+    def randbytes(self, n: int) -> bytes:
+        self.draws += 1
+        return b"".join(self._digest(f"random {self.draws} {block}") for block in range(0, n, 32))[:n]
+
+    def getrandbits(self, k: int) -> int:
+        return int.from_bytes(self.randbytes((k + 7) // 8), "big") >> (-k % 8)
+
+    def random(self) -> float:
+        return self.getrandbits(53) / 2**53
 
 
-def _withhold_changes(value: Any, again: Any, encoded: Any, subject: str) -> None:
-    """Gives both readings the same stand-in for each field in which they differ, the innermost first."""
-    pairs = list(zip(with_json(value, encoded), with_json(again, encoded), strict=False))
-    for (first, _), (second, _) in reversed(pairs):
-        if type(first) is not type(second) or fields_of(type(first)) is None:
-            continue
-        private = getattr(first, "__pydantic_private__", None) or {}
-        for name, part in (getattr(first, "__dict__", {}) | (parts_of(first) or {}) | private).items():
-            other = getattr(second, name, None)
-            # No stand-in can refuse a comparison with `is`.
-            if type(part) is not type(other) or issubclass(type(part), bool | enum.Enum):
-                continue
-            if change := find_change(part, other):
-                change.path.append(name)
-                stand_in = Unrecorded(_describe(change, f"{type(first).__name__} in {subject}"))
-                for owner in first, second:
-                    (setattr if name in private else object.__setattr__)(owner, name, stand_in)
+class Defaults:
+    """The generated defaults of one run. Without a `digest`, which needs the worker's seed, only times repeat."""
 
+    def __init__(self, digest: Digest | None, warn: Warn) -> None:
+        self._digest = digest or (lambda _: os.urandom(32))
+        self._warn = warn
+        self._random = _Random(self._digest)
+        self._now = 0
+        self._uuids = 0
+        self._is_numbering = False
+        self._copies: dict[int, tuple[Factory, Factory]] = {}
 
-class _Sources:
-    """The call's clock and UUIDs, in place of the system's."""
-
-    def __init__(self, now: int, new_uuid: _NewUuid | None) -> None:
+    def read(self, encoded: Any, hint: Any, subject: str, now: int) -> Any:
         self._now = now
-        self._new_uuid = new_uuid
+        before = self._uuids, self._random.draws
+        value = self._read(encoded, hint, subject)
+        after = self._uuids, self._random.draws
+        # Validators and comparisons can raise anything.
+        with contextlib.suppress(Exception):
+            if value is encoded or (type(value) in (dict, list) and value == encoded):
+                return value
+            self._uuids, self._random.draws = before
+            if change := find_change(value, self._read(encoded, hint, subject)):
+                self._warn(
+                    f"{change.field or 'a value'} reads as another value each time, so it changes in a replay: have "
+                    "the sender supply it, or generate it in the function, with `ctx.uuid` or `ctx.run`"
+                )
+        self._uuids, self._random.draws = after
+        return value
 
-    def fill_in(self, value: Any, encoded: Any) -> bool:
-        """Adds the generated defaults to the JSON, so that validators see them. Returns whether there were any."""
-        has_changed = False
-        for part, members in with_json(value, encoded):
-            for name, field, factory in _factories(part, members):
-                key = json_keys(name, field)[0]
-                if isinstance(factory, type) and fields_of(factory):
-                    inner: dict[str, Any] = {}
-                    if self.fill_in(getattr(part, name), inner):
-                        members[key] = inner
-                        has_changed = True
-                elif (repeatable := self._replace(factory, (), _MAX_DEPTH)) is not factory:
-                    default = repeatable()
-                    # An older worker sends no seed, so a factory that mixes the clock with a UUID is still random.
-                    if not self._new_uuid and find_change(default, repeatable()):
-                        continue
-                    members[key] = to_json_for(default, Any, f"the default of {name!r}")
-                    has_changed = True
-        return has_changed
+    def _read(self, encoded: Any, hint: Any, subject: str) -> Any:
+        """Calls in progress depend on the order of the UUIDs: that of `_defaulted_fields`, not that of validation."""
+        if not has_factories(hint):
+            return from_json(encoded, hint, subject)
+        # A first reading shows which fields are missing, and which call of a factory has filled each.
+        value, made = self._read_with({}, encoded, hint, subject)
+        fields = list(self._defaulted_fields(value, encoded, ()))
+        uuids = self._uuids
+        by_call, by_field = {}, {}
+        for index, (field, call) in enumerate(zip(fields, _find_calls(fields, made), strict=True)):
+            default = self._generate(field.factory, is_numbering=True)
+            if call is not None:
+                by_call[call] = default
+            elif is_model(type(field.owner)) or not field.owner.__dataclass_fields__[field.name].init:
+                # The class has run the factory itself, as in an `__init__` of its own.
+                by_field[index] = default
+
+        # Validators must see the final values.
+        if by_call and self._uuids != uuids:
+            value, _ = self._read_with(by_call, encoded, hint, subject)
+            fields = list(self._defaulted_fields(value, encoded, ())) if by_field else []
+        for index, default in by_field.items():
+            object.__setattr__(fields[index].owner, fields[index].name, default)
+        return value
+
+    def _defaulted_fields(self, owner: Any, encoded: Any, path: tuple[int, ...]) -> Iterator[_Field]:
+        """An owner's fields precede those of its members."""
+        kind = type(owner)
+        indexes = {name: index for index, name in enumerate(parts_of(owner) or ())}
+        for name, field in factories_of(kind).items() if isinstance(encoded, dict) else ():
+            factory, place = field.default_factory, (*path, indexes.get(name, 0))
+            if json_keys(name, field)[0] in encoded or (is_model(kind) and name in owner.model_fields_set):
+                continue
+            if isinstance(factory, type):
+                yield from self._defaulted_fields(getattr(owner, name), {}, place)
+            elif self._repeatable(factory) is not factory:
+                yield _Field(owner, name, factory, place)
+        for name, part, member in parts_with_json(owner, encoded):
+            if isinstance(member, dict | list):
+                yield from self._defaulted_fields(part, member, (*path, indexes[name]))
+
+    def _read_with(self, given: dict[int, Any], encoded: Any, hint: Any, subject: str) -> tuple[Any, list[Any]]:
+        """The value, and each call's factory and result. `given` has the results of some calls."""
+        made: list[tuple[Factory, Any]] = []
+
+        def run(factory: Factory) -> Any:
+            if isinstance(factory, type) and has_factories(factory):
+                with contextlib.suppress(TypeError, NameError):
+                    return from_json({}, factory, subject)
+            made.append((factory, given[len(made)] if len(made) in given else self._generate(factory)))
+            return made[-1][1]
+
+        token = run_factory.set(run)
+        try:
+            return from_json(encoded, hint, subject), made
+        finally:
+            run_factory.reset(token)
+
+    def _generate(self, factory: Factory, is_numbering: bool = False) -> Any:
+        self._is_numbering = is_numbering
+        repeatable = self._repeatable(factory)
+        if repeatable is not factory:
+            # The stand-in for a module or a class cannot do all that the original does.
+            with contextlib.suppress(AttributeError, TypeError):
+                return repeatable()
+        return factory()
+
+    def _repeatable(self, factory: Factory) -> Factory:
+        if id(factory) not in self._copies:
+            copy = self._replace(factory, (), _MAX_DEPTH)
+            self._copies[id(factory)] = factory, copy
+            if copy is not factory:
+                # The copy has its own global variables, but a counter among them must advance for the next call.
+                factory()
+        return self._copies[id(factory)][1]
+
+    def _uuid4(self) -> uuid.UUID:
+        if not self._is_numbering:
+            return uuid.UUID(bytes=self._random.randbytes(16), version=4)
+        self._uuids += 1
+        return uuid.UUID(bytes=self._digest(str(self._uuids))[:16], version=4)
 
     @functools.cached_property
     def _replacements(self) -> dict[Any, Callable[..., Any]]:
-        seconds = self._now / 1000
-
         def now(tz: datetime.tzinfo | None = None) -> datetime.datetime:
-            return datetime.datetime.fromtimestamp(seconds, tz)
+            return datetime.datetime.fromtimestamp(self._now / 1000, tz)
 
         return {
-            uuid.uuid4: self._new_uuid or uuid.uuid4,
-            time.time: lambda: seconds,
+            uuid.uuid4: self._uuid4,
+            os.urandom: self._random.randbytes,
+            time.time: lambda: self._now / 1000,
             time.time_ns: lambda: self._now * 10**6,
             datetime.datetime.now: now,
             datetime.datetime.today: now,
@@ -113,9 +186,13 @@ class _Sources:
         }
 
     def _replace(self, target: Any, names: tuple[str, ...], depth: int) -> Any:
-        """A copy that uses these sources, or `target` itself if it uses none. `names` are the attributes in use."""
+        """A copy that uses the call's sources, or `target` if it uses none. `names` are the attributes in use."""
         if isinstance(target, types.FunctionType | types.BuiltinFunctionType) and target in self._replacements:
             return self._replacements[target]
+        if type(target) is random.SystemRandom:
+            return self._random
+        if isinstance(target, types.MethodType | types.BuiltinMethodType) and _is_system_random(target.__self__):
+            return getattr(self._random, target.__name__)
         if depth == 0:
             return target
         if isinstance(target, functools.partial):
@@ -142,17 +219,20 @@ class _Sources:
         return {name: each for name, each in copies.items() if each is not scope[name]}
 
 
-def _factories(value: Any, members: Any) -> list[tuple[str, Any, Callable[[], Any]]]:
-    """The fields that a factory without arguments has filled, because the JSON lacks them."""
-    kind = type(value)
-    if not isinstance(members, dict):
-        return []
-    found = []
-    for name, field in (getattr(kind, "__pydantic_fields__", None) or fields_of(kind) or {}).items():
-        factory = field.default_factory
-        if not callable(factory) or getattr(field, "default_factory_takes_validated_data", False):
-            continue
-        is_set = is_model(kind) and name in value.model_fields_set
-        if not is_set and json_keys(name, field)[0] not in members:
-            found.append((name, field, factory))
-    return found
+def _is_system_random(source: object) -> bool:
+    """Whether it is behind the functions of `secrets` or `random`."""
+    return type(source) is random.SystemRandom or source is getattr(random.random, "__self__", random)
+
+
+def _find_calls(fields: list[_Field], made: list[tuple[Factory, Any]]) -> list[int | None]:
+    """For each field, the index of the call that has filled it."""
+    by_result = {(id(factory), id(default)): call for call, (factory, default) in enumerate(made)}
+    calls = [by_result.get((id(each.factory), id(getattr(each.owner, each.name)))) for each in fields]
+    # Validators have replaced the results of the others.
+    others: defaultdict[int, deque[int]] = defaultdict(deque)
+    for call in sorted(set(range(len(made))).difference(calls)):
+        others[id(made[call][0])].append(call)
+    for index in sorted(range(len(fields)), key=lambda index: fields[index].path):
+        if calls[index] is None and (queue := others[id(fields[index].factory)]):
+            calls[index] = queue.popleft()
+    return calls

@@ -4,7 +4,6 @@ import asyncio
 import contextvars
 import functools
 import inspect
-import logging
 import sys
 import typing
 from collections.abc import Callable
@@ -13,10 +12,9 @@ from dataclasses import dataclass
 from types import CodeType, FunctionType
 from typing import Any
 
-from ._errors import Error, Misuse, RetryAfter, summary
+from ._errors import Error, Misuse, RetryAfter, stack_of, summary
 from ._results import record, record_plainly
-
-log = logging.getLogger("flexlog_functions")
+from ._warnings import Warn, log
 
 
 @dataclass
@@ -112,7 +110,7 @@ class Effect:
     context: contextvars.Context
     """That of the code that called `ctx.run`. Each attempt gets a copy."""
 
-    async def attempt(self, attempt: Attempt, threads: Executor, revision: int) -> dict[str, Any]:
+    async def attempt(self, attempt: Attempt, threads: Executor, revision: int, warn: Warn) -> dict[str, Any]:
         """The outcome, as fields of `attempted`. Raises if the effect has a bug that no further attempt can repair."""
         _attempt.set(attempt)
         try:
@@ -120,17 +118,17 @@ class Effect:
         except Misuse:
             raise
         except Error as error:
-            return {"fail": str(error), "final": True}
+            return {"fail": str(error), "final": True, "stack": stack_of(error)}
         except RetryAfter as error:
-            return {"fail": str(error), "after": error.seconds}
+            return {"fail": str(error), "after": error.seconds, "stack": stack_of(error)}
         except (Exception, SystemExit, asyncio.CancelledError) as error:
             if attempt.is_aborted:
                 raise
             log.warning("attempt %d of the effect %r failed", attempt.number, self.name, exc_info=error)
-            return {"fail": summary(error)}
+            return {"fail": summary(error), "stack": stack_of(error)}
         if revision < 1:
             return {"done": record_plainly(result, self.hint, self.name)}
-        return {"done": record(result, self.hint)}
+        return {"done": record(result, self.hint, warn)}
 
     async def _call(self, threads: Executor) -> Any:
         is_async_def = type(self.code) is FunctionType and self.code.__code__.co_flags & inspect.CO_COROUTINE

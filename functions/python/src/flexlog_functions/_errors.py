@@ -1,11 +1,13 @@
 """The exceptions of functions, effects and clients."""
 
+import sysconfig
 import traceback
 from typing import Any, ClassVar
 
 from ._values import Duration, seconds_of
 
 _MAX_MESSAGE = 8192
+_MAX_STACK = 16384
 
 
 class Error(Exception):
@@ -58,6 +60,10 @@ class Misuse(RuntimeError):
     """The code breaks a rule of functions. No retry can help, so the call is stuck even if an effect raises this."""
 
 
+class WrongInput(Misuse):
+    """A schedule or consumer has supplied an input of another type."""
+
+
 KINDS: dict[str, type[Error]] = {error.kind: error for error in (Failed, Cancelled, Deadlock)}
 
 
@@ -84,9 +90,28 @@ def summary(error: BaseException) -> str:
 
 
 def located_summary(error: BaseException) -> str:
-    """`summary` in one line, with the last line outside this package and asyncio that the exception has passed."""
+    """`summary` in one line, with the last line of the application that the exception has passed, and of a library."""
     text = " ".join(summary(error).split())
-    for frame, line in reversed(list(traceback.walk_tb(error.__traceback__))):
-        if frame.f_globals.get("__name__", "").partition(".")[0] not in ("flexlog_functions", "asyncio"):
-            return f"{text} (in {frame.f_code.co_name}, {frame.f_code.co_filename}:{line})"
-    return text
+    places = []
+    for frame, line in traceback.walk_tb(error.__traceback__):
+        code = frame.f_code
+        package = frame.f_globals.get("__name__", "").partition(".")[0]
+        if package not in ("flexlog_functions", "asyncio", "concurrent"):
+            places.append((package, code.co_filename, f"{code.co_name}, {code.co_filename}:{line}"))
+    if not places:
+        return text
+    # The application may be installed as a library is. Its function is the outermost.
+    own = [place for _, path, place in places if not _is_installed(path)]
+    own = own or [place for package, _, place in places if package == places[0][0]]
+    last = places[-1][2]
+    return f"{text} (in {last})" if last == own[-1] else f"{text} (in {own[-1]}; raised in {last})"
+
+
+def _is_installed(path: str) -> bool:
+    return path.startswith((sysconfig.get_path("stdlib"), "<")) or "site-packages" in path or "dist-packages" in path
+
+
+def stack_of(error: BaseException) -> str:
+    """The traceback, with its causes. A long one loses its middle."""
+    text = "".join(traceback.format_exception(error))
+    return text if len(text) <= _MAX_STACK else f"{text[: _MAX_STACK // 2]}\n...\n{text[-_MAX_STACK // 2 :]}"

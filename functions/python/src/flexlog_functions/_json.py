@@ -1,10 +1,9 @@
-"""Conversion between Python values and JSON, which refuses whatever would come back changed."""
+"""Conversion between Python values and JSON."""
 
 import collections.abc
 import dataclasses
 import enum
 import functools
-import importlib
 import json
 import math
 import reprlib
@@ -15,19 +14,23 @@ from decimal import Decimal
 from typing import Any
 from uuid import UUID
 
+from ._pydantic import adapter, run_factory, validate
 from ._shapes import (
     UNIONS,
     alternatives,
     cached_by_identity,
     fields_of,
-    find_change,
+    find_conversions,
     has_secret,
     hints_in,
+    is_generated,
     is_model,
+    is_other_member,
     json_keys,
     parts_of,
     with_json,
 )
+from ._warnings import Warn, log_once
 
 Decoder = Callable[[Any], Any]
 
@@ -88,42 +91,51 @@ def check_from_outside(value: Any, subject: str) -> None:
         to_json(value, subject)
 
 
-def to_json_for(value: object, hint: Any, subject: str) -> Any:
-    """`to_json` for a value that its receiver reads by `hint`, and must not mistake for another."""
+def to_json_for(value: object, hint: Any, subject: str, warn: Warn = log_once, is_result: bool = False) -> Any:
+    """`to_json` for a value that its receiver reads by `hint`, and must not mistake for another member of a union."""
     encoded = to_json(value, subject)
-    if encoded != value and _MASK in dumps(encoded) and has_secret(value):
-        raise Mismatch(
-            "has a secret, which would arrive as asterisks: pass its name, and load it in an effect", subject
-        )
-    if hint is Any:
+    if not is_result:
+        warn_of_secret(value, encoded, subject, warn)
+    if hint is Any or not alternatives(hint):
         return encoded
     try:
         decoded = from_json(encoded, hint, subject)
-    except (TypeError, NameError):
+    except Exception:
         # A receiver that uses this hint refuses the value itself.
         return encoded
-    if alternatives(hint) or value != encoded or value != decoded:
-        _check_unchanged(value, decoded, hint, subject)
+    _check_members(value, decoded, encoded, hint, subject, warn, is_result)
     return encoded
 
 
-def _check_unchanged(value: object, decoded: object, hint: Any, subject: str) -> None:
-    if change := find_change(value, decoded, alternatives(hint)):
-        advice = "make the class read what it writes"
-        if type(change.before) is not type(change.after):
-            advice = "declare its class, and tell the classes of a union apart by a `Literal` field"
-        reason = f"is {change.before!r:.100}, but would read back as {change.after!r:.100}: {advice}"
-        raise Mismatch(reason, subject, change.path)
+def warn_of_secret(value: object, encoded: Any, subject: str, warn: Warn) -> None:
+    if type(value) not in _SCALARS and _MASK in dumps(encoded) and has_secret(value):
+        warn(f"{subject} has a secret, which arrives as asterisks: pass its name, and load it in an effect")
 
 
-def to_json_exactly(value: object, hint: Any, subject: str, advice: str) -> Any:
+def _check_members(
+    value: object, decoded: object, encoded: Any, hint: Any, subject: str, warn: Warn, is_result: bool = False
+) -> None:
+    for change in find_conversions(value, decoded, encoded):
+        if not is_other_member(change, alternatives(hint)):
+            continue
+        before, after = type(change.before), type(change.after)
+        advice = "tell the members of the union apart, as by classes with a `Literal` field"
+        are_classes = fields_of(before) is not None and fields_of(after) is not None
+        # A result may go to a caller without this hint, for whom a time is a text anyway.
+        if are_classes or not (is_result or change.before == change.after):
+            reason = f"is {change.before!r:.100}, but would read back as {change.after!r:.100}: {advice}"
+            raise Mismatch(reason, subject, change.path)
+        warn(f"{subject} has a {before.__name__} that its hint reads as a {after.__name__}: {advice}")
+
+
+def to_json_exactly(value: object, hint: Any, subject: str, advice: str, warn: Warn = log_once) -> Any:
     """`to_json` for a value that the function will read back by `hint`, and that must then be the same."""
     encoded = to_json(value, subject)
     decoded = from_json(encoded, hint, subject)
     if decoded != value:
-        raise TypeError(f"{subject} is {reprlib.repr(value)}, but would read back as {reprlib.repr(decoded)}: {advice}")
+        raise Mismatch(f"is {reprlib.repr(value)}, but would read back as {reprlib.repr(decoded)}: {advice}", subject)
     if decoded is not value and alternatives(hint):
-        _check_unchanged(value, decoded, hint, subject)
+        _check_members(value, decoded, encoded, hint, subject, warn)
     return encoded
 
 
@@ -186,7 +198,7 @@ def _encode_object(value: Any) -> Any:
         if hasattr(value, "model_dump"):
             return _encode_model(value)
         if hasattr(type(value), "__get_pydantic_core_schema__"):
-            return _encode(_adapter(type(value)).dump_python(value, mode="json"))
+            return _encode(adapter(type(value)).dump_python(value, mode="json"))
     advice = "use a dict, a list, a dataclass or a Pydantic model"
     if isinstance(value, set | frozenset):
         advice = "use sorted(), since the order of a set differs between replays"
@@ -213,17 +225,9 @@ def _has_sets(kind: Any) -> bool:
     return any(hint is set or hint is frozenset for hint in hints_in(kind))
 
 
-@cached_by_identity
-def _adapter(hint: Any) -> Any:
-    try:
-        return importlib.import_module("pydantic").TypeAdapter(hint)
-    except ImportError:
-        raise TypeError(f"the constraints of {hint!r} cannot be checked: install pydantic") from None
-
-
 def _pydantic_decoder(hint: Any) -> Decoder:
-    validate = _adapter(hint).validate_json
-    return lambda value: _construct("value", validate, dumps(value))
+    read = functools.partial(validate, hint, adapter(hint).validate_json)
+    return lambda value: _construct("value", read, dumps(value))
 
 
 def _is_for_pydantic(metadata: Any) -> bool:
@@ -293,7 +297,8 @@ def _class_decoder(kind: Any, hint: Any) -> Decoder | None:
     if issubclass(kind, enum.Enum):
         return functools.partial(_construct, kind.__name__, kind)
     if is_model(kind):
-        return lambda value: _construct(kind.__name__, kind.model_validate_json, dumps(value))
+        read = functools.partial(validate, kind, kind.model_validate_json)
+        return lambda value: _construct(kind.__name__, read, dumps(value))
     if dataclasses.is_dataclass(kind) or hasattr(kind, "__required_keys__"):
         return functools.partial(_decode_fields, kind, hint)
     if hasattr(kind, "__get_pydantic_core_schema__"):
@@ -388,4 +393,14 @@ def _decode_fields(kind: Any, hint: Any, value: Any) -> Any:
             fields[name] = _at(name, decoder, value[name])
         elif is_required:
             raise Mismatch(f"lacks the field {name!r} of {kind.__name__}")
-    return _construct(kind.__name__, lambda given: kind(**given), fields)
+    return _construct(kind.__name__, functools.partial(_instantiate, kind), fields)
+
+
+def _instantiate(kind: Any, fields: dict[str, Any]) -> Any:
+    if hasattr(kind, "__pydantic_fields__"):
+        return validate(kind, lambda given: kind(**given), fields)
+    if run := run_factory.get():
+        for name, field in (fields_of(kind) or {}).items():
+            if field.init and name not in fields and is_generated(field.default_factory):
+                fields[name] = run(field.default_factory)
+    return kind(**fields)

@@ -24,11 +24,13 @@ _MAX_DISCARD_ROUNDS = 100
 _END_SLEEP = asyncio.futures._set_result_unless_cancelled  # type: ignore[attr-defined]
 
 
-class Clock(Protocol):
+class Owner(Protocol):
     now: int
     """Milliseconds since 1970."""
 
     def sleep(self, seconds: float, is_shielded: bool) -> asyncio.Future[None]: ...
+
+    def warn(self, text: str) -> None: ...
 
 
 class _Timer(asyncio.TimerHandle):
@@ -60,7 +62,7 @@ class _Future(_Traced):
         super().__init__(loop=loop)
 
     def set_result(self, result: Any) -> None:
-        self._cancellation.on_result(self, sys._getframe(1))
+        self._cancellation.on_result(self)
         super().set_result(result)
 
 
@@ -81,13 +83,13 @@ class _Task(_Traced, asyncio.Task[Any]):
 
 
 class Loop(asyncio.AbstractEventLoop):
-    def __init__(self, seed: int, clock: Clock) -> None:
+    def __init__(self, seed: int, owner: Owner) -> None:
         self.fault: BaseException | None = None
         """The first bug that must make the call stuck even if the function catches it."""
         self.cancellation = Cancellation()
         self.gather_hashes = itertools.count()
         self._hash = seed
-        self._clock = clock
+        self.owner = owner
         self._ready: deque[asyncio.Handle] = deque()
         self.tasks: dict[asyncio.Task[Any], None] = {}
         self._failed_tasks: list[asyncio.Task[Any]] = []
@@ -166,7 +168,7 @@ class Loop(asyncio.AbstractEventLoop):
         return handle
 
     def time(self) -> float:
-        return self._clock.now / 1000
+        return self.owner.now / 1000
 
     def call_at(  # type: ignore[override]
         self, when: float, callback: Callable[..., object], *args: Any, context: Context | None = None
@@ -193,7 +195,7 @@ class Loop(asyncio.AbstractEventLoop):
                 args[0].set_exception(error)
 
         # A timeout is shielded, because the call's cancellation must reach the code inside it.
-        timer.sleep = self._clock.sleep(seconds, not is_sleep)
+        timer.sleep = self.owner.sleep(seconds, not is_sleep)
         timer.sleep.add_done_callback(fire)
         return timer
 
@@ -242,9 +244,7 @@ def _set_of_awaitables(awaitables: Iterable[Any] = ()) -> set[Any]:
         return set(awaitables)
     if isinstance(awaitables, set | frozenset):
         if len(awaitables) > 1 and not all(map(asyncio.isfuture, awaitables)):
-            error = Misuse("a set of coroutines has another order in each replay: pass a list")
-            loop.fault = loop.fault or error
-            raise error
+            loop.owner.warn("it starts a set of coroutines, which has another order in each replay: pass a list")
         return set(awaitables)
     return {asyncio.ensure_future(each) for each in dict.fromkeys(awaitables)}
 
@@ -299,7 +299,7 @@ async def _has_known_internals() -> bool:
 
 def check_asyncio() -> None:
     """With other internals, replays could swap results and lose cancellations without any error."""
-    loop = Loop(0, cast(Clock, None))  # type: ignore[abstract]
+    loop = Loop(0, cast(Owner, None))  # type: ignore[abstract]
     probe = loop.create_task(_has_known_internals())
     loop.run_until_idle()
     if not probe.done() or probe.exception() or not probe.result():

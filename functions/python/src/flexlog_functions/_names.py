@@ -7,6 +7,7 @@ from typing import Any, Generic, TypeVar
 
 from ._errors import Misuse
 from ._json import check_text, to_json_for
+from ._warnings import Warn, log_once
 
 T = TypeVar("T")
 In = TypeVar("In")
@@ -51,8 +52,8 @@ class Function(_Named, Generic[In, Out]):
 
     _key: str | None = None
 
-    def _encode_input(self, input: object) -> Any:
-        return to_json_for(input, self._hint_if_known(0), f"the input for {self.name!r}")
+    def _encode_input(self, input: object, warn: Warn = log_once) -> Any:
+        return to_json_for(input, self._hint_if_known(0), f"the input for {self.name!r}", warn)
 
 
 class Keyed(_Named, Generic[In, Out]):
@@ -71,7 +72,7 @@ class Keyed(_Named, Generic[In, Out]):
 
 def signal_target(call: "str | Function[Any, Any]") -> dict[str, str]:
     if isinstance(call, str):
-        return {"id": check_text(call, "the id of the call to signal")}
+        return {"id": check_text(call, "the id of the receiving call")}
     if not isinstance(call, Function) or call._key is None:
         raise TypeError(f"{call!r} names no call: pass a call's id, or a keyed function with `.key(KEY)`")
     return {"function": call.name, "key": call._key}

@@ -1,41 +1,37 @@
-"""Notices that effects of one name have changed places in a replay, before they take each other's results.
+"""Notices that effects of one name have changed places in a replay.
 
-The worker returns each effect's first memo with its attempts and its answer. A part of it may differ now, because a
-token or a time is fresh in each run. But then its first value is gone, whereas that of a displaced effect is still to
-come: a later effect has it, or the collection of a running loop. Nor is a value fresh if the call has received it
-together with the first one: then the function has made another choice, as `set.pop()` does.
+The worker returns each effect's first memo with its attempts and its answer. A memo that differs proves nothing: a
+token or a time may be fresh in each run, a key may rotate, or the code was corrected. So it causes a warning. The call
+is stuck only if the first arguments turn up at another effect.
 """
 
-import asyncio
-import gc
-import itertools
-from collections import Counter, deque
-from collections.abc import Iterable, Iterator
-from types import FrameType, GeneratorType
+from collections import Counter
+from itertools import zip_longest
 from typing import Any
 
 from ._errors import Misuse
-from ._fingerprint import COMMON, LOOPS, OPAQUE, TRAITS, Seen, hash_of_item
-from ._sources import Sources
+from ._fingerprint import COMMON, hash_of, read_earlier_memo, read_memo
+from ._warnings import Warn
 
 REORDERED = "in another order"
-RECHOSEN = "another choice in a replay"
-_CLIENT_ADVICE = "If only a shared client differs, get it inside the effect"
-_MAX_SEARCHED_ITEMS = 100_000
-_COLLECTIONS = (list, tuple, set, frozenset, dict, deque)
+_MAX_RECEIVED = 32
 
-# An effect's name, and the index of a part of its memo. Items have negative indexes.
-Slot = tuple[str, int]
+# An effect's name, a column of its row, and the hash there. A row has the whole memo, and then each of its hashes.
+Cell = tuple[str, int, str]
 
 
 class Order:
-    def __init__(self, tasks: Iterable[asyncio.Task[Any]]) -> None:
-        self._tasks = tasks
-        self.seen: Seen = {}
-        self.sources = Sources()
+    def __init__(self, warn: Warn) -> None:
+        self._warn = warn
         self._effects: dict[int, tuple[str, str]] = {}
         """The name and the memo, by position."""
+        self._received: list[Any] = []
         self._changes: _Changes | None = None
+
+    def receive(self, encoded: Any) -> None:
+        """Notes the input and the first results, from which a function usually takes what it loops over."""
+        if type(encoded) in (list, dict) and len(self._received) < _MAX_RECEIVED:
+            self._received.append(encoded)
 
     def add(self, position: int, name: str, memo: str) -> None:
         self._effects[position] = name, memo
@@ -46,144 +42,111 @@ class Order:
         name, memo = self._effects.get(position, ("", first_memo))
         if memo == first_memo:
             return
+        groups = read_memo(memo)
+        first = read_earlier_memo(first_memo, groups) if " " in first_memo else read_memo(first_memo)
+        if first == groups:
+            return
         if not self._changes:
-            self._changes = _Changes(self._tasks, self.sources)
+            self._changes = _Changes(self._received)
             for earlier, effect in self._effects.items():
                 self._changes.add(earlier, *effect)
-        self._changes.compare(position, name, first_memo, memo)
+        self._changes.compare(position, name, _row(first))
+        if _values(first) != _values(groups):
+            self._warn(
+                f"its effect {name!r} has other arguments than in its journal, and gets the recorded result: sort "
+                "what the function loops over, and make tokens, times and random choices inside the effect"
+            )
+
+
+def _row(groups: list[list[str]]) -> list[str]:
+    hashes = [each for group in groups for each in group]
+    return [".".join(hashes), *hashes]
+
+
+def _values(groups: list[list[str]]) -> list[list[str]]:
+    """Without the code. An object that has texts counts by these, since a client changes the rest of its state."""
+    return [groups[0][1:], *(traits[1:] or traits for traits in groups[1:])]
 
 
 class _Changes:
     """Exists only in a replay in which some memo differs."""
 
-    def __init__(self, tasks: Iterable[asyncio.Task[Any]], sources: Sources) -> None:
-        self._tasks = tasks
-        self._sources = sources
-        self._parts: dict[int, list[str]] = {}
-        self._first_parts: dict[int, list[str]] = {}
-        self._holders: dict[tuple[Slot, str], list[int]] = {}
-        """The positions that have each value in this run."""
-        self._lost: dict[tuple[Slot, str], int] = {}
-        """A position that had the value in its first run."""
-        self._trait_holders: dict[tuple[str, str], list[int]] = {}
-        self._lost_traits: dict[tuple[str, str], int] = {}
-        self._balances: Counter[Slot] = Counter()
-        self._searched: set[Slot] = set()
-        self._items_left = _MAX_SEARCHED_ITEMS
+    def __init__(self, received: list[Any]) -> None:
+        self._received = received
+        self._listed: set[str] = set()
+        self._indexed = 0
+        self._rows: dict[int, list[str]] = {}
+        self._first_rows: dict[int, list[str]] = {}
+        self._holders: dict[Cell, list[int]] = {}
+        """The positions that have each hash in this run."""
+        self._lost: dict[Cell, int] = {}
+        """A position that had the hash only in its first run."""
+        self._balances: Counter[str] = Counter()
 
     def add(self, position: int, name: str, memo: str) -> None:
-        self._parts[position], items, traits = _split(memo)
-        for trait in traits:
-            self._trait_holders.setdefault((name, trait), []).append(position)
-            if (name, trait) in self._lost_traits:
-                self._check_move(name, OPAQUE, self._lost_traits[name, trait], position)
-        for index, part in (*enumerate(self._parts[position]), *zip(itertools.count(-1, -1), items)):
-            value = (name, index), part
-            self._holders.setdefault(value, []).append(position)
-            if value in self._lost:
-                self._check_move(name, part, self._lost[value], position)
+        row = self._rows[position] = _row(read_memo(memo))
+        for column, hashed in enumerate(row):
+            cell = name, column, hashed
+            self._holders.setdefault(cell, []).append(position)
+            if cell in self._lost:
+                self._check_move(cell, position)
 
-    def compare(self, position: int, name: str, first_memo: str, memo: str) -> None:
-        first_parts, first_items, first_traits = _split(first_memo)
-        parts, items, traits = _split(memo)
-        # The items tell what a fresh text or an opaque object was made of.
-        if (first_parts == parts and OPAQUE not in parts[1:]) or position in self._first_parts:
+    def compare(self, position: int, name: str, first: list[str]) -> None:
+        if position in self._first_rows:
             return
-        self._first_parts[position] = first_parts
-        for index, (old, new) in enumerate(zip(first_items, items, strict=False)):
-            if old != new:
-                self._search_loops((name, -1 - index), position, old, new)
-                if not old.startswith(COMMON):
-                    self._on_change((name, -1 - index), position, old, new)
-        for index, (old, new) in enumerate(zip(first_parts, parts, strict=False)):
-            if old != new:
-                self._on_change((name, index), position, old, new)
-        if first_traits != traits:
-            self._compare_traits(name, position, set(first_traits), set(traits))
-        for before, after in (first_parts, parts), (first_items, items), (first_traits, traits):
-            # Another length shows a collection that effects fill in.
-            if before != after and len(before) == len(after) and self._sources.is_other_choice(before, after):
-                raise Misuse(
-                    f"the effect {name!r} gets {RECHOSEN} from the call's input or an earlier result, so operation "
-                    f"{position} would get the first choice's result: choose with `sorted` or `ctx.random`, or in "
-                    f"an effect. {_CLIENT_ADVICE}"
-                )
+        self._first_rows[position] = first
+        row = self._rows[position]
+        # At zero, the effects that differ have exactly each other's arguments.
+        self._balances[name] += hash(first[0]) - hash(row[0])
+        if first != row and not self._balances[name]:
+            raise _reordered(name, position)
+        for column, (old, new) in enumerate(zip(first, row, strict=False)):
+            cell = name, column, old
+            if old != new and cell not in self._lost and self._holders[name, column, new][0] == position:
+                self._lost[cell] = position
+                for later in self._holders.get(cell, ()):
+                    if later > position:
+                        self._check_move(cell, later)
 
-    def _compare_traits(self, name: str, position: int, old: set[str], new: set[str]) -> None:
-        """The clients of a pool change places too, so an object counts only where a counter would."""
-        if all(self._trait_holders[name, trait][0] < position for trait in new - old):
-            return
-        for trait in old - new:
-            self._lost_traits[name, trait] = position
-            if (later := self._trait_holders.get((name, trait), [position])[-1]) > position:
-                self._check_move(name, OPAQUE, position, later)
-
-    def _on_change(self, slot: Slot, position: int, old: str, new: str) -> None:
-        self._balances[slot] += hash(old) - hash(new)
-        if not self._balances[slot]:
-            raise _reordered(slot[0], position)
+    def _check_move(self, cell: Cell, later: int) -> None:
+        name, _, moved = cell
+        position = self._lost[cell]
+        row = self._rows[position]
         # What effects fill in, such as a cache, stands still in a replay and gets its old values again afterwards.
-        if self._holders[slot, new][0] < position:
+        if any(other != position and other < later for other in self._holders[name, 0, row[0]][:2]):
             return
-        self._lost[slot, old] = position
-        if (later := self._holders.get((slot, old), [position])[-1]) > position:
-            self._check_move(slot[0], old, position, later)
-        if not old.startswith(COMMON):
-            self._search_loops(slot, position, old, new)
-
-    def _check_move(self, name: str, part: str, position: int, later: int) -> None:
-        """A counter takes an old value by chance, so it counts only if no unchanged part tells the effects apart."""
-        columns = zip(self._first_parts[position], self._parts[position], self._parts[later], strict=False)
-        if not part.startswith(COMMON) or not any(old == new != other for old, new, other in columns):
+        columns = zip_longest(self._first_rows[position][1:], row[1:], self._rows[later][1:])
+        unmatched = [(old, new, other) for old, new, other in columns if old != other]
+        # An argument that has kept its place tells the two effects apart, so only something like a key rotates.
+        if any(old == new for old, new, _ in unmatched):
+            return
+        # A fresh text that the two do not share might tell them apart too, unless the call's own data has moved.
+        if all(new == other for _, new, other in unmatched) or self._is_listed(moved):
             raise _reordered(name, position)
 
-    def _search_loops(self, slot: Slot, position: int, old: str, new: str) -> None:
-        if slot in self._searched or not self._items_left:
-            return
-        self._searched.add(slot)
-        for coroutine in _coroutines(self._tasks):
-            self._items_left = max(0, self._items_left - 1)
-            for collection in _iterated_by(coroutine, 4):
-                items = list(itertools.islice(_items(collection), self._items_left))
-                self._items_left -= len(items)
-                if {old, new} <= set(map(hash_of_item, items)):
-                    raise _reordered(slot[0], position)
-
-
-def _split(memo: str) -> tuple[list[str], list[str], list[str]]:
-    plain, _, traits = memo.partition(TRAITS)
-    parts, _, items = plain.partition(LOOPS)
-    return parts.split(), items.split(), traits.split()
+    def _is_listed(self, hashed: str) -> bool:
+        """Whether the call has received the value within a list, or as a key."""
+        pending = [(each, False) for each in self._received[self._indexed :]]
+        self._indexed = len(self._received)
+        # The function may have changed these since, and made a cycle.
+        visited = set()
+        while pending:
+            value, is_listed = pending.pop()
+            if type(value) not in (list, dict):
+                if is_listed and not (each := hash_of(value, 1)).startswith(COMMON):
+                    # In a URL, a number is a text.
+                    self._listed.update([each, hash_of(str(value), 1)] if type(value) is int else [each])
+            elif id(value) not in visited:
+                visited.add(id(value))
+                pending += [(member, True) for member in value]
+                if type(value) is dict:
+                    pending += [(member, is_listed) for member in value.values()]
+        return hashed in self._listed
 
 
 def _reordered(name: str, position: int) -> Misuse:
     return Misuse(
         f"the effects {name!r} have their arguments {REORDERED} in a replay, so operation {position} would get "
-        f"another's result: sort what the function loops over, or make random choices in an effect. {_CLIENT_ADVICE}"
+        "another's result: sort what the function loops over, and choose hosts, clients and random values inside "
+        "the effect"
     )
-
-
-def _coroutines(tasks: Iterable[asyncio.Task[Any]]) -> Iterator[Any]:
-    for task in tasks:
-        coroutine: Any = task.get_coro()
-        while hasattr(coroutine, "cr_await"):
-            yield coroutine
-            coroutine = coroutine.cr_await
-
-
-def _iterated_by(owner: Any, depth: int) -> Iterator[Any]:
-    """A `for` loop's iterator has no name, so only the garbage collector shows it and its collection."""
-    for each in gc.get_referents(owner) if depth else ():
-        kind = type(each)
-        if kind is FrameType or hasattr(kind, "__next__") or (kind is tuple and type(owner) in (zip, map)):
-            yield from _iterated_by(each, depth - 1)
-        elif issubclass(kind, _COLLECTIONS) and isinstance(owner, Iterator) and type(owner) is not GeneratorType:
-            yield each
-
-
-def _items(collection: Any) -> Iterator[Any]:
-    """With the members of pairs, which a loop unpacks."""
-    for item in collection.items() if isinstance(collection, dict) else collection:
-        yield item
-        if type(item) in (tuple, list):
-            yield from item

@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from ._context import Context
-from ._errors import Misuse
+from ._errors import Misuse, WrongInput
 from ._json import Mismatch, to_json_for
 from ._names import Function, Keyed
 from ._run import Run
@@ -39,7 +39,7 @@ class Definition:
         name = self.handle.name
         arguments = [self._decode(run, input, is_triggered)] if self.takes_input else []
         result = await self.code(Context(run, {}), *arguments)
-        return to_json_for(result, self.handle._hint_if_known(1), f"the result of {name!r}")
+        return to_json_for(result, self.handle._hint_if_known(1), f"the result of {name!r}", run.warn, is_result=True)
 
     def _decode(self, run: Run, input: Any, is_triggered: bool) -> Any:
         subject = f"the input of {self.handle.name!r}"
@@ -49,7 +49,7 @@ class Definition:
             return run.read(run.read_from_outside(input, Any, subject), self.handle._hints[0], subject)
         except Mismatch as mismatch:
             # A failure would use up the records or ticks without anybody noticing.
-            raise Misuse(
+            raise WrongInput(
                 f"the schedule or consumer does not fit the function: {mismatch}. "
                 "Correct it (a list of records needs --batch), or the function"
             ) from None

@@ -13,6 +13,7 @@ import base64
 import contextlib
 import dataclasses
 import enum
+import functools
 import sys
 from collections.abc import Callable
 from typing import Any, NoReturn
@@ -20,15 +21,17 @@ from typing import Any, NoReturn
 from ._errors import Misuse, summary
 from ._json import Mismatch, from_json, to_json, to_json_exactly
 from ._loop import Loop
-from ._shapes import SCALARS, alternatives, find_change, hints_in
+from ._shapes import SCALARS, alternatives, classes_of, fields_of, find_change, find_conversions, has_secret, hints_in
 from ._subclasses import Path, can_convert, convert, find_lost
+from ._warnings import Warn, log_once
 
 Read = Callable[[Any, Any, str], Any]
 
 _MARK = "flexlog.python"
+_RENAMED = "pass `returns=` with the one class that has its fields now, or keep the old name as an alias"
 
 
-def record(result: Any, hint: Any) -> Any:
+def record(result: Any, hint: Any, warn: Warn = log_once) -> Any:
     is_exact = hint is Any or hint is type(result)
     if is_exact and (result is None or type(result) is int or (type(result) is str and result.isascii())):
         return result
@@ -48,7 +51,7 @@ def record(result: Any, hint: Any) -> Any:
                 # A hint such as `str` asks for the plain value.
                 return encoded if hint in (str, int, float) else _with_subclasses(result, encoded, decoded)
     try:
-        return {_MARK: _node(result, 0)}
+        return {_MARK: _node(result, 0, warn)}
     except Exception as error:
         return {_MARK: ["unrecorded", ascii(summary(error))]}
 
@@ -112,26 +115,39 @@ def _field_names(kind: Any) -> list[str] | None:
     return None
 
 
-def _node(value: Any, depth: int) -> list[Any]:
+def _node(value: Any, depth: int, warn: Warn) -> list[Any]:
     # A node takes up to three of the 128 levels that the worker reads.
     if depth > 32:
         raise ValueError("it contains itself or is nested too deeply")
     kind = type(value)
+    inner = functools.partial(_node, depth=depth + 1, warn=warn)
     if kind is float:
         return ["float", repr(value)]
     if kind is bytes:
         return ["bytes", base64.b64encode(value).decode()]
     if kind in (list, tuple):
-        return [kind.__name__, [_node(item, depth + 1) for item in value]]
+        return [kind.__name__, [inner(item) for item in value]]
     if isinstance(value, dict):
-        return ["dict", [[_node(key, depth + 1), _node(item, depth + 1)] for key, item in value.items()]]
+        return ["dict", [[inner(key), inner(item)] for key, item in value.items()]]
     if (names := _field_names(kind)) is not None:
-        return ["fields", _name(kind), {name: _node(getattr(value, name), depth + 1) for name in names}]
+        return ["fields", _name(kind), {name: inner(getattr(value, name)) for name in names}]
     try:
-        encoded = to_json_exactly(value, kind, "it", "return plain values")
+        encoded = to_json_exactly(value, kind, f"a result of the class {kind.__name__}", "return plain values", warn)
     except TypeError as error:
-        return ["unrecorded", str(error)]
+        if (encoded := _serialize(value)) is None:
+            return ["unrecorded", str(error)]
+        warn(f"an effect's {kind.__name__} reads back changed, and the function gets that: make it read what it writes")
     return ["json", encoded] if kind in SCALARS else ["class", _name(kind), encoded]
+
+
+def _serialize(value: Any) -> Any:
+    """The JSON of a class that rounds or leaves out fields, unless it loses a secret or the class of a member."""
+    with contextlib.suppress(TypeError):
+        encoded = to_json(value, "it")
+        decoded = from_json(encoded, type(value), "it")
+        if fields_of(type(value)) and not has_secret(value) and not any(find_conversions(value, decoded, encoded)):
+            return encoded
+    return None
 
 
 def restore(recorded: Any, hint: Any, subject: str, read: Read, effect: object) -> Any:
@@ -158,12 +174,15 @@ def restore(recorded: Any, hint: Any, subject: str, read: Read, effect: object) 
                 known = {name: kind for name, kind in kinds.items() if kind and can_convert(kind)}
                 places = [(kind, tuple(path)) for name, kind in known.items() for path in paths[name]]
                 return convert(read(encoded, hint, subject), places)
-            case ["class", name, encoded] if kind := _find_class(name, hint):
+            case ["class", name, encoded] if kind := _find_class(name, hint) or _find_successor(encoded, hint):
                 return read(encoded, kind, subject)
-            case ["fields", name, fields] if (kind := _find_class(name, hint)) and _field_names(kind) is not None:
-                return kind(**{field: build(item) for field, item in fields.items()})
+            case ["fields", name, fields] if kind := _find_class(name, hint) or _find_successor(fields, hint):
+                values = {field: build(item) for field, item in fields.items()}
+                if (names := _field_names(kind)) is not None:
+                    return kind(**{field: values[field] for field in names if field in values})
+                return read(to_json(values, subject), kind, subject)
             case ["class" | "fields", name, _]:
-                return Unrecorded(f"{subject} has the class {name}, which no loaded module has: pass `returns=`")
+                return Unrecorded(f"{subject} has the class {name}, which no loaded module has: {_RENAMED}")
         return Unrecorded(
             f"{subject} is used, but could not be recorded ({node[-1]}). The effect has run: correct it, and supply "
             "this call's result with `retry ID --from OPERATION --answer JSON`"
@@ -182,6 +201,27 @@ def _find_class(name: str, hint: Any) -> Any:
     for part in path.split("."):
         found = getattr(found, part, None)
     return found if isinstance(found, type) else None
+
+
+def _find_successor(encoded: Any, hint: Any) -> Any:
+    """The class in the hint that best fits a value whose own class was renamed, unless another fits as well."""
+    for hints in classes_of(hint), hints_in(hint):
+        distances = {}
+        for kind in hints:
+            if not isinstance(kind, type) or kind is Any or kind.__module__ == "builtins":
+                continue
+            names = _field_names(kind) or fields_of(kind)
+            if isinstance(encoded, dict) and names and not encoded.keys().isdisjoint(names):
+                distances[kind] = len(encoded.keys() ^ set(names))
+                continue
+            # An enum, or a model with aliases.
+            with contextlib.suppress(TypeError):
+                from_json(encoded, kind, "it")
+                distances[kind] = sys.maxsize
+        best = [kind for kind, distance in distances.items() if distance == min(distances.values())]
+        if best:
+            return best[0] if len(best) == 1 else None
+    return None
 
 
 def _find_local_class(name: str, effect: object) -> Any:

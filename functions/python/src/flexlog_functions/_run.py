@@ -1,27 +1,39 @@
 """One run of a function from its beginning: its operations, their answers and its turns. It does no I/O."""
 
 import asyncio
+import functools
 import hashlib
-import logging
-import uuid
 from collections.abc import Callable, Coroutine, Generator
 from typing import Any, TypeVar
 
-from ._defaults import read_repeatably
+from ._defaults import Defaults
 from ._effects import Effect
-from ._errors import Cancelled, Error, Failed, Misuse, error_from_json, error_to_json, inner_errors, located_summary
+from ._errors import (
+    Cancelled,
+    Error,
+    Failed,
+    Misuse,
+    WrongInput,
+    error_from_json,
+    error_to_json,
+    inner_errors,
+    located_summary,
+    stack_of,
+)
+from ._fingerprint import Memos
 from ._json import Decoder, Mismatch, check_from_outside, dumps
 from ._loop import Loop
 from ._order import Order
+from ._warnings import describe, log, log_once
 
 T = TypeVar("T")
 
-log = logging.getLogger("flexlog_functions")
-
-_DROPPABLE = frozenset(["sleep", "promise", "signal", "effect", "call"])
+_DROPPABLE = frozenset(["sleep", "promise", "signal", "receive", "effect", "call"])
 # The worker's limit. Without it here, a loop that never awaits its operations would fill the memory.
 MAX_TURN_LENGTH = 64 * 2**20
 _MAX_LINE_BYTES = 8 * 2**20 - 256
+# A worker keeps no more for one call.
+_MAX_WARNINGS = 8
 
 LOST_ERROR = "call %s of %r never awaited this error: %s"
 
@@ -87,7 +99,6 @@ class Run:
     """Takes a turn for the start and for each answer, and passes the lines of its messages to `emit`."""
 
     def __init__(self, start: dict[str, Any], emit: Callable[[str], None], code: object, is_streamed: bool) -> None:
-        self.code = code
         self.revision: int = start.get("revision", 0)
         """Of the worker's protocol."""
         self.id: str = start["id"]
@@ -102,14 +113,16 @@ class Run:
         """The effects that the function waits for, by position."""
         self.eager_effects: list[int] | None = None
         """The effects that the last turn has marked as started; None if it may mark none."""
-        self.order = Order(self.loop.tasks)
+        self.memos = Memos(code)
+        self.order = Order(self.warn)
         self.dropped: set[int] = set()
         self.is_over = False
         self._end_line: str | None = None
         # Otherwise nothing could stop the retries: an attempt's request lacks the turn in which the function returned.
         self._awaits_effects = is_streamed or self.revision >= 1
         self._seed: str | None = start.get("seed")
-        self._generated = 0
+        self._warnings: set[str] = set()
+        self._unreadable: list[Exception] = []
         self._emit = emit
         self._waiting: dict[int, Operation[Any]] = {}
         self._failed: list[Operation[Any]] = []
@@ -126,11 +139,7 @@ class Run:
         """`from_json`, with the same result in every replay."""
         if hint is Any or hint is type(encoded):
             return encoded
-        try:
-            return read_repeatably(encoded, hint, subject, self.now, self._generate_uuid if self._seed else None)
-        except Misuse as error:
-            self.loop.fault = self.loop.fault or error
-            raise
+        return self._defaults.read(encoded, hint, subject, self.now)
 
     def read_from_outside(self, encoded: Any, hint: Any, subject: str) -> Any:
         """A wrong value is the caller's fault, so it raises `Failed`."""
@@ -140,9 +149,17 @@ class Run:
         except Mismatch as mismatch:
             raise Failed(str(mismatch)) from None
 
-    def _generate_uuid(self) -> uuid.UUID:
-        self._generated += 1
-        return uuid.UUID(bytes=self._digest(f"default {self._seed} {self._generated}")[:16], version=4)
+    @functools.cached_property
+    def _defaults(self) -> Defaults:
+        return Defaults((lambda name: self._digest(f"default {self._seed} {name}")) if self._seed else None, self.warn)
+
+    def warn(self, text: str) -> None:
+        """Logs a suspicion once in this process, and tells the worker."""
+        if text not in self._warnings and len(self._warnings) < _MAX_WARNINGS:
+            self._warnings.add(text)
+            log_once(describe(self.function, text))
+            if self.revision >= 2 and not self.is_over:
+                self._emit(dumps({"warning": {"message": text}}))
 
     def _digest(self, purpose: str) -> bytes:
         return hashlib.sha256(f"{self.id} {purpose}".encode()).digest()
@@ -251,12 +268,13 @@ class Run:
                 self.loop.cancellation.add(error)
         else:
             value = answer["done"]
-            self.order.sources.add(value)
+            self.order.receive(value)
             try:
                 operation.set_result(operation._decode(value) if operation._decode else None)
                 return
             except Exception as raised:
                 error = raised
+                self._unreadable.append(error)
         self._fail(operation, error)
 
     def _fail(self, operation: Operation[Any], error: Exception) -> None:
@@ -315,7 +333,11 @@ class Run:
 
     def _report_bug(self, error: BaseException) -> None:
         log.error("call %s of %r is stuck", self.id, self.function, exc_info=error)
-        self._emit(dumps({"stuck": {"message": located_summary(error)}}))
+        # Only a crash can make a dead letter. The rest are faults of the deployment, or the refusals of this package.
+        is_refusal = isinstance(error, Misuse | Mismatch) or any(error is each for each in self._unreadable)
+        has_crashed = isinstance(error, WrongInput) or not is_refusal
+        fields = {"message": located_summary(error), "stack": stack_of(error), "crashed": has_crashed}
+        self._emit(dumps({"stuck": fields}))
         self.discard()
 
     def discard(self) -> None:

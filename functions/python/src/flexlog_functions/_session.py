@@ -2,18 +2,16 @@
 
 import asyncio
 import json
-import logging
 import time
 from typing import Any, NamedTuple
 
 from ._effects import Attempt, Effect
-from ._errors import Misuse, located_summary, summary
+from ._errors import Misuse, located_summary, stack_of, summary
 from ._json import dumps
 from ._registry import Registry
 from ._request import BadLine, Lines
 from ._run import Run, find_excess
-
-log = logging.getLogger("flexlog_functions")
+from ._warnings import log
 
 MAX_UNSENT_LENGTH = 64 * 2**20
 _INSTANT_SECONDS = 0.0005
@@ -168,7 +166,7 @@ class Session:
         elif kind == "start" and not run:
             definition = self._registry.find(fields)
             self._run = run = Run(fields, self._emit, definition.code, not self._is_whole)
-            run.order.sources.add(fields["input"])
+            run.order.receive(fields["input"])
             main = definition.main(run, fields["input"], fields.get("triggered", False))
             run.start(main, fields.get("eager", False))
             self._finish_turn(run)
@@ -220,12 +218,12 @@ class Session:
             outcome = await self._call_after_turn(effect, attempt)
         except Exception as error:
             if not attempt.is_aborted:
-                self._report_stuck(located_summary(error))
+                self._report_stuck(located_summary(error), stack=stack_of(error))
             return
         if not attempt.is_aborted:
             del self._attempts[position, attempt.number]
             if "fail" in outcome and self._run and self._run.has_returned:
-                outcome = {"fail": outcome["fail"], "final": True}
+                outcome = {"fail": outcome["fail"], "final": True, "stack": outcome["stack"]}
             self._report_attempt(position, attempt.number, outcome)
 
     async def _call_after_turn(self, effect: Effect, attempt: Attempt) -> dict[str, Any]:
@@ -240,7 +238,7 @@ class Session:
             await self._turns_sent.wait()
         began = time.perf_counter()
         try:
-            return await effect.attempt(attempt, self._registry.threads, self._run.revision)
+            return await effect.attempt(attempt, self._registry.threads, self._run.revision, self._run.warn)
         finally:
             if len(is_instant) >= _MAX_TIMED_EFFECTS:
                 is_instant.clear()
@@ -259,9 +257,9 @@ class Session:
             running.attempt.is_aborted = True
             running.task.cancel()
 
-    def _report_stuck(self, message: str) -> None:
+    def _report_stuck(self, message: str, **fields: str) -> None:
         log.error("a request is answered with `stuck`: %s", message)
-        self._emit(dumps({"stuck": {"message": message}}))
+        self._emit(dumps({"stuck": {"message": message, "crashed": False, **fields}}))
         self._end_response()
 
     def _end_response(self) -> None:

@@ -1,5 +1,6 @@
 """Looks into values and type hints, and compares values. Pydantic is recognized without importing it."""
 
+import contextlib
 import dataclasses
 import enum
 import functools
@@ -42,10 +43,34 @@ def is_model(kind: Any) -> bool:
 def fields_of(kind: Any) -> dict[str, Any] | None:
     """The declared fields, if the class is a Pydantic model or a dataclass."""
     if is_model(kind):
+        # Pydantic resolves the names of later classes only at a model's first use.
+        with contextlib.suppress(Exception):
+            kind.model_rebuild(raise_errors=False)
         return dict(getattr(kind, "model_fields", {}))
     if dataclasses.is_dataclass(kind):
         return {field.name: field for field in dataclasses.fields(kind)}
     return None
+
+
+def is_generated(factory: Any) -> bool:
+    """Whether a `default_factory` may give another value each time."""
+    return callable(factory) and factory not in (list, dict, set, tuple, frozenset)
+
+
+@cached_by_identity
+def factories_of(kind: Any) -> dict[str, Any]:
+    """The fields whose default is generated, from no arguments."""
+    fields = getattr(kind, "__pydantic_fields__", None) or fields_of(kind) or {}
+    return {
+        name: field
+        for name, field in fields.items()
+        if is_generated(field.default_factory) and not getattr(field, "default_factory_takes_validated_data", False)
+    }
+
+
+@cached_by_identity
+def has_factories(hint: Any) -> bool:
+    return any(isinstance(each, type) and factories_of(each) for each in hints_in(hint))
 
 
 def parts_of(value: Any) -> dict[Any, Any] | None:
@@ -65,19 +90,29 @@ def parts_of(value: Any) -> dict[Any, Any] | None:
 
 
 def with_json(value: Any, encoded: Any) -> Iterator[tuple[Any, Any]]:
-    """The value and its members at any depth, each with its part of the JSON, which the caller may change."""
-    if not isinstance(encoded, dict | list):
+    """The value and its collections at any depth, each with its part of the JSON."""
+    if isinstance(encoded, dict | list):
+        if not _is_root_model(value):
+            yield value, encoded
+        for _, part, member in parts_with_json(value, encoded):
+            yield from with_json(part, member)
+
+
+def _is_root_model(value: Any) -> bool:
+    return bool(getattr(type(value), "__pydantic_root_model__", False))
+
+
+def parts_with_json(value: Any, encoded: Any) -> Iterator[tuple[Any, Any, Any]]:
+    """The name, the value and the JSON of each member that the JSON has."""
+    if _is_root_model(value):
+        yield "root", value.root, encoded
         return
-    if getattr(value, "__pydantic_root_model__", False):
-        yield from with_json(value.root, encoded)
-        return
-    yield value, encoded
     fields = fields_of(type(value)) or {}
     members = parts_of(encoded) or {}
     for name, part in (parts_of(value) or {}).items():
         for key in (*json_keys(name, fields.get(name)), str(name)):
             if key in members:
-                yield from with_json(part, members[key])
+                yield name, part, members[key]
                 break
 
 
@@ -115,18 +150,18 @@ def _inner_hints(hint: Any) -> list[Any]:
         return []
 
 
-def _classes(hint: Any) -> list[Any]:
+def classes_of(hint: Any) -> list[Any]:
     """The classes that a value of this hint can have."""
     origin = typing.get_origin(hint)
     if origin is typing.Literal:
         return [type(choice) for choice in typing.get_args(hint)]
     if origin is typing.Annotated:
-        return _classes(typing.get_args(hint)[0])
+        return classes_of(typing.get_args(hint)[0])
     if origin in UNIONS:
-        return [kind for member in typing.get_args(hint) for kind in _classes(member)]
+        return [kind for member in typing.get_args(hint) for kind in classes_of(member)]
     if origin or isinstance(hint, type):
         return [dict if hasattr(hint, "__required_keys__") else origin or hint]
-    return [kind for inner in _inner_hints(hint) for kind in _classes(inner)]
+    return [kind for inner in _inner_hints(hint) for kind in classes_of(inner)]
 
 
 @cached_by_identity
@@ -135,11 +170,11 @@ def alternatives(hint: Any) -> set[tuple[Any, ...]]:
     pairs: set[tuple[Any, ...]] = set()
     for each in hints_in(hint):
         if typing.get_origin(each) in UNIONS:
-            members = [_classes(member) for member in typing.get_args(each)]
-            # In `list[A] | list[B]` the choice is between the items.
-            members += [_classes(item) for member in typing.get_args(each) for item in typing.get_args(member)]
-            pairs.update(itertools.permutations({kind for kinds in members for kind in kinds} - {type(None)}, 2))
-    return pairs
+            for first, second in itertools.permutations(typing.get_args(each), 2):
+                # In `list[A] | list[B]` the choice is between the items.
+                for rivals in (first, second), *zip(typing.get_args(first), typing.get_args(second), strict=False):
+                    pairs.update(itertools.product(*(map(_unparametrized, classes_of(rival)) for rival in rivals)))
+    return {pair for pair in pairs if pair[0] is not pair[1] and type(None) not in pair}
 
 
 @dataclasses.dataclass
@@ -148,6 +183,27 @@ class Change:
     after: Any
     path: list[Any] = dataclasses.field(default_factory=list)
     """From the inside out."""
+    field: str = ""
+    """Names the innermost field around it."""
+
+
+def find_conversions(before: Any, after: Any, encoded: Any, path: tuple[Any, ...] = ()) -> Iterator[Change]:
+    """The places where `after`, which was read from the JSON of `before`, has another class."""
+    if before is after:
+        return
+    if type(before) is not type(after) and not _are_interchangeable(before, after):
+        yield Change(before, after, list(path))
+    if old := parts_of(before):
+        for name, part, member in parts_with_json(after, encoded):
+            if name in old:
+                yield from find_conversions(old[name], part, member, (name, *path))
+
+
+def is_other_member(change: Change, choices: set[tuple[Any, ...]]) -> bool:
+    """Whether one member of a union has become another. A subclass belongs to the nearest member."""
+    members = {first for first, _ in choices}
+    member = next((base for base in type(change.before).__mro__ if base in members), None)
+    return (member, _unparametrized(type(change.after))) in choices
 
 
 def find_change(before: Any, after: Any, choices: set[tuple[Any, ...]] | None = None) -> Change | None:
@@ -169,7 +225,7 @@ def _find_change(
     is_converted = kinds[0] is not kinds[1] and not _are_interchangeable(before, after)
     if is_converted:
         is_sliced = fields_of(kinds[1]) is not None and issubclass(*kinds)
-        if choices is None or kinds in choices or is_sliced or after is None:
+        if choices is None or is_sliced or after is None or is_other_member(Change(before, after), choices):
             return Change(before, after)
     old, new = parts_of(before), parts_of(after)
     if old is None or new is None:
@@ -187,6 +243,8 @@ def _find_change(
             continue
         if change := _find_change(part, new[key], choices, outer):
             change.path.append(key)
+            if not change.field and fields_of(kinds[0]) is not None:
+                change.field = f"the field {key!r} of {kinds[0].__name__}"
             return change
     return None
 

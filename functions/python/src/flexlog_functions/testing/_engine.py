@@ -16,21 +16,25 @@ from typing import Any
 from .._app import App
 from .._effects import idempotency_key
 from .._errors import Refused, Stuck
+from .._json import dumps
 from .._names import Keyed
-from .._run import LOST_ERROR, log
+from .._run import LOST_ERROR
 from .._values import Retry
+from .._warnings import describe, log, log_once
 from ._limits import find_large, find_refusal
-from ._replay import Message, Replayer
+from ._replay import Message, Nondeterminism, Replayer
 
 _DEFAULT_RETRY = Retry()._to_json()
 # An effect that never succeeds, or calls that never end, must fail the test and not hang it.
 _MAX_UNLIMITED_ATTEMPTS = 100
 _MAX_TIMERS_FOR_RESULT = 10_000
+_MAX_MESSAGES = 10_000
+_MAX_MESSAGE_BYTES = 16 * 2**20
 
 _CANCELLED = {"fail": {"kind": "cancelled", "message": "it was cancelled"}}
 _DEADLOCK = {"fail": {"kind": "deadlock", "message": "the call would wait for itself"}}
 _NULL = {"done": None}
-_WAITS = ("sleep", "promise", "signal", "effect", "call")
+_WAITS = ("sleep", "promise", "signal", "receive", "effect", "call")
 
 Step = Callable[[], Awaitable[None]]
 
@@ -41,7 +45,7 @@ def failure(message: str) -> Message:
 
 @dataclass(eq=False)
 class Wait:
-    """A sleep, promise, signal, effect or call that has no answer yet."""
+    """A sleep, promise, signal, receive, effect or call that has no answer yet."""
 
     call: "CallState"
     kind: str
@@ -69,6 +73,12 @@ class CallState:
     is_cancelling: bool = False
     """It was cancelled, and the function has not observed that yet."""
     signals: dict[str, Any] = field(default_factory=dict)
+    signal_waits: dict[int, str] = field(default_factory=dict)
+    """The names of those whose answers the function has not received yet."""
+    received_signals: set[str] = field(default_factory=set)
+    messages: list[tuple[str, Any]] = field(default_factory=list)
+    """The names and values of the unread ones, the oldest first."""
+    message_bytes: int = 0
     has_returned: bool = False
     outcome: Message | None = None
     refusals: dict[int, str] = field(default_factory=dict)
@@ -94,8 +104,12 @@ class _LostErrors(logging.Filter):
 
 
 class Engine:
-    def __init__(self, apps: Sequence[App], now: int) -> None:
+    def __init__(self, apps: Sequence[App], now: int, is_strict: bool) -> None:
         self.now = now
+        self.warnings: list[str] = []
+        self._is_strict = is_strict
+        self._sent_messages: dict[str, tuple[str, Any]] = {}
+        """The receiver and the value, by recipient, name and idempotency key."""
         self.calls: dict[str, CallState] = {}
         self.tables: defaultdict[str, dict[str, Any]] = defaultdict(dict)
         self.colors: defaultdict[str, list[Message]] = defaultdict(list)
@@ -128,7 +142,7 @@ class Engine:
             await self.run_until(due)
         if not call.outcome:
             waits = ", ".join(f"a {wait.kind}" for wait in call.waits.values()) or "its key"
-            raise Stuck(f"{call.function!r} does not end, but waits for {waits}: supply its promises and signals first")
+            raise Stuck(f"{call.function!r} does not end, but waits for {waits}: supply promises, signals and messages")
 
     def find_key_mismatch(self, fields: Message) -> str | None:
         """Says why the key of a `call` or `send` does not fit its function. Raises if the test lacks the function."""
@@ -174,14 +188,25 @@ class Engine:
     async def _begin(self, call: CallState) -> None:
         version = call.app._registry.version or 1
         start = {"function": call.function, "version": version, "id": call.id, "key": call.key, "input": call.input}
-        call.replayer = Replayer(call.app, start | {"now": self.now, "revision": 1, "seed": "test"})
+        start |= {"now": self.now, "revision": 2, "seed": "test"}
+        call.replayer = Replayer(call.app, start, functools.partial(self._warn, call))
         await self._take_turn(call, None)
+
+    def _warn(self, call: CallState, text: str) -> None:
+        warning = describe(call.function, text)
+        log_once(warning)
+        if warning not in self.warnings:
+            self.warnings.append(warning)
+        if self._is_strict:
+            raise Nondeterminism(warning)
 
     async def _take_turn(self, call: CallState, answer: Message | None) -> None:
         if call.outcome or not call.replayer:
             return
         if answer:
             call.refusals.pop(answer["op"], None)
+            if (signal := call.signal_waits.pop(answer["op"], None)) and "done" in answer:
+                call.received_signals.add(signal)
         lost = _LostErrors(call.id)
         log.addFilter(lost)
         try:
@@ -189,6 +214,7 @@ class Engine:
         finally:
             log.removeFilter(lost)
         is_unaware = False
+        earlier_waits = list(call.waits.values())
         for message in messages:
             [(kind, fields)] = message.items()
             if kind == "end":
@@ -199,6 +225,7 @@ class Engine:
             elif kind == "unaware":
                 is_unaware = True
             elif kind == "drop":
+                call.signal_waits.pop(fields["op"], None)
                 self._drop(call.waits.pop(fields["op"], None))
             elif is_unaware:
                 is_unaware = False
@@ -209,11 +236,25 @@ class Engine:
                 self._operate(call, kind, fields)
             elif fields.get("returned"):
                 self._stop_retries(call)
+        self._warn_of_waits(call, earlier_waits)
         self._deliver_signals(call)
+        self._schedule_message(call)
         if call.outcome:
             # Test runners show warnings, but hide the log of a test that passes.
             for text in lost.texts:
                 warnings.warn(text, RuntimeWarning, stacklevel=1)
+
+    def _warn_of_waits(self, call: CallState, earlier: list[Wait]) -> None:
+        receiving = {wait.fields["name"] for wait in earlier if wait.kind == "receive" and wait.is_open}
+        known = set(earlier)
+        for wait in [wait for wait in call.waits.values() if wait not in known]:
+            name = wait.fields.get("name")
+            if wait.kind == "signal" and name in call.received_signals:
+                advice = "to take each value once, use `receive`, and send messages"
+                self._warn(call, f"it waits again for the signal {name!r}, and gets the same value: {advice}")
+            elif wait.kind == "receive" and name in receiving:
+                advice = "cancel the earlier wait, or go on using it"
+                self._warn(call, f"it waits for a message {name!r}, which an earlier wait will take: {advice}")
 
     def _stop_retries(self, call: CallState) -> None:
         call.has_returned = True
@@ -238,9 +279,9 @@ class Engine:
         if refusal := find_refusal(kind, fields) or ("function" in fields and self.find_key_mismatch(fields)):
             call.refusals[fields["op"]] = refusal
             self._answer(call, fields, failure(refusal))
-        elif kind == "notify":
+        elif kind in ("notify", "post"):
             try:
-                self.notify(fields)
+                (self.notify if kind == "notify" else self.post)(fields)
                 self._answer(call, fields, _NULL)
             except Refused as error:
                 call.refusals[fields["op"]] = str(error)
@@ -258,10 +299,47 @@ class Engine:
         if call.outcome and name not in call.signals:
             raise Refused(f"call {call.id} has ended, so it takes no signal", 409)
         first = call.signals.setdefault(name, value)
-        if json.dumps(first, sort_keys=True) != json.dumps(value, sort_keys=True):
+        if not _is_same_json(first, value):
             raise Refused(f"the signal {name!r} of call {call.id} has another value: use a new name", 409)
         self._deliver_signals(call)
         return call.id
+
+    def post(self, fields: Message, idempotency_key: str | None = None) -> str:
+        """Queues a message, and returns the id of the call that has it."""
+        name, value = fields["name"], fields["value"]
+        request = dumps([fields | {"value": None}, idempotency_key])
+        if sent := self._sent_messages.get(request):
+            if not _is_same_json(sent[1], value):
+                raise Refused(f"the idempotency key {idempotency_key!r} has another message: use a new key", 409)
+            return sent[0]
+        call = self._find_receiver(fields)
+        if call.outcome:
+            raise Refused(f"call {call.id} has ended, so it takes no message", 409)
+        size = len(dumps(value).encode())
+        if len(call.messages) >= _MAX_MESSAGES or call.message_bytes + size > _MAX_MESSAGE_BYTES:
+            raise Refused(f"call {call.id} has too many unread messages: send it again later", 429)
+        call.messages.append((name, value))
+        call.message_bytes += size
+        if idempotency_key is not None:
+            self._sent_messages[request] = call.id, value
+        self._schedule_message(call)
+        return call.id
+
+    def _schedule_message(self, call: CallState) -> None:
+        """It precedes all that is ready at the same time."""
+        if call.messages:
+            step: Step = functools.partial(self._deliver_message, call)
+            heapq.heappush(self._steps, (self.now, -next(self._order), step, None))
+
+    async def _deliver_message(self, call: CallState) -> None:
+        """Takes the message in the same step as its turn, so that no wait is dropped in between."""
+        waits = {wait.fields["name"]: op for op, wait in reversed(call.waits.items()) if wait.kind == "receive"}
+        for index, (name, value) in enumerate(call.messages):
+            if name in waits and not call.has_returned:
+                del call.messages[index], call.waits[waits[name]]
+                call.message_bytes -= len(dumps(value).encode())
+                await self._take_turn(call, {"op": waits[name], "done": value})
+                return
 
     def _find_receiver(self, fields: Message) -> CallState:
         if "id" in fields:
@@ -302,6 +380,8 @@ class Engine:
         fields = wait.fields
         if wait.kind == "effect":
             wait.once = idempotency_key(call.id, fields["name"], call.effect_counts)
+        elif wait.kind == "signal":
+            call.signal_waits[fields["op"]] = fields["name"]
         if call.is_cancelling and not fields.get("shield"):
             self.settle(wait, _CANCELLED)
         elif wait.kind == "sleep":
@@ -356,6 +436,10 @@ class Engine:
                 self._schedule(functools.partial(self._begin, queue[0]))
         if call.caller:
             self.settle(call.caller, outcome)
+
+
+def _is_same_json(first: Any, second: Any) -> bool:
+    return json.dumps(first, sort_keys=True) == json.dumps(second, sort_keys=True)
 
 
 def _refuse_if_large(what: str, value: Any) -> Message | None:

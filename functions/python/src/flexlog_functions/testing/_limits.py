@@ -23,10 +23,11 @@ def find_refusal(kind: str, fields: Message) -> str | None:
     """Says why a worker would refuse an operation."""
     if fields.get("table", "").startswith("flexlog."):
         return "table names that begin with 'flexlog.' are reserved"
-    if kind in ("signal", "notify"):
+    if kind in ("signal", "notify", "receive", "post"):
+        what = "signal" if kind in ("signal", "notify") else "message"
         if not 1 <= len(fields["name"].encode()) <= _MAX_SIGNAL_NAME_BYTES:
-            return f"give a signal a name of 1 to {_MAX_SIGNAL_NAME_BYTES} bytes"
-        return find_large("the value of a signal", fields.get("value"), fields["name"])
+            return f"give a {what} a name of 1 to {_MAX_SIGNAL_NAME_BYTES} bytes"
+        return find_large(f"the value of a {what}", fields.get("value"), fields["name"])
     if kind == "write":
         return find_large("the value of a write", fields["value"], fields["key"])
     if "input" in fields:

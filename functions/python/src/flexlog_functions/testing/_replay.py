@@ -8,9 +8,10 @@ from typing import Any
 from .._app import App
 from .._errors import Stuck
 from .._json import dumps
-from .._order import RECHOSEN, REORDERED
+from .._order import REORDERED
 from .._request import Lines
 from .._session import Session
+from .._warnings import Warn
 
 Message = dict[str, Any]
 
@@ -19,11 +20,12 @@ MAX_ANSWERS = 1000
 
 
 class Nondeterminism(Stuck):
-    """A replay differs from the first run, so a real worker would mark the call as stuck."""
+    """A replay differs from the first run, so a real worker would stop the call; or a strict worker has a warning."""
 
 
 class Replayer:
-    def __init__(self, app: App, start: Message) -> None:
+    def __init__(self, app: App, start: Message, warn: Warn) -> None:
+        self._warn = warn
         self._app = app
         self._function = start["function"]
         self._start = {"start": start}
@@ -39,8 +41,15 @@ class Replayer:
         for each in replies:
             if effect := each.get("effect"):
                 self._memos.setdefault(effect["op"], {"memo": effect.pop("memo")})
-            elif "stuck" in each and any(sign in each["stuck"]["message"] for sign in (REORDERED, RECHOSEN)):
+            elif "stuck" in each and REORDERED in each["stuck"]["message"]:
                 raise Nondeterminism(f"{self._function!r} is stuck: {each['stuck']['message']}")
+            elif "stuck" in each:
+                # A comparison would quote the stack, which the log has.
+                each["stuck"] = {"message": each["stuck"]["message"]}
+        for each in replies:
+            if "warning" in each:
+                self._warn(each["warning"]["message"])
+        replies = [each for each in replies if "warning" not in each]
         for earlier, reply in zip(self._replies, itertools.chain(replies, [None]), strict=False):
             if earlier != reply:
                 raise Nondeterminism(

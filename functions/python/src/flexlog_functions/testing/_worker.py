@@ -29,8 +29,9 @@ class Worker:
     Limits on concurrency and rate are not applied. A method returns when nothing more can happen at the current time.
     """
 
-    def __init__(self, *apps: App, now: datetime = _START) -> None:
-        self._engine = Engine(apps, milliseconds_of(now))
+    def __init__(self, *apps: App, now: datetime = _START, strict: bool = False) -> None:
+        """With `strict`, a warning raises `Nondeterminism` too."""
+        self._engine = Engine(apps, milliseconds_of(now), strict)
         self._loop = asyncio.new_event_loop()
         weakref.finalize(self, self._loop.close)
 
@@ -45,6 +46,11 @@ class Worker:
     def now(self) -> datetime:
         """The virtual time."""
         return time_of(self._engine.now)
+
+    @property
+    def warnings(self) -> list[str]:
+        """What a real worker would show as warnings on the pages of the calls so far, each text once."""
+        return self._engine.warnings.copy()
 
     def advance(self, duration: Duration) -> None:
         """Lets virtual time pass."""
@@ -99,6 +105,17 @@ class Worker:
         self.advance(0)
         return receiver
 
+    def send_message(
+        self, call: str | Function[Any, Any], name: str, value: object = None, *, idempotency_key: str | None = None
+    ) -> str:
+        """See `Client.send_message`."""
+        fields = {"name": name, "value": to_json_for(value, Any, f"the message {name!r}")}
+        if refusal := find_refusal("post", fields):
+            raise Refused(refusal, 400)
+        receiver = self._engine.post(fields | signal_target(call), idempotency_key)
+        self.advance(0)
+        return receiver
+
     def cancel(self, call: str) -> None:
         """Cancels the call with this id."""
         if call not in self._engine.calls:
@@ -136,6 +153,10 @@ class Call(Generic[Out]):
     def signal(self, name: str, value: object = None) -> None:
         """Sends this call a signal."""
         self._worker.signal(self.id, name, value)
+
+    def send_message(self, name: str, value: object = None, *, idempotency_key: str | None = None) -> None:
+        """Sends this call a message."""
+        self._worker.send_message(self.id, name, value, idempotency_key=idempotency_key)
 
     def result(self) -> Out:
         """Lets virtual time pass until the call ends, and returns its result or raises its error."""
