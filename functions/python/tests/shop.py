@@ -40,6 +40,14 @@ async def wait(ctx: Context) -> int:
     return 10 // await ctx.promise(int)
 
 
+@app.keyed()
+async def chat(ctx: Context) -> list[str]:
+    texts: list[str] = []
+    while (text := await ctx.receive("say", str)) != "bye":
+        texts.append(text)
+    return texts
+
+
 @app.function()
 async def trace(ctx: Context) -> str | None:
     return ctx.traceparent

@@ -59,12 +59,17 @@ def test_the_examples_have_the_right_types(tmp_path: Path) -> None:
     [example] = blocks((DOCS / "develop" / "python-functions.md").read_text(), "python")
     # An ignore that is not needed is an error, so each of these lines must be refused.
     wrong = """
+from flexlog_functions import AsyncClient
+
 async def wrong(ctx: Context) -> None:
     await ctx.call(add, 1)  # type: ignore[arg-type]
     await ctx.call(add.key("a"), "1")  # type: ignore
     await ctx.write(BALANCE, "a", "1")  # type: ignore
     await ctx.run("upper", str.upper, 1)  # type: ignore
     text: str = await ctx.call(add.key("a"), 1)  # type: ignore
+    number: int = await AsyncClient().call(function=add.key("a"), input=1, idempotency_key="a")
+    text = await AsyncClient().call(add.key("a"), 1)  # type: ignore
+    await AsyncClient().send(add.key("a"), "1")  # type: ignore
 """
     (tmp_path / "example.py").write_text(example + wrong)
     subprocess.run([sys.executable, "example.py"], cwd=tmp_path, check=True)

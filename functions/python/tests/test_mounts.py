@@ -129,6 +129,19 @@ def test_both_clients_settle_promises_and_cancel(client: Client, address: str) -
             client.result(call)
 
 
+def test_both_clients_send_each_message_once(client: Client, address: str) -> None:
+    room = shop.chat.key("room")
+    call = client.send(room, None)
+    for text in "a", "a", "é":
+        assert client.send_message(call, "say", text, idempotency_key=text) == call
+    with pytest.raises(Refused) as refusal:
+        client.send_message(call, "say", "b", idempotency_key="a")
+    assert refusal.value.status == 409
+    for text in "c", "c", "bye":
+        assert asyncio.run(AsyncClient(f"http://{address}", timeout=TIMEOUT).send_message(room, "say", text)) == call
+    assert client.result(call, list[str]) == ["a", "é", "c", "c"]
+
+
 def test_the_worker_applies_a_limit_and_feeds_a_consumer(client: Client, address: str) -> None:
     for call in [client.send(shop.restock, {"shelf": "top"}) for _ in range(3)]:
         client.result(call)

@@ -15,7 +15,6 @@ import pydantic
 import pytest
 
 from flexlog_functions import App, Context, Table
-from flexlog_functions._errors import Misuse
 from flexlog_functions._fingerprint import Memos
 from flexlog_functions._order import Order
 from flexlog_functions.testing import Nondeterminism, Worker
@@ -194,7 +193,7 @@ def test_what_outlives_the_call_causes_no_warning() -> None:
 def test_the_memos_of_0_1_2_are_compared() -> None:
     def replay(*customers: str) -> list[str]:
         warnings: list[str] = []
-        order = Order(warnings.append)
+        order = Order(warnings.append, pytest.fail)
         for position, customer in enumerate(customers):
             order.add(position, "get", Memos(None).memo_of(str, (customer,)))
         order.compare(0, "~0 e7207273 | e7207273")
@@ -202,8 +201,8 @@ def test_the_memos_of_0_1_2_are_compared() -> None:
         return warnings
 
     assert replay("ann", "bob") == []
-    assert len(replay("ann", "cy")) == 1
-    with pytest.raises(Misuse, match="in another order"):
+    assert replay("ann", "cy") == []
+    with pytest.raises(pytest.fail.Exception, match="in another order"):
         replay("bob", "ann")
 
 
@@ -321,7 +320,7 @@ class Model(pydantic.BaseModel, Account):
     [
         lambda ctx, each: ctx.run("get", each.invoice),
         lambda ctx, each: ctx.run("get", lambda: each.invoice()),
-        lambda ctx, each: ctx.run("get", lambda url: url[:3], f"{each.invoice()}/{secrets.token_hex()}"),
+        lambda ctx, each: ctx.run("get", lambda url: url[:3], f"{each.invoice()}?{secrets.token_hex()}"),
     ],
 )
 def test_objects_of_any_class_cannot_change_places(effect: Any, loop: Any, kind: Any) -> None:

@@ -451,7 +451,7 @@ async def test_only_a_worker_that_knows_warnings_gets_them(revision: int) -> Non
         return [await ctx.run("mail", str, "new") for _ in range(2)]
 
     replies = await Request(own).exchange(
-        start("main", revision=revision), answer(0, "a", memo="~0.1"), answer(1, "b", memo="~0.2")
+        start("main", revision=revision), answer(0, "a", memo=".0.1"), answer(1, "b", memo=".0.2")
     )
     warnings = [each["warning"]["message"] for each in replies if "warning" in each]
     assert [text.partition(" than")[0] for text in warnings] == ["its effect 'mail' has other arguments"][

@@ -220,20 +220,6 @@ def test_a_secret_that_reaches_a_function_masked_is_a_warning(is_result: bool) -
     assert "arrives as asterisks" in warning
 
 
-def test_an_effect_may_return_a_model_that_rounds_but_no_secret() -> None:
-    app = App()
-
-    @app.function()
-    async def main(ctx: Context, is_secret: bool) -> str:
-        return repr(await ctx.run("make", lambda: Login(password=SecretStr("sesame")) if is_secret else ROUNDED))
-
-    worker = Worker(app)
-    assert worker.call(main, False) == repr(Rounded(total=3.33))
-    assert "Rounded reads back changed" in worker.warnings[0]
-    with pytest.raises(Stuck, match="could not be recorded"):
-        worker.call(main, True)
-
-
 class Shade(enum.Enum):
     DARK = "s"
 
@@ -527,7 +513,9 @@ def test_the_fingerprint_is_fixed_and_bounded() -> None:
     # Calls in progress depend on this very text.
     assert (
         Memos(None).memo_of(str, arguments)
-        == "~0.e048d3e.~6d12cf46.~875c9bba.c77fa53a.918911df.3f39b042.91fad2ab.1b0ecf0b.27787f52"
+        == ".5caea3f9.e048d3e.~6d12cf46.~875c9bba.b6528550.918911df.3f39b042.798e3a07.1b0ecf0b"
+        + ".~df2dbb5d" * 7
+        + ".76b6a5e4"
     )
     assert len(Memos(None).memo_of(str, ([[list(range(7))] * 7],) * 99)) < 1024
 

@@ -4,10 +4,15 @@ A task is *informed* once it has received that error or the outcome of an inform
 through an event, a queue or a future. The worker keeps the cancellation pending until an informed task makes an
 operation. That may be a task that nothing waits for, so until the main task is informed, the waits of uninformed tasks
 are marked `unaware`. The worker fails them, unless its journal shows that an earlier SDK has let them run.
+
+The loop sees only that a task is woken, and nothing of a message that is read later. So methods of asyncio's events,
+queues and locks are wrapped. On other loops they behave as before.
 """
 
 import asyncio
+import functools
 import sys
+from collections.abc import Callable
 from typing import Any
 
 from ._errors import Error, inner_errors
@@ -23,23 +28,40 @@ class Cancellation:
         self._messages: dict[tuple[object, int], tuple[int, object]] = {}
         """By channel and the item's id: the sender's number, and the item, so that no other gets its id."""
         self._observed = 0
-        self.is_silent = False
-        """The current task releases a lock or works off a queue, which tells the task that it wakes nothing."""
+        self._is_silent = False
 
     def add(self, error: BaseException) -> None:
         self.errors[error] = len(self.errors) + 1
 
     def on_result(self, future: asyncio.Future[Any]) -> None:
         """The current task wakes another."""
-        if self.errors and not self.is_silent and asyncio._get_running_loop() is future.get_loop():
+        if self.errors and not self._is_silent and asyncio._get_running_loop() is future.get_loop():
             self._inform(future, self._current_number())
 
-    def on_send(self, channel: object, item: object) -> None:
-        self._messages[channel, id(item)] = self._current_number(), item
+    def set_event(self, original: Callable[..., None], event: asyncio.Event) -> None:
+        if not vars(event)["_value"]:
+            self._messages[event, id(None)] = self._current_number(), None
+        original(event)
 
-    def on_receive(self, channel: object, item: object) -> None:
+    def put_item(self, original: Callable[..., None], queue: asyncio.Queue[Any], item: object) -> None:
+        original(queue, item)
+        self._messages[queue, id(item)] = self._current_number(), item
+
+    def receive(self, original: Callable[[Any], Any], channel: object) -> Any:
+        """Looks at an event, or takes an item from a queue."""
+        result = original(channel)
+        item = None if isinstance(channel, asyncio.Event) and result else result
         if message := self._messages.get((channel, id(item))):
             self._inform(asyncio.current_task(), message[0])
+        return result
+
+    def wake_silently(self, original: Callable[..., Any], channel: Any, *waiters: Any) -> Any:
+        """Releasing a lock, or working off a queue, tells the woken task nothing. Putting an item does."""
+        was_silent, self._is_silent = self._is_silent, not waiters or waiters[0] is channel._putters
+        try:
+            return original(channel, *waiters)
+        finally:
+            self._is_silent = was_silent
 
     def on_cancel(self, future: asyncio.Future[Any]) -> None:
         """Code that cancels a task and then awaits it discards the outcome."""
@@ -103,3 +125,34 @@ class Cancellation:
 
     def _is_cleaning_up(self, main: asyncio.Future[Any]) -> bool:
         return asyncio.current_task() is not main and isinstance(sys.exc_info()[1], asyncio.CancelledError)
+
+
+def _wrap(kind: type, name: str, hook: Callable[..., Any]) -> None:
+    original = getattr(kind, name)
+
+    @functools.wraps(original)
+    def method(*arguments: Any, **options: Any) -> Any:
+        found = getattr(asyncio._get_running_loop(), "cancellation", None)
+        if type(found) is Cancellation and found.errors:
+            return hook(found, original, *arguments, **options)
+        return original(*arguments, **options)
+
+    setattr(kind, name, method)
+
+
+def wrap_channels() -> None:
+    wait = asyncio.Event.wait
+
+    @functools.wraps(wait)
+    async def look_and_wait(self: asyncio.Event) -> bool:
+        return asyncio.Event.is_set(self) or await wait(self)
+
+    asyncio.Event.wait = look_and_wait  # type: ignore[assignment, method-assign]
+    _wrap(asyncio.Event, "set", Cancellation.set_event)
+    _wrap(asyncio.Event, "is_set", Cancellation.receive)
+    _wrap(asyncio.Queue, "put_nowait", Cancellation.put_item)
+    _wrap(asyncio.Queue, "get_nowait", Cancellation.receive)
+    _wrap(asyncio.Queue, "_wakeup_next", Cancellation.wake_silently)
+    _wrap(asyncio.Queue, "task_done", Cancellation.wake_silently)
+    _wrap(asyncio.Lock, "_wake_up_first", Cancellation.wake_silently)
+    _wrap(asyncio.Semaphore, "_wake_up_next", Cancellation.wake_silently)

@@ -2,15 +2,16 @@
 
 import asyncio
 import contextlib
+import functools
 import http.client
 import io
 import json
 import math
 import socket
 import ssl
-from collections.abc import Iterator
+from collections.abc import Awaitable, Callable, Coroutine, Iterator
 from dataclasses import dataclass, field
-from typing import Any, TypeVar, overload
+from typing import Any, Concatenate, Generic, ParamSpec, TypeVar, cast, overload
 from urllib.parse import quote, urlsplit
 
 from ._errors import KINDS, Failed, Refused, Stuck, Unavailable
@@ -19,6 +20,7 @@ from ._names import Function, In, Out, check_callable, signal_target
 from ._values import Duration, seconds_of
 
 T = TypeVar("T")
+P = ParamSpec("P")
 
 DEFAULT_URL = "http://127.0.0.1:8080"
 _CONNECT_TIMEOUT = 10
@@ -26,7 +28,7 @@ _MAX_RESPONSE = 16 * 2**20
 
 
 @dataclass
-class _Request:
+class _Request(Generic[T]):
     method: str
     path: str
     body: Any = None
@@ -40,38 +42,37 @@ def _start(
     idempotency_key: str | None,
     after: Duration | None,
     traceparent: str | None,
-    *,
-    waits: bool,
-) -> _Request:
+    decode: Callable[[Any], T] | None,
+) -> _Request[T]:
+    """Without `decode` it does not wait, and has the call's id."""
     check_callable(function)
     if function._key == "":
         raise ValueError(f"the key for {function.name!r} is empty, which a URL cannot express: use another key")
     parts = [function.name] if function._key is None else [function.name, function._key]
-    query = "wait=yes" if waits else "wait=no"
+    query = "wait=yes" if decode else "wait=no"
     if after is not None and seconds_of(after) > 0:
         query += f"&after={math.ceil(seconds_of(after))}s"
-    body = function._encode_input(input)
     headers = {"Idempotency-Key": idempotency_key, "traceparent": traceparent}
-
-    def decode(value: Any) -> Any:
-        return from_json(value, function._hints[1], f"the result of {function.name!r}") if waits else value["id"]
-
-    return _Request("POST", f"{_path(*parts)}?{query}", body, headers, decode)
+    return _Request("POST", f"{_path(*parts)}?{query}", function._encode_input(input), headers, decode or _id)
 
 
-def _result(call: str, returns: Any) -> _Request:
+def _id(reply: Any) -> Any:
+    return reply["id"]
+
+
+def _result(call: str, returns: Any) -> _Request[Any]:
     subject = f"the result of call {call}"
     return _Request("GET", _path("calls", call), decode=lambda value: from_json(value, returns, subject))
 
 
-def _settle(promise: str, outcome: str, value: object, is_strict: bool) -> _Request:
+def _settle(promise: str, outcome: str, value: object, is_strict: bool) -> _Request[None]:
     path = _path("promises", promise) + ("?strict=yes" if is_strict else "")
     return _Request("POST", path, {outcome: to_json_for(value, Any, "the promise's value")})
 
 
 def _deliver(
     call: str | Function[Any, Any], what: str, name: str, value: object, idempotency_key: str | None = None
-) -> _Request:
+) -> _Request[str]:
     """`what` is "signal" or "message"."""
     target = signal_target(call)
     parts = ["calls", target["id"]] if "id" in target else [target["function"], target["key"]]
@@ -79,11 +80,7 @@ def _deliver(
         raise ValueError(f"a {what}'s name, call or key is empty, which a URL cannot express: use another")
     body = to_json_for(value, Any, f"the value of the {what} {name!r}")
     headers = {"Idempotency-Key": idempotency_key}
-    return _Request("POST", _path(*parts, f"{what}s", name), body, headers, lambda reply: reply["id"])
-
-
-def _cancel(call: str) -> _Request:
-    return _Request("POST", _path("calls", call, "cancel"))
+    return _Request("POST", _path(*parts, f"{what}s", name), body, headers, _id)
 
 
 def _path(*parts: str) -> str:
@@ -127,7 +124,7 @@ class _Endpoint:
         self._authorization = token and f"Bearer {token.strip()}"
         self._timeout = None if timeout is None else seconds_of(timeout)
 
-    def _encode(self, request: _Request) -> bytes:
+    def _encode(self, request: _Request[Any]) -> bytes:
         body = dumps(request.body).encode() if request.method == "POST" else b""
         headers = request.headers | {
             "Host": self._url.netloc,
@@ -155,7 +152,7 @@ class _Endpoint:
                 "repeat the request; with the same idempotency key a call runs once"
             ) from error
 
-    def _decode(self, request: _Request, received: _Received) -> Any:
+    def _decode(self, request: _Request[T], received: _Received) -> T:
         received.seek(0)
         with self._reporting_outages(), http.client.HTTPResponse(received) as response:  # type: ignore[arg-type]
             response.begin()
@@ -166,7 +163,7 @@ class _Endpoint:
             raise self._error(response.status, None) from None
         if not 200 <= response.status < 300:
             raise self._error(response.status, value)
-        return request.decode(value)
+        return cast(T, request.decode(value))
 
     def _error(self, status: int, problem: Any) -> Exception:
         if not isinstance(problem, dict) or "error" not in problem:
@@ -189,7 +186,7 @@ class Client(_Endpoint):
     `Unavailable`. Inside a function use `ctx.call`.
     """
 
-    def _exchange(self, request: _Request) -> Any:
+    def _exchange(self, request: _Request[T]) -> T:
         encoded = self._encode(request)
         received = _Received()
         with self._reporting_outages(), contextlib.ExitStack() as stack:
@@ -211,8 +208,7 @@ class Client(_Endpoint):
         traceparent: str | None = None,
     ) -> Out:
         """Runs a function, and returns its result. Requests with the same idempotency key are one call."""
-        result: Out = self._exchange(_start(function, input, idempotency_key, None, traceparent, waits=True))
-        return result
+        return self._exchange(_start(function, input, idempotency_key, None, traceparent, function._decode_result))
 
     def send(
         self,
@@ -224,7 +220,7 @@ class Client(_Endpoint):
         traceparent: str | None = None,
     ) -> str:
         """Starts a call, at once or `after` a time (rounded up to seconds), and returns its id."""
-        return str(self._exchange(_start(function, input, idempotency_key, after, traceparent, waits=False)))
+        return self._exchange(_start(function, input, idempotency_key, after, traceparent, None))
 
     @overload
     def result(self, call: str, returns: type[T]) -> T: ...
@@ -238,18 +234,18 @@ class Client(_Endpoint):
 
     def resolve(self, promise: str, value: object, *, strict: bool = False) -> None:
         """Supplies the value of the promise with this id. With `strict`, an ignored answer raises `Refused`."""
-        self._exchange(_settle(promise, "done", value, strict))
+        return self._exchange(_settle(promise, "done", value, strict))
 
     def reject(self, promise: str, message: str, *, strict: bool = False) -> None:
         """Makes the promise with this id raise `Failed`."""
-        self._exchange(_settle(promise, "fail", message, strict))
+        return self._exchange(_settle(promise, "fail", message, strict))
 
     def signal(self, call: str | Function[Any, Any], name: str, value: object = None) -> str:
         """Signals the call with this id, or the oldest unfinished call of `function.key(KEY)`, and returns its id.
 
         Only by id is it safe to repeat: by key, a repetition may reach the next call.
         """
-        return str(self._exchange(_deliver(call, "signal", name, value)))
+        return self._exchange(_deliver(call, "signal", name, value))
 
     def send_message(
         self, call: str | Function[Any, Any], name: str, value: object = None, *, idempotency_key: str | None = None
@@ -258,17 +254,29 @@ class Client(_Endpoint):
 
         Requests with the same idempotency key are one message. A full queue raises `Refused`, with the status 429.
         """
-        return str(self._exchange(_deliver(call, "message", name, value, idempotency_key)))
+        return self._exchange(_deliver(call, "message", name, value, idempotency_key))
 
     def cancel(self, call: str) -> None:
         """Cancels the call with this id. It can undo its changes before it ends."""
-        self._exchange(_cancel(call))
+        return self._exchange(_Request[None]("POST", _path("calls", call, "cancel")))
+
+
+def _awaitable(
+    method: Callable[Concatenate[Client, P], T],
+) -> Callable[Concatenate["AsyncClient", P], Coroutine[Any, Any, T]]:
+    """Each method of `Client` returns what `_exchange` does, which is a coroutine in `AsyncClient`."""
+
+    @functools.wraps(method)
+    async def exchange(self: Any, /, *arguments: P.args, **options: P.kwargs) -> T:
+        return await cast(Awaitable[T], method(self, *arguments, **options))
+
+    return exchange
 
 
 class AsyncClient(_Endpoint):
     """`Client` for asyncio."""
 
-    async def _exchange(self, request: _Request) -> Any:
+    async def _exchange(self, request: _Request[T]) -> T:
         encoded = self._encode(request)
         with self._reporting_outages():
             received = await asyncio.wait_for(self._transfer(encoded), self._timeout)
@@ -286,29 +294,13 @@ class AsyncClient(_Endpoint):
         finally:
             writer.transport.abort()
 
-    async def call(
-        self,
-        function: Function[In, Out],
-        input: In,
-        *,
-        idempotency_key: str | None = None,
-        traceparent: str | None = None,
-    ) -> Out:
-        """See `Client.call`."""
-        result: Out = await self._exchange(_start(function, input, idempotency_key, None, traceparent, waits=True))
-        return result
-
-    async def send(
-        self,
-        function: Function[In, Out],
-        input: In,
-        *,
-        idempotency_key: str | None = None,
-        after: Duration | None = None,
-        traceparent: str | None = None,
-    ) -> str:
-        """See `Client.send`."""
-        return str(await self._exchange(_start(function, input, idempotency_key, after, traceparent, waits=False)))
+    call = _awaitable(Client.call)
+    send = _awaitable(Client.send)
+    resolve = _awaitable(Client.resolve)
+    reject = _awaitable(Client.reject)
+    signal = _awaitable(Client.signal)
+    send_message = _awaitable(Client.send_message)
+    cancel = _awaitable(Client.cancel)
 
     @overload
     async def result(self, call: str, returns: type[T]) -> T: ...
@@ -319,25 +311,3 @@ class AsyncClient(_Endpoint):
     async def result(self, call: str, returns: Any = Any) -> Any:
         """See `Client.result`."""
         return await self._exchange(_result(call, returns))
-
-    async def resolve(self, promise: str, value: object, *, strict: bool = False) -> None:
-        """See `Client.resolve`."""
-        await self._exchange(_settle(promise, "done", value, strict))
-
-    async def reject(self, promise: str, message: str, *, strict: bool = False) -> None:
-        """See `Client.reject`."""
-        await self._exchange(_settle(promise, "fail", message, strict))
-
-    async def signal(self, call: str | Function[Any, Any], name: str, value: object = None) -> str:
-        """See `Client.signal`."""
-        return str(await self._exchange(_deliver(call, "signal", name, value)))
-
-    async def send_message(
-        self, call: str | Function[Any, Any], name: str, value: object = None, *, idempotency_key: str | None = None
-    ) -> str:
-        """See `Client.send_message`."""
-        return str(await self._exchange(_deliver(call, "message", name, value, idempotency_key)))
-
-    async def cancel(self, call: str) -> None:
-        """See `Client.cancel`."""
-        await self._exchange(_cancel(call))

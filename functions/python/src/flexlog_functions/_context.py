@@ -91,12 +91,8 @@ class Context:
 
     def write(self, table: Table[T], key: str, value: T) -> Operation[None]:
         """Sets the key's value."""
-        cell = _cell(table, key)
-
-        def warn(text: str) -> None:
-            self._run.warn(text.replace(cell, f"a value of the table {table.name!r}"))
-
-        encoded = to_json_exactly(value, table._hints[0], cell, "declare the table as `Table[TYPE](NAME)`", warn)
+        advice = "declare the table as `Table[TYPE](NAME)`"
+        encoded = to_json_exactly(value, table._hints[0], _cell(table, key), advice, self._run.warn)
         return self._begin("write", _address(table, key) | {"value": encoded})
 
     def delete(self, table: Table[T], key: str) -> Operation[None]:
@@ -203,9 +199,9 @@ class Context:
             hint = (Any, *typing.get_args(hint))[-1]
         if retry:
             fields["retry"] = retry._to_json()
-        if run.revision >= 1:
-            fields["memo"] = memo = run.memos.memo_of(effect, arguments)
-            run.add_memo(name, memo)
+        if run.revision >= 1 and not run.is_over and not run.has_returned:
+            fields["memo"] = run.memos.memo_of(effect, arguments)
+            run.order.add(run.operations, name, fields["memo"])
         eager_effects = None if retry and retry.attempts else run.eager_effects
         if eager_effects is not None:
             fields["started"] = True
@@ -254,9 +250,7 @@ class Context:
 
         Each wait for the name gets that value again. In a loop, use `receive`.
         """
-        fields = self._address_by_name("signal", name, 1) | self._shield
-        subject = f"the value of the signal {name!r}"
-        return self._begin("signal", fields, lambda value: self._run.read_from_outside(value, returns, subject))
+        return self._wait_for("signal", self._name("signal", name, 1), returns, f"the value of the signal {name!r}")
 
     def send_signal(self, call: str | Function[Any, Any], name: str, value: object = None) -> Operation[None]:
         """Signals the call with this id, or the oldest unfinished call of `function.key(KEY)`.
@@ -264,8 +258,7 @@ class Context:
         It raises `Failed` if there is no such unfinished call, or the name already has another value.
         """
         encoded = to_json_for(value, Any, f"the value of the signal {name!r}", self._run.warn)
-        fields = self._address_by_name("signal", name, 1) | {"value": encoded}
-        return self._begin("notify", fields | signal_target(call))
+        return self._begin("notify", self._name("signal", name, 1) | {"value": encoded} | signal_target(call))
 
     @overload
     def receive(self, name: str, returns: type[T]) -> Operation[T]: ...
@@ -278,9 +271,7 @@ class Context:
 
         A wait that is dropped takes none. A message of another type is used up, and raises `Failed`.
         """
-        fields = self._address_by_name("message", name, 2) | self._shield
-        subject = f"the message {name!r}"
-        return self._begin("receive", fields, lambda value: self._run.read_from_outside(value, returns, subject))
+        return self._wait_for("receive", self._name("message", name, 2), returns, f"the message {name!r}")
 
     def send_message(self, call: str | Function[Any, Any], name: str, value: object = None) -> Operation[None]:
         """Queues a message for the call with this id, or the oldest unfinished call of `function.key(KEY)`.
@@ -288,14 +279,14 @@ class Context:
         It raises `Failed` if there is no such unfinished call, or its queue is full.
         """
         encoded = to_json_for(value, Any, f"the message {name!r}", self._run.warn)
-        fields = self._address_by_name("message", name, 2) | {"value": encoded}
-        return self._begin("post", fields | signal_target(call))
+        return self._begin("post", self._name("message", name, 2) | {"value": encoded} | signal_target(call))
 
-    def _address_by_name(self, what: str, name: str, revision: int) -> dict[str, Any]:
+    def _wait_for(self, kind: str, fields: dict[str, Any], hint: Any, subject: str) -> Operation[Any]:
+        return self._begin(kind, fields | self._shield, lambda value: self._run.read_from_outside(value, hint, subject))
+
+    def _name(self, what: str, name: str, revision: int) -> dict[str, Any]:
         if self._run.revision < revision:
-            error = Misuse(f"{what}s need a newer worker: upgrade all workers, and retry the call")
-            self._run.loop.fault = self._run.loop.fault or error
-            raise error
+            self._run.loop.stop_call(f"{what}s need a newer worker: upgrade all workers, and retry the call")
         return {"name": check_text(name, f"the {what}'s name")}
 
     def append(self, color: str, *records: str | bytes | NewRecord) -> Operation[None]:

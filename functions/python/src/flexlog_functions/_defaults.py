@@ -81,7 +81,7 @@ class Defaults:
             self._uuids, self._random.draws = before
             if change := find_change(value, self._read(encoded, hint, subject)):
                 self._warn(
-                    f"{change.field or 'a value'} reads as another value each time, so it changes in a replay: have "
+                    f"{change} reads as another value each time, so it changes in a replay: have "
                     "the sender supply it, or generate it in the function, with `ctx.uuid` or `ctx.run`"
                 )
         self._uuids, self._random.draws = after

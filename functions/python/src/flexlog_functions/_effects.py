@@ -14,7 +14,7 @@ from typing import Any
 
 from ._errors import Error, Misuse, RetryAfter, stack_of, summary
 from ._results import record, record_plainly
-from ._warnings import Warn, log
+from ._warnings import log
 
 
 @dataclass
@@ -110,7 +110,7 @@ class Effect:
     context: contextvars.Context
     """That of the code that called `ctx.run`. Each attempt gets a copy."""
 
-    async def attempt(self, attempt: Attempt, threads: Executor, revision: int, warn: Warn) -> dict[str, Any]:
+    async def attempt(self, attempt: Attempt, threads: Executor, revision: int) -> dict[str, Any]:
         """The outcome, as fields of `attempted`. Raises if the effect has a bug that no further attempt can repair."""
         _attempt.set(attempt)
         try:
@@ -128,7 +128,7 @@ class Effect:
             return {"fail": summary(error), "stack": stack_of(error)}
         if revision < 1:
             return {"done": record_plainly(result, self.hint, self.name)}
-        return {"done": record(result, self.hint, warn)}
+        return {"done": record(result, self.hint)}
 
     async def _call(self, threads: Executor) -> Any:
         is_async_def = type(self.code) is FunctionType and self.code.__code__.co_flags & inspect.CO_COROUTINE

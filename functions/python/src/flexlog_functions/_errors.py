@@ -1,13 +1,13 @@
 """The exceptions of functions, effects and clients."""
 
-import sysconfig
+import sys
 import traceback
 from typing import Any, ClassVar
 
 from ._values import Duration, seconds_of
 
 _MAX_MESSAGE = 8192
-_MAX_STACK = 16384
+_RUNTIME = ("flexlog_functions", "asyncio", "concurrent")
 
 
 class Error(Exception):
@@ -89,29 +89,22 @@ def summary(error: BaseException) -> str:
     return f"{type(error).__name__}: {error}".removesuffix(": ")[:_MAX_MESSAGE]
 
 
-def located_summary(error: BaseException) -> str:
-    """`summary` in one line, with the last line of the application that the exception has passed, and of a library."""
-    text = " ".join(summary(error).split())
-    places = []
-    for frame, line in traceback.walk_tb(error.__traceback__):
-        code = frame.f_code
-        package = frame.f_globals.get("__name__", "").partition(".")[0]
-        if package not in ("flexlog_functions", "asyncio", "concurrent"):
-            places.append((package, code.co_filename, f"{code.co_name}, {code.co_filename}:{line}"))
-    if not places:
-        return text
+def report(error: BaseException) -> dict[str, Any]:
+    """The fields of `stuck`. The message names the last line of the application, and of a library."""
+    message = " ".join(summary(error).split())
+    places = [
+        (package, f"{frame.f_code.co_name}, {frame.f_code.co_filename}:{line}")
+        for frame, line in traceback.walk_tb(error.__traceback__)
+        if (package := frame.f_globals.get("__name__", "").partition(".")[0]) not in _RUNTIME
+    ]
     # The application may be installed as a library is. Its function is the outermost.
-    own = [place for _, path, place in places if not _is_installed(path)]
-    own = own or [place for package, _, place in places if package == places[0][0]]
-    last = places[-1][2]
-    return f"{text} (in {last})" if last == own[-1] else f"{text} (in {own[-1]}; raised in {last})"
-
-
-def _is_installed(path: str) -> bool:
-    return path.startswith((sysconfig.get_path("stdlib"), "<")) or "site-packages" in path or "dist-packages" in path
+    own = [place for package, place in places if package not in sys.stdlib_module_names and "-packages" not in place]
+    if own := own or [place for package, place in places if package == places[0][0]]:
+        message += f" (in {own[-1]})" if own[-1] == places[-1][1] else f" (in {own[-1]}; raised in {places[-1][1]})"
+    return {"message": message, "stack": stack_of(error)}
 
 
 def stack_of(error: BaseException) -> str:
     """The traceback, with its causes. A long one loses its middle."""
     text = "".join(traceback.format_exception(error))
-    return text if len(text) <= _MAX_STACK else f"{text[: _MAX_STACK // 2]}\n...\n{text[-_MAX_STACK // 2 :]}"
+    return text if len(text) <= 2 * _MAX_MESSAGE else f"{text[:_MAX_MESSAGE]}\n...\n{text[-_MAX_MESSAGE:]}"

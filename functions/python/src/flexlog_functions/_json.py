@@ -14,22 +14,9 @@ from decimal import Decimal
 from typing import Any
 from uuid import UUID
 
+from . import _shapes as shapes
 from ._pydantic import adapter, run_factory, validate
-from ._shapes import (
-    UNIONS,
-    alternatives,
-    cached_by_identity,
-    fields_of,
-    find_conversions,
-    has_secret,
-    hints_in,
-    is_generated,
-    is_model,
-    is_other_member,
-    json_keys,
-    parts_of,
-    with_json,
-)
+from ._shapes import UNIONS, cached_by_identity, fields_of, is_model, parts_of, with_json
 from ._warnings import Warn, log_once
 
 Decoder = Callable[[Any], Any]
@@ -96,46 +83,31 @@ def to_json_for(value: object, hint: Any, subject: str, warn: Warn = log_once, i
     encoded = to_json(value, subject)
     if not is_result:
         warn_of_secret(value, encoded, subject, warn)
-    if hint is Any or not alternatives(hint):
-        return encoded
     try:
-        decoded = from_json(encoded, hint, subject)
+        decoded = from_json(encoded, hint, subject) if shapes.alternatives(hint) else value
     except Exception:
         # A receiver that uses this hint refuses the value itself.
         return encoded
-    _check_members(value, decoded, encoded, hint, subject, warn, is_result)
+    for before, after, path in shapes.find_confusions(value, decoded, encoded, hint):
+        advice = "tell the members of the union apart, as by classes with a `Literal` field"
+        are_classes = fields_of(type(before)) is not None and fields_of(type(after)) is not None
+        # A result may go to a caller without this hint, for whom a time is a text anyway.
+        if are_classes or not (is_result or before == after):
+            raise Mismatch(f"is {before!r:.100}, but would read back as {after!r:.100}: {advice}", subject, path[::-1])
+        warn(f"a union reads a value of {type(before).__name__} as {type(after).__name__}: {advice}")
     return encoded
 
 
 def warn_of_secret(value: object, encoded: Any, subject: str, warn: Warn) -> None:
-    if type(value) not in _SCALARS and _MASK in dumps(encoded) and has_secret(value):
+    if type(value) not in _SCALARS and _MASK in dumps(encoded) and shapes.has_secret(value):
         warn(f"{subject} has a secret, which arrives as asterisks: pass its name, and load it in an effect")
 
 
-def _check_members(
-    value: object, decoded: object, encoded: Any, hint: Any, subject: str, warn: Warn, is_result: bool = False
-) -> None:
-    for change in find_conversions(value, decoded, encoded):
-        if not is_other_member(change, alternatives(hint)):
-            continue
-        before, after = type(change.before), type(change.after)
-        advice = "tell the members of the union apart, as by classes with a `Literal` field"
-        are_classes = fields_of(before) is not None and fields_of(after) is not None
-        # A result may go to a caller without this hint, for whom a time is a text anyway.
-        if are_classes or not (is_result or change.before == change.after):
-            reason = f"is {change.before!r:.100}, but would read back as {change.after!r:.100}: {advice}"
-            raise Mismatch(reason, subject, change.path)
-        warn(f"{subject} has a {before.__name__} that its hint reads as a {after.__name__}: {advice}")
-
-
 def to_json_exactly(value: object, hint: Any, subject: str, advice: str, warn: Warn = log_once) -> Any:
-    """`to_json` for a value that the function will read back by `hint`, and that must then be the same."""
-    encoded = to_json(value, subject)
-    decoded = from_json(encoded, hint, subject)
-    if decoded != value:
+    """`to_json_for` for a value that the function will read back by `hint`, and that must then be the same."""
+    encoded = to_json_for(value, hint, subject, warn) if shapes.alternatives(hint) else to_json(value, subject)
+    if (decoded := from_json(encoded, hint, subject)) != value:
         raise Mismatch(f"is {reprlib.repr(value)}, but would read back as {reprlib.repr(decoded)}: {advice}", subject)
-    if decoded is not value and alternatives(hint):
-        _check_members(value, decoded, encoded, hint, subject, warn)
     return encoded
 
 
@@ -168,7 +140,7 @@ def _encode(value: Any) -> Any:
             except UnicodeEncodeError:
                 raise Mismatch("has a lone surrogate, which is not Unicode: encode the text as base64") from None
         return value
-    if value is None or isinstance(value, int):
+    if isinstance(value, int):
         return value
     if isinstance(value, float):
         if not math.isfinite(value):
@@ -222,7 +194,7 @@ def _encode_model(model: Any) -> Any:
 
 @cached_by_identity
 def _has_sets(kind: Any) -> bool:
-    return any(hint is set or hint is frozenset for hint in hints_in(kind))
+    return any(hint is set or hint is frozenset for hint in shapes.hints_in(kind))
 
 
 def _pydantic_decoder(hint: Any) -> Decoder:
@@ -333,7 +305,7 @@ def _distance(decoded: Any, value: Any) -> tuple[int, int]:
         if isinstance(members, dict) and (names := parts_of(part)) is not None:
             used = len(names)
             if fields := fields_of(type(part)):
-                used = sum(any(key in members for key in json_keys(name, fields.get(name))) for name in names)
+                used = sum(any(key in members for key in shapes.json_keys(name, fields.get(name))) for name in names)
             ignored += len(members) - used
             added += len(names) - used
     return ignored, added
@@ -401,6 +373,6 @@ def _instantiate(kind: Any, fields: dict[str, Any]) -> Any:
         return validate(kind, lambda given: kind(**given), fields)
     if run := run_factory.get():
         for name, field in (fields_of(kind) or {}).items():
-            if field.init and name not in fields and is_generated(field.default_factory):
+            if field.init and name not in fields and shapes.is_generated(field.default_factory):
                 fields[name] = run(field.default_factory)
     return kind(**fields)

@@ -10,8 +10,7 @@ from collections.abc import AsyncGenerator, Callable, Generator, Iterable
 from contextvars import Context
 from typing import Any, NoReturn, Protocol, cast
 
-from ._cancellation import Cancellation
-from ._channels import wrap_channels
+from ._cancellation import Cancellation, wrap_channels
 from ._errors import Misuse
 from ._values import seconds_of
 
@@ -95,6 +94,12 @@ class Loop(asyncio.AbstractEventLoop):
         self._failed_tasks: list[asyncio.Task[Any]] = []
         # Kept alive, so that the garbage collector does not decide when their `finally` blocks run.
         self._generators: list[AsyncGenerator[Any, Any]] = []
+
+    def stop_call(self, message: str) -> NoReturn:
+        """Raises, and makes the call stuck even if the function catches that."""
+        error = Misuse(message)
+        self.fault = self.fault or error
+        raise error
 
     def next_hash(self) -> int:
         """A hash for a future. `TaskGroup` and `wait` iterate over sets, which are otherwise ordered by address."""
@@ -268,9 +273,7 @@ if _gathering := vars(asyncio.tasks).get("_GatheringFuture"):
 
 def _refusal(method: str) -> Callable[..., NoReturn]:
     def refuse(loop: Loop, *_args: object, **_options: object) -> NoReturn:
-        error = Misuse(f"I/O and threads ({method}) differ between replays: move them into `ctx.run`")
-        loop.fault = loop.fault or error
-        raise error
+        loop.stop_call(f"I/O and threads ({method}) differ between replays: move them into `ctx.run`")
 
     return refuse
 

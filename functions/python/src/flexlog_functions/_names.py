@@ -6,7 +6,7 @@ from collections.abc import Callable
 from typing import Any, Generic, TypeVar
 
 from ._errors import Misuse
-from ._json import check_text, to_json_for
+from ._json import check_text, from_json, to_json_for
 from ._warnings import Warn, log_once
 
 T = TypeVar("T")
@@ -54,6 +54,9 @@ class Function(_Named, Generic[In, Out]):
 
     def _encode_input(self, input: object, warn: Warn = log_once) -> Any:
         return to_json_for(input, self._hint_if_known(0), f"the input for {self.name!r}", warn)
+
+    def _decode_result(self, encoded: Any) -> Out:
+        return typing.cast(Out, from_json(encoded, self._hints[1], f"the result of {self.name!r}"))
 
 
 class Keyed(_Named, Generic[In, Out]):

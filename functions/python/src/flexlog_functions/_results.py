@@ -6,6 +6,9 @@ A result that its hint reads back is plain JSON. Any other is `{"flexlog.python"
     ["float", TEXT]     ["bytes", BASE64]         ["class", "MODULE:NAME", JSON]
     ["fields", "MODULE:NAME", {FIELD: NODE}]      ["unrecorded", WHY]
     ["subclasses", JSON, {"MODULE:NAME": [PATH, ...]}]
+
+The last is for values that equal their JSON but have another class, such as the members of a `StrEnum`. A path leads
+to such a value, or ends with None for the key itself.
 """
 
 import asyncio
@@ -13,25 +16,25 @@ import base64
 import contextlib
 import dataclasses
 import enum
-import functools
 import sys
-from collections.abc import Callable
+from collections import Counter, OrderedDict
+from collections.abc import Callable, Iterator
 from typing import Any, NoReturn
 
+from . import _shapes as shapes
 from ._errors import Misuse, summary
 from ._json import Mismatch, from_json, to_json, to_json_exactly
 from ._loop import Loop
-from ._shapes import SCALARS, alternatives, classes_of, fields_of, find_change, find_conversions, has_secret, hints_in
-from ._subclasses import Path, can_convert, convert, find_lost
-from ._warnings import Warn, log_once
+from ._shapes import SCALARS, Path, fields_of, find_change, parts_of
 
 Read = Callable[[Any, Any, str], Any]
 
 _MARK = "flexlog.python"
+_BASES = (str, int, float, list, dict)
 _RENAMED = "pass `returns=` with the one class that has its fields now, or keep the old name as an alias"
 
 
-def record(result: Any, hint: Any, warn: Warn = log_once) -> Any:
+def record(result: Any, hint: Any) -> Any:
     is_exact = hint is Any or hint is type(result)
     if is_exact and (result is None or type(result) is int or (type(result) is str and result.isascii())):
         return result
@@ -51,7 +54,7 @@ def record(result: Any, hint: Any, warn: Warn = log_once) -> Any:
                 # A hint such as `str` asks for the plain value.
                 return encoded if hint in (str, int, float) else _with_subclasses(result, encoded, decoded)
     try:
-        return {_MARK: _node(result, 0, warn)}
+        return {_MARK: _node(result, 0)}
     except Exception as error:
         return {_MARK: ["unrecorded", ascii(summary(error))]}
 
@@ -79,9 +82,52 @@ def _is_json(value: Any) -> bool:
 
 def _with_subclasses(result: Any, encoded: Any, decoded: Any) -> Any:
     paths: dict[str, list[Path]] = {}
-    for kind, path in find_lost(result, decoded):
-        paths.setdefault(_name(kind), []).append(path)
+    for value, plain, path in _pairs(result, decoded, ()):
+        is_enum = isinstance(value, enum.Enum)
+        # The encoder leaves a subclass of a scalar as it is.
+        is_lost = type(value) not in _BASES and (type(plain) in _BASES or (value is plain and not is_enum))
+        if is_lost and _can_convert(type(value)) and (is_enum or not getattr(value, "__dict__", None)):
+            paths.setdefault(_name(type(value)), []).append(path)
     return {_MARK: ["subclasses", encoded, paths]} if paths else encoded
+
+
+def _pairs(value: Any, decoded: Any, path: Path) -> Iterator[tuple[Any, Any, Path]]:
+    """The members and keys that both have."""
+    yield value, decoded, path
+    if (old := parts_of(value)) and (new := parts_of(decoded)):
+        keys = {key: key for key in new}
+        for key, part in old.items():
+            if key in new and isinstance(key, str | int) and type(key) not in SCALARS:
+                yield key, keys[key], (*path, key, None)
+            if key in new and isinstance(key, str | int) and type(part) not in SCALARS:
+                yield from _pairs(part, new[key], (*path, key))
+
+
+def _can_convert(kind: Any) -> bool:
+    """Whether `kind(plain)` gives the value back."""
+    is_bare = any(kind.__new__ is base.__new__ and kind.__init__ is base.__init__ for base in _BASES)
+    return is_bare or issubclass(kind, enum.Enum) or kind in (Counter, OrderedDict)
+
+
+def _convert(value: Any, places: list[tuple[type, Path]]) -> Any:
+    """Gives the members at the paths their classes. It may change `value`."""
+    parts = parts_of(value) or {}
+    inner: dict[Any, list[tuple[type, Path]]] = {}
+    keys = {}
+    for kind, path in places:
+        if path[1:] == (None,):
+            keys[path[0]] = kind(path[0])
+        elif path and path[0] in parts:
+            inner.setdefault(path[0], []).append((kind, path[1:]))
+    converted = {key: _convert(parts[key], below) for key, below in inner.items()}
+    if type(value) is dict:
+        value = {keys.get(key, key): part for key, part in (parts | converted).items()}
+    elif type(value) in (list, tuple):
+        value = type(value)((parts | converted).values())
+    elif not isinstance(value, dict | list | tuple):
+        for name, part in converted.items():
+            object.__setattr__(value, name, part)
+    return next((kind(value) for kind, path in places if not path), value)
 
 
 def _is_marked(encoded: Any) -> bool:
@@ -89,12 +135,10 @@ def _is_marked(encoded: Any) -> bool:
 
 
 def _is_enough(result: Any, encoded: Any, decoded: Any, hint: Any) -> bool:
-    if result == decoded and not find_change(result, decoded, alternatives(hint)):
-        return True
-    is_plain = not find_change(result, encoded)
-    if decoded is encoded:
-        return is_plain
-    return not find_change(result, decoded, alternatives(hint) if is_plain else None)
+    # A hint may ask for a conversion of plain values, as of a dict to the dataclass that is declared.
+    if result == decoded or not find_change(result, encoded):
+        return not any(shapes.find_confusions(result, decoded, encoded, hint))
+    return not find_change(result, decoded)
 
 
 def _name(kind: type) -> str:
@@ -105,49 +149,32 @@ def _field_names(kind: Any) -> list[str] | None:
     """The fields of a named tuple or a dataclass, if its constructor does nothing but store them."""
     if issubclass(kind, tuple) and hasattr(kind, "_fields"):
         return list(kind._fields)
-    if (
-        dataclasses.is_dataclass(kind)
-        and not hasattr(kind, "__post_init__")
-        and not hasattr(kind, "__pydantic_fields__")
-    ):
-        fields = dataclasses.fields(kind)
-        return [field.name for field in fields] if all(field.init for field in fields) else None
-    return None
+    if not dataclasses.is_dataclass(kind) or hasattr(kind, "__post_init__") or hasattr(kind, "__pydantic_fields__"):
+        return None
+    fields = dataclasses.fields(kind)
+    return [field.name for field in fields] if all(field.init for field in fields) else None
 
 
-def _node(value: Any, depth: int, warn: Warn) -> list[Any]:
+def _node(value: Any, depth: int) -> list[Any]:
     # A node takes up to three of the 128 levels that the worker reads.
     if depth > 32:
         raise ValueError("it contains itself or is nested too deeply")
     kind = type(value)
-    inner = functools.partial(_node, depth=depth + 1, warn=warn)
     if kind is float:
         return ["float", repr(value)]
     if kind is bytes:
         return ["bytes", base64.b64encode(value).decode()]
     if kind in (list, tuple):
-        return [kind.__name__, [inner(item) for item in value]]
+        return [kind.__name__, [_node(item, depth + 1) for item in value]]
     if isinstance(value, dict):
-        return ["dict", [[inner(key), inner(item)] for key, item in value.items()]]
+        return ["dict", [[_node(key, depth + 1), _node(item, depth + 1)] for key, item in value.items()]]
     if (names := _field_names(kind)) is not None:
-        return ["fields", _name(kind), {name: inner(getattr(value, name)) for name in names}]
+        return ["fields", _name(kind), {name: _node(getattr(value, name), depth + 1) for name in names}]
     try:
-        encoded = to_json_exactly(value, kind, f"a result of the class {kind.__name__}", "return plain values", warn)
+        encoded = to_json_exactly(value, kind, "it", "return plain values")
     except TypeError as error:
-        if (encoded := _serialize(value)) is None:
-            return ["unrecorded", str(error)]
-        warn(f"an effect's {kind.__name__} reads back changed, and the function gets that: make it read what it writes")
+        return ["unrecorded", str(error)]
     return ["json", encoded] if kind in SCALARS else ["class", _name(kind), encoded]
-
-
-def _serialize(value: Any) -> Any:
-    """The JSON of a class that rounds or leaves out fields, unless it loses a secret or the class of a member."""
-    with contextlib.suppress(TypeError):
-        encoded = to_json(value, "it")
-        decoded = from_json(encoded, type(value), "it")
-        if fields_of(type(value)) and not has_secret(value) and not any(find_conversions(value, decoded, encoded)):
-            return encoded
-    return None
 
 
 def restore(recorded: Any, hint: Any, subject: str, read: Read, effect: object) -> Any:
@@ -171,9 +198,9 @@ def restore(recorded: Any, hint: Any, subject: str, read: Read, effect: object) 
             case ["subclasses", encoded, paths]:
                 # Without the class, no code can tell its values from plain ones.
                 kinds = {name: _find_class(name, hint) or _find_local_class(name, effect) for name in paths}
-                known = {name: kind for name, kind in kinds.items() if kind and can_convert(kind)}
+                known = {name: kind for name, kind in kinds.items() if kind and _can_convert(kind)}
                 places = [(kind, tuple(path)) for name, kind in known.items() for path in paths[name]]
-                return convert(read(encoded, hint, subject), places)
+                return _convert(read(encoded, hint, subject), places)
             case ["class", name, encoded] if kind := _find_class(name, hint) or _find_successor(encoded, hint):
                 return read(encoded, kind, subject)
             case ["fields", name, fields] if kind := _find_class(name, hint) or _find_successor(fields, hint):
@@ -192,7 +219,7 @@ def restore(recorded: Any, hint: Any, subject: str, read: Read, effect: object) 
 
 
 def _find_class(name: str, hint: Any) -> Any:
-    for each in hints_in(hint):
+    for each in shapes.hints_in(hint):
         if isinstance(each, type) and _name(each) == name:
             return each
     # A journal must not cause an import.
@@ -205,7 +232,7 @@ def _find_class(name: str, hint: Any) -> Any:
 
 def _find_successor(encoded: Any, hint: Any) -> Any:
     """The class in the hint that best fits a value whose own class was renamed, unless another fits as well."""
-    for hints in classes_of(hint), hints_in(hint):
+    for hints in shapes.classes_of(hint), shapes.hints_in(hint):
         distances = {}
         for kind in hints:
             if not isinstance(kind, type) or kind is Any or kind.__module__ == "builtins":
@@ -243,10 +270,10 @@ class Unrecorded:
 
 
 def _refuse_use(value: Unrecorded, *_arguments: object) -> NoReturn:
-    error = Misuse(object.__getattribute__(value, "why"))
+    why = object.__getattribute__(value, "why")
     if isinstance(loop := asyncio._get_running_loop(), Loop):
-        loop.fault = loop.fault or error
-    raise error
+        loop.stop_call(why)
+    raise Misuse(why)
 
 
 _USES = (

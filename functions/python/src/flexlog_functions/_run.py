@@ -8,18 +8,7 @@ from typing import Any, TypeVar
 
 from ._defaults import Defaults
 from ._effects import Effect
-from ._errors import (
-    Cancelled,
-    Error,
-    Failed,
-    Misuse,
-    WrongInput,
-    error_from_json,
-    error_to_json,
-    inner_errors,
-    located_summary,
-    stack_of,
-)
+from ._errors import Cancelled, Error, Failed, Misuse, WrongInput, error_from_json, error_to_json, inner_errors, report
 from ._fingerprint import Memos
 from ._json import Decoder, Mismatch, check_from_outside, dumps
 from ._loop import Loop
@@ -34,8 +23,9 @@ MAX_TURN_LENGTH = 64 * 2**20
 _MAX_LINE_BYTES = 8 * 2**20 - 256
 # A worker keeps no more for one call.
 _MAX_WARNINGS = 8
+_MAX_WARNING_LENGTH = 1000
 
-LOST_ERROR = "call %s of %r never awaited this error: %s"
+LOST_ERROR = "it never awaited this error: "
 
 
 def find_excess(line: str, what: str) -> str | None:
@@ -114,7 +104,7 @@ class Run:
         self.eager_effects: list[int] | None = None
         """The effects that the last turn has marked as started; None if it may mark none."""
         self.memos = Memos(code)
-        self.order = Order(self.warn)
+        self.order = Order(self.warn, self.loop.stop_call)
         self.dropped: set[int] = set()
         self.is_over = False
         self._end_line: str | None = None
@@ -137,7 +127,7 @@ class Run:
 
     def read(self, encoded: Any, hint: Any, subject: str) -> Any:
         """`from_json`, with the same result in every replay."""
-        if hint is Any or hint is type(encoded):
+        if hint is Any or hint is type(encoded) or (hint is None and encoded is None):
             return encoded
         return self._defaults.read(encoded, hint, subject, self.now)
 
@@ -155,11 +145,13 @@ class Run:
 
     def warn(self, text: str) -> None:
         """Logs a suspicion once in this process, and tells the worker."""
-        if text not in self._warnings and len(self._warnings) < _MAX_WARNINGS:
-            self._warnings.add(text)
-            log_once(describe(self.function, text))
-            if self.revision >= 2 and not self.is_over:
-                self._emit(dumps({"warning": {"message": text}}))
+        log_once(describe(self.function, text))
+        self._tell(text)
+
+    def _tell(self, warning: str) -> None:
+        if self.revision >= 2 and warning not in self._warnings and len(self._warnings) < _MAX_WARNINGS:
+            self._warnings.add(warning)
+            self._emit(dumps({"warning": {"message": warning[:_MAX_WARNING_LENGTH]}}))
 
     def _digest(self, purpose: str) -> bytes:
         return hashlib.sha256(f"{self.id} {purpose}".encode()).digest()
@@ -196,9 +188,7 @@ class Run:
         line = dumps({kind: {"op": self.operations, **fields}})
         self._turn_length += len(line)
         if self._turn_length > MAX_TURN_LENGTH:
-            error = Misuse("the function makes more than 64 MiB of operations at once: await some before making more")
-            self.loop.fault = self.loop.fault or error
-            raise error
+            self.loop.stop_call("the function makes more than 64 MiB of operations at once: await some of them first")
         if kind != "effect" and (excess := find_excess(line, f"the operation {kind!r}")):
             self._fail(operation, Failed(excess))
             return operation
@@ -210,16 +200,6 @@ class Run:
             self._cancellable_in_turn.add(self.operations)
         self.operations += 1
         return operation
-
-    def add_memo(self, name: str, memo: str) -> None:
-        """Of the effect that is about to be submitted."""
-        if self.is_over or self.has_returned:
-            return
-        try:
-            self.order.add(self.operations, name, memo)
-        except Misuse as error:
-            self.loop.fault = self.loop.fault or error
-            raise
 
     def refuse(self, kind: str, message: str) -> Operation[Any]:
         """An operation that fails without reaching the worker."""
@@ -329,15 +309,15 @@ class Run:
 
     def _log_lost(self, error: BaseException) -> None:
         if not isinstance(error, Cancelled):
-            log.warning(LOST_ERROR, self.id, self.function, error)
+            log.warning("call %s of %r never awaited this error: %s", self.id, self.function, error)
+            self._tell(f"{LOST_ERROR}{error}")
 
     def _report_bug(self, error: BaseException) -> None:
         log.error("call %s of %r is stuck", self.id, self.function, exc_info=error)
         # Only a crash can make a dead letter. The rest are faults of the deployment, or the refusals of this package.
         is_refusal = isinstance(error, Misuse | Mismatch) or any(error is each for each in self._unreadable)
         has_crashed = isinstance(error, WrongInput) or not is_refusal
-        fields = {"message": located_summary(error), "stack": stack_of(error), "crashed": has_crashed}
-        self._emit(dumps({"stuck": fields}))
+        self._emit(dumps({"stuck": report(error) | {"crashed": has_crashed}}))
         self.discard()
 
     def discard(self) -> None:

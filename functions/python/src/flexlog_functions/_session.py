@@ -6,7 +6,7 @@ import time
 from typing import Any, NamedTuple
 
 from ._effects import Attempt, Effect
-from ._errors import Misuse, located_summary, stack_of, summary
+from ._errors import Misuse, report, summary
 from ._json import dumps
 from ._registry import Registry
 from ._request import BadLine, Lines
@@ -218,7 +218,7 @@ class Session:
             outcome = await self._call_after_turn(effect, attempt)
         except Exception as error:
             if not attempt.is_aborted:
-                self._report_stuck(located_summary(error), stack=stack_of(error))
+                self._report_stuck(**report(error))
             return
         if not attempt.is_aborted:
             del self._attempts[position, attempt.number]
@@ -238,7 +238,7 @@ class Session:
             await self._turns_sent.wait()
         began = time.perf_counter()
         try:
-            return await effect.attempt(attempt, self._registry.threads, self._run.revision, self._run.warn)
+            return await effect.attempt(attempt, self._registry.threads, self._run.revision)
         finally:
             if len(is_instant) >= _MAX_TIMED_EFFECTS:
                 is_instant.clear()

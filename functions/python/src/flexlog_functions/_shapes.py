@@ -16,6 +16,10 @@ T = TypeVar("T")
 MAX_CACHED = 4096
 UNIONS = (typing.Union, types.UnionType)
 SCALARS = frozenset([type(None), bool, int, float, str])
+_BASES = (int | float, str, dict, list, datetime)
+
+Path = tuple[Any, ...]
+"""The keys, indexes and field names that lead to a member."""
 
 
 def cached_by_identity(compute: Callable[[Any], T]) -> Callable[[Any], T]:
@@ -92,19 +96,15 @@ def parts_of(value: Any) -> dict[Any, Any] | None:
 def with_json(value: Any, encoded: Any) -> Iterator[tuple[Any, Any]]:
     """The value and its collections at any depth, each with its part of the JSON."""
     if isinstance(encoded, dict | list):
-        if not _is_root_model(value):
+        if not getattr(type(value), "__pydantic_root_model__", False):
             yield value, encoded
         for _, part, member in parts_with_json(value, encoded):
             yield from with_json(part, member)
 
 
-def _is_root_model(value: Any) -> bool:
-    return bool(getattr(type(value), "__pydantic_root_model__", False))
-
-
 def parts_with_json(value: Any, encoded: Any) -> Iterator[tuple[Any, Any, Any]]:
     """The name, the value and the JSON of each member that the JSON has."""
-    if _is_root_model(value):
+    if getattr(type(value), "__pydantic_root_model__", False):
         yield "root", value.root, encoded
         return
     fields = fields_of(type(value)) or {}
@@ -177,90 +177,55 @@ def alternatives(hint: Any) -> set[tuple[Any, ...]]:
     return {pair for pair in pairs if pair[0] is not pair[1] and type(None) not in pair}
 
 
-@dataclasses.dataclass
-class Change:
-    before: Any
-    after: Any
-    path: list[Any] = dataclasses.field(default_factory=list)
-    """From the inside out."""
-    field: str = ""
-    """Names the innermost field around it."""
-
-
-def find_conversions(before: Any, after: Any, encoded: Any, path: tuple[Any, ...] = ()) -> Iterator[Change]:
-    """The places where `after`, which was read from the JSON of `before`, has another class."""
-    if before is after:
-        return
-    if type(before) is not type(after) and not _are_interchangeable(before, after):
-        yield Change(before, after, list(path))
-    if old := parts_of(before):
+def find_conversions(before: Any, after: Any, encoded: Any, path: Path = ()) -> Iterator[tuple[Any, Any, Path]]:
+    """The members that have another class in `after`, which was read from the JSON of `before`."""
+    if not _are_interchangeable(before, after):
+        yield before, after, path
+    if before is not after and (old := parts_of(before)):
         for name, part, member in parts_with_json(after, encoded):
             if name in old:
-                yield from find_conversions(old[name], part, member, (name, *path))
+                yield from find_conversions(old[name], part, member, (*path, name))
 
 
-def is_other_member(change: Change, choices: set[tuple[Any, ...]]) -> bool:
-    """Whether one member of a union has become another. A subclass belongs to the nearest member."""
-    members = {first for first, _ in choices}
-    member = next((base for base in type(change.before).__mro__ if base in members), None)
-    return (member, _unparametrized(type(change.after))) in choices
+def find_confusions(value: Any, decoded: Any, encoded: Any, hint: Any) -> Iterator[tuple[Any, Any, Path]]:
+    """The conversions from one member of a union to another. A subclass belongs to the nearest member."""
+    choices = alternatives(hint)
+    for before, after, path in find_conversions(value, decoded, encoded) if choices else ():
+        member = next((base for base in type(before).__mro__ if any(base in pair for pair in choices)), None)
+        if (member, _unparametrized(type(after))) in choices:
+            yield before, after, path
 
 
-def find_change(before: Any, after: Any, choices: set[tuple[Any, ...]] | None = None) -> Change | None:
-    """The first place where two values differ, in content or in class.
-
-    With `choices`, the `alternatives` of a hint, conversions that the hint asks for are no change: a tuple becomes a
-    list under `Any`, and a dict becomes the dataclass that is declared.
-    """
-    return _find_change(before, after, choices, ())
-
-
-def _find_change(
-    before: Any, after: Any, choices: set[tuple[Any, ...]] | None, outer: tuple[int, ...]
-) -> Change | None:
+def find_change(before: Any, after: Any, place: str = "a value", outer: tuple[int, ...] = ()) -> str | None:
+    """Names the first field in which two values differ, in content or in class."""
     # A constructor may give a member a reference to its owner.
     if before is after or id(before) in outer:
         return None
-    kinds = type(before), type(after)
-    is_converted = kinds[0] is not kinds[1] and not _are_interchangeable(before, after)
-    if is_converted:
-        is_sliced = fields_of(kinds[1]) is not None and issubclass(*kinds)
-        if choices is None or is_sliced or after is None or is_other_member(Change(before, after), choices):
-            return Change(before, after)
-    old, new = parts_of(before), parts_of(after)
+    old, new = _state_of(before), _state_of(after)
     if old is None or new is None:
-        return None if is_converted or _are_equal(before, after) else Change(before, after)
-    if not is_converted and len(old) != len(new) and (choices is None or not isinstance(before, dict)):
-        return Change(before, after)
-    if choices is None and fields_of(kinds[0]) is not None:
-        old, new = _attributes(before) | old, _attributes(after) | new
-    outer = (*outer, id(before))
+        return None if _are_interchangeable(before, after) and _are_equal(before, after) else place
+    if (parts_of(before) or {}).keys() != (parts_of(after) or {}).keys() or not _are_interchangeable(before, after):
+        return place
     for key, part in old.items():
-        if key not in new and isinstance(before, dict) and not isinstance(key, str) and not is_converted:
-            return Change(before, after)
-        # Validators may normalize the plain values that a model is made from.
-        if key not in new or (is_converted and type(part) in SCALARS):
-            continue
-        if change := _find_change(part, new[key], choices, outer):
-            change.path.append(key)
-            if not change.field and fields_of(kinds[0]) is not None:
-                change.field = f"the field {key!r} of {kinds[0].__name__}"
+        inner = f"the field {key!r} of {type(before).__name__}" if fields_of(type(before)) else place
+        # Only one of them may have filled in a cached property.
+        if change := find_change(part, new.get(key, part), inner, (*outer, id(before))):
             return change
     return None
 
 
-def _attributes(value: Any) -> dict[str, Any]:
-    return {**getattr(value, "__dict__", {}), **(getattr(value, "__pydantic_private__", None) or {})}
+def _state_of(value: Any) -> dict[Any, Any] | None:
+    parts = parts_of(value)
+    if parts is None or fields_of(type(value)) is None:
+        return parts
+    return {**getattr(value, "__dict__", {}), **(getattr(value, "__pydantic_private__", None) or {}), **parts}
 
 
 def _are_interchangeable(before: Any, after: Any) -> bool:
-    if isinstance(before, enum.Enum) or isinstance(after, enum.Enum):
-        return False
-    if is_model(type(before)) and is_model(type(after)):
-        return _unparametrized(type(before)) is _unparametrized(type(after))
-    return any(
-        isinstance(before, base) and isinstance(after, base) for base in (int | float, str, dict, list, datetime)
-    )
+    if type(before) is type(after) or _unparametrized(type(before)) is _unparametrized(type(after)):
+        return True
+    has_enum = isinstance(before, enum.Enum) or isinstance(after, enum.Enum)
+    return not has_enum and any(isinstance(before, base) and isinstance(after, base) for base in _BASES)
 
 
 def _unparametrized(model: Any) -> Any:

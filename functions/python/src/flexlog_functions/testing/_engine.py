@@ -5,7 +5,6 @@ import hashlib
 import heapq
 import itertools
 import json
-import logging
 import math
 import warnings
 from collections import defaultdict, deque
@@ -20,7 +19,7 @@ from .._json import dumps
 from .._names import Keyed
 from .._run import LOST_ERROR
 from .._values import Retry
-from .._warnings import describe, log, log_once
+from .._warnings import describe, log_once
 from ._limits import find_large, find_refusal
 from ._replay import Message, Nondeterminism, Replayer
 
@@ -87,20 +86,6 @@ class CallState:
     @property
     def lock(self) -> tuple[str, str] | None:
         return None if self.key is None else (self.function.rpartition(".")[0] or self.function, self.key)
-
-
-class _LostErrors(logging.Filter):
-    """Collects what the handler logs about the errors that a call never awaited."""
-
-    def __init__(self, call: str) -> None:
-        super().__init__()
-        self._call = call
-        self.texts: set[str] = set()
-
-    def filter(self, record: logging.LogRecord) -> bool:
-        if record.msg == LOST_ERROR and self._call in (record.args or ()):
-            self.texts.add(record.getMessage())
-        return True
 
 
 class Engine:
@@ -194,9 +179,13 @@ class Engine:
 
     def _warn(self, call: CallState, text: str) -> None:
         warning = describe(call.function, text)
-        log_once(warning)
         if warning not in self.warnings:
             self.warnings.append(warning)
+            if text.startswith(LOST_ERROR):
+                # Test runners show warnings, but hide the log of a test that passes.
+                warnings.warn(warning, RuntimeWarning, stacklevel=1)
+            else:
+                log_once(warning)
         if self._is_strict:
             raise Nondeterminism(warning)
 
@@ -207,18 +196,14 @@ class Engine:
             call.refusals.pop(answer["op"], None)
             if (signal := call.signal_waits.pop(answer["op"], None)) and "done" in answer:
                 call.received_signals.add(signal)
-        lost = _LostErrors(call.id)
-        log.addFilter(lost)
-        try:
-            messages = await call.replayer.turn(answer and answer | {"now": self.now})
-        finally:
-            log.removeFilter(lost)
+        messages = await call.replayer.turn(answer and answer | {"now": self.now})
         is_unaware = False
         earlier_waits = list(call.waits.values())
         for message in messages:
             [(kind, fields)] = message.items()
             if kind == "end":
-                lost.texts |= {LOST_ERROR % (call.id, call.function, why) for why in call.refusals.values()}
+                for why in call.refusals.values():
+                    self._warn(call, LOST_ERROR + why)
                 self._end(call, _refuse_if_large("a result", fields.get("done")) or fields)
             elif kind == "observed":
                 call.is_cancelling = False
@@ -239,10 +224,6 @@ class Engine:
         self._warn_of_waits(call, earlier_waits)
         self._deliver_signals(call)
         self._schedule_message(call)
-        if call.outcome:
-            # Test runners show warnings, but hide the log of a test that passes.
-            for text in lost.texts:
-                warnings.warn(text, RuntimeWarning, stacklevel=1)
 
     def _warn_of_waits(self, call: CallState, earlier: list[Wait]) -> None:
         receiving = {wait.fields["name"] for wait in earlier if wait.kind == "receive" and wait.is_open}
@@ -328,8 +309,7 @@ class Engine:
     def _schedule_message(self, call: CallState) -> None:
         """It precedes all that is ready at the same time."""
         if call.messages:
-            step: Step = functools.partial(self._deliver_message, call)
-            heapq.heappush(self._steps, (self.now, -next(self._order), step, None))
+            heapq.heappush(self._steps, (self.now, -next(self._order), lambda: self._deliver_message(call), None))
 
     async def _deliver_message(self, call: CallState) -> None:
         """Takes the message in the same step as its turn, so that no wait is dropped in between."""

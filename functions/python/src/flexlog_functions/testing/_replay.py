@@ -41,14 +41,13 @@ class Replayer:
         for each in replies:
             if effect := each.get("effect"):
                 self._memos.setdefault(effect["op"], {"memo": effect.pop("memo")})
-            elif "stuck" in each and REORDERED in each["stuck"]["message"]:
-                raise Nondeterminism(f"{self._function!r} is stuck: {each['stuck']['message']}")
-            elif "stuck" in each:
-                # A comparison would quote the stack, which the log has.
-                each["stuck"] = {"message": each["stuck"]["message"]}
-        for each in replies:
-            if "warning" in each:
+            elif "warning" in each:
                 self._warn(each["warning"]["message"])
+            elif stuck := each.get("stuck"):
+                if REORDERED in stuck["message"]:
+                    raise Nondeterminism(f"{self._function!r} is stuck: {stuck['message']}")
+                # A comparison would quote it, and the log has it.
+                stuck.pop("stack", None)
         replies = [each for each in replies if "warning" not in each]
         for earlier, reply in zip(self._replies, itertools.chain(replies, [None]), strict=False):
             if earlier != reply:

@@ -2,7 +2,7 @@
 
 import asyncio
 import weakref
-from collections.abc import Coroutine
+from collections.abc import Callable, Coroutine
 from concurrent.futures import ThreadPoolExecutor
 from datetime import datetime, timezone
 from typing import Any, Generic, TypeVar
@@ -98,21 +98,19 @@ class Worker:
 
     def signal(self, call: str | Function[Any, Any], name: str, value: object = None) -> str:
         """See `Client.signal`."""
-        fields = {"name": name, "value": to_json_for(value, Any, f"the value of the signal {name!r}")}
-        if refusal := find_refusal("notify", fields):
-            raise Refused(refusal, 400)
-        receiver = self._engine.notify(fields | signal_target(call))
-        self.advance(0)
-        return receiver
+        return self._deliver("notify", call, name, value, self._engine.notify)
 
     def send_message(
         self, call: str | Function[Any, Any], name: str, value: object = None, *, idempotency_key: str | None = None
     ) -> str:
         """See `Client.send_message`."""
-        fields = {"name": name, "value": to_json_for(value, Any, f"the message {name!r}")}
-        if refusal := find_refusal("post", fields):
+        return self._deliver("post", call, name, value, lambda fields: self._engine.post(fields, idempotency_key))
+
+    def _deliver(self, kind: str, call: Any, name: str, value: object, deliver: Callable[[Message], str]) -> str:
+        fields = {"name": name, "value": to_json_for(value, Any, f"the value for {name!r}")}
+        if refusal := find_refusal(kind, fields):
             raise Refused(refusal, 400)
-        receiver = self._engine.post(fields | signal_target(call), idempotency_key)
+        receiver = deliver(fields | signal_target(call))
         self.advance(0)
         return receiver
 
