@@ -63,6 +63,12 @@ class Payment:
     amount: PositiveInt
 
 
+@dataclass
+class Crate:
+    item: int
+    lock: asyncio.Lock | None = field(default=None, init=False)
+
+
 class Row(NamedTuple):
     id: int
     at: dt.datetime
@@ -254,6 +260,11 @@ def test_returns_names_the_successor_of_a_renamed_class(node: Any, hint: Any, va
 def test_constraints_hold(value: Any, hint: Any) -> None:
     with pytest.raises(Failed, match="greater than 0"):
         receive(value, hint)
+
+
+def test_constraints_that_pydantic_cannot_apply_are_logged(caplog: pytest.LogCaptureFixture) -> None:
+    assert receive({"item": 1}, Annotated[Crate, Field(description="a crate")])[0] == Crate(1)
+    assert "are not checked" in caplog.text
 
 
 def new_id() -> str:

@@ -239,7 +239,12 @@ def _decoder(hint: Any) -> Decoder:
     if hint is float:
         return lambda value: _construct("float", float, value) if type(value) is int else _expect(float, value)
     if origin is typing.Annotated:
-        return _pydantic_decoder(hint) if any(map(_is_for_pydantic, arguments[1:])) else _decoder(arguments[0])
+        try:
+            if any(map(_is_for_pydantic, arguments[1:])):
+                return _pydantic_decoder(hint)
+        except (ImportError, TypeError, RuntimeError) as error:
+            log_once(f"the constraints of {hint!r} are not checked, since that needs Pydantic to read it: {error}")
+        return _decoder(arguments[0])
     if arguments and getattr(origin, "_name", None) in _QUALIFIERS:
         return _decoder(arguments[0])
     if hasattr(hint, "__supertype__"):  # NewType

@@ -20,10 +20,7 @@ _building = threading.Lock()
 
 @cached_by_identity
 def adapter(hint: Any) -> Any:
-    try:
-        return importlib.import_module("pydantic").TypeAdapter(hint)
-    except ImportError:
-        raise TypeError(f"the constraints of {hint!r} cannot be checked: install pydantic") from None
+    return importlib.import_module("pydantic").TypeAdapter(hint)
 
 
 def validate(hint: Any, original: Callable[[Any], Any], value: str | dict[str, Any]) -> Any:
