@@ -8,7 +8,7 @@ import { parseArgs } from "node:util";
 import { Failure, RetryAfter, fn, keyed, table } from "flexlog-functions";
 import { serve } from "flexlog-functions/node";
 
-/** @import { Attempt, ColorRecord, Context, Operation } from "flexlog-functions" */
+/** @import { Attempt, ColorRecord, MessageContext as Context, Operation } from "flexlog-functions" */
 /** @typedef {{ do: string } & Record<string, any>} Step */
 /** @typedef {{ report: string, kill: string | null, step: Step }} Input */
 
@@ -94,6 +94,8 @@ class Interpreter {
       }
       case "sleep_until":
         return this.#finish(ctx, ctx.sleepUntil(await this.evaluate(ctx, step.step)));
+      case "send_message":
+        return this.#finish(ctx, ctx.sendMessage(await this.evaluate(ctx, step.step), step.name, step.value));
       case "cancel":
         return this.#finish(ctx, ctx.cancel(await this.evaluate(ctx, step.step)));
       default:
@@ -132,6 +134,10 @@ class Interpreter {
         return ctx.sleep({ seconds: step.seconds });
       case "promise":
         return ctx.promise();
+      case "signal":
+        return ctx.signal(step.name);
+      case "receive":
+        return ctx.receive(step.name);
       case "append":
         return ctx.append(step.color, step.records);
       case "sync":

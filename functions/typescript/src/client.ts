@@ -1,14 +1,7 @@
 // A client of a worker's HTTP API.
 
-import {
-  type CallArguments,
-  type CallId,
-  type Recipient,
-  type Target,
-  checkRecipient,
-  checkSignalName,
-  checkTarget,
-} from "./definitions.js";
+import type { CallArguments, CallId, Delivery, Recipient, Target } from "./definitions.js";
+import { checkTarget, encodeDelivery } from "./definitions.js";
 import { type Duration, toSeconds } from "./duration.js";
 import { Failure } from "./errors.js";
 import { type Returned, encode, encodeText, findInexact } from "./json.js";
@@ -28,9 +21,12 @@ export interface RequestOptions {
   signal?: AbortSignal | undefined;
 }
 
-export interface StartOptions extends RequestOptions {
-  /** Requests with the same key are one call, so they can be repeated safely. */
+export interface MessageOptions extends RequestOptions {
+  /** Requests with the same key are one call or message, so they can be repeated safely. */
   idempotencyKey?: string | undefined;
+}
+
+export interface StartOptions extends MessageOptions {
   /** Starts the call after this time, rounded up to whole seconds. */
   after?: Duration | undefined;
   /** The W3C trace context that the call continues. */
@@ -43,6 +39,7 @@ export interface SettleOptions extends RequestOptions {
 }
 
 export const START_OPTIONS = ["idempotencyKey", "after", "traceparent", "signal"];
+export const MESSAGE_OPTIONS = ["idempotencyKey", "signal"];
 const REQUEST_OPTIONS = ["signal"];
 
 function signalOf(options: RequestOptions | undefined): AbortSignal | undefined {
@@ -66,10 +63,9 @@ export class WorkerError extends Error {
   }
 }
 
-interface WorkerRequest extends RequestOptions {
+interface WorkerRequest extends StartOptions {
   method: "GET" | "POST";
   path: string;
-  headers?: Record<string, string>;
   body?: string;
 }
 
@@ -93,9 +89,12 @@ function startRequest(target: Target<never, unknown>, input: unknown, options: S
   const after = Math.ceil(toSeconds(options.after ?? 0, "the option 'after'"));
   if (after > 0) query.push(`after=${after}s`);
   if (query.length > 0) path += `?${query.join("&")}`;
+  const body = encode(input ?? null, `the input of '${target.name}'`);
+  return { ...options, method: "POST", path, body } satisfies WorkerRequest;
+}
 
+function headersOf({ idempotencyKey, traceparent }: StartOptions): Record<string, string> {
   const headers: Record<string, string> = {};
-  const { idempotencyKey, traceparent, signal } = options;
   if (traceparent !== undefined) headers.traceparent = traceparent;
   if (idempotencyKey !== undefined) {
     encodeText(idempotencyKey, "an idempotency key");
@@ -105,8 +104,7 @@ function startRequest(target: Target<never, unknown>, input: unknown, options: S
     // The worker reads the header as UTF-8, and fetch sends one byte for each character.
     headers["idempotency-key"] = String.fromCharCode(...new TextEncoder().encode(idempotencyKey));
   }
-  const body = encode(input ?? null, `the input of '${target.name}'`);
-  return { method: "POST", path, headers, body, signal } satisfies WorkerRequest;
+  return headers;
 }
 
 function decodeResponse(status: number, text: string, url: string): unknown {
@@ -187,24 +185,26 @@ export class Client {
 
   /** Sends a signal for `ctx.signal(name)`, and returns the id of the call that got it. By id it is safe to repeat. */
   async signal(to: Recipient, name: string, value?: unknown, options?: RequestOptions): Promise<CallId> {
-    checkRecipient(to);
-    checkSignalName(name);
-    const call = typeof to === "string" ? `/calls/${segment(to, "a call's id")}` : pathOf(to);
-    const path = `${call}/signals/${segment(name, "the name of a signal")}`;
-    const body = encode(value ?? null, `the value of signal '${name}'`);
-    return ((await this.#request({ method: "POST", path, body, signal: signalOf(options) })) as { id: string }).id;
+    return this.#deliver("signal", to, name, value, { signal: signalOf(options) });
   }
 
-  async #request({ method, path, headers, body, signal }: WorkerRequest): Promise<unknown> {
-    const isRepeatable = method === "GET" || headers?.["idempotency-key"] !== undefined;
-    const request = {
-      server: this.#url,
-      target: path,
-      method,
-      body,
-      signal,
-      headers: { ...this.#headers, ...headers },
-    };
+  /** Sends a message for `ctx.receive(name)`, and returns the id of the call that got it. */
+  async sendMessage(to: Recipient, name: string, value?: unknown, options?: MessageOptions): Promise<CallId> {
+    checkOptions(options, MESSAGE_OPTIONS, "a message");
+    return this.#deliver("message", to, name, value, options);
+  }
+
+  async #deliver(kind: Delivery, to: Recipient, name: string, value: unknown, options?: MessageOptions) {
+    const body = encodeDelivery(kind, to, name, value);
+    const call = typeof to === "string" ? `/calls/${segment(to, "a call's id")}` : pathOf(to);
+    const path = `${call}/${kind}s/${segment(name, `the name of a ${kind}`)}`;
+    return ((await this.#request({ ...options, method: "POST", path, body })) as { id: string }).id;
+  }
+
+  async #request({ method, path, body, signal, ...options }: WorkerRequest): Promise<unknown> {
+    const isRepeatable = method === "GET" || options.idempotencyKey !== undefined;
+    const headers = { ...this.#headers, ...headersOf(options) };
+    const request = { server: this.#url, target: path, method, body, signal, headers };
     for (;;) {
       const reply = await exchange({ ...request, isSentOnce: true });
       if (!(reply instanceof NoResponse)) return decodeResponse(reply.status, reply.text, this.#url);

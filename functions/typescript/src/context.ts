@@ -1,19 +1,13 @@
 // The API that a function sees. It checks and encodes arguments; `Execution` numbers the operations.
 
-import {
-  type CallArguments,
-  type CallId,
-  type Recipient,
-  type Table,
-  type Target,
-  checkRecipient,
-  checkTarget,
-} from "./definitions.js";
+import type { CallArguments, CallId, Delivery, Recipient, Table, Target } from "./definitions.js";
+import { checkTarget, toAddress } from "./definitions.js";
 import { type Duration, toSeconds } from "./duration.js";
 import { type Attempt, type Effect, captureContext } from "./effect.js";
 import type { Execution } from "./execution.js";
 import { type IfConverted, type Recorded, type Returned, encode, encodeText } from "./json.js";
 import { type Operation, Pending } from "./operation.js";
+import { fnv1a } from "./random.js";
 import { checkOptions } from "./shared/options.js";
 
 export interface CallOptions {
@@ -36,7 +30,7 @@ export interface RetryPolicy {
 }
 
 export interface RunOptions extends RetryPolicy {
-  /** JSON that tells this effect from others of its name. A replay with another value makes the call stuck. */
+  /** JSON that tells this effect from others of its name. A replay with another order makes the call stuck. */
   arguments?: unknown;
 }
 
@@ -139,6 +133,14 @@ export interface KeyedContext extends Context {
   readonly key: string;
 }
 
+/** What a function receives. It is apart from {@link Context}, so that stubs of that need no more members. */
+export interface MessageContext extends Context {
+  /** Takes this call's oldest unread message of that name, or waits for one. Race it only with `ctx.race`. */
+  receive<T = unknown>(name: string): Operation<T>;
+  /** Sends a message, exactly once. It fails if there is no such unfinished call, or if its queue is full. */
+  sendMessage(to: Recipient, name: string, value?: unknown): Operation<void>;
+}
+
 const CALL_OPTIONS = ["after"];
 const RUN_OPTIONS = ["attempts", "first", "factor", "longest", "timeout", "arguments"];
 const SCAN_OPTIONS = ["prefix", "after", "limit"];
@@ -195,7 +197,7 @@ function checkRecord(record: NewRecord): NewRecord {
 }
 
 /** @internal */
-export class CallContext implements Context {
+export class CallContext implements MessageContext {
   readonly id: string;
   readonly key: string | null;
   readonly traceparent: string | undefined;
@@ -277,9 +279,11 @@ export class CallContext implements Context {
       throw new TypeError(`effect '${name}' must be a function, as in ctx.run("${name}", () => send())`);
     }
     if (options !== undefined) fields += retryField(options, name);
-    const effect: Effect = { name, code, isLimited: Number.isFinite(options?.attempts), inContext: captureContext() };
-    if (options?.arguments !== undefined)
-      effect.arguments = encode(options.arguments, `the arguments of effect '${name}'`);
+    const given = options?.arguments;
+    const json = given === undefined ? undefined : encode(given, `the arguments of effect '${name}'`);
+    const identity = fnv1a(Function.prototype.toString.call(code) + (json ?? "")).toString(36);
+    const isLimited = Number.isFinite(options?.attempts);
+    const effect: Effect = { name, code, arguments: json, identity, isLimited, inContext: captureContext() };
     return this.#execution.submit("effect", fields, this.#isShielded, effect);
   }
 
@@ -302,20 +306,31 @@ export class CallContext implements Context {
   }
 
   signal<T>(name: string): Operation<T> {
-    return this.#execution.submit("signal", this.#signalField(name), this.#isShielded);
+    return this.#execution.submit("signal", this.#nameField("signal", name), this.#isShielded);
+  }
+
+  receive<T>(name: string): Operation<T> {
+    return this.#execution.submit("receive", this.#nameField("message", name), this.#isShielded);
   }
 
   sendSignal(to: Recipient, name: string, value?: unknown): Operation<void> {
-    checkRecipient(to);
-    const recipient = JSON.stringify(typeof to === "string" ? { id: to } : { function: to.name, key: to.key });
-    const fields = `${this.#signalField(name)},"value":${encode(value ?? null, `the value of signal '${name}'`)}`;
-    return this.#execution.submit("notify", `${fields},${recipient.slice(1, -1)}`);
+    return this.#execution.submit("notify", this.#deliveryFields("signal", to, name, value));
   }
 
-  #signalField(name: string): string {
-    if (this.#execution.revision < 1)
-      this.#execution.abandon("signals need a newer worker: upgrade it, and retry the call");
-    return `,"name":${encodeText(name, "the name of a signal")}`;
+  sendMessage(to: Recipient, name: string, value?: unknown): Operation<void> {
+    return this.#execution.submit("post", this.#deliveryFields("message", to, name, value));
+  }
+
+  #deliveryFields(kind: Delivery, to: Recipient, name: string, value: unknown): string {
+    const fields = `${this.#nameField(kind, name)},${JSON.stringify(toAddress(to, kind)).slice(1, -1)}`;
+    return `${fields},"value":${encode(value ?? null, `the value of ${kind} '${name}'`)}`;
+  }
+
+  #nameField(kind: Delivery, name: string): string {
+    if (this.#execution.revision < (kind === "signal" ? 1 : 2)) {
+      this.#execution.abandon(`${kind}s need a newer worker: upgrade all workers, and retry the call`);
+    }
+    return `,"name":${encodeText(name, `the name of a ${kind}`)}`;
   }
 
   race(operations: readonly Operation<unknown>[] | Record<string, Operation<unknown>>): Operation<never> {

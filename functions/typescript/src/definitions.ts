@@ -1,8 +1,8 @@
 // What users name: functions, tables, and the targets of calls.
 
-import type { Context, KeyedContext } from "./context.js";
+import type { KeyedContext, MessageContext } from "./context.js";
 import { type Duration, toSeconds } from "./duration.js";
-import { encodeText } from "./json.js";
+import { encode, encodeText } from "./json.js";
 import { checkOptions } from "./shared/options.js";
 
 /** Keys a member that exists only for the type checker. */
@@ -38,19 +38,24 @@ export interface Definition {
   readonly implementation: Implementation;
 }
 
+type Code = (ctx: never, input: never) => unknown;
+
 /** What a handler needs of a function. Its members are not part of the API. */
 export interface Implementation {
   readonly isKeyed: boolean;
   readonly limits: readonly object[];
   readonly parse: ((input: unknown) => unknown) | undefined;
-  readonly run: (ctx: never, input: never) => unknown;
+  readonly run: Code;
 }
 
 /** The id of a call whose result has the type `O`. Any string can be used as one. */
 export type CallId<O = unknown> = string & { readonly [types]?: () => O };
 
-/** Where a signal goes: a call's id, or `f.key(KEY)` for the oldest unfinished call of `f` with that key. */
+/** Where a signal or message goes: a call's id, or `f.key(KEY)` for the oldest unfinished call with that key. */
 export type Recipient = string | Target<never, unknown>;
+
+export type Delivery = "signal" | "message";
+export type Address = { id: string } | { function: string; key: string };
 
 /** The arguments after a target. The input may be left out if the function takes none. */
 export type CallArguments<I, Options> = undefined extends I
@@ -71,7 +76,7 @@ export interface FunctionOptions<I> {
   limits?: readonly Limit[];
   /**
    * Checks the input before the function runs, as a schema's `parse` does. If it throws, the call fails, or is stuck
-   * if a schedule or consumer started it. It runs in every replay, so it must not generate random values.
+   * if a schedule or consumer started it. It runs in every replay, on the real clock.
    */
   parse?: (input: unknown) => I;
 }
@@ -133,7 +138,7 @@ function toManifestLimit(limit: Limit, name: string, isKeyed: boolean): object {
   return { rate: amount, seconds, per };
 }
 
-function define(name: string, isKeyed: boolean, run?: Implementation["run"], options?: FunctionOptions<unknown>) {
+function define(name: string, isKeyed: boolean, run?: Code, options?: FunctionOptions<unknown>) {
   checkName(name, "function");
   checkOptions(options, ["limits", "parse"], `function '${name}'`);
   if (run === undefined) return { name };
@@ -145,28 +150,24 @@ function define(name: string, isKeyed: boolean, run?: Implementation["run"], opt
 /** Defines a function. */
 export function fn<I = void, O = void>(
   name: string,
-  run: (ctx: Context, input: I) => Promise<O> | O,
+  run: (ctx: MessageContext, input: I) => Promise<O> | O,
   options?: FunctionOptions<I>,
 ): Fn<I, O> & Definition;
 /** Refers to a function whose code is elsewhere, perhaps in another language. */
 export function fn<I = unknown, O = unknown>(name: string): Fn<I, O>;
-export function fn(name: string, run?: Implementation["run"], options?: FunctionOptions<unknown>): Fn<never, unknown> {
+export function fn(name: string, run?: Code, options?: FunctionOptions<unknown>): Fn<never, unknown> {
   return { ...define(name, false, run, options), key: null };
 }
 
 /** Defines a keyed function. */
 export function keyed<I = void, O = void>(
   name: string,
-  run: (ctx: KeyedContext, input: I) => Promise<O> | O,
+  run: (ctx: KeyedContext & MessageContext, input: I) => Promise<O> | O,
   options?: FunctionOptions<I>,
 ): Keyed<I, O> & Definition;
 /** Refers to a keyed function whose code is elsewhere. */
 export function keyed<I = unknown, O = unknown>(name: string): Keyed<I, O>;
-export function keyed(
-  name: string,
-  run?: Implementation["run"],
-  options?: FunctionOptions<unknown>,
-): Keyed<never, unknown> {
+export function keyed(name: string, run?: Code, options?: FunctionOptions<unknown>): Keyed<never, unknown> {
   const target = (key: string) => {
     encodeText(key, `the key of function '${name}'`);
     return { name, key };
@@ -179,15 +180,18 @@ export function table<T>(name: string): Table<T> {
   return { name: checkName(name, "table") };
 }
 
-export function checkSignalName(name: string): void {
-  checkName(name, "signal");
-  if (new TextEncoder().encode(name).length > 256)
-    throw new TypeError("the name of a signal may have at most 256 bytes");
+export function toAddress(to: Recipient, kind: Delivery): Address {
+  if (typeof to === "string") return (encodeText(to, "a call's id"), { id: to });
+  if (typeof to?.key !== "string") throw new TypeError(`a ${kind} goes to a call's id, or to f.key(KEY)`);
+  return { function: to.name, key: to.key };
 }
 
-export function checkRecipient(to: Recipient): void {
-  if (typeof to === "string") encodeText(to, "a call's id");
-  else if (typeof to?.key !== "string") throw new TypeError("a signal goes to a call's id, or to f.key(KEY)");
+/** Checks a signal or message from outside, and returns its value as JSON. */
+export function encodeDelivery(kind: Delivery, to: Recipient, name: string, value: unknown): string {
+  toAddress(to, kind);
+  const bytes = new TextEncoder().encode(checkName(name, kind)).length;
+  if (bytes > 256) throw new TypeError(`the name of a ${kind} may have at most 256 bytes`);
+  return encode(value ?? null, `the value of ${kind} '${name}'`);
 }
 
 /** Refuses what only untyped code can pass as a target. */

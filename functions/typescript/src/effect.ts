@@ -1,6 +1,6 @@
 // One attempt of an effect.
 
-import { RetryAfter, asFailure } from "./errors.js";
+import { RetryAfter, asFailure, stackOf } from "./errors.js";
 import { type AttemptOrder, encodeMessage, findExcess } from "./protocol.js";
 import { recordPlainly, recordResult } from "./recorded.js";
 import { messageOf } from "./shared/causes.js";
@@ -19,8 +19,9 @@ export interface Effect {
   name: string;
   code: (attempt: Attempt) => unknown;
   /** As JSON. */
-  arguments?: string;
-  memo?: string;
+  arguments: string | undefined;
+  /** A hash of its source text and its arguments. */
+  identity: string;
   /** Whether the attempts are limited. The worker then has to record each one before it starts. */
   isLimited: boolean;
   /** The attempt that runs in this request. */
@@ -69,45 +70,21 @@ export class RunningAttempt implements Attempt {
   }
 }
 
-const INSTANT_MILLISECONDS = 5;
-const MAX_INSTANT_EFFECTS = 1000;
-
-/** The effects whose last attempt in this process took next to no time. */
-export class InstantEffects {
-  readonly #names = new Set<string>();
-
-  has(functionName: string, { name }: AttemptOrder): boolean {
-    return this.#names.has(`${functionName} ${name}`);
-  }
-
-  note(functionName: string, { name }: Effect, milliseconds: number): void {
-    if (this.#names.size >= MAX_INSTANT_EFFECTS) this.#names.clear();
-    if (milliseconds < INSTANT_MILLISECONDS) this.#names.add(`${functionName} ${name}`);
-    else this.#names.delete(`${functionName} ${name}`);
-  }
-}
-
 export function finalFailure(message: string): string {
   return `"fail":${encodeMessage(message)},"final":true`;
 }
 
-/** Runs an attempt, and returns the outcome's fields for `attempted`. */
-export async function runAttempt(
-  { name, code }: Effect,
-  attempt: Attempt,
-  mayRetry: () => boolean,
-  revision: number,
-): Promise<string> {
-  let result: unknown;
-  try {
-    result = await code(attempt);
-  } catch (error) {
-    const failure = asFailure(error);
-    if (failure !== undefined) return finalFailure(String(failure.message));
-    if (!mayRetry()) return finalFailure(messageOf(error));
-    const fields = `"fail":${encodeMessage(messageOf(error))}`;
-    return error instanceof RetryAfter ? `${fields},"after":${error.seconds}` : fields;
-  }
+/** The fields of `attempted` for an exception. */
+export function failureFields(error: unknown, mayRetry: boolean): string {
+  const failure = asFailure(error);
+  const stack = `,"stack":${encodeMessage(stackOf(error))}`;
+  if (failure !== undefined || !mayRetry) return finalFailure(String(failure?.message ?? messageOf(error))) + stack;
+  const pause = error instanceof RetryAfter ? `,"after":${error.seconds}` : "";
+  return `"fail":${encodeMessage(messageOf(error))}${pause}${stack}`;
+}
+
+/** The fields of `attempted` for a result. */
+export function resultFields(result: unknown, name: string, revision: number): string {
   const json = revision < 1 ? recordPlainly(result ?? null, name) : recordResult(result ?? null);
   const excess = findExcess(json, `the result of effect '${name}'`);
   return excess === undefined ? `"done":${json}` : finalFailure(excess);

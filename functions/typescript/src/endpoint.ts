@@ -3,7 +3,6 @@
 import { Catalog } from "./catalog.js";
 import type { Definition } from "./definitions.js";
 import { Exchange, type Output } from "./exchange.js";
-import { LateBugs } from "./late-bugs.js";
 import { type Mac, createMac } from "./platform.js";
 import { CONTENT_TYPE } from "./protocol.js";
 import { environmentVariable } from "./shared/environment.js";
@@ -59,7 +58,6 @@ export function refusal(status: number, error: string): Refusal {
 
 export class Endpoint {
   readonly #catalog: Catalog;
-  readonly #lateBugs = new LateBugs();
   readonly #allowsUnsigned: boolean;
   #keys: Mac[];
 
@@ -96,7 +94,7 @@ export class Endpoint {
   }
 
   open(verify: LineVerifier, output: Output): Exchange {
-    return new Exchange(this.#catalog, this.#lateBugs, verify, output);
+    return new Exchange(this.#catalog, verify, output);
   }
 }
 

@@ -65,9 +65,19 @@ function placeOf(error: Error): string {
   return "";
 }
 
-/** Describes in one line an exception that is a bug in a function, for the operator who finds its call stuck. */
-export function describeBug(error: unknown): string {
+/** The stack of an exception, and those of its causes. */
+export function stackOf(error: unknown, depth = 0): string {
+  const { stack = messageOf(error), cause } = Object(error) as Partial<Error>;
+  return cause && depth < 4 ? `${stack}\nCaused by: ${stackOf(cause, depth + 1)}` : String(stack);
+}
+
+/** Describes an exception in one line. */
+export function describeError(error: unknown): string {
   const message = messageOf(error).replace(/\s+/g, " ");
-  const thrown = error instanceof Error ? `${error.name}: ${message}${placeOf(error)}` : message;
-  return `the function threw ${thrown}. To fail on purpose, throw a Failure`;
+  return error instanceof Error ? `${error.name}: ${message}${placeOf(error)}` : message;
+}
+
+/** For the operator who finds a call stuck. */
+export function describeBug(error: unknown): string {
+  return `the function threw ${describeError(error)}. To fail on purpose, throw a Failure`;
 }

@@ -3,15 +3,15 @@
 // Lines and their messages are processed strictly in order, each turn to its end. Only effects run beside that.
 
 import type { Catalog } from "./catalog.js";
-import { type Effect, InstantEffects, RunningAttempt, finalFailure, runAttempt } from "./effect.js";
-import { describeBug } from "./errors.js";
+import { type Effect, RunningAttempt, failureFields, finalFailure, resultFields } from "./effect.js";
+import { Failure, describeBug, stackOf } from "./errors.js";
 import { Execution } from "./execution.js";
-import type { LateBug, LateBugs } from "./late-bugs.js";
 import type { Answer, AttemptOrder, Message, Start } from "./protocol.js";
-import { MAX_REQUEST_LINE_BYTES, ProtocolError, decodeLine, encodeMessage } from "./protocol.js";
+import { MAX_REQUEST_LINE_BYTES, ProtocolError, decodeLine, encodeMessage, splitMemo } from "./protocol.js";
 import { LineSplitter } from "./shared/lines.js";
 import type { LineVerifier } from "./signature.js";
 import { defer, runTurn } from "./turns.js";
+import { logError, logWarning } from "./warnings.js";
 
 /** With more unprocessed bytes than this, the request should not be read further. */
 const MAX_BACKLOG_BYTES = 1 << 20;
@@ -21,8 +21,16 @@ const MAX_BATCH_CHARACTERS = 1 << 16;
 export const MAX_UNSENT_BYTES = 64 << 20;
 /** How long a draining handler waits for a message that may be in flight. */
 const IN_FLIGHT_MILLISECONDS = 2000;
+const INSTANT_MILLISECONDS = 5;
+const MAX_REMEMBERED = 10_000;
 
-const instantEffects = new InstantEffects();
+/** The functions and effects whose last attempt in this process took next to no time. */
+const instantEffects = new Set<string>();
+/**
+ * By call id: a bug that a function has shown while it waited after so many answers, as when a timer wins a race
+ * against a signal. The worker does not listen then, and in a replay the next answer would win, however late it came.
+ */
+const lateBugs = new Map<string, { answers: number; message: string; time: number }>();
 
 /** The body of the response. */
 export interface Output {
@@ -30,6 +38,7 @@ export interface Output {
   end(text: string): void;
 }
 
+/** A worker without a revision does not know `stopping`, and may have counted an attempt that is in flight. */
 function isDueWhileDraining(message: Message, { revision, nextOp }: Execution): boolean {
   return message.type === "abort" || (message.type === "attempt" && revision < 1 && message.body.op < nextOp);
 }
@@ -37,10 +46,9 @@ function isDueWhileDraining(message: Message, { revision, nextOp }: Execution): 
 export class Exchange {
   /** Lets the test worker see each effect as it is made. */
   onEffect: ((effect: Effect) => void) | undefined;
-  /** The test worker replaces this, since its time is virtual. */
-  onLateBug = (call: Start, bug: LateBug) => this.#lateBugs.add(call, bug);
+  /** Set by the test worker, whose time is virtual. */
+  onLateBug: ((message: string) => void) | undefined;
   readonly #catalog: Catalog;
-  readonly #lateBugs: LateBugs;
   readonly #verify: LineVerifier;
   readonly #output: Output;
 
@@ -53,12 +61,14 @@ export class Exchange {
 
   #execution: Execution | undefined;
   #answers = 0;
+  /** The defaults of the input from an effect's memo, and the lines before they came. */
+  #keptDefaults: string | undefined;
+  #pastLines: string[] = [];
+  #isRepeating = false;
   /** Whether the function has ended, or has shown a bug. */
   #isOver = false;
   /** By operation and attempt number. */
   readonly #attempts = new Map<string, RunningAttempt>();
-  /** The effects with limited attempts whose last attempt has succeeded. */
-  readonly #succeeded = new Set<number>();
   /** Set once the handler drains. */
   #drainTimer: ReturnType<typeof setTimeout> | undefined;
 
@@ -66,9 +76,8 @@ export class Exchange {
   #isFlushScheduled = false;
   #isClosed = false;
 
-  constructor(catalog: Catalog, lateBugs: LateBugs, verify: LineVerifier, output: Output) {
+  constructor(catalog: Catalog, verify: LineVerifier, output: Output) {
     this.#catalog = catalog;
-    this.#lateBugs = lateBugs;
     this.#verify = verify;
     this.#output = output;
   }
@@ -108,13 +117,6 @@ export class Exchange {
     if (this.#processing === undefined) this.#flush();
   }
 
-  /** Whether an attempt may be in flight that would count as failed, because the worker does not know `stopping`. */
-  #expectsAttempt(): boolean {
-    const execution = this.#execution;
-    if (execution === undefined) return true;
-    return execution.revision < 1 && execution.limitedEffects().some((op) => !this.#succeeded.has(op));
-  }
-
   #ignoreInput(): void {
     this.#hasInputEnded = true;
     if (this.#processing === undefined) this.#flush();
@@ -141,9 +143,12 @@ export class Exchange {
             this.#unsent += "\n";
             continue;
           }
-          const json = this.#verify(line);
+          const verified = this.#verify(line);
+          const json = typeof verified === "string" ? verified : await verified;
+          const messages = decodeLine(json);
+          if (this.#findDefaults(json, messages)) await this.#repeat();
           const draining = this.#drainTimer === undefined ? undefined : this.#execution;
-          for (const message of decodeLine(typeof json === "string" ? json : await json)) {
+          for (const message of messages) {
             if (this.#isClosed) return;
             if (draining !== undefined && !isDueWhileDraining(message, draining)) continue;
             await this.#handle(message);
@@ -160,6 +165,30 @@ export class Exchange {
     else this.#flush();
   }
 
+  /** Looks ahead for the input's first defaults. Returns whether the function has begun with others. */
+  #findDefaults(json: string, messages: Message[]): boolean {
+    const execution = this.#execution;
+    if (this.#keptDefaults !== undefined || (execution !== undefined && execution.defaults === undefined)) return false;
+    for (const message of messages) {
+      const memo = message.type === "answer" || message.type === "attempt" ? message.body.memo : undefined;
+      if (memo) this.#keptDefaults ??= splitMemo(memo)[1];
+    }
+    if (this.#keptDefaults === undefined) this.#pastLines.push(json);
+    return this.#keptDefaults !== undefined && execution !== undefined && execution.defaults !== this.#keptDefaults;
+  }
+
+  /** Runs the function again with those defaults, up to the same turn. The worker has the operations already. */
+  async #repeat(): Promise<void> {
+    const trace = this.#execution?.trace;
+    [this.#execution, this.#answers, this.#isRepeating] = [undefined, 0, true];
+    for (const message of this.#pastLines.splice(0).flatMap(decodeLine)) {
+      if (message.type === "start" || message.type === "answer") await this.#handle(message);
+    }
+    this.#isRepeating = false;
+    if (trace === (this.#execution as Execution | undefined)?.trace) return;
+    this.#stuck("its operations depend on a default that 'parse' generates: let the caller send it, or use ctx.uuid()");
+  }
+
   #handle(message: Message): Promise<void> | void {
     if (message.type === "describe") {
       this.#unsent += this.#catalog.manifest;
@@ -169,9 +198,15 @@ export class Exchange {
       if (this.#execution !== undefined) throw new ProtocolError("it has a second 'start'");
       const implementation = this.#catalog.find(message.body);
       if (typeof implementation === "string") return this.#stuck(implementation);
-      const execution = new Execution(message.body, (why, error) => this.#onBug(why, error), this.onEffect);
+      const execution: Execution = new Execution(message.body, {
+        onBug: (why, crash) => execution === this.#execution && this.#onBug(message.body, why, crash),
+        onWarning: (text) => {
+          if (execution.revision >= 2) this.#unsent += `{"warning":{"message":${encodeMessage(text)}}}\n`;
+        },
+        onEffect: this.onEffect,
+      });
       this.#execution = execution;
-      return this.#turn(execution, () => execution.begin(implementation, message.inputError));
+      return this.#turn(execution, () => execution.begin(implementation, message.inputError, this.#keptDefaults));
     }
     const execution = this.#execution;
     if (execution === undefined) throw new ProtocolError(`it has '${message.type}' before 'start'`);
@@ -183,8 +218,9 @@ export class Exchange {
   }
 
   #deliver(execution: Execution, answer: Answer): Promise<void> | void {
-    const bug = this.#lateBugs.take(execution.start, this.#answers++, answer.now);
-    if (bug !== undefined) return this.#stuck(bug);
+    const bug = lateBugs.get(execution.start.id);
+    const isDue = bug?.answers === this.#answers++ && lateBugs.delete(execution.start.id);
+    if (isDue && bug.time < answer.now) return this.#stuck(bug.message);
     return this.#turn(execution, () => execution.deliver(answer));
   }
 
@@ -207,6 +243,7 @@ export class Exchange {
 
   #endTurn(execution: Execution): Promise<void> | void {
     const { text, hasEnded, started } = execution.endTurn();
+    if (this.#isRepeating) return;
     this.#isOver ||= hasEnded;
     if (hasEnded) return this.#end(text);
     this.#unsent += text;
@@ -214,11 +251,11 @@ export class Exchange {
   }
 
   /**
-   * An effect may block the process, so the turns before it leave first, and cannot time out. For an instant effect that
-   * write would add half to a step's cost. If one blocks after all, a worker with a revision notices that, and waits.
+   * An effect may block the process, so the turns before it leave first, and cannot time out. For an instant effect
+   * that write would add half to a step's cost. If one blocks after all, a worker with a revision notices, and waits.
    */
   async #startAttempts(execution: Execution, orders: AttemptOrder[]): Promise<void> {
-    const isInstant = (order: AttemptOrder) => instantEffects.has(execution.start.function, order);
+    const isInstant = (order: AttemptOrder) => instantEffects.has(`${execution.start.function} ${order.name}`);
     if (this.#unsent !== "" && (execution.revision < 1 || !orders.every(isInstant))) {
       this.#flush();
       await new Promise<void>(defer);
@@ -228,9 +265,8 @@ export class Exchange {
 
   #startAttempt(execution: Execution, order: AttemptOrder): void {
     if (this.#isClosed) return;
-    const report = (outcome: string) => {
-      this.#unsent += `{"attempted":{"op":${order.op},"number":${order.number},${outcome}}}\n`;
-    };
+    const head = `{"attempted":{"op":${order.op},"number":${order.number}`;
+    const report = (fields: string) => void (this.#unsent += `${head},${fields}}}\n`);
     const effect = execution.effect(order);
     if (typeof effect === "string") return report(finalFailure(effect));
     const name = `${order.op}.${order.number}`;
@@ -239,18 +275,27 @@ export class Exchange {
     this.#attempts.set(name, attempt);
     effect.running = attempt;
     const began = performance.now();
-    const onOutcome = (outcome: string) => {
-      instantEffects.note(execution.start.function, effect, performance.now() - began);
+    const finish = (fields: () => string) => {
+      const key = `${execution.start.function} ${effect.name}`;
+      if (performance.now() - began >= INSTANT_MILLISECONDS) instantEffects.delete(key);
+      else if (instantEffects.add(key).size > MAX_REMEMBERED) instantEffects.clear();
       if (effect.running === attempt) effect.running = undefined;
-      if (!this.#attempts.delete(name)) return;
-      if (effect.isLimited && outcome.startsWith('"done"')) this.#succeeded.add(order.op);
-      report(outcome);
+      if (this.#attempts.delete(name)) report(fields());
       this.#scheduleFlush();
     };
+    const fail = (error: unknown) => {
+      // Attempts 1, 2, 4 and so on, so that an outage does not flood the log.
+      const isLogged = (order.number & (order.number - 1)) === 0 && !(error instanceof Failure);
+      if (isLogged) logError(execution.start, `attempt ${order.number} of effect '${effect.name}' has failed`, error);
+      return failureFields(error, execution.mayRetry(order.op));
+    };
     effect.inContext(() => {
-      runAttempt(effect, attempt, () => !execution.hasReturned, execution.revision).then(onOutcome, (error) =>
-        this.#onError(error),
-      );
+      new Promise((resolve) => resolve(effect.code.call(undefined, attempt)))
+        .then(
+          (result) => finish(() => resultFields(result, effect.name, execution.revision)),
+          (error: unknown) => finish(() => fail(error)),
+        )
+        .catch((error: unknown) => this.#onError(error));
     });
   }
 
@@ -265,35 +310,40 @@ export class Exchange {
 
   #flush(): void {
     if (this.#processing === undefined && this.#attempts.size === 0) {
-      const isDraining = this.#drainTimer !== undefined;
-      if (isDraining && this.#execution?.revision) return this.#end('{"stopping":{}}\n');
-      if (this.#hasInputEnded || (isDraining && !this.#expectsAttempt())) return this.#end("");
+      if (this.#drainTimer !== undefined && this.#execution?.revision) return this.#end('{"stopping":{}}\n');
+      if (this.#hasInputEnded) return this.#end("");
     }
     if (this.#isClosed || this.#unsent === "") return;
     this.#output.write(this.#unsent);
     this.#unsent = "";
   }
 
-  #onBug(message: string, error?: unknown): void {
+  #onBug(start: Start, message: string, crash?: { error: unknown }): void {
     const isWaiting = !this.#isOver && this.#processing === undefined && this.#attempts.size === 0;
     this.#isOver = true;
-    if (isWaiting && this.#execution) this.onLateBug(this.#execution.start, { answers: this.#answers, message });
-    this.#stuck(message, error);
+    if (isWaiting && this.onLateBug) this.onLateBug(message);
+    else if (isWaiting) this.#remember(start, message);
+    this.#stuck(message, crash, crash !== undefined);
+  }
+
+  #remember(call: Start, message: string): void {
+    logWarning(call, `while it was waiting, ${message}`, true);
+    if ((lateBugs.get(call.id)?.answers ?? -1) >= this.#answers) return;
+    lateBugs.set(call.id, { answers: this.#answers, message, time: Date.now() });
+    if (lateBugs.size > MAX_REMEMBERED) lateBugs.delete(lateBugs.keys().next().value as string);
   }
 
   #onError(error: unknown): void {
     if (error instanceof ProtocolError) this.#stuck(`the handler refuses the request: ${error.message}`);
-    else this.#stuck(describeBug(error), error);
+    else this.#stuck(describeBug(error), { error });
   }
 
   /** The operations of an unfinished turn are withheld, so that they do not bind the corrected code. */
-  #stuck(message: string, error?: unknown): void {
+  #stuck(message: string, thrown?: { error: unknown }, hasCrashed = false): void {
     if (this.#isClosed) return;
-    const start = this.#execution?.start;
-    const subject = start ? `call ${start.id} of '${start.function}'` : "a request";
-    // oxlint-disable-next-line no-console -- the only log that all runtimes have
-    if (error !== undefined) console.error("%s is stuck:", subject, error);
-    this.#end(`{"stuck":{"message":${encodeMessage(message)}}}\n`);
+    if (thrown !== undefined) logError(this.#execution?.start, "it is stuck", thrown.error);
+    const stack = thrown === undefined ? "" : `,"stack":${encodeMessage(stackOf(thrown.error))}`;
+    this.#end(`{"stuck":{"message":${encodeMessage(message)},"crashed":${hasCrashed}${stack}}}\n`);
   }
 
   #end(text: string): void {

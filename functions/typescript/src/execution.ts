@@ -7,16 +7,18 @@ import { Cancellation } from "./cancellation.js";
 import { CallContext } from "./context.js";
 import type { Implementation } from "./definitions.js";
 import type { Effect } from "./effect.js";
-import { Failure, asFailure, describeBug } from "./errors.js";
+import { Failure, asFailure, describeBug, describeError } from "./errors.js";
 import { parseInput } from "./input.js";
 import { encode } from "./json.js";
 import { type Owner, Pending } from "./operation.js";
 import { Order } from "./order.js";
-import { type Answer, type AttemptOrder, type Start, ProtocolError, encodeMessage, findExcess } from "./protocol.js";
+import type { Answer, AttemptOrder, Start } from "./protocol.js";
+import { ProtocolError, encodeMessage, findExcess, splitMemo } from "./protocol.js";
 import { Random, fnv1a, hex32 } from "./random.js";
 import { restoreResult } from "./recorded.js";
 import { messageOf } from "./shared/causes.js";
 import { defer } from "./turns.js";
+import { logWarning } from "./warnings.js";
 
 const OUTSIDE_TURN =
   "the function acted outside its turn. Either an effect uses ctx or awaits an operation: move that out of ctx.run(). " +
@@ -25,8 +27,12 @@ const WAITS_FOR_NOTHING =
   "the function awaits a promise that is not from ctx, such as fetch() or a timer, or an operation that was dropped. " +
   "Move I/O into ctx.run(), and use ctx.sleep() to wait";
 
+const reordered = (name: string) =>
+  `the effects '${name}' have their code or arguments in another order in a replay, so they would get each other's ` +
+  "results: sort what the function loops over, or make random choices in an effect";
+
 /** The operations that can be dropped, cancelled and shielded. */
-export const WAITS = new Set(["sleep", "promise", "signal", "effect", "call"]);
+export const WAITS = new Set(["sleep", "promise", "signal", "receive", "effect", "call"]);
 
 /** In place of an operation's number, for a cancellation's error of which the worker needs no report. */
 const ALREADY_OBSERVED = -1;
@@ -36,28 +42,17 @@ interface Open {
   operation: Pending<unknown>;
   effect: Effect | undefined;
   isShielded: boolean;
+  /** How many waits had ended when it was made. */
+  waitsBefore: number;
+  /** Whether it goes on as usual after the function's end. */
+  isKept: boolean;
 }
 
-/** An effect of the current turn that could start without the worker's order. */
-interface Candidate {
-  order: AttemptOrder;
-  lineIndex: number;
-}
-
-/** `error` is the exception behind the message, if there is one. */
-type OnBug = (message: string, error?: unknown) => void;
-
-export interface Turn {
-  /** The messages to the worker. */
-  text: string;
-  hasEnded: boolean;
-  /** The attempts that have to start now. */
-  started: AttemptOrder[];
-}
-
-export function warnOfLostError(call: Pick<Start, "id" | "function">, message: string): void {
-  // oxlint-disable-next-line no-console -- the only log that all runtimes have
-  console.warn(`warning: call ${call.id} of '${call.function}' never awaited this error: ${message}`);
+export interface Listener {
+  /** Makes the call stuck, at any time and more than once. `crash` is set if the function's own code is at fault. */
+  onBug(message: string, crash?: { error: unknown }): void;
+  onWarning(message: string): void;
+  onEffect: ((effect: Effect) => void) | undefined;
 }
 
 export class Execution implements Owner {
@@ -66,8 +61,12 @@ export class Execution implements Owner {
   readonly cancellation = new Cancellation();
   now: number;
   nextOp = 0;
-  readonly #onBug: OnBug;
-  readonly #onEffect: ((effect: Effect) => void) | undefined;
+  /** The defaults of the input, until the journal has them. */
+  defaults: string | undefined;
+  /** A hash of the operations until then. */
+  trace = 0;
+  readonly #listener: Listener;
+  readonly #warnings = new Set<string>();
   readonly #open = new Map<number, Open>();
   #openEffects = 0;
   /** Operations that failed before anything awaited them, and errors that came after the function's end. */
@@ -75,39 +74,40 @@ export class Execution implements Owner {
   readonly #effectsByHash = new Map<number, number>();
   /** Exceptions of async helpers that the function has not awaited so far. */
   readonly #unhandled = new Set<{ error: unknown }>();
-  #inputFingerprint: number | undefined;
-  #order: Order | undefined;
+  readonly #order = new Order();
+  #keptDefaults: string | undefined;
+  #sendsArguments = false;
+  #endedWaits = 0;
   #random: Random | undefined;
   /** The fields of `end`, once the function has returned. */
   #result: string | undefined;
   /** Operations from this number on come from helpers that have outlived the function's last turn. */
   #lateFrom = Infinity;
 
-  #isInTurn = false;
+  isInTurn = false;
   #isEager = false;
+  #isKeptTurn = false;
   #lines: string[] = [];
-  #candidates: Candidate[] = [];
+  /** The effects of this turn that could start without the worker's order. */
+  #candidates: { order: AttemptOrder; lineIndex: number }[] = [];
 
-  /** `onBug` makes the call stuck. It may be called at any time, and more than once. */
-  constructor(start: Start, onBug: OnBug, onEffect?: (effect: Effect) => void) {
-    this.#onEffect = onEffect;
+  constructor(start: Start, listener: Listener) {
+    this.#listener = listener;
     this.start = start;
     this.revision = start.revision ?? 0;
     this.now = start.now;
-    this.#onBug = onBug;
   }
 
-  get hasReturned(): boolean {
+  get #hasReturned(): boolean {
     return this.#result !== undefined;
   }
 
-  get isInTurn(): boolean {
-    return this.#isInTurn;
-  }
-
   /** Begins the first turn. */
-  begin(implementation: Implementation, inputError: string | undefined): void {
-    this.#isInTurn = true;
+  begin(implementation: Implementation, inputError: string | undefined, keptDefaults: string | undefined): void {
+    this.#keptDefaults = keptDefaults;
+    // Release 0.1.2 has hashed the parsed input too, and revision 1 stops a call at any difference.
+    this.#sendsArguments = this.revision >= (implementation.parse === undefined ? 1 : 2);
+    this.isInTurn = true;
     this.#isEager = this.start.eager === true;
     this.#run(implementation, inputError).then(
       (result) => {
@@ -115,7 +115,7 @@ export class Execution implements Owner {
         this.cancellation.onAction(this.nextOp, false, this.#lines);
         this.#result = result;
       },
-      (error: unknown) => this.#onBug(describeBug(error), error),
+      (error: unknown) => this.#listener.onBug(describeBug(error), { error }),
     );
   }
 
@@ -123,15 +123,17 @@ export class Execution implements Owner {
     const name = this.start.function;
     let input: unknown = this.start.input ?? null;
     try {
-      if (inputError === undefined && parse !== undefined) input = this.#parse(parse, input);
+      if (inputError === undefined && parse !== undefined) {
+        ({ value: input, defaults: this.defaults } = parseInput(parse, this, this.#keptDefaults));
+      }
     } catch (error) {
       inputError = messageOf(error);
+      const why = inputError.replace(/\s+/g, " ");
+      if (this.start.isReplay) this.abandon(`'parse' refuses an input that it has accepted: ${why}. Relax that check`);
       // A failure would use up the records or ticks without anybody noticing.
       if (this.start.triggered === true) {
-        this.#onBug(
-          `the schedule or consumer does not fit the input of '${name}': ${inputError.replace(/\s+/g, " ")}. ` +
-            "Correct it (a list of records needs --batch), or the function",
-        );
+        const advice = "Correct it (a list of records needs --batch), or the function";
+        this.#listener.onBug(`the schedule or consumer does not fit '${name}': ${why}. ${advice}`, { error });
       }
     }
     try {
@@ -148,43 +150,42 @@ export class Execution implements Owner {
     }
   }
 
-  #parse(parse: (input: unknown) => unknown, input: unknown): unknown {
-    const { value, fingerprint } = parseInput(parse, input, this.start.now, (unstablePath) => {
-      return this.abandon(
-        `the option 'parse' of '${this.start.function}' gives ${unstablePath} another value each time, so the input ` +
-          "would change in a replay. Let the caller send it, or make it in the function with ctx.uuid() or ctx.now()",
-      );
-    });
-    this.#inputFingerprint = fingerprint;
-    return value;
+  /** Reports what may be a mistake. The call goes on. */
+  warn(message: string, isPerCall = false): void {
+    if (this.#warnings.has(message)) return;
+    this.#warnings.add(message);
+    logWarning(this.start, message, isPerCall);
+    this.#listener.onWarning(message);
   }
 
   /** Makes the call stuck, even if the function catches the exception. */
   abandon(message: string): never {
-    this.#onBug(message);
+    this.#listener.onBug(message);
     throw new Error(message);
   }
 
   /** Begins a later turn. */
-  deliver({ op, now, done, fail, cancellation, eager, memo }: Answer): void {
+  deliver({ op, now, done, fail, cancellation, eager, memo, note }: Answer): void {
     if (op >= this.nextOp) {
       throw new ProtocolError(`the function has not made operation ${op}, which was answered: has its code changed?`);
     }
-    this.#isInTurn = true;
+    this.isInTurn = true;
     this.#isEager = eager === true;
     this.now = now;
     const open = this.#close(op);
-    this.#compare(op, open?.effect, memo);
+    this.#isKeptTurn = open?.isKept === true;
+    if (this.#compare(op, open?.effect, memo)) this.defaults = undefined;
     const bringsError = cancellation === true || (fail?.kind === "cancelled" && this.cancellation.hasArrived);
     this.cancellation.beginTurn(bringsError, open?.operation.followsCancellation === true);
     if (open === undefined) return;
     const { operation, effect } = open;
-    if (!fail) return operation.settle({ value: effect ? this.#restore(op, effect.name, done) : done });
+    if (operation.isWait) this.#endedWaits++;
+    if (!fail) return operation.settle({ value: effect ? restoreResult(done, note, this.#onLost(op, effect)) : done });
 
-    if (effect !== undefined && this.hasReturned) {
+    if (effect !== undefined && this.#hasReturned) {
       if (fail.kind !== "cancelled") this.#failed.push([undefined, `effect '${effect.name}': ${fail.message}`]);
       // A helper's own retry loop would keep the call from ending.
-      if (op >= this.#lateFrom) return;
+      if (op >= this.#lateFrom && !open.isKept) return;
     } else if (fail.kind !== "cancelled" && !operation.isWatched) {
       this.#failed.push([operation, fail.message]);
     }
@@ -192,31 +193,33 @@ export class Execution implements Owner {
     operation.settle({ kind: fail.kind, message: fail.message, cancelledOp: bringsError ? cancelledOp : undefined });
   }
 
-  #compare(op: number, effect: Effect | undefined, memo: string | undefined): void {
-    const why = effect && memo && this.#order?.compare(op, effect, memo);
-    if (why) this.abandon(why);
+  /** Checks the memo of an effect's first run. Returns whether it has defaults. */
+  #compare(op: number, effect: Effect | undefined, memo: string | undefined): boolean {
+    if (effect === undefined || !memo) return false;
+    const [identity, defaults] = splitMemo(memo);
+    if (this.#order.isSwapped(op, effect, identity)) this.abandon(reordered(effect.name));
+    if (defaults !== undefined && defaults !== this.#keptDefaults && defaults !== this.defaults) {
+      this.warn(`effect '${effect.name}' has begun with other defaults of the input: let the caller send them`);
+    }
+    return defaults !== undefined;
   }
 
-  #restore(op: number, name: string, recorded: unknown): unknown {
-    return restoreResult(recorded, (what) => {
-      return this.abandon(
-        `the function uses ${what} from effect '${name}', which could not be recorded. Return plain data from the ` +
-          "effect. It has taken place, so supply its result with " +
-          `\`flexlog-functions retry ${this.start.id} --from ${op} --answer JSON\``,
-      );
-    });
+  #onLost(op: number, { name }: Effect): (what: string) => never {
+    const command = `\`flexlog-functions retry ${this.start.id} --from ${op} --answer JSON\``;
+    const advice = `Return plain data from the effect. It has taken place, so supply its result with ${command}`;
+    return (what) => this.abandon(`the function uses ${what} from effect '${name}', which was not recorded. ${advice}`);
   }
 
-  /** An async helper has failed. That is a bug unless the function awaits it later: call the result then. */
+  /** An async helper has failed. That is reported unless the function awaits it later: call the result then. */
   onUnhandledRejection(error: unknown): () => void {
     const rejection = { error };
     if (asFailure(error) === undefined) this.#unhandled.add(rejection);
     return () => void this.#unhandled.delete(rejection);
   }
 
-  /** Ends the turn, once the function can make no more progress. */
-  endTurn(): Turn {
-    this.#isInTurn = false;
+  /** Ends the turn, once the function can make no more progress. The attempts in `started` have to start now. */
+  endTurn(): { text: string; hasEnded: boolean; started: AttemptOrder[] } {
+    this.isInTurn = false;
     const lines = this.#lines;
     const started = [];
     for (const { order, lineIndex } of this.#candidates) {
@@ -227,28 +230,39 @@ export class Execution implements Owner {
     this.#lines = [];
     this.#candidates = [];
 
-    if (this.hasReturned) this.#lateFrom = Math.min(this.#lateFrom, this.nextOp);
-    const hasEnded = this.hasReturned && this.#openEffects === 0;
-    if (hasEnded || this.#open.size === 0) {
-      for (const { error } of this.#unhandled) this.#onBug(describeBug(error), error);
-      if (!hasEnded) this.#onBug(WAITS_FOR_NOTHING);
+    if (this.#hasReturned && this.#lateFrom === Infinity) this.#onReturn();
+    if (!this.#hasReturned && this.#open.size === 0) {
+      for (const crash of this.#unhandled) this.#listener.onBug(describeBug(crash.error), crash);
+      this.#listener.onBug(WAITS_FOR_NOTHING);
     }
+    const hasEnded = this.#hasReturned && this.#openEffects === 0;
     if (hasEnded) {
-      this.#warnOfLostErrors();
+      for (const { error } of this.#unhandled) this.#failed.push([undefined, describeError(error)]);
+      for (const [operation, message] of this.#failed) {
+        if (!operation?.isWatched) this.warn(`it never awaited this error: ${message}`, true);
+      }
       lines.push(`{"end":{${this.#result}}}\n`);
     } else {
-      lines.push(this.hasReturned && this.revision >= 1 ? '{"idle":{"returned":true}}\n' : '{"idle":{}}\n');
+      const stopsRetries = this.#hasReturned && ![...this.#open.values()].some((open) => open.effect && open.isKept);
+      lines.push(stopsRetries && this.revision >= 1 ? '{"idle":{"returned":true}}\n' : '{"idle":{}}\n');
     }
     return { text: lines.join(""), hasEnded, started };
   }
 
-  #warnOfLostErrors(): void {
-    for (const [operation, message] of this.#failed) if (!operation?.isWatched) warnOfLostError(this.start, message);
+  /**
+   * A successful function keeps what it has started and left alone. A helper that nobody awaits looks like one that has
+   * lost a race, so its operation is kept only if no wait has ended that could have won.
+   */
+  #onReturn(): void {
+    this.#lateFrom = this.nextOp;
+    if (!this.#result?.startsWith('"done"')) return;
+    for (const open of this.#open.values()) {
+      open.isKept = !open.operation.isAwaited || open.waitsBefore === this.#endedWaits;
+    }
   }
 
-  /** The open effects whose attempts the worker counts. */
-  limitedEffects(): number[] {
-    return [...this.#open].filter(([, { effect }]) => effect?.isLimited).map(([op]) => op);
+  mayRetry(op: number): boolean {
+    return !this.#hasReturned || this.#open.get(op)?.isKept === true;
   }
 
   /** The effect to run, or the reason why this attempt must not take place. */
@@ -259,22 +273,19 @@ export class Execution implements Owner {
     }
     const effect = open?.effect;
     if (effect !== undefined && name !== undefined && effect.name !== name) {
-      throw new ProtocolError(
-        `operation ${op} was the effect '${name}', and is now '${effect.name}': restore the code`,
-      );
+      throw new ProtocolError(`operation ${op} was the effect '${name}', and is now '${effect.name}': restore it`);
     }
     this.#compare(op, effect, memo);
     if (effect === undefined) return "the function no longer waits for this effect";
+    if (this.#order.isRepeat(effect)) this.abandon(reordered(effect.name));
+    if (this.mayRetry(op)) return effect;
     if (op >= this.#lateFrom && !open?.isShielded) return "it was not begun, because the function had ended";
-    // A newer worker stops the retries itself.
-    if (this.revision < 1 && this.hasReturned && number > 1)
-      return "it was not retried, because the function had ended";
-    return effect;
+    return number > 1 ? "it was not retried, because the function had ended" : effect;
   }
 
   mayAct(): boolean {
-    if (!this.#isInTurn) this.#onBug(OUTSIDE_TURN);
-    return this.#isInTurn;
+    if (!this.isInTurn) this.#listener.onBug(OUTSIDE_TURN);
+    return this.isInTurn;
   }
 
   /** Makes an operation. Each of `fields` begins with a comma. */
@@ -289,13 +300,11 @@ export class Execution implements Owner {
     this.cancellation.onAction(op, isWait && !isShielded, this.#lines);
     const operation = new Pending<T>(this, isWait ? () => this.#drop(op) : undefined);
     operation.followsCancellation = this.cancellation.isKnown;
-    this.#open.set(op, { operation, effect, isShielded });
+    this.#open.set(op, { operation, effect, isShielded, waitsBefore: this.#endedWaits, isKept: this.#isKeptTurn });
+    if (this.defaults !== undefined) this.trace = fnv1a(`${this.trace} ${kind}${fields}`);
     if (isUnaware) this.#lines.push('{"unaware":{}}\n');
     if (isShielded) fields += ',"shield":true';
-    if (effect !== undefined) {
-      this.#addEffect(op, effect, isUnaware);
-      fields += this.#argumentsField(effect) + this.#memoField(op, effect);
-    }
+    if (effect !== undefined) fields += this.#addEffect(op, effect, isUnaware);
     this.#lines.push(`{"${kind}":{"op":${op}${fields}}}\n`);
     return operation;
   }
@@ -308,31 +317,27 @@ export class Execution implements Owner {
     return refused;
   }
 
-  /** A closure's variables are invisible, but the parsed input is among what it may use. */
-  #argumentsField(effect: Effect): string {
-    let fingerprint = this.#inputFingerprint;
-    if (effect.arguments !== undefined) fingerprint = fnv1a(`${fingerprint} ${effect.arguments}`) || 1;
-    if (this.start.comparesSource) fingerprint = fnv1a(`${fingerprint} ${effect.code}`);
-    return fingerprint && this.revision >= 1 ? `,"arguments":${fingerprint}` : "";
-  }
-
-  #memoField(op: number, effect: Effect): string {
-    // The test worker compares whole runs itself.
-    if (this.revision < 1 || this.start.comparesSource) return "";
-    const why = (this.#order ??= new Order(this.start.function)).add(op, effect);
-    if (why !== undefined) this.#onBug(why);
-    return `,"memo":"${effect.memo}"`;
-  }
-
-  #addEffect(op: number, effect: Effect, isUnaware: boolean): void {
-    this.#onEffect?.(effect);
+  /** Returns the operation's further fields. */
+  #addEffect(op: number, effect: Effect, isUnaware: boolean): string {
+    const { name } = effect;
+    this.#listener.onEffect?.(effect);
     this.#openEffects++;
-    const hash = fnv1a(effect.name);
+    const hash = fnv1a(name);
     const count = this.#effectsByHash.get(hash) ?? 0;
     this.#effectsByHash.set(hash, count + 1);
-    if (!this.#isEager || isUnaware || effect.isLimited || op >= this.#lateFrom) return;
-    const order = { op, name: effect.name, number: 1, once: `${this.start.id}-${hex32(hash)}-${count}` };
-    this.#candidates.push({ order, lineIndex: this.#lines.length });
+    if (this.#isEager && !isUnaware && !effect.isLimited && this.mayRetry(op) && !this.#order.isRepeat(effect)) {
+      const order = { op, name, number: 1, once: `${this.start.id}-${hex32(hash)}-${count}` };
+      this.#candidates.push({ order, lineIndex: this.#lines.length });
+    }
+    if (this.revision < 1) return "";
+    if (!this.#order.add(op, effect) && effect.arguments === undefined) {
+      const advice = "pass what tells them apart to ctx.run(), as in { arguments: customer }";
+      this.warn(`its effects '${name}' have the same code, and swap results if their order varies: ${advice}`);
+    }
+    const memo = `,"memo":${JSON.stringify(effect.identity + (this.defaults ?? ""))}`;
+    if (effect.arguments === undefined || !this.#sendsArguments) return memo;
+    // Stored calls depend on this text.
+    return `,"arguments":${fnv1a(`undefined ${effect.arguments}`) || 1}${memo}`;
   }
 
   #close(op: number): Open | undefined {
@@ -350,7 +355,8 @@ export class Execution implements Owner {
     return true;
   }
 
-  onAwait(): boolean {
+  onAwait(isEndedWait: boolean): boolean {
+    if (isEndedWait) this.#endedWaits++;
     this.cancellation.onAction(this.nextOp, false, this.#lines);
     return this.cancellation.isKnown;
   }

@@ -1,31 +1,10 @@
 export { Client, WorkerError } from "./client.js";
-export type { ClientOptions, RequestOptions, SettleOptions, StartOptions } from "./client.js";
-export type {
-  CallOptions,
-  Context,
-  DurablePromise,
-  KeyedContext,
-  NewRecord,
-  Page,
-  RetryPolicy,
-  RunOptions,
-  ScanOptions,
-  Winner,
-} from "./context.js";
+export type { ClientOptions, MessageOptions, RequestOptions, SettleOptions, StartOptions } from "./client.js";
+export type { CallOptions, Context, DurablePromise, KeyedContext, MessageContext, NewRecord } from "./context.js";
+export type { Page, RetryPolicy, RunOptions, ScanOptions, Winner } from "./context.js";
 export { fn, keyed, table } from "./definitions.js";
-export type {
-  CallId,
-  ColorRecord,
-  Definition,
-  Fn,
-  FunctionOptions,
-  Keyed,
-  Limit,
-  Recipient,
-  RecordHeader,
-  Table,
-  Target,
-} from "./definitions.js";
+export type { CallId, ColorRecord, Definition, Fn, FunctionOptions, Keyed, Limit } from "./definitions.js";
+export type { Recipient, RecordHeader, Table, Target } from "./definitions.js";
 export type { Duration } from "./duration.js";
 export type { Attempt } from "./effect.js";
 export type { HandlerOptions } from "./endpoint.js";

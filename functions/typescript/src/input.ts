@@ -1,106 +1,128 @@
-// Applies a function's `parse` option. It runs in every replay, and must give the same value each time.
+// Applies a function's `parse` option. It runs in every replay, and the call must keep the values that it generates.
 //
-// Its clock stands at the call's start. A random value shows when it runs twice. What differs only between processes
-// or over time shows in a fingerprint, which the worker compares for each effect.
+// A default from the clock is set to the call's start, so it is the same in each run. All defaults also go into the
+// memo of the first effects, as a JSON object by their paths, and a replay takes them from there. Stored calls depend
+// on both.
 
-import { type Path, formatPath, hasToJson } from "./json.js";
-import { fnv1a } from "./random.js";
+import type { Execution } from "./execution.js";
+import { type Members, type Path, formatPath, hasToJson, isContainer } from "./json.js";
 
-export interface ParsedInput {
-  value: unknown;
-  /** Of what `parse` has added or changed, if anything. Stored calls depend on its algorithm. */
-  fingerprint?: number;
-}
+/** A memo has at most 1,024 bytes. */
+const MAX_DEFAULTS_BYTES = 960;
+/** A time in ISO 8601, or in seconds or milliseconds since 1970. */
+const TIME = /\d{4}-\d\d-\d\d(?:T\d\d:\d\d(?::\d\d(?:\.\d{3}Z)?)?)?|(?<![\d.])[12]\d{9}(?:\d{3})?(?!\d)/g;
 
-/** A property of an object. */
-type Field = [owner: object, key: string];
+const encoder = new TextEncoder();
+const isCollection = (value: unknown) => value instanceof Map || value instanceof Set;
 
-interface Change {
-  text: string;
-  /** The innermost field through which the function must go to reach the value. */
-  field: Field | undefined;
-}
-
-/** Runs synchronous code for which `new Date()` and `Date.now()` are `time`. */
-function atTime<T>(time: number, code: () => T): T {
-  const original = Date;
-  let isStopped = true;
-  // The code may keep a reference to it.
-  const now = () => (isStopped ? time : original.now());
-  const stopped: DateConstructor = new Proxy(original, {
-    construct: (target, values, derived) => {
-      return Reflect.construct(target, values.length > 0 ? values : [now()], derived === stopped ? target : derived);
-    },
-    get: (target, name) => (name === "now" ? now : Reflect.get(target, name)),
-  });
-  Reflect.set(globalThis, "Date", stopped);
+function toText(value: unknown): string | undefined {
   try {
-    return code();
-  } finally {
-    isStopped = false;
-    Reflect.set(globalThis, "Date", original);
+    return JSON.stringify(isCollection(value) ? [...value] : typeof value === "bigint" ? String(value) : value);
+  } catch {
+    return undefined;
   }
 }
 
-/** The primitive values in `parsed` that `input` does not have in the same place, by their paths. */
-function findChanges(parsed: unknown, input: unknown): Map<string, Change> {
-  const changes = new Map<string, Change>();
-  const seen = new Set<object>();
+/** A value of the same class as `model`, such as a string or a `Date`, that has this text. */
+function fromText(text: string, model: unknown): unknown {
+  try {
+    const type = (model as object).constructor;
+    const value: unknown = isContainer(model) ? Reflect.construct(type, [JSON.parse(text)]) : type(JSON.parse(text));
+    return toText(value) === text ? value : undefined;
+  } catch {
+    return undefined;
+  }
+}
+
+/** A property whose use calls `get`, until it is assigned. */
+function withheld(key: PropertyKey, get: () => never): PropertyDescriptor {
+  function set(this: object, value: unknown): void {
+    Object.defineProperty(this, key, { value, writable: true });
+  }
+  return { get, set };
+}
+
+/** `kept` has the `defaults` of an earlier run. Throws what `parse` throws. */
+export function parseInput(parse: (input: unknown) => unknown, execution: Execution, kept: string | undefined) {
+  const { input = null, now: began } = execution.start;
+  // Some validators write their defaults into the argument. The array gives the whole input an owner.
+  const run = () => [parse(structuredClone(input))];
+  const [before, parsed, after] = [Date.now(), run(), Date.now()];
+  const earlier = JSON.parse(kept ?? "{}") as Members;
+  const [random, constant]: [string[], string[]] = [[], []];
   const path: Path = [];
-  function visit(member: unknown, before: unknown, field: Field | undefined, isInCopy: boolean): void {
-    let value = hasToJson(member) ? member.toJSON() : member;
-    if (value === before || typeof value === "function") return;
-    if (typeof value !== "object" || value === null) {
-      changes.set(formatPath(path), { text: `${typeof value} ${String(value)}`, field });
-      return;
+  const ancestors = new Set<unknown>();
+  const pick = (root: unknown) => path.reduce((outer, key) => (outer as Members | undefined)?.[key], root);
+  let second: unknown, later: unknown, inputText: string | undefined;
+
+  /** A time that only happens to be the present must stay, such as a deadline for which the call has slept. */
+  function rewind(found: string, text: string, isAdded: boolean): string {
+    const isIso = found.includes("-");
+    const format = (time: number) => (isIso ? new Date(time).toISOString() : String(time)).slice(0, found.length);
+    inputText ??= JSON.stringify(input);
+    if (found.length !== (isIso ? 24 : 13)) {
+      if (found < format(before) || found > format(after)) return found;
+      if (inputText.search(TIME) < 0) return format(began);
+      if (!kept && found !== format(began)) execution.warn("a default from the clock may have changed: use ctx.now()");
+      return found;
     }
-    if (seen.has(member as object)) return;
-    seen.add(member as object);
-    if (value instanceof Map || value instanceof Set) value = [...value];
-    isInCopy ||= value !== member;
-    const hasFields = !isInCopy && !Array.isArray(value) && !ArrayBuffer.isView(value);
-    for (const [key, inner] of Array.isArray(value) ? value.entries() : Object.entries(value as object)) {
-      path.push(key);
-      const innerField: Field | undefined = hasFields ? [value as object, String(key)] : field;
-      visit(inner, (before as Record<string, unknown> | undefined)?.[key], innerField, isInCopy);
-      path.pop();
-    }
+    const time = isIso ? Date.parse(found) : Number(found);
+    const offset = Math.floor((time - before) / 1000) * 1000;
+    if (!(time - offset <= after)) return found;
+    if (offset === 0 && isAdded && !inputText.includes(found)) return format(began);
+    // Does it move with the clock? In workerd the clock stands while code runs, so the wait for a tick has a limit.
+    for (let tries = 0; tries < 50_000 && Date.now() <= after;) tries++;
+    return toText(pick((later ??= run()))) === text ? found : format(began + offset);
   }
-  visit(parsed, input, undefined, false);
-  return changes;
-}
 
-/** Makes reading a field call `refuse`, until it is assigned. Returns whether that is possible. */
-function withhold([owner, key]: Field, refuse: () => never): boolean {
-  const set = (value: unknown) => Object.defineProperty(owner, key, { value, writable: true });
-  return Reflect.defineProperty(owner, key, { get: refuse, set });
-}
-
-/** Throws what `parse` throws. `refuse` is called at the use of a value on which two runs of `parse` disagree. */
-export function parseInput(
-  parse: (input: unknown) => unknown,
-  input: unknown,
-  began: number,
-  refuse: (path: string) => never,
-): ParsedInput {
-  // Some validators write their defaults into the argument.
-  const run = () => atTime(began, () => parse(structuredClone(input)));
-  const value = run();
-  const changes = findChanges(value, input);
-  if (changes.size === 0) return { value };
-  const again = findChanges(run(), input);
-  const withheld = new Set<Field | undefined>();
-  for (const [path, { text, field }] of changes) {
-    const other = again.get(path);
-    if (other?.text === text || withheld.has(field)) continue;
+  /** Returns what replaces the value, if anything. */
+  function visit(value: unknown, sent: unknown): PropertyDescriptor | undefined {
+    if (value === sent || ancestors.has(value)) return undefined;
+    if (isContainer(value) && isContainer(sent) && !isCollection(value)) return visitMembers(value, sent);
+    const other = pick((second ??= run()));
     // An object that both runs return belongs to other calls too.
-    if (field === undefined || field[0] === other?.field?.[0] || !withhold(field, () => refuse(path))) refuse(path);
-    withheld.add(field);
+    if (isContainer(value) && value === other) return undefined;
+    if (isContainer(value) && !hasToJson(value) && !isCollection(value) && !ArrayBuffer.isView(value)) {
+      return visitMembers(value, {});
+    }
+    const text = toText(value);
+    if (text === undefined) return undefined;
+    const name = formatPath(path.slice(1));
+    const isRandom = toText(other)?.replace(TIME, "") !== text.replace(TIME, "");
+    const rewound = text.replace(TIME, (found) => rewind(found, text, sent === undefined));
+    const wanted = toText(earlier[name]) ?? rewound;
+    if (isRandom || sent === undefined) (isRandom ? random : constant).push(`${JSON.stringify(name)}:${wanted}`);
+    if (isRandom && kept !== undefined && !(name in earlier)) {
+      const why = `'parse' generates ${name} anew in each replay: let the caller send it, or use ctx.uuid()`;
+      if (earlier.overflow) return withheld(path.at(-1) ?? 0, () => execution.abandon(why));
+      execution.warn(why);
+    }
+    const restored = wanted === text ? value : fromText(wanted, value);
+    if (restored === undefined) execution.warn(`a replay cannot keep the default of ${name}: make it a string`);
+    else if (!isRandom && wanted !== rewound) execution.warn(`${name} has a new default, but keeps its first`);
+    return wanted === text || restored === undefined ? undefined : { value: restored };
   }
-  let sum = 0;
-  for (const [path, { text, field }] of changes) {
-    if (withheld.has(field)) continue;
-    sum = (sum + fnv1a(`${path} ${text}`)) >>> 0;
+
+  function visitMembers(value: Members, sent: Members): PropertyDescriptor | undefined {
+    ancestors.add(value);
+    const prototype = Object.getPrototypeOf(value) as object | null;
+    let owner = value;
+    for (const [key, member] of Array.isArray(value) ? value.entries() : Object.entries(value)) {
+      path.push(key);
+      const change = visit(member, sent[key]);
+      path.pop();
+      if (change === undefined) continue;
+      if (Object.isFrozen(owner)) owner = Object.assign(Array.isArray(value) ? [] : Object.create(prototype), value);
+      Reflect.defineProperty(owner, key, change);
+    }
+    ancestors.delete(value);
+    return owner === value ? undefined : { value: Object.freeze(owner) };
   }
-  return { value, fingerprint: sum || 1 };
+
+  visit(parsed, [input]);
+  let bytes = 0;
+  const fits = (entry: string) => (bytes += encoder.encode(entry).length + 1) <= MAX_DEFAULTS_BYTES;
+  const fitting = [...random, ...constant].filter(fits);
+  if (fitting.length < random.length) fitting.push('"overflow":true');
+  return { value: parsed[0], defaults: fitting.length > 0 ? `{${fitting.join()}}` : undefined };
 }

@@ -28,9 +28,12 @@ export type IfConverted<T> = [T] extends [Converted<T>] ? never : unknown;
 export type Returned<T> = T extends undefined ? null : T;
 
 export type Path = (string | number)[];
+export type Members = Record<string | number, unknown>;
+
+export const isContainer = (value: unknown): value is Members => typeof value === "object" && value !== null;
 
 export function hasToJson(value: unknown): value is { toJSON(): unknown } {
-  return typeof value === "object" && typeof (value as { toJSON?: unknown } | null)?.toJSON === "function";
+  return isContainer(value) && typeof value.toJSON === "function";
 }
 
 export function isPlain(value: object): boolean {
@@ -45,9 +48,7 @@ interface Flaw {
   path: Path;
 }
 
-function flaw(problem: string): Flaw {
-  return { problem, path: [] };
-}
+const flaw = (problem: string): Flaw => ({ problem, path: [] });
 
 function findFlaw(value: unknown, ancestors: object[]): Flaw | undefined {
   switch (typeof value) {
@@ -130,7 +131,7 @@ export function findInexact(value: unknown): string | undefined {
   const pending = [value];
   while (pending.length > 0) {
     const next = pending.pop();
-    if (typeof next !== "object" || next === null) continue;
+    if (!isContainer(next)) continue;
     if (INEXACT in next) {
       return `JavaScript cannot hold the number ${String(next[INEXACT]).slice(0, 50)} exactly: send it as a string`;
     }

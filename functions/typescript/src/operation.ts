@@ -23,7 +23,7 @@ export interface Owner {
   /** Whether the function may act now. Otherwise this makes the call stuck. */
   mayAct(): boolean;
   /** Code awaits an operation. Returns whether that code knows of a cancellation. */
-  onAwait(): boolean;
+  onAwait(isEndedWait: boolean): boolean;
   /** Calls `reject` within this turn. */
   throwCancellation(op: number, reject: () => void): void;
 }
@@ -43,6 +43,7 @@ export class Pending<T> implements Operation<T> {
   #outcome: Outcome | undefined;
   #isDropped = false;
   #isWatched = false;
+  #awaits = 0;
   #promise: Promise<T> | undefined;
   #watchers: ((outcome: Outcome) => void)[] | undefined;
 
@@ -60,6 +61,7 @@ export class Pending<T> implements Operation<T> {
     };
     const race = new Pending<T>(owner, dropAll);
     for (const [winner, operation] of entrants) {
+      operation.#awaits++;
       operation.#watch((outcome) => {
         if (race.#outcome !== undefined) return;
         race.settle("value" in outcome ? { value: { winner, value: outcome.value } } : outcome);
@@ -73,7 +75,16 @@ export class Pending<T> implements Operation<T> {
     return "Operation";
   }
 
-  /** Whether code has awaited the operation, or entered it in a race. */
+  get isWait(): boolean {
+    return this.#release !== undefined;
+  }
+
+  /** Whether code has awaited or raced the operation, or a promise that is chained to it. */
+  get isAwaited(): boolean {
+    return this.#awaits > 0;
+  }
+
+  /** Whether any code gets the outcome, if only a callback. */
   get isWatched(): boolean {
     return this.#isWatched;
   }
@@ -99,7 +110,7 @@ export class Pending<T> implements Operation<T> {
   #awaited(): Promise<T> {
     if (!this.#owner.mayAct()) return new Promise(ignore);
     if (this.#isDropped) return Promise.reject(droppedError());
-    if (this.#owner.onAwait()) this.followsCancellation = true;
+    if (this.#owner.onAwait(this.isWait && this.#outcome !== undefined)) this.followsCancellation = true;
     // An earlier waiter may have ignored the cancellation, so it is thrown anew for this one.
     if (this.#outcome && "kind" in this.#outcome && this.#outcome.cancelledOp !== undefined) this.#promise = undefined;
     return (this.#promise ??= new Promise((resolve, reject) => {
@@ -121,6 +132,9 @@ export class Pending<T> implements Operation<T> {
     const derived = promise.then(onValue, onError);
     // The operation's failure must not end the process just because a callback was attached to it.
     if (!onError) promise.catch(() => void derived.catch(ignore));
+    // `await` and the combinators pass both callbacks.
+    if (!onValue || !onError) return this.#chained(derived);
+    this.#awaits++;
     return derived;
   }
 
@@ -132,7 +146,18 @@ export class Pending<T> implements Operation<T> {
     const promise = this.#awaited();
     const derived = promise.finally(onSettled);
     promise.catch(() => void derived.catch(ignore));
-    return derived;
+    return this.#chained(derived);
+  }
+
+  /** Counts the awaits of a native promise, which read its `constructor`. A wrapper would delay its callbacks. */
+  #chained<U>(promise: Promise<U>): Promise<U> {
+    const get = () => (this.#awaits++, Promise);
+    const value: Promise<U>["then"] = (onValue, onError) => {
+      if (!onValue || !onError) this.#awaits--;
+      return this.#chained(Promise.prototype.then.call(promise, onValue, onError) as Promise<never>);
+    };
+    // oxlint-disable-next-line unicorn/no-thenable -- it is a promise
+    return Object.setPrototypeOf(promise, Object.create(Promise.prototype, { constructor: { get }, then: { value } }));
   }
 }
 

@@ -1,8 +1,8 @@
 // The messages of the handler protocol, version 2 (docs/reference/handler-protocol.md).
 
 import { type FailureKind, printable } from "./errors.js";
-import { describeFlaw, findInexact, mayHaveFlaw } from "./json.js";
-import { attachNote, revealNotes } from "./notes.js";
+import { type Members, describeFlaw, findInexact, isContainer, mayHaveFlaw } from "./json.js";
+import { type Note, revealNotes } from "./recorded.js";
 import { messageOf } from "./shared/causes.js";
 import { markInexact } from "./shared/inexact.js";
 
@@ -26,17 +26,18 @@ export interface Start {
   traceparent?: string | null;
   /** Whether a schedule or consumer started the call. */
   triggered?: boolean | null;
-  /** From 1 on, the worker knows `arguments`, `returned`, `stopping` and signals. */
+  /** Says which messages and fields the worker knows. */
   revision?: number | null;
-  /** Set by the test worker, whose replays run the same build: an effect's source text identifies it too. */
-  comparesSource?: boolean;
   eager?: boolean | null;
+  /** Set here if an answer follows in its line. */
+  isReplay?: boolean;
 }
 
 export interface Answer {
   op: number;
   now: number;
   done?: unknown;
+  note?: Note;
   fail?: Fail;
   /** That of the effect in its first run. */
   memo?: string;
@@ -71,9 +72,7 @@ const REQUIRED_FIELDS = new Map<string, [name: string, type: string][]>([
   ["abort", Object.entries({ op: "number", number: "number" })],
 ]);
 
-function isObject(value: unknown): value is Record<string, unknown> {
-  return typeof value === "object" && value !== null && !Array.isArray(value);
-}
+const isObject = (value: unknown): value is Members => isContainer(value) && !Array.isArray(value);
 
 function decodeMessage(message: unknown): Message {
   if (isObject(message) && "encoded_answer" in message) return decodeMessage({ answer: message.encoded_answer });
@@ -81,7 +80,7 @@ function decodeMessage(message: unknown): Message {
   if (type === undefined || extra !== undefined) throw new ProtocolError("a message must be an object with one member");
   const fields = REQUIRED_FIELDS.get(type);
   if (fields === undefined) throw new ProtocolError(`unknown message '${type}': upgrade the package flexlog-functions`);
-  const body = (message as Record<string, unknown>)[type];
+  const body = (message as Members)[type];
   if (!isObject(body)) throw new ProtocolError(`the message '${type}' must hold an object`);
   for (const [name, expected] of fields) {
     if (typeof body[name] !== expected)
@@ -90,7 +89,6 @@ function decodeMessage(message: unknown): Message {
   if (type === "answer") {
     const isValid = isObject(body.fail) ? typeof body.fail.message === "string" : "done" in body && !body.fail;
     if (!isValid) throw new ProtocolError("an answer needs 'done', or 'fail' with a message");
-    attachNote(body);
   }
   return { type, body } as unknown as Message;
 }
@@ -116,6 +114,7 @@ export function decodeLine(json: string): Message[] {
   }
   if (!Array.isArray(parsed)) throw new ProtocolError("a line must be an array of messages");
   const messages = parsed.map(decodeMessage);
+  if (messages[0]?.type === "start") messages[0].body.isReplay = messages[1]?.type === "answer";
   if (marked !== json) for (const message of messages) refuse(message, findInexact);
   // Otherwise a caller's value would make the call stuck, and block its key, as soon as the function passes it on.
   if (mayHaveFlaw(json)) for (const message of messages) refuse(message, describeFlaw);
@@ -127,6 +126,12 @@ export function findExcess(fields: string, what: string): string | undefined {
   const limit = MAX_RESPONSE_LINE_BYTES - 256;
   if (fields.length * 3 <= limit || new TextEncoder().encode(fields).length <= limit) return undefined;
   return `${what} has more than 8 MiB: store it elsewhere, and pass a reference to it`;
+}
+
+/** An effect's identity, and the defaults of its call's input if they follow. */
+export function splitMemo(memo: string): [identity: string, defaults?: string] {
+  const index = memo.indexOf("{");
+  return index < 0 ? [memo] : [memo.slice(0, index), memo.slice(index)];
 }
 
 /** An error's message as JSON. */

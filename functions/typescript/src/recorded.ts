@@ -2,13 +2,14 @@
 //
 // Plain data, and what `toJSON` turns into it, is ordinary JSON. Any other result is {"$flexlog": ["result", VALUE]},
 // and each special value within it is {"$flexlog": [KIND, CONTENT]}. Stored calls depend on this format.
-// If only the properties of arrays are special, the result is ordinary JSON, and they are in a note.
 // What cannot be recorded comes back as a stand-in, whose use makes the call stuck.
 
-import { MAX_VALUE_BYTES, describeFlaw, hasToJson, isPlain } from "./json.js";
-import { TAG, addNote } from "./notes.js";
+import { MAX_VALUE_BYTES, describeFlaw, hasToJson, isContainer, isPlain } from "./json.js";
 import { messageOf } from "./shared/causes.js";
 
+const TAG = "$flexlog";
+/** Release 0.1.2 wrote the properties of arrays as a note: three tabs, and the bits of its JSON, a tab for each 1. */
+const NOTE = /"done":([[{])\t{3}( \t \t\t \t\t[\t ]+)/g;
 /** Each level may take five levels of JSON. */
 const MAX_DEPTH = 190;
 /** A longer property of an array, such as the `input` of a match, must not crowd out its elements. */
@@ -16,10 +17,9 @@ const MAX_PROPERTY_CHARACTERS = 1 << 14;
 const SHORT_PROPERTY_CHARACTERS = 64;
 
 type Entries = [key: string, value: unknown][];
-type Note = [path: string[], properties: Entries][];
+export type Note = [path: string[], properties: Entries][];
 type Special =
   | [kind: "result", value: unknown]
-  | [kind: "noted", value: unknown, note: string]
   | [kind: "undefined"]
   | [kind: "bigint" | "number" | "string" | "lost", text: string]
   | [kind: "Map" | "Set", items: unknown[]]
@@ -28,7 +28,7 @@ type Special =
   | [kind: "instance", entries: Entries, what: string];
 
 function isTagged(value: unknown): value is { [TAG]: Special } {
-  return typeof value === "object" && value !== null && Object.hasOwn(value, TAG);
+  return isContainer(value) && Object.hasOwn(value, TAG);
 }
 
 /** Such as the `count` of a query's rows. Own keys list the indexes first, and then `length`. */
@@ -38,8 +38,8 @@ function propertiesOf(array: unknown[]): string[] {
 }
 
 function hasArrayProperties(value: unknown): boolean {
-  if (typeof value !== "object" || value === null) return false;
-  return (Array.isArray(value) && propertiesOf(value).length > 0) || Object.values(value).some(hasArrayProperties);
+  if (Array.isArray(value) && propertiesOf(value).length > 0) return true;
+  return isContainer(value) && Object.values(value).some(hasArrayProperties);
 }
 
 class Recorder {
@@ -48,7 +48,7 @@ class Recorder {
   readonly #propertyLimit: number;
   #count = 0;
 
-  constructor(propertyLimit = MAX_PROPERTY_CHARACTERS) {
+  constructor(propertyLimit: number) {
     this.#propertyLimit = propertyLimit;
   }
 
@@ -104,16 +104,6 @@ class Recorder {
     return this.#special("instance", this.#entries(value, true), what);
   }
 
-  /** The properties of all arrays within plain data. */
-  note(value: unknown, path: string[]): Note {
-    if (typeof value !== "object" || value === null) return [];
-    const members = Object.entries(Array.isArray(value) ? [...value] : value);
-    const inner = members.flatMap(([key, member]) => this.note(member, [...path, key]));
-    if (!Array.isArray(value)) return inner;
-    const properties: Entries = propertiesOf(value).map((name) => [name, this.#property(value, name)]);
-    return properties.length > 0 ? [[path, properties], ...inner] : inner;
-  }
-
   #property(array: unknown[], name: string): unknown {
     const converted = this.convert(Reflect.get(array, name), true);
     const fits = JSON.stringify(converted).length <= this.#propertyLimit;
@@ -134,21 +124,15 @@ class Recorder {
 export function recordResult(result: unknown): string {
   const wrap = (value: unknown) => JSON.stringify({ [TAG]: ["result", value] });
   try {
-    if (!isTagged(result) && describeFlaw(result) === undefined) {
-      const plain = JSON.stringify(result);
-      if (!hasArrayProperties(result)) return plain;
-      const room = (MAX_VALUE_BYTES - new TextEncoder().encode(plain).length) / 8 - 1;
-      for (const limit of [MAX_PROPERTY_CHARACTERS, SHORT_PROPERTY_CHARACTERS]) {
-        const note = new Recorder(limit).note(result, []);
-        if (new TextEncoder().encode(JSON.stringify(note)).length < room) return addNote(plain, note);
-      }
+    if (!isTagged(result) && !describeFlaw(result) && !hasArrayProperties(result)) return JSON.stringify(result);
+    for (const limit of [MAX_PROPERTY_CHARACTERS, SHORT_PROPERTY_CHARACTERS]) {
+      const recorder = new Recorder(limit);
+      const converted = recorder.convert(result, false);
+      if (!recorder.hasSpecial) return JSON.stringify(converted);
+      const json = wrap(converted);
+      if (new TextEncoder().encode(json).length <= MAX_VALUE_BYTES) return json;
     }
-    const recorder = new Recorder();
-    const converted = recorder.convert(result, false);
-    if (!recorder.hasSpecial) return JSON.stringify(converted);
-    const json = wrap(converted);
-    if (new TextEncoder().encode(json).length > MAX_VALUE_BYTES) throw new RangeError("it is too large");
-    return json;
+    throw new RangeError("it is too large");
   } catch (error) {
     return wrap({ [TAG]: ["lost", `a value (${messageOf(error).slice(0, 200).toWellFormed()})`] });
   }
@@ -216,12 +200,6 @@ function restore(value: unknown, onLost: OnLost): unknown {
       return JSON.parse(special[1]);
     case "array":
       return withProperties(items(special[1]), items(special[2]) as Entries);
-    case "noted":
-      for (const [path, properties] of JSON.parse(special[2]) as Note) {
-        const array = path.reduce((outer, key) => Object.getOwnPropertyDescriptor(outer, key)?.value, special[1]);
-        withProperties(array, items(properties) as Entries);
-      }
-      return special[1];
     case "Map":
       return new Map(items(special[1]) as Entries);
     case "Set":
@@ -237,7 +215,21 @@ function restore(value: unknown, onLost: OnLost): unknown {
   }
 }
 
+/** Moves the note of each `done` in a line into a member beside it. A JSON string holds no literal tab. */
+export function revealNotes(line: string): string {
+  if (!line.includes("\t")) return line;
+  return line.replace(NOTE, (_, bracket: string, space: string) => {
+    const octets = space.replaceAll(" ", "0").replaceAll("\t", "1").match(/.{8}/g) ?? [];
+    const note = new TextDecoder().decode(Uint8Array.from(octets, (bits) => Number.parseInt(bits, 2)));
+    return `"note":${note},"done":${bracket}`;
+  });
+}
+
 /** Reads what {@link recordResult} has written. */
-export function restoreResult(recorded: unknown, onLost: OnLost): unknown {
+export function restoreResult(recorded: unknown, note: Note | undefined, onLost: OnLost): unknown {
+  for (const [path, properties] of note ?? []) {
+    const array = path.reduce((outer, key) => Object.getOwnPropertyDescriptor(outer, key)?.value, recorded);
+    withProperties(array, restore(properties, onLost) as Entries);
+  }
   return isWrapped(recorded) ? restore(recorded, onLost) : recorded;
 }

@@ -122,10 +122,10 @@ test("an effect may use the test's worker", async () => {
   assert.deepEqual(await worker.call(f), ["yes", 0]);
 });
 
-test("an effect that is not awaited gets one attempt, and calls go on", async () => {
+test("an effect that is not awaited keeps its retries, and calls go on", async () => {
   let mails = 0;
   const { f, worker } = setUp((ctx) => {
-    ctx.run("mail", () => assert.fail(`down ${++mails}`));
+    ctx.run("mail", () => assert.ok(++mails === 3));
     ctx.call(add.key("k"), 5, { after: { days: 1 } });
     ctx.sleep({ days: 7 });
     // None of these failures is an unhandled rejection.
@@ -135,7 +135,7 @@ test("an effect that is not awaited gets one attempt, and calls go on", async ()
     return "done";
   });
   assert.equal(await worker.call(f), "done");
-  assert.deepEqual([mails, worker.now], [1, 0]);
+  assert.deepEqual([mails, worker.now], [3, 300]);
   await worker.advance({ days: 1 });
   assert.equal(worker.read(counters, "k"), 5);
 });

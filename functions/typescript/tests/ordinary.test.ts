@@ -2,17 +2,22 @@
 
 import assert from "node:assert/strict";
 import { AsyncLocalStorage } from "node:async_hooks";
-import { randomUUID } from "node:crypto";
+import { randomInt, randomUUID } from "node:crypto";
 import { test } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
+import { inspect } from "node:util";
 
-import { type Context, Failure, fetchHandler, fn, keyed } from "flexlog-functions";
+import { type Context, type MessageContext, Failure, fetchHandler, fn, keyed, table } from "flexlog-functions";
 import { TestWorker } from "flexlog-functions/testing";
 
-import { IDLE, answer, attempt, gate, parseLines, post, replies, start } from "./support/wire.js";
+import { ID, IDLE, answer, attempt, gate, parseLines, post, replies, repliesTo, start } from "./support/wire.js";
 
-function call<O, I>(run: (ctx: Context, input: I) => Promise<O> | O, parse?: (input: unknown) => I) {
+function call<O, I>(run: (ctx: MessageContext, input: I) => Promise<O> | O, parse?: (input: unknown) => I) {
   return new TestWorker({ functions: [fn("f", run, { parse })], now: 0 }).call(fn<object, O>("f"), {});
+}
+
+function callStrictly<O, I>(run: (ctx: MessageContext, input: I) => Promise<O> | O, parse?: (input: unknown) => I) {
+  return new TestWorker({ functions: [fn("f", run, { parse })], strict: true }).call(fn<object, O>("f"), {});
 }
 
 const isStuck = (message: RegExp) => ({ name: "StuckError", message });
@@ -24,25 +29,120 @@ test("effects of one name that change places in a replay are detected", async ()
     effects.push(effects.shift() ?? assert.fail());
     await Promise.all(effects.map((effect) => ctx.run("invoice", effect)));
   });
-  await assert.rejects(swaps, isStuck(/not deterministic.*an effect's code/));
+  await assert.rejects(swaps, isStuck(/in another order/));
 });
 
-test("a default from the clock is the call's start, and a random one is refused where it is used", async () => {
-  const later = (ctx: Context, input: { at: Date; now: number }) => ctx.sleep(5).then(() => [+input.at, input.now]);
-  assert.deepEqual(await call(later, () => ({ at: new Date(), now: Date.now() })), [0, 0]);
-  assert.ok(Date.now() > 0);
+const DAY = 86_400_000;
+const HASH_OF_ANN = 243870122;
+const REVISION = { revision: 2 };
 
-  let runs = 0;
-  const charge = (ctx: Context, input: unknown) => ctx.run(`charge ${JSON.stringify(input)}`, () => runs++);
+test("parse sees the real Date, and a default from the clock is the call's start", async () => {
+  const original = Date;
+  const parse = () => {
+    assert.ok(Date === original && new Date().constructor === Date && Date.now() > DAY);
+    const text = new Date().toISOString();
+    const texts = Object.freeze({ text, day: text.slice(0, 10), name: `order-${Date.now()}` });
+    return { at: new Date(), until: new Date(Date.now() + DAY), seconds: Math.floor(Date.now() / 1000), texts };
+  };
+  const f = fn("f", (_, { at, until, ...rest }) => ({ at: +at, until: +until, ...rest }), { parse });
+  const now = 1_700_000_000_123;
+  const texts = { text: "2023-11-14T22:13:20.123Z", day: "2023-11-14", name: `order-${now}` };
+  assert.deepEqual(await replies(f, start("f", {}, { now })), [
+    { end: { done: { at: now, until: now + DAY, seconds: 1_700_000_000, texts } } },
+  ]);
+});
+
+test("a time that follows from the input stays, even if it is the present", async (t) => {
+  const warn = t.mock.method(console, "warn", ignore);
+  const now = Date.UTC(2030, 0, 31);
+  t.mock.method(Date, "now", () => now);
+  const parse = (input: unknown) => {
+    const due = Date.parse((input as { ordered: string }).ordered) + 30 * DAY;
+    return { day: new Date(due).toISOString().slice(0, 10), seconds: due / 1000, fixed: now + DAY };
+  };
+  const [{ end }] = await replies(
+    fn("f", (_, input) => input, { parse }),
+    start("f", { ordered: "2030-01-01" }),
+  );
+  assert.deepEqual(end.done, { day: "2030-01-31", seconds: now / 1000, fixed: now + DAY });
+  assert.match(String(warn.mock.calls[0]?.arguments[0]), /from the clock may have changed/);
+});
+
+test("a call is stuck if parse refuses its input only in a replay", async () => {
+  const f = fn("f", (ctx) => ctx.sleep(1), { parse: () => assert.fail("in the past") });
+  const [{ stuck }] = await replies(f, start("f", null, { triggered: true }), answer(0));
+  assert.deepEqual(stuck, {
+    message: "'parse' refuses an input that it has accepted: in the past. Relax that check",
+    crashed: false,
+  });
+});
+
+test("a call keeps its random defaults, and may log them", async () => {
+  class Order {
+    id = randomUUID();
+    lines = [{ id: Math.random() }];
+  }
   const parsers: ((input: unknown) => unknown)[] = [
-    () => ({ id: randomUUID() }),
-    () => ({ id: new Set([Math.random()]) }),
-    () => ({ id: new URL(`id:${randomUUID()}`) }),
+    () => randomUUID(),
+    () => new Order(),
+    () => Object.freeze({ order: Object.freeze(new Order()) }),
+    () => ({ id: new URL(`id:${randomUUID()}`), ids: new Set([Math.random()]), big: BigInt(randomInt(2 ** 40)) }),
+    () => ({ name: `order-${Date.now()}-${randomUUID()}` }),
     (input) => Object.assign(input as object, { id: randomUUID(), ...(input as object) }),
   ];
-  for (const parse of parsers) await assert.rejects(call(charge, parse), isStuck(/gives \$\.id.* another value/));
-  assert.equal(runs, 0);
-  for (const parse of parsers) assert.equal(await call((ctx) => ctx.run("e", () => 7), parse), 7);
+  for (const parse of parsers) {
+    const seen = await callStrictly(async (ctx, input) => {
+      const logged = inspect(input, { depth: null });
+      const charged = await ctx.run("charge", () => logged);
+      await ctx.write(table("orders"), "k", logged);
+      return [charged, await ctx.run("ship", () => logged), logged];
+    }, parse);
+    assert.equal(new Set(seen).size, 1, seen.join());
+  }
+});
+
+test("a replay takes the defaults from the first memo, wherever that comes", async () => {
+  const parse = () => ({ id: randomUUID() });
+  const f = fn("f", (ctx, { id }) => ctx.sync().then(() => ctx.run("e", () => id)), { parse });
+  const begin = start("f", {}, REVISION);
+  const [, , { effect }, , { attempted }] = await replies(f, begin, answer(0), attempt(1));
+  const messages = [begin, answer(0), { attempt: { op: 1, number: 2, once: "", memo: effect.memo } }];
+  for (const lines of [[messages], messages.map((message) => [message])]) {
+    const sent = await repliesTo(f, ...lines.map((line) => `${JSON.stringify(line)}\n`));
+    assert.deepEqual(sent.slice(4), [{ attempted: { ...attempted, number: 2 } }]);
+  }
+});
+
+test("a call is stuck if it has used a random default that it cannot keep", async () => {
+  const parse = () => ({ id: randomUUID() });
+  const writes = call((ctx, { id }) => ctx.write(table("orders"), id, 1), parse);
+  await assert.rejects(writes, isStuck(/not deterministic/));
+  const many = () => Array.from({ length: 100 }, () => ({ id: randomUUID() }));
+  const reads = call((ctx, lines) => ctx.run("e", () => lines.map(({ id }) => id)), many);
+  await assert.rejects(reads, isStuck(/generates \$\[\d+\]\.id anew.*ctx\.uuid/));
+  assert.equal(await call((ctx, lines) => ctx.run("e", () => lines.length), many), 100);
+});
+
+test("a call keeps a default that changes, and gets one that is added", async (t) => {
+  t.mock.method(console, "warn", ignore);
+  let defaults: object = {};
+  const parse = () => ({ ...defaults });
+  const moves = (next: object) => (ctx: Context, input: object) => {
+    return ctx.run("deploy", () => void (defaults = next)).then(() => input);
+  };
+  defaults = { region: "east" };
+  assert.deepEqual(await callStrictly(moves({ region: "east", gift: 0 }), parse), { region: "east", gift: 0 });
+  assert.deepEqual(await call(moves({ region: "west" }), parse), { region: "east" });
+  await assert.rejects(callStrictly(moves({ region: "north" }), parse), isStuck(/\$\.region has a new default/));
+});
+
+test("the hash of arguments is that of 0.1.2, and leaves out the input", async () => {
+  const hash = async (revision: number, parse?: () => unknown) => {
+    const f = fn("f", (ctx) => ctx.run("e", ignore, { arguments: "ann" }), { parse });
+    return (await replies(f, start("f", {}, { revision })))[0].effect.arguments;
+  };
+  const parse = () => ({ currency: "EUR" });
+  assert.deepEqual([await hash(1), await hash(2, parse), await hash(1, parse)], [HASH_OF_ANN, HASH_OF_ANN, undefined]);
 });
 
 test("arguments tell apart effects of one name and one code", async () => {
@@ -51,7 +151,7 @@ test("arguments tell apart effects of one name and one code", async () => {
     Promise.all(customers.map((customer) => ctx.run("invoice", () => customer, { arguments: customer })));
   assert.deepEqual(await call(invoices), customers);
   const swaps = call((ctx) => (customers.push(customers.shift() ?? assert.fail()), invoices(ctx)));
-  await assert.rejects(swaps, isStuck(/not deterministic.*option 'arguments'/));
+  await assert.rejects(swaps, isStuck(/arguments in another order/));
 });
 
 test("an array from an effect keeps its properties", async () => {
@@ -61,19 +161,6 @@ test("an array from an effect keeps its properties", async () => {
     return [rows, Reflect.get(rows, "count"), match?.index, match?.groups?.id];
   });
   assert.deepEqual(found, [[7], 3, 1, "5"]);
-});
-
-test("a default that changes only later changes the fingerprint of effects", async () => {
-  let region = "east";
-  const parse = () => ({ region });
-  const moves = (ctx: Context) => ctx.run("move", () => (region = "west"));
-  const fingerprint = async (revision?: number) =>
-    (await replies(fn("f", moves, { parse }), start("f", {}, { revision })))[0].effect.arguments;
-  const before = await fingerprint(1);
-  assert.equal(await fingerprint(1), before);
-  await assert.rejects(call(moves, parse), isStuck(/the parsed input/));
-  assert.notEqual(await fingerprint(1), before);
-  assert.equal(await fingerprint(), undefined);
 });
 
 test("an effect's result comes back unchanged, or as its toJSON", async () => {
@@ -169,7 +256,40 @@ test("code that has caught a cancellation can undo its steps", async () => {
   }
 });
 
-test("after the function's end no effect is retried, and only shielded ones begin", async (t) => {
+test("a successful function's effect keeps its retries unless it may have lost a race", async (t) => {
+  t.mock.method(console, "warn", ignore);
+  t.mock.method(console, "error", ignore);
+  type Use = (mail: () => Promise<unknown>, ctx: Context) => unknown;
+  const attempts = async (use: Use) => {
+    let count = 0;
+    const send = () => assert.ok(++count >= 5);
+    await call(async (ctx) => void (await use(() => ctx.run("mail", send, { first: DAY, longest: DAY }), ctx))).catch(
+      ignore,
+    );
+    return count;
+  };
+  const helper = async (mail: () => Promise<unknown>) => void (await mail());
+  const kept: Use[] = [
+    (mail) => void mail(),
+    (mail, ctx) => (void mail(), ctx.sleep(1)),
+    (mail, ctx) => (void mail().catch(ignore), ctx.run("other", ignore)),
+    (mail, ctx) => (void mail().then(ignore).catch(ignore), ctx.sleep(1)),
+    (mail, ctx) => (void helper(mail), ctx.write(table("orders"), "k", 1)),
+    (mail, ctx) => void ctx.run("first", ignore).then(mail),
+  ];
+  for (const use of kept) assert.equal(await attempts(use), 5, String(use));
+  const lost: Use[] = [
+    (mail, ctx) => Promise.race([mail(), ctx.sleep(1)]),
+    (mail, ctx) => Promise.race([mail().then(ignore).catch(ignore), ctx.sleep(1)]),
+    (mail, ctx) => Promise.any([helper(() => mail().finally(ignore)), ctx.sleep(1)]),
+    (mail, ctx) => ((deadline) => deadline.then(() => Promise.race([mail(), deadline])))(ctx.sleep(1)),
+    (mail, ctx) => Promise.all([mail(), ctx.run("e", () => Promise.reject(new Failure("no")))]).catch(ignore),
+    (mail) => (void mail(), Promise.reject(new Failure("no"))),
+  ];
+  for (const use of lost) assert.equal(await attempts(use), 1, String(use));
+});
+
+test("after the function's end no loser is retried, and only shielded effects begin", async (t) => {
   const warn = t.mock.method(console, "warn", ignore);
   const steps: string[] = [];
   const down = () => assert.fail(`down ${steps.push("down")}`);
@@ -185,11 +305,8 @@ test("after the function's end no effect is retried, and only shielded ones begi
   await assert.rejects(fails, new Failure("no"));
   assert.deepEqual(steps, ["down", "debit", "credit"]);
 
-  const older = await replies(
-    fn("f", (ctx) => void ctx.run("e", down)),
-    start("f"),
-    attempt(0, 2),
-  );
+  const fail = fn("f", (ctx) => (void ctx.run("e", down), Promise.reject(new Failure("no"))));
+  const older = await replies(fail, start("f"), attempt(0, 2));
   assert.deepEqual([older[1], older[2].attempted.final, steps.length], [IDLE, true, 3]);
 });
 
@@ -205,16 +322,17 @@ test("each attempt sees the asynchronous context of its ctx.run", async () => {
   );
 });
 
-test("a helper's own exception is a bug only if it is never caught", async (t) => {
-  t.mock.method(console, "error", ignore);
-  const run = (catches: boolean) =>
-    call(async (ctx) => {
+test("a helper's own exception causes a warning only if it is never caught", async (t) => {
+  t.mock.method(console, "warn", ignore);
+  const run = (catches: boolean, begin = callStrictly) =>
+    begin(async (ctx) => {
       const helper = ctx.sync().then(() => assert.fail("out of stock"));
       await ctx.sleep(1);
       return catches && helper.catch((error: Error) => error.message);
     });
   assert.equal(await run(true), "out of stock");
-  await assert.rejects(run(false), isStuck(/out of stock/));
+  await assert.rejects(run(false), isStuck(/never awaited this error.*out of stock/));
+  assert.equal(await run(false, call), false);
 });
 
 test("every wait gets a signal's first value, sent before or after", async () => {
@@ -238,9 +356,89 @@ test("every wait gets a signal's first value, sent before or after", async () =>
   assert.match((await replies(approve, start("approve")))[0].stuck.message, /need a newer worker/);
 });
 
-test("an earlier SDK reads an array with properties as its elements", async () => {
-  const f = fn("f", (ctx) => ctx.run("e", () => ({ match: /(é)/.exec("aé") })));
-  assert.deepEqual((await replies(f, start("f"), attempt(0, 1)))[2].attempted.done, { match: ["é", "é"] });
+test("the properties of an array are read from a note of 0.1.2", async () => {
+  const f = fn("f", async (ctx) => Reflect.get((await ctx.run("e", () => ({ rows: [0] }))).rows, "count"));
+  const bits = [...Buffer.from('[[["rows"],[["count","é"]]]]')].map((byte) => byte.toString(2).padStart(8, "0"));
+  const note = bits.join("").replaceAll("0", " ").replaceAll("1", "\t");
+  const line = `${JSON.stringify([start("f"), answer(0, { rows: [7] })])}\n`.replace('"done":{', `$&\t\t\t${note}`);
+  assert.deepEqual((await repliesTo(f, line)).at(-1), { end: { done: "é" } });
+});
+
+test("a function takes each message once, in order, and a dropped wait takes none", async () => {
+  const chat = keyed("chat", async (ctx) => {
+    const lines: unknown[] = [];
+    while (lines.at(-1) !== "bye") {
+      const first = await ctx.race({ line: ctx.receive<string>("line"), idle: ctx.sleep(lines.length && DAY) });
+      lines.push(first.value);
+    }
+    return lines;
+  });
+  const leave = fn("leave", (ctx) => ctx.sendMessage(chat.key("k"), "line", "bye"));
+  const worker = new TestWorker({ functions: [chat, leave], strict: true });
+  const id = await worker.send(chat.key("k"), undefined, { after: 1 });
+  await worker.sendMessage(id, "other", 1);
+  for (const idempotencyKey of ["a", "a", undefined]) await worker.sendMessage(id, "line", "hi", { idempotencyKey });
+  await assert.rejects(worker.sendMessage(id, "line", "no", { idempotencyKey: "a" }), { status: 409 });
+  await worker.advance(DAY + 1);
+  assert.equal(await worker.sendMessage(chat.key("k"), "line", "back"), id);
+  await worker.call(leave);
+  assert.deepEqual(await worker.result(id), ["hi", "hi", null, "back", "bye"]);
+  await assert.rejects(worker.call(leave), { name: "Failure", message: /no unfinished call for message 'line'/ });
+
+  const [{ stuck }] = await replies(leave, start("leave", null, { revision: 1 }));
+  assert.deepEqual(stuck, {
+    message: "messages need a newer worker: upgrade all workers, and retry the call",
+    crashed: false,
+  });
+});
+
+test("a strict test worker fails on a repeated signal, and on a wait that would swallow a message", async (t) => {
+  t.mock.method(console, "warn", ignore);
+  const repeats = callStrictly(async (ctx) => {
+    await ctx.sendSignal(ctx.id, "go");
+    return [await ctx.signal("go"), await ctx.signal("go")];
+  });
+  await assert.rejects(repeats, isStuck(/waits again for the signal 'go'/));
+  const swallows = callStrictly((ctx) => Promise.race([ctx.receive("m"), ctx.sleep(1)]).then(() => ctx.receive("m")));
+  await assert.rejects(swallows, isStuck(/still open.*ctx\.race/));
+});
+
+test("a failing effect's stack reaches the log and the worker", async (t) => {
+  const error = t.mock.method(console, "error", ignore);
+  function printLabel(): never {
+    throw Object.assign(new Error("no label", { cause: new RangeError("no paper") }), { token: "a secret" });
+  }
+  const f = fn("f", (ctx) => ctx.run("ship", printLabel));
+  const sent = await replies(f, start("f"), attempt(0, 2), attempt(0, 3));
+  const { stack } = sent[2].attempted;
+  assert.match(stack, /^Error: no label\n +at .*printLabel.*\nCaused by: RangeError: no paper/s);
+  assert.deepEqual(
+    error.mock.calls.map(({ arguments: logged }) => logged),
+    [[`call ${ID} of 'f': attempt 2 of effect 'ship' has failed: ${stack}`]],
+  );
+
+  const [{ stuck }] = await replies(fn("f", printLabel), start("f"));
+  assert.deepEqual([stuck.crashed, /printLabel/.test(stuck.stack)], [true, true]);
+  assert.equal((await replies(f, start("unknown")))[0].stuck.crashed, false);
+});
+
+test("keys that rotate are no swap while the recipients keep their order", async (t) => {
+  t.mock.method(console, "warn", ignore);
+  const keys = ["one", "two"];
+  const invite = (ctx: Context) => {
+    keys.reverse();
+    const mail = (guest: string, key?: string) => ctx.run("mail", () => key && guest);
+    return Promise.all(["ann", "bob"].map((guest, index) => mail(guest, keys[index])));
+  };
+  assert.deepEqual(await call(invite), ["ann", "bob"]);
+  await assert.rejects(callStrictly(invite), isStuck(/have the same code/));
+});
+
+test("arguments that only differ in a replay cause a warning", async (t) => {
+  t.mock.method(console, "warn", ignore);
+  const run = (ctx: Context) => ctx.run("e", () => 7, { arguments: randomUUID() });
+  assert.equal(await call(run), 7);
+  await assert.rejects(callStrictly(run), isStuck(/other code or arguments/));
 });
 
 test("effects that differ only in what they capture cannot change places", async () => {
@@ -315,7 +513,7 @@ const invoicesOf = (customers: number[]) => customers.map((customer) => invoiceO
 
 test("a handler tells effects that change places from a new build and from fresh values", async () => {
   const effects = [() => "ann", () => "bob"];
-  assert.match((await replayWith(effects, effects.toReversed())).stuck.message, /code in another order/);
+  assert.match((await replayWith(effects, effects.toReversed())).stuck.message, /in another order/);
   assert.ok((await replayWith(effects, [() => "Ann", () => "Bob"])).end);
   assert.ok((await replayWith(invoicesOf([1, 2, 3]), invoicesOf([1, 2, 3]))).end);
 });
@@ -334,7 +532,28 @@ test("a handler warns once of effects that a replay cannot tell apart", async (t
     counts.push(warn.mock.callCount());
   }
   assert.deepEqual(counts, [0, 0, 1, 1]);
-  assert.match(String(warn.mock.calls[0]?.arguments[0]), /'bill' has several effects 'fetch'.*arguments/);
+  assert.match(String(warn.mock.calls[0]?.arguments[0]), /'bill': its effects 'fetch' have the same code.*arguments/);
+  const sent = await replies(bill, start("bill", "nothing", REVISION), answer(0), answer(1));
+  assert.match(sent.find((each) => each.warning).warning.message, /^its effects 'fetch'/);
+});
+
+const notify = () => "ann";
+
+test("an effect may be corrected although a later one of its name has its old code", async (t) => {
+  t.mock.method(console, "warn", ignore);
+  let first = notify;
+  const f = fn("f", (ctx) => ctx.run("e", first).then(() => ctx.run("e", notify)));
+  const begin = start("f", null, { revision: 1 });
+  const [
+    {
+      effect: { memo },
+    },
+  ] = await replies(f, begin);
+  first = () => "Ann";
+  assert.deepEqual((await replies(f, begin, answer(0, 1, { memo }), answer(1, 2, { memo }))).at(-1), {
+    end: { done: 2 },
+  });
+  assert.match((await replies(f, begin, answer(0, 1, { memo }), attempt(1))).at(-1).stuck.message, /another order/);
 });
 
 test("a timer of the runtime makes a call stuck only if it would win a race in virtual time", async () => {

@@ -86,7 +86,8 @@ test("every operation has the specified form", async () => {
   ]);
 });
 
-test("an attempt reports its result, a failure, a final failure or a pause", async () => {
+test("an attempt reports its result, a failure, a final failure or a pause", async (t) => {
+  t.mock.method(console, "error", () => {});
   const cases: [() => unknown, object][] = [
     [() => undefined, { done: null }],
     [
@@ -103,7 +104,9 @@ test("an attempt reports its result, a failure, a final failure or a pause", asy
       start("f"),
       attempt(0, 2),
     );
-    assert.deepEqual(sent.slice(2), [{ attempted: { op: 0, number: 2, ...outcome } }]);
+    const { stack, ...attempted } = sent[2].attempted;
+    assert.deepEqual([attempted, sent.length], [{ op: 0, number: 2, ...outcome }, 3]);
+    assert.equal(stack !== undefined, "fail" in outcome);
   }
 });
 
@@ -317,5 +320,5 @@ test("an exception is reported in one line with the user's place, and logged wit
     start("f"),
   );
   assert.match(stuck.message, /^the function threw TypeError: .*\(in .*protocol\.test\.[jt]s:\d+\)\. .*Failure$/);
-  assert.ok(log.mock.calls[0]?.arguments.at(-1) instanceof TypeError);
+  assert.match(String(log.mock.calls[0]?.arguments[0]), /it is stuck: TypeError: .*\n +at /);
 });

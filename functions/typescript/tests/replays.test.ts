@@ -17,6 +17,8 @@ import { type Json, TYPE, answer, attempt, parseLines, start } from "./support/w
 const SEEDS = Array.from({ length: process.env.FLEXLOG_EXHAUSTIVE ? 100 : 4 }, (_, seed) => String(seed));
 const CANCELLED = { done: undefined, fail: { kind: "cancelled", message: "cancelled" }, cancellation: true };
 
+const withoutStacks = (lines: string) => lines.replace(/,"stack":".*"/g, "");
+
 /** A message to the handler, and its replies. */
 interface Step {
   message: object;
@@ -35,7 +37,7 @@ async function runLive(release: typeof sdk, input: Program, cancelAt: number, pa
     body.write(`${JSON.stringify([message])}\n`);
     const replies = [];
     for (;;) {
-      const reply = JSON.parse((await lines.next()).value);
+      const reply = JSON.parse(withoutStacks((await lines.next()).value));
       assert.equal(reply.stuck, undefined, `seed ${input.seed}: ${reply.stuck?.message}`);
       replies.push(reply);
       if (reply.idle || reply.end || reply.attempted) return { message, replies };
@@ -94,7 +96,7 @@ test("random programs do the same when each step is replayed in a new process", 
     const options = { input: JSON.stringify(replays.map(requestOf)), stdio: "pipe", maxBuffer: 1 << 28 } as const;
     const responses: string[] = JSON.parse(execFileSync(process.execPath, [program("replay")], options).toString());
     for (const [index, steps] of replays.entries()) {
-      assert.deepEqual(parseLines(responses[index] ?? ""), repliesOf(steps), requestOf(steps));
+      assert.deepEqual(parseLines(withoutStacks(responses[index] ?? "")), repliesOf(steps), requestOf(steps));
     }
   }
 });

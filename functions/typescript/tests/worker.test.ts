@@ -4,7 +4,7 @@ import assert from "node:assert/strict";
 import { type TestContext, test } from "node:test";
 import { setTimeout } from "node:timers/promises";
 
-import { type ColorRecord, type Definition, Client, Failure, fn } from "flexlog-functions";
+import { type ColorRecord, type Definition, Client, Failure, fn, keyed } from "flexlog-functions";
 import { serve } from "flexlog-functions/node";
 
 import { add, approvalOf, approve, combine, echo, foreign, lateAwait, tour } from "./programs/functions.js";
@@ -63,7 +63,11 @@ for (const { name, skip, start } of RUNTIMES) {
     const checks = [checkValues, checkPromises, checkHelpers].map((check) => check(client));
     const [result] = await Promise.all([client.call(tour, "t/"), ...checks]);
     assert.deepEqual(result, TOUR);
-    assert.equal(handler.errors(), "");
+    const logged = handler.errors().match(/^\S.*/gm) ?? [];
+    assert.deepEqual(
+      logged.filter((line) => !/attempt \d of effect '(flaky|down)' has failed/.test(line)),
+      [],
+    );
   });
 }
 
@@ -191,6 +195,61 @@ test("a replay from the journal notices swapped effects, and reads their envelop
   isBroken = false;
   await command("retry", id);
   assert.equal(await eventually(() => client.result(id)), "1,2");
+});
+
+test("a worker retries an effect that nothing awaits, but not the loser of a race", withWorker, async (t) => {
+  t.mock.method(console, "error", () => {});
+  t.mock.method(console, "warn", () => {});
+  const attempts: string[] = [];
+  const f = fn("f", async (ctx) => {
+    void ctx.run("receipt", ({ number }) => assert.equal(attempts.push(`receipt ${number}`) && number, 3));
+    const loser = ctx.run("quote", () => assert.fail(`down ${attempts.push("quote")}`), { first: { hours: 1 } });
+    return Promise.race([loser, ctx.sleep(1).then(() => "placed")]);
+  });
+  const { client, deploy } = await startWorker(t);
+  await deploy([f]);
+  assert.equal(await client.call(f), "placed");
+  assert.deepEqual(attempts.toSorted(), ["quote", "receipt 1", "receipt 2", "receipt 3"]);
+});
+
+test("a call keeps its generated defaults when it is replayed from the journal", withWorker, async (t) => {
+  t.mock.method(console, "error", () => {});
+  let isBroken = true;
+  const parse = () => ({ id: crypto.randomUUID(), at: new Date() });
+  const f = fn(
+    "f",
+    async (ctx, { id, at }) => {
+      const began = ctx.now();
+      const charged = await ctx.run("charge", () => id);
+      assert.ok(!isBroken, "a planted bug");
+      return [charged === id, +at - began];
+    },
+    { parse },
+  );
+  const { client, command, deploy } = await startWorker(t);
+  await deploy([f]);
+  const id = await client.send(f, {} as never);
+  await assert.rejects(client.result(id), /a planted bug/);
+  isBroken = false;
+  await command("retry", id);
+  assert.deepEqual(await eventually(() => client.result(id)), [true, 0]);
+});
+
+test("a function takes messages from a client and from a function once, in order", withWorker, async (t) => {
+  const chat = keyed("chat", async (ctx) => {
+    const lines: string[] = [];
+    while (lines.at(-1) !== "bye") lines.push(await ctx.receive<string>("line"));
+    return lines;
+  });
+  const leave = fn("leave", (ctx) => ctx.sendMessage(chat.key("k"), "line", "bye"));
+  const { client, deploy } = await startWorker(t);
+  await deploy([chat, leave]);
+  const id = await client.send(chat.key("k"));
+  assert.equal(await client.sendMessage(chat.key("k"), "line", "hi"), id);
+  for (const idempotencyKey of ["é", "é", undefined]) await client.sendMessage(id, "line", "yes", { idempotencyKey });
+  await assert.rejects(client.sendMessage(id, "line", "no", { idempotencyKey: "é" }), { status: 409 });
+  await client.call(leave);
+  assert.deepEqual(await client.result(id), ["hi", "yes", "yes", "bye"]);
 });
 
 // A call is suspended after a second.

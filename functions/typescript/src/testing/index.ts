@@ -1,8 +1,8 @@
 // An in-memory worker for the tests of functions.
 
-import { START_OPTIONS, type StartOptions, WorkerError } from "../client.js";
+import { MESSAGE_OPTIONS, type MessageOptions, START_OPTIONS, type StartOptions, WorkerError } from "../client.js";
 import type { CallArguments, CallId, ColorRecord, Definition, Recipient, Table, Target } from "../definitions.js";
-import { checkRecipient, checkSignalName, checkTarget } from "../definitions.js";
+import { type Delivery, checkTarget, encodeDelivery, toAddress } from "../definitions.js";
 import { type Duration, toMilliseconds, toSeconds } from "../duration.js";
 import { Failure } from "../errors.js";
 import { type Returned, encode } from "../json.js";
@@ -11,7 +11,6 @@ import type { Result } from "./journal.js";
 import { findLarge } from "./limits.js";
 import { type Call, Runtime } from "./runtime.js";
 import { Scheduler } from "./scheduler.js";
-import type { Store } from "./store.js";
 
 export { StuckError } from "./journal.js";
 
@@ -22,6 +21,8 @@ export interface TestWorkerOptions {
   now?: Date | number | undefined;
   /** The real time after which a running attempt counts as hanging, and virtual time may pass. 5 seconds by default. */
   effectWait?: Duration | undefined;
+  /** Throws a `StuckError` at a warning, too. */
+  strict?: boolean | undefined;
 }
 
 /** `result` gives up after this many timers, since a recurring function never runs out of them. */
@@ -35,15 +36,13 @@ const MAX_TIMERS = 100_000;
 export class TestWorker {
   readonly #scheduler: Scheduler;
   readonly #runtime: Runtime;
-  readonly #store: Store;
   readonly #idempotent = new Map<string, Call>();
 
   constructor(options: TestWorkerOptions) {
-    checkOptions(options, ["functions", "now", "effectWait"], "a TestWorker");
+    checkOptions(options, ["functions", "now", "effectWait", "strict"], "a TestWorker");
     const { functions, now = Date.UTC(2030, 0), effectWait = 5000 } = options;
     this.#scheduler = new Scheduler(Number(now), toMilliseconds(effectWait, "the option 'effectWait'"));
-    this.#runtime = new Runtime(functions, this.#scheduler);
-    this.#store = this.#runtime.store;
+    this.#runtime = new Runtime(functions, this.#scheduler, options.strict === true);
   }
 
   /** The virtual time in milliseconds since 1970. */
@@ -64,13 +63,9 @@ export class TestWorker {
     checkTarget(target);
     checkOptions(options, START_OPTIONS, "a call");
     const { idempotencyKey, traceparent } = options;
-    const request = {
-      function: target.name,
-      key: target.key,
-      input: JSON.parse(encode(input ?? null, `the input of '${target.name}'`)) as unknown,
-      after: toSeconds(options.after ?? 0, "the option 'after'"),
-      traceparent,
-    };
+    const copy: unknown = JSON.parse(encode(input ?? null, `the input of '${target.name}'`));
+    const after = toSeconds(options.after ?? 0, "the option 'after'");
+    const request = { function: target.name, key: target.key, input: copy, after, traceparent };
     const mismatch = this.#runtime.findKeyMismatch(request);
     if (mismatch !== undefined) throw new WorkerError(mismatch, 400);
     const excess = findLarge(request.input, `the input of '${target.name}'`);
@@ -88,11 +83,9 @@ export class TestWorker {
     let timers = 0;
     while (timers < MAX_TIMERS && (await this.#scheduler.step(Infinity, () => call.result !== undefined))) timers++;
     if (call.result === undefined) {
-      const waits = [...call.open.values()]
-        .map(({ request }) =>
-          request.type === "signal" ? `signal '${request.name}'` : `${request.type} ${id}-${request.op}`,
-        )
-        .join(", ");
+      const waits = Array.from(call.open.values(), ({ request }) => {
+        return "name" in request ? `${request.type} '${request.name}'` : `${request.type} ${id}-${request.op}`;
+      }).join(", ");
       const name = call.request.function;
       throw new Error(`call ${id} of '${name}' cannot end: it waits for ${waits || "its key"}. Resolve or cancel that`);
     }
@@ -121,12 +114,7 @@ export class TestWorker {
   /** The ids of the promises that a call waits for, or of those that any call waits for. */
   promises(id?: string): string[] {
     const calls = id === undefined ? [...this.#runtime.calls.values()] : [this.#find(id)];
-    return calls.flatMap((call) => {
-      const open = [...call.open.values()].filter(
-        ({ request, isAnswered }) => request.type === "promise" && !isAnswered,
-      );
-      return open.map(({ request }) => `${call.id}-${request.op}`);
-    });
+    return calls.flatMap((call) => call.waitsOf("promise").map(({ request }) => `${call.id}-${request.op}`));
   }
 
   async resolve(id: string, value?: unknown): Promise<void> {
@@ -139,15 +127,22 @@ export class TestWorker {
 
   /** Sends a signal, and returns the id of the call that got it. */
   async signal(to: Recipient, name: string, value?: unknown): Promise<CallId> {
-    checkRecipient(to);
-    checkSignalName(name);
-    const what = `the value of signal '${name}'`;
-    const copy: unknown = JSON.parse(encode(value ?? null, what));
-    const excess = findLarge(copy, what);
+    return this.#deliver("signal", to, name, value);
+  }
+
+  /** Sends a message, and returns the id of the call that got it. */
+  async sendMessage(to: Recipient, name: string, value?: unknown, options?: MessageOptions): Promise<CallId> {
+    checkOptions(options, MESSAGE_OPTIONS, "a message");
+    return this.#deliver("message", to, name, value, options?.idempotencyKey);
+  }
+
+  async #deliver(kind: Delivery, to: Recipient, name: string, value: unknown, idempotencyKey?: string) {
+    const copy: unknown = JSON.parse(encodeDelivery(kind, to, name, value));
+    const excess = findLarge(copy, `the value of ${kind} '${name}'`);
     if (excess !== undefined) throw new WorkerError(excess, 413);
-    const recipient = typeof to === "string" ? { id: this.#find(to).id } : { function: to.name, key: to.key };
-    const call = this.#runtime.signal({ ...recipient, name, value: copy });
-    if (typeof call === "string") throw new WorkerError(call, 409);
+    if (typeof to === "string") this.#find(to);
+    const call = this.#runtime.deliver(kind, { ...toAddress(to, kind), name, value: copy }, idempotencyKey);
+    if (call instanceof WorkerError) throw call;
     await this.#scheduler.settle();
     return call.id;
   }
@@ -163,21 +158,21 @@ export class TestWorker {
   }
 
   read<T>(table: Table<T>, key: string): T | null {
-    return this.#store.read(table.name, key) as T | null;
+    return this.#runtime.store.read(table.name, key) as T | null;
   }
 
   write<T>(table: Table<T>, key: string, value: NoInfer<T>): void {
-    this.#store.write(table.name, key, encode(value, `a value of table '${table.name}'`));
+    this.#runtime.store.write(table.name, key, encode(value, `a value of table '${table.name}'`));
   }
 
   /** All entries of a table, in the order of their keys. */
   entries<T>(table: Table<T>): [key: string, value: T][] {
-    return this.#store.scan(table.name, { limit: Infinity }).entries as [string, T][];
+    return this.#runtime.store.scan(table.name, { limit: Infinity }).entries as [string, T][];
   }
 
   /** The records that functions have appended to a color, as a consumer would receive them. */
   records(color: string): ColorRecord[] {
-    return this.#store.records(color);
+    return this.#runtime.store.records(color);
   }
 
   #find(id: string): Call {

@@ -29,12 +29,12 @@ export function findRefusal(request: OperationRequest): string | undefined {
     return "table names that begin with 'flexlog.' are reserved";
   }
   if (request.type === "write") return findLarge(request.value, "the value of a write", request.key);
-  if (request.type === "signal" || request.type === "notify") {
+  if ("name" in request && request.type !== "effect") {
     const bytes = Buffer.byteLength(request.name);
     if (bytes < 1 || bytes > MAX_SIGNAL_NAME_BYTES)
-      return `give a signal a name of 1 to ${MAX_SIGNAL_NAME_BYTES} bytes`;
+      return `give a signal or message a name of 1 to ${MAX_SIGNAL_NAME_BYTES} bytes`;
   }
-  if (request.type === "notify") return findLarge(request.value, "the value of a signal");
+  if ("value" in request) return findLarge(request.value, "the value of a signal or message");
   if ("input" in request) return findLarge(request.input, `the input of '${request.function}'`);
   if (request.type !== "append") return undefined;
   const { records } = request;
@@ -45,11 +45,8 @@ export function findRefusal(request: OperationRequest): string | undefined {
     const advice = `append 1 to ${MAX_RECORDS} records, with at most ${MAX_APPEND_BYTES} bytes`;
     return `${records.length} records with ${bytes} bytes: ${advice}`;
   }
-  if (
-    records.some(
-      ({ tags }) => tags.length > MAX_TAGS || tags.some((tag) => tag === "" || Buffer.byteLength(tag) > MAX_TAG_BYTES),
-    )
-  ) {
+  const isInvalid = (tag: string) => tag === "" || Buffer.byteLength(tag) > MAX_TAG_BYTES;
+  if (records.some(({ tags }) => tags.length > MAX_TAGS || tags.some(isInvalid))) {
     return `give a record at most ${MAX_TAGS} tags, each of 1 to ${MAX_TAG_BYTES} bytes`;
   }
   return undefined;

@@ -6,11 +6,13 @@ const MAX_ATTEMPTS = 1000;
 
 export const CANCELLED: Result = { fail: { kind: "cancelled", message: "the call was cancelled" } };
 
+type Effect = { op: number; name: string; once: string; retry: Retry };
+
 /** The attempts of one effect, with their pauses and timeouts in virtual time. */
 export class Retries {
   readonly #scheduler: Scheduler;
   readonly #journal: Journal;
-  readonly #effect: { op: number; name: string; once: string; retry: Retry };
+  readonly #effect: Effect;
   readonly #onEnd: (result: Result) => void;
   #number = 0;
   #isCancelled = false;
@@ -21,12 +23,7 @@ export class Retries {
   /** Set while an attempt runs. */
   #abort: (() => void) | undefined;
 
-  constructor(
-    scheduler: Scheduler,
-    journal: Journal,
-    effect: { op: number; name: string; once: string; retry: Retry },
-    onEnd: (result: Result) => void,
-  ) {
+  constructor(scheduler: Scheduler, journal: Journal, effect: Effect, onEnd: (result: Result) => void) {
     this.#scheduler = scheduler;
     this.#journal = journal;
     this.#effect = effect;

@@ -2,9 +2,10 @@
 
 import { createHash } from "node:crypto";
 
-import type { Definition } from "../definitions.js";
+import { WorkerError } from "../client.js";
+import type { Definition, Delivery } from "../definitions.js";
 import { Endpoint } from "../endpoint.js";
-import { WAITS, warnOfLostError } from "../execution.js";
+import { WAITS } from "../execution.js";
 import { fnv1a, hex32 } from "../random.js";
 import { Journal, type OperationRequest, type Reply, type Result, type Signal, StuckError } from "./journal.js";
 import { failure, findRefusal, limitResult } from "./limits.js";
@@ -12,6 +13,9 @@ import { CANCELLED, Retries } from "./retries.js";
 import type { Scheduler } from "./scheduler.js";
 import { Store } from "./store.js";
 
+const MAX_MESSAGES = 10_000;
+const MAX_MESSAGE_BYTES = 16 << 20;
+const OPEN_RECEIVE = "an earlier ctx.receive() is still open, and takes the next message: race it with ctx.race()";
 const DONE: Result = { done: null };
 const DEADLOCK: Result = { fail: { kind: "deadlock", message: "the call would wait for a key that its caller holds" } };
 
@@ -46,6 +50,10 @@ export class Call {
   readonly effectsByHash = new Map<number, number>();
   /** The values as JSON, in the order of their arrival. */
   readonly signals = new Map<string, string>();
+  /** The signals that a wait has received. */
+  readonly received = new Set<string>();
+  /** Unread, and oldest first. */
+  readonly messages: { name: string; json: string }[] = [];
   /** The calls that share this one's key, in order. The first one holds it. */
   queue: Call[] | undefined;
   /** Set once the call has begun. */
@@ -59,15 +67,18 @@ export class Call {
     this.request = request;
   }
 
+  /** The waits without an answer, oldest first. */
+  waitsOf(type: "promise" | "signal" | "receive", name?: string): Open[] {
+    const unanswered = [...this.open.values()].filter(({ isAnswered }) => !isAnswered);
+    return unanswered.filter(({ request }) => request.type === type && (!("name" in request) || request.name === name));
+  }
+
   /** Whether this call cannot end before `other` has. */
   waitsFor(other: Call): boolean {
     const holder = this.queue?.[0];
     const callees = [...this.open.values()].map(({ callee }) => callee);
-    return [holder, ...callees].some((next) => {
-      return (
-        next !== undefined && next !== this && next.result === undefined && (next === other || next.waitsFor(other))
-      );
-    });
+    const unfinished = [holder, ...callees].filter((next) => next !== this && next?.result === undefined);
+    return unfinished.some((next) => next === other || next?.waitsFor(other));
   }
 }
 
@@ -78,8 +89,12 @@ export class Runtime {
   readonly #isKeyed: Map<string, boolean>;
   readonly #scheduler: Scheduler;
   readonly #queues = new Map<string, Call[]>();
+  /** The messages that had an idempotency key. */
+  readonly #sent = new Map<string, { call: Call; json: string }>();
+  readonly #isStrict: boolean;
 
-  constructor(functions: readonly Definition[], scheduler: Scheduler) {
+  constructor(functions: readonly Definition[], scheduler: Scheduler, isStrict: boolean) {
+    this.#isStrict = isStrict;
     this.#endpoint = new Endpoint({ functions, allowUnsigned: true });
     this.#isKeyed = new Map(functions.map(({ name, implementation }) => [name, implementation.isKeyed]));
     this.#scheduler = scheduler;
@@ -126,7 +141,7 @@ export class Runtime {
     if (call.result !== undefined) return;
     const { function: name, key = null, input, traceparent } = call.request;
     const start = { function: name, version: 1, id: call.id, key, input, now: this.#scheduler.clock.now, traceparent };
-    call.journal = new Journal(this.#endpoint, { ...start, revision: 1, comparesSource: true });
+    call.journal = new Journal(this.#endpoint, { ...start, revision: 2 }, this.#isStrict);
     await this.#apply(call, call.journal, await call.journal.step());
   }
 
@@ -137,18 +152,38 @@ export class Runtime {
     if (open === undefined || open.isAnswered || journal === undefined) return;
     open.isAnswered = true;
     open.stop?.();
-    this.#scheduler.add(async () => {
-      if (!call.open.delete(op)) return;
-      const cancellation = "fail" in result && (call.isCancelling || open.isUnaware) && isCancellable(open.request);
-      const answer = { op, now: this.#scheduler.clock.now, cancellation, ...result };
-      await this.#apply(call, journal, await journal.step(answer));
-    });
+    this.#scheduler.add(() => this.#resume(call, journal, open, result));
+  }
+
+  async #resume(call: Call, journal: Journal, { request, isUnaware }: Open, result: Result): Promise<void> {
+    if (!call.open.delete(request.op)) return;
+    if (request.type === "signal" && "done" in result) call.received.add(request.name);
+    const cancellation = "fail" in result && (call.isCancelling || isUnaware) && isCancellable(request);
+    const answer = { op: request.op, now: this.#scheduler.clock.now, cancellation, ...result };
+    await this.#apply(call, journal, await journal.step(answer));
+  }
+
+  /** A message is taken only as its answer is delivered, so that a wait that is dropped before takes none. */
+  async #takeMessage(call: Call): Promise<void> {
+    for (const [index, { name, json }] of call.messages.entries()) {
+      const [open] = call.waitsOf("receive", name);
+      if (open === undefined || call.journal === undefined) continue;
+      call.messages.splice(index, 1);
+      return this.#resume(call, call.journal, open, { done: JSON.parse(json) });
+    }
   }
 
   async #apply(call: Call, journal: Journal, replies: Reply[]): Promise<void> {
+    this.#scheduler.add(() => this.#takeMessage(call));
+    const earlier = [...call.open.keys()];
     for (const [index, reply] of replies.entries()) {
-      if (reply.type === "unaware") continue;
-      if (reply.type === "attempted" || reply.type === "stuck") continue;
+      if (reply.type === "unaware" || reply.type === "attempted" || reply.type === "stuck") continue;
+      if (reply.type === "signal" && call.received.has(reply.name)) {
+        const advice = "to take each value once, use `receive`, and send messages";
+        journal.warn(`it waits again for the signal '${reply.name}', and gets the same value: ${advice}`);
+      }
+      const [other] = reply.type === "receive" ? call.waitsOf("receive", reply.name) : [];
+      if (other !== undefined && earlier.includes(other.request.op)) journal.warn(OPEN_RECEIVE);
       if (reply.type === "idle") {
         if (reply.returned) for (const { retries } of call.open.values()) retries?.forbidRetries();
         this.#answerSignals(call);
@@ -162,16 +197,14 @@ export class Runtime {
         await journal.step();
         const result = "fail" in reply ? { fail: reply.fail } : { done: reply.done };
         for (const { refusal } of call.open.values()) {
-          if (refusal !== undefined) warnOfLostError({ id: call.id, function: call.request.function }, refusal);
+          if (refusal !== undefined) journal.warn(`it never awaited this error: ${refusal}`, true);
         }
         this.#end(call, limitResult(result, "the result"));
       } else {
         const open = { request: reply, isAnswered: false, isUnaware: replies[index - 1]?.type === "unaware" };
         call.open.set(reply.op, open);
-        const result =
-          (call.isCancelling || open.isUnaware) && isCancellable(reply)
-            ? CANCELLED
-            : this.#perform(call, journal, open);
+        const isCancelled = (call.isCancelling || open.isUnaware) && isCancellable(reply);
+        const result = isCancelled ? CANCELLED : this.#perform(call, journal, open);
         if (result !== undefined) this.answer(call, reply.op, result);
       }
     }
@@ -213,10 +246,8 @@ export class Runtime {
         const count = call.effectsByHash.get(hash) ?? 0;
         call.effectsByHash.set(hash, count + 1);
         const effect = { op, name, retry, once: `${call.id}-${hex32(hash)}-${count}` };
-        const retries = new Retries(this.#scheduler, journal, effect, (result) => {
-          answer(limitResult(result, "an effect's result"));
-        });
-        open.retries = retries;
+        const onEnd = (result: Result) => answer(limitResult(result, "an effect's result"));
+        const retries = (open.retries = new Retries(this.#scheduler, journal, effect, onEnd));
         open.stop = () => retries.stop();
         open.cancel = () => retries.cancel();
         return undefined;
@@ -234,41 +265,47 @@ export class Runtime {
       }
       case "sync":
         return DONE;
-      case "notify": {
-        const recipient = this.signal(request);
-        if (typeof recipient !== "string") return DONE;
-        open.refusal = recipient;
-        return failure(recipient);
+      case "notify":
+      case "post": {
+        const recipient = this.deliver(request.type === "post" ? "message" : "signal", request);
+        return recipient instanceof WorkerError ? failure((open.refusal = recipient.message)) : DONE;
       }
       case "signal":
+      case "receive":
       case "promise":
         return undefined;
     }
   }
 
-  /** Returns the call that has got the signal, or the reason why none has. */
-  signal(signal: Signal): Call | string {
-    const call =
-      "id" in signal
-        ? this.calls.get(signal.id)
-        : [...this.calls.values()].find(({ request, result }) => {
-            return result === undefined && request.function === signal.function && request.key === signal.key;
-          });
-    const json = JSON.stringify(signal.value);
-    if (call?.signals.get(signal.name) === json) return call;
-    if (call === undefined || call.result !== undefined)
-      return `there is no unfinished call for signal '${signal.name}'`;
-    if (call.signals.has(signal.name)) return `signal '${signal.name}' of call ${call.id} has another value`;
-    call.signals.set(signal.name, json);
-    this.#answerSignals(call);
+  /** Returns the call that has got the signal or message, or the reason why none has. */
+  deliver(kind: Delivery, { name, value, ...to }: Signal, idempotencyKey?: string): Call | WorkerError {
+    const isRecipient = ({ id, request, result }: Call) =>
+      "id" in to ? id === to.id : result === undefined && request.function === to.function && request.key === to.key;
+    const call = [...this.calls.values()].find(isRecipient);
+    const json = JSON.stringify(value);
+    const identity = JSON.stringify([to, name, idempotencyKey]);
+    const earlier = kind === "signal" ? call && { call, json: call.signals.get(name) } : this.#sent.get(identity);
+    if (earlier?.json === json) return earlier.call;
+    if (earlier?.json) return new WorkerError(`${kind} '${name}' of call ${earlier.call.id} has another value`, 409);
+    if (!call || call.result) return new WorkerError(`there is no unfinished call for ${kind} '${name}'`, 409);
+    if (kind === "signal") {
+      call.signals.set(name, json);
+      this.#answerSignals(call);
+      return call;
+    }
+    const bytes = call.messages.reduce((sum, each) => sum + Buffer.byteLength(each.json), Buffer.byteLength(json));
+    if (call.messages.length >= MAX_MESSAGES || bytes > MAX_MESSAGE_BYTES) {
+      return new WorkerError(`call ${call.id} has too many unread messages: send it again later`, 429);
+    }
+    call.messages.push({ name, json });
+    if (idempotencyKey !== undefined) this.#sent.set(identity, { call, json });
+    this.#scheduler.add(() => this.#takeMessage(call));
     return call;
   }
 
   #answerSignals(call: Call): void {
     for (const [name, json] of call.signals) {
-      for (const [op, { request }] of call.open) {
-        if (request.type === "signal" && request.name === name) this.answer(call, op, { done: JSON.parse(json) });
-      }
+      for (const { request } of call.waitsOf("signal", name)) this.answer(call, request.op, { done: JSON.parse(json) });
     }
   }
 

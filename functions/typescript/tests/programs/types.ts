@@ -24,6 +24,16 @@ export async function accepted(ctx: Context, client: Client): Promise<void> {
   if (first.winner === "approval") first.value satisfies boolean;
 }
 
+/** A stub that was written before messages existed. */
+export const stubbed = (stub: Omit<Context, "receive" | "sendMessage" | "shielded">): Context => ({
+  ...stub,
+  shielded() {
+    return this;
+  },
+});
+
+export const chat = keyed("chat", async (ctx) => ctx.key + (await ctx.shielded().receive<string>("line")));
+
 export async function generic<T>(ctx: Context, effect: () => Promise<T>): Promise<T | null> {
   ctx.run("e", effect) satisfies Promise<Returned<T>>;
   (await ctx.run("e", async () => ({ value: await effect() }))) satisfies { value: T };
