@@ -275,28 +275,26 @@ export class Exchange {
     this.#attempts.set(name, attempt);
     effect.running = attempt;
     const began = performance.now();
-    const finish = (fields: () => string) => {
+    const run = async ({ code }: Effect) => {
+      let result: unknown, failure: { error: unknown } | undefined;
+      try {
+        result = await code(attempt);
+      } catch (error) {
+        failure = { error };
+      }
       const key = `${execution.start.function} ${effect.name}`;
       if (performance.now() - began >= INSTANT_MILLISECONDS) instantEffects.delete(key);
       else if (instantEffects.add(key).size > MAX_REMEMBERED) instantEffects.clear();
       if (effect.running === attempt) effect.running = undefined;
-      if (this.#attempts.delete(name)) report(fields());
+      if (!this.#attempts.delete(name)) return;
       this.#scheduleFlush();
+      if (failure === undefined) return report(resultFields(result, effect.name, execution.revision));
+      report(failureFields(failure.error, execution.mayRetry(order.op)));
+      // Only attempts 1, 2, 4 and so on, so that an outage does not flood the log.
+      if (order.number & (order.number - 1) || failure.error instanceof Failure) return;
+      logError(execution.start, `attempt ${order.number} of effect '${effect.name}' has failed`, failure.error);
     };
-    const fail = (error: unknown) => {
-      // Attempts 1, 2, 4 and so on, so that an outage does not flood the log.
-      const isLogged = (order.number & (order.number - 1)) === 0 && !(error instanceof Failure);
-      if (isLogged) logError(execution.start, `attempt ${order.number} of effect '${effect.name}' has failed`, error);
-      return failureFields(error, execution.mayRetry(order.op));
-    };
-    effect.inContext(() => {
-      new Promise((resolve) => resolve(effect.code.call(undefined, attempt)))
-        .then(
-          (result) => finish(() => resultFields(result, effect.name, execution.revision)),
-          (error: unknown) => finish(() => fail(error)),
-        )
-        .catch((error: unknown) => this.#onError(error));
-    });
+    effect.inContext(() => void run(effect).catch((error: unknown) => this.#onError(error)));
   }
 
   #scheduleFlush(): void {

@@ -180,7 +180,7 @@ export class Execution implements Owner {
     if (open === undefined) return;
     const { operation, effect } = open;
     if (operation.isWait) this.#endedWaits++;
-    if (!fail) return operation.settle({ value: effect ? restoreResult(done, note, this.#onLost(op, effect)) : done });
+    if (!fail) return operation.settle({ value: effect ? this.#restore(op, effect, done, note) : done });
 
     if (effect !== undefined && this.#hasReturned) {
       if (fail.kind !== "cancelled") this.#failed.push([undefined, `effect '${effect.name}': ${fail.message}`]);
@@ -204,10 +204,12 @@ export class Execution implements Owner {
     return defaults !== undefined;
   }
 
-  #onLost(op: number, { name }: Effect): (what: string) => never {
-    const command = `\`flexlog-functions retry ${this.start.id} --from ${op} --answer JSON\``;
-    const advice = `Return plain data from the effect. It has taken place, so supply its result with ${command}`;
-    return (what) => this.abandon(`the function uses ${what} from effect '${name}', which was not recorded. ${advice}`);
+  #restore(op: number, { name }: Effect, recorded: unknown, note: Answer["note"]): unknown {
+    return restoreResult(recorded, note, (what) => {
+      const why = `the function uses ${what} from effect '${name}', which could not be recorded. Return plain data`;
+      const command = `flexlog-functions retry ${this.start.id} --from ${op} --answer JSON`;
+      return this.abandon(`${why}. The effect has taken place, so supply its result with \`${command}\``);
+    });
   }
 
   /** An async helper has failed. That is reported unless the function awaits it later: call the result then. */

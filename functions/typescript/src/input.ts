@@ -12,7 +12,9 @@ const MAX_DEFAULTS_BYTES = 960;
 /** A time in ISO 8601, or in seconds or milliseconds since 1970. */
 const TIME = /\d{4}-\d\d-\d\d(?:T\d\d:\d\d(?::\d\d(?:\.\d{3}Z)?)?)?|(?<![\d.])[12]\d{9}(?:\d{3})?(?!\d)/g;
 
-const encoder = new TextEncoder();
+const MAX_CLOCKS = 1000;
+/** The functions, paths and offsets of defaults that have moved with the clock. */
+const clocks = new Set<string>();
 const isCollection = (value: unknown) => value instanceof Map || value instanceof Set;
 
 function toText(value: unknown): string | undefined {
@@ -69,10 +71,14 @@ export function parseInput(parse: (input: unknown) => unknown, execution: Execut
     const time = isIso ? Date.parse(found) : Number(found);
     const offset = Math.floor((time - before) / 1000) * 1000;
     if (!(time - offset <= after)) return found;
-    if (offset === 0 && isAdded && !inputText.includes(found)) return format(began);
-    // Does it move with the clock? In workerd the clock stands while code runs, so the wait for a tick has a limit.
-    for (let tries = 0; tries < 50_000 && Date.now() <= after;) tries++;
-    return toText(pick((later ??= run()))) === text ? found : format(began + offset);
+    const key = `${execution.start.function} ${path.join()} ${offset}`;
+    if (!(offset === 0 && isAdded && !inputText.includes(found)) && !clocks.has(key)) {
+      // Does it move with the clock? In workerd the clock stands while code runs, so the wait for a tick has a limit.
+      for (let tries = 0; tries < 50_000 && Date.now() <= after;) tries++;
+      if (toText(pick((later ??= run()))) === text) return found;
+      if (isAdded && offset !== 0 && clocks.size < MAX_CLOCKS) clocks.add(key);
+    }
+    return format(began + offset);
   }
 
   /** Returns what replaces the value, if anything. */
@@ -88,7 +94,7 @@ export function parseInput(parse: (input: unknown) => unknown, execution: Execut
     const text = toText(value);
     if (text === undefined) return undefined;
     const name = formatPath(path.slice(1));
-    const isRandom = toText(other)?.replace(TIME, "") !== text.replace(TIME, "");
+    const isRandom = other !== value && toText(other)?.replace(TIME, "") !== text.replace(TIME, "");
     const rewound = text.replace(TIME, (found) => rewind(found, text, sent === undefined));
     const wanted = toText(earlier[name]) ?? rewound;
     if (isRandom || sent === undefined) (isRandom ? random : constant).push(`${JSON.stringify(name)}:${wanted}`);
@@ -120,8 +126,8 @@ export function parseInput(parse: (input: unknown) => unknown, execution: Execut
   }
 
   visit(parsed, [input]);
-  let bytes = 0;
-  const fits = (entry: string) => (bytes += encoder.encode(entry).length + 1) <= MAX_DEFAULTS_BYTES;
+  let bytes = 0; // At most three for each character beyond ASCII.
+  const fits = (entry: string) => (bytes += entry.replace(/[^ -~]/g, "...").length + 1) <= MAX_DEFAULTS_BYTES;
   const fitting = [...random, ...constant].filter(fits);
   if (fitting.length < random.length) fitting.push('"overflow":true');
   return { value: parsed[0], defaults: fitting.length > 0 ? `{${fitting.join()}}` : undefined };

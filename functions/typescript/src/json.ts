@@ -94,12 +94,9 @@ function findFlawInObject(value: object, ancestors: object[]): Flaw | undefined 
   return undefined;
 }
 
-function formatStep(step: string | number): string {
-  return typeof step === "string" && /^[A-Za-z_$][\w$]*$/.test(step) ? `.${step}` : `[${JSON.stringify(step)}]`;
-}
-
 export function formatPath(path: Path): string {
-  return `$${path.map(formatStep).join("")}`;
+  const isName = (step: string | number) => typeof step === "string" && /^[A-Za-z_$][\w$]*$/.test(step);
+  return `$${path.map((step) => (isName(step) ? `.${step}` : `[${JSON.stringify(step)}]`)).join("")}`;
 }
 
 /** Says where and why {@link encode} would refuse a value. */

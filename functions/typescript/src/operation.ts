@@ -162,7 +162,6 @@ export class Pending<T> implements Operation<T> {
 }
 
 function droppedError(): Error {
-  return new Error(
-    "an operation was used after it had been dropped: ctx.race() drops its losers, so use Promise.race() to keep them",
-  );
+  const advice = "ctx.race() drops its losers, so use Promise.race() to keep them";
+  return new Error(`an operation was used after it had been dropped: ${advice}`);
 }

@@ -111,12 +111,9 @@ class Recorder {
   }
 
   #entries(value: object, isInInstance: boolean): Entries {
-    const entries: Entries = [];
-    for (const [key, member] of Object.entries(value)) {
-      if (!key.isWellFormed()) throw new TypeError("a key has a lone surrogate");
-      if (member !== undefined || isInInstance) entries.push([key, this.convert(member, isInInstance)]);
-    }
-    return entries;
+    if (!Object.keys(value).every((key) => key.isWellFormed())) throw new TypeError("a key has a lone surrogate");
+    const members = Object.entries(value).filter(([, member]) => member !== undefined || isInInstance);
+    return members.map(([key, member]) => [key, this.convert(member, isInInstance)]);
   }
 }
 
