@@ -147,7 +147,7 @@ pub enum Event {
         /// The name.
         name: Name,
     },
-    /// A concurrent deletion has removed content that this cache had added to a text.
+    /// A text, or a nested type in it, was deleted by someone who had not seen content that this cache had added.
     Lost {
         /// The text.
         name: Name,
@@ -316,7 +316,7 @@ impl CacheCore {
         created.into_iter().for_each(|scope| self.create(scope));
         for write in entry.body.writes() {
             if self.losses.has_uncommitted(&write.name) {
-                self.announce_losses_to(write);
+                self.announce_losses_to(entry.stamp(), write);
             }
         }
         self.commit_entry(entry);

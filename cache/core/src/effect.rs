@@ -61,8 +61,9 @@ impl crate::Write {
     #[must_use]
     pub fn effects(&self) -> Vec<Effect<'_>> {
         let mut effects = Vec::new();
-        // A deletion's first edit is its own, not the application's.
-        let mut skips_edit = self.ops.iter().any(Op::deletes_text);
+        // A deletion's first edit is its own, not the application's. That of an empty name has none.
+        let mut skips_edit =
+            self.ops.iter().any(Op::deletes_text) && self.edits().next().is_some_and(Blob::only_deletes);
         for effect in self.ops.iter().filter_map(Effect::of) {
             match effect {
                 Effect::Delete if matches!(effects.first(), Some(Effect::Delete)) => {}

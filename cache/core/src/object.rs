@@ -273,6 +273,12 @@ impl Object {
         puts.into_iter().flatten().take_while(|(slot, _)| slot.0 == Table::Set)
     }
 
+    /// The stamps of the newest deletions of its text.
+    pub(crate) fn text_deletions(&self) -> impl Iterator<Item = Stamp> {
+        let markers = self.puts_from(reserved::TEXT_CLOCKS).take_while(|(slot, _)| &*slot.1 == reserved::TEXT_CLOCKS);
+        markers.map(|(slot, _)| slot.2)
+    }
+
     /// Whether it has markers of a deletion.
     pub(crate) fn has_markers(&self) -> bool {
         // List items sort between the counter's marker and the others.

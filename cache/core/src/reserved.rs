@@ -6,7 +6,7 @@
 //! | `~c` | integer | the counter's sum when it was deleted; subtracted on reading |
 //! | `~x` | integer | the maximum when it was deleted; values up to it are hidden |
 //! | `~m` | integer | a value up to `~x` to which the maximum was raised after its deletion |
-//! | `~t` | integer | the sum of the text's Yjs clocks when it was deleted |
+//! | `~t` | integer | the sum of the text's Yjs clocks when it was deleted; also left by deleting an empty name |
 //! | `~d` + times | none | not stored: removes all members, entries and items with certain stamps |
 //! | `~l` + id | position, space, JSON | a list item as it was inserted |
 //! | `~l` + id + `.p` | position | where the item was moved |

@@ -96,7 +96,10 @@ impl World {
         } else {
             txn.delete(NAMES[place])?;
         }
-        Ok(self.deletion_effects(shown, place))
+        let mut effects = self.deletion_effects(shown, place);
+        // Deleting an empty name leaves a marker, so the model must know that this commit writes the name.
+        effects.push(Effect::Count(0));
+        Ok(effects)
     }
 
     /// The effects of deleting a name where the commits `shown` are visible.

@@ -29,7 +29,7 @@ pub enum Event {
     Rewound,
     /// This many events were dropped because they were not received in time: reread what is shown.
     Lagged(u64),
-    /// A concurrent deletion has removed content that this cache had added to a text.
+    /// A text, or a nested type in it, was deleted by someone who had not seen content that this cache had added.
     Lost {
         /// The text.
         name: String,

@@ -269,8 +269,9 @@ export interface Events {
   /** A transaction of any tab was rolled back; or edits of a text could not be committed. */
   refused: { names: string[]; error: CacheError; writes: RefusedWrite[] };
   /**
-   * A concurrent deletion has removed content that this cache had added to a text. Apply `updates` to a new `Y.Doc`
-   * to get the whole text as it was before. They may be empty if the text was evicted meanwhile.
+   * A text, or a nested type in it, was deleted by someone who had not seen content that this cache had added. Apply
+   * `updates` to a new `Y.Doc` to get the whole text as it was before. If the text was evicted meanwhile, they may have
+   * only a part of it, or be empty.
    */
   lost: { name: string; updates: Uint8Array[] };
   /** The cache is connected to another site, or to its first. */

@@ -199,6 +199,51 @@ for (const deleted of ["the text", "its paragraph", "another paragraph"]) {
   }
 }
 
+for (const before of [[], ["Plan"]]) {
+  for (const state of ["open", "uncommitted", "reloaded", "durable"]) {
+    test(`a new paragraph is handed back when its text is deleted (${before.length} before, ${state})`, async (t) => {
+      const name = `list/9/${before.length}/${state}`;
+      const disk = new MemoryDisk();
+      let writer = await openCache(t, { disk });
+      const deleter = await openCache(t);
+      if (before.length > 0) paragraphsOf(await writer.text(name)).push(before.map((words) => new Y.Text(words)));
+      const doc = await writer.text(name);
+      await untilDurable(writer);
+      await deleter.hold(name);
+
+      if (state === "uncommitted") {
+        // An edit without content starts a batch, which never ends without its timer.
+        const timers = t.mock.method(globalThis, "setTimeout", () => 0);
+        doc.transact(() => {
+          paragraphsOf(doc).insert(0, [new Y.Text()]);
+          paragraphsOf(doc).delete(0);
+        });
+        timers.mock.restore();
+        deleter.disconnect();
+        await Promise.resolve();
+      } else {
+        (state === "durable" ? deleter : writer).disconnect();
+      }
+      paragraphsOf(doc).push([new Y.Text("an hour of work")]);
+      if (state === "durable") await untilDurable(writer);
+      if (state === "reloaded") await writer.close();
+      await deleter.transact((tx) => tx.delete(name));
+      let losses = recordLosses(writer);
+      deleter.connect();
+      await untilDurable(deleter);
+
+      if (state === "reloaded") {
+        writer = await openCache(t, { disk });
+        losses = recordLosses(writer);
+      }
+      writer.connect();
+      await eventually(() => doc.isDestroyed && losses.length > 0);
+      await untilDurable(writer);
+      assert.deepEqual(losses, [[...before, "an hour of work"]]);
+    });
+  }
+}
+
 /**
  * Writes enough to another name that the disk gets a new checkpoint.
  *

@@ -4,12 +4,14 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::{Blob, Name, Object, yjs};
+use crate::ids::hash;
+use crate::{Blob, Name, Object, Stamp, yjs};
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(super) struct Authored {
     pub(super) name: Name,
-    /// Sorted.
+    /// Sorted. Also has the [`deletion_id`] of deletions that the cache has applied, for the time when it has no copy.
+    /// Earlier releases read those as clients without content.
     pub(super) clients: Vec<u64>,
     /// The clock ticks of `clients` that were orphaned in the cache's last copy. Used only while it has no copy.
     pub(super) orphaned: u64,
@@ -22,11 +24,28 @@ impl Authored {
         }
     }
 
-    pub(super) fn count_orphans(&mut self, copy: &Object) {
+    fn add_deletions(&mut self, object: &Object) {
+        for stamp in object.text_deletions() {
+            self.add(deletion_id(stamp));
+        }
+    }
+
+    pub(super) fn has_deletion(&self, stamp: Stamp) -> bool {
+        self.clients.binary_search(&deletion_id(stamp)).is_ok()
+    }
+
+    /// Records the losses that a copy shows, so that they are not reported again when the text returns.
+    pub(super) fn note_losses(&mut self, copy: &Object) {
+        self.add_deletions(copy);
         let mut text = Vec::new();
         text.extend(copy.updates().cloned());
         self.orphaned = yjs::orphaned_ticks(&text, &self.clients);
     }
+}
+
+/// Never a Yjs client id, which has at most 53 bits.
+fn deletion_id(stamp: Stamp) -> u64 {
+    hash(&stamp) | (1 << 63)
 }
 
 #[derive(Debug, Default)]
@@ -56,6 +75,13 @@ impl Authors {
         yjs::clock_ends(&edit.0, &mut |client, _| self.entry(name).add(client));
     }
 
+    /// Records the deletions among the unstable writes to a text, which may be evicted before it has them.
+    pub(super) fn add_deletions(&mut self, name: &Name, unstable: &Object) {
+        if let Ok(at) = self.position(name) {
+            self.texts[at].add_deletions(unstable);
+        }
+    }
+
     pub(super) fn merge(&mut self, other: &Authored) {
         let text = self.entry(&other.name);
         text.orphaned = text.orphaned.max(other.orphaned);
@@ -66,7 +92,7 @@ impl Authors {
 
     pub(super) fn note_eviction(&mut self, name: &Name, copy: &Object) {
         if let Ok(at) = self.position(name) {
-            self.texts[at].count_orphans(copy);
+            self.texts[at].note_losses(copy);
         }
     }
 

@@ -12,7 +12,7 @@ use crate::limits::{MAX_RESUMED_OBJECTS, RUN_DAYS};
 use crate::message::{Body, EXTENSIONS, Update, Welcome};
 use crate::presence::IDENTITY;
 use crate::reserved::{self, Key};
-use crate::{Access, Day, Millis, Name, Object, ObjectMap, Op, Refusal, RunId, Stamp, Stop, Write, gather};
+use crate::{Access, Day, Millis, Name, Object, Op, Refusal, RunId, Stamp, Stop, Write, gather};
 
 impl CacheCore {
     /// # Errors
@@ -191,7 +191,7 @@ impl CacheCore {
                 changed.push(name.clone());
                 self.announce_replacement(name, object);
                 self.announce_edits(name, object.updates());
-                if has_new_text_deletion(&self.state.store, name, object) {
+                if self.state.covering(name.as_str()).is_some() && self.has_new_deletion(name, object) {
                     self.outputs.push(Output::Discarded(name.clone()));
                 }
             }
@@ -280,14 +280,6 @@ fn is_expired(entry: &Entry, today: Day) -> bool {
 /// Whether an operation is a part of a deletion that records what the cache has seen of the object.
 fn is_deletion(op: &Op) -> bool {
     matches!(op, Op::Put { table, key, .. } if matches!(Key::of(*table, key), Key::Marker | Key::Delete))
-}
-
-/// Whether an object that replaces the cache's copy has a deletion of its text that the cache has not applied.
-fn has_new_text_deletion(store: &ObjectMap, name: &Name, new: &Object) -> bool {
-    let Some(old) = store.get(name.as_str()) else { return false };
-    let own = store.patch(name.as_str()).map(|patch| &patch.added);
-    let mut markers = new.puts_from(reserved::TEXT_CLOCKS).take_while(|(slot, _)| &*slot.1 == reserved::TEXT_CLOCKS);
-    markers.any(|(slot, _)| !old.puts.contains_key(slot) && own.is_none_or(|own| !own.puts.contains_key(slot)))
 }
 
 fn is_edit_of(write: &Write, texts: &BTreeSet<Name>) -> bool {

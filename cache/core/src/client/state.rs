@@ -170,7 +170,7 @@ impl State {
             if !has_copy(&text.name)
                 && let Some(copy) = self.store.get(text.name.as_str())
             {
-                text.count_orphans(copy);
+                text.note_losses(copy);
             }
             changes.push(Change::Authored(text));
         }
@@ -263,6 +263,9 @@ impl State {
             self.store.push(entry.stamp(), write);
             for edit in write.edits() {
                 self.authors.add_edit(&write.name, edit);
+            }
+            if let Some(patch) = self.store.patch(write.name.as_str()) {
+                self.authors.add_deletions(&write.name, &patch.added);
             }
         }
         if entry.body != Body::Empty {

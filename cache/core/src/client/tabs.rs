@@ -345,7 +345,7 @@ impl CacheCore {
     fn append(&mut self, mut entry: Entry) {
         entry.ticket = Ticket(self.state.last.0 + 1);
         for write in entry.body.writes() {
-            self.announce_losses_to(write);
+            self.announce_losses_to(entry.stamp(), write);
         }
         self.commit_entry(entry);
     }

@@ -23,7 +23,7 @@ impl SiteCore {
         let is_shorter = |old: &Json, new: &Json| new.len() <= old.len();
         write.ops.iter().any(|op| match (op, object) {
             (Op::Put { value: None, .. }, _) => false,
-            (Op::Put { table, key, .. }, Some(_)) if Key::of(*table, key) == Key::Marker => false,
+            (Op::Put { table, key, .. }, _) if Key::of(*table, key) == Key::Marker => false,
             (Op::Edit(update), _) => !update.only_deletes(),
             (_, None) => true,
             (Op::Count(_) | Op::Raise(_), Some(_)) => false,

@@ -99,6 +99,10 @@ impl SiteCore {
 
     /// It may be larger than a transaction of a cache, if very many runs have written the object.
     fn deletion(&self, name: &Name) -> Result<Writes, Stop> {
+        // Deleting an empty name would store that name, with a marker.
+        if self.ledger.store().view(name.as_str()).is_empty() {
+            return Ok(Writes::default());
+        }
         let mut draft = Draft::default();
         Txn::new(&self.ledger, &mut draft).delete(name.as_str())?;
         Ok(draft.into_writes())

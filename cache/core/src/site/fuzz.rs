@@ -103,7 +103,7 @@ pub fn text(input: &[u8]) -> Option<()> {
     let merged = yjs::merge(updates.iter().map(|update| &*update.0)).unwrap();
     assert!(yjs::is_update(&merged));
     assert!(yjs::is_update(&yjs::deletion(&updates, &clocks).0));
-    yjs::orphans_content(&updates[..1], &updates[1..], &Vec::from_iter(clocks.into_keys()));
+    yjs::orphans_content(&updates[..1], &updates[1..], false, &Vec::from_iter(clocks.into_keys()));
     Some(())
 }
 

@@ -26,6 +26,9 @@ impl Txn<'_> {
             let text: Vec<Blob> = view.updates().cloned().collect();
             change.edits.push(yjs::deletion(&text, &clocks));
             markers.push((reserved::TEXT_CLOCKS, Some(clock_sum(&clocks))));
+        } else if view.is_empty() {
+            // Another cache may be typing the first words of a text here. Only the marker tells it of the deletion.
+            markers.push((reserved::TEXT_CLOCKS, Some(clock_sum(&view.clocks()))));
         }
         *self.write(name)? = change;
         markers.into_iter().try_for_each(|(key, value)| self.put_marker(name, key, value))

@@ -1,6 +1,7 @@
 //! Finds content that is lost because the shared type around it, such as a paragraph, was deleted concurrently.
 //!
 //! An orphan is content within a deleted type that no update lists as deleted: a deleter lists what it has seen.
+//! When the whole text is deleted, such content in a root type survives, but is reported like an orphan.
 
 use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
 
@@ -97,7 +98,7 @@ pub(crate) fn has_deletion(update: &Blob) -> bool {
 }
 
 /// The orphans of some kinds in `text`, once the deletions of `incoming` apply too. The time is O(n log n).
-fn orphans(text: &[Blob], incoming: &[Blob], is_wanted: fn(Kind) -> bool) -> Vec<Span> {
+fn orphans(text: &[Blob], incoming: &[Blob], deletes_roots: bool, is_wanted: fn(Kind) -> bool) -> Vec<Span> {
     let mut deleted = BinaryHeap::new();
     let mut structs = BinaryHeap::new();
     let mut links = Vec::new();
@@ -136,7 +137,7 @@ fn orphans(text: &[Blob], incoming: &[Blob], is_wanted: fn(Kind) -> bool) -> Vec
         while let Some(link) = path.pop() {
             links[link].0 = Link::Known(is_within_deleted);
         }
-        if is_within_deleted && is_wanted(links[span.link].1) {
+        if (is_within_deleted || deletes_roots) && is_wanted(links[span.link].1) {
             found.push(*span);
         }
     }
@@ -144,7 +145,7 @@ fn orphans(text: &[Blob], incoming: &[Blob], is_wanted: fn(Kind) -> bool) -> Vec
 }
 
 fn all_orphans(text: &[Blob]) -> Vec<Span> {
-    orphans(text, &[], |_| true)
+    orphans(text, &[], false, |_| true)
 }
 
 fn ticks_of(spans: &[Span], clients: &[u64]) -> u64 {
@@ -152,9 +153,10 @@ fn ticks_of(spans: &[Span], clients: &[u64]) -> u64 {
     own.fold(0, |sum, span| sum.saturating_add(span.end.clock - span.start.clock))
 }
 
-/// Whether `incoming` orphans content of the sorted `clients` in `text`.
-pub(crate) fn orphans_content(text: &[Blob], incoming: &[Blob], clients: &[u64]) -> bool {
-    let after = orphans(text, incoming, |kind| !kind.is_deleted() && kind != Kind::Format);
+/// Whether `incoming` orphans content of the sorted `clients` in `text`. With `deletes_roots`, that is any of their
+/// content that no update lists as deleted.
+pub(crate) fn orphans_content(text: &[Blob], incoming: &[Blob], deletes_roots: bool, clients: &[u64]) -> bool {
+    let after = orphans(text, incoming, deletes_roots, |kind| !kind.is_deleted() && kind != Kind::Format);
     !after.is_empty() && ticks_of(&subtract(&after, &all_orphans(text)), clients) > 0
 }
 

@@ -162,7 +162,7 @@ fn a_merge_still_shows_whether_the_deleter_of_a_type_saw_its_content() {
     for (seen_ticks, is_lost) in [(1, true), (2, true), (3, false)] {
         let incoming = merged(&[text, &[0, 1, 5, 1, 0, seen_ticks]]);
         assert!(!incoming.contains(&b'i'));
-        assert_eq!(orphans_content(&[Blob(text.into())], &[Blob(incoming.into())], &[5]), is_lost);
+        assert_eq!(orphans_content(&[Blob(text.into())], &[Blob(incoming.into())], false, &[5]), is_lost);
     }
 }
 

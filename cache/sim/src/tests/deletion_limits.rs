@@ -21,6 +21,15 @@ fn a_padded_marker_is_refused() {
 }
 
 #[test]
+fn a_full_site_accepts_the_deletion_of_an_empty_name() {
+    let mut site = Site::new(|limits| limits.site_bytes = 100_000);
+    let session = site.connect("ann");
+    site.submit(session, 1, body("x", Op::Assign(json(101_000))));
+    assert!(matches!(site.submit(session, 2, body("y", Op::Count(1))), Some(ToCache::Later(_))));
+    assert!(matches!(site.submit(session, 2, body("y", put_reserved("~t", Some("0")))), Some(ToCache::Taken(..))));
+}
+
+#[test]
 fn deletions_count_against_the_rate_with_the_size_of_their_object() {
     let mut site = Site::new(|limits| limits.user_bytes_per_second = 100_000);
     let session = site.connect("ann");
