@@ -27,7 +27,6 @@ _MAX_DEPTH = 8
 _MAX_ITEMS = 16
 _MAX_TEXT = 2**16
 _MAX_REMEMBERED = 64
-_PRINTABLE = (str, int, float, date, time, timedelta, Decimal, UUID, PurePath)
 _URL_WORD = re.compile(r"[^/?&=]+")
 
 COMMON = "~"
@@ -49,8 +48,13 @@ def hash_of(value: Any) -> str | None:
         return hash_of(value.value)
     if issubclass(kind, bytes):
         return hash_of(value[:_MAX_TEXT].hex() + value[-_MAX_TEXT:].hex())
+    return hash_of(str.__str__(f"{value}")) if _is_printable(kind) else None
+
+
+@cached_by_identity
+def _is_printable(kind: Any) -> bool:
     is_url = hasattr(kind, "unicode_string")
-    return hash_of(str.__str__(f"{value}")) if is_url or issubclass(kind, _PRINTABLE) else None
+    return is_url or issubclass(kind, (str, int, float, date, time, timedelta, Decimal, UUID, PurePath))
 
 
 def _fold(hashes: list[str]) -> str:
