@@ -40,10 +40,9 @@ export interface SettleOptions extends RequestOptions {
 
 export const START_OPTIONS = ["idempotencyKey", "after", "traceparent", "signal"];
 export const MESSAGE_OPTIONS = ["idempotencyKey", "signal"];
-const REQUEST_OPTIONS = ["signal"];
 
 function signalOf(options: RequestOptions | undefined): AbortSignal | undefined {
-  checkOptions(options, REQUEST_OPTIONS, "a request");
+  checkOptions(options, ["signal"], "a request");
   return options?.signal;
 }
 

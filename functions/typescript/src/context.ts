@@ -3,7 +3,7 @@
 import type { CallArguments, CallId, Delivery, Recipient, Table, Target } from "./definitions.js";
 import { checkTarget, toAddress } from "./definitions.js";
 import { type Duration, toSeconds } from "./duration.js";
-import { type Attempt, type Effect, captureContext } from "./effect.js";
+import { type Attempt, captureContext } from "./effect.js";
 import type { Execution } from "./execution.js";
 import { type IfConverted, type Recorded, type Returned, encode, encodeText } from "./json.js";
 import { type Operation, Pending } from "./operation.js";
@@ -146,6 +146,7 @@ const RUN_OPTIONS = ["attempts", "first", "factor", "longest", "timeout", "argum
 const SCAN_OPTIONS = ["prefix", "after", "limit"];
 const RECORD_MEMBERS = ["text", "base64", "tags"];
 const MAX_PAGE = 1000;
+const usedCode = new WeakSet<object>();
 
 function tableField(table: { name: string }): string {
   return `,"table":${encodeText(table?.name, "the name of a table from table()")}`;
@@ -281,9 +282,10 @@ export class CallContext implements MessageContext {
     if (options !== undefined) fields += retryField(options, name);
     const given = options?.arguments;
     const json = given === undefined ? undefined : encode(given, `the arguments of effect '${name}'`);
-    const identity = fnv1a(Function.prototype.toString.call(code) + (json ?? "")).toString(36);
-    const isLimited = Number.isFinite(options?.attempts);
-    const effect: Effect = { name, code, arguments: json, identity, isLimited, inContext: captureContext() };
+    const identity = fnv1a(json ?? Function.prototype.toString.call(code)).toString(36);
+    const [isIdentified, isLimited] = [json !== undefined || usedCode.has(code), Number.isFinite(options?.attempts)];
+    usedCode.add(code);
+    const effect = { name, code, arguments: json, identity, isIdentified, isLimited, inContext: captureContext() };
     return this.#execution.submit("effect", fields, this.#isShielded, effect);
   }
 

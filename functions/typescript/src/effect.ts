@@ -20,8 +20,10 @@ export interface Effect {
   code: (attempt: Attempt) => unknown;
   /** As JSON. */
   arguments: string | undefined;
-  /** A hash of its source text and its arguments. */
+  /** A hash of its arguments, or else of its source text. */
   identity: string;
+  /** Whether that says all: it has arguments, or its function is not a new closure. */
+  isIdentified: boolean;
   /** Whether the attempts are limited. The worker then has to record each one before it starts. */
   isLimited: boolean;
   /** The attempt that runs in this request. */

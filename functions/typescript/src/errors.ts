@@ -45,14 +45,6 @@ export function asFailure(error: unknown): Failure | undefined {
   return failures.find(({ kind }) => kind === "cancelled") ?? new Failure([...messages].join("; "), { cause: error });
 }
 
-const MAX_MESSAGE_CHARACTERS = 16_384;
-
-/** A text that a message can carry: bounded, and without lone surrogates. */
-export function printable(text: string): string {
-  const bounded = text.length > MAX_MESSAGE_CHARACTERS ? `${text.slice(0, MAX_MESSAGE_CHARACTERS)}…` : text;
-  return bounded.toWellFormed();
-}
-
 /** The folder of this package's modules as stacks spell it, unless they are bundled with the user's code. */
 const OWN_FOLDER = /([^\s(]*[/\\](?:src|dist)[/\\])errors\.[jt]s:/.exec(String(new Error().stack))?.[1];
 

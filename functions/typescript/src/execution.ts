@@ -27,10 +27,6 @@ const WAITS_FOR_NOTHING =
   "the function awaits a promise that is not from ctx, such as fetch() or a timer, or an operation that was dropped. " +
   "Move I/O into ctx.run(), and use ctx.sleep() to wait";
 
-const reordered = (name: string) =>
-  `the effects '${name}' have their code or arguments in another order in a replay, so they would get each other's ` +
-  "results: sort what the function loops over, or make random choices in an effect";
-
 /** The operations that can be dropped, cancelled and shielded. */
 export const WAITS = new Set(["sleep", "promise", "signal", "receive", "effect", "call"]);
 
@@ -197,11 +193,16 @@ export class Execution implements Owner {
   #compare(op: number, effect: Effect | undefined, memo: string | undefined): boolean {
     if (effect === undefined || !memo) return false;
     const [identity, defaults] = splitMemo(memo);
-    if (this.#order.isSwapped(op, effect, identity)) this.abandon(reordered(effect.name));
+    if (this.#order.isSwapped(op, effect, identity)) this.#onSwap(effect);
     if (defaults !== undefined && defaults !== this.#keptDefaults && defaults !== this.defaults) {
       this.warn(`effect '${effect.name}' has begun with other defaults of the input: let the caller send them`);
     }
     return defaults !== undefined;
+  }
+
+  #onSwap({ name, isIdentified }: Effect): void {
+    const why = `its effects '${name}' are in another order in a replay, and may get each other's results`;
+    this[isIdentified ? "abandon" : "warn"](`${why}: sort what the function loops over, or choose within an effect`);
   }
 
   #restore(op: number, { name }: Effect, recorded: unknown, note: Answer["note"]): unknown {
@@ -279,7 +280,7 @@ export class Execution implements Owner {
     }
     this.#compare(op, effect, memo);
     if (effect === undefined) return "the function no longer waits for this effect";
-    if (this.#order.isRepeat(effect)) this.abandon(reordered(effect.name));
+    if (this.#order.isRepeat(effect)) this.#onSwap(effect);
     if (this.mayRetry(op)) return effect;
     if (op >= this.#lateFrom && !open?.isShielded) return "it was not begun, because the function had ended";
     return number > 1 ? "it was not retried, because the function had ended" : effect;

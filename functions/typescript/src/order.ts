@@ -1,8 +1,8 @@
 // Notices that effects of one name have changed places in a replay, before they take each other's results.
 //
-// An effect's memo begins with its identity: a hash of its source text and its `arguments`. The worker returns the
-// first memo with each attempt and the answer. A new build changes the texts too, so only the same identities in
-// another order count. Effects with one identity cannot be told apart, but they are correct in a fixed order.
+// An effect's memo begins with its identity: a hash of its `arguments`, or else of its source text. The worker returns
+// the first memo with each attempt and the answer. A new build changes the texts too, so only the same identities in
+// another order count. Even that is no proof for a new closure, whose variables may have kept their order.
 
 import type { Effect } from "./effect.js";
 

@@ -1,6 +1,6 @@
 // The messages of the handler protocol, version 2 (docs/reference/handler-protocol.md).
 
-import { type FailureKind, printable } from "./errors.js";
+import type { FailureKind } from "./errors.js";
 import { type Members, describeFlaw, findInexact, isContainer, mayHaveFlaw } from "./json.js";
 import { type Note, revealNotes } from "./recorded.js";
 import { messageOf } from "./shared/causes.js";
@@ -10,6 +10,7 @@ export const CONTENT_TYPE = "application/vnd.flexlog.functions.v2";
 export const SDK = "typescript/0.1.3";
 export const MAX_REQUEST_LINE_BYTES = 16 << 20;
 const MAX_RESPONSE_LINE_BYTES = 8 << 20;
+const MAX_TEXT_CHARACTERS = 16_384;
 
 export interface Fail {
   kind: FailureKind;
@@ -134,7 +135,8 @@ export function splitMemo(memo: string): [identity: string, defaults?: string] {
   return index < 0 ? [memo] : [memo.slice(0, index), memo.slice(index)];
 }
 
-/** An error's message as JSON. */
+/** An error's message or stack as JSON: bounded, and without lone surrogates. */
 export function encodeMessage(message: string): string {
-  return JSON.stringify(printable(message));
+  const bounded = message.length > MAX_TEXT_CHARACTERS ? `${message.slice(0, MAX_TEXT_CHARACTERS)}…` : message;
+  return JSON.stringify(bounded.toWellFormed());
 }

@@ -151,7 +151,7 @@ test("arguments tell apart effects of one name and one code", async () => {
     Promise.all(customers.map((customer) => ctx.run("invoice", () => customer, { arguments: customer })));
   assert.deepEqual(await call(invoices), customers);
   const swaps = call((ctx) => (customers.push(customers.shift() ?? assert.fail()), invoices(ctx)));
-  await assert.rejects(swaps, isStuck(/arguments in another order/));
+  await assert.rejects(swaps, isStuck(/in another order/));
 });
 
 test("an array from an effect keeps its properties", async () => {
@@ -432,6 +432,21 @@ test("keys that rotate are no swap while the recipients keep their order", async
   };
   assert.deepEqual(await call(invite), ["ann", "bob"]);
   await assert.rejects(callStrictly(invite), isStuck(/have the same code/));
+});
+
+test("providers that rotate are no swap, although their code changes places", async (t) => {
+  const warn = t.mock.method(console, "warn", ignore);
+  const providers = [(guest: string) => () => `east ${guest}`, (guest: string) => () => `west ${guest}`];
+  const invite = (ctx: Context) => {
+    const order = [...providers.splice(1), ...providers.splice(0)];
+    providers.push(...order);
+    return Promise.all(order.map((via, index) => ctx.run("invite", via(index === 0 ? "ann" : "bob"))));
+  };
+  assert.deepEqual(
+    (await call(invite)).map((sent) => sent.slice(5)),
+    ["ann", "bob"],
+  );
+  assert.match(String(warn.mock.calls[0]?.arguments[0]), /'invite' are in another order/);
 });
 
 test("arguments that only differ in a replay cause a warning", async (t) => {

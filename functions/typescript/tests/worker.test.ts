@@ -153,7 +153,7 @@ test("an effect that runs while its handler stops is recorded, and does not run 
   assert.deepEqual([await client.result(id), runs], [[1, "sent"], 1]);
 });
 
-test("a worker keeps the note and the envelope of a result", withWorker, async (t) => {
+test("a worker keeps the envelope of a result", withWorker, async (t) => {
   const f = fn("f", async (ctx) => {
     const match = await ctx.run("match", () => /(?<id>é)/.exec("aé"));
     return [match?.index, match?.groups?.id, String(await ctx.run("count", () => 7n))];
