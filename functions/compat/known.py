@@ -96,7 +96,12 @@ KNOWN: dict[tuple[str, str], list[Known]] = {
             "An effect that is open at the function's end is not retried.",
             ["for_each_starts_effects", "unawaited_effect_is_retried", "unawaited_effect_with_a_catch"],
         ),
-        Known("Nor is one whose handler dies.", ["unawaited_effect_is_interrupted"], needs_replay=True),
+        Known(
+            "It tells the worker so when the function returns, and a kill during the attempt then loses the effect.",
+            ["unawaited_effect_is_interrupted"],
+            needs_replay=True,
+            is_lasting=True,
+        ),
         Known(
             "Any use of a default that differs between two readings makes the call stuck.",
             ["random_trace_id_is_logged", "random_trace_id_is_sent"],

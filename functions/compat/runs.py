@@ -64,7 +64,7 @@ class Run:
         folder = Path(os.environ.get("FLEXLOG_SDKS") or missing("the SDKs are not built: run ci/functions-compat"), sdk)
         commands: dict[str, list[str | Path]] = {
             "python": [sys.executable, Path(__file__).parent / "python" / "handler.py"],
-            "typescript": ["node", folder / "programs" / "handler.js"],
+            "typescript": ["node", folder / "handler.mjs"],
         }
         variables = {
             "PYTHONPATH": str(folder / "functions" / "python" / "src"),

@@ -1,6 +1,7 @@
 """Compares the outcomes of the programs under each SDK with the right ones. `-k typescript` selects a language."""
 
 import functools
+import os
 import tempfile
 from collections import Counter
 from collections.abc import Callable, Iterator, Set
@@ -18,6 +19,7 @@ RELEASES = ["0.1.1", "0.1.2"]
 NEW = "new"
 
 pytestmark = pytest.mark.parametrize("language", ["python", "typescript"])
+exhaustive = pytest.mark.skipif(os.environ.get("FLEXLOG_EXHAUSTIVE") != "1", reason="needs FLEXLOG_EXHAUSTIVE=1")
 
 Report = Callable[[str, Faults], None]
 
@@ -122,6 +124,7 @@ def test_new_sdk_with_a_replay(language: str, report: Report) -> None:
     check(faults)
 
 
+@exhaustive
 def test_new_sdk_with_a_replay_at_each_step(language: str, report: Report) -> None:
     with deployed(language, NEW, is_streaming=False) as run:
         faults = run.faults(run.straight_through())
@@ -142,7 +145,7 @@ def test_new_sdk_finishes_stuck_calls(language: str, report: Report) -> None:
     check(faults)
 
 
-def test_0_1_2_is_caught_as_a_stand_in(language: str, report: Report) -> None:
+def test_0_1_2_is_caught_as_a_stand_in(language: str) -> None:
     outcomes = alone(language, "0.1.2")
     silent_fault = {
         "python": "partial_update: wrong result",
@@ -153,6 +156,9 @@ def test_0_1_2_is_caught_as_a_stand_in(language: str, report: Report) -> None:
     with pytest.raises(pytest.fail.Exception, match=r"rotating_\w+: stuck"):
         check(outcomes.replayed)
 
+
+@exhaustive
+def test_0_1_2_is_caught_when_it_takes_over(language: str, report: Report) -> None:
     faults = exchanged(language, "0.1.1", "0.1.2")
     report("0.1.1 exchanged for 0.1.2", faults)
     with pytest.raises(pytest.fail.Exception, match="random_trace_id_is_logged: stuck"):
