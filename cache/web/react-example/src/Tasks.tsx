@@ -1,9 +1,9 @@
 // The list. Its inputs are bound directly to the cache, without any state of their own.
 
 import type { Transaction } from "flexlog-cache";
-import { useCache, useList, useMapValue } from "flexlog-cache/react";
+import { useCache, useList, useMap, useMapValue } from "flexlog-cache/react";
 import { useState } from "react";
-import { addTask, DONE, noteOf, ORDER, removeTask, TITLES } from "./model";
+import { addTask, DONE, noteOf, ORDER, removeFields, removeTask, RENAMERS, renameTask, TITLES } from "./model";
 import { Note } from "./Note";
 
 type Write = (change: (tx: Transaction) => unknown) => void;
@@ -18,6 +18,7 @@ export function Tasks({ user }: { user: string }) {
   return (
     <>
       {failure && <p role="alert">{failure.message}</p>}
+      <LostTitles ids={new Set(items.map(({ id }) => id))} user={user} write={write} />
       <ul className="tasks">
         {items.map(({ id }, index) => (
           <Task key={id} id={id} index={index} isLast={index === items.length - 1} user={user} write={write} />
@@ -28,6 +29,24 @@ export function Tasks({ user }: { user: string }) {
         <button>Add</button>
       </form>
     </>
+  );
+}
+
+/** A put wins over a concurrent removal, so a title that was typed while its task was deleted is still in the map. */
+function LostTitles({ ids, user, write }: { ids: Set<string>; user: string; write: Write }) {
+  const renamers = useMap<string>(RENAMERS).value ?? [];
+  const lost = [...renamers].filter(([id, renamer]) => renamer === user && !ids.has(id));
+  return lost.map(([id]) => <LostTitle key={id} id={id} write={write} />);
+}
+
+function LostTitle({ id, write }: { id: string; write: Write }) {
+  const { value: title } = useMapValue<string>(TITLES, id);
+  return (
+    <div role="alert">
+      <p>Someone deleted the task that you were renaming. Copy what you still need:</p>
+      <p>{title}</p>
+      <p><button onClick={() => write((tx) => removeFields(tx, id))}>Dismiss</button></p>
+    </div>
   );
 }
 
@@ -43,13 +62,14 @@ function Task({ id, index, isLast, user, write }: TaskProps) {
   const title = useMapValue<string>(TITLES, id).value ?? "";
   const isDone = useMapValue<boolean>(DONE, id).value ?? false;
   const [isOpen, setOpen] = useState(false);
-  const put = (name: string, value: string | boolean) => write((tx) => tx.map(name).put(id, value));
+  const toggleDone = () => write((tx) => tx.map(DONE).put(id, !isDone));
+  const rename = (next: string) => write((tx) => renameTask(tx, id, next, user));
   const moveTo = (place: number) => write((tx) => tx.list(ORDER).move(id, place));
   return (
     <li>
       <div className="row">
-        <input type="checkbox" aria-label="Done" checked={isDone} onChange={() => put(DONE, !isDone)} />
-        <input type="text" aria-label="Title" value={title} onChange={(event) => put(TITLES, event.target.value)} />
+        <input type="checkbox" aria-label="Done" checked={isDone} onChange={toggleDone} />
+        <input type="text" aria-label="Title" value={title} onChange={(event) => rename(event.target.value)} />
         <button aria-label="Move up" disabled={index === 0} onClick={() => moveTo(index - 1)}>↑</button>
         <button aria-label="Move down" disabled={isLast} onClick={() => moveTo(index + 1)}>↓</button>
         <button aria-expanded={isOpen} onClick={() => setOpen(!isOpen)}>Note</button>

@@ -94,6 +94,51 @@ test("two users edit tasks and notes, online and offline", async (t) => {
     await setOffline(ann, false);
     await ann.getByRole("alert").getByText("Two litres, unsweetened").waitFor();
     await shows(ann, ["Call Eve"]);
+    await ann.getByRole("button", { name: "Dismiss" }).click();
+  });
+
+  /** @param {string[]} remaining */
+  async function deleteFirstTaskAndReconnect(remaining) {
+    await bob.getByLabel("Delete").first().click();
+    await bob.getByText("Up to date").waitFor();
+    await setOffline(ann, false);
+    await shows(ann, remaining);
+  }
+
+  /** @param {string} words */
+  async function dismiss(words) {
+    await ann.getByRole("alert").filter({ hasText: words }).getByRole("button", { name: "Dismiss" }).click();
+    await ann.getByText(words).waitFor({ state: "detached" });
+  }
+
+  await t.test("a new paragraph in a deleted task's note is shown", async () => {
+    await ann.getByLabel("New task").pressSequentially("Pay rent\n");
+    await shows(bob, ["Call Eve", "Pay rent"]);
+    await toggleNote(ann);
+    await ann.locator(".tiptap").pressSequentially("Agenda");
+    await toggleNote(bob);
+    await bob.getByText("Agenda").waitFor();
+    await setOffline(ann, true);
+    await ann.getByText("Agenda").click();
+    await ann.keyboard.press("End");
+    await ann.keyboard.type("\nAsk about Friday");
+    await deleteFirstTaskAndReconnect(["Pay rent"]);
+    await dismiss("Ask about Friday");
+  });
+
+  await t.test("a deleted task's new title and its note's first words are shown to their author", async () => {
+    await setOffline(ann, true);
+    await ann.getByLabel("Title").fill("Pay rent and water");
+    await toggleNote(ann);
+    await ann.locator(".tiptap").pressSequentially("By Monday");
+    await deleteFirstTaskAndReconnect([]);
+    // Bob gets this task after Ann's typing.
+    await ann.getByLabel("New task").pressSequentially("Rest\n");
+    await shows(bob, ["Rest"]);
+    assert.equal(await bob.getByRole("alert").count(), 0);
+    await dismiss("By Monday");
+    await dismiss("Pay rent and water");
+    assert.equal(await ann.getByRole("alert").count(), 0);
   });
   assert.deepEqual(errors, []);
 });
