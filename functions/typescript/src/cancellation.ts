@@ -54,7 +54,7 @@ export class Cancellation {
     for (const throwError of this.#held.splice(0)) throwError();
   }
 
-  /** The function returns, or makes or awaits an operation. Adds `observed` to the turn's lines if that is a reaction. */
+  /** The function returns, or makes or awaits an operation. Adds `observed` to `lines` if that is a reaction. */
   onAction(nextOp: number, isCancellable: boolean, lines: string[]): void {
     this.#hasNewWait ||= isCancellable;
     if (this.#lineIndex === undefined) return;

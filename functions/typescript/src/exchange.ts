@@ -44,8 +44,9 @@ function isDueWhileDraining(message: Message, { revision, nextOp }: Execution): 
 }
 
 export class Exchange {
-  /** Lets the test worker see each effect as it is made. */
+  /** Let the test worker see each effect as it is made, and each attempt as it begins. */
   onEffect: ((effect: Effect) => void) | undefined;
+  onAttempt: (() => void) | undefined;
   /** Set by the test worker, whose time is virtual. */
   onLateBug: ((message: string) => void) | undefined;
   readonly #catalog: Catalog;
@@ -274,6 +275,7 @@ export class Exchange {
     const attempt = new RunningAttempt(order);
     this.#attempts.set(name, attempt);
     effect.running = attempt;
+    this.onAttempt?.();
     const began = performance.now();
     const run = async ({ code }: Effect) => {
       let result: unknown, failure: { error: unknown } | undefined;

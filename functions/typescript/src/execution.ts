@@ -21,8 +21,8 @@ import { defer } from "./turns.js";
 import { logWarning } from "./warnings.js";
 
 const OUTSIDE_TURN =
-  "the function acted outside its turn. Either an effect uses ctx or awaits an operation: move that out of ctx.run(). " +
-  "Or the function awaits a promise that is not from ctx, such as fetch() or a timer: move that into ctx.run()";
+  "the function acted outside its turn. Either an effect uses ctx or awaits an operation: move that out of ctx.run()." +
+  " Or the function awaits a promise that is not from ctx, such as fetch() or a timer: move that into ctx.run()";
 const WAITS_FOR_NOTHING =
   "the function awaits a promise that is not from ctx, such as fetch() or a timer, or an operation that was dropped. " +
   "Move I/O into ctx.run(), and use ctx.sleep() to wait";

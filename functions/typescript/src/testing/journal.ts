@@ -105,20 +105,21 @@ export class Journal {
   }
 
   /** Replays the function, and runs an attempt. Its outcome is undefined if it was aborted. */
-  attempt(attempt: AttemptOrder): { outcome: Promise<Attempted | undefined>; abort: () => void } {
+  attempt(attempt: AttemptOrder, onBegin: () => void): { outcome: Promise<Attempted | undefined>; abort: () => void } {
     const known = this.#replies;
     const order = JSON.stringify({ attempt: { ...attempt, memo: this.#memos.get(attempt.op) } });
-    const { lines, abort, captures } = this.#request([...this.#messages, order]);
+    const { lines, abort, captures } = this.#request([...this.#messages, order], onBegin);
     const find = (all: string[]) => this.#compare(all, known, captures).find((reply) => reply.type === "attempted");
     return { outcome: lines.then((all) => (all.length === 0 ? undefined : find(all))), abort };
   }
 
-  #request(messages: string[]) {
+  #request(messages: string[], onBegin?: () => void) {
     const captures = new Captures();
     let finish!: (body: string) => void;
     const body = new Promise<string>((resolve) => (finish = resolve));
     const exchange = this.#endpoint.open(skipMacs, collectInto(finish));
     exchange.onEffect = (effect) => captures.add(effect);
+    exchange.onAttempt = onBegin;
     // A timer that fires in real time says nothing about virtual time.
     exchange.onLateBug = () => {};
     for (const message of messages) void exchange.receive(new TextEncoder().encode(`[${message}]\n`));

@@ -68,8 +68,8 @@ export class Retries {
     const timeout = retry.timeout ?? 600;
     const timedOut = { type: "attempted", fail: `it took longer than ${timeout} s` } as const;
     this.#removeTimer = clock.at(clock.now + timeout * 1000, () => this.#onOutcome(number, timedOut));
-    const start = () => {
-      const { outcome, abort } = this.#journal.attempt({ op, name, number, once });
+    const start = (onBegin: () => void) => {
+      const { outcome, abort } = this.#journal.attempt({ op, name, number, once }, onBegin);
       this.#abort = abort;
       return outcome;
     };

@@ -47,14 +47,14 @@ export class Scheduler {
   }
 
   /** Starts an effect and waits for it in real time, so that it takes no virtual time unless it hangs. */
-  async waitForEffect<T>(start: () => Promise<T>, onEnd: (ended: Promise<T>) => Promise<void>): Promise<void> {
-    const effect = this.#insideEffect.run(true, start);
-    const report = () => this.add(() => onEnd(effect));
+  async waitForEffect<T>(start: (onBegin: () => void) => Promise<T>, onEnd: (ended: Promise<T>) => Promise<void>) {
     let timer: NodeJS.Timeout | undefined;
-    await Promise.race([
-      effect.then(report, report),
-      new Promise((resolve) => (timer = setTimeout(resolve, this.#effectWait))),
-    ]);
+    await new Promise((resolve) => {
+      // The replay before the attempt does not count.
+      const effect = this.#insideEffect.run(true, start, () => (timer = setTimeout(resolve, this.#effectWait)));
+      const report = () => resolve(this.add(() => onEnd(effect)));
+      effect.then(report, report);
+    });
     clearTimeout(timer);
   }
 }
