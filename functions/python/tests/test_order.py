@@ -117,6 +117,15 @@ def first(guest: str, *_rest: object) -> str:
     return guest
 
 
+class LargeRequest:
+    """Its recipient follows more values than a memo covers."""
+
+    def __init__(self, guest: str, key: str) -> None:
+        self.key = key
+        self.headers = [[f"header-{number}"] * 10 for number in range(5)]
+        self.guest = guest
+
+
 ROTATIONS: list[Callable[[Any, str, str], Awaitable[Any]]] = [
     lambda ctx, guest, key: ctx.run("mail", first, guest, key),
     lambda ctx, guest, key: ctx.run("mail", lambda: first(guest, key)),
@@ -128,6 +137,7 @@ ROTATIONS: list[Callable[[Any, str, str], Awaitable[Any]]] = [
     lambda ctx, guest, key: ctx.run("mail", lambda text, _: text.split()[0], f"{guest} {time.time_ns()}", key),
     lambda ctx, guest, key: ctx.run("mail", lambda to, _: to.url.host, Link(pydantic.HttpUrl(f"http://{guest}")), key),
     lambda ctx, guest, key: ctx.run("mail", lambda to, _: GUESTS[to.start], range(GUESTS.index(guest), 9), key),
+    lambda ctx, guest, key: ctx.run("mail", lambda request: request.guest, LargeRequest(guest, key)),
 ]
 
 

@@ -68,7 +68,7 @@ class Memos:
         self._function = function
         self._objects: dict[int, tuple[Any, list[str]]] = {}
         """The latest ones with their hashes, by id."""
-        self._featureless = 0
+        self._opaque = 0
 
     def memo_of(self, effect: Any, arguments: tuple[Any, ...]) -> str:
         if not arguments and _is_top_level(effect):
@@ -142,9 +142,11 @@ class Memos:
             self._objects[id(value)] = value, [COMMON + "0"]
             inner = (each for attribute in _attributes(value) for each in self._hashes(attribute, depth - 1))
             hashes = [each.replace(COMMON, STATE) for each in islice(inner, 2 * _MAX_ITEMS)]
-            # Without attributes it may still be what tells two effects apart, so it equals no other object.
-            self._featureless += not hashes
-            self._objects[id(value)] = value, hashes or [f"{STATE}{self._featureless}"]
+            # What is not hashed may tell two effects apart, so such an object equals no other.
+            if len(hashes) in (0, 2 * _MAX_ITEMS):
+                self._opaque += 1
+                hashes[-1:] = [f"{STATE}{self._opaque}"]
+            self._objects[id(value)] = value, hashes
         return self._objects[id(value)][1]
 
 
