@@ -141,12 +141,9 @@ export interface MessageContext extends Context {
   sendMessage(to: Recipient, name: string, value?: unknown): Operation<void>;
 }
 
-const CALL_OPTIONS = ["after"];
 const RUN_OPTIONS = ["attempts", "first", "factor", "longest", "timeout", "arguments"];
 const SCAN_OPTIONS = ["prefix", "after", "limit"];
-const RECORD_MEMBERS = ["text", "base64", "tags"];
 const MAX_PAGE = 1000;
-const usedCode = new WeakSet<object>();
 
 function tableField(table: { name: string }): string {
   return `,"table":${encodeText(table?.name, "the name of a table from table()")}`;
@@ -158,7 +155,7 @@ function cellFields(table: { name: string }, key: string): string {
 
 function callFields(target: Target<never, unknown>, input: unknown, options: CallOptions | undefined): string {
   checkTarget(target);
-  checkOptions(options, CALL_OPTIONS, "a call");
+  checkOptions(options, ["after"], "a call");
   let fields = `,"function":${JSON.stringify(target.name)}`;
   if (target.key !== null) fields += `,"key":${JSON.stringify(target.key)}`;
   fields += `,"input":${encode(input ?? null, `the input of '${target.name}'`)}`;
@@ -185,7 +182,7 @@ function retryField(retry: RunOptions, name: string): string {
 }
 
 function checkRecord(record: NewRecord): NewRecord {
-  if (typeof record === "object") checkOptions(record, RECORD_MEMBERS, "a record to append");
+  if (typeof record === "object") checkOptions(record, ["text", "base64", "tags"], "a record to append");
   const { text, base64, tags = [] } = record ?? {};
   const hasPayload = text === undefined ? typeof base64 === "string" : typeof text === "string" && base64 === undefined;
   if (!hasPayload || !Array.isArray(tags) || tags.some((tag) => typeof tag !== "string")) {
@@ -283,9 +280,8 @@ export class CallContext implements MessageContext {
     const given = options?.arguments;
     const json = given === undefined ? undefined : encode(given, `the arguments of effect '${name}'`);
     const identity = fnv1a(json ?? Function.prototype.toString.call(code)).toString(36);
-    const [isIdentified, isLimited] = [json !== undefined || usedCode.has(code), Number.isFinite(options?.attempts)];
-    usedCode.add(code);
-    const effect = { name, code, arguments: json, identity, isIdentified, isLimited, inContext: captureContext() };
+    const isLimited = Number.isFinite(options?.attempts);
+    const effect = { name, code, arguments: json, identity, isLimited, inContext: captureContext() };
     return this.#execution.submit("effect", fields, this.#isShielded, effect);
   }
 

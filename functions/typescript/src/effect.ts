@@ -22,8 +22,8 @@ export interface Effect {
   arguments: string | undefined;
   /** A hash of its arguments, or else of its source text. */
   identity: string;
-  /** Whether that says all: it has arguments, or its function is not a new closure. */
-  isIdentified: boolean;
+  /** Whether an earlier effect had the same function, so that it is not a new closure. */
+  isReused?: boolean;
   /** Whether the attempts are limited. The worker then has to record each one before it starts. */
   isLimited: boolean;
   /** The attempt that runs in this request. */

@@ -2,9 +2,6 @@ import { type Duration, toSeconds } from "./duration.js";
 import { messageOf } from "./shared/causes.js";
 import { checkOptions } from "./shared/options.js";
 
-const FAILURE_OPTIONS = ["kind", "cause"];
-const RETRY_AFTER_OPTIONS = ["cause"];
-
 /** Why a call or an operation has failed. `deadlock` means that a call would wait for a key that it holds itself. */
 export type FailureKind = "failed" | "cancelled" | "deadlock";
 
@@ -17,7 +14,7 @@ export class Failure extends Error {
   readonly kind: FailureKind;
 
   constructor(message: string, options?: { kind?: FailureKind; cause?: unknown }) {
-    checkOptions(options, FAILURE_OPTIONS, "a Failure");
+    checkOptions(options, ["kind", "cause"], "a Failure");
     super(message, options);
     this.kind = options?.kind ?? "failed";
   }
@@ -29,7 +26,7 @@ export class RetryAfter extends Error {
   readonly seconds: number;
 
   constructor(message: string, pause: Duration, options?: { cause?: unknown }) {
-    checkOptions(options, RETRY_AFTER_OPTIONS, "a RetryAfter");
+    checkOptions(options, ["cause"], "a RetryAfter");
     super(message, options);
     this.seconds = toSeconds(pause, "the pause of RetryAfter");
   }

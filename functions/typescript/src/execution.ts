@@ -33,6 +33,9 @@ export const WAITS = new Set(["sleep", "promise", "signal", "receive", "effect",
 /** In place of an operation's number, for a cancellation's error of which the worker needs no report. */
 const ALREADY_OBSERVED = -1;
 
+/** The functions of effects that have followed another of their name. */
+const usedCode = new WeakSet<object>();
+
 /** An operation without an answer. */
 interface Open {
   operation: Pending<unknown>;
@@ -200,9 +203,9 @@ export class Execution implements Owner {
     return defaults !== undefined;
   }
 
-  #onSwap({ name, isIdentified }: Effect): void {
+  #onSwap({ name, isReused, arguments: given }: Effect): void {
     const why = `its effects '${name}' are in another order in a replay, and may get each other's results`;
-    this[isIdentified ? "abandon" : "warn"](`${why}: sort what the function loops over, or choose within an effect`);
+    this[isReused || given ? "abandon" : "warn"](`${why}: sort what the function loops over, or choose in an effect`);
   }
 
   #restore(op: number, { name }: Effect, recorded: unknown, note: Answer["note"]): unknown {
@@ -328,6 +331,8 @@ export class Execution implements Owner {
     const hash = fnv1a(name);
     const count = this.#effectsByHash.get(hash) ?? 0;
     this.#effectsByHash.set(hash, count + 1);
+    effect.isReused = usedCode.has(effect.code);
+    if (count > 0) usedCode.add(effect.code);
     if (this.#isEager && !isUnaware && !effect.isLimited && this.mayRetry(op) && !this.#order.isRepeat(effect)) {
       const order = { op, name, number: 1, once: `${this.start.id}-${hex32(hash)}-${count}` };
       this.#candidates.push({ order, lineIndex: this.#lines.length });

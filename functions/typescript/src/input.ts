@@ -15,6 +15,9 @@ const TIME = /\d{4}-\d\d-\d\d(?:T\d\d:\d\d(?::\d\d(?:\.\d{3}Z)?)?)?|(?<![\d.])[1
 const MAX_CLOCKS = 1000;
 /** The functions, paths and offsets of defaults that have moved with the clock. */
 const clocks = new Set<string>();
+type Parse = (input: unknown) => unknown;
+type Parsed = { value: unknown; defaults: string | undefined };
+
 const isCollection = (value: unknown) => value instanceof Map || value instanceof Set;
 
 function toText(value: unknown): string | undefined {
@@ -44,8 +47,8 @@ function withheld(key: PropertyKey, get: () => never): PropertyDescriptor {
   return { get, set };
 }
 
-/** `kept` has the `defaults` of an earlier run. Throws what `parse` throws. */
-export function parseInput(parse: (input: unknown) => unknown, execution: Execution, kept: string | undefined) {
+/** `kept` has the `defaults` of an earlier run. Only with `isExact` are random ones told from others. May throw. */
+export function parseInput(parse: Parse, execution: Execution, kept: string | undefined, isExact = !!kept): Parsed {
   const { input = null, now: began } = execution.start;
   // Some validators write their defaults into the argument. The array gives the whole input an owner.
   const run = () => [parse(structuredClone(input))];
@@ -85,12 +88,12 @@ export function parseInput(parse: (input: unknown) => unknown, execution: Execut
   function visit(value: unknown, sent: unknown): PropertyDescriptor | undefined {
     if (value === sent || ancestors.has(value)) return undefined;
     if (isContainer(value) && isContainer(sent) && !isCollection(value)) return visitMembers(value, sent);
-    const other = pick((second ??= run()));
+    const isLeaf = !isContainer(value) || value instanceof Date;
+    const other = isLeaf && sent === undefined && !isExact ? value : pick((second ??= run()));
     // An object that both runs return belongs to other calls too.
-    if (isContainer(value) && value === other) return undefined;
-    if (isContainer(value) && !hasToJson(value) && !isCollection(value) && !ArrayBuffer.isView(value)) {
+    if (!isLeaf && value === other) return undefined;
+    if (!isLeaf && !hasToJson(value) && !isCollection(value) && !ArrayBuffer.isView(value))
       return visitMembers(value, {});
-    }
     const text = toText(value);
     if (text === undefined) return undefined;
     const name = formatPath(path.slice(1));
@@ -129,6 +132,7 @@ export function parseInput(parse: (input: unknown) => unknown, execution: Execut
   let bytes = 0; // At most three for each character beyond ASCII.
   const fits = (entry: string) => (bytes += entry.replace(/[^ -~]/g, "...").length + 1) <= MAX_DEFAULTS_BYTES;
   const fitting = [...random, ...constant].filter(fits);
+  if (bytes > MAX_DEFAULTS_BYTES && !isExact) return parseInput(parse, execution, kept, true);
   if (fitting.length < random.length) fitting.push('"overflow":true');
   return { value: parsed[0], defaults: fitting.length > 0 ? `{${fitting.join()}}` : undefined };
 }
