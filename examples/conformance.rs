@@ -13,7 +13,7 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use base64::prelude::{BASE64_STANDARD, Engine};
 use flexlog_functions::{
-    Call, Ctx, EffectError, Either, Error, Fun, Keyed, Outgoing, Retry, Table, Target, Worker, first,
+    Call, Ctx, EffectError, Either, Error, Fun, Id, Keyed, Outgoing, Retry, Table, Target, Worker, first,
 };
 use futures::FutureExt;
 use futures::future::{BoxFuture, join_all};
@@ -62,6 +62,9 @@ enum Step {
     Sleep { seconds: f64 },
     SleepUntil { step: Box<Step> },
     Promise,
+    Signal { name: String },
+    Receive { name: String },
+    SendMessage { name: String, value: Value, step: Box<Step> },
     Append { color: String, records: Vec<Record> },
     Cancel { step: Box<Step> },
     Sync,
@@ -187,6 +190,12 @@ impl Interpreter {
                 ctx.sleep_until(UNIX_EPOCH + Duration::from_millis(millis)).await?.into()
             }
             Step::Promise => ctx.promise().1.await?,
+            Step::Signal { name } => ctx.signal(&name).await?,
+            Step::Receive { name } => ctx.receive(&name).await?,
+            Step::SendMessage { name, value, step } => {
+                let id: Id = self.evaluate(*step).await?.as_str().unwrap_or_default().parse().map_err(invalid)?;
+                ctx.send_message(id, &name, &value).await?.into()
+            }
             Step::Append { color, records } => {
                 let records: Vec<_> = records.into_iter().map(Record::into_outgoing).collect::<Result<_, _>>()?;
                 ctx.append(&color, records).await?.into()

@@ -203,6 +203,33 @@ def a_race_has_one_winner_and_drops_the_loser(driver: Driver) -> None:
 
 
 @case
+def every_wait_for_a_signal_gets_its_first_value(driver: Driver) -> None:
+    call = driver.start(seq(do("signal", name="a"), do("signal", name="a")))
+    driver.signal(call, "a", 7)
+    assert driver.result(call) == [7, 7]
+
+
+@case
+def messages_are_taken_once_and_in_order(driver: Driver) -> None:
+    line = do("receive", name="line")
+    call = driver.start(seq(line, do("all", steps=[line, line]), do("receive", name="other"), line))
+    for key, name, text in ["1", "other", "x"], ["2", "line", "a"], ["2", "line", "a"], ["3", "line", "a"]:
+        driver.send_message(call, name, text, key)
+    sends = [do("send_message", name="line", value=text, step=value(call)) for text in "bc"]
+    assert driver.run(seq(*sends)) == [None, None]
+    assert driver.result(call) == ["a", ["a", "b"], "x", "c"]
+
+
+@case
+def a_wait_that_loses_a_race_takes_no_message(driver: Driver) -> None:
+    line = do("receive", name="line")
+    send = do("send_message", name="line", value="a", step=do("id"))
+    race = do("race", steps=[line, sleep(0)])
+    steps = seq(race, send, do("race", steps=[sleep(NEVER), line]), race, send, line)
+    assert driver.run(steps) == [[1, None], None, [1, "a"], [1, None], None, "a"]
+
+
+@case
 def a_cancellation_reaches_callees_once(driver: Driver) -> None:
     callee = seq(attempt(seq(effect("waiting"), sleep(NEVER))), effect("undo"))
     call = driver.start(seq(write(driver, "k", do("call", step=callee)), do("promise")))

@@ -115,6 +115,12 @@ class Driver:
     def cancel(self, call: str) -> None:
         self._signal(lambda: self._client.cancel(call))
 
+    def signal(self, call: str, name: str, value: object) -> None:
+        self._request(lambda: self._client.signal(call, name, value))
+
+    def send_message(self, call: str, name: str, value: object, key: str) -> None:
+        self._request(lambda: self._client.send_message(call, name, value, idempotency_key=key))
+
     def _signal(self, request: Callable[[], None]) -> None:
         try:
             self._request(request)

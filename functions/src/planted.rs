@@ -106,4 +106,12 @@ pub(crate) enum Bug {
     LoserKeepsCancel,
     /// The end of a call interrupts the tries that are executing.
     CutsTries,
+    /// A repeated record of a message is another message.
+    RepeatsMessages,
+    /// The answer with a message follows other records of its append, which may end its wait.
+    MessageFollowsOthers,
+    /// A sender loads its recipient's whole journal each time.
+    LoadsForEachMessage,
+    /// A crash in a replay makes a dead letter.
+    ReplayCrashFails,
 }

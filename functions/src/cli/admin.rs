@@ -16,9 +16,11 @@ use crate::Outcome;
 /// How a worker asks for a token.
 const CHALLENGE: &str = "Bearer realm=\"flexlog-functions\"";
 /// How released workers refuse what was added since. They report no version, so only their text shows it.
-const NEWER_FEATURES: [(&str, &str); 5] = [
+const NEWER_FEATURES: [(&str, &str); 7] = [
     ("unknown variant `rerun`", "`rerun`"),
     ("unknown variant `key`", "--order key"),
+    ("unknown field `state`", "--state"),
+    ("unknown field `key`", "--key"),
     ("unknown field `topic`", "--topic"),
     ("unknown field `dead_letter`", "--dead-letter"),
     ("unknown field `attempts`", "--dead-letter"),
@@ -63,6 +65,11 @@ fn asks_for_token(response: &Response<Bytes>) -> bool {
 impl Admin {
     /// Sends a request to `/_/PATH`, without a body if that is `null`.
     pub async fn ask(&self, method: Method, path: &str, body: Value) -> Outcome<Value> {
+        Ok(serde_json::from_slice(&self.ask_unparsed(method, path, body).await?).unwrap_or_default())
+    }
+
+    /// As [`Admin::ask`], for a reply that may be too large to be parsed as a whole.
+    pub async fn ask_unparsed(&self, method: Method, path: &str, body: Value) -> Outcome<Bytes> {
         let body = if body.is_null() { Bytes::new() } else { body.to_string().into() };
         let mut token = match (&self.token, &self.token_file) {
             (None, Some(file)) => Some(read_token(file)?),
@@ -75,10 +82,10 @@ impl Admin {
             response = self.send(&method, path, &body, Some(token.as_deref().ok_or(advice)?)).await?;
         }
         let status = response.status();
-        let body: Value = serde_json::from_slice(response.body()).unwrap_or_default();
         if status.is_success() {
-            return Ok(body);
+            return Ok(response.into_body());
         }
+        let body: Value = serde_json::from_slice(response.body()).unwrap_or_default();
         let (_, worker) = self.address();
         let other = format!("{worker} answers {status}, and is not a worker: name one with --worker ADDRESS");
         let why = body["error"].as_str().unwrap_or(&other);

@@ -9,6 +9,7 @@ use flexlog_functions::{
 };
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::de::DeserializeOwned;
+use serde_json::value::RawValue;
 use serde_json::{Value, json};
 
 use crate::admin::Admin;
@@ -17,18 +18,11 @@ use crate::{Outcome, say};
 
 #[derive(Subcommand)]
 pub(crate) enum Command {
-    /// List the unfinished calls, with what each waits for.
-    Ls {
-        /// Only stuck calls.
-        #[arg(long)]
-        stuck: bool,
-        /// Only calls of this function.
-        #[arg(long)]
-        function: Option<String>,
-    },
+    /// List the unfinished calls, with what each waits for. Stuck and failing calls come first.
+    Ls(Ls),
     /// Search the calls that ended in the last day, newest first.
     History(History),
-    /// Show a call's input, operations and result.
+    /// Show a call's input, operations and result, with its warnings and the stacks of its errors.
     Show {
         id: Id,
         /// Also show when each operation was answered, and when the call ended.
@@ -108,6 +102,25 @@ pub(crate) struct Destructive {
 }
 
 #[derive(Args)]
+pub(crate) struct Ls {
+    /// Only stuck calls.
+    #[arg(long, conflicts_with = "state")]
+    stuck: bool,
+    /// Only calls in this state.
+    #[arg(long, value_parser = ["stuck", "failing", "blocked", "queued", "delayed", "running"])]
+    state: Option<String>,
+    /// Only calls of this function.
+    #[arg(long)]
+    function: Option<String>,
+    /// Only calls with this key.
+    #[arg(long)]
+    key: Option<String>,
+    /// The most calls to list [default: all].
+    #[arg(long, value_name = "N")]
+    limit: Option<usize>,
+}
+
+#[derive(Args)]
 pub(crate) struct History {
     /// Only calls of this function.
     #[arg(long)]
@@ -136,6 +149,11 @@ pub(crate) fn encode(text: &str) -> impl std::fmt::Display {
     utf8_percent_encode(text, NON_ALPHANUMERIC)
 }
 
+/// `&NAME=VALUE` for each parameter that has a value.
+fn query(parameters: &[(&str, &Option<String>)]) -> String {
+    parameters.iter().filter_map(|(name, value)| Some(format!("&{name}={}", encode(value.as_ref()?)))).collect()
+}
+
 /// Prints the reply as JSON, or the lines that describe it.
 pub(crate) fn print<T: DeserializeOwned>(
     admin: &Admin,
@@ -160,6 +178,10 @@ fn describe(call: &CallInfo) -> String {
     if let Some(blocker) = call.blocked_by.as_ref().filter(|blocker| blocker.id != call.id) {
         state += &format!("; blocked by {}, which {}", blocker.id, blocker.describe());
     }
+    if let Some(failure) = &call.failure {
+        let now = jiff::Timestamp::now().as_millisecond().unsigned_abs();
+        state += &format!("; FAILING, next attempt {}", failure.next_attempt_from(now));
+    }
     if call.is_delayed {
         state += " (delayed call)";
     }
@@ -176,8 +198,16 @@ fn describe_ended(call: &EndedCall) -> String {
     format!("{}  {}  {took:>8}  {name}  {}", call.id, format_time(call.ended), describe_answer(&call.result))
 }
 
+/// The lines of a text, the first of which follows the label.
+fn labelled<'a>(label: &'a str, text: Option<&'a str>) -> impl Iterator<Item = String> {
+    let lines = text.unwrap_or_default().lines().enumerate();
+    lines.map(move |(nth, line)| format!("{:>6}  {line}", if nth == 0 { label } else { "" }))
+}
+
 fn describe_journal(journal: &JournalInfo, times: bool) -> Vec<String> {
     let mut lines: Vec<_> = journal.call.iter().map(describe).collect();
+    lines.extend(labelled("stack", journal.stack.as_deref()));
+    lines.extend(journal.warnings.iter().map(|warning| format!("  warn  {warning}")));
     let ended = journal.ended.as_ref();
     lines.extend(journal.input.as_ref().or(ended.map(|call| &call.input)).map(|input| format!(" input  {input}")));
     for operation in journal.timeline() {
@@ -185,6 +215,8 @@ fn describe_journal(journal: &JournalInfo, times: bool) -> Vec<String> {
         let time = journal.began().zip(operation.at).map(|(began, at)| format!("+{}", format_span(began, at)));
         let time = if times { format!("{:>9}  ", time.unwrap_or_default()) } else { String::new() };
         lines.push(format!("{:>6}  {time}{}: {answer}", operation.position, operation.what));
+        lines.extend(labelled("error", operation.hidden_error()));
+        lines.extend(labelled("stack", operation.stack.as_deref()));
     }
     lines.extend(journal.abridgement().map(|note| format!("  note  {note}")));
     if let Some(call) = ended.filter(|_| times || journal.summary.is_some()) {
@@ -200,12 +232,7 @@ fn describe_journal(journal: &JournalInfo, times: bool) -> Vec<String> {
 impl Command {
     pub async fn run(&self, admin: &Admin) -> Outcome<()> {
         match self {
-            Self::Ls { stuck, function } => {
-                let function = function.as_deref().map(|name| format!("&function={}", encode(name)));
-                let path = format!("calls?stuck={stuck}{}", function.unwrap_or_default());
-                let calls = admin.ask(Method::GET, &path, Value::Null).await?;
-                print(admin, calls, |calls: Vec<_>| calls.iter().map(describe).collect())
-            }
+            Self::Ls(ls) => ls.run(admin).await,
             Self::History(history) => history.run(admin).await,
             Self::Show { id, times } => {
                 let journal = admin.ask(Method::GET, &format!("calls/{id}"), Value::Null).await?;
@@ -302,19 +329,38 @@ impl Selection {
     }
 }
 
+impl Ls {
+    async fn run(&self, admin: &Admin) -> Outcome<()> {
+        let limit = self.limit.map(|limit| limit.to_string());
+        let query =
+            query(&[("state", &self.state), ("function", &self.function), ("key", &self.key), ("limit", &limit)]);
+        let reply = admin.ask_unparsed(Method::GET, &format!("calls?stuck={}{query}", self.stuck), Value::Null).await?;
+        // One call at a time is parsed, since 100,000 parsed calls take many times the memory of their text.
+        let calls: Vec<&RawValue> = serde_json::from_slice(&reply)?;
+        if !admin.json {
+            return calls.iter().try_for_each(|call| say(&describe(&serde_json::from_str(call.get())?)));
+        }
+        let mut output = io::BufWriter::new(io::stdout());
+        write!(output, "[")?;
+        for (nth, call) in calls.iter().enumerate() {
+            write!(output, "{}{}", if nth == 0 { "" } else { "," }, serde_json::from_str::<Value>(call.get())?)?;
+        }
+        writeln!(output, "]")?;
+        Ok(output.flush()?)
+    }
+}
+
 impl History {
     async fn run(&self, admin: &Admin) -> Outcome<()> {
         let id = self.id.map(|id| id.to_string());
-        let filters = [
+        let query = query(&[
             ("function", &self.function),
             ("key", &self.key),
             ("outcome", &self.outcome),
             ("since", &self.since),
             ("until", &self.until),
             ("id", &id),
-        ];
-        let parameter = |(name, value): (&str, &Option<String>)| Some(format!("&{name}={}", encode(value.as_ref()?)));
-        let query: String = filters.into_iter().filter_map(parameter).collect();
+        ]);
         let mut calls = Vec::new();
         let mut cursor = Some(String::new());
         while let Some(from) = cursor.filter(|_| calls.len() < self.limit as usize) {

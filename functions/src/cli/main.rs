@@ -5,6 +5,7 @@ mod access;
 mod admin;
 mod calls;
 mod deployments;
+mod message;
 mod rerun;
 mod serve;
 mod triggers;
@@ -35,6 +36,8 @@ enum Command {
     Serve(Box<serve::Serve>),
     #[command(flatten)]
     Calls(calls::Command),
+    /// Send a message to a call, which takes each one once, in order.
+    Message(message::Message),
     #[command(flatten)]
     Deployments(deployments::Command),
     #[command(flatten)]
@@ -57,6 +60,7 @@ impl Cli {
         match &self.command {
             Command::Serve(serve) => serve.run().await,
             Command::Calls(command) => command.run(&self.admin).await,
+            Command::Message(message) => message.run(&self.admin).await,
             Command::Deployments(command) => command.run(&self.admin).await,
             Command::Triggers(command) => command.run(&self.admin).await,
         }

@@ -5,7 +5,7 @@ use std::io::{self, Write};
 
 use axum::http::Method;
 use clap::{ArgGroup, Args, Subcommand};
-use flexlog_functions::{ConsumerInfo, ScheduleInfo, TableInfo};
+use flexlog_functions::{ConsumerInfo, Holdup, ScheduleInfo, TableInfo};
 use flexlog_text::amount;
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
@@ -250,6 +250,10 @@ impl Definition for SetConsumer {
             format!("  {place}, lag {lag}{age}"),
             format!("  {} records in {} calls, {}", info.records, info.calls, in_flight(info.in_flight, info.stuck)),
         ];
+        lines.extend(info.held_by.as_ref().map(|Holdup { key, calls, id, waits_for, .. }| match key {
+            Some(key) => format!("  HELD UP by key '{key}' with {calls} calls: {id} waits for {waits_for}"),
+            None => format!("  HELD UP by {calls} calls: the oldest, {id}, waits for {waits_for}"),
+        }));
         lines.extend(consumer.dead_letter.as_ref().map(|color| format!("  dead letters go to {color}")));
         if info.omitted > 0 {
             lines.push(format!("  {} records were too large, and were passed without their payloads", info.omitted));

@@ -2,8 +2,9 @@
 
 mod blockers;
 mod bulk;
+mod failure;
+mod listing;
 
-use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -14,57 +15,21 @@ use serde::{Deserialize, Serialize};
 
 pub use self::blockers::{Blocker, BlockerKind};
 pub use self::bulk::{Bulk, BulkAction, BulkFailure, BulkFilter, BulkReport};
+pub use self::failure::CallFailure;
+pub(crate) use self::listing::Selection;
+pub use self::listing::{CallInfo, CallQuery, CallState, Filter, Holdup};
 use super::attempt::Attempt;
 use super::calling::CallError;
-use super::engine::{Engine, State};
+use super::diagnosis::Diagnosis;
+use super::engine::Engine;
 use super::history::EndedCall;
 use super::index::Call;
 use super::journal::{Journal, Stop};
-use super::record::{Event, Id, Init, TimelineItem, Waiting};
+use super::record::{Event, Id, Init, TimelineItem};
 use crate::Error;
 
 /// How long the check of one call may take.
 const CHECK_TIME: Duration = Duration::from_secs(30);
-
-/// Selects the unfinished calls to list.
-#[derive(Clone, Debug, Default, Deserialize)]
-#[serde(default, deny_unknown_fields)]
-pub struct Filter {
-    /// Only stuck calls.
-    pub stuck: bool,
-    /// Only calls of this function, including delayed ones.
-    pub function: Option<String>,
-    /// The most calls to list: the stuck ones first, then the oldest.
-    pub limit: Option<usize>,
-}
-
-/// An unfinished call. Times are in milliseconds since 1970.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-#[non_exhaustive]
-pub struct CallInfo {
-    /// Its id.
-    #[serde(with = "as_text")]
-    pub id: Id,
-    /// Its function.
-    pub function: String,
-    /// The key that it runs for.
-    pub key: Option<String>,
-    /// The version that it runs on.
-    pub version: u32,
-    /// When it began.
-    pub began: u64,
-    /// What it waits for. For another worker's call this is up to a second old.
-    pub waits_for: String,
-    /// When that wait began.
-    pub since: u64,
-    /// Why it is stuck, if it is.
-    pub stuck: Option<String>,
-    /// It was started with a delay. It runs the function as a callee, whose result it returns.
-    #[serde(default)]
-    pub is_delayed: bool,
-    /// The call that keeps it from making progress, which may be itself.
-    pub blocked_by: Option<Blocker>,
-}
 
 /// A call that is stuck, or would be.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -80,7 +45,7 @@ pub struct Stuck {
 }
 
 /// All that is known of a call. Values are JSON.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct JournalInfo {
     /// Its state, while it is unfinished.
@@ -96,6 +61,11 @@ pub struct JournalInfo {
     pub ended: Option<EndedCall>,
     /// Once the journal is gone: its first and last operations, with shortened answers.
     pub summary: Option<Vec<OperationInfo>>,
+    /// What its worker or its handler suspects to be wrong with its code.
+    #[serde(default)]
+    pub warnings: Vec<String>,
+    /// Where its function crashed.
+    pub stack: Option<String>,
 }
 
 impl JournalInfo {
@@ -112,6 +82,31 @@ impl JournalInfo {
         Some(format!(
             "The journal is no longer kept. This summary has {kept} of {all} operations, with shortened texts"
         ))
+    }
+
+    /// The stack that explains its state: that of its failing effect, or else of its function's crash.
+    #[must_use]
+    pub fn current_stack(&self) -> Option<&str> {
+        let Some(failure) = self.call.as_ref().and_then(|call| call.failure.as_ref()) else {
+            return self.stack.as_deref();
+        };
+        self.operations.iter().find(|operation| Some(operation.position) == failure.position)?.stack.as_deref()
+    }
+
+    /// Adds what it lacks. The journal and the summary of an ended call each have parts that the other may not.
+    fn add(&mut self, Diagnosis { warnings, mut failures, stack }: Diagnosis) {
+        for warning in warnings {
+            if !self.warnings.contains(&warning) {
+                self.warnings.push(warning);
+            }
+        }
+        self.stack = self.stack.take().or(stack);
+        for operation in self.summary.as_mut().unwrap_or(&mut self.operations) {
+            if let Some(failure) = failures.remove(&operation.position) {
+                operation.error = Some(failure.error);
+                operation.stack = failure.stack;
+            }
+        }
     }
 
     /// When the call began, in milliseconds since 1970.
@@ -133,11 +128,22 @@ pub struct OperationInfo {
     pub answer: Option<Result<String, Error>>,
     /// When it was answered, in milliseconds since 1970. An unlogged operation has the time of the last logged one.
     pub at: Option<u64>,
+    /// Of an effect that has not succeeded: its last recorded error.
+    pub error: Option<String>,
+    /// The stack of that error.
+    pub stack: Option<String>,
 }
 
 impl OperationInfo {
     pub(super) fn new(TimelineItem { position, what, at, answer }: TimelineItem) -> Self {
-        Self { position, what, at: answer.is_some().then_some(at), answer }
+        Self { position, what, at: answer.is_some().then_some(at), answer, error: None, stack: None }
+    }
+
+    /// Its last error, unless its answer is a failure, which has that text.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn hidden_error(&self) -> Option<&str> {
+        if matches!(self.answer, Some(Err(Error::Failed(_)))) { None } else { self.error.as_deref() }
     }
 }
 
@@ -183,71 +189,16 @@ fn is_of_function(call: &Call, function: &str) -> bool {
     call.init.function == function || target(&call.init).0 == function
 }
 
-/// What a call waits for, according to its attempt here, or else to its owner's last report.
-fn waiting(state: &State, id: Id, call: &Call) -> Waiting {
-    let here = state.running.get(&id).filter(|_| call.stuck.is_none()).map(|running| running.status.waiting());
-    let unreported = || Waiting::new("its worker", call.pinned_at);
-    here.or_else(|| call.waits.clone()).unwrap_or_else(unreported)
-}
-
-/// `blockers` is the result of [`blockers::all`].
-fn info(state: &State, id: Id, call: &Call, blockers: &HashMap<Id, Id>) -> CallInfo {
-    let waits = waiting(state, id, call);
-    let blocked_by = blockers.get(&id).and_then(|blocker| blockers::own(state, *blocker));
-    let own = blocked_by.as_ref().filter(|blocker| blocker.id == id);
-    let (waits_for, since) = match (own, state.index.before(call)) {
-        (Some(Blocker { kind: BlockerKind::Stuck, .. }), _) => ("a retry or a kill".to_owned(), waits.since),
-        (Some(blocker), _) => (blocker.why.clone(), waits.since),
-        (None, Some(before)) => (format!("its key, behind {before}"), call.at),
-        (None, None) => (waits.what, waits.since),
-    };
-    let (function, key) = target(&call.init);
-    CallInfo {
-        id,
-        function: function.to_owned(),
-        key: key.map(str::to_owned),
-        version: call.init.version,
-        began: call.at,
-        waits_for,
-        since,
-        stuck: call.stuck.clone(),
-        is_delayed: call.init.options.target.is_some(),
-        blocked_by,
-    }
-}
-
 impl Engine {
-    /// Describes an unfinished call. This takes a pass over all of them.
-    pub fn info(&self, id: Id) -> Option<CallInfo> {
-        let state = self.state.lock();
-        state.index.call(id).map(|call| info(&state, id, call, &blockers::all(&state)))
-    }
-
-    pub async fn list(&self, filter: &Filter) -> Result<Vec<CallInfo>, CallError> {
-        // While the log is unreachable, the last known state is listed.
-        select(self.catch_up().boxed(), self.host.sleep(2 * self.timing.heartbeat)).await;
-        self.check_running()?;
-        let state = self.state.lock();
-        let is_wanted = |call: &Call| {
-            (call.stuck.is_some() || !filter.stuck)
-                && filter.function.as_ref().is_none_or(|function| is_of_function(call, function))
-        };
-        let mut calls: Vec<_> = state.index.calls().filter(|(_, call)| is_wanted(call)).collect();
-        calls.sort_unstable_by_key(|(_, call)| (call.stuck.is_none(), call.number));
-        calls.truncate(filter.limit.unwrap_or(usize::MAX));
-        let blockers = blockers::all(&state);
-        Ok(calls.into_iter().map(|(id, call)| info(&state, *id, call, &blockers)).collect())
-    }
-
     pub async fn journal(self: &Arc<Self>, id: Id) -> Result<JournalInfo, CallError> {
         self.catch_up().await?;
-        let mut info =
-            JournalInfo { call: None, input: None, operations: Vec::new(), result: None, ended: None, summary: None };
+        let mut info = JournalInfo::default();
         let journal = Journal::load(self, id).await;
         let is_complete = journal.as_ref().is_some_and(|journal| !journal.is_lost);
         if let Some(journal) = journal {
             info.call = self.info(id);
             info.operations = journal.timeline().into_iter().map(OperationInfo::new).collect();
+            info.add(journal.diagnosis());
             info.input = is_complete.then_some(journal.body.input);
             info.result = journal.ended;
             if info.result.is_none() {
@@ -257,6 +208,7 @@ impl Engine {
         if let Some(ended) = self.ended_call(id).await? {
             info.ended = Some(ended.call);
             info.summary = (!is_complete).then_some(ended.timeline);
+            info.add(ended.diagnosis);
         }
         if info.result.is_none() {
             info.result = match self.ended_with(id).await {
@@ -265,6 +217,15 @@ impl Engine {
             };
         }
         Ok(info)
+    }
+
+    /// As [`JournalInfo::current_stack`], without the cost of describing the call and its operations.
+    pub async fn current_stack(self: &Arc<Self>, call: &CallInfo) -> Option<String> {
+        let mut diagnosis = Journal::load(self, call.id).await?.diagnosis();
+        match &call.failure {
+            Some(failure) => diagnosis.failures.remove(&failure.position?)?.stack,
+            None => diagnosis.stack,
+        }
     }
 
     /// Cancels a call, and fails if it has ended.

@@ -167,7 +167,15 @@ impl Attempt {
     /// Makes the call stuck. It fails instead if its code has crashed on a record that can become a dead letter.
     async fn give_up(&mut self, why: &str) -> Result<bool, Stop> {
         let journal = &mut self.feed.journal;
-        if self.status.has_crashed() && Policy::of(journal)?.is_some() {
+        journal.head.stack = self.status.stack();
+        // The snapshot or the end keeps the warnings that have no record yet.
+        for text in self.status.warnings(|_| true) {
+            journal.body.add_warning(text);
+        }
+        // If the record has passed this point before, the fault is that of the code which replays it.
+        let is_replay_fault = self.replay.is_behind(&journal.body);
+        planted_bug!(ReplayCrashFails => let is_replay_fault = false);
+        if self.status.has_crashed() && !is_replay_fault && Policy::of(journal)?.is_some() {
             let ending = journal.ending(Err(Error::failed(why)))?;
             return journal.append(&ending).await;
         }
@@ -281,14 +289,29 @@ impl Attempt {
     async fn append_or_wait(&mut self) -> Result<(), Stop> {
         poll_fn(|context| Poll::Ready(self.scheduler.poll(context))).await?;
         planted_bug!(ForgetsAtTheEnd => if self.replay.result().is_some() { drop(self.scheduler.take_batch()) });
-        let journal = &mut self.feed.journal;
         let mut batch = self.scheduler.take_batch();
+        let journal = &mut self.feed.journal;
+        let mut warnings = self.status.warnings(|text| journal.body.takes_warning(text));
+        let mut message = None;
         if self.scheduler.has_unlogged() {
             batch.entries.push(journal.marker(BARRIER, "barrier"));
         } else if let Some(result) = self.replay.result().filter(|_| self.scheduler.is_finished())
             && (result.is_ok() || batch.has_space_for_failure())
         {
-            batch.entries.extend(journal.ending(result.clone())?);
+            batch.entries.extend(warnings.iter().map(|text| journal.warning(text.clone())));
+            batch.entries.extend(journal.ending_with(result.clone(), std::mem::take(&mut warnings))?);
+        } else if self.replay.result().is_none() {
+            message = self.scheduler.next_message(journal);
+        }
+        let message_at = 0;
+        planted_bug!(MessageFollowsOthers => let message_at = batch.entries.len());
+        let has_message = message.is_some();
+        if let Some(message) = message {
+            batch.entries.insert(message_at, message);
+        }
+        // While an effect runs, a warning waits for its record, and so costs no append.
+        if !batch.entries.is_empty() || !self.scheduler.has_effects() {
+            batch.entries.extend(warnings.into_iter().map(|text| journal.warning(text)));
         }
         if batch.entries.is_empty() {
             return self.wait_for_operations().await;
@@ -297,6 +320,9 @@ impl Attempt {
         if journal.append(&batch.entries).await? {
             batch.acknowledge();
         } else {
+            if has_message {
+                batch.entries.remove(message_at);
+            }
             // The function first receives the records that came in between.
             self.scheduler.put_back(batch);
         }

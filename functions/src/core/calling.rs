@@ -68,6 +68,9 @@ pub enum CallError {
     /// The function has run, and failed.
     #[error(transparent)]
     Ended(#[from] Error),
+    /// The call has too many unread messages; trying again later is safe.
+    #[error("{0}")]
+    Full(String),
 }
 
 /// A call to start.

@@ -16,6 +16,7 @@ use super::history;
 use super::index::{Call, Index};
 use super::journal::Journal;
 use super::limits::Pass;
+use super::messages::RECEIPTS;
 use super::modes::Mode;
 use super::outside::{Cell, Followed, StoreError};
 use super::record::{Entry, Event, Id, WorkerId};
@@ -128,7 +129,8 @@ impl Collector {
                         let is_new = cells
                             .insert((table.to_owned(), key), Cell { value, version: (number, 0), expires })
                             .is_none();
-                        self.tags += u64::from(is_new && (table == FAILED || !table.starts_with("flexlog.")));
+                        let has_tag = table == FAILED || table == RECEIPTS || !table.starts_with("flexlog.");
+                        self.tags += u64::from(is_new && has_tag);
                     });
                 }
             }
@@ -176,6 +178,11 @@ fn write_cells(number: SeqNum, entry: Entry, mut put: impl FnMut(&str, String, O
     match entry.event {
         Event::Write { table, key, value, .. } if table == FAILED => put(FAILED, key, value, entry.at + RESULT_MILLIS),
         Event::Write { table, key, value, .. } => put(&table, key, value, 0),
+        Event::Message(message) => {
+            if let Some((key, value)) = message.receipt_cell() {
+                put(RECEIPTS, key, Some(value), entry.at + RESULT_MILLIS);
+            }
+        }
         Event::Mode { after, .. } => put(MODES, String::new(), serde_json::to_string(&after).ok(), 0),
         Event::Set { space, name, value } => {
             put(STRIPES, space.stripe(&name).to_string(), Some("null".to_owned()), 0);

@@ -19,9 +19,10 @@ use serde::{Deserialize, Serialize};
 pub(crate) use self::mailbox::Delivery;
 pub(super) use self::mailbox::{Mailbox, Requested};
 pub use self::operations::{Call, Either, Op, Run, first};
+pub(crate) use self::remote::Reporter;
 pub(crate) use super::effect::{Effect, Try, TryError};
 pub use super::effect::{EffectError, Retry};
-use super::hazards::Hazards;
+use super::hazards::{Finding, Hazards};
 use super::journal::Journal;
 use super::json::{decode, encode, encode_exactly};
 use super::outside::Host;
@@ -176,7 +177,7 @@ impl Ctx {
             Box::pin(async move {
                 let value = outcome.await.map_err(|EffectError(error)| error)?;
                 // The effect has happened, so it must not be repeated for a result that cannot be stored.
-                encode_exactly(&value).map_err(|error| TryError::Final(error.to_string()))
+                encode_exactly(&value).map_err(|error| TryError::Final { why: error.to_string(), stack: None })
             })
         });
         Run::new(self, name, effect, Retry::default())
@@ -214,6 +215,19 @@ impl Ctx {
     /// another value for the name.
     pub fn send_signal<T: Serialize>(&self, to: impl Into<Recipient>, name: &str, value: &T) -> Op<()> {
         let send = |value| Request::SendSignal { to: to.into(), name: name.to_owned(), value };
+        Op::new(self, encode(value).map(send), ignore)
+    }
+
+    /// Takes the next message with this name, which may have come already. A wait that is dropped or cancelled before
+    /// its answer takes none.
+    pub fn receive<T: DeserializeOwned>(&self, name: &str) -> Op<T> {
+        Op::new(self, Ok(Request::Receive(name.to_owned())), decode).audited()
+    }
+
+    /// Sends a message exactly once, even if this is not awaited. It fails if there is no such unfinished call, or if
+    /// that has too many unread messages.
+    pub fn send_message<T: Serialize>(&self, to: impl Into<Recipient>, name: &str, value: &T) -> Op<()> {
+        let send = |value| Request::SendMessage { to: to.into(), name: name.to_owned(), value };
         Op::new(self, encode(value).map(send), ignore)
     }
 
@@ -272,12 +286,24 @@ impl Ctx {
     }
 
     /// Runs a check for hazards. If it fails, the call is stuck as soon as the function blocks.
-    pub(crate) fn verify(&self, check: impl FnOnce(&Hazards) -> Result<(), String>) -> Poll<()> {
-        if let Err(why) = check(&self.call.hazards) {
+    pub(crate) fn verify(&self, check: impl FnOnce(&Hazards) -> Finding) -> Poll<()> {
+        if let Err(why) = self.report(check(&self.call.hazards)) {
             self.mailbox().failure = Some(why);
             return Poll::Pending;
         }
         Poll::Ready(())
+    }
+
+    /// Gives the call a warning. A test worker returns it as an error.
+    pub(super) fn suspect(&self, why: String) -> Result<(), String> {
+        self.report(self.call.hazards.suspect(why))
+    }
+
+    fn report(&self, finding: Finding) -> Result<(), String> {
+        if let Some(warning) = finding? {
+            self.call.status.warn(&warning);
+        }
+        Ok(())
     }
 
     /// Logs that an operation is invalid, since a function that does not await it never sees the error.

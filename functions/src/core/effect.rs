@@ -11,6 +11,7 @@ use futures::FutureExt;
 use futures::future::{BoxFuture, Either, select};
 
 use super::attempt::Task;
+use super::diagnosis::{Failure, MAX_ANSWER_BYTES};
 use super::journal::Stop;
 use super::record::{Answer, Progress, bounded, preview};
 use crate::Error;
@@ -61,17 +62,17 @@ pub struct EffectError(pub(crate) TryError);
 impl EffectError {
     /// The effect is tried again by its policy.
     pub fn retry(why: impl std::fmt::Display) -> Self {
-        Self(TryError::Retry { why: why.to_string(), after: None })
+        Self(TryError::Retry { why: why.to_string(), after: None, stack: None })
     }
 
     /// The effect is tried again after this pause, as a `Retry-After` header may ask.
     pub fn retry_after(why: impl std::fmt::Display, pause: Duration) -> Self {
-        Self(TryError::Retry { why: why.to_string(), after: Some(pause) })
+        Self(TryError::Retry { why: why.to_string(), after: Some(pause), stack: None })
     }
 
     /// The effect fails now, with [`Error::Failed`].
     pub fn fatal(why: impl std::fmt::Display) -> Self {
-        Self(TryError::Final(why.to_string()))
+        Self(TryError::Final { why: why.to_string(), stack: None })
     }
 }
 
@@ -86,8 +87,12 @@ pub(crate) enum TryError {
     Retry {
         why: String,
         after: Option<Duration>,
+        stack: Option<String>,
     },
-    Final(String),
+    Final {
+        why: String,
+        stack: Option<String>,
+    },
     /// The try has not reached the effect's code, so it is not counted.
     NotSent(String),
     /// The call needs an operator. A try that was not sent is left for the retry.
@@ -122,6 +127,15 @@ fn stopped(task: &Task, last_error: Option<String>) -> Answer {
     }
 }
 
+/// Has the effect's next record carry this failure. Returns whether it differs from the one before.
+fn note_failure(task: &mut Task, why: &str, stack: Option<&str>) -> bool {
+    // The error may become the effect's answer.
+    let failure = (why.len() <= MAX_ANSWER_BYTES).then(|| Box::new(Failure::new(why, stack)));
+    let is_new = task.signature.failure != failure;
+    task.signature.failure = failure;
+    is_new
+}
+
 fn with_advice(why: &str, position: u32) -> String {
     format!(
         "{}. A plain retry repeats the effect: if it has taken place, give its result with `retry ID --from {position} \
@@ -145,7 +159,7 @@ pub(super) struct Tries {
 
 impl Tries {
     /// Tries the effect until it succeeds, fails for good, or is stopped between two tries.
-    pub async fn run(mut self, mut task: Task) -> Result<Answer, Stop> {
+    pub async fn run(mut self, task: &mut Task) -> Result<Answer, Stop> {
         let engine = Arc::clone(&task.engine);
         let is_counted = self.retry.tries != u32::MAX;
         let limit = if is_counted { self.retry.tries.max(1) } else { self.default_limit };
@@ -160,10 +174,14 @@ impl Tries {
         }
         let mut pause = Duration::from_millis(not_before.saturating_sub(engine.host.now()));
         let mut failures = count;
+        let report = task.status.failure_report(Some(task.position));
+        if let Some(failure) = &task.signature.failure {
+            report.set(task.signature.name(), &failure.error, count, not_before);
+        }
         let mut last_error = None;
         loop {
             if !std::mem::take(&mut self.is_started) && !task.pause_before_try(pause, count > 0).await {
-                return Ok(stopped(&task, last_error));
+                return Ok(stopped(task, last_error));
             }
             let in_flight = engine.track_try();
             count += 1;
@@ -171,15 +189,18 @@ impl Tries {
                 task.record(Progress::Tries { count, not_before: 0 }).await;
             }
             task.executing.fetch_add(1, Ordering::Relaxed);
-            let outcome = self.try_once(&task, count).await;
+            let outcome = self.try_once(task, count).await;
             task.executing.fetch_sub(1, Ordering::Relaxed);
             drop(in_flight);
             if failures > 0 {
                 task.status.set_note(None);
             }
             let mut must_record = std::mem::take(&mut self.is_suspect);
-            let (why, after) = match outcome {
-                Ok(json) => return Ok(bounded("an effect's result", Ok(json))),
+            let (why, after, stack) = match outcome {
+                Ok(json) => {
+                    task.signature.failure = None;
+                    return Ok(bounded("an effect's result", Ok(json)));
+                }
                 Err(TryError::Stuck { why, was_sent }) => {
                     // This takes back a try that was not sent, or shows operators which effect it was.
                     if is_counted != was_sent {
@@ -190,28 +211,32 @@ impl Tries {
                 Err(TryError::NotSent(why)) => {
                     count -= 1;
                     must_record |= is_counted;
-                    (why, None)
+                    (why, None, None)
                 }
-                Err(TryError::Retry { why, after }) if count < limit => {
+                Err(TryError::Retry { why, after, stack }) if count < limit => {
                     // So that the call's timeline has the effect.
                     must_record |= !is_counted && failures == 0;
-                    (why, after)
+                    (why, after, stack)
                 }
-                Err(TryError::Retry { why, .. } | TryError::Final(why)) => {
+                Err(TryError::Retry { why, stack, .. } | TryError::Final { why, stack }) => {
+                    note_failure(task, &why, stack.as_deref());
                     return Ok(bounded("an effect's error", Err(Error::Failed(why))));
                 }
             };
+            let is_other_failure = note_failure(task, &why, stack.as_deref());
             last_error = Some(why.clone());
             if task.is_stopped(count > 0) {
-                return Ok(stopped(&task, last_error));
+                return Ok(stopped(task, last_error));
             }
             failures = failures.saturating_add(1);
             pause = after.unwrap_or_else(|| self.retry.pause(failures));
             engine.metrics.retries.inc();
             tracing::warn!(once = self.once, why, "an effect failed, and is tried again");
             task.status.set_note(Some(format!("failure {failures}: {why}")));
+            report.set(task.signature.name(), &why, failures, engine.host.now().saturating_add(super::millis(pause)));
             // A takeover must not shorten a long pause that protects limited tries, or that the effect asked for.
-            if must_record || pause >= Duration::from_secs(1) && (is_counted || after.is_some()) {
+            // Operators should see the failure that caused a long pause.
+            if must_record || pause >= Duration::from_secs(1) && (is_counted || after.is_some() || is_other_failure) {
                 let not_before = engine.host.now().saturating_add(super::millis(pause));
                 task.record(Progress::Tries { count, not_before }).await;
             }
@@ -226,6 +251,6 @@ impl Tries {
             Either::Left((Err(panic), _)) => format!("it panicked: {}", panic_message(&*panic)),
             Either::Right(_) => format!("it took longer than {} s", self.retry.timeout.as_secs_f32()),
         };
-        Err(TryError::Retry { why, after: None })
+        Err(TryError::Retry { why, after: None, stack: None })
     }
 }

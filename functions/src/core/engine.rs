@@ -30,6 +30,7 @@ use super::metrics::Metrics;
 use super::modes::Modes;
 use super::outage::StoreHealth;
 use super::outside::{Host, Last, Log, NotAppended, Store};
+use super::recipients::Recipients;
 use super::record::{Answer, Entry, Id, Summary, WorkerId, tags};
 use super::status::Status;
 use crate::Error;
@@ -93,6 +94,7 @@ pub(super) struct State {
     pub running: BTreeMap<Id, Running>,
     /// The clients that wait for each call's end. They listen again when their sender is dropped.
     pub listeners: HashMap<Id, Vec<oneshot::Sender<Answer>>>,
+    pub recipients: Recipients,
     /// Dropped at the next change of a setting.
     pub settings_watchers: Vec<oneshot::Sender<()>>,
     /// Dropped once the index is whole up to that number, or the worker has stopped.

@@ -1,7 +1,7 @@
-//! Reports Rust code that may give a wrong result, where the runtime cannot tell whether it does.
+//! Reports code that may give a wrong result, where the runtime cannot tell whether it does.
 //!
-//! Correct code can look the same, so only a [test worker](crate::Worker::verify_replays) refuses it. Any other logs a
-//! warning, once for each type or effect's name, and the call goes on.
+//! Correct code can look the same, so only a [test worker](crate::Worker::verify_replays) refuses it. Any other gives
+//! the call a warning, logs each text once, and goes on.
 
 use std::any::type_name;
 use std::collections::{BTreeMap, BTreeSet};
@@ -9,15 +9,20 @@ use std::collections::{BTreeMap, BTreeSet};
 use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
 
+use super::diagnosis::TEXT_BYTES;
 use super::json::audit;
+use super::record::preview;
 
 /// An audit reads its value many times, so outside tests only the first values of a type and a sample get one.
 const FIRST_AUDITS: u64 = 16;
 const AUDIT_INTERVAL: u64 = 1024;
 /// What such an audit may read in its search for untagged enums.
 const AUDIT_BYTES: usize = 256 << 10;
-/// Names may come from inputs.
-const MAX_EFFECT_NAMES: usize = 1000;
+/// The most different warnings in the log. They have names, which may come from inputs.
+const MAX_LOGGED: usize = 1000;
+
+/// A warning for the call, if there is one. An error makes the call stuck.
+pub(crate) type Finding = Result<Option<String>, String>;
 
 #[derive(Default)]
 struct Reads {
@@ -28,23 +33,24 @@ struct Reads {
 pub(crate) struct Hazards {
     is_strict: bool,
     types: Mutex<BTreeMap<&'static str, Reads>>,
-    reported_effects: Mutex<BTreeSet<String>>,
+    logged: Mutex<BTreeSet<String>>,
 }
 
 impl Hazards {
     pub fn new(is_strict: bool) -> Self {
-        Self { is_strict, types: Mutex::default(), reported_effects: Mutex::default() }
+        Self { is_strict, types: Mutex::default(), logged: Mutex::default() }
     }
 
     /// Reports the untagged enums and defaults that take part in reading this JSON as a `T`.
-    pub fn check_read<T: DeserializeOwned>(&self, json: &str) -> Result<(), String> {
+    pub fn check_read<T: DeserializeOwned>(&self, json: &str) -> Finding {
         if self.is_strict {
-            return audit::<T>(json, usize::MAX);
+            return audit::<T>(json, usize::MAX).map(|()| None);
         }
-        if let Some(why) = self.sample(type_name::<T>(), json, audit::<T>) {
+        let finding = self.sample(type_name::<T>(), json, audit::<T>);
+        if let Some(why) = &finding {
             tracing::warn!(why, "a value may change unnoticed");
         }
-        Ok(())
+        Ok(finding)
     }
 
     /// Returns the first finding for a type.
@@ -70,26 +76,31 @@ impl Hazards {
     }
 
     /// Reports that a call has several effects of this name that a replay cannot tell apart.
-    pub fn report_effects(&self, name: &str) -> Result<(), String> {
-        let why = || {
-            format!(
-                "several effects named '{name}' capture values, so a replay could swap their results unnoticed: name \
-                 the values with `.arguments(…)`"
-            )
-        };
-        if self.is_strict {
-            return Err(why());
-        }
-        if self.add_effect(name) {
-            tracing::warn!(why = why(), "a function relies on the order of its effects");
-        }
-        Ok(())
+    pub fn report_effects(&self, name: &str) -> Finding {
+        self.suspect(format!(
+            "several effects named '{name:.200}' capture values, so a replay could swap their results unnoticed: name \
+             the values with `.arguments(…)`"
+        ))
     }
 
-    /// Returns whether a warning is due.
-    fn add_effect(&self, name: &str) -> bool {
-        let mut names = self.reported_effects.lock();
-        names.len() < MAX_EFFECT_NAMES && !names.contains(name) && names.insert(name.to_owned())
+    pub fn suspect(&self, why: String) -> Finding {
+        if self.is_strict {
+            return Err(why);
+        }
+        self.log(&why);
+        Ok(Some(why))
+    }
+
+    /// Logs a warning, unless it was logged before. Returns whether it is new.
+    pub fn log(&self, why: &str) -> bool {
+        let why = preview(why, TEXT_BYTES);
+        let mut logged = self.logged.lock();
+        let is_new = logged.len() < MAX_LOGGED && logged.insert(why.clone());
+        drop(logged);
+        if is_new {
+            tracing::warn!(why, "a function may give a wrong result");
+        }
+        is_new
     }
 }
 
@@ -119,7 +130,7 @@ mod tests {
         assert!(warnings::<Verdicts>(&hazards, "{}").is_empty());
         assert!(matches!(&warnings::<Verdicts>(&hazards, json)[..], [why] if why.contains("enum `Verdict`")));
         assert!(warnings::<Verdicts>(&hazards, json).is_empty());
-        assert_eq!(["fetch", "fetch", "mail"].map(|name| hazards.add_effect(name)), [true, false, true]);
+        assert_eq!(["fetch", "fetch", "mail"].map(|name| hazards.log(name)), [true, false, true]);
         for is_strict in [false, true] {
             assert_eq!(Hazards::new(is_strict).check_read::<Verdicts>(json).is_err(), is_strict);
             assert_eq!(Hazards::new(is_strict).report_effects("fetch").is_err(), is_strict);

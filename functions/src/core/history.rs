@@ -16,6 +16,7 @@ pub use self::search::{EndedCalls, Search, SearchCursor};
 use super::admin::{OperationInfo, as_text};
 use super::calling::CallError;
 use super::collect::RESULT_MILLIS;
+use super::diagnosis::Diagnosis;
 use super::engine::Engine;
 use super::record::{Answer, Event, Id, Init, Pin, Summary, TimelineItem, preview, tags};
 use super::state::RESULTS;
@@ -132,6 +133,8 @@ pub(super) struct Stored {
     /// The position, description, time after `began`, and answer of the first and the last operations.
     #[serde(rename = "o")]
     timeline: Vec<(u32, String, u64, Option<Answer>)>,
+    #[serde(rename = "d", default, skip_serializing_if = "Diagnosis::is_empty")]
+    diagnosis: Diagnosis,
 }
 
 impl Stored {
@@ -155,11 +158,13 @@ impl Stored {
             trace_id: summary.trace.map(|trace| format!("{:032x}", u128::from_be_bytes(trace.trace_id))),
             operations: summary.operations,
             timeline: summary.timeline.iter().map(item).collect(),
+            diagnosis: summary.diagnosis.clone(),
         }
     }
 
     fn into_ended(self, id: Id, ended: u64) -> Ended {
-        let Self { function, key, version, began, input, result, caller, trace_id, operations, timeline } = self;
+        let Self { function, key, version, began, input, result, caller, trace_id, operations, timeline, diagnosis } =
+            self;
         let outcome = Outcome::of(&result);
         let operation = |(position, what, after, answer): (_, _, u64, _)| {
             OperationInfo::new(TimelineItem { position, what, at: began.saturating_add(after), answer })
@@ -180,6 +185,7 @@ impl Stored {
                 operations,
             },
             timeline: timeline.into_iter().map(operation).collect(),
+            diagnosis,
         }
     }
 }
@@ -188,6 +194,7 @@ impl Stored {
 pub(super) struct Ended {
     pub call: EndedCall,
     pub timeline: Vec<OperationInfo>,
+    pub diagnosis: Diagnosis,
 }
 
 impl Ended {

@@ -20,7 +20,7 @@ use super::limits::{self, Gate, Numbered, Pass};
 use super::modes::Modes;
 use super::record::{Beat, Entry, Event, Id, Init, Parked, Pin, Waiting, WorkerId, queue_of};
 use super::settings::Space;
-use super::triggers::dead_letter::Policy;
+use super::triggers::dead_letter::{DEAD_LETTER_VERSION, MESSAGES_VERSION, Policy};
 
 /// An unfinished call.
 #[derive(Clone, Debug)]
@@ -45,6 +45,8 @@ pub(crate) struct Call {
     pub pin: Option<(SeqNum, Option<SeqNum>)>,
     /// See [`Pin::snapshot`].
     snapshot: u64,
+    /// See [`Pin::has_messages`].
+    has_messages: bool,
     /// See [`Parked::until`]. Any record after the pin resets it.
     pub parked_until: Option<u64>,
 }
@@ -58,6 +60,8 @@ impl Call {
             at: self.at,
             init: self.init.clone(),
             stuck: None,
+            stack: None,
+            has_messages: self.has_messages,
             snapshot: self.snapshot,
             entered: self.entered.iter().map(|number| number.to_raw()).collect(),
         })
@@ -198,6 +202,7 @@ impl Index {
                 stuck,
                 pin,
                 snapshot,
+                has_messages: false,
                 parked_until,
             };
             call.memberships().for_each(|(gate, number)| self.gates.join(gate, number, id));
@@ -216,6 +221,7 @@ impl Index {
         call.pin = Some((number, None));
         call.pinned_at = at;
         call.snapshot = pin.snapshot;
+        call.has_messages = pin.has_messages;
         if let Some(Parked { until, waiting }) = &pin.parked {
             call.parked_until = Some(*until);
             call.waits = Some(waiting.clone());
@@ -459,7 +465,12 @@ impl Index {
 
     /// Whether a live worker is of a release without signals and dead letters.
     pub fn has_older_workers(&self) -> bool {
-        self.workers.has_older()
+        self.workers.has_one_without(DEAD_LETTER_VERSION)
+    }
+
+    /// Whether a live worker is of a release without messages.
+    pub fn has_workers_without_messages(&self) -> bool {
+        self.workers.has_one_without(MESSAGES_VERSION)
     }
 
     /// Whether a call holds its key, or has none.
@@ -486,6 +497,11 @@ impl Index {
         }
         let version = if init.options.is_unbound { self.newest(&init.function)? } else { init.version };
         self.server(id, &init.function, version)
+    }
+
+    /// Whether a call has an [owner](Index::owner), without the cost of choosing one.
+    pub fn is_served(&self, call: &Call) -> bool {
+        self.workers.has_owner(&call.init) || self.workers.has_server(&call.init)
     }
 
     /// A worker that serves a function, and is not draining.

@@ -10,6 +10,7 @@ use std::sync::Arc;
 use flexlog_protocol::SeqNum;
 
 pub(super) use self::snapshot::{Input, Snapshot, Step};
+use super::diagnosis::{Diagnosis, MAX_ANSWER_BYTES, WARNING};
 use super::engine::Engine;
 use super::outside::{Cell, NotAppended};
 use super::record::{
@@ -147,6 +148,15 @@ impl Journal {
         self.body.timeline(self.head.at, usize::MAX, usize::MAX).1
     }
 
+    pub fn diagnosis(&self) -> Diagnosis {
+        let Snapshot { warnings, failures, .. } = &self.body;
+        Diagnosis { warnings: warnings.clone(), failures: failures.clone(), stack: self.head.stack.clone() }
+    }
+
+    pub fn warning(&self, text: String) -> Entry {
+        self.entry(Event::Step { position: BARRIER, signature: Signature::of_runtime(WARNING), answer: Ok(text) })
+    }
+
     pub fn entry(&self, event: Event) -> Entry {
         Entry { at: self.engine.host.now(), id: self.id, event }
     }
@@ -159,6 +169,11 @@ impl Journal {
 
     /// The last records, which must be appended together.
     pub fn ending(&self, answer: Answer) -> Result<Vec<Entry>, Stop> {
+        self.ending_with(answer, Vec::new())
+    }
+
+    /// As [`Journal::ending`], in an append that also has these warnings.
+    pub fn ending_with(&self, answer: Answer, warnings: Vec<String>) -> Result<Vec<Entry>, Stop> {
         let mut entries = Vec::new();
         if let Err(error) = &answer
             && self.repeats.is_none()
@@ -167,29 +182,32 @@ impl Journal {
             entries.extend(rerun::keep_input(self));
             entries.extend(dead_letter::start(self, error)?);
         }
-        entries.push(self.end(answer));
+        entries.push(self.end(answer, warnings));
         Ok(entries)
     }
 
-    fn end(&self, answer: Answer) -> Entry {
+    fn end(&self, answer: Answer, warnings: Vec<String>) -> Entry {
         let Pin { init, number, .. } = &self.head;
         self.entry(Event::End {
             caller: init.caller.as_ref().filter(|caller| caller.waits).map(|caller| (caller.id, caller.position)),
             queue: init.queue().map(|queue| (queue, *number)),
             has_snapshot: self.has_snapshot,
             input_hash: self.repeats.unwrap_or(init.options.input_hash),
-            summary: self.repeats.is_none().then(|| Box::new(self.summary(&answer))),
+            summary: self.repeats.is_none().then(|| Box::new(self.summary(&answer, warnings))),
             answer,
         })
     }
 
-    fn summary(&self, answer: &Answer) -> Summary {
+    fn summary(&self, answer: &Answer, warnings: Vec<String>) -> Summary {
         let Pin { init, at, .. } = &self.head;
-        let is_large = matches!(answer, Ok(text) | Err(Error::Failed(text)) if text.len() > LARGE_RESULT);
+        let bytes = if let Ok(text) | Err(Error::Failed(text)) = answer { text.len() } else { 0 };
+        let is_large = bytes > LARGE_RESULT;
         let (operations, timeline) =
             self.body.timeline(*at, if is_large { 0 } else { SUMMARY_OPERATIONS }, SUMMARY_BYTES);
         let own = || (preview(&init.function, 256), init.key.as_deref().map(|key| preview(key, 256)));
         let (function, key) = init.options.target.clone().unwrap_or_else(own);
+        let mut diagnosis = self.diagnosis();
+        diagnosis.warnings.extend(warnings);
         Summary {
             function,
             key,
@@ -200,6 +218,7 @@ impl Journal {
             caller: init.caller.as_ref().map(|caller| caller.id),
             operations,
             timeline,
+            diagnosis: if bytes > MAX_ANSWER_BYTES { Diagnosis::default() } else { diagnosis.abridged() },
         }
     }
 
@@ -226,6 +245,7 @@ impl Journal {
             Event::Retry { version, .. } => {
                 self.head.init.assign(WorkerId::NOBODY, Some(*version));
                 self.head.stuck = None;
+                self.head.stack = None;
             }
             Event::End { answer, .. } if entry.id == self.id => self.ended = Some(answer.clone()),
             Event::Answered { .. } if self.ended.is_some() => return,
@@ -246,7 +266,11 @@ impl Journal {
     pub fn on_record(&mut self, number: SeqNum, entry: Entry) -> Result<(), Stop> {
         if number.to_raw() > self.body.last {
             let is_ending = matches!(entry.event, Event::End { .. } | Event::Write { position: BARRIER, .. });
-            if !is_ending && !matches!(entry.event, Event::Answered { .. } | Event::Signal { .. } | Event::Cancel) {
+            let is_from_outside = matches!(
+                entry.event,
+                Event::Answered { .. } | Event::Signal { .. } | Event::Message(_) | Event::Cancel
+            );
+            if !is_ending && !is_from_outside {
                 return Err(Stop::Taken);
             }
             self.apply(number, entry);
@@ -303,6 +327,7 @@ impl Journal {
     }
 
     async fn append_pin(&mut self, mut pin: Pin) -> Result<bool, Stop> {
+        pin.has_messages |= !self.body.inbox.is_unused();
         if !self.is_pinned() {
             pin.snapshot = self.body.last;
             self.save().await?;

@@ -15,7 +15,10 @@ use bytes::Bytes;
 use flexlog_protocol::SeqNum;
 use serde::{Deserialize, Serialize};
 
+use super::admin::CallFailure;
+use super::diagnosis::{Diagnosis, Failure};
 use super::limits::{Gate, Pass};
+use super::messages::{RECEIPTS, receipt_name};
 use super::modes::Modes;
 use super::outside::Appended;
 use super::settings::Space;
@@ -26,6 +29,8 @@ use crate::Error;
 const FORMAT: u8 = 3;
 /// The same with signals. Only their records have it, so that older workers can read all others.
 const SIGNAL_FORMAT: u8 = 4;
+/// The same with messages. The pins of a call with messages have it too, since an older worker would drop its inbox.
+const MESSAGE_FORMAT: u8 = 5;
 /// The maximum size of a value with its key, an input or a result: 1 MiB, less space for the rest of the record.
 pub(crate) const MAX_VALUE_BYTES: usize = flexlog_protocol::limits::MAX_RECORD_BYTES - 4096;
 
@@ -118,6 +123,9 @@ pub(crate) struct Signature {
     /// Of an effect: a text by which its handler recognizes it in a replay. Empty if there is none.
     #[serde(skip)]
     pub memo: Box<str>,
+    /// Of an effect that has not succeeded: its last failed try.
+    #[serde(skip)]
+    pub failure: Option<Box<Failure>>,
 }
 
 /// How the SDKs begin a result that JSON cannot express. Earlier SDKs would take it for data.
@@ -132,7 +140,7 @@ pub(crate) fn is_envelope(json: &str) -> bool {
 impl Signature {
     /// That of a record which belongs to no operation of the function.
     pub fn of_runtime(what: &str) -> Self {
-        Self { what: what.to_owned(), arguments: 0, fingerprint: 0, memo: Box::default() }
+        Self { what: what.to_owned(), arguments: 0, fingerprint: 0, memo: Box::default(), failure: None }
     }
 
     /// The signature to record with this answer.
@@ -216,6 +224,26 @@ pub(crate) enum Event {
     Set { space: Space, name: String, value: Option<String> },
     /// The call gets a signal. The value is JSON.
     Signal { name: String, value: String },
+    /// The call gets a message.
+    Message(Message),
+}
+
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub(crate) struct Message {
+    pub name: String,
+    /// JSON.
+    pub value: String,
+    /// Tells it from the other messages of its recipient.
+    pub key: u64,
+    pub receipt: Option<Receipt>,
+}
+
+/// Says that the message with an idempotency key was sent.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub(crate) struct Receipt {
+    /// A hash of the idempotency key, the message's name, and the recipient as the sender has named it.
+    pub key: u128,
+    pub call: Id,
 }
 
 /// The part of an open operation's state that must survive a takeover.
@@ -227,9 +255,9 @@ pub(crate) enum Progress {
     Tries { count: u32, not_before: u64 },
     /// An append to another color commits if this lane still ends at this number.
     Append { lane: u128, last: Option<u64> },
-    /// A promise was created, or a wait for a signal has begun.
+    /// A promise was created, or a wait for a signal or a message has begun.
     Promise,
-    /// A signal goes to this call.
+    /// A signal or a message goes to this call.
     Signal { to: Id },
 }
 
@@ -300,6 +328,8 @@ pub(crate) struct Summary {
     /// The number of operations. The timeline has only the first and the last ones.
     pub operations: u32,
     pub timeline: Vec<TimelineItem>,
+    #[serde(skip)]
+    pub diagnosis: Diagnosis,
 }
 
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
@@ -320,11 +350,14 @@ pub(crate) struct Waiting {
     pub only_calls: bool,
     /// Since when its handler has been failing.
     pub failing_since: Option<u64>,
+    /// Only heartbeats carry it, in their trailer.
+    #[serde(skip)]
+    pub failure: Option<Box<CallFailure>>,
 }
 
 impl Waiting {
     pub fn new(what: impl Into<String>, since: u64) -> Self {
-        Self { what: what.into(), since, only_calls: false, failing_since: None }
+        Self { what: what.into(), since, only_calls: false, failing_since: None, failure: None }
     }
 }
 
@@ -344,6 +377,12 @@ pub(crate) struct Pin {
     pub entered: Vec<u64>,
     #[serde(skip)]
     pub parked: Option<Parked>,
+    /// Where the function was when it got stuck.
+    #[serde(skip)]
+    pub stack: Option<String>,
+    /// The call has been sent a message. The record's format says so.
+    #[serde(skip)]
+    pub has_messages: bool,
 }
 
 /// A pinned call that needs no attempt until its journal has another record, or a sleep ends.
@@ -361,7 +400,7 @@ impl Pin {
         let number = number.to_raw();
         let is_at_gate = init.key.is_none() && !init.options.gates.is_empty();
         let entered = if is_at_gate { vec![number] } else { Vec::new() };
-        Self { number, at, init, stuck: None, snapshot: 0, entered, parked: None }
+        Self { number, at, init, stuck: None, snapshot: 0, entered, parked: None, stack: None, has_messages: false }
     }
 }
 
@@ -405,6 +444,9 @@ impl Entry {
             Event::Write { table, key, .. } => list.extend([tags::object(table, key), tags::table(table)]),
             Event::Init(Init { caller, .. }) => list.extend(caller.as_ref().map(|caller| tags::journal(caller.id))),
             Event::End { caller, .. } => list.extend(caller.map(|(caller, _)| tags::journal(caller))),
+            Event::Message(Message { receipt: Some(receipt), .. }) => {
+                list.push(tags::object(RECEIPTS, &receipt_name(receipt.key)));
+            }
             Event::Mode { .. } => list.push(tags::modes()),
             Event::Set { space, name, .. } => {
                 list.extend([tags::object(space.table(), name), tags::stripe(space.stripe(name))]);
@@ -432,23 +474,35 @@ impl Entry {
     fn format(&self) -> u8 {
         match self.event {
             Event::Signal { .. } | Event::Progress { progress: Progress::Signal { .. }, .. } => SIGNAL_FORMAT,
+            Event::Message(_) | Event::Pin(Pin { has_messages: true, .. }) => MESSAGE_FORMAT,
             _ => FORMAT,
         }
     }
 
-    /// The size of its payload, without a trailer.
+    /// The size of its payload, without a trailer but with an effect's failure.
     pub fn encoded_len(&self) -> usize {
-        1 + postcard::serialize_with_flavor(self, postcard::ser_flavors::Size::default()).unwrap_or_default()
+        let failure = match &self.event {
+            Event::Step { signature, .. } | Event::Progress { signature, .. } => signature.failure.as_deref(),
+            _ => None,
+        };
+        let entry = postcard::serialize_with_flavor(self, postcard::ser_flavors::Size::default()).unwrap_or_default();
+        1 + entry + failure.map_or(0, Failure::bytes)
     }
 
     /// Decodes a payload.
     pub fn of(payload: &[u8]) -> Result<Self, String> {
         let decoded = match payload.split_first() {
             Some((&(FORMAT | SIGNAL_FORMAT), entry)) => trailer::decode(entry),
+            Some((&MESSAGE_FORMAT, entry)) => trailer::decode(entry).map(|mut entry| {
+                if let Event::Pin(pin) = &mut entry.event {
+                    pin.has_messages = true;
+                }
+                entry
+            }),
             Some((1 | 2, entry)) => legacy::decode(entry),
             Some((format, _)) => {
                 return Err(format!(
-                    "the log has records of format {format}, and this program knows {SIGNAL_FORMAT}: use a newer one"
+                    "the log has records of format {format}, and this program knows {MESSAGE_FORMAT}: use a newer one"
                 ));
             }
             None => return Err("the application's color has an empty record: does another program use it?".to_owned()),
@@ -492,6 +546,10 @@ mod tests {
         assert!(matches!(init, Event::Init(Init { options: Options { is_legacy: true, .. }, .. })), "{init:?}");
         let signal = Entry { event: Event::Signal { name: "a".into(), value: "5".into() }, ..end };
         assert_eq!(&*signal.record(false).payload, [4, 9, 7, 15, 1, b'a', 1, b'5']);
-        assert!(Entry::of(&[5, 0]).unwrap_err().contains("format 5, and this program knows 4: use a newer one"));
+        let receipt = Some(Receipt { key: 3, call: Id(7) });
+        let message = Message { name: "a".into(), value: "5".into(), key: 2, receipt };
+        let message = Entry { event: Event::Message(message), ..signal };
+        assert_eq!(&*message.record(false).payload, [5, 9, 7, 16, 1, b'a', 1, b'5', 2, 1, 3, 7]);
+        assert!(Entry::of(&[6, 0]).unwrap_err().contains("format 6, and this program knows 5: use a newer one"));
     }
 }

@@ -7,7 +7,9 @@ use bytes::Bytes;
 use flexlog_protocol::limits::{BASE_TAGS, MAX_RECORD_BYTES, MAX_TAG_BYTES};
 
 use super::effect::{Effect, Retry};
+use super::inbox::RECEIVE;
 use super::json::value_hash;
+use super::messages;
 use super::record::{Id, Signature, check_size, hash};
 use super::signals::{self, Recipient};
 use crate::Error;
@@ -82,6 +84,13 @@ pub(crate) enum Request {
         name: String,
         value: String,
     },
+    /// Takes the next message with this name.
+    Receive(String),
+    SendMessage {
+        to: Recipient,
+        name: String,
+        value: String,
+    },
     Append {
         color: String,
         records: Vec<Outgoing>,
@@ -114,7 +123,9 @@ impl Request {
             }
             Self::Append { color, records } => check_records(records)
                 .map_err(|why| Error::Failed(format!("cannot append to color '{color:.300}': {why}"))),
-            Self::Signal(name) => signals::check_name(name),
+            Self::Signal(name) => signals::check_name("signal", name),
+            Self::Receive(name) => signals::check_name("message", name),
+            Self::SendMessage { name, value, .. } => messages::check(name, value),
             Self::SendSignal { name, value, .. } => signals::check(name, value),
             _ => Ok(()),
         }
@@ -122,8 +133,11 @@ impl Request {
 
     /// Whether the function can drop it, and a cancellation can end it.
     pub fn is_wait(&self) -> bool {
-        use Request::{Call, Promise, Run, Signal, Sleep, SleepUntil};
-        matches!(self, Sleep(_) | SleepUntil(_) | Promise | Signal(_) | Run { .. } | Call { waits: true, .. })
+        use Request::{Call, Promise, Receive, Run, Signal, Sleep, SleepUntil};
+        matches!(
+            self,
+            Sleep(_) | SleepUntil(_) | Promise | Signal(_) | Receive(_) | Run { .. } | Call { waits: true, .. }
+        )
     }
 
     /// The part that must be the same in a replay.
@@ -162,12 +176,14 @@ impl Request {
                 (format!("append {color}"), hash(&[&hashes.collect::<String>()]))
             }
             Self::Signal(name) => (format!("signal {name}"), 0),
-            Self::SendSignal { to, name, value } => {
+            Self::Receive(name) => (format!("{RECEIVE}{name}"), 0),
+            Self::SendSignal { to, name, value } | Self::SendMessage { to, name, value } => {
+                let kind = if matches!(self, Self::SendSignal { .. }) { "notify" } else { "post" };
                 let to = match to {
                     Recipient::Call(id) => id.0,
                     Recipient::Key { function, key } => hash(&[function, key]),
                 };
-                (format!("notify {name}"), to ^ hash(&[&digest(value)]))
+                (format!("{kind} {name}"), to ^ hash(&[&digest(value)]))
             }
             Self::Cancel(id) => ("cancel".to_owned(), id.0),
             Self::Sync => ("sync".to_owned(), 0),
@@ -175,7 +191,7 @@ impl Request {
             Self::Invalid(_) => ("invalid operation".to_owned(), 0),
         };
         let fingerprint = if let Self::Run { fingerprint, .. } = self { *fingerprint } else { 0 };
-        Signature { what, arguments: arguments as u32, fingerprint, memo: Box::default() }
+        Signature { what, arguments: arguments as u32, fingerprint, memo: Box::default(), failure: None }
     }
 }
 

@@ -157,6 +157,16 @@ impl Engine {
         }
     }
 
+    /// A hash that is the same at every worker and after a restore, and that others cannot predict.
+    pub(super) fn secret_hash(&self, purpose: &str, subject: &str) -> u128 {
+        if let Some(secret) = self.secret.get() {
+            return hash(&[purpose, secret, subject]);
+        }
+        // A worker that starts takes calls over before it has loaded the secret.
+        let secret = self.settings(SECRET).into_iter().find(|(name, _)| name == SECRET).unwrap_or_default().1;
+        hash(&[purpose, &secret, subject])
+    }
+
     /// This worker's view of the settings whose names begin with `prefix`.
     pub fn settings(&self, prefix: &str) -> Vec<(String, String)> {
         self.with_index(|index| index.settings(prefix))

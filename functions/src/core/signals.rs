@@ -17,7 +17,8 @@ use super::engine::Engine;
 use super::index::Index;
 use super::journal::{Journal, Stop};
 use super::json::value_hash;
-use super::record::{Answer, Event, Id, Progress, check_size, tags};
+use super::recipients::Reader;
+use super::record::{Answer, Event, Id, Message, Progress, check_size, tags};
 use crate::{Error, Target};
 
 const MAX_NAME_BYTES: usize = 256;
@@ -25,7 +26,7 @@ const MAX_NAME_BYTES: usize = 256;
 const MAX_SIGNALS: usize = 10_000;
 const MAX_BYTES: usize = 16 << 20;
 
-/// The call that gets a signal: an [`Id`], or a [`Target`] with a key.
+/// The call that gets a signal or a message: an [`Id`], or a [`Target`] with a key.
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub enum Recipient {
@@ -52,15 +53,28 @@ impl<I, O> From<Target<I, O>> for Recipient {
     }
 }
 
-pub(super) fn check_name(name: &str) -> Result<(), Error> {
+/// What all workers must be able to read before it is sent.
+#[derive(Clone, Copy)]
+pub(super) enum Feature {
+    Signals,
+    Messages,
+}
+
+/// What a function sends to a call.
+pub(super) enum Sent {
+    Signal { name: String, value: String },
+    Message(Message),
+}
+
+pub(super) fn check_name(kind: &str, name: &str) -> Result<(), Error> {
     if (1..=MAX_NAME_BYTES).contains(&name.len()) {
         return Ok(());
     }
-    Err(Error::Failed(format!("invalid signal name '{name:.40}': use 1 to {MAX_NAME_BYTES} bytes")))
+    Err(Error::Failed(format!("invalid {kind} name '{name:.40}': use 1 to {MAX_NAME_BYTES} bytes")))
 }
 
 pub(super) fn check(name: &str, value: &str) -> Result<(), Error> {
-    check_name(name)?;
+    check_name("signal", name)?;
     check_size("a signal's value", value.len())
 }
 
@@ -68,13 +82,13 @@ impl Engine {
     /// Sends a signal, and returns the call that has it.
     pub async fn send_signal(self: &Arc<Self>, to: &Recipient, name: &str, value: &str) -> Result<Id, CallError> {
         check(name, value).map_err(|error| CallError::Input { function: "signal".into(), why: error.to_string() })?;
-        let id = self.find_recipient(to).await?;
+        let id = self.find_recipient(to, Feature::Signals).await?;
         self.signal_call(id, name, value).await.map(|()| id)
     }
 
-    async fn find_recipient(&self, to: &Recipient) -> Result<Id, CallError> {
+    pub(super) async fn find_recipient(&self, to: &Recipient, feature: Feature) -> Result<Id, CallError> {
         self.catch_up().await?;
-        let found = self.with_whole_index(|index| find(index, to));
+        let found = self.with_whole_index(|index| find(index, to, feature));
         found.unwrap_or_else(|| Err(CallError::Unavailable("this worker is catching up: send it again".to_owned())))
     }
 
@@ -98,19 +112,17 @@ impl Engine {
         name: &str,
         value: &str,
     ) -> Result<(String, Option<Id>), CallError> {
+        let mut reader = Reader::open(self, id).await;
         // The append has no condition, which a busy call would always fail. The second pass reads which signal won.
         loop {
-            let Some(journal) = Journal::load(self, id).await.filter(|journal| journal.ended.is_none()) else {
+            let Some(journal) = reader.read().await else {
                 return Ok((self.signal_of_ended(id, name).await?, None));
             };
             let signals = &journal.body.signals;
             if let Some(signal) = signals.get(name) {
-                let is_delayed = journal.head.init.function == AFTER;
-                let callee = if is_delayed { journal.body.callees.values().next().copied() } else { None };
-                return Ok((signal.value.clone(), callee));
+                return Ok((signal.value.clone(), delayed_callee(journal)));
             }
-            let bytes: usize = signals.values().map(|signal| signal.value.len()).sum();
-            if signals.len() >= MAX_SIGNALS || bytes + value.len() > MAX_BYTES {
+            if signals.len() >= MAX_SIGNALS || journal.body.signal_bytes() + value.len() > MAX_BYTES {
                 return Err(CallError::Conflict(format!(
                     "call {id} is at its limit of {MAX_SIGNALS} signals or {MAX_BYTES} bytes: continue in a new call"
                 )));
@@ -135,9 +147,13 @@ impl Engine {
     }
 }
 
-fn find(index: &Index, to: &Recipient) -> Result<Id, CallError> {
-    if index.has_older_workers() {
-        return Err(CallError::Unavailable("a worker of an older release cannot read signals: upgrade it".to_owned()));
+fn find(index: &Index, to: &Recipient, feature: Feature) -> Result<Id, CallError> {
+    let (is_unknown, what) = match feature {
+        Feature::Signals => (index.has_older_workers(), "signals"),
+        Feature::Messages => (index.has_workers_without_messages(), "messages"),
+    };
+    if is_unknown {
+        return Err(CallError::Unavailable(format!("a worker of an older release cannot read {what}: upgrade it")));
     }
     match to {
         Recipient::Call(id) => Ok(*id),
@@ -147,13 +163,22 @@ fn find(index: &Index, to: &Recipient) -> Result<Id, CallError> {
     }
 }
 
+pub(super) fn is_delayed(journal: &Journal) -> bool {
+    journal.head.init.function == AFTER
+}
+
+/// The callee of a delayed call whose delay is over.
+pub(super) fn delayed_callee(journal: &Journal) -> Option<Id> {
+    if is_delayed(journal) { journal.body.callees.values().next().copied() } else { None }
+}
+
 /// The delayed call whose function this call runs.
 pub(super) fn delayed_caller(journal: &Journal) -> Option<Id> {
     let id = journal.head.init.caller.as_ref()?.id;
     journal.engine.with_index(|index| (index.call(id)?.init.function == AFTER).then_some(id))
 }
 
-/// Copies the signals of a delayed call to its callee, in their order.
+/// Copies the signals and the messages of a delayed call to its callee, in their order.
 pub(super) async fn inherit(journal: &mut Journal, delayed: Id) -> Result<(), Stop> {
     let Some(delayed) = Journal::load(&journal.engine, delayed).await else { return Ok(()) };
     let mut signals: Vec<_> = delayed.body.signals.into_iter().collect();
@@ -164,18 +189,27 @@ pub(super) async fn inherit(journal: &mut Journal, delayed: Id) -> Result<(), St
             journal.append(&entries).await?;
         }
     }
+    for message in delayed.body.inbox.missing_in(&journal.body.inbox) {
+        let key = message.key;
+        let entries = [journal.entry(Event::Message(message))];
+        while !journal.body.inbox.has_seen(key) {
+            journal.append(&entries).await?;
+        }
+    }
     Ok(())
 }
 
-/// Sends a function's signal. The recipient is journaled first, since a key may have another call in a replay.
-pub(super) async fn send_once(task: Task, to: Recipient, name: String, value: String) -> Result<Answer, Stop> {
+/// Sends a function's signal or message. The recipient is journaled first, since a key may have another call in a
+/// replay.
+pub(super) async fn send_once(task: Task, to: Recipient, sent: Sent) -> Result<Answer, Stop> {
+    let feature = if matches!(sent, Sent::Message(_)) { Feature::Messages } else { Feature::Signals };
     let engine = &task.engine;
     let journaled = if let Some(Progress::Signal { to }) = task.progress { Some(to) } else { None };
     planted_bug!(ForgetsRecipient => let journaled = None);
-    let sent = loop {
+    let outcome = loop {
         let found = match journaled {
             Some(id) => Ok(id),
-            None => engine.find_recipient(&to).await,
+            None => engine.find_recipient(&to, feature).await,
         };
         match found {
             Ok(id) => {
@@ -183,7 +217,10 @@ pub(super) async fn send_once(task: Task, to: Recipient, name: String, value: St
                 if journaled.is_none() {
                     task.record(Progress::Signal { to: id }).await;
                 }
-                break engine.signal_call(id, &name, &value).await;
+                break match &sent {
+                    Sent::Signal { name, value } => engine.signal_call(id, name, value).await,
+                    Sent::Message(message) => engine.post(id, message).await.map(drop),
+                };
             }
             Err(CallError::Unavailable(why)) => {
                 task.status.set_note(Some(why));
@@ -192,8 +229,8 @@ pub(super) async fn send_once(task: Task, to: Recipient, name: String, value: St
             Err(error) => break Err(error),
         }
     };
-    match sent {
+    match outcome {
         Err(CallError::Stopped(_)) => Err(Stop::Taken),
-        sent => Ok(sent.map(|()| "null".to_owned()).map_err(Error::of)),
+        outcome => Ok(outcome.map(|()| "null".to_owned()).map_err(Error::of)),
     }
 }

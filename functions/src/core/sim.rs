@@ -69,6 +69,8 @@ struct State {
     log: Vec<Appended>,
     /// The number of trimmed records.
     trimmed: usize,
+    /// The number of records that reads of a tag have returned.
+    records_read: usize,
     followers: Vec<Waker>,
     cells: BTreeMap<(String, String), Cell>,
     floor: SeqNum,
@@ -210,6 +212,22 @@ impl World {
         }
     }
 
+    /// Another cluster, which has the log and the store as they are now, and no workers.
+    pub fn restored(&self) -> Self {
+        let seed = self.random_below(u64::MAX);
+        let state = self.0.lock();
+        Self(Arc::new(Mutex::new(State {
+            draws: seed,
+            now: state.now,
+            log: state.log.clone(),
+            trimmed: state.trimmed,
+            cells: state.cells.clone(),
+            floor: state.floor,
+            is_reliable: state.is_reliable,
+            ..State::default()
+        })))
+    }
+
     /// Removes a table's cells, as when they have expired.
     pub fn expire(&self, table: &str) {
         self.0.lock().cells.retain(|(of, _), _| of != table);
@@ -227,6 +245,10 @@ impl World {
     pub fn extent(&self) -> (usize, usize) {
         let state = self.0.lock();
         (state.trimmed, state.log.len())
+    }
+
+    pub fn records_read(&self) -> usize {
+        self.0.lock().records_read
     }
 
     pub fn puts(&self) -> Vec<(String, String, Cell)> {
@@ -478,6 +500,7 @@ impl Log for Machine {
                 .map(|(at, record)| (number(at), record.payload.clone()));
             Read { records: records.collect(), is_trimmed: place(from) < state.trimmed }
         };
+        self.world.0.lock().records_read += found.records.len();
         self.world.network_delay().await;
         found
     }

@@ -21,6 +21,7 @@ pub(super) const PAGE: usize = 1000;
 fn written(payload: &[u8]) -> Result<Option<String>, Stop> {
     match Entry::of(payload).map_err(Stop::Stuck)?.event {
         Event::Write { value, .. } | Event::Set { value, .. } => Ok(value),
+        Event::Message(message) => Ok(message.receipt_cell().map(|(_, value)| value)),
         _ => Err(Stop::Stuck("a record with a key's tag is not a write: does another program use this color?".into())),
     }
 }

@@ -1,9 +1,12 @@
 //! The current activity of an attempt, for operators and for a drain.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
 
+use super::admin::CallFailure;
+use super::diagnosis::{MAX_WARNINGS, TEXT_BYTES, shorten_stack};
 use super::record::{Waiting, preview};
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -22,18 +25,49 @@ struct Inner {
     waiting: Waiting,
     note: Option<String>,
     failing_since: Option<u64>,
+    /// By [`CallFailure::position`].
+    failures: BTreeMap<Option<u32>, CallFailure>,
+    /// Other workers show the call as failing.
+    has_reported_failure: bool,
     activity: Activity,
     /// No heartbeat has carried the description yet.
     is_new: bool,
     /// The function threw, or refused its input.
     has_crashed: bool,
+    /// Where the function was when it got stuck.
+    stack: Option<String>,
+    /// The attempt's warnings. The journal may lack some.
+    warnings: Vec<String>,
 }
 
 impl Inner {
     fn waiting(&self) -> Waiting {
         let what = &self.waiting.what;
         let what = self.note.as_ref().map_or_else(|| what.clone(), |note| format!("{what} ({note})"));
-        Waiting { what, failing_since: self.failing_since, ..self.waiting }
+        let failure = self.failures.values().next().cloned().map(Box::new);
+        Waiting { what, failing_since: self.failing_since, failure, ..self.waiting }
+    }
+}
+
+/// Shows the failures of one effect, or of the function, until it is dropped.
+pub(super) struct FailureReport {
+    status: Status,
+    position: Option<u32>,
+}
+
+impl FailureReport {
+    pub fn set(&self, operation: &str, error: &str, attempts: u32, next_attempt: u64) {
+        let (position, operation, error) = (self.position, preview(operation, 100), preview(error, 500));
+        let mut inner = self.status.0.lock();
+        inner.failures.insert(position, CallFailure { position, operation, error, attempts, next_attempt });
+        inner.is_new = true;
+    }
+}
+
+impl Drop for FailureReport {
+    fn drop(&mut self) {
+        let mut inner = self.status.0.lock();
+        inner.is_new |= inner.failures.remove(&self.position).is_some();
     }
 }
 
@@ -77,8 +111,32 @@ impl Status {
         self.set_note(note);
     }
 
+    pub(super) fn failure_report(&self, position: Option<u32>) -> FailureReport {
+        FailureReport { status: self.clone(), position }
+    }
+
     pub(super) fn mark_crashed(&self) {
         self.0.lock().has_crashed = true;
+    }
+
+    pub(super) fn set_stack(&self, stack: Option<&str>) {
+        self.0.lock().stack = stack.map(shorten_stack);
+    }
+
+    pub(super) fn stack(&self) -> Option<String> {
+        self.0.lock().stack.clone()
+    }
+
+    pub(super) fn warn(&self, text: &str) {
+        let text = preview(text, TEXT_BYTES);
+        let warnings = &mut self.0.lock().warnings;
+        if warnings.len() < MAX_WARNINGS && !warnings.contains(&text) {
+            warnings.push(text);
+        }
+    }
+
+    pub(super) fn warnings(&self, is_wanted: impl Fn(&str) -> bool) -> Vec<String> {
+        self.0.lock().warnings.iter().filter(|text| is_wanted(text)).cloned().collect()
     }
 
     pub(super) fn has_crashed(&self) -> bool {
@@ -93,12 +151,17 @@ impl Status {
         self.0.lock().waiting()
     }
 
-    /// The description for a heartbeat, if it is new and the wait began by this time.
+    /// The description for a heartbeat, if it is new. A wait that began after this time is reported only if the call
+    /// fails, or has recovered.
     pub(super) fn take_report(&self, began_by: u64) -> Option<Waiting> {
         let mut inner = self.0.lock();
-        let is_due = inner.is_new && inner.waiting.since <= began_by;
-        inner.is_new &= !is_due;
-        is_due.then(|| inner.waiting())
+        let is_failing = !inner.failures.is_empty();
+        if !inner.is_new || inner.waiting.since > began_by && !is_failing && !inner.has_reported_failure {
+            return None;
+        }
+        inner.is_new = false;
+        inner.has_reported_failure = is_failing;
+        Some(inner.waiting())
     }
 
     pub(super) fn is(&self, other: &Self) -> bool {

@@ -3,8 +3,10 @@
 pub(super) mod checker;
 mod combinators;
 mod deployments;
+mod diagnosis;
 mod executions;
 mod limits;
+mod messages;
 mod operations;
 mod operators;
 mod parking;

@@ -1,9 +1,10 @@
 //! The admin routes, which are documented at [`Functions::admin_routes`].
 
+mod listing;
 mod pages;
 
-use axum::extract::rejection::{JsonRejection, QueryRejection};
-use axum::extract::{Path, Query, Request, State};
+use axum::extract::rejection::JsonRejection;
+use axum::extract::{Path, Request, State};
 use axum::http::{Method, StatusCode, Uri, header};
 use axum::middleware::{Next, from_fn_with_state};
 use axum::response::{IntoResponse, Response};
@@ -19,7 +20,9 @@ use super::host;
 use super::http::request::{Parameters, invalid_json};
 use super::http::waiting::{Patience, unless};
 use super::http::{Refusal, bad, call_route};
-use crate::{Bulk, BulkReport, CallError, CallInfo, EndedCalls, Filter, JournalInfo, Mode, Recipient, Search, Stuck};
+use crate::{
+    Bulk, BulkReport, CallError, CallInfo, CallQuery, EndedCalls, JournalInfo, Mode, Recipient, Search, Stuck,
+};
 
 const SEARCH_PARAMETERS: [&str; 8] = ["function", "key", "outcome", "since", "until", "id", "limit", "cursor"];
 
@@ -59,14 +62,6 @@ async fn guard(
 ) -> Result<Response, Refusal> {
     caller.require_admin(&functions, request.method())?;
     functions.or_unavailable(async { Ok(next.run(request).await) }).await
-}
-
-async fn list(
-    State(functions): State<Functions>,
-    filter: Result<Query<Filter>, QueryRejection>,
-) -> Result<Json<Vec<CallInfo>>, Refusal> {
-    let Query(filter) = filter.map_err(|rejection| bad(rejection.body_text()))?;
-    Ok(Json(functions.list(filter).await?))
 }
 
 async fn show(State(functions): State<Functions>, Path(id): Path<String>) -> Result<Json<JournalInfo>, Refusal> {
@@ -118,14 +113,16 @@ async fn ended(State(functions): State<Functions>, uri: Uri) -> Result<Json<Ende
     Ok(Json(functions.ended(&search).await?))
 }
 
+/// Parses a parameter, unless it is missing or empty.
+fn parse_field<T, E: std::fmt::Display>(
+    parameters: &Parameters,
+    name: &str,
+    parse: impl Fn(&str) -> Result<T, E>,
+) -> Result<Option<T>, Refusal> {
+    parameters.field(name).map(|text| parse(text.trim())).transpose().map_err(|why| bad(format!("{name}: {why}")))
+}
+
 fn parse_search(parameters: &Parameters) -> Result<Search, Refusal> {
-    fn field<T, E: std::fmt::Display>(
-        parameters: &Parameters,
-        name: &str,
-        parse: impl Fn(&str) -> Result<T, E>,
-    ) -> Result<Option<T>, Refusal> {
-        parameters.field(name).map(|text| parse(text.trim())).transpose().map_err(|why| bad(format!("{name}: {why}")))
-    }
     let limit = |text: &str| match text.parse() {
         Ok(limit @ 1..=Search::MAX_LIMIT) => Ok(limit),
         _ => Err(format!("expected a number from 1 to {}", Search::MAX_LIMIT)),
@@ -133,12 +130,12 @@ fn parse_search(parameters: &Parameters) -> Result<Search, Refusal> {
     Ok(Search {
         function: parameters.field("function").map(str::to_owned),
         key: parameters.field("key").map(str::to_owned),
-        outcome: field(parameters, "outcome", str::parse)?,
-        since: field(parameters, "since", parse_time)?,
-        until: field(parameters, "until", parse_time)?,
-        id: field(parameters, "id", str::parse)?,
-        limit: field(parameters, "limit", limit)?,
-        cursor: field(parameters, "cursor", str::parse)?,
+        outcome: parse_field(parameters, "outcome", str::parse)?,
+        since: parse_field(parameters, "since", parse_time)?,
+        until: parse_field(parameters, "until", parse_time)?,
+        id: parse_field(parameters, "id", str::parse)?,
+        limit: parse_field(parameters, "limit", limit)?,
+        cursor: parse_field(parameters, "cursor", str::parse)?,
     })
 }
 
@@ -191,6 +188,14 @@ impl CallInfo {
 }
 
 impl Functions {
+    /// The unfinished calls of all workers that match a query, those with a problem first.
+    ///
+    /// # Errors
+    /// This worker has stopped.
+    pub async fn find(&self, query: &CallQuery) -> Result<Vec<CallInfo>, CallError> {
+        self.engine.find(query).await
+    }
+
     /// Searches the calls of all workers that ended in the last day, newest first. One search examines a bounded number
     /// of calls, so a page may be short or empty although [`EndedCalls::next`] leads to more.
     ///
@@ -215,22 +220,23 @@ impl Functions {
     ///
     /// | route | effect |
     /// |---|---|
-    /// | `GET /_/` | pages of the unfinished and the ended calls |
+    /// | `GET /_/` | pages of the calls, the consumers and the deployments |
     /// | `GET /metrics` | [`Functions::metrics`] |
-    /// | `GET /_/calls?stuck=true&function=NAME&limit=N` | [`Functions::list`] |
+    /// | `GET /_/calls?state=failing&function=NAME&key=KEY&limit=N` | [`Functions::find`] |
     /// | `GET /_/ended?function=NAME&outcome=failed` | [`Functions::ended`] |
     /// | `GET /_/calls/ID` | [`Functions::journal`] |
     /// | `POST /_/calls/ID` | `"cancel"`, `"kill"`, or `{"retry": {"version": 2, "from": 3, "answer": "JSON"}}` |
     /// | `POST /_/calls` | [`Functions::bulk`] |
     /// | `POST /_/calls/ID` with `"rerun"` | [`Functions::rerun`] |
     /// | `POST /_/signals` | [`Functions::signal`] |
+    /// | `POST /_/messages` | [`Functions::send_message`] |
     /// | `POST /_/check` | [`Functions::check`] of the version in the body |
     /// | `PUT /_/tables/NAME` | [`Functions::switch`] to `"log-writes"` or `"log-reads"` |
     ///
     /// They include the routes for deployments, schedules, consumers and limits.
     pub fn admin_routes(&self) -> Router {
         Router::new()
-            .route("/_/calls", get(list).post(act_on_many))
+            .route("/_/calls", get(listing::list).post(act_on_many))
             .route("/_/calls/{id}", get(show).post(act))
             .route("/_/signals", post(signal))
             .route("/_/ended", get(ended))
@@ -238,6 +244,7 @@ impl Functions {
             .route("/_/tables/{table}", put(switch))
             .merge(pages::routes())
             .merge(super::deployments::routes())
+            .merge(super::messages::admin_routes())
             .merge(super::triggers::routes())
             .route_layer(from_fn_with_state(self.clone(), guard))
             .route("/metrics", call_route("metrics").get(metrics))

@@ -48,7 +48,7 @@ pub(super) fn part(text: &str) -> impl std::fmt::Display {
 }
 
 /// Runs `work` to its end even if the client disconnects, which drops the request's own future.
-async fn detached<T: Send + 'static>(
+pub(super) async fn detached<T: Send + 'static>(
     work: impl Future<Output = Result<T, Refusal>> + Send + 'static,
 ) -> Result<T, Refusal> {
     tokio::spawn(work).await.map_err(|error| CallError::Stopped(error.to_string()))?
@@ -250,11 +250,7 @@ async fn signal(
     body: Body,
 ) -> Result<Response, Refusal> {
     let Path((function, key, name)) = path?;
-    let to = match key.parse::<Id>() {
-        Ok(id) if function == "calls" => Recipient::Call(id),
-        Err(error) if function == "calls" && functions.engine.is_keyed("calls").is_none() => return Err(bad(error)),
-        _ => Recipient::Key { function, key },
-    };
+    let to = recipient_in_path(&functions, function, key)?;
     let sent = async move {
         let value = json_body(body).await?;
         functions.or_unavailable(send_signal(&functions, caller, to, name, value)).await
@@ -270,11 +266,29 @@ async fn send_signal(
     name: String,
     value: String,
 ) -> Result<Id, Refusal> {
-    match &to {
-        Recipient::Call(id) => caller.require_for_call(functions, Action::ResolvePromise, *id).await?,
-        Recipient::Key { function, .. } => caller.require_for_function(functions, Action::ResolvePromise, function)?,
-    }
+    require_for_recipient(functions, &caller, &to).await?;
     Ok(functions.engine.send_signal(&to, &name, &value).await?)
+}
+
+/// Reads `/calls/ID` or `/FUNCTION/KEY`.
+pub(super) fn recipient_in_path(functions: &Functions, function: String, key: String) -> Result<Recipient, Refusal> {
+    match key.parse::<Id>() {
+        Ok(id) if function == "calls" => Ok(Recipient::Call(id)),
+        Err(error) if function == "calls" && functions.engine.is_keyed("calls").is_none() => Err(bad(error)),
+        _ => Ok(Recipient::Key { function, key }),
+    }
+}
+
+/// Checks the right to send signals and messages.
+pub(super) async fn require_for_recipient(
+    functions: &Functions,
+    caller: &Caller,
+    to: &Recipient,
+) -> Result<(), Refusal> {
+    match to {
+        Recipient::Call(id) => caller.require_for_call(functions, Action::ResolvePromise, *id).await,
+        Recipient::Key { function, .. } => caller.require_for_function(functions, Action::ResolvePromise, function),
+    }
 }
 
 /// Describes the functions that the caller may call.
@@ -294,6 +308,7 @@ impl Functions {
     /// | `POST /calls/ID/cancel` | cancels a call |
     /// | `POST /promises/ID` | resolves a promise, with `{"done": VALUE}` or `{"fail": "why"}` |
     /// | `POST /calls/ID/signals/NAME`, `POST /FUNCTION/KEY/signals/NAME` | sends the JSON body as a signal |
+    /// | `POST /calls/ID/messages/NAME`, `POST /FUNCTION/KEY/messages/NAME` | sends the JSON body as a message |
     /// | `GET /openapi.json` | describes these routes and their parameters in OpenAPI 3.1 |
     ///
     /// Names and keys are percent-encoded. An error has the body `{"error": "why"}`.
@@ -316,6 +331,7 @@ impl Functions {
             .route("/{function}/", post(plain))
             .route("/{function}/{key}", post(keyed))
             .route("/{function}/{key}/signals/{name}", post(signal))
+            .route("/{function}/{key}/messages/{name}", post(super::messages::send_by_path))
             .route("/calls/{id}", get(result).post(calls))
             .route("/calls/{id}/cancel", post(cancel))
             .route("/_/{*rest}", any(not_an_admin_route))

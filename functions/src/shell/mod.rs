@@ -11,6 +11,7 @@ mod http;
 mod local;
 mod log;
 pub(crate) mod log_store;
+mod messages;
 mod openapi;
 #[cfg(any(feature = "postgres", feature = "valkey"))]
 mod ordered;

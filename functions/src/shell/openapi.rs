@@ -66,9 +66,9 @@ pub(super) fn describe(functions: &BTreeMap<String, bool>, version: u32, require
     } }),
     );
     let text = |name: &str| json!({ "name": name, "in": "path", "required": true, "schema": { "type": "string" } });
-    for (path, parameters) in [
-        ("/calls/{id}/signals/{name}", vec![id, text("name")]),
-        ("/{function}/{key}/signals/{name}", vec![text("function"), text("key"), text("name")]),
+    for (call, mut parameters) in [
+        ("/calls/{id}", vec![id, text("name")]),
+        ("/{function}/{key}", vec![text("function"), text("key"), text("name")]),
     ] {
         let recipient = content(only_field("id", refer("schemas", "Id")));
         let sent = json!({ "description": "This call has the signal.", "content": recipient });
@@ -78,7 +78,19 @@ pub(super) fn describe(functions: &BTreeMap<String, bool>, version: u32, require
             "requestBody": { "description": "The signal's value; null if omitted.", "content": any() },
             "responses": { "200": sent, "4XX": error, "5XX": error },
         });
-        paths.insert(path.to_owned(), json!({ "post": send }));
+        paths.insert(format!("{call}/signals/{{name}}"), json!({ "post": send }));
+        parameters.push(json!({
+            "name": "Idempotency-Key", "in": "header", "schema": { "type": "string", "minLength": 1 },
+            "description": "Requests for one recipient and name with the same text are one message.",
+        }));
+        let sent = json!({ "description": "This call has the message.", "content": recipient });
+        let send = json!({
+            "summary": "Sends a message to an unfinished call, which takes each one once, in order.",
+            "parameters": parameters,
+            "requestBody": { "description": "The message's value; null if omitted.", "content": any() },
+            "responses": { "200": sent, "4XX": error, "5XX": error },
+        });
+        paths.insert(format!("{call}/messages/{{name}}"), json!({ "post": send }));
     }
     let mut document = json!({
         "openapi": "3.1.0",

@@ -125,8 +125,9 @@ impl Worker {
     }
 
     /// For tests: replays each call several times before it ends, without effects. It gets stuck if a replay has other
-    /// operations or another result, and on what a replay cannot compare: equally named effects that capture values
-    /// without [`arguments`](crate::Run::arguments), and untagged enums and defaults outside [`Exact`](crate::Exact).
+    /// operations or another result, and on what other workers only suspect: effects with other
+    /// [`arguments`](crate::Run::arguments), equally named ones that capture values without any, and untagged enums and
+    /// defaults outside [`Exact`](crate::Exact).
     pub fn verify_replays(mut self) -> Self {
         self.config.verifies_replays = true;
         self

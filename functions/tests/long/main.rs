@@ -6,6 +6,8 @@
 #[cfg(feature = "local")]
 #[path = "../../../examples/applications.rs"]
 mod applications;
+#[cfg(feature = "local")]
+mod browser;
 #[cfg(any(feature = "postgres", feature = "valkey"))]
 #[allow(dead_code, reason = "each tier uses a part")]
 #[path = "../common/cells.rs"]

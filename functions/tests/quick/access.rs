@@ -64,6 +64,10 @@ async fn callers_and_operators_need_their_roles() {
     assert_has(&page("").head, &["www-authenticate: Basic"]);
     let password = BASE64_STANDARD.encode(format!("anything:{viewer}"));
     assert_eq!(page(&format!("Authorization: Basic {password}\r\n")).status, 200);
+    let has_buttons = |token: &str| flexlog_testkit::text(&page(&format!("{token}\r\n")).body).contains(">Cancel<");
+    assert_eq!([has_buttons(&as_viewer), has_buttons(&as_admin)], [false, true]);
+    let confirmed = [&as_viewer, "Sec-Fetch-Site: same-origin"];
+    served.refuses(&format!("POST /_/confirm?id={id}&do=kill"), &confirmed, "", 403, &["on 'functions/admin/'"]);
     assert_has(&served.command(&["ls"], 1), &["--token-file", "FLEXLOG_TOKEN"]);
     assert_has(&served.command(&["ls", "--token", &viewer], 0), &[&id]);
     assert_has(&command(&served.address, &["ls"], &[("FLEXLOG_TOKEN", &viewer)], 0), &[&id]);

@@ -14,6 +14,7 @@ mod blocked;
 mod bulk;
 mod history;
 mod operators;
+mod pages;
 mod traces;
 
 const CALLS: Keyed<(), String> = Keyed::new("calls");
@@ -121,9 +122,11 @@ async fn functions_are_called_by_http() {
         "/ask",
         "/calls/{id}",
         "/calls/{id}/cancel",
+        "/calls/{id}/messages/{name}",
         "/calls/{id}/signals/{name}",
         "/greet",
         "/promises/{id}",
+        "/{function}/{key}/messages/{name}",
         "/{function}/{key}/signals/{name}",
     ];
     assert_eq!(paths, expected);

@@ -9,7 +9,8 @@ use std::collections::hash_map::Entry;
 
 use serde::{Deserialize, Serialize};
 
-use super::{as_text, waiting};
+use super::as_text;
+use super::listing::waiting;
 use crate::core::engine::{Engine, State};
 use crate::core::index::Call;
 use crate::core::record::Id;
@@ -82,7 +83,7 @@ impl Blocker {
 fn kind(state: &State, id: Id, call: &Call) -> Option<BlockerKind> {
     if call.stuck.is_some() {
         Some(BlockerKind::Stuck)
-    } else if state.index.owner(id, call).is_none() {
+    } else if !state.index.is_served(call) {
         Some(BlockerKind::Unserved)
     } else {
         waiting(state, id, call).failing_since.map(|_| BlockerKind::Unreachable)
@@ -102,7 +103,7 @@ pub(super) fn own(state: &State, id: Id) -> Option<Blocker> {
         }
         // The index does not know when the last such worker left.
         BlockerKind::Unserved => (format!("a worker that serves {function} in version {}", call.init.version), None),
-        BlockerKind::Unreachable => (waits.what, waits.failing_since),
+        BlockerKind::Unreachable => (waits.what.clone(), waits.failing_since),
     };
     Some(Blocker { id, function, kind, why, since })
 }

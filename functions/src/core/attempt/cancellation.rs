@@ -22,7 +22,7 @@ pub(super) enum Cancellation {
 /// A branch is unaware while it runs on the success of an operation that is older than the error, or that an unaware
 /// branch has made. If it then drops another branch's operation, or stops polling it, it has won a race, and the error
 /// is lost. A wait that is older than the error, and only no longer polled, proves nothing: a loop that compensates for
-/// each completion leaves the same trace as a kept loser. The call is then stuck at its next wait without a shield.
+/// each completion leaves the same trace as a kept loser. The call then gets a warning at its next unshielded wait.
 #[derive(Default)]
 pub(super) struct Branches {
     /// The first position after the function received the error.

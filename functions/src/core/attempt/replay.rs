@@ -13,7 +13,8 @@ use super::function::{Function, Turn};
 use crate::Error;
 use crate::core::context::{Ctx, Delivery, Requested};
 use crate::core::journal::{Input, Journal, Snapshot, Step, Stop, TURN};
-use crate::core::record::{Answer, Progress, Signature, Waiting, preview};
+use crate::core::order::{Order, Verdict};
+use crate::core::record::{Answer, Progress, Signature, Waiting, hash, preview};
 use crate::core::request::Request;
 
 /// The most answers that a handler is offered in advance.
@@ -27,7 +28,7 @@ pub(super) struct Operation {
     pub signature: Signature,
     /// The function's time when it made the operation.
     pub at: u64,
-    /// The idempotency key of an effect.
+    /// The idempotency key of an effect, or what the id of a callee or the key of a message follows from.
     pub once: String,
 }
 
@@ -48,6 +49,7 @@ pub(super) enum WaitKind {
     Sleep,
     Promise,
     Signal,
+    Message,
     Effect,
     Call,
 }
@@ -85,6 +87,15 @@ pub(super) struct Replay {
     is_probe_due: bool,
     /// The number of effects so far, by the hash of their name.
     effects: HashMap<u32, u32>,
+    /// The number of callees so far, by the hash of their function and key.
+    callees: HashMap<u128, u32>,
+    /// Tells this call from all others. An idempotency key may give a later call the same id.
+    origin: String,
+    order: Order,
+    /// The signals that the function has received, as [`Wait::what`].
+    received_signals: HashSet<String>,
+    /// The open waits for messages, by [`Wait::what`].
+    receivers: HashMap<String, usize>,
     commands: Vec<Command>,
 }
 
@@ -111,6 +122,10 @@ impl Replay {
             memos.entry(*position).or_default();
         }
         ctx.mailbox().memos = memos;
+        let init = &journal.head.init;
+        // These calls begin at another time after a restore.
+        let is_derived = init.options.is_triggered || init.caller.is_some();
+        let origin = format!("{} {}", journal.id, if is_derived { 0 } else { journal.head.at });
         Self {
             ctx,
             function: Function::default(),
@@ -128,6 +143,11 @@ impl Replay {
             branches: Branches::default(),
             is_probe_due: false,
             effects: HashMap::new(),
+            callees: HashMap::new(),
+            origin,
+            order: Order::default(),
+            received_signals: HashSet::new(),
+            receivers: HashMap::new(),
             commands: Vec::new(),
         }
     }
@@ -201,6 +221,11 @@ impl Replay {
         self.delivered < body.delivered.len()
     }
 
+    /// Whether the journal shows that an earlier attempt has got further than this one.
+    pub fn is_behind(&self, body: &Snapshot) -> bool {
+        self.is_replaying(body) || self.next_position < self.horizon
+    }
+
     pub fn take_commands(&mut self) -> Vec<Command> {
         std::mem::take(&mut self.commands)
     }
@@ -220,6 +245,7 @@ impl Replay {
         self.ctx.mailbox().is_live = may_start_effects
             && is_exhausted
             && self.next_position >= self.horizon
+            && !self.order.is_in_doubt()
             && self.cancellation != Cancellation::Pending;
         let turn = self.function.poll(journal, &self.ctx, task)?;
         if matches!(turn, Turn::Blocked) && std::mem::take(&mut self.is_probe_due) {
@@ -304,6 +330,7 @@ impl Replay {
             Cancellation::Observed if is_lost => self.cancellation = Cancellation::Pending,
             _ => {}
         }
+        self.check_receivers(&requested, &dropped);
         let mut has_delivered = false;
         for requested in requested {
             has_delivered |= self.register(requested, body)?;
@@ -314,6 +341,36 @@ impl Replay {
             }
         }
         Ok(has_delivered)
+    }
+
+    /// Warns of a wait for a message that may have lost a race without being dropped.
+    fn check_receivers(&self, requested: &[Requested], dropped: &[u32]) {
+        for requested in requested {
+            let Request::Receive(name) = &requested.request else { continue };
+            let what = requested.request.signature().what;
+            let is_alike = |position: &&u32| self.waits.get(position).is_some_and(|wait| wait.what == what);
+            if self.receivers.get(&what).is_some_and(|open| *open > dropped.iter().filter(is_alike).count()) {
+                self.ctx.reporter().warn(&format!(
+                    "it waits for a message '{name}' while an earlier wait for one is open, which takes the next: if \
+                     that has lost a race, drop it"
+                ));
+            }
+        }
+    }
+
+    /// Compares an effect's arguments with the journal's.
+    fn check_order(&mut self, position: u32, name: &str, fingerprint: u32, body: &Snapshot) -> Result<(), Stop> {
+        planted_bug!(ComparesNames => return Ok(()));
+        let verdict = if position < self.horizon {
+            self.order.compare(name, body.fingerprints.get(&position).copied().unwrap_or_default(), fingerprint)
+        } else {
+            self.order.check_new(name, fingerprint)
+        };
+        match verdict {
+            Verdict::Same => Ok(()),
+            Verdict::Changed(why) => self.ctx.suspect(why).map_err(Stop::Stuck),
+            Verdict::Swapped(why) => Err(mismatch(format_args!("{why}"))),
+        }
     }
 
     fn register(
@@ -339,18 +396,15 @@ impl Replay {
                 signature.what
             )));
         }
-        let fingerprint = signature.fingerprint;
-        planted_bug!(ComparesNames => let fingerprint = 0);
-        if fingerprint != 0 && body.fingerprints.get(&position).is_some_and(|known| *known != fingerprint) {
-            return Err(mismatch(format_args!(
-                "its operation {position} was '{0}', and is '{0}' now with other arguments, so it would get another \
-                 effect's result. Make effects in a fixed order, without `select!`, and give inputs no generated \
-                 defaults",
-                signature.what
-            )));
-        }
-        let once =
-            if let Request::Run { name, .. } = &request { self.idempotency_key(name, position) } else { String::new() };
+        let once = match &request {
+            Request::Run { name, .. } => {
+                self.check_order(position, name, signature.fingerprint, body)?;
+                self.idempotency_key(name, position)
+            }
+            Request::Call { function, key, .. } => self.callee_key(function, key.as_deref(), body),
+            Request::SendMessage { .. } => format!("{} {position} {}", self.origin, signature.arguments),
+            _ => String::new(),
+        };
         if request.is_wait() {
             planted_bug!(NoShield => let is_shielded = false);
             let is_cancelled = match self.cancellation {
@@ -369,13 +423,20 @@ impl Replay {
                 }
             }
             if self.cancellation == Cancellation::Observed && !is_shielded && journaled.is_none() {
-                self.check_cancellation_is_known(&signature.what)?;
+                self.check_cancellation_is_known()?;
             }
             let (kind, what) = match &request {
                 Request::Sleep(duration) => (WaitKind::Sleep, format!("sleep {duration:?}")),
                 Request::SleepUntil(time) => (WaitKind::Sleep, format!("sleep until {}", timestamp(*time))),
                 Request::Promise => (WaitKind::Promise, format!("promise {}-{position}", self.ctx.id())),
-                Request::Signal(_) => (WaitKind::Signal, signature.what.clone()),
+                Request::Signal(name) => {
+                    self.check_signal_is_new(name, &signature.what);
+                    (WaitKind::Signal, signature.what.clone())
+                }
+                Request::Receive(_) => {
+                    *self.receivers.entry(signature.what.clone()).or_default() += 1;
+                    (WaitKind::Message, signature.what.clone())
+                }
                 Request::Run { .. } => (WaitKind::Effect, signature.what.clone()),
                 _ => (WaitKind::Call, signature.what.clone()),
             };
@@ -388,17 +449,33 @@ impl Replay {
         Ok(false)
     }
 
-    /// Fails if the cancellation's error may lie in a kept loser. See [`Branches`].
-    fn check_cancellation_is_known(&self, what: &str) -> Result<(), Stop> {
-        let set_aside = self.ctx.mailbox().set_aside.first().copied();
-        match set_aside {
-            Some(position) if self.result().is_none() => Err(Stop::Stuck(format!(
-                "it goes on to '{what}' after its cancellation, whose error may be held by the future that waits for \
-                 operation {position} and is no longer polled: drop the loser of a race, or compensate through \
-                 `ctx.shielded()`, and retry"
-            ))),
-            _ => Ok(()),
+    fn check_signal_is_new(&self, name: &str, what: &str) {
+        if self.received_signals.contains(what) {
+            self.ctx.reporter().warn(&format!(
+                "it waits again for the signal '{name}', and gets the same value: to take each value once, use \
+                 `receive`, and send messages"
+            ));
         }
+    }
+
+    /// Warns if the cancellation's error may lie in a kept loser. See [`Branches`].
+    fn check_cancellation_is_known(&self) -> Result<(), Stop> {
+        let set_aside = self.ctx.mailbox().set_aside.first().copied();
+        let Some(position) = set_aside.filter(|_| self.result().is_none()) else { return Ok(()) };
+        let why = format!(
+            "it goes on after its cancellation, whose error may be held by the future that waits for operation \
+             {position} and is no longer polled: drop the loser of a race, or compensate through `ctx.shielded()`"
+        );
+        self.ctx.suspect(why).map_err(Stop::Stuck)
+    }
+
+    /// As with an effect's key, a callee gets the same id when its caller runs again after a restore. After an
+    /// operator has removed operations, it gets a new one, since the earlier callee exists.
+    fn callee_key(&mut self, function: &str, key: Option<&str>, body: &Snapshot) -> String {
+        let target = hash(&[function, key.unwrap_or_default()]);
+        let count = self.callees.entry(target).or_default();
+        *count += 1;
+        format!("{} {} {target:x} {count}", self.origin, body.rewound.unwrap_or_default())
     }
 
     /// An effect that was running when its worker died has no record. Its key does not depend on its position, so the
@@ -468,12 +545,22 @@ impl Replay {
     fn end_wait(&mut self, position: u32) -> Option<Wait> {
         let wait = self.waits.remove(&position)?;
         self.calls -= usize::from(wait.kind == WaitKind::Call);
+        if wait.kind == WaitKind::Message
+            && let Some(open) = self.receivers.get_mut(&wait.what)
+        {
+            *open -= 1;
+        }
         self.commands.push(Command::Drop(position));
         Some(wait)
     }
 
     fn answer(&mut self, position: u32, answer: Answer, now: Option<u64>) {
         let wait = self.end_wait(position);
+        if let Some(Wait { kind: WaitKind::Signal, what, .. }) = &wait
+            && answer.is_ok()
+        {
+            self.received_signals.insert(what.clone());
+        }
         self.branches.on_answer(position, answer.is_ok());
         // Any failure stands for the cancellation, since the compensation that follows it must work.
         let is_cancellation =

@@ -33,10 +33,10 @@ use crate::core::lanes::append_once;
 use crate::core::millis;
 use crate::core::modes::{Mode, Modes};
 use crate::core::outside::{Cell, Foreign};
-use crate::core::record::{Answer, Caller, Entry, Event, Id, Init, Progress, Signature};
+use crate::core::record::{Answer, Caller, Entry, Event, Id, Init, Message, Progress, Signature, hash};
 use crate::core::request::Request;
 use crate::core::scan::ScanCache;
-use crate::core::signals::send_once;
+use crate::core::signals::{Sent, send_once};
 use crate::core::status::{Activity, Status};
 use crate::core::trace::Trace;
 use crate::core::triggers::dead_letter::Policy;
@@ -107,7 +107,9 @@ pub(super) struct Scheduler {
     stops_retries: bool,
     /// The waits for signals that the journal lacks, each with the name.
     signal_waits: BTreeMap<u32, (String, Signature)>,
-    /// Appends to other colors, and signals, run one at a time, so that they keep their order.
+    /// The same for messages.
+    message_waits: BTreeMap<u32, (String, Signature)>,
+    /// Appends to other colors, signals and messages run one at a time, so that they keep their order.
     appending: Option<u32>,
     queued_appends: VecDeque<(u32, Operation)>,
     /// The positions whose callees are to be cancelled, even if the function has dropped them since.
@@ -140,6 +142,7 @@ impl Scheduler {
             executing: Arc::default(),
             stops_retries: false,
             signal_waits: BTreeMap::new(),
+            message_waits: BTreeMap::new(),
             appending: None,
             queued_appends: VecDeque::new(),
             cancelled_calls: BTreeSet::new(),
@@ -238,6 +241,7 @@ impl Scheduler {
                 Command::Start(position, operation) => self.enqueue(position, operation),
                 Command::Drop(position) => {
                     self.pending.remove(&position);
+                    self.message_waits.remove(&position);
                     self.signal_waits.remove(&position);
                     self.running.remove(&position);
                 }
@@ -330,7 +334,7 @@ impl Scheduler {
                     self.log(Event::Write { position, signature, table: table.into_owned(), key, value });
                 }
                 Request::Call { function, key, input, after, waits } => {
-                    let id = Id(engine.host.random());
+                    let id = callee_id(&engine, &operation.once);
                     let call = NewCall { id, function, key, input, trace: self.trace };
                     let caller = Some(Caller { id: self.id, position, waits, signature });
                     let init = Init { caller, ..engine.init(call, after, calls > 0) };
@@ -343,26 +347,24 @@ impl Scheduler {
                 }
                 Request::Sync => self.log(Event::Step { position, signature, answer: null() }),
                 Request::Signal(name) if !has_returned => {
-                    if !journal.body.signals.contains_key(&name) && !journal.body.progress.contains_key(&position) {
-                        let signature = signature.clone();
-                        self.log(Event::Progress {
-                            position,
-                            signature,
-                            progress: Progress::Promise,
-                            is_dropped: false,
-                        });
+                    if !journal.body.signals.contains_key(&name) {
+                        self.log_wait(position, signature.clone(), journal);
                     }
                     self.signal_waits.insert(position, (name, signature));
                 }
-                Request::Append { .. } | Request::SendSignal { .. } => {
+                Request::Receive(name) if !has_returned => {
+                    if !self.message_waits.is_empty() || journal.body.inbox.oldest(&name).is_none() {
+                        self.log_wait(position, signature.clone(), journal);
+                    }
+                    self.message_waits.insert(position, (name, signature));
+                }
+                Request::Append { .. } | Request::SendSignal { .. } | Request::SendMessage { .. } => {
                     self.queued_appends.push_back((position, operation))
                 }
                 Request::Sleep(_) | Request::SleepUntil(_) | Request::Run { .. } if !has_returned => {
                     self.spawn(position, operation, journal);
                 }
-                Request::Promise if !has_returned && !journal.body.progress.contains_key(&position) => {
-                    self.log(Event::Progress { position, signature, progress: Progress::Promise, is_dropped: false });
-                }
+                Request::Promise if !has_returned => self.log_wait(position, signature, journal),
                 _ => {}
             }
         }
@@ -389,9 +391,29 @@ impl Scheduler {
         Ok(())
     }
 
-    /// Whether the queue begins with a signal, and the log still lacks an earlier callee, which may be its recipient.
+    /// Records that the function waits for a value from outside, unless the journal says so.
+    fn log_wait(&mut self, position: u32, signature: Signature, journal: &Journal) {
+        if !journal.body.progress.contains_key(&position) {
+            self.log(Event::Progress { position, signature, progress: Progress::Promise, is_dropped: false });
+        }
+    }
+
+    /// The step that gives the oldest wanted message to the first wait for it. It holds only directly after the
+    /// journal's last record, since any other may end that wait.
+    pub fn next_message(&self, journal: &Journal) -> Option<Entry> {
+        let ready = self.message_waits.iter().filter_map(|(position, (name, signature))| {
+            let (number, message) = journal.body.inbox.oldest(name)?;
+            Some((*number, *position, signature, message))
+        });
+        let (_, position, signature, message) = ready.min_by_key(|(number, position, ..)| (*number, *position))?;
+        Some(journal.entry(Event::Step { position, signature: signature.clone(), answer: Ok(message.value.clone()) }))
+    }
+
+    /// Whether the queue begins with a signal or a message, and the log still lacks an earlier callee, which may be its
+    /// recipient.
     fn would_signal_overtake_call(&self) -> bool {
-        let Some((position, Operation { request: Request::SendSignal { .. }, .. })) = self.queued_appends.front()
+        let Some((position, Operation { request: Request::SendSignal { .. } | Request::SendMessage { .. }, .. })) =
+            self.queued_appends.front()
         else {
             return false;
         };
@@ -433,8 +455,7 @@ impl Scheduler {
 
     fn spawn(&mut self, position: u32, Operation { request, signature, at, once }: Operation, journal: &Journal) {
         let (stop, stopped) = oneshot::channel();
-        let is_effect = matches!(request, Request::Run { .. });
-        let task = Task {
+        let mut task = Task {
             engine: Arc::clone(&self.engine),
             status: self.status.clone(),
             progress: journal.body.progress.get(&position).cloned(),
@@ -449,12 +470,23 @@ impl Scheduler {
             Request::Run { effect, retry, is_started, .. } => {
                 let is_suspect = journal.takeovers >= SUSPECT_AFTER;
                 let default_limit = Policy::of(journal).ok().flatten().map_or(u32::MAX, |policy| policy.attempts);
-                Tries { effect, retry, once, is_started, is_suspect, default_limit }.run(task).boxed()
+                let tries = Tries { effect, retry, once, is_started, is_suspect, default_limit };
+                task.signature.failure = journal.body.failures.get(&position).cloned().map(Box::new);
+                // The task's signature has its last failure.
+                let outcome =
+                    async move { tries.run(&mut task).await.map(|answer| (position, task.signature, answer)) };
+                self.running.insert(position, Running { stop: Some(stop), is_effect: true });
+                self.tasks.push(outcome.boxed());
+                return;
             }
             Request::Append { color, records } => {
                 append_once(task, Foreign { color, records, trace: self.trace }).map(Ok).boxed()
             }
-            Request::SendSignal { to, name, value } => send_once(task, to, name, value).boxed(),
+            Request::SendSignal { to, name, value } => send_once(task, to, Sent::Signal { name, value }).boxed(),
+            Request::SendMessage { to, name, value } => {
+                let message = Message { name, value, key: hash(&[&once]) as u64, receipt: None };
+                send_once(task, to, Sent::Message(message)).boxed()
+            }
             Request::SleepUntil(until) => self.sleep(task, until).boxed(),
             Request::Sleep(duration) => {
                 let counts_from_last_record = self.resumes_legacy;
@@ -466,7 +498,7 @@ impl Scheduler {
             }
             _ => return,
         };
-        self.running.insert(position, Running { stop: Some(stop), is_effect });
+        self.running.insert(position, Running { stop: Some(stop), is_effect: false });
         self.tasks.push(answer.map_ok(move |answer| (position, signature, answer)).boxed());
     }
 
@@ -529,6 +561,12 @@ impl Scheduler {
             self.outgoing.push_front(record);
         }
     }
+}
+
+/// The id that follows from a callee's key. A record that is read twice may have left an unfinished callee with it.
+fn callee_id(engine: &Engine, key: &str) -> Id {
+    let id = Id(engine.secret_hash("callee", key));
+    if engine.with_index(|index| index.call(id).is_some()) { Id(engine.host.random()) } else { id }
 }
 
 fn in_order(

@@ -21,7 +21,7 @@ pub(in crate::core) struct Task {
     /// The last progress that an earlier attempt recorded.
     pub progress: Option<Progress>,
     pub position: u32,
-    pub(super) signature: Signature,
+    pub signature: Signature,
     /// Holds at most one message of each task.
     pub(super) recorder: mpsc::UnboundedSender<Recording>,
     /// Closed when the operation is dropped or cancelled. An effect gets a message when its function has returned.

@@ -12,7 +12,7 @@ use serde::de::DeserializeOwned;
 
 use super::{Ctx, Effect, Request, Retry};
 use crate::Error;
-use crate::core::hazards::Hazards;
+use crate::core::hazards::{Finding, Hazards};
 use crate::core::json::{decode, encode, value_hash};
 use crate::core::record::Id;
 
@@ -30,7 +30,7 @@ pub struct Op<T> {
     ctx: Ctx,
     state: State,
     decode: Decode<T>,
-    audit: fn(&Hazards, &str) -> Result<(), String>,
+    audit: fn(&Hazards, &str) -> Finding,
 }
 
 impl<T> Op<T> {
@@ -40,11 +40,11 @@ impl<T> Op<T> {
             Ok(request) => State::Requested(ctx.mailbox().request(request, ctx.is_shielded)),
             Err(error) => State::Invalid(ctx.refuse(error)),
         };
-        Self { ctx: ctx.clone(), state, decode, audit: |_, _| Ok(()) }
+        Self { ctx: ctx.clone(), state, decode, audit: |_, _| Ok(None) }
     }
 
     pub(super) fn at(ctx: &Ctx, position: u32, decode: Decode<T>) -> Self {
-        Self { ctx: ctx.clone(), state: State::Requested(position), decode, audit: |_, _| Ok(()) }
+        Self { ctx: ctx.clone(), state: State::Requested(position), decode, audit: |_, _| Ok(None) }
     }
 
     /// Has the worker check how the answer is read.
@@ -101,7 +101,8 @@ impl<T> Run<T> {
     }
 
     /// Names the values that tell this effect from others of its name, since a replay cannot see what a closure has
-    /// captured. With other values a replay is stuck, and does not receive this effect's result.
+    /// captured. A replay with other values gets a warning, and is stuck if it shows that the effects have changed
+    /// places.
     pub fn arguments(self, arguments: &(impl Serialize + ?Sized)) -> Self {
         Self { fingerprint: encode(arguments).map(|json| (value_hash(&json) as u32).max(1)), ..self }
     }

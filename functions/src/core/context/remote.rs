@@ -9,7 +9,29 @@ use serde_json::value::RawValue;
 use super::{Ctx, Delivery, Op, Request, ignore};
 #[cfg(test)]
 use super::{Effect, Retry, Run};
+use crate::core::hazards::Hazards;
 use crate::core::json::decode;
+use crate::core::status::Status;
+
+/// Tells operators about a call. Unlike a [`Ctx`], it may be held by the call's effects.
+#[derive(Clone)]
+pub(crate) struct Reporter {
+    status: Status,
+    hazards: Arc<Hazards>,
+}
+
+impl Reporter {
+    /// Gives the call a warning, on which not even a test worker fails.
+    pub fn warn(&self, text: &str) {
+        self.hazards.log(text);
+        self.status.warn(text);
+    }
+
+    /// Notes where the function is, since the call is about to be stuck.
+    pub fn set_stack(&self, stack: Option<&str>) {
+        self.status.set_stack(stack);
+    }
+}
 
 struct Consulting<'a>(&'a Ctx);
 
@@ -20,6 +42,10 @@ impl Drop for Consulting<'_> {
 }
 
 impl Ctx {
+    pub(crate) fn reporter(&self) -> Reporter {
+        Reporter { status: self.call.status.clone(), hazards: Arc::clone(&self.call.hazards) }
+    }
+
     /// Awaits I/O whose outcome follows from the answers so far, as a handler's reply does. Nothing is delivered
     /// meanwhile, and nothing is logged. An error makes the call stuck.
     pub(crate) async fn consult<T>(&self, io: impl Future<Output = Result<T, String>>) -> T {

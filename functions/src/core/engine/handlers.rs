@@ -12,7 +12,7 @@ use crate::core::calling::{AFTER, after, key_mismatch};
 use crate::core::context::Ctx;
 use crate::core::journal::Stop;
 use crate::core::record::{Answer, Init};
-use crate::core::triggers::dead_letter::{self, DEAD_LETTER, DEAD_LETTER_VERSION};
+use crate::core::triggers::dead_letter::{self, DEAD_LETTER, DEAD_LETTER_VERSION, MESSAGES_VERSION};
 
 type Start = Arc<dyn Fn(Ctx, String) -> BoxFuture<'static, Answer> + Send + Sync>;
 
@@ -55,7 +55,7 @@ impl Engine {
     /// The same for a heartbeat, with the built-in function that older workers lack.
     pub(super) fn announced(&self) -> Vec<(String, u32)> {
         let mut served = self.served();
-        served.push((DEAD_LETTER.to_owned(), DEAD_LETTER_VERSION));
+        served.extend([DEAD_LETTER_VERSION, MESSAGES_VERSION].map(|version| (DEAD_LETTER.to_owned(), version)));
         served.sort();
         served
     }

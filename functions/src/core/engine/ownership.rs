@@ -83,13 +83,17 @@ impl Engine {
         let backs_off = journal.takeovers >= 2;
         planted_bug!(NoBackoff => let backs_off = false);
         if backs_off {
-            let what = format!("its next try: {} workers in a row ended while it ran", journal.takeovers + 1);
+            let why = format!("{} workers in a row ended while it ran", journal.takeovers + 1);
+            let what = format!("its next try: {why}");
             if journal.takeovers > 3 {
                 tracing::warn!(%id, function = journal.head.init.function, "a call waits for {what}");
             }
             status.set(Activity::Waiting, what, self.host.now());
             let longest = 25_u64 << journal.takeovers.min(17);
-            self.host.sleep(Duration::from_millis(self.host.random() as u64 % longest)).await;
+            let pause = self.host.random() as u64 % longest;
+            let report = status.failure_report(None);
+            report.set("the function", &why, journal.takeovers + 1, self.host.now() + pause);
+            self.host.sleep(Duration::from_millis(pause)).await;
             status.resume();
         }
         if self.phase() == Phase::Left {

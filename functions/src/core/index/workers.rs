@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, HashMap};
 
 use crate::core::calling::AFTER;
 use crate::core::record::{Beat, Id, Init, Phase, WorkerId, hash};
-use crate::core::triggers::dead_letter::{DEAD_LETTER, DEAD_LETTER_VERSION};
+use crate::core::triggers::dead_letter::DEAD_LETTER;
 
 /// A worker is dead once another has sent this many heartbeats since its last.
 const DEAD_AFTER: u32 = 5;
@@ -51,8 +51,9 @@ impl Workers {
         self.0.len()
     }
 
-    pub fn has_older(&self) -> bool {
-        self.0.values().any(|worker| !worker.serves(DEAD_LETTER, DEAD_LETTER_VERSION))
+    /// Whether a worker lacks this version of the built-in function, which stands for its release.
+    pub fn has_one_without(&self, version: u32) -> bool {
+        self.0.values().any(|worker| !worker.serves(DEAD_LETTER, version))
     }
 
     pub fn first(&self) -> Option<WorkerId> {
@@ -66,6 +67,14 @@ impl Workers {
     /// Whether a call's recorded owner is alive and serves it.
     pub fn has_owner(&self, init: &Init) -> bool {
         self.0.get(&init.owner).is_some_and(|owner| owner.serves(&init.function, init.version))
+    }
+
+    /// Whether a worker could take a call over.
+    pub fn has_server(&self, init: &Init) -> bool {
+        if init.options.is_unbound {
+            return self.newest(&init.function).is_some();
+        }
+        self.available().any(|(_, worker)| worker.serves(&init.function, init.version))
     }
 
     /// Chooses among the workers that serve a function, by rendezvous hashing.

@@ -7,6 +7,8 @@ use serde::{Deserialize, Serialize};
 
 use super::{BARRIER, TURN};
 use crate::Error;
+use crate::core::diagnosis::{Failure, MAX_FAILURES, MAX_WARNINGS, WARNING};
+use crate::core::inbox::{Inbox, RECEIVE};
 use crate::core::record::{Answer, Caller, Entry, Event, Id, Init, Progress, Signature, TimelineItem, preview};
 use crate::core::request::ASK;
 
@@ -68,6 +70,16 @@ pub(in crate::core) struct Snapshot {
     /// The first signal of each name. The function receives it by a step of each wait.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub signals: BTreeMap<String, Signal>,
+    #[serde(default, skip_serializing_if = "Inbox::is_unused")]
+    pub inbox: Inbox,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub warnings: Vec<String>,
+    /// The [failures](Signature::failure) of the effects that have not succeeded.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub failures: BTreeMap<u32, Failure>,
+    /// The number of the last record by which an operator has removed operations.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub rewound: Option<u64>,
 }
 
 impl Snapshot {
@@ -82,6 +94,28 @@ impl Snapshot {
 
     pub fn is_cancelled(&self) -> bool {
         self.steps().any(|step| matches!(step.input, Input::Cancel))
+    }
+
+    pub fn signal_bytes(&self) -> usize {
+        self.signals.values().map(|signal| signal.value.len()).sum()
+    }
+
+    /// Keeps only what the sender of a signal or a message needs.
+    pub fn forget_operations(&mut self, keeps_callees: bool) {
+        let Self { last, signals, inbox, callees, .. } = std::mem::take(self);
+        let callees = if keeps_callees { callees } else { HashMap::new() };
+        *self = Self { last, signals, inbox, callees, ..Self::default() };
+    }
+
+    /// Whether this warning is new, and within the limit.
+    pub fn takes_warning(&self, text: &str) -> bool {
+        self.warnings.len() < MAX_WARNINGS && !self.warnings.iter().any(|known| known == text)
+    }
+
+    pub fn add_warning(&mut self, text: String) {
+        if self.takes_warning(&text) {
+            self.warnings.push(text);
+        }
     }
 
     /// Adds an unlogged answer as the next step to deliver.
@@ -102,6 +136,10 @@ impl Snapshot {
                 self.signals.entry(name).or_insert(Signal { number, value });
                 None
             }
+            Event::Message(message) => {
+                self.inbox.add(number, message);
+                None
+            }
             Event::Init(Init { caller: Some(caller), .. }) if caller.id == id => {
                 self.signatures.insert(caller.position, caller.signature);
                 self.callees.insert(caller.position, entry.id);
@@ -112,8 +150,21 @@ impl Snapshot {
                 planted_bug!(AnyCallee => let is_awaited = true);
                 is_awaited.then_some(Input::Answer(position, answer))
             }
-            Event::Step { position: BARRIER, .. } => Some(Input::Barrier),
+            Event::Step { position: BARRIER, signature, answer } => {
+                if let Ok(text) = answer
+                    && signature.what == WARNING
+                {
+                    self.add_warning(text);
+                }
+                Some(Input::Barrier)
+            }
             Event::Step { position, signature, answer } => {
+                if answer.is_ok() {
+                    self.failures.remove(&position);
+                    if let Some(name) = signature.what.strip_prefix(RECEIVE) {
+                        self.inbox.remove_oldest(name);
+                    }
+                }
                 self.sign(position, signature);
                 self.progress.remove(&position);
                 Some(Input::Answer(position, answer))
@@ -134,6 +185,7 @@ impl Snapshot {
             Event::Cancel => Some(Input::Cancel),
             Event::Retry { from: Some((position, answer)), .. } => {
                 self.forget_from(position);
+                self.rewound = Some(number);
                 answer.map(|json| Input::Answer(position, Ok(json)))
             }
             _ => None,
@@ -150,14 +202,36 @@ impl Snapshot {
         if signature.fingerprint != 0 {
             self.fingerprints.insert(position, signature.fingerprint);
         }
+        if let Some(failure) = signature.failure.take() {
+            self.keep_failure(position, *failure);
+        }
         self.signatures.insert(position, signature);
     }
 
+    /// At the limit, an effect that has ended gives way to this one.
+    fn keep_failure(&mut self, position: u32, failure: Failure) {
+        if self.failures.len() >= MAX_FAILURES && !self.failures.contains_key(&position) {
+            let Some(ended) = self.failures.keys().find(|at| !self.progress.contains_key(at)).copied() else { return };
+            self.failures.remove(&ended);
+        }
+        self.failures.insert(position, failure);
+    }
+
     fn forget_from(&mut self, first: u32) {
+        // The forgotten waits take their messages again.
+        for step in self.delivered.iter().chain(self.undelivered.values()).rev() {
+            if let Input::Answer(position, Ok(value)) = &step.input
+                && *position >= first
+                && let Some(name) = self.signatures.get(position).and_then(|it| it.what.strip_prefix(RECEIVE))
+            {
+                self.inbox.put_back(name, value.clone());
+            }
+        }
         let stays = |position: u32| position < first || position == TURN;
         let is_kept = |step: &Step| !matches!(step.input, Input::Answer(at, _) | Input::Promised(at, _) if !stays(at));
         self.signatures.retain(|position, _| stays(*position));
         self.memos.retain(|position, _| stays(*position));
+        self.failures.retain(|position, _| stays(*position));
         self.fingerprints.retain(|position, _| stays(*position));
         // The replay records again which promises it drops.
         self.dropped.clear();

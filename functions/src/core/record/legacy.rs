@@ -71,7 +71,8 @@ pub(super) fn decode(bytes: &[u8]) -> postcard::Result<super::Entry> {
             New::End { answer, caller, queue, has_snapshot, input_hash: 0, summary: None }
         }
         Event::Pin { number, at, init, stuck, snapshot } => {
-            New::Pin(super::Pin { number, at, init: init.into(), stuck, snapshot, entered: Vec::new(), parked: None })
+            let first = super::Pin::first(flexlog_protocol::SeqNum::from_raw(number), at, init.into());
+            New::Pin(super::Pin { stuck, snapshot, ..first })
         }
         Event::Retry { version, from } => New::Retry { version, from },
         Event::Answered { position, answer } => New::Answered { position, answer },

@@ -2,11 +2,13 @@
 //!
 //! ```text
 //! format | Entry | Trailer, unless it has only defaults and nothing follows | the memo, if there is one
+//! format | Entry | Trailer | the memo, even if empty | an effect's failure, a pin's stack, or an end's diagnosis
+//! format | Entry of a heartbeat | if a call fails: a default Trailer, an empty memo, and the failure of each wait
 //! ```
 
 use serde::{Deserialize, Serialize};
 
-use super::{Entry, Event, Parked};
+use super::{Entry, Event, Parked, Pin, Signature};
 
 #[derive(Default, PartialEq, Serialize, Deserialize)]
 struct Trailer {
@@ -29,6 +31,21 @@ pub(super) fn append(event: &Event, payload: Vec<u8>) -> postcard::Result<Vec<u8
             memo = &signature.memo;
         }
         Event::Pin(pin) => trailer.parked.clone_from(&pin.parked),
+        Event::Beat(beat) if beat.waits.iter().any(|(_, waiting)| waiting.failure.is_some()) => {
+            let failures: Vec<_> = beat.waits.iter().map(|(_, waiting)| &waiting.failure).collect();
+            return postcard::to_extend(&(Trailer::default(), "", failures), payload);
+        }
+        _ => {}
+    }
+    match event {
+        Event::Step { signature: Signature { failure: Some(failure), .. }, .. }
+        | Event::Progress { signature: Signature { failure: Some(failure), .. }, .. } => {
+            return postcard::to_extend(&(trailer, memo, failure), payload);
+        }
+        Event::Pin(Pin { stack: Some(stack), .. }) => return postcard::to_extend(&(trailer, memo, stack), payload),
+        Event::End { summary: Some(summary), .. } if !summary.diagnosis.is_empty() => {
+            return postcard::to_extend(&(trailer, memo, &summary.diagnosis), payload);
+        }
         _ => {}
     }
     if !memo.is_empty() {
@@ -43,8 +60,24 @@ pub(super) fn decode(bytes: &[u8]) -> postcard::Result<Entry> {
     if rest.is_empty() {
         return Ok(entry);
     }
+    if let Event::Beat(beat) = &mut entry.event {
+        let (_, _, failures) = postcard::from_bytes::<(Trailer, &str, Vec<_>)>(rest)?;
+        for ((_, waiting), failure) in beat.waits.iter_mut().zip(failures) {
+            waiting.failure = failure;
+        }
+        return Ok(entry);
+    }
     let (trailer, rest) = postcard::take_from_bytes::<Trailer>(rest)?;
-    let memo: &str = if rest.is_empty() { "" } else { postcard::from_bytes::<&str>(rest)? };
+    let (memo, rest) = if rest.is_empty() { ("", rest) } else { postcard::take_from_bytes::<&str>(rest)? };
+    match &mut entry.event {
+        _ if rest.is_empty() => {}
+        Event::Step { signature, .. } | Event::Progress { signature, .. } => {
+            signature.failure = Some(postcard::from_bytes(rest)?);
+        }
+        Event::Pin(pin) => pin.stack = Some(postcard::from_bytes(rest)?),
+        Event::End { summary: Some(summary), .. } => summary.diagnosis = postcard::from_bytes(rest)?,
+        _ => {}
+    }
     match &mut entry.event {
         Event::Step { signature, .. } => {
             signature.fingerprint = trailer.fingerprint;
@@ -64,7 +97,8 @@ pub(super) fn decode(bytes: &[u8]) -> postcard::Result<Entry> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::core::record::{Id, Signature};
+    use crate::core::diagnosis::Failure;
+    use crate::core::record::Id;
 
     #[test]
     fn an_older_program_reads_an_entry_without_its_trailer() {
@@ -80,6 +114,26 @@ mod tests {
     }
 
     #[test]
+    fn failures_follow_a_heartbeat() {
+        use crate::CallFailure;
+        use crate::core::record::{Beat, Phase, Waiting, WorkerId};
+
+        let beat = |failure| {
+            let waits = vec![(Id(1), Waiting::default()), (Id(2), Waiting { failure, ..Waiting::default() })];
+            let (worker, phase, serves, usage) = (WorkerId(1), Phase::Serving, Vec::new(), Vec::new());
+            let event = Event::Beat(Beat { worker, nth: 0, alone: false, serves, floor: 0, waits, phase, usage });
+            Entry { at: 9, id: Id(0), event }
+        };
+        let (operation, error) = ("f".to_owned(), "e".to_owned());
+        let failure = CallFailure { position: Some(4), operation, error, attempts: 5, next_attempt: 6 };
+        let failing = beat(Some(Box::new(failure)));
+        let payload = failing.record(false).payload;
+        let trailer = [0, 0, 0, 0, 2, 0, 1, 1, 4, 1, b'f', 1, b'e', 5, 6];
+        assert_eq!(payload, [&*beat(None).record(false).payload, &trailer].concat());
+        assert_eq!(Entry::of(&payload), Ok(failing));
+    }
+
+    #[test]
     fn a_memo_follows_the_trailer() {
         let step = || {
             let signature = Signature { memo: "m".into(), ..Signature::of_runtime("f") };
@@ -88,6 +142,17 @@ mod tests {
         let payload = step().record(false).payload;
         assert_eq!(&*payload, [3, 9, 7, 2, 1, 1, b'f', 0, 0, 1, b'5', 0, 0, 0, 1, b'm']);
         assert_eq!(Entry::of(&payload), Ok(step()));
+    }
+
+    #[test]
+    fn a_failure_follows_the_memo() {
+        let failure = Some(Box::new(Failure::new("e", Some("s"))));
+        let signature = Signature { failure, ..Signature::of_runtime("f") };
+        let step =
+            Entry { at: 9, id: Id(7), event: Event::Step { position: 1, signature, answer: Ok("5".to_owned()) } };
+        let payload = step.record(false).payload;
+        assert_eq!(&*payload, [3, 9, 7, 2, 1, 1, b'f', 0, 0, 1, b'5', 0, 0, 0, 0, 1, b'e', 1, 1, b's']);
+        assert_eq!(Entry::of(&payload), Ok(step));
     }
 
     #[test]

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use super::rig::Do::{
-    self, Any, AnyOk, Else, Fail, First, Join, Promise, Read, Reordered, Run, Settle, Shield, Sleep, StopRetries,
-    Tries, Unordered, Write,
+    self, Any, AnyOk, Else, Fail, Fetch, First, Join, Promise, Read, Run, Settle, Shield, Sleep, StopRetries, Tries,
+    Unordered, Write,
 };
 use super::rig::{Checked, Ended, Outcome, Rig, holds, same, scripted, seq};
 use crate::Error;
@@ -83,17 +83,28 @@ fn a_random_program_that_is_replayed_after_every_step_equals_one_that_never_is()
 }
 
 #[test]
-fn e37_a_result_does_not_go_to_an_effect_with_other_arguments() {
+fn e37_effects_whose_arguments_change_places_are_stuck() {
     scripted(&[Bug::ComparesNames], |rig| {
         // The fingerprint comes from the snapshot, and then from the log.
         for replay in [Sleep(2000), Do::Die(1)] {
-            let id = rig.start(None, seq([Reordered, replay]))?;
-            rig.repaired.push(id);
-            rig.advance(5000);
-            let why = rig.client.1.info(id).and_then(|call| call.stuck);
-            same(why.is_some_and(|why| why.contains("with other arguments")), true)?;
+            for program in [[Fetch(1, 2), Fetch(2, 1), replay.clone()], [Fetch(1, 2), replay, Fetch(2, 1)]] {
+                let id = rig.start(None, seq(program))?;
+                rig.repaired.push(id);
+                rig.advance(8000);
+                let why = rig.client.1.info(id).and_then(|call| call.stuck);
+                same(why.is_some_and(|why| why.contains("in another order")), true)?;
+            }
         }
         Ok(())
+    });
+}
+
+#[test]
+fn an_effect_whose_arguments_were_corrected_keeps_its_result_and_gets_a_warning() {
+    scripted(&[], |rig| {
+        let id = rig.start(None, seq([Fetch(1, 2), Fetch(1, 2), Do::Die(1), Fetch(1, 2), Do::Die(1)]))?;
+        rig.ends(id, &[1, 1, 2])?;
+        same(matches!(&rig.diagnosis(id)?.warnings[..], [text] if text.contains("has other arguments")), true)
     });
 }
 
@@ -110,7 +121,7 @@ fn effects_without_arguments_that_begin_in_another_order_are_stuck() {
 }
 
 #[test]
-fn a_kept_loser_that_waits_for_an_older_effect_does_not_absorb_a_cancellation() {
+fn a_kept_loser_that_waits_for_an_older_effect_gets_a_warning() {
     scripted(&[], |rig| {
         let cancel = |rig: &mut Rig, next: Do| {
             let loser = Settle(vec![Promise, Run(3000)]);
@@ -122,10 +133,8 @@ fn a_kept_loser_that_waits_for_an_older_effect_does_not_absorb_a_cancellation() 
         same((rig.end(id)?, rig.effects(id)), (Ok(Vec::new()), 3))?;
         for ship in [Run(1), seq([Write('a', 1), Run(1)])] {
             let id = cancel(rig, ship)?;
-            rig.repaired.push(id);
-            rig.advance(5000);
-            let why = rig.client.1.info(id).and_then(|call| call.stuck);
-            same((why.is_some_and(|why| why.contains("drop the loser")), rig.effects(id)), (true, 2))?;
+            rig.ends(id, &[])?;
+            same(rig.diagnosis(id)?.warnings.iter().filter(|text| text.contains("drop the loser")).count(), 1)?;
         }
         Ok(())
     });

@@ -4,11 +4,12 @@ use std::sync::Arc;
 
 use futures::FutureExt;
 
-use super::rig::Do::{Add, Else, First, Join, Panic, Promise, Read, Run, Seq, Sleep, Write};
+use super::rig::Do::{Add, Else, First, Join, Panic, Promise, Read, Run, Seq, Sleep, Tries, Write};
+use super::rig::Outcome::NotSent;
 use super::rig::{Checked, Rig, call, same, scripted, seq};
 use crate::core::engine::Handler;
 use crate::core::record::Id;
-use crate::{BlockerKind, Bulk, BulkAction, Ctx, EndedCalls, Error, Limit, Outcome, Search};
+use crate::{BlockerKind, Bulk, BulkAction, CallState, Ctx, EndedCalls, Error, Limit, Outcome, Search};
 
 /// The blocker of a call, as a worker that does not run it sees it.
 fn blocker(rig: &Rig, id: Id) -> Option<(Id, BlockerKind)> {
@@ -93,6 +94,22 @@ fn a_failing_handler_blocks_its_callers_until_it_works_again() {
         same((found.kind, found.why.contains("connection refused")), (BlockerKind::Unreachable, true))?;
         rig.advance(5000);
         same(blocker(rig, id), None)
+    });
+}
+
+#[test]
+fn other_workers_see_that_an_effect_fails_until_it_succeeds() {
+    scripted(&[], |rig| {
+        let id = rig.start(None, seq([Tries(10, NotSent), Promise]))?;
+        let seen = |rig: &Rig| {
+            let call = rig.client.1.info(id)?;
+            Some((call.state, call.failure.map(|failure| (failure.operation, failure.error))))
+        };
+        // The five pauses take 3.1 s.
+        rig.advance(2000);
+        same(seen(rig), Some((CallState::Failing, Some(("run effect".to_owned(), "refused".to_owned())))))?;
+        rig.advance(4000);
+        same(seen(rig), Some((CallState::Running, None)))
     });
 }
 

@@ -14,7 +14,9 @@ use serde_json::value::RawValue;
 use super::checker;
 use crate::core::calling::NewCall;
 use crate::core::context::TryError;
+use crate::core::diagnosis::Diagnosis;
 use crate::core::engine::{Config, Engine, Handler, Timing};
+use crate::core::journal::Journal;
 use crate::core::record::{Entry, Event, Id};
 use crate::core::sim::{RequestKind, TIMING, World};
 use crate::planted::Bug;
@@ -39,6 +41,12 @@ pub enum Do {
     Signal(char),
     /// Sends the call with this key a signal: its name and value.
     Notify(char, char, i64),
+    /// Takes the next message with this name.
+    Receive(char),
+    /// Takes this many, each in races with short sleeps. It gives up after about a minute.
+    ReceiveRacing(char, usize),
+    /// Sends the call with this key a message: its name and value.
+    Post(char, char, i64),
     Call(Option<char>, Box<Do>),
     Seq(Vec<Do>),
     Join(Vec<Do>),
@@ -53,8 +61,8 @@ pub enum Do {
     AnyOk(Vec<Do>),
     /// `buffer_unordered` with this many at once. The numbers are in the order of completion.
     Unordered(usize, Vec<Do>),
-    /// An effect whose argument differs in each replay.
-    Reordered,
+    /// An effect with the first argument, and with the second in a replay.
+    Fetch(i64, i64),
     /// Creates two effects with one name, and awaits the second first. If this is set, a replay awaits the other first.
     Pair(bool),
     /// As a handler does when its function has returned.
@@ -189,6 +197,22 @@ impl Code {
                 let (function, key) = function(Some(*key));
                 ctx.send_signal(Target::<(), ()>::named(function, key), &name.to_string(), value).await?;
             }
+            Do::Receive(name) => found.push(ctx.receive(&name.to_string()).await?),
+            Do::ReceiveRacing(name, count) => {
+                for millis in [0, 300].into_iter().cycle().take(400) {
+                    let timeout = ctx.sleep(Duration::from_millis(millis));
+                    if let Either::Second(value) = first(timeout, ctx.receive::<i64>(&name.to_string())).await {
+                        found.push(value?);
+                    }
+                    if found.len() == *count {
+                        break;
+                    }
+                }
+            }
+            Do::Post(key, name, value) => {
+                let (function, key) = function(Some(*key));
+                ctx.send_message(Target::<(), ()>::named(function, key), &name.to_string(), value).await?;
+            }
             Do::Call(key, what) => {
                 let (function, key) = function(*key);
                 found = ctx.call(Target::named(function, key), what).await?;
@@ -214,8 +238,8 @@ impl Code {
                 let parts: Vec<_> = all.iter().enumerate().map(|(nth, what)| part(nth, what)).collect();
                 found = combine(what, parts).await?;
             }
-            Do::Reordered => {
-                let customer = i64::from(self.visit(ctx.id(), place));
+            &Do::Fetch(at_first, later) => {
+                let customer = if self.visits.lock()[&(ctx.id(), "begun".to_owned())] == 1 { at_first } else { later };
                 found.push(ctx.run("fetch", move |_| ready(Ok::<_, String>(customer))).arguments(&customer).await?);
             }
             Do::Pair(swaps) => {
@@ -253,10 +277,11 @@ impl Code {
                 let (code, id) = (self.clone(), ctx.id());
                 let effect = move |_| {
                     let nth = code.visit(id, "effects");
-                    let retry = TryError::Retry { why: "busy".to_owned(), after: None };
+                    let retry =
+                        TryError::Retry { why: "busy".to_owned(), after: None, stack: Some("at send".to_owned()) };
                     ready(match outcome {
                         Outcome::Retry => Err(retry),
-                        Outcome::Final => Err(TryError::Final("declined".to_owned())),
+                        Outcome::Final => Err(TryError::Final { why: "declined".to_owned(), stack: None }),
                         Outcome::KillsWorker => {
                             code.world.kill(code.world.current());
                             Err(retry)
@@ -429,6 +454,14 @@ impl Rig {
 
     pub fn signal(&mut self, id: Id, event: Event) -> Checked<bool> {
         self.ask(async move |engine| engine.signal(id, event).await)
+    }
+
+    /// From the journal while the call is unfinished, and then from the history.
+    pub fn diagnosis(&mut self, id: Id) -> Checked<Diagnosis> {
+        self.ask(async move |engine| match engine.ended_call(id).await? {
+            Some(ended) => Ok(ended.diagnosis),
+            None => Journal::load(&engine, id).await.map(|journal| journal.diagnosis()).ok_or(CallError::NoCall(id)),
+        })
     }
 
     pub fn effects(&self, id: Id) -> u32 {

@@ -20,7 +20,7 @@ use super::input::Header;
 use super::positions::{Position, Positions, Progress};
 use super::{MAX_NAME_BYTES, Triggers, Unserved, invalid};
 use crate::core::calling::CallError;
-use crate::{Error, Named};
+use crate::{Error, Holdup, Named};
 
 const MAX_BATCH: usize = 10_000;
 const MAX_IN_FLIGHT: usize = 10_000;
@@ -207,6 +207,8 @@ pub struct ConsumerInfo {
     pub last_gap: Option<String>,
     /// Why it, or its calls, make no progress.
     pub problem: Option<String>,
+    /// What holds it up, while it has [`Consumer::max_in_flight`] unfinished calls.
+    pub held_by: Option<Holdup>,
 }
 
 impl Consumer {
@@ -525,6 +527,8 @@ impl Triggers {
     }
 
     async fn consumer_info(&self, Listed { name, setting, cursor, in_flight }: Listed<Consumer>) -> ConsumerInfo {
+        let is_full = in_flight.calls >= setting.definition.max_in_flight;
+        let held_by = if is_full { self.engine.holdup(setting.ids()) } else { None };
         let consumer = setting.definition;
         let progress = cursor.progress;
         let backlog = self.backlog(&name, &consumer, progress.clone()).await.map_err(|error| error.to_string());
@@ -544,6 +548,7 @@ impl Triggers {
             gaps: progress.gaps,
             last_gap: progress.last_gap,
             problem: cursor.problem.or(backlog.err()).or_else(|| self.unserved(&consumer.function)),
+            held_by,
             consumer,
         }
     }

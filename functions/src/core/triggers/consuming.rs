@@ -337,7 +337,8 @@ impl Task<'_> {
         self.pending = arrived;
         let mut calls = Vec::new();
         for (batch, input) in round.take_calls() {
-            calls.push(self.trigger.new_call(&self.consumer.function, batch.key, input, batch.trace.map(Trace::from)));
+            let trace = batch.trace.map(Trace::from);
+            calls.push(self.trigger.new_call(batch.digest, &self.consumer.function, batch.key, input, trace));
         }
         for number in &round.omitted {
             tracing::warn!(consumer = self.name, %number, "a record is too large, and is passed without its payload");

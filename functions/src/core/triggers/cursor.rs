@@ -126,9 +126,17 @@ impl<D: Definition> Trigger<D> {
         &self.cursor.progress
     }
 
-    pub fn new_call(&self, function: &str, key: Option<String>, input: String, trace: Option<Trace>) -> NewCall {
+    /// `cause` identifies the tick or the records.
+    pub fn new_call(
+        &self,
+        cause: u128,
+        function: &str,
+        key: Option<String>,
+        input: String,
+        trace: Option<Trace>,
+    ) -> NewCall {
         let Triggers { engine, environment } = &self.triggers;
-        let id = self.setting.new_id(engine);
+        let id = self.setting.id_for(engine, cause);
         let exports_traces = engine.config.on_end.is_some();
         let trace = trace.or_else(|| exports_traces.then(|| environment.root_trace(id)));
         NewCall { id, function: function.to_owned(), key, input, trace }
@@ -165,13 +173,15 @@ impl<D: Definition> Trigger<D> {
         &mut self,
         cursor: Cursor<D::Progress>,
         checkpoint: Option<String>,
-        calls: Vec<NewCall>,
+        mut calls: Vec<NewCall>,
     ) -> Result<(), Halt> {
         if cursor == self.cursor {
             debug_assert!(calls.is_empty(), "every call moves the cursor");
             return Ok(());
         }
         let engine = &self.triggers.engine;
+        // A restored color can show records again whose calls are unfinished, and an id must not begin twice.
+        engine.with_index(|index| calls.retain(|call| index.call(call.id).is_none()));
         let value = Some(encode(&cursor)?);
         let checkpoint = checkpoint.map(|json| (checkpoint_name(&self.stored_name), Some(json)));
         let turn = self.stripe.lock().await;

@@ -23,6 +23,8 @@ use crate::{Ctx, Error};
 /// The built-in function, and its version. A worker that serves it also reads records of format 4.
 pub(crate) const DEAD_LETTER: &str = "flexlog.dead-letter";
 pub(crate) const DEAD_LETTER_VERSION: u32 = 1;
+/// No call has this version. A worker announces it to say that it reads records of format 5.
+pub(crate) const MESSAGES_VERSION: u32 = 2;
 /// About 50 s with the default pauses.
 const DEFAULT_ATTEMPTS: u32 = 10;
 const ERROR_BYTES: usize = 512;

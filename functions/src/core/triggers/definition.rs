@@ -20,7 +20,7 @@ use crate::core::record::Id;
 use crate::core::settings::Space;
 
 const MAX_TRIGGER_NAME_BYTES: usize = 128;
-/// The low bits of a call's id, which are random. The others are those of its trigger's generation.
+/// The low bits of a call's id, which follow from its tick or its records. The others are its trigger's generation.
 const RANDOM_BITS: u32 = 88;
 /// How many triggers a listing reads at once.
 pub(super) const LISTED_AT_ONCE: usize = 8;
@@ -94,8 +94,10 @@ impl<D: Definition> Setting<D> {
         Id(first)..=Id(first | ((1 << RANDOM_BITS) - 1))
     }
 
-    pub fn new_id(&self, engine: &Engine) -> Id {
-        random_id(&self.ids(), engine)
+    /// The id of the call for a tick or for records. It is the same if the call starts again after a restore, and so
+    /// are the idempotency keys of its effects.
+    pub fn id_for(&self, engine: &Engine, cause: u128) -> Id {
+        sibling_id(*self.ids().start(), engine.secret_hash("trigger", &format!("{} {cause:x}", self.generation)))
     }
 
     /// `None` while this worker's index is incomplete.

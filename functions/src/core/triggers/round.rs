@@ -1,6 +1,7 @@
 //! A round: consecutive records of a consumer, grouped into the calls that one commit starts.
 
 use std::collections::HashMap;
+use std::time::UNIX_EPOCH;
 
 use flexlog_protocol::quota::KEY_PREFIX;
 use flexlog_protocol::{Record, SeqNum, TraceContext};
@@ -22,9 +23,26 @@ pub(super) struct Batch {
     pub key: Option<String>,
     /// That of its first record with one.
     pub trace: Option<TraceContext>,
+    /// Identifies its records: see [`digest`].
+    pub digest: u128,
     /// The records as JSON, separated by commas.
     json: String,
     records: usize,
+}
+
+/// Adds a record to the digest of those before it. A restore keeps all that this covers. The number is not enough: a
+/// color that was recreated in another cluster, or has lost its end in a restore, gives it to another record.
+fn digest(before: u128, partition: u32, number: SeqNum, record: &Record) -> u128 {
+    let time = record.time().and_then(|time| time.duration_since(UNIX_EPOCH).ok()).unwrap_or_default();
+    let mut hasher = blake3::Hasher::new();
+    hasher.update(&before.to_le_bytes());
+    hasher.update(&partition.to_le_bytes());
+    hasher.update(&number.to_raw().to_le_bytes());
+    hasher.update(&time.as_nanos().to_le_bytes());
+    hasher.update(record.payload());
+    let mut first = [0; 16];
+    hasher.finalize_xof().fill(&mut first);
+    u128::from_le_bytes(first)
 }
 
 pub(super) struct Round<'a> {
@@ -78,10 +96,12 @@ impl<'a> Round<'a> {
             batch.json.push(',');
             batch.json.push_str(&json);
             batch.records += 1;
+            batch.digest = digest(batch.digest, partition, number, record);
             batch.trace = batch.trace.or(record.trace_context());
         } else {
             self.last.insert(key.clone(), self.batches.len());
-            self.batches.push(Batch { key, trace: record.trace_context(), json, records: 1 });
+            let digest = digest(0, partition, number, record);
+            self.batches.push(Batch { key, trace: record.trace_context(), digest, json, records: 1 });
         }
         self.bytes = bytes;
         self.records += 1;
@@ -115,6 +135,8 @@ impl<'a> Round<'a> {
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
     use flexlog_protocol::{Epoch, Tag};
 
     use super::*;
@@ -153,6 +175,24 @@ mod tests {
         assert_eq!(outline(&round(&consumer, 3, &records)), ["a:02", "b:1", ":3"]);
         assert_eq!(outline(&round(&consumer.clone().tag("a"), 9, &records[..3])), ["a:0", "b:12"]);
         assert_eq!(outline(&round(&consumer.order(Order::Total), 2, &records)), ["name:01", "name:23"]);
+    }
+
+    #[test]
+    fn a_digest_tells_apart_the_records_that_have_had_one_number() {
+        let at = |payload: &[u8], seconds| record(payload, &[]).with_time(UNIX_EPOCH + Duration::from_secs(seconds));
+        let number = |counter| SeqNum::new(Epoch(1), counter);
+        let original = digest(0, 0, number(0), &at(b"a", 1));
+        // A later release must give the records of a backup the same ids.
+        assert_eq!(original, 98_746_493_905_239_557_615_379_318_248_906_793_023);
+        for other in [
+            digest(0, 0, number(0), &at(b"a", 2)),
+            digest(0, 0, number(0), &at(b"b", 1)),
+            digest(0, 0, number(1), &at(b"a", 1)),
+            digest(0, 1, number(0), &at(b"a", 1)),
+            digest(original, 0, number(0), &at(b"a", 1)),
+        ] {
+            assert_ne!(other, original);
+        }
     }
 
     #[test]

@@ -94,7 +94,8 @@ pub(super) async fn run(trigger: &mut Trigger<Schedule>) -> Result<Infallible, H
         let ticks = progress.advance(trigger.name(), &schedule, &calendar, host.now(), capacity);
         let mut calls = Vec::new();
         for tick in &ticks {
-            calls.push(trigger.new_call(&schedule.function, schedule.key.clone(), schedule.input_for(tick)?, None));
+            let input = schedule.input_for(tick)?;
+            calls.push(trigger.new_call(tick.time.into(), &schedule.function, schedule.key.clone(), input, None));
         }
         trigger.commit(progress, calls).await?;
         if progress.skipped > before.skipped {

@@ -77,6 +77,7 @@ impl From<CallError> for Refusal {
         let status = match &error {
             CallError::NoFunction(_) | CallError::NoCall(_) => StatusCode::NOT_FOUND,
             CallError::Input { .. } => StatusCode::BAD_REQUEST,
+            CallError::Full(_) => StatusCode::TOO_MANY_REQUESTS,
             CallError::Refused(_) => StatusCode::PAYLOAD_TOO_LARGE,
             CallError::Stopped(_) | CallError::Unavailable(_) => StatusCode::SERVICE_UNAVAILABLE,
             CallError::Ended(Error::Failed(_)) => StatusCode::UNPROCESSABLE_ENTITY,

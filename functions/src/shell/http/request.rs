@@ -64,7 +64,7 @@ pub(super) fn is_strict(uri: &Uri) -> Result<bool, Refusal> {
     amount::flag(value).ok_or_else(|| bad(format!("invalid strict={value}: expected yes or no")))
 }
 
-pub(super) fn idempotency_key(headers: &HeaderMap) -> Result<Option<&str>, Refusal> {
+pub(crate) fn idempotency_key(headers: &HeaderMap) -> Result<Option<&str>, Refusal> {
     let mut values = headers.get_all("idempotency-key").iter();
     let Some(value) = values.next() else { return Ok(None) };
     if values.next().is_some() {
@@ -78,7 +78,7 @@ pub(super) fn idempotency_key(headers: &HeaderMap) -> Result<Option<&str>, Refus
 }
 
 /// The body, which must be JSON; `null` if it is empty.
-pub(super) async fn json_body(body: Body) -> Result<String, Refusal> {
+pub(crate) async fn json_body(body: Body) -> Result<String, Refusal> {
     let mut chunks = body.into_data_stream();
     let mut bytes = Vec::new();
     let mut length = 0;

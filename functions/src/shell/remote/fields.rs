@@ -36,8 +36,8 @@ pub(super) fn check_retry(retry: Retry) -> Result<Retry, String> {
 }
 
 /// The failure that a handler reports for an attempt.
-pub(super) fn attempt_error(why: String, is_final: bool, after: Option<Duration>) -> TryError {
-    if is_final { TryError::Final(why) } else { TryError::Retry { why, after } }
+pub(super) fn attempt_error(why: String, is_final: bool, after: Option<Duration>, stack: Option<String>) -> TryError {
+    if is_final { TryError::Final { why, stack } } else { TryError::Retry { why, after, stack } }
 }
 
 /// A record of an `append`.

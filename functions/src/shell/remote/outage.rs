@@ -142,7 +142,7 @@ impl EffectOutage {
             );
             return Err(TryError::Stuck { why, was_sent });
         }
-        Err(TryError::Retry { why, after: None })
+        Err(TryError::Retry { why, after: None, stack: None })
     }
 
     fn end(&self) {

@@ -28,7 +28,7 @@ use super::endpoint::{Endpoint, Fault};
 use super::fields::Json;
 use super::outage::{EffectOutage, Outage, Outcome};
 use crate::Ctx;
-use crate::core::context::{Delivery, Effect, Request, Try};
+use crate::core::context::{Delivery, Effect, Reporter, Request, Try};
 use crate::core::record::Answer;
 
 /// How long a handler that has just answered may take to answer within a stream.
@@ -47,6 +47,7 @@ struct Shared {
     function: Arc<Function>,
     traceparent: Option<String>,
     remark: Remark,
+    reporter: Reporter,
     state: Mutex<State>,
 }
 
@@ -89,6 +90,7 @@ impl Function {
             function: self,
             traceparent: ctx.traceparent(),
             remark: Arc::new(ctx.remark_setter()),
+            reporter: ctx.reporter(),
             state,
         });
         let mut call = Call { ctx, shared, operations: 0, ahead: VecDeque::new(), may_look_ahead: true };
@@ -158,7 +160,11 @@ impl Call {
 
     /// Hands the turn's operations to the core. Returns the function's result, if it has ended.
     fn apply(&mut self, message: Arc<str>, turn: Turn) -> Result<Option<Answer>, String> {
-        let Turn { replies, actions, mut started, ending } = turn;
+        let Turn { replies, actions, mut started, warnings, ending } = turn;
+        // Warnings count even if the turn ends in `stuck`.
+        for text in warnings {
+            self.shared.reporter.warn(&text);
+        }
         let result = match ending {
             Ending::Idle { has_returned } => {
                 if has_returned {
@@ -167,9 +173,12 @@ impl Call {
                 None
             }
             Ending::End(answer) => Some(answer),
-            Ending::Stuck(why) => {
-                self.ctx.mark_crashed();
-                return Err(why);
+            Ending::Stuck(stuck) => {
+                if stuck.has_crashed() {
+                    self.ctx.mark_crashed();
+                }
+                self.shared.reporter.set_stack(stuck.stack.as_deref());
+                return Err(stuck.message);
             }
             Ending::Manifest(_) => return Err(self.violation("it sent its manifest within a call")),
         };
@@ -246,7 +255,8 @@ impl Shared {
         let (connection, unopened) = match stream {
             Some(stream) => (stream.connection, None),
             None => {
-                let (connection, unopened) = Connection::new(state.is_streaming, &state.history);
+                let (connection, unopened) =
+                    Connection::new(state.is_streaming, &state.history, Some(self.reporter.clone()));
                 (connection, Some(unopened))
             }
         };
@@ -269,7 +279,8 @@ impl Shared {
             return stream.connection.attempt(id, message);
         }
         let turns = if state.is_streaming { state.history.len() } else { turns };
-        let (connection, unopened) = Connection::new(state.is_streaming, &state.history[..turns]);
+        let (connection, unopened) =
+            Connection::new(state.is_streaming, &state.history[..turns], Some(self.reporter.clone()));
         let attempt = connection.attempt(id, message);
         self.open(unopened);
         state.stream = state.is_streaming.then_some(Stream { connection, turns });
@@ -330,14 +341,14 @@ async fn manifest_from(turns: impl Future<Output = Option<Result<Vec<Turn>, Faul
     let turns = turns.await.ok_or_else(|| Fault::Interrupted("the request was closed".to_owned()))??;
     match turns.into_iter().next().map(|turn| turn.ending) {
         Some(Ending::Manifest(manifest)) => Ok(manifest),
-        Some(Ending::Stuck(why)) => Err(Fault::Invalid(why)),
+        Some(Ending::Stuck(stuck)) => Err(Fault::Invalid(stuck.message)),
         _ => Err(Fault::Invalid("it did not reply with a manifest".to_owned())),
     }
 }
 
 /// Requests the handler's manifest.
 pub(in crate::shell) async fn describe(endpoint: &Arc<Endpoint>) -> Result<Json, Fault> {
-    let (connection, unopened) = Connection::new(false, &[]);
+    let (connection, unopened) = Connection::new(false, &[], None);
     let turns = connection.turns(vec![messages::DESCRIBE.into()]);
     unopened.open(endpoint, None, None);
     manifest_from(turns).await
@@ -345,7 +356,7 @@ pub(in crate::shell) async fn describe(endpoint: &Arc<Endpoint>) -> Result<Json,
 
 /// Tests whether messages pass in both directions while the request is open. A proxy may buffer either body.
 pub(in crate::shell) async fn can_stream(endpoint: &Arc<Endpoint>) -> bool {
-    let (connection, unopened) = Connection::new(true, &[]);
+    let (connection, unopened) = Connection::new(true, &[], None);
     let describe = || manifest_from(connection.turns(vec![messages::DESCRIBE.into()]));
     let first = describe();
     unopened.open(endpoint, None, None);

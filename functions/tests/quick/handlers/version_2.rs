@@ -3,6 +3,7 @@
 use std::sync::atomic::Ordering;
 
 use axum::http::StatusCode;
+use flexlog_functions::{Consumer, Ctx, Error, Fun, Outgoing};
 use flexlog_testkit::until;
 use serde_json::{Value, json};
 
@@ -199,18 +200,91 @@ async fn an_unreadable_reply_makes_the_call_stuck_at_once() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_replay_compares_the_fingerprints_that_both_runs_have() {
+async fn only_fingerprints_that_change_places_stop_a_call() {
     let mock = Mock::start(false).await;
     let served = start(|worker| worker.deployment(&mock.url())).await;
-    let fetch = |arguments: Option<u32>| Some(json!([{ "effect": { "name": "fetch", "arguments": arguments } }]));
-    for (before, after, status) in [(None, Some(2), 200), (Some(1), None, 200), (Some(1), Some(2), 500)] {
+    let fetch = |hashes: [u32; 2]| {
+        let effect = |hash: u32| json!({ "effect": { "name": "fetch", "arguments": (hash > 0).then_some(hash) } });
+        Some(json!(hashes.map(effect)))
+    };
+    for (before, after, status, has_warning) in [
+        ([0, 0], [1, 2], 200, false),
+        ([1, 2], [0, 0], 200, false),
+        ([1, 1], [3, 3], 200, true),
+        ([1, 2], [2, 1], 500, true),
+    ] {
         mock.state.lock().prelude = fetch(before);
         let id = begin(&served, "run", &json!([[{ "promise": {} }]]));
-        listed(&served, &format!("promise {id}-1"));
+        listed(&served, &format!("promise {id}-2"));
         mock.state.lock().prelude = fetch(after);
-        served.ask(&format!("POST /promises/{id}-1"), &[], r#"{"done": 7}"#);
-        assert_eq!(result(&served, &id).0, status, "{before:?} {after:?}");
+        served.ask(&format!("POST /promises/{id}-2"), &[], r#"{"done": 7}"#);
+        let (found, body) = result(&served, &id);
+        assert_eq!(found, status, "{before:?} {after:?}");
+        if status == 200 {
+            assert_eq!(shown(&served, &id).contains("has other arguments"), has_warning, "{before:?} {after:?}");
+        } else {
+            assert_has(&body.to_string(), &["in another order"]);
+        }
     }
+}
+
+fn shown(served: &Served, id: &str) -> String {
+    served.ask(&format!("GET /_/calls/{id}"), &[], "").1.to_string()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_call_shows_its_handlers_warnings_and_stacks() {
+    let mock = Mock::start(false).await;
+    let served = start(|worker| worker.deployment(&mock.url())).await;
+    let fails = effect(&json!({ "fail": "declined", "final": true, "stack": "at charge" }), &Value::Null);
+    let id = begin(&served, "run", &json!([[fails]]));
+    assert_eq!(result(&served, &id).0, 200);
+    let journal = served.ask(&format!("GET /_/calls/{id}"), &[], "").1;
+    assert_eq!(journal["operations"][0]["stack"], "at charge", "{journal}");
+
+    let warning = "{\"warning\":{\"message\":\"a doubt\"}}\n";
+    mock.state.lock().garbage = Some(format!("{warning}{warning}{{\"end\":{{\"done\":1}}}}\n").into());
+    let id = begin(&served, "run", &json!([]));
+    assert_eq!(result(&served, &id), (200, json!(1)));
+    assert_eq!(shown(&served, &id).matches("a doubt").count(), 1);
+
+    let stuck = json!({ "stuck": { "message": "TypeError", "stack": "at order" } });
+    mock.state.lock().garbage = Some(format!("{warning}{stuck}\n").into());
+    let id = begin(&served, "run", &json!([]));
+    let (status, body) = result(&served, &id);
+    assert_eq!((status, body.to_string().contains("at order")), (500, false));
+    assert_has(&shown(&served, &id), &["at order", "a doubt"]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn only_a_crash_at_a_handler_makes_a_dead_letter() {
+    let mock = Mock::start(true).await;
+    let served = start(|worker| worker.deployment(&mock.url()).on(APPEND, append)).await;
+    let consumer = Consumer::named("orders", "run").dead_letter("dead");
+    served.functions.set_consumer("orders", consumer).await.unwrap();
+    let lacks_version = "the call began on version 1, but this URL now serves version 2";
+    let mut expected = (0, 0);
+    for (stuck, is_dead_letter) in [
+        (json!({ "message": "no such version", "crashed": false }), false),
+        (json!({ "message": lacks_version }), false),
+        (json!({ "message": "TypeError", "crashed": true }), true),
+        (json!({ "message": "TypeError" }), true),
+    ] {
+        mock.state.lock().garbage = Some(format!("{}\n", json!({ "stuck": stuck })).into());
+        served.functions.call(APPEND, &()).await.unwrap();
+        expected = if is_dead_letter { (expected.0, expected.1 + 1) } else { (expected.0 + 1, expected.1) };
+        until("the call is stuck, or has a dead letter", || {
+            let stuck = served.ask("GET /_/calls?stuck=true", &[], "").1;
+            let letters = served.ask("GET /_/ended?function=flexlog.dead-letter", &[], "").1;
+            (stuck.as_array().unwrap().len(), letters["calls"].as_array().unwrap().len()) == expected
+        });
+    }
+}
+
+const APPEND: Fun<(), ()> = Fun::new("append");
+
+async fn append(ctx: Ctx, (): ()) -> Result<(), Error> {
+    ctx.append("orders", [Outgoing::new("an order")]).await
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -62,6 +62,6 @@ async fn ended_calls_are_searched_and_shown() {
     let history = page("history?key=%22%3E%3Cimg+src%3Dx%3E&limit=1");
     assert_has(&history, &[&format!("value=\"{escaped}\""), &format!("<td>{escaped}<td"), &link, "Search older calls"]);
     let timeline = page(&format!("call?id={caller}"));
-    assert_has(&timeline, &["pays, version 1", &link, "<code>5</code>"]);
+    assert_has(&timeline, &["pays, version 1", &link, "<pre>5</pre>"]);
     assert!(![history, timeline, page("call?id=%3Cimg")].concat().contains("<img"));
 }

@@ -65,6 +65,7 @@ async fn the_command_asks_to_upgrade_an_older_worker() {
         |why: &'static str| any(move || async move { (StatusCode::BAD_REQUEST, Json(json!({ "error": why }))) });
     let routes: Router = Router::new()
         .route("/_/check", post(|| async { StatusCode::OK }))
+        .route("/_/calls", refuse("state: unknown field `state`, expected one of `stuck`, `function`, `limit`"))
         .route("/_/calls/{id}", refuse("unknown variant `rerun`, expected one of `cancel`, `kill`, `retry`"))
         .route("/_/consumers/{name}", refuse("topic: unknown field `topic`, expected one of `color`, `function`"));
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
@@ -72,6 +73,7 @@ async fn the_command_asks_to_upgrade_an_older_worker() {
     tokio::spawn(async { axum::serve(listener, routes).await });
     let needs = |words: &[&str], feature: &str| assert_has(&command(&address, words, &[], 1), &[feature, "upgrade"]);
     needs(&["signal", "order/7", "go"], "`signal`");
+    needs(&["ls", "--state", "failing"], "--state");
     needs(&["rerun", &"0".repeat(32)], "`rerun`");
     needs(&["consumer", "set", "c", "--topic", "orders", "--function", "f"], "--topic");
 }

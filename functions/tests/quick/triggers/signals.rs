@@ -1,4 +1,4 @@
-//! Signals and reruns, by their routes and by the command.
+//! Signals, messages and reruns, by their routes and by the command.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -36,6 +36,40 @@ async fn signals_come_by_http_by_the_command_and_from_functions() {
     assert_eq!(served.ask("POST /approve", &[], "\"ann\"").0, 200);
     assert_eq!(served.ask(&format!("GET /calls/{id}"), &[], ""), (200, json!([1, -2, 3, 4])));
     assert_has(&served.command(&["signal", &id, "e"], 1), &["has ended"]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn messages_come_by_http_by_the_command_and_from_functions() {
+    const CHAT: Keyed<usize, Vec<i64>> = Keyed::new("chat");
+    const SAY: Fun<i64, ()> = Fun::new("say");
+    async fn chat(ctx: Ctx, count: usize) -> Result<Vec<i64>, Error> {
+        let mut lines = Vec::new();
+        for _ in 0..count {
+            lines.push(ctx.receive("line").await?);
+        }
+        Ok(lines)
+    }
+    let say = async |ctx: Ctx, line: i64| ctx.send_message(CHAT.key("ann"), "line", &line).await;
+    let served = start(|worker| worker.on(CHAT, chat).on(SAY, say)).await;
+    served.refuses("POST /chat/ann/messages/line", &[], "1", 409, &["no unfinished call"]);
+    let id = served.begin("/chat/ann", &[], "6");
+    let sent = (200, json!({ "id": id }));
+    for _ in 0..2 {
+        assert_eq!(served.ask(&format!("POST /calls/{id}/messages/line"), &[], "1"), sent);
+    }
+    for _ in 0..2 {
+        assert_eq!(served.ask("POST /chat/ann/messages/line", &["Idempotency-Key: a"], "2"), sent);
+        assert_has(&served.command(&["message", "chat/ann", "line", "-3", "--idempotency-key", "b"], 0), &[&id]);
+    }
+    served.refuses("POST /chat/ann/messages/line", &["Idempotency-Key: a"], "9", 409, &["another value"]);
+    served.refuses("POST /calls/7/messages/line", &[], "9", 400, &["invalid call id"]);
+    served.refuses(&format!("POST /calls/{}/messages/line", "0".repeat(32)), &[], "9", 404, &["no call"]);
+    served.refuses(&format!("POST /chat/ann/messages/{}", "n".repeat(257)), &[], "9", 400, &["message name"]);
+    assert_eq!(served.ask("POST /say", &[], "4").0, 200);
+    served.functions.send_message(CHAT.key("ann"), "line", &5, Some("c")).await.unwrap();
+    assert_eq!(served.ask(&format!("GET /calls/{id}"), &[], ""), (200, json!([1, 1, 2, -3, 4, 5])));
+    assert_eq!(served.ask("POST /chat/ann/messages/line", &["Idempotency-Key: c"], "5"), sent);
+    assert_has(&served.command(&["message", &id, "line"], 1), &["has ended"]);
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -1,5 +1,6 @@
 //! Workers that run triggers, the faults that strike them, and the calls that they have started.
 
+use std::cell::Cell;
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,20 +10,36 @@ use futures::FutureExt;
 use super::source::Cluster;
 use super::unconditional::{Unconditional, UnconditionalSwap};
 use crate::core::engine::{Config, Engine, Handler};
-use crate::core::record::{Answer, Entry, Event};
+use crate::core::record::{Answer, Entry, Event, Id};
 use crate::core::sim::{TIMING, World};
 use crate::core::tests::rig::{Checked, Rig};
 use crate::core::trace::Trace;
 use crate::core::triggers::Triggers;
-use crate::{CallError, Ctx, Error};
+use crate::{CallError, Ctx, Error, Target};
 
 /// Two functions that take any input, and a short while.
 pub const PLAIN: &str = "plain";
 pub const KEYED: &str = "keyed";
 
+thread_local! {
+    /// The code crashes before it waits for a signal.
+    pub static IS_BROKEN: Cell<bool> = const { Cell::new(false) };
+}
+
 /// Their code. It fails in the way that its input names.
 async fn run(ctx: Ctx, input: String) -> Answer {
     ctx.sleep(Duration::from_millis(ctx.random() % 30)).await?;
+    if input.contains("delegates") {
+        for _ in 0..2 {
+            ctx.call(Target::<(), i64>::named(PLAIN, None), &()).await?;
+        }
+    }
+    if input.contains("waits") {
+        if IS_BROKEN.get() {
+            std::panic::resume_unwind(Box::new("a scripted failure"));
+        }
+        ctx.signal::<()>("go").await?;
+    }
     if input.contains("panics") {
         std::panic::resume_unwind(Box::new("a scripted failure"));
     }
@@ -35,6 +52,7 @@ async fn run(ctx: Ctx, input: String) -> Answer {
 /// A call, as the log has it. `began` and `ended` are positions in the log.
 #[derive(Debug)]
 pub struct Started {
+    pub id: Id,
     pub function: String,
     pub at: u64,
     pub key: Option<String>,
@@ -183,6 +201,7 @@ impl<'a> Fleet<'a> {
                     by_id.insert(id, calls.len());
                     let trace = init.options.trace;
                     calls.push(Started {
+                        id,
                         function: init.function,
                         at,
                         key: init.key,

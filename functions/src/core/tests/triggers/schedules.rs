@@ -10,12 +10,12 @@ use crate::core::tests::rig::{Checked, Rig, holds, same};
 use crate::core::triggers::Unserved;
 use crate::{Missed, Schedule, ScheduleInfo, Target, Tick};
 
-fn each_second() -> Schedule {
+pub fn each_second() -> Schedule {
     Schedule::new("* * * * * *", Target::<Tick, ()>::named(PLAIN, None))
 }
 
 impl Fleet<'_> {
-    fn set_schedule(&mut self, schedule: Schedule) -> Checked {
+    pub fn set_schedule(&mut self, schedule: Schedule) -> Checked {
         self.ask(async |triggers| triggers.set_schedule("s", schedule, Unserved::Refuse).await)
     }
 

@@ -1,12 +1,13 @@
 //! Consumers of topics, and dead letters.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, UNIX_EPOCH};
 
 use flexlog_protocol::Record;
 
 use super::consumers::records_of;
-use super::fleet::{Fleet, KEYED, rig};
+use super::fleet::{Fleet, IS_BROKEN, KEYED, rig};
+use super::schedules::each_second;
 use super::source::{Cluster, REMOVED};
 use crate::core::record::{Entry, Event};
 use crate::core::sim::World;
@@ -24,7 +25,10 @@ impl Fleet<'_> {
 
     /// Appends a record after a hole.
     fn produce(&self, sent: &mut ByKey, partition: u64, word: &str) {
-        let key = format!("{partition}-{}", self.random_below(2));
+        self.produce_for(sent, partition, format!("{partition}-{}", self.random_below(2)), word);
+    }
+
+    fn produce_for(&self, sent: &mut ByKey, partition: u64, key: String, word: &str) {
         let payloads = sent.entry(key.clone()).or_default();
         let payload = format!("{key} {} {word}", payloads.len());
         payloads.push(payload.clone());
@@ -158,6 +162,73 @@ fn each_failing_record_becomes_one_dead_letter_whatever_fails() {
                 letters.iter().map(|payload| String::from_utf8_lossy(payload).into_owned()).collect();
             letters.sort_by_key(|payload| payload[..3].to_owned());
             same(letters, sent.into_values().flatten().filter(|payload| !payload.ends_with("works")).collect())
+        },
+    );
+}
+
+#[test]
+fn records_ticks_and_their_callees_get_the_same_ids_after_a_restore() {
+    holds(
+        |seed| rig(World::new(seed).reliable()),
+        2,
+        &[],
+        |first| {
+            let mut fleet = Fleet::new(first);
+            fleet.set_consumer(&Consumer::named("color", KEYED).topic())?;
+            fleet.set_schedule(each_second())?;
+            fleet.pass(2000);
+            let backups = [(); 2].map(|()| fleet.rig.world.restored());
+            let before: BTreeSet<_> = fleet.calls().iter().map(|call| call.id).collect();
+            let end = fleet.now() + 8000;
+            let run = |fleet: &mut Fleet, word| {
+                let mut sent = ByKey::new();
+                for _ in 0..3 {
+                    fleet.produce_for(&mut sent, 0, "k".to_owned(), word);
+                }
+                fleet.pass(end - fleet.now());
+                let calls = fleet.calls().into_iter().filter(|call| !before.contains(&call.id));
+                let (ticks, others): (Vec<_>, Vec<_>) = calls.partition(|call| call.input.contains("schedule"));
+                let ticks: Vec<_> = ticks.iter().take(5).map(|call| call.id).collect();
+                (ticks, others.iter().map(|call| call.id).collect::<BTreeSet<_>>())
+            };
+            let (ticks, calls) = run(&mut fleet, "delegates");
+            same((ticks.len(), calls.len()), (5, 9))?;
+            // The second cluster has other records under the same numbers.
+            for (world, (word, shared)) in backups.into_iter().zip([("delegates", 9), ("delegates too", 0)]) {
+                let mut restored = rig(world);
+                let (new_ticks, new_calls) = run(&mut Fleet::new(&mut restored), word);
+                restored.world.end();
+                same((&new_ticks, new_calls.len(), new_calls.intersection(&calls).count()), (&ticks, 9, shared))?;
+            }
+            Ok(())
+        },
+    );
+}
+
+#[test]
+fn a_crash_in_a_replay_makes_no_dead_letter() {
+    holds(
+        |seed| rig(World::new(seed).reliable()),
+        2,
+        &[Bug::ReplayCrashFails],
+        |rig| {
+            IS_BROKEN.set(false);
+            let mut fleet = Fleet::new(rig);
+            let mut sent = ByKey::new();
+            fleet.set_consumer(&Consumer::named("color", KEYED).topic().dead_letter("dead"))?;
+            fleet.produce(&mut sent, 0, "waits");
+            fleet.pass(3000);
+            let id = fleet.calls()[0].id;
+            fleet.rig.repaired.push(id);
+            IS_BROKEN.set(true);
+            fleet.outage(1000);
+            fleet.pass(4000);
+            fleet.ask(async move |it| it.engine.send_signal(&id.into(), "go", "null").await)?;
+            fleet.until(|fleet| same(fleet.consumer()?.stuck, 1))?;
+            IS_BROKEN.set(false);
+            fleet.ask(async move |it| it.engine.retry(id, None, None).await)?;
+            fleet.has_consumed(&sent)?;
+            same(fleet.rig.world.foreign().0.len(), 0)
         },
     );
 }

@@ -67,7 +67,7 @@ pub(super) fn parse_attempt(body: &str) -> Result<Result<String, TryError>, Stri
         if let Some(why) = failure(&members)? {
             let is_final = members.get("final").is_some_and(|flag| flag.get() == "true");
             let after = members.get("after").map(|after| parse::<Option<Span>>(after)).transpose()?.flatten();
-            return Ok(Err(attempt_error(why, is_final, after.map(|Span(after)| after))));
+            return Ok(Err(attempt_error(why, is_final, after.map(|Span(after)| after), None)));
         }
         match members.get("done") {
             Some(result) => Ok(Ok(result.get().to_owned())),

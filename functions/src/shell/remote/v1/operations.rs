@@ -190,8 +190,9 @@ impl From<RemoteEffect> for Effect {
             task.spawn(Arc::clone(&effect).attempt(once));
             async move {
                 let outcome = task.join_next().await.and_then(Result::ok);
-                outcome
-                    .unwrap_or_else(|| Err(TryError::Retry { why: "the worker is stopping".to_owned(), after: None }))
+                outcome.unwrap_or_else(|| {
+                    Err(TryError::Retry { why: "the worker is stopping".to_owned(), after: None, stack: None })
+                })
             }
             .boxed()
         })

@@ -23,6 +23,7 @@ use super::lines::{self, Splitter};
 use super::messages::AttemptId;
 use super::session::{Command, Exchange, RunningAttempt, Session, Turn};
 use super::silence::{Remark, Silence};
+use crate::core::context::Reporter;
 use crate::shell::host;
 use crate::shell::remote::endpoint::{Endpoint, Fault};
 use crate::shell::remote::signature::{self, LineSigner};
@@ -62,9 +63,9 @@ pub(super) struct Unopened {
 
 impl Connection {
     /// Prepares a request that first replays `history`.
-    pub fn new(is_streaming: bool, history: &[Arc<Exchange>]) -> (Self, Unopened) {
+    pub fn new(is_streaming: bool, history: &[Arc<Exchange>], reporter: Option<Reporter>) -> (Self, Unopened) {
         let (sender, commands) = mpsc::unbounded_channel();
-        let session = Session::new(is_streaming, history, sender.downgrade());
+        let session = Session::new(is_streaming, history, sender.downgrade(), reporter);
         let has_stalled = Arc::default();
         let connection = Self { commands: sender, has_stalled: Arc::clone(&has_stalled) };
         (connection, Unopened { commands, session, is_streaming, has_stalled })

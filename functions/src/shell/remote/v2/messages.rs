@@ -25,7 +25,7 @@ pub(super) fn start(ctx: &Ctx, function: &str, version: u32, input: &str) -> Str
     let seed = ctx.seed().map(|seed| format!(r#","seed":"{seed:032x}""#)).unwrap_or_default();
     let triggered = if ctx.is_triggered() { r#","triggered":true"# } else { "" };
     on_one_line(format!(
-        r#"{{"start":{{"function":{function},"version":{version},"id":"{id}","key":{key},"input":{input},"now":{now},"revision":1{seed}{trace}{triggered}}}}}"#
+        r#"{{"start":{{"function":{function},"version":{version},"id":"{id}","key":{key},"input":{input},"now":{now},"revision":2{seed}{trace}{triggered}}}}}"#
     ))
 }
 
@@ -61,6 +61,10 @@ pub(super) fn eager(message: &str) -> String {
     format!(r#"{},"eager":true}}}}"#, message.strip_suffix("}}").unwrap_or(message))
 }
 
+pub(super) fn without_eager(message: &str) -> String {
+    message.strip_suffix(r#","eager":true}}"#).map_or_else(|| message.to_owned(), |rest| format!("{rest}}}}}"))
+}
+
 pub(super) fn is_eager(message: &str) -> bool {
     message.ends_with(r#","eager":true}}"#)
 }
@@ -88,6 +92,7 @@ pub(super) enum Reply {
     Attempted(AttemptId, Result<String, TryError>),
     /// The response ends, and the attempts without a report have not begun.
     Stopping,
+    Warning(String),
 }
 
 /// Something that the function does within a turn.
@@ -115,8 +120,43 @@ pub(super) enum Action {
 pub(super) enum Ending {
     Idle { has_returned: bool },
     End(Answer),
-    Stuck(String),
+    Stuck(Stuck),
     Manifest(Json),
+}
+
+/// Why the function cannot go on.
+#[derive(Deserialize)]
+pub(super) struct Stuck {
+    pub message: String,
+    pub stack: Option<String>,
+    crashed: Option<bool>,
+}
+
+/// The SDKs up to 0.1.2 do not say whether the function has crashed. Their messages for the faults of a deployment or
+/// a replay have one of these parts.
+const FAULTS_OF_RELEASED_SDKS: [&str; 15] = [
+    "handler has no function ",
+    "but this URL now serves version ",
+    "but the handler has version ",
+    "or retry the call on another version",
+    "the handler refuses the request: ",
+    "check the worker's version",
+    "check that the SDK is as new as the worker",
+    "check that no proxy changes its body",
+    "signals need a newer worker",
+    "cannot be resolved: ",
+    "but the code no longer makes it there",
+    "in a replay, so ",
+    "would get the first choice's result",
+    "would change in a replay",
+    "--answer JSON",
+];
+
+impl Stuck {
+    /// Whether the cause is the function's own code, or its input.
+    pub fn has_crashed(&self) -> bool {
+        self.crashed.unwrap_or_else(|| !FAULTS_OF_RELEASED_SDKS.iter().any(|part| self.message.contains(part)))
+    }
 }
 
 #[derive(Deserialize)]
@@ -171,14 +211,13 @@ enum Message {
         name: String,
         shield: Option<bool>,
     },
-    Notify {
+    Notify(Addressed),
+    Receive {
         op: u32,
         name: String,
-        value: Option<Json>,
-        id: Option<String>,
-        function: Option<String>,
-        key: Option<String>,
+        shield: Option<bool>,
     },
+    Post(Addressed),
     Append {
         op: u32,
         color: String,
@@ -204,7 +243,8 @@ enum Message {
         done: Option<Json>,
         fail: Option<Failure>,
     },
-    Stuck {
+    Stuck(Stuck),
+    Warning {
         message: String,
     },
     Attempted {
@@ -214,6 +254,7 @@ enum Message {
         fail: Option<String>,
         r#final: Option<bool>,
         after: Option<f64>,
+        stack: Option<String>,
     },
     Manifest(Json),
 }
@@ -226,6 +267,17 @@ struct Callee {
     input: Option<Json>,
     after: Option<f64>,
     shield: Option<bool>,
+}
+
+/// A signal or a message.
+#[derive(Deserialize)]
+struct Addressed {
+    op: u32,
+    name: String,
+    value: Option<Json>,
+    id: Option<String>,
+    function: Option<String>,
+    key: Option<String>,
 }
 
 #[derive(Default, Deserialize)]
@@ -279,6 +331,19 @@ impl Callee {
     }
 }
 
+impl Addressed {
+    /// `request` takes the recipient, the name and the value.
+    fn submit(self, kind: &str, request: fn(Recipient, String, String) -> Request) -> Reply {
+        let Self { op, name, value, id, function, key } = self;
+        let to = match (id, function, key) {
+            (Some(id), None, None) => id.parse().map(Recipient::Call).map_err(Error::of),
+            (None, Some(function), Some(key)) => Ok(Recipient::Key { function, key }),
+            _ => Err(Error::Failed(format!("a {kind} has no recipient: give a call's id, or a function and a key"))),
+        };
+        submit(op, to.map_or_else(Request::Invalid, |to| request(to, name, json_text(value))), None)
+    }
+}
+
 impl Reply {
     pub fn parse(line: &str) -> Result<Self, String> {
         let unreadable = |why: &dyn std::fmt::Display| format!("it sent an unreadable message, {line:.200}: {why}");
@@ -319,15 +384,9 @@ impl Reply {
             },
             Message::Promise { op, shield } => submit(op, Request::Promise, shield),
             Message::Signal { op, name, shield } => submit(op, Request::Signal(name), shield),
-            Message::Notify { op, name, value, id, function, key } => {
-                let to = match (id, function, key) {
-                    (Some(id), None, None) => id.parse().map(Recipient::Call).map_err(Error::of),
-                    (None, Some(function), Some(key)) => Ok(Recipient::Key { function, key }),
-                    _ => Err(Error::failed("a signal has no recipient: give a call's id, or a function and a key")),
-                };
-                let send = |to| Request::SendSignal { to, name, value: json_text(value) };
-                submit(op, to.map_or_else(Request::Invalid, send), None)
-            }
+            Message::Notify(sent) => sent.submit("signal", |to, name, value| Request::SendSignal { to, name, value }),
+            Message::Receive { op, name, shield } => submit(op, Request::Receive(name), shield),
+            Message::Post(sent) => sent.submit("message", |to, name, value| Request::SendMessage { to, name, value }),
             Message::Append { op, color, records } => {
                 let records = records.into_iter().map(|Record(record)| record).collect();
                 submit(op, Request::Append { color, records }, None)
@@ -343,10 +402,11 @@ impl Reply {
             Message::Stopping {} => Self::Stopping,
             Message::End { fail: Some(failure), .. } => Self::Ending(Ending::End(Err(failure.into()))),
             Message::End { done, fail: None } => Self::Ending(Ending::End(Ok(json_text(done)))),
-            Message::Stuck { message } => Self::Ending(Ending::Stuck(message)),
-            Message::Attempted { op, number, done, fail, r#final, after } => {
+            Message::Stuck(stuck) => Self::Ending(Ending::Stuck(stuck)),
+            Message::Warning { message } => Self::Warning(message),
+            Message::Attempted { op, number, done, fail, r#final, after, stack } => {
                 let outcome = match fail {
-                    Some(why) => Err(attempt_error(why, r#final == Some(true), after.map(duration))),
+                    Some(why) => Err(attempt_error(why, r#final == Some(true), after.map(duration), stack)),
                     None => Ok(json_text(done)),
                 };
                 Self::Attempted(AttemptId { op, number }, outcome)
@@ -356,29 +416,32 @@ impl Reply {
     }
 }
 
-/// The part of a line that a replay must repeat, and an effect's fingerprint, which an older SDK lacks.
-fn meaning(line: &str) -> Option<(Value, Option<u64>)> {
+/// The part of a line that a replay must repeat.
+fn meaning(line: &str) -> Option<Value> {
     let mut message: Value = serde_json::from_str(line).ok()?;
-    let mut fingerprint = None;
     // A replay is never eager, and a new retry policy changes no answer.
     if let Some(Value::Object(effect)) = message.get_mut("effect") {
-        effect.remove("started");
-        effect.remove("retry");
-        effect.remove("memo");
-        fingerprint = effect.remove("arguments").and_then(|value| value.as_u64());
+        for field in ["started", "retry", "memo", "arguments"] {
+            effect.remove(field);
+        }
     }
     if let Some(Value::Object(idle)) = message.get_mut("idle") {
         idle.remove("returned");
     }
-    Some((message, fingerprint))
+    Some(message)
 }
 
-/// Whether a line of a replay means the same as the line that the handler sent before.
+/// Whether a line of a replay means the same as the line that the handler sent before, apart from `arguments`.
 pub(super) fn is_repeated(before: &str, now: &str) -> bool {
-    before == now
-        || meaning(before)
-            .zip(meaning(now))
-            .is_some_and(|((before, old), (now, new))| before == now && (old == new || old.is_none() || new.is_none()))
+    before == now || meaning(before).zip(meaning(now)).is_some_and(|(before, now)| before == now)
+}
+
+/// The name and the fingerprint in a line with an effect.
+pub(super) fn effect_in(line: &str) -> Option<(String, u32)> {
+    match Reply::parse(line) {
+        Ok(Reply::Action(Action::Effect { name, fingerprint, .. })) => Some((name, fingerprint)),
+        _ => None,
+    }
 }
 
 #[cfg(test)]
@@ -390,6 +453,23 @@ mod tests {
         let delivery = Delivery { position: 0, answer: Ok("1".to_owned()), now: 0, is_cancellation: false };
         assert_eq!(answer(&delivery, "a"), r#"{"answer":{"op":0,"now":0,"memo":"a","done":1}}"#);
         assert!(is_repeated(r#"{"effect":{"op":0,"memo":"a"}}"#, r#"{"effect":{"op":0,"memo":"b"}}"#));
+    }
+
+    #[test]
+    fn only_a_fault_of_the_function_is_a_crash() {
+        let has_crashed = |stuck: Value| serde_json::from_value::<Stuck>(stuck).unwrap().has_crashed();
+        for (message, expected) in [
+            ("the function threw TypeError: x is null. To fail on purpose, throw a Failure", true),
+            ("KeyError: 'amount' (in place, shop.py:7)", true),
+            ("the schedule or consumer does not fit the function: expected a list", true),
+            ("this handler has no function 'f': serve the code that was deployed at this URL", false),
+            ("the call began on version 1, but this URL now serves version 2: serve the old code here", false),
+            ("the call needs version 1 of 'f', but the handler has version 2. Serve the call's code", false),
+            ("the effects 'a' have their code in another order in a replay, so they would get each other's", false),
+        ] {
+            assert_eq!(has_crashed(serde_json::json!({ "message": message })), expected, "{message}");
+            assert_eq!(has_crashed(serde_json::json!({ "message": message, "crashed": !expected })), !expected);
+        }
     }
 
     #[test]

@@ -5,11 +5,14 @@ use std::sync::Arc;
 
 use tokio::sync::{mpsc, oneshot};
 
-use super::messages::{self, Action, AttemptId, Ending, Reply};
+use super::messages::{self, Action, AttemptId, Ending, Reply, Stuck};
+use crate::core::context::Reporter;
+use crate::core::order::{Order, Verdict};
 use crate::shell::remote::endpoint::Fault;
 use crate::shell::remote::outage::Outcome;
 
 const MAX_TURN_BYTES: usize = 64 << 20;
+const MAX_TURN_WARNINGS: usize = 8;
 
 /// A turn that lies in the call's past.
 pub(super) struct Exchange {
@@ -24,6 +27,7 @@ pub(super) struct Turn {
     pub actions: Vec<Action>,
     /// The attempts that the handler has started eagerly, in the order of their actions.
     pub started: VecDeque<RunningAttempt>,
+    pub warnings: Vec<String>,
     pub ending: Ending,
 }
 
@@ -86,6 +90,7 @@ struct OpenTurn {
     replies: String,
     actions: Vec<Action>,
     started: VecDeque<RunningAttempt>,
+    warnings: Vec<String>,
 }
 
 pub(super) struct Session {
@@ -105,10 +110,18 @@ pub(super) struct Session {
     pub is_over: bool,
     /// See [`Reply::Stopping`].
     is_stopping: bool,
+    /// `None` outside a call.
+    reporter: Option<Reporter>,
+    order: Order,
 }
 
 impl Session {
-    pub fn new(is_streaming: bool, history: &[Arc<Exchange>], commands: mpsc::WeakUnboundedSender<Command>) -> Self {
+    pub fn new(
+        is_streaming: bool,
+        history: &[Arc<Exchange>],
+        commands: mpsc::WeakUnboundedSender<Command>,
+        reporter: Option<Reporter>,
+    ) -> Self {
         Self {
             is_streaming,
             commands,
@@ -121,6 +134,8 @@ impl Session {
             held: BTreeMap::new(),
             is_over: false,
             is_stopping: false,
+            reporter,
+            order: Order::default(),
         }
     }
 
@@ -145,7 +160,10 @@ impl Session {
 
     pub fn on_command(&mut self, command: Command) {
         match command {
-            Command::Turns { messages, reply } => {
+            Command::Turns { mut messages, reply } => {
+                if self.order.is_in_doubt() {
+                    messages = messages.iter().map(|message| messages::without_eager(message).into()).collect();
+                }
                 debug_assert!(self.due.is_none(), "a function waits for its turns before it requests more");
                 let is_eager = messages.first().is_some_and(|message| messages::is_eager(message));
                 self.due = Some(DueTurns { count: messages.len(), is_eager, ended: Vec::new(), reply });
@@ -169,13 +187,14 @@ impl Session {
 
     /// Takes in a line that is not empty. An error makes the call stuck.
     pub fn on_line(&mut self, line: &str) -> Result<(), String> {
-        if let Some(exchange) = self.replay.front() {
+        if let Some(exchange) = self.replay.front().cloned() {
             let before = exchange.replies[self.replayed_bytes..].split('\n').next().unwrap_or_default();
             if !messages::is_repeated(before, line) {
                 match Reply::parse(line)? {
                     Reply::Action(Action::Observed | Action::Unaware) => {}
                     Reply::Stopping => self.is_stopping = true,
-                    Reply::Ending(Ending::Stuck(why)) => return Err(why),
+                    Reply::Warning(text) => self.warn(&text),
+                    Reply::Ending(Ending::Stuck(stuck)) => return Err(self.report(stuck)),
                     _ => {
                         return Err(format!(
                             "its code has changed, or is not deterministic: a replay sent {line:.200} in place of \
@@ -184,6 +203,13 @@ impl Session {
                     }
                 }
                 return Ok(());
+            }
+            if before != line
+                && let Some(((name, recorded), (_, replayed))) =
+                    messages::effect_in(before).zip(messages::effect_in(line))
+            {
+                let verdict = self.order.compare(&name, recorded, replayed);
+                self.follow(verdict)?;
             }
             self.replayed_bytes += before.len() + 1;
             if self.replayed_bytes >= exchange.replies.len() {
@@ -199,7 +225,11 @@ impl Session {
                 }
             }
             Reply::Stopping => self.is_stopping = true,
-            Reply::Ending(Ending::Stuck(why)) if self.due.is_none() => return Err(why),
+            Reply::Warning(text) if self.due.is_none() => self.warn(&text),
+            // The turn may follow a wrong guess, and be discarded.
+            Reply::Warning(text) if self.turn.warnings.len() < MAX_TURN_WARNINGS => self.turn.warnings.push(text),
+            Reply::Warning(_) => {}
+            Reply::Ending(Ending::Stuck(stuck)) if self.due.is_none() => return Err(self.report(stuck)),
             _ if self.due.is_none() => {
                 return Err(format!("it sent {line:.200} outside a turn: a function may only await its context"));
             }
@@ -211,6 +241,9 @@ impl Session {
             Reply::Action(Action::Unaware) => self.turn.actions.push(Action::Unaware),
             Reply::Action(action) => {
                 self.record(line)?;
+                if let Action::Effect { name, fingerprint, .. } = &action {
+                    self.follow(self.order.check_new(name, *fingerprint))?;
+                }
                 if let Action::Effect { op, is_started: true, .. } = action {
                     let id = AttemptId { op, number: 1 };
                     let (reply, attempt) = RunningAttempt::new(id, self.commands.upgrade());
@@ -225,6 +258,29 @@ impl Session {
                 }
                 self.end_turn(ending);
             }
+        }
+        Ok(())
+    }
+
+    fn warn(&self, text: &str) {
+        if let Some(reporter) = &self.reporter {
+            reporter.warn(text);
+        }
+    }
+
+    /// Returns the reason why the call is stuck.
+    fn report(&self, stuck: Stuck) -> String {
+        if let Some(reporter) = &self.reporter {
+            reporter.set_stack(stuck.stack.as_deref());
+        }
+        stuck.message
+    }
+
+    fn follow(&self, verdict: Verdict) -> Result<(), String> {
+        match verdict {
+            Verdict::Same => {}
+            Verdict::Changed(text) => self.warn(&text),
+            Verdict::Swapped(why) => return Err(why),
         }
         Ok(())
     }
@@ -250,9 +306,9 @@ impl Session {
 
     fn end_turn(&mut self, ending: Ending) {
         self.is_over = matches!(ending, Ending::End(_) | Ending::Stuck(_));
-        let OpenTurn { replies, actions, started } = std::mem::take(&mut self.turn);
+        let OpenTurn { replies, actions, started, warnings } = std::mem::take(&mut self.turn);
         if let Some(due) = &mut self.due {
-            due.ended.push(Turn { replies, actions, started, ending });
+            due.ended.push(Turn { replies, actions, started, warnings, ending });
         }
         if let Some(due) = self.due.take_if(|due| self.is_over || due.ended.len() == due.count) {
             _ = due.reply.send(Ok(due.ended));

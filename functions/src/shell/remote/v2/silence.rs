@@ -108,7 +108,7 @@ mod tests {
     use crate::shell::remote::outage::Outcome;
 
     fn session_with_attempt() -> (Session, oneshot::Receiver<Outcome>) {
-        let mut session = Session::new(true, &[], mpsc::unbounded_channel().0.downgrade());
+        let mut session = Session::new(true, &[], mpsc::unbounded_channel().0.downgrade(), None);
         let (reply, outcome) = oneshot::channel();
         session.on_command(Command::Attempt { id: AttemptId { op: 0, number: 1 }, message: "{}".into(), reply });
         (session, outcome)
