@@ -32,6 +32,7 @@ pub(super) struct Operation {
     pub once: String,
 }
 
+#[expect(clippy::large_enum_variant, reason = "most commands are of the large variant")]
 pub(super) enum Command {
     Start(u32, Operation),
     /// The function needs no answer to this wait any more.
