@@ -54,6 +54,7 @@ KNOWN: dict[tuple[str, str], list[Known]] = {
                 "masked_secret",
                 "rounding_serializer",
                 "serialization_alias",
+                "subclass_and_alias_in_a_union",
                 "subclass_of_the_declared_class",
             ],
         ),
@@ -94,7 +95,12 @@ KNOWN: dict[tuple[str, str], list[Known]] = {
     ("typescript", "0.1.2"): [
         Known(
             "An effect that is open at the function's end is not retried.",
-            ["for_each_starts_effects", "unawaited_effect_is_retried", "unawaited_effect_with_a_catch"],
+            [
+                "for_each_starts_effects",
+                "unawaited_effect_is_retried",
+                "unawaited_effect_with_a_catch",
+                "unawaited_helper",
+            ],
         ),
         Known(
             "It tells the worker so when the function returns, and a kill during the attempt then loses the effect.",
@@ -104,7 +110,7 @@ KNOWN: dict[tuple[str, str], list[Known]] = {
         ),
         Known(
             "Any use of a default that differs between two readings makes the call stuck.",
-            ["random_trace_id_is_logged", "random_trace_id_is_sent"],
+            ["many_random_ids_are_logged", "random_trace_id_is_logged", "random_trace_id_is_sent"],
         ),
         Known("`Date` is another class while `parse` runs.", ["class_transformer_converts_implicitly"]),
         Known("Changed code is taken for a swap of effects.", ["rotating_providers"], needs_replay=True),

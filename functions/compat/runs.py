@@ -8,12 +8,17 @@ import sys
 import threading
 import time
 from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from pathlib import Path
+from typing import TypeVar
 
 from outcomes import Fault, Program, Response, find_fault
 from processes import TIMEOUT, deploy, free_address, missing, operate, serving
 from service import Service, listening
+
+A = TypeVar("A")
+B = TypeVar("B")
 
 Faults = dict[str, Fault | None]
 """By the name of each program that has run."""
@@ -92,8 +97,7 @@ class Run:
 
     def resume(self, calls: list[Call]) -> None:
         """Ends the pauses, and waits for the calls."""
-        for call in calls:
-            self._end_pause(call)
+        _at_once(self._end_pause, calls)
         self._await(lambda: all(call.response for call in calls))
 
     def retry(self, calls: list[Call]) -> None:
@@ -111,8 +115,7 @@ class Run:
         return faults
 
     def _start(self, *, is_held: bool) -> list[Call]:
-        calls = []
-        for program in self._programs:
+        def start(program: Program) -> Call:
             response = self._request("POST", f"/{program.name}?wait=no", program.input)
             assert response.status == 202, f"cannot start {program.name}: {response}"
             assert isinstance(response.body, dict)
@@ -121,8 +124,9 @@ class Run:
                 self._calls[call.id] = call
                 self._changed.notify_all()
             self._watch(call)
-            calls.append(call)
-        return calls
+            return call
+
+        return _at_once(start, self._programs)
 
     def _watch(self, call: Call) -> None:
         def watch() -> None:
@@ -172,6 +176,12 @@ class Run:
             connection.request(method, path, content, {"Content-Type": "application/json"})
             response = connection.getresponse()
             return Response(response.status, json.loads(response.read() or "null"))
+
+
+def _at_once(request: Callable[[A], B], items: list[A]) -> list[B]:
+    """Concurrent requests share the worker's appends, which saves processor time."""
+    with ThreadPoolExecutor(64) as threads:
+        return list(threads.map(request, items))
 
 
 @contextlib.contextmanager

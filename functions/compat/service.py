@@ -40,6 +40,8 @@ class Service:
         call = key.rsplit("-", 2)[0]
         url = urlsplit(target)
         path, options = url.path.removeprefix("/"), dict(parse_qsl(url.query))
+        if path == "send":
+            path += "/" + json.loads(body)["to"]
         receipt = {"receipt": f"ok {path}"}
         if path == "pause":
             return (200, receipt) if self._on_pause(call, json.loads(body)) else None

@@ -12,7 +12,7 @@ from requests.adapters import HTTPAdapter
 from urllib3.util import Retry as UrllibRetry
 
 from flexlog_functions import Context, Failed, Retry, RetryAfter
-from support import SERVICE, headers, pause, program
+from support import SERVICE, headers, pause, program, rotation
 
 # The service has no TLS, and loading certificates would slow each start.
 client = httpx.Client(base_url=SERVICE, verify=False)
@@ -72,6 +72,28 @@ async def httpx_response_is_ignored(ctx: Context) -> str:
     await ctx.run("webhook", lambda: client.post("/webhook", headers=headers()))
     await pause(ctx)
     return "notified"
+
+
+API_KEYS = rotation("key-one", "key-two", "key-three")
+
+
+def send(request: httpx.Request) -> str:
+    request.headers.update(headers())
+    return str(client.send(request).json()["receipt"])
+
+
+@program(
+    input=["ann", "bob", "eve"],
+    result=["ok send/ann", "ok send/bob", "ok send/eve"],
+    effects={"send/ann": 1, "send/bob": 1, "send/eve": 1},
+)
+async def httpx_requests_are_built_first(ctx: Context, guests: list[str]) -> list[str]:
+    receipts = []
+    for guest in guests:
+        request = client.build_request("POST", "/send", json={"to": guest}, headers={"X-Api-Key": next(API_KEYS)})
+        receipts.append(await ctx.run("mail", send, request))
+    await pause(ctx)
+    return receipts
 
 
 session = requests.Session()

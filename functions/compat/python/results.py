@@ -67,6 +67,12 @@ async def subclass_of_the_declared_class(ctx: Context) -> Receipt:
     return CardReceipt(total=5, brand="debit")
 
 
+@program(result=[{"total": 5, "brand": "debit"}, {"trackingId": "t1"}], effects={"charge": 1})
+async def subclass_and_alias_in_a_union(ctx: Context) -> list[Receipt | Parcel]:
+    await charge(ctx)
+    return [CardReceipt(total=5, brand="debit"), Parcel(tracking_id="t1")]
+
+
 @program(result={"total": 5}, effects={"charge": 1})
 async def declared_as_base_model(ctx: Context) -> BaseModel:
     await charge(ctx)

@@ -148,6 +148,16 @@ program("unawaited_effect_with_a_catch", { result: "placed", effects: { receipt:
   return "placed";
 });
 
+program("unawaited_helper", { result: "placed", effects: { "copy/a": 2, "copy/b": 2 } }, async (ctx) => {
+  async function backUp(): Promise<void> {
+    await copy(ctx, "a?fail=1", { first: 10 });
+    await copy(ctx, "b?fail=1", { first: 10 });
+  }
+  await pause(ctx);
+  void backUp();
+  return "placed";
+});
+
 program(
   "for_each_starts_effects",
   { input: ["a", "b"], result: "started", effects: { "copy/a": 2, "copy/b": 2 } },

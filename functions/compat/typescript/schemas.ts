@@ -129,6 +129,25 @@ program(
   { parse: Traced.readonly().parse },
 );
 
+const Import = z.array(z.object({ cents: z.number(), id: z.uuid().default(() => randomUUID()) }));
+
+program(
+  "many_random_ids_are_logged",
+  {
+    input: Array.from({ length: 30 }, () => ({ cents: 2 })),
+    result: "ok book/60",
+    effects: { check: 1, "book/60": 1 },
+  },
+  async (ctx, rows) => {
+    await ctx.run("check", (attempt) => perform(attempt, "check"));
+    await pause(ctx);
+    log("importing", rows);
+    const total = rows.reduce((sum, row) => sum + row.cents, 0);
+    return ctx.run("book", (attempt) => perform(attempt, `book/${total}`));
+  },
+  { parse: Import.parse },
+);
+
 const times = table<string>("times");
 
 program(
