@@ -19,6 +19,8 @@ type Parse = (input: unknown) => unknown;
 type Parsed = { value: unknown; defaults: string | undefined };
 
 const isCollection = (value: unknown) => value instanceof Map || value instanceof Set;
+/** Cuts times short, so that two readings of the clock are equal, and random numbers of their size are not. */
+const roughly = (text = "") => text.replace(TIME, (found) => found.slice(0, 7));
 
 function toText(value: unknown): string | undefined {
   try {
@@ -37,14 +39,6 @@ function fromText(text: string, model: unknown): unknown {
   } catch {
     return undefined;
   }
-}
-
-/** A property whose use calls `get`, until it is assigned. */
-function withheld(key: PropertyKey, get: () => never): PropertyDescriptor {
-  function set(this: object, value: unknown): void {
-    Object.defineProperty(this, key, { value, writable: true });
-  }
-  return { get, set };
 }
 
 /** `kept` has the `defaults` of an earlier run. Only with `isExact` are random ones told from others. May throw. */
@@ -97,14 +91,13 @@ export function parseInput(parse: Parse, execution: Execution, kept: string | un
     const text = toText(value);
     if (text === undefined) return undefined;
     const name = formatPath(path.slice(1));
-    const isRandom = other !== value && toText(other)?.replace(TIME, "") !== text.replace(TIME, "");
+    const isRandom = other !== value && roughly(toText(other)) !== roughly(text);
     const rewound = text.replace(TIME, (found) => rewind(found, text, sent === undefined));
     const wanted = toText(earlier[name]) ?? rewound;
     if (isRandom || sent === undefined) (isRandom ? random : constant).push(`${JSON.stringify(name)}:${wanted}`);
     if (isRandom && kept !== undefined && !(name in earlier)) {
-      const why = `'parse' generates ${name} anew in each replay: let the caller send it, or use ctx.uuid()`;
-      if (earlier.overflow) return withheld(path.at(-1) ?? 0, () => execution.abandon(why));
-      execution.warn(why);
+      const field = name.replace(/\[\d+\]/g, "[]");
+      execution.warn(`'parse' generates ${field} anew in each replay: let the caller send it, or use ctx.uuid()`);
     }
     const restored = wanted === text ? value : fromText(wanted, value);
     if (restored === undefined) execution.warn(`a replay cannot keep the default of ${name}: make it a string`);
@@ -133,6 +126,5 @@ export function parseInput(parse: Parse, execution: Execution, kept: string | un
   const fits = (entry: string) => (bytes += entry.replace(/[^ -~]/g, "...").length + 1) <= MAX_DEFAULTS_BYTES;
   const fitting = [...random, ...constant].filter(fits);
   if (bytes > MAX_DEFAULTS_BYTES && !isExact) return parseInput(parse, execution, kept, true);
-  if (fitting.length < random.length) fitting.push('"overflow":true');
-  return { value: parsed[0], defaults: fitting.length > 0 ? `{${fitting.join()}}` : undefined };
+  return { value: parsed[0], defaults: bytes > 0 ? `{${fitting.join()}}` : undefined };
 }

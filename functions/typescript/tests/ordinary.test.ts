@@ -113,14 +113,15 @@ test("a replay takes the defaults from the first memo, wherever that comes", asy
   }
 });
 
-test("a call is stuck if it has used a random default that it cannot keep", async () => {
+test("a random default that a call cannot keep causes a warning, or stops it at an operation", async (t) => {
+  t.mock.method(console, "warn", ignore);
   const parse = () => ({ id: randomUUID() });
   const writes = call((ctx, { id }) => ctx.write(table("orders"), id, 1), parse);
   await assert.rejects(writes, isStuck(/not deterministic/));
   const many = () => Array.from({ length: 100 }, () => ({ id: randomUUID() }));
-  const reads = call((ctx, lines) => ctx.run("e", () => lines.map(({ id }) => id)), many);
-  await assert.rejects(reads, isStuck(/generates \$\[\d+\]\.id anew.*ctx\.uuid/));
-  assert.equal(await call((ctx, lines) => ctx.run("e", () => lines.length), many), 100);
+  const reads = callStrictly((ctx, lines) => ctx.run("e", () => lines.map(({ id }) => id)), many);
+  await assert.rejects(reads, isStuck(/generates \$\[\]\.id anew.*ctx\.uuid/));
+  assert.equal(await call((ctx, lines) => ctx.run("e", () => lines.filter(({ id }) => id).length), many), 100);
 });
 
 test("a call keeps a default that changes, and gets one that is added", async (t) => {
