@@ -41,11 +41,34 @@ function fromText(text: string, model: unknown): unknown {
   }
 }
 
+/** Parses an input. One that a check against the clock refuses by now is judged as of the call's start. */
+function parseAsOf(began: number, parse: () => unknown): unknown {
+  try {
+    return parse();
+  } catch (refusal) {
+    // Only here, since some libraries recognize the class `Date` by its identity. The code may keep a reference.
+    const real = Date;
+    const now = () => (globalThis.Date === stopped ? began : real.now());
+    const stopped: DateConstructor = new Proxy(real, {
+      construct: (_, values, type) => Reflect.construct(real, values.length > 0 ? values : [now()], type),
+      get: (_, name) => (name === "now" ? now : Reflect.get(real, name)),
+    });
+    globalThis.Date = stopped;
+    try {
+      return parse();
+    } catch {
+      throw refusal;
+    } finally {
+      globalThis.Date = real;
+    }
+  }
+}
+
 /** `kept` has the `defaults` of an earlier run. Only with `isExact` are random ones told from others. May throw. */
 export function parseInput(parse: Parse, execution: Execution, kept: string | undefined, isExact = !!kept): Parsed {
   const { input = null, now: began } = execution.start;
   // Some validators write their defaults into the argument. The array gives the whole input an owner.
-  const run = () => [parse(structuredClone(input))];
+  const run = () => [parseAsOf(began, () => parse(structuredClone(input)))];
   const [before, parsed, after] = [Date.now(), run(), Date.now()];
   const earlier = JSON.parse(kept ?? "{}") as Members;
   const [random, constant]: [string[], string[]] = [[], []];

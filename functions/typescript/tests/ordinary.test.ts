@@ -52,6 +52,19 @@ test("parse sees the real Date, and a default from the clock is the call's start
   ]);
 });
 
+test("a time that was in the future when the call began stays valid", async () => {
+  const original = Date;
+  const parse = (input: unknown) => {
+    assert.ok(new Date(input as number) > new Date(), "in the past");
+    return { due: input, created: new Date() };
+  };
+  const f = fn("f", (_, { due, created }) => [due, +created], { parse });
+  const now = 1_700_000_000_123;
+  assert.deepEqual(await replies(f, start("f", now + DAY, { now })), [{ end: { done: [now + DAY, now] } }]);
+  assert.match(JSON.stringify(await replies(f, start("f", now - DAY, { now }))), /in the past/);
+  assert.equal(Date, original);
+});
+
 test("a time that follows from the input stays, even if it is the present", async (t) => {
   const warn = t.mock.method(console, "warn", ignore);
   const now = Date.UTC(2030, 0, 31);
