@@ -36,9 +36,8 @@ async fn released_tags_keep_their_records_across_a_restart_and_a_restore() {
     server.run(&["backup", &backups]);
     server.run(&["backup", &backups]);
     let manifests = std::fs::read_dir(format!("{backups}/backups")).unwrap();
-    let mut formats: Vec<_> = manifests.map(|file| std::fs::read(file.unwrap().path()).unwrap()[8]).collect();
-    formats.sort_unstable();
-    assert_eq!(formats, [1, 3, 3]);
+    let formats: Vec<_> = manifests.map(|file| std::fs::read(file.unwrap().path()).unwrap()[8]).collect();
+    assert_eq!(formats, [5, 5, 5], "a new cluster's backups are compressed, so no command ignores released tags");
     server.terminate();
     for name in ["first", "restored"] {
         let server = Server::start(&folder.path().join(name));
