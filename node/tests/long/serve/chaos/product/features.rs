@@ -38,12 +38,14 @@ features! {
     SizeBound: 7,
     AgeBound: 4,
     Compaction: 14,
+    /// Kafka's settings that spare the newest records from compaction.
+    Segment: 8,
     Cursor: 12,
     /// A reader pauses while the color changes.
     SlowReader: 8,
     Move: 8,
-    Wide: 6,
-    Deletion: 3,
+    Wide: 5,
+    Deletion: 2,
     /// Enough appends to move records to SSD files.
     Files: 6,
     Archive: 0,

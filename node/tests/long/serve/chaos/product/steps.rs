@@ -9,6 +9,8 @@ use std::time::{Duration, Instant};
 use flexlog_client::{Condition, SeqNum};
 use flexlog_testkit::wait::poll;
 use flexlog_testkit::{Seeded, json_lines};
+use kafka_protocol::messages::IncrementalAlterConfigsRequest;
+use kafka_protocol::messages::incremental_alter_configs_request::{AlterConfigsResource, AlterableConfig};
 
 use super::cluster::kafka_result;
 use super::features::{Feature, Step};
@@ -17,16 +19,27 @@ use super::readers::{READERS, Read, Reader, SMALL_BYTES};
 use super::records::{Item, KEY_HEADER, TAG_PREFIX, TAGS, TOMBSTONE_HEADER, tag};
 use super::writers::{Failure, Writer};
 use super::{Color, NAMES, Round, describe, lock, one_in, pick};
-use crate::kafka::client::delete_records_request;
+use crate::kafka::client::{delete_records_request, s};
 
 /// Counts of [large](Item::large) appends that exceed a segment, and the buffers of a reader.
 const SEGMENT_APPENDS: u64 = 18;
 const BUFFER_APPENDS: u64 = 11;
 const KEPT_BACKUPS: usize = 2;
+/// Kafka's code for this type of resource.
+const TOPIC: i8 = 2;
 /// More than a label or a client remembers.
 const MANY_EPOCHS: usize = 18;
 const NEED_ONE_SHARD: [Feature; 5] =
     [Feature::Release, Feature::Retry, Feature::Atomic, Feature::TagTrim, Feature::FullDisk];
+const ALLOW_TWO_SHARDS: [Feature; 7] = [
+    Feature::Condition,
+    Feature::Trim,
+    Feature::SizeBound,
+    Feature::AgeBound,
+    Feature::Compaction,
+    Feature::Segment,
+    Feature::Cursor,
+];
 
 #[derive(Clone)]
 pub struct Backup {
@@ -41,14 +54,13 @@ fn happens_soon(condition: impl FnMut() -> bool) -> bool {
 }
 
 impl Round<'_> {
-    /// Uses a feature, unless the product would refuse it in the color's state.
+    /// Uses a feature, after changing a color for which the product would refuse it.
     pub fn apply(&self, step: &Step, random: &mut Seeded) {
         let color = &*self.colors().swap_remove(step.color);
         if NEED_ONE_SHARD.contains(&step.feature) && color.has(Feature::Wide) {
             self.move_away(color);
         }
         match step.feature {
-            Feature::Wide if color.has(Feature::TagTrim) => {}
             Feature::Condition => self.use_conditions(color, random),
             Feature::Release => self.release(color, random),
             Feature::Retry => self.repeat_append(color, random),
@@ -59,10 +71,11 @@ impl Round<'_> {
                 let is_on = !one_in(random, 3) || !color.has(step.feature);
                 self.configure(color, step.feature, is_on, pick(random, &["1s", "1s", "none"]));
             }
+            Feature::Segment => self.set_segment(color, random),
             Feature::Cursor => self.resume_cursor(color),
             Feature::SlowReader => self.read_slowly(color, step, random),
             Feature::Move => self.move_around(color, step, random),
-            Feature::Wide => self.widen(color),
+            Feature::Wide => self.widen(step, random),
             Feature::Deletion => self.recreate(step.color, random),
             Feature::Files => self.fill_segment(color, random),
             Feature::Backup => self.back_up(),
@@ -265,6 +278,21 @@ impl Round<'_> {
         color.set(setting, is_on);
     }
 
+    fn set_segment(&self, color: &Color, random: &mut Seeded) {
+        let settings = [("segment.ms", ["1", "2000", "604800000"]), ("segment.bytes", ["100", "200000", "1073741824"])];
+        let (name, values) = pick(random, &settings);
+        let value = pick(random, &values);
+        self.cluster.note(format!("{}: {name}={value}", color.name));
+        let setting = AlterableConfig::default().with_name(s(name)).with_value(Some(s(value)));
+        let topic = AlterConfigsResource::default().with_resource_type(TOPIC).with_resource_name(s(color.name));
+        let request = IncrementalAlterConfigsRequest::default().with_resources(vec![topic.with_configs(vec![setting])]);
+        self.cluster.retry("a topic's setting", || {
+            let response = self.cluster.kafka(color.name, false)?.try_call(1, &request);
+            kafka_result(response.ok_or("no response")?.responses[0].error_code, ())
+        });
+        color.set(Feature::Segment, true);
+    }
+
     fn resume_cursor(&self, color: &Color) {
         let cluster = &self.cluster;
         let load = || cluster.retry("a cursor", || cluster.block_on(color.log.cursor("reader")));
@@ -327,10 +355,21 @@ impl Round<'_> {
         self.move_away(color);
     }
 
-    fn widen(&self, color: &Color) {
+    /// Many steps make a color narrow again, so others follow at once.
+    fn widen(&self, step: &Step, random: &mut Seeded) {
+        if self.colors()[step.color].has(Feature::TagTrim) {
+            self.recreate(step.color, random);
+        }
+        let color = &self.colors()[step.color];
         color.model().register = None;
         self.cluster.run(&format!("color move {} --shard 1 --shard 2", color.name));
         color.set(Feature::Wide, true);
+        if self.cluster.archive.is_some() && !color.has(Feature::Archive) {
+            self.fill_segment(color, random);
+        }
+        for _ in 0..2 {
+            self.interleave(step, &ALLOW_TWO_SHARDS, random);
+        }
     }
 
     fn fill_segment(&self, color: &Color, random: &mut Seeded) {

@@ -16,13 +16,14 @@ use crate::serve::chaos::product::writers::{Failure, Writer};
 use crate::serve::chaos::product::{Round, one_in, pause, pick};
 
 /// The features that are used during a fault.
-const DISTURBED: [Feature; 12] = [
+const DISTURBED: [Feature; 13] = [
     Feature::Condition,
     Feature::Retry,
     Feature::Atomic,
     Feature::Trim,
     Feature::TagTrim,
     Feature::Compaction,
+    Feature::Segment,
     Feature::Cursor,
     Feature::Move,
     Feature::Deletion,
