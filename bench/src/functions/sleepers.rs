@@ -1,4 +1,4 @@
-//! `functions --sleepers`: a worker's memory with many sleeping calls, and how soon it serves after a restart.
+//! `functions --sleepers`: a worker with many sleeping calls: its memory, its pages, and how soon it restarts.
 
 use std::time::{Duration, Instant};
 
@@ -19,6 +19,8 @@ const PARKING: Duration = Duration::from_secs(65);
 /// The time for takeovers to show, after a restart.
 const SETTLING: Duration = Duration::from_secs(3);
 const EFFECTS: usize = 4;
+/// The list of calls, with filters that all calls and that none pass.
+const PAGES: [&str; 4] = ["/_/", "/_/?function=sleeper", "/_/?state=failing", "/_/?key=absent"];
 
 pub(super) async fn sleeper(ctx: Ctx, bytes: usize) -> Result<(), Error> {
     for nth in 0..EFFECTS {
@@ -39,6 +41,7 @@ pub(super) fn run(folder: &str, count: u64, bytes: usize, output: &Output) -> Ou
     let calls_per_s = count as f64 / began.elapsed().as_secs_f64();
     std::thread::sleep(PARKING);
     let memory_mb = megabytes(&worker)?;
+    let page_ms = slowest_page(&worker)?.as_secs_f64() * 1e3;
     let mut restarts = Vec::new();
     for (name, signal) in [("SIGTERM", Signal::TERM), ("SIGKILL", Signal::KILL)] {
         worker.end(signal);
@@ -56,7 +59,7 @@ pub(super) fn run(folder: &str, count: u64, bytes: usize, output: &Output) -> Ou
     }
     let report = json!({
         "calls": count, "journal_bytes": bytes, "calls_per_s": calls_per_s, "memory_mb": memory_mb,
-        "restarts": restarts,
+        "page_ms": page_ms, "restarts": restarts,
     });
     output.tell(&report, || {
         columns([[
@@ -64,6 +67,7 @@ pub(super) fn run(folder: &str, count: u64, bytes: usize, output: &Output) -> Ou
             ("started/s", format!("{calls_per_s:.0}")),
             ("MB", memory_mb.to_string()),
         ]]);
+        columns([[("slowest page of calls, ms", format!("{page_ms:.0}"))]]);
         columns(restarts.iter().map(|restart| {
             [
                 ("after", restart.after.to_owned()),
@@ -85,6 +89,19 @@ struct Restart {
 
 fn megabytes(worker: &Process) -> Outcome<u64> {
     Ok(servers::anonymous_bytes(worker.id())? / 1_000_000)
+}
+
+fn slowest_page(worker: &Process) -> Outcome<Duration> {
+    let mut slowest = Duration::ZERO;
+    for page in PAGES {
+        let began = Instant::now();
+        let response = http::request(worker.address(), &format!("GET {page}"), "", b"")?;
+        if response.status != 200 {
+            return Err(format!("{page} answers with status {}", response.status).into());
+        }
+        slowest = slowest.max(began.elapsed());
+    }
+    Ok(slowest)
 }
 
 fn metric(worker: &Process, name: &str) -> Outcome<u64> {
