@@ -45,6 +45,8 @@ pub struct Observation {
     /// The tag slots that it occupies. If they become fewer, pinned records may have become free.
     pub tag_slots: u64,
     pub segment: Segment,
+    /// Its bound on size, which obsolete records count against.
+    pub max_bytes: Option<u64>,
     /// Milliseconds on a clock that never goes back, read after `end`.
     pub now: u64,
 }
@@ -142,7 +144,7 @@ impl Turn {
                     self.unread = self.progress.unmeasured(&self.policy, self.seen.now);
                 }
                 Phase::Measure => {
-                    let Some(pass) = self.progress.plan(&self.policy, end, self.seen.now) else { return self.done() };
+                    let Some(pass) = self.progress.plan(&self.policy, end, self.seen) else { return self.done() };
                     self.phase = Phase::Map;
                     self.unread = pass.unmapped();
                     self.pass = pass;
@@ -175,7 +177,7 @@ impl Turn {
             Phase::Count => self.progress.count(number, record.read_len() as u64),
             Phase::Measure => {
                 self.progress.add_dirty(1, record.stored_len() as u64, self.seen.now);
-                if self.progress.is_dirty_enough(&self.policy) {
+                if self.progress.is_dirty_enough(&self.policy, self.seen) {
                     self.unread.start = self.unread.end;
                 }
             }

@@ -156,7 +156,8 @@ impl Progress {
         lagging.into_iter().chain(self.next_pass(policy)).min()
     }
 
-    pub(super) fn observe(&mut self, policy: &Compaction, Observation { end, tag_slots, segment, now }: Observation) {
+    pub(super) fn observe(&mut self, policy: &Compaction, seen: Observation) {
+        let Observation { end, tag_slots, segment, now, .. } = seen;
         let end = end.to_raw();
         let text = policy.to_string();
         // A log that has lost its end will give those numbers to other records.
@@ -209,8 +210,15 @@ impl Progress {
         dirty.bytes += bytes;
     }
 
-    pub(super) fn is_dirty_enough(&self, policy: &Compaction) -> bool {
+    pub(super) fn is_dirty_enough(&self, policy: &Compaction, seen: Observation) -> bool {
         let bytes = self.dirty.map_or(0, |dirty| dirty.bytes);
+        if let Some(bound) = seen.max_bytes {
+            // The pass must end before obsolete records push the last values of quiet keys beyond the bound.
+            let unused = bound.saturating_sub(self.last.bytes).saturating_sub(seen.segment.bytes);
+            if bytes > (unused / 2).max(self.last.bytes / TOLERATED_PART) {
+                return true;
+            }
+        }
         bytes >= SMALL_BYTES && bytes * 100 >= (bytes + self.last.bytes) * u64::from(policy.dirty_percent)
     }
 
@@ -241,8 +249,9 @@ impl Progress {
     }
 
     /// Ends a measurement at `end`, and starts a pass up to there if one is due.
-    pub(super) fn plan(&mut self, policy: &Compaction, end: SeqNum, now: u64) -> Option<Pass> {
-        let is_due = self.is_dirty_enough(policy) || self.next_pass(policy).is_some_and(|at| at <= now);
+    pub(super) fn plan(&mut self, policy: &Compaction, end: SeqNum, seen: Observation) -> Option<Pass> {
+        let now = seen.now;
+        let is_due = self.is_dirty_enough(policy, seen) || self.next_pass(policy).is_some_and(|at| at <= now);
         self.measured = (!is_due).then_some(end.to_raw());
         is_due.then(|| Pass { began: now, end: end.to_raw(), ..Pass::default() })
     }

@@ -22,6 +22,7 @@ fn require(holds: bool, violation: &'static str) -> Verdict {
 struct Log {
     policy: Compaction,
     segment: Segment,
+    max_bytes: Option<u64>,
     /// The time and size of every append.
     appends: BTreeMap<SeqNum, (u64, u64)>,
     now: u64,
@@ -105,8 +106,13 @@ impl Cleaner {
     /// Does the smallest unit of work: one record, or one range.
     fn advance(&mut self, log: &mut Log) -> Verdict {
         let Some((turn, step)) = &mut self.turn else {
-            let seen =
-                Observation { end: log.end(), tag_slots: log.pinned.len() as u64, segment: log.segment, now: log.now };
+            let seen = Observation {
+                end: log.end(),
+                tag_slots: log.pinned.len() as u64,
+                segment: log.segment,
+                max_bytes: log.max_bytes,
+                now: log.now,
+            };
             let mut turn = Turn::new(log.policy.clone(), self.progress.clone(), seen, 7, self.max_keys);
             let step = turn.step(log.now);
             self.turn = Some((turn, step));
@@ -285,6 +291,31 @@ fn reads_grow_with_the_writes_and_not_with_the_color() {
         assert_eq!(log.records.len() as u64, keys);
         assert!(log.reads <= 4 * keys, "{}", log.reads);
     }
+}
+
+#[test]
+fn a_busy_table_stays_within_its_bound() {
+    for (keys, bound) in [(200, 1000), (4500, 8000)] {
+        let (mut log, mut cleaner) = filled(keys, 1000);
+        log.max_bytes = Some(bound * 1000);
+        for _ in 0..40 {
+            for _ in 0..bound / 20 {
+                log.put(0, Some(1000));
+            }
+            assert!((log.records.len() as u64) < bound, "{keys} keys");
+            log.now += 1000;
+            cleaner.run_for(&mut log, 0).unwrap();
+        }
+    }
+}
+
+#[test]
+fn a_table_at_its_bound_gets_no_pass_for_each_record() {
+    let (mut log, mut cleaner) = filled(1000, 1100);
+    log.max_bytes = Some(1_100_000);
+    log.put(0, Some(1100));
+    cleaner.run_for(&mut log, 10_000).unwrap();
+    assert_eq!(log.reads, 1);
 }
 
 #[test]

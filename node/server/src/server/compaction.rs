@@ -268,7 +268,9 @@ impl Compactor {
                 if let Some(tracked) = self.state.borrow_mut().colors.get_mut(&color) {
                     tracked.segment = segment;
                 }
-                let job = Job { color, name: &name, policy: &policy, segment, budget, is_wanted: &is_wanted };
+                let max_bytes = self.retention.enforcer().bounds(color).max_bytes.map(u64::from);
+                let job =
+                    Job { color, name: &name, policy: &policy, segment, max_bytes, budget, is_wanted: &is_wanted };
                 let progress = self.runner.run(job, file.get(color), || file.now()).await?;
                 let deadline = progress.deadline(&policy);
                 file.set(color, progress);

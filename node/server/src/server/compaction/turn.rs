@@ -54,6 +54,7 @@ pub(super) struct Job<'a> {
     pub(super) name: &'a str,
     pub(super) policy: &'a Compaction,
     pub(super) segment: Segment,
+    pub(super) max_bytes: Option<u64>,
     /// The bytes that it may still read.
     pub(super) budget: u64,
     pub(super) is_wanted: &'a dyn Fn() -> bool,
@@ -136,8 +137,13 @@ impl Runner {
             PrevOutcome::Nothing => SeqNum::MIN,
         };
         let tag_slots = self.driver.engine().current_member().map(|member| member.tag_slots_of(job.color) as u64);
-        let seen =
-            Observation { end, tag_slots: tag_slots.ok_or(TurnError::Unwanted)?, segment: job.segment, now: now() };
+        let seen = Observation {
+            end,
+            tag_slots: tag_slots.ok_or(TurnError::Unwanted)?,
+            segment: job.segment,
+            max_bytes: job.max_bytes,
+            now: now(),
+        };
         let passes = progress.passes();
         let mut turn = Turn::new(job.policy.clone(), progress, seen, Uuid::new_v4().as_u128(), MAX_KEYS);
         let mut is_confirmed = false;
