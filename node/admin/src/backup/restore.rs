@@ -47,8 +47,7 @@ pub struct Restored {
     pub colors: u64,
     /// The number of their records.
     pub records: u64,
-    /// The number of colors that an earlier run restored, or with [`RestoreOptions::only_missing`] that exist or belong
-    /// to a different color of their name.
+    /// The number of colors that an earlier run restored, or with [`RestoreOptions::only_missing`] that exist.
     pub skipped: u64,
 }
 
@@ -139,7 +138,7 @@ pub async fn restore_with(
         remark(&format!("the backup lacks {records}: no replica had an intact copy, but an older backup may have one"));
     }
 
-    let mut done = Restored { id, skipped: (entries.len() - missing.len()) as u64, ..Restored::default() };
+    let mut done = Restored { id, skipped: there.len() as u64, ..Restored::default() };
     let outcome = run.restore_all(missing, choice, &mut done).await;
     // This includes the reservation of an interrupted run.
     let is_own = |names: &Reservation| names.is_within(entries.iter().map(|entry| entry.name.as_str()));

@@ -135,7 +135,9 @@ async fn cursors_and_state_are_only_restored_beside_their_own_color() {
     old.run(&["backup", backups]);
 
     new.run_with(&["append", "other"], b"new\n");
-    let notes = text(&new.run_with(&["restore", backups, "--missing"], b"").stderr);
+    let output = new.run_with(&["restore", backups, "--missing"], b"");
+    let (result, notes) = (text(&output.stdout), text(&output.stderr));
+    assert!(result.contains("skipped 1 color already in the cluster"), "{result}");
     assert!(notes.contains("'other.cursors' is skipped"), "{notes}");
     let colors = connect(&new.address).await.colors().await.unwrap();
     assert_eq!(Vec::from_iter(colors.iter().map(|info| &info.name)), ["other", "same", "same.cursors"]);
