@@ -3,6 +3,7 @@
 //! Its reads use the gateway's own client, so callers must have checked the right to describe it.
 
 use std::cell::{Cell, RefCell};
+use std::mem;
 use std::ops::RangeInclusive;
 use std::pin::pin;
 use std::rc::{Rc, Weak};
@@ -34,7 +35,7 @@ pub(crate) struct Partition {
     has_unsaved_rows: Cell<bool>,
     this: Weak<Self>,
     /// Held while rows are added.
-    extending: Mutex<()>,
+    extending: Mutex<Derived>,
     /// A number, and the end offset of the records below it.
     known_end: Cell<Option<(SeqNum, i64)>>,
     known_start: Cell<i64>,
@@ -81,13 +82,13 @@ impl Partition {
         if let Some(offset) = self.known_offset_of(number) {
             return Ok(Some(offset));
         }
-        let _turn = self.extending.lock().await;
+        let mut derived = self.extending.lock().await;
         while self.table.borrow().last().is_none_or(|row| row.first.epoch() < number.epoch()) {
             self.add_next_row(number).await?;
         }
         let oldest = self.table.borrow().first();
         if let Some(oldest) = oldest.filter(|row| row.offset > 0 && row.first.epoch() > number.epoch()) {
-            Box::pin(self.add_rows_before(oldest)).await?;
+            Box::pin(self.add_rows_before(oldest, &mut derived)).await?;
         }
         Ok(self.known_offset_of(number))
     }
@@ -191,20 +192,26 @@ impl Partition {
     }
 
     /// Derives the rows that have left the label from their epochs' first and last records.
-    async fn add_rows_before(&self, oldest: Row) -> Result<()> {
-        let mut rows = self.rows_before(oldest, Counted::All).await?;
+    async fn add_rows_before(&self, oldest: Row, derived: &mut Derived) -> Result<()> {
+        if derived.before != Some(oldest) {
+            *derived = Derived { before: Some(oldest), ..Derived::default() };
+        }
+        let mut rows = &mut derived.all;
+        self.derive_rows(oldest, Counted::All, rows).await?;
         let lowest = rows.last().unwrap_or(&oldest).first;
         // Too few offsets are left for the records, so an earlier release has given them without counting all.
         if self.first_surviving(SeqNum::MIN).await?.record.is_some_and(|first| first < lowest) {
-            rows = self.rows_before(oldest, Counted::WithoutTagTrims).await?;
+            rows = &mut derived.without_tag_trims;
+            self.derive_rows(oldest, Counted::WithoutTagTrims, rows).await?;
         }
-        self.table.borrow_mut().prepend(rows);
+        self.table.borrow_mut().prepend(mem::take(rows));
+        *derived = Derived::default();
         Ok(())
     }
 
-    /// In descending order.
-    async fn rows_before(&self, mut next: Row, counted: Counted) -> Result<Vec<Row>> {
-        let mut rows = Vec::new();
+    /// Completes `rows`, which descend from the one before `oldest`.
+    async fn derive_rows(&self, oldest: Row, counted: Counted, rows: &mut Vec<Row>) -> Result<()> {
+        let mut next = rows.last().copied().unwrap_or(oldest);
         while let Some(upto) = next.first.below()
             && let Last::Record(last) = self.last_upto(upto, counted).await?
         {
@@ -214,7 +221,7 @@ impl Partition {
             next = found.trim_point.map_or(row, |point| row.extended_to(point.above().counter()));
             rows.push(next);
         }
-        Ok(rows)
+        Ok(())
     }
 
     async fn extents(&self, counted: Counted) -> Result<Vec<RangeInclusive<SeqNum>>> {
@@ -363,6 +370,15 @@ impl Partition {
     pub fn last_below(&self, offset: i64, bounds: &Bounds) -> Option<SeqNum> {
         (offset > bounds.start).then(|| self.table.borrow().number_of(offset - 1))
     }
+}
+
+/// The rows derived so far for each [`Counted`]. They outlast a request that times out, so that the next one continues.
+#[derive(Default)]
+struct Derived {
+    /// The row that they precede.
+    before: Option<Row>,
+    all: Vec<Row>,
+    without_tag_trims: Vec<Row>,
 }
 
 /// The records that count as the first or last of an epoch.
