@@ -33,7 +33,7 @@ pub(crate) enum Command {
     Cancel(Destructive),
     /// End a call at once, or many; nothing is undone.
     Kill(Destructive),
-    /// Replay a call that is stuck, has lost its worker, or has waited for a minute; or many.
+    /// Replay a call that is stuck or failing, has lost its worker, or has waited for a minute; or many.
     Retry {
         #[command(flatten)]
         selection: Selection,

@@ -286,9 +286,20 @@ impl Engine {
                 journal.is_pinned() || journal.last_answer_time() + super::millis(self.timing.pin) <= self.host.now();
             let has_owner = self.with_index(|index| index.has_live_owner(&journal.head.init));
             if journal.head.stuck.is_none() && has_owner && !has_waited {
-                return conflict(format!(
-                    "call {id} is running: retry it once it is stuck, has lost its worker, or has waited for a minute"
-                ));
+                // Only the same code repeats the unlogged operations, which the journal lacks until its pin.
+                let is_plain = version == journal.head.init.version && from.is_none();
+                match self.next_attempt(id) {
+                    Some(time) if is_plain && time > self.host.now() => {}
+                    Some(_) if is_plain => {
+                        return conflict(format!("call {id} is making its next attempt now: retry it if that fails"));
+                    }
+                    _ => {
+                        return conflict(format!(
+                            "call {id} is running: retry it once it is stuck, has lost its worker, or has waited for a \
+                             minute"
+                        ));
+                    }
+                }
             }
             match journal.append(&[journal.entry(Event::Retry { version, from: from.clone() })]).await {
                 Ok(true) => return self.catch_up().await,
@@ -296,6 +307,13 @@ impl Engine {
                 _ => {}
             }
         }
+    }
+
+    /// See [`CallFailure::next_attempt`]. `None`: the call is not failing.
+    fn next_attempt(&self, id: Id) -> Option<u64> {
+        let state = self.state.lock();
+        let waiting = listing::waiting(&state, id, state.index.call(id)?).into_owned();
+        waiting.failure.map(|failure| failure.next_attempt)
     }
 
     /// The unfinished calls of this worker's functions that would be stuck on this version.

@@ -243,6 +243,10 @@ impl Journal {
                 self.takeovers += 1;
             }
             Event::Retry { version, .. } => {
+                // Moving calls to another version must not use up their limited tries.
+                if *version == self.head.init.version && number.to_raw() > self.body.last {
+                    self.body.end_pauses(entry.at);
+                }
                 self.head.init.assign(WorkerId::NOBODY, Some(*version));
                 self.head.stuck = None;
                 self.head.stack = None;

@@ -203,7 +203,8 @@ impl Functions {
     }
 
     /// Replays a call that is stuck, has lost its worker, or has waited for a minute, on this version. With `from`, the
-    /// operations from that position on are performed again, or the one there gets the given answer.
+    /// operations from that position on are performed again, or the one there gets the given answer. On its own
+    /// version, a call with a failing effect makes its next attempt now; without `from`, also in its first minute.
     ///
     /// # Errors
     /// [`CallError`]; `Conflict` if it is running, has ended, or no worker serves that version.

@@ -118,6 +118,15 @@ impl Snapshot {
         }
     }
 
+    /// Makes the next try of each effect due by this time.
+    pub(super) fn end_pauses(&mut self, time: u64) {
+        for progress in self.progress.values_mut() {
+            if let Progress::Tries { not_before, .. } = progress {
+                *not_before = time.min(*not_before);
+            }
+        }
+    }
+
     /// Adds an unlogged answer as the next step to deliver.
     pub fn push_unlogged(&mut self, position: u32, signature: Signature, answer: Answer) {
         self.signatures.insert(position, signature);

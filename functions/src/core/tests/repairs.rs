@@ -1,9 +1,12 @@
 //! Calls that are stuck, cancelled or killed; stores that are full, unreachable or emptied.
 
-use super::rig::Do::{Add, Changed, Else, Panic, Promise, Read, Run, Seq, Sleep, Unanswered, Write};
-use super::rig::{Checked, Rig, call, same, scripted, seq, untrimmed};
+use std::time::Duration;
+
+use super::rig::Do::{Add, Changed, Else, Panic, Promise, Read, Run, Seq, Sleep, Tries, Unanswered, Write};
+use super::rig::{Checked, Outcome, Rig, call, holds, same, scripted, seq, untrimmed};
+use crate::core::engine::Timing;
 use crate::core::record::{Event, Id};
-use crate::core::sim::Backup;
+use crate::core::sim::{Backup, TIMING, World};
 use crate::{Error, Filter, Mode};
 
 fn is_stuck(rig: &mut Rig, id: Id, why: &str) -> Checked {
@@ -62,11 +65,32 @@ fn a_cancellation_is_delivered_once_to_the_next_wait() {
 #[test]
 fn an_effect_that_keeps_failing_is_in_the_timeline() {
     scripted(&[], |rig| {
-        let id = rig.start(None, super::rig::Do::Tries(u32::MAX, super::rig::Outcome::Retry))?;
+        let id = rig.start(None, Tries(u32::MAX, Outcome::Retry))?;
         rig.advance(500);
         let journal = rig.ask(async move |engine| engine.journal(id).await)?;
         same(journal.operations.into_iter().map(|operation| operation.what).collect(), vec!["run effect".to_owned()])
     });
+}
+
+#[test]
+fn a_retry_begins_the_next_try_of_a_failing_effect() {
+    let timing = Timing { pin: Duration::from_secs(600), retention: Duration::from_secs(600), ..TIMING };
+    holds(
+        |seed| Rig::new(World::new(seed).reliable(), timing),
+        3,
+        &[],
+        |rig| {
+            let id = rig.start(None, Tries(10, Outcome::Retry))?;
+            // The seventh try is at 6.3 s, and the eighth at 12.7 s.
+            rig.advance(9000);
+            same(rig.effects(id), 7)?;
+            let rewound = rig.ask(async move |engine| engine.retry(id, None, Some((0, None))).await);
+            same(rewound.is_err_and(|why| why.contains("is running")), true)?;
+            rig.ask(async move |engine| engine.retry(id, None, None).await)?;
+            rig.advance(2000);
+            same(rig.effects(id), 8)
+        },
+    );
 }
 
 #[test]

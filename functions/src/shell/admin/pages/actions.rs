@@ -42,7 +42,8 @@ impl Action {
         match self {
             Self::Retry => {
                 "The call is replayed from its journal. Operations that have answers are not repeated; an open effect \
-                 runs again. This is possible once the call is stuck, has lost its worker, or has waited for a minute."
+                 runs again. On its own version, a call with a failing effect makes its next attempt now. Any other \
+                 retry is possible once the call is stuck, has lost its worker, or has waited for a minute."
             }
             Self::Cancel => {
                 "The operation that the call waits for is cancelled, and the call can undo its work. A call that is \
