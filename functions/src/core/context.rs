@@ -76,6 +76,7 @@ pub struct Ctx {
 
 struct Shared {
     id: Id,
+    function: Arc<str>,
     key: Option<String>,
     is_triggered: bool,
     hazards: Arc<Hazards>,
@@ -101,6 +102,7 @@ impl Ctx {
         Self {
             call: Arc::new(Shared {
                 id,
+                function: Arc::from(head.init.function.as_str()),
                 key: head.init.key.clone(),
                 is_triggered: head.init.options.is_triggered,
                 hazards: Arc::clone(&engine.hazards),
@@ -301,7 +303,7 @@ impl Ctx {
 
     fn report(&self, finding: Finding) -> Result<(), String> {
         if let Some(warning) = finding? {
-            self.call.status.warn(&warning);
+            self.reporter().warn(&warning);
         }
         Ok(())
     }

@@ -1,7 +1,7 @@
 //! Reports code that may give a wrong result, where the runtime cannot tell whether it does.
 //!
 //! Correct code can look the same, so only a [test worker](crate::Worker::verify_replays) refuses it. Any other gives
-//! the call a warning, logs each text once, and goes on.
+//! the call a warning, logs each text once for each function, and goes on.
 
 use std::any::type_name;
 use std::collections::{BTreeMap, BTreeSet};
@@ -11,7 +11,7 @@ use serde::de::DeserializeOwned;
 
 use super::diagnosis::TEXT_BYTES;
 use super::json::audit;
-use super::record::preview;
+use super::record::{Id, preview};
 
 /// An audit reads its value many times, so outside tests only the first values of a type and a sample get one.
 const FIRST_AUDITS: u64 = 16;
@@ -33,7 +33,8 @@ struct Reads {
 pub(crate) struct Hazards {
     is_strict: bool,
     types: Mutex<BTreeMap<&'static str, Reads>>,
-    logged: Mutex<BTreeSet<String>>,
+    /// Functions and their warnings.
+    logged: Mutex<BTreeSet<(String, String)>>,
 }
 
 impl Hazards {
@@ -46,11 +47,7 @@ impl Hazards {
         if self.is_strict {
             return audit::<T>(json, usize::MAX).map(|()| None);
         }
-        let finding = self.sample(type_name::<T>(), json, audit::<T>);
-        if let Some(why) = &finding {
-            tracing::warn!(why, "a value may change unnoticed");
-        }
-        Ok(finding)
+        Ok(self.sample(type_name::<T>(), json, audit::<T>))
     }
 
     /// Returns the first finding for a type.
@@ -84,21 +81,17 @@ impl Hazards {
     }
 
     pub fn suspect(&self, why: String) -> Finding {
-        if self.is_strict {
-            return Err(why);
-        }
-        self.log(&why);
-        Ok(Some(why))
+        if self.is_strict { Err(why) } else { Ok(Some(why)) }
     }
 
-    /// Logs a warning, unless it was logged before. Returns whether it is new.
-    pub fn log(&self, why: &str) -> bool {
+    /// Logs a call's warning, unless it was logged for its function before. Returns whether it is new.
+    pub fn log(&self, id: Id, function: &str, why: &str) -> bool {
         let why = preview(why, TEXT_BYTES);
         let mut logged = self.logged.lock();
-        let is_new = logged.len() < MAX_LOGGED && logged.insert(why.clone());
+        let is_new = logged.len() < MAX_LOGGED && logged.insert((function.to_owned(), why.clone()));
         drop(logged);
         if is_new {
-            tracing::warn!(why, "a function may give a wrong result");
+            tracing::warn!(%id, function, why, "a function may give a wrong result");
         }
         is_new
     }
@@ -130,7 +123,8 @@ mod tests {
         assert!(warnings::<Verdicts>(&hazards, "{}").is_empty());
         assert!(matches!(&warnings::<Verdicts>(&hazards, json)[..], [why] if why.contains("enum `Verdict`")));
         assert!(warnings::<Verdicts>(&hazards, json).is_empty());
-        assert_eq!(["fetch", "fetch", "mail"].map(|name| hazards.log(name)), [true, false, true]);
+        let logged = [(1, "f", "fetch"), (2, "f", "fetch"), (2, "f", "mail"), (3, "g", "fetch")];
+        assert_eq!(logged.map(|(id, function, why)| hazards.log(Id(id), function, why)), [true, false, true, true]);
         for is_strict in [false, true] {
             assert_eq!(Hazards::new(is_strict).check_read::<Verdicts>(json).is_err(), is_strict);
             assert_eq!(Hazards::new(is_strict).report_effects("fetch").is_err(), is_strict);

@@ -115,7 +115,9 @@ impl<O: DeserializeOwned + 'static> IntoFuture for Start<O> {
 }
 
 pub(super) fn decode_result<O: DeserializeOwned>(engine: &Engine, json: &str) -> Result<O, CallError> {
-    engine.hazards.check_read::<O>(json).map_err(Error::Failed)?;
+    if let Some(why) = engine.hazards.check_read::<O>(json).map_err(Error::Failed)? {
+        tracing::warn!(why, "a value may change unnoticed");
+    }
     let mismatch = |error| Error::Failed(format!("the result {json:.200} does not have the expected type: {error}"));
     Ok(serde_json::from_str(json).map_err(mismatch)?)
 }

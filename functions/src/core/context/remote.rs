@@ -11,11 +11,14 @@ use super::{Ctx, Delivery, Op, Request, ignore};
 use super::{Effect, Retry, Run};
 use crate::core::hazards::Hazards;
 use crate::core::json::decode;
+use crate::core::record::Id;
 use crate::core::status::Status;
 
 /// Tells operators about a call. Unlike a [`Ctx`], it may be held by the call's effects.
 #[derive(Clone)]
 pub(crate) struct Reporter {
+    id: Id,
+    function: Arc<str>,
     status: Status,
     hazards: Arc<Hazards>,
 }
@@ -23,7 +26,7 @@ pub(crate) struct Reporter {
 impl Reporter {
     /// Gives the call a warning, on which not even a test worker fails.
     pub fn warn(&self, text: &str) {
-        self.hazards.log(text);
+        self.hazards.log(self.id, &self.function, text);
         self.status.warn(text);
     }
 
@@ -43,7 +46,12 @@ impl Drop for Consulting<'_> {
 
 impl Ctx {
     pub(crate) fn reporter(&self) -> Reporter {
-        Reporter { status: self.call.status.clone(), hazards: Arc::clone(&self.call.hazards) }
+        Reporter {
+            id: self.call.id,
+            function: Arc::clone(&self.call.function),
+            status: self.call.status.clone(),
+            hazards: Arc::clone(&self.call.hazards),
+        }
     }
 
     /// Awaits I/O whose outcome follows from the answers so far, as a handler's reply does. Nothing is delivered
