@@ -63,7 +63,11 @@ impl Engine {
             Recipient::Call(id) => hash(&[&id.to_string(), name, text]),
             Recipient::Key { function, key } => hash(&[function, key, name, text]),
         });
-        let key = receipt.unwrap_or_else(|| self.host.random()) as u64;
+        // A call remembers keys for longer than a receipt lasts, and must not take another value for a repetition.
+        let key = match receipt {
+            Some(receipt) => (receipt as u64) ^ value_hash(value),
+            None => self.host.random() as u64,
+        };
         let mut message = Message { name: name.to_owned(), value: value.to_owned(), key, receipt: None };
         if let Some(id) = self.confirm_receipt(receipt, &message).await? {
             return Ok(id);

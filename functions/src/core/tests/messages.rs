@@ -5,6 +5,7 @@ use std::time::Duration;
 use super::rig::Do::{Die, Else, First, Join, Post, Promise, Receive, ReceiveRacing, Seq, Signal, Sleep};
 use super::rig::{Checked, Rig, holds, same, scripted, seq};
 use crate::core::engine::Timing;
+use crate::core::messages::RECEIPTS;
 use crate::core::record::{Beat, Entry, Event, Id, Phase, WorkerId};
 use crate::core::sim::{TIMING, World};
 use crate::core::triggers::dead_letter::{DEAD_LETTER, DEAD_LETTER_VERSION};
@@ -82,6 +83,18 @@ fn a_repeated_message_does_not_reach_the_next_call_of_its_key() {
         same(send(rig, first, 9, None).is_err_and(|why| why.contains("has ended")), true)?;
         same(send(rig, by_key(), 2, Some("y"))?, second)?;
         rig.ends(second, &[2])
+    });
+}
+
+#[test]
+fn an_expired_idempotency_key_takes_another_value() {
+    scripted(&[], |rig| {
+        let id = rig.start(None, seq([Receive('a'), Receive('a')]))?;
+        send(rig, id, 1, Some("x"))?;
+        rig.is_trimmed_in(4000)?;
+        rig.world.expire(RECEIPTS);
+        send(rig, id, 2, Some("x"))?;
+        rig.ends(id, &[1, 2])
     });
 }
 
