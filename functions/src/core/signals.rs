@@ -9,6 +9,8 @@ use std::sync::Arc;
 
 use flexlog_planted::planted_bug;
 use flexlog_protocol::SeqNum;
+use futures::FutureExt;
+use futures::channel::oneshot;
 
 use super::admin::has_ended;
 use super::attempt::Task;
@@ -217,10 +219,7 @@ pub(super) async fn send_once(task: Task, to: Recipient, sent: Sent) -> Result<A
                 if journaled.is_none() {
                     task.record(Progress::Signal { to: id }).await;
                 }
-                break match &sent {
-                    Sent::Signal { name, value } => engine.signal_call(id, name, value).await,
-                    Sent::Message(message) => engine.post(id, message).await.map(drop),
-                };
+                break send_detached(engine, id, sent).await;
             }
             Err(CallError::Unavailable(why)) => {
                 task.status.set_note(Some(why));
@@ -233,4 +232,21 @@ pub(super) async fn send_once(task: Task, to: Recipient, sent: Sent) -> Result<A
         Err(CallError::Stopped(_)) => Err(Stop::Taken),
         outcome => Ok(outcome.map(|()| "null".to_owned()).map_err(Error::of)),
     }
+}
+
+/// Sends in a task of its own. An attempt polls no operation while it waits for its handler, and all other senders
+/// would wait as long for their turn with the recipient.
+async fn send_detached(engine: &Arc<Engine>, id: Id, sent: Sent) -> Result<(), CallError> {
+    let (sender, receiver) = oneshot::channel();
+    let owned = Arc::clone(engine);
+    let send = async move {
+        let outcome = match sent {
+            Sent::Signal { name, value } => owned.signal_call(id, &name, &value).await,
+            Sent::Message(message) => owned.post(id, &message).await.map(drop),
+        };
+        // The attempt may have ended.
+        _ = sender.send(outcome);
+    };
+    engine.host.spawn(send.boxed());
+    receiver.await.unwrap_or_else(|_| Err(CallError::Stopped("its tasks have ended".to_owned())))
 }

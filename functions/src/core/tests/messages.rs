@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::rig::Do::{Die, Else, First, Join, Post, Promise, Receive, ReceiveRacing, Seq, Signal, Sleep};
+use super::rig::Do::{Consult, Die, Else, First, Join, Post, Promise, Receive, ReceiveRacing, Seq, Signal, Sleep};
 use super::rig::{Checked, Rig, holds, same, scripted, seq};
 use crate::core::engine::Timing;
 use crate::core::messages::RECEIPTS;
@@ -125,6 +125,20 @@ fn a_retry_from_an_earlier_wait_takes_its_messages_again() {
         rig.ask(async move |engine| engine.retry(id, None, Some((1, None))).await)?;
         send(rig, id, 4, None)?;
         rig.ends(id, &[1, 2, 3, 4])
+    });
+}
+
+#[test]
+fn a_sender_whose_handler_is_silent_holds_up_no_other() {
+    scripted(&[], |rig| {
+        let id = rig.start('k', Promise)?;
+        // Some of these consult their handlers in the middle of sending.
+        for millis in 0..20 {
+            rig.start(None, Join(vec![Post('k', 'a', 1), seq([Sleep(millis), Consult(600_000)])]))?;
+            rig.advance(50);
+        }
+        let worker = rig.workers[0].clone();
+        same(rig.ask_of(worker, async move |engine| engine.send_message(&by_key(), "a", "2", None).await)?, Ok(id))
     });
 }
 
