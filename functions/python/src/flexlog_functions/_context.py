@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any, Literal, TypeVar, overload
 
 from ._effects import Effect, idempotency_key, result_hint
 from ._errors import Misuse
-from ._json import Decoder, check_text, from_json, to_json, to_json_exactly, to_json_for, warn_of_secret
+from ._json import check_text, from_json, to_json, to_json_exactly, to_json_for, warn_of_secret
 from ._names import Function, In, Out, Table, check_callable, signal_target
 from ._results import restore
 from ._run import Operation, Promise, Run
@@ -44,9 +44,6 @@ class Context:
         self._run = run
         self._effect_counts = effect_counts
         self._shield = {"shield": True} if is_shielded else {}
-
-    def _begin(self, kind: str, fields: dict[str, Any], decode: Decoder | None = None) -> Operation[Any]:
-        return self._run.submit(kind, fields, decode, Operation)
 
     @property
     def id(self) -> str:
@@ -87,17 +84,17 @@ class Context:
         def decode(value: Any) -> Any:
             return None if value is None else self._run.read(value, table._hints[0], _cell(table, key))
 
-        return self._begin("read", _address(table, key), decode)
+        return self._run.submit("read", _address(table, key), decode)
 
     def write(self, table: Table[T], key: str, value: T) -> Operation[None]:
         """Sets the key's value."""
         advice = "declare the table as `Table[TYPE](NAME)`"
         encoded = to_json_exactly(value, table._hints[0], _cell(table, key), advice, self._run.warn)
-        return self._begin("write", _address(table, key) | {"value": encoded})
+        return self._run.submit("write", _address(table, key) | {"value": encoded})
 
     def delete(self, table: Table[T], key: str) -> Operation[None]:
         """Removes the key."""
-        return self._begin("delete", _address(table, key))
+        return self._run.submit("delete", _address(table, key))
 
     def scan(
         self, table: Table[T], prefix: str = "", *, after: str | None = None, limit: int = 100
@@ -118,7 +115,7 @@ class Context:
             ]
             return Page(entries, page["next"])
 
-        return self._begin("scan", fields, decode)
+        return self._run.submit("scan", fields, decode)
 
     async def entries(self, table: Table[T], prefix: str = "", *, page: int = 100) -> AsyncIterator[tuple[str, T]]:
         """All entries whose keys begin with `prefix`, with one `scan` for each `page` of them."""
@@ -133,7 +130,7 @@ class Context:
 
     def sync(self) -> Operation[None]:
         """Afterwards reads see all writes that were made before this."""
-        return self._begin("sync", {})
+        return self._run.submit("sync", {})
 
     def call(self, function: Function[In, Out], input: In, *, after: Duration | None = None) -> Operation[Out]:
         """Calls a function, at once or `after` a time, for its result."""
@@ -145,15 +142,15 @@ class Context:
             warn_of_secret(result, value, subject, self._run.warn)
             return result
 
-        return self._begin("call", fields, decode)
+        return self._run.submit("call", fields, decode)
 
     def send(self, function: Function[In, Out], input: In, *, after: Duration | None = None) -> Operation[str]:
         """Starts a call that runs on its own, at once or `after` a time. The result is its id."""
-        return self._begin("send", _call(function, input, after, self._run.warn), str)
+        return self._run.submit("send", _call(function, input, after, self._run.warn), str)
 
     def cancel(self, call: str) -> Operation[None]:
         """Cancels the call with this id."""
-        return self._begin("cancel", {"id": check_text(call, "the id of the call to cancel")})
+        return self._run.submit("cancel", {"id": check_text(call, "the id of the call to cancel")})
 
     @overload
     def run(
@@ -207,7 +204,7 @@ class Context:
             fields["started"] = True
         position = run.operations
         subject = f"the result of the effect {name!r}"
-        operation = self._begin("effect", fields, lambda value: restore(value, hint, subject, run.read, effect))
+        operation = run.submit("effect", fields, lambda value: restore(value, hint, subject, run.read, effect))
         was_sent = run.operations > position
         if was_sent:
             key = idempotency_key(run.id, name, self._effect_counts)
@@ -219,11 +216,11 @@ class Context:
 
     def sleep(self, duration: Duration) -> Operation[None]:
         """Waits, for months if need be. No process holds the call meanwhile."""
-        return self._begin("sleep", {"seconds": seconds_of(duration), **self._shield})
+        return self._run.submit("sleep", {"seconds": seconds_of(duration), **self._shield})
 
     def sleep_until(self, time: datetime) -> Operation[None]:
         """Waits until a time, which must have a time zone."""
-        return self._begin("sleep", {"until": milliseconds_of(time), **self._shield})
+        return self._run.submit("sleep", {"until": milliseconds_of(time), **self._shield})
 
     @overload
     def promise(self, returns: type[T]) -> Promise[T]: ...
@@ -233,11 +230,7 @@ class Context:
 
     def promise(self, returns: Any = Any) -> Promise[Any]:
         """A value that is supplied from outside, by the promise's `id`. One of another type raises `Failed`."""
-
-        def decode(value: Any) -> Any:
-            return self._run.read_from_outside(value, returns, "the promise's value")
-
-        return self._run.submit("promise", self._shield, decode, Promise)
+        return typing.cast("Promise[Any]", self._wait_for("promise", {}, returns, "the promise's value"))
 
     @overload
     def signal(self, name: str, returns: type[T]) -> Operation[T]: ...
@@ -258,7 +251,7 @@ class Context:
         It raises `Failed` if there is no such unfinished call, or the name already has another value.
         """
         encoded = to_json_for(value, Any, f"the value of the signal {name!r}", self._run.warn)
-        return self._begin("notify", self._name("signal", name, 1) | {"value": encoded} | signal_target(call))
+        return self._run.submit("notify", self._name("signal", name, 1) | {"value": encoded} | signal_target(call))
 
     @overload
     def receive(self, name: str, returns: type[T]) -> Operation[T]: ...
@@ -279,10 +272,11 @@ class Context:
         It raises `Failed` if there is no such unfinished call, or its queue is full.
         """
         encoded = to_json_for(value, Any, f"the message {name!r}", self._run.warn)
-        return self._begin("post", self._name("message", name, 2) | {"value": encoded} | signal_target(call))
+        return self._run.submit("post", self._name("message", name, 2) | {"value": encoded} | signal_target(call))
 
     def _wait_for(self, kind: str, fields: dict[str, Any], hint: Any, subject: str) -> Operation[Any]:
-        return self._begin(kind, fields | self._shield, lambda value: self._run.read_from_outside(value, hint, subject))
+        run = self._run
+        return run.submit(kind, fields | self._shield, lambda value: run.read_from_outside(value, hint, subject))
 
     def _name(self, what: str, name: str, revision: int) -> dict[str, Any]:
         if self._run.revision < revision:
@@ -294,7 +288,7 @@ class Context:
         tagged = [record if isinstance(record, NewRecord) else NewRecord(record) for record in records]
         encoded = to_json([record._to_json() for record in tagged], "the list of records")
         from_json([record["tags"] for record in encoded], list[list[str]], "the list of the records' tags")
-        return self._begin("append", {"color": check_text(color, "the color"), "records": encoded})
+        return self._run.submit("append", {"color": check_text(color, "the color"), "records": encoded})
 
     @overload
     async def race(self, a: Awaitable[A], b: Awaitable[B], /) -> tuple[Literal[0], A] | tuple[Literal[1], B]: ...

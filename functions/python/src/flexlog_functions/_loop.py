@@ -8,11 +8,13 @@ import sys
 from collections import deque
 from collections.abc import AsyncGenerator, Callable, Generator, Iterable
 from contextvars import Context
-from typing import Any, NoReturn, Protocol, cast
+from typing import Any, NoReturn, Protocol, TypeVar, cast
 
 from ._cancellation import Cancellation, wrap_channels
 from ._errors import Misuse
 from ._values import seconds_of
+
+T = TypeVar("T")
 
 # A function that spins on `asyncio.sleep(0)` would otherwise block the whole process.
 MAX_CALLBACKS = 2_000_000
@@ -36,7 +38,7 @@ class _Timer(asyncio.TimerHandle):
     sleep: asyncio.Future[None]
 
 
-class _Traced(asyncio.Future[Any]):
+class _Traced(asyncio.Future[T]):
     """Has the same hash in each replay, and reports who takes its result."""
 
     _hash: int
@@ -49,12 +51,12 @@ class _Traced(asyncio.Future[Any]):
         self._cancellation.on_retrieval(self)
         return super().__await__()
 
-    def result(self) -> Any:
+    def result(self) -> T:
         self._cancellation.on_retrieval(self)
         return super().result()
 
 
-class _Future(_Traced):
+class _Future(_Traced[Any]):
     def __init__(self, loop: "Loop") -> None:
         self._hash = loop.next_hash()
         self._cancellation = loop.cancellation
@@ -65,12 +67,8 @@ class _Future(_Traced):
         super().set_result(result)
 
 
-class _Task(_Traced, asyncio.Task[Any]):
-    def __init__(self, coroutine: Any, loop: "Loop", **options: Any) -> None:
-        self._hash = loop.next_hash()
-        self._cancellation = loop.cancellation
-        self._cancellation.on_new_task(self)
-        super().__init__(coroutine, loop=loop, **options)
+class Work(_Traced[T]):
+    """A task or an operation. It also reports who takes its error, or cancels it."""
 
     def exception(self) -> BaseException | None:
         self._cancellation.on_retrieval(self)
@@ -79,6 +77,14 @@ class _Task(_Traced, asyncio.Task[Any]):
     def cancel(self, msg: Any = None) -> bool:
         self._cancellation.on_cancel(self)
         return super().cancel(msg)
+
+
+class _Task(Work[Any], asyncio.Task[Any]):
+    def __init__(self, coroutine: Any, loop: "Loop", **options: Any) -> None:
+        self._hash = loop.next_hash()
+        self._cancellation = loop.cancellation
+        self._cancellation.on_new_task(self)
+        super().__init__(coroutine, loop=loop, **options)
 
 
 class Loop(asyncio.AbstractEventLoop):

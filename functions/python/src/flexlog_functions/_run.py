@@ -11,7 +11,7 @@ from ._effects import Effect
 from ._errors import Cancelled, Error, Failed, Misuse, WrongInput, error_from_json, error_to_json, inner_errors, report
 from ._fingerprint import Memos
 from ._json import Decoder, Mismatch, check_from_outside, dumps
-from ._loop import Loop
+from ._loop import Loop, Work
 from ._order import Order
 from ._warnings import describe, log, log_once
 
@@ -35,19 +35,17 @@ def find_excess(line: str, what: str) -> str | None:
     return f"{what} has more than 8 MiB: store it elsewhere, and pass a reference to it"
 
 
-class Operation(asyncio.Future[T]):
+class Operation(Work[T]):
     """An operation that has begun. Await it for its result; `cancel()` drops it."""
 
     def __init__(self, run: "Run", kind: str, decode: Decoder | None) -> None:
         self._hash = run.loop.next_hash()
+        self._cancellation = run.loop.cancellation
         super().__init__(loop=run.loop)
         self._run = run
         self._kind = kind
         self._decode = decode
         self._position = run.operations
-
-    def __hash__(self) -> int:
-        return self._hash
 
     def __await__(self) -> Generator[Any, None, T]:
         # The inherited method would bypass `result`.
@@ -57,16 +55,7 @@ class Operation(asyncio.Future[T]):
             yield self
         return self.result()
 
-    def result(self) -> T:
-        self._run.loop.cancellation.on_retrieval(self)
-        return super().result()
-
-    def exception(self) -> BaseException | None:
-        self._run.loop.cancellation.on_retrieval(self)
-        return super().exception()
-
     def cancel(self, msg: Any = None) -> bool:
-        self._run.loop.cancellation.on_cancel(self)
         was_waiting = super().cancel(msg)
         if was_waiting and self._kind in _DROPPABLE:
             self._run.drop(self._position)
@@ -80,9 +69,6 @@ class Promise(Operation[T]):
     def id(self) -> str:
         """What `Client.resolve` and `POST /promises/ID` take."""
         return f"{self._run.id}-{self._position}"
-
-
-Kind = TypeVar("Kind", bound=Operation[Any])
 
 
 class Run:
@@ -169,10 +155,10 @@ class Run:
                 "use it in the function, and pass values to the effect"
             )
 
-    def submit(self, kind: str, fields: dict[str, Any], decode: Decoder | None, make: type[Kind]) -> Kind:
+    def submit(self, kind: str, fields: dict[str, Any], decode: Decoder | None = None) -> Operation[Any]:
         """Begins an operation. In a discarded run it is never sent and never answered."""
         self.check_caller()
-        operation = make(self, kind, decode)
+        operation: Operation[Any] = (Promise if kind == "promise" else Operation)(self, kind, decode)
         if self.is_over or self.has_returned:
             return operation
         cancellation = self.loop.cancellation
@@ -210,8 +196,7 @@ class Run:
 
     def sleep(self, seconds: float, is_shielded: bool) -> Operation[None]:
         """Begins the sleep behind one of asyncio's timers."""
-        fields = {"seconds": seconds, "shield": True} if is_shielded else {"seconds": seconds}
-        return self.submit("sleep", fields, None, Operation)
+        return self.submit("sleep", {"seconds": seconds, "shield": True} if is_shielded else {"seconds": seconds})
 
     def drop(self, position: int) -> None:
         if not self.is_over and not self.has_returned and position in self._waiting:
