@@ -441,6 +441,22 @@ async def test_only_an_instant_effect_shares_the_write_of_its_turn(
     assert len(await Request().exchange(start("greet", "ann", eager=True, revision=1))) == lines
 
 
+@in_loop
+async def test_a_repeated_wait_for_a_signal_is_logged_once(caplog: pytest.LogCaptureFixture) -> None:
+    own = App(signing_keys=KEY)
+
+    @own.function()
+    async def loops(ctx: Context) -> None:
+        ctx.signal("dropped").cancel()
+        for name in "dropped", "say", "say", "say":
+            await ctx.signal(name)
+
+    for _ in range(2):
+        await Request(own).exchange(start("loops", revision=2), *map(answer, range(1, 5)))
+    [warning] = caplog.messages
+    assert "waits again for the signal 'say'" in warning
+
+
 @pytest.mark.parametrize("revision", [1, 2])
 @in_loop
 async def test_only_a_worker_that_knows_warnings_gets_them(revision: int) -> None:

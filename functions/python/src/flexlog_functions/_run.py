@@ -26,6 +26,11 @@ _MAX_WARNINGS = 8
 _MAX_WARNING_LENGTH = 1000
 
 LOST_ERROR = "it never awaited this error: "
+# The worker's own text, so that the call's page shows it once.
+_REPEATED_SIGNAL = (
+    "it waits again for the signal '{}', and gets the same value: "
+    "to take each value once, use `receive`, and send messages"
+)
 
 
 def find_excess(line: str, what: str) -> str | None:
@@ -46,6 +51,7 @@ class Operation(Work[T]):
         self._kind = kind
         self._decode = decode
         self._position = run.operations
+        self._signal: str | None = None
 
     def __await__(self) -> Generator[Any, None, T]:
         # The inherited method would bypass `result`.
@@ -98,6 +104,7 @@ class Run:
         self._awaits_effects = is_streamed or self.revision >= 1
         self._seed: str | None = start.get("seed")
         self._warnings: set[str] = set()
+        self._received_signals: set[str] = set()
         self._unreadable: list[Exception] = []
         self._emit = emit
         self._waiting: dict[int, Operation[Any]] = {}
@@ -178,6 +185,10 @@ class Run:
         if kind != "effect" and (excess := find_excess(line, f"the operation {kind!r}")):
             self._fail(operation, Failed(excess))
             return operation
+        if kind == "signal":
+            operation._signal = fields["name"]
+            if operation._signal in self._received_signals:
+                self.warn(_REPEATED_SIGNAL.format(operation._signal))
         if is_unaware:
             self._emit('{"unaware":{}}')
         self._emit(line)
@@ -234,6 +245,8 @@ class Run:
         else:
             value = answer["done"]
             self.order.receive(value)
+            if operation._signal:
+                self._received_signals.add(operation._signal)
             try:
                 operation.set_result(operation._decode(value) if operation._decode else None)
                 return

@@ -72,9 +72,6 @@ class CallState:
     is_cancelling: bool = False
     """It was cancelled, and the function has not observed that yet."""
     signals: dict[str, Any] = field(default_factory=dict)
-    signal_waits: dict[int, str] = field(default_factory=dict)
-    """The names of those whose answers the function has not received yet."""
-    received_signals: set[str] = field(default_factory=set)
     messages: list[tuple[str, Any]] = field(default_factory=list)
     """The names and values of the unread ones, the oldest first."""
     message_bytes: int = 0
@@ -194,8 +191,6 @@ class Engine:
             return
         if answer:
             call.refusals.pop(answer["op"], None)
-            if (signal := call.signal_waits.pop(answer["op"], None)) and "done" in answer:
-                call.received_signals.add(signal)
         messages = await call.replayer.turn(answer and answer | {"now": self.now})
         is_unaware = False
         earlier_waits = list(call.waits.values())
@@ -210,7 +205,6 @@ class Engine:
             elif kind == "unaware":
                 is_unaware = True
             elif kind == "drop":
-                call.signal_waits.pop(fields["op"], None)
                 self._drop(call.waits.pop(fields["op"], None))
             elif is_unaware:
                 is_unaware = False
@@ -228,12 +222,8 @@ class Engine:
     def _warn_of_waits(self, call: CallState, earlier: list[Wait]) -> None:
         receiving = {wait.fields["name"] for wait in earlier if wait.kind == "receive" and wait.is_open}
         known = set(earlier)
-        for wait in [wait for wait in call.waits.values() if wait not in known]:
-            name = wait.fields.get("name")
-            if wait.kind == "signal" and name in call.received_signals:
-                advice = "to take each value once, use `receive`, and send messages"
-                self._warn(call, f"it waits again for the signal {name!r}, and gets the same value: {advice}")
-            elif wait.kind == "receive" and name in receiving:
+        for wait in call.waits.values():
+            if wait.kind == "receive" and wait not in known and (name := wait.fields["name"]) in receiving:
                 advice = "cancel the earlier wait, or go on using it"
                 self._warn(call, f"it waits for a message {name!r}, which an earlier wait will take: {advice}")
 
@@ -360,8 +350,6 @@ class Engine:
         fields = wait.fields
         if wait.kind == "effect":
             wait.once = idempotency_key(call.id, fields["name"], call.effect_counts)
-        elif wait.kind == "signal":
-            call.signal_waits[fields["op"]] = fields["name"]
         if call.is_cancelling and not fields.get("shield"):
             self.settle(wait, _CANCELLED)
         elif wait.kind == "sleep":
