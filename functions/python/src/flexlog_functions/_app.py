@@ -61,15 +61,13 @@ class App:
 
     def function(self, name: str | None = None, *, limits: Sequence[Limit] = ()) -> _FunctionDecorator:
         """Declares `async def f(ctx, input)` as a function. The name is by default that of the `def`."""
-        decorator: _FunctionDecorator = self._decorator(Function, name, limits)
-        return decorator
+        return self._decorator(Function, name, limits)
 
     def keyed(self, name: str | None = None, *, limits: Sequence[Limit] = ()) -> _KeyedDecorator:
         """Declares a keyed function. For each key, the calls of all functions named `account.…` run one at a time."""
-        decorator: _KeyedDecorator = self._decorator(Keyed, name, limits)
-        return decorator
+        return self._decorator(Keyed, name, limits)
 
-    def _decorator(self, kind: Callable[[str], Any], name: str | None, limits: Sequence[Limit]) -> Any:
+    def _decorator(self, kind: Callable[[str], Any], name: str | None, limits: Sequence[Limit]) -> Callable[..., Any]:
         if callable(name):
             raise TypeError("the decorator lacks its parentheses: write `@app.function()` or `@app.keyed()`")
 

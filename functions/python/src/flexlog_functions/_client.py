@@ -7,6 +7,7 @@ import http.client
 import io
 import json
 import math
+import operator
 import socket
 import ssl
 from collections.abc import Awaitable, Callable, Coroutine, Iterator
@@ -25,6 +26,7 @@ P = ParamSpec("P")
 DEFAULT_URL = "http://127.0.0.1:8080"
 _CONNECT_TIMEOUT = 10
 _MAX_RESPONSE = 16 * 2**20
+_id = operator.itemgetter("id")
 
 
 @dataclass
@@ -54,15 +56,6 @@ def _start(
         query += f"&after={math.ceil(seconds_of(after))}s"
     headers = {"Idempotency-Key": idempotency_key, "traceparent": traceparent}
     return _Request("POST", f"{_path(*parts)}?{query}", function._encode_input(input), headers, decode or _id)
-
-
-def _id(reply: Any) -> Any:
-    return reply["id"]
-
-
-def _result(call: str, returns: Any) -> _Request[Any]:
-    subject = f"the result of call {call}"
-    return _Request("GET", _path("calls", call), decode=lambda value: from_json(value, returns, subject))
 
 
 def _settle(promise: str, outcome: str, value: object, is_strict: bool) -> _Request[None]:
@@ -230,7 +223,8 @@ class Client(_Endpoint):
 
     def result(self, call: str, returns: Any = Any) -> Any:
         """Waits for the result of the call with this id."""
-        return self._exchange(_result(call, returns))
+        decode = functools.partial(from_json, hint=returns, subject=f"the result of call {call}")
+        return self._exchange(_Request("GET", _path("calls", call), decode=decode))
 
     def resolve(self, promise: str, value: object, *, strict: bool = False) -> None:
         """Supplies the value of the promise with this id. With `strict`, an ignored answer raises `Refused`."""
@@ -310,4 +304,4 @@ class AsyncClient(_Endpoint):
 
     async def result(self, call: str, returns: Any = Any) -> Any:
         """See `Client.result`."""
-        return await self._exchange(_result(call, returns))
+        return await Client.result(cast(Client, self), call, returns)

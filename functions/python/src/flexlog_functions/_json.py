@@ -134,17 +134,13 @@ def _encode(value: Any) -> Any:
     if isinstance(value, enum.Enum):
         return _encode(value.value)
     if isinstance(value, str):
-        if not value.isascii():
-            try:
-                value.encode()
-            except UnicodeEncodeError:
-                raise Mismatch("has a lone surrogate, which is not Unicode: encode the text as base64") from None
-        return value
-    if isinstance(value, int):
-        return value
-    if isinstance(value, float):
-        if not math.isfinite(value):
-            raise Mismatch(f"is {value}, which JSON lacks: use None or a text")
+        try:
+            value.encode()
+        except UnicodeEncodeError:
+            raise Mismatch("has a lone surrogate, which is not Unicode: encode the text as base64") from None
+    if isinstance(value, float) and not math.isfinite(value):
+        raise Mismatch(f"is {value}, which JSON lacks: use None or a text")
+    if isinstance(value, (str, int, float)):
         return value
     if isinstance(value, dict):
         return {_encode_key(key): _at(key, _encode, item) for key, item in value.items()}
