@@ -17,7 +17,7 @@ from ._warnings import describe, log, log_once
 
 T = TypeVar("T")
 
-_DROPPABLE = frozenset(["sleep", "promise", "signal", "receive", "effect", "call"])
+WAITS = frozenset(["sleep", "promise", "signal", "receive", "effect", "call"])
 # The worker's limit. Without it here, a loop that never awaits its operations would fill the memory.
 MAX_TURN_LENGTH = 64 * 2**20
 _MAX_LINE_BYTES = 8 * 2**20 - 256
@@ -63,7 +63,7 @@ class Operation(Work[T]):
 
     def cancel(self, msg: Any = None) -> bool:
         was_waiting = super().cancel(msg)
-        if was_waiting and self._kind in _DROPPABLE:
+        if was_waiting and self._kind in WAITS:
             self._run.drop(self._position)
         return was_waiting
 
@@ -169,7 +169,7 @@ class Run:
         if self.is_over or self.has_returned:
             return operation
         cancellation = self.loop.cancellation
-        is_cancellable = kind in _DROPPABLE and "shield" not in fields
+        is_cancellable = kind in WAITS and "shield" not in fields
         is_unaware = False
         if cancellation.errors:
             # The worker applies `observed` to the whole turn, so it would also let an earlier wait through.

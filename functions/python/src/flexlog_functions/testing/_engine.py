@@ -17,7 +17,7 @@ from .._effects import idempotency_key
 from .._errors import Refused, Stuck
 from .._json import dumps
 from .._names import Keyed
-from .._run import LOST_ERROR
+from .._run import LOST_ERROR, WAITS
 from .._values import Retry
 from .._warnings import describe, log_once
 from ._limits import find_large, find_refusal
@@ -33,7 +33,6 @@ _MAX_MESSAGE_BYTES = 16 * 2**20
 _CANCELLED = {"fail": {"kind": "cancelled", "message": "it was cancelled"}}
 _DEADLOCK = {"fail": {"kind": "deadlock", "message": "the call would wait for itself"}}
 _NULL = {"done": None}
-_WAITS = ("sleep", "promise", "signal", "receive", "effect", "call")
 
 Step = Callable[[], Awaitable[None]]
 
@@ -205,7 +204,9 @@ class Engine:
             elif kind == "unaware":
                 is_unaware = True
             elif kind == "drop":
-                self._drop(call.waits.pop(fields["op"], None))
+                wait = call.waits.pop(fields["op"], None)
+                if wait and wait.callee and not wait.callee.replayer and wait.fields.get("after"):
+                    self.cancel(wait.callee)
             elif is_unaware:
                 is_unaware = False
                 if kind == "effect":
@@ -233,10 +234,6 @@ class Engine:
             if wait.last_failure is not None:
                 self.settle(wait, failure(wait.last_failure))
 
-    def _drop(self, wait: Wait | None) -> None:
-        if wait and wait.callee and not wait.callee.replayer and wait.fields.get("after"):
-            self.cancel(wait.callee)
-
     def _answer(self, call: CallState, fields: Message, outcome: Message) -> None:
         self._schedule(functools.partial(self._take_turn, call, outcome | {"op": fields["op"]}))
 
@@ -247,21 +244,16 @@ class Engine:
             self._answer(wait.call, wait.fields, outcome)
 
     def _operate(self, call: CallState, kind: str, fields: Message) -> None:
-        if refusal := find_refusal(kind, fields) or ("function" in fields and self.find_key_mismatch(fields)):
-            call.refusals[fields["op"]] = refusal
-            self._answer(call, fields, failure(refusal))
-        elif kind in ("notify", "post"):
-            try:
-                (self.notify if kind == "notify" else self.post)(fields)
-                self._answer(call, fields, _NULL)
-            except Refused as error:
-                call.refusals[fields["op"]] = str(error)
-                self._answer(call, fields, failure(str(error)))
-        elif kind in _WAITS:
-            wait = call.waits[fields["op"]] = Wait(call, kind, fields)
-            self._begin_wait(wait)
-        else:
-            self._answer(call, fields, {"done": self._apply(kind, fields)})
+        try:
+            if refusal := find_refusal(kind, fields) or ("function" in fields and self.find_key_mismatch(fields)):
+                raise Refused(refusal, 400)
+            if kind in WAITS:
+                self._begin_wait(call, kind, fields)
+            else:
+                self._answer(call, fields, {"done": self._apply(kind, fields)})
+        except Refused as error:
+            call.refusals[fields["op"]] = str(error)
+            self._answer(call, fields, failure(str(error)))
 
     def notify(self, fields: Message) -> str:
         """Sends a signal, and returns the id of the call that has it."""
@@ -339,15 +331,18 @@ class Engine:
                 return _scan(self.tables[fields["table"]], fields)
             case "send":
                 return self.create(fields).id
+            case "notify":
+                self.notify(fields)
+            case "post":
+                self.post(fields)
             case "append":
                 self.colors[fields["color"]] += [record | {"time": self.now} for record in fields["records"]]
             case "cancel" if fields["id"] in self.calls:
                 self.cancel(self.calls[fields["id"]])
         return None
 
-    def _begin_wait(self, wait: Wait) -> None:
-        call = wait.call
-        fields = wait.fields
+    def _begin_wait(self, call: CallState, kind: str, fields: Message) -> None:
+        wait = call.waits[fields["op"]] = Wait(call, kind, fields)
         if wait.kind == "effect":
             wait.once = idempotency_key(call.id, fields["name"], call.effect_counts)
         if call.is_cancelling and not fields.get("shield"):
