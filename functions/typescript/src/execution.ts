@@ -67,7 +67,6 @@ export class Execution implements Owner {
   readonly #listener: Listener;
   readonly #warnings = new Set<string>();
   readonly #open = new Map<number, Open>();
-  #openEffects = 0;
   /** Operations that failed before anything awaited them, and errors that came after the function's end. */
   readonly #failed: [operation: Pending<unknown> | undefined, message: string][] = [];
   readonly #effectsByHash = new Map<number, number>();
@@ -171,7 +170,8 @@ export class Execution implements Owner {
     this.isInTurn = true;
     this.#isEager = eager === true;
     this.now = now;
-    const open = this.#close(op);
+    const open = this.#open.get(op);
+    this.#open.delete(op);
     this.#isKeptTurn = open?.isKept === true;
     if (this.#compare(op, open?.effect, memo)) this.defaults = undefined;
     const bringsError = cancellation === true || (fail?.kind === "cancelled" && this.cancellation.hasArrived);
@@ -241,7 +241,8 @@ export class Execution implements Owner {
       for (const crash of this.#unhandled) this.#listener.onBug(describeBug(crash.error), crash);
       this.#listener.onBug(WAITS_FOR_NOTHING);
     }
-    const hasEnded = this.#hasReturned && this.#openEffects === 0;
+    const outlasting = this.#hasReturned ? [...this.#open.values()].filter((open) => open.effect) : undefined;
+    const hasEnded = outlasting?.length === 0;
     if (hasEnded) {
       for (const { error } of this.#unhandled) this.#failed.push([undefined, describeError(error)]);
       for (const [operation, message] of this.#failed) {
@@ -249,7 +250,7 @@ export class Execution implements Owner {
       }
       lines.push(`{"end":{${this.#result}}}\n`);
     } else {
-      const stopsRetries = this.#hasReturned && ![...this.#open.values()].some((open) => open.effect && open.isKept);
+      const stopsRetries = outlasting?.every((open) => !open.isKept);
       lines.push(stopsRetries && this.revision >= 1 ? '{"idle":{"returned":true}}\n' : '{"idle":{}}\n');
     }
     return { text: lines.join(""), hasEnded, started };
@@ -327,7 +328,6 @@ export class Execution implements Owner {
   #addEffect(op: number, effect: Effect, isUnaware: boolean): string {
     const { name } = effect;
     this.#listener.onEffect?.(effect);
-    this.#openEffects++;
     const hash = fnv1a(name);
     const count = this.#effectsByHash.get(hash) ?? 0;
     this.#effectsByHash.set(hash, count + 1);
@@ -348,15 +348,9 @@ export class Execution implements Owner {
     return `,"arguments":${fnv1a(`undefined ${effect.arguments}`) || 1}${memo}`;
   }
 
-  #close(op: number): Open | undefined {
-    const open = this.#open.get(op);
-    this.#open.delete(op);
-    if (open?.effect !== undefined) this.#openEffects--;
-    return open;
-  }
-
   #drop(op: number): boolean {
-    const running = this.#close(op)?.effect?.running;
+    const running = this.#open.get(op)?.effect?.running;
+    this.#open.delete(op);
     // Its listeners belong to the effect, so they run outside the turn.
     if (running !== undefined) defer(() => running.abort());
     this.#lines.push(`{"drop":{"op":${op}}}\n`);
