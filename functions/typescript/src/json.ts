@@ -42,53 +42,45 @@ export function isPlain(value: object): boolean {
   return prototype === null || Object.getPrototypeOf(prototype) === null;
 }
 
-interface Flaw {
-  problem: string;
-  /** From the flawed value outwards. */
-  path: Path;
-}
+export const describeInstance = (value: object) => `an instance of ${value.constructor?.name || "a class"}`;
 
-const flaw = (problem: string): Flaw => ({ problem, path: [] });
-
-function findFlaw(value: unknown, ancestors: object[]): Flaw | undefined {
+/** Says what is wrong, and adds the way to it to `path`. */
+function findFlaw(value: unknown, ancestors: object[], path: Path): string | undefined {
   switch (typeof value) {
     case "boolean":
       return undefined;
     case "string":
-      return value.isWellFormed() ? undefined : flaw("a string with a lone surrogate: repair it with toWellFormed()");
+      return value.isWellFormed() ? undefined : "a string with a lone surrogate: repair it with toWellFormed()";
     case "number":
-      return Number.isFinite(value) ? undefined : flaw(`${value}: use a finite number, a string or null`);
+      return Number.isFinite(value) ? undefined : `${value}: use a finite number, a string or null`;
     case "bigint":
-      return flaw("a bigint: convert it to a string");
+      return "a bigint: convert it to a string";
     case "undefined":
-      return flaw("undefined: use null");
+      return "undefined: use null";
     case "object":
-      return value === null ? undefined : findFlawInObject(value, ancestors);
+      return value === null ? undefined : findFlawInObject(value, ancestors, path);
     default:
-      return flaw(`a ${typeof value}: leave it out`);
+      return `a ${typeof value}: leave it out`;
   }
 }
 
-function findFlawInObject(value: object, ancestors: object[]): Flaw | undefined {
-  if (ancestors.includes(value)) return flaw("a circular reference: leave it out");
-  if (ancestors.length >= MAX_DEPTH) return flaw(`nested more than ${MAX_DEPTH} levels deep: flatten it`);
+function findFlawInObject(value: object, ancestors: object[], path: Path): string | undefined {
+  if (ancestors.includes(value)) return "a circular reference: leave it out";
+  if (ancestors.length >= MAX_DEPTH) return `nested more than ${MAX_DEPTH} levels deep: flatten it`;
   ancestors.push(value);
   if (Array.isArray(value)) {
     for (let index = 0; index < value.length; index++) {
-      const found = findFlaw(value[index], ancestors);
-      if (found) return (found.path.push(index), found);
+      const found = findFlaw(value[index], ancestors, path);
+      if (found) return (path.unshift(index), found);
+    }
+  } else if (isPlain(value)) {
+    for (const key of Object.keys(value)) {
+      // An undefined member is omitted and reads back as undefined, so it is as harmless as null.
+      const found = findFlaw(key, ancestors, path) ?? findFlaw((value as Members)[key] ?? null, ancestors, path);
+      if (found) return (path.unshift(key), found);
     }
   } else {
-    if (!isPlain(value)) {
-      const name = value.constructor?.name || "a class";
-      return flaw(`an instance of ${name}: convert it to plain objects, arrays, strings and numbers`);
-    }
-    for (const key of Object.keys(value)) {
-      const member = (value as Record<string, unknown>)[key];
-      // An omitted member reads back as undefined, so nothing changes.
-      const found = findFlaw(key, ancestors) ?? (member === undefined ? undefined : findFlaw(member, ancestors));
-      if (found) return (found.path.push(key), found);
-    }
+    return `${describeInstance(value)}: convert it to plain objects, arrays, strings and numbers`;
   }
   ancestors.pop();
   return undefined;
@@ -101,8 +93,9 @@ export function formatPath(path: Path): string {
 
 /** Says where and why {@link encode} would refuse a value. */
 export function describeFlaw(value: unknown): string | undefined {
-  const found = findFlaw(value, []);
-  return found && `${formatPath(found.path.toReversed().slice(0, 32))} is ${found.problem}`;
+  const path: Path = [];
+  const found = findFlaw(value, [], path);
+  return found && `${formatPath(path.slice(0, 32))} is ${found}`;
 }
 
 /** Writes a value as JSON. Throws a TypeError with `what` and the path if the value would read back changed. */

@@ -7,25 +7,19 @@ import { builtinModule } from "./shared/environment.js";
 /** Computes the HMAC-SHA256 of two concatenated texts, in hexadecimal digits. */
 export type Mac = (prefix: string, text: string) => string | Promise<string>;
 
-function nativeMac(crypto: Pick<typeof NodeCrypto, "createHmac">, key: string): Mac {
-  const bytes = new TextEncoder().encode(key);
-  return (prefix, text) => crypto.createHmac("sha256", bytes).update(prefix).update(text).digest("hex");
-}
-
-function webMac(key: string): Mac {
+/** Prefers node:crypto, which is synchronous and faster. */
+export function createMac(key: string): Mac {
   const encoder = new TextEncoder();
+  const bytes = encoder.encode(key);
+  const native = builtinModule("node:crypto") as typeof NodeCrypto | undefined;
+  if (native) return (prefix, text) => native.createHmac("sha256", bytes).update(prefix).update(text).digest("hex");
+
   const algorithm = { name: "HMAC", hash: "SHA-256" };
   // The key is cached, not its promise: workerd does not let one request await a promise of another.
   let imported: NodeCrypto.webcrypto.CryptoKey | undefined;
   return async (prefix, text) => {
-    imported ??= await crypto.subtle.importKey("raw", encoder.encode(key), algorithm, false, ["sign"]);
+    imported ??= await crypto.subtle.importKey("raw", bytes, algorithm, false, ["sign"]);
     const mac = new Uint8Array(await crypto.subtle.sign("HMAC", imported, encoder.encode(prefix + text)));
     return Array.from(mac, (byte) => byte.toString(16).padStart(2, "0")).join("");
   };
-}
-
-/** Prefers node:crypto, which is synchronous and faster. */
-export function createMac(key: string): Mac {
-  const native = builtinModule("node:crypto") as typeof NodeCrypto | undefined;
-  return native ? nativeMac(native, key) : webMac(key);
 }

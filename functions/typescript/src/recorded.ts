@@ -4,7 +4,7 @@
 // and each special value within it is {"$flexlog": [KIND, CONTENT]}. Stored calls depend on this format.
 // What cannot be recorded comes back as a stand-in, whose use makes the call stuck.
 
-import { MAX_VALUE_BYTES, describeFlaw, hasToJson, isContainer, isPlain } from "./json.js";
+import { MAX_VALUE_BYTES, describeFlaw, describeInstance, hasToJson, isContainer, isPlain } from "./json.js";
 import { messageOf } from "./shared/causes.js";
 
 const TAG = "$flexlog";
@@ -98,7 +98,7 @@ class Recorder {
       const entries = this.#entries(value, isInInstance);
       return isTagged(value) ? this.#special("object", entries) : Object.fromEntries(entries);
     }
-    const what = `an instance of ${value.constructor?.name || "a class"}`;
+    const what = describeInstance(value);
     // Instances within instances lead to sockets and connection pools.
     if (isInInstance || ArrayBuffer.isView(value)) return this.#special("lost", what);
     return this.#special("instance", this.#entries(value, true), what);
@@ -178,7 +178,7 @@ function withProperties(array: unknown, properties: Entries): unknown {
 }
 
 function restore(value: unknown, onLost: OnLost): unknown {
-  if (typeof value !== "object" || value === null) return value;
+  if (!isContainer(value)) return value;
   const items = (list: unknown[]) => list.map((item) => restore(item, onLost));
   const object = (entries: Entries) => Object.fromEntries(items(entries) as Entries);
   if (Array.isArray(value)) return items(value);
