@@ -1,7 +1,7 @@
 // A client of a worker's HTTP API.
 
 import type { CallArguments, CallId, Delivery, Recipient, Target } from "./definitions.js";
-import { checkTarget, encodeDelivery } from "./definitions.js";
+import { encodeDelivery, encodeInput } from "./definitions.js";
 import { type Duration, toSeconds } from "./duration.js";
 import { Failure } from "./errors.js";
 import { type Returned, encode, encodeText, findInexact } from "./json.js";
@@ -41,11 +41,6 @@ export interface SettleOptions extends RequestOptions {
 export const START_OPTIONS = ["idempotencyKey", "after", "traceparent", "signal"];
 export const MESSAGE_OPTIONS = ["idempotencyKey", "signal"];
 
-function signalOf(options: RequestOptions | undefined): AbortSignal | undefined {
-  checkOptions(options, ["signal"], "a request");
-  return options?.signal;
-}
-
 /** A worker could not be reached, has refused a request, or cannot finish a call now. */
 export class WorkerError extends Error {
   override name = "WorkerError";
@@ -62,12 +57,6 @@ export class WorkerError extends Error {
   }
 }
 
-interface WorkerRequest extends StartOptions {
-  method: "GET" | "POST";
-  path: string;
-  body?: string;
-}
-
 function segment(text: string, what: string): string {
   encodeText(text, what);
   // URL parsers remove such segments, even if they are percent-encoded.
@@ -78,18 +67,6 @@ function segment(text: string, what: string): string {
 function pathOf({ name, key }: Target<never, unknown>): string {
   const path = `/${segment(name, "the name of a function")}`;
   return key === null ? path : `${path}/${segment(key, "a key")}`;
-}
-
-function startRequest(target: Target<never, unknown>, input: unknown, options: StartOptions, waits: boolean) {
-  checkTarget(target);
-  checkOptions(options, START_OPTIONS, "a call");
-  let path = pathOf(target);
-  const query = waits ? [] : ["wait=no"];
-  const after = Math.ceil(toSeconds(options.after ?? 0, "the option 'after'"));
-  if (after > 0) query.push(`after=${after}s`);
-  if (query.length > 0) path += `?${query.join("&")}`;
-  const body = encode(input ?? null, `the input of '${target.name}'`);
-  return { ...options, method: "POST", path, body } satisfies WorkerRequest;
 }
 
 function headersOf({ idempotencyKey, traceparent }: StartOptions): Record<string, string> {
@@ -143,7 +120,7 @@ export class Client {
     target: Target<I, O>,
     ...[input, options]: CallArguments<NoInfer<I>, StartOptions>
   ): Promise<Returned<O>> {
-    return (await this.#request(startRequest(target, input, options ?? {}, true))) as Returned<O>;
+    return (await this.#start(target, input, options, [])) as Returned<O>;
   }
 
   /** Starts a function, and returns the call's id once the call is durable. */
@@ -151,19 +128,27 @@ export class Client {
     target: Target<I, O>,
     ...[input, options]: CallArguments<NoInfer<I>, StartOptions>
   ): Promise<CallId<O>> {
-    return ((await this.#request(startRequest(target, input, options ?? {}, false))) as { id: string }).id;
+    return ((await this.#start(target, input, options, ["wait=no"])) as { id: string }).id;
+  }
+
+  #start(target: Target<never, unknown>, input: unknown, options: StartOptions | undefined, query: string[]) {
+    const body = encodeInput(target, input);
+    checkOptions(options, START_OPTIONS, "a call");
+    const after = Math.ceil(toSeconds(options?.after ?? 0, "the option 'after'"));
+    if (after > 0) query.push(`after=${after}s`);
+    return this.#request("POST", pathOf(target) + (query.length > 0 ? `?${query.join("&")}` : ""), options, body);
   }
 
   /** Waits for the result of a call, however long that takes. */
   async result<O = unknown>(id: CallId<O>, options?: RequestOptions): Promise<Returned<O>> {
-    const path = `/calls/${segment(id, "a call's id")}`;
-    return (await this.#request({ method: "GET", path, signal: signalOf(options) })) as Returned<O>;
+    checkOptions(options, ["signal"], "a request");
+    return (await this.#request("GET", `/calls/${segment(id, "a call's id")}`, options)) as Returned<O>;
   }
 
   /** Cancels a call. It may go on for a while to undo its changes; `result` waits for that. */
   async cancel(id: string, options?: RequestOptions): Promise<void> {
-    const path = `/calls/${segment(id, "a call's id")}/cancel`;
-    await this.#request({ method: "POST", path, signal: signalOf(options) });
+    checkOptions(options, ["signal"], "a request");
+    await this.#request("POST", `/calls/${segment(id, "a call's id")}/cancel`, options);
   }
 
   /** Resolves a promise of `ctx.promise()`. */
@@ -179,12 +164,13 @@ export class Client {
   #settle(id: string, body: string, options: SettleOptions | undefined): Promise<unknown> {
     checkOptions(options, ["signal", "strict"], "a request");
     const path = `/promises/${segment(id, "a promise's id")}${options?.strict ? "?strict=yes" : ""}`;
-    return this.#request({ method: "POST", path, body, signal: options?.signal });
+    return this.#request("POST", path, options, body);
   }
 
   /** Sends a signal for `ctx.signal(name)`, and returns the id of the call that got it. By id it is safe to repeat. */
   async signal(to: Recipient, name: string, value?: unknown, options?: RequestOptions): Promise<CallId> {
-    return this.#deliver("signal", to, name, value, { signal: signalOf(options) });
+    checkOptions(options, ["signal"], "a request");
+    return this.#deliver("signal", to, name, value, options);
   }
 
   /** Sends a message for `ctx.receive(name)`, and returns the id of the call that got it. */
@@ -197,12 +183,13 @@ export class Client {
     const body = encodeDelivery(kind, to, name, value);
     const call = typeof to === "string" ? `/calls/${segment(to, "a call's id")}` : pathOf(to);
     const path = `${call}/${kind}s/${segment(name, `the name of a ${kind}`)}`;
-    return ((await this.#request({ ...options, method: "POST", path, body })) as { id: string }).id;
+    return ((await this.#request("POST", path, options, body)) as { id: string }).id;
   }
 
-  async #request({ method, path, body, signal, ...options }: WorkerRequest): Promise<unknown> {
-    const isRepeatable = method === "GET" || options.idempotencyKey !== undefined;
-    const headers = { ...this.#headers, ...headersOf(options) };
+  async #request(method: "GET" | "POST", path: string, options: StartOptions | undefined, body?: string) {
+    const { signal, ...others } = options ?? {};
+    const isRepeatable = method === "GET" || others.idempotencyKey !== undefined;
+    const headers = { ...this.#headers, ...headersOf(others) };
     const request = { server: this.#url, target: path, method, body, signal, headers };
     for (;;) {
       const reply = await exchange({ ...request, isSentOnce: true });

@@ -1,7 +1,7 @@
 // The API that a function sees. It checks and encodes arguments; `Execution` numbers the operations.
 
 import type { CallArguments, CallId, Delivery, Recipient, Table, Target } from "./definitions.js";
-import { checkTarget, toAddress } from "./definitions.js";
+import { encodeInput, toAddress } from "./definitions.js";
 import { type Duration, toSeconds } from "./duration.js";
 import { type Attempt, captureContext } from "./effect.js";
 import type { Execution } from "./execution.js";
@@ -154,11 +154,11 @@ function cellFields(table: { name: string }, key: string): string {
 }
 
 function callFields(target: Target<never, unknown>, input: unknown, options: CallOptions | undefined): string {
-  checkTarget(target);
+  const json = encodeInput(target, input);
   checkOptions(options, ["after"], "a call");
   let fields = `,"function":${JSON.stringify(target.name)}`;
   if (target.key !== null) fields += `,"key":${JSON.stringify(target.key)}`;
-  fields += `,"input":${encode(input ?? null, `the input of '${target.name}'`)}`;
+  fields += `,"input":${json}`;
   if (options?.after !== undefined) fields += `,"after":${toSeconds(options.after, "the option 'after'")}`;
   return fields;
 }

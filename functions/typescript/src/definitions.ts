@@ -194,10 +194,11 @@ export function encodeDelivery(kind: Delivery, to: Recipient, name: string, valu
   return encode(value ?? null, `the value of ${kind} '${name}'`);
 }
 
-/** Refuses what only untyped code can pass as a target. */
-export function checkTarget(target: Target<never, unknown>): void {
+/** Returns a call's input as JSON. Refuses what only untyped code can pass as a target. */
+export function encodeInput(target: Target<never, unknown>, input: unknown): string {
   if (typeof target?.name !== "string") throw new TypeError("the target of a call must come from fn() or keyed()");
   if (target.key !== null && typeof target.key !== "string") {
     throw new TypeError(`function '${target.name}' is keyed: choose a key with .key(KEY)`);
   }
+  return encode(input ?? null, `the input of '${target.name}'`);
 }

@@ -2,7 +2,7 @@
 
 import { MESSAGE_OPTIONS, type MessageOptions, START_OPTIONS, type StartOptions, WorkerError } from "../client.js";
 import type { CallArguments, CallId, ColorRecord, Definition, Recipient, Table, Target } from "../definitions.js";
-import { type Delivery, checkTarget, encodeDelivery, toAddress } from "../definitions.js";
+import { type Delivery, encodeDelivery, encodeInput, toAddress } from "../definitions.js";
 import { type Duration, toMilliseconds, toSeconds } from "../duration.js";
 import { Failure } from "../errors.js";
 import { type Returned, encode } from "../json.js";
@@ -60,10 +60,9 @@ export class TestWorker {
     target: Target<I, O>,
     ...[input, options = {}]: CallArguments<NoInfer<I>, StartOptions>
   ): Promise<CallId<O>> {
-    checkTarget(target);
+    const copy: unknown = JSON.parse(encodeInput(target, input));
     checkOptions(options, START_OPTIONS, "a call");
     const { idempotencyKey, traceparent } = options;
-    const copy: unknown = JSON.parse(encode(input ?? null, `the input of '${target.name}'`));
     const after = toSeconds(options.after ?? 0, "the option 'after'");
     const request = { function: target.name, key: target.key, input: copy, after, traceparent };
     const mismatch = this.#runtime.findKeyMismatch(request);
