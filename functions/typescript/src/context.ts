@@ -304,7 +304,7 @@ export class CallContext implements MessageContext {
   }
 
   signal<T>(name: string): Operation<T> {
-    return this.#execution.submit("signal", this.#nameField("signal", name), this.#isShielded);
+    return this.#execution.submit("signal", this.#nameField("signal", name), this.#isShielded, undefined, name);
   }
 
   receive<T>(name: string): Operation<T> {

@@ -40,6 +40,8 @@ const usedCode = new WeakSet<object>();
 interface Open {
   operation: Pending<unknown>;
   effect: Effect | undefined;
+  /** The name of the signal that it waits for. */
+  signal: string | undefined;
   isShielded: boolean;
   /** How many waits had ended when it was made. */
   waitsBefore: number;
@@ -73,6 +75,7 @@ export class Execution implements Owner {
   /** Exceptions of async helpers that the function has not awaited so far. */
   readonly #unhandled = new Set<{ error: unknown }>();
   readonly #order = new Order();
+  readonly #receivedSignals = new Set<string>();
   #keptDefaults: string | undefined;
   #sendsArguments = false;
   #endedWaits = 0;
@@ -177,7 +180,8 @@ export class Execution implements Owner {
     const bringsError = cancellation === true || (fail?.kind === "cancelled" && this.cancellation.hasArrived);
     this.cancellation.beginTurn(bringsError, open?.operation.followsCancellation === true);
     if (open === undefined) return;
-    const { operation, effect } = open;
+    const { operation, effect, signal } = open;
+    if (signal !== undefined && !fail) this.#receivedSignals.add(signal);
     if (operation.isWait) this.#endedWaits++;
     if (!fail) return operation.settle({ value: effect ? this.#restore(op, effect, done, note) : done });
 
@@ -296,18 +300,24 @@ export class Execution implements Owner {
   }
 
   /** Makes an operation. Each of `fields` begins with a comma. */
-  submit<T>(kind: string, fields: string, isShielded = false, effect?: Effect): Pending<T> {
+  submit<T>(kind: string, fields: string, isShielded = false, effect?: Effect, signal?: string): Pending<T> {
     // An exception could come up in a timer's callback and end the process, so the operation just never settles.
     if (!this.mayAct()) return new Pending(this);
     const excess = findExcess(fields, `the operation '${kind}'`);
     if (excess !== undefined) return this.refuse(excess);
+    if (signal !== undefined && this.#receivedSignals.has(signal)) {
+      // The worker's own text, so that the call's page shows it once.
+      const advice = "to take each value once, use `receive`, and send messages";
+      this.warn(`it waits again for the signal '${signal}', and gets the same value: ${advice}`);
+    }
     const isWait = WAITS.has(kind);
     const isUnaware = isWait && !isShielded && this.revision >= 1 && this.cancellation.refusesWaits;
     const op = this.nextOp++;
     this.cancellation.onAction(op, isWait && !isShielded, this.#lines);
     const operation = new Pending<T>(this, isWait ? () => this.#drop(op) : undefined);
     operation.followsCancellation = this.cancellation.isKnown;
-    this.#open.set(op, { operation, effect, isShielded, waitsBefore: this.#endedWaits, isKept: this.#isKeptTurn });
+    const waitsBefore = this.#endedWaits;
+    this.#open.set(op, { operation, effect, signal, isShielded, waitsBefore, isKept: this.#isKeptTurn });
     if (this.defaults !== undefined) this.trace = fnv1a(`${this.trace} ${kind}${fields}`);
     if (isUnaware) this.#lines.push('{"unaware":{}}\n');
     if (isShielded) fields += ',"shield":true';

@@ -406,6 +406,19 @@ test("a function takes each message once, in order, and a dropped wait takes non
   });
 });
 
+test("a repeated wait for a signal is logged once", async (t) => {
+  const warn = t.mock.method(console, "warn", ignore);
+  const loops = fn("loops", async (ctx) => {
+    ctx.signal("dropped").drop();
+    for (const name of ["dropped", "say", "say", "say"]) await ctx.signal(name);
+  });
+  const journal = [start("loops", null, REVISION), ...[1, 2, 3, 4].map((op) => answer(op))];
+  await replies(loops, ...journal);
+  await replies(loops, ...journal);
+  assert.equal(warn.mock.callCount(), 1);
+  assert.match(String(warn.mock.calls[0]?.arguments[0]), /waits again for the signal 'say'/);
+});
+
 test("a strict test worker fails on a repeated signal, and on a wait that would swallow a message", async (t) => {
   t.mock.method(console, "warn", ignore);
   const repeats = callStrictly(async (ctx) => {

@@ -50,8 +50,6 @@ export class Call {
   readonly effectsByHash = new Map<number, number>();
   /** The values as JSON, in the order of their arrival. */
   readonly signals = new Map<string, string>();
-  /** The signals that a wait has received. */
-  readonly received = new Set<string>();
   /** Unread, and oldest first. */
   readonly messages: { name: string; json: string }[] = [];
   /** The calls that share this one's key, in order. The first one holds it. */
@@ -157,7 +155,6 @@ export class Runtime {
 
   async #resume(call: Call, journal: Journal, { request, isUnaware }: Open, result: Result): Promise<void> {
     if (!call.open.delete(request.op)) return;
-    if (request.type === "signal" && "done" in result) call.received.add(request.name);
     const cancellation = "fail" in result && (call.isCancelling || isUnaware) && isCancellable(request);
     const answer = { op: request.op, now: this.#scheduler.clock.now, cancellation, ...result };
     await this.#apply(call, journal, await journal.step(answer));
@@ -178,10 +175,6 @@ export class Runtime {
     const earlier = [...call.open.keys()];
     for (const [index, reply] of replies.entries()) {
       if (reply.type === "unaware" || reply.type === "attempted" || reply.type === "stuck") continue;
-      if (reply.type === "signal" && call.received.has(reply.name)) {
-        const advice = "to take each value once, use `receive`, and send messages";
-        journal.warn(`it waits again for the signal '${reply.name}', and gets the same value: ${advice}`);
-      }
       const [other] = reply.type === "receive" ? call.waitsOf("receive", reply.name) : [];
       if (other !== undefined && earlier.includes(other.request.op)) journal.warn(OPEN_RECEIVE);
       if (reply.type === "idle") {
