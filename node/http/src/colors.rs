@@ -175,10 +175,8 @@ pub fn retention_hazard(color: &str, change: RetentionChange) -> Option<String> 
     })
 }
 
-fn check_retention(call: &Call, settings: &Settings) -> Result<(), Problem> {
-    if !call.query(&["force"])?.flag("force")?
-        && let Some(why) = retention_hazard(call.color(), settings.retention())
-    {
+fn check_retention(call: &Call, settings: &Settings, is_forced: bool) -> Result<(), Problem> {
+    if !is_forced && let Some(why) = retention_hazard(call.color(), settings.retention()) {
         return Err(Problem::bad_request(why).next_step("Leave its size to the workers, or add ?force=true."));
     }
     Ok(())
@@ -193,8 +191,9 @@ fn check_labels(labels: &Labels) -> Result<(), Problem> {
 }
 
 pub(crate) async fn create(call: Call) -> Result<Response, Problem> {
+    let is_forced = call.query(&["force"])?.flag("force")?;
     let settings: Settings = if call.body.is_empty() { Settings::default() } else { call.json()? };
-    check_retention(&call, &settings)?;
+    check_retention(&call, &settings, is_forced)?;
     settings.labels.iter().try_for_each(check_labels)?;
     let client = &call.caller.reader.client;
     // An existing color must not lose records to a retention that was meant for a new one.
@@ -221,8 +220,9 @@ pub(crate) async fn create(call: Call) -> Result<Response, Problem> {
 }
 
 pub(crate) async fn set_retention(call: Call) -> Result<Response, Problem> {
+    let is_forced = call.query(&["force"])?.flag("force")?;
     let settings: Settings = call.json()?;
-    check_retention(&call, &settings)?;
+    check_retention(&call, &settings, is_forced)?;
     if settings.owner.is_some() || settings.width.is_some() {
         let problem = Problem::bad_request("the owner and the width of a color are fixed at its creation");
         return Err(problem.next_step("Leave them out, or create another color."));
