@@ -97,7 +97,12 @@ impl Schedule {
         let has_upgrade = seed.is_multiple_of(3);
         if has_upgrade {
             for (part, feature) in [(4, Feature::Upgrade), (2, Feature::Finalize)] {
-                steps.insert(steps.len() / part, Step { feature, color: 0, seed: random.draw() });
+                let at = steps.len() / part;
+                steps.insert(at, Step { feature, color: 0, seed: random.draw() });
+                // By chance a color is hardly ever wide just then.
+                if one_in(random, 2) {
+                    steps.insert(at, Step { feature: Feature::Wide, color: 0, seed: random.draw() });
+                }
             }
         }
         if let Ok(names) = std::env::var("FLEXLOG_CHAOS_FEATURES") {

@@ -31,7 +31,7 @@ const TOPIC: i8 = 2;
 const MANY_EPOCHS: usize = 18;
 const NEED_ONE_SHARD: [Feature; 5] =
     [Feature::Release, Feature::Retry, Feature::Atomic, Feature::TagTrim, Feature::FullDisk];
-const ALLOW_TWO_SHARDS: [Feature; 7] = [
+const ALLOW_TWO_SHARDS: [Feature; 8] = [
     Feature::Condition,
     Feature::Trim,
     Feature::SizeBound,
@@ -39,6 +39,7 @@ const ALLOW_TWO_SHARDS: [Feature; 7] = [
     Feature::Compaction,
     Feature::Segment,
     Feature::Cursor,
+    Feature::Restore,
 ];
 
 #[derive(Clone)]
@@ -355,11 +356,12 @@ impl Round<'_> {
         self.move_away(color);
     }
 
-    /// Many steps make a color narrow again, so others follow at once.
+    /// Many steps make a color narrow again or replace it, so this one brings others along.
     fn widen(&self, step: &Step, random: &mut Seeded) {
         if self.colors()[step.color].has(Feature::TagTrim) {
             self.recreate(step.color, random);
         }
+        self.interleave(step, &[Feature::Release, Feature::Retry, Feature::Atomic], random);
         let color = &self.colors()[step.color];
         color.model().register = None;
         self.cluster.run(&format!("color move {} --shard 1 --shard 2", color.name));
