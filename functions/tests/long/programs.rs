@@ -175,7 +175,9 @@ fn all_four_programs_obey_the_log_variables_and_end_with_0_on_both_signals() {
             let events: Vec<Value> = log.lines().map(|line| serde_json::from_str(line).unwrap()).collect();
             assert!(events.iter().any(|event| event["level"] == "INFO" && event["signal"] == name), "{line}: {log}");
         }
-        assert_eq!(start("RUST_LOG=info FLEXLOG_LOG=off").stop(Signal::TERM), "", "{line}");
+        let log = start("RUST_LOG=info FLEXLOG_LOG=off").stop(Signal::TERM);
+        // That note is for the terminal, and no part of the log.
+        assert!(log.lines().all(|line| line.starts_with("flexlog: this build is not optimized")), "{line}: {log}");
     }
 }
 
