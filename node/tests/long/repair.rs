@@ -253,8 +253,8 @@ fn a_backup_skips_and_names_lost_records_until_they_are_repaired() {
     let lines: String = (0..3000).map(|i| format!("line {i}\n")).collect();
     let (server, numbers) = filled_after(data, &lines);
     assert!(server.terminate().0.success());
+    let [_, second, _] = [1, 2, 3].map(|replica| rot_block(data, replica, &numbers[1500]).unwrap());
     for replica in 1..=3 {
-        rot_block(data, replica, &numbers[1500]).unwrap();
         // The other replicas have this one.
         rot_block(data, replica, &numbers[3010 + replica as usize]).unwrap();
     }
@@ -276,7 +276,7 @@ fn a_backup_skips_and_names_lost_records_until_they_are_repaired() {
     assert!(restore("partial").contains(&format!(r#""records":{}"#, numbers.len() - 1024)));
 
     // A second flip undoes the first.
-    rot_block(data, 2, &numbers[1500]).unwrap();
+    flip(&data.join("replica-2/ssd").join(&second.file), second.body.start + 100);
     assert_eq!(back_up(), json!([true, false, null]));
     assert!(restore("whole").contains(&format!(r#""records":{}"#, numbers.len())));
     server.run(&["color", "delete", "red", "--yes"]);
