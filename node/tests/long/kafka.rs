@@ -5,6 +5,7 @@ pub(crate) mod client;
 mod gateways;
 mod model;
 mod seeded;
+mod slow_log;
 
 use flexlog_testkit::nodes::{Nodes, Plan};
 use flexlog_testkit::{Server, free_addresses, json_lines, memory_folder, turn, until};
