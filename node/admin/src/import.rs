@@ -16,6 +16,7 @@ use flexlog_protocol::{Epoch, Position, Record, SeqNum, ShardId, Tag};
 use flexlog_tree_config::features::Feature;
 use futures::future::try_join_all;
 
+pub(crate) use self::removals::epoch_extents;
 use crate::cluster::shards_of;
 use crate::operation::{Operation, Transfer};
 use crate::snapshot::{Records, Snapshot};

@@ -7,7 +7,8 @@ use std::path::Path;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use flexlog_protocol::Color;
+use flexlog_client::Client;
+use flexlog_protocol::{Color, SeqNum};
 use flexlog_storage_pm::ssd::{BlockPlace, DirFolder, locate};
 use flexlog_testkit::{Lost, On, Server, binary, damage_log, folder, lose_end, numbers, run, text, turn};
 use serde_json::{Value, json};
@@ -281,6 +282,33 @@ fn a_backup_skips_and_names_lost_records_until_they_are_repaired() {
     assert!(restore("whole").contains(&format!(r#""records":{}"#, numbers.len())));
     server.run(&["color", "delete", "red", "--yes"]);
     flexlog_testkit::until("the check passes", || run(server.command(&["status", "--check"]), b"").status.success());
+}
+
+/// Kafka's offsets are derived from the first and the last record of each epoch.
+#[test]
+fn a_restore_keeps_the_edges_of_the_epochs_that_a_lost_block_spans() {
+    let _turn = turn();
+    let Some(folder) = folder(On::Tmpfs) else { return };
+    let data = &folder.path().join("data");
+    let backups = &folder.path().join("backups").display().to_string();
+    let server = start(data, "0");
+    let earlier = text(&server.run_with(&["append", "red"], b"a\nb\nc\n").stdout);
+    let earlier: Vec<SeqNum> = earlier.lines().map(|number| number.parse().unwrap()).collect();
+    assert!(server.terminate().0.success());
+    let (server, later) = filled_after(data, &"line\n".repeat(2000));
+    assert!(server.terminate().0.success());
+    for replica in 1..=3 {
+        assert_eq!(rot_block(data, replica, &earlier[0].to_string()).unwrap().records.len(), 1024);
+    }
+
+    let server = start(data, "0");
+    server.run(&["backup", backups, "--allow-partial"]);
+    server.run(&["restore", backups, "--color", "red", "--rename", "restored"]);
+    let extents = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(async {
+        let client = Client::connect(&server.address).await.unwrap();
+        client.existing_color("restored").await.unwrap().removed_extents().await.unwrap()
+    });
+    assert_eq!(extents, [earlier[0]..=earlier[2], later[0].parse().unwrap()..=later[1020].parse().unwrap()]);
 }
 
 /// Damage that is there before the replica knows what is settled.

@@ -28,7 +28,7 @@ use super::{Error, GIVE_UP_AFTER, LostRecords, RETRY_AFTER, Remarks, Repository,
 use crate::Cluster;
 use crate::cluster::shards_of;
 use crate::control::Control;
-use crate::import::Import;
+use crate::import::{Import, epoch_extents};
 use crate::operation::{NameOperation, Operation, Survey, Target, Transfer};
 use crate::snapshot::{Records, Snapshot, shows};
 
@@ -407,9 +407,13 @@ impl Run<'_> {
         let mut removals = entry.compacted.clone();
         let has_lost = !entry.lost_records.is_empty() && !entry.image.color.is_wide();
         if has_lost && self.cluster.is_finalized_for(Feature::Compaction).await? {
-            for run in entry.lost_records.iter().filter(is_run) {
-                removals.holes.insert(run.clone());
-                removals.extents.insert(run);
+            // A lost range can span epochs, and so include numbers that never had a record.
+            for extent in epoch_extents(&entry.image, &entry.compacted) {
+                let runs = entry.lost_records.iter().map(|lost| lost.start.max(extent.start)..lost.end.min(extent.end));
+                for run in runs.filter(is_run) {
+                    removals.holes.insert(run.clone());
+                    removals.extents.insert(run);
+                }
             }
         }
         Ok(removals)

@@ -5,6 +5,8 @@
 //! depend on them, and on the first and last record of an epoch that is trimmed by tags. Those are imported as empty
 //! ones with a tag that is trimmed beyond them.
 
+use std::ops::Range;
+
 use flexlog_protocol::holes::{Compacted, MAX_REMOVED_RANGES, epoch_extent};
 use flexlog_protocol::transfer::ColorImage;
 use flexlog_protocol::{Record, SeqNum};
@@ -13,6 +15,15 @@ use super::Import;
 use crate::Error;
 use crate::snapshot::{Records, off_thread};
 
+/// For each epoch of a narrow color, the numbers from its first record to its last.
+pub(crate) fn epoch_extents(image: &ColorImage, compacted: &Compacted) -> Vec<Range<SeqNum>> {
+    let mut holes = compacted.holes.clone();
+    for hole in &image.holes {
+        holes.insert(hole.first..hole.end());
+    }
+    image.epochs.iter().filter_map(|end| epoch_extent(*end, image.trim, &holes)).collect()
+}
+
 /// Invisible records for the edges of the epochs that a trim of a tag has reached.
 fn stand_ins(image: &ColorImage, compacted: &Compacted) -> Result<Records, Error> {
     let Some(highest) = image.tags.iter().filter(|state| state.trim.is_some()).max_by_key(|state| state.trim) else {
@@ -20,12 +31,7 @@ fn stand_ins(image: &ColorImage, compacted: &Compacted) -> Result<Records, Error
     };
     let record =
         Record::with_tags("", vec![highest.tag.clone()]).map_err(|error| Error::Impossible(error.to_string()))?;
-    let mut holes = compacted.holes.clone();
-    for hole in &image.holes {
-        holes.insert(hole.first..hole.end());
-    }
-    let extents = image.epochs.iter().filter_map(|end| epoch_extent(*end, image.trim, &holes));
-    let edges = extents.flat_map(|extent| [Some(extent.start), extent.end.below()]);
+    let edges = epoch_extents(image, compacted).into_iter().flat_map(|extent| [Some(extent.start), extent.end.below()]);
     Ok(edges.filter(|edge| *edge <= highest.trim).flatten().map(|edge| (edge, record.clone())).collect())
 }
 
