@@ -35,6 +35,8 @@ pub(crate) struct Rot {
     were: BTreeSet<(Color, SeqNum)>,
     /// The numbers of blocks with damaged heads. Those without a record stay unreadable after the repair.
     headless: Vec<(Color, Range<SeqNum>)>,
+    /// The changed bytes of the area, oldest first.
+    flips: Vec<Flip>,
     /// The trim points when the log lost its end. The trims may be lost too, but not the holes that they punched.
     punched: BTreeMap<Color, SeqNum>,
     writes: u64,
@@ -50,6 +52,15 @@ pub(crate) struct Rot {
     checkpoint: u64,
     /// A repair had no room.
     pub(crate) was_full: bool,
+}
+
+/// A byte of a record in the area, before and after it was changed.
+#[derive(Debug)]
+struct Flip {
+    record: (Color, SeqNum),
+    offset: usize,
+    before: u8,
+    after: u8,
 }
 
 /// A write that is not durable.

@@ -635,6 +635,7 @@ impl World {
                 self.power_fails = true;
                 Ok(())
             }
+            Err(OpenFailure::Store(_)) if self.undo_rot_of_staged(at) => Ok(()),
             Err(OpenFailure::Refused(why) | OpenFailure::Store(why)) => Err(i10_recovery::opening(at, &why)),
         }
     }

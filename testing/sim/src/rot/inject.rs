@@ -8,6 +8,7 @@ use flexlog_protocol::record::headers;
 use flexlog_protocol::{Color, Record, SeqNum};
 use flexlog_storage_pm::ssd::{BlockPlace, locate};
 
+use super::Flip;
 use crate::invariants::Checked;
 use crate::world::World;
 
@@ -188,6 +189,24 @@ impl World {
         target.records.iter().all(|key| self.may_rot(at, *key)).then_some(target)
     }
 
+    /// Undoes the damage to records that a truncation has made staged again, and returns whether there was any. A store
+    /// does not open with a damaged staged record, since no other member can be asked for it by number.
+    pub(crate) fn undo_rot_of_staged(&mut self, at: usize) -> bool {
+        let (ledger, media) = (&self.history.ledgers[at], &self.machines[at].media);
+        let is_staged = |key @ (color, number): Key| {
+            let record = self.history.colors.get(&color).and_then(|truth| truth.records.get(&number));
+            record.is_some_and(|(token, _)| ledger.staged.contains_key(token) && !ledger.has_numbered(*token, key))
+        };
+        let mut has_undone = false;
+        for flip in ledger.rot.flips.iter().rev().filter(|flip| is_staged(flip.record)) {
+            if media.bytes().get(flip.offset) == Some(&flip.after) {
+                media.damage(flip.offset as u64, &[flip.before]);
+                has_undone = true;
+            }
+        }
+        has_undone
+    }
+
     fn flip_bits(&mut self, at: usize, area: &[u8], target: Target) {
         self.record(|| format!("         bits rot at member {at}: {target:?}"));
         let machine = &self.machines[at];
@@ -198,7 +217,11 @@ impl World {
             let changed = [contents.as_deref().unwrap_or(area)[byte] ^ (1 << self.chooser.below(8))];
             match file {
                 Some((ssd, name)) => _ = ssd.damage(name, byte, &changed),
-                None => machine.media.damage(byte as u64, &changed),
+                None => {
+                    machine.media.damage(byte as u64, &changed);
+                    let flip = Flip { record: target.records[0], offset: byte, before: area[byte], after: changed[0] };
+                    self.history.ledgers[at].rot.flips.push(flip);
+                }
             }
         }
         self.counts.rotten_blocks += u64::from(target.records.len() > 1);
