@@ -24,7 +24,7 @@ use crate::state::{Origin, State, runs_of};
 const RETRY_MICROS: u64 = 200_000;
 /// The maximum number of pulls retried at once, so that a slow member does not get more work with each retry.
 const MAX_RETRIED: usize = 1024;
-/// The most appends of committed entries that a learner pulls at once.
+/// The most appends of committed entries that a learner pulls at once, and the most such entries in one sync.
 const MAX_REPLAYED: usize = 1024;
 /// How long an entry waits for appends that are probably on their way from their client, in microseconds.
 const GRACE_MICROS: u64 = 1_000;
@@ -132,6 +132,7 @@ impl Puller {
     }
 
     /// Takes entries from the backlog. The answer to a pull costs time for each blocked append, so those are limited.
+    /// So are the entries that are not durable: the store can free their space only after they have committed here.
     fn advance_backlog(&mut self, state: &mut State, io: &mut Io) {
         let weight = |entry: &Arc<Entry>| runs_of(entry).iter().map(|run| run.tokens as usize).sum::<usize>().max(1);
         let mut blocked = None;
@@ -144,6 +145,11 @@ impl Puller {
                     return;
                 }
                 *blocked += weight(&entry);
+            }
+            let (durable, last) = (state.log.durable_end().1, state.log.last().1);
+            let is_replayed = last < entry.lsn && entry.lsn <= self.commit;
+            if is_replayed && !self.is_blocked() && last.0 - durable.0 >= limit!(MAX_REPLAYED) as u64 {
+                return;
             }
             self.backlog.pop_front();
             self.on_entry(&entry, state, io);

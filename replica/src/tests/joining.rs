@@ -97,6 +97,24 @@ fn a_learner_pulls_a_long_backlog_in_parts() {
 }
 
 #[test]
+fn a_learner_writes_a_long_backlog_without_appends_in_parts() {
+    let (mut harness, _) = Harness::serving();
+    let start = harness.lsn;
+    let entry = |nth| {
+        Arc::new(Entry {
+            lsn: Lsn(start + nth),
+            epoch: Epoch(1),
+            body: Body::OpenSession { nonce: Uuid::from_u128(1000 + u128::from(nth)) },
+        })
+    };
+    let message = ToMember::Entries { entries: (1..=2000).map(entry).collect(), commit: Lsn(start + 2000) };
+    let entries =
+        |outputs: Vec<Output>| outputs.iter().filter(|it| matches!(it, Output::Persist(Persist::Entry(_)))).count();
+    assert_eq!(entries(harness.leader(message)), 1024);
+    assert_eq!(entries(harness.sync()), 2000 - 1024);
+}
+
+#[test]
 fn a_refusal_outside_the_view_holds_even_beyond_the_window_that_the_replica_knows() {
     let (mut harness, session) = Harness::serving();
     let low = 2 * TOKEN_WINDOW;

@@ -13,6 +13,8 @@ pub const MARKS: &[&str] = include!(concat!(env!("OUT_DIR"), "/marks.rs"));
 
 /// A segment must hold the largest entry, and the simulated ones are 2,048 times smaller than a server's.
 pub(crate) const MAX_RUNS_PER_ENTRY: u16 = 32;
+/// Likewise, it must hold the entries that a learner writes in one sync.
+const MAX_REPLAYED: u16 = 64;
 
 #[derive(Default)]
 struct Probes {
@@ -37,7 +39,11 @@ impl Probes {
             return *value;
         }
         let name = written.rsplit("::").next().unwrap_or(written);
-        let value = self.draw(name).or((name == "MAX_RUNS_PER_ENTRY").then_some(MAX_RUNS_PER_ENTRY));
+        let value = self.draw(name).or(match name {
+            "MAX_RUNS_PER_ENTRY" => Some(MAX_RUNS_PER_ENTRY),
+            "MAX_REPLAYED" => Some(MAX_REPLAYED),
+            _ => None,
+        });
         self.limits.push((written, value));
         value
     }
