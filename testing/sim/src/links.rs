@@ -169,7 +169,11 @@ impl World {
         let is_hasty = self.is_bug(Bug::AckedWhenWritten);
         let Some(link) = self.link(from, peer) else { return Ok(()) };
         let mut frames = Vec::new();
-        link.outgoing.take(&mut frames);
+        // Like a server's writer, it repeats that: one call takes about 1 MiB.
+        let mut taken = None;
+        while taken.replace(frames.len()) != Some(frames.len()) {
+            link.outgoing.take(&mut frames);
+        }
         if let Some(LinkFrame::Data(last)) = frames.last().filter(|_| is_hasty) {
             link.outgoing.acked(last.seq + 1).map_err(broken)?;
         }
