@@ -150,7 +150,8 @@ pub enum Command {
         id: u64,
         /// The part of the shard to cover.
         scope: Scope,
-        /// If set, the snapshot is refused unless the shard is still held for it, and that hold was not repeated.
+        /// If set, the snapshot is refused unless the shard is still held for it, and that hold was requested on
+        /// the same connection and not repeated.
         is_held: bool,
     },
 }

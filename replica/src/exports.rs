@@ -63,8 +63,8 @@ pub(crate) struct Exports {
     snapshots: BTreeMap<(ConnId, u64), Snapshot>,
     /// Reads that wait for the store.
     reads: Vec<(FetchId, SnapshotRead)>,
-    /// The ids of the last holds that were committed, the newest last.
-    holds: VecDeque<u64>,
+    /// The ids of the last holds that were committed, the newest last, each with the client that requested it here.
+    holds: VecDeque<(u64, Option<ConnId>)>,
     /// The number of snapshots at the last [`Self::take_change`].
     known_snapshots: usize,
 }
@@ -228,14 +228,16 @@ impl Exports {
     /// Answers the callers of a command. `state` is the state as of its committed entry, or `None` if the leader
     /// refused it.
     pub(crate) fn on_outcome(&mut self, command: &Command, mut state: Option<&State>, io: &mut Io) {
+        let requester = self.waiting.iter().rfind(|(known, ..)| known == command).map(|(_, (conn, _), _)| *conn);
         match *command {
             Command::Hold(id) if state.is_some() => {
                 self.holds.drain(..self.holds.len().saturating_sub(RECENT_HOLDS - 1));
-                self.holds.push_back(id);
+                self.holds.push_back((id, requester));
             }
-            // A late duplicate holds the shard again, and the shard may have advanced between the two holds.
+            // A late duplicate holds the shard again, and the shard may have advanced between the two holds. A
+            // restart forgets the first, but also ends the connection that requested it.
             Command::Snapshot { id, is_held: true, .. } => {
-                state = state.filter(|_| self.holds.iter().filter(|held| **held == id).count() == 1);
+                state = state.filter(|_| self.holds.iter().filter(|(held, _)| *held == id).eq([&(id, requester)]));
             }
             _ => {}
         }

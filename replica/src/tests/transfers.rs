@@ -54,10 +54,19 @@ fn a_read_in_flight_fails_when_its_color_is_dropped() {
 #[test]
 fn a_snapshot_is_refused_if_its_hold_was_repeated() {
     let (mut harness, _) = Harness::serving();
-    harness.commit(Body::Command(Command::Hold(1)));
-    assert!(snapshot(&mut harness, 1, true));
-    (0..2).for_each(|_| _ = harness.commit(Body::Command(Command::Hold(2))));
-    assert!(!snapshot(&mut harness, 2, true));
+    let mut is_confirmed = |id, requests, duplicates| {
+        for nth in 0..requests + duplicates {
+            if nth < requests {
+                ask(&mut harness, Ask::Command(Command::Hold(id)));
+            }
+            harness.commit(Body::Command(Command::Hold(id)));
+        }
+        snapshot(&mut harness, id, true)
+    };
+    assert!(is_confirmed(1, 1, 0));
+    assert!(!is_confirmed(2, 2, 0));
+    assert!(!is_confirmed(3, 1, 1));
+    assert!(!is_confirmed(4, 0, 1), "the first hold may have preceded a restart");
 }
 
 #[test]

@@ -18,7 +18,8 @@ pub(crate) async fn run(port: Port) -> Step {
     let is_slow = port.one_in(3).await || !is_held;
     for members in members.chunks(if is_slow { 1 } else { shards }) {
         if is_held && port.one_in(8).await {
-            port.command(members, Command::Hold(id)).await?;
+            // A late duplicate. The connections of this model outlast a member's restart, so it takes another.
+            port.reconnected().await.command(members, Command::Hold(id)).await?;
         }
         snapshots.extend(port.snapshots(members, id, Scope::All, is_held).await?);
         while is_slow && !port.with(|world| world.chooser.one_in(10)).await {

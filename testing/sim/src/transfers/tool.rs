@@ -124,6 +124,13 @@ impl Port {
         poll_fn(|_| result.take().map_or(Poll::Pending, Poll::Ready)).await
     }
 
+    /// The same tool, on a further connection.
+    pub(super) async fn reconnected(&self) -> Self {
+        let conn = self.conn;
+        let other = self.with(move |world| world.conns.get(&conn).copied().map(|owner| world.connect(owner))).await;
+        Self { conn: other.unwrap_or(conn), ..self.clone() }
+    }
+
     pub(super) async fn one_in(&self, n: u64) -> bool {
         self.with(move |world| world.config.faults && world.chooser.one_in(n)).await
     }
