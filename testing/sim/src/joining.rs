@@ -17,7 +17,7 @@ use crate::readers::Reader;
 use crate::releases::CONN;
 use crate::world::{Action, Owner, World};
 
-/// Together they exceed a leader's longest backoff, and then many copies.
+/// The rounds after the first copy. Together they exceed a leader's longest backoff, and then many copies.
 const ROUNDS: usize = 120;
 /// The limit for a learner that needs no second copy: ten seconds, since a small area pauses after each segment.
 const FIRST_COPY_ROUNDS: usize = 600;
@@ -165,9 +165,11 @@ impl World {
     }
 
     fn await_join(&mut self, at: usize, queue: &Queue) -> Checked {
-        let mut delayed = 0;
+        let (mut delayed, mut first_copy_end) = (0, 0);
         for round in 0..FIRST_COPY_ROUNDS {
-            if round >= ROUNDS && delayed > COPY_ROUNDS {
+            if delayed == 0 {
+                first_copy_end = round;
+            } else if round >= first_copy_end + ROUNDS && delayed > COPY_ROUNDS {
                 break;
             }
             self.work_on(queue)?;

@@ -200,7 +200,7 @@ impl Reader {
                 let scope = Scope { shard, color, tag };
                 self.ask(conn, member, scope.clone(), Question::Next(SeqNum::MIN), world);
                 self.ask(conn, member, scope.clone(), Question::Prev(SeqNum::MAX), world);
-                self.subscribe(conn, Subscription { scope, member, next: SeqNum::MIN, credit: 1 << 20 }, world);
+                self.subscribe(conn, Subscription { scope, member, next: SeqNum::MIN, credit: 1 << 30 }, world);
             }
         }
     }
