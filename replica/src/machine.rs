@@ -691,6 +691,13 @@ impl Replica {
         has_state && !self.io.is_stopped()
     }
 
+    /// Whether a checkpoint is written and not durable yet.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_writing_checkpoint(&self) -> bool {
+        self.io.writes.has_checkpoint()
+    }
+
     fn write_checkpoint(&mut self) {
         let checkpoint = self.journal.checkpoint(&mut self.state, &mut self.io);
         self.io.persist(checkpoint);

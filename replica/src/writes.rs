@@ -74,6 +74,10 @@ impl Writes {
         self.queue.contains(&write)
     }
 
+    pub(crate) fn has_checkpoint(&self) -> bool {
+        self.queue.iter().any(|write| matches!(write, Write::Checkpoint(_)))
+    }
+
     /// Takes no action when the matching writes become durable.
     pub(crate) fn ignore(&mut self, matches: impl Fn(Write) -> bool) {
         self.queue.iter_mut().filter(|write| matches(**write)).for_each(|write| *write = Write::Other);

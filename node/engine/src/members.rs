@@ -759,14 +759,18 @@ impl<S: LogStore> Engine<S> {
                 }
             }
             // Wait until the previous checkpoint is durable: only then does the store know whether it needs another.
-            let idle = member.fence.is_none() && !member.checkpoint_blocked && member.failed.is_none();
+            // Entries are not held back as appends are, so a store that is short of space cannot wait for a pause.
+            let is_due = || member.store.room() != Room::Enough && !member.replica.is_writing_checkpoint();
+            let may_write = !member.checkpoint_blocked && member.failed.is_none();
             // A replica without a leader learns of no new commits, so a checkpoint gains nothing, unless the replica is
             // a learner or is waiting for records: then it frees the space of records that moved to SSD files.
             let replica = &member.replica;
             let is_useful = replica.is_led() || replica.is_learning() || replica.is_waiting_for_records();
             // The request repeats immediately until the checkpoint is written, so never request one that cannot be
             // written.
-            if idle && is_useful && replica.may_write_checkpoint() && member.store.checkpoint_wanted() {
+            let is_wanted =
+                may_write && is_useful && replica.may_write_checkpoint() && member.store.checkpoint_wanted();
+            if is_wanted && (member.fence.is_none() || is_due()) {
                 self.queue.push_back(Message::Member(index, Input::CheckpointWanted));
             }
         }
