@@ -288,6 +288,16 @@ impl<D: Device> Log<D> {
         Ok(self.segments.free() >= count)
     }
 
+    /// Allocates the segment that later entries will need while the medium still has the space. Staging does the same,
+    /// but removals and trims write entries without it.
+    #[inline]
+    pub(crate) fn keep_segment_for_entries(&mut self) -> Result<(), StoreError> {
+        if self.segments.free() + self.segments.pending_free() <= self.min_free && !self.medium_full {
+            self.try_provide_free(self.min_free + 1)?;
+        }
+        Ok(())
+    }
+
     /// Grows the area by one segment, regardless of its limit. Returns whether the medium had the space.
     pub(crate) fn add_segment(&mut self) -> Result<bool, StoreError> {
         let segments = self.segments.len() + 1;

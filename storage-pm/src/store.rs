@@ -466,7 +466,7 @@ impl<D: Device> LogStore for ReplicaStore<D> {
         if self.policy.on_entry() {
             self.update_checkpoint_need();
         }
-        Ok(())
+        self.log.keep_segment_for_entries()
     }
 
     fn seal(&mut self, incarnation: Incarnation) -> Result<(), StoreError> {

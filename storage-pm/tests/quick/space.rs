@@ -189,6 +189,20 @@ fn an_area_that_is_full_of_records_grows_only_for_numbered_appends() {
 }
 
 #[test]
+fn a_segment_of_entries_fits_whenever_the_medium_fills() {
+    for before in (0..1000).step_by(50) {
+        let media = SimMedia::new(4 << 20);
+        let (mut store, _) = open(&media, options(SEGMENT, 64)).unwrap();
+        for lsn in 1..=before + SEGMENT / 100 {
+            store.append(&entry(lsn, Body::Trim { color: Color(1), upto: n(lsn as u32) })).unwrap();
+            if lsn > before {
+                media.set_limit(0);
+            }
+        }
+    }
+}
+
+#[test]
 fn a_full_area_grows_for_a_checkpoint_only_if_that_ends_a_copy() {
     let mut member = Member::new(open(&SimMedia::new(4 << 20), options(SEGMENT, 3)).unwrap().0);
     member.fill();
