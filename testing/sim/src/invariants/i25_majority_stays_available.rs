@@ -6,7 +6,7 @@ use flexlog_protocol::{Incarnation, Time};
 use super::{Checked, Invariant, Violation, check};
 use crate::metadata::Metadata;
 
-/// The most times that a position changes its holder after one link has failed.
+/// The most times that a position changes its holder under one controller after one link has failed.
 const MAX_FAILOVERS: u32 = 3;
 /// Claims have stopped after this long without one. For the planner, whose clock is faster, it is over a minute.
 const QUIET_MICROS: u64 = 1_600_000;
@@ -35,14 +35,26 @@ pub(crate) struct Claims {
     /// By place, like `failovers`.
     holders: Vec<Option<Incarnation>>,
     failovers: Vec<u32>,
+    /// The node of the controller in office.
+    controller: Option<usize>,
 }
 
 impl Claims {
     pub(crate) fn new(start: Time, metadata: &Metadata) -> Self {
-        Self { start, last: start, holders: metadata.holders.clone(), failovers: vec![0; metadata.holders.len()] }
+        Self {
+            start,
+            last: start,
+            holders: metadata.holders.clone(),
+            failovers: vec![0; metadata.holders.len()],
+            controller: None,
+        }
     }
 
-    pub(crate) fn update(&mut self, now: Time, metadata: &Metadata) {
+    pub(crate) fn update(&mut self, now: Time, metadata: &Metadata, controller: Option<usize>) {
+        // A controller replaces a node that it cannot reach. The next one may reach it, and hands its positions back.
+        if std::mem::replace(&mut self.controller, controller) != controller {
+            self.failovers.fill(0);
+        }
         for ((known, failovers), current) in self.holders.iter_mut().zip(&mut self.failovers).zip(&metadata.holders) {
             if known != current {
                 *failovers += u32::from(known.map(|holder| holder.uuid) != current.map(|holder| holder.uuid));

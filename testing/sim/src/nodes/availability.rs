@@ -119,7 +119,8 @@ impl World {
                 }
             }
             self.wait(STEP_MICROS)?;
-            claims.update(self.now, &self.metadata);
+            let controller = self.nodes.controllers.iter().find(|it| it.is_in_office()).map(|it| it.node);
+            claims.update(self.now, &self.metadata, controller);
             claims.stop_in_time(timeout)?;
             if is_one_link {
                 claims.failovers_are_few()?;
