@@ -237,7 +237,8 @@ impl RepairHandler<'_> {
             Ok(records) => return self.deliver(read, records),
             Err(damage) => damage,
         };
-        let is_repaired = self.repairs.is_repaired_since(fetch, &damage);
+        // A read by tag would meet the damage again, and lose what it has skipped.
+        let is_repaired = self.repairs.is_repaired_since(fetch, &damage) && read.tag(self.readers).is_none();
         match read {
             Read::Client(read) if is_repaired => self.reads().retry(read),
             Read::Peer(request) if is_repaired => self.donor.resume(request, request.from, self.io),

@@ -536,6 +536,23 @@ fn a_read_by_tag_finds_the_members_own_repaired_copy() {
 }
 
 #[test]
+fn a_read_by_tag_keeps_its_place_while_a_block_is_repaired_in_parts() {
+    let (mut harness, session) = view_of_three();
+    subscriptions::number_tagged(&mut harness, session, 3, "b");
+    harness.commit_all();
+    harness.ask(Request::ReadNext { id: 9, color: COLOR, tag: Tag::new("b").ok(), from: n(1, 0), wait_micros: 0 });
+    let fetch = harness.fetches.pop().unwrap().id;
+    let (copy, ..) = copy_request(&harness.step(Input::Fetched { fetch, result: Err(block()) }));
+    let (copy, ..) = copy_request(&harness.step(from_peer(OTHER, copied_range(copy, 0..1))));
+    let fetch = harness.fetches.pop().unwrap().id;
+    harness.step(from_peer(OTHER, copied_range(copy, 1..3)));
+    let result = Err(Damage { number: n(1, 1), ..block() });
+    let (copy, ..) = copy_request(&harness.step(Input::Fetched { fetch, result }));
+    harness.step(from_peer(OTHER, copied_range(copy, 1..3)));
+    assert_eq!(harness.fetches.pop().unwrap().query.from, n(1, 3));
+}
+
+#[test]
 fn a_subscription_keeps_to_its_credit_after_damage() {
     let (mut harness, session) = view_of_three();
     subscriptions::number_tagged(&mut harness, session, 3, "a");
