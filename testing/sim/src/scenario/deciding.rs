@@ -50,7 +50,8 @@ fn decided_and_nobody_told(play: &mut Play<'_>) -> Checked {
     play.hold_time();
     play.until("they are to count", |w| asks(w, true))?;
     let Some((decision, _)) = part_way(play.world) else { return Ok(()) };
-    if play.world.chooser.one_in(2) {
+    // Nobody waits for parts that a trim has taken.
+    if play.world.chooser.one_in(2) && !waits(play.world, decision).is_empty() {
         ends(play);
         play.until("another one wants them not to", |w| asks(w, false))?;
     }
