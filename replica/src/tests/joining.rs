@@ -108,10 +108,10 @@ fn a_learner_writes_a_long_backlog_without_appends_in_parts() {
         })
     };
     let message = ToMember::Entries { entries: (1..=2000).map(entry).collect(), commit: Lsn(start + 2000) };
-    let entries =
-        |outputs: Vec<Output>| outputs.iter().filter(|it| matches!(it, Output::Persist(Persist::Entry(_)))).count();
-    assert_eq!(entries(harness.leader(message)), 1024);
-    assert_eq!(entries(harness.sync()), 2000 - 1024);
+    harness.leader(message);
+    assert_eq!(harness.written.len(), 1024);
+    harness.sync();
+    assert_eq!(harness.written.len(), 2000 - 1024);
 }
 
 #[test]
