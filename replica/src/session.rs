@@ -408,6 +408,12 @@ impl Session {
         self.slots().filter(|(_, slot)| slot.is_staged())
     }
 
+    /// The staged appends to `color` before `seq` that are also below the client's low mark.
+    pub(crate) fn abandoned_before(&self, color: Color, seq: u64) -> Vec<(u64, Slot)> {
+        let before = self.below_ring.range(..seq).map(|(seq, slot)| (*seq, *slot));
+        before.filter(|(_, slot)| slot.color == color && slot.is_staged()).collect()
+    }
+
     pub(crate) fn unnumbered(&self) -> impl Iterator<Item = (u64, Slot)> {
         self.slots().filter(|(_, slot)| !slot.is_numbered())
     }

@@ -222,6 +222,19 @@ impl SessionTable {
         io.drop_staged(dropped);
     }
 
+    /// Drops the abandoned appends that a committed one has overtaken. A restart may have brought them back, and they
+    /// would take the space of new ones until the next leader.
+    pub(crate) fn drop_abandoned(&mut self, committed: Token, color: Color, io: &mut Io) {
+        let Some(session) = self.open.get_mut(&committed.session) else { return };
+        let mut dropped = Vec::new();
+        for (seq, slot) in session.abandoned_before(color, committed.seq) {
+            session.clear(seq);
+            self.usage.remove(slot);
+            dropped.push(Token { seq, ..committed });
+        }
+        io.drop_staged(dropped);
+    }
+
     /// Drops the unnumbered appends of some colors as if they had been refused, so that no later one overtakes them,
     /// and returns them.
     pub(crate) fn drop_staged(&mut self, is_dropped: impl Fn(Color) -> bool, io: &mut Io) -> Vec<(Token, Slot)> {

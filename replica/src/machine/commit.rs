@@ -80,6 +80,7 @@ impl Replica {
                 let hidden_appends = state.tags.commit(entry.lsn);
                 for run in runs {
                     state.commit_run(run, &hidden_appends, io)?;
+                    state.sessions.drop_abandoned(run.token, run.color, io);
                     batch.touch(run.color, readers);
                 }
                 self.acknowledge_pulled(runs);

@@ -177,3 +177,14 @@ fn a_pulled_append_does_not_overtake_one_that_another_peer_was_asked_for() {
         assert_eq!(harness.written, []);
     }
 }
+
+#[test]
+fn an_abandoned_append_is_dropped_when_a_later_one_commits() {
+    let (mut harness, session) = Harness::serving();
+    harness.append(session, 1, "abandoned");
+    harness.append_with(session, 2, 2, &["later"]);
+    harness.sync();
+    let abandoned = new_append(session, 1, &["abandoned"]).token();
+    assert!(harness.commit(assign(session, 2, n(1, 0))).contains(&Output::DropStaged(vec![abandoned])));
+    assert_eq!(harness.replica.summary().staged, 0);
+}
