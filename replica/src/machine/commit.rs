@@ -80,7 +80,10 @@ impl Replica {
                 let hidden_appends = state.tags.commit(entry.lsn);
                 for run in runs {
                     state.commit_run(run, &hidden_appends, io)?;
-                    state.sessions.drop_abandoned(run.token, run.color, io);
+                    // A later leader may not know this entry's appends, and would wait for the dropped ones.
+                    if io.seal.leader().is_some_and(|leader| leader.epoch == entry.epoch) {
+                        state.sessions.drop_abandoned(run.token, run.color, io);
+                    }
                     batch.touch(run.color, readers);
                 }
                 self.acknowledge_pulled(runs);

@@ -188,3 +188,20 @@ fn an_abandoned_append_is_dropped_when_a_later_one_commits() {
     assert!(harness.commit(assign(session, 2, n(1, 0))).contains(&Output::DropStaged(vec![abandoned])));
     assert_eq!(harness.replica.summary().staged, 0);
 }
+
+#[test]
+fn an_abandoned_append_stays_if_a_later_leader_has_its_report() {
+    let (mut harness, session) = Harness::serving();
+    harness.append(session, 1, "abandoned");
+    harness.append(session, 2, "later");
+    harness.sync();
+    harness.epoch = 2;
+    harness.leader(ToMember::Seal);
+    harness.sync();
+    harness.append_with(session, 2, 2, &["later"]);
+    let lsn = Lsn(harness.lsn + 1);
+    let entries = vec![Arc::new(Entry { lsn, epoch: Epoch(1), body: assign(session, 2, n(1, 0)) })];
+    harness.leader(ToMember::Entries { entries, commit: lsn });
+    harness.sync();
+    assert_eq!((harness.replica.commit(), harness.replica.summary().staged), (lsn, 1));
+}
