@@ -170,11 +170,13 @@ impl CheckpointPolicy {
             return Need::Periodic;
         }
         let is_below = |segments: usize| available < segments.max(reserve + 2);
-        let is_low = if self.since.segments < spacing {
-            is_below(max_segments / 4) || space.is_short()
-        } else {
-            is_below(max_segments / 2) || is_above_high_mark()
-        };
+        // Appends wait for this checkpoint while space is short.
+        let is_low = space.is_short()
+            || if self.since.segments < spacing {
+                is_below(max_segments / 4)
+            } else {
+                is_below(max_segments / 2) || is_above_high_mark()
+            };
         // Reuse segments before growing the area, unless the checkpoint itself would take much of a segment.
         let would_grow = free <= reserve && 4 * (self.checkpoint_bytes as u64) < segment_bytes;
         let has_changed = self.since.trims > 0 || self.since.lsns >= limit!(RECHECK_ENTRIES) || space.is_short();
@@ -243,6 +245,17 @@ mod tests {
 
     fn space(available: usize, free: usize) -> Space {
         Space { segment_bytes: 800, head_bytes_left: 100, max_segments: 40, available, free, reserve: RESERVE }
+    }
+
+    #[test]
+    fn a_store_that_is_short_of_space_always_considers_a_checkpoint() {
+        for (max_segments, available, head_bytes_left) in
+            (3..20).flat_map(|max| (0..max).flat_map(move |available| [0, 1].map(|left| (max, available, left))))
+        {
+            let space = Space { max_segments, head_bytes_left, ..space(available, available) };
+            let need = CheckpointPolicy::default().need(space, true, || false);
+            assert!(!space.is_short() || need != Need::None, "{space:?}");
+        }
     }
 
     #[test]
