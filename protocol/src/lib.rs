@@ -24,6 +24,8 @@
 pub mod access;
 pub mod address;
 pub mod api;
+#[doc(hidden)]
+pub mod batch_limit;
 pub mod checksum;
 #[doc(hidden)]
 pub mod compaction;
@@ -45,6 +47,8 @@ pub mod ids;
 pub mod internal;
 #[doc(hidden)]
 pub mod labels;
+#[doc(hidden)]
+pub mod lateness;
 pub mod limits;
 pub mod link;
 pub mod media;
