@@ -306,6 +306,7 @@ async fn append(
             deadline,
             merged: 0,
             hints: None,
+            is_awaited: true,
         };
         waiting.push(handle.submit(&[part.shard()], 0, append).await?);
     }

@@ -37,7 +37,7 @@ impl Log {
         conditions: &[Condition],
     ) -> Result<Range<SeqNum>, AppendError> {
         let (count, guard) = (records.len(), self.guard(conditions).await?);
-        let first = self.submit_with(records, guard, self.handle().append_deadline()).await?.await?;
+        let first = self.append_guarded(records, guard).await?;
         Ok(numbers_of(first, count))
     }
 

@@ -18,6 +18,7 @@ mod ledger;
 mod merge;
 pub(crate) mod moves;
 mod nodes;
+mod pacing;
 pub mod record_search;
 mod released;
 mod session;
@@ -40,11 +41,12 @@ use flexlog_protocol::access::{AccessRefusal, AppendNotice};
 use flexlog_protocol::api::{AppendRefusal, ColorInfo, Failure, RequestId, RetentionChange, ShardInfo};
 use flexlog_protocol::internal::{Answer, Request};
 use flexlog_protocol::record::AppendHints;
-use flexlog_protocol::{Color, Guard, Record, ReplicaId, SeqNum, ShardId, Tag, Time, Token};
+use flexlog_protocol::{Color, Guard, Record, ReplicaId, SeqNum, ShardId, Tag, Time, Token, mark};
 
 pub use calls::CallFailure;
 pub use coordinator as together;
 pub use nodes::{NodeId, To};
+pub(crate) use pacing::Pace;
 pub use record_search as nearest;
 pub use released::Outcomes;
 pub use silence::SILENCE_MICROS;
@@ -59,7 +61,7 @@ use session::{ShardSession, may_merge};
 pub(crate) use session_pool::SessionKey;
 use session_pool::Sessions;
 use settling::{InDoubt, Step};
-use silence::FailureDetector;
+use silence::{Awaited, FailureDetector};
 use subscriptions::Subscriptions;
 use window::Queued;
 
@@ -294,6 +296,7 @@ impl<A, C, S: Clone> Core<A, C, S> {
             }
         }
         if news {
+            self.subscriptions.streams.leave_lagging(&[], &mut self.routing);
             self.reroute();
         }
     }
@@ -314,6 +317,23 @@ impl<A, C, S: Clone> Core<A, C, S> {
         merged: &FxHashMap<SessionKey, u64>,
     ) -> Option<SessionKey> {
         self.sessions.with_room(shard, color, name, bytes, merged)
+    }
+
+    /// What a session's pacing allows; `None` if it sets no limit.
+    pub(crate) fn pace(&self, key: SessionKey) -> Option<Pace> {
+        self.sessions.get(key)?.pace()
+    }
+
+    /// Lifts a session's pacing until its next append succeeds.
+    pub(crate) fn suspend_pacing(&mut self, key: SessionKey) {
+        if let Some(session) = self.sessions.get_mut(key) {
+            session.pacing.is_suspended = true;
+        }
+    }
+
+    /// Whether a session has an unfinished append to this color.
+    pub(crate) fn has_open(&self, key: SessionKey, color: Color) -> bool {
+        self.sessions.get(key).is_some_and(|session| session.has_color(color))
     }
 
     /// Whether a rate limit has made an extra session available since the last call.
@@ -532,11 +552,15 @@ impl<A, C, S: Clone> Core<A, C, S> {
     /// Reports that part of a response has arrived from `node`, which shows that it is alive.
     pub fn heard(&mut self, now: Time, node: NodeId) {
         self.detector.heard(now, node);
+        self.routing.nodes.heard(node);
     }
 
     /// [`Self::answer`] with internal messages.
     pub fn answer_internal(&mut self, now: Time, node: NodeId, answer: Answer) {
-        self.detector.heard(now, node);
+        self.heard(now, node);
+        if matches!(answer, Answer::Delivered { .. }) && self.routing.has_alternative_to(node) {
+            self.detector.note_reading(now, node);
+        }
         match answer {
             Answer::Appended(appended) => {
                 for run in &appended.runs {
@@ -658,10 +682,30 @@ impl<A, C, S: Clone> Core<A, C, S> {
             self.routing.sweep(now, needs);
         }
         if is_check_due {
-            let in_flight = |node| (node, sessions.values().map(|session| session.bytes_in_flight(node)).sum());
-            let awaited = self.routing.nodes.up().filter(|node| needs(*node)).map(in_flight).collect();
-            self.detector.check(now, awaited, &mut self.routing.nodes, &mut self.silent);
+            let awaited = |node| {
+                let is_opening = || sessions.values().any(|session| session.is_opening_at(node));
+                let has_reads = calls.needs(node) || streams.needs(node) || is_opening();
+                let bytes = sessions.values().map(|session| session.bytes_in_flight(node)).sum();
+                Awaited { node, bytes, has_movable_reads: has_reads && self.routing.has_alternative_to(node) }
+            };
+            let awaited = self.routing.nodes.up().filter(|node| needs(*node)).map(awaited).collect();
+            let doubted = self.detector.check(now, awaited, &mut self.routing.nodes, &mut self.silent);
+            self.avoid(now, &doubted);
         }
+    }
+
+    /// Sends the reads that wait for these nodes to others.
+    fn avoid(&mut self, now: Time, doubted: &[NodeId]) {
+        if doubted.is_empty() {
+            return;
+        }
+        mark!("a client doubts a node");
+        for node in doubted {
+            self.calls.doubt(now, *node);
+            self.sessions.values_mut().for_each(|session| session.doubt(*node));
+        }
+        self.subscriptions.streams.leave_lagging(doubted, &mut self.routing);
+        self.advance_sessions();
     }
 
     /// When [`Core::tick`] is to be called next, if nothing else happens. May be too early, never too late.
@@ -720,6 +764,10 @@ impl<A, C, S: Clone> Core<A, C, S> {
         self.subscriptions.streams.take_requests(now, node, into);
         if into.len() > before {
             self.detector.sent(now, node);
+            let has_reads = into[before..].iter().any(|request| !matches!(request, Request::Append(_)));
+            if has_reads && self.routing.has_alternative_to(node) {
+                self.detector.note_reading(now, node);
+            }
         }
         let is_candidate = self.subscriptions.streams.anchors.take_ping(node);
         if self.detector.take_ping(node) || is_candidate {

@@ -99,7 +99,7 @@ impl Log {
     /// # Errors
     /// [`AppendError`].
     pub async fn append_record(&self, record: Record) -> Result<SeqNum, AppendError> {
-        self.submit(record).await?.await
+        self.append_guarded(vec![record], None).await
     }
 
     /// Appends 1 to 4096 records, of at most 4 MiB in total, atomically and with consecutive numbers. Returns the
@@ -136,13 +136,14 @@ impl Log {
     /// [`AppendError::ConditionFailed`] if the condition was false; `Refused` for a tag condition in a color on several
     /// shards; otherwise as [`Log::append`]. An append whose outcome is unknown may have committed.
     pub async fn append_if(&self, record: Record, condition: Condition) -> Result<SeqNum, AppendError> {
-        self.submit_if(vec![record], condition).await?.await
+        self.append_guarded(vec![record], Some(Guard::One(condition))).await
     }
 
     /// Submits one record without waiting for its number, so that many appends can be in flight.
     ///
-    /// The first `await` applies backpressure: at most 4096 appends, and 32 MiB of records, are in flight. Await the
-    /// returned [`Pending`] for the number, or drop it: the append continues either way.
+    /// The first `await` applies backpressure: at most 4096 appends, and 32 MiB of records, are in flight, and fewer
+    /// bytes while the shard is overloaded. Await the returned [`Pending`] for the number, or drop it: the append
+    /// continues either way.
     ///
     /// In a color on one shard, a client's appends are stored in submission order. If one fails because the color
     /// accepts no appends, later ones that no replica has received fail too, until the first one's [`Pending`] is
@@ -197,7 +198,7 @@ impl Log {
     #[doc(hidden)]
     pub async fn submit_merged(&self, records: Vec<Record>) -> Result<Pending, AppendError> {
         let merged = records.len().saturating_sub(1) as u32;
-        self.submit_counted(records, None, self.handle().append_deadline(), merged, None).await
+        self.submit_as(Submission { merged, ..self.submission(records, None, self.handle().append_deadline()) }).await
     }
 
     /// Like [`Log::submit_if`], for a gateway. The append is neither sent nor resent after `timeout`.
@@ -210,7 +211,8 @@ impl Log {
         timeout: Duration,
     ) -> Result<Pending, AppendError> {
         let deadline = self.handle().append_deadline_within(timeout);
-        self.submit_counted(records, condition.map(Guard::One), deadline, 0, hints.shared()).await
+        let submission = self.submission(records, condition.map(Guard::One), deadline);
+        self.submit_as(Submission { hints: hints.shared(), ..submission }).await
     }
 
     pub(crate) async fn submit_with(
@@ -219,24 +221,29 @@ impl Log {
         guard: Option<Guard>,
         deadline: Time,
     ) -> Result<Pending, AppendError> {
-        self.submit_counted(records, guard, deadline, 0, None).await
+        self.submit_as(self.submission(records, guard, deadline)).await
     }
 
-    async fn submit_counted(
+    pub(crate) async fn append_guarded(
         &self,
         records: Vec<Record>,
         guard: Option<Guard>,
-        deadline: Time,
-        merged: u32,
-        hints: Option<Arc<AppendHints>>,
-    ) -> Result<Pending, AppendError> {
-        check_bounds(&records)
-            .and_then(|()| guard.iter().flat_map(Guard::conditions).try_for_each(Condition::check))
+    ) -> Result<SeqNum, AppendError> {
+        let submission = self.submission(records, guard, self.handle().append_deadline());
+        self.submit_as(Submission { is_awaited: true, ..submission }).await?.await
+    }
+
+    fn submission(&self, records: Vec<Record>, guard: Option<Guard>, deadline: Time) -> Submission<'_> {
+        let (color, name) = (self.inner.first.color, &self.inner.name);
+        Submission { color, name, records, guard, deadline, merged: 0, hints: None, is_awaited: false }
+    }
+
+    async fn submit_as(&self, append: Submission<'_>) -> Result<Pending, AppendError> {
+        check_bounds(&append.records)
+            .and_then(|()| append.guard.iter().flat_map(Guard::conditions).try_for_each(Condition::check))
             .map_err(|source| self.invalid(source))?;
         let inner = &self.inner;
         let turn = inner.turn.fetch_add(1, Ordering::Relaxed);
-        let append =
-            Submission { color: inner.first.color, name: &inner.name, records, guard, deadline, merged, hints };
         match inner.handle.submit(&inner.first.shards, turn, append).await {
             Some(Ok(submitted)) => Ok(Pending { submitted, outcome: None, log: self.clone() }),
             Some(Err(why)) => Err(self.append_error(why, None)),

@@ -8,6 +8,7 @@ mod handle;
 mod moves;
 mod shared;
 mod task;
+mod turns;
 
 use flexlog_protocol::net::Connect;
 

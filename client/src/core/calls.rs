@@ -305,6 +305,14 @@ impl<C> Calls<C> {
         waiters
     }
 
+    /// Hedges the calls at a node with the next tick.
+    pub(super) fn doubt(&mut self, now: Time, node: NodeId) {
+        for call in self.open.values_mut().filter(|call| call.node == node && call.hedge_after().is_some()) {
+            call.hedge_at = now;
+            self.earliest = self.earliest.min(now);
+        }
+    }
+
     /// Ends the backoff of the calls that wait for a retry.
     pub(super) fn retry_now(&mut self, now: Time) {
         self.retry_at = self.retry_at.and(Some(now));

@@ -25,6 +25,8 @@ pub(super) type Stops = FxHashMap<Color, Stop>;
 pub(super) struct Ledger<A> {
     /// Bytes of the records that are queued or in a window.
     pub bytes: u64,
+    /// The total of the bytes that have an outcome.
+    pub finished: u64,
     /// Not applied to later appends yet.
     pub stops: Stops,
     /// Not taken by the caller yet.
@@ -36,6 +38,7 @@ pub(super) struct Ledger<A> {
 impl<A> Ledger<A> {
     pub(super) fn finish(&mut self, bytes: u64, waiter: A, outcome: Result<SeqNum, AppendFailure>) {
         self.bytes -= bytes;
+        self.finished += bytes;
         self.outcomes.push((waiter, outcome));
     }
 

@@ -65,6 +65,8 @@ struct Node {
     is_bound: bool,
     /// Whether to connect now, without waiting for the backoff.
     redial: bool,
+    /// It is connected, but has not answered a ping in time.
+    is_doubted: bool,
 }
 
 /// The nodes that are known.
@@ -132,6 +134,21 @@ impl Nodes {
         self.link(node) == Link::Unreachable
     }
 
+    /// Returns whether that is new.
+    pub(super) fn doubt(&mut self, node: NodeId) -> bool {
+        self.list.get_mut(node.0 as usize).is_some_and(|node| !std::mem::replace(&mut node.is_doubted, true))
+    }
+
+    pub(super) fn heard(&mut self, node: NodeId) {
+        if let Some(node) = self.list.get_mut(node.0 as usize) {
+            node.is_doubted = false;
+        }
+    }
+
+    fn is_doubted(&self, node: NodeId) -> bool {
+        self.list.get(node.0 as usize).is_some_and(|node| node.is_doubted)
+    }
+
     /// Whether the last attempt has failed for every node that is needed.
     pub(super) fn are_all_unreachable(&self) -> bool {
         self.wanted().all(|(node, _)| self.is_unreachable(node))
@@ -150,6 +167,7 @@ impl Nodes {
         if let Some(node) = self.list.get_mut(node.0 as usize) {
             node.link = link;
             node.is_bound = false;
+            node.is_doubted = false;
             node.woken = true;
         }
     }
@@ -201,10 +219,12 @@ impl Route {
         Self { nodes, at }
     }
 
-    /// The current node, or the next reachable one if it is unreachable.
+    /// The current node, or the next better one if it is unreachable or doubted.
     fn pick(&mut self, nodes: &Nodes) -> NodeId {
         let count = self.nodes.len();
-        let there = (0..count).map(|step| (self.at + step) % count).find(|at| !nodes.is_unreachable(self.nodes[*at]));
+        let reachable =
+            || (0..count).map(|step| (self.at + step) % count).filter(|at| !nodes.is_unreachable(self.nodes[*at]));
+        let there = reachable().find(|at| !nodes.is_doubted(self.nodes[*at])).or_else(|| reachable().next());
         self.at = there.unwrap_or(self.at);
         self.nodes.get(self.at).copied().unwrap_or(NodeId::HOME)
     }
@@ -373,6 +393,11 @@ impl Routing {
     fn is_local(&self, node: NodeId) -> bool {
         let process = self.nodes.address(node).map(|it| address::split(it).0);
         self.local_addresses.iter().any(|own| Some(own.as_str()) == process)
+    }
+
+    /// Whether another node could serve the reads at this one. One in the client's own process is never slower.
+    pub(super) fn has_alternative_to(&self, node: NodeId) -> bool {
+        self.nodes.by_address.len() > 1 && !self.is_local(node)
     }
 
     /// The member in the client's own process, if it is connected and the shard's reads go there. Dials it if needed.

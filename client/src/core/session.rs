@@ -32,6 +32,7 @@ use flexlog_protocol::{Append, Assign, Color, Record, ReplicaId, SeqNum, ShardId
 use super::backoff::Backoff;
 use super::ledger::{Ledger, Stops};
 use super::nodes::{Lane, Location, NodeId, Routing, To};
+use super::pacing::{Pace, Pacing};
 use super::window::{Queued, Refused, Window};
 use super::{AppendFailure, AppendOutcomes, Ids, MAX_OPEN_BYTES, NEVER, open_cost};
 
@@ -99,6 +100,7 @@ pub(super) struct ShardSession<A> {
     /// How many appends were submitted.
     pub submitted: u64,
     ledger: Ledger<A>,
+    pub pacing: Pacing,
     /// Colors whose appends were stopped by a failure, until the caller takes them.
     pub stopped: Vec<Color>,
     /// Members whose last answer is a refusal.
@@ -133,7 +135,8 @@ impl<A> ShardSession<A> {
             queued: VecDeque::new(),
             parked: FxHashSet::default(),
             submitted: 0,
-            ledger: Ledger { bytes: 0, stops: Stops::default(), outcomes: Vec::new(), last_guarded: None },
+            ledger: Ledger { bytes: 0, finished: 0, stops: Stops::default(), outcomes: Vec::new(), last_guarded: None },
+            pacing: Pacing::new(),
             stopped: Vec::new(),
             refusing: Vec::new(),
             decisions: 0,
@@ -177,6 +180,13 @@ impl<A> ShardSession<A> {
 
     pub(super) fn has_room(&self, bytes: u64) -> bool {
         self.slots() < limit!(TOKEN_WINDOW) && (self.ledger.bytes == 0 || self.ledger.bytes + bytes <= MAX_OPEN_BYTES)
+    }
+
+    /// `None` if it is not paced. Appends that wait for a rate limit must not keep other colors from an extra session.
+    pub(super) fn pace(&self) -> Option<Pace> {
+        let limit = self.pacing.limit();
+        let pace = Pace { has_space: self.ledger.bytes < limit, limit, finished: self.ledger.finished };
+        (!self.pacing.is_suspended && !self.is_delayed()).then_some(pace)
     }
 
     /// The tokens that its appends have or will get. A finished append after an open one still occupies its slot.
@@ -427,6 +437,8 @@ impl<A> ShardSession<A> {
         }
         self.old.take_if(|window| window.open() == 0);
         if self.ledger.outcomes.len() > before {
+            self.pacing.is_suspended = false;
+            self.pacing.update(now, self.ledger.bytes, self.ledger.finished);
             // Members may now have capacity for the appends that they refused.
             self.backoff.reset();
             self.retry_at = self.retry_at.map(|at| at.min(now.after(RETRY_MICROS.0)));
@@ -509,6 +521,17 @@ impl<A> ShardSession<A> {
         self.windows().filter_map(Window::next_deadline).chain(queued).chain(timers).min()
     }
 
+    /// Stops waiting for a node that is slow to open the session.
+    pub(super) fn doubt(&mut self, node: NodeId) {
+        if let State::Opening { asked, .. } = &mut self.state {
+            asked.take_if(|(at, _)| *at == node);
+        }
+    }
+
+    pub(super) fn is_opening_at(&self, node: NodeId) -> bool {
+        matches!(self.state, State::Opening { asked: Some((at, _)), .. } if at == node)
+    }
+
     /// Handles the loss of the connection to this node.
     pub(super) fn disconnected(&mut self, node: NodeId) {
         if let State::Opening { asked, .. } = &mut self.state
@@ -567,6 +590,7 @@ impl<A> ShardSession<A> {
         }
         let appends = window.take_unsent(lane);
         if !appends.is_empty() {
+            self.pacing.update(now, self.ledger.bytes, self.ledger.finished);
             let latest = now.after(PROBE_MICROS);
             if !(now..latest).contains(&self.probe_at) {
                 self.probe_at = latest;

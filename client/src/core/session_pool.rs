@@ -51,6 +51,10 @@ impl<A> Sessions<A> {
         self.0.get_mut(&shard).map_or(&mut [], Vec::as_mut_slice)
     }
 
+    pub(super) fn get(&self, key: SessionKey) -> Option<&ShardSession<A>> {
+        self.at(key.shard).get(key.index)
+    }
+
     pub(super) fn get_mut(&mut self, key: SessionKey) -> Option<&mut ShardSession<A>> {
         self.at_mut(key.shard).get_mut(key.index)
     }

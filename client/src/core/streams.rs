@@ -87,7 +87,7 @@ struct Stream {
     wanted: Wanted,
     shard: ShardId,
     node: NodeId,
-    /// How often it has moved to an anchor or to a local member.
+    /// How often it has moved to another member while its connection lasted.
     moves: u8,
     window: u64,
     /// Bytes received but not yet consumed.
@@ -229,6 +229,28 @@ impl Streams {
         }
         self.dirty.sort_unstable();
         self.dirty.dedup();
+    }
+
+    /// Moves the streams whose nodes are doubted, or have no member of their shards' views any more.
+    pub(super) fn leave_lagging(&mut self, doubted: &[NodeId], routing: &mut Routing) {
+        // A move must not exceed the other node's limit, which would end the stream.
+        if self.open.len() > MAX_SUBSCRIPTIONS_PER_CONNECTION {
+            return;
+        }
+        for (id, stream) in self.open.iter_mut().filter(|(_, stream)| stream.asked) {
+            let has_left =
+                routing.location(stream.shard).is_some_and(|it| it.lanes.iter().all(|lane| lane.node != stream.node));
+            if !has_left && !doubted.contains(&stream.node) {
+                continue;
+            }
+            let node = routing.pick(To::Shard(stream.shard));
+            if node != stream.node {
+                stream.leave(*id, &mut self.ended, routing);
+                stream.node = node;
+                stream.moves = stream.moves.wrapping_add(1);
+                self.dirty.push(*id);
+            }
+        }
     }
 
     /// Whether a stream is at this node.

@@ -17,6 +17,7 @@ use flexlog_protocol::{ClusterId, Color, Extended, Guard, Note, Record, ShardId,
 
 use super::attachment::Attachment;
 use super::shared::{AppendResult, AppendWaiter, Config, Settings, Shared, State};
+use super::turns::Place;
 use crate::core::moves::is_pinned;
 use crate::core::{AppendFailure, CallFailure, Job, NodeId, To, Wanted, open_cost};
 use crate::error::{CallError, NoAnswer};
@@ -35,6 +36,8 @@ pub(crate) struct Submission<'a> {
     /// The number of further appends that the caller has merged into it.
     pub merged: u32,
     pub hints: Option<Arc<AppendHints>>,
+    /// Its caller waits for the number before it sends more, so only a gateway, which has many callers, paces it.
+    pub is_awaited: bool,
 }
 
 /// Receives the outcome of an accepted append.
@@ -135,7 +138,7 @@ impl Handle {
         self.shared.state.lock().notices.has_delay_since(since)
     }
 
-    fn is_closed(&self, state: &State) -> bool {
+    pub(super) fn is_closed(&self, state: &State) -> bool {
         state.stopped || state.closing && !self.is_background
     }
 
@@ -293,7 +296,7 @@ impl Handle {
         &self,
         shards: &[ShardId],
         turn: usize,
-        Submission { color, name, mut records, guard, deadline, merged, mut hints }: Submission<'_>,
+        Submission { color, name, mut records, guard, deadline, merged, mut hints, is_awaited }: Submission<'_>,
     ) -> Option<Result<Submitted, AppendFailure>> {
         if !self.shared.has_extensions.load(Ordering::Relaxed)
             && records.iter().any(Record::is_extended)
@@ -310,18 +313,30 @@ impl Handle {
         let follows = !is_pinned(guard.as_ref());
         let (bytes, (user, outcome)) = (open_cost(&records), oneshot::channel());
         let mut append = Some((records, guard, user));
-        let is_taken = self.wait_for(Some(deadline), |state| {
+        let is_paced = !is_awaited || self.shared.config.settings.is_in_node;
+        // Returns whether the append was taken, or else where it must wait for its turn.
+        let mut attempt = |state: &mut State, has_turn: bool| {
             if self.is_closed(state) {
-                return Some(false);
+                return Some(Ok(false));
             }
             if let Some(failed) = state.stopped_colors.behind(color, state.core.moves()) {
-                return append.take().map(|(.., user)| user.send(Err(failed)).is_ok());
+                return append.take().map(|(.., user)| Ok(user.send(Err(failed)).is_ok()));
             }
             let moved = state.core.moves().forward(color).filter(|_| follows);
             let (color, shards) = moved.map_or((color, shards), |location| (location.color, &location.shards));
             let (before, from) = shards.split_at(turn % shards.len().max(1));
             let with_room = |shard: &ShardId| state.session_with_room(*shard, color, name, bytes);
-            let session = from.iter().chain(before).find_map(with_room)?;
+            let mut sessions = from.iter().chain(before).filter_map(with_room);
+            let mut session = sessions.next()?;
+            if shards.len() > 1 && !has_turn && !state.is_free(session) {
+                session = sessions.find(|other| state.is_free(*other)).unwrap_or(session);
+            }
+            if is_paced
+                && !has_turn
+                && let Some(place) = state.line_up(session, color, bytes)
+            {
+                return Some(Err(place));
+            }
             let (mut records, guard, user) = append.take()?;
             if guard.is_none()
                 && hints.is_none()
@@ -330,7 +345,7 @@ impl Handle {
                 // The connections and the timer were notified for the first of the merged appends.
                 waiter.merged.push((user, offset));
                 *state.merged.entry(*waiter.merged_in.get_or_insert(session)).or_default() += 1;
-                return Some(true);
+                return Some(Ok(true));
             }
             let waiter = AppendWaiter::new(user, session.shard, color);
             state.core.set_wall_time(wall_time(now));
@@ -338,10 +353,20 @@ impl Handle {
             state.core.submit_in(session, job, guard, merged, hints.take());
             self.shared.notify(state, None);
             self.shared.tick_by(state, deadline);
-            Some(true)
-        });
-        let Some(is_taken) = is_taken.await else { return Some(Err(AppendFailure::NotSent)) };
-        is_taken.then_some(Ok(outcome))
+            Some(Ok(true))
+        };
+        let mut place: Option<Place> = None;
+        loop {
+            match self.wait_for(Some(deadline), |state| attempt(state, place.is_some())).await {
+                Some(Ok(is_taken)) => return is_taken.then_some(Ok(outcome)),
+                // Boxed, so that it does not enlarge the future of every append.
+                Some(Err(waiting)) => place = Box::pin(self.wait_for_turn(waiting, deadline)).await,
+                None => place = None,
+            }
+            if place.is_none() {
+                return Some(Err(AppendFailure::NotSent));
+            }
+        }
     }
 
     /// Allocates a decision token at this shard, opening a session if necessary. Returns `None` if the client is

@@ -17,6 +17,7 @@ use flexlog_protocol::{Color, SeqNum, ShardId, Time};
 
 use super::Dialer;
 use super::failed::{Failed, StoppedColors, cause_of};
+use super::turns::Queues;
 use crate::access::{Notices, Secret};
 use crate::core::{AppendOutcomes, CallFailure, Completed, Core, NEVER, NodeId, SILENCE_MICROS, SessionKey};
 use crate::fork::Mutex;
@@ -96,6 +97,7 @@ pub(super) struct State {
     woken: Vec<NodeId>,
     /// The number of appends in flight that have no token of their own, by session.
     pub merged: FxHashMap<SessionKey, u64>,
+    pub queues: Queues,
     pub stopped_colors: StoppedColors,
     pub notices: Notices,
     /// The id that each color name last resolved to.
@@ -191,6 +193,7 @@ impl Shared {
             next_tick: NEVER,
             woken: Vec::new(),
             merged: FxHashMap::default(),
+            queues: Queues::default(),
             stopped_colors: StoppedColors::default(),
             notices: Notices::default(),
             ids: FxHashMap::default(),

@@ -11,6 +11,7 @@ mod layers;
 mod lifetime;
 mod merging;
 mod moves;
+mod pacing;
 
 use std::collections::VecDeque;
 use std::future::Future;
