@@ -22,9 +22,11 @@
 //! [`MAX_UNCOMMITTED_ENTRIES`] here. With that many entries uncommitted, complete tokens wait without a number and
 //! trims without an entry, and sessions are neither opened nor closed by their clients.
 
+mod commit_times;
 mod context;
 mod detector;
 mod fast_path;
+mod lateness;
 mod leading;
 mod log;
 mod members;
@@ -162,7 +164,7 @@ impl ShardLeader {
         if matches!(&self.role, Role::Leading(leading) if leading.serves()) {
             let silent = self.cx.detector.next_round(now, self.cx.views.members());
             for slot in (silent - self.cx.views.unsynced).iter() {
-                self.cx.send(slot, ToMember::Confirm { round: PROBE_ROUND });
+                self.cx.send_untimed(slot, ToMember::Confirm { round: PROBE_ROUND });
             }
         }
         self.finish_step(out);
@@ -171,17 +173,38 @@ impl ShardLeader {
     /// Whether the failure detector has given up on a member, as opposed to one that leaves by plan.
     #[must_use]
     pub fn has_failed(&self, replica: ReplicaId) -> bool {
-        self.cx.views.slot_of(replica).is_some_and(|slot| self.cx.detector.stalled.contains(slot))
+        let failed = self.cx.detector.stalled | (self.cx.late() & self.cx.lateness.silent());
+        self.cx.views.slot_of(replica).is_some_and(|slot| failed.contains(slot))
     }
 
-    /// Drops a member that delays all appends, and keeps it out for a while. Returns false if the view cannot do
-    /// without it. Needs [`ShardLeader::with_fast_path`].
+    /// Whether the learner follows the log, and must still prove that it is fast.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn has_learner_on_probation(&self) -> bool {
+        let Context { views, lateness, .. } = &self.cx;
+        views.learner_follows() && views.learner().is_some_and(|slot| lateness.is_on_probation(slot))
+    }
+
+    /// The replica that is a late member, or is kept out of the view for being slow, with its recent response time and
+    /// that of the other members, in microseconds.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn slow_replica(&self, now: Time) -> Option<(ReplicaId, u64, u64)> {
+        let Context { views, lateness, .. } = &self.cx;
+        let slot = lateness.slow(now).iter().find(|slot| views.is_wanted(*slot))?;
+        let others = views.members().iter().filter(|other| *other != slot);
+        let others_micros = others.map(|other| lateness.response_micros(now, other)).max().unwrap_or(0);
+        Some((views.id(slot), lateness.response_micros(now, slot), others_micros))
+    }
+
+    /// Drops a member that delays all appends, and keeps it out until it has proved fast. Returns false if the view
+    /// cannot do without it. Needs [`ShardLeader::with_fast_path`], with which the leader also finds such members itself.
     pub fn drop_slow(&mut self, now: Time, replica: ReplicaId) -> bool {
-        let Context { views, detector, .. } = &mut self.cx;
-        let slow: MemberSet = views.slot_of(replica).into_iter().collect();
-        let may_drop = detector.acts_early() && views.without(slow).is_some();
+        let Context { views, detector, lateness, .. } = &mut self.cx;
+        let Some(slot) = views.slot_of(replica) else { return false };
+        let may_drop = detector.acts_early() && views.without(MemberSet::from_iter([slot])).is_some();
         if may_drop {
-            detector.slow = slow;
+            lateness.declare_late(now, slot);
             detector.arm(now);
         }
         may_drop
@@ -259,7 +282,10 @@ impl ShardLeader {
         let check = self.cx.detector.next_check;
         match &self.role {
             Role::Sealing(_) => check,
-            Role::Leading(leading) => leading.next_deadline().into_iter().chain(check).min(),
+            Role::Leading(leading) => [leading.next_deadline(), self.cx.lateness.next_deadline(self.cx.now), check]
+                .into_iter()
+                .flatten()
+                .min(),
             Role::Stopped(_) => None,
         }
     }
@@ -285,6 +311,13 @@ impl ShardLeader {
     #[must_use]
     pub fn last_lsn(&self) -> Lsn {
         if let Role::Leading(leading) = &self.role { leading.last_lsn() } else { self.status().last }
+    }
+
+    /// The number of entries whose commit was timed, and the sum of their times in microseconds.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn commit_times(&self) -> (u64, u64) {
+        self.cx.commit_times.totals
     }
 
     /// The last LSN that a member or the learner has acknowledged. `None` until the log is chosen.
@@ -400,6 +433,7 @@ impl ShardLeader {
     fn on_member(&mut self, slot: usize, message: ToLeader) {
         let cx = &mut self.cx;
         cx.detector.note_message(cx.now, slot);
+        cx.lateness.note_message(cx.now, slot, matches!(message, ToLeader::Confirmed { .. }));
         if let ToLeader::Offer(offer) = message
             && cx.fast_path.is_enabled
         {

@@ -4,8 +4,10 @@ use flexlog_protocol::internal::ToMember;
 use flexlog_protocol::peer::LeaderEnvelope;
 use flexlog_protocol::{Incarnation, ReplicaId, ShardId, Time, View};
 
+use super::commit_times::CommitTimes;
 use super::detector::Detector;
 use super::fast_path::FastPath;
+use super::lateness::LateMembers;
 use super::members::MemberSet;
 use super::views::{ViewOutcome, Views};
 use super::{MAX_MEMBERS, Output, StopReason};
@@ -19,6 +21,8 @@ pub(super) struct Context {
     pub(super) now: Time,
     pub(super) views: Views,
     pub(super) detector: Detector,
+    pub(super) lateness: Box<LateMembers>,
+    pub(super) commit_times: CommitTimes,
     pub(super) fast_path: FastPath,
     /// Whether members include the times of records in their digests.
     pub(super) compares_times: bool,
@@ -39,6 +43,8 @@ impl Context {
             now: Time::default(),
             views: Views::new(view),
             detector: Detector::new(),
+            lateness: Box::default(),
+            commit_times: CommitTimes::default(),
             fast_path: FastPath::default(),
             compares_times: false,
             pending_seals: Vec::new(),
@@ -55,7 +61,20 @@ impl Context {
                 self.send(slot, ToMember::CompareTimes);
             }
         }
+        if matches!(message, ToMember::Confirm { .. }) {
+            self.lateness.note_request(self.now, slot);
+        }
+        self.send_untimed(slot, message);
+    }
+
+    /// Sends a message whose answer no client waits for.
+    pub(super) fn send_untimed(&mut self, slot: usize, message: ToMember) {
         self.out.push(Output::Member { to: self.views.id(slot), message: LeaderEnvelope { leader: self.me, message } });
+    }
+
+    /// The late members, unless the operator wants to wait for them. They are measured all the same, for the status.
+    pub(super) fn late(&self) -> MemberSet {
+        if self.detector.acts_early() { self.lateness.late() } else { MemberSet::default() }
     }
 
     /// Sends to the replicas that get every entry.
@@ -67,7 +86,7 @@ impl Context {
     /// requests a new incarnation, which starts with only the members' slots in use.
     pub(super) fn start_learner(&mut self, unfit: MemberSet) -> Option<usize> {
         let was_out_of_slots = self.views.is_out_of_slots;
-        let slot = self.views.start_learner(self.now, unfit, !self.detector.stalled.is_empty());
+        let slot = self.views.start_learner(self.now, unfit);
         if self.views.is_out_of_slots && !was_out_of_slots {
             self.out.push(Output::ClaimAgain);
         }
@@ -84,9 +103,17 @@ impl Context {
 
     /// Applies the outcome of the proposal. Returns whether the view has changed.
     pub(super) fn decide(&mut self, outcome: ViewOutcome) -> bool {
+        let before = self.views.members();
         let changed = self.views.decide(self.now, outcome == ViewOutcome::Applied);
         if changed {
-            self.detector.restart(self.views.members());
+            let members = self.views.members();
+            for slot in ((before - members) & (self.late() | self.detector.lagging())).iter() {
+                self.lateness.start_probation(self.now, slot);
+            }
+            for slot in (members - before).iter() {
+                self.lateness.on_joined(self.now, slot);
+            }
+            self.detector.restart(members);
         }
         self.detector.arm(self.now);
         changed
@@ -101,6 +128,9 @@ impl Context {
     /// Handles a replica that has lost messages. A member is sealed again and its slot returned; a learner starts over.
     pub(super) fn reseal(&mut self, replica: ReplicaId) -> Option<usize> {
         self.views.mark_unreachable(self.now, replica);
+        if let Some(slot) = self.views.slot(replica) {
+            self.lateness.on_lost(slot);
+        }
         let slot = self.views.slot_of(replica)?;
         self.views.unsynced.insert(slot);
         self.send(slot, ToMember::Seal);

@@ -2,8 +2,8 @@
 //! when to give up on a member, and never affects safety (I11).
 //!
 //! A member that owes a response is *stalled* after the timeout without progress. With the default timeout or a shorter
-//! one, two signs need less time: its address refuses connections, or it sends nothing at all, not even the answer to a
-//! probe. A member with a slow disk still answers probes, and gets the whole timeout.
+//! one, a member whose address refuses connections is stalled at once, and one that is slower than the others is
+//! [late](super::lateness) much earlier. So the timeout is for members that fail together.
 //!
 //! Slowness is relative. While other members need long for their writes too, the timeout grows with their times.
 
@@ -21,11 +21,8 @@ const TIMEOUTS_UNTIL_RECLAIM: u64 = 2;
 const DISABLED: u64 = u64::MAX;
 /// The interval between checks while a suspected member is not known to be stalled, in microseconds.
 const SUSPECT_CHECK_MICROS: u64 = 1_000;
-/// A member may be silent for this many of the longest recent round trips, and for this long at least, in microseconds.
-const SILENT_ROUND_TRIPS: u64 = 4;
-const MIN_SILENCE_MICROS: u64 = 300_000;
-/// How long a measured round trip counts as recent, in microseconds.
-const ROUND_TRIP_TTL_MICROS: u64 = 60_000_000;
+/// A check that is later than this shows that the leader could not hear its members, in microseconds.
+const MAX_CHECK_DELAY_MICROS: u64 = 100_000;
 /// A write may take this many times as long as the slowest recent one of another member, up to this many timeouts.
 const WRITE_TIMES: u64 = 4;
 const MAX_TIMEOUTS: u64 = 10;
@@ -44,15 +41,11 @@ pub(super) struct Detector {
     pub(super) next_check: Option<Time>,
     /// The members that the last check found stalled.
     pub(super) stalled: MemberSet,
-    /// The members that are to leave the view because they delay all appends.
-    pub(super) slow: MemberSet,
-    /// Whether a refused connection or silence counts before the timeout.
+    /// Whether a refused connection or lateness counts before the timeout.
     pub(super) is_quick: bool,
     /// The replicas that were found unreachable after their last message.
     suspected: MemberSet,
     contacts: [Contact; MAX_MEMBERS],
-    /// The longest recent round trip of a probe in microseconds, and when it ended.
-    round_trip: (u64, Time),
     /// By slot: the longest recent wait for progress with a write in microseconds, and when it ended.
     write_times: [(u64, Time); MAX_MEMBERS],
     /// The end of the leader's last pause.
@@ -87,11 +80,9 @@ impl Detector {
             timers: Default::default(),
             next_check: None,
             stalled: MemberSet::default(),
-            slow: MemberSet::default(),
             is_quick: false,
             suspected: MemberSet::default(),
             contacts: Default::default(),
-            round_trip: (0, Time(0)),
             write_times: Default::default(),
             resumed: Time(0),
         }
@@ -111,13 +102,7 @@ impl Detector {
     /// Records any message from a replica.
     pub(super) fn note_message(&mut self, now: Time, slot: usize) {
         self.suspected.remove(slot);
-        let contact =
-            std::mem::replace(&mut self.contacts[slot], Contact { heard: now, probed: None, silent_rounds: 0 });
-        if let Some(micros) = contact.probed.map(|sent| now.0.saturating_sub(sent.0))
-            && micros >= self.recent_round_trip(now)
-        {
-            self.round_trip = (micros, now);
-        }
+        self.contacts[slot] = Contact { heard: now, probed: None, silent_rounds: 0 };
     }
 
     /// Counts a round of the search for absent members, and returns those to send a probe to.
@@ -175,25 +160,20 @@ impl Detector {
         slowest.saturating_mul(WRITE_TIMES).clamp(self.timeout, self.timeout.saturating_mul(MAX_TIMEOUTS))
     }
 
-    fn recent_round_trip(&self, now: Time) -> u64 {
-        let (micros, at) = self.round_trip;
-        if now < at.after(ROUND_TRIP_TTL_MICROS) { micros } else { 0 }
-    }
-
-    /// Call it after [`Detector::check`]. Adds the `members` that have been silent for too long to the stalled ones.
-    /// Returns those to send a probe to.
-    pub(super) fn check_silence(&mut self, now: Time, members: MemberSet) -> MemberSet {
+    /// Returns those of `members` that owe a response, and have sent nothing since the previous check. The caller sends
+    /// them a probe: an append that a member lacks may be its client's fault, but silence is its own.
+    pub(super) fn probe_quiet(&mut self, now: Time, members: MemberSet) -> MemberSet {
         let mut probes = MemberSet::default();
-        let limit = (SILENT_ROUND_TRIPS * self.recent_round_trip(now)).max(MIN_SILENCE_MICROS);
-        for slot in members.iter().take(if self.acts_early() { MAX_MEMBERS } else { 0 }) {
+        if !self.acts_early() {
+            return probes;
+        }
+        for slot in members.iter() {
             let Some(owing_since) = self.timers[slot].iter().filter_map(|timer| timer.owing_since).min() else {
                 continue;
             };
             let contact = &mut self.contacts[slot];
             let since = owing_since.max(contact.heard);
-            if contact.probed.is_some() && since.after(limit) <= now {
-                self.stalled.insert(slot);
-            } else if contact.probed.is_none() && since.after(self.timeout / CHECKS_PER_TIMEOUT) <= now {
+            if contact.probed.is_none() && since.after(self.timeout / CHECKS_PER_TIMEOUT) <= now {
                 contact.probed = Some(now);
                 probes.insert(slot);
             }
@@ -236,7 +216,7 @@ impl Detector {
                 planted_bug!(PauseRestartsTimeout => timer.progress = now);
             }
         }
-        if at.after(MIN_SILENCE_MICROS / 3) < now {
+        if at.after(MAX_CHECK_DELAY_MICROS) < now {
             self.contacts.iter_mut().for_each(|contact| contact.heard = now);
         }
         true
@@ -260,12 +240,10 @@ impl Detector {
 
     /// Gives the `members` of a new view the full timeout again.
     pub(super) fn restart(&mut self, members: MemberSet) {
-        self.slow = MemberSet::default();
         self.suspected = self.suspected & members;
         for slot in (0..MAX_MEMBERS).filter(|slot| !members.contains(*slot)) {
             self.write_times[slot] = (0, Time(0));
         }
-        // The answer of a dropped member would not measure a round trip.
         self.contacts.iter_mut().for_each(|contact| contact.probed = None);
         self.timers.as_flattened_mut().iter_mut().for_each(|timer| timer.owing_since = None);
     }

@@ -32,6 +32,11 @@ impl FastPath {
         }
     }
 
+    /// Whether one of these members has more appends than it can take at once.
+    pub(super) fn has_closed_offer(&self, members: MemberSet) -> bool {
+        !(members & self.capable).is_subset(self.open)
+    }
+
     /// A replica that reports may have restarted, so it is told again.
     pub(super) fn on_report(&mut self, slot: usize) {
         self.eager.remove(slot);
@@ -51,7 +56,7 @@ impl Context {
     pub(super) fn active_anchor(&self) -> Option<usize> {
         let Self { fast_path, views, detector, .. } = self;
         let slot = views.slot_of(fast_path.anchor?)?;
-        let staying = views.members() - detector.stalled - detector.slow - views.retired();
+        let staying = views.members() - detector.stalled - self.late() - views.retired();
         (views.in_force().is_subset(fast_path.open) && !views.is_changing() && staying.contains(slot)).then_some(slot)
     }
 

@@ -19,7 +19,7 @@ use flexlog_protocol::internal::{ToLeader, ToMember};
 use flexlog_protocol::limits::MAX_SESSIONS;
 use flexlog_protocol::peer::{FromParent, Range, Staged, ToParent};
 use flexlog_protocol::transfer::Phase;
-use flexlog_protocol::{Body, Entry, Incarnation, Lsn, Note, SessionId, Time, Token, mark};
+use flexlog_protocol::{Body, Entry, Incarnation, Lsn, Note, ReplicaId, SessionId, Time, Token, mark};
 use uuid::Uuid;
 
 use self::commands::Commands;
@@ -58,6 +58,9 @@ pub(super) struct Leading {
     removals: Removals,
     /// Whether [`Output::ClaimAgain`] was sent.
     reclaim_requested: bool,
+    started: Time,
+    /// The replicas that it has found outside the view, until their first turn as learners.
+    inherited: BTreeSet<ReplicaId>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -108,6 +111,8 @@ impl Leading {
             releases: Releases::default(),
             removals: Removals::new(),
             reclaim_requested: false,
+            started: cx.now,
+            inherited: BTreeSet::new(),
         };
 
         // Each member's staged appends form one report: an append's predecessors must be known before it is released.
@@ -195,6 +200,9 @@ impl Leading {
         cx.send_reporting();
         if let Some((entries, _)) = self.log.take_unsent() {
             self.send_entries(cx, cx.views.recipients(), &entries);
+            if let Some(last) = entries.last() {
+                cx.commit_times.on_sent(cx.now, last.lsn);
+            }
         }
         // A stable mark follows the commit that covers this shard's part of it.
         if self.serves()
@@ -213,6 +221,7 @@ impl Leading {
             }
         }
         self.tokens.prune_incomplete();
+        self.measure_lateness(cx);
         self.promote_learner(cx);
         let is_waiting = self.log.last() > self.log.commit() || self.tokens.has_incomplete();
         if is_waiting || self.tails.to_confirm().is_some() || cx.views.has_work() {
@@ -254,6 +263,7 @@ impl Leading {
         self.commands.on_tick(cx.now);
         self.end_overdue_delays(cx.now);
         self.tails.on_tick(cx.now);
+        self.measure_lateness(cx);
         if cx.detector.take_due_check(cx.now) {
             self.check_progress(cx);
         }
@@ -361,6 +371,7 @@ impl Leading {
     }
 
     fn on_commit(&mut self, cx: &mut Context, committed: &[Arc<Entry>]) {
+        cx.commit_times.on_commit(cx.now, self.log.commit());
         if self.log.is_retaining() {
             let digest = |entry: &Arc<Entry>| Some((entry.lsn, self.tokens.digest(runs(entry))?));
             self.log.retained_digests.extend(committed.iter().filter_map(digest));

@@ -200,6 +200,10 @@ impl ShardLog {
         self.acked[slot]
     }
 
+    pub(super) fn all_acked(&self) -> &Acked {
+        &self.acked
+    }
+
     /// Sets a replica's last LSN, even below its earlier acknowledgements.
     pub(super) fn set_acked(&mut self, slot: usize, lsn: Lsn) {
         self.acked[slot] = lsn;

@@ -669,14 +669,14 @@ fn a_wrong_state_is_caught() {
     let next = |number, members: &[ReplicaId]| View { number: ViewNumber(number), members: members.to_vec() };
     let add_learner = |leader: &mut ShardLeader| {
         leader.cx.views.mark_reachable(START, ReplicaId(14));
-        leader.cx.views.start_learner(START, MemberSet::default(), false);
+        leader.cx.views.start_learner(START, MemberSet::default());
     };
     assert_caught(serving(&|leader| leader.deferred.push_back(Input::Tick)), "inputs wait only");
     assert_caught(serving(&|leader| leader.cx.pending_seals.push((me(), 0))), "answered all seals");
     assert_caught(serving(&|leader| leader.cx.views.propose(next(3, &[A, B, C]))), "follows the current one");
     assert_caught(sealing(&|leader| leader.cx.views.propose(next(2, &[A]))), "below min_view");
     assert_caught(
-        serving(&|leader| _ = leader.cx.views.start_learner(START, [0].into_iter().collect(), false)),
+        serving(&|leader| _ = leader.cx.views.start_learner(START, [0].into_iter().collect())),
         "not a member",
     );
     let joins_early = |leader: &mut ShardLeader| {

@@ -12,6 +12,7 @@ use uuid::Uuid;
 use super::*;
 
 mod fast_path;
+mod lateness;
 mod slowness;
 
 const START: Time = Time(5);
@@ -441,11 +442,11 @@ fn the_backoff_grows_with_failures_and_resets_long_after_the_last() {
     views.mark_reachable(START, D);
     // Returns the backoff after a try that fails at `now`.
     let mut fail = |now: Time| {
-        views.start_learner(now, MemberSet::default(), false);
+        views.start_learner(now, MemberSet::default());
         views.abort_learner(now);
         (1..)
             .map(|pauses| pauses * ADD_PAUSE_MICROS)
-            .find(|pause| views.start_learner(now.after(*pause), MemberSet::default(), false).is_some())
+            .find(|pause| views.start_learner(now.after(*pause), MemberSet::default()).is_some())
     };
     let moments = [0, 1_000_000, 2_000_000, 2 * MAX_ADD_PAUSE_MICROS];
     assert_eq!(moments.map(|at| fail(START.after(at))), [1, 2, 4, 1].map(|pauses| Some(pauses * ADD_PAUSE_MICROS)));

@@ -12,11 +12,10 @@ use flexlog_protocol::{ReplicaId, Time, View, ViewNumber};
 use super::members::{MAX_MEMBERS, MemberSet};
 use crate::checks::ensure;
 
-/// A member *relapses* if it stalls within this many timeouts of joining.
-const RELAPSE_TIMEOUTS: u64 = 10;
-/// From this many relapses in a row, it stays out for this many timeouts.
-const MAX_RELAPSES: u32 = 2;
-const QUARANTINE_TIMEOUTS: u64 = 30;
+/// How long a replica on probation stays the learner, in microseconds: its donor frees no space meanwhile. The turn is
+/// shorter if another replica waits.
+const TURN_MICROS: u64 = 300_000_000;
+const SHARED_TURN_MICROS: u64 = 3_000_000;
 
 /// The outcome of a proposed view change.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -48,6 +47,7 @@ pub(super) enum LearnerStep {
 struct Learner {
     slot: usize,
     step: LearnerStep,
+    started: Time,
     progress: Time,
 }
 
@@ -56,13 +56,6 @@ struct Learner {
 struct Backoff {
     until: Time,
     next: u64,
-}
-
-/// When a replica last joined the view, and its consecutive relapses.
-#[derive(Clone, Copy, Debug, Default)]
-struct Tenure {
-    joined: Time,
-    relapses: u32,
 }
 
 #[derive(Debug)]
@@ -86,9 +79,6 @@ pub(super) struct Views {
     /// Reachable replicas outside of the view.
     candidates: Vec<ReplicaId>,
     backoffs: BTreeMap<ReplicaId, Backoff>,
-    /// Replicas that were dropped for being slow, and until when they stay out.
-    quarantined: BTreeMap<ReplicaId, Time>,
-    tenures: BTreeMap<ReplicaId, Tenure>,
     aborted_learners: usize,
 }
 
@@ -107,8 +97,6 @@ impl Views {
             registered: Vec::new(),
             candidates: Vec::new(),
             backoffs: BTreeMap::new(),
-            quarantined: BTreeMap::new(),
-            tenures: BTreeMap::new(),
             aborted_learners: 0,
         }
     }
@@ -121,7 +109,7 @@ impl Views {
         self.ids[slot]
     }
 
-    fn slot(&self, id: ReplicaId) -> Option<usize> {
+    pub(super) fn slot(&self, id: ReplicaId) -> Option<usize> {
         self.ids.iter().take(MAX_MEMBERS).position(|known| *known == id)
     }
 
@@ -209,9 +197,6 @@ impl Views {
                 self.back_off(now, id);
             }
         }
-        for slot in (members - self.members).iter() {
-            self.tenures.entry(self.ids[slot]).or_default().joined = now;
-        }
         self.members = members;
         self.learner.take_if(|learner| members.contains(learner.slot));
         let is_registered = |id: &ReplicaId| self.registered.is_empty() || self.registered.contains(id);
@@ -228,6 +213,20 @@ impl Views {
     pub(super) fn retired(&self) -> MemberSet {
         let joined = !self.registered.is_empty() && self.registered.iter().all(|id| self.view.members.contains(id));
         if joined { self.members() - self.set_of(&self.registered) } else { MemberSet::default() }
+    }
+
+    pub(super) fn candidates(&self) -> &[ReplicaId] {
+        &self.candidates
+    }
+
+    /// Whether a replica is a member, or a candidate.
+    pub(super) fn is_wanted(&self, slot: usize) -> bool {
+        self.members.contains(slot) || self.candidates.contains(&self.ids[slot])
+    }
+
+    /// Whether a member waits for the registered replicas to join, so that it can leave.
+    pub(super) fn has_leaving(&self) -> bool {
+        !self.registered.is_empty() && !self.members().is_subset(self.set_of(&self.registered))
     }
 
     /// Whether a view change is in progress or still to come.
@@ -258,10 +257,6 @@ impl Views {
     /// Removes the replica from the candidates, and aborts it as a learner unless it is in the proposed view.
     pub(super) fn mark_unreachable(&mut self, now: Time, id: ReplicaId) {
         self.candidates.retain(|other| *other != id);
-        // A restart may have removed the cause of its relapses.
-        if self.tenures.remove(&id).is_some() {
-            self.quarantined.remove(&id);
-        }
         let is_proposed = self.proposed.as_ref().is_some_and(|next| next.members.contains(&id));
         if !is_proposed && self.learner().is_some_and(|slot| self.ids[slot] == id) {
             self.abort_learner(now);
@@ -269,16 +264,12 @@ impl Views {
     }
 
     /// Chooses a learner, which is to be sealed. `unfit` members come before the candidates: they have less to copy.
-    /// If the shard `is_stalled`, a slow replica is better than none.
-    pub(super) fn start_learner(&mut self, now: Time, unfit: MemberSet, is_stalled: bool) -> Option<usize> {
+    pub(super) fn start_learner(&mut self, now: Time, unfit: MemberSet) -> Option<usize> {
         let is_full = self.view.members.len() >= MAX_MEMBERS && unfit.is_empty();
         if self.learner.is_some() || self.is_changing() || is_full {
             return None;
         }
-        self.quarantined.retain(|_, until| now < *until && !is_stalled);
-        let is_due = |id: &ReplicaId| {
-            self.backoffs.get(id).is_none_or(|backoff| backoff.until <= now) && !self.quarantined.contains_key(id)
-        };
+        let is_due = |id: &ReplicaId| self.is_due(now, *id);
         let id = unfit.iter().map(|slot| self.ids[slot]).chain(self.candidates.iter().copied()).find(is_due)?;
         if self.slot(id).is_none() {
             if self.ids.len() >= MAX_MEMBERS {
@@ -287,26 +278,21 @@ impl Views {
             }
             self.ids.push(id);
         }
-        self.learner = Some(Learner { slot: self.slot(id)?, step: LearnerStep::Sealing, progress: now });
+        self.learner = Some(Learner { slot: self.slot(id)?, step: LearnerStep::Sealing, started: now, progress: now });
         self.learner()
     }
 
-    /// Keeps these replicas from rejoining for [`MAX_ADD_PAUSE_MICROS`].
-    pub(super) fn quarantine(&mut self, now: Time, slots: MemberSet) {
-        self.quarantined.extend(slots.iter().map(|slot| (self.ids[slot], now.after(MAX_ADD_PAUSE_MICROS))));
+    fn is_due(&self, now: Time, id: ReplicaId) -> bool {
+        self.backoffs.get(&id).is_none_or(|backoff| backoff.until <= now)
     }
 
-    /// Records that these members are dropped although they run, and keeps those out that do so again and again.
-    pub(super) fn count_relapses(&mut self, now: Time, slots: MemberSet, timeout: u64) {
-        for slot in slots.iter() {
-            let id = self.ids[slot];
-            let Some(tenure) = self.tenures.get_mut(&id) else { continue };
-            let is_relapse = now < tenure.joined.after(RELAPSE_TIMEOUTS * timeout);
-            tenure.relapses = if is_relapse { tenure.relapses.saturating_add(1) } else { 0 };
-            if tenure.relapses >= MAX_RELAPSES {
-                self.quarantined.insert(id, now.after(QUARANTINE_TIMEOUTS * timeout));
-            }
-        }
+    /// Whether a learner that is known to be slow must make way.
+    pub(super) fn has_turn_ended(&self, now: Time) -> bool {
+        self.learner.is_some_and(|learner| {
+            let is_waiting = |id: &ReplicaId| *id != self.ids[learner.slot] && self.is_due(now, *id);
+            let turn = if self.candidates.iter().any(is_waiting) { SHARED_TURN_MICROS } else { TURN_MICROS };
+            learner.step == LearnerStep::Following && learner.started.after(turn) <= now
+        })
     }
 
     /// Aborts the learner, if any. It is tried again after an exponential backoff.

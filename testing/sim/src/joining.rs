@@ -6,6 +6,7 @@
 use flexlog_protocol::internal::{NodeMessage, ToLeader};
 use flexlog_protocol::media::{LogStore, Room};
 use flexlog_protocol::{Color, Condition, Note, Record, SeqNum};
+use flexlog_sequencer::ShardLeader;
 use flexlog_tree_config::StoreState;
 
 use crate::client::{Client, nth_tag};
@@ -186,6 +187,10 @@ impl World {
             }
             if self.leader(queue.shard).is_some_and(|leader| leader.status().learner.is_some()) {
                 (0..STEPS).try_for_each(|_| self.wait(STEP_MICROS))?;
+                // A probation takes seconds, however few records arrive.
+                if self.leader(queue.shard).is_some_and(ShardLeader::has_learner_on_probation) {
+                    self.wait(JOIN_MICROS)?;
+                }
             } else {
                 self.wait(JOIN_MICROS)?;
             }

@@ -1,16 +1,16 @@
-//! View changes while the leader writes: stalled members are dropped, members that lost messages are brought back in
-//! sync, and a learner is sealed, copies, follows, catches up during a pause of all writes, and joins.
+//! View changes while the leader writes: stalled and late members are dropped, members that lost messages are brought
+//! back in sync, and a learner is sealed, copies, follows, catches up during a pause of all writes, and joins.
 
 use std::cmp::Reverse;
 
 use flexlog_protocol::fast_path::PROBE_ROUND;
 use flexlog_protocol::internal::ToMember;
 use flexlog_protocol::peer::SealReport;
-use flexlog_protocol::{Assign, Body, Lsn, ReplicaId, limit, mark};
+use flexlog_protocol::{Assign, Body, Lsn, ReplicaId, SessionId, limit, mark};
 
 use super::{Leading, Stage};
 use crate::shard::context::Context;
-use crate::shard::detector::Detector;
+use crate::shard::lateness::Progress;
 use crate::shard::log::runs;
 use crate::shard::members::MemberSet;
 use crate::shard::views::{LearnerStep, ViewOutcome};
@@ -18,9 +18,35 @@ use crate::shard::{Output, StopReason};
 
 /// Writes are paused for a learner that lacks no more entries than this.
 const MAX_CATCH_UP_ENTRIES: u64 = 64;
+/// A replica that is outside the view and runs within this time of a leader's start may have been dropped by the
+/// previous leader, and so is on probation. In microseconds.
+const INHERITED_MICROS: u64 = 1_000_000;
 
 impl Leading {
-    /// Drops stalled and retired members, and aborts or starts a learner.
+    pub(super) fn measure_lateness(&mut self, cx: &mut Context) {
+        if !cx.detector.is_quick {
+            return;
+        }
+        let members = cx.views.members();
+        let progress = Progress {
+            members,
+            unsynced: cx.views.unsynced,
+            learner: cx.views.learner().filter(|_| cx.views.learner_follows()),
+            is_saturated: cx.fast_path.has_closed_offer(members),
+            min_view: cx.views.min_view,
+            acked: self.log.all_acked(),
+            last: self.log.last(),
+        };
+        let before = cx.late();
+        for slot in cx.lateness.update(cx.now, &progress).iter() {
+            cx.send(slot, ToMember::Confirm { round: PROBE_ROUND });
+        }
+        if !cx.late().is_subset(before) {
+            cx.detector.check_at_once(cx.now);
+        }
+    }
+
+    /// Drops stalled, late and retired members, and aborts or starts a learner.
     pub(super) fn check_progress(&mut self, cx: &mut Context) {
         let members = cx.views.members();
         // Members cannot be blamed for lagging behind entries that have not been flushed yet.
@@ -34,20 +60,19 @@ impl Leading {
         let writes = (self.tokens.lacking(doubted) & members) | lagging.collect();
         let confirmations = self.tails.lacking(members) | cx.detector.absent(members) | sources;
         cx.detector.check(cx.now, writes, confirmations);
-        for slot in cx.detector.check_silence(cx.now, members - cx.views.unsynced).iter() {
+        for slot in cx.detector.probe_quiet(cx.now, members - cx.views.unsynced).iter() {
             cx.send(slot, ToMember::Confirm { round: PROBE_ROUND });
         }
-        let Detector { stalled, slow, .. } = cx.detector;
+        cx.detector.stalled = cx.detector.stalled | (cx.late() & cx.lateness.absent());
+        let stalled = cx.detector.stalled;
         // A slow member is better than a stalled one.
-        let slow = if stalled.is_empty() { slow } else { MemberSet::default() };
-        let gone = if self.serves() { stalled | slow | cx.views.retired() } else { stalled };
+        let late = if stalled.is_empty() { cx.late() } else { MemberSet::default() };
+        let gone = if self.serves() { stalled | late | cx.views.retired() } else { stalled };
 
         let keeps_records = self.can_spare(members, gone);
         let dead = cx.detector.unresponsive(cx.now);
         if keeps_records && cx.propose(cx.views.without(gone)) {
             mark!("a member is dropped");
-            cx.views.quarantine(cx.now, gone & slow);
-            cx.views.count_relapses(cx.now, cx.detector.lagging(), cx.detector.timeout);
         } else {
             // Members may stall because they are full, and the trim that frees them cannot commit beside a dead one.
             if self.can_spare(members, dead) {
@@ -66,18 +91,43 @@ impl Leading {
             self.request_reclaim(cx);
         }
 
+        self.check_probation(cx);
         if cx.views.learner_is_late(cx.now, cx.detector.adaptive_timeout(None)) {
             mark!("a learner is late");
+            if let Some(slot) = cx.views.learner().filter(|_| cx.views.writes_paused()) {
+                cx.lateness.extend_probation(cx.now, slot);
+            }
             self.abort_learner(cx);
+        }
+        if cx.detector.acts_early() && (!self.serves() || cx.now < self.started.after(INHERITED_MICROS)) {
+            self.inherited.extend(cx.views.candidates());
         }
         if self.serves()
             && let Some(slot) = cx.start_learner(MemberSet::default())
         {
+            if self.inherited.remove(&cx.views.id(slot)) {
+                cx.lateness.start_probation(cx.now, slot);
+            }
             self.log.set_acked(slot, Lsn(0));
             cx.send(slot, ToMember::Seal);
         }
-        if !(writes | confirmations).is_empty() || cx.views.has_work() {
+        if !(writes | confirmations | late).is_empty() || cx.views.has_work() {
             cx.detector.arm(cx.now);
+        }
+    }
+
+    /// Gives a learner on probation an entry to acknowledge if the shard is idle, and ends the turn of a slow one.
+    fn check_probation(&mut self, cx: &mut Context) {
+        let Some(slot) = cx.views.learner().filter(|_| cx.views.step() == Some(LearnerStep::Following)) else { return };
+        if self.log.acked(slot) == self.log.last() {
+            cx.views.note_progress(cx.now, slot);
+        }
+        if cx.views.has_turn_ended(cx.now) && cx.lateness.slow(cx.now).contains(slot) && !is_needed(cx) {
+            self.abort_learner(cx);
+        } else if cx.lateness.needs_entry(cx.now, slot) && self.log.commit() == self.log.last() {
+            mark!("an entry tests a learner");
+            // No session has this id, so the entry changes nothing.
+            self.log.append(Body::CloseSession(SessionId::default()));
         }
     }
 
@@ -238,10 +288,16 @@ impl Leading {
         self.send_entries(cx, MemberSet::from_iter([slot]), &entries);
         self.numbering.resend_stable();
         cx.views.set_step(LearnerStep::Following);
+        if cx.lateness.is_on_probation(slot) {
+            // The members' round trips show how long its pulls may take.
+            for member in (cx.views.members() - cx.views.unsynced).iter() {
+                cx.send(member, ToMember::Confirm { round: PROBE_ROUND });
+            }
+        }
     }
 
-    /// Pauses writes for a learner that has nearly caught up, and proposes adding it to the view once it has every
-    /// entry.
+    /// Pauses writes for a learner that has nearly caught up and served any probation, and proposes adding it to the
+    /// view once it has every entry.
     pub(super) fn promote_learner(&mut self, cx: &mut Context) {
         let Some(slot) = cx.views.learner().filter(|_| !cx.views.is_changing()) else { return };
         let acked = self.log.acked(slot);
@@ -249,9 +305,11 @@ impl Leading {
         if cx.views.step() == Some(LearnerStep::Following)
             && last.0.saturating_sub(acked.0) <= limit!(MAX_CATCH_UP_ENTRIES)
         {
-            mark!("writes pause for a learner");
             self.log.stop_retaining();
-            cx.views.set_step(LearnerStep::CatchingUp(cx.now.after(cx.detector.adaptive_timeout(None))));
+            if cx.lateness.may_join(cx.now, slot) || is_needed(cx) {
+                mark!("writes pause for a learner");
+                cx.views.set_step(LearnerStep::CatchingUp(cx.now.after(cx.detector.adaptive_timeout(None))));
+            }
         }
         if cx.views.writes_paused() && self.log.is_sent() && acked == last {
             mark!("a learner is proposed");
@@ -263,4 +321,9 @@ impl Leading {
         cx.views.abort_learner(cx.now);
         self.log.stop_retaining();
     }
+}
+
+/// Whether even a slow replica is better than none, because a member has stalled or wants to leave.
+fn is_needed(cx: &Context) -> bool {
+    !cx.detector.stalled.is_empty() || cx.views.has_leaving()
 }

@@ -128,31 +128,46 @@ fn an_unreachable_member_is_dropped_at_once_unless_it_speaks_again() {
 }
 
 #[test]
-fn a_silent_member_is_dropped_after_300_ms() {
+fn a_silent_member_is_dropped_after_60_ms() {
     let mut rig = Rig::fast();
     rig.number_first(&[A, B]);
-    assert_eq!(rig.wait(299 * MILLISECOND), [to(C, ToMember::Confirm { round: PROBE_ROUND })]);
-    assert_eq!(rig.decisions(100 * MILLISECOND), drop_c());
+    assert_eq!(rig.decisions(59 * MILLISECOND), []);
+    assert_eq!((rig.decisions(2 * MILLISECOND), rig.leader.has_failed(C)), (drop_c(), true));
 }
 
 #[test]
-fn a_member_that_answers_probes_gets_the_whole_timeout() {
+fn a_member_that_answers_probes_gets_five_times_as_long() {
     let mut rig = Rig::fast();
     rig.number_first(&[A, B]);
-    for _ in 0..9 {
-        assert_eq!(rig.decisions(REPLICA_TIMEOUT_MICROS / 10), []);
-        rig.receive(C, ToLeader::Confirmed { round: PROBE_ROUND });
-    }
-    assert_eq!(rig.decisions(REPLICA_TIMEOUT_MICROS / 5), drop_c());
+    let mut decisions_within = |millis: u64| {
+        let mut decisions = Vec::new();
+        for _ in 0..millis {
+            decisions.extend(rig.decisions(MILLISECOND));
+            rig.receive(C, ToLeader::Confirmed { round: PROBE_ROUND });
+        }
+        decisions
+    };
+    assert_eq!([decisions_within(250), decisions_within(30)], [vec![], drop_c()]);
+    assert!(!rig.leader.has_failed(C));
 }
 
 #[test]
-fn a_long_round_trip_allows_a_longer_silence() {
+fn slow_answers_of_the_others_allow_a_longer_silence() {
+    let mut rig = Rig::fast();
+    rig.number_first(&[]);
+    rig.now = rig.now.after(90 * MILLISECOND);
+    [A, B].iter().for_each(|member| _ = rig.receive(*member, ToLeader::Acked(Lsn(12))));
+    rig.flush();
+    assert_eq!([rig.decisions(380 * MILLISECOND), rig.decisions(20 * MILLISECOND)], [vec![], drop_c()]);
+}
+
+#[test]
+fn a_pause_of_the_leader_makes_no_member_late() {
     let mut rig = Rig::fast();
     rig.number_first(&[A, B]);
-    rig.wait(290 * MILLISECOND);
-    rig.receive(C, ToLeader::Confirmed { round: PROBE_ROUND });
-    assert_eq!(rig.decisions(600 * MILLISECOND), []);
+    rig.wait(15 * MILLISECOND);
+    rig.now = rig.now.after(400 * MILLISECOND);
+    assert_eq!(rig.decisions(MILLISECOND), []);
 }
 
 #[test]
@@ -167,7 +182,7 @@ fn a_raised_timeout_turns_early_detection_off() {
 }
 
 #[test]
-fn a_slow_member_is_dropped_within_min_view_and_stays_out_for_30_s() {
+fn a_slow_member_is_dropped_only_within_min_view() {
     let mut rig = Rig::fast();
     assert!(rig.leader.drop_slow(rig.now, C));
     assert_eq!(rig.decisions(REPLICA_TIMEOUT_MICROS / 10), drop_c());
@@ -175,6 +190,4 @@ fn a_slow_member_is_dropped_within_min_view_and_stays_out_for_30_s() {
     rig.flush();
     [A, B].iter().for_each(|member| _ = rig.receive(*member, ToLeader::Acked(Lsn(12))));
     assert!(!rig.leader.drop_slow(rig.now, B));
-    assert!(!rig.wait(MAX_ADD_PAUSE_MICROS - REPLICA_TIMEOUT_MICROS).contains(&to(C, ToMember::Seal)));
-    assert!(rig.wait(2 * REPLICA_TIMEOUT_MICROS).contains(&to(C, ToMember::Seal)));
 }

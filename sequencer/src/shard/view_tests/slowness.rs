@@ -10,7 +10,7 @@ struct Run {
     /// In microseconds; `None` for a member that is absent once the leader serves.
     delays: [Option<u64>; 3],
     has_writes: bool,
-    /// Turning this off plants a bug: the timeout is fixed, and relapses are not counted.
+    /// Turning this off plants a bug: the timeout is fixed, and no replica is on probation.
     adapts: bool,
 }
 
@@ -82,12 +82,10 @@ fn members_that_are_slow_together_keep_their_view() {
 }
 
 #[test]
-fn a_member_that_keeps_stalling_is_tried_twice_a_minute() {
-    // The entry that announces its return is enough to stall it again.
+fn a_member_that_keeps_stalling_stays_out() {
+    // The entry that announces its return would be enough to stall it again.
     let run = Run { has_writes: false, ..Run::busy([0, 0, 1500]) };
-    for seconds in [30, 300] {
-        assert!((1..=5 + 2 * seconds / 30).contains(&(run.changes(seconds) as u64)));
-    }
+    assert_eq!(run.changes(300), 1);
     assert!(Run { adapts: false, ..run }.changes(300) > 50);
 }
 
