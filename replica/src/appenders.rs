@@ -4,6 +4,7 @@ mod acknowledgements;
 mod connections;
 mod openings;
 mod retries;
+mod share;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -20,7 +21,7 @@ use crate::io::Io;
 use crate::message::{ConnId, Persist};
 use crate::phases::Phases;
 use crate::session::{Lookup, Refusals, Session, Slot};
-use crate::session_table::{SessionTable, Usage, is_overtaken};
+use crate::session_table::{SessionTable, is_overtaken};
 use crate::state::State;
 use crate::tags::Tags;
 use crate::writes::Write;
@@ -28,6 +29,7 @@ pub(crate) use acknowledgements::Acknowledgements;
 use connections::Connections;
 use openings::Openings;
 use retries::{Retries, Unverified};
+use share::Staged;
 
 /// About the space that a store needs for a staged append, beside its records.
 const TOKEN_OVERHEAD_BYTES: u64 = 256;
@@ -114,6 +116,7 @@ impl Appenders {
         let mut admitted = Vec::new();
         // Computed at most once, and only if an append arrives out of order.
         let mut numbered = None;
+        let mut staged = Staged { by_all: usage, by_session: None };
         for append in &request.appends {
             let token = append.token();
             let lookup = session.lookup(token.seq);
@@ -147,7 +150,7 @@ impl Appenders {
                     mark!("an append may be a clone's");
                     io.refuse(from, token, session.refuse(append.color(), token.seq, AppendRefusal::NotReady))
                 }
-                Lookup::Free => match self.admit((from, append), session, usage, tags, phases, holes_fit) {
+                Lookup::Free => match self.admit((from, append), session, &mut staged, tags, phases, holes_fit) {
                     Ok(()) => admitted.push(append),
                     Err(why) => io.refuse(from, token, why),
                 },
@@ -169,7 +172,7 @@ impl Appenders {
         &self,
         (from, append): (ConnId, &Append),
         session: &mut Session,
-        usage: &mut Usage,
+        staged: &mut Staged<'_>,
         tags: &Tags,
         phases: &Phases,
         holes_fit: bool,
@@ -200,13 +203,12 @@ impl Appenders {
         if marks.condition.is_some() && !holes_fit {
             return Err(AppendRefusal::HolesFull);
         }
-        let bytes = usage.bytes + u64::from(slot.bytes);
-        let is_busy = usage.tokens >= self.max_staged_tokens() || bytes > self.max_staged_bytes;
+        let is_busy = !staged.has_space(session, slot, self.max_staged_tokens(), self.max_staged_bytes);
         if let Some(why) = self.space_refusal().or(is_busy.then_some(AppendRefusal::Busy)) {
             return Err(session.refuse(color, seq, why));
         }
         session.stage(seq, slot, marks);
-        usage.add(slot);
+        staged.add(slot);
         Ok(())
     }
 

@@ -1,8 +1,9 @@
 //! Decides whether this member lets the leader number appends that it may not have yet.
 //!
 //! A member cannot refuse a numbered append: its log would stop at that entry, and no trim could free space. So it
-//! closes its [`Offer`] when its store is short of space, and when it holds more than a budget of appends that are not
-//! committed. The leader numbers early only while all offers are open, so no member lacks much more than one budget.
+//! closes its [`Offer`] when its store is short of space, when appends wait for its disk, and when it holds more than a
+//! budget of appends that are not committed. The leader numbers early only while all offers are open, so no member lacks
+//! much more than one budget.
 
 use std::collections::VecDeque;
 
@@ -35,13 +36,18 @@ impl Budget {
         }
     }
 
+    /// Closes the offer for a while.
+    pub(crate) fn close(&mut self, now: Time) {
+        self.closed_until = now.after(CLOSED_MICROS);
+    }
+
     /// Returns the offer if it has changed. `can_accept`: the replica is a working member with space in its store.
     pub(crate) fn update(&mut self, now: Time, commit: Lsn, staged_bytes: u64, can_accept: bool) -> Option<Offer> {
         while let Some((_, bytes)) = self.numbered.pop_front_if(|(lsn, _)| *lsn <= commit) {
             self.numbered_bytes -= bytes;
         }
         if staged_bytes + self.numbered_bytes > self.limit {
-            self.closed_until = now.after(CLOSED_MICROS);
+            self.close(now);
         }
         let offer = if can_accept && self.closed_until <= now { Offer::Open } else { Offer::Closed };
         (std::mem::replace(&mut self.offer, offer) != offer).then_some(offer)

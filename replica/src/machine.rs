@@ -400,7 +400,7 @@ impl Replica {
         match appenders.append(from, request, state, io) {
             Some(retries) => {
                 if state.sessions.usage.tokens > staged_before {
-                    puller.on_sent_by_client(request.session);
+                    puller.on_sent_by_client(io.now, request.session);
                 }
                 retries.to_read.iter().for_each(|token| donor.read_numbered(io.id, *token, state, io));
                 puller.unblock(state, io);

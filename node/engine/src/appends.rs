@@ -11,6 +11,7 @@ use flexlog_protocol::media::{LogStore, Room};
 use flexlog_replica::ConnId;
 use flexlog_replica::internal::Input;
 
+use crate::admission::Capacity;
 use crate::internal::Message;
 use crate::{Engine, Member};
 
@@ -22,13 +23,27 @@ impl<S: LogStore> Engine<S> {
                 member.checkpoint_blocked &= !member.store.look_for_room();
             }
         }
-        let room = self.room();
-        if self.admission.admit_or_hold(from, request, room, self.sure_bytes()) {
-            self.announce_space(room);
+        let capacity = self.capacity();
+        if self.admission.admit_or_hold(from, request, capacity) {
+            self.announce_space(capacity.room);
             self.dispatch(from, request);
         } else if self.admission.is_overfull() {
             self.release();
         }
+    }
+
+    /// Whether so many appends of a connection are held that it should not be read.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn has_backlog(&self, conn: ConnId) -> bool {
+        self.admission.exceeds_share(conn)
+    }
+
+    /// The bytes of the appends that wait for the stores.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn held_bytes(&self) -> usize {
+        self.admission.held_bytes()
     }
 
     /// The space available for appends: the minimum over all members, since each must store every append.
@@ -36,10 +51,15 @@ impl<S: LogStore> Engine<S> {
         self.members.iter().map(Member::room).min().unwrap_or_default()
     }
 
-    /// The bytes that every member's store can certainly take.
-    fn sure_bytes(&self) -> u64 {
-        let members = self.members.iter().filter(|member| member.takes_appends());
-        members.map(|member| member.store.sure_bytes()).min().unwrap_or(u64::MAX)
+    fn capacity(&self) -> Capacity {
+        let mut capacity =
+            Capacity { room: self.room(), sure_bytes: u64::MAX, sync_bytes: u64::MAX, small_sync_bytes: u64::MAX };
+        for member in self.members.iter().filter(|member| member.takes_appends()) {
+            capacity.sure_bytes = capacity.sure_bytes.min(member.store.sure_bytes());
+            capacity.sync_bytes = capacity.sync_bytes.min(member.sync_limit.left(1));
+            capacity.small_sync_bytes = capacity.small_sync_bytes.min(member.sync_limit.left(2));
+        }
+        capacity
     }
 
     /// Gives all members the same verdict on space, so that they refuse the same appends. An append that only some of
@@ -53,19 +73,28 @@ impl<S: LogStore> Engine<S> {
         }
     }
 
-    /// Dispatches held appends, unless a store is still freeing space.
+    /// Dispatches the held appends that the stores can take now, and tells the members if others remain.
     pub(crate) fn release_held(&mut self) {
-        if self.admission.is_holding() && self.room() != Room::Soon {
-            self.release();
+        // An append to members that were replaced reaches no store, and so causes no later run.
+        while self.admission.is_holding() && self.room() != Room::Soon && self.release() && self.queue.is_empty() {
+            self.admission.on_stored();
+        }
+        if self.admission.is_holding() {
+            for member in &mut self.members {
+                member.replica.on_backlog(self.now);
+            }
         }
     }
 
-    fn release(&mut self) {
-        let room = self.room();
-        self.announce_space(room);
-        for (from, request) in self.admission.release(room, self.sure_bytes()) {
-            self.dispatch(from, &request);
+    /// Returns whether it has dispatched anything.
+    fn release(&mut self) -> bool {
+        let capacity = self.capacity();
+        self.announce_space(capacity.room);
+        let released = self.admission.release(capacity);
+        for (from, request) in &released {
+            self.dispatch(*from, request);
         }
+        !released.is_empty()
     }
 
     fn dispatch(&mut self, from: ConnId, request: &Arc<AppendRequest>) {

@@ -1,14 +1,18 @@
 //! Counters for monitoring: plain numbers that the server reads and exports.
 
 use flexlog_protocol::media::LogStore;
-use flexlog_protocol::{Body, ReplicaId, Time};
+use flexlog_protocol::{Append, Body, Color, ReplicaId, Time};
 use flexlog_replica::{Persist, Replica};
+use rustc_hash::FxHashMap;
 
 use crate::Engine;
 
 /// Minimum interval between timed memory fences of a member, in microseconds. They are sampled because, on a memory
 /// device, reading the clock costs as much as a fence.
 const SAMPLE_INTERVAL_MICROS: u64 = 1_000;
+
+/// The most colors whose traffic is counted between two calls of [`Engine::take_traffic`]. A busy one is among the first.
+const MAX_COUNTED_COLORS: usize = 4096;
 
 /// Totals appended to the shard since the process started. One member counts for the whole process, except while it is
 /// catching up.
@@ -23,10 +27,12 @@ pub struct Written {
 }
 
 impl Written {
-    pub(crate) fn add(&mut self, write: &Persist, replica: &Replica) {
+    pub(crate) fn add(&mut self, write: &Persist, replica: &Replica, traffic: &mut Traffic) {
         match write {
             Persist::Stage(append) => {
-                self.bytes += append.records().iter().map(|record| record.payload().len() as u64).sum::<u64>();
+                let bytes = append.records().iter().map(|record| record.payload().len() as u64).sum::<u64>();
+                self.bytes += bytes;
+                traffic.add(append, bytes);
             }
             Persist::Entry(entry) => {
                 let Body::Assign(runs) = &entry.body else { return };
@@ -36,6 +42,21 @@ impl Written {
                 }
             }
             _ => {}
+        }
+    }
+}
+
+/// What was staged for each color.
+#[derive(Default)]
+pub(crate) struct Traffic(FxHashMap<Color, Written>);
+
+impl Traffic {
+    fn add(&mut self, append: &Append, bytes: u64) {
+        if self.0.len() < MAX_COUNTED_COLORS || self.0.contains_key(&append.color()) {
+            let written = self.0.entry(append.color()).or_default();
+            written.appends += 1;
+            written.records += u64::from(append.count());
+            written.bytes += bytes;
         }
     }
 }
@@ -103,6 +124,12 @@ impl<S: LogStore> Engine<S> {
     #[must_use]
     pub fn written(&self) -> Written {
         self.written
+    }
+
+    /// Takes what was staged for each color since the last call.
+    #[doc(hidden)]
+    pub fn take_traffic(&mut self) -> FxHashMap<Color, Written> {
+        std::mem::take(&mut self.traffic.0)
     }
 
     /// Gives each member a stopwatch, which times at most one of its memory fences per millisecond.

@@ -12,19 +12,19 @@
 //!
 //! Slow operations are handed to the caller to run on other threads: reads of SSD files ([`Engine::take_reads`]) and
 //! the stores' background work ([`Engine::take_work`]). Searches by tag, of which one answer may need many, run in
-//! bounded batches. Appends are held while a store is freeing space.
+//! bounded batches. Appends are held while a store is freeing space, or has enough for its next sync.
 //!
 //! It relies on being called when a store's fence may have completed ([`Engine::fenced`]), when a slow operation has
 //! finished, and at its deadline ([`Engine::next_deadline`]). It promises that writes reach each store in the order in
 //! which its member issued them, that a member learns of durable writes only after the fence that covers them, and that
 //! one fence covers all queued writes.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeSet, VecDeque};
 use std::mem;
 
 use flexlog_protocol::api::{Failure, ReplicaStatus, SpentTags};
 use flexlog_protocol::holes::has_removal;
-use flexlog_protocol::internal::{Answer, AuxRequest, NodeMessage, Request, ToLeader};
+use flexlog_protocol::internal::{Answer, AuxRequest, NodeMessage, Request, ToLeader, ToMember};
 use flexlog_protocol::media::{Background, LogStore, Room};
 use flexlog_protocol::peer::Peer;
 use flexlog_protocol::{Color, Incarnation, Position, ReplicaId, SeqNum, ShardId, Time, View};
@@ -61,6 +61,7 @@ mod scrub;
 mod slow;
 mod space;
 pub mod standby;
+mod sync_limit;
 mod trace;
 mod validate;
 
@@ -141,8 +142,8 @@ pub struct Engine<S> {
     reached: BTreeSet<ReplicaId>,
     appends: u64,
     written: Written,
+    traffic: counts::Traffic,
     growth: Growth,
-    probes: BTreeMap<ShardId, slow::Probes>,
     tracer: Option<Tracer>,
     /// The time passed to the latest call of [`Engine::run`].
     now: Time,
@@ -182,8 +183,8 @@ impl<S> Engine<S> {
             reached,
             appends: 0,
             written: Written::default(),
+            traffic: counts::Traffic::default(),
             growth: Growth::default(),
-            probes: BTreeMap::new(),
             tracer: None,
             now: Time::default(),
             member_out: Vec::new(),
@@ -605,7 +606,6 @@ impl<S: LogStore> Engine<S> {
             self.flush_members();
         }
         self.for_each_leader(ShardLeader::flush_internal);
-        self.probe(now);
         let has_lingered = self.linger_micros == 0 || self.flush_due.is_some_and(|due| due <= now);
         if has_lingered && let Some(sequencer) = self.cores.as_mut().and_then(PositionCores::sequencer) {
             self.flush_due = None;
@@ -662,8 +662,18 @@ impl<S: LogStore> Engine<S> {
         self.now = now;
         match message {
             internal::Message::Member(index, input) => {
-                if matches!(input, Input::StageRefused(_)) {
-                    self.members[index].refusing.told();
+                let member = &mut self.members[index];
+                match &input {
+                    Input::StageRefused(_) => member.refusing.told(),
+                    Input::Durable { .. } => member.sync_limit.on_synced(now),
+                    Input::Leader(envelope) => {
+                        if let ToMember::Complete { token, .. } = envelope.message
+                            && self.admission.holds(token.session)
+                        {
+                            member.replica.on_appends_held(now, token.session);
+                        }
+                    }
+                    _ => {}
                 }
                 let Some(input) = self.members[index].hold_copy(now, input) else { return };
                 self.members[index].replica.handle_internal(now, input, &mut self.member_out);

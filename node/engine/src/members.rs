@@ -15,6 +15,7 @@ use flexlog_replica::history::Recorder;
 use flexlog_replica::internal::{Input, Output};
 use flexlog_replica::{Damage, Fetch, FetchId, Persist, Refusing, Replica, RestoreError};
 
+use crate::admission::stored_bytes;
 use crate::counts::Fences;
 use crate::internal::Message;
 use crate::large_records::LargeRecords;
@@ -22,6 +23,7 @@ use crate::position::PositionCores;
 use crate::refill::{ChunkRead, Refills};
 use crate::scrub::Scrub;
 use crate::space::SpaceWarning;
+use crate::sync_limit::SyncLimit;
 use crate::{Engine, MAX_SEARCHES, OWN};
 
 /// How long a learner holds copied records while its store frees space, in microseconds.
@@ -145,6 +147,7 @@ pub struct Member<S> {
     /// The fence in flight, which covers those writes.
     pub(crate) fence: Option<FenceId>,
     pub(crate) fences: Fences,
+    pub(crate) sync_limit: SyncLimit,
     /// The last checkpoint did not fit; the next is tried only after space was freed.
     pub(crate) checkpoint_blocked: bool,
     /// Records copied from a donor, held until the store has space or until this deadline.
@@ -186,6 +189,7 @@ impl<S> Member<S> {
             covered: 0,
             fence: None,
             fences: Fences::default(),
+            sync_limit: SyncLimit::new(),
             checkpoint_blocked: false,
             held_copy: None,
             copy_refused: false,
@@ -569,12 +573,13 @@ impl<S: LogStore> Engine<S> {
             Persist::Checkpoint { upto, state } => member.store.checkpoint(*upto, state),
         };
         if is_counted && result.is_ok() && !member.replica.is_learning() {
-            self.written.add(&write, &member.replica);
+            self.written.add(&write, &member.replica, &mut self.traffic);
         }
         match (result, &write) {
             // If an append or a copy fitted, a checkpoint may fit too.
             (Ok(()), Persist::Stage(append)) => {
                 member.checkpoint_blocked = false;
+                member.sync_limit.on_staged(stored_bytes(append));
                 // All members stage the same appends, so only the first one counts them.
                 if index == 0 {
                     self.growth.count(append);
@@ -673,10 +678,12 @@ impl<S: LogStore> Engine<S> {
     pub(crate) fn start_fences(&mut self) {
         for index in 0..self.members.len() {
             let member = &mut self.members[index];
-            if member.fence.is_some() || member.replica.urgent_writes() <= member.covered || member.failed.is_some() {
+            let is_due = member.replica.urgent_writes() > member.covered || member.sync_limit.left(1) == 0;
+            if member.fence.is_some() || !is_due || member.failed.is_some() {
                 continue;
             }
             member.fences.begin(self.now);
+            member.sync_limit.on_sync_started(self.now);
             match member.store.fence() {
                 Ok(id) => {
                     member.fence = Some(id);

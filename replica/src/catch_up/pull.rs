@@ -9,7 +9,9 @@ use std::sync::Arc;
 
 use flexlog_protocol::fast_path::Reporting;
 use flexlog_protocol::internal::PeerMessage;
+use flexlog_protocol::limits::COMPLETION_DELAY_MICROS;
 use flexlog_protocol::{Assign, Body, Entry, Lsn, ReplicaId, SeqNum, SessionId, Time, Token, View, limit, mark};
+use rustc_hash::FxHashMap;
 
 use self::in_flight::InFlight;
 use super::verify::{Verdict, Verifier};
@@ -58,6 +60,8 @@ pub(crate) struct Puller {
     grace: Option<(Time, Lsn)>,
     /// The sessions whose latest append was pulled. Their entries get no grace.
     lagging: BTreeSet<SessionId>,
+    /// When an append of each open session last came from its client.
+    arrivals: FxHashMap<SessionId, Time>,
     /// The numbered appends that a peer has forgotten. They are committed or abandoned, so later ones may overtake them.
     forgotten: BTreeSet<Token>,
     /// The peers that have said that they lack records, since an entry was last appended.
@@ -100,14 +104,28 @@ impl Puller {
         self.is_blocked() && self.requested.get(&token) == Some(&Pull::Numbered)
     }
 
-    pub(crate) fn on_sent_by_client(&mut self, session: SessionId) {
+    pub(crate) fn on_sent_by_client(&mut self, now: Time, session: SessionId) {
         self.lagging.remove(&session);
+        self.note_arrival(now, session);
+    }
+
+    pub(crate) fn note_arrival(&mut self, now: Time, session: SessionId) {
+        self.arrivals.insert(session, now);
+    }
+
+    /// Whether an append is probably on its way, because its client is still delivering earlier ones. Under overload
+    /// most appends are late somewhere, and pulling them would add to the load.
+    pub(crate) fn is_arriving(&self, token: Token, sessions: &SessionTable, now: Time) -> bool {
+        let is_next =
+            sessions.open.get(&token.session).is_some_and(|it| token.seq >= it.base() && !it.has_later(token.seq));
+        is_next && self.arrivals.get(&token.session).is_some_and(|at| now < at.after(COMPLETION_DELAY_MICROS))
     }
 
     /// Cancels the pulls of a session.
     pub(crate) fn cancel(&mut self, session: SessionId) {
         self.requested.retain(|token, _| token.session != session);
         self.lagging.remove(&session);
+        self.arrivals.remove(&session);
     }
 
     pub(crate) fn on_color_forgotten(&mut self) {

@@ -4,7 +4,7 @@
 use flexlog_protocol::fast_path::{Notice, Reporting};
 use flexlog_protocol::internal::ToLeader;
 use flexlog_protocol::media::Room;
-use flexlog_protocol::{Assign, Time, Token};
+use flexlog_protocol::{Assign, SessionId, Time, Token};
 
 use super::Replica;
 use crate::budget::Budget;
@@ -30,6 +30,23 @@ impl Replica {
                 this.update_offer(room);
                 this.on_buffered();
             });
+        }
+    }
+
+    /// Reports that appends wait in this process until the store can take them. They would be pulled if they were
+    /// numbered meanwhile.
+    #[doc(hidden)]
+    pub fn on_backlog(&mut self, now: Time) {
+        if let Some(budget) = &mut self.io.budget {
+            budget.close(now);
+        }
+    }
+
+    /// Reports that appends of this session wait in this process, and so need no pull.
+    #[doc(hidden)]
+    pub fn on_appends_held(&mut self, now: Time, session: SessionId) {
+        if self.state.sessions.open.contains_key(&session) {
+            self.puller.note_arrival(now, session);
         }
     }
 

@@ -131,6 +131,11 @@ impl Replica {
             }
             // The store may still refuse it.
             Some(_) => self.puller.expect(token),
+            // The leader asks again if it does not come.
+            None if self.puller.is_arriving(token, &self.state.sessions, self.io.now) => {
+                mark!("a pull waits for the client");
+                self.puller.expect(token);
+            }
             None => {
                 self.puller.end_grace(&self.state, &mut self.io);
                 self.puller.expect(token);

@@ -1,7 +1,8 @@
 //! Accepts connections, and runs one task per client that reads its requests and writes its backlog of answers.
 //!
 //! While half of [`MAX_OUTBOUND_BYTES`](flexlog_protocol::limits::MAX_OUTBOUND_BYTES) is queued for a client, neither
-//! its requests nor records for it are read. A slow client therefore slows only itself.
+//! its requests nor records for it are read. Nor are its requests read while more than its share of appends waits for
+//! the stores. A slow client and a heavy writer therefore slow only themselves.
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
@@ -463,6 +464,7 @@ impl Server {
         }
         self.connections.classify(client);
         client.outbox.wait_for_space().await;
+        self.driver.wait_for_stores(client.conn).await;
         Ok(())
     }
 }

@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 
 use flexlog_protocol::media::Background;
 use flexlog_protocol::{Incarnation, ShardId, Time, View};
+use flexlog_replica::ConnId;
 use flexlog_storage_pm::ssd::with_archive_gate;
 use tokio::sync::{Notify, Semaphore, oneshot};
 use tokio::task::{spawn_blocking, spawn_local};
@@ -41,6 +42,9 @@ pub(super) struct Driver {
     /// The deadline that the timer waits for.
     armed: Cell<Option<Time>>,
     rearm: Notify,
+    /// The bytes of the engine's held appends after its last run, and the signal that they have shrunk.
+    held_bytes: Cell<usize>,
+    released: Notify,
     readers: Semaphore,
     archive_readers: Arc<Semaphore>,
     /// Limits background work to one store for each core: a move compresses, and holds its segments in memory.
@@ -57,6 +61,8 @@ impl Driver {
             unfinished: Notify::new(),
             armed: Cell::new(None),
             rearm: Notify::new(),
+            held_bytes: Cell::new(0),
+            released: Notify::new(),
             readers: Semaphore::new(SLOW_READERS),
             archive_readers: Arc::new(Semaphore::new(ARCHIVE_READERS)),
             worker: Semaphore::new(std::thread::available_parallelism().map_or(1, usize::from)),
@@ -121,7 +127,17 @@ impl Driver {
         if engine.run(now) {
             self.run_again();
         }
+        if engine.held_bytes() < self.held_bytes.replace(engine.held_bytes()) {
+            self.released.notify_waiters();
+        }
         now
+    }
+
+    /// Waits until a connection has no more than its share of the appends that wait for the stores.
+    pub(super) async fn wait_for_stores(&self, conn: ConnId) {
+        while self.engine().has_backlog(conn) {
+            self.released.notified().await;
+        }
     }
 
     /// Starts the engine's reads of SSD files and its stores' background work.
