@@ -24,7 +24,7 @@ use tokio::net::TcpStream;
 use tokio::sync::{Mutex, SetOnce, watch};
 use tokio::time::{sleep, timeout};
 
-use self::roster::{Announcement, Process, Roster};
+use self::roster::{Announcement, Health, Process, Roster};
 pub(crate) use self::view::{Assignment, Broker, View};
 use crate::Node;
 use crate::error::{Error, Result};
@@ -177,8 +177,8 @@ impl Brokers {
         let _ = self.applied.subscribe().wait_for(|applied| *applied >= Some(number)).await;
     }
 
-    async fn announce(&self, broker: &Broker, process: &Process, is_up: bool) -> Result<SeqNum> {
-        let text = self.roster.borrow().announce(broker, process, is_up, epoch_floor()).to_string();
+    async fn announce(&self, broker: &Broker, process: &Process, health: Health) -> Result<SeqNum> {
+        let text = self.roster.borrow().announce(broker, process, health, epoch_floor()).to_string();
         Ok(self.log()?.append(text).await?)
     }
 
@@ -211,7 +211,7 @@ impl Brokers {
             return None;
         }
         let report = async {
-            if let Ok(number) = self.announce(broker, process, false).await {
+            if let Ok(number) = self.announce(broker, process, Health::Down).await {
                 self.wait_for(number).await;
             }
         };
@@ -248,7 +248,8 @@ impl Brokers {
             let previous = std::mem::replace(&mut placement, self.node.placement_version());
             self.roster.borrow_mut().needs_epoch |= previous != placement;
             let sent = Instant::now();
-            let mut heartbeat = pin!(self.announce(&self.own, &self.process, true));
+            let health = if self.node.is_dropped(&self.process.node) { Health::Slow } else { Health::Up };
+            let mut heartbeat = pin!(self.announce(&self.own, &self.process, health));
             let number = loop {
                 match timeout(LEASE, &mut heartbeat).await {
                     Ok(number) => break number?,
@@ -310,7 +311,7 @@ impl Brokers {
     pub async fn leave(&self) {
         self.expulsions.set(self.expulsions.get() + 1);
         // Without it they take over a little later.
-        let _ = timeout(HEARTBEAT_EVERY, self.announce(&self.own, &self.process, false)).await;
+        let _ = timeout(HEARTBEAT_EVERY, self.announce(&self.own, &self.process, Health::Down)).await;
     }
 }
 

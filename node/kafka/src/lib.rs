@@ -81,6 +81,12 @@ pub trait Node: Send + Sync + 'static {
         None
     }
 
+    /// Whether a replica of the node at this address was dropped from its view, and has not returned.
+    #[doc(hidden)]
+    fn is_dropped(&self, _address: &str) -> bool {
+        false
+    }
+
     /// A number that changes when replicas or colors move.
     #[doc(hidden)]
     fn placement_version(&self) -> u64 {

@@ -67,6 +67,10 @@ impl Node for KafkaGateway {
         self.0.access()?.mirror.replicas(&ColorName::new(color).ok()?)
     }
 
+    fn is_dropped(&self, address: &str) -> bool {
+        self.0.access().is_some_and(|access| access.mirror.has_dropped_replica(address))
+    }
+
     fn placement_version(&self) -> u64 {
         self.0.access().map_or(0, |access| access.mirror.placement_version())
     }

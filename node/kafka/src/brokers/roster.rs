@@ -22,20 +22,30 @@ pub(super) struct Process {
     pub node: String,
 }
 
-/// A record of `kafka.brokers`: `up|down HOST PORT EPOCH INCARNATION NODE`. Older gateways know only the first
-/// three fields.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Health {
+    Up,
+    /// A replica of its node was dropped from a view.
+    Slow,
+    Down,
+}
+
+/// A record of `kafka.brokers`: `up|down HOST PORT EPOCH INCARNATION NODE fast|slow`. Older gateways know only the
+/// first three or six fields.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct Announcement {
     pub is_up: bool,
     pub broker: Broker,
     pub epoch: i32,
     pub process: Option<Process>,
+    pub is_slow: Option<bool>,
 }
 
 impl fmt::Display for Announcement {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{} {} {}", if self.is_up { "up" } else { "down" }, self.broker.host, self.broker.port)?;
-        self.process.as_ref().map_or(Ok(()), |it| write!(f, " {} {} {}", self.epoch, it.incarnation, it.node))
+        self.process.as_ref().map_or(Ok(()), |it| write!(f, " {} {} {}", self.epoch, it.incarnation, it.node))?;
+        self.is_slow.map_or(Ok(()), |is_slow| f.write_str(if is_slow { " slow" } else { " fast" }))
     }
 }
 
@@ -44,9 +54,12 @@ impl Announcement {
         let mut fields = str::from_utf8(payload).ok().filter(|text| text.len() <= MAX_ANNOUNCEMENT_BYTES)?.split(' ');
         let is_up = fields.next()? == "up";
         let broker = Broker::at(fields.next()?.to_owned(), fields.next()?.parse().ok()?);
-        let Some(epoch) = fields.next() else { return Some(Self { is_up, broker, epoch: 0, process: None }) };
+        let Some(epoch) = fields.next() else {
+            return Some(Self { is_up, broker, epoch: 0, process: None, is_slow: None });
+        };
         let process = Process { incarnation: fields.next()?.parse().ok()?, node: fields.next()?.to_owned() };
-        Some(Self { is_up, broker, epoch: epoch.parse().ok()?, process: Some(process) })
+        let is_slow = fields.next().map(|speed| speed == "slow");
+        Some(Self { is_up, broker, epoch: epoch.parse().ok()?, process: Some(process), is_slow })
     }
 }
 
@@ -54,6 +67,7 @@ impl Announcement {
 struct Member {
     broker: Broker,
     process: Option<Process>,
+    is_slow: Option<bool>,
     /// The positions of its last heartbeats among all announcements, newest first; 0 for none.
     heartbeats: [u64; MAX_MISSED_HEARTBEATS],
 }
@@ -83,7 +97,11 @@ impl Roster {
         if self.members.is_empty() {
             return View::alone(own.clone(), None);
         }
+        // All must choose the same leaders, and older gateways avoid nobody.
+        let is_known = self.members.values().all(|member| member.is_slow.is_some());
+        let slow = self.members.values().filter(|member| is_known && member.is_slow == Some(true));
         View {
+            slow: slow.map(|member| member.broker.id).collect(),
             all: self.members.values().map(|member| member.broker.clone()).collect(),
             own: own.clone(),
             epoch: self.members.values().all(|member| member.process.is_some()).then_some(self.epoch),
@@ -92,9 +110,14 @@ impl Roster {
     }
 
     /// The next announcement about a broker. One that changes leaders raises the epoch, to `floor` at least.
-    pub fn announce(&self, broker: &Broker, process: &Process, is_up: bool, floor: i32) -> Announcement {
-        let mut next =
-            Announcement { is_up, broker: broker.clone(), epoch: self.epoch, process: Some(process.clone()) };
+    pub fn announce(&self, broker: &Broker, process: &Process, health: Health, floor: i32) -> Announcement {
+        let mut next = Announcement {
+            is_up: health != Health::Down,
+            broker: broker.clone(),
+            epoch: self.epoch,
+            process: Some(process.clone()),
+            is_slow: Some(health == Health::Slow),
+        };
         if self.needs_epoch || self.clone().change_members(&next) {
             next.epoch = self.epoch.saturating_add(1).max(floor);
         }
@@ -124,22 +147,26 @@ impl Roster {
         }
     }
 
-    /// Returns whether a broker has joined, restarted or left.
-    fn change_members(&mut self, Announcement { is_up, broker, process, .. }: &Announcement) -> bool {
+    /// Returns whether a broker has joined, restarted, left or changed its speed.
+    fn change_members(&mut self, Announcement { is_up, broker, process, is_slow, .. }: &Announcement) -> bool {
         self.position += 1;
         let known = self.members.get(&broker.id).filter(|it| it.process == *process).map(|it| it.heartbeats);
         if !is_up {
             // A late report of a death does not concern the next incarnation.
             return (known.is_some() || process.is_none()) && self.members.remove(&broker.id).is_some();
         }
+        let has_same_speed = self.members.get(&broker.id).is_some_and(|member| member.is_slow == *is_slow);
         let mut heartbeats = known.unwrap_or_default();
         heartbeats.rotate_right(1);
         heartbeats[0] = self.position;
         if self.members.len() < MAX_BROKERS || self.contains(broker.id) {
-            self.members.insert(broker.id, Member { broker: broker.clone(), process: process.clone(), heartbeats });
+            self.members.insert(
+                broker.id,
+                Member { broker: broker.clone(), process: process.clone(), is_slow: *is_slow, heartbeats },
+            );
         }
         let before = self.members.len();
         self.members.retain(|_, other| other.heartbeats[0] > heartbeats[MAX_MISSED_HEARTBEATS - 1]);
-        known.is_none() || self.members.len() < before
+        known.is_none() || !has_same_speed || self.members.len() < before
     }
 }

@@ -1,6 +1,6 @@
 use std::collections::BTreeMap;
 
-use super::roster::{Announcement, MAX_MISSED_HEARTBEATS, Process, Roster};
+use super::roster::{Announcement, Health, MAX_MISSED_HEARTBEATS, Process, Roster};
 use super::{Broker, View};
 use crate::Replica;
 
@@ -12,7 +12,8 @@ fn broker(port: u16) -> Broker {
 
 fn announce(roster: &Roster, port: u16, is_up: bool) -> Announcement {
     let process = Process { incarnation: 1, node: format!("node:{port}") };
-    let text = roster.announce(&broker(port), &process, is_up, FLOOR).to_string();
+    let text =
+        roster.announce(&broker(port), &process, if is_up { Health::Up } else { Health::Down }, FLOOR).to_string();
     Announcement::parse(text.as_bytes()).unwrap()
 }
 
@@ -64,6 +65,24 @@ fn the_nodes_of_the_replicas_lead_equally_many_partitions() {
         assert_eq!(led, BTreeMap::from([1, 2, 3].map(|port| (broker(port).id, partitions / 3))));
     }
     assert_eq!(beat(&mut Roster::default(), &[4]).assign("t", 0, replicas()).leader, broker(4).id);
+}
+
+#[test]
+fn a_slow_broker_leads_nothing_unless_an_older_gateway_would_disagree() {
+    let led_by_third =
+        |view: View| (0..30).filter(|index| view.assign("t", *index, replicas()).leader == broker(3).id).count();
+    let mut roster = Roster::default();
+    let epoch = beat(&mut roster, &[1, 2, 3]).epoch;
+    let process = Process { incarnation: 1, node: "node:3".to_owned() };
+    let slow = roster.announce(&broker(3), &process, Health::Slow, FLOOR).to_string();
+    assert!(roster.apply(&Announcement::parse(slow.as_bytes()).unwrap()));
+    assert!(roster.view(&broker(1)).epoch > epoch);
+    assert_eq!(led_by_third(roster.view(&broker(1))), 0);
+
+    roster.apply(&Announcement::parse(b"up localhost 2 500 2 node:2").unwrap());
+    assert_eq!(led_by_third(roster.view(&broker(1))), 10);
+    assert_eq!(led_by_third(beat(&mut roster, &[2])), 0);
+    assert_eq!(led_by_third(beat(&mut roster, &[3])), 10);
 }
 
 #[test]

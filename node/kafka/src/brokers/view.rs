@@ -50,11 +50,13 @@ pub(crate) struct View {
     pub epoch: Option<i32>,
     /// The id of each node's last known broker, by the node's address.
     pub(super) ids: BTreeMap<String, i32>,
+    /// The brokers that lead a partition only if no other node of its replicas can.
+    pub(super) slow: Vec<i32>,
 }
 
 impl View {
     pub fn alone(own: Broker, epoch: Option<i32>) -> Self {
-        Self { all: vec![own.clone()], own, epoch, ids: BTreeMap::new() }
+        Self { all: vec![own.clone()], own, epoch, ids: BTreeMap::new(), slow: Vec::new() }
     }
 
     fn is_up(&self, id: i32) -> bool {
@@ -99,7 +101,12 @@ impl View {
                 offline.push(id);
             }
         }
-        let leader = ids.iter().copied().find(|id| self.is_up(*id)).unwrap_or_else(any);
+        let leader = ids
+            .iter()
+            .copied()
+            .filter(|id| self.is_up(*id))
+            .min_by_key(|id| self.slow.contains(id))
+            .unwrap_or_else(any);
         Assignment { leader, replicas: ids, in_sync, offline }
     }
 

@@ -16,6 +16,8 @@ pub(super) struct Placement {
     /// Each replica's shard, and the address of its node.
     replicas: BTreeMap<ReplicaId, (ShardId, Arc<str>)>,
     members: BTreeMap<ShardId, Vec<ReplicaId>>,
+    /// The replicas that have left their views, and still exist.
+    dropped: BTreeSet<ReplicaId>,
     /// Changes whenever a replica or a color moves.
     version: u64,
 }
@@ -27,7 +29,9 @@ impl Placement {
                 self.nodes = record.nodes().into_iter().map(|node| node.address).collect();
             }
             (Key::Shard(shard), Some(Value::Shard(record))) => {
-                self.members.insert(*shard, record.view.members.clone());
+                let before = self.members.insert(*shard, record.view.members.clone());
+                self.dropped.extend(before.into_iter().flatten());
+                self.dropped.retain(|replica| !record.view.members.contains(replica));
             }
             (Key::Shard(shard), None) => _ = self.members.remove(shard),
             (Key::Replica(replica), Some(Value::Replica(record))) => {
@@ -39,6 +43,7 @@ impl Placement {
             (Key::Replica(replica), None) => {
                 self.version += 1;
                 self.replicas.remove(replica);
+                self.dropped.remove(replica);
             }
             (Key::Color(_), Some(Value::Color(record))) if record.moved_to().is_some() => self.version += 1,
             _ => {}
@@ -70,6 +75,11 @@ impl Mirror {
 
     pub(crate) fn has_node(&self, address: &str) -> bool {
         self.colors.read().placement.nodes.contains(address)
+    }
+
+    pub(crate) fn has_dropped_replica(&self, address: &str) -> bool {
+        let Placement { dropped, replicas, .. } = &self.colors.read().placement;
+        dropped.iter().filter_map(|replica| replicas.get(replica)).any(|(_, node)| **node == *address)
     }
 
     pub(crate) fn placement_version(&self) -> u64 {
