@@ -21,7 +21,7 @@ groups:
         annotations:
           summary: "{{ $labels.process }} reports {{ $labels.reason }}. /health at {{ $labels.instance }} says what to do."
       - alert: FlexLogNeedsAttention
-        expr: flexlog_problem{reason=~"nearly_full|many_decisions|filling|slow_replica|peer_away|link_down|metadata_away|certificate"} == 1
+        expr: flexlog_problem{reason=~"nearly_full|many_decisions|filling|peer_away|link_down|metadata_away|certificate"} == 1
         for: 5m
         labels: {severity: warning}
         annotations:
@@ -38,6 +38,19 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "Node {{ $labels.node }} does not answer the other nodes. Start it, or run `flexlog node remove`."
+      - alert: FlexLogNodeSlow
+        # The series moves with the metadata's leader, which a slow node hands over.
+        expr: max by (job, node) (max_over_time(flexlog_placement_node_slow[30s])) == 1
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "Node {{ $labels.node }} is slower than the others. Check its disk, load and network, or replace it."
+      - alert: FlexLogReplicaSlow
+        expr: max by (job, shard, replica) (flexlog_replica_slow) == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "Replica {{ $labels.replica }} is slower than the others of shard {{ $labels.shard }}. Check its disk, load and network."
       - alert: FlexLogPlacementBlocked
         expr: max by (job) (flexlog_placement_blocked + flexlog_placement_lost_replicas) > 0
         for: 15m

@@ -10,6 +10,8 @@ mod operations;
 #[doc(hidden)]
 pub mod recover;
 mod reset;
+#[doc(hidden)]
+pub mod vitals;
 
 use flexlog_protocol::{ClusterId, Position, ReplicaId, ShardId};
 use serde::{Deserialize, Serialize};
@@ -190,6 +192,10 @@ pub struct NodeState {
     #[doc(hidden)]
     #[serde(default)]
     pub hindrance: Option<String>,
+    /// Its measurements; empty from an earlier release.
+    #[doc(hidden)]
+    #[serde(default)]
+    pub vitals: vitals::Vitals,
 }
 
 impl NodeState {
@@ -210,6 +216,7 @@ impl NodeState {
             lost: Vec::new(),
             unanswered: None,
             hindrance: None,
+            vitals: vitals::Vitals::default(),
         }
     }
 }

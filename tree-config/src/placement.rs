@@ -26,6 +26,7 @@ mod pacing;
 mod replicas;
 mod report;
 mod shards;
+mod slowness;
 mod survey;
 #[cfg(test)]
 mod tests;
@@ -43,6 +44,8 @@ use self::liveness::{History, Liveness};
 use self::load::Load;
 use self::pacing::Pacing;
 pub use self::report::{Domain, Risk, Stopped, Wait, next_actions, risks, waiting};
+#[doc(hidden)]
+pub use self::slowness::Slowness;
 use self::survey::Survey;
 use crate::fields::Stage;
 use crate::nodes::draft::Draft;
@@ -94,6 +97,19 @@ impl Planner {
             Survey::new(tree, cluster, seen, |node, state, settings| self.history.observe(node, state, settings));
         self.history.retain(|name| survey.node_named(name).is_some());
         self.decide(now, &survey)
+    }
+
+    /// A voter that should lead the metadata instead of the node `own`, as of the last plan. Every view change and
+    /// handover waits for that leader, so it must not be slow.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn faster_voter<'a>(&self, own: &str, seen: &'a Observations) -> Option<&'a String> {
+        let ours = self.disturbances.faults_of(own).filter(|faults| faults.is_slow)?;
+        let is_faster = |name: &&String| {
+            seen.nodes.get(*name).is_some_and(|state| !state.is_stopping)
+                && self.disturbances.faults_of(name).is_some_and(|theirs| !theirs.is_slow && theirs < ours)
+        };
+        seen.voting.iter().find(is_faster)
     }
 
     fn decide(&mut self, now: Time, survey: &Survey) -> Vec<Action> {

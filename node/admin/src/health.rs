@@ -70,6 +70,13 @@ pub fn once_per_node(warnings: &[(&str, &str)]) -> Vec<(usize, String)> {
     kept.into_iter().map(merge).collect()
 }
 
+/// Whether a warning is a leader's about a slow replica, which a list of nodes shows at that replica's node.
+#[doc(hidden)]
+#[must_use]
+pub fn is_about_slow_replica(text: &str) -> bool {
+    text.starts_with("replica ") && text.contains(" is slow, and appends to shard ")
+}
+
 /// The time in a forecast of full storage. Servers send their warnings only as text.
 fn seconds_until_full(text: &str) -> Option<u64> {
     let mut words = text.split_once(" is full in about ")?.1.split(' ');

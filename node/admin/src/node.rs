@@ -1,6 +1,8 @@
 //! Operations on the nodes of a `flexlog serve` cluster, sent to a node's gateway as JSON.
 
 mod list;
+#[doc(hidden)]
+pub mod load;
 
 use flexlog_protocol::ClusterId;
 use flexlog_tree_config::nodes::Settings;

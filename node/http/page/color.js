@@ -103,6 +103,7 @@ export function color(view, name) {
 
   const tagField = field({ value: tag && tagText(tag), placeholder: "any" });
   const numberField = field({ value: view.params.get("to"), placeholder: "latest", pattern: "\\s*\\d{1,10}\\.\\d{1,10}\\s*", title: "Such as 1.42" });
+  const timeField = field({ type: "datetime-local", step: 1 });
   const toggle = button("Pause", () => (isLive ? stop() : start()));
   const newer = button("Newer", () => page({ from: beside(list.items.at(-1)?.number ?? "0.0", 1n), limit: PAGE }));
   const older = button("Older", () => page({ to: beside(list.items[0]?.number ?? "0.1", -1n), last: PAGE }));
@@ -159,12 +160,16 @@ export function color(view, name) {
     return turn();
   }
 
-  /** @param {{ to: string, last: number } | { from: string, limit: number }} range */
+  /** @param {{ to: string, last: number } | { from: string, limit: number } | { since: string, limit: number }} range */
   function page(range) {
     const load = async (/** @type {AbortSignal} */ signal) => {
       /** @type {Page} */
       const { records, more } = await get(`${path}/records`, { ...range, tag: tag && bytesOf(tag) }, signal);
       const isBack = "to" in range;
+      if ("since" in range && records.length === 0) {
+        start();
+        return /** @type {const} */ ("done");
+      }
       if (isBack || records.length > 0) list.set(records, !isBack || more);
       hasNewer = isBack || more;
       numberField.value = isBack ? range.to : (list.items.at(-1)?.number ?? "");
@@ -177,12 +182,21 @@ export function color(view, name) {
     view.repeat(2, load, stop());
   }
 
-  const show = () => (numberField.value.trim() ? page({ to: numberField.value.trim(), last: PAGE }) : start());
+  function show() {
+    // A time is used once: the page that it leads to has a number, like any other.
+    const time = timeField.value;
+    timeField.value = "";
+    if (time) page({ since: new Date(time).toISOString(), limit: PAGE });
+    else if (numberField.value.trim()) page({ to: numberField.value.trim(), last: PAGE });
+    else start();
+  }
+
   const form = h(
     "form",
     { class: "bar row" },
     h("label", {}, "Tag", tagField),
     h("label", { class: "short" }, "Up to", numberField),
+    h("label", {}, "Jump to", timeField),
     h("button", {}, "Show"),
     h("div", { class: "row end" }, toggle, newer, older),
   );

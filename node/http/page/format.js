@@ -107,3 +107,8 @@ export function colorName(name) {
   const hash = [...name].reduce((sum, letter) => (sum * 31 + letter.charCodeAt(0)) % 65521, 7);
   return h("span", { class: `color hue-${hash % 8}` }, h("bdi", {}, visible(name)));
 }
+
+/** @param {number} seconds */
+export function latency(seconds) {
+  return seconds < 1e-3 ? `${compact(seconds * 1e6)} µs` : seconds < 1 ? `${compact(seconds * 1e3)} ms` : `${compact(seconds)} s`;
+}

@@ -1,9 +1,10 @@
 // Renders the nodes of a `flexlog serve` cluster, what placement does, and the single points of failure.
 
+import { colorLink } from "./colors.js";
 import { badge, h, notice, prose, table } from "./dom.js";
-import { count, UNKNOWN } from "./format.js";
+import { colorName, count, latency, size, UNKNOWN } from "./format.js";
 
-/** @import { ClusterNode, Status } from "./types.js" */
+/** @import { ClusterNode, Load, Status } from "./types.js" */
 
 /** The notice about nodes that do not answer. @param {ClusterNode[]} nodes */
 export function unreachable(nodes) {
@@ -16,7 +17,8 @@ export function unreachable(nodes) {
 }
 
 /** @param {ClusterNode} node */
-function state({ state, away, behind }) {
+function state({ state, away, behind, slow }) {
+  if (slow) return badge("bad", "slow");
   const why = away ?? behind;
   if (why) return h("div", {}, badge("bad", state), h("small", {}, why));
   return badge(state === "up" ? "good" : "warn", state);
@@ -28,7 +30,11 @@ function remark(title, text) {
 }
 
 /** @param {Status} status */
-export function nodes({ nodes = [], placement = [], risks = [] }) {
+export function nodes({ nodes = [], placement = [], risks = [], load }) {
+  const syncTime = (/** @type {ClusterNode} */ { name }) => {
+    const micros = load?.disks[name]?.sync_micros;
+    return micros == null ? UNKNOWN : latency(micros / 1e6);
+  };
   return h(
     "div",
     { class: "card" },
@@ -40,6 +46,8 @@ export function nodes({ nodes = [], placement = [], risks = [] }) {
         { title: "Address", class: "long", cell: (it) => it.address },
         { title: "Zone", class: "long", cell: (it) => it.zone ?? UNKNOWN },
         { title: "Version", cell: (it) => it.version ?? UNKNOWN },
+        { title: "Sync time", class: "number", cell: syncTime },
+        { title: "Free disk", class: "number", cell: (it) => size(load?.disks[it.name]?.free_bytes) },
         { title: "Replicas", class: "number", cell: (it) => count(it.replicas) },
         { title: "Leaders", class: "number", cell: (it) => count(it.leaders) },
         { title: "Voter", cell: (it) => (it.voter ? "yes" : "no") },
@@ -48,5 +56,22 @@ export function nodes({ nodes = [], placement = [], risks = [] }) {
     ),
     ...placement.map((text) => remark("Placement", text)),
     ...risks.map((text) => remark("Risk", text)),
+  );
+}
+
+/** @param {Load["busiest"]} colors */
+export function busiest(colors) {
+  return h(
+    "div",
+    { class: "card" },
+    table(
+      "Busiest colors",
+      [
+        { title: "Color", class: "long", cell: (it) => h("a", { href: colorLink(it.name) }, colorName(it.name)) },
+        { title: "Records", class: "number", cell: (it) => `${count(it.records)}/s` },
+        { title: "Bytes", class: "number", cell: (it) => `${size(it.bytes)}/s` },
+      ],
+      colors,
+    ),
   );
 }

@@ -5,7 +5,7 @@ import * as cluster from "./cluster.js";
 import { badge, h, notice, update } from "./dom.js";
 import { listed } from "./format.js";
 import { lags } from "./kafka.js";
-import { nodes } from "./nodes.js";
+import { busiest, nodes } from "./nodes.js";
 import { clusterRates, note, ownRates } from "./rates.js";
 
 /** @import { Kafka, Recent, Status } from "./types.js" */
@@ -59,6 +59,7 @@ export function overview(view) {
       status.nodes && section("Nodes", nodes(status)),
       cluster.totals(status),
       !isOneProcess && section("Rates of the cluster, while this page is open", clusterRates()),
+      !!status.load?.busiest.length && section("Busiest colors", busiest(status.load.busiest)),
       recent.shards.length > 0 && section(isOneProcess ? "Rates" : own, ownRates(recent.samples)),
       kafka.lags.length > 0 && section("Kafka consumer groups", lags(kafka)),
       ...(status.nodes ? [] : layout),

@@ -3,18 +3,16 @@
 
 import { chart, SPAN_SECONDS } from "./chart.js";
 import { h } from "./dom.js";
-import { compact, size } from "./format.js";
+import { compact, latency, size } from "./format.js";
 
 /** @import { Sample, Status } from "./types.js" */
 
 const GAP_SECONDS = 20;
 
-/** @type {{ at: number, appends: number, granted: number, answered: string }[]} */
+/** @type {{ at: number, appends: number, granted: number, answered: string, micros?: number | null }[]} */
 let noted = [];
 
 const perSecond = (/** @type {number} */ value) => `${compact(value)}/s`;
-const latency = (/** @type {number} */ seconds) =>
-  seconds < 1e-3 ? `${compact(seconds * 1e6)} µs` : seconds < 1 ? `${compact(seconds * 1e3)} ms` : `${compact(seconds)} s`;
 
 /**
  * How much one counter grew for each unit that another did, from each sample to the next.
@@ -40,16 +38,21 @@ export function note(status) {
   const at = Date.now() / 1000;
   const granted = status.positions.reduce((sum, position) => sum + (position.granted ?? 0), 0);
   const answered = status.processes.filter((process) => !process.away).map((process) => process.name).join();
-  noted = [...noted.filter((old) => at - old.at < SPAN_SECONDS + GAP_SECONDS), { at, appends: status.appends, granted, answered }];
+  const sample = { at, appends: status.appends, granted, answered, micros: status.load?.append_micros };
+  noted = [...noted.filter((old) => at - old.at < SPAN_SECONDS + GAP_SECONDS), sample];
 }
 
 export function clusterRates() {
   const samples = noted.map((sample) => ({ ...sample, age: Date.now() / 1000 - sample.at }));
+  const latencies = samples
+    .filter(({ age }) => age <= SPAN_SECONDS)
+    .map(({ age, micros }) => ({ age, value: micros == null ? null : micros / 1e6 }));
   return h(
     "div",
     { class: "charts" },
     chart({ title: "Appends", hue: 4, format: perSecond }, growth(samples, (it) => it.appends)),
     chart({ title: "Numbers granted", hue: 5, format: perSecond }, growth(samples, (it) => it.granted)),
+    samples.some((it) => it.micros !== undefined) && chart({ title: "Append latency of the slowest shard", hue: 3, format: latency }, latencies),
   );
 }
 

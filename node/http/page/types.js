@@ -57,8 +57,16 @@
  * @property {ClusterNode[]} [nodes] only in a cluster of `flexlog serve`, like the next two
  * @property {string[]} [placement]
  * @property {string[]} [risks]
+ * @property {Load} [load]
  * @property {string} [outage]
  * @property {string[]} [alarms]
+ */
+
+/**
+ * @typedef {object} Load
+ * @property {number | null} append_micros
+ * @property {Record<string, { sync_micros: number | null, free_bytes: number | null } | undefined>} disks by node
+ * @property {{ name: string, records: number, bytes: number }[]} busiest each second
  */
 
 /**
@@ -69,6 +77,7 @@
  * @property {string} state
  * @property {string | null} away
  * @property {string} [behind]
+ * @property {string} [slow]
  * @property {string | null} version
  * @property {number} replicas
  * @property {number} leaders

@@ -25,6 +25,7 @@ mod routes;
 mod stalls;
 #[cfg(feature = "http")]
 mod system;
+mod vitals;
 
 pub(crate) use self::forecast::Forecast;
 pub(crate) use self::health::{Finding, findings};
@@ -35,3 +36,4 @@ pub(crate) use self::report::{Link, Phase, PositionState, Report, ShardState, Sn
 #[cfg(feature = "http")]
 pub use self::routes::router;
 pub(crate) use self::stalls::{Stalls, Wait};
+pub(crate) use self::vitals::VitalsMeter;

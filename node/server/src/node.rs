@@ -29,6 +29,7 @@ mod readiness;
 mod recovery;
 mod requests;
 mod shutdown;
+mod slowness;
 mod sole_voter;
 mod supervisor;
 mod voter;
@@ -45,6 +46,7 @@ use flexlog_admin::node::{NodeList, NodeOperation};
 use flexlog_client::{Client, ClientBuilder, ConnectError, Dialer as _};
 use flexlog_protocol::ClusterId;
 use flexlog_protocol::api::Hello;
+use flexlog_protocol::disk::space::Space;
 use flexlog_protocol::net::{in_process, resolve};
 use flexlog_tree_config::nodes::{self, Node, NodeState};
 use flexlog_tree_config::operations::Tree;
@@ -447,6 +449,9 @@ impl LocalNode {
         state.lost = self.supervisor.lost();
         state.unanswered = self.reach.borrow().unanswered();
         state.hindrance = readiness::hindrance(self, &tree);
+        state.vitals = self.context.monitoring.vitals();
+        state.vitals.slow_nodes.clone_from(&self.reach.borrow().slow);
+        state.vitals.free_bytes = Space::at(&self.options.storage.directory).map(|space| space.available);
         state
     }
 

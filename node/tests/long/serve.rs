@@ -18,6 +18,7 @@ mod options;
 mod recover;
 mod released;
 mod retention;
+mod slow_nodes;
 mod snapshots;
 mod speed;
 mod status;

@@ -1,14 +1,14 @@
-//! Tracks the faults that a node's own answer does not show: broken links, failovers and dropped replicas.
+//! Tracks the faults that a node's own answer does not show: broken links, failovers, dropped replicas and slowness.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use flexlog_protocol::{Position, ReplicaId, Time};
 
 use super::liveness::STABLE_AFTER;
-use super::survey::{NodeIndex, Survey};
+use super::survey::{NodeIndex, NodeInfo, Survey};
 use super::{Action, SECOND};
 
-/// How long a link must be broken, or a node silent, before positions move because of it.
+/// How long a link must be broken, a node silent, or a replica dropped, before positions move because of it.
 const BROKEN_AFTER: u64 = 3 * SECOND;
 
 /// A link flaps once it has broken this often, each time within [`FLAP_MEMORY`] of healing.
@@ -36,18 +36,27 @@ impl Breaks {
     }
 }
 
+/// What makes a node a worse leader than another. The lower value is better.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
+pub(super) struct Faults {
+    /// The number of nodes that it cannot dial, or that cannot dial it. All count if it does not answer polls.
+    broken_links: usize,
+    /// Others report it as slow, or one of its replicas was dropped and stays out.
+    pub(super) is_slow: bool,
+}
+
 #[derive(Debug, Default)]
 pub(super) struct Disturbances {
     /// Since when each link is broken, by the names of its nodes. A silent node's name stands twice.
     broken_since: BTreeMap<[String; 2], Time>,
     breaks: BTreeMap<[String; 2], Breaks>,
-    /// The lasting broken links of each node in the last survey.
-    broken_links: Vec<usize>,
+    /// The name and the lasting faults of each node in the last survey.
+    faults: Vec<(String, Faults)>,
     /// The address of each position's holder, and of the server that was last asked to take over.
     holders: BTreeMap<Position, String>,
     requested: BTreeMap<Position, String>,
-    /// The replicas that have been in their views.
-    joined: BTreeSet<ReplicaId>,
+    /// The replicas that have been in their views, each with the last time.
+    joined: BTreeMap<ReplicaId, Time>,
     now: Time,
     calm_from: Time,
 }
@@ -55,8 +64,10 @@ pub(super) struct Disturbances {
 impl Disturbances {
     pub(super) fn observe(&mut self, now: Time, survey: &Survey) {
         self.now = now;
+        let faults = |node: &NodeInfo| (node.record.name.clone(), Faults { broken_links: 0, is_slow: node.is_slow });
+        self.faults = survey.nodes.iter().map(faults).collect();
         let found = [self.find_broken_links(survey), self.find_failovers(survey), self.find_dropped(survey)];
-        if found.contains(&true) {
+        if found.contains(&true) || survey.nodes.iter().any(|node| node.is_slow) {
             self.calm_from = self.calm_from.max(now.after(STABLE_AFTER));
         }
     }
@@ -80,9 +91,12 @@ impl Disturbances {
         self.now < self.calm_from
     }
 
-    /// The number of nodes that a node cannot dial, or that cannot dial it. All count if it does not answer polls.
-    pub(super) fn broken_links(&self, node: NodeIndex) -> usize {
-        self.broken_links[node]
+    pub(super) fn faults(&self, node: NodeIndex) -> Faults {
+        self.faults[node].1
+    }
+
+    pub(super) fn faults_of(&self, name: &str) -> Option<Faults> {
+        self.faults.iter().find(|(other, _)| other == name).map(|(_, faults)| *faults)
     }
 
     fn find_broken_links(&mut self, survey: &Survey) -> bool {
@@ -101,7 +115,6 @@ impl Disturbances {
 
         self.breaks.retain(|_, breaks| self.now < breaks.last_seen.after(FLAP_MEMORY));
         let known = std::mem::take(&mut self.broken_since);
-        self.broken_links = vec![0; survey.nodes.len()];
         let mut has_found = false;
         for ends @ [one, other] in links {
             let names = ends.map(|node| survey.nodes[node].record.name.clone());
@@ -114,10 +127,10 @@ impl Disturbances {
                 continue;
             }
             if one == other {
-                self.broken_links[one] = survey.nodes.len();
+                self.faults[one].1.broken_links = survey.nodes.len();
             } else if is_credible {
-                self.broken_links[one] += 1;
-                self.broken_links[other] += 1;
+                self.faults[one].1.broken_links += 1;
+                self.faults[other].1.broken_links += 1;
                 let first = Breaks { count: 1, last_seen: since, longest_gap: 0 };
                 let expected_until = self.breaks.entry(names).or_insert(first).note(since, self.now);
                 self.calm_from = self.calm_from.max(expected_until);
@@ -145,9 +158,12 @@ impl Disturbances {
         let mut has_found = false;
         for replica in survey.shards.iter().flat_map(|shard| shard.kept()) {
             // A replica that stops has to catch up, which says nothing about its node.
-            if replica.is_running && (replica.is_member || known.contains(&replica.id)) {
-                self.joined.insert(replica.id);
+            let last_member = if replica.is_member { Some(self.now) } else { known.get(&replica.id).copied() };
+            if let Some(at) = last_member.filter(|_| replica.is_running) {
+                self.joined.insert(replica.id, at);
                 has_found |= !replica.is_member;
+                // After a single hiccup it is back sooner.
+                self.faults[replica.node].1.is_slow |= at.after(BROKEN_AFTER) <= self.now;
             }
         }
         has_found

@@ -25,7 +25,7 @@ pub(super) fn plan(
     pacing: &mut Pacing,
     actions: &mut Vec<Action>,
 ) {
-    avoid_broken_links(survey, disturbances, pacing, actions);
+    avoid_faults(survey, disturbances, pacing, actions);
     // `flexlog cluster balance leaders` moves holders by their measured load, and must not be undone here.
     let may_balance = !survey.cluster.balance().leaders && !disturbances.are_recent();
     place_inner(survey, may_balance, disturbances, pacing, actions);
@@ -57,15 +57,17 @@ fn is_moved(position: Position, actions: &[Action]) -> bool {
     actions.iter().any(|it| matches!(it, Action::MoveLeader { position: moved, .. } if *moved == position))
 }
 
-/// Moves each position to a candidate with fewer broken links than its holder. A holder needs its members, its parent
-/// and its children, and its standbys notice only whether they can dial it themselves.
-fn avoid_broken_links(survey: &Survey, disturbances: &Disturbances, pacing: &mut Pacing, actions: &mut Vec<Action>) {
+/// Moves each position to a candidate with fewer faults than its holder. A holder needs its members, its parent and its
+/// children, and its standbys notice only whether they can dial it themselves.
+fn avoid_faults(survey: &Survey, disturbances: &Disturbances, pacing: &mut Pacing, actions: &mut Vec<Action>) {
     let mut received = vec![0_usize; survey.nodes.len()];
     let mut improve = |position: Position, holder: NodeIndex, mut candidates: Vec<(NodeIndex, String)>| {
-        candidates.retain(|(node, _)| survey.nodes[*node].is_stable());
-        let best = candidates.into_iter().min_by_key(|(node, _)| (disturbances.broken_links(*node), received[*node]));
+        // No node is stable for the controller that has just taken over from a slow one.
+        candidates.retain(|(node, _)| survey.nodes[*node].is_stable() || survey.nodes[holder].is_slow);
+        let rank = |node: NodeIndex| (disturbances.faults(node), !survey.nodes[node].is_stable(), received[node]);
+        let best = candidates.into_iter().min_by_key(|(node, _)| rank(*node));
         if let Some((node, to)) = best
-            && disturbances.broken_links(node) < disturbances.broken_links(holder)
+            && disturbances.faults(node) < disturbances.faults(holder)
             && !is_moved(position, actions)
             && pacing.try_hand_over(position, &survey.nodes[node])
         {
@@ -104,7 +106,7 @@ fn place_inner(
             let node = &survey.nodes[*node];
             node.is_stable() && node.runs(&record.name)
         });
-        let Some(best) = ready.min_by_key(|node| (disturbances.broken_links(*node), !is_home(*node))) else { continue };
+        let Some(best) = ready.min_by_key(|node| (disturbances.faults(*node), !is_home(*node))) else { continue };
         let should_return = may_balance && is_home(best) && !is_home(holder);
         if (should_return || !wanted.contains(&holder))
             && !is_moved(record.position, actions)

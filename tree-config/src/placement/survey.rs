@@ -32,6 +32,8 @@ pub(super) struct NodeInfo<'a> {
     /// Its answer, unless it is unreachable, shutting down, or not part of this cluster yet.
     pub(super) state: Option<&'a NodeState>,
     pub(super) liveness: Liveness,
+    /// Whether other nodes report it as slow.
+    pub(super) is_slow: bool,
     /// Equal for the nodes of one zone, and unique for a node without a zone.
     pub(super) domain: usize,
 }
@@ -152,13 +154,14 @@ impl<'a> Survey<'a> {
         mut classify: impl FnMut(&Node, Option<&NodeState>, &Settings) -> Liveness,
     ) -> Self {
         let settings = nodes::settings(tree);
+        let slow = seen.slow_nodes(tree);
         let mut nodes: Vec<NodeInfo> = Vec::new();
         for record in nodes::nodes(tree) {
             let state = seen.nodes.get(&record.name);
             let state = state.filter(|state| state.cluster == Some(cluster.id) && !state.is_stopping);
             let liveness = classify(&record, state, &settings);
             let domain = nodes.iter().position(|other| other.is_in(record.zone.as_ref())).unwrap_or(nodes.len());
-            nodes.push(NodeInfo { record, state, liveness, domain });
+            nodes.push(NodeInfo { is_slow: slow.contains_key(&record.name), record, state, liveness, domain });
         }
         let wanted_replicas = nodes.len().min(settings.replicas as usize);
         let mut survey =

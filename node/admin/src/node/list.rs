@@ -12,6 +12,7 @@ use flexlog_tree_config::record::Voter;
 use serde::{Deserialize, Serialize};
 
 use super::NodeOperation;
+use super::load::Load;
 use crate::{Cluster, Error};
 
 /// Whether a status is that of a cluster of `flexlog serve` nodes.
@@ -40,6 +41,10 @@ pub struct NodeList {
     /// If the metadata has too few voters: which are missing, and what to do.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub outage: Option<String>,
+    /// Recent latencies and rates; `None` from an earlier release.
+    #[doc(hidden)]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub load: Option<Load>,
 }
 
 /// One node of a [`NodeList`].
@@ -60,6 +65,9 @@ pub struct NodeInfo {
     /// Why it is `behind`, and what to do.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub behind: Option<String>,
+    /// How it is slower than the others, and what to do; `None` if it is not.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub slow: Option<String>,
     /// The version of its program, if it answers.
     pub version: Option<String>,
     /// The number of its replicas.
@@ -96,6 +104,7 @@ impl NodeInfo {
             state: state.to_owned(),
             away: answer.err().map(str::to_owned),
             behind: if state == "behind" { answer.ok().and_then(|it| it.hindrance.clone()) } else { None },
+            slow: None,
             version: answer.ok().map(|state| state.version.clone()),
             replicas: replicas().count(),
             leaders: replicas().filter(is_held).count(),
@@ -130,6 +139,10 @@ impl NodeList {
         let voters: BTreeSet<String> = cluster.voters().into_iter().map(|voter| voter.name).collect();
         let all_vote = voters == voting.iter().cloned().collect();
         let seen = Observations::new(answers.values().flatten().cloned(), voting);
+        let slow = seen.slow_nodes(tree);
+        for node in &mut list.nodes {
+            node.slow = slow.get(&node.name).map(ToString::to_string);
+        }
         list.placement.extend(placement::waiting(tree, cluster, &seen).iter().map(ToString::to_string));
         if !all_vote {
             list.placement.push(format!("the metadata's voters are becoming {}", Vec::from_iter(voters).join(", ")));

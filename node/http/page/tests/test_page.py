@@ -162,6 +162,13 @@ def test_nodes_come_first_and_the_tree_on_request(page: Page, tmp_path: Path) ->
         rows = page.get_by_role("table", name="Nodes").locator("tbody tr")
         expect(rows).to_contain_text([re.compile(f"node-{number}up.*yes") for number in (1, 2, 3)])
         expect(page.locator("footer", has_text="Risk")).to_contain_text("east")
+        expect(rows.first).to_contain_text(re.compile(r"\d [MGT]iB"))
+        with Client(nodes[0].url) as client:
+            busiest = page.get_by_role("table", name="Busiest colors")
+            while not busiest.is_visible():
+                client.color("orders").append("x" * 1000)
+        expect(busiest).to_contain_text("orders")
+        expect(page.get_by_text("Append latency of the slowest shard")).to_be_visible()
         expect(page.locator(".tree")).to_be_hidden()
         page.get_by_text("Sequencers and shards").click()
         expect(page.locator(".tree")).to_contain_text("leads shard 1")
@@ -300,6 +307,11 @@ def test_records_are_followed_filtered_and_paged_within_bounds(page: Page, node:
     page.reload()
     expect(payloads(page)).to_have_text(newest_first(range(11)))
     expect(page.get_by_role("button", name="Older")).to_be_disabled()
+
+    press(page, "Follow")
+    page.get_by_label("Jump to").fill("2020-01-01T00:00")
+    press(page, "Show")
+    expect(payloads(page)).to_have_text(newest_first(range(100)))
 
     page.get_by_label("Tag").fill("round")
     press(page, "Show")

@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 
 use flexlog_admin::health::once_per_node;
 use flexlog_engine::Slow;
+use flexlog_protocol::ReplicaId;
 use flexlog_protocol::api::ReplicaStatus;
 use flexlog_protocol::limits::MAX_DECISIONS;
 use flexlog_protocol::peer::Peer;
@@ -171,6 +172,13 @@ pub(super) fn hindrance(snapshot: &Snapshot, now: Instant) -> Option<&'static st
     }
 }
 
+/// The names of the nodes of some replicas, in parentheses; empty unless the cluster has nodes.
+fn nodes_of(shard: &ShardState, is_named: impl Fn(ReplicaId) -> bool) -> String {
+    let nodes = shard.nodes.iter().filter(|(replica, _)| is_named(*replica));
+    let names = Vec::from_iter(nodes.map(|(_, name)| name.as_str()));
+    if names.is_empty() { String::new() } else { format!(" ({})", names.join(", ")) }
+}
+
 impl Findings {
     fn add(&mut self, severity: Severity, reason: &'static str, detail: impl Into<String>) {
         debug_assert!(REASONS.contains(&reason), "{reason} is not listed");
@@ -229,11 +237,12 @@ impl Findings {
             self.add(Severity::Unready, "stalled", format!("shard {id} cannot append: {wait}"));
         }
         if let Some(Slow { replica, micros, others_micros }) = shard.slow {
+            let place = nodes_of(shard, |other| other == replica);
             let own = micros / 1000;
             let others = others_micros as f64 / 1e3;
             let detail = format!(
-                "replica {replica} is slow, and appends to shard {id} wait for it while it is a member: it takes {own} \
-                 ms for a write, the others {others:.1}. Check its disk, load and network, or replace {it}"
+                "replica {replica}{place} is slow, and appends to shard {id} wait for it while it is a member: it takes \
+                 {own} ms for a write, the others {others:.1}. Check its disk, load and network, or replace {it}"
             );
             self.add(Severity::Warning, "slow_replica", detail);
         }
@@ -256,8 +265,9 @@ impl Findings {
             if shard.view.len() < lags.len() {
                 let members = shard.view.len();
                 let all = lags.len();
+                let place = nodes_of(shard, |replica| !shard.view.contains(&replica));
                 let detail = format!(
-                    "shard {id} continues with {members} of its {all} replicas: start, repair or replace {others}"
+                    "shard {id} continues with {members} of its {all} replicas: start, repair or replace {others}{place}"
                 );
                 self.add(Severity::Warning, "degraded", detail);
             }
@@ -310,7 +320,11 @@ impl Findings {
         } else if !is_in_view || state.is_outside {
             let activity = if state.is_learning { "it is catching up" } else { "it is waiting to join" };
             let detail = format!("replica {id} is not in the view of shard {}: {activity}", shard.status.shard);
-            self.add(severity, "not_in_view", detail);
+            self.add(
+                if snapshot.is_hosted && shard.was_member { Severity::Warning } else { severity },
+                "not_in_view",
+                detail,
+            );
         }
         if status.full {
             self.add(
@@ -407,6 +421,8 @@ mod tests {
             leaf: LEAF,
             view: Vec::new(),
             min_view: 2,
+            nodes: Vec::new(),
+            was_member: false,
             lags: None,
             view_changes: 0,
             members: vec![MemberState { is_learning: true, ..MemberState::default() }],

@@ -17,6 +17,8 @@ pub(crate) struct Placement {
 pub(crate) struct Gauges {
     /// Each node's name, and whether it answers.
     pub(crate) nodes: Vec<(String, bool)>,
+    /// The names of the slow ones.
+    pub(crate) slow: Vec<String>,
     pub(crate) copying: usize,
     pub(crate) lost: usize,
     pub(crate) blocked: usize,
@@ -37,7 +39,13 @@ impl Placement {
     pub(super) fn export(&self, mut families: super::export::Families) -> super::export::Families {
         let Some(gauges) = &*self.gauges.lock() else { return families };
         for (node, is_up) in &gauges.nodes {
-            families.with(&[("node", node)]).gauge("flexlog_placement_node_up", "Whether the node answers.", *is_up);
+            let mut out = families.with(&[("node", node)]);
+            out.gauge("flexlog_placement_node_up", "Whether the node answers.", *is_up);
+            out.gauge(
+                "flexlog_placement_node_slow",
+                "Whether it is slower than the others.",
+                gauges.slow.contains(node),
+            );
         }
         for (name, help, value) in [
             ("flexlog_placement_copying_replicas", "Replicas that run, and are outside their views.", gauges.copying),

@@ -9,6 +9,7 @@ use flexlog_engine::{MemberState, Slow, Stopwatch, Written};
 use flexlog_protocol::api::{PositionStatus, ShardStatus};
 use flexlog_protocol::peer::Peer;
 use flexlog_protocol::{ClusterId, Color, ReplicaId, SeqNum, ShardId};
+use flexlog_tree_config::nodes::vitals::Vitals;
 use parking_lot::Mutex;
 use prometheus::{Histogram, HistogramOpts};
 
@@ -80,6 +81,7 @@ pub(crate) struct Report {
     pub(super) shard: Option<ShardId>,
     pub(super) counts: Counts,
     pub(crate) compaction: Mutex<CompactionStats>,
+    pub(super) vitals: Mutex<Vitals>,
     pub(super) append_seconds: Histogram,
     pub(super) read_seconds: Histogram,
     pub(super) sync_seconds: Vec<(ReplicaId, Histogram)>,
@@ -103,6 +105,7 @@ impl Report {
             shard: engine.members().first().map(|member| member.replica().shard()),
             counts: Counts::default(),
             compaction: Mutex::default(),
+            vitals: Mutex::default(),
             append_seconds: latencies(),
             read_seconds: latencies(),
             sync_seconds,
@@ -236,6 +239,10 @@ pub(crate) struct ShardState {
     pub(crate) leaf: Peer,
     pub(crate) view: Vec<ReplicaId>,
     pub(crate) min_view: u32,
+    /// The name of each replica's node, in a cluster of nodes.
+    pub(crate) nodes: Vec<(ReplicaId, String)>,
+    /// A local replica was a member so recently that it may only have had a hiccup.
+    pub(crate) was_member: bool,
     /// Only at the leader: each replica's lag, in entries.
     pub(crate) lags: Option<Vec<(ReplicaId, u64)>>,
     /// The number of view changes that this server has made.

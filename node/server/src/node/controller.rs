@@ -29,6 +29,8 @@ use crate::metrics::placement::Gauges;
 const POLL_EVERY: Duration = Duration::from_millis(500);
 /// The pause after a plan that had actions, since they often enable the next ones.
 const BUSY_PAUSE: Duration = Duration::from_millis(100);
+/// The pause after an attempt to hand over the metadata. One that fails holds back commits until its timeout.
+const HANDOVER_PAUSE: Duration = Duration::from_secs(10);
 /// Nodes restart, so a silent one is logged only after this time.
 const WARN_AFTER: Duration = Duration::from_secs(5);
 
@@ -56,6 +58,7 @@ struct Controller<'a> {
     requests: Requests,
     /// The nodes that do not answer, each with the start of its silence, or `None` once that is logged.
     down: BTreeMap<String, Option<Instant>>,
+    next_handover: Instant,
 }
 
 impl Drop for Controller<'_> {
@@ -73,6 +76,7 @@ impl<'a> Controller<'a> {
             poller: Poller::new(node, POLL_EVERY),
             requests: Requests::new(node),
             down: BTreeMap::new(),
+            next_handover: Instant::now(),
         }
     }
 
@@ -105,8 +109,16 @@ impl<'a> Controller<'a> {
         self.node.context.monitoring.node().placement.set_gauges(Some(self.gauges(&tree, &cluster, &seen)));
 
         let now = Time(self.started.elapsed().as_micros() as u64);
+        let actions = self.planner.plan(now, &tree, &cluster, &seen);
+        if let Some(successor) = self.planner.faster_voter(&self.node.name, &seen)
+            && self.next_handover <= Instant::now()
+        {
+            let outcome = self.node.host().hand_over(successor).await;
+            logging::info!(successor, ?outcome, "this node is slow, and hands the metadata to another voter");
+            self.next_handover = Instant::now() + HANDOVER_PAUSE;
+        }
         let mut has_acted = false;
-        for action in self.planner.plan(now, &tree, &cluster, &seen) {
+        for action in actions {
             has_acted |= match action {
                 Action::Drain { .. } | Action::MoveLeader { .. } => self.requests.send(action, &tree, record),
                 _ => self.apply(&action).await,
@@ -167,6 +179,7 @@ impl<'a> Controller<'a> {
         };
         Gauges {
             nodes: nodes::nodes(tree).into_iter().map(is_up).collect(),
+            slow: seen.slow_nodes(tree).into_keys().collect(),
             copying: tree.replicas.iter().filter(is_copying).count(),
             lost: seen.nodes.values().map(|state| state.lost.len()).sum(),
             blocked: placement::waiting(tree, cluster, seen).iter().filter(|wait| wait.is_blocked).count(),

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
+use flexlog_admin::node::load::Load;
 use flexlog_admin::node::{Founded, NodeList, SettingsChange};
 use flexlog_admin::orphans::NodeStores;
 use flexlog_admin::recovery::RecoveryOperation;
@@ -106,6 +107,8 @@ async fn list(node: &LocalNode) -> NodeList {
     let voters = cluster.as_ref().map_or_else(|| node.voter.locator().voters(), ClusterRecord::voters);
     let (states, voting) = tokio::join!(describe_all(node, &tree), voting(node, &voters));
     let mut list = NodeList::new(&tree, cluster.as_ref(), &states, voting);
+    let name_of = |color| Some(node.gateway()?.access().mirror.locate(color)?.name.as_str().to_owned());
+    list.load = Some(Load::new(states.values().flatten(), name_of));
     if list.stale {
         list.outage = NodeList::outage_of(&voters, &states);
     }

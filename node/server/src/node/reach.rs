@@ -1,4 +1,4 @@
-//! Finds out whether this node is cut off, by asking all others once a second whom they reach.
+//! Finds out whether this node is cut off, by asking all others about once a second whom they reach.
 //!
 //! The result informs `/ready`, the status and the placement of leaders. A fault that all nodes share, such as metadata
 //! without a leader, cuts off none of them.
@@ -7,7 +7,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
-use flexlog_protocol::ReplicaId;
+use flexlog_protocol::limits::REPLICA_TIMEOUT_MICROS;
+use flexlog_protocol::{ReplicaId, Time};
 use flexlog_tree_config::nodes::{self, Node, NodeState};
 use flexlog_tree_config::operations::Tree;
 use flexlog_tree_config::raft::Role;
@@ -15,13 +16,16 @@ use futures::future::join_all;
 use tokio::time::{sleep, timeout};
 
 use super::requests::Channel;
+use super::slowness::SlowNodes;
 use super::supervisor::Membership;
 use super::{DESCRIBE_TIMEOUT, LocalNode};
 use crate::logging;
 use crate::server::revision;
 
-/// The pause between two rounds of questions.
-const ASK_EVERY: Duration = Duration::from_secs(1);
+/// The pause between two rounds of questions. With a whole second, they could miss a stall that recurs each second.
+const ASK_EVERY: Duration = Duration::from_millis(900);
+/// The same while a node may be slow.
+const ASK_AGAIN_AFTER: Duration = Duration::from_millis(130);
 /// Connections are replaced after this time, since a firewall may refuse only new ones.
 const REDIAL_EVERY: Duration = Duration::from_secs(10);
 /// How long a suspicion must last. The answers of other nodes are up to one round old.
@@ -60,6 +64,8 @@ pub(super) struct Reach {
     pub(super) cut: Option<Cut>,
     /// A node that has not answered this one for some time, although it answers others.
     pub(super) broken_link: Option<String>,
+    /// The nodes that answer later than the others.
+    pub(super) slow: Vec<String>,
 }
 
 impl Reach {
@@ -102,6 +108,7 @@ impl Reach {
         let is_better = |voter: &&String| {
             let state = self.others.get(*voter).and_then(Option::as_ref);
             state.is_some_and(|state| !state.is_stopping && state.hindrance.is_none())
+                && !self.slow.contains(voter)
                 && self.unlinked_from(own, voter).is_some_and(|theirs| theirs.is_subset(&ours) && theirs != ours)
         };
         voters.iter().find(is_better).cloned()
@@ -136,8 +143,13 @@ pub(super) async fn watch(node: Rc<LocalNode>) {
     let mut broken_since = None;
     let mut handover_at = None;
     let mut usual_round = Duration::ZERO;
+    let mut slow_nodes = SlowNodes::default();
+    let started = Instant::now();
+    let now = || Time(started.elapsed().as_micros() as u64);
+    // An operator who raises the timeout expects some nodes to be far from the others.
+    let finds_slow_nodes = node.options.replica_timeout <= Duration::from_micros(REPLICA_TIMEOUT_MICROS);
     loop {
-        sleep(ASK_EVERY).await;
+        sleep(if slow_nodes.is_in_doubt(now()) { ASK_AGAIN_AFTER } else { ASK_EVERY }).await;
         let begun = Instant::now();
         if dialed.elapsed() >= REDIAL_EVERY {
             channels.clear();
@@ -147,14 +159,17 @@ pub(super) async fn watch(node: Rc<LocalNode>) {
         let is_suspected = suspected_since.is_some();
         let probe =
             async { is_suspected && matches!(timeout(DESCRIBE_TIMEOUT, revision(&*node.metadata)).await, Ok(Ok(_))) };
-        let (others, has_metadata) = tokio::join!(ask_others(&node, &tree, &mut channels), probe);
+        let ((others, times), has_metadata) = tokio::join!(ask_others(&node, &tree, &mut channels), probe);
+        if finds_slow_nodes {
+            slow_nodes.observe(now(), &times);
+        }
 
         if begun.elapsed() < DESCRIBE_TIMEOUT {
             usual_round = (3 * usual_round + begun.elapsed()) / 4;
         }
         let limit = CUT_OFF_AFTER.max(CUT_OFF_ROUNDS * usual_round);
 
-        let mut reach = Reach { others, ..Reach::default() };
+        let mut reach = Reach { others, slow: slow_nodes.names(), ..Reach::default() };
         match reach.reached_only_by_others() {
             Some(name) => reach.broken_link = (broken_since.get_or_insert(begun).elapsed() >= limit).then_some(name),
             None => broken_since = None,
@@ -188,30 +203,35 @@ pub(super) async fn watch(node: Rc<LocalNode>) {
     }
 }
 
-/// `channels` keeps the connections, by address.
+/// Returns the nodes' states, and the microseconds that each answer took. `channels` keeps the connections, by address.
 async fn ask_others(
     node: &LocalNode,
     tree: &Tree,
     channels: &mut BTreeMap<String, Channel>,
-) -> BTreeMap<String, Option<NodeState>> {
+) -> (BTreeMap<String, Option<NodeState>>, BTreeMap<String, u64>) {
     let mut others = BTreeMap::new();
+    let mut times = BTreeMap::new();
+    let begun = Instant::now();
     if Membership::of(node, tree) != Membership::Member {
-        return others;
+        return (others, times);
     }
     let ask = |other: Node| {
         let mut channel = channels.remove(&other.address).unwrap_or_else(|| Channel::new(node, &other.address));
         async move {
             let state = channel.state().await.ok().filter(|state| state.node.name == other.name);
-            (other, channel, state)
+            (other, channel, state, begun.elapsed())
         }
     };
     let questions = Vec::from_iter(nodes::nodes(tree).into_iter().filter(|it| it.name != node.name).map(ask));
-    for (other, channel, state) in join_all(questions).await {
+    for (other, channel, state, elapsed) in join_all(questions).await {
         channels.insert(other.address, channel);
+        if state.is_some() {
+            times.insert(other.name.clone(), elapsed.as_micros() as u64);
+        }
         // A node that has lost its folder is of no use until it has joined again.
         others.insert(other.name, state.filter(|state| state.cluster.is_some()));
     }
-    others
+    (others, times)
 }
 
 fn views(tree: &Tree) -> Vec<Vec<String>> {

@@ -26,13 +26,18 @@ use super::throttle::Throttle;
 use crate::engine::{Engine, Member};
 use crate::logging;
 use crate::metrics::{
-    Finding, Forecast, Link, Monitoring, Phase, PositionState, Report, ShardState, Snapshot, Stalls, Wait, findings,
+    Finding, Forecast, Link, Monitoring, Phase, PositionState, Report, ShardState, Snapshot, Stalls, VitalsMeter, Wait,
+    findings,
 };
 
 /// Interval between snapshots.
 const PUBLISH_EVERY: Duration = Duration::from_secs(1);
 /// Interval between probes of the metadata, and their timeout.
 const PROBE_EVERY: Duration = Duration::from_secs(5);
+
+/// A replica that was dropped keeps its node ready for this long, since one hiccup must not take a node out of a load
+/// balancer.
+const READY_AFTER_DROP: Duration = Duration::from_secs(15);
 
 /// The server's report, and the state that exists only to compute it. It changes no other part.
 pub(super) struct Monitor {
@@ -45,6 +50,9 @@ pub(super) struct Monitor {
     acked: RefCell<BTreeMap<ReplicaId, Lsn>>,
     forecasts: RefCell<BTreeMap<ReplicaId, Forecast>>,
     stalls: RefCell<BTreeMap<ShardId, Stalls>>,
+    vitals: RefCell<VitalsMeter>,
+    /// When the local replica was last seen in its view.
+    last_member: Cell<Option<Instant>>,
     advisories: Throttle,
     identity: Rc<Identity>,
     driver: Rc<Driver>,
@@ -78,6 +86,8 @@ impl Monitor {
             acked: RefCell::default(),
             forecasts: RefCell::default(),
             stalls: RefCell::default(),
+            vitals: RefCell::new(VitalsMeter::new()),
+            last_member: Cell::new(None),
             advisories: Throttle::default(),
             identity: Rc::clone(identity),
             driver: Rc::clone(driver),
@@ -114,14 +124,20 @@ impl Monitor {
             Some((replica.replica, lasts?))
         };
         let lost = engine.replicas().find_map(|member| member.first_lost());
+        let view = &leader.map_or(&record.view, |leader| leader.view()).members;
+        if engine.member_states(now).any(|it| it.is_led && !it.is_outside && view.contains(&it.replica)) {
+            self.last_member.set(Some(Instant::now()));
+        }
         Some(ShardState {
             lost,
+            nodes: tree.replicas_of(status.shard).filter_map(|it| Some((it.replica, it.node()?))).collect(),
+            was_member: self.last_member.get().is_some_and(|at| at.elapsed() < READY_AFTER_DROP),
             max_tags: engine.replicas().map(|member| member.max_tag_slots() as u64).min().unwrap_or(0),
             decisions: engine.current_member().map_or(0, |member| member.decision_slots()),
             slow: engine.slow_member(status.shard, now),
             full_in: status.replicas.iter().filter(|it| it.is_ok() && !it.full).filter_map(lasts).collect(),
             leaf: Peer::Position(record.leaf),
-            view: leader.map_or(&record.view, |leader| leader.view()).members.clone(),
+            view: view.clone(),
             min_view: record.min_view,
             lags,
             view_changes: self.holder.as_ref().map_or(0, |holder| holder.views().applied(status.shard)),
@@ -175,6 +191,7 @@ impl Monitor {
     pub(super) fn publish(&self) {
         if self.mode.is_hosted() {
             self.is_metadata_unreachable.set(self.monitoring.node().lacks_metadata.load(Ordering::Relaxed));
+            self.vitals.borrow_mut().update(&self.report, &mut self.driver.engine_mut());
         }
         let snapshot = Arc::new(self.snapshot());
         let before = self.report.publish(Arc::clone(&snapshot));

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
 
+use flexlog_engine::Slow;
 use flexlog_protocol::{Incarnation, ReplicaId, ShardId, View};
 use flexlog_sequencer::ViewOutcome;
 use flexlog_tree_config::operations::{self, OperationError, ViewChange};
@@ -123,11 +124,16 @@ impl ViewChanges {
         if outcome == ViewOutcome::Applied {
             *self.applied.borrow_mut().entry(shard).or_default() += 1;
             let engine = self.driver.engine();
-            let has_failed = |replica: &&ReplicaId| engine.leader(shard).is_some_and(|it| it.has_failed(**replica));
+            let has_failed = |replica: ReplicaId| engine.leader(shard).is_some_and(|it| it.has_failed(replica));
+            let slow = engine.slow_member(shard, self.driver.now());
             // The replicas of a new shard start at different times, and the late ones join it later.
             let is_new = self.mode.is_hosted() && engine.replicas().all(|replica| replica.summary().last.0 == 0);
-            for replica in from.members.iter().filter(|it| !to.members.contains(it)).filter(has_failed) {
-                if is_new {
+            for replica in from.members.iter().filter(|it| !to.members.contains(it)) {
+                if !has_failed(*replica) {
+                    if let Some(Slow { micros, others_micros, .. }) = slow.filter(|slow| slow.replica == *replica) {
+                        logging::warn!(%shard, %replica, micros, others_micros, "dropping a slow replica from the view");
+                    }
+                } else if is_new {
                     logging::info!(%shard, %replica, "the new shard begins without a replica that has not started");
                 } else {
                     logging::warn!(%shard, %replica, "the shard continues without a replica that does not respond");

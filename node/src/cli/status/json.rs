@@ -34,6 +34,9 @@ pub(super) fn of(report: &Report) -> Value {
         object["settled"] = json!(list.settled);
         object["placement"] = json!(list.placement);
         object["risks"] = json!(list.risks);
+        if let Some(load) = &list.load {
+            object["load"] = json!(load);
+        }
         if let Some(outage) = &list.outage {
             object["outage"] = json!(outage);
         }

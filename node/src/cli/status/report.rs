@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use flexlog_admin::health::once_per_node;
+use flexlog_admin::health::{is_about_slow_replica, once_per_node};
 use flexlog_admin::node::{NodeInfo, NodeList, has_nodes};
 use flexlog_protocol::address::split;
 use flexlog_protocol::api::{
@@ -273,9 +273,11 @@ impl Report {
         let mut by_source: BTreeMap<&str, Vec<(&str, &str)>> = BTreeMap::new();
         for process in &self.processes {
             let texts = process.status().into_iter().flat_map(|status| &status.warnings);
+            let texts = texts.filter(|text| self.slow_nodes().next().is_none() || !is_about_slow_replica(text));
             by_source.entry(self.source(process)).or_default().extend(texts.map(|text| (&*process.name, &**text)));
         }
         let mut all = self.own.clone();
+        all.extend(self.slow_nodes().map(|(name, why)| format!("{name}: {why}")));
         for name in self.processes.iter().map(|process| self.source(process)) {
             let warnings = by_source.remove(name).unwrap_or_default();
             for (_, text) in once_per_node(&warnings) {
@@ -283,6 +285,12 @@ impl Report {
             }
         }
         all
+    }
+
+    /// The name of each slow node, and how it is slow.
+    fn slow_nodes(&self) -> impl Iterator<Item = (&String, &String)> {
+        let nodes = self.nodes.iter().flat_map(|list| &list.nodes);
+        nodes.filter_map(|node| Some((&node.name, node.slow.as_ref()?)))
     }
 
     /// The number of tag slots that a shard uses.
@@ -353,6 +361,7 @@ impl Report {
         let is_whole = |place: &ShardPlace| place.replicas.iter().all(|it| place.view.members.contains(&it.replica));
         self.metadata_away().is_none()
             && self.alarms.is_empty()
+            && self.slow_nodes().next().is_none()
             && super::waiting(&self.asked).is_none()
             && (!has_nodes(tree) || self.nodes.is_some() && tree.shards.iter().all(is_whole))
             && self.processes.iter().all(|process| process.answer.is_ok())

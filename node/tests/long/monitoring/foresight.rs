@@ -89,13 +89,9 @@ fn with_the_default_timeout_the_replica_with_a_slow_disk_is_dropped() {
     let Some(strace) = tool("strace") else { return skipped("no `strace` on this machine (apt-get install strace)") };
     let file = PLAN.write(folder.path());
     let processes = start(&file, &[&[strace.to_str().unwrap()], &SLOW_SYNCS[..]].concat());
-    wait_for_full_view(&file);
-    let begun = Instant::now();
-    while !processes[0].0.log().contains("dropping a slow replica from the view") {
-        file.run("replica-1", &["append", "a"], "x\n");
-        assert!(begun.elapsed() < PATIENCE);
-    }
     append_until(&file, "x\n", "of 1, 3 ");
+    append_until(&file, "x\n", "replica 2 is slow");
+    assert!(processes[0].0.log().contains("replica 2 is slow"));
 }
 
 #[test]

@@ -59,6 +59,18 @@ fn every_metric_that_is_named_is_served_and_the_manual_has_all() {
 }
 
 #[test]
+fn one_alert_names_a_slow_node_for_its_whole_episode() {
+    let Some(promtool) = tool("promtool") else { return skipped("no Prometheus: apt-get install prometheus") };
+    let Some(folder) = folder(On::Tmpfs) else { return };
+    fs::write(folder.path().join("alerts.yml"), ALERTS).unwrap();
+    fs::write(folder.path().join("test.yml"), include_str!("slow_node_alert.yml")).unwrap();
+    let mut check = Command::new(promtool);
+    check.args(["test", "rules", "test.yml"]).current_dir(folder.path());
+    let output = run(check, b"");
+    assert!(output.status.success(), "{}{}", text(&output.stdout), text(&output.stderr));
+}
+
+#[test]
 fn prometheus_scrapes_a_node_and_has_data_for_every_panel() {
     let (Some(prometheus), Some(promtool)) = (tool("prometheus"), tool("promtool")) else {
         return skipped("no Prometheus: apt-get install prometheus");

@@ -4,6 +4,7 @@ use flexlog_protocol::{ClusterId, ReplicaId, ShardId, Time};
 
 use super::model::{Bug, REPLACE_STEPS, World, node, settings};
 use crate::fields::{Balance, Stage};
+use crate::nodes::vitals::{SlowReplica, Vitals};
 use crate::nodes::{self, Node};
 use crate::placement::{Action, Planner, SECOND, waiting};
 use crate::record::ReplicaRecord;
@@ -383,6 +384,30 @@ fn only_a_node_that_cannot_dial_or_be_polled_loses_its_positions() {
         world.machines[0].is_cut_off = is_cut_off;
         world.machines[0].state.unanswered = Some(vec!["n1".to_owned(), "n2".to_owned()]);
         assert_eq!((world.run(REPLACE_STEPS - 1).len(), held_by(&world, 0)), (affected, 0));
+    }
+}
+
+#[test]
+fn a_slow_node_leads_nothing_until_it_is_fast_and_keeps_its_replicas() {
+    for is_found_by_polls in [false, true] {
+        let mut world = stable("---", None);
+        let affected = held_by(&world, 0);
+        if is_found_by_polls {
+            world.machines[1].state.vitals.slow_nodes = vec!["n0".to_owned()];
+            assert_eq!(world.run(5), [], "the witness may be at fault");
+            world.machines[2].state.vitals.slow_nodes = vec!["n0".to_owned()];
+        } else {
+            let replica = *world.machines[0].volume.first().unwrap();
+            let report = SlowReplica { replica, micros: 100_000, others_micros: 1_000 };
+            world.machines[1].state.vitals.slow_replicas = vec![report];
+        }
+        let actions = world.run(5 * REPLACE_STEPS);
+        assert!(only_moves_leaders(&actions));
+        assert_eq!((actions.len(), held_by(&world, 0)), (affected, 0));
+
+        world.machines.iter_mut().for_each(|machine| machine.state.vitals = Vitals::default());
+        assert!(only_moves_leaders(&world.settle()));
+        assert!(held_by(&world, 0) > 0);
     }
 }
 

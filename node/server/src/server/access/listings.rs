@@ -1,5 +1,8 @@
 //! Filters lookups, the list of colors and the status by what a principal may see.
 
+use bytes::Bytes;
+use flexlog_admin::control::Control;
+use flexlog_admin::node::NodeList;
 use flexlog_protocol::api::{Failure, RequestId, Status};
 use flexlog_protocol::compaction::POLICY_LABEL;
 use flexlog_protocol::internal::Answer;
@@ -82,6 +85,11 @@ impl Rights {
                 let is_visible = |name: &str| caller.may(Action::Describe, &composed(name));
                 Ok(Answer::Labels { id, reply: requests.answer_labels(fence, request, is_visible).await? })
             }
+            MetadataRequest::Operation(ref control) if matches!(**control, Control::List) && !caller.is_admin() => {
+                let answer = requests.ask_metadata(fence, id, request).await?;
+                let Answer::Aux { value: Some(json), .. } = answer else { return Ok(answer) };
+                Ok(Answer::Aux { id, value: without_hidden_colors(&json, |name| caller.may(Action::Describe, name)) })
+            }
             MetadataRequest::Status if !caller.is_admin() => {
                 let mut status = requests.status().await;
                 redact(&mut status);
@@ -95,4 +103,13 @@ impl Rights {
             | MetadataRequest::Operation(_) => requests.ask_metadata(fence, id, request).await,
         }
     }
+}
+
+/// A list of nodes, without the busiest colors that its caller may not see.
+fn without_hidden_colors(json: &[u8], is_visible: impl Fn(&str) -> bool) -> Option<Bytes> {
+    let mut list: NodeList = serde_json::from_slice(json).ok()?;
+    if let Some(load) = &mut list.load {
+        load.busiest.retain(|color| is_visible(&composed(&color.name)));
+    }
+    serde_json::to_vec(&list).ok().map(Bytes::from)
 }
