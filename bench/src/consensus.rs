@@ -19,12 +19,15 @@
 mod appends;
 mod each_node;
 pub(crate) mod http;
+mod impairment;
 mod latency;
 mod lineup;
 mod load;
 mod moves;
 mod network;
+mod overload;
 mod pauses;
+mod slow_node;
 mod steady;
 mod systems;
 
@@ -37,6 +40,7 @@ use serde::Serialize;
 use serde_json::json;
 use tokio::runtime::Runtime;
 
+use self::impairment::Impairment;
 use self::latency::RoundTrip;
 use self::lineup::{Kind, Lineup, Skipped};
 use self::load::{Load, OUTSTANDING, Turn};
@@ -88,6 +92,19 @@ pub(crate) struct ConsensusArgs {
     /// Only compare a subscriber at each of FlexLog's nodes with one of NATS, in memory unless --no-tmpfs is given.
     #[arg(long, conflicts_with_all = ["only", "systems", "plot", "steady", "moves"])]
     each_node: bool,
+    /// Only make one node of each system slow for so many seconds, on the disk if there is one. --plot draws the first
+    /// of --impairments.
+    #[arg(long, value_name = "SECONDS", conflicts_with_all = ["only", "steady", "moves", "each_node"])]
+    #[arg(value_parser = clap::value_parser!(u64).range(1..))]
+    slow_node: Option<u64>,
+    /// What is wrong with that node, separated by commas [default: all].
+    #[arg(long, value_name = "IMPAIRMENT", value_enum, value_delimiter = ',', requires = "slow_node")]
+    impairments: Vec<Impairment>,
+    /// Only offer FlexLog far more than disks of this bandwidth can write, beside a light writer.
+    #[arg(long, value_name = "MB_PER_SECOND")]
+    #[arg(conflicts_with_all = ["only", "systems", "plot", "steady", "moves", "each_node", "slow_node"])]
+    #[arg(value_parser = clap::value_parser!(u32).range(1..))]
+    overload: Option<u32>,
     /// Two runs of short turns, two loads, and few failures: to see that everything works.
     #[arg(long)]
     quick: bool,
@@ -250,6 +267,12 @@ pub(crate) fn run(args: &ConsensusArgs) -> Outcome<()> {
     }
     if let Some(seconds) = args.moves {
         return moves::run(args, seconds);
+    }
+    if let Some(seconds) = args.slow_node {
+        return slow_node::run(args, seconds);
+    }
+    if let Some(disk_mb_s) = args.overload {
+        return overload::run(args, disk_mb_s);
     }
     if args.each_node {
         return each_node::run(args);

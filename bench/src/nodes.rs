@@ -183,7 +183,12 @@ pub(crate) struct Operator {
 impl Operator {
     /// Creates the cluster, and waits until it is whole.
     pub(crate) fn init(&self) -> Outcome<()> {
-        self.retry(&["cluster", "init"], |_| true)?;
+        self.init_with(&[])
+    }
+
+    /// As [`Operator::init`], with options of `flexlog cluster init`.
+    pub(crate) fn init_with(&self, options: &[&str]) -> Outcome<()> {
+        self.retry(&[&["cluster", "init"], options].concat(), |_| true)?;
         self.wait_until_whole()
     }
 

@@ -13,7 +13,7 @@ const LEFT: f64 = 64.0;
 const BELOW: f64 = 48.0;
 const ABOVE: f64 = 40.0;
 const RIGHT: f64 = 24.0;
-const COLORS: [&str; 5] = ["#1f77b4", "#888888", "#d62728", "#2ca02c", "#9467bd"];
+const COLORS: [&str; 6] = ["#1f77b4", "#888888", "#d62728", "#2ca02c", "#9467bd", "#ff7f0e"];
 
 /// A step of 1, 2 or 5 times a power of ten, so that there are some five of them up to `most`.
 fn step(most: f64) -> f64 {

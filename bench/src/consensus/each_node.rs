@@ -33,7 +33,7 @@ struct Row {
 pub(super) fn run(args: &ConsensusArgs) -> Outcome<()> {
     let plan = Plan::new(args)?;
     let folder = args.tmpfs().or(args.disk()).unwrap_or(super::DEFAULT_TMPFS);
-    let nats = plan.runtime.block_on(Lineup::find(&[Kind::Nats]).start_peer(Kind::Nats, folder))?;
+    let nats = plan.runtime.block_on(Lineup::find(&[Kind::Nats]).start_peer(Kind::Nats, folder, &Network::Direct))?;
     let mut consumer = plan.runtime.block_on(nats.subscribe())?;
     let flexlog = plan.runtime.block_on(FlexLog::start(folder, Transport::Tcp, &Network::Direct))?;
     let leader = plan.runtime.block_on(flexlog.shard_leader(&flexlog.log))?;

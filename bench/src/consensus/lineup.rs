@@ -126,10 +126,10 @@ impl Lineup {
     }
 
     /// Starts etcd or NATS.
-    pub(super) async fn start_peer(&self, kind: Kind, parent: &str) -> Outcome<Box<dyn Peer>> {
+    pub(super) async fn start_peer(&self, kind: Kind, parent: &str, network: &Network) -> Outcome<Box<dyn Peer>> {
         Ok(match kind {
-            Kind::Etcd => Box::new(Etcd::start(parent, &Network::Direct).await?),
-            _ => Box::new(self.start_nats(kind, parent, &Network::Direct).await?),
+            Kind::Etcd => Box::new(Etcd::start(parent, network).await?),
+            _ => Box::new(self.start_nats(kind, parent, network).await?),
         })
     }
 

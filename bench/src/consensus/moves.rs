@@ -30,7 +30,7 @@ pub(super) fn run(args: &ConsensusArgs, seconds: u64) -> Outcome<()> {
     let folder = args.disk().ok_or("--moves measures on a disk: give --disk DIR, without --no-disk")?;
     let [rate] = args.rates[..] else { return Err("--moves measures one rate: give one to --rates".into()) };
     let (plan, lines, next_line) = (Plan::new(args)?, Lines::synthetic(Some(args.size))?, Cell::new(0));
-    let nats = plan.runtime.block_on(Lineup::find(&[Kind::Nats]).start_peer(Kind::Nats, folder))?;
+    let nats = plan.runtime.block_on(Lineup::find(&[Kind::Nats]).start_peer(Kind::Nats, folder, &Network::Direct))?;
     let flexlog = plan.runtime.block_on(FlexLog::start_with(folder, Transport::Tcp, &Network::Direct, OPTIONS))?;
     let mut systems: [&dyn System; 2] = [&flexlog, nats.as_ref()];
     let append = async |system: &dyn System, since: Instant| {

@@ -9,6 +9,7 @@ use std::time::Duration;
 use flexlog_testkit::proxy::{Delay, Proxy};
 use flexlog_testkit::{Endpoint, free_addresses};
 
+use super::impairment::Links;
 use crate::Outcome;
 use crate::worker::Worker;
 
@@ -16,12 +17,17 @@ use crate::worker::Worker;
 pub(super) enum Network {
     Direct,
     Delayed { delay: Delay, proxies: RefCell<Vec<Proxy>>, worker: Worker },
+    Impairable { links: Links, proxies: RefCell<Vec<Proxy>>, worker: Worker },
 }
 
 impl Network {
     pub(super) fn delayed(round_trip: Duration) -> Outcome<Self> {
         let delay = Delay { round_trip, is_precise: true };
         Ok(Self::Delayed { delay, proxies: RefCell::default(), worker: Worker::idle("network")? })
+    }
+
+    pub(super) fn impairable(links: &Links) -> Outcome<Self> {
+        Ok(Self::Impairable { links: links.clone(), proxies: RefCell::default(), worker: Worker::idle("network")? })
     }
 
     /// Unused addresses for so many servers.
@@ -32,8 +38,16 @@ impl Network {
 
     /// The address at which others reach the server that listens at `listen`.
     pub(super) fn route_to(&self, listen: &str) -> Outcome<String> {
-        let Self::Delayed { delay, proxies, worker } = self else { return Ok(listen.to_owned()) };
-        let proxy = Proxy::delaying(&worker.handle, listen.parse()?, *delay)?;
+        let (proxy, proxies) = match self {
+            Self::Direct => return Ok(listen.to_owned()),
+            Self::Delayed { delay, proxies, worker } => {
+                (Proxy::delaying(&worker.handle, listen.parse()?, *delay)?, proxies)
+            }
+            Self::Impairable { links, proxies, worker } => {
+                let links = links.clone();
+                (Proxy::delaying_each(&worker.handle, listen.parse()?, move |ports| links.delay(ports))?, proxies)
+            }
+        };
         let address = proxy.address.to_string();
         proxies.borrow_mut().push(proxy);
         Ok(address)

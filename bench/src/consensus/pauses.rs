@@ -3,7 +3,8 @@
 //!
 //! Each figure has a new cluster, and a victim that is chosen by its role. FlexLog's client retries by itself, and its
 //! log is read back afterwards. A peer's client starts at the leader, and moves on to the next server when an attempt
-//! fails or takes too long, which their libraries would not do promptly.
+//! fails or takes too long, which their libraries would not do promptly. FlexLog also has a subscriber,
+//! which reads at the shard's leader.
 
 use std::cell::Cell;
 use std::time::{Duration, Instant};
@@ -97,6 +98,8 @@ pub(super) struct Row {
     longest_wait_ms: f64,
     /// Only for FlexLog: the acknowledged appends, all of which the log has exactly once.
     verified_appends: Option<usize>,
+    /// Only for FlexLog: the longest time between two records of its subscriber.
+    subscriber_wait_ms: Option<f64>,
 }
 
 /// One failure that is to be measured.
@@ -129,7 +132,7 @@ pub(super) fn measure(plan: &Plan, lineup: &Lineup, faults: &[Fault], parent: &s
         }
         for trial in &trials {
             let runtime = runtime()?;
-            let system = runtime.block_on(lineup.start_peer(kind, parent))?;
+            let system = runtime.block_on(lineup.start_peer(kind, parent, &Network::Direct))?;
             rows.push(runtime.block_on(trial.of_peer(system.as_ref())).map_err(|error| trial.describe(&*error))?);
         }
     }
@@ -166,7 +169,20 @@ impl Trial<'_> {
             acknowledged.push(number);
             Outcome::Ok(())
         };
-        let row = self.watch(system.servers()[victim], append).await?;
+        let mut subscription = system.color_of_new_client(log.name()).await?.subscribe_from_now().await?;
+        let received = Cell::new((Instant::now(), Duration::ZERO));
+        let follow = async {
+            while let Some(Ok(_)) = subscription.next().await {
+                let (last, longest) = received.get();
+                received.set((Instant::now(), longest.max(last.elapsed())));
+            }
+        };
+        let row = tokio::select! {
+            row = self.watch(system.servers()[victim], append) => row?,
+            () = follow => return Err("the subscription ended".into()),
+        };
+        let (last, longest) = received.get();
+        let row = Row { subscriber_wait_ms: Some(longest.max(last.elapsed()).as_secs_f64() * 1e3), ..row };
         let verified = timeout(PATIENCE, verify(&log, &self.plan.payload, &acknowledged)).await;
         verified.map_err(|_| format!("the log was not read back within {} s", PATIENCE.as_secs()))??;
         Ok(Row { held_root: Some(victim == root_holder), verified_appends: Some(acknowledged.len()), ..row })
@@ -222,12 +238,13 @@ impl Trial<'_> {
             held_root: None,
             longest_wait_ms: longest.as_secs_f64() * 1e3,
             verified_appends: None,
+            subscriber_wait_ms: None,
         })
     }
 }
 
 /// A new color whose shard is led by a node that `is_wanted` accepts.
-async fn color_with_leader(system: &FlexLog, is_wanted: impl Fn(usize) -> bool) -> Outcome<Log> {
+pub(super) async fn color_with_leader(system: &FlexLog, is_wanted: impl Fn(usize) -> bool) -> Outcome<Log> {
     for nth in 0..MOST_COLORS {
         let log = system.color(&format!("pause-{nth}")).await?;
         if is_wanted(system.shard_leader(&log).await?) {
@@ -272,6 +289,7 @@ pub(super) fn table(rows: &[Row]) {
             ("it is", if row.fault == Fault::Kill { "killed" } else { "frozen" }.to_owned()),
             ("its role", format!("{}{root}", row.role.text())),
             ("longest wait, ms", format!("{:.1}", row.longest_wait_ms)),
+            ("a subscriber's", row.subscriber_wait_ms.map_or_else(String::new, |millis| format!("{millis:.1}"))),
         ]
     }));
 }

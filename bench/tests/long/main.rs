@@ -61,6 +61,19 @@ mod tests {
         assert!(found["turns"] == 1 && found["per_s"].as_f64() > Some(0.0) && found["changes"].is_u64(), "{found}");
     }
 
+    #[test]
+    fn a_slow_node_is_measured_in_each_role_and_drawn() {
+        let folder = tempfile::tempdir().unwrap();
+        let plot = folder.path().join("plot.svg");
+        let options = ["--slow-node", "1", "--impairments", "slow-link", "--systems", "flexlog", "--no-disk"];
+        let (found, _) = quick(|command| command.args(options).arg("--plot").arg(&plot));
+        let rows = list(&found["slow_node"]);
+        assert_eq!(Vec::from_iter(rows.iter().map(|row| &row["role"])), ["follower", "leader", "metadata-leader"]);
+        // The first appends after the fault wait for the slow link.
+        assert!(rows.iter().all(|row| row["failures"] == 0 && row["longest_ms"].as_f64() >= Some(50.0)), "{found}");
+        assert!(std::fs::read_to_string(plot).unwrap().contains("a link of 50 ms"));
+    }
+
     fn list(value: &Value) -> &[Value] {
         value.as_array().unwrap()
     }

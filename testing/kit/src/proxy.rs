@@ -31,6 +31,12 @@ pub struct Delay {
     pub is_precise: bool,
 }
 
+#[derive(Clone)]
+struct Delays {
+    of_chunk: Arc<dyn Fn([u16; 2]) -> Duration + Send + Sync>,
+    is_precise: bool,
+}
+
 /// How a proxy treats its connections.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Wire {
@@ -60,10 +66,20 @@ impl Proxy {
 
     /// Starts a proxy on `runtime` that delays all bytes to and from `target`.
     pub fn delaying(runtime: &Handle, target: SocketAddr, delay: Delay) -> io::Result<Self> {
-        Self::start(runtime, Some(target), Some(delay))
+        let of_chunk = Arc::new(move |_| delay.round_trip / 2);
+        Self::start(runtime, Some(target), Some(Delays { of_chunk, is_precise: delay.is_precise }))
     }
 
-    fn start(runtime: &Handle, target: Option<SocketAddr>, delay: Option<Delay>) -> io::Result<Self> {
+    /// Starts a proxy that asks for the delay of each chunk, with the ports of the connection's dialer and of `target`.
+    pub fn delaying_each(
+        runtime: &Handle,
+        target: SocketAddr,
+        of_chunk: impl Fn([u16; 2]) -> Duration + Send + Sync + 'static,
+    ) -> io::Result<Self> {
+        Self::start(runtime, Some(target), Some(Delays { of_chunk: Arc::new(of_chunk), is_precise: true }))
+    }
+
+    fn start(runtime: &Handle, target: Option<SocketAddr>, delay: Option<Delays>) -> io::Result<Self> {
         let _runtime = runtime.enter();
         let listener = std::net::TcpListener::bind("127.0.0.1:0")?;
         listener.set_nonblocking(true)?;
@@ -76,7 +92,7 @@ impl Proxy {
         let task = tokio::spawn(async move {
             while let Ok((client, _)) = listener.accept().await {
                 let mut connections = shared.lock();
-                connections.spawn(relay(client, *targets.borrow(), delay, wires.clone()));
+                connections.spawn(relay(client, *targets.borrow(), delay.clone(), wires.clone()));
                 while connections.try_join_next().is_some() {}
             }
         });
@@ -118,7 +134,7 @@ impl Drop for Proxy {
 async fn relay(
     mut client: TcpStream,
     target: Option<SocketAddr>,
-    delay: Option<Delay>,
+    delay: Option<Delays>,
     mut wire: watch::Receiver<Wire>,
 ) -> Option<()> {
     if *wire.borrow() == Wire::Closed {
@@ -141,20 +157,30 @@ async fn relay(
     }
 }
 
-async fn copy(client: &mut TcpStream, server: &mut TcpStream, delay: Option<Delay>) -> io::Result<()> {
+async fn copy(client: &mut TcpStream, server: &mut TcpStream, delay: Option<Delays>) -> io::Result<()> {
     let Some(delay) = delay else { return tokio::io::copy_bidirectional(client, server).await.map(drop) };
+    let ports = [client.peer_addr()?.port(), server.peer_addr()?.port()];
     let (from_client, to_client) = client.split();
     let (from_server, to_server) = server.split();
-    tokio::try_join!(copy_delayed(from_client, to_server, delay), copy_delayed(from_server, to_client, delay)).map(drop)
+    tokio::try_join!(
+        copy_delayed(from_client, to_server, &delay, ports),
+        copy_delayed(from_server, to_client, &delay, ports)
+    )
+    .map(drop)
 }
 
-async fn copy_delayed(mut from: ReadHalf<'_>, mut to: WriteHalf<'_>, delay: Delay) -> io::Result<()> {
+async fn copy_delayed(
+    mut from: ReadHalf<'_>,
+    mut to: WriteHalf<'_>,
+    delay: &Delays,
+    ports: [u16; 2],
+) -> io::Result<()> {
     let (sender, mut in_flight) = mpsc::channel(CHUNKS_IN_FLIGHT);
     let read = async move {
         let mut buffer = vec![0; CHUNK_BYTES];
         while let length @ 1.. = from.read(&mut buffer).await? {
             // The receiver lives as long as this.
-            let _ = sender.send((Instant::now() + delay.round_trip / 2, buffer[..length].to_vec())).await;
+            let _ = sender.send((Instant::now() + (delay.of_chunk)(ports), buffer[..length].to_vec())).await;
         }
         Ok(())
     };

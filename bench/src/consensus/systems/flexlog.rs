@@ -2,6 +2,8 @@
 //!
 //! `serve` has no QUIC. That transport is measured on a topology cluster: a sequencer and three replicas as processes.
 
+use std::process::Command;
+
 use async_trait::async_trait;
 use bytes::Bytes;
 use flexlog_client::{Client, Epoch, Event, Log, Record, SeqNum, Subscription, ViewNumber};
@@ -50,7 +52,13 @@ struct Shard {
 }
 
 impl Servers {
-    async fn start(parent: &str, transport: Transport, network: &Network, options: &'static [&str]) -> Outcome<Self> {
+    async fn start(
+        parent: &str,
+        transport: Transport,
+        network: &Network,
+        init_options: &'static [&str],
+        configure: impl Fn(&mut Command) + Send + Sync + 'static,
+    ) -> Outcome<Self> {
         if transport == Transport::Quic {
             let setup = Setup { transport, min_view: Some(REPLICAS), ..Setup::default() };
             let root = PositionSpec { replicas: REPLICAS, ..PositionSpec::position("root", None) };
@@ -60,13 +68,11 @@ impl Servers {
             parent,
             network.endpoints(REPLICAS)?,
             transport == Transport::Tls,
-            move |_, command| {
-                command.args(options);
-            },
+            move |_, command| configure(command),
         )?;
         let operator = nodes.operator()?;
         let init = move || {
-            operator.init()?;
+            operator.init_with(init_options)?;
             // A new cluster spreads the leaders of its shards over the nodes, which must not fall into a turn.
             operator.wait_until_settled()
         };
@@ -94,7 +100,20 @@ impl FlexLog {
         network: &Network,
         options: &'static [&str],
     ) -> Outcome<Self> {
-        let servers = Servers::start(parent, transport, network, options).await?;
+        let configure = move |command: &mut Command| _ = command.args(options);
+        Self::connect(Servers::start(parent, transport, network, &[], configure).await?, transport).await
+    }
+
+    /// With a single shard, so that all colors compete.
+    pub(in crate::consensus) async fn start_on_one_shard(
+        parent: &str,
+        configure: impl Fn(&mut Command) + Send + Sync + 'static,
+    ) -> Outcome<Self> {
+        let servers = Servers::start(parent, Transport::Tcp, &Network::Direct, &["--shards", "1"], configure).await?;
+        Self::connect(servers, Transport::Tcp).await
+    }
+
+    async fn connect(servers: Servers, transport: Transport) -> Outcome<Self> {
         let client = servers.connect().await?;
         let log = client.color("bench").await?;
         let mut system = Self { client, log, transport, http: None, servers };
@@ -109,6 +128,16 @@ impl FlexLog {
     pub(crate) async fn subscribe_at(&self, node: usize) -> Outcome<Subscription> {
         let client = self.nodes()?.connect_only(node, Client::builder()).await?;
         Ok(client.existing_color(self.log.name()).await?.subscribe_from_now().await?)
+    }
+
+    pub(crate) async fn color_of_new_client(&self, name: &str) -> Outcome<Log> {
+        Ok(self.servers.connect().await?.color(name).await?)
+    }
+
+    /// The number of the view of the shard of `log`.
+    pub(crate) async fn view_number(&self, log: &Log) -> Outcome<ViewNumber> {
+        let shard = self.client.color_info(log.name()).await?.shards.pop().ok_or("the color has no shard")?;
+        Ok(shard.view.number)
     }
 
     /// The records that one replica of the color's shard has in SSD files.
