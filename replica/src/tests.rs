@@ -508,16 +508,31 @@ fn a_stale_replica_does_not_report_a_newer_session_as_expired() {
 
 #[test]
 fn staged_bytes_are_bounded_and_freed_by_numbering() {
-    let (mut harness, session) = Harness::serving();
+    let (mut harness, _) = Harness::serving();
     let large = "x".repeat(1 << 20);
-    let fit = MAX_STAGED_BYTES / (large.len() as u64 + 1);
-    for seq in 1..=fit {
-        assert_eq!(harness.append(session, seq, &large), []);
-    }
-    assert_eq!(harness.append(session, fit + 1, &large), [refused(session, fit + 1, AppendRefusal::Busy)]);
+    let filled = fill_by_sessions(&mut harness, &large);
+    assert_eq!(Vec::from_iter(filled.iter().map(|(_, count)| *count)), [43, 14, 5, 1, 0]);
+    assert_eq!(filled.iter().map(|(_, count)| count).sum::<u64>(), MAX_STAGED_BYTES / (large.len() as u64 + 1));
     harness.sync();
-    harness.commit(assign(session, 1, n(1, 0)));
-    assert_eq!(harness.append(session, fit + 1, &large), []);
+    harness.commit(assign(filled[0].0, 1, n(1, 0)));
+    assert_eq!(harness.append(filled[4].0, 1, &large), []);
+}
+
+/// Lets each of five sessions append until it is refused. Returns them, each with the number of its appends.
+fn fill_by_sessions(harness: &mut Harness, payload: &str) -> Vec<(SessionId, u64)> {
+    let sessions = Vec::from_iter((2..7).map(|nonce| harness.open_session(nonce)));
+    let fill = |session| {
+        let mut seq = 1;
+        loop {
+            let outputs = harness.append(session, seq, payload);
+            if !outputs.is_empty() {
+                assert_eq!(outputs, [refused(session, seq, AppendRefusal::Busy)]);
+                return (session, seq - 1);
+            }
+            seq += 1;
+        }
+    };
+    sessions.into_iter().map(fill).collect()
 }
 
 #[test]
@@ -554,10 +569,7 @@ fn staged_bytes_stay_below_the_share_of_a_small_store() {
 fn a_small_store_stages_few_empty_appends() {
     let (mut harness, session) = Harness::serving();
     harness.replica = harness.replica.with_staged_limit(40 * 256);
-    for seq in 1..=40 {
-        assert_eq!(harness.append(session, seq, ""), []);
-    }
-    assert_eq!(harness.append(session, 41, ""), [refused(session, 41, AppendRefusal::Busy)]);
+    assert_eq!(fill_by_sessions(&mut harness, "").iter().map(|(_, count)| count).sum::<u64>(), 40);
     assert_eq!(crate::session::Slot::bytes_of(&new_append(session, 1, &[""; 101])), 101 + 800);
 }
 

@@ -97,7 +97,7 @@ impl ReadHandler<'_> {
             Verdict::Answer(Answer::Trimmed { point, .. })
                 if self.is_unaffected_by_trim(&query) && point < SeqNum::MAX =>
             {
-                self.serve(Query { kind: QueryKind::Next(point.above()), requested: None, ..query });
+                self.serve(Query { kind: QueryKind::Next(point.above()), ..query });
             }
             Verdict::Answer(answer) => self.io.answer(conn, answer),
             Verdict::Fetch(_) | Verdict::Search { .. } if !self.readers.backpressure.may_read(conn) => {
@@ -119,7 +119,8 @@ impl ReadHandler<'_> {
         if !verdict.is_final() {
             self.ask_leader(id, verdict);
         } else if let Some(query) = self.readers.queries.remove(id) {
-            self.serve(query);
+            // The leader's answer would not reach it under another id.
+            self.serve(Query { requested: None, ..query });
         }
     }
 
@@ -182,7 +183,7 @@ impl ReadHandler<'_> {
         let (conn, id) = query.caller;
         match records.into_iter().find(|(found, _)| *found == number) {
             // It was removed during the read.
-            _ if state.colors.holes(color).contains(number) => self.serve(Query { requested: None, ..query }),
+            _ if state.colors.holes(color).contains(number) => self.serve(query),
             Some((_, record)) if state.tags.is_removed(color, number, &record) => {
                 self.skip_removed_record(query, number)
             }
@@ -215,9 +216,7 @@ impl ReadHandler<'_> {
     }
 
     /// Searches the store for the answer in `from..upto`, all of which is settled.
-    fn search(&mut self, mut query: Query, from: SeqNum, upto: SeqNum) {
-        // The query has left the waiting list, so the leader's answer would not reach it.
-        query.requested = None;
+    fn search(&mut self, query: Query, from: SeqNum, upto: SeqNum) {
         let color = query.color;
         let tag = query.tag.clone();
         let trim = tag.as_ref().and_then(|tag| self.state.tags.trim_point(color, tag));

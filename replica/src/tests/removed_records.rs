@@ -59,6 +59,18 @@ fn readers_reach_the_tail_if_only_removed_records_follow() {
 }
 
 #[test]
+fn a_reader_asks_for_the_tail_again_after_skipping_the_record_that_woke_it() {
+    let (mut harness, session) = Harness::serving();
+    send(&mut harness, &tagged(session, 1, None, &["a"]));
+    harness.sync();
+    assert_eq!(next(&mut harness, n(1, 0)).len(), 1, "it asks for the tail");
+    harness.write(Body::Assign(vec![run(session, 1, 1, n(1, 0))]));
+    let mut outputs = harness.commit(trim(n(1, 0)));
+    outputs.extend(harness.fetch());
+    assert_eq!(harness.tail(&outputs, n(1, 1)), [answer(Answer::NotYet { id: 9, tail: n(1, 1) })]);
+}
+
+#[test]
 fn a_missing_record_above_all_tag_trims_is_an_error() {
     let mut harness = mostly_removed(false);
     harness.records.remove(&(COLOR, n(1, 28)));
