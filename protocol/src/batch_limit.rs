@@ -102,7 +102,7 @@ mod tests {
     #[test]
     fn a_device_with_a_high_latency_keeps_most_of_its_throughput() {
         let mut limit = BatchLimit::new(BOUNDS);
-        limit.on_batch(100, 1_000);
+        limit.on_batch(100, 60_000);
         assert!((400..=490).contains(&settled_millis(&mut limit, 60_000, 50)));
     }
 

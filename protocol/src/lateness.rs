@@ -37,6 +37,11 @@ impl Lateness {
         let before = self.micros(now);
         *self = Self::new(now, before.saturating_add(micros).min(max).max(before));
     }
+
+    /// Takes some of it away.
+    pub fn forgive(&mut self, micros: u64) {
+        self.zero_at.0 = self.zero_at.0.saturating_sub(micros.saturating_mul(DRAIN_RATIO));
+    }
 }
 
 /// The longest of a peer's recent response times. It halves every `HALF_LIFE` microseconds, but only as new ones

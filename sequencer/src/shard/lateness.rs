@@ -66,6 +66,8 @@ struct Replica {
     timed: Option<(Lsn, Time)>,
     /// When it was sent a request to confirm, if it has sent nothing since.
     asked: Option<Time>,
+    /// The same, until it has confirmed.
+    unconfirmed_since: Option<Time>,
     round_trip: u64,
     /// Its response times decide the free part of the others' waits, and their limits.
     usual: Peak<1_000_000>,
@@ -154,15 +156,18 @@ impl LateMembers {
     /// Records that a replica was sent a request to confirm, which something waits for.
     pub(super) fn note_request(&mut self, now: Time, slot: usize) {
         self.replicas[slot].asked.get_or_insert(now);
+        self.replicas[slot].unconfirmed_since.get_or_insert(now);
     }
 
     /// Records any message from a replica.
     pub(super) fn note_message(&mut self, now: Time, slot: usize, is_confirmation: bool) {
         let replica = &mut self.replicas[slot];
+        if let Some(since) = replica.unconfirmed_since.take_if(|_| is_confirmation) {
+            replica.round_trip = now.0.saturating_sub(since.0);
+        }
         if let Some(asked) = replica.asked.take()
             && is_confirmation
         {
-            replica.round_trip = now.0.saturating_sub(asked.0);
             replica.note_time(now, asked);
         }
         if let Some(wait) = &mut replica.wait {
@@ -225,6 +230,7 @@ impl LateMembers {
             replica.wait = None;
             replica.timed = None;
             replica.asked = None;
+            replica.unconfirmed_since = None;
             match &mut replica.probation {
                 Some(probation) if measured.contains(slot) => {
                     replica.lateness = Lateness::new(now, probation.remaining);
@@ -286,9 +292,13 @@ impl LateMembers {
         if progress.members.contains(slot) {
             replica.limit = limit;
             replica.lateness.add(now, overdue, limit);
-            let weighted = replica.lateness.micros(now) + (SILENCE_WEIGHT - 1) * wait.silence;
+            let weighted = replica.lateness.micros(now).max(wait.silence) + (SILENCE_WEIGHT - 1) * wait.silence;
             if weighted >= limit && self.late.insert(slot) {
                 mark!("a member is late");
+            }
+            // Members that are late in turn are equally slow.
+            for other in (progress.others(slot) - self.late).iter() {
+                self.replicas[other].lateness.forgive(overdue);
             }
         } else {
             replica.limit = MIN_LIMIT_MICROS;
@@ -353,6 +363,7 @@ impl LateMembers {
             limit: MIN_LIMIT_MICROS,
             wait: None,
             asked: None,
+            unconfirmed_since: None,
             probation: Some(Probation { remaining: micros / DRAIN_RATIO, has_replayed: false, is_confirmed }),
             history: (micros, relapse_until),
             ..*replica

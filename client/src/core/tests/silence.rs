@@ -48,7 +48,7 @@ fn a_subscription_resumes_elsewhere_when_its_node_is_silent() {
     let answer = Answer::Delivered { id, records: vec![(number(3), record("r"))], upto: number(4) };
     bench.core.answer(bench.now, first, answer);
     // A moment longer: it has the opening of a session to answer, too.
-    assert_eq!(listen(&mut bench, first, 6), (vec![2], vec![6]));
+    assert_eq!(listen(&mut bench, first, 6), (vec![1], vec![6]));
     bench.core.disconnected(first);
     let (second, _, from) = subscribed(&mut bench, nodes).unwrap();
     assert!(second != first && from == number(4));

@@ -262,7 +262,8 @@ impl Leading {
     /// Has the learner copy the committed state. Later entries are retained for it.
     fn start_copy(&mut self, cx: &mut Context, slot: usize) {
         // The member with the longest log is least likely to keep the learner waiting.
-        let mut donors: Vec<usize> = cx.views.members().iter().collect();
+        let answering = cx.views.members() - cx.detector.unresponsive(cx.now);
+        let mut donors = Vec::from_iter(if answering.is_empty() { cx.views.members() } else { answering }.iter());
         donors.sort_by_key(|donor| (cx.views.unsynced.contains(*donor), Reverse(self.log.acked(*donor))));
         let Some(donor) = cx.views.choose_donor(&donors) else { return };
         // State from the learner's time as a member is obsolete: the copy replaces lost messages, and the learner may
