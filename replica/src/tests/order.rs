@@ -205,3 +205,15 @@ fn an_abandoned_append_stays_if_a_later_leader_has_its_report() {
     harness.sync();
     assert_eq!((harness.replica.commit(), harness.replica.summary().staged), (lsn, 1));
 }
+
+#[test]
+fn a_pull_waits_for_a_client_only_while_its_appends_are_accepted() {
+    let (mut harness, session) = Harness::serving();
+    let (token, from) = (Token { shard: SHARD, session, seq: 2 }, ReplicaId(1));
+    harness.append(session, 1, "a");
+    assert_eq!(harness.leader(ToMember::Complete { token, from }), []);
+    harness.replica = harness.replica.with_staged_limit(10);
+    assert_eq!(harness.append(session, 2, "12345678901"), [refused(session, 2, AppendRefusal::Busy)]);
+    let pull = Output::ToPeer { to: from, message: PeerMessage::Pull { token } };
+    assert_eq!(harness.leader(ToMember::Complete { token, from }), [pull]);
+}
