@@ -173,7 +173,7 @@ impl ShardLeader {
     /// Whether the failure detector has given up on a member, as opposed to one that leaves by plan.
     #[must_use]
     pub fn has_failed(&self, replica: ReplicaId) -> bool {
-        let failed = self.cx.detector.stalled | (self.cx.late() & self.cx.lateness.silent());
+        let failed = self.cx.detector.stalled | (self.cx.late() - self.cx.lateness.slow(self.cx.now));
         self.cx.views.slot_of(replica).is_some_and(|slot| failed.contains(slot))
     }
 

@@ -40,6 +40,8 @@ pub(super) struct Progress<'a> {
     pub(super) learner: Option<usize>,
     /// Whether the members are near their capacity, so that no learner could keep up with them.
     pub(super) is_saturated: bool,
+    /// Whether a view change awaits its outcome. A late member stays late until then, or it would get no probation.
+    pub(super) is_changing: bool,
     pub(super) min_view: usize,
     pub(super) acked: &'a [Lsn; MAX_MEMBERS],
     pub(super) last: Lsn,
@@ -140,7 +142,7 @@ impl LateMembers {
     }
 
     /// The late members that have not answered a probe.
-    pub(super) fn silent(&self) -> MemberSet {
+    fn silent(&self) -> MemberSet {
         self.silent_for(MIN_LIMIT_MICROS / SILENCE_WEIGHT / 2)
     }
 
@@ -173,6 +175,14 @@ impl LateMembers {
         if let Some(wait) = &mut replica.wait {
             wait.is_heard = true;
             wait.silence = 0;
+        }
+    }
+
+    /// Forgets what was usual during recovery. Members may have waited for a slow one then, which would excuse it now.
+    pub(super) fn on_recovered(&mut self) {
+        for replica in &mut self.replicas {
+            replica.usual = Peak::default();
+            replica.timed = None;
         }
     }
 
@@ -212,7 +222,8 @@ impl LateMembers {
                     probes.insert(slot);
                 }
             } else if !is_excused {
-                if self.late.contains(slot) && replica.lateness.micros(now) < replica.limit / 2 {
+                if self.late.contains(slot) && !progress.is_changing && replica.lateness.micros(now) < replica.limit / 2
+                {
                     self.late.remove(slot);
                 }
                 self.start_wait(now, slot, progress);

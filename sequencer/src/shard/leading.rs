@@ -379,6 +379,7 @@ impl Leading {
         committed.iter().flat_map(|entry| runs(entry)).for_each(|run| self.tokens.forget(run));
         if matches!(self.stage, Stage::Recovering(new_view) if self.log.commit() >= new_view) {
             self.stage = Stage::Recovered;
+            cx.lateness.on_recovered();
             cx.out.push(Output::Serving);
             std::mem::take(&mut cx.pending_seals).into_iter().for_each(|(by, nth)| self.answer_seal(cx, by, nth));
         }

@@ -33,6 +33,7 @@ impl Leading {
             unsynced: cx.views.unsynced,
             learner: cx.views.learner().filter(|_| cx.views.learner_follows()),
             is_saturated: cx.fast_path.has_closed_offer(members),
+            is_changing: cx.views.is_changing(),
             min_view: cx.views.min_view,
             acked: self.log.all_acked(),
             last: self.log.last(),

@@ -8,7 +8,6 @@ const MILLISECOND: u64 = 1_000;
 const SECOND: u64 = 1_000_000;
 const SYNC_MICROS: u64 = 5 * MILLISECOND;
 const LINK_MICROS: u64 = 100;
-const VIEW_CHANGE_MICROS: u64 = 2 * SYNC_MICROS;
 const FAULT_AT: Time = Time(30 * SECOND);
 
 /// What is wrong with a replica, in milliseconds.
@@ -42,6 +41,7 @@ struct Run {
     noise: u64,
     /// The delay each way between the leader and the members other than its anchor.
     distance: u64,
+    view_change_micros: u64,
     /// Plants a bug: the leader has only its timeout.
     is_blind: bool,
 }
@@ -85,6 +85,7 @@ impl Run {
             write_every: 100 * MILLISECOND,
             noise: 0,
             distance: LINK_MICROS,
+            view_change_micros: 2 * SYNC_MICROS,
             is_blind: false,
         }
     }
@@ -159,7 +160,7 @@ impl Simulation<'_> {
             Output::Member { to, message } => (to, message.message),
             Output::ChangeView { .. } => {
                 self.outcome.view_changes += 1;
-                return self.schedule(self.rig.now.after(VIEW_CHANGE_MICROS), Event::ViewApplied);
+                return self.schedule(self.rig.now.after(self.run.view_change_micros), Event::ViewApplied);
             }
             Output::ClaimAgain => panic!("the leader gives up"),
             _ => return,
@@ -233,6 +234,34 @@ fn a_lasting_fault_costs_little_latency_and_at_most_two_view_changes() {
     }
     let blind = Run { is_blind: true, micros: 10 * SECOND, ..Run::lasting(C, Fault::Syncs(100)) };
     assert!(blind.play().mean() > 10 * healthy);
+}
+
+#[test]
+fn a_member_that_answers_again_before_its_drop_is_applied_is_on_probation_too() {
+    let outcome = Run { view_change_micros: 300 * MILLISECOND, ..Run::lasting(C, Fault::Stalls(200)) }.play();
+    assert_eq!((outcome.view_changes, outcome.slow), (1, Some(C)));
+}
+
+#[test]
+fn a_slow_recovery_does_not_excuse_a_late_member() {
+    let mut rig = Rig::sealing(&[A, B, C], 2);
+    rig.leader = rig.leader.with_fast_path(Some(A));
+    for member in [A, B, C] {
+        rig.receive(member, ToLeader::Sealed(Box::new(SealReport { view: None, ..report(10) })));
+    }
+    rig.flush();
+    rig.wait(100 * MILLISECOND);
+    [A, B, C].iter().for_each(|member| _ = rig.receive(*member, ToLeader::Acked(Lsn(11))));
+    rig.flush();
+    rig.input(Input::Parent(FromParent::Seal { by: me(), nth: 0 }));
+    rig.receive(B, ToLeader::OpenSession { nonce: Uuid::nil() });
+    rig.flush();
+    [A, B].iter().for_each(|member| _ = rig.receive(*member, ToLeader::Acked(Lsn(12))));
+    rig.flush();
+    let is_probed = rig.wait(50 * MILLISECOND).iter().any(|output| {
+        matches!(output, Output::Member { to: C, message: LeaderEnvelope { message: ToMember::Confirm { .. }, .. } })
+    });
+    assert!(is_probed, "the wait for C is not overdue");
 }
 
 #[test]
