@@ -500,6 +500,16 @@ pub trait LogStore {
     /// `Full` and `Failed`, both final, as for [`LogStore::append`].
     fn checkpoint(&mut self, upto: Lsn, state: &[u8]) -> Result<(), StoreError>;
 
+    /// Like [`LogStore::checkpoint`], for the one that ends a copy. That stands for entries, and cannot be put off any
+    /// more than those. So it may wait for space that is being freed, and use a bounded amount beyond the limit.
+    ///
+    /// # Errors
+    /// As for [`LogStore::checkpoint`].
+    #[doc(hidden)]
+    fn checkpoint_after_copy(&mut self, upto: Lsn, state: &[u8]) -> Result<(), StoreError> {
+        self.checkpoint(upto, state)
+    }
+
     /// Records that everything up to `upto` is committed, for the next opening.
     ///
     /// # Errors

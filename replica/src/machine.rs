@@ -691,6 +691,13 @@ impl Replica {
         has_state && !self.io.is_stopped()
     }
 
+    /// Whether the checkpoint at `upto` ends a copy, so that the replica cannot do without it.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn ends_copy_at(&self, upto: Lsn) -> bool {
+        self.role.copied_upto() == Some(upto)
+    }
+
     /// Whether a checkpoint is written and not durable yet.
     #[doc(hidden)]
     #[must_use]

@@ -397,7 +397,7 @@ impl<D: Device> Log<D> {
         }
     }
 
-    fn wait_for_a_fence(&mut self) -> Result<(), StoreError> {
+    pub(crate) fn wait_for_a_fence(&mut self) -> Result<(), StoreError> {
         let fence = match self.fence_in_flight {
             Some((fence, ..)) => fence,
             None => self.fence()?,

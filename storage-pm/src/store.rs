@@ -357,7 +357,33 @@ impl<D: Device> ReplicaStore<D> {
         Ok(())
     }
 
-    fn write_checkpoint(&mut self, upto: Lsn, journal: Option<SavedJournal>, state: &[u8]) -> Result<(), StoreError> {
+    fn take_checkpoint(&mut self, upto: Lsn, state: &[u8], ends_copy: bool) -> Result<(), StoreError> {
+        let journal = self.journal.as_mut().and_then(Journal::take_attached);
+        self.log.check()?;
+        self.apply_removals();
+        let streak = self.policy.streak_at(self.progress());
+        self.relocate_staged(upto)?;
+        // The last free segment is reserved for the next opening, except from a checkpoint that frees others. Otherwise
+        // a completely full area could not benefit from a trim.
+        self.log.min_free = usize::from(!self.would_free(upto));
+        let result = self.write_checkpoint(upto, journal, state, ends_copy);
+        self.log.min_free = 1;
+        result?;
+        let live = self.log.segments.used() - self.log.segments.pending_free();
+        self.policy.extend_streak(streak, self.progress(), live);
+        if let Some(offload) = &mut self.offload {
+            offload.defer_trims_to(self.log.next());
+        }
+        Ok(())
+    }
+
+    fn write_checkpoint(
+        &mut self,
+        upto: Lsn,
+        journal: Option<SavedJournal>,
+        state: &[u8],
+        ends_copy: bool,
+    ) -> Result<(), StoreError> {
         let has_journal = journal.is_some();
         if has_journal {
             self.log.require_version(WITH_JOURNAL)?;
@@ -372,17 +398,14 @@ impl<D: Device> ReplicaStore<D> {
         let first = ENTRY_HEADER + PART_META + piece.min(max_bytes);
         // A checkpoint that fits into the head needs no free segment. It may be the only way to free any.
         let fits = self.log.fits(max_bytes + max_bytes.div_ceil(piece) * padded(ENTRY_HEADER + PART_META + 8));
-        // The checkpoint that ends a copy stands for entries, and cannot wait any more than those.
-        let ends_copy = self.committed < upto
-            && self.log.segments.get(self.log.head()).lsn < upto
-            && self.log.segments.closed(self.log.head()).all(|segment| segment.lsn < upto);
         while !fits && !self.require_free(segments + self.log.min_free)? {
-            if ends_copy && self.overflow_for_entry()? {
-                continue;
+            if ends_copy && self.log.segments.pending_free() > 0 {
+                self.log.wait_for_a_fence()?;
+            } else if !(ends_copy && self.overflow_for_entry()?) {
+                // A retry would fail too until something changes.
+                self.policy.is_wanted = false;
+                return Err(self.log.full_error());
             }
-            // A retry would fail too until something changes.
-            self.policy.is_wanted = false;
-            return Err(self.log.full_error());
         }
         self.log.ensure_space_in_reserve(first)?;
         let head = self.log.head();
@@ -496,23 +519,11 @@ impl<D: Device> LogStore for ReplicaStore<D> {
     }
 
     fn checkpoint(&mut self, upto: Lsn, state: &[u8]) -> Result<(), StoreError> {
-        let journal = self.journal.as_mut().and_then(Journal::take_attached);
-        self.log.check()?;
-        self.apply_removals();
-        let streak = self.policy.streak_at(self.progress());
-        self.relocate_staged(upto)?;
-        // The last free segment is reserved for the next opening, except from a checkpoint that frees others. Otherwise
-        // a completely full area could not benefit from a trim.
-        self.log.min_free = usize::from(!self.would_free(upto));
-        let result = self.write_checkpoint(upto, journal, state);
-        self.log.min_free = 1;
-        result?;
-        let live = self.log.segments.used() - self.log.segments.pending_free();
-        self.policy.extend_streak(streak, self.progress(), live);
-        if let Some(offload) = &mut self.offload {
-            offload.defer_trims_to(self.log.next());
-        }
-        Ok(())
+        self.take_checkpoint(upto, state, false)
+    }
+
+    fn checkpoint_after_copy(&mut self, upto: Lsn, state: &[u8]) -> Result<(), StoreError> {
+        self.take_checkpoint(upto, state, true)
     }
 
     fn commit(&mut self, upto: Lsn) -> Result<(), StoreError> {

@@ -570,6 +570,9 @@ impl<S: LogStore> Engine<S> {
                 member.store.truncate(*upto, entries)
             }
             Persist::Commit(upto) => member.store.commit(*upto),
+            Persist::Checkpoint { upto, state } if member.replica.ends_copy_at(*upto) => {
+                member.store.checkpoint_after_copy(*upto, state)
+            }
             Persist::Checkpoint { upto, state } => member.store.checkpoint(*upto, state),
         };
         if is_counted && result.is_ok() && !member.replica.is_learning() {
@@ -609,11 +612,14 @@ impl<S: LogStore> Engine<S> {
                 }
             }
             // The space reserved for checkpoints is used up. The next attempt may succeed after a trim.
-            (Err(error @ StoreError::Full { .. }), Persist::Checkpoint { .. }) => {
+            (Err(error @ StoreError::Full { .. }), Persist::Checkpoint { upto, .. }) => {
                 mark!("a checkpoint does not fit");
                 tracing::warn!(replica = %member.id, %error, "no space for a checkpoint; trim colors or add space");
                 member.checkpoint_blocked = true;
-                self.queue.push_back(Message::Member(index, Input::CheckpointRefused));
+                // The replica may have written the checkpoint that ends its copy since, and would take this for that.
+                if member.replica.ends_copy_at(*upto) {
+                    self.queue.push_back(Message::Member(index, Input::CheckpointRefused));
+                }
             }
             (Err(error), _) => self.fail(index, &error.to_string()),
         }

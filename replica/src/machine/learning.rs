@@ -153,7 +153,7 @@ impl Replica {
 
     /// Ends the copy if the durable checkpoint is the copied one, so that the leader sends the following entries.
     pub(super) fn on_checkpoint_durable(&mut self, upto: Lsn) {
-        if self.role.copied_upto() == Some(upto) {
+        if self.ends_copy_at(upto) {
             mark!("a copy is durable");
             self.puller.last_donor = self.role.learner().map(Learner::donor);
             self.role = Role::Outside;

@@ -209,7 +209,7 @@ fn a_full_area_grows_for_a_checkpoint_only_if_that_ends_a_copy() {
     while member.append(1000).is_ok() {}
     let state = vec![7; 2 * SEGMENT as usize];
     assert!(matches!(member.store.checkpoint(Lsn(member.lsn), &state), Err(StoreError::Full { .. })));
-    member.store.checkpoint(Lsn(member.lsn + 100), &state).unwrap();
+    member.store.checkpoint_after_copy(Lsn(member.lsn), &state).unwrap();
 }
 
 #[test]

@@ -116,6 +116,27 @@ impl Observed {
         if is_full && may_be_full { result } else { self.noted(result) }
     }
 
+    fn write_checkpoint(
+        &mut self,
+        upto: Lsn,
+        state: &[u8],
+        make: fn(&mut SimStore, Lsn, &[u8]) -> Result<(), StoreError>,
+    ) -> Result<(), StoreError> {
+        let mut state = Bytes::copy_from_slice(state);
+        if self.bug == Some(Bug::CheckpointLosesLasts) {
+            state = forged::without_lasts(&state);
+        }
+        if self.bug == Some(Bug::CheckpointLosesRemovals) {
+            state = forged::without_removals(&state);
+        }
+        self.wants_checkpoint = None;
+        if !std::mem::take(&mut self.is_attached) {
+            self.journal.clear();
+        }
+        let whole = [&self.journal[..], &state].concat().into();
+        self.write(Write::Checkpoint(upto, whole), None, |store| make(store, upto, &state))
+    }
+
     fn noted<T>(&mut self, result: Result<T, StoreError>) -> Result<T, StoreError> {
         result.inspect_err(|error| {
             let is_full = matches!(error, StoreError::Full { .. });
@@ -191,19 +212,11 @@ impl LogStore for Observed {
     }
 
     fn checkpoint(&mut self, upto: Lsn, state: &[u8]) -> Result<(), StoreError> {
-        let mut state = Bytes::copy_from_slice(state);
-        if self.bug == Some(Bug::CheckpointLosesLasts) {
-            state = forged::without_lasts(&state);
-        }
-        if self.bug == Some(Bug::CheckpointLosesRemovals) {
-            state = forged::without_removals(&state);
-        }
-        self.wants_checkpoint = None;
-        if !std::mem::take(&mut self.is_attached) {
-            self.journal.clear();
-        }
-        let whole = [&self.journal[..], &state].concat().into();
-        self.write(Write::Checkpoint(upto, whole), None, |store| store.checkpoint(upto, &state))
+        self.write_checkpoint(upto, state, SimStore::checkpoint)
+    }
+
+    fn checkpoint_after_copy(&mut self, upto: Lsn, state: &[u8]) -> Result<(), StoreError> {
+        self.write_checkpoint(upto, state, SimStore::checkpoint_after_copy)
     }
 
     fn commit(&mut self, upto: Lsn) -> Result<(), StoreError> {
