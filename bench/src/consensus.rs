@@ -95,7 +95,7 @@ pub(crate) struct ConsensusArgs {
     /// Only make one node of each system slow for so many seconds, on the disk if there is one. --plot draws the first
     /// of --impairments.
     #[arg(long, value_name = "SECONDS", conflicts_with_all = ["only", "steady", "moves", "each_node"])]
-    #[arg(value_parser = clap::value_parser!(u64).range(1..))]
+    #[arg(value_parser = clap::value_parser!(u64).range(2..))]
     slow_node: Option<u64>,
     /// What is wrong with that node, separated by commas [default: all].
     #[arg(long, value_name = "IMPAIRMENT", value_enum, value_delimiter = ',', requires = "slow_node")]

@@ -88,8 +88,8 @@ pub(super) struct Links(Arc<Mutex<LinkState>>);
 #[derive(Default)]
 struct LinkState {
     victim: Option<(Pid, Impairment)>,
-    /// Whether the victim is at one end, by the ports of the dialer and of the listener.
-    is_impaired: BTreeMap<[u16; 2], bool>,
+    /// Whether each known port is the victim's. Listing them stops all proxies for milliseconds.
+    ports: BTreeMap<u16, bool>,
     writes: u64,
 }
 
@@ -98,12 +98,14 @@ impl Links {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The delay of the next write on a connection.
+    /// The delay of the next write on the connection between a dialer's port and a listener's.
     pub(super) fn delay(&self, ports: [u16; 2]) -> Duration {
         let state = &mut *self.state();
         let Some((victim, impairment)) = state.victim else { return Duration::ZERO };
-        let has_victim = || ports_of(victim).is_ok_and(|own| ports.iter().any(|port| own.contains(port)));
-        if !*state.is_impaired.entry(ports).or_insert_with(has_victim) {
+        if ports.iter().any(|port| !state.ports.contains_key(port)) {
+            state.ports = list_ports(victim).unwrap_or_default();
+        }
+        if ports.map(|port| *state.ports.entry(port).or_default()) == [false; 2] {
             return Duration::ZERO;
         }
         state.writes += 1;
@@ -117,16 +119,20 @@ impl Links {
     }
 }
 
-/// The local ports of a process's TCP sockets.
-fn ports_of(process: Pid) -> std::io::Result<BTreeSet<u16>> {
+/// The local ports of all TCP sockets, and whether the process has each.
+fn list_ports(process: Pid) -> std::io::Result<BTreeMap<u16, bool>> {
     let files = std::fs::read_dir(format!("/proc/{}/fd", process.as_raw_pid()))?;
     let targets: BTreeSet<_> = files.filter_map(|file| std::fs::read_link(file.ok()?.path()).ok()).collect();
-    let own_port = |line: &str| {
+    let parse = |line: &str| {
         let fields = Vec::from_iter(line.split_whitespace());
-        targets.get(std::path::Path::new(&format!("socket:[{}]", fields.get(9)?)))?;
-        u16::from_str_radix(fields[1].split_once(':')?.1, 16).ok()
+        let is_own = targets.contains(std::path::Path::new(&format!("socket:[{}]", fields.get(9)?)));
+        Some((u16::from_str_radix(fields[1].split_once(':')?.1, 16).ok()?, is_own))
     };
-    Ok(std::fs::read_to_string("/proc/net/tcp")?.lines().filter_map(own_port).collect())
+    let mut ports = BTreeMap::new();
+    for (port, is_own) in std::fs::read_to_string("/proc/net/tcp")?.lines().filter_map(parse) {
+        *ports.entry(port).or_default() |= is_own;
+    }
+    Ok(ports)
 }
 
 #[cfg(test)]

@@ -1,7 +1,8 @@
 //! What one slow node of three costs a client that appends at a low, fixed rate.
 //!
 //! Each figure has a new cluster, which is first measured while it is healthy. The victim is chosen by its role. A
-//! peer's client speaks to its leader.
+//! peer's client speaks to its leader. The two halves of the fault are reported apart: the first has the cost of
+//! finding the node, and the second what remains.
 
 use std::time::{Duration, Instant};
 
@@ -47,8 +48,8 @@ struct Row {
     impairment: Impairment,
     role: Role,
     healthy_ms: f64,
-    /// From the start of the fault on.
-    mean_ms: f64,
+    /// The mean in each half of the fault.
+    halves_ms: [f64; 2],
     longest_ms: f64,
     failures: usize,
     /// Only for FlexLog, in the color's shard.
@@ -87,7 +88,8 @@ pub(super) fn run(args: &ConsensusArgs, seconds: u64) -> Outcome<()> {
                 ("in", row.name.to_owned()),
                 ("its role", row.role.text().to_owned()),
                 ("healthy, ms", format!("{:.1}", row.healthy_ms)),
-                ("mean, times that", format!("{:.2}", row.mean_ms / row.healthy_ms)),
+                ("first half, times that", format!("{:.2}", row.halves_ms[0] / row.healthy_ms)),
+                ("second half", format!("{:.2}", row.halves_ms[1] / row.healthy_ms)),
                 ("longest, ms", format!("{:.0}", row.longest_ms)),
                 ("failures", row.failures.to_string()),
                 ("view changes", row.view_changes.map_or_else(String::new, |count| count.to_string())),
@@ -168,7 +170,7 @@ impl Trial<'_> {
             impairment: self.impairment,
             role: self.role,
             healthy_ms: mean(healthy),
-            mean_ms: mean(impaired),
+            halves_ms: <[_; 2]>::from(impaired.split_at(impaired.len() / 2)).map(mean),
             longest_ms: impaired.concat().into_iter().fold(0.0, f64::max),
             failures: failures.get(),
             view_changes: None,

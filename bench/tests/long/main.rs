@@ -65,7 +65,7 @@ mod tests {
     fn a_slow_node_is_measured_in_each_role_and_drawn() {
         let folder = tempfile::tempdir().unwrap();
         let plot = folder.path().join("plot.svg");
-        let options = ["--slow-node", "1", "--impairments", "slow-link", "--systems", "flexlog", "--no-disk"];
+        let options = ["--slow-node", "2", "--impairments", "slow-link", "--systems", "flexlog", "--no-disk"];
         let (found, _) = quick(|command| command.args(options).arg("--plot").arg(&plot));
         let rows = list(&found["slow_node"]);
         assert_eq!(Vec::from_iter(rows.iter().map(|row| &row["role"])), ["follower", "leader", "metadata-leader"]);
