@@ -18,7 +18,8 @@
 //! A candidate that has never heard the current holder cannot tell a failure from a broken link, so its caller asks
 //! witnesses first. Without that, the two ends of a broken link would take the position from each other.
 //! A link that comes and goes would do the same, so a candidate that has lately lost the position also asks them
-//! during each silence. It does not wait for their answers.
+//! during each silence. It does not wait for their answers, unless a replica in its process is outside its view: a
+//! node that loses packets would otherwise take back what it has handed over.
 //!
 //! ```text
 //! start ─▶ waiting: listening ◀──answer── backing off ──▶ reading ──▶ claiming ──won───▶ holding
@@ -41,7 +42,7 @@ use uuid::Uuid;
 
 use self::timeout::AdaptiveTimeout;
 #[doc(hidden)]
-pub use self::witnesses::witnesses;
+pub use self::witnesses::{has_dropped_replica, witnesses};
 
 /// Heartbeat intervals per detection time.
 const BEATS: u64 = 6;

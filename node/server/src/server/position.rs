@@ -16,7 +16,7 @@ use std::pin::pin;
 use std::rc::Rc;
 use std::time::Duration;
 
-use flexlog_engine::standby::{CandidateConfig, Input, Output, Standby, witnesses};
+use flexlog_engine::standby::{CandidateConfig, Input, Output, Standby, has_dropped_replica, witnesses};
 use flexlog_engine::{Claimed, Duty, PositionConfig, ShardConfig};
 use flexlog_protocol::api::{Answer, PositionStatus, Request};
 use flexlog_protocol::net::{ConnectError, Connection};
@@ -306,12 +306,18 @@ impl PositionHolder {
         }
     }
 
-    /// Asks other servers about a holder that has never answered this one, if `record` still names it.
+    /// Asks other servers about the holder in `record` before it is replaced, if this one is no judge of its silence.
     async fn ask_witnesses(self: &Rc<Self>, record: &PositionRecord) {
         let unheard =
             self.claim.standby.borrow().unheard_holder().filter(|it| Some(*it) == record.holder.as_ref()).cloned();
-        let Some((holder, dialer)) = unheard.zip(self.mode.dialer()) else { return };
         let Candidacy { position, candidate, .. } = &self.candidacy;
+        if let Some(holder) = record.holder.clone().filter(|_| unheard.is_none())
+            && self.claim.standby.borrow().stands_by()
+            && has_dropped_replica(&self.catalog.tree(), &candidate.address)
+        {
+            return Rc::clone(self).check_link(holder.epoch, holder.address, self.driver.now()).await;
+        }
+        let Some((holder, dialer)) = unheard.zip(self.mode.dialer()) else { return };
         let witnesses = witnesses(&self.catalog.tree(), *position, [&candidate.address, &holder.address]);
         if witness::any_reaches(dialer, &witnesses, *position, holder.epoch).await {
             self.step_standby(|standby| standby.vouch(self.driver.now(), holder.epoch));
