@@ -262,10 +262,13 @@ impl Leading {
 
     /// Has the learner copy the committed state. Later entries are retained for it.
     fn start_copy(&mut self, cx: &mut Context, slot: usize) {
-        // The member with the longest log is least likely to keep the learner waiting.
+        // The member with the longest log is least likely to keep the learner waiting. One on probation goes on pulling
+        // from its donor, and would be blamed for that member's link, unless it is the leader's too.
+        let anchor = cx.fast_path.anchor.filter(|_| cx.lateness.is_on_probation(slot));
         let answering = cx.views.members() - cx.detector.unresponsive(cx.now);
         let mut donors = Vec::from_iter(if answering.is_empty() { cx.views.members() } else { answering }.iter());
-        donors.sort_by_key(|donor| (cx.views.unsynced.contains(*donor), Reverse(self.log.acked(*donor))));
+        let is_remote = |donor: usize| Some(cx.views.id(donor)) != anchor;
+        donors.sort_by_key(|it| (cx.views.unsynced.contains(*it), is_remote(*it), Reverse(self.log.acked(*it))));
         let Some(donor) = cx.views.choose_donor(&donors) else { return };
         // State from the learner's time as a member is obsolete: the copy replaces lost messages, and the learner may
         // have dropped staged records.

@@ -307,6 +307,21 @@ fn equally_noisy_members_stay() {
 }
 
 #[test]
+fn a_replica_on_probation_copies_from_the_leaders_own_process() {
+    let mut rig = Rig::serving(&[A, B, C], 2);
+    rig.leader = rig.leader.with_fast_path(Some(B));
+    rig.leader.drop_slow(rig.now, C);
+    rig.wait(100 * MILLISECOND);
+    rig.input(Input::View(ViewOutcome::Applied));
+    rig.flush();
+    [A, B].iter().for_each(|member| _ = rig.receive(*member, ToLeader::Acked(Lsn(12))));
+    rig.flush();
+    rig.wait(200 * MILLISECOND);
+    let outputs = rig.receive(C, ToLeader::Sealed(Box::new(report(10))));
+    assert_eq!(outputs, [to(C, ToMember::Learn { from: B, behind: Lsn(12) })]);
+}
+
+#[test]
 fn a_slow_replica_joins_at_once_if_a_member_fails_or_wants_to_leave() {
     for is_leaving in [false, true] {
         let mut rig = Rig::serving(&[A, B, C], 2);
