@@ -367,7 +367,7 @@ impl<A> ShardSession<A> {
         self.retry_due = vec![true; location.lanes.len()];
         self.probe = None;
         match &mut self.old {
-            Some(old) if has_only_grown => old.lanes_added_after_expiry(&kept, &self.lanes, self.probe_at),
+            Some(old) if has_only_grown => old.lanes_added_after_expiry(&kept, &self.lanes),
             // An expired session resends nothing, and a member that has left may have its appends.
             Some(old) => {
                 mark!("the view changes after an expiry");
@@ -454,7 +454,7 @@ impl<A> ShardSession<A> {
                 window.on_unknown_to(token.seq, member, &self.members, &mut self.ledger);
                 return self.apply_stops();
             }
-            self.session_expired();
+            self.session_expired(now);
         }
         // Later appends may be refused for as long as the first has no answer.
         if !self.state.window_mut().is_some_and(|window| window.is_after_first(token)) {
@@ -473,13 +473,13 @@ impl<A> ShardSession<A> {
     }
 
     /// Retires the current session. The next append opens another.
-    fn session_expired(&mut self) {
+    fn session_expired(&mut self, now: Time) {
         let State::Open(mut window) = std::mem::replace(&mut self.state, State::Closed) else { return };
         mark!("a client's session expires");
         if let Some(mut older) = self.old.take() {
             older.fail_all(&AppendFailure::SessionExpired, &mut self.ledger);
         }
-        let released = window.session_expired(&self.lanes, self.probe_at, &mut self.ledger);
+        let released = window.session_expired(&self.lanes, now.after(PROBE_MICROS), &mut self.ledger);
         self.old = Some(window);
         released.into_iter().rev().for_each(|queued| self.requeue(queued));
         self.apply_stops();

@@ -329,16 +329,13 @@ impl<A> Window<A> {
     }
 
     /// Like [`Window::lanes_changed`], for an expired session that keeps all its lanes. Their refusals may still prove
-    /// that no member has an append. They are awaited only until `deadline`, since a member that left the view and
-    /// rejoined has silently dropped its staged appends.
-    pub(super) fn lanes_added_after_expiry(&mut self, kept: &[Option<usize>], lanes: &[Lane], deadline: Time) {
+    /// that no member has an append.
+    pub(super) fn lanes_added_after_expiry(&mut self, kept: &[Option<usize>], lanes: &[Lane]) {
         mark!("the view grows after an expiry");
         self.lanes_changed(kept);
         for open in self.slots.iter_mut().flatten() {
             open.refuse_where_unsent(lanes, &self.unsent, AppendRefusal::SessionExpired);
-            open.deadline = open.deadline.min(deadline);
         }
-        self.earliest = self.earliest.min(deadline);
         let next = self.next_seq();
         self.unsent.fill(next);
     }
@@ -472,8 +469,8 @@ impl<A> Window<A> {
     }
 
     /// Marks the session as expired: nothing new is sent in it. Returns the appends that were never sent, in order, and
-    /// fails those sent more than once. The rest stay until their members have answered. A stopped append is not sent
-    /// to a new member, so it waits only until `deadline`.
+    /// fails those sent more than once. The rest wait for their members, but only until `deadline`: a stopped append
+    /// is not sent to a new member, and a clone may have got the answers.
     pub(super) fn session_expired(&mut self, lanes: &[Lane], deadline: Time, ledger: &mut Ledger<A>) -> Vec<Queued<A>> {
         let (reach, mut released) = (self.reach(), Vec::new());
         debug_assert_eq!(self.state, SessionState::Active);
@@ -487,12 +484,10 @@ impl<A> Window<A> {
                 released.extend(self.release(slot));
             } else {
                 open.refuse_where_unsent(lanes, &self.unsent, AppendRefusal::SessionExpired);
-                if open.stopped.is_some() {
-                    open.deadline = open.deadline.min(deadline);
-                    self.earliest = self.earliest.min(deadline);
-                }
+                open.deadline = open.deadline.min(deadline);
             }
         }
+        self.earliest = self.earliest.min(deadline);
         let next = self.next_seq();
         self.unsent.fill(next);
         self.raise_low_mark();

@@ -63,6 +63,16 @@ fn a_clone_closes_the_shared_session_and_resends_in_order() {
 }
 
 #[test]
+fn an_append_whose_answer_a_clone_has_got_ends_soon_after_its_session() {
+    let mut bench = Bench::with_appends(2);
+    bench.refuse(&[1, 2, 3], 2, SessionExpired);
+    bench.pass(4_000_000);
+    assert_eq!(bench.done(), []);
+    bench.pass(1_000_000);
+    assert_eq!(bench.done()[0], (1, Err(AppendFailure::SessionExpired)));
+}
+
+#[test]
 fn an_append_is_not_resent_behind_a_later_one() {
     let mut bench = Bench::with_appends(2);
     bench.say(&[1], 1, true, 2, 1, 5);
