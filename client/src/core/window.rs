@@ -89,6 +89,8 @@ pub(super) struct Window<A> {
     state: SessionState,
     /// For each color, the last seq that was numbered while an earlier one was open.
     overtaking: FxHashMap<Color, u64>,
+    /// For each color, the first seq that was released while the others stayed.
+    first_released: FxHashMap<Color, u64>,
     /// The seq of the front slot; no smaller one is open.
     base: u64,
     /// `None`: finished.
@@ -121,6 +123,7 @@ impl<A> Window<A> {
             session,
             state: SessionState::Active,
             overtaking: FxHashMap::default(),
+            first_released: FxHashMap::default(),
             base: 1,
             slots: VecDeque::new(),
             open: 0,
@@ -376,7 +379,10 @@ impl<A> Window<A> {
             let verdict = open.verdict_in(answer, first);
             let agreed = if enough { Some(verdict) } else { open.vote(answer, first, verdict) };
             if let Some(verdict) = agreed {
+                // A clone's copy has this number, and the earlier append would follow it.
+                let is_misordered = self.first_released.get(&run.color).is_some_and(|released| *released < seq);
                 let outcome = match verdict {
+                    Verdict::Committed if is_misordered => Err(AppendFailure::SessionExpired),
                     Verdict::Committed => Ok(first),
                     Verdict::Void { found } => Err(AppendFailure::ConditionFailed(found)),
                 };
@@ -429,6 +435,8 @@ impl<A> Window<A> {
             }
             None if is_expired => {
                 mark!("an expired append is released");
+                let first = self.first_released.entry(open.append.color()).or_insert(seq);
+                *first = seq.min(*first);
                 let released = self.release(slot);
                 self.raise_low_mark();
                 return released.map(Refused::Released);

@@ -73,6 +73,14 @@ fn an_append_whose_answer_a_clone_has_got_ends_soon_after_its_session() {
 }
 
 #[test]
+fn a_clones_number_is_not_reported_once_an_earlier_append_is_to_be_resent() {
+    let mut bench = Bench::with_appends(2);
+    bench.refuse(&[1, 2, 3], 1, SessionExpired);
+    bench.say(&[1], 1, true, 2, 1, 5);
+    assert_eq!(bench.done(), [(2, Err(AppendFailure::SessionExpired))]);
+}
+
+#[test]
 fn an_append_is_not_resent_behind_a_later_one() {
     let mut bench = Bench::with_appends(2);
     bench.say(&[1], 1, true, 2, 1, 5);
