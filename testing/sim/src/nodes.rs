@@ -152,7 +152,7 @@ impl Nodes {
     }
 
     /// A server's current address.
-    fn address_of(&self, at: usize) -> String {
+    pub(crate) fn address_of(&self, at: usize) -> String {
         let server = &self.servers[at];
         self.all[server.node].record.server_address(&server.name)
     }

@@ -7,11 +7,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use flexlog_engine::standby::{CandidateConfig, Input, Output, Standby};
+use flexlog_engine::standby::{CandidateConfig, Input, Output, Standby, has_dropped_replica};
 use flexlog_engine::{Claimed, PositionConfig, ShardConfig};
 use flexlog_protocol::peer::{FromParent, Peer};
 use flexlog_protocol::{Color, Epoch, Incarnation, Lsn, Position, ReplicaId, SeqNum, Time, Token, View};
 use flexlog_sequencer::{ShardLeader, Status};
+use flexlog_tree_config::Holder;
 use uuid::Uuid;
 
 use crate::bug::Bug;
@@ -341,22 +342,31 @@ impl World {
 
     /// Gives the standby machine an input, and carries out its outputs.
     pub(crate) fn drive_standby(&mut self, at: usize, input: Input) -> Result<(), Violation> {
-        if self.config.nodes && matches!(input, Input::Read(_)) && !self.is_bug(Bug::ClaimsOnOwnEvidence) {
-            self.ask_witnesses(at);
+        if let Input::Read(Some(holder)) = &input
+            && self.config.nodes
+            && !self.is_bug(Bug::ClaimsOnOwnEvidence)
+        {
+            self.ask_witnesses(at, holder);
         }
         let outputs = self.sequencers[at].standby.as_mut().map(|standby| standby.handle(self.now, input));
         self.on_standby_outputs(at, outputs.unwrap_or_default())
     }
 
-    /// Vouches for a holder that a standby has never heard, if a witness reaches it.
-    fn ask_witnesses(&mut self, at: usize) {
-        let Some(holder) = self.sequencers[at].standby.as_ref().and_then(Standby::unheard_holder) else { return };
+    /// Vouches for a holder that a witness reaches, if the standby has never heard it or is no judge of its silence.
+    fn ask_witnesses(&mut self, at: usize, holder: &Holder) {
+        let Some(standby) = &self.sequencers[at].standby else { return };
+        let is_unheard = standby.unheard_holder() == Some(holder);
+        let is_in_doubt = standby.stands_by() && has_dropped_replica(&self.nodes.tree, &self.nodes.address_of(at));
         let Some(to) = holder.address.parse().ok().filter(|to: &usize| self.sequencers[*to].holds()) else { return };
-        let epoch = holder.epoch;
-        if self.has_witness(at, to)
+        if (is_unheard || is_in_doubt)
+            && self.has_witness(at, to)
             && let Some(standby) = &mut self.sequencers[at].standby
         {
-            standby.vouch(self.now, epoch);
+            if is_unheard {
+                standby.vouch(self.now, holder.epoch);
+            } else {
+                standby.vouch_since(self.now, holder.epoch, self.now);
+            }
         }
     }
 
