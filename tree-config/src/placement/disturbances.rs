@@ -52,11 +52,13 @@ pub(super) struct Disturbances {
     breaks: BTreeMap<[String; 2], Breaks>,
     /// The name and the lasting faults of each node in the last survey.
     faults: Vec<(String, Faults)>,
+    /// The nodes with a replica that was dropped while it ran, and has not returned yet.
+    dropped: BTreeSet<NodeIndex>,
     /// The address of each position's holder, and of the server that was last asked to take over.
     holders: BTreeMap<Position, String>,
     requested: BTreeMap<Position, String>,
-    /// The replicas that have been in their views, each with the last time.
-    joined: BTreeMap<ReplicaId, Time>,
+    /// The replicas that have been in their views, each with the last time, and the address of its leader then.
+    joined: BTreeMap<ReplicaId, (Time, Option<String>)>,
     now: Time,
     calm_from: Time,
 }
@@ -93,6 +95,11 @@ impl Disturbances {
 
     pub(super) fn faults(&self, node: NodeIndex) -> Faults {
         self.faults[node].1
+    }
+
+    /// Whether a node may soon count as slow.
+    pub(super) fn has_dropped_replica(&self, node: NodeIndex) -> bool {
+        self.dropped.contains(&node)
     }
 
     pub(super) fn faults_of(&self, name: &str) -> Option<Faults> {
@@ -155,17 +162,19 @@ impl Disturbances {
 
     fn find_dropped(&mut self, survey: &Survey) -> bool {
         let known = std::mem::take(&mut self.joined);
-        let mut has_found = false;
-        for replica in survey.shards.iter().flat_map(|shard| shard.kept()) {
+        self.dropped.clear();
+        for (shard, replica) in survey.shards.iter().flat_map(|shard| shard.kept().map(move |it| (shard, it))) {
+            let leader = self.holders.get(&shard.record.leaf).cloned();
+            let last_member =
+                if replica.is_member { Some((self.now, leader.clone())) } else { known.get(&replica.id).cloned() };
             // A replica that stops has to catch up, which says nothing about its node.
-            let last_member = if replica.is_member { Some(self.now) } else { known.get(&replica.id).copied() };
-            if let Some(at) = last_member.filter(|_| replica.is_running) {
-                self.joined.insert(replica.id, at);
-                has_found |= !replica.is_member;
-                // After a single hiccup it is back sooner.
-                self.faults[replica.node].1.is_slow |= at.after(BROKEN_AFTER) <= self.now;
+            if let Some((at, dropped_by)) = last_member.filter(|_| replica.is_running) {
+                self.dropped.extend((!replica.is_member).then_some(replica.node));
+                // After a single hiccup it is back sooner. A leader that was replaced may have been at fault itself.
+                self.faults[replica.node].1.is_slow |= at.after(BROKEN_AFTER) <= self.now && dropped_by == leader;
+                self.joined.insert(replica.id, (at, dropped_by));
             }
         }
-        has_found
+        !self.dropped.is_empty()
     }
 }

@@ -64,7 +64,8 @@ fn avoid_faults(survey: &Survey, disturbances: &Disturbances, pacing: &mut Pacin
     let mut improve = |position: Position, holder: NodeIndex, mut candidates: Vec<(NodeIndex, String)>| {
         // No node is stable for the controller that has just taken over from a slow one.
         candidates.retain(|(node, _)| survey.nodes[*node].is_stable() || survey.nodes[holder].is_slow);
-        let rank = |node: NodeIndex| (disturbances.faults(node), !survey.nodes[node].is_stable(), received[node]);
+        let doubts = |node: NodeIndex| (disturbances.has_dropped_replica(node), !survey.nodes[node].is_stable());
+        let rank = |node: NodeIndex| (disturbances.faults(node), doubts(node), received[node]);
         let best = candidates.into_iter().min_by_key(|(node, _)| rank(*node));
         if let Some((node, to)) = best
             && disturbances.faults(node) < disturbances.faults(holder)

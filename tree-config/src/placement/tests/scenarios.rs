@@ -1,6 +1,6 @@
 //! Specific faults and changes, with the actions that they must and must not cause.
 
-use flexlog_protocol::{ClusterId, ReplicaId, ShardId, Time};
+use flexlog_protocol::{ClusterId, Position, ReplicaId, ShardId, Time};
 
 use super::model::{Bug, REPLACE_STEPS, World, node, settings};
 use crate::fields::{Balance, Stage};
@@ -410,6 +410,44 @@ fn a_slow_node_leads_nothing_until_it_is_fast_and_keeps_its_replicas() {
         world.machines.iter_mut().for_each(|machine| machine.state.vitals = Vitals::default());
         assert!(only_moves_leaders(&world.settle()));
         assert!(held_by(&world, 0) > 0);
+    }
+}
+
+/// Drops a machine's replica from the shard that `leader` leads. Returns that shard's leaf.
+fn drop_replica(world: &mut World, machine: usize, leader: usize) -> Position {
+    let at = world.tree().shards.iter().position(|shard| world.holder(shard.leaf) == Some(leader)).unwrap();
+    let shard = &mut world.draft.tree.shards[at];
+    shard.view.members.retain(|member| !world.machines[machine].volume.contains(member));
+    shard.leaf
+}
+
+#[test]
+fn positions_do_not_move_to_a_node_whose_replica_has_just_been_dropped() {
+    for dropped in [1, 2] {
+        let mut world = stable("---", None);
+        world.copy_steps = 100;
+        drop_replica(&mut world, dropped, 3 - dropped);
+        world.machines[1].state.vitals.slow_nodes = vec!["n0".to_owned()];
+        world.machines[2].state.vitals.slow_nodes = vec!["n0".to_owned()];
+        let before = held_by(&world, dropped);
+        world.run(1);
+        assert_eq!((held_by(&world, 0), held_by(&world, dropped)), (0, before));
+    }
+}
+
+#[test]
+fn a_drop_moves_a_nodes_positions_only_while_the_leader_that_dropped_it_leads() {
+    for is_replaced in [false, true] {
+        let mut world = stable("---", None);
+        world.copy_steps = 100;
+        let before = held_by(&world, 0);
+        let position = drop_replica(&mut world, 0, 1);
+        if is_replaced {
+            let to = nodes::candidates(world.tree(), position).into_iter().find(|it| it.starts_with("10.0.0.2:"));
+            world.execute(&Action::MoveLeader { position, to: to.unwrap() });
+        }
+        world.run(8);
+        assert_eq!(held_by(&world, 0), if is_replaced { before } else { 0 });
     }
 }
 
