@@ -3,6 +3,8 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
+use flexlog_protocol::lateness::MIN_FREE_MICROS;
+
 use super::Observations;
 use crate::nodes::vitals::SlowReplica;
 use crate::operations::Tree;
@@ -19,10 +21,15 @@ pub enum Slowness {
 impl fmt::Display for Slowness {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
+            Self::Replica(SlowReplica { replica, micros, others_micros })
+                if *micros < others_micros.saturating_add(MIN_FREE_MICROS) =>
+            {
+                write!(f, "it is slow at times: its replica {replica} keeps up now, and returns if that lasts")
+            }
             Self::Replica(SlowReplica { replica, micros, others_micros }) => write!(
                 f,
-                "it is slow: its replica {replica} takes up to {} ms to respond, the others {}. Check its disk, load \
-                 and network, or replace it",
+                "it is slow: its replica {replica} takes up to {} ms to respond, the others {} ms. Check its disk, \
+                 load and network, or replace it",
                 micros / 1000,
                 others_micros.div_ceil(1000)
             ),

@@ -1,11 +1,22 @@
 //! What the operator is told.
 
+use flexlog_protocol::ReplicaId;
+
 use super::model::{World, settings};
 use super::scenarios::{stable, waits};
-use crate::placement::risks;
+use crate::nodes::vitals::SlowReplica;
+use crate::placement::{Slowness, risks};
 
 fn risks_of(world: &World) -> Vec<String> {
     risks(world.tree(), &world.draft.cluster, &world.observe()).iter().map(ToString::to_string).collect()
+}
+
+#[test]
+fn a_slow_replica_that_keeps_up_is_not_said_to_take_longer() {
+    let text =
+        |micros| Slowness::Replica(SlowReplica { replica: ReplicaId(7), micros, others_micros: 2_000 }).to_string();
+    assert!(text(90_000).contains("up to 90 ms to respond, the others 2 ms"));
+    assert!(text(4_000).contains("keeps up now"));
 }
 
 #[test]
