@@ -193,6 +193,8 @@ impl Play<'_> {
                 // seconds.
                 for _ in 0..8 {
                     self.world.rest()?;
+                    // A sync that the fast path has deferred must not seem to take a second.
+                    self.world.wait(5_000)?;
                     self.world.pass(1_000_000)?;
                 }
                 self.world.leaders_look()?;
