@@ -87,7 +87,7 @@ impl Sealing {
         }
         let stalled = cx.detector.check(cx.now, self.awaited(cx), MemberSet::default());
         cx.propose(cx.views.without(stalled));
-        if cx.views.learner_is_late(cx.now, cx.detector.adaptive_timeout(None)) {
+        if cx.views.learner_is_late(cx.now, cx.detector.adaptive_timeout(None), false) {
             mark!("recovery's learner is late");
             cx.views.abort_learner(cx.now);
         }

@@ -345,10 +345,10 @@ impl Views {
     }
 
     /// Whether the learner was silent for too long, or did not catch up in time. `timeout` is the members' timeout, in
-    /// microseconds.
-    pub(super) fn learner_is_late(&self, now: Time, timeout: u64) -> bool {
+    /// microseconds. If the shard `is_stalled`, pausing its writes costs nothing, and only progress counts.
+    pub(super) fn learner_is_late(&self, now: Time, timeout: u64, is_stalled: bool) -> bool {
         let deadline = |learner: Learner| match learner.step {
-            LearnerStep::CatchingUp(until) => until,
+            LearnerStep::CatchingUp(until) if !is_stalled => until,
             // The checkpoint that ends a copy takes several syncs.
             _ => learner.progress.after(LEARNER_TIMEOUT_MICROS.max(timeout.saturating_mul(2))),
         };

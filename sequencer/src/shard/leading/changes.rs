@@ -93,7 +93,7 @@ impl Leading {
         }
 
         self.check_probation(cx);
-        if cx.views.learner_is_late(cx.now, cx.detector.adaptive_timeout(None)) {
+        if cx.views.learner_is_late(cx.now, cx.detector.adaptive_timeout(None), !stalled.is_empty()) {
             mark!("a learner is late");
             if let Some(slot) = cx.views.learner().filter(|_| cx.views.writes_paused()) {
                 cx.lateness.extend_probation(cx.now, slot);

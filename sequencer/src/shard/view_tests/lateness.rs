@@ -322,6 +322,26 @@ fn a_replica_on_probation_copies_from_the_leaders_own_process() {
 }
 
 #[test]
+fn a_stalled_shard_waits_for_a_learner_that_is_slower_than_the_timeout() {
+    let mut rig = Rig::serving(&[A, B, C], 2);
+    rig.leader = rig.leader.with_fast_path(Some(A));
+    rig.leader.drop_slow(rig.now, C);
+    rig.wait(100 * MILLISECOND);
+    rig.input(Input::View(ViewOutcome::Applied));
+    rig.flush();
+    rig.receive(A, ToLeader::Acked(Lsn(12)));
+    rig.leader.suspect(rig.now, B);
+    rig.wait(200 * MILLISECOND);
+    rig.receive(C, ToLeader::Sealed(Box::new(report(10))));
+    rig.receive(C, ToLeader::Learned { upto: Lsn(11) });
+    rig.flush();
+    rig.wait(REPLICA_TIMEOUT_MICROS * 3 / 2);
+    let last = ToLeader::Acked(rig.leader.last_lsn());
+    [A, C].iter().for_each(|member| _ = rig.receive(*member, last.clone()));
+    assert!(rig.flush().contains(&change(view(2, &[A, B]), view(3, &[A, B, C]))));
+}
+
+#[test]
 fn a_slow_replica_joins_at_once_if_a_member_fails_or_wants_to_leave() {
     for is_leaving in [false, true] {
         let mut rig = Rig::serving(&[A, B, C], 2);
