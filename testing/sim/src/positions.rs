@@ -352,7 +352,7 @@ impl World {
         self.on_standby_outputs(at, outputs.unwrap_or_default())
     }
 
-    /// Vouches for a holder that a witness reaches, if the standby has never heard it or is no judge of its silence.
+    /// Vouches for a holder that a witness reaches, if the standby has never reached it or has a dropped replica.
     fn ask_witnesses(&mut self, at: usize, holder: &Holder) {
         let Some(standby) = &self.sequencers[at].standby else { return };
         let is_unheard = standby.unheard_holder() == Some(holder);

@@ -306,7 +306,7 @@ impl PositionHolder {
         }
     }
 
-    /// Asks other servers about the holder in `record` before it is replaced, if this one is no judge of its silence.
+    /// Asks witnesses before a takeover, if this server has never reached the holder or has a dropped replica.
     async fn ask_witnesses(self: &Rc<Self>, record: &PositionRecord) {
         let unheard =
             self.claim.standby.borrow().unheard_holder().filter(|it| Some(*it) == record.holder.as_ref()).cloned();
