@@ -89,6 +89,10 @@ impl Sealing {
         cx.propose(cx.views.without(stalled));
         if cx.views.learner_is_late(cx.now, cx.detector.adaptive_timeout(None), false) {
             mark!("recovery's learner is late");
+            // The donor may have failed since it reported. It must report again, or is replaced like any silent member.
+            if let (Some(donor), Some(LearnerStep::Copying)) = (self.donor, cx.views.step()) {
+                self.seal(cx, donor);
+            }
             cx.views.abort_learner(cx.now);
         }
         if !stalled.is_empty() {

@@ -769,6 +769,17 @@ fn a_replica_whose_donor_is_lost_replaces_no_member() {
 }
 
 #[test]
+fn a_donor_that_falls_silent_after_its_report_is_not_chosen_again() {
+    let mut rig = exchanging_member(&[A, B, C]);
+    // B has less than A, but all that is committed.
+    rig.receive(B, sealed(report(10)));
+    let learn = |from| to(D, ToMember::Learn { from, behind: Lsn(10) });
+    assert!(rig.receive(D, sealed(report(3))).contains(&learn(A)));
+    assert!(rig.wait(LEARNER_TIMEOUT_MICROS + 2 * ADD_PAUSE_MICROS).contains(&to(A, ToMember::Seal)));
+    assert!(rig.receive(D, sealed(report(3))).contains(&learn(B)));
+}
+
+#[test]
 fn a_silent_member_stays_if_min_view_needs_it() {
     let mut rig = exchanging_member(&[A, B, C]);
     rig.receive(D, sealed(report(3)));
