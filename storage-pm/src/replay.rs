@@ -164,7 +164,12 @@ impl Replayed {
             {
                 continue;
             }
-            for (_, number) in self.missing(tier, color, first, records) {
+            // Only the replica knows the trims of tags, and it asks again before a repair reports a loss.
+            let trim = self.trimmed.get(&color).copied();
+            let deletions = Deletions { trim, tag_trim: None, holes: self.holes.of(color) };
+            let mut missing = self.missing(tier, color, first, records);
+            missing.retain(|(_, number)| deletions.presence(*number) == Presence::Required);
+            for (_, number) in missing {
                 self.index.insert(color, number, 1, at);
                 self.segments.get_mut(entry_slot).stored.add(color, Span { low: number, high: number });
                 offsets.push(at);
@@ -176,6 +181,9 @@ impl Replayed {
 
     /// A segment moves without its damaged records if they were repaired. If a crash then loses the repair, this points
     /// their numbers at the damaged bytes again, so that they are fetched once more. `damaged_entries` must be sorted.
+    ///
+    /// The trims and holes in the log do not count, since they may yet be truncated. The replica repeats those that
+    /// commit.
     pub(crate) fn find_lost_repairs(&mut self, tier: Option<&Tier>, damaged_entries: &[u64]) {
         for MovedAppend { slot, entry_slot, append, first, tags } in std::mem::take(&mut self.moved_appends) {
             let StagedAt { entry, color, records, .. } = append;
@@ -196,7 +204,7 @@ impl Replayed {
         }
     }
 
-    /// The `records` numbers from `first` on that are not trimmed, removed, in the index or in SSD files.
+    /// The `records` numbers from `first` on that are not trimmed by the checkpoint, in the index or in SSD files.
     fn missing(&self, tier: Option<&Tier>, color: Color, first: SeqNum, records: u32) -> Vec<(u32, SeqNum)> {
         let mut moved = Vec::new();
         let query =
@@ -215,11 +223,8 @@ impl Replayed {
             tracing::warn!(%error, %color, %first, "records cannot be read");
             return Vec::new();
         }
-        let trim = self.index.trim_point(color).max(self.trimmed.get(&color).copied());
-        // Only the replica knows the trims of tags, and it asks again before a repair reports a loss.
-        let deletions = Deletions { trim, tag_trim: None, holes: self.holes.of(color) };
         let is_missing = |number: SeqNum| {
-            deletions.presence(number) == Presence::Required
+            Some(number) > self.index.trim_point(color)
                 && moved.binary_search_by_key(&number, |(number, _)| *number).is_err()
                 && self.index.find(color, number).is_none()
         };

@@ -441,23 +441,29 @@ fn a_repair_survives_the_truncation_and_rewrite_of_its_entry() {
 
 #[test]
 fn a_record_whose_repair_is_lost_after_its_neighbours_moved_is_damaged_again() {
-    let mut world = filled();
-    damage_record(&world, 3);
-    let short = world.media.copy();
-    world.repair_all();
-    world.work();
-    let files: Vec<u8> = world.files().iter().flat_map(|name| world.folder.contents(name).unwrap()).collect();
-    let is_moved = |counter: u8| files.windows(700).any(|window| window == [counter + 1; 700]);
-    assert!(is_moved(2) && !is_moved(3));
+    let (color, first) = (Color(1), n(3));
+    for uncommitted in [None, Some(Body::Hole { color, first, count: 1 }), Some(Body::Trim { color, upto: first })] {
+        let mut world = filled();
+        damage_record(&world, 3);
+        if let Some(body) = uncommitted {
+            world.put(body);
+        }
+        let short = world.media.copy();
+        world.repair_all();
+        world.work();
+        let files: Vec<u8> = world.files().iter().flat_map(|name| world.folder.contents(name).unwrap()).collect();
+        let is_moved = |counter: u8| files.windows(700).any(|window| window == [counter + 1; 700]);
+        assert!(is_moved(2) && !is_moved(3));
 
-    world.media = short;
-    world.store = open_tiered(&world.media, &world.folder, small()).unwrap().0;
-    let damaged = world.store.damaged();
-    assert!(matches!(damaged[..], [ReadError::Damaged { number, .. }] if number == n(3)), "{damaged:?}");
-    world.repair_all();
-    world.work();
-    world.restart();
-    world.check();
+        world.media = short;
+        world.store = open_tiered(&world.media, &world.folder, small()).unwrap().0;
+        let damaged = world.store.damaged();
+        assert!(matches!(damaged[..], [ReadError::Damaged { number, .. }] if number == first), "{damaged:?}");
+        world.repair_all();
+        world.work();
+        world.restart();
+        world.check();
+    }
 }
 
 #[test]
