@@ -29,6 +29,7 @@ use flexlog_protocol::disk::space::{self, Space};
 use serde::{Deserialize, Serialize};
 
 use super::error::OpenError;
+use super::packed::{Packed, PackedTransaction};
 use super::state::State;
 use crate::key::{Key, Value};
 use crate::metadata::Revision;
@@ -114,26 +115,34 @@ pub(in crate::stores) fn push_transaction(
 }
 
 /// The size of this entry in a snapshot, in bytes.
-pub(in crate::stores) fn entry_bytes(key: &Key, version: Revision, value: &Value) -> u64 {
-    let mut line = Vec::with_capacity(256);
+pub(super) fn entry_bytes(key: &Key, version: Revision, value: &Packed) -> u64 {
     // Cannot fail: the target is memory, and all records serialize to JSON.
-    let _ = push(&mut line, &(key, version, value));
-    line.len() as u64
+    line_of(&(key, version, value)).map_or(0, |line| line.len() as u64)
 }
 
-/// Writes a journal that holds only a snapshot of `state`, and returns its length in bytes.
+fn line_of(json: &impl Serialize) -> io::Result<Vec<u8>> {
+    let mut line = Vec::with_capacity(256);
+    push(&mut line, json).map(|()| line)
+}
+
+fn header_of(state: &State) -> io::Result<Vec<u8>> {
+    line_of(&Header { format: FORMAT_VERSION, revision: state.revision(), entries: state.len() })
+}
+
+/// The lines of a journal that holds only a snapshot of `state`.
+pub(in crate::stores) fn snapshot_lines(state: &State) -> impl Iterator<Item = io::Result<Vec<u8>>> {
+    std::iter::once(header_of(state)).chain(state.entries().map(|entry| line_of(&entry)))
+}
+
+/// The length of those lines in bytes.
+pub(in crate::stores) fn snapshot_bytes(state: &State) -> io::Result<u64> {
+    Ok(header_of(state)?.len() as u64 + state.live_bytes())
+}
+
+/// Writes those lines, and returns their length.
 pub(in crate::stores) fn write_snapshot(state: &State, to: &mut dyn Write) -> io::Result<u64> {
-    let mut line = Vec::with_capacity(1024);
-    push(&mut line, &Header { format: FORMAT_VERSION, revision: state.revision(), entries: state.len() })?;
-    to.write_all(&line)?;
-    let mut size = line.len() as u64;
-    for (key, version, value) in state.entries() {
-        line.clear();
-        push(&mut line, &(key, version, value))?;
-        to.write_all(&line)?;
-        size += line.len() as u64;
-    }
-    Ok(size)
+    snapshot_lines(state).try_for_each(|line| to.write_all(&line?))?;
+    snapshot_bytes(state)
 }
 
 /// Replays the bytes of the journal `file`. Returns the state and the length of the valid prefix. The caller must
@@ -161,7 +170,7 @@ pub(in crate::stores) fn scan(file: &Path, bytes: &[u8]) -> Result<(State, u64),
             return Err(damage(number, format!("it holds a record that does not belong under {key}")));
         }
         value.check().map_err(|why| damage(number, why.to_string()))?;
-        state.restore(key, version, value);
+        state.restore(&key, version, &value);
     }
     if state.len() != header.entries {
         return Err(damage(1, format!("it announces {} entries, but some are duplicates", header.entries)));
@@ -218,7 +227,7 @@ fn apply(state: &mut State, line: Line<Key, Value>) -> Result<(), String> {
     }
     let transaction = Transaction { conditions: Vec::new(), puts: line.put, deletes: line.delete };
     transaction.check().map_err(|e| e.to_string())?;
-    state.apply(transaction);
+    state.write(line.revision, PackedTransaction::from(transaction).into_writes());
     Ok(())
 }
 

@@ -11,10 +11,12 @@
 mod error;
 pub(super) mod file;
 pub(super) mod folder;
+mod follower;
 #[cfg(test)]
 mod monotonic_tests;
 #[cfg(test)]
 mod node_tests;
+pub(super) mod packed;
 pub(super) mod state;
 #[cfg(test)]
 mod tests;
@@ -30,11 +32,15 @@ use parking_lot::{RwLock, RwLockReadGuard, RwLockWriteGuard};
 use tokio::sync::{mpsc, oneshot, watch};
 
 pub use error::OpenError;
+#[doc(hidden)]
+pub use {follower::Follower, state::State};
 
 use crate::key::{Key, Kind};
-use crate::metadata::{Changes, CommitError, Event, MAX_PAGE, Metadata, Page, ReadError, Revision, Versioned, Watch};
+use crate::metadata::{
+    Change, Changes, CommitError, Event, MAX_PAGE, Metadata, Page, ReadError, Revision, Versioned, Watch,
+};
 use crate::transaction::Transaction;
-use state::State;
+use packed::{Packed, PackedTransaction, Writes};
 use worker::{Job, Worker};
 
 /// The capacity of the writer thread's queue. Callers wait while it is full.
@@ -69,24 +75,31 @@ pub(super) struct Shared {
 #[derive(Debug)]
 pub(super) struct Inner {
     pub(super) state: State,
-    /// The newest transactions, in order, the last of them at the state's revision.
-    history: VecDeque<Arc<Changes>>,
+    /// All transactions after `history_begins`, in order.
+    history: VecDeque<(Revision, Arc<Writes>)>,
+    history_begins: Revision,
     /// Why the store has stopped, if it has.
     pub(super) stopped: Option<String>,
 }
 
 impl Inner {
     pub(super) fn new(state: State) -> Self {
-        Self { state, history: VecDeque::new(), stopped: None }
+        Self { history_begins: state.revision(), state, history: VecDeque::new(), stopped: None }
     }
 
     /// Applies a transaction, and retains its changes for watchers. The caller has checked its conditions.
-    pub(super) fn apply(&mut self, transaction: Transaction) -> Revision {
-        if self.history.len() == HISTORY {
-            self.history.pop_front();
-        }
-        self.history.push_back(Arc::new(self.state.apply(transaction)));
+    pub(super) fn apply(&mut self, transaction: PackedTransaction) -> Revision {
+        self.write(self.state.revision().next(), transaction.into_writes());
         self.state.revision()
+    }
+
+    fn write(&mut self, revision: Revision, writes: Writes) {
+        if self.history.len() == HISTORY
+            && let Some((oldest, _)) = self.history.pop_front()
+        {
+            self.history_begins = oldest;
+        }
+        self.history.push_back((revision, Arc::new(self.state.write(revision, writes))));
     }
 }
 
@@ -206,12 +219,18 @@ impl Watcher {
         if self.seen == newest {
             return Ok(None);
         }
-        // Revisions in the history are contiguous and end at the newest.
-        let behind = newest.0.checked_sub(self.seen.0).and_then(|n| usize::try_from(n).ok());
-        let place = behind.and_then(|behind| inner.history.len().checked_sub(behind));
-        let changes = place.and_then(|place| inner.history.get(place)).cloned();
-        self.seen = changes.as_ref().map_or(newest, |changes| changes.revision);
-        Ok(Some(changes.map_or(Event::Lagged { revision: newest }, Event::Changes)))
+        let next = inner.history.get(inner.history.partition_point(|(revision, _)| *revision <= self.seen));
+        let Some((revision, writes)) = next.filter(|_| self.seen >= inner.history_begins).cloned() else {
+            self.seen = newest;
+            return Ok(Some(Event::Lagged { revision: newest }));
+        };
+        drop(inner);
+        self.seen = revision;
+        let unpack = |(key, value): &(Key, Option<Packed>)| Change {
+            key: key.clone(),
+            value: value.as_ref().map(Packed::unpack),
+        };
+        Ok(Some(Event::Changes(Arc::new(Changes { revision, changes: writes.iter().map(unpack).collect() }))))
     }
 }
 

@@ -109,7 +109,7 @@ impl Worker {
         let mut answers = Vec::with_capacity(accepted.len());
         let mut inner = self.shared.write();
         for Job { transaction, answer } in accepted {
-            answers.push((answer, inner.apply(transaction)));
+            answers.push((answer, inner.apply(transaction.into())));
         }
         drop(inner);
         self.shared.wake.send_replace(());

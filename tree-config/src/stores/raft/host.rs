@@ -372,6 +372,19 @@ impl Host {
         }
     }
 
+    /// Its committed records, unless it is out of contact with the leader, whose history may then be another.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn state(&self) -> Option<crate::stores::journal::State> {
+        match &*self.copy.borrow() {
+            Copy::Single(store, _) => Some(store.shared.readable().ok()?.state.clone()),
+            Copy::Member(member) if member.has_live_leader() && member.trouble().is_none() => {
+                Some(member.storage.state().readable().ok()?.state.clone())
+            }
+            Copy::Member(_) | Copy::Empty | Copy::Stopped => None,
+        }
+    }
+
     /// The term, leader and index of its last log entry, committed or not. Raft elects the copy with the highest.
     #[doc(hidden)]
     #[must_use]

@@ -20,7 +20,7 @@ use serde::{Deserialize, Serialize};
 use super::marks::{Mark, Marks};
 use super::stamps::Tenure;
 use super::wire::with_snapshot_id;
-use super::{Entry, Id, LeaderId, LogId, Membership, Outcome, SnapshotMeta, SnapshotText, Vote, random_id};
+use super::{Entry, Id, LeaderId, LogId, Membership, Outcome, SnapshotMeta, Vote, random_id};
 use crate::key::{Key, Value};
 use crate::metadata::Versioned;
 use crate::record::{VOTER_FORMAT, Voter};
@@ -38,7 +38,7 @@ struct Header {
     vote: Option<Vote>,
     #[serde(serialize_with = "with_snapshot_id")]
     snapshot: SnapshotMeta,
-    bytes: usize,
+    bytes: u64,
     /// Earlier releases drop them.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     tenures: Vec<Tenure>,
@@ -78,7 +78,7 @@ pub(super) struct Contents {
     pub(super) id: Id,
     pub(super) vote: Option<Vote>,
     pub(super) meta: SnapshotMeta,
-    pub(super) snapshot: SnapshotText,
+    pub(super) snapshot: State,
     /// By index, without gaps. It may begin within the snapshot.
     pub(super) log: BTreeMap<u64, Entry>,
     /// The marks of the other members. They become durable with the next change.
@@ -89,28 +89,27 @@ pub(super) struct Contents {
 
 impl Contents {
     /// The contents for a new member of `group`.
-    pub(super) fn empty(group: Id) -> io::Result<Self> {
-        let (meta, snapshot) = (SnapshotMeta::default(), text_of(&State::default())?);
-        Ok(Self {
+    pub(super) fn empty(group: Id) -> Self {
+        Self {
             group,
             id: random_id(),
             vote: None,
-            meta,
-            snapshot,
+            meta: SnapshotMeta::default(),
+            snapshot: State::default(),
             log: BTreeMap::new(),
             marks: Marks::new(),
             tenures: Vec::new(),
-        })
+        }
     }
 
     /// The contents for the only member of a new group, as if a snapshot of `state` had been installed.
     pub(super) fn founding(voter: Voter, state: &State) -> io::Result<Self> {
-        let empty = Self::empty(random_id())?;
+        let empty = Self::empty(random_id());
         let first = LogId::new(LeaderId { term: 1, node_id: empty.id }, 1);
         let members = openraft::Membership::new(vec![[empty.id].into()], BTreeMap::from([(empty.id, voter)]));
         let last_membership = Membership::new(Some(first), members.map_err(io::Error::other)?);
         let meta = SnapshotMeta { last_log_id: Some(first), last_membership };
-        Ok(Self { vote: Some(Vote::new(1, empty.id)), meta, snapshot: text_of(state)?, ..empty })
+        Ok(Self { vote: Some(Vote::new(1, empty.id)), meta, snapshot: state.clone(), ..empty })
     }
 
     pub(super) fn change(&mut self, change: Change) {
@@ -176,24 +175,26 @@ impl Contents {
         self.log.range(self.meta.last_log_id.map_or(0, |last| last.index + 1)..).map(|(_, entry)| entry)
     }
 
-    /// The state after the entry with the index `last`. `file` is for messages.
-    pub(super) fn replay(&self, file: &Path, last: u64) -> Result<State, OpenError> {
-        let mut inner = Inner::new(file::scan(file, self.snapshot.as_bytes())?.0);
-        for entry in self.after_snapshot().take_while(|entry| entry.log_id.index <= last) {
+    /// The state after all entries, committed or not.
+    pub(super) fn replay(&self) -> State {
+        let mut inner = Inner::new(self.snapshot.clone());
+        for entry in self.after_snapshot() {
             apply(&mut inner, entry.clone());
         }
-        Ok(inner.state)
+        inner.state
     }
 
     /// Writes a compacted journal, and returns its length in bytes.
     pub(super) fn write(&self, to: &mut dyn Write) -> io::Result<u64> {
         let Self { group, id, vote, .. } = *self;
-        let (snapshot, bytes, mut header) = (self.meta.clone(), self.snapshot.len(), Vec::new());
+        let (snapshot, bytes, mut header) = (self.meta.clone(), file::snapshot_bytes(&self.snapshot)?, Vec::new());
         let tenures = self.tenures.clone();
         push(&mut header, &Header { format: VOTER_FORMAT, group, id, vote, snapshot, bytes, tenures })?;
-        let durable = (header.len() + bytes) as u64;
+        let durable = header.len() as u64 + bytes;
         let log = Change::Append(self.after_snapshot().cloned().collect()).line(durable, self.marks.clone())?;
-        [&header, self.snapshot.as_bytes(), &log].into_iter().try_for_each(|part| to.write_all(part))?;
+        to.write_all(&header)?;
+        file::write_snapshot(&self.snapshot, to)?;
+        to.write_all(&log)?;
         Ok(durable + log.len() as u64)
     }
 
@@ -206,23 +207,15 @@ impl Contents {
         let first = bytes.split_inclusive(|byte| *byte == b'\n').next().unwrap_or_default();
         let Header { group, id, vote, snapshot: meta, bytes: length, tenures, .. } =
             file::parse(first).map_err(|why| damage(0, why))?;
-        let snapshot = bytes[first.len()..].get(..length).and_then(|text| str::from_utf8(text).ok());
+        let length = usize::try_from(length).unwrap_or(usize::MAX);
+        let snapshot = bytes[first.len()..].get(..length).filter(|text| str::from_utf8(text).is_ok());
         let snapshot = snapshot.ok_or_else(|| damage(first.len(), "the snapshot is truncated or not UTF-8".into()))?;
-        match file::scan(file, snapshot.as_bytes()) {
+        let (snapshot, _) = match file::scan(file, snapshot) {
             Err(OpenError::Damaged { file, line, why }) => Err(OpenError::DamagedCopy { file, line: line + 1, why }),
             scanned => scanned,
         }?;
 
-        let mut contents = Self {
-            group,
-            id,
-            vote,
-            meta,
-            snapshot: snapshot.into(),
-            log: BTreeMap::new(),
-            marks: Marks::new(),
-            tenures,
-        };
+        let mut contents = Self { group, id, vote, meta, snapshot, log: BTreeMap::new(), marks: Marks::new(), tenures };
         let mut good = first.len() + length;
         for piece in bytes[good..].split_inclusive(|byte| *byte == b'\n') {
             match file::parse::<Line<Change>>(piece) {
@@ -246,12 +239,6 @@ impl Contents {
 /// The cluster that a state belongs to; `None` if it has no cluster record yet.
 pub(super) fn cluster_of(state: &State) -> Option<ClusterId> {
     if let Value::Cluster(cluster) = state.get(&Key::Cluster)?.value { Some(cluster.id) } else { None }
-}
-
-pub(super) fn text_of(state: &State) -> io::Result<SnapshotText> {
-    let mut bytes = Vec::new();
-    file::write_snapshot(state, &mut bytes)?;
-    Ok(String::from_utf8(bytes).map_err(io::Error::other)?.into())
 }
 
 /// Applies one entry to the state machine.
@@ -302,8 +289,7 @@ pub fn export<'a>(from: &'a [PathBuf], to: &Path) -> Result<&'a Path, OpenError>
         let last = contents.last_log_id();
         match &newest {
             Some((.., other)) if other.group != contents.group => {
-                let cluster = |contents: &Contents| contents.replay(&file, u64::MAX).map(|state| cluster_of(&state));
-                return refuse(if cluster(other)? == cluster(&contents)? {
+                return refuse(if cluster_of(&other.replay()) == cluster_of(&contents.replay()) {
                     "an earlier export separates it from the folders before it: name only copies from after that export"
                 } else {
                     "it is of another cluster than the folders before it: name only copies of one cluster"
@@ -315,10 +301,10 @@ pub fn export<'a>(from: &'a [PathBuf], to: &Path) -> Result<&'a Path, OpenError>
     }
     let none = || OpenError::NotExported { path: to.to_owned(), why: "no folder was named to export from" };
     let (_, folder, contents) = newest.ok_or_else(none)?;
-    let mut state = contents.replay(&folder.join("journal"), u64::MAX)?;
+    let mut state = contents.replay();
     if let Some(Versioned { version, value: Value::Cluster(mut cluster) }) = state.get(&Key::Cluster) {
         cluster.set_voters(&[]);
-        state.restore(Key::Cluster, version, cluster.into());
+        state.restore(&Key::Cluster, version, &cluster.into());
     }
     if contents.last_log_id().is_none() {
         let why = "this voter never received the metadata: name the folder of another voter";

@@ -79,7 +79,8 @@ impl Leader {
     /// Replicates and applies a transaction. `None` if the outcome is unknown.
     async fn propose(&self, transaction: Transaction) -> Option<Outcome> {
         let tenure = Some(self.storage.opening());
-        let proposal = Proposal { leader: self.vote.leader_id, transaction, nonce: Some(random_id()), tenure };
+        let proposal =
+            Proposal { leader: self.vote.leader_id, transaction: transaction.into(), nonce: Some(random_id()), tenure };
         let _proposing = self.proposals.read().await;
         // openraft batches only adjacent proposals. Those that wait here for a sync in progress share the next one.
         let _ = self.raft.with_raft_state(|_| ()).await;

@@ -21,9 +21,10 @@ use super::network::{Call, Peers, Role, VoterStatus};
 use super::stamps::{Stamp, Tenure};
 use super::storage::Storage;
 use super::wire::{AppendReply, InstallReply, Rpc, VoteReply};
-use super::{Id, Locator, Raft, Snapshot, Vote};
+use super::{Id, Locator, Raft, Snapshot, Vote, blocking};
 use crate::key::{Key, Value};
 use crate::record::Voter;
+use crate::stores::journal::file;
 use crate::stores::served;
 
 /// The largest accepted snapshot, far above what the maximum number of colors needs.
@@ -241,7 +242,9 @@ impl Member {
                 if text.len() != bytes {
                     return Err(format!("{} of the snapshot's {bytes} bytes have arrived", text.len()));
                 }
-                let response = self.raft.install_full_snapshot(vote, Snapshot { meta, snapshot: text.into() }).await;
+                let scanned = blocking(move || file::scan("the leader's snapshot".as_ref(), text.as_bytes())).await;
+                let (snapshot, _) = scanned.map_err(|error| error.to_string())?;
+                let response = self.raft.install_full_snapshot(vote, Snapshot { meta, snapshot }).await;
                 json(InstallReply { vote: response.map_err(|error| stopped(&error))?.vote })
             }
         }

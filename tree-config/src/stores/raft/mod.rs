@@ -34,7 +34,6 @@ mod tests;
 mod wire;
 
 use std::fmt;
-use std::sync::Arc;
 
 use openraft::type_config::alias;
 use serde::{Deserialize, Serialize};
@@ -46,7 +45,8 @@ pub use self::network::{Role, VoterStatus};
 use crate::key::Key;
 use crate::metadata::Revision;
 use crate::record::Voter;
-use crate::transaction::Transaction;
+use crate::stores::journal::State;
+use crate::stores::journal::packed::PackedTransaction;
 
 /// The random id of a member or a group.
 type Id = u64;
@@ -55,12 +55,10 @@ type Entry = alias::EntryOf<Types>;
 type LeaderId = openraft::impls::leader_id_adv::LeaderId<u64, Id>;
 type LogId = alias::LogIdOf<Types>;
 type Vote = alias::VoteOf<Types>;
-type Snapshot = alias::SnapshotOf<Types, SnapshotText>;
+type Snapshot = alias::SnapshotOf<Types, State>;
 type SnapshotMeta = alias::SnapshotMetaOf<Types>;
 type Membership = alias::StoredMembershipOf<Types>;
 type Metrics = openraft::RaftMetrics<Types>;
-/// A snapshot is the text of an embedded store's journal.
-type SnapshotText = Arc<str>;
 
 openraft::declare_raft_types!(
     Types: D = Proposal, R = Outcome, NodeId = Id, Node = Voter, LeaderId = LeaderId
@@ -70,7 +68,7 @@ openraft::declare_raft_types!(
 #[derive(Clone, Debug, Serialize, Deserialize)]
 struct Proposal {
     leader: LeaderId,
-    transaction: Transaction,
+    transaction: PackedTransaction,
     /// See [`stamps`]. Earlier releases drop it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     nonce: Option<u64>,

@@ -21,9 +21,10 @@ use super::marks::Mark;
 use super::storage::Storage;
 use super::succession::LossQuery;
 use super::wire::{AppendReply, AppendResponse, InstallReply, PreVote, PreVoteReply, Rpc, VoteReply};
-use super::{Id, Locator, Snapshot, SnapshotText, Types, Vote};
+use super::{Id, Locator, Snapshot, Types, Vote};
 use crate::metadata::Revision;
 use crate::record::Voter;
+use crate::stores::journal::{State, file};
 use crate::stores::served::PATIENCE;
 use crate::stores::served::link::{Link, Lost};
 use crate::stores::served::message::{Question, Reply};
@@ -222,7 +223,7 @@ impl RaftNetworkFactory<Types> for Peers {
 type Answered<T> = Result<T, RPCError<Types>>;
 
 impl RaftNetworkV2<Types> for Client {
-    type SnapshotData = SnapshotText;
+    type SnapshotData = State;
 
     async fn append_entries(&mut self, request: AppendEntriesRequest<Types>, _: RPCOption) -> Answered<AppendResponse> {
         let AppendEntriesRequest { vote, prev_log_id, entries, leader_commit } = request;
@@ -271,8 +272,8 @@ impl RaftNetworkV2<Types> for Client {
     ) -> Result<SnapshotResponse<Types>, StreamingError<Types>> {
         let send = async {
             let mut offset = 0;
-            while offset < snapshot.len() {
-                let text = snapshot[offset..snapshot.floor_char_boundary(offset + CHUNK_BYTES)].to_owned();
+            for text in chunks_of(&snapshot) {
+                let text = text.map_err(|error| Unreachable::new(&error))?;
                 let bytes = text.len();
                 self.call::<()>(Rpc::Chunk { offset, text }, PATIENCE).await?;
                 offset += bytes;
@@ -290,4 +291,22 @@ impl RaftNetworkV2<Types> for Client {
     fn backoff(&self) -> Option<Backoff> {
         Some(Backoff::new(std::iter::repeat(DIAL_PAUSE)))
     }
+}
+
+/// The text of a snapshot, which is never in memory as a whole.
+fn chunks_of(state: &State) -> impl Iterator<Item = io::Result<String>> {
+    let mut lines = file::snapshot_lines(state);
+    let mut pending = String::new();
+    std::iter::from_fn(move || {
+        while pending.len() < CHUNK_BYTES {
+            match lines.next() {
+                // A line is JSON, so it is UTF-8.
+                Some(Ok(line)) => pending.push_str(&String::from_utf8_lossy(&line)),
+                Some(Err(error)) => return Some(Err(error)),
+                None => break,
+            }
+        }
+        let rest = pending.split_off(pending.floor_char_boundary(CHUNK_BYTES));
+        (!pending.is_empty()).then(|| Ok(std::mem::replace(&mut pending, rest)))
+    })
 }

@@ -18,16 +18,16 @@ use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use super::journal::{Change, Contents, apply, text_of};
+use super::journal::{Change, Contents, apply};
 use super::marks::{Mark, Marks};
 use super::pace::MAX_DELAY;
 use super::stamps::{Stamp, Tenure};
-use super::{Entry, Id, LogId, Membership, Snapshot, SnapshotMeta, SnapshotText, Types, Vote, blocking, random_id};
+use super::{Entry, Id, LogId, Membership, Snapshot, SnapshotMeta, Types, Vote, blocking, random_id};
 use crate::key::{Key, Value};
 use crate::metadata::Revision;
-use crate::stores::journal::file::{self, AppendError, Journal};
+use crate::stores::journal::file::{AppendError, Journal};
 use crate::stores::journal::folder::Folder;
-use crate::stores::journal::{GONE, Inner, OpenError, Shared};
+use crate::stores::journal::{GONE, Inner, OpenError, Shared, State};
 
 /// Log filters name this target, so it does not follow the module path.
 const LOG_TARGET: &str = "flexlog_tree_config::embedded::raft::storage";
@@ -92,15 +92,15 @@ impl Storage {
     pub(super) fn open(path: &Path) -> Result<Self, OpenError> {
         let folder = Folder::lock(path)?;
         let (journal, contents) = folder.read_journal(Contents::scan)?;
-        Self::new(path, folder, journal, contents)
+        Ok(Self::new(path, folder, journal, contents))
     }
 
     /// Creates the journal of a new member of `group`. The folder must have none.
     pub(super) fn create(path: &Path, group: Id) -> Result<Self, OpenError> {
         let folder = Folder::lock(path)?;
-        let contents = Contents::empty(group).map_err(|e| OpenError::io("create a journal in", path, e))?;
+        let contents = Contents::empty(group);
         let journal = folder.create_journal(|file| contents.write(file))?;
-        Self::new(path, folder, journal, contents)
+        Ok(Self::new(path, folder, journal, contents))
     }
 
     /// Turns the journal of an embedded store into that of the only member of a new group.
@@ -111,12 +111,12 @@ impl Storage {
         let contents = Contents::founding(voter, &state).map_err(failed)?;
         let journal = folder.write_next(|file| contents.write(file)).map_err(failed)?;
         let journal = folder.install(journal).map_err(failed)?;
-        Self::new(path, folder, journal, contents)
+        Ok(Self::new(path, folder, journal, contents))
     }
 
-    fn new(path: &Path, folder: Folder, journal: Journal, contents: Contents) -> Result<Self, OpenError> {
+    fn new(path: &Path, folder: Folder, journal: Journal, contents: Contents) -> Self {
         let file = path.join("journal");
-        let state = Arc::new(Shared::new(path, file::scan(&file, contents.snapshot.as_bytes())?.0));
+        let state = Arc::new(Shared::new(path, contents.snapshot.clone()));
         let (applied, membership) = (contents.meta.last_log_id, contents.meta.last_membership.clone());
         let progress = watch::Sender::new(Progress {
             applied,
@@ -128,7 +128,7 @@ impl Storage {
             is_stale: false,
             is_outvoted: false,
         });
-        let revision = contents.replay(&file, u64::MAX)?.revision();
+        let revision = contents.replay().revision();
         let recovered = Recovered {
             last_log_id: contents.last_log_id(),
             commit: contents.proven_commit(),
@@ -136,7 +136,7 @@ impl Storage {
             is_voter: contents.is_voter(),
         };
         let (disk, contents) = (Mutex::new(Some((folder, journal))), Mutex::new(contents));
-        Ok(Self(Arc::new(Parts { file, disk, contents, state, progress, recovered, opening: random_id() })))
+        Self(Arc::new(Parts { file, disk, contents, state, progress, recovered, opening: random_id() }))
     }
 
     /// The ids of the group and of the member.
@@ -155,7 +155,7 @@ impl Storage {
     pub(super) fn newest(&self, key: &Key) -> Option<Value> {
         let put = |entry: &Entry| {
             let EntryPayload::Normal(proposal) = &entry.payload else { return None };
-            proposal.transaction.puts.iter().find(|(put, _)| put == key).map(|(_, value)| value.clone())
+            proposal.transaction.puts.iter().find(|(put, _)| put == key).map(|(_, value)| value.clone().into())
         };
         let applied = self.0.progress.borrow().applied.map_or(0, |applied| applied.index + 1);
         let logged = self.0.contents.lock().log.range(applied..).rev().find_map(|(_, entry)| put(entry));
@@ -337,7 +337,7 @@ impl Storage {
                 let mut disk = parts.disk.lock();
                 let (folder, journal) = disk.as_mut()?;
                 let written = write(&parts, folder, journal);
-                let is_due = journal.is_compaction_due(parts.contents.lock().snapshot.len() as u64);
+                let is_due = journal.is_compaction_due(parts.contents.lock().snapshot.live_bytes());
                 parts.progress.send_modify(|progress| progress.is_due = is_due);
                 disk.take_if(|_| matches!(written, Err(Failure::Final(_))));
                 Some(written)
@@ -385,11 +385,11 @@ impl Storage {
     }
 
     /// Rewrites the journal with this snapshot, unless it already has a newer one.
-    async fn save(&self, meta: SnapshotMeta, snapshot: SnapshotText) -> io::Result<()> {
+    async fn save(&self, meta: SnapshotMeta, snapshot: State) -> io::Result<()> {
         self.write(move |parts, folder, journal| {
             let current = parts.contents.lock().clone();
             if current.meta.last_log_id < meta.last_log_id {
-                let next = Contents { meta: meta.clone(), snapshot: Arc::clone(&snapshot), ..current };
+                let next = Contents { meta: meta.clone(), snapshot: snapshot.clone(), ..current };
                 let written = folder.write_next(|file| next.write(file)).map_err(Failure::Again)?;
                 *journal = folder.install(written).map_err(Failure::Final)?;
                 let mut contents = parts.contents.lock();
@@ -467,8 +467,8 @@ impl RaftLogStorage<Types> for Storage {
 }
 
 impl RaftStateMachine<Types> for Storage {
-    type SnapshotData = SnapshotText;
-    type SnapshotBuilder = Self;
+    type SnapshotData = State;
+    type SnapshotBuilder = SnapshotWriter;
 
     async fn applied_state(&mut self) -> io::Result<(Option<LogId>, Membership)> {
         let progress = self.0.progress.borrow();
@@ -501,14 +501,15 @@ impl RaftStateMachine<Types> for Storage {
         Ok(())
     }
 
-    async fn get_snapshot_builder(&mut self) -> Self {
-        self.clone()
+    /// No entry is applied during this call, so the state and the progress agree.
+    async fn get_snapshot_builder(&mut self) -> SnapshotWriter {
+        let Progress { applied, membership, .. } = self.0.progress.borrow().clone();
+        let meta = SnapshotMeta { last_log_id: applied, last_membership: membership };
+        SnapshotWriter { storage: self.clone(), meta, state: self.0.state.read().state.clone() }
     }
 
-    async fn install_snapshot(&mut self, meta: &SnapshotMeta, snapshot: SnapshotText) -> io::Result<()> {
-        let (file, text) = (self.0.file.clone(), Arc::clone(&snapshot));
-        let (state, _) = blocking(move || file::scan(&file, text.as_bytes())).await.map_err(io::Error::other)?;
-        self.save(meta.clone(), snapshot).await?;
+    async fn install_snapshot(&mut self, meta: &SnapshotMeta, state: State) -> io::Result<()> {
+        self.save(meta.clone(), state.clone()).await?;
         *self.0.state.write() = Inner::new(state);
         self.0.state.wake.send_replace(());
         let applied = (meta.last_log_id, meta.last_membership.clone());
@@ -518,25 +519,26 @@ impl RaftStateMachine<Types> for Storage {
 
     async fn get_current_snapshot(&mut self) -> io::Result<Option<Snapshot>> {
         let Contents { meta, snapshot, .. } = &*self.0.contents.lock();
-        Ok(meta.last_log_id.map(|_| Snapshot { meta: meta.clone(), snapshot: Arc::clone(snapshot) }))
+        Ok(meta.last_log_id.map(|_| Snapshot { meta: meta.clone(), snapshot: snapshot.clone() }))
     }
 }
 
-impl RaftSnapshotBuilder<Types> for Storage {
-    type SnapshotData = SnapshotText;
+/// The state at one entry, which is yet to be saved as the snapshot.
+pub(super) struct SnapshotWriter {
+    storage: Storage,
+    meta: SnapshotMeta,
+    state: State,
+}
 
-    /// Replays the log onto the last snapshot, so that the live state stays unlocked.
+impl RaftSnapshotBuilder<Types> for SnapshotWriter {
+    type SnapshotData = State;
+
     async fn build_snapshot(&mut self) -> io::Result<Snapshot> {
-        let (applied, membership) = self.applied_state().await?;
-        let (contents, file) = (self.0.contents.lock().clone(), self.0.file.clone());
-        if contents.meta.last_log_id >= applied {
-            return Ok(Snapshot { meta: contents.meta, snapshot: contents.snapshot });
+        if self.storage.0.contents.lock().meta.last_log_id < self.meta.last_log_id {
+            self.storage.save(self.meta.clone(), self.state.clone()).await?;
         }
-        let last = applied.map_or(0, |applied| applied.index);
-        let text = blocking(move || text_of(&contents.replay(&file, last).map_err(io::Error::other)?)).await?;
-        let meta = SnapshotMeta { last_log_id: applied, last_membership: membership };
-        self.save(meta.clone(), Arc::clone(&text)).await?;
-        Ok(Snapshot { meta, snapshot: text })
+        let Contents { meta, snapshot, .. } = &*self.storage.0.contents.lock();
+        Ok(Snapshot { meta: meta.clone(), snapshot: snapshot.clone() })
     }
 }
 
@@ -546,6 +548,7 @@ mod tests {
     use tempfile::TempDir;
 
     use super::*;
+    use crate::stores::journal::file;
 
     impl Storage {
         /// Makes the next append find the disk full.

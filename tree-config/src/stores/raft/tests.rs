@@ -21,6 +21,7 @@ pub(super) use self::world::delay_sync;
 use self::world::{DETECT, World, must, simulated, voters};
 use super::journal::{Change, Contents, apply};
 use super::*;
+use crate::Transaction;
 use crate::conformance::{self, Fixture, join, key, set};
 use crate::stores::journal::state::State;
 use crate::stores::journal::{Inner, OpenError};
@@ -267,7 +268,7 @@ fn an_export_takes_the_copy_with_the_newest_leader_and_not_the_longest() {
 fn entry(term: u64, index: u64, taken_in: u64) -> Entry {
     let proposal = Proposal {
         leader: LeaderId { term: taken_in, node_id: 1 },
-        transaction: set("a", index),
+        transaction: set("a", index).into(),
         nonce: None,
         tenure: None,
     };

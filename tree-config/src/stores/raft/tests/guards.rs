@@ -174,7 +174,7 @@ fn a_fork_is_noticed_after_its_entries_are_compacted() {
                 }
                 storage.apply(futures::stream::iter([Ok((entry, None))])).await.unwrap();
             }
-            storage.build_snapshot().await.unwrap();
+            storage.get_snapshot_builder().await.build_snapshot().await.unwrap();
             storage.close().await;
             assert!(log().is_empty());
 

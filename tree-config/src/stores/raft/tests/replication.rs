@@ -9,7 +9,7 @@ use openraft::raft::linearizable_read::Linearizer;
 use openraft::storage::{RaftLogStorage, RaftLogStorageExt};
 use tokio::time::{sleep, timeout};
 
-use super::super::journal::{Change, Contents, apply, text_of};
+use super::super::journal::{Change, Contents, apply};
 use super::super::marks::Marks;
 use super::super::member::Member;
 use super::super::storage::Storage;
@@ -54,7 +54,9 @@ async fn install(member: &Member, last: u64) {
     for index in 0..=last {
         apply(&mut inner, entry(2, index, 2));
     }
-    let mut text = text_of(&inner.state).unwrap().to_string();
+    let mut bytes = Vec::new();
+    crate::stores::journal::file::write_snapshot(&inner.state, &mut bytes).unwrap();
+    let mut text = String::from_utf8(bytes).unwrap();
     let meta = SnapshotMeta { last_log_id: Some(log_id(2, last)), ..SnapshotMeta::default() };
     let rpc = Rpc::Install {
         vote: Vote::new_committed(2, 1),
@@ -176,10 +178,10 @@ fn a_rejected_pre_vote_does_not_cancel_its_round() {
         // The candidate has voted for a leader, and only the rejecting voter has heard that it won.
         let mut candidate = Contents::founding(voters([0]).remove(0), &State::default()).unwrap();
         candidate.vote = Some(Vote::new(2, 1));
-        let mut rejecting = Contents::empty(candidate.group).unwrap();
+        let mut rejecting = Contents::empty(candidate.group);
         rejecting.vote = Some(Vote::new_committed(2, 1));
         rejecting.change(Change::Append(vec![entry(2, 0, 2)]));
-        let granting = Contents::empty(candidate.group).unwrap();
+        let granting = Contents::empty(candidate.group);
         // The others do not know the membership, and so never campaign.
         let ids = [candidate.id, rejecting.id, granting.id];
         let nodes = BTreeMap::from_iter(ids.into_iter().zip(voters(0..3)));
