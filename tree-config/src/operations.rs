@@ -63,6 +63,11 @@ pub use self::transfer::{
 pub use self::tree::{Tree, tree};
 pub use self::view::{ViewChange, change_view};
 pub use self::voters::set_voters;
+#[doc(hidden)]
+pub use self::{
+    create::NewColors,
+    delete::{DeletedColors, forget_listed, forgettable_among},
+};
 
 use crate::fields::Stage;
 use crate::identity::{self, IdentityRefusal, Opening, Step};
@@ -189,9 +194,14 @@ pub(crate) async fn read<T: Stored>(store: &dyn Metadata, key: &Key) -> Result<(
 
 /// Commits; `false` after a conflict.
 pub(crate) async fn try_commit(store: &dyn Metadata, transaction: Transaction) -> Result<bool, OperationError> {
+    Ok(commit_revision(store, transaction).await?.is_some())
+}
+
+/// Commits; `None` after a conflict.
+async fn commit_revision(store: &dyn Metadata, transaction: Transaction) -> Result<Option<Revision>, OperationError> {
     match store.commit(transaction).await {
-        Ok(_) => Ok(true),
-        Err(CommitError::Conflict { .. }) => Ok(false),
+        Ok(revision) => Ok(Some(revision)),
+        Err(CommitError::Conflict { .. }) => Ok(None),
         Err(error) => Err(error.into()),
     }
 }

@@ -7,7 +7,7 @@
 use flexlog_protocol::limits::MAX_COLORS;
 use flexlog_protocol::{Color, Epoch, Labels, Position};
 
-use super::{OperationError, Placement, check_placement, find_color, position, read, try_commit};
+use super::{OperationError, Placement, check_placement, commit_revision, find_color, position, read};
 use crate::key::Key;
 use crate::metadata::{Metadata, Revision};
 use crate::name::ColorName;
@@ -105,18 +105,60 @@ pub async fn try_create_color_with_labels(
     if deletions.is_stale(version) {
         return Ok(None);
     }
-    // Concurrent creators write the same key, whichever Unicode form they use.
-    let name = name.composed();
-    check_available(&cluster, std::slice::from_ref(&name), deletions.tombstones)?;
-    let named = Key::ColorName(name.clone());
-    let (record, cluster) = new_color(store, cluster, name, placement, deletions).await?;
-    let record = record.with_labels(labels.clone());
-    let transaction = Transaction::new()
-        .when_absent(named.clone())
-        .put(named, record.color)
-        .put(Key::Color(record.color), record.clone())
-        .replace(Key::Cluster, version, cluster);
-    Ok(try_commit(store, transaction).await?.then_some(record))
+    let mut batch = NewColors::after(version, cluster);
+    let record = batch.add(store, name, placement, deletions, labels).await?;
+    Ok(batch.try_commit(store).await?.and(record))
+}
+
+/// Colors to be created in one transaction, on condition that the cluster's record is unchanged. Every creation, move
+/// and deletion changes that, so all reads may come from a copy that has reached its version.
+#[doc(hidden)]
+pub struct NewColors {
+    version: Revision,
+    cluster: ClusterRecord,
+    records: Vec<ColorRecord>,
+}
+
+impl NewColors {
+    #[must_use]
+    pub fn after(version: Revision, cluster: ClusterRecord) -> Self {
+        Self { version, cluster, records: Vec::new() }
+    }
+
+    /// Adds one of at most [`BATCH`](super::topics::BATCH) colors. Returns `None` if its name is in the batch already.
+    pub async fn add(
+        &mut self,
+        copy: &dyn Metadata,
+        name: &ColorName,
+        placement: &Placement,
+        deletions: Deletions,
+        labels: &Labels,
+    ) -> Result<Option<ColorRecord>, OperationError> {
+        // Concurrent creators write the same key, whichever Unicode form they use.
+        let name = name.composed();
+        if self.records.iter().any(|record| record.name == name) {
+            return Ok(None);
+        }
+        check_available(&self.cluster, std::slice::from_ref(&name), deletions.tombstones)?;
+        let (record, cluster) = new_color(copy, self.cluster.clone(), name, placement, deletions).await?;
+        self.cluster = cluster;
+        self.records.push(record.with_labels(labels.clone()));
+        Ok(self.records.last().cloned())
+    }
+
+    /// Returns the version of the new records; `None` after a conflict.
+    pub async fn try_commit(self, store: &dyn Metadata) -> Result<Option<Revision>, OperationError> {
+        if self.records.is_empty() {
+            return Ok(Some(self.version));
+        }
+        let transaction = self.records.iter().fold(Transaction::new(), with_new);
+        commit_revision(store, transaction.replace(Key::Cluster, self.version, self.cluster)).await
+    }
+}
+
+pub(super) fn with_new(transaction: Transaction, record: &ColorRecord) -> Transaction {
+    let named = Key::ColorName(record.name.clone());
+    transaction.when_absent(named.clone()).put(named, record.color).put(Key::Color(record.color), record.clone())
 }
 
 /// Checks that the cluster has space for colors of these composed names, and that no restore needs one.

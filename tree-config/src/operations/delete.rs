@@ -8,9 +8,10 @@ use std::collections::BTreeMap;
 use flexlog_protocol::api::cursors_of;
 use flexlog_protocol::{Color, Epoch};
 
-use super::{OperationError, find, find_color, list, read, try_commit, update};
+use super::topics::BATCH;
+use super::{OperationError, commit_revision, find, find_color, list, read, try_commit, update};
 use crate::key::{Key, Kind};
-use crate::metadata::Metadata;
+use crate::metadata::{Metadata, Revision};
 use crate::name::ColorName;
 use crate::record::{ClusterRecord, ColorRecord, FORGETTING_FORMAT};
 use crate::transaction::{MAX_OPERATIONS, Transaction};
@@ -27,41 +28,78 @@ const KEPT_MOVES: usize = 16;
 /// A read or the commit failed.
 pub async fn delete_color(store: &dyn Metadata, color: Color) -> Result<Vec<ColorRecord>, OperationError> {
     loop {
-        // A color of cursors that is created meanwhile changes this record.
-        let (version, cluster): (_, ClusterRecord) = read(store, &Key::Cluster).await?;
-        // An unnamed color is deleted only by abandoning its transfer.
-        if cluster.transfers().iter().any(|transfer| transfer.to == color) {
-            return Ok(Vec::new());
+        let (version, cluster) = read(store, &Key::Cluster).await?;
+        let mut batch = DeletedColors::after(version, cluster);
+        let tombstones = batch.add(store, color).await?;
+        if let Some(tombstones) = batch.try_commit(store).await?.and(tombstones) {
+            return Ok(tombstones);
         }
-        // The new version tells creators that their index of the tombstones is stale.
-        let mut transaction = Transaction::new().replace(Key::Cluster, version, cluster);
-        let (mut tombstones, mut next) = (Vec::new(), Some(color));
-        // Cursors may have cursors. Each name is longer than the last, so the chain fits into a transaction.
+    }
+}
+
+/// Colors to be deleted in one transaction, under the same condition as [`NewColors`](super::NewColors). So a color of
+/// cursors that is created meanwhile causes a conflict.
+#[doc(hidden)]
+pub struct DeletedColors {
+    version: Revision,
+    cluster: ClusterRecord,
+    /// Each tombstone, with the version that it replaces.
+    tombstones: BTreeMap<Color, (Revision, ColorRecord)>,
+}
+
+impl DeletedColors {
+    #[must_use]
+    pub fn after(version: Revision, cluster: ClusterRecord) -> Self {
+        Self { version, cluster, tombstones: BTreeMap::new() }
+    }
+
+    /// Returns what [`delete_color`] does, or `None` if the batch has no space for that.
+    pub async fn add(&mut self, copy: &dyn Metadata, color: Color) -> Result<Option<Vec<ColorRecord>>, OperationError> {
+        // An unnamed color is deleted only by abandoning its transfer.
+        if self.cluster.transfers().iter().any(|transfer| transfer.to == color) {
+            return Ok(Some(Vec::new()));
+        }
+        let (mut chain, mut next) = (Vec::new(), Some(color));
+        // Cursors may have cursors. Each name is longer than the last, so the chain fits into an empty batch.
         while let Some(color) = next {
-            let key = Key::Color(color);
-            let Some((version, record)) = find::<ColorRecord>(store, &key).await? else { return Ok(Vec::new()) };
+            let Some((version, record)) = find::<ColorRecord>(copy, &Key::Color(color)).await? else {
+                return Ok(Some(Vec::new()));
+            };
             if let Some(moved) = record.moved_to() {
                 next = Some(moved);
                 continue;
             }
             if record.is_tombstone() {
-                if tombstones.is_empty() {
-                    return Ok(vec![record]);
+                if chain.is_empty() {
+                    return Ok(Some(vec![record]));
                 }
                 break;
             }
             next = match ColorName::new(cursors_of(record.name.as_str())) {
-                Ok(name) => find_color(store, &name).await?.map(|cursors| cursors.color),
+                Ok(name) => find_color(copy, &name).await?.map(|cursors| cursors.color),
                 Err(_) => None,
             };
-            let tombstone = record.into_tombstone();
+            chain.push((version, record.into_tombstone()));
+        }
+        if self.tombstones.len() + chain.len() > BATCH {
+            return Ok(None);
+        }
+        self.tombstones.extend(chain.iter().map(|entry| (entry.1.color, entry.clone())));
+        Ok(Some(chain.into_iter().map(|(_, tombstone)| tombstone).collect()))
+    }
+
+    /// Returns a revision that has all the tombstones; `None` after a conflict.
+    pub async fn try_commit(self, store: &dyn Metadata) -> Result<Option<Revision>, OperationError> {
+        if self.tombstones.is_empty() {
+            return Ok(Some(self.version));
+        }
+        // The new version tells creators that their index of the tombstones is stale.
+        let mut transaction = Transaction::new().replace(Key::Cluster, self.version, self.cluster);
+        for (color, (version, tombstone)) in self.tombstones {
             transaction = transaction.delete(Key::ColorName(tombstone.name.clone()));
-            transaction = transaction.replace(key, version, tombstone.clone());
-            tombstones.push(tombstone);
+            transaction = transaction.replace(Key::Color(color), version, tombstone);
         }
-        if try_commit(store, transaction).await? {
-            return Ok(tombstones);
-        }
+        commit_revision(store, transaction).await
     }
 }
 
@@ -86,7 +124,15 @@ pub async fn tombstones(store: &dyn Metadata) -> Result<Vec<ColorRecord>, Operat
 /// # Errors
 /// A read failed.
 pub async fn forgettable(store: &dyn Metadata) -> Result<Vec<ColorRecord>, OperationError> {
-    let all = tombstones(store).await?;
+    forgettable_among(store, tombstones(store).await?).await
+}
+
+/// Like [`forgettable`], given all tombstones.
+#[doc(hidden)]
+pub async fn forgettable_among(
+    store: &dyn Metadata,
+    all: Vec<ColorRecord>,
+) -> Result<Vec<ColorRecord>, OperationError> {
     let transfers = read::<ClusterRecord>(store, &Key::Cluster).await?.1.transfers();
     let moves: BTreeMap<_, _> = all.iter().map(|record| (record.color, record.moved_to())).collect();
     let mut forgettable = Vec::new();
@@ -137,19 +183,34 @@ pub async fn allow_forgetting(store: &dyn Metadata) -> Result<(), OperationError
 /// # Errors
 /// A read or the commit failed.
 pub async fn forget_colors(store: &dyn Metadata, colors: &[Color]) -> Result<Epoch, OperationError> {
+    forget_listed(store, store, colors).await
+}
+
+/// Like [`forget_colors`], but reads the tombstones from a `copy` that follows the store.
+#[doc(hidden)]
+pub async fn forget_listed(
+    store: &dyn Metadata,
+    copy: &dyn Metadata,
+    colors: &[Color],
+) -> Result<Epoch, OperationError> {
     let (_, cluster): (_, ClusterRecord) = read(store, &Key::Cluster).await?;
     let latest = Epoch(cluster.next_epoch.0.saturating_sub(1));
     for batch in colors.chunks(MAX_OPERATIONS - 1) {
-        while !try_forget(store, batch, latest).await? {}
+        while !try_forget(store, copy, batch, latest).await? {}
     }
     Ok(latest)
 }
 
 /// Returns `false` after a conflict.
-async fn try_forget(store: &dyn Metadata, colors: &[Color], latest: Epoch) -> Result<bool, OperationError> {
+async fn try_forget(
+    store: &dyn Metadata,
+    copy: &dyn Metadata,
+    colors: &[Color],
+    latest: Epoch,
+) -> Result<bool, OperationError> {
     let mut transaction = Transaction::new();
     for key in colors.iter().copied().map(Key::Color) {
-        if let Some((version, _)) = find::<ColorRecord>(store, &key).await?.filter(|(_, it)| it.is_tombstone()) {
+        if let Some((version, _)) = find::<ColorRecord>(copy, &key).await?.filter(|(_, it)| it.is_tombstone()) {
             transaction = transaction.when(key.clone(), version).delete(key);
         }
     }

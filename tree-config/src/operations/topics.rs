@@ -11,7 +11,7 @@ use flexlog_protocol::{Color, Labels};
 use serde::{Deserialize, Serialize};
 
 pub use super::create::check_available;
-use super::create::{Deletions, new_colors};
+use super::create::{Deletions, new_colors, with_new};
 use super::{OperationError, Placement, find, find_color, find_colors, read, try_commit};
 use crate::key::Key;
 use crate::metadata::{CommitError, Metadata, Revision};
@@ -101,11 +101,6 @@ pub fn as_partition(record: ColorRecord, topic: &Definition, unchanged: Unchange
         retention.max_bytes = record.retention.max_bytes;
     }
     record.with_definition(Definition { labels, retention })
-}
-
-fn with_new(transaction: Transaction, record: &ColorRecord) -> Transaction {
-    let named = Key::ColorName(record.name.clone());
-    transaction.when_absent(named.clone()).put(named, record.color).put(Key::Color(record.color), record.clone())
 }
 
 /// Creates a topic's first color, unless its composed name is taken. Returns `None` after a conflict.
