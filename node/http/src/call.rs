@@ -32,8 +32,8 @@ pub(crate) struct Admitted {
     /// The interval between the heartbeats of an idle follower.
     pub(crate) heartbeat: Duration,
     pub(crate) body: Bytes,
-    /// The request's slot, and the memory reserved for its body.
-    pub(crate) _reserved: Arc<(Reservation, Option<Reservation>)>,
+    /// The request's slot, unless it is a follower, and the memory reserved for its body.
+    pub(crate) _reserved: Arc<(Option<Reservation>, Option<Reservation>)>,
 }
 
 pub(crate) struct Call {

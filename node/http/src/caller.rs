@@ -1,29 +1,33 @@
 //! A caller stands for all requests with one token, or without any. They share its clients of the log.
 
 use std::collections::HashMap;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use flexlog_client::{Client, Log};
+use flexlog_protocol::limits::MAX_SUBSCRIPTIONS_PER_CONNECTION;
 use parking_lot::Mutex;
 use quick_cache::sync::Cache;
 use tokio::sync::{OnceCell, Semaphore, SemaphorePermit};
 
 use crate::idempotency::Keys;
 use crate::problem::{Code, Problem};
-use crate::share::{Pool, Share};
+use crate::share::{Pool, Reservation, Share};
 use crate::{Limits, Node};
 
-/// The number of cached callers. Each has at most two clients of the log.
+/// The number of cached callers. Each has two clients of the log, and more for many followers.
 const MAX_CALLERS: usize = 128;
-/// The most requests in progress, which bounds the memory of small bodies and appends.
+/// The most requests in progress other than followers, which bounds the memory of small bodies and appends.
 const MAX_REQUESTS: usize = 1024;
-/// The number of name lookups that a client caches.
-const MAX_COLORS: usize = 1024;
+/// The names that each client may cache, and those that all share beyond that. Each takes about 400 bytes.
+const MIN_NAMES: usize = 1024;
+const SHARED_NAMES: usize = 1 << 18;
+/// The followers of one client. With the streamed scans, they stay within a connection's subscriptions.
+const FOLLOWERS_PER_CLIENT: usize = MAX_SUBSCRIPTIONS_PER_CONNECTION - MAX_STREAMED_SCANS - 2;
 /// A caller's concurrent reads of many records or colors.
 const MAX_SCANS: usize = 16;
-/// Those of them that may subscribe. With the caller's followers, they stay within a connection's subscriptions.
+/// Those of them that may subscribe.
 const MAX_STREAMED_SCANS: usize = 4;
 /// Followers of all callers that open at once. Each may read a few large records before it has reserved memory.
 const MAX_OPENINGS: usize = 32;
@@ -54,6 +58,7 @@ pub(crate) struct Shares {
     pub(crate) large_windows: Share,
     pub(crate) bodies: Share,
     pub(crate) answers: Share,
+    names: Share,
 }
 
 pub(crate) struct Callers {
@@ -69,6 +74,7 @@ pub(crate) struct Callers {
     large_windows: Pool,
     bodies: Pool,
     answers: Pool,
+    names: Pool,
 }
 
 impl Callers {
@@ -84,21 +90,26 @@ impl Callers {
             large_windows: Pool::new("bytes of followers' windows", limits.buffered_bytes / 8),
             bodies: Pool::new("bytes of large bodies", limits.buffered_bytes),
             answers: Pool::new("bytes of large answers", limits.buffered_bytes),
+            names: Pool::new("cached names", SHARED_NAMES),
         }
     }
 
     /// Finds or connects the caller. A token that the node refuses is not cached.
     pub(crate) async fn get(&self, token: Option<&str>) -> Result<Arc<Caller>, Problem> {
         let new = async {
+            let client = self.node.connect(token).await?;
+            let shares = self.shares_of(token);
             Ok(Arc::new(Caller {
-                reader: Logs::new(self.node.connect(token).await?),
+                reader: Arc::new(Logs::new(client, &shares)),
+                more_readers: tokio::sync::Mutex::default(),
+                waiting_followers: AtomicUsize::new(0),
                 writer: OnceCell::new(),
                 node: Arc::clone(&self.node),
                 token: token.map(str::to_owned),
                 is_used: AtomicBool::new(true),
                 keys: Keys::default(),
                 announcing: tokio::sync::Mutex::default(),
-                shares: self.shares_of(token),
+                shares,
                 openings: Arc::clone(&self.openings),
                 scans: Semaphore::new(MAX_SCANS),
                 streamed_scans: Semaphore::new(MAX_STREAMED_SCANS),
@@ -120,6 +131,7 @@ impl Callers {
                 large_windows: self.large_windows.share(),
                 bodies: self.bodies.share(),
                 answers: self.answers.share(),
+                names: self.names.share(),
             })
         };
         let mut all = self.shares.lock();
@@ -158,7 +170,11 @@ fn key(token: Option<&str>) -> Option<blake3::Hash> {
 
 pub(crate) struct Caller {
     /// The client for everything except appends.
-    pub(crate) reader: Logs,
+    pub(crate) reader: Arc<Logs>,
+    /// The clients of the followers that `reader` has no space for. Each follower holds one reference to its client.
+    more_readers: tokio::sync::Mutex<Vec<Weak<Logs>>>,
+    /// The followers whose colors do not exist yet.
+    pub(crate) waiting_followers: AtomicUsize,
     /// A separate client, so that acknowledgements do not queue behind records being read.
     writer: OnceCell<Logs>,
     pub(crate) node: Arc<dyn Node>,
@@ -177,7 +193,28 @@ pub(crate) struct Caller {
 
 impl Caller {
     pub(crate) async fn writer(&self) -> Result<&Logs, Problem> {
-        self.writer.get_or_try_init(|| async { Ok(Logs::new(self.node.connect(self.token.as_deref()).await?)) }).await
+        self.writer.get_or_try_init(|| self.connect()).await
+    }
+
+    async fn connect(&self) -> Result<Logs, Problem> {
+        Ok(Logs::new(self.node.connect(self.token.as_deref()).await?, &self.shares))
+    }
+
+    /// A client with space for one more follower, which must keep it while it runs.
+    pub(crate) async fn reader_for_follower(&self) -> Result<Arc<Logs>, Problem> {
+        let mut more = self.more_readers.lock().await;
+        if Arc::strong_count(&self.reader) <= FOLLOWERS_PER_CLIENT {
+            return Ok(Arc::clone(&self.reader));
+        }
+        more.retain(|logs| logs.strong_count() > 0);
+        if let Some(logs) =
+            more.iter().filter(|logs| logs.strong_count() < FOLLOWERS_PER_CLIENT).find_map(Weak::upgrade)
+        {
+            return Ok(logs);
+        }
+        let logs = Arc::new(self.connect().await?);
+        more.push(Arc::downgrade(&logs));
+        Ok(logs)
     }
 
     pub(crate) fn admits_append(&self, color: &str) -> Result<(), Problem> {
@@ -233,11 +270,24 @@ pub(crate) enum Missing {
 pub(crate) struct Logs {
     pub(crate) client: Client,
     known: Cache<String, Log>,
+    /// The capacity of `known` beyond [`MIN_NAMES`], and where it comes from.
+    grown: Mutex<Option<Reservation>>,
+    names: Share,
 }
 
 impl Logs {
-    fn new(client: Client) -> Self {
-        Self { client, known: Cache::new(MAX_COLORS) }
+    fn new(client: Client, shares: &Shares) -> Self {
+        Self { client, known: Cache::new(MIN_NAMES), grown: Mutex::default(), names: shares.names.clone() }
+    }
+
+    /// Grows the cache before it evicts, as far as the principal's share allows. Its shards fill unevenly.
+    fn remember(&self, name: &str, log: &Log) {
+        let mut grown = self.grown.lock();
+        let extra = grown.as_ref().map_or(0, Reservation::amount);
+        if self.known.len() >= (MIN_NAMES + extra) / 2 && self.names.grow(&mut grown, extra + MIN_NAMES).is_ok() {
+            self.known.set_capacity((extra + 2 * MIN_NAMES) as u64);
+        }
+        self.known.insert(name.to_owned(), log.clone());
     }
 
     /// Runs `act` on a color. If the cached color was deleted, looks the name up and retries, since it may have been
@@ -262,7 +312,7 @@ impl Logs {
             problem.is_outcome_unknown = false;
             problem
         })?;
-        self.known.insert(name.to_owned(), log.clone());
+        self.remember(name, &log);
         act(log).await
     }
 }

@@ -5,6 +5,7 @@ mod follower;
 mod lease;
 mod window;
 
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, SystemTime};
 
 use axum::response::Response;
@@ -15,7 +16,7 @@ use self::events::{Events, Output};
 pub(crate) use self::events::{is_event_source, retry_as_stream};
 use self::follower::Follower;
 use crate::call::{self, Call};
-use crate::caller::Missing;
+use crate::caller::{Logs, Missing};
 use crate::metrics;
 use crate::problem::{Code, Problem};
 use crate::read::{Direction, MAX_LIMIT, Scan};
@@ -24,6 +25,28 @@ use crate::read::{Direction, MAX_LIMIT, Scan};
 const SCAN_BYTES: usize = 1 << 20;
 /// How often a waiting follower looks up its color.
 const LOOKUP_INTERVAL: Duration = Duration::from_millis(500);
+/// The most such lookups of one caller in that time. If more followers wait, each looks less often.
+const MAX_LOOKUPS: usize = 250;
+
+/// Counts a follower that waits for its color.
+struct Waiting<'a>(&'a AtomicUsize);
+
+impl<'a> Waiting<'a> {
+    fn new(count: &'a AtomicUsize) -> Self {
+        count.fetch_add(1, Ordering::Relaxed);
+        Self(count)
+    }
+
+    fn interval(&self) -> Duration {
+        LOOKUP_INTERVAL * self.0.load(Ordering::Relaxed).div_ceil(MAX_LOOKUPS) as u32
+    }
+}
+
+impl Drop for Waiting<'_> {
+    fn drop(&mut self) {
+        self.0.fetch_sub(1, Ordering::Relaxed);
+    }
+}
 
 #[derive(Clone, Copy)]
 enum Start {
@@ -56,7 +79,8 @@ pub(crate) async fn follow(call: Call) -> Result<Response, Problem> {
         return Err(Problem::unavailable("the node has no free connection for another follower"));
     }
     let slot = call.caller.shares.followers.take(1)?;
-    let follower = match open(&call, start, tag.as_ref()).await {
+    let reader = call.caller.reader_for_follower().await?;
+    let follower = match open(&call, &reader, start, tag.as_ref()).await {
         Err(problem) if may_wait && problem.is(Code::NO_SUCH_COLOR) => None,
         opened => Some(opened?),
     };
@@ -66,7 +90,7 @@ pub(crate) async fn follow(call: Call) -> Result<Response, Problem> {
         let stream = async {
             let follower = match follower {
                 Some(follower) => Some(follower),
-                None => wait_for_color(&call, start, tag.as_ref(), &output).await,
+                None => wait_for_color(&call, &reader, start, tag.as_ref(), &output).await,
             };
             if let Some(follower) = follower {
                 follower.run(&output).await;
@@ -81,7 +105,7 @@ pub(crate) async fn follow(call: Call) -> Result<Response, Problem> {
     Ok(response)
 }
 
-async fn open(call: &Call, start: Start, tag: Option<&Tag>) -> Result<Follower, Problem> {
+async fn open(call: &Call, reader: &Logs, start: Start, tag: Option<&Tag>) -> Result<Follower, Problem> {
     let open = |log: Log| async move {
         let from = match start {
             Start::From(from) => from,
@@ -91,7 +115,7 @@ async fn open(call: &Call, start: Start, tag: Option<&Tag>) -> Result<Follower, 
         };
         Follower::open(&call.caller, log, tag.cloned(), from).await
     };
-    call.caller.open_in_turn(call.caller.reader.with(call.color(), Missing::Fail, open)).await
+    call.caller.open_in_turn(reader.with(call.color(), Missing::Fail, open)).await
 }
 
 fn check_cluster(call: &Call, expected: Option<Uuid>) -> Result<(), Problem> {
@@ -113,7 +137,13 @@ async fn check_resume(log: &Log, from: SeqNum) -> Result<SeqNum, Problem> {
 }
 
 /// Opens the follower once its color exists. Returns `None` if the stream ends first.
-async fn wait_for_color(call: &Call, mut start: Start, tag: Option<&Tag>, output: &Output) -> Option<Follower> {
+async fn wait_for_color(
+    call: &Call,
+    reader: &Logs,
+    mut start: Start,
+    tag: Option<&Tag>,
+    output: &Output,
+) -> Option<Follower> {
     let mut events = Events::default();
     if let Start::Last(_) = start {
         // All records will be newer than this request. The id keeps that true across a reconnection.
@@ -123,10 +153,11 @@ async fn wait_for_color(call: &Call, mut start: Start, tag: Option<&Tag>, output
         events.comment();
     }
     output.send(&events.take()).await;
+    let waiting = Waiting::new(&call.caller.waiting_followers);
     let lookup = async {
         loop {
-            sleep(LOOKUP_INTERVAL).await;
-            match open(call, start, tag).await {
+            sleep(waiting.interval()).await;
+            match open(call, reader, start, tag).await {
                 Err(problem) if problem.is(Code::NO_SUCH_COLOR) || problem.is_retryable => {}
                 opened => return opened,
             }

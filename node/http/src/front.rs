@@ -170,10 +170,17 @@ impl Front {
             Problem::new(Code::BODY_TIMEOUT, format!("the body did not arrive within {} s", self.limits.body.as_secs()))
         })??;
         let (body, memory) = buffer.split();
-        let _reserved = Arc::new((caller.shares.requests.take(1)?, memory));
+        // Followers have slots of their own.
+        let is_follower = head.method == Method::GET && body.is_empty() && is_follow_path(head.uri.path());
+        let _reserved = Arc::new(((!is_follower).then(|| caller.shares.requests.take(1)).transpose()?, memory));
         let heartbeat = self.limits.idle / 4;
         Ok(Some(Admitted { caller, connection: Arc::clone(connection), heartbeat, body, _reserved }))
     }
+}
+
+/// A color may itself be named `follow`.
+fn is_follow_path(path: &str) -> bool {
+    path.strip_prefix("/v1/colors/").and_then(|rest| rest.split_once('/')).is_some_and(|(_, end)| end == "follow")
 }
 
 /// The request's token. A follower may pass it in the query, because `EventSource` cannot set headers.

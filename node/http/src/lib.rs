@@ -143,7 +143,6 @@ impl Default for Limits {
     fn default() -> Self {
         Self {
             connections: 1024,
-            // Half of this must stay below a connection's limit on subscriptions.
             followers: 500,
             buffered_bytes: 256 << 20,
             idle: Duration::from_secs(60),

@@ -11,9 +11,10 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use flexlog_client::{Client, ClientBuilder, ClientConnection, Connect, ConnectError, Hello};
-use flexlog_http::{Config, Node, Problem};
+use flexlog_http::{Config, Limits, Node, Problem};
 use flexlog_protocol::limits::MAX_COLOR_NAME_BYTES;
 use flexlog_protocol::net::in_process::Connector;
+use flexlog_protocol::open_files;
 use flexlog_tree_config::access::composed;
 use futures::future::BoxFuture;
 use tokio::sync::SetOnce;
@@ -163,6 +164,20 @@ impl Node for Gateway {
     }
 }
 
+/// The followers that fit into the port's half of the `slots`, beside some other requests, and into half of the memory.
+/// Each may fill 256 KiB of buffers if its client stops reading.
+fn follower_limit(slots: usize, memory_bytes: u64) -> usize {
+    let by_memory = usize::try_from(memory_bytes / 2 / (256 << 10)).unwrap_or(usize::MAX);
+    (slots / 2 / 8 * 7).min(by_memory)
+}
+
+/// The machine's memory, or less if the process's container has a limit.
+fn memory_bytes() -> u64 {
+    let system = rustix::system::sysinfo();
+    let limit = std::fs::read_to_string("/sys/fs/cgroup/memory.max").ok().and_then(|text| text.trim().parse().ok());
+    (system.totalram * u64::from(system.mem_unit)).min(limit.unwrap_or(u64::MAX))
+}
+
 /// A running HTTP or Kafka port. Dropping it stops the port.
 pub struct Port {
     name: &'static str,
@@ -174,6 +189,9 @@ impl Port {
         config.routes = monitoring.router().merge(flexlog_http::page::router());
         // Only the port's share of the open files limits it.
         config.limits.connections = usize::MAX;
+        if config.limits.followers == Limits::default().followers {
+            config.limits.followers = config.limits.followers.max(follower_limit(open_files::slots(), memory_bytes()));
+        }
         Self::spawn("HTTP", listener, async move |listener, context| {
             config.routes = config.routes.merge(crate::metrics::recent::router(monitoring));
             flexlog_http::serve(listener, config, context.stopped()).await;
