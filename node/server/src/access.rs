@@ -58,6 +58,7 @@ pub struct Access {
     pub(crate) audit: Audit,
     /// The last known colors. Like the policy, they are shared by all servers and ports.
     pub(crate) mirror: Arc<Mirror>,
+    pub(crate) deletions: Arc<server::DeletionQueue>,
     /// The connections from clients in other processes, at all servers.
     pub(crate) sockets: tally::Tally,
     mode: Option<AccessMode>,
@@ -104,6 +105,7 @@ impl Access {
             key: setup.key.clone(),
             audit,
             mirror: Arc::default(),
+            deletions: Arc::default(),
             sockets: tally::Tally::default(),
             mode: setup.mode,
             option: setup.option.clone(),

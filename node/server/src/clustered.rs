@@ -20,7 +20,7 @@ use crate::logging;
 use crate::options::Options;
 use crate::rollback::{Rollback, is_missing};
 use crate::server::{self, hello};
-use crate::stores::{self, LocalReplicas, Stores};
+use crate::stores::{self, LocalReplicas, Sources, Stores};
 use crate::transport::Transport;
 
 /// Delay before a metadata operation is retried.
@@ -44,7 +44,7 @@ pub(crate) async fn open_store(
     settings: &Options,
     context: &Context,
     id: ReplicaId,
-    metadata: &dyn Metadata,
+    sources: Sources<'_>,
     cluster: ClusterId,
     tree: &Tree,
     rollback: &mut Rollback,
@@ -57,12 +57,13 @@ pub(crate) async fn open_store(
         let members = shard.view.members.len();
         let here = vec![(id, folder.clone())];
         let local = LocalReplicas { cluster, shard: shard.shard, members, here };
-        let mut stores = stores::open(settings, context, metadata, &[local]).await?.pop().unwrap_or_default();
+        let mut stores = stores::open(settings, context, sources, &[local]).await?.pop().unwrap_or_default();
         stores.damaged.pop().map_or(Ok(stores), |damaged| Err(damaged.error))
     })
     .await;
     // A store that the metadata never recorded belongs to no replica, so it is safe to remove.
-    if opened.is_err() && operations::replica(metadata, id).await.is_ok_and(|it| it.store == StoreState::Fresh) {
+    if opened.is_err() && operations::replica(sources.metadata, id).await.is_ok_and(|it| it.store == StoreState::Fresh)
+    {
         rollback.add(new.into_iter().flatten());
     }
     opened

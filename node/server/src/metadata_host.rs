@@ -3,6 +3,7 @@
 use async_trait::async_trait;
 use flexlog_tree_config::record::Voter;
 use flexlog_tree_config::served::{Dispute, ServeError, ServingConnection};
+use flexlog_tree_config::stores::journal::State;
 use tokio::sync::watch;
 
 /// This process's copy of the embedded metadata, in a cluster of several processes.
@@ -13,6 +14,12 @@ pub(crate) trait MetadataHost {
 
     /// Whether this is the only copy.
     fn is_single(&self) -> bool;
+
+    /// Whether this process has any copy.
+    fn has_copy(&self) -> bool;
+
+    /// The committed records of this copy, while it is in contact with the leader.
+    fn state(&self) -> Option<State>;
 
     /// Warnings for the status.
     fn warnings(&self) -> Vec<String>;
@@ -36,6 +43,14 @@ impl MetadataHost for flexlog_tree_config::raft::Host {
 
     fn is_single(&self) -> bool {
         Self::is_single(self)
+    }
+
+    fn has_copy(&self) -> bool {
+        self.status().role != flexlog_tree_config::raft::Role::Empty
+    }
+
+    fn state(&self) -> Option<State> {
+        Self::state(self)
     }
 
     fn warnings(&self) -> Vec<String> {

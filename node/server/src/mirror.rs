@@ -1,121 +1,106 @@
-//! A process's own copy of the colors in the metadata, which all its threads share.
+//! A process's own copy of the metadata, which all its servers read and watch. A voter's shares the memory of its Raft
+//! state.
 //!
 //! It is read when the process starts, and follows a watch. It may be arbitrarily old, so it shows only that a color
-//! once existed, and never that one is missing. `server/finder.rs` decides when it is used. Operations on
-//! topics first wait until it is current.
+//! once existed, and never that one is missing, unless it has just [caught up](Mirror::catch_up). `server/finder.rs`
+//! decides when it is used.
 
+mod local;
 #[cfg(feature = "kafka")]
 mod placement;
 
-use std::collections::BTreeMap;
 use std::convert::Infallible;
-use std::ops::Bound;
-use std::sync::Arc;
 use std::time::Duration;
 
 use flexlog_protocol::Color;
 use flexlog_tree_config::metadata::MAX_PAGE;
 use flexlog_tree_config::operations::OperationError;
-use flexlog_tree_config::{Changes, ColorName, ColorRecord, Event, Key, Kind, Metadata, Revision, Value};
-use parking_lot::RwLock;
+use flexlog_tree_config::stores::journal::{Follower, State};
+use flexlog_tree_config::{ColorName, ColorRecord, Event, Key, Kind, Metadata, ReadError, Revision, Value};
 use tokio::sync::watch;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 
 use crate::logging;
+use crate::metadata_host::MetadataHost;
 use crate::server::revision;
 
 /// The metadata is *late* from a read that takes longer than this until one that does not.
 pub(crate) const LATE_AFTER: Duration = Duration::from_millis(500);
+/// How long a request waits for the copy to reach a revision.
+pub(crate) const WATCH_TIMEOUT: Duration = Duration::from_secs(2);
 /// Delay before a watch that ended is restarted.
 const RETRY_AFTER: Duration = Duration::from_millis(200);
+/// Interval between attempts to share the voter's memory.
+const SHARE_EVERY: Duration = Duration::from_millis(250);
+/// How long a large download waits for the process's voter to make progress instead, and how often it looks.
+const VOTER_TIMEOUT: Duration = Duration::from_secs(2);
+const VOTER_POLL: Duration = Duration::from_millis(10);
+/// The cluster's record is listed last, since its version covers every color that was removed during the listing.
+const KINDS: [Kind; 7] =
+    [Kind::Color, Kind::ColorName, Kind::Position, Kind::Shard, Kind::Replica, Kind::Access, Kind::Cluster];
 
-#[derive(Default)]
-struct Colors {
-    /// No record is older than this revision. It is 0 until they are loaded.
-    revision: Revision,
-    /// Boxed, because ascending ids leave the nodes of the map half empty.
-    records: BTreeMap<Color, Box<ColorRecord>>,
-    names: BTreeMap<ColorName, Color>,
-    #[cfg(feature = "kafka")]
-    placement: placement::Placement,
-}
-
-impl Colors {
-    fn set(&mut self, key: Key, value: Option<Value>) {
-        #[cfg(feature = "kafka")]
-        self.placement.set(&key, value.as_ref());
-        match (key, value) {
-            (Key::Color(color), Some(Value::Color(record))) => _ = self.records.insert(color, Box::new(record)),
-            (Key::Color(color), None) => _ = self.records.remove(&color),
-            (Key::ColorName(name), Some(Value::ColorName(color))) => _ = self.names.insert(name, color),
-            (Key::ColorName(name), None) => _ = self.names.remove(&name),
-            _ => {}
-        }
-    }
-
-    fn apply(&mut self, changes: &Changes) {
-        for change in &changes.changes {
-            self.set(change.key.clone(), change.value.clone());
-        }
-        self.revision = changes.revision;
-    }
-
-    fn live(&self, color: Color) -> Option<&ColorRecord> {
-        self.records.get(&color).map(|record| &**record).filter(|record| !record.is_tombstone())
-    }
-}
+type Host<'a> = Option<&'a dyn MetadataHost>;
 
 /// The copy. It stays empty in a single-process cluster, whose metadata is always at hand.
 #[derive(Default)]
 pub(crate) struct Mirror {
-    colors: RwLock<Colors>,
-    changed: watch::Sender<()>,
+    copy: Follower,
+    #[cfg(feature = "kafka")]
+    placement: parking_lot::RwLock<placement::Placement>,
+    revision: watch::Sender<Revision>,
     is_late: watch::Sender<bool>,
 }
 
 impl Mirror {
-    /// Reads all colors anew. Returns the tombstones among them.
-    pub(crate) async fn load(&self, metadata: &dyn Metadata) -> Result<Vec<ColorRecord>, OperationError> {
-        let mut colors = Colors { revision: revision(metadata).await?, ..Colors::default() };
-        for kind in [Kind::Position, Kind::Shard, Kind::Replica, Kind::Color, Kind::ColorName] {
-            let mut after = None;
-            loop {
-                let page = metadata.list(kind, after.as_ref(), MAX_PAGE).await?;
-                let Some((last, _)) = page.entries.last() else { break };
-                after = Some(last.clone());
-                for (key, found) in page.entries {
-                    colors.set(key, Some(found.value));
-                }
+    /// Reads all records anew.
+    pub(crate) async fn load(&self, metadata: &dyn Metadata, host: Host<'_>) -> Result<(), OperationError> {
+        let state = loop {
+            if let Some(state) = try_read_all(metadata, host).await? {
+                break state;
             }
-        }
-        let tombstones = colors.records.values().filter(|it| it.is_tombstone()).map(|it| (**it).clone()).collect();
-        // The old records are freed after the lock is released.
-        std::mem::swap(&mut *self.colors.write(), &mut colors);
-        self.changed.send_replace(());
-        Ok(tombstones)
+        };
+        #[cfg(feature = "kafka")]
+        self.placement.write().reset(&state);
+        let revision = state.revision();
+        self.copy.replace(state);
+        self.revision.send_replace(revision);
+        Ok(())
     }
 
     /// Follows the metadata for the lifetime of the process. Other tasks log that it is unreachable.
-    pub(crate) async fn follow(self: Arc<Self>, metadata: Arc<dyn Metadata>) {
-        tokio::join!(self.keep_current(&*metadata), self.probe_while_late(&*metadata));
+    pub(crate) async fn follow(&self, metadata: &dyn Metadata, host: Host<'_>) {
+        tokio::join!(self.keep_current(metadata, host), self.keep_shared(host), self.probe_while_late(metadata));
     }
 
-    async fn keep_current(&self, metadata: &dyn Metadata) {
+    async fn keep_current(&self, metadata: &dyn Metadata, host: Host<'_>) {
         loop {
-            let Err(error) = self.watch(metadata).await;
-            logging::debug!(%error, "cannot watch the colors; keeping the last known ones and retrying");
+            let Err(error) = self.watch(metadata, host).await;
+            logging::debug!(%error, "cannot watch the metadata; keeping the last known records and retrying");
             sleep(RETRY_AFTER).await;
         }
     }
 
-    async fn watch(&self, metadata: &dyn Metadata) -> Result<Infallible, OperationError> {
+    async fn watch(&self, metadata: &dyn Metadata, host: Host<'_>) -> Result<Infallible, OperationError> {
         loop {
             let mut watch = metadata.watch(self.revision()).await?;
             while let Event::Changes(changes) = watch.next().await? {
-                self.colors.write().apply(&changes);
-                self.changed.send_replace(());
+                #[cfg(feature = "kafka")]
+                changes
+                    .changes
+                    .iter()
+                    .for_each(|change| self.placement.write().set(&change.key, change.value.as_ref()));
+                self.copy.follow(&changes);
+                self.revision.send_replace(changes.revision);
             }
-            self.load(metadata).await?;
+            self.load(metadata, host).await?;
+        }
+    }
+
+    async fn keep_shared(&self, host: Host<'_>) {
+        let Some(host) = host else { return };
+        loop {
+            sleep(SHARE_EVERY).await;
+            host.state().into_iter().for_each(|state| self.copy.share(state));
         }
     }
 
@@ -147,21 +132,27 @@ impl Mirror {
 
     /// The revision up to which the copy has all changes.
     pub(crate) fn revision(&self) -> Revision {
-        self.colors.read().revision
+        *self.revision.borrow()
     }
 
-    /// Completes when the copy has all changes up to `revision`.
-    pub(crate) async fn wait_for(&self, revision: Revision) {
-        let mut changes = self.changed.subscribe();
-        while self.revision() < revision {
-            // The sender lives in `self`.
-            let _ = changes.changed().await;
-        }
+    /// Waits until the copy has all changes up to `revision`.
+    pub(crate) async fn wait_for(&self, revision: Revision) -> Result<(), ReadError> {
+        let mut own = self.revision.subscribe();
+        let lagging =
+            |_| ReadError::Unavailable { what: local::WHAT.to_owned(), why: "it is behind: try again".to_owned() };
+        timeout(WATCH_TIMEOUT, own.wait_for(|own| *own >= revision)).await.map(drop).map_err(lagging)
+    }
+
+    /// Waits until the copy has every creation, move and deletion that precedes this call. Each rewrites the cluster's
+    /// record, whose version is returned. The current revision would not do: in etcd it may be of another prefix.
+    pub(crate) async fn catch_up(&self, metadata: &dyn Metadata) -> Result<Revision, ReadError> {
+        let version = metadata.get(&Key::Cluster).await?.map(|found| found.version).unwrap_or_default();
+        self.wait_for(version).await.map(|()| version)
     }
 
     /// The color of this id, or its tombstone.
     pub(crate) fn color(&self, color: Color) -> Option<ColorRecord> {
-        self.colors.read().records.get(&color).map(|record| (**record).clone())
+        self.copy.state().get(&Key::Color(color))?.value.try_into().ok()
     }
 
     /// The color that an id refers to, following moves; a tombstone if that was deleted.
@@ -175,16 +166,66 @@ impl Mirror {
 
     /// The color of this name, in any Unicode normalization form.
     pub(crate) fn named(&self, name: &ColorName) -> Option<ColorRecord> {
-        let colors = self.colors.read();
-        let color = name.forms().iter().find_map(|form| colors.names.get(form).copied())?;
-        colors.live(color).cloned()
+        let state = self.copy.state();
+        record_of(&state, name.forms().into_iter().find_map(|form| state.get(&Key::ColorName(form)))?.value)
     }
 
     /// Up to `limit` colors after a name, ordered by name.
     pub(crate) fn page(&self, after: Option<&ColorName>, limit: usize) -> Vec<ColorRecord> {
-        let colors = self.colors.read();
-        let names =
-            colors.names.range::<ColorName, _>((after.map_or(Bound::Unbounded, Bound::Excluded), Bound::Unbounded));
-        names.filter_map(|(_, color)| colors.live(*color)).take(limit).cloned().collect()
+        let state = self.copy.state();
+        let names = state.list(Kind::ColorName, after.cloned().map(Key::ColorName).as_ref(), limit).entries;
+        names.into_iter().filter_map(|(_, found)| record_of(&state, found.value)).collect()
     }
+}
+
+/// The record that the value of a name refers to.
+fn record_of(state: &State, name: Value) -> Option<ColorRecord> {
+    state.get(&Key::Color(name.try_into().ok()?))?.value.try_into().ok()
+}
+
+/// All records at one current revision; `None` if the changes during the listing were too many to follow.
+async fn try_read_all(metadata: &dyn Metadata, mut host: Host<'_>) -> Result<Option<State>, OperationError> {
+    let mut state = State::at(revision(metadata).await?);
+    let mut newest = state.revision();
+    for kind in KINDS {
+        let mut after = None;
+        for pages in 0.. {
+            let page = metadata.list(kind, after.as_ref(), MAX_PAGE).await?;
+            if page.entries.is_empty() {
+                break;
+            }
+            if let Some(host) = host.take_if(|_| pages > 0)
+                && let Some(state) = state_of_voter(host, state.revision()).await
+            {
+                return Ok(Some(state));
+            }
+            for (key, found) in page.entries {
+                newest = newest.max(found.version);
+                state.restore(&key, found.version, &found.value);
+                after = Some(key);
+            }
+        }
+    }
+    // The pages are of different revisions.
+    let mut watch = metadata.watch(state.revision()).await?;
+    while state.revision() < newest {
+        let Event::Changes(changes) = watch.next().await? else { return Ok(None) };
+        state.follow(&changes);
+    }
+    Ok(Some(state))
+}
+
+/// The state of the process's voter, once it has reached `revision`; `None` if it makes no progress.
+async fn state_of_voter(host: &dyn MetadataHost, revision: Revision) -> Option<State> {
+    let (mut reached, mut since) = (None, Instant::now());
+    while host.has_copy() && since.elapsed() < VOTER_TIMEOUT {
+        match host.state() {
+            Some(state) if state.revision() >= revision => return Some(state),
+            Some(state) if Some(state.revision()) > reached => {
+                (reached, since) = (Some(state.revision()), Instant::now())
+            }
+            _ => sleep(VOTER_POLL).await,
+        }
+    }
+    None
 }

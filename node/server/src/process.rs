@@ -48,7 +48,7 @@ use crate::options::{Options as Settings, SsdPlace};
 use crate::rollback::{Rollback, is_missing};
 use crate::server::{self, Candidacy, Dialer, Mode, Opened, Peers, Server, bounds_of};
 use crate::start;
-use crate::stores::Stores;
+use crate::stores::{Sources, Stores};
 use crate::threads::Threads;
 use crate::transport::{Listener, Transport};
 
@@ -373,17 +373,20 @@ impl<'a> Process<'a> {
             }
             ProcessRole::Replica(id) => {
                 let stores =
-                    open_store(&self.settings, &self.context, *id, &*metadata, cluster, &tree, rollback).await?;
+                    open_store(&self.settings, &self.context, *id, Sources::only(&*metadata), cluster, &tree, rollback)
+                        .await?;
                 (Peer::Replica(*id), None, stores, tree.replica(*id).map(|record| (*id, record.shard)))
             }
         };
         let shard = replica.map(|(_, shard)| shard);
-        let bounds = retry(async || Ok(bounds_of(&*metadata, shard).await?)).await?;
-        let deleted = retry(async || Ok(access.mirror.load(&*metadata).await?)).await?;
+        let host = self.host.get().map(|host| Arc::clone(host) as Arc<dyn MetadataHost>);
+        retry(async || Ok(access.mirror.load(&*metadata, host.as_deref()).await?)).await?;
+        let local = access.mirror.store(shard);
+        let bounds = bounds_of(&*local, shard).await?;
+        let deleted = operations::tombstones(&*local).await?;
         let sequencers = self.topology.sequencers().iter();
         let standbys = sequencers.map(|sequencer| (sequencer.name.clone(), sequencer.standbys.clone())).collect();
         let transport = self.transport.clone();
-        let host = self.host.get().map(|host| Arc::clone(host) as Arc<dyn MetadataHost>);
         let links = links(&tree, vec![here], transport.clone(), self.key(), cluster);
         let dialer = Dialer::new(transport, access.key.clone(), cluster);
         let mode = Mode::Topology { peers: Peers::new(links, revision), dialer, host, replica, standbys };

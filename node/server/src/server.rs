@@ -13,6 +13,7 @@
 mod abandoned;
 mod access;
 mod ages;
+mod batcher;
 mod catalog;
 mod compaction;
 mod connections;
@@ -88,6 +89,7 @@ pub(crate) use self::control::NodeControl;
 use self::creation::Creator;
 use self::decisions::Decisions;
 use self::deletion::Deleter;
+pub(crate) use self::deletion::DeletionQueue;
 #[cfg(feature = "raft")]
 pub(crate) use self::dialer::Dialer;
 use self::driver::Driver;
@@ -224,7 +226,9 @@ impl Server {
             // A replica has no startup phase of its own: it serves as soon as it has a leader.
             let lifecycle = Rc::new(Lifecycle::new(if candidacy.is_some() { State::Starting } else { State::Ready }));
             let finder = Finder::new(&metadata, &access.mirror, mode.dialer());
-            let catalog = Rc::new(Catalog::new(Arc::clone(&metadata), finder, tree, mode.shard()));
+            let local =
+                if mode.is_single_process() { Arc::clone(&metadata) } else { access.mirror.store(mode.shard()) };
+            let catalog = Rc::new(Catalog::new(Arc::clone(&metadata), local, finder, tree, mode.shard()));
             let driver = Rc::new(Driver::new(engine, Self::run_callback(server.clone())));
             let connections = Rc::new(Connections::new(driver.engine().members().len()));
 
@@ -234,9 +238,9 @@ impl Server {
             let holder = candidacy.map(hold).map(Rc::new);
             let holder = holder.as_ref();
             let retention = Rc::new(RetentionTask::new(enforcer, &driver, &catalog, &mode, &lifecycle));
-            let deleter = Rc::new(Deleter::new(&driver, &catalog, &mode, &retention));
+            let deleter = Rc::new(Deleter::new(&access.deletions, &driver, &catalog, &mode, &retention));
             let versions = Rc::new(Versions::new(&catalog, &mode));
-            let creator = Rc::new(Creator::new(&name, &catalog, &mode, holder, &versions));
+            let creator = Rc::new(Creator::new(&catalog, &mode, holder, &versions));
             let finalizer = Rc::new(Finalizer::new(&driver, &catalog, &mode));
 
             // Rights and reports.
@@ -329,9 +333,10 @@ impl Server {
         };
         spawn_local(Rc::clone(&self.finalizer).follow());
         self.monitor.start();
-        self.rights.start(&metadata, &connect());
+        self.rights.start(&catalog.shared_local(), &connect());
         if mode.maintains_access() && !mode.is_single_process() {
-            spawn_local(Arc::clone(&self.access().mirror).follow(Arc::clone(&metadata)));
+            let (mirror, metadata, mode) = (Arc::clone(&self.access().mirror), Arc::clone(&metadata), Rc::clone(mode));
+            spawn_local(async move { mirror.follow(&*metadata, mode.host()).await });
         }
         Rc::new(LinkEvents::new(driver, mode, holder)).start();
         spawn_local(Follower::new(driver, catalog, mode, holder, retention, deleter, rebalancer).run());

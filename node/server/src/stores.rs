@@ -150,6 +150,20 @@ pub(crate) fn is_cleaned(folder: &Path) -> bool {
     existing.is_some_and(|path| path.starts_with("/dev/shm"))
 }
 
+/// The metadata that stores are opened with.
+#[derive(Clone, Copy)]
+pub(crate) struct Sources<'a> {
+    pub(crate) metadata: &'a dyn Metadata,
+    /// What their logs are compared with: a copy that has all changes from before the opening.
+    pub(crate) copy: &'a dyn Metadata,
+}
+
+impl<'a> Sources<'a> {
+    pub(crate) fn only(metadata: &'a dyn Metadata) -> Self {
+        Self { metadata, copy: metadata }
+    }
+}
+
 /// Opens and recovers the stores of the local replicas, and returns them by shard.
 ///
 /// # Errors
@@ -158,7 +172,7 @@ pub(crate) fn is_cleaned(folder: &Path) -> bool {
 pub(crate) async fn open(
     options: &Options,
     context: &Context,
-    metadata: &dyn Metadata,
+    Sources { metadata, copy }: Sources<'_>,
     shards: &[LocalReplicas],
 ) -> Result<Vec<Stores>, StartError> {
     if options.segment_bytes < MIN_SEGMENT_BYTES {
@@ -236,7 +250,8 @@ pub(crate) async fn open(
         if options.rebuild_metadata {
             rebuild(metadata, local.shard, &logs).await?;
         }
-        if let Some((path, lacks)) = lacking(metadata, local.shard, &logs).await? {
+        let current = if options.rebuild_metadata { metadata } else { copy };
+        if let Some((path, lacks)) = lacking(current, local.shard, &logs).await? {
             let path = path.to_owned();
             let what = metadata.describe();
             opened.into_iter().try_for_each(|(.., store)| store.retract()).map_err(OpenError::from)?;

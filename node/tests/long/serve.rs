@@ -14,6 +14,7 @@ mod instances;
 mod joining;
 mod late_requests;
 mod lookups;
+mod many_colors;
 mod options;
 mod recover;
 mod released;

@@ -231,7 +231,11 @@ async fn open_stores(
         }
         all.push(LocalReplicas { cluster, shard, members: here.len(), here });
     }
-    Ok(shards.iter().copied().zip(stores::open(options, context, metadata, &all).await?).collect())
+    Ok(shards
+        .iter()
+        .copied()
+        .zip(stores::open(options, context, stores::Sources::only(metadata), &all).await?)
+        .collect())
 }
 
 /// Writes the shard file into a replica's folder, unless the folder already has a store.

@@ -5,7 +5,8 @@ use std::sync::Arc;
 
 use flexlog_kafka::Replica;
 use flexlog_protocol::{Position, ReplicaId, ShardId, address};
-use flexlog_tree_config::{ColorName, Key, Value};
+use flexlog_tree_config::stores::journal::State;
+use flexlog_tree_config::{ColorName, Key, Kind, Value};
 
 use super::Mirror;
 
@@ -23,6 +24,15 @@ pub(super) struct Placement {
 }
 
 impl Placement {
+    pub(super) fn reset(&mut self, state: &State) {
+        *self = Self { version: self.version + 1, ..Self::default() };
+        for kind in [Kind::Position, Kind::Shard, Kind::Replica] {
+            for (key, found) in state.list(kind, None, usize::MAX).entries {
+                self.set(&key, Some(&found.value));
+            }
+        }
+    }
+
     pub(super) fn set(&mut self, key: &Key, value: Option<&Value>) {
         match (key, value) {
             (Key::Position(Position(0)), Some(Value::Position(record))) => {
@@ -68,21 +78,20 @@ impl Placement {
 impl Mirror {
     /// The replicas of a color's first shard.
     pub(crate) fn replicas(&self, name: &ColorName) -> Option<Vec<Replica>> {
-        let colors = self.colors.read();
-        let record = name.forms().iter().find_map(|form| colors.live(*colors.names.get(form)?));
-        colors.placement.replicas_of(*record?.shards.first()?)
+        let shard = *self.named(name)?.shards.first()?;
+        self.placement.read().replicas_of(shard)
     }
 
     pub(crate) fn has_node(&self, address: &str) -> bool {
-        self.colors.read().placement.nodes.contains(address)
+        self.placement.read().nodes.contains(address)
     }
 
     pub(crate) fn has_dropped_replica(&self, address: &str) -> bool {
-        let Placement { dropped, replicas, .. } = &self.colors.read().placement;
+        let Placement { dropped, replicas, .. } = &*self.placement.read();
         dropped.iter().filter_map(|replica| replicas.get(replica)).any(|(_, node)| **node == *address)
     }
 
     pub(crate) fn placement_version(&self) -> u64 {
-        self.colors.read().placement.version
+        self.placement.read().version
     }
 }

@@ -112,8 +112,10 @@ async fn start(node: &Rc<LocalNode>) -> Result<(), StartError> {
     let metadata = Arc::clone(&node.metadata);
     let cluster = node.connector.cluster();
     let access = open_access(node).await?;
-    let (revision, tree) = read_tree(&*metadata).await?;
-    let deleted = retry(async || Ok(access.mirror.load(&*metadata).await?)).await?;
+    retry(async || Ok(access.mirror.load(&*metadata, Some(&*node.voter)).await?)).await?;
+    let local = access.mirror.store(None);
+    let (revision, tree) = read_tree(&*local).await?;
+    let deleted = operations::tombstones(&*local).await?;
     let record = retry(async || Ok(operations::cluster(&*metadata).await?)).await?;
     node.voter.locator().learn(record.ok_or(OperationError::Missing(Key::Cluster))?.voters());
 

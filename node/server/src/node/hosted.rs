@@ -26,9 +26,9 @@ use crate::error::StartError;
 use crate::links::Peer;
 use crate::options::Options;
 use crate::rollback::{Rollback, is_missing};
-use crate::server::{Candidacy, Dialer, Directory, Mode, Opened, Peers, Server, bounds_of};
+use crate::server::{Candidacy, Dialer, Directory, Mode, Opened, Peers, Server, bounds_of, revision};
 use crate::start;
-use crate::stores::{Stores, is_damage, is_environmental, lacks_space, replica_folder};
+use crate::stores::{Sources, Stores, is_damage, is_environmental, lacks_space, replica_folder};
 use crate::threads::ThreadContext;
 
 /// Interval between checks for a store that has failed, and between syncs of its commit.
@@ -153,12 +153,15 @@ impl HostedServer {
         let Assignment { name, replica, position, .. } = &self.assignment;
         let cluster = self.connector.cluster();
         let metadata = metadata_client(&self.locator);
-        let (revision, tree) = read_tree(&*metadata).await?;
+        let shard = replica.map(|(_, shard)| shard);
+        let local = self.access.mirror.store(shard);
+        self.catch_up(&*metadata).await?;
+        let (revision, tree) = read_tree(&*local).await?;
         let mut here = vec![Peer::Position(*position)];
         let mut stores = Stores::default();
         if let Some((id, _)) = *replica {
             here.push(Peer::Replica(id));
-            stores = self.open_store(id, &*metadata, &tree).await?;
+            stores = self.open_store(id, Sources { metadata: &*metadata, copy: &*local }, &tree).await?;
             if !self.devdax.is_empty()
                 && self.settings.directory.join("area").is_file()
                 && let Some(member) = stores.members.first_mut()
@@ -169,9 +172,10 @@ impl HostedServer {
                 ));
             }
         }
-        let shard = replica.map(|(_, shard)| shard);
-        let bounds = retry(async || Ok(bounds_of(&*metadata, shard).await?)).await?;
-        let deleted = retry(async || Ok(operations::tombstones(&*metadata).await?)).await?;
+        // A color may have been deleted while the store was being opened.
+        self.catch_up(&*metadata).await?;
+        let bounds = bounds_of(&*local, shard).await?;
+        let deleted = operations::tombstones(&*local).await?;
         let transport = self.connector.transport.clone();
         let links = links(&tree, here, transport.clone(), self.connector.key.clone(), cluster);
         Ok(Opened {
@@ -193,7 +197,13 @@ impl HostedServer {
         })
     }
 
-    async fn open_store(&self, id: ReplicaId, metadata: &dyn Metadata, tree: &Tree) -> Result<Stores, StartError> {
+    /// Waits until the node's mirror has all changes so far.
+    async fn catch_up(&self, metadata: &dyn Metadata) -> Result<(), StartError> {
+        let wait = async || self.access.mirror.wait_for(revision(metadata).await?).await;
+        retry(async || Ok(wait().await.map_err(OperationError::Read)?)).await
+    }
+
+    async fn open_store(&self, id: ReplicaId, sources: Sources<'_>, tree: &Tree) -> Result<Stores, StartError> {
         let folder = &self.settings.directory;
         let was_opened = tree.replica(id).is_some_and(|record| record.store != StoreState::Fresh);
         // Opening would format a new store, only to have it refused.
@@ -206,11 +216,11 @@ impl HostedServer {
         settings.rebuild_metadata |= may_be_ahead;
         let mut rollback = Rollback::default();
         let opened =
-            open_store(&settings, &self.context, id, metadata, self.connector.cluster(), tree, &mut rollback).await;
+            open_store(&settings, &self.context, id, sources, self.connector.cluster(), tree, &mut rollback).await;
         if opened.is_err() {
             rollback.undo(true);
         } else if may_be_ahead {
-            retry(async || Ok(nodes::recover::mark_rebuilt(metadata, id).await?)).await?;
+            retry(async || Ok(nodes::recover::mark_rebuilt(sources.metadata, id).await?)).await?;
         }
         // While the replica is a member, its shard has not continued without it, and newer metadata can still save it.
         if let Err(StartError::MetadataBehind { lacks, .. }) = &opened

@@ -14,6 +14,7 @@ use flexlog_tree_config::nodes::{self, Node, Settings};
 use flexlog_tree_config::raft::{FoundError, Host, Locator, Role};
 use flexlog_tree_config::record::{ClusterRecord, Voter};
 use flexlog_tree_config::served::{Dispute, ServeError, ServingConnection};
+use flexlog_tree_config::stores::journal::State;
 use flexlog_tree_config::{Embedded, operations};
 use parking_lot::Mutex;
 use tokio::sync::watch;
@@ -170,6 +171,14 @@ impl MetadataHost for LocalVoter {
 
     fn is_single(&self) -> bool {
         self.host().is_single()
+    }
+
+    fn has_copy(&self) -> bool {
+        self.host().has_copy()
+    }
+
+    fn state(&self) -> Option<State> {
+        self.host().state()
     }
 
     fn warnings(&self) -> Vec<String> {

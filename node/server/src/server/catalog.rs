@@ -8,14 +8,18 @@ use flexlog_protocol::api::{self, AppendRefusal, ColorInfo, Failure, ShardInfo};
 use flexlog_protocol::limits::MAX_COLORS;
 use flexlog_protocol::{Color, Position, ReplicaId, ShardId};
 use flexlog_tree_config::operations::{self, OperationError, Placement, Tree};
-use flexlog_tree_config::{ColorName, ColorRecord, Metadata, Revision};
+use flexlog_tree_config::{ClusterRecord, ColorName, ColorRecord, Key, Metadata, Revision};
 use rustc_hash::{FxHashMap, FxHashSet};
 use tokio::sync::watch;
+use tokio::time::timeout;
 
 use super::finder::{Finder, Query};
 use super::label_queue::LabelQueue;
+use super::mode::Mode;
+use super::predecessor::RefusalChecks;
 use super::tombstones::Tombstones;
 use crate::logging;
+use crate::mirror::WATCH_TIMEOUT;
 
 /// The most colors in one page of the list.
 const COLORS_PER_PAGE: usize = 1000;
@@ -58,6 +62,7 @@ impl NotServed {
 /// The cached tree, and caches of which colors are served here or deleted.
 pub(super) struct Catalog {
     metadata: Arc<dyn Metadata>,
+    local: Arc<dyn Metadata>,
     finder: Finder,
     tree: RefCell<Tree>,
     /// The shard of a replica's process or of a shard's thread. Other servers have no records, or those of all colors.
@@ -73,12 +78,20 @@ pub(super) struct Catalog {
     /// but one would retry.
     changing: tokio::sync::Mutex<()>,
     label_queue: LabelQueue,
+    refusal_checks: RefusalChecks,
 }
 
 impl Catalog {
-    pub(super) fn new(metadata: Arc<dyn Metadata>, finder: Finder, tree: Tree, shard: Option<ShardId>) -> Self {
+    pub(super) fn new(
+        metadata: Arc<dyn Metadata>,
+        local: Arc<dyn Metadata>,
+        finder: Finder,
+        tree: Tree,
+        shard: Option<ShardId>,
+    ) -> Self {
         Self {
             metadata,
+            local,
             finder,
             tree: RefCell::new(tree),
             shard,
@@ -88,6 +101,7 @@ impl Catalog {
             color_shards: RefCell::default(),
             changing: tokio::sync::Mutex::default(),
             label_queue: LabelQueue::default(),
+            refusal_checks: RefusalChecks::default(),
         }
     }
 
@@ -97,6 +111,45 @@ impl Catalog {
 
     pub(super) fn shared_metadata(&self) -> Arc<dyn Metadata> {
         Arc::clone(&self.metadata)
+    }
+
+    /// The process's own copy of the metadata, which is at least as new as [`Catalog::applied`]. Its listings may omit
+    /// the live colors that are not on this server's shard.
+    pub(super) fn local(&self) -> &dyn Metadata {
+        &*self.local
+    }
+
+    pub(super) fn shared_local(&self) -> Arc<dyn Metadata> {
+        Arc::clone(&self.local)
+    }
+
+    pub(super) fn refusal_checks(&self) -> &RefusalChecks {
+        &self.refusal_checks
+    }
+
+    /// The cluster's record and its version, once this server has applied every creation, move and deletion up to it.
+    pub(super) async fn current_cluster(
+        &self,
+        mode: &Mode,
+        failure: impl Fn(OperationError) -> Failure,
+    ) -> Result<(Revision, ClusterRecord), Failure> {
+        let (version, cluster) = self.versioned_cluster().await.map_err(failure)?;
+        self.wait_for(mode, version).await?;
+        Ok((version, cluster))
+    }
+
+    pub(super) async fn versioned_cluster(&self) -> Result<(Revision, ClusterRecord), OperationError> {
+        let found = self.metadata.get(&Key::Cluster).await?.ok_or(OperationError::Missing(Key::Cluster))?;
+        let cluster = found.value.try_into().map_err(|_| OperationError::Misplaced(Key::Cluster))?;
+        Ok((found.version, cluster))
+    }
+
+    /// Waits until this server has applied all changes up to `revision`. A cluster's only server makes them all itself.
+    pub(super) async fn wait_for(&self, mode: &Mode, revision: Revision) -> Result<(), Failure> {
+        let mut applied = self.applied();
+        let caught_up = applied.wait_for(|applied| mode.is_only_server() || *applied >= revision);
+        let lagging = |_| Failure::NotReady("this server is catching up with the metadata: try again".to_owned());
+        timeout(WATCH_TIMEOUT, caught_up).await.map(drop).map_err(lagging)
     }
 
     pub(super) fn label_queue(&self) -> &LabelQueue {
@@ -207,7 +260,7 @@ impl Catalog {
         (led.next().is_none() && tree.children(owner).next().is_none()).then_some(shard)
     }
 
-    /// Checks that a color is served here, and caches that. The record must be from the metadata itself.
+    /// Checks that a color is served here, and caches that. The record must be current.
     pub(super) fn admit(&self, record: &ColorRecord) -> Result<(), NotServed> {
         self.check_record(record)?;
         self.served.borrow_mut().insert(record.color);
@@ -225,6 +278,12 @@ impl Catalog {
     /// Finds a color for a client.
     pub(super) async fn find(&self, query: Query) -> Result<Option<ColorRecord>, Failure> {
         self.finder.for_client(query, |shard| self.shard_info(shard)).await.map_err(metadata_failure)
+    }
+
+    /// Whether the process's own copy has a color of this name.
+    pub(super) async fn has_heard_of(&self, name: &str) -> bool {
+        let Ok(name) = ColorName::new(name) else { return false };
+        matches!(operations::find_color(self.local(), &name).await, Ok(Some(_)))
     }
 
     /// Finds a color by name.

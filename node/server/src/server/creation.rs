@@ -10,15 +10,16 @@ use std::cell::Cell;
 use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::slice;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use flexlog_protocol::api::{self, Failure};
 use flexlog_protocol::{Color, Epoch, Labels, Position};
 use flexlog_tree_config::features::Feature;
-use flexlog_tree_config::operations::{self, Deletions, OperationError, Placement, Tree};
-use flexlog_tree_config::{ClusterRecord, ColorName, ColorRecord, Key, Revision};
-use tokio::time::timeout;
+use flexlog_tree_config::operations::topics::BATCH;
+use flexlog_tree_config::operations::{self, Deletions, NewColors, OperationError, Placement, Tree};
+use flexlog_tree_config::{ClusterRecord, ColorName, ColorRecord, Key};
 
+use super::batcher::Batcher;
 use super::catalog::{Catalog, color_name, metadata_failure, place};
 use super::fence::Fence;
 use super::mode::Mode;
@@ -29,15 +30,43 @@ use super::predecessor::check_deletions_are_known;
 use super::versions::Versions;
 use crate::logging;
 
-/// How long a creation waits for the metadata watch to catch up.
-const WATCH_TIMEOUT: Duration = Duration::from_secs(2);
+/// A creation that has waited this long is refused. Its client repeats it, unless that has given up.
+const MAX_WAIT: Duration = Duration::from_secs(5);
+
+/// A color that waits for its batch.
+#[derive(Clone)]
+struct NewColor {
+    name: ColorName,
+    placement: Placement,
+    labels: Labels,
+    fence: Fence,
+    /// The epoch that the owner is known to have passed.
+    passed: Epoch,
+    since: Instant,
+}
+
+/// What became of a [`NewColor`].
+enum Outcome {
+    Created(Box<ColorRecord>),
+    Exists,
+    Needs(Preparation),
+    Again,
+}
+
+/// What must precede a creation. It may wait for a shard or an owner that is down, so it holds no lock.
+enum Preparation {
+    /// The shards must confirm the deletion of these colors.
+    Check(Vec<Color>),
+    /// The owner must serve above this epoch.
+    Pass(Epoch),
+}
 
 /// Places and creates colors.
 pub(super) struct Creator {
     probes: Probes,
     /// The bound that the last restore used.
     deletion_bound: Cell<operations::DeletionBound>,
-    name: String,
+    queue: Batcher<NewColor, Result<Outcome, Failure>, Failure>,
     catalog: Rc<Catalog>,
     mode: Rc<Mode>,
     holder: Option<Rc<PositionHolder>>,
@@ -46,7 +75,6 @@ pub(super) struct Creator {
 
 impl Creator {
     pub(super) fn new(
-        name: &str,
         catalog: &Rc<Catalog>,
         mode: &Rc<Mode>,
         holder: Option<&Rc<PositionHolder>>,
@@ -55,7 +83,7 @@ impl Creator {
         Self {
             probes: Probes::default(),
             deletion_bound: Cell::default(),
-            name: name.to_owned(),
+            queue: Batcher::pausing(BATCH),
             catalog: Rc::clone(catalog),
             mode: Rc::clone(mode),
             holder: holder.cloned(),
@@ -80,23 +108,88 @@ impl Creator {
         create: Option<api::Placement>,
         labels: &Labels,
     ) -> Result<ColorRecord, Failure> {
-        let requested = match (self.catalog.lookup(name).await, create) {
-            (Err(Failure::NoSuchColor(_)), Some(requested)) => requested,
-            (Err(missing @ Failure::NoSuchColor(_)), None) => {
-                self.check_gone(&[color_name(name)?]).await?;
-                return Err(missing);
+        let parsed = color_name(name)?;
+        // The batch finds out whether a name that is unknown here is new.
+        let is_known = self.catalog.has_heard_of(name).await;
+        let requested = match create {
+            Some(requested) if !is_known => requested,
+            create => match (self.catalog.lookup(name).await, create) {
+                (Err(Failure::NoSuchColor(_)), Some(requested)) => requested,
+                (Err(missing @ Failure::NoSuchColor(_)), None) => {
+                    self.check_gone(&[parsed]).await?;
+                    return Err(missing);
+                }
+                (found, _) => return found,
+            },
+        };
+        let placement = match self.place(&parsed, &requested).await {
+            Ok(placement) => placement,
+            // The placement applies only to a new color.
+            Err(why) => return self.catalog.lookup(name).await.or(Err(why)),
+        };
+        let (labels, fence) = (labels.clone(), fence.clone());
+        let mut new = NewColor { name: parsed, placement, labels, fence, passed: Epoch(0), since: Instant::now() };
+        loop {
+            let outcome = self.queue.submit(new.clone(), async |batch| self.create_all(batch).await).await?;
+            match outcome.transpose()? {
+                Some(Outcome::Created(record)) => {
+                    // The color may belong to another shard.
+                    let _ = self.catalog.admit(&record);
+                    return Ok(*record);
+                }
+                Some(Outcome::Exists) => match self.catalog.lookup(name).await {
+                    Err(Failure::NoSuchColor(_)) => {}
+                    found => return found,
+                },
+                Some(Outcome::Needs(step)) => {
+                    self.prepare(step, &new.name, new.placement.owner, &mut new.passed).await?
+                }
+                Some(Outcome::Again) | None => {}
             }
-            (found, _) => return found,
+        }
+    }
+
+    /// One attempt to create colors in one transaction. Returns no outcomes after a conflict.
+    async fn create_all(&self, colors: Vec<NewColor>) -> Result<Vec<Result<Outcome, Failure>>, Failure> {
+        let _guard = self.catalog.lock_changes().await;
+        let (version, cluster) = self.catalog.current_cluster(&self.mode, metadata_failure).await?;
+        let mut batch = NewColors::after(version, cluster.clone());
+        let mut outcomes = Vec::new();
+        for new in &colors {
+            outcomes.push(if new.since.elapsed() > MAX_WAIT {
+                Err(Failure::NotReady(format!("color '{}' has waited too long for its creation: try again", new.name)))
+            } else {
+                self.add(&mut batch, &cluster, new).await.map_err(retry_restores(metadata_failure))
+            });
+        }
+        let committed = batch.try_commit(self.catalog.metadata()).await.map_err(metadata_failure)?;
+        let Some(revision) = committed else { return Ok(Vec::new()) };
+        for (new, outcome) in colors.iter().zip(&outcomes) {
+            if let Ok(Outcome::Created(record)) = outcome {
+                new.fence.set_limit(Key::Color(record.color), revision);
+            }
+        }
+        Ok(outcomes)
+    }
+
+    async fn add(
+        &self,
+        batch: &mut NewColors,
+        cluster: &ClusterRecord,
+        new: &NewColor,
+    ) -> Result<Outcome, OperationError> {
+        let NewColor { name, placement, labels, fence, passed, .. } = new;
+        let local = self.catalog.local();
+        if operations::find_color(local, name).await?.is_some() {
+            return Ok(Outcome::Exists);
+        }
+        let deletions = match self.judge(fence, cluster, slice::from_ref(name), placement.owner, *passed).await? {
+            Ok(deletions) => deletions,
+            Err(step) => return Ok(Outcome::Needs(step)),
         };
-        let name = color_name(name)?;
-        let placement = self.place(&name, &requested).await?;
-        let attempt = async |deletions| {
-            operations::try_create_color_with_labels(fence, &name, &placement, deletions, labels).await
-        };
-        let record = self.create(fence, slice::from_ref(&name), &placement, metadata_failure, attempt).await?;
-        // The color may belong to another shard.
-        let _ = self.catalog.admit(&record);
-        Ok(record)
+        self.check_sealed(name, placement).await?;
+        let record = batch.add(local, name, placement, deletions, labels).await?;
+        Ok(record.map_or(Outcome::Again, |record| Outcome::Created(Box::new(record))))
     }
 
     /// Places a new color, on shards that can append if possible.
@@ -114,16 +207,11 @@ impl Creator {
         failure: fn(OperationError) -> Failure,
         attempt: impl AsyncFn(Deletions) -> Result<Option<T>, OperationError>,
     ) -> Result<T, Failure> {
-        let failure = |error| match error {
-            // Clients retry until the restore has ended.
-            OperationError::Transfer { .. } => Failure::NotReady(error.to_string()),
-            error => failure(error),
-        };
         let checked = async |deletions| {
             self.check_sealed(&names[0], placement).await?;
             attempt(deletions).await
         };
-        self.take_names(fence, names, placement.owner, failure, checked).await
+        self.take_names(fence, names, placement.owner, retry_restores(failure), checked).await
     }
 
     /// Fails while a shard serves a deleted color of such a name: a repeated deletion takes a missing name for success.
@@ -131,9 +219,8 @@ impl Creator {
         if self.mode.is_single_process() {
             return Ok(());
         }
-        let (version, cluster) = self.versioned_cluster().await.map_err(metadata_failure)?;
         // Another server may just have written the tombstone.
-        self.wait_for_watch(version).await?;
+        let (_, cluster) = self.catalog.current_cluster(&self.mode, metadata_failure).await?;
         let unchecked: Vec<Vec<Color>> = names.iter().map(|name| self.catalog.tombstones().unchecked(name)).collect();
         let newest_of = |colors: &Vec<Color>| colors.iter().copied().min_by_key(|color| cluster.age_of(*color));
         let newest: Vec<Color> = unchecked.iter().filter_map(newest_of).collect();
@@ -146,7 +233,7 @@ impl Creator {
 
     /// Refuses a shard that the owner serves without: a deposed leader could still number there in an earlier epoch.
     async fn check_sealed(&self, name: &ColorName, placement: &Placement) -> Result<(), OperationError> {
-        let owner = operations::position(self.catalog.metadata(), placement.owner).await?;
+        let owner = operations::position(self.catalog.local(), placement.owner).await?;
         let (epoch, missing) = owner.served_without();
         match placement.shards.iter().find(|shard| epoch > owner.served_epoch() && missing.contains(shard)) {
             Some(shard) => Err(OperationError::Transfer {
@@ -168,47 +255,75 @@ impl Creator {
         attempt: impl AsyncFn(Deletions) -> Result<Option<T>, OperationError>,
     ) -> Result<T, Failure> {
         let mut passed = Epoch(0);
-        let mut checked: Vec<Color> = Vec::new();
         loop {
             let guard = self.catalog.lock_changes().await;
-            let (version, cluster) = self.versioned_cluster().await.map_err(&failure)?;
-            self.wait_for_watch(version).await?;
-            // Older ones were checked when the next was created.
-            let newest_of = |name: &ColorName| {
-                let tombstones = self.catalog.tombstones();
-                tombstones.named(name).min_by_key(|color| cluster.age_of(*color))
-            };
-            let newest: Vec<Color> = names.iter().filter_map(newest_of).collect();
-            // A late request must not bring a deleted name back. Further names are a topic's partitions.
-            if let Some(deleted) = newest.first() {
-                fence.check(&Key::Color(*deleted)).await.map_err(&failure)?;
-            }
-            if newest != checked && !self.mode.is_single_process() {
-                drop(guard);
-                check_deletions_are_known(&self.catalog, &self.mode, &newest).await?;
-                checked = newest;
-                continue;
-            }
-            let owners: BTreeSet<Position> =
-                names.iter().flat_map(|name| self.catalog.tombstones().owners_of(name)).collect();
-            let earlier_owners = Vec::from_iter(owners);
-            let floor = operations::epoch_to_pass(self.catalog.metadata(), &cluster, owner, &earlier_owners)
-                .await
-                .map_err(&failure)?;
-            if let Some(floor) = floor.filter(|floor| *floor > passed) {
-                // An owner that is down must not block the colors of others.
-                drop(guard);
-                self.pass_epoch(&names[0], owner, floor).await?;
-                passed = floor;
-                continue;
-            }
-            let mut deletions = self.deletions();
-            deletions.version = Some(version);
-            deletions.has_name = earlier_owners.contains(&owner);
-            if let Some(created) = attempt(deletions).await.map_err(&failure)? {
-                return Ok(created);
+            let (version, cluster) = self.catalog.current_cluster(&self.mode, &failure).await?;
+            match self.judge(fence, &cluster, names, owner, passed).await.map_err(&failure)? {
+                Ok(mut deletions) => {
+                    deletions.version = Some(version);
+                    if let Some(created) = attempt(deletions).await.map_err(&failure)? {
+                        return Ok(created);
+                    }
+                }
+                Err(step) => {
+                    drop(guard);
+                    self.prepare(step, &names[0], owner, &mut passed).await?;
+                }
             }
         }
+    }
+
+    /// What the deleted colors of these names mean for new ones, or what must be done first. This server must have
+    /// applied all changes up to `cluster`.
+    async fn judge(
+        &self,
+        fence: &Fence,
+        cluster: &ClusterRecord,
+        names: &[ColorName],
+        owner: Position,
+        passed: Epoch,
+    ) -> Result<Result<Deletions, Preparation>, OperationError> {
+        let local = self.catalog.local();
+        // Older ones were checked when the next was created.
+        let newest_of = |name| self.catalog.tombstones().named(name).min_by_key(|color| cluster.age_of(*color));
+        let mut newest: Vec<Color> = names.iter().filter_map(newest_of).collect();
+        // A late request must not bring a deleted name back. Further names are a topic's partitions.
+        if let Some(deleted) = newest.first() {
+            fence.check(local, &Key::Color(*deleted)).await?;
+        }
+        newest.retain(|color| self.catalog.tombstones().is_unchecked(*color));
+        if !newest.is_empty() && !self.mode.is_single_process() {
+            return Ok(Err(Preparation::Check(newest)));
+        }
+        let owners: BTreeSet<Position> =
+            names.iter().flat_map(|name| self.catalog.tombstones().owners_of(name)).collect();
+        let floor = operations::epoch_to_pass(local, cluster, owner, &Vec::from_iter(owners.iter().copied())).await?;
+        if let Some(floor) = floor.filter(|floor| *floor > passed) {
+            return Ok(Err(Preparation::Pass(floor)));
+        }
+        let mut deletions = self.deletions();
+        deletions.has_name = owners.contains(&owner);
+        Ok(Ok(deletions))
+    }
+
+    async fn prepare(
+        &self,
+        step: Preparation,
+        name: &ColorName,
+        owner: Position,
+        passed: &mut Epoch,
+    ) -> Result<(), Failure> {
+        match step {
+            Preparation::Check(colors) => {
+                check_deletions_are_known(&self.catalog, &self.mode, &colors).await?;
+                colors.into_iter().for_each(|color| self.catalog.mark_checked(color));
+            }
+            Preparation::Pass(floor) => {
+                self.pass_epoch(name, owner, floor).await?;
+                *passed = floor;
+            }
+        }
+        Ok(())
     }
 
     /// The number of tombstones, for a new color whose name needs no check.
@@ -216,20 +331,6 @@ impl Creator {
         let mut deletions = Deletions::default();
         deletions.tombstones = self.catalog.deleted();
         deletions
-    }
-
-    pub(super) async fn versioned_cluster(&self) -> Result<(Revision, ClusterRecord), OperationError> {
-        let found = self.catalog.metadata().get(&Key::Cluster).await?.ok_or(OperationError::Missing(Key::Cluster))?;
-        let cluster = found.value.try_into().map_err(|_| OperationError::Misplaced(Key::Cluster))?;
-        Ok((found.version, cluster))
-    }
-
-    /// Waits until the catalog has all tombstones up to `revision`. A cluster's only server writes them all itself.
-    async fn wait_for_watch(&self, revision: Revision) -> Result<(), Failure> {
-        let mut applied = self.catalog.applied();
-        let caught_up = applied.wait_for(|applied| self.mode.is_only_server() || *applied >= revision);
-        let lagging = |_| Failure::NotReady(format!("'{}' is catching up with the metadata: try again", self.name));
-        timeout(WATCH_TIMEOUT, caught_up).await.map(drop).map_err(lagging)
     }
 
     /// Moves the owner of a color that is being restored past the epochs of the deleted colors of its name.
@@ -255,5 +356,13 @@ impl Creator {
             Err(why) => Err(why),
             Ok(()) => renew(&self.catalog, &self.mode, self.holder.as_ref(), owner, floor).await.map(drop),
         }
+    }
+}
+
+/// Makes a refusal because of a restore retryable: clients wait until that has ended.
+fn retry_restores(failure: fn(OperationError) -> Failure) -> impl Fn(OperationError) -> Failure {
+    move |error| match error {
+        OperationError::Transfer { .. } => Failure::NotReady(error.to_string()),
+        error => failure(error),
     }
 }

@@ -2,19 +2,36 @@
 
 use std::collections::BTreeSet;
 use std::rc::Rc;
+use std::sync::Arc;
 
 use flexlog_protocol::Color;
 use flexlog_protocol::api::{Failure, Retention};
-use flexlog_tree_config::{ColorRecord, operations};
+use flexlog_tree_config::operations::DeletedColors;
+use flexlog_tree_config::operations::topics::BATCH;
+use flexlog_tree_config::{ColorRecord, Revision};
 
+use super::batcher::Batcher;
 use super::catalog::{Catalog, NotServed, metadata_failure};
 use super::driver::Driver;
 use super::mode::Mode;
 use super::predecessor::check_shards_refuse;
 use super::retention::RetentionTask;
 
+/// A color's tombstones, and a revision that has them.
+type Deleted = (Vec<ColorRecord>, Revision);
+
+/// The colors that wait for their deletion. Clients ask each color's shard, so all servers of a process share one queue.
+pub(crate) struct DeletionQueue(Batcher<Color, Option<Deleted>, Failure>);
+
+impl Default for DeletionQueue {
+    fn default() -> Self {
+        Self(Batcher::pausing(BATCH))
+    }
+}
+
 /// Applies tombstones to the catalog, the engine and retention together.
 pub(super) struct Deleter {
+    queue: Arc<DeletionQueue>,
     driver: Rc<Driver>,
     catalog: Rc<Catalog>,
     mode: Rc<Mode>,
@@ -23,12 +40,14 @@ pub(super) struct Deleter {
 
 impl Deleter {
     pub(super) fn new(
+        queue: &Arc<DeletionQueue>,
         driver: &Rc<Driver>,
         catalog: &Rc<Catalog>,
         mode: &Rc<Mode>,
         retention: &Rc<RetentionTask>,
     ) -> Self {
         Self {
+            queue: Arc::clone(queue),
             driver: Rc::clone(driver),
             catalog: Rc::clone(catalog),
             mode: Rc::clone(mode),
@@ -39,12 +58,30 @@ impl Deleter {
     /// Deletes a color and its cursors. If the outcome is in doubt, they are served until it is known. Fails with a
     /// retryable error while a shard may still serve the color.
     pub(super) async fn delete_color(&self, color: Color) -> Result<(), Failure> {
-        let guard = self.catalog.lock_changes().await;
-        let tombstones = operations::delete_color(self.catalog.metadata(), color).await.map_err(metadata_failure)?;
-        tombstones.iter().for_each(|tombstone| self.color_deleted(tombstone));
-        drop(guard);
+        let (tombstones, revision) = loop {
+            let outcome = self.queue.0.submit(color, async |colors| self.delete_all(colors).await).await?;
+            if let Some(deleted) = outcome.flatten() {
+                break deleted;
+            }
+        };
+        self.catalog.wait_for(&self.mode, revision).await?;
         let tombstone = tombstones.into_iter().next().ok_or_else(|| NotServed::NoSuchColor.failure(color))?;
         check_shards_refuse(&self.catalog, &self.mode, &[tombstone]).await
+    }
+
+    /// One attempt to delete colors in one transaction. Returns the tombstones of each, or none after a conflict.
+    async fn delete_all(&self, colors: Vec<Color>) -> Result<Vec<Option<Deleted>>, Failure> {
+        let _guard = self.catalog.lock_changes().await;
+        let (version, cluster) = self.catalog.current_cluster(&self.mode, metadata_failure).await?;
+        let mut batch = DeletedColors::after(version, cluster);
+        let mut outcomes = Vec::new();
+        for color in colors {
+            outcomes.push(batch.add(self.catalog.local(), color).await.map_err(metadata_failure)?);
+        }
+        let committed = batch.try_commit(self.catalog.metadata()).await.map_err(metadata_failure)?;
+        let Some(revision) = committed else { return Ok(Vec::new()) };
+        outcomes.iter().flatten().flatten().for_each(|tombstone| self.color_deleted(tombstone));
+        Ok(outcomes.into_iter().map(|tombstones| Some((tombstones?, revision))).collect())
     }
 
     /// Refuses a color from now on, and schedules the reclamation of its space. Returns whether the deletion is new to

@@ -77,9 +77,9 @@ impl Fence {
         self.state.lock().refused.is_some()
     }
 
-    /// Fails if a record is newer than the request.
-    pub(super) async fn check(&self, key: &Key) -> Result<(), OperationError> {
-        let Some(found) = self.store.get(key).await? else { return Ok(()) };
+    /// Fails if a record in this copy is newer than the request.
+    pub(super) async fn check(&self, copy: &dyn Metadata, key: &Key) -> Result<(), OperationError> {
+        let Some(found) = copy.get(key).await? else { return Ok(()) };
         Ok(self.check_version(key, found.version)?)
     }
 

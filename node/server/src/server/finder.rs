@@ -1,4 +1,4 @@
-//! Finds a color's record: in the metadata, or in the process's [`Mirror`] while the metadata is late.
+//! Finds a color's record: in the metadata, or in the process's [`Mirror`].
 //!
 //! Only the metadata can say that a color is missing. The mirror may have a color that was deleted or moved since, so
 //! each use of it has a guard:
@@ -6,7 +6,7 @@
 //! | use | guard |
 //! |---|---|
 //! | the name and the shards of an id | none, since they never change |
-//! | an answer to a client | the color's shard is asked whether it still serves the color |
+//! | an answer to a client while the metadata is late | the color's shard is asked whether it still serves the color |
 //! | a replica's first request for a color | the mirror has every deletion that the replica may have forgotten |
 
 use std::cell::Cell;
@@ -40,16 +40,23 @@ type Found = Result<Option<ColorRecord>, OperationError>;
 #[derive(Clone)]
 pub(super) enum Query {
     Name(ColorName),
-    Id(Color),
     /// By id, following moves.
     Current(Color),
 }
 
 impl Query {
-    async fn ask(&self, metadata: &dyn Metadata) -> Found {
+    async fn ask(&self, metadata: &dyn Metadata, mirror: &Mirror) -> Found {
         match self {
-            Self::Name(name) => operations::find_color(metadata, name).await,
-            Self::Id(color) => operations::color(metadata, *color).await,
+            Self::Name(name) => {
+                // A color keeps its name until it becomes a tombstone, so one read confirms the mirror's.
+                if let Some(known) = mirror.named(name)
+                    && let Some(record) = operations::color(metadata, known.color).await?
+                    && !record.is_tombstone()
+                {
+                    return Ok(Some(record));
+                }
+                operations::find_color(metadata, name).await
+            }
             Self::Current(color) => operations::locate(metadata, *color).await,
         }
     }
@@ -57,7 +64,6 @@ impl Query {
     fn look_in(&self, mirror: &Mirror) -> Option<ColorRecord> {
         match self {
             Self::Name(name) => mirror.named(name),
-            Self::Id(color) => mirror.color(*color),
             Self::Current(color) => mirror.locate(*color),
         }
     }
@@ -135,20 +141,24 @@ impl Finder {
     }
 
     /// The record of a color that the replica has no state of. If the replica has forgotten the color, an older record
-    /// would create it anew (I21). Also returns whether the record is from the mirror, and so holds only for now.
+    /// would create it anew (I21). Also returns whether the record may be stale, and so holds only for now.
     pub(super) async fn for_replica(&self, color: Color, forgettings: impl Fn() -> u64) -> (Found, bool) {
-        let mut is_mirrored = false;
-        let fenced = async {
-            let fence = self.fence.get()?;
-            if fence.forgettings != forgettings() || self.mirror.revision() < fence.revision {
-                return None;
-            }
-            let record = self.mirror.color(color).filter(|record| record.moved_to().is_none())?;
-            is_mirrored = true;
-            Some(record)
-        };
-        let found = self.find(&Query::Id(color), fenced).await;
-        (found, is_mirrored)
+        if self.dialer.is_none() {
+            return (operations::color(&*self.metadata, color).await, false);
+        }
+        let is_fenced = |fence: Fence| fence.forgettings == forgettings() && self.mirror.revision() >= fence.revision;
+        if self.fence.get().is_some_and(is_fenced)
+            && let Some(record) = self.mirror.color(color).filter(|record| record.moved_to().is_none())
+        {
+            return (Ok(Some(record)), true);
+        }
+        let forgettings = forgettings();
+        let caught_up = self.mirror.catch_up(&*self.metadata).await;
+        let found = caught_up.map_err(OperationError::from).map(|revision| {
+            self.fence.set(Some(Fence { forgettings, revision }));
+            self.mirror.color(color)
+        });
+        (found, false)
     }
 
     /// Lets [`Finder::for_replica`] use the mirror again after the replica has started, or may have forgotten colors.
@@ -164,11 +174,11 @@ impl Finder {
     /// Asks the metadata, unless that is late and `fallback` has a record.
     async fn find(&self, query: &Query, fallback: impl Future<Output = Option<ColorRecord>>) -> Found {
         if self.dialer.is_none() {
-            return query.ask(&*self.metadata).await;
+            return query.ask(&*self.metadata, &self.mirror).await;
         }
-        let metadata = Arc::clone(&self.metadata);
+        let (metadata, mirror) = (Arc::clone(&self.metadata), Arc::clone(&self.mirror));
         let query = query.clone();
-        let read = async move { query.ask(&*metadata).await };
+        let read = async move { query.ask(&*metadata, &mirror).await };
         if self.mirror.is_late() {
             return match fallback.await {
                 Some(record) => Ok(Some(record)),

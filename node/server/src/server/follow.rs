@@ -1,4 +1,4 @@
-//! Watches the metadata, to keep the catalog's tree and everything derived from it current.
+//! Watches the process's copy of the metadata, to keep the catalog's tree and everything derived from it current.
 //!
 //! It relies on a starting revision that is not newer than the server's initial tree. It promises to apply changes of
 //! the tree in order, though of two in quick succession it may see only the later. While the metadata is unreachable,
@@ -14,7 +14,7 @@ use flexlog_tree_config::fields::Stage;
 use flexlog_tree_config::operations::{self, OperationError, Tree};
 use flexlog_tree_config::record::PositionRecord;
 use flexlog_tree_config::{Event, Key, Kind, Metadata, ReadError, Revision, Value};
-use tokio::time::timeout;
+use tokio::time::sleep;
 
 use super::catalog::Catalog;
 use super::deletion::Deleter;
@@ -30,7 +30,7 @@ use crate::logging;
 
 /// Delay before a watch that ended is restarted.
 const RETRY_AFTER: Duration = Duration::from_millis(200);
-/// Interval between consistency checks of idle metadata. A watch cannot detect that an older copy was restored and has
+/// Interval between consistency checks of the metadata. A watch cannot detect that an older copy was restored and has
 /// reached the same revision again.
 const CHECK_EVERY: Duration = Duration::from_secs(5);
 
@@ -45,11 +45,41 @@ pub(crate) fn address_of(record: &PositionRecord) -> &str {
     holder.filter(|address| !address.is_empty()).unwrap_or(&record.address)
 }
 
+/// Reports whether the metadata is reachable and intact, and renews the finder's fence.
+async fn check_metadata(catalog: &Catalog, mode: &Mode, driver: &Driver) {
+    let check = async || {
+        let forgettings = driver.engine().forgettings();
+        catalog.finder().renew_fence(forgettings).await?;
+        // A node's gateway checks for all its servers, or the load would grow with the square of the tree.
+        if !mode.is_hosted() {
+            // These reads fail if the metadata has lost something that was seen before.
+            revision(catalog.metadata()).await?;
+            operations::tree(catalog.metadata()).await?;
+        }
+        Ok::<(), OperationError>(())
+    };
+    let reasons = Throttle::default();
+    let mut has_warned = false;
+    loop {
+        match check().await {
+            Ok(()) if mem::take(&mut has_warned) => logging::info!("watching the metadata again"),
+            Ok(()) => sleep(CHECK_EVERY).await,
+            Err(error) => {
+                // Log each distinct error, because each may need a different remedy.
+                let is_new = reasons.admits(&error.to_string()) | !mem::replace(&mut has_warned, true);
+                if is_new && !mode.is_hosted() {
+                    logging::warn!(%error, "cannot watch the metadata; using the last known state and retrying");
+                }
+                sleep(RETRY_AFTER).await;
+            }
+        }
+    }
+}
+
 /// The task that applies changes of the metadata to the parts that depend on them.
 pub(super) struct Follower {
     /// All changes up to this revision are applied.
     after: Revision,
-    warned: bool,
     /// The retention limits that this server enforces must be reloaded.
     stale_bounds: bool,
     /// Whether the key lifetimes and compaction policies must be read.
@@ -75,7 +105,6 @@ impl Follower {
     ) -> Self {
         Self {
             after: mode.peers().map(Peers::revision).unwrap_or_default(),
-            warned: false,
             stale_bounds: false,
             stale_labels: true,
             driver: Rc::clone(driver),
@@ -94,37 +123,31 @@ impl Follower {
         let Some(links) = mode.links() else {
             while let Err(error) = self.retention.load_labels().await {
                 logging::warn!(%error, "cannot read the labels of the colors; retrying");
-                tokio::time::sleep(RETRY_AFTER).await;
+                sleep(RETRY_AFTER).await;
             }
             return;
         };
-        let reasons = Throttle::default();
-        loop {
-            let Err(error) = self.watch(links).await;
-            // Log each distinct error, because each may need a different remedy.
-            let is_new = reasons.admits(&error.to_string()) | !mem::replace(&mut self.warned, true);
-            // A node's gateway speaks for all its servers.
-            if is_new && !self.mode.is_hosted() {
-                logging::warn!(%error, "cannot watch the metadata; using the last known state and retrying");
+        let catalog = Rc::clone(&self.catalog);
+        let driver = Rc::clone(&self.driver);
+        let following = async {
+            loop {
+                let Err(error) = self.watch(links).await;
+                logging::warn!(%error, "cannot follow the metadata; using the last known state and retrying");
+                sleep(RETRY_AFTER).await;
             }
-            tokio::time::sleep(RETRY_AFTER).await;
-        }
+        };
+        tokio::join!(following, check_metadata(&catalog, &mode, &driver));
     }
 
     /// Applies changes until the watch ends.
     async fn watch(&mut self, links: &Links) -> Result<Infallible, OperationError> {
         let catalog = Rc::clone(&self.catalog);
-        let metadata = catalog.metadata();
-        let mut watch = metadata.watch(self.after).await?;
-        if mem::take(&mut self.warned) {
-            logging::info!("watching the metadata again");
-        }
+        let local = catalog.local();
+        let mut watch = local.watch(self.after).await?;
         loop {
             self.catalog.set_applied(self.after);
-            let forgettings = self.driver.engine().forgettings();
-            catalog.finder().renew_fence(forgettings).await?;
             if self.stale_bounds {
-                let bounds = bounds_of(metadata, self.mode.shard()).await?;
+                let bounds = bounds_of(local, self.mode.shard()).await?;
                 self.retention.change_bounds(|enforcer, engine| enforcer.set_all(engine, bounds));
                 self.stale_bounds = false;
             }
@@ -132,16 +155,7 @@ impl Follower {
                 self.retention.load_labels().await?;
                 self.stale_labels = false;
             }
-            let Ok(event) = timeout(CHECK_EVERY, watch.next()).await else {
-                // These reads fail if the metadata has lost something that was seen before.
-                revision(metadata).await?;
-                // A node's gateway checks for all its servers, or the load would grow with the square of the tree.
-                if !self.mode.is_hosted() {
-                    operations::tree(metadata).await?;
-                }
-                continue;
-            };
-            match event? {
+            match watch.next().await? {
                 Event::Changes(changes) => {
                     for change in &changes.changes {
                         match (&change.value, &change.key) {
@@ -154,11 +168,11 @@ impl Follower {
                     self.after = changes.revision;
                 }
                 Event::Lagged { revision } => {
-                    self.replace_tree(links, operations::tree(metadata).await?);
-                    if let Some(record) = operations::cluster(metadata).await? {
+                    self.replace_tree(links, operations::tree(local).await?);
+                    if let Some(record) = operations::cluster(local).await? {
                         self.apply(links, record.into());
                     }
-                    self.deleter.replace_tombstones(&operations::tombstones(metadata).await?);
+                    self.deleter.replace_tombstones(&operations::tombstones(local).await?);
                     // There are many colors, so only those with a retention are reloaded.
                     self.stale_bounds = self.mode.shard().is_some();
                     self.stale_labels = true;

@@ -3,7 +3,7 @@
 //! The root's holder first has the shards discard their state, then removes the tombstones, and finally has every
 //! position claimed again, which drops the sequencers' counters. It keeps no state: each step is safe to repeat.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::error::Error;
 use std::rc::Rc;
 use std::time::Duration;
@@ -103,7 +103,13 @@ impl Forgetter {
     /// Returns the number of removed tombstones.
     async fn forget_batch(&self) -> Result<u64, Box<dyn Error>> {
         let metadata = self.catalog.metadata();
-        let tombstones = operations::forgettable(metadata).await?;
+        let local = self.catalog.local();
+        let ids: BTreeSet<Color> = self.catalog.tombstones().colors().collect();
+        let mut all = Vec::new();
+        for id in ids {
+            all.extend(operations::color(local, id).await?.filter(ColorRecord::is_tombstone));
+        }
+        let tombstones = operations::forgettable_among(metadata, all).await?;
         let (builder, connector) = (self.connect)();
         let cluster = Cluster::new(builder.clone().connect_with(connector).await?, builder);
         self.versions.require(Feature::Forgetting).await?;
@@ -115,7 +121,7 @@ impl Forgetter {
         if colors.is_empty() {
             return Ok(0);
         }
-        let latest = operations::forget_colors(metadata, &colors).await?;
+        let latest = operations::forget_listed(metadata, local, &colors).await?;
         colors.iter().for_each(|color| self.deleter.color_forgotten(*color));
         for record in operations::tree(metadata).await?.positions {
             // The request stays in the metadata, so a position that is down follows later.

@@ -3,26 +3,54 @@
 //! A shard that is cut off from the metadata keeps serving. Its numbers would overtake those of the new color, whose
 //! records a reader would then skip (I17).
 
+use std::cell::RefCell;
+use std::collections::BTreeMap;
 use std::io::ErrorKind;
+use std::rc::Rc;
+use std::time::Duration;
 
 use flexlog_admin::control::Control;
 use flexlog_protocol::api::{Answer, Failure, Request};
 use flexlog_protocol::net::{ClientConnection, ConnectError};
-use flexlog_protocol::{Color, ReplicaId, address, transfer};
+use flexlog_protocol::{Color, ReplicaId, ShardId, address, transfer};
 use flexlog_tree_config::ColorRecord;
 use flexlog_tree_config::nodes::NodeState;
-use flexlog_tree_config::operations::{self, Tree};
-use flexlog_tree_config::record::ShardRecord;
 use futures::StreamExt as _;
 use futures::future::try_join_all;
 use futures::stream::FuturesUnordered;
 use tokio::net::{UdpSocket, lookup_host};
 use tokio::task::spawn_local;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
+use super::batcher::Batcher;
 use super::catalog::{Catalog, metadata_failure};
 use super::dialer::{DIAL_TIMEOUT, Dialer};
 use super::mode::Mode;
+
+/// The most requests whose colors a shard is asked about at once.
+const MAX_BATCH: usize = 256;
+/// How often a replica is asked while it serves a color, and the pause in between: its watch may be a moment behind.
+const TRIES: usize = 5;
+const ASK_AGAIN_AFTER: Duration = Duration::from_millis(4);
+
+/// Too few replicas have refused the colors.
+#[derive(Clone, Copy)]
+struct Unconfirmed {
+    /// Whether one still serves any of them.
+    is_served: bool,
+}
+
+type Queue = Batcher<Vec<Color>, (), Unconfirmed>;
+
+/// The colors that each shard is about to be asked about. A shard that is silent delays no other.
+#[derive(Default)]
+pub(super) struct RefusalChecks(RefCell<BTreeMap<ShardId, Rc<Queue>>>);
+
+impl RefusalChecks {
+    fn of(&self, shard: ShardId) -> Rc<Queue> {
+        Rc::clone(self.0.borrow_mut().entry(shard).or_insert_with(|| Rc::new(Batcher::new(MAX_BATCH))))
+    }
+}
 
 /// Fails with a retryable error while a shard may still serve one of these deleted colors.
 pub(super) async fn check_deletions_are_known(catalog: &Catalog, mode: &Mode, colors: &[Color]) -> Result<(), Failure> {
@@ -33,17 +61,32 @@ pub(super) async fn check_deletions_are_known(catalog: &Catalog, mode: &Mode, co
     if records.is_empty() { Ok(()) } else { check_shards_refuse(catalog, mode, &records).await }
 }
 
-/// Like [`check_deletions_are_known`], given the records of colors whose tombstones this server has applied.
+/// Like [`check_deletions_are_known`], given the records of colors whose tombstones this server's watch has applied.
+/// So its tree lacks only replicas that start with those tombstones.
 pub(super) async fn check_shards_refuse(
     catalog: &Catalog,
     mode: &Mode,
     deleted: &[ColorRecord],
 ) -> Result<(), Failure> {
     let Some(dialer) = mode.dialer() else { return Ok(()) };
-    // The cached tree may lack a replica. One that is added after this read starts with the tombstone.
-    let tree = operations::tree(catalog.metadata()).await.map_err(metadata_failure)?;
     let own = mode.replica().map(|(replica, _)| replica);
-    try_join_all(tree.shards.iter().map(|shard| check_refuses(dialer, &tree, shard, own, deleted))).await?;
+    let check = async |shard: ShardId| {
+        let deleted: Vec<&ColorRecord> = deleted.iter().filter(|record| record.shards.contains(&shard)).collect();
+        let Some(first) = deleted.first() else { return Ok(()) };
+        let queue = catalog.refusal_checks().of(shard);
+        let run = async |lists: Vec<Vec<Color>>| {
+            check_refuses(dialer, catalog, shard, own, lists.concat()).await.map(|()| vec![(); lists.len()])
+        };
+        loop {
+            match queue.submit(deleted.iter().map(|record| record.color).collect(), &run).await {
+                Ok(Some(())) => return Ok(()),
+                Ok(None) => {}
+                Err(Unconfirmed { is_served }) => return Err(not_confirmed(shard, first.name.as_str(), is_served)),
+            }
+        }
+    };
+    let shards: Vec<ShardId> = catalog.tree().shards.iter().map(|record| record.shard).collect();
+    try_join_all(shards.into_iter().map(check)).await?;
     for record in deleted {
         catalog.mark_checked(record.color);
     }
@@ -57,17 +100,14 @@ fn may_acknowledge(members: &[ReplicaId], min_view: u32, unconfirmed: &[ReplicaI
 
 async fn check_refuses(
     dialer: &Dialer,
-    tree: &Tree,
-    shard: &ShardRecord,
+    catalog: &Catalog,
+    shard: ShardId,
     own: Option<ReplicaId>,
-    deleted: &[ColorRecord],
-) -> Result<(), Failure> {
-    let deleted: Vec<&ColorRecord> = deleted.iter().filter(|record| record.shards.contains(&shard.shard)).collect();
-    let Some(first) = deleted.first() else { return Ok(()) };
-    let colors: Vec<Color> = deleted.iter().map(|record| record.color).collect();
+    colors: Vec<Color>,
+) -> Result<(), Unconfirmed> {
     let mut unconfirmed = Vec::new();
     let mut answers = FuturesUnordered::new();
-    for record in tree.replicas_of(shard.shard).filter(|record| Some(record.replica) != own) {
+    for record in catalog.tree().replicas_of(shard).filter(|record| Some(record.replica) != own) {
         let replica = record.replica;
         let address = record.addresses.first().cloned().unwrap_or_default();
         let asking = timeout(DIAL_TIMEOUT, serves(dialer.clone(), replica, address, colors.clone()));
@@ -75,20 +115,20 @@ async fn check_refuses(
         // In a task of its own, because a cancelled handshake logs a warning on the other side.
         answers.push(spawn_local(async move { (replica, asking.await.ok().flatten()) }));
     }
+    let Some(shard) = catalog.tree().shard(shard).cloned() else { return Ok(()) };
     let mut is_served = false;
     while may_acknowledge(&shard.view.members, shard.min_view, &unconfirmed) {
         match answers.next().await {
             Some(Ok((replica, Some(false)))) => unconfirmed.retain(|other| *other != replica),
             Some(Ok((_, Some(true)))) => is_served = true,
             Some(_) => {}
-            None => return Err(not_confirmed(shard, first.name.as_str(), is_served)),
+            None => return Err(Unconfirmed { is_served }),
         }
     }
     Ok(())
 }
 
-fn not_confirmed(shard: &ShardRecord, name: &str, is_served: bool) -> Failure {
-    let shard = shard.shard;
+fn not_confirmed(shard: ShardId, name: &str, is_served: bool) -> Failure {
     Failure::NotReady(if is_served {
         format!(
             "shard {shard} still serves the deleted color '{name}': reconnect its replicas to the metadata, or stop \
@@ -111,7 +151,7 @@ async fn serves(dialer: Dialer, replica: ReplicaId, address: String, colors: Vec
         Some(()) = udp_refusal(node), if is_quic => return Some(false),
     };
     match dialed {
-        Ok(connection) => tells_any_tail(connection, &colors).await,
+        Ok(connection) => tells_any_tail(connection, colors).await,
         // With QUIC, this error is about the unused TCP port.
         Err(ConnectError::Unreachable { source, .. }) if source.kind() == ErrorKind::ConnectionRefused && !is_quic => {
             Some(false)
@@ -121,24 +161,30 @@ async fn serves(dialer: Dialer, replica: ReplicaId, address: String, colors: Vec
     }
 }
 
-async fn tells_any_tail(mut connection: ClientConnection, colors: &[Color]) -> Option<bool> {
-    let mut requests: Vec<Request> = (1..).zip(colors).map(|(id, &color)| Request::Tail { id, color }).collect();
-    connection.sender.send(&mut requests).await.ok()?;
-    let mut refused = 0;
-    while refused < colors.len() {
+async fn tells_any_tail(mut connection: ClientConnection, colors: Vec<Color>) -> Option<bool> {
+    let mut served: BTreeMap<u64, Color> = (1..).zip(colors).collect();
+    for _ in 0..TRIES {
+        let mut requests: Vec<Request> = served.iter().map(|(&id, &color)| Request::Tail { id, color }).collect();
+        connection.sender.send(&mut requests).await.ok()?;
         let mut answers = Vec::new();
-        if !connection.receiver.recv(&mut answers).await.ok()? {
-            return None;
+        while answers.len() < served.len() {
+            if !connection.receiver.recv(&mut answers).await.ok()? {
+                return None;
+            }
         }
         for answer in answers {
             match answer {
-                Answer::Failed { why: Failure::NoSuchColor(_), .. } => refused += 1,
-                Answer::Tail { .. } => return Some(true),
+                Answer::Failed { id, why: Failure::NoSuchColor(_) } => _ = served.remove(&id),
+                Answer::Tail { .. } => {}
                 _ => return None,
             }
         }
+        if served.is_empty() {
+            return Some(false);
+        }
+        sleep(ASK_AGAIN_AFTER).await;
     }
-    Some(false)
+    Some(true)
 }
 
 /// Returns `Some` once each address of `node` has reported a closed UDP port, which the QUIC library ignores.

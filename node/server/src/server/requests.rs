@@ -35,6 +35,8 @@ use crate::auxiliary::Auxiliary;
 
 /// The most metadata requests that one client may have in flight.
 const MAX_METADATA_REQUESTS: usize = 64;
+/// The further requests of all clients that may create a color. A burst of those delays no other request.
+const MAX_CREATIONS: usize = 8192;
 
 /// One connected client.
 pub(super) struct Client {
@@ -84,6 +86,7 @@ pub(super) enum MetadataRequest {
 /// Routes the requests that a client is allowed to make.
 pub(super) struct Dispatcher {
     auxiliary: RefCell<Auxiliary>,
+    creation_permits: Arc<Semaphore>,
     metadata_requests: Rc<MetadataRequests>,
     driver: Rc<Driver>,
     catalog: Rc<Catalog>,
@@ -109,6 +112,7 @@ impl Dispatcher {
     ) -> Self {
         Self {
             auxiliary: RefCell::new(auxiliary),
+            creation_permits: Arc::new(Semaphore::new(MAX_CREATIONS)),
             metadata_requests: Rc::new(metadata_requests),
             driver: Rc::clone(driver),
             catalog: Rc::clone(catalog),
@@ -246,8 +250,13 @@ impl Dispatcher {
     /// Answers in a task of its own: the metadata may be unreachable, which must not delay later requests.
     async fn spawn_metadata_request(&self, client: &Rc<Client>, id: RequestId, request: MetadataRequest) {
         self.driver.run();
+        let shared = self.is_creation(&request).await.then(|| Arc::clone(&self.creation_permits).try_acquire_owned());
+        let permit = match shared {
+            Some(Ok(permit)) => Ok(permit),
+            _ => Arc::clone(&client.metadata_permits).acquire_owned().await,
+        };
         // The semaphore is never closed.
-        let Ok(permit) = Arc::clone(&client.metadata_permits).acquire_owned().await else { return };
+        let Ok(permit) = permit else { return };
         let rights = Rc::clone(&self.rights);
         let requests = Rc::clone(&self.metadata_requests);
         let client = Rc::clone(client);
@@ -257,6 +266,15 @@ impl Dispatcher {
             client.send_with_addresses(client.fences.answer(catalog, mode, id, ask).await);
             drop(permit);
         });
+    }
+
+    /// Whether a request would create a color, as far as this process knows.
+    async fn is_creation(&self, request: &MetadataRequest) -> bool {
+        match request {
+            MetadataRequest::Lookup { name, create: Some(_), .. }
+            | MetadataRequest::Labels(LabelRequest::Create { name, .. }) => !self.catalog.has_heard_of(name).await,
+            _ => false,
+        }
     }
 
     /// Answers a request from this server's memory, or passes it to the engine.

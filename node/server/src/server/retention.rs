@@ -178,7 +178,7 @@ impl RetentionTask {
     /// Reads the key lifetimes and compaction policies of all colors, if this server has records.
     pub(super) async fn load_labels(&self) -> Result<(), OperationError> {
         if self.mode.is_only_server() || self.mode.shard().is_some() {
-            let records = operations::with_any_label(self.catalog.metadata(), &[KEY_LIFETIME, POLICY_LABEL]).await?;
+            let records = operations::with_any_label(self.catalog.local(), &[KEY_LIFETIME, POLICY_LABEL]).await?;
             self.enforcer().sweeper.lifetimes.clear();
             self.enforcer().sweeper.compacted.clear();
             self.policies.borrow_mut().clear();

@@ -53,9 +53,11 @@ impl Tombstones {
 
     /// The deleted colors of this name that a shard may still serve.
     pub(super) fn unchecked(&self, name: &ColorName) -> Vec<Color> {
-        let is_unchecked =
-            |color: &Color| matches!(self.by_id.get(color), Some(Tombstone::Deleted { is_checked: false, .. }));
-        self.named(name).filter(is_unchecked).collect()
+        self.named(name).filter(|color| self.is_unchecked(*color)).collect()
+    }
+
+    pub(super) fn is_unchecked(&self, color: Color) -> bool {
+        matches!(self.by_id.get(&color), Some(Tombstone::Deleted { is_checked: false, .. }))
     }
 
     pub(super) fn mark_checked(&mut self, color: Color) {

@@ -136,7 +136,7 @@ impl Topics {
     /// Checks that these partitions can be created. Returns the version of the cluster's record for which that holds.
     async fn check_new(&self, topic: &str, indexes: Range<u32>) -> Result<Revision, Failure> {
         let names = names_of(topic, indexes)?;
-        let (version, cluster) = self.creator.versioned_cluster().await.map_err(failure)?;
+        let (version, cluster) = self.catalog.versioned_cluster().await.map_err(failure)?;
         topics::check_available(&cluster, &names, self.catalog.deleted()).map_err(failure)?;
         self.names.wait_for(version).await?;
         for name in &names {

@@ -111,7 +111,7 @@ impl Finisher {
         unchanged: Unchanged,
     ) -> Result<(), Failure> {
         let store = self.catalog.metadata();
-        let (version, _) = self.creator.versioned_cluster().await.map_err(failure)?;
+        let (version, _) = self.catalog.versioned_cluster().await.map_err(failure)?;
         self.names.wait_for(version.max(first.version)).await?;
 
         let topic = first.record.definition();
@@ -160,7 +160,7 @@ impl Finisher {
         let mut rest = names;
         while !rest.is_empty() {
             let _guard = self.catalog.lock_changes().await;
-            let cluster = self.creator.versioned_cluster().await.map_err(failure)?;
+            let cluster = self.catalog.versioned_cluster().await.map_err(failure)?;
             self.names.wait_for(cluster.0).await?;
             let mut batch = Vec::new();
             while let Some((name, later)) = rest.split_first() {

@@ -1,7 +1,6 @@
 //! Reads many colors without a round trip for each: from the mirror, or from a single process's own metadata.
 
 use std::rc::Rc;
-use std::time::Duration;
 
 use flexlog_protocol::api::Failure;
 use flexlog_tree_config::{ColorName, ColorRecord, Revision, operations};
@@ -13,16 +12,13 @@ use crate::server::catalog::Catalog;
 use crate::server::follow::revision;
 use crate::server::operations::failure;
 
-const WATCH_TIMEOUT: Duration = Duration::from_secs(2);
-
 pub(super) struct Names(pub(super) Rc<Catalog>);
 
 impl Names {
     /// Waits until reads have all changes up to `revision`.
     pub(super) async fn wait_for(&self, revision: Revision) -> Result<(), Failure> {
         let Some(mirror) = self.0.finder().mirror() else { return Ok(()) };
-        let lagging = |_| Failure::NotReady("the node is catching up with the metadata: try again".to_owned());
-        timeout(WATCH_TIMEOUT, mirror.wait_for(revision)).await.map_err(lagging)
+        mirror.wait_for(revision).await.map_err(|error| failure(error.into()))
     }
 
     /// Waits until reads have all earlier changes. Returns `false` if the metadata is late.
