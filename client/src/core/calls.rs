@@ -67,6 +67,10 @@ impl<C> Call<C> {
         }
     }
 
+    fn may_create(&self) -> bool {
+        matches!(self.request, Request::Lookup { create: Some(_), .. })
+    }
+
     fn next_hedge(&self, now: Time) -> Time {
         self.hedge_after().map_or(NEVER, |micros| now.after(micros))
     }
@@ -119,6 +123,8 @@ pub(super) struct Calls<C> {
     backoff: Backoff,
     /// No open call has a deadline, or is hedged, before this.
     earliest: Time,
+    /// The node that last answered a lookup which may create a color, and when.
+    last_creation: Option<(NodeId, Time)>,
 }
 
 /// A call's waiter, and its outcome.
@@ -133,6 +139,7 @@ impl<C> Calls<C> {
             retry_at: None,
             backoff: Backoff::new(RETRY_MICROS, seed),
             earliest: NEVER,
+            last_creation: None,
         }
     }
 
@@ -267,6 +274,9 @@ impl<C> Calls<C> {
             answer => {
                 // An unknown call has timed out, or was answered over another connection.
                 let call = self.open.remove(&id)?;
+                if call.may_create() && matches!(answer, Answer::Color { .. }) {
+                    self.last_creation = Some((from, now));
+                }
                 if !call.tried.is_empty() {
                     routing.prefer(call.to, from);
                 }
@@ -344,7 +354,9 @@ impl<C> Calls<C> {
         let mut slow = Vec::new();
         for (id, call) in self.open.iter_mut().filter(|(_, call)| call.hedge_at <= now) {
             call.hedge_at = call.next_hedge(now);
-            if !call.asked {
+            // A node that works off a burst of creations is not cut off, and another would only compete with it.
+            let is_working = |(node, at): (NodeId, Time)| node == call.node && now < at.after(HEDGE_LOOKUP_MICROS / 2);
+            if !call.asked || call.may_create() && self.last_creation.is_some_and(is_working) {
                 continue;
             }
             if !call.slow.contains(&call.node) {
@@ -404,6 +416,22 @@ mod tests {
         let mut requests = Vec::new();
         calls.take_requests(now, NodeId(node), &mut requests);
         requests.len() == 1
+    }
+
+    #[test]
+    fn a_creation_stays_at_a_node_while_that_finishes_others() {
+        let create = |id| {
+            let retention = Default::default();
+            Request::Lookup { id, name: format!("color-{id}"), create: Some(Default::default()), retention }
+        };
+        let (mut calls, mut routing) = asking(To::Home, create(1));
+        assert!(is_sent(&mut calls, Time(0), 0));
+        calls.last_creation = Some((NodeId(0), Time(HEDGE_LOOKUP_MICROS - 1)));
+        for is_hedged in [false, true] {
+            let now = calls.next_deadline().unwrap();
+            assert!(calls.tick(now, &mut routing, &mut Vec::new()).is_empty());
+            assert_eq!(is_sent(&mut calls, now, 1), is_hedged);
+        }
     }
 
     #[test]
