@@ -1,8 +1,9 @@
-//! `flexlog perf`: measures a cluster on a temporary color, which it deletes however the measurement ends.
+//! `flexlog perf`: measures a cluster on temporary colors, which it deletes however the measurement ends.
 
 mod meter;
 mod workload;
 
+use std::cell::Cell;
 use std::num::NonZeroU64;
 use std::time::{Duration, Instant};
 use std::{fs, io};
@@ -13,6 +14,7 @@ use flexlog_client::{AccessRefusal, BoundChange, Client, ColorInfo, ColorSpec, R
 use flexlog_protocol::limits::MAX_RECORD_BYTES;
 use flexlog_protocol::quota::QuotaRequest;
 use flexlog_service::lifecycle::shutdown_signal;
+use futures::{FutureExt as _, StreamExt as _, TryStreamExt as _, future, stream};
 use serde_json::json;
 use tokio::signal::unix::{SignalKind, signal};
 
@@ -33,6 +35,10 @@ const CLEANUP_TIMEOUT: Duration = Duration::from_secs(2);
 const OVER_LIMIT_PAUSE: Duration = Duration::from_millis(250);
 const OVER_LIMIT_TIMEOUT: Duration = Duration::from_secs(120);
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
+/// The colors that are created, or deleted, at once.
+const COLORS_AT_ONCE: usize = 64;
+/// By default, records leave a replica's area on a disk only above this size.
+const FIRST_MOVE_BYTES: u64 = 256 << 20;
 
 /// Arguments of `flexlog perf`.
 #[derive(Args)]
@@ -43,6 +49,15 @@ pub struct PerfArgs {
     /// The number of requests in flight. Use 1 for the lowest latency, and more for the highest rate.
     #[arg(long, value_name = "N", default_value = "64", value_parser = amount::within::<usize>(1, 65_536))]
     concurrency: usize,
+    /// The number of colors, to which the records go in turn.
+    #[arg(long, value_name = "N", default_value = "1", value_parser = amount::within::<usize>(1, 10_000))]
+    colors: usize,
+    /// The number of different tags. Each record gets the next one.
+    #[arg(long, value_name = "N", default_value = "0", value_parser = amount::within::<u64>(0, 1_000_000))]
+    tags: u64,
+    /// Send this many requests a second. Latency then counts from the time at which each was due.
+    #[arg(long, value_name = "N", value_parser = amount::within::<u32>(1, 10_000_000))]
+    rate: Option<u32>,
     /// The time limit for the appends, and again for the random reads.
     #[arg(long, value_name = "TIME", default_value = "5s")]
     #[arg(value_parser = |text: &str| amount::wait(text, MAX_DURATION_SECS))]
@@ -80,23 +95,33 @@ pub fn run(args: PerfArgs) -> Running {
             return Err(Stop::Usage(format!("--size times --concurrency exceeds {limit}: lower one of them")));
         }
         let client = args.common.connect().await?;
-        let result = on_temporary_color(&client, &args).await;
+        let result = on_temporary_colors(&client, &args).await;
         client.close_within(CLOSE_TIMEOUT).await;
         result
     })
 }
 
-async fn on_temporary_color(client: &Client, args: &PerfArgs) -> Result<(), Stop> {
+async fn on_temporary_colors(client: &Client, args: &PerfArgs) -> Result<(), Stop> {
     let prefix = format!("{}perf-", args.prefix.as_deref().unwrap_or_default());
     let name = format!("{prefix}{}", Uuid::new_v4().simple());
-    let interrupted = shutdown_signal()?;
-    let hung_up = hangup_signal()?;
+    let (interrupted, hung_up) = (shutdown_signal()?, hangup_signal()?);
+    let stopped = async {
+        tokio::select! {
+            () = interrupted => "the measurement was interrupted",
+            () = hung_up => "the measurement was interrupted by SIGHUP",
+        }
+    };
+    let stopped = stopped.shared();
 
     // Setting a retention needs the same role as deleting, so a caller who could not clean up creates nothing.
-    // A signal does not cancel this request, which could otherwise take effect after the deletion.
+    // A signal does not cancel these requests, which could otherwise take effect after the deletion.
     let max_age_secs = NonZeroU64::new(MAX_AGE_SECS).map_or(BoundChange::Keep, BoundChange::Set);
-    let spec = ColorSpec::new(&name).retention(RetentionChange { max_age_secs, max_bytes: BoundChange::Keep });
-    let created = match client.ensure_color(spec).await {
+    let retention = RetentionChange { max_age_secs, max_bytes: BoundChange::Keep };
+    let has_failed = Cell::new(false);
+    let create = async |name: String| {
+        client.ensure_color(ColorSpec::new(&name).retention(retention)).await.inspect_err(|_| has_failed.set(true))
+    };
+    let first = match create(name.clone()).await {
         Err(error) if matches!(error.access_refusal(), Some(AccessRefusal::Denied)) => {
             return Err(Stop::Failed(format!(
                 "{error}. The prefix '{prefix}' is enough; or use --prefix to name one on which you have that role"
@@ -105,21 +130,26 @@ async fn on_temporary_color(client: &Client, args: &PerfArgs) -> Result<(), Stop
         Err(error) if !error.is_outcome_unknown() => return Err(error.into()),
         created => created,
     };
-    let color = created.as_ref().ok().cloned();
+    let color = first.as_ref().ok().cloned();
+    let mut names = vec![name.clone()];
+    let further = stream::iter((1..args.colors).map(|nth| format!("{name}-{nth}")))
+        .take_while(|_| future::ready(!has_failed.get()))
+        .take_until(stopped.clone())
+        .inspect(|name| names.push(name.clone()));
+    let further: Vec<_> = further.map(create).buffered(COLORS_AT_ONCE).collect().await;
     let measure = async {
-        let color = created?;
-        let records = record_limit(client, &color, args).await?;
-        let log = client.log(&color)?;
-        workload::run(&log, records, args).await
+        let colors = [first].into_iter().chain(further).collect::<Result<Vec<_>, _>>()?;
+        let records = record_limit(client, &colors[0], args).await?;
+        let logs = colors.iter().map(|color| client.log(color)).collect::<Result<Vec<_>, _>>()?;
+        workload::run(&logs, records, args).await
     };
-    let mut has_failed = false;
-    let measured = tokio::select! {
+    let (measured, has_failed) = tokio::select! {
+        biased;
+        why = stopped => (Err(Stop::Failed(why.to_owned())), false),
         measured = measure => {
-            has_failed = measured.is_err();
-            measured
+            let has_failed = measured.is_err();
+            (measured, has_failed)
         }
-        () = interrupted => Err(Stop::Failed("the measurement was interrupted".to_owned())),
-        () = hung_up => Err(Stop::Failed("the measurement was interrupted by SIGHUP".to_owned())),
     };
 
     let is_limited = match &color {
@@ -131,13 +161,16 @@ async fn on_temporary_color(client: &Client, args: &PerfArgs) -> Result<(), Stop
     }
 
     // Delete first: printing may block or fail.
-    let deleted = delete(client, &name, has_failed && !is_limited, is_limited).await;
+    let deleted = delete(client, &names, has_failed && !is_limited, is_limited).await;
     let printed = measured.and_then(|phases| print(&name, &phases, args));
     let Err(why) = deleted else { return printed };
     if let Err(Stop::Failed(cause) | Stop::Usage(cause)) = &printed {
         note(cause);
     }
     note(&format!("the cleanup failed: {why}"));
+    if names.len() > 1 {
+        note(&format!("the colors '{name}-1' to '{name}-{}' may remain too: delete them likewise", names.len() - 1));
+    }
     Err(Stop::Failed(format!(
         "the temporary color may remain: run `flexlog color delete '{name}' --yes` with the same connection options"
     )))
@@ -183,16 +216,12 @@ async fn is_over_limit(client: &Client, color: &ColorInfo) -> bool {
     matches!(answer, Ok(Err(error)) if error.access_refusal() == Some(AccessRefusal::OverLimit))
 }
 
-/// Deletes the color. A new signal ends the wait for an unreachable cluster.
-async fn delete(client: &Client, name: &str, has_failed: bool, is_limited: bool) -> Result<(), String> {
+/// Deletes the colors. A new signal ends the wait for an unreachable cluster.
+async fn delete(client: &Client, names: &[String], has_failed: bool, is_limited: bool) -> Result<(), String> {
     let interrupted = shutdown_signal().map_err(|error| error.to_string())?;
-    let abandoned = async {
-        interrupted.await;
-        // Ctrl-C is often pressed twice, and a healthy cluster needs only a moment.
-        tokio::time::sleep(CLOSE_TIMEOUT).await;
-    };
     let deadline = Instant::now() + OVER_LIMIT_TIMEOUT;
-    let deletion = async {
+    let deleted = Cell::new(0);
+    let delete = async |name: &String| {
         loop {
             match client.delete_color(name).await {
                 Err(error)
@@ -202,13 +231,27 @@ async fn delete(client: &Client, name: &str, has_failed: bool, is_limited: bool)
                 {
                     tokio::time::sleep(OVER_LIMIT_PAUSE).await
                 }
-                deleted => return deleted.map(drop).map_err(|error| error.to_string()),
+                outcome => return outcome.map(|_| deleted.set(deleted.get() + 1)).map_err(|error| error.to_string()),
             }
         }
     };
+    let deletion = stream::iter(names).map(delete).buffer_unordered(COLORS_AT_ONCE).try_collect();
+    // A cluster that is deleting many colors is waited for.
+    let stalls_for = async |time| loop {
+        let before = deleted.get();
+        tokio::time::sleep(time).await;
+        if deleted.get() == before {
+            return;
+        }
+    };
+    let abandoned = async {
+        interrupted.await;
+        // Ctrl-C is often pressed twice, and a healthy cluster needs only a moment.
+        stalls_for(CLOSE_TIMEOUT).await;
+    };
     tokio::select! {
         deleted = deletion => deleted,
-        () = tokio::time::sleep(CLEANUP_TIMEOUT), if has_failed => Err("the cluster did not answer".to_owned()),
+        () = stalls_for(CLEANUP_TIMEOUT), if has_failed => Err("the cluster did not answer".to_owned()),
         () = abandoned => Err("its deletion was interrupted".to_owned()),
     }
 }
@@ -216,12 +259,19 @@ async fn delete(client: &Client, name: &str, has_failed: bool, is_limited: bool)
 fn print(color: &str, phases: &[Measurement; 3], args: &PerfArgs) -> Result<(), Stop> {
     let [appends, ..] = phases;
     let in_flight = appends.records.min(args.concurrency as u64);
-    let mut object = json!({ "color": color, "record_bytes": args.size, "concurrency": args.concurrency });
-    let mut lines = vec![
-        format!("{}-byte records, {in_flight} in flight, one client; all records verified", args.size),
-        String::new(),
-        meter::heading(),
-    ];
+    let mut object = json!({
+        "color": color, "record_bytes": args.size, "concurrency": args.concurrency,
+        "colors": args.colors, "tags": args.tags, "rate": args.rate,
+    });
+    let mut load = format!("{}-byte records, {in_flight} in flight", args.size);
+    for (count, what) in
+        [(args.colors as u64, "colors"), (args.tags, "tags"), (args.rate.unwrap_or(0).into(), "due a second")]
+    {
+        if count > u64::from(what == "colors") {
+            load += &format!(", {count} {what}");
+        }
+    }
+    let mut lines = vec![format!("{load}, one client; all records verified"), String::new(), meter::heading()];
     for phase in phases {
         object[phase.name] = phase.to_json(args.size);
         lines.push(phase.to_row(args.size));
@@ -232,6 +282,14 @@ fn print(color: &str, phases: &[Measurement; 3], args: &PerfArgs) -> Result<(), 
             lines.push(String::new());
             lines.push(format!("the appends reached {option} after {secs:.2} s: raise it for a longer run"));
         }
+    }
+    if args.rate.is_some_and(|rate| appends.rate() < 0.95 * f64::from(rate)) {
+        lines.push(String::new());
+        lines.push("the appends fell behind --rate: lower it, or raise --concurrency".to_owned());
+    }
+    if appends.records * (args.size as u64) < FIRST_MOVE_BYTES {
+        lines.push(String::new());
+        lines.push("a run this small may move nothing to SSD files: for a sustained rate, append gigabytes".to_owned());
     }
     args.common.output().result(&object, lines)
 }

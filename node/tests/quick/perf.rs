@@ -48,6 +48,20 @@ fn perf_ends_at_the_first_limit() {
 }
 
 #[test]
+fn perf_spreads_records_over_colors_and_counts_latency_from_the_due_time() {
+    let Some(folder) = folder(On::Tmpfs) else { return };
+    let server = Server::start(folder.path());
+    let report = |options: &str| json_lines(&server.run(&Vec::from_iter(options.split(' ')))).remove(0);
+    let spread = report("perf --json --records 50 --colors 7 --tags 3 --rate 500");
+    assert_eq!([&spread["append"]["records"], &spread["scan"]["records"], &spread["colors"]], [50, 50, 7]);
+    assert!(spread["append"]["secs"].as_f64().unwrap() >= 49.0 / 500.0, "{spread}");
+    // All are due at once, and go one at a time. So the last has waited for nearly the whole run.
+    let behind = &report("perf --json --records 50 --concurrency 1 --rate 10000000")["append"];
+    assert!(behind["latency_ms"]["max"].as_f64().unwrap() > 500.0 * behind["secs"].as_f64().unwrap(), "{behind}");
+    assert_eq!(server.run(&["colors", "--json"]), "");
+}
+
+#[test]
 fn perf_does_not_fill_a_small_cluster() {
     let Some(folder) = folder(On::Tmpfs) else { return };
     let options = ["--replicas", "1", "--area-limit", "64MiB", "--segment", "8MiB", "--ssd", "none"];

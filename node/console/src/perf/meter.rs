@@ -74,7 +74,7 @@ pub(super) fn heading() -> String {
 }
 
 impl Measurement {
-    fn rate(&self) -> f64 {
+    pub(super) fn rate(&self) -> f64 {
         self.records as f64 / self.elapsed.max(Duration::from_nanos(1)).as_secs_f64()
     }
 

@@ -1,17 +1,22 @@
 //! The phases of `flexlog perf`: appends, random reads, and a scan. Every record read is verified.
 
+use std::cell::RefCell;
 use std::time::{Duration, Instant};
 
-use flexlog_client::{AccessRefusal, AppendError, Bytes, Event, Log, ReadOutcome, SeqNum};
-use futures::{StreamExt as _, stream};
+use flexlog_client::{AccessRefusal, AppendError, Bytes, Event, Log, ReadOutcome, Record, SeqNum, Tag};
+use futures::{Stream, StreamExt as _, TryStreamExt as _, stream};
+use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
 
 use super::meter::{Measurement, Meter};
-use super::{MIN_RECORD_BYTES, OVER_LIMIT_PAUSE, PerfArgs};
+use super::{COLORS_AT_ONCE, MIN_RECORD_BYTES, OVER_LIMIT_PAUSE, PerfArgs};
 use crate::Stop;
 
 /// How long a phase waits without any response. Appends by themselves wait longer, and a subscription forever.
 const STALL_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The colors that are scanned at once.
+const SCANS_AT_ONCE: usize = 16;
 
 /// An acknowledged append.
 #[derive(Clone, Copy)]
@@ -21,27 +26,42 @@ struct Written {
     index: u64,
 }
 
-/// Runs all phases on an empty color, with 1 to `limit` records.
-pub(super) async fn run(log: &Log, limit: u64, args: &PerfArgs) -> Result<[Measurement; 3], Stop> {
-    // One untimed record opens the session, whose setup would otherwise count as latency.
-    let first = async { log.append(Bytes::from(payload(0, MIN_RECORD_BYTES))).await };
-    let number = unless_stalled("append", first).await?.map_err(append_failed)?;
-    unless_stalled("read", read_one(log, Written { number, index: 0 }, MIN_RECORD_BYTES)).await??;
-
-    let mut written: Vec<Written> = Vec::new();
-    let append = |index: u64| async move {
-        let bytes = Bytes::from(payload(index, args.size));
-        let started = Instant::now();
-        let number = log.append(bytes).await.map_err(append_failed)?;
-        Ok::<_, Stop>((started.elapsed(), Written { number, index }))
+/// Runs all phases on empty colors, with 1 to `limit` records.
+pub(super) async fn run(logs: &[Log], limit: u64, args: &PerfArgs) -> Result<[Measurement; 3], Stop> {
+    // One untimed record for each color opens the sessions, whose setup would otherwise count as latency.
+    let warm_up = async |log: &Log| {
+        let first = async { log.append(Bytes::from(payload(0, MIN_RECORD_BYTES))).await };
+        let number = unless_stalled("append", first).await?.map_err(append_failed)?;
+        unless_stalled("read", read_one(log, Written { number, index: 0 }, MIN_RECORD_BYTES)).await?
     };
-    let appends = closed_loop("append", limit, args, append, |record| written.push(record)).await?;
-    written.sort_unstable_by_key(|record| record.number);
+    stream::iter(logs).map(warm_up).buffer_unordered(COLORS_AT_ONCE).try_collect::<()>().await?;
+
+    let color_of = |index: u64| (index % logs.len() as u64) as usize;
+    let mut written: Vec<Written> = Vec::new();
+    let append = |index: u64| {
+        let bytes = Bytes::from(payload(index, args.size));
+        let tags = index.checked_rem(args.tags).map(|nth| Tag::new(format!("tag-{nth}")));
+        async move {
+            let record = Record::with_tags(bytes, Vec::from_iter(tags.transpose()?))?;
+            let number = logs[color_of(index)].append_record(record).await.map_err(append_failed)?;
+            Ok(Written { number, index })
+        }
+    };
+    let appends = send_all("append", limit, args, append, |record| written.push(record)).await?;
+    written.sort_unstable_by_key(|record| (color_of(record.index), record.number));
 
     let count = written.len() as u64;
-    let read = |index: u64| read_one(log, written[(mix(index) % count) as usize], args.size);
-    let reads = closed_loop("read", count, args, read, |()| {}).await?;
-    Ok([appends, reads, scan(log, &written, args).await?])
+    let read = |index: u64| {
+        let expected = written[(mix(index) % count) as usize];
+        read_one(&logs[color_of(expected.index)], expected, args.size)
+    };
+    let reads = send_all("read", count, args, read, |()| {}).await?;
+
+    let meter = RefCell::new(Meter::start("scan", count, Duration::MAX, !args.no_progress)?);
+    let by_color = written.chunk_by(|one, next| color_of(one.index) == color_of(next.index));
+    let scans = stream::iter(by_color).map(|written| scan(&logs[color_of(written[0].index)], written, args, &meter));
+    scans.buffer_unordered(SCANS_AT_ONCE).try_collect::<()>().await?;
+    Ok([appends, reads, meter.into_inner().finish()])
 }
 
 async fn unless_stalled<T>(phase: &str, response: impl Future<Output = T>) -> Result<T, Stop> {
@@ -58,18 +78,46 @@ fn append_failed(error: AppendError) -> Stop {
     }
 }
 
-/// Keeps requests in flight until `limit` were sent or the time is up, and sends at least one. Each times itself.
-async fn closed_loop<T, F: Future<Output = Result<(Duration, T), Stop>>>(
+/// The times at which requests are due within `duration`. A thread waits for each, since a timer rounds to milliseconds.
+fn schedule(rate: u32, duration: Duration) -> impl Stream<Item = Instant> {
+    let (sender, mut receiver) = mpsc::channel(1024);
+    let begun = Instant::now();
+    std::thread::spawn(move || {
+        let offsets = (0_u64..).map(|index| Duration::from_secs(index) / rate);
+        for due in offsets.take_while(|offset| offset.is_zero() || *offset < duration).map(|offset| begun + offset) {
+            std::thread::sleep(due.saturating_duration_since(Instant::now()));
+            if sender.blocking_send(due).is_err() {
+                return;
+            }
+        }
+    });
+    stream::poll_fn(move |context| receiver.poll_recv(context))
+}
+
+/// Sends requests until `limit` were sent or the time is up, and at least one. Without a rate, each response starts the
+/// next request.
+async fn send_all<T, F: Future<Output = Result<T, Stop>>>(
     name: &'static str,
     limit: u64,
     args: &PerfArgs,
-    request: impl FnMut(u64) -> F,
+    mut request: impl FnMut(u64) -> F,
     mut completed: impl FnMut(T),
 ) -> Result<Measurement, Stop> {
     let mut meter = Meter::start(name, limit, args.duration, !args.no_progress)?;
     let deadline = Instant::now() + args.duration;
     let indexes = (0..limit).take_while(|&index| index == 0 || Instant::now() < deadline);
-    let mut responses = stream::iter(indexes.map(request)).buffer_unordered(args.concurrency);
+    let due_times = match args.rate {
+        Some(rate) => schedule(rate, args.duration).map(Some).left_stream(),
+        None => stream::repeat(None).right_stream(),
+    };
+    let timed = stream::iter(indexes).zip(due_times).map(|(index, due)| {
+        let response = request(index);
+        async move {
+            let started = due.unwrap_or_else(Instant::now);
+            response.await.map(|value| (started.elapsed(), value))
+        }
+    });
+    let mut responses = timed.buffer_unordered(args.concurrency);
     while let Some(response) = unless_stalled(name, responses.next()).await? {
         let (latency, value) = response?;
         meter.record(Some(latency));
@@ -78,8 +126,7 @@ async fn closed_loop<T, F: Future<Output = Result<(Duration, T), Stop>>>(
     Ok(meter.finish())
 }
 
-async fn read_one(log: &Log, expected: Written, size: usize) -> Result<(Duration, ()), Stop> {
-    let started = Instant::now();
+async fn read_one(log: &Log, expected: Written, size: usize) -> Result<(), Stop> {
     // A rate limit delays appends, but refuses a read that would wait long.
     let outcome = loop {
         match log.read(expected.number).await {
@@ -87,14 +134,11 @@ async fn read_one(log: &Log, expected: Written, size: usize) -> Result<(Duration
             outcome => break outcome?,
         }
     };
-    let latency = started.elapsed();
     let ReadOutcome::Record(record) = outcome else { return Err(mismatch(expected, "is missing")) };
-    verify(expected, size, expected.number, record.payload())?;
-    Ok((latency, ()))
+    verify(expected, size, expected.number, record.payload())
 }
 
-async fn scan(log: &Log, written: &[Written], args: &PerfArgs) -> Result<Measurement, Stop> {
-    let mut meter = Meter::start("scan", written.len() as u64, Duration::MAX, !args.no_progress)?;
+async fn scan(log: &Log, written: &[Written], args: &PerfArgs, meter: &RefCell<Meter>) -> Result<(), Stop> {
     let mut subscription = log.subscribe(written.first().map_or(SeqNum::MIN, |first| first.number));
     for &expected in written {
         let next = async {
@@ -109,9 +153,9 @@ async fn scan(log: &Log, written: &[Written], args: &PerfArgs) -> Result<Measure
             }
         };
         unless_stalled("scan", next).await??;
-        meter.record(None);
+        meter.borrow_mut().record(None);
     }
-    Ok(meter.finish())
+    Ok(())
 }
 
 fn verify(expected: Written, size: usize, number: SeqNum, bytes: &[u8]) -> Result<(), Stop> {

@@ -44,6 +44,7 @@ const LINES: &[&str] = &[
     "flexlog status --check --json",
     "flexlog perf",
     "flexlog perf --concurrency 1",
+    "flexlog perf --colors 200 --tags 1000 --rate 8000",
     "flexlog perf --size 4KiB --duration 30s --max-bytes 1GiB --json",
     "flexlog perf --prefix shop/ --token-file shop-admin.token",
     "flexlog inspect flexlog-data",
