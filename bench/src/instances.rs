@@ -5,7 +5,7 @@
 mod arrivals;
 mod client;
 mod cold_start;
-mod nats;
+pub(crate) mod nats;
 mod report;
 mod rig;
 mod tags;

@@ -1,16 +1,23 @@
-//! `size`: how start, list and status grow with the number of colors, and what many connections cost. Each color has one record.
+//! `size`: what colors cost on three `serve` nodes as they grow in number. Each color has one record. Another release
+//! and NATS's streams grow in the same run, as far as they get.
 
-use std::time::Instant;
+use std::cell::Cell;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
 
 use clap::Args;
 use flexlog_client::Client;
-use futures::{StreamExt, TryStreamExt, stream};
+use flexlog_testkit::Endpoint;
+use flexlog_testkit::group::Group;
+use futures::future::try_join_all;
 use serde_json::{Map, Value, json};
 
 use crate::Outcome;
-use crate::cluster::{Cluster, PositionSpec, Setup};
-use crate::measure::{Latencies, Output, runtime, table};
-use crate::servers::anonymous_bytes;
+use crate::instances::nats;
+use crate::measure::{Latencies, Output, folder_in, runtime, table, utf8};
+use crate::nats::NatsServers;
+use crate::nodes::Nodes;
+use crate::servers::{PATIENCE, anonymous_bytes, cpu_s, find_program, once_it_serves, raise_open_files};
 
 /// Arguments of `bench size`.
 #[derive(Args)]
@@ -21,37 +28,66 @@ pub(crate) struct SizeArgs {
     /// Clients that are connected to every replica meanwhile. Each takes some file descriptors here: see `ulimit -n`.
     #[arg(long, default_value_t = 1000)]
     connections: usize,
-    /// Replicate the metadata over three of the four processes.
-    #[arg(long)]
+    /// Has no effect: nodes always replicate the metadata.
+    #[arg(long, hide = true)]
     voters: bool,
     /// Where the areas and the metadata are.
     #[arg(long, default_value = "/dev/shm")]
     tmpfs: String,
+    /// The `flexlog` program of another release, which is measured too.
+    #[arg(long, value_name = "PROGRAM")]
+    baseline: Option<PathBuf>,
+    /// Measure NATS too, with one stream of three replicas for each color.
+    #[arg(long)]
+    nats: bool,
+    /// The seconds in which the baseline and NATS must reach each size. They are measured where they stop.
+    #[arg(long, default_value_t = 60)]
+    peer_secs: u64,
+    /// Back all colors up at each size.
+    #[arg(long)]
+    backup: bool,
     #[command(flatten)]
     output: Output,
 }
 
-/// Colors that are created at once.
-const AT_ONCE: usize = 8;
+const NODES: usize = 3;
+/// The colors that are created, or deleted, at once.
+const IN_FLIGHT: usize = 64;
+/// The most colors that are deleted at the end.
+const DELETED: usize = 10_000;
+
+type Row = Vec<(&'static str, f64)>;
 
 pub(crate) fn run(args: &SizeArgs) -> Outcome<()> {
-    let voters = if args.voters { "[metadata]\nvoters = [\"root\", \"replica-1\", \"replica-2\"]\n" } else { "" };
-    let (root, runtime) = (PositionSpec { replicas: 3, ..PositionSpec::position("root", None) }, runtime()?);
-    let mut cluster =
-        Cluster::launch(&args.tmpfs, &[root], &Setup { tables: voters.into(), ..Setup::default() })?.ready()?;
-    let mut rows = Vec::new();
-    for (&before, &colors) in [0].iter().chain(&args.colors).zip(&args.colors) {
-        rows.push(runtime.block_on(measure(&mut cluster, before, colors, args.connections))?);
+    raise_open_files()?;
+    let runtime = runtime()?;
+    let limit = Duration::from_secs(args.peer_secs);
+    let mut systems = vec![("rows", runtime.block_on(of_nodes(args, None, Duration::MAX))?)];
+    if let Some(program) = &args.baseline {
+        systems.push(("baseline", runtime.block_on(of_nodes(args, Some(program), limit))?));
     }
-    let object = |row: &Vec<(&str, f64)>| Map::from_iter(row.iter().map(|(name, it)| ((*name).to_owned(), json!(it))));
-    let value = json!({
-        "connections": args.connections, "voters": args.voters, "rows": Value::from_iter(rows.iter().map(object)),
-    });
+    if args.nats {
+        systems.push(("nats", runtime.block_on(of_nats(args, limit))?));
+    }
+    let object = |row: &Row| Map::from_iter(row.iter().map(|(name, it)| ((*name).to_owned(), json!(it))));
+    let mut value = json!({ "connections": args.connections, "voters": true });
+    for (key, rows) in &systems {
+        value[key] = Value::from_iter(rows.iter().map(object));
+    }
     args.output.tell(&value, || {
-        let head = Vec::from_iter(rows.iter().take(1).flatten().map(|(name, _)| *name));
-        let cells = |row: &Vec<(&str, f64)>| Vec::from_iter(row.iter().map(|(_, it)| format!("{it:.1}")));
-        table(&head, &Vec::from_iter(rows.iter().map(cells)));
+        for (key, rows) in &systems {
+            if *key != "rows" {
+                println!("\n{key}");
+            }
+            let head = Vec::from_iter(rows.last().into_iter().flatten().map(|(name, _)| *name));
+            let cells = |row: &Row| Vec::from_iter(row.iter().map(|(_, it)| format!("{it:.1}")));
+            table(&head, &Vec::from_iter(rows.iter().map(cells)));
+        }
     })
+}
+
+fn name_of(nth: usize) -> String {
+    format!("color-{nth}")
 }
 
 async fn millis<T>(work: impl Future<Output = Outcome<T>>) -> Outcome<(f64, T)> {
@@ -60,27 +96,85 @@ async fn millis<T>(work: impl Future<Output = Outcome<T>>) -> Outcome<(f64, T)> 
     Ok((begun.elapsed().as_secs_f64() * 1e3, done))
 }
 
-/// Grows the cluster from `before` colors, restarts it, and measures it with all connections open.
-async fn measure(
-    cluster: &mut Cluster,
-    before: usize,
-    colors: usize,
-    connections: usize,
-) -> Outcome<Vec<(&'static str, f64)>> {
-    let replicas = cluster.replicas.clone();
-    let connect = async || Outcome::Ok(Client::builder().connect_any(&replicas).await?);
-    let append =
-        async |client: &Client, nth: usize| Ok(client.color(&format!("color-{nth}")).await?.append("x").await?);
-    let client = connect().await?;
-    let create = stream::iter(before..colors).map(|nth| append(&client, nth)).buffer_unordered(AT_ONCE);
-    let (creating, _) = millis(create.try_collect::<Vec<_>>()).await?;
-    client.close().await;
-    cluster.stop()?;
-    let (start, ()) = millis(async { cluster.start_again() }).await?;
+/// Has each worker `act` on one number after another, from `next` to `end` or until the time is up. Returns the rate.
+async fn in_flight<W>(
+    workers: impl IntoIterator<Item = W>,
+    (next, end): (&Cell<usize>, usize),
+    limit: Duration,
+    act: impl AsyncFn(&mut W, usize) -> Outcome<()>,
+) -> Outcome<f64> {
+    let (first, begun) = (next.get(), Instant::now());
+    let work = async |mut worker| {
+        while next.get() < end && begun.elapsed() < limit {
+            act(&mut worker, next.replace(next.get() + 1)).await?;
+        }
+        Outcome::Ok(())
+    };
+    try_join_all(workers.into_iter().map(work)).await?;
+    Ok((next.get() - first) as f64 / begun.elapsed().as_secs_f64())
+}
+
+fn largest_mib(group: &Group) -> Outcome<f64> {
+    let memory = group.all().map(|slot| anonymous_bytes(group.process(slot).id())).collect::<Outcome<Vec<_>>>()?;
+    Ok(memory.into_iter().max().unwrap_or(0) as f64 / f64::from(1 << 20))
+}
+
+/// The bytes that all programs have sent over loopback so far.
+fn loopback_bytes() -> Outcome<f64> {
+    let devices = std::fs::read_to_string("/proc/net/dev")?;
+    let counters = devices.lines().find_map(|line| line.trim().strip_prefix("lo:")).ok_or("there is no loopback")?;
+    Ok(counters.split_whitespace().next().unwrap_or_default().parse()?)
+}
+
+async fn connect(nodes: &Nodes) -> Outcome<Client> {
+    Ok(Client::builder().append_timeout(PATIENCE).request_timeout(PATIENCE).connect(nodes.addresses()).await?)
+}
+
+async fn of_nodes(args: &SizeArgs, program: Option<&Path>, limit: Duration) -> Outcome<Vec<Row>> {
+    let nodes = Nodes::launch_program(program, &args.tmpfs, Endpoint::direct(NODES), false, |_, _| {})?;
+    nodes.operator()?.init_with(&["--shards", "3"])?;
+    nodes.operator()?.wait_until_settled()?;
+    let client = connect(&nodes).await?;
+    let (mut rows, count) = (Vec::<Row>::new(), Cell::new(0));
+    for &size in &args.colors {
+        let create = async |(): &mut (), nth| Ok(client.color(&name_of(nth)).await?.append("x").await.map(drop)?);
+        let created = in_flight([(); IN_FLIGHT], (&count, size), limit, create).await?;
+        let mut row = vec![("colors", count.get() as f64), ("created/s", created)];
+        row.extend(measure(args, &nodes, count.get()).await?);
+        rows.push(row);
+        if count.get() < size {
+            break;
+        }
+    }
+    let delete = async |(): &mut (), nth| match client.delete_color(&name_of(nth)).await? {
+        true => Ok(()),
+        false => Err(format!("{} was missing", name_of(nth)).into()),
+    };
+    let deleted = in_flight([(); IN_FLIGHT], (&Cell::new(0), count.get().min(DELETED)), limit, delete).await?;
+    rows.last_mut().into_iter().for_each(|row| row.push(("deleted/s", deleted)));
+    Ok(rows)
+}
+
+/// Kills and starts one node, and then measures the cluster with all connections open.
+async fn measure(args: &SizeArgs, nodes: &Nodes, colors: usize) -> Outcome<Row> {
+    let (operator, client) = (nodes.operator()?, connect(nodes).await?);
+    let grown = largest_mib(&nodes.group)?;
+    let logs =
+        try_join_all((0..IN_FLIGHT).map(async |nth| client.existing_color(&name_of(nth % colors)).await)).await?;
+    let append_to_all = async || Ok(try_join_all(logs.iter().map(|log| log.append("x"))).await?);
+    append_to_all().await?;
+    nodes.group.kill(NODES - 1);
+    let (failover, _) = millis(append_to_all()).await?;
+
+    let before = loopback_bytes()?;
+    let (start, ()) = millis(async { nodes.spawn(NODES - 1).and_then(|()| operator.wait_until_whole()) }).await?;
+    let start_bytes = loopback_bytes()? - before;
+    let start_cpu_s = cpu_s(nodes.group.pids().pop())?;
+    operator.wait_until_settled()?;
 
     let (mut clients, mut latencies) = (Vec::new(), Latencies::new());
-    for nth in 0..connections {
-        let log = connect().await?.color(&format!("color-{}", nth % colors)).await?;
+    for nth in 0..args.connections {
+        let log = connect(nodes).await?.color(&name_of(nth % colors)).await?;
         log.append("x").await?;
         clients.push(log);
     }
@@ -89,24 +183,54 @@ async fn measure(
         log.append("x").await?;
         latencies.add(begun.elapsed());
     }
-    let client = connect().await?;
     let (status, _) = millis(async { Ok(client.status().await?) }).await?;
     let (page, _) = millis(async { Ok(client.colors_after(None).await?) }).await?;
     let (list, listed) = millis(async { Ok(client.colors().await?) }).await?;
     if listed.len() != colors {
         return Err(format!("{} of {colors} colors are listed", listed.len()).into());
     }
-    let memory = cluster.group.all().map(|slot| anonymous_bytes(cluster.group.process(slot).id()));
-    let memory = memory.collect::<Outcome<Vec<_>>>()?;
-    Ok(vec![
-        ("colors", colors as f64),
-        ("created/s", (colors - before) as f64 / creating * 1e3),
+    let mut row = vec![
         ("start ms", start),
         ("status ms", status),
         ("first page ms", page),
         ("whole list ms", list),
         ("append p50 µs", latencies.quantile(0.5)),
         ("p99 µs", latencies.quantile(0.99)),
-        ("largest process MiB", memory.into_iter().max().unwrap_or(0) as f64 / f64::from(1 << 20)),
-    ])
+        ("largest process MiB", grown.max(largest_mib(&nodes.group)?)),
+        ("start processor ms", start_cpu_s * 1e3),
+        ("start MB", start_bytes / 1e6),
+        ("failover ms", failover),
+    ];
+    if args.backup {
+        let folder = folder_in(&args.tmpfs)?;
+        let target = folder.path().join("backup");
+        row.push(("backup ms", millis(async { operator.run(&["backup", utf8(&target)?]) }).await?.0));
+    }
+    Ok(row)
+}
+
+async fn of_nats(args: &SizeArgs, limit: Duration) -> Outcome<Vec<Row>> {
+    let program = find_program(nats::PROGRAM).ok_or(nats::MISSING)?;
+    let endpoints = Endpoint::direct(NODES);
+    let servers = NatsServers::launch(&program, &args.tmpfs, &endpoints, &Endpoint::direct(NODES), false)?;
+    let open = async || nats::Connection::open(&endpoints[0].advertised).await;
+    once_it_serves("NATS", async || open().await?.create_stream().await).await?;
+    let (mut rows, count) = (Vec::new(), Cell::new(0));
+    for &size in &args.colors {
+        let connections = try_join_all((0..IN_FLIGHT).map(async |_| open().await)).await?;
+        let create = async |connection: &mut nats::Connection, nth| connection.create_and_publish(&name_of(nth)).await;
+        let created = match in_flight(connections, (&count, size), limit, create).await {
+            Ok(created) => created,
+            Err(error) => {
+                eprintln!("NATS stopped at about {} streams: {error}", count.get());
+                break;
+            }
+        };
+        let memory = largest_mib(&servers.group)?;
+        rows.push(vec![("colors", count.get() as f64), ("created/s", created), ("largest process MiB", memory)]);
+        if count.get() < size {
+            break;
+        }
+    }
+    Ok(rows)
 }

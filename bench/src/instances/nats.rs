@@ -10,17 +10,17 @@ use super::rig::{LOG, NODES};
 use crate::Outcome;
 use crate::servers::PATIENCE;
 
-pub(super) const PROGRAM: &str = "nats-server";
-pub(super) const MISSING: &str = "there is no nats-server: apt-get install nats-server";
+pub(crate) const PROGRAM: &str = "nats-server";
+pub(crate) const MISSING: &str = "there is no nats-server: apt-get install nats-server";
 
-pub(super) struct Connection {
+pub(crate) struct Connection {
     stream: BufReader<TcpStream>,
     /// The subject of replies.
     inbox: String,
 }
 
 impl Connection {
-    pub(super) async fn open(address: &str) -> Outcome<Self> {
+    pub(crate) async fn open(address: &str) -> Outcome<Self> {
         let stream = TcpStream::connect(address).await?;
         stream.set_nodelay(true)?;
         let mut connection = Self { stream: BufReader::new(stream), inbox: format!("_INBOX.{}", Uuid::new_v4()) };
@@ -63,10 +63,20 @@ impl Connection {
         Ok(self.request(LOG, payload).await?["seq"].as_u64().ok_or("an acknowledgement of NATS has no number")?)
     }
 
+    async fn create(&mut self, name: &str) -> Outcome<()> {
+        let config = json!({ "name": name, "storage": "file", "num_replicas": NODES });
+        self.request(&format!("$JS.API.STREAM.CREATE.{name}"), &config.to_string()).await.map(drop)
+    }
+
+    /// Creates another stream, and stores one message in it.
+    pub(crate) async fn create_and_publish(&mut self, name: &str) -> Outcome<()> {
+        self.create(name).await?;
+        self.request(name, "x").await.map(drop)
+    }
+
     /// Creates the stream, and returns the index of its leader. Fails until all replicas follow that.
-    pub(super) async fn create_stream(&mut self) -> Outcome<usize> {
-        let config = json!({ "name": LOG, "storage": "file", "num_replicas": NODES });
-        self.request(&format!("$JS.API.STREAM.CREATE.{LOG}"), &config.to_string()).await?;
+    pub(crate) async fn create_stream(&mut self) -> Outcome<usize> {
+        self.create(LOG).await?;
         let cluster = &self.stream_info().await?["cluster"];
         if (0..NODES - 1).any(|follower| cluster["replicas"][follower]["current"] != true) {
             return Err(format!("the stream lacks a replica: {cluster}").into());
