@@ -134,19 +134,24 @@ fn removed_records_free_full_nodes_and_one_that_returns() {
     for options in [["--tag", "old"], ["--key-separator", "="]] {
         let Some((nodes, volumes)) = cluster(70) else { return };
         append_until_full(|words| nodes.command(&[words, &options].concat()));
-        nodes.kill(2);
+        // A replica that was full before the others may be outside the view, and cannot replace one of them.
+        let is_behind = |node: &usize| nodes.listed(*node).is_ok_and(|listed| listed["state"] == "behind");
+        let away = nodes.all().find(is_behind).unwrap_or(2);
+        nodes.kill(away);
         let last = nodes.wait_until("a read", || nodes.try_run(&["tail", "logs", "--last", "1", "--json"]));
         let last = json_lines(&last).remove(0);
         nodes.wait_until("the removal", || match options[0] {
             "--tag" => nodes.try_run(&["trim", "logs", last["number"].as_str().unwrap(), "--tag", "old"]),
             _ => nodes.try_run(&["color", "set", "logs", "--compact"]),
         });
-        nodes.wait_until("free space", || volumes[..2].iter().all(|volume| volume.space().available > 30 << 20));
+        nodes.wait_until("free space", || {
+            nodes.all().all(|node| node == away || volumes[node].space().available > 30 << 20)
+        });
         let input = lines();
         for _ in 0..8 {
             nodes.wait_until("an append", || outcome(nodes.command(&["append", "new", "--quiet"]), &input));
         }
-        nodes.restart(2);
+        nodes.restart(away);
         nodes.wait_until_settled();
         assert_eq!(nodes.run(&["read", "orders"]), "kept\n");
         assert!(nodes.all().all(|node| !nodes.log(node).contains("is lost")));
