@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::net::TcpStream;
 
-use flexlog_client::{Client, Log};
+use flexlog_client::{AppendError, AppendRefusal, Client, Log};
 use flexlog_testkit::nodes::{Nodes, Plan};
 use flexlog_testkit::turn;
 use flexlog_testkit::wait::PATIENCE;
@@ -52,7 +52,10 @@ fn bursts_share_transactions_and_no_deleted_color_takes_a_record() {
         let delete = async |log: &Log| {
             assert!(clients[1].delete_color(log.name()).await.unwrap());
             let refused = log.append("late").await.unwrap_err();
-            assert!(refused.is_no_such_color(), "{refused}");
+            let (AppendError::Refused { why, .. } | AppendError::RefusedLater { why, .. }) = refused else {
+                panic!("{refused}")
+            };
+            assert_eq!(why, AppendRefusal::NoSuchColor);
         };
         for logs in all[0].chunks(200) {
             join_all(logs.iter().map(delete)).await;
