@@ -203,14 +203,6 @@ impl Cluster {
         self.group.terminate(&self.group.running(), ENDING)?;
         Ok(())
     }
-
-    /// Starts all processes after a [stop](Self::stop), and waits until they serve.
-    pub(crate) fn start_again(&mut self) -> Outcome<()> {
-        for slot in self.group.all() {
-            self.spawn(slot)?;
-        }
-        self.wait_until_ready(self.group.all())
-    }
 }
 
 /// Makes a CA in `dir`, and certificates for `client` and for these servers.

@@ -80,6 +80,13 @@ impl Monotonic {
         Self { store, advice, seen: Arc::default() }
     }
 
+    /// Wraps another client of the same store. Each refuses a store that lacks what the other has seen.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn beside(&self, store: Arc<dyn Metadata>) -> Self {
+        Self { store, ..self.clone() }
+    }
+
     /// Records a regression, disputes the store the first time, and returns the error.
     async fn lost(&self, lost: &str) -> Result<(), ReadError> {
         let was_behind = std::mem::replace(&mut self.seen.lock().is_behind, true);

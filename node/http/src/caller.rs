@@ -19,7 +19,7 @@ use crate::{Limits, Node};
 /// The number of cached callers. Each has two clients of the log, and more for many followers.
 const MAX_CALLERS: usize = 128;
 /// The most requests in progress other than followers, which bounds the memory of small bodies and appends.
-const MAX_REQUESTS: usize = 1024;
+pub(crate) const MAX_REQUESTS: usize = 1024;
 /// The names that each client may cache, and those that all share beyond that. Each takes about 400 bytes.
 const MIN_NAMES: usize = 1024;
 const SHARED_NAMES: usize = 1 << 18;

@@ -16,7 +16,7 @@ use hyper_util::service::TowerToHyperService;
 use tokio::time::timeout;
 
 use crate::call::{Admitted, Call, Query};
-use crate::caller::Callers;
+use crate::caller::{Callers, MAX_REQUESTS};
 use crate::problem::{Code, Problem};
 use crate::{Config, Limits, Node, OPENAPI, append, body, colors, cors, follow, metrics, path, read};
 
@@ -170,9 +170,10 @@ impl Front {
             Problem::new(Code::BODY_TIMEOUT, format!("the body did not arrive within {} s", self.limits.body.as_secs()))
         })??;
         let (body, memory) = buffer.split();
-        // Followers have slots of their own.
+        // Followers have slots of their own. They need a request's too if both together could fill all connections.
         let is_follower = head.method == Method::GET && body.is_empty() && is_follow_path(head.uri.path());
-        let _reserved = Arc::new(((!is_follower).then(|| caller.shares.requests.take(1)).transpose()?, memory));
+        let needs_slot = !is_follower || self.limits.connections.saturating_sub(self.limits.followers) < MAX_REQUESTS;
+        let _reserved = Arc::new((needs_slot.then(|| caller.shares.requests.take(1)).transpose()?, memory));
         let heartbeat = self.limits.idle / 4;
         Ok(Some(Admitted { caller, connection: Arc::clone(connection), heartbeat, body, _reserved }))
     }

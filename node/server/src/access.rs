@@ -173,16 +173,17 @@ impl Access {
     }
 
     /// Watches the policy for the lifetime of the process. Other tasks log that the metadata is unreachable.
-    pub(crate) async fn follow(self: Arc<Self>, metadata: Arc<dyn Metadata>) {
+    pub(crate) async fn follow(self: Arc<Self>, metadata: Arc<dyn Metadata>, local: Arc<dyn Metadata>) {
         loop {
-            let Err(error) = self.watch(&*metadata).await;
+            let Err(error) = self.watch(&*metadata, &*local).await;
             logging::debug!(%error, "cannot watch the access policy; using the last known one and retrying");
             tokio::time::sleep(RETRY_AFTER).await;
         }
     }
 
-    async fn watch(&self, metadata: &dyn Metadata) -> Result<Infallible, OperationError> {
-        let mut watch = metadata.watch(server::revision(metadata).await?).await?;
+    /// `local` is the process's own copy, which has the policy only after a change.
+    async fn watch(&self, metadata: &dyn Metadata, local: &dyn Metadata) -> Result<Infallible, OperationError> {
+        let mut watch = local.watch(server::revision(local).await?).await?;
         loop {
             self.install(access::policy(metadata).await?);
             while let Event::Changes(changes) = watch.next().await? {

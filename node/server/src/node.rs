@@ -213,7 +213,7 @@ pub(crate) struct LocalNode {
     voter: Arc<LocalVoter>,
     lineage: Rc<Lineage>,
     /// The metadata, through the voters' leader.
-    metadata: Arc<dyn Metadata>,
+    metadata: Arc<Monotonic>,
     /// Held while the node gets or recovers its cluster, so that it never creates one and joins another.
     founding: Mutex<()>,
     phase: watch::Sender<Phase>,
@@ -246,9 +246,7 @@ enum Phase {
 
 /// A client of the metadata. Its tasks run on the thread that uses it, so each thread needs its own.
 fn metadata_client(locator: &Arc<Locator>) -> Arc<dyn Metadata> {
-    let remote = Arc::new(served::Remote::new(Arc::clone(locator), served::PATIENCE));
-    let advice = "start the voters that have the newest metadata, or restart this node".to_owned();
-    Arc::new(Monotonic::new(remote, advice))
+    Arc::new(served::Remote::new(Arc::clone(locator), served::PATIENCE))
 }
 
 impl LocalNode {
@@ -282,7 +280,10 @@ impl LocalNode {
             connector,
             lineage: Rc::new(Lineage::new(&voter)),
             voter,
-            metadata: metadata_client(&locator),
+            metadata: Arc::new(Monotonic::new(
+                metadata_client(&locator),
+                "start the voters that have the newest metadata, or restart this node".to_owned(),
+            )),
             founding: Mutex::new(()),
             phase: watch::Sender::new(Phase::Waiting),
             awaited: RefCell::new(discovery::awaiting_init(address)),

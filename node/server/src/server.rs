@@ -333,7 +333,7 @@ impl Server {
         };
         spawn_local(Rc::clone(&self.finalizer).follow());
         self.monitor.start();
-        self.rights.start(&catalog.shared_local(), &connect());
+        self.rights.start(&metadata, &connect());
         if mode.maintains_access() && !mode.is_single_process() {
             let (mirror, metadata, mode) = (Arc::clone(&self.access().mirror), Arc::clone(&metadata), Rc::clone(mode));
             spawn_local(async move { mirror.follow(&*metadata, mode.host()).await });

@@ -9,9 +9,9 @@ use flexlog_protocol::api::cursors_of;
 use flexlog_protocol::{Color, Epoch};
 
 use super::topics::BATCH;
-use super::{OperationError, commit_revision, find, find_color, list, read, try_commit, update};
+use super::{OperationError, find, find_color, list, read, try_commit, update};
 use crate::key::{Key, Kind};
-use crate::metadata::{Metadata, Revision};
+use crate::metadata::{CommitError, Metadata, Revision};
 use crate::name::ColorName;
 use crate::record::{ClusterRecord, ColorRecord, FORGETTING_FORMAT};
 use crate::transaction::{MAX_OPERATIONS, Transaction};
@@ -31,8 +31,9 @@ pub async fn delete_color(store: &dyn Metadata, color: Color) -> Result<Vec<Colo
         let (version, cluster) = read(store, &Key::Cluster).await?;
         let mut batch = DeletedColors::after(version, cluster);
         let tombstones = batch.add(store, color).await?;
-        if let Some(tombstones) = batch.try_commit(store).await?.and(tombstones) {
-            return Ok(tombstones);
+        match batch.commit(store).await {
+            Err(CommitError::Conflict { .. }) => {}
+            committed => return Ok(committed.map(|_| tombstones.unwrap_or_default())?),
         }
     }
 }
@@ -88,10 +89,10 @@ impl DeletedColors {
         Ok(Some(chain.into_iter().map(|(_, tombstone)| tombstone).collect()))
     }
 
-    /// Returns a revision that has all the tombstones; `None` after a conflict.
-    pub async fn try_commit(self, store: &dyn Metadata) -> Result<Option<Revision>, OperationError> {
+    /// Returns a revision that has all the new tombstones.
+    pub async fn commit(self, store: &dyn Metadata) -> Result<Revision, CommitError> {
         if self.tombstones.is_empty() {
-            return Ok(Some(self.version));
+            return Ok(self.version);
         }
         // The new version tells creators that their index of the tombstones is stale.
         let mut transaction = Transaction::new().replace(Key::Cluster, self.version, self.cluster);
@@ -99,7 +100,7 @@ impl DeletedColors {
             transaction = transaction.delete(Key::ColorName(tombstone.name.clone()));
             transaction = transaction.replace(Key::Color(color), version, tombstone);
         }
-        commit_revision(store, transaction).await
+        store.commit(transaction).await
     }
 }
 

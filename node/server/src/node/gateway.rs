@@ -7,7 +7,7 @@ use flexlog_tree_config::nodes::Node;
 use flexlog_tree_config::nodes::recover::Recovery;
 use flexlog_tree_config::operations::{self, OperationError};
 use flexlog_tree_config::record::Voter;
-use flexlog_tree_config::{Key, nodes};
+use flexlog_tree_config::{Key, Metadata, nodes};
 
 use super::{Ended, Event, LocalNode, Phase, sole_voter};
 use crate::access::exposure::{Exposure, ModeOption, is_loopback};
@@ -109,7 +109,7 @@ async fn open_access(node: &LocalNode) -> Result<Arc<Access>, StartError> {
 }
 
 async fn start(node: &Rc<LocalNode>) -> Result<(), StartError> {
-    let metadata = Arc::clone(&node.metadata);
+    let metadata: Arc<dyn Metadata> = node.metadata.clone();
     let cluster = node.connector.cluster();
     let access = open_access(node).await?;
     retry(async || Ok(access.mirror.load(&*metadata, Some(&*node.voter)).await?)).await?;

@@ -13,7 +13,7 @@ use flexlog_tree_config::nodes::{self, Assignment};
 use flexlog_tree_config::operations::{self, OperationError, Tree};
 use flexlog_tree_config::raft::Locator;
 use flexlog_tree_config::record::{ReplicaRecord, StoreState};
-use flexlog_tree_config::{IdentityRefusal, Metadata};
+use flexlog_tree_config::{IdentityRefusal, Metadata, Monotonic};
 use uuid::Uuid;
 
 use super::folder::unwritable;
@@ -45,6 +45,8 @@ pub(super) struct HostedServer {
     context: Context,
     connector: Connector,
     locator: Arc<Locator>,
+    /// The node's client. Only that one watches, so its server's own must share what it has seen.
+    metadata: Arc<Monotonic>,
     access: Arc<Access>,
     directory: Arc<Directory>,
     detect: Duration,
@@ -90,6 +92,7 @@ impl HostedServer {
             context: node.context.clone(),
             connector: node.connector.clone(),
             locator: Arc::clone(node.voter.locator()),
+            metadata: Arc::clone(&node.metadata),
             access,
             directory: Arc::clone(&node.supervisor.directory),
             detect: node.options.detect,
@@ -152,7 +155,7 @@ impl HostedServer {
     async fn open(&self) -> Result<Opened, StartError> {
         let Assignment { name, replica, position, .. } = &self.assignment;
         let cluster = self.connector.cluster();
-        let metadata = metadata_client(&self.locator);
+        let metadata: Arc<dyn Metadata> = Arc::new(self.metadata.beside(metadata_client(&self.locator)));
         let shard = replica.map(|(_, shard)| shard);
         let local = self.access.mirror.store(shard);
         self.catch_up(&*metadata).await?;

@@ -228,7 +228,7 @@ impl Rights {
     pub(super) fn start(self: &Rc<Self>, metadata: &Arc<dyn Metadata>, connect: &NodeConnector) {
         spawn_local(Rc::clone(self).review_connections());
         if self.mode.maintains_access() {
-            spawn_local(Arc::clone(&self.access).follow(Arc::clone(metadata)));
+            spawn_local(Arc::clone(&self.access).follow(Arc::clone(metadata), self.catalog.shared_local()));
             spawn_local(write_audit(Arc::clone(&self.access)));
             *self.access.as_node.lock() = Some(connect());
         }

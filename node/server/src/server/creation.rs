@@ -17,7 +17,7 @@ use flexlog_protocol::{Color, Epoch, Labels, Position};
 use flexlog_tree_config::features::Feature;
 use flexlog_tree_config::operations::topics::BATCH;
 use flexlog_tree_config::operations::{self, Deletions, NewColors, OperationError, Placement, Tree};
-use flexlog_tree_config::{ClusterRecord, ColorName, ColorRecord, Key};
+use flexlog_tree_config::{ClusterRecord, ColorName, ColorRecord, Key, Metadata};
 
 use super::batcher::Batcher;
 use super::catalog::{Catalog, color_name, metadata_failure, place};
@@ -187,7 +187,8 @@ impl Creator {
             Ok(deletions) => deletions,
             Err(step) => return Ok(Outcome::Needs(step)),
         };
-        self.check_sealed(name, placement).await?;
+        // The owner notes the shards that it lacks without a change of the cluster's record.
+        check_sealed(if *passed > Epoch(0) { self.catalog.metadata() } else { local }, name, placement).await?;
         let record = batch.add(local, name, placement, deletions, labels).await?;
         Ok(record.map_or(Outcome::Again, |record| Outcome::Created(Box::new(record))))
     }
@@ -208,7 +209,7 @@ impl Creator {
         attempt: impl AsyncFn(Deletions) -> Result<Option<T>, OperationError>,
     ) -> Result<T, Failure> {
         let checked = async |deletions| {
-            self.check_sealed(&names[0], placement).await?;
+            check_sealed(self.catalog.metadata(), &names[0], placement).await?;
             attempt(deletions).await
         };
         self.take_names(fence, names, placement.owner, retry_restores(failure), checked).await
@@ -229,19 +230,6 @@ impl Creator {
             self.catalog.mark_checked(color);
         }
         Ok(())
-    }
-
-    /// Refuses a shard that the owner serves without: a deposed leader could still number there in an earlier epoch.
-    async fn check_sealed(&self, name: &ColorName, placement: &Placement) -> Result<(), OperationError> {
-        let owner = operations::position(self.catalog.local(), placement.owner).await?;
-        let (epoch, missing) = owner.served_without();
-        match placement.shards.iter().find(|shard| epoch > owner.served_epoch() && missing.contains(shard)) {
-            Some(shard) => Err(OperationError::Transfer {
-                name: name.to_string(),
-                why: format!("its shard {shard} does not answer: see `flexlog status`"),
-            }),
-            None => Ok(()),
-        }
     }
 
     /// Repeats `attempt`, which creates colors of these names and this owner, until it returns a value. Before each
@@ -364,5 +352,18 @@ fn retry_restores(failure: fn(OperationError) -> Failure) -> impl Fn(OperationEr
     move |error| match error {
         OperationError::Transfer { .. } => Failure::NotReady(error.to_string()),
         error => failure(error),
+    }
+}
+
+/// Refuses a shard that the owner serves without: a deposed leader could still number there in an earlier epoch.
+async fn check_sealed(store: &dyn Metadata, name: &ColorName, placement: &Placement) -> Result<(), OperationError> {
+    let owner = operations::position(store, placement.owner).await?;
+    let (epoch, missing) = owner.served_without();
+    match placement.shards.iter().find(|shard| epoch > owner.served_epoch() && missing.contains(shard)) {
+        Some(shard) => Err(OperationError::Transfer {
+            name: name.to_string(),
+            why: format!("its shard {shard} does not answer: see `flexlog status`"),
+        }),
+        None => Ok(()),
     }
 }

@@ -8,7 +8,7 @@ use flexlog_protocol::Color;
 use flexlog_protocol::api::{Failure, Retention};
 use flexlog_tree_config::operations::DeletedColors;
 use flexlog_tree_config::operations::topics::BATCH;
-use flexlog_tree_config::{ColorRecord, Revision};
+use flexlog_tree_config::{ColorRecord, CommitError, Key, Revision};
 
 use super::batcher::Batcher;
 use super::catalog::{Catalog, NotServed, metadata_failure};
@@ -17,7 +17,7 @@ use super::mode::Mode;
 use super::predecessor::check_shards_refuse;
 use super::retention::RetentionTask;
 
-/// A color's tombstones, and a revision that has them.
+/// A color's tombstones, and the revision of their batch.
 type Deleted = (Vec<ColorRecord>, Revision);
 
 /// The colors that wait for their deletion. Clients ask each color's shard, so all servers of a process share one queue.
@@ -64,6 +64,8 @@ impl Deleter {
                 break deleted;
             }
         };
+        // Another server may have run the batch, or found the tombstones in a later revision.
+        tombstones.iter().for_each(|tombstone| self.color_deleted(tombstone));
         self.catalog.wait_for(&self.mode, revision).await?;
         let tombstone = tombstones.into_iter().next().ok_or_else(|| NotServed::NoSuchColor.failure(color))?;
         check_shards_refuse(&self.catalog, &self.mode, &[tombstone]).await
@@ -73,15 +75,22 @@ impl Deleter {
     async fn delete_all(&self, colors: Vec<Color>) -> Result<Vec<Option<Deleted>>, Failure> {
         let _guard = self.catalog.lock_changes().await;
         let (version, cluster) = self.catalog.current_cluster(&self.mode, metadata_failure).await?;
-        let mut batch = DeletedColors::after(version, cluster);
-        let mut outcomes = Vec::new();
-        for color in colors {
-            outcomes.push(batch.add(self.catalog.local(), color).await.map_err(metadata_failure)?);
+        // The local copy may lack a change of a color's settings, which leaves the cluster's record alone.
+        for source in [self.catalog.local(), self.catalog.metadata()] {
+            let mut batch = DeletedColors::after(version, cluster.clone());
+            let mut outcomes = Vec::new();
+            for color in &colors {
+                outcomes.push(batch.add(source, *color).await.map_err(metadata_failure)?);
+            }
+            let revision = match batch.commit(self.catalog.metadata()).await {
+                Err(CommitError::Conflict { key: Key::Cluster }) => break,
+                Err(CommitError::Conflict { .. }) => continue,
+                committed => committed.map_err(|error| metadata_failure(error.into()))?,
+            };
+            outcomes.iter().flatten().flatten().for_each(|tombstone| self.color_deleted(tombstone));
+            return Ok(outcomes.into_iter().map(|tombstones| Some((tombstones?, revision))).collect());
         }
-        let committed = batch.try_commit(self.catalog.metadata()).await.map_err(metadata_failure)?;
-        let Some(revision) = committed else { return Ok(Vec::new()) };
-        outcomes.iter().flatten().flatten().for_each(|tombstone| self.color_deleted(tombstone));
-        Ok(outcomes.into_iter().map(|tombstones| Some((tombstones?, revision))).collect())
+        Ok(Vec::new())
     }
 
     /// Refuses a color from now on, and schedules the reclamation of its space. Returns whether the deletion is new to

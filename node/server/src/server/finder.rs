@@ -153,12 +153,16 @@ impl Finder {
             return (Ok(Some(record)), true);
         }
         let forgettings = forgettings();
-        let caught_up = self.mirror.catch_up(&*self.metadata).await;
-        let found = caught_up.map_err(OperationError::from).map(|revision| {
+        let current = async {
+            let revision = self.mirror.catch_up(&*self.metadata).await?;
             self.fence.set(Some(Fence { forgettings, revision }));
-            self.mirror.color(color)
-        });
-        (found, false)
+            match self.mirror.color(color) {
+                // Forwarding ends without a change of the cluster's record.
+                Some(record) if record.moved_to().is_some() => operations::color(&*self.metadata, color).await,
+                found => Ok(found),
+            }
+        };
+        (current.await, false)
     }
 
     /// Lets [`Finder::for_replica`] use the mirror again after the replica has started, or may have forgotten colors.

@@ -57,7 +57,11 @@ fn a_trim_of_other_tags_does_not_concern_a_follower_that_reconnects() {
 #[test]
 fn the_tokens_of_a_principal_share_its_followers() {
     let Some(folder) = place() else { return };
-    let node = Node::up(folder.path(), &[]);
+    // With so few files, the port has its least number of followers.
+    let (inner, mut command) = (super::up(folder.path(), &[]), std::process::Command::new("prlimit"));
+    command.arg("--nofile=1200").arg(inner.get_program()).args(inner.get_args()).env("FLEXLOG_SHARDS", "1");
+    command.env_remove("FLEXLOG_HTTP");
+    let node = Node::spawn(command).unwrap();
     node.post("/v1/colors/a/records", "x").ok();
     let admin = node.run(&["rights", "enable"]);
     let path_for = |principal| {
