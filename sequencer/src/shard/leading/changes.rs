@@ -72,7 +72,9 @@ impl Leading {
 
         let keeps_records = self.can_spare(members, gone);
         let dead = cx.detector.unresponsive(cx.now);
-        if keeps_records && cx.propose(cx.views.without(gone)) {
+        // A silent member whose timeout is still running may be dead, and must not stay in place of one that is full.
+        let would_keep_silent = !cx.detector.unheard(cx.now, (writes | confirmations) - gone).is_empty();
+        if keeps_records && !would_keep_silent && cx.propose(cx.views.without(gone)) {
             mark!("a member is dropped");
         } else {
             // Members may stall because they are full, and the trim that frees them cannot commit beside a dead one.

@@ -121,6 +121,19 @@ fn requests_to_pull_stop_until_a_silent_member_answers() {
 }
 
 #[test]
+fn a_full_member_is_not_dropped_in_place_of_one_that_has_died_later() {
+    let mut rig = Rig::serving(&[A, B, C], 2);
+    rig.stage_on(1, &[A, C]);
+    // B answers probes, but has no space for the append.
+    rig.sources.push(B);
+    rig.flush();
+    assert_eq!(rig.wait(REPLICA_TIMEOUT_MICROS / 3), []);
+    rig.sources.retain(|source| *source != C);
+    let changes = rig.wait(3 * REPLICA_TIMEOUT_MICROS).into_iter().filter(|it| matches!(it, Output::ChangeView { .. }));
+    assert_eq!(Vec::from_iter(changes), [change(view(1, &[A, B, C]), view(2, &[A, B]))]);
+}
+
+#[test]
 fn a_dead_member_is_dropped_although_a_full_one_stalls_too() {
     let mut rig = Rig::serving(&[A, B, C], 2);
     rig.stage_on(1, &[A]);
