@@ -58,6 +58,7 @@ const DELETED: usize = 10_000;
 
 type Row = Vec<(&'static str, f64)>;
 
+#[expect(clippy::print_stdout, reason = "each table has a heading")]
 pub(crate) fn run(args: &SizeArgs) -> Outcome<()> {
     raise_open_files()?;
     let runtime = runtime()?;
@@ -80,7 +81,9 @@ pub(crate) fn run(args: &SizeArgs) -> Outcome<()> {
                 println!("\n{key}");
             }
             let head = Vec::from_iter(rows.last().into_iter().flatten().map(|(name, _)| *name));
-            let cells = |row: &Row| Vec::from_iter(row.iter().map(|(_, it)| format!("{it:.1}")));
+            // Only the last row has the deletions.
+            let cell = |row: &Row, nth: usize| row.get(nth).map(|(_, it)| format!("{it:.1}")).unwrap_or_default();
+            let cells = |row: &Row| Vec::from_iter((0..head.len()).map(|nth| cell(row, nth)));
             table(&head, &Vec::from_iter(rows.iter().map(cells)));
         }
     })
@@ -209,6 +212,7 @@ async fn measure(args: &SizeArgs, nodes: &Nodes, colors: usize) -> Outcome<Row> 
     Ok(row)
 }
 
+#[expect(clippy::print_stderr, reason = "a peer's failure is a result, and ends only its part")]
 async fn of_nats(args: &SizeArgs, limit: Duration) -> Outcome<Vec<Row>> {
     let program = find_program(nats::PROGRAM).ok_or(nats::MISSING)?;
     let endpoints = Endpoint::direct(NODES);
