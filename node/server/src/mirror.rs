@@ -15,7 +15,7 @@ use std::time::Duration;
 use flexlog_protocol::Color;
 use flexlog_tree_config::metadata::MAX_PAGE;
 use flexlog_tree_config::operations::OperationError;
-use flexlog_tree_config::stores::journal::{Follower, State};
+use flexlog_tree_config::stores::journal::{LocalCopy, State};
 use flexlog_tree_config::{ColorName, ColorRecord, Event, Key, Kind, Metadata, ReadError, Revision, Value};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
@@ -44,7 +44,7 @@ type Host<'a> = Option<&'a dyn MetadataHost>;
 /// The copy. It stays empty in a single-process cluster, whose metadata is always at hand.
 #[derive(Default)]
 pub(crate) struct Mirror {
-    copy: Follower,
+    copy: LocalCopy,
     #[cfg(feature = "kafka")]
     placement: parking_lot::RwLock<placement::Placement>,
     revision: watch::Sender<Revision>,

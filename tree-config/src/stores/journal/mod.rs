@@ -11,7 +11,7 @@
 mod error;
 pub(super) mod file;
 pub(super) mod folder;
-mod follower;
+mod local_copy;
 #[cfg(test)]
 mod monotonic_tests;
 #[cfg(test)]
@@ -33,7 +33,7 @@ use tokio::sync::{mpsc, oneshot, watch};
 
 pub use error::OpenError;
 #[doc(hidden)]
-pub use {follower::Follower, state::State};
+pub use {local_copy::LocalCopy, state::State};
 
 use crate::key::{Key, Kind};
 use crate::metadata::{

@@ -9,15 +9,15 @@ use crate::metadata::{Changes, ReadError, Revision, Watch};
 
 /// The copy. It is empty at first.
 #[derive(Debug)]
-pub struct Follower(Arc<Shared>);
+pub struct LocalCopy(Arc<Shared>);
 
-impl Default for Follower {
+impl Default for LocalCopy {
     fn default() -> Self {
         Self(Arc::new(Shared::new(Path::new("memory"), State::default())))
     }
 }
 
-impl Follower {
+impl LocalCopy {
     /// Its records as of now.
     #[must_use]
     pub fn state(&self) -> State {
@@ -70,7 +70,7 @@ mod tests {
 
     #[tokio::test]
     async fn watchers_pass_gaps_in_the_revisions_and_lag_after_a_replacement() {
-        let copy = Follower::default();
+        let copy = LocalCopy::default();
         copy.replace(State::at(Revision(10)));
         copy.follow(&put(13));
         copy.follow(&put(20));
