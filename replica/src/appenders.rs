@@ -106,7 +106,10 @@ impl Appenders {
         let is_conditional = request.appends.iter().any(|append| append.guard().is_some());
         let holes_fit = !is_conditional || colors.has_space_for_holes();
         let Some(session) = open.get_mut(&request.session) else { return self.on_closed(from, request, state, io) };
-        session.forget_below(request.low, Some(from));
+        // A closing session takes no new append, and its clones will ask for the outcomes of those that it has.
+        if !session.is_closing {
+            session.forget_below(request.low, Some(from));
+        }
         if let Some(refusals) = self.early_refusals.remove(&request.session) {
             mark!("appends preceded their session");
             session.adopt_refusals(refusals);
@@ -143,6 +146,8 @@ impl Appenders {
                     mark!("an append was overtaken");
                     io.answer(from, Answer::SessionShared { token, member: io.id, why: AppendRefusal::TooOld })
                 }
+                // The window of a closing session stands still, which is not the client's fault.
+                Lookup::WindowFull if session.is_closing => io.refuse(from, token, AppendRefusal::NotReady),
                 Lookup::WindowFull => io.refuse(from, token, AppendRefusal::WindowFull),
                 Lookup::Known(_) => self.on_known(append, session, &mut retries, log, io),
                 Lookup::Free if io.is_stopped() => io.refuse(from, token, AppendRefusal::StorageFailed),

@@ -150,6 +150,21 @@ fn a_forgotten_token_is_final_only_if_its_sender_knew_the_outcome() {
 }
 
 #[test]
+fn a_session_that_is_known_to_be_shared_forgets_no_append() {
+    let (mut harness, session) = Harness::serving();
+    harness.settle(session, 1, "its sender is unknown after the restart", n(1, 0));
+    let mut harness = harness.restart_and_follow();
+    let other = || vec![new_append(session, 1, &["x"])];
+    assert!(matches!(harness.clone_sends(other())[..], [Verdict::SessionShared { .. }]));
+    let far = 2 + flexlog_protocol::limits::TOKEN_WINDOW;
+    let answers = harness.append_with(session, far, far, &["would raise the low mark"]);
+    assert!(answers.contains(&refused(session, far, AppendRefusal::NotReady)), "{answers:?}");
+    harness.sync();
+    harness.commit(Body::CloseSession(session));
+    assert_eq!(harness.clone_sends(other()), [Verdict::NotStored { token: token(session, 1), member: ME }]);
+}
+
+#[test]
 fn nothing_is_stored_in_a_session_whose_opening_was_lost() {
     let (harness, open) = Harness::serving();
     let lost = SessionId { lsn: Lsn(open.lsn.0 + 5), ..open };
