@@ -423,6 +423,8 @@ fn appends_that_no_member_has_move_from_an_expired_session_to_the_next() {
     assert!(bench.done().is_empty());
     let sent = bench.appends();
     assert_eq!((sent[0].session, sent[0].appends.len()), (bench.session, 2));
+    // Both keep their deadlines.
+    bench.pass(29_000_000);
     bench.say(&[1, 2, 3], 1, false, 1, 2, 5);
     assert_eq!(bench.done(), [(1, Ok(number(5))), (2, Ok(number(6)))]);
 }

@@ -77,8 +77,8 @@ enum SessionState {
     Active,
     /// It is closed or must be. It resends the open appends for their outcomes, and the next session waits for them.
     Ending,
-    /// A member does not know it. The open appends wait for their answers, beside the next session.
-    Expired,
+    /// A member does not know it. The open appends wait for their answers until this time, beside the next session.
+    Expired(Time),
 }
 
 /// The open tokens of a session.
@@ -161,7 +161,7 @@ impl<A> Window<A> {
     }
 
     pub(super) fn is_expired(&self) -> bool {
-        self.state == SessionState::Expired
+        matches!(self.state, SessionState::Expired(_))
     }
 
     /// How many seqs it spans.
@@ -455,9 +455,11 @@ impl<A> Window<A> {
             return false;
         }
         let (reach, is_expired, mut earliest, mut silent) = (self.reach(), self.is_expired(), NEVER, false);
+        let latest = if let SessionState::Expired(until) = self.state { until } else { NEVER };
         self.fail_where(ledger, |seq, open| {
-            if open.deadline > now {
-                earliest = earliest.min(open.deadline);
+            let deadline = open.deadline.min(latest);
+            if deadline > now {
+                earliest = earliest.min(deadline);
                 return None;
             }
             let outcome = match (open.state, open.refused.last()) {
@@ -482,7 +484,7 @@ impl<A> Window<A> {
     pub(super) fn session_expired(&mut self, lanes: &[Lane], deadline: Time, ledger: &mut Ledger<A>) -> Vec<Queued<A>> {
         let (reach, mut released) = (self.reach(), Vec::new());
         debug_assert_eq!(self.state, SessionState::Active);
-        self.state = SessionState::Expired;
+        self.state = SessionState::Expired(deadline);
         for (slot, seq) in (self.base..self.next_seq()).enumerate() {
             let Some(Some(open)) = self.slots.get_mut(slot) else { continue };
             if open.is_resent() {
@@ -492,7 +494,6 @@ impl<A> Window<A> {
                 released.extend(self.release(slot));
             } else {
                 open.refuse_where_unsent(lanes, &self.unsent, AppendRefusal::SessionExpired);
-                open.deadline = open.deadline.min(deadline);
             }
         }
         self.earliest = self.earliest.min(deadline);

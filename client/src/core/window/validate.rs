@@ -59,6 +59,6 @@ mod tests {
         assert_caught("not stored", |window| window.open_mut(1).unwrap().state = AppendState::NotStored);
         assert_caught("each lane", |window| window.unsent.push(1));
         assert_caught("issued", |window| window.unsent[0] += 1);
-        assert_caught("expired", |window| (window.state, window.unsent[0]) = (SessionState::Expired, 1));
+        assert_caught("expired", |window| (window.state, window.unsent[0]) = (SessionState::Expired(Time(0)), 1));
     }
 }
