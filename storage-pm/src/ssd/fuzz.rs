@@ -29,7 +29,8 @@ pub fn block(input: &[u8]) -> Option<()> {
     let (table, stored) = rest.split_at_checked(usize::from(*len))?;
     let rows = decode_table(table)?;
     assert_eq!(decode_table(&encode_table(&rows)).as_ref(), Some(&rows));
-    let row = rows.first()?;
+    // A file refuses an index whose rows lie beyond its end.
+    let row = rows.first().filter(|row| row.end() < 1 << 48)?;
     let stored = Bytes::copy_from_slice(stored);
     let mut has_record = false;
     for block in [Block::parse_compressed(row, &stored), Block::parse_plain(row, 0, stored)] {
