@@ -128,10 +128,10 @@ impl World {
         let own =
             |file, start| Target { file, bytes: start..start + encoded.len(), records: vec![key], headless: vec![] };
         let mut targets: Vec<Target> = find(&area, &encoded).map(|start| own(None, start)).collect();
-        // A checkpoint in a small area relocates staged appends. Damage to the new copy looks like a torn write, until
-        // a later entry says that it was durable.
+        // A checkpoint relocates staged appends if space is short. Damage to the new copy looks like a torn write,
+        // until a later entry says that it was durable.
         let rot = &self.history.ledgers[at].rot;
-        if self.kind.small_areas && targets.len() > 1 && rot.known < rot.checkpoint {
+        if targets.len() > 1 && rot.known < rot.checkpoint {
             return;
         }
         if let Some(ssd) = self.machines[at].ssd.clone() {
