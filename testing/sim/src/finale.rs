@@ -199,7 +199,8 @@ impl World {
             }
             // An area that is blocked by staged appends waits some seconds before each segment that it adds.
             let is_full = || self.machines.iter().filter_map(Machine::up).any(|it| it.store().room() != Room::Enough);
-            self.pass(if round >= ROUNDS / 2 && is_full() { JOIN_MICROS } else { ROUND_MICROS })?;
+            let stays_full = round >= ROUNDS / 2 && is_full();
+            self.pass(if stays_full { JOIN_MICROS } else { ROUND_MICROS })?;
             self.end_decisions();
             for at in 0..self.clients.len() {
                 if self.clients[at].waits() {
@@ -209,6 +210,9 @@ impl World {
             }
             if self.clients.iter_mut().any(|client| std::mem::take(&mut client.met_full)) {
                 self.trim_everything();
+            } else if stays_full {
+                // The operator reads the status: clients whose sessions are closing hear nothing of a full area.
+                self.make_room(round);
             }
             self.rest()?;
         }
