@@ -364,7 +364,8 @@ impl<A, C, S: Clone> Core<A, C, S> {
     ) {
         let color = job.color;
         self.submitted += 1;
-        let mergeable = (guard.is_none() && may_merge(&job.records)).then(|| (job.deadline, open_cost(&job.records)));
+        let is_mergeable = guard.is_none() && may_merge(job.records.first(), &job.records);
+        let mergeable = is_mergeable.then(|| (job.deadline, open_cost(&job.records)));
         self.enqueue(key, Queued { index: 0, order: self.submitted, job, guard, mergeable, merged, hints });
         self.follow_submission(key.shard, color);
         if let Some(session) = self.sessions.get_mut(key) {
@@ -372,7 +373,7 @@ impl<A, C, S: Clone> Core<A, C, S> {
         }
     }
 
-    /// Moves the records of an unguarded append into the session's newest append, if that has not been sent and takes
+    /// Moves the records of an unguarded append into its color's newest append, if that has not been sent and takes
     /// them. Returns the waiter that both share, and the offset of these records in the merged append.
     pub(crate) fn merge_in(
         &mut self,

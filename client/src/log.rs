@@ -149,7 +149,7 @@ impl Log {
     /// accepts no appends, later ones that no replica has received fail too, until the first one's [`Pending`] is
     /// awaited or dropped. An append that is refused for its own content, such as a false condition, fails alone.
     ///
-    /// Appends without tags that are waiting to be sent may be merged into one request. That delays none of them.
+    /// Appends with equal tags that are waiting to be sent may be merged into one request. That delays none of them.
     ///
     /// ```no_run
     /// # async fn example(log: flexlog_client::Log) -> Result<(), Box<dyn std::error::Error>> {

@@ -48,13 +48,16 @@ const MAX_PREFIXES: usize = 64;
 /// The limits of merged appends. Beyond them little is saved, and a read of one record has more to skip.
 const MAX_MERGED_RECORDS: usize = 64;
 const MAX_MERGED_BYTES: u64 = 64 << 10;
+/// How many waiting appends are searched for the newest one to a color.
+const MAX_MERGE_DISTANCE: usize = 512;
 /// By how much a merge may extend the deadline of an append, in microseconds.
 const MAX_DEADLINE_GAP_MICROS: u64 = 10_000;
 
-/// Whether these records can share a token with others. Tags can make a member refuse an append alone, and a traced
-/// append gets a span of its own.
-pub(super) fn may_merge(records: &[Record]) -> bool {
-    !records.is_empty() && records.iter().all(|record| record.tags().is_empty() && record.trace_context().is_none())
+/// Whether these records can share a token with `first`. A member may refuse an append for its tags, so they must be
+/// equal. A traced append gets a span of its own.
+pub(super) fn may_merge(first: Option<&Record>, records: &[Record]) -> bool {
+    let is_alike = |record: &Record| first.is_some_and(|it| it.tags() == record.tags());
+    !records.is_empty() && records.iter().all(|record| is_alike(record) && record.trace_context().is_none())
 }
 
 #[derive(Clone, Debug)]
@@ -245,8 +248,8 @@ impl<A> ShardSession<A> {
         self.queued.push_back(Queued { index: self.submitted, ..queued });
     }
 
-    /// Adds records to the newest append if it still waits for its token, and both may share one outcome. Returns its
-    /// waiter and how many records it had, and leaves `records` empty.
+    /// Adds records to the color's newest append if it still waits for its token, and both may share one outcome.
+    /// Returns its waiter and how many records it had, and leaves `records` empty.
     pub(super) fn merge(
         &mut self,
         color: Color,
@@ -254,12 +257,13 @@ impl<A> ShardSession<A> {
         deadline: Time,
         merged: u32,
     ) -> Option<(&mut A, u32)> {
-        let last = self.queued.back_mut().filter(|last| last.index == self.submitted && last.job.color == color)?;
+        // No append overtakes a mergeable one of its color, since that has never had a token.
+        let last = self.queued.iter_mut().rev().take(MAX_MERGE_DISTANCE).find(|it| it.job.color == color)?;
         let (bytes, had) = (open_cost(records), last.job.records.len());
         let (first_deadline, merged_bytes) = last.mergeable.as_mut()?;
         let fits = had + records.len() <= MAX_MERGED_RECORDS && *merged_bytes + bytes <= MAX_MERGED_BYTES;
         let is_close = (*first_deadline..=first_deadline.after(MAX_DEADLINE_GAP_MICROS)).contains(&deadline);
-        if !(fits && is_close && may_merge(records)) {
+        if !(fits && is_close && may_merge(last.job.records.first(), records)) {
             return None;
         }
         *merged_bytes += bytes;
