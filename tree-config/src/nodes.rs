@@ -62,7 +62,14 @@ impl Node {
         Self { name: name.into(), address: address.into(), zone: None, cores: 1, is_leaving: false }
     }
 
-    /// The number of shards that it adds to the cluster, and its weight in balancing: 1 to 8.
+    /// The number of shards that it adds to the cluster. More would share fewer syncs, and leave no cores to the ports.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn shards(&self) -> u32 {
+        self.share().min(4)
+    }
+
+    /// Its weight in balancing: 1 to 8.
     #[must_use]
     pub fn share(&self) -> u32 {
         (self.cores / 4).clamp(1, 8)

@@ -20,7 +20,7 @@ pub(super) fn grow(survey: &Survey, load: &mut Load, actions: &mut Vec<Action>) 
     if !survey.is_calm() || usable.len() < survey.wanted_replicas {
         return false;
     }
-    let by_cores = || usable.iter().map(|node| survey.nodes[*node].record.share()).sum();
+    let by_cores = || usable.iter().map(|node| survey.nodes[*node].record.shards()).sum();
     let wanted = survey.settings.shards.unwrap_or_else(by_cores).min(MAX_SHARDS) as usize;
     let zones: BTreeSet<&String> = usable.iter().filter_map(|node| survey.nodes[*node].record.zone.as_ref()).collect();
     let zone_positions: Vec<_> =

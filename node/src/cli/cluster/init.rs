@@ -32,7 +32,7 @@ pub(crate) struct InitArgs {
     /// The number of copies of each record, limited by the number of nodes [default: 3].
     #[arg(long, value_name = "N", value_parser = amount::within::<u32>(1, MAX_REPLICAS.into()))]
     replicas: Option<u32>,
-    /// The number of shards [default: one per 4 cores, from 1 to 8 per node; grows as nodes join].
+    /// The number of shards [default: one per 4 cores, from 1 to 4 per node; grows as nodes join].
     #[arg(long, value_name = "N", value_parser = amount::within::<u32>(1, MAX_SHARDS.into()))]
     shards: Option<u32>,
     /// How long a node may be unreachable before its replicas and vote move to other nodes [default: 10m].

@@ -99,7 +99,7 @@ pub(super) fn is_healed(world: &World) -> Outcome {
     ensure!(nodes::nodes(tree).iter().all(|node| !node.is_leaving), "a node is still leaving");
     let live: Vec<usize> =
         (0..world.machines.len()).filter(|it| world.machines[*it].is_up && world.is_registered(*it)).collect();
-    let by_cores = live.iter().map(|machine| world.machines[*machine].node.share()).sum();
+    let by_cores = live.iter().map(|machine| world.machines[*machine].node.shards()).sum();
     let wanted_shards = nodes::settings(tree).shards.unwrap_or(by_cores);
     ensure!(tree.shards.len() >= wanted_shards as usize, "{} shards instead of {wanted_shards}", tree.shards.len());
     for record in &tree.positions {

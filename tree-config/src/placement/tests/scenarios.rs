@@ -250,6 +250,14 @@ fn larger_nodes_get_more() {
 }
 
 #[test]
+fn a_large_node_adds_four_shards() {
+    let nodes: Vec<Node> = (0..3).map(|index| Node { cores: 32, ..node(index, '-') }).collect();
+    let (_, tree) =
+        nodes::first_records(ClusterId(uuid::Uuid::nil()), "n0", &nodes, nodes::Settings::default()).unwrap();
+    assert_eq!(tree.shards.len(), 12);
+}
+
+#[test]
 fn the_largest_cluster_starts_balanced() {
     let nodes: Vec<Node> = (0..nodes::MAX_NODES).map(|index| Node { cores: 64, ..node(index, '-') }).collect();
     let (_, tree) =
