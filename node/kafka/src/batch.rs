@@ -9,7 +9,6 @@
 //!
 //! A record's integers are zigzag varints, and its bytes follow such a length, which is -1 for null.
 
-mod buffer;
 mod codec;
 mod compression;
 mod decode;

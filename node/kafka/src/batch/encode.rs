@@ -4,7 +4,6 @@ use bytes::{BufMut as _, Bytes};
 use flexlog_client::{Block, RecordRef, SeqNum};
 use flexlog_protocol::checksum::crc32c;
 
-use super::buffer::Buffer;
 use super::codec::{Codec, NOTE_EVERY_BYTES, Sent};
 use super::compression::Compression;
 use super::{CRC_END, FORMAT, FORMAT_AT, HEADER_BYTES, LENGTH_END};
@@ -138,32 +137,32 @@ impl Draft {
         let base_timestamp = first.map_or(NO_TIMESTAMP, |(_, record)| KafkaRecord::of(record).timestamp);
         let mut largest_timestamp = base_timestamp;
         let mut sent = Sent::default();
-        let mut batch = Buffer::with_capacity(self.size);
-        batch.0.resize(HEADER_BYTES, 0);
+        let mut batch = Vec::with_capacity(self.size);
+        batch.resize(HEADER_BYTES, 0);
         for run in &self.runs {
             for (offset, record) in run.records() {
                 let record = KafkaRecord::of(record);
                 sent.add(offset, record.producer);
                 largest_timestamp = largest_timestamp.max(record.timestamp);
                 let time_delta = record.timestamp.wrapping_sub(base_timestamp);
-                put_record(&mut batch.0, &record, time_delta, offset - self.base_offset);
+                put_record(&mut batch, &record, time_delta, offset - self.base_offset);
             }
         }
         let mut count: usize = self.runs.iter().map(|run| run.block.len()).sum();
         let mut attributes = 0;
         if self.runs.is_empty() {
-            batch.0.extend_from_slice(COMMIT_RECORD);
+            batch.extend_from_slice(COMMIT_RECORD);
             (count, attributes) = (1, CONTROL);
         } else if let Some(compression) = self.codec.choose(&sent)
-            && let Some(smaller) = compressed(&batch.0[HEADER_BYTES..], compression)
+            && let Some(smaller) = compressed(&batch[HEADER_BYTES..], compression)
         {
-            batch.0.truncate(HEADER_BYTES);
-            batch.0.extend_from_slice(&smaller.0);
+            batch.truncate(HEADER_BYTES);
+            batch.extend_from_slice(&smaller);
             attributes = compression as i16;
         }
 
-        let length = (batch.0.len() - LENGTH_END) as i32;
-        let mut header = &mut batch.0[..HEADER_BYTES];
+        let length = (batch.len() - LENGTH_END) as i32;
+        let mut header = &mut batch[..HEADER_BYTES];
         header.put_i64(self.base_offset);
         header.put_i32(length);
         // No leader epoch: a log is never truncated, so consumers need not validate their positions.
@@ -178,21 +177,21 @@ impl Draft {
         // No producer id, epoch or sequence.
         header.put_bytes(0xff, 14);
         header.put_i32(count as i32);
-        let crc = crc32c(&batch.0[CRC_END..]);
-        batch.0[FORMAT_AT + 1..CRC_END].copy_from_slice(&crc.to_be_bytes());
-        Bytes::from_owner(batch)
+        let crc = crc32c(&batch[CRC_END..]);
+        batch[FORMAT_AT + 1..CRC_END].copy_from_slice(&crc.to_be_bytes());
+        batch.into()
     }
 }
 
 /// `None` unless it saves an eighth. Every consumer reads the plain form too.
-fn compressed(plain: &[u8], compression: Compression) -> Option<Buffer> {
+fn compressed(plain: &[u8], compression: Compression) -> Option<Vec<u8>> {
     if plain.len() < MIN_COMPRESSED_BYTES {
         return None;
     }
     // No codec's output is larger than Snappy's.
-    let mut output = Buffer::with_capacity(snap::raw::max_compress_len(plain.len()));
-    compression.compress(plain, &mut output.0).ok()?;
-    (output.0.len() <= plain.len() / 8 * 7).then_some(output)
+    let mut output = Vec::with_capacity(snap::raw::max_compress_len(plain.len()));
+    compression.compress(plain, &mut output).ok()?;
+    (output.len() <= plain.len() / 8 * 7).then_some(output)
 }
 
 #[inline]
