@@ -1,4 +1,4 @@
-//! The HTTP port of a process: its thread, and its connection to the log.
+//! The HTTP port of a process: its threads, and its connection to the log.
 //!
 //! Each client that serves a caller presents that caller's token, or an empty one for an anonymous caller. That
 //! replaces the connection's own credential. Only the client that verifies idempotency keys has a node's rights.
@@ -6,6 +6,7 @@
 pub(crate) mod verifier;
 
 use std::net::{IpAddr, SocketAddr, TcpListener};
+use std::num::NonZeroU8;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -17,6 +18,7 @@ use flexlog_protocol::net::in_process::Connector;
 use flexlog_protocol::open_files;
 use flexlog_tree_config::access::composed;
 use futures::future::BoxFuture;
+use tokio::runtime::Builder;
 use tokio::sync::SetOnce;
 use tokio::time::timeout;
 
@@ -32,6 +34,8 @@ use crate::threads::{ThreadContext, Threads};
 
 /// How long a request waits for a node that is still starting.
 const START_TIMEOUT: Duration = Duration::from_secs(5);
+const MIN_CORES_FOR_WORKERS: usize = 4;
+const THREADS_VARIABLE: &str = "FLEXLOG_HTTP_THREADS";
 
 /// Connects the HTTP port's clients to the log.
 pub struct Gateway {
@@ -178,6 +182,25 @@ fn memory_bytes() -> u64 {
     (system.totalram * u64::from(system.mem_unit)).min(limit.unwrap_or(u64::MAX))
 }
 
+/// Connections are served by a worker thread for each core. On a small machine one thread is faster: it makes larger
+/// batches, and leaves the other cores to the shards.
+fn http_runtime() -> Builder {
+    let cores = std::thread::available_parallelism().map_or(1, usize::from);
+    let mut threads = if cores < MIN_CORES_FOR_WORKERS { 1 } else { cores };
+    if let Some(given) = crate::options::variable(THREADS_VARIABLE) {
+        match given.to_str().and_then(|given| given.parse::<NonZeroU8>().ok()) {
+            Some(given) => threads = given.get().into(),
+            None => logging::warn!("{THREADS_VARIABLE} is {given:?}, so it is ignored: set it to 1 to 255"),
+        }
+    }
+    if threads == 1 {
+        return Builder::new_current_thread();
+    }
+    let mut runtime = Builder::new_multi_thread();
+    runtime.worker_threads(threads).thread_name("http");
+    runtime
+}
+
 /// A running HTTP or Kafka port. Dropping it stops the port.
 pub struct Port {
     name: &'static str,
@@ -192,7 +215,7 @@ impl Port {
         if config.limits.followers == Limits::default().followers {
             config.limits.followers = config.limits.followers.max(follower_limit(open_files::slots(), memory_bytes()));
         }
-        Self::spawn("HTTP", listener, async move |listener, context| {
+        Self::spawn("HTTP", http_runtime(), listener, async move |listener, context| {
             config.routes = config.routes.merge(crate::metrics::recent::router(monitoring));
             flexlog_http::serve(listener, config, context.stopped()).await;
         })
@@ -201,11 +224,12 @@ impl Port {
     /// Runs `serve` on a thread of its own.
     pub(crate) fn spawn(
         name: &'static str,
+        runtime: Builder,
         listener: TcpListener,
         serve: impl AsyncFnOnce(tokio::net::TcpListener, &ThreadContext<()>) + Send + 'static,
     ) -> Result<Self, StartError> {
         let mut thread = Threads::new(1);
-        thread.spawn(name.to_lowercase(), async move |context| {
+        thread.spawn_on(runtime, name.to_lowercase(), async move |context| {
             let listener = listener.set_nonblocking(true).and_then(|()| tokio::net::TcpListener::from_std(listener));
             let listener = listener.map_err(|error| StartError::Thread(format!("{}: {error}", name.to_lowercase())))?;
             serve(listener, context).await;

@@ -9,6 +9,7 @@ use flexlog_kafka::{Config, Node, Principal, Replica, Right};
 use flexlog_protocol::limits::MAX_COLOR_NAME_BYTES;
 use flexlog_tree_config::ColorName;
 use flexlog_tree_config::access::{ANYONE, composed};
+use tokio::runtime::Builder;
 
 use crate::access::Access;
 use crate::access::audit::{AuditKey, Outcome, Requester};
@@ -23,7 +24,7 @@ pub struct KafkaGateway(pub Gateway);
 
 /// Starts the port on a thread of its own.
 pub fn start(listener: TcpListener, config: Config) -> Result<Port, StartError> {
-    Port::spawn("Kafka", listener, async |listener, context| {
+    Port::spawn("Kafka", Builder::new_current_thread(), listener, async |listener, context| {
         flexlog_kafka::serve(listener, config, context.stopped()).await;
     })
 }

@@ -6,6 +6,7 @@
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::thread::{self, JoinHandle};
 
+use tokio::runtime::Builder;
 use tokio::sync::{mpsc, watch};
 
 use crate::error::StartError;
@@ -56,9 +57,19 @@ impl<R: Send + 'static> Threads<R> {
         Self { handles: Vec::new(), running: 0, sender, events, stop: watch::Sender::new(false) }
     }
 
-    /// Starts a thread with this name.
+    /// Starts a thread with this name, which runs all of its tasks itself.
     pub(crate) fn spawn(
         &mut self,
+        name: String,
+        body: impl AsyncFnOnce(&ThreadContext<R>) -> Result<(), StartError> + Send + 'static,
+    ) -> Result<(), StartError> {
+        self.spawn_on(Builder::new_current_thread(), name, body)
+    }
+
+    /// Starts a thread with this name and runtime.
+    pub(crate) fn spawn_on(
+        &mut self,
+        mut runtime: Builder,
         name: String,
         body: impl AsyncFnOnce(&ThreadContext<R>) -> Result<(), StartError> + Send + 'static,
     ) -> Result<(), StartError> {
@@ -67,7 +78,7 @@ impl<R: Send + 'static> Threads<R> {
         let failed = move |why: String| StartError::Thread(format!("{name}: {why}"));
         let not_started = failed.clone();
         let thread = builder.spawn(move || {
-            let run = || match tokio::runtime::Builder::new_current_thread().enable_all().build() {
+            let run = || match runtime.enable_all().build() {
                 Ok(runtime) => runtime.block_on(body(&context)),
                 Err(error) => Err(failed(error.to_string())),
             };

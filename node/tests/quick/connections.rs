@@ -1,5 +1,6 @@
 //! A node's connections: their limit, who gets through at the limit, and their memory.
 
+use std::fs::read_to_string;
 use std::io::Write as _;
 use std::net::TcpStream;
 use std::process::Command;
@@ -61,7 +62,7 @@ impl Node {
     }
 
     fn heap_bytes(&self) -> usize {
-        let status = std::fs::read_to_string(format!("/proc/{}/status", self.process.pid().as_raw_nonzero())).unwrap();
+        let status = read_to_string(format!("/proc/{}/status", self.process.pid().as_raw_nonzero())).unwrap();
         status.split_once("RssAnon:").unwrap().1.split_whitespace().next().unwrap().parse::<usize>().unwrap() << 10
     }
 }
@@ -145,6 +146,28 @@ fn the_ports_leave_slots_to_other_clients() {
         until(warning, || node.process.log().contains(warning));
     }
     node.run("append events");
+}
+
+#[test]
+fn the_http_port_shares_its_connections_among_threads() {
+    let (folder, port) = (memory_folder(), &free_addresses(1)[0]);
+    let mut command = Command::new(binary());
+    command.args(["up", "--shards", "1", "--listen", "127.0.0.1:0", "--http", port, "--dir"]).arg(folder.path());
+    command.args(["--segment", "8MiB", "--area-limit", "128MiB"]).env("FLEXLOG_HTTP_THREADS", "3");
+    let mut process = Process::launch(command);
+    process.wait_until_ready();
+    let append = |_| http::request(port, "POST /v1/colors/events/records", "", b"x").unwrap().status / 100;
+    std::thread::scope(|scope| {
+        (0..8).for_each(|_| _ = scope.spawn(|| assert!((0..50).map(append).all(|status| status == 2))));
+    });
+    assert_eq!(flexlog(process.address(), "read events").lines().count(), 400);
+
+    let own = format!("/proc/{}", process.pid().as_raw_nonzero());
+    let names =
+        std::fs::read_dir(format!("{own}/task")).unwrap().map(|it| read_to_string(it.unwrap().path().join("comm")));
+    assert_eq!(names.flatten().filter(|name| name == "http\n").count(), 1 + 3);
+    // DAX devices need huge pages, which the allocator would turn off.
+    assert!(read_to_string(format!("{own}/status")).unwrap().contains("THP_enabled:\t1"));
 }
 
 /// A writer has two connections at a node, which may take 32 kB together.
