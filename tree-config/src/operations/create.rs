@@ -5,6 +5,7 @@
 //! ```
 
 use flexlog_protocol::limits::MAX_COLORS;
+use flexlog_protocol::topic::Definition;
 use flexlog_protocol::{Color, Epoch, Labels, Position};
 
 use super::{OperationError, Placement, check_placement, commit_revision, find_color, position, read};
@@ -106,7 +107,8 @@ pub async fn try_create_color_with_labels(
         return Ok(None);
     }
     let mut batch = NewColors::after(version, cluster);
-    let record = batch.add(store, name, placement, deletions, labels).await?;
+    let definition = Definition { labels: labels.clone(), ..Definition::default() };
+    let record = batch.add(store, name, placement, deletions, &definition).await?;
     Ok(batch.try_commit(store).await?.and(record))
 }
 
@@ -132,7 +134,7 @@ impl NewColors {
         name: &ColorName,
         placement: &Placement,
         deletions: Deletions,
-        labels: &Labels,
+        definition: &Definition,
     ) -> Result<Option<ColorRecord>, OperationError> {
         // Concurrent creators write the same key, whichever Unicode form they use.
         let name = name.composed();
@@ -142,7 +144,7 @@ impl NewColors {
         check_available(&self.cluster, std::slice::from_ref(&name), deletions.tombstones)?;
         let (record, cluster) = new_color(copy, self.cluster.clone(), name, placement, deletions).await?;
         self.cluster = cluster;
-        self.records.push(record.with_labels(labels.clone()));
+        self.records.push(record.with_definition(definition.clone()));
         Ok(self.records.last().cloned())
     }
 

@@ -71,7 +71,7 @@ impl ColorRecord {
         self.with_unfinished(Some(Unfinished::Change { new_from: earlier.min(new_from.unwrap_or(count)), unchanged }))
     }
 
-    fn with_definition(self, definition: Definition) -> Self {
+    pub(super) fn with_definition(self, definition: Definition) -> Self {
         Self { retention: definition.retention, ..self }.with_labels(definition.labels)
     }
 

@@ -12,7 +12,8 @@ use std::rc::Rc;
 use std::slice;
 use std::time::{Duration, Instant};
 
-use flexlog_protocol::api::{self, Failure};
+use flexlog_protocol::api::{self, Failure, Retention, RetentionChange};
+use flexlog_protocol::topic::Definition;
 use flexlog_protocol::{Color, Epoch, Labels, Position};
 use flexlog_tree_config::features::Feature;
 use flexlog_tree_config::operations::topics::BATCH;
@@ -38,7 +39,7 @@ const MAX_WAIT: Duration = Duration::from_secs(5);
 struct NewColor {
     name: ColorName,
     placement: Placement,
-    labels: Labels,
+    definition: Definition,
     fence: Fence,
     /// The epoch that the owner is known to have passed.
     passed: Epoch,
@@ -100,15 +101,20 @@ impl Creator {
         self.probes.avoid_lost_shards(&self.catalog, &self.mode, preferred, choose).await
     }
 
-    /// Finds a color by name, or creates it with `labels` if `create` gives a placement.
+    /// Finds a color by name, or creates it with `labels` if `create` gives a placement. Also returns whether its
+    /// creation has set the `retention`.
     pub(super) async fn find_or_create(
         &self,
         fence: &Fence,
         name: &str,
         create: Option<api::Placement>,
         labels: &Labels,
-    ) -> Result<ColorRecord, Failure> {
+        retention: RetentionChange,
+    ) -> Result<(ColorRecord, bool), Failure> {
         let parsed = color_name(name)?;
+        let existing = |record| (record, false);
+        // The only server would not learn of a retention from its metadata.
+        let retention = Some(retention.apply(Retention::default())).filter(|_| !self.mode.is_only_server());
         // The batch finds out whether a name that is unknown here is new.
         let is_known = self.catalog.has_heard_of(name).await;
         let requested = match create {
@@ -119,27 +125,28 @@ impl Creator {
                     self.check_gone(&[parsed]).await?;
                     return Err(missing);
                 }
-                (found, _) => return found,
+                (found, _) => return found.map(existing),
             },
         };
         let placement = match self.place(&parsed, &requested).await {
             Ok(placement) => placement,
             // The placement applies only to a new color.
-            Err(why) => return self.catalog.lookup(name).await.or(Err(why)),
+            Err(why) => return self.catalog.lookup(name).await.map(existing).or(Err(why)),
         };
-        let (labels, fence) = (labels.clone(), fence.clone());
-        let mut new = NewColor { name: parsed, placement, labels, fence, passed: Epoch(0), since: Instant::now() };
+        let definition = Definition { labels: labels.clone(), retention: retention.unwrap_or_default() };
+        let fence = fence.clone();
+        let mut new = NewColor { name: parsed, placement, definition, fence, passed: Epoch(0), since: Instant::now() };
         loop {
             let outcome = self.queue.submit(new.clone(), async |batch| self.create_all(batch).await).await?;
             match outcome.transpose()? {
                 Some(Outcome::Created(record)) => {
                     // The color may belong to another shard.
                     let _ = self.catalog.admit(&record);
-                    return Ok(*record);
+                    return Ok((*record, retention.is_some()));
                 }
                 Some(Outcome::Exists) => match self.catalog.lookup(name).await {
                     Err(Failure::NoSuchColor(_)) => {}
-                    found => return found,
+                    found => return found.map(existing),
                 },
                 Some(Outcome::Needs(step)) => {
                     self.prepare(step, &new.name, new.placement.owner, &mut new.passed).await?
@@ -178,7 +185,7 @@ impl Creator {
         cluster: &ClusterRecord,
         new: &NewColor,
     ) -> Result<Outcome, OperationError> {
-        let NewColor { name, placement, labels, fence, passed, .. } = new;
+        let NewColor { name, placement, definition, fence, passed, .. } = new;
         let local = self.catalog.local();
         if operations::find_color(local, name).await?.is_some() {
             return Ok(Outcome::Exists);
@@ -189,7 +196,7 @@ impl Creator {
         };
         // The owner notes the shards that it lacks without a change of the cluster's record.
         check_sealed(if *passed > Epoch(0) { self.catalog.metadata() } else { local }, name, placement).await?;
-        let record = batch.add(local, name, placement, deletions, labels).await?;
+        let record = batch.add(local, name, placement, deletions, definition).await?;
         Ok(record.map_or(Outcome::Again, |record| Outcome::Created(Box::new(record))))
     }
 

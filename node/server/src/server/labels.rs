@@ -1,6 +1,6 @@
 //! Answers requests about the labels of colors.
 
-use flexlog_protocol::api::Failure;
+use flexlog_protocol::api::{Failure, RetentionChange};
 use flexlog_protocol::compaction::{Compaction, POLICY_LABEL};
 use flexlog_protocol::labels::{KEY_LIFETIME, LabelReply, LabelRequest, Labels, key_lifetime};
 use flexlog_tree_config::ColorRecord;
@@ -46,7 +46,8 @@ pub(super) async fn answer_labels(
         }
         LabelRequest::Create { name, placement, labels } => {
             check_change(versions, &Labels::new(), &labels).await?;
-            Ok(reply(&creator.find_or_create(fence, &name, Some(placement), &labels).await?))
+            let retention = RetentionChange::default();
+            Ok(reply(&creator.find_or_create(fence, &name, Some(placement), &labels, retention).await?.0))
         }
         LabelRequest::List { after } => {
             let mut after = after.as_deref().map(color_name).transpose()?;

@@ -425,8 +425,9 @@ impl MetadataRequests {
     ) -> Result<Answer, Failure> {
         Ok(match request {
             MetadataRequest::Lookup { name, create, retention } => {
-                let mut record = self.creator.find_or_create(fence, &name, create, &Labels::new()).await?;
-                if !retention.is_nothing() {
+                let (mut record, is_set) =
+                    self.creator.find_or_create(fence, &name, create, &Labels::new(), retention).await?;
+                if !is_set && !retention.is_nothing() {
                     record = self.retention.set_retention(fence, record.color, retention).await?;
                     if record.unfinished().is_some() {
                         self.control.topics.finish(record.color).await?;

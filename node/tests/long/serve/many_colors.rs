@@ -4,11 +4,13 @@ use std::cell::Cell;
 use std::collections::BTreeSet;
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::net::TcpStream;
+use std::num::NonZeroU64;
 
-use flexlog_client::{AppendError, AppendRefusal, Client, Log};
+use flexlog_client::{AppendError, AppendRefusal, Client, ColorSpec, Log, NextOutcome};
+use flexlog_protocol::api::{BoundChange, Retention, RetentionChange};
 use flexlog_testkit::nodes::{Nodes, Plan};
 use flexlog_testkit::turn;
-use flexlog_testkit::wait::PATIENCE;
+use flexlog_testkit::wait::{PATIENCE, eventually};
 use futures::future::{join_all, try_join_all};
 use tokio::runtime::Runtime;
 
@@ -65,6 +67,27 @@ fn bursts_share_transactions_and_no_deleted_color_takes_a_record() {
         let again = create(&clients[2], COLORS).await;
         let later = try_join_all(again.iter().step_by(2).map(|log| log.append("new"))).await.unwrap();
         assert!(numbers.iter().zip(later).all(|(old, new)| *old < new));
+    });
+}
+
+#[test]
+fn colors_with_a_retention_share_transactions_and_are_trimmed() {
+    let _turn = turn();
+    let nodes = Plan::new(3).start(&["--shards", "3"]);
+    let before = last_entry(&nodes);
+    Runtime::new().unwrap().block_on(async {
+        let client = nodes.client(PATIENCE).await;
+        let retention = RetentionChange { max_age_secs: BoundChange::Set(NonZeroU64::MIN), ..Default::default() };
+        let create = |nth| client.ensure_color(ColorSpec::new(format!("c{nth}")).retention(retention));
+        let colors = try_join_all((0..400).map(create)).await.unwrap();
+        assert!(colors.iter().all(|color| color.retention == retention.apply(Retention::default())));
+        let transactions = last_entry(&nodes) - before;
+        assert!(transactions < 100, "{transactions}");
+
+        let log = client.log(&colors[399]).unwrap();
+        let number = log.append("x").await.unwrap();
+        let is_trimmed = async || matches!(log.read_next(number).await, Ok(NextOutcome::Trimmed { .. })).then_some(());
+        eventually("the record expires", is_trimmed).await;
     });
 }
 
