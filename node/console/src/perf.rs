@@ -55,6 +55,9 @@ pub struct PerfArgs {
     /// The number of different tags. Each record gets the next one.
     #[arg(long, value_name = "N", default_value = "0", value_parser = amount::within::<u64>(0, 1_000_000))]
     tags: u64,
+    /// Give each record a new tag, and append it on condition that no record has that tag, as functions do.
+    #[arg(long, conflicts_with = "tags")]
+    conditional: bool,
     /// Send this many requests a second. Latency then counts from the time at which each was due.
     #[arg(long, value_name = "N", value_parser = amount::within::<u32>(1, 10_000_000))]
     rate: Option<u32>,
@@ -261,7 +264,7 @@ fn print(color: &str, phases: &[Measurement; 3], args: &PerfArgs) -> Result<(), 
     let in_flight = appends.records.min(args.concurrency as u64);
     let mut object = json!({
         "color": color, "record_bytes": args.size, "concurrency": args.concurrency,
-        "colors": args.colors, "tags": args.tags, "rate": args.rate,
+        "colors": args.colors, "tags": args.tags, "conditional": args.conditional, "rate": args.rate,
     });
     let mut load = format!("{}-byte records, {in_flight} in flight", args.size);
     for (count, what) in
@@ -270,6 +273,9 @@ fn print(color: &str, phases: &[Measurement; 3], args: &PerfArgs) -> Result<(), 
         if count > u64::from(what == "colors") {
             load += &format!(", {count} {what}");
         }
+    }
+    if args.conditional {
+        load += ", each with a new tag and a condition";
     }
     let mut lines = vec![format!("{load}, one client; all records verified"), String::new(), meter::heading()];
     for phase in phases {

@@ -55,6 +55,7 @@ fn perf_spreads_records_over_colors_and_counts_latency_from_the_due_time() {
     let spread = report("perf --json --records 50 --colors 7 --tags 3 --rate 500");
     assert_eq!([&spread["append"]["records"], &spread["scan"]["records"], &spread["colors"]], [50, 50, 7]);
     assert!(spread["append"]["secs"].as_f64().unwrap() >= 49.0 / 500.0, "{spread}");
+    assert_eq!(report("perf --json --records 50 --conditional")["scan"]["records"], 50);
     // All are due at once, and go one at a time. So the last has waited for nearly the whole run.
     let behind = &report("perf --json --records 50 --concurrency 1 --rate 10000000")["append"];
     assert!(behind["latency_ms"]["max"].as_f64().unwrap() > 500.0 * behind["secs"].as_f64().unwrap(), "{behind}");

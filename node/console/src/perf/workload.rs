@@ -3,7 +3,7 @@
 use std::cell::RefCell;
 use std::time::{Duration, Instant};
 
-use flexlog_client::{AccessRefusal, AppendError, Bytes, Event, Log, ReadOutcome, Record, SeqNum, Tag};
+use flexlog_client::{AccessRefusal, AppendError, Bytes, Condition, Event, Log, ReadOutcome, Record, SeqNum, Tag};
 use futures::{Stream, StreamExt as _, TryStreamExt as _, stream};
 use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
@@ -40,11 +40,18 @@ pub(super) async fn run(logs: &[Log], limit: u64, args: &PerfArgs) -> Result<[Me
     let mut written: Vec<Written> = Vec::new();
     let append = |index: u64| {
         let bytes = Bytes::from(payload(index, args.size));
-        let tags = index.checked_rem(args.tags).map(|nth| Tag::new(format!("tag-{nth}")));
+        let nth = if args.conditional { Some(index) } else { index.checked_rem(args.tags) };
         async move {
-            let record = Record::with_tags(bytes, Vec::from_iter(tags.transpose()?))?;
-            let number = logs[color_of(index)].append_record(record).await.map_err(append_failed)?;
-            Ok(Written { number, index })
+            let tag = nth.map(|nth| Tag::new(format!("tag-{nth}"))).transpose()?;
+            let record = Record::with_tags(bytes, Vec::from_iter(tag.clone()))?;
+            let log = &logs[color_of(index)];
+            let number = match tag.filter(|_| args.conditional) {
+                Some(tag) => {
+                    log.append_batch_if(vec![record], &[Condition::Tag { tag, last: None }]).await.map(|it| it.start)
+                }
+                None => log.append_record(record).await,
+            };
+            Ok(Written { number: number.map_err(append_failed)?, index })
         }
     };
     let appends = send_all("append", limit, args, append, |record| written.push(record)).await?;
