@@ -181,11 +181,11 @@ fn without_peers(what: &str, args: &[String]) -> Outcome<()> {
     .into())
 }
 
-#[expect(clippy::print_stderr, reason = "this is where the program speaks to people")]
 /// That of `flexlog`, since this program runs its servers too.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
+#[expect(clippy::print_stderr, reason = "this is where the program speaks to people")]
 fn main() -> ExitCode {
     let _ = rustix::thread::disable_transparent_huge_pages(false);
     let result = match Cli::parse().what {
