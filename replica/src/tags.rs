@@ -21,7 +21,7 @@ use flexlog_protocol::quota::{
 };
 use flexlog_protocol::tag_map::TagId;
 use flexlog_protocol::{Assign, Color, Condition, Extended, Guard, Lsn, Marks, Record, SeqNum, Tag, Token, limits};
-use rustc_hash::FxHashMap;
+use rustc_hash::{FxHashMap, FxHashSet};
 
 use crate::{Validity, ensure};
 use codec::Changes;
@@ -241,8 +241,9 @@ impl Tags {
 
     /// Whether there are free slots for the tags of an append that are new to `color`.
     pub(crate) fn has_slots_for(&self, color: Color, marks: &Marks) -> bool {
-        self.occupied_slots() + marks.tags.len() <= self.max_slots()
-            || marks.tags.iter().all(|(_, tag)| !self.is_new(color, tag))
+        let free = self.max_slots().saturating_sub(self.occupied_slots());
+        let new = marks.tags.iter().map(|(_, tag)| tag).filter(|tag| self.is_new(color, tag));
+        marks.tags.len() <= free || new.collect::<FxHashSet<_>>().len() <= free
     }
 
     /// Makes a committed change.
@@ -699,6 +700,7 @@ mod tests {
         assert!(tags.trim(COLOR, None, &tag("a"), n(1)));
         tags.commit(Lsn(1));
         assert!(tags.has_slots_for(COLOR, &marks(&["c"], None)));
+        assert!(tags.has_slots_for(COLOR, &marks(&["c", "c", "b"], None)), "a tag of several records takes one slot");
     }
 
     #[test]
