@@ -245,7 +245,8 @@ async fn serve_with<S>(
             && let Some((stream, peer)) = waiting.take()
         {
             let connection = Connection::new(peer, matches!(slot, Permit::Spare { .. }), shutdown.subscribe());
-            let task = connections.tasks.spawn(Arc::clone(&shared).run(stream, Arc::clone(&connection)));
+            let run = Box::pin(Arc::clone(&shared).run(stream, Arc::clone(&connection)));
+            let task = connections.tasks.spawn(Arc::clone(&connection).until_closed(run));
             connections.open.insert(task.id(), (connection, task, slot));
         } else if config.when_full == WhenFull::Close {
             waiting = None;
@@ -309,11 +310,11 @@ impl<S> Connections<S> {
     }
 
     fn close_idle(&mut self, idle_timeout: Duration) {
-        let has_expired = |connection: &Connection| match connection.state() {
+        let has_expired = |state| match state {
             State::Idle(since) | State::Streaming(since) => since.elapsed() >= idle_timeout,
             State::Busy => false,
         };
-        let expired = self.open.iter().filter(|(_, (connection, ..))| has_expired(connection));
+        let expired = self.open.iter().filter(|(_, (connection, ..))| connection.close_if(has_expired));
         for id in expired.map(|(id, _)| *id).collect::<Vec<_>>() {
             self.close(id, "idle timeout");
         }
@@ -330,7 +331,8 @@ impl<S> Connections<S> {
             self.idle.extend(self.open.keys().filter_map(|id| Some((idle_since(id)?, *id))));
             self.idle.sort_unstable_by_key(|(since, _)| Reverse(*since));
         }
-        let (_, id) = self.idle.pop_if(|(since, _)| since.elapsed() >= min_idle)?;
+        let (since, id) = self.idle.pop_if(|(since, _)| since.elapsed() >= min_idle)?;
+        self.open.get(&id).filter(|(it, ..)| it.close_if(|state| state == State::Idle(since)))?;
         self.close(id, "a new connection needs its slot")
     }
 }

@@ -1,13 +1,16 @@
 //! The state of one connection, shared by its handler and the accept loop.
 
+use std::future::poll_fn;
 use std::net::SocketAddr;
+use std::pin::Pin;
 use std::sync::Arc;
+use std::task::Poll;
 use std::time::Instant;
 
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, PartialEq)]
 pub(super) enum State {
     /// The server is working on a request.
     Busy,
@@ -22,6 +25,8 @@ pub struct Connection {
     peer: SocketAddr,
     is_spare: bool,
     state: Mutex<State>,
+    /// Locked while its task runs, so that no request begins between the decision to close it and the closing.
+    is_closed: Mutex<bool>,
     shutdown: watch::Receiver<()>,
 }
 
@@ -37,7 +42,8 @@ impl Drop for Busy {
 
 impl Connection {
     pub(super) fn new(peer: SocketAddr, is_spare: bool, shutdown: watch::Receiver<()>) -> Arc<Self> {
-        Arc::new(Self { peer, is_spare, state: Mutex::new(State::Idle(Instant::now())), shutdown })
+        let state = Mutex::new(State::Idle(Instant::now()));
+        Arc::new(Self { peer, is_spare, state, is_closed: Mutex::new(false), shutdown })
     }
 
     /// The address of the client, or of its proxy.
@@ -55,6 +61,23 @@ impl Connection {
 
     pub(super) fn state(&self) -> State {
         *self.state.lock()
+    }
+
+    /// Runs `task`, but no further once [`Connection::close_if`] has succeeded.
+    pub(super) async fn until_closed(self: Arc<Self>, mut task: Pin<Box<impl Future<Output = ()>>>) {
+        poll_fn(|cx| {
+            let is_closed = self.is_closed.lock();
+            if *is_closed { Poll::Ready(()) } else { task.as_mut().poll(cx) }
+        })
+        .await;
+    }
+
+    /// Returns whether it is closed now. It stays open if its task is running.
+    pub(super) fn close_if(&self, is_due: impl FnOnce(State) -> bool) -> bool {
+        self.is_closed.try_lock().is_some_and(|mut is_closed| {
+            *is_closed = is_due(self.state());
+            *is_closed
+        })
     }
 
     pub(super) fn mark_idle(&self) {
@@ -81,5 +104,19 @@ impl Connection {
     pub async fn stopped(&self) {
         // No value is ever sent: the sender is dropped.
         let _ = self.shutdown.clone().changed().await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn it_is_closed_only_between_the_steps_of_its_task() {
+        let connection = Connection::new(([127, 0, 0, 1], 1).into(), false, watch::channel(()).1);
+        let task = async { assert!(!connection.close_if(|_| true)) };
+        Arc::clone(&connection).until_closed(Box::pin(task)).await;
+        assert!(connection.close_if(|_| true));
+        connection.until_closed(Box::pin(async { panic!("a request begins") })).await;
     }
 }
