@@ -22,6 +22,8 @@ use crate::problem::{Code, Problem};
 
 /// An append that fails within this time did not reach its own deadline.
 const IMMEDIATE_FAILURE: Duration = Duration::from_secs(1);
+/// The pauses before its retries.
+const RETRY_PAUSES: [Duration; 2] = [Duration::from_millis(1), Duration::from_millis(20)];
 /// The query parameters of every append to one color.
 const PARAMETERS: &[&str] = &["tag", "header", "if_tail", "if_last", "if_none"];
 
@@ -305,24 +307,22 @@ impl Append {
         }
     }
 
-    /// Submits the records, and retries once after an immediate failure. To preserve order, the client fails all
+    /// Submits the records, and retries after an immediate failure. To preserve order, the client fails all
     /// appends queued after a failed one. But requests are independent, and the cause may have been another request's
     /// size or deadline.
     pub(crate) async fn submit(&self, log: &Log, records: &[Record]) -> Result<SeqNum, AppendError> {
-        let mut may_retry = true;
+        let mut pauses = RETRY_PAUSES.into_iter();
         loop {
             let started = Instant::now();
-            match log.append_batch_if(records.to_vec(), &self.conditions).await {
-                Err(error)
+            match (log.append_batch_if(records.to_vec(), &self.conditions).await, pauses.next()) {
+                (Err(error), Some(pause))
                     if (error.is_retryable() || matches!(error, AppendError::Full { .. }))
-                        && started.elapsed() < IMMEDIATE_FAILURE
-                        && may_retry =>
+                        && started.elapsed() < IMMEDIATE_FAILURE =>
                 {
-                    may_retry = false;
                     // The color accepts appends again once the request that caused the failure has observed it.
-                    tokio::task::yield_now().await;
+                    tokio::time::sleep(pause).await;
                 }
-                done => return done.map(|numbers| numbers.start),
+                (done, _) => return done.map(|numbers| numbers.start),
             }
         }
     }
