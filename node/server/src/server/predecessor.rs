@@ -29,11 +29,11 @@ use super::mode::Mode;
 
 /// The most requests whose colors a shard is asked about at once.
 const MAX_BATCH: usize = 256;
-/// How often a replica is asked while it serves a color, and the pause in between: its watch may be a moment behind.
-const TRIES: usize = 5;
-const ASK_AGAIN_AFTER: Duration = Duration::from_millis(4);
+/// How often a replica is asked while it serves a color, and the first pause, which doubles: its watch may be behind.
+const TRIES: u32 = 8;
+const ASK_AGAIN_AFTER: Duration = Duration::from_millis(2);
 
-/// Too few replicas have refused the colors.
+/// A member has not refused the colors.
 #[derive(Clone, Copy)]
 struct Unconfirmed {
     /// Whether one still serves any of them.
@@ -93,11 +93,7 @@ pub(super) async fn check_shards_refuse(
     Ok(())
 }
 
-/// An acknowledgement needs every member of a view. One that refuses is not enough, since the next view may lack it.
-fn may_acknowledge(members: &[ReplicaId], min_view: u32, unconfirmed: &[ReplicaId]) -> bool {
-    unconfirmed.len() >= min_view as usize && unconfirmed.iter().any(|id| members.contains(id))
-}
-
+/// Every member of the view must refuse: the others would pull an append that one has accepted, and commit it.
 async fn check_refuses(
     dialer: &Dialer,
     catalog: &Catalog,
@@ -115,10 +111,16 @@ async fn check_refuses(
         // In a task of its own, because a cancelled handshake logs a warning on the other side.
         answers.push(spawn_local(async move { (replica, asking.await.ok().flatten()) }));
     }
-    let Some(shard) = catalog.tree().shard(shard).cloned() else { return Ok(()) };
+    let is_member = |id: &ReplicaId| catalog.tree().shard(shard).is_some_and(|it| it.view.members.contains(id));
+    let mut applied = catalog.applied();
     let mut is_served = false;
-    while may_acknowledge(&shard.view.members, shard.min_view, &unconfirmed) {
-        match answers.next().await {
+    while unconfirmed.iter().any(is_member) {
+        let answer = tokio::select! {
+            answer = answers.next() => answer,
+            // The shard may have dropped a silent member.
+            Ok(()) = applied.changed() => continue,
+        };
+        match answer {
             Some(Ok((replica, Some(false)))) => unconfirmed.retain(|other| *other != replica),
             Some(Ok((_, Some(true)))) => is_served = true,
             Some(_) => {}
@@ -163,7 +165,7 @@ async fn serves(dialer: Dialer, replica: ReplicaId, address: String, colors: Vec
 
 async fn tells_any_tail(mut connection: ClientConnection, colors: Vec<Color>) -> Option<bool> {
     let mut served: BTreeMap<u64, Color> = (1..).zip(colors).collect();
-    for _ in 0..TRIES {
+    for attempt in 0..TRIES {
         let mut requests: Vec<Request> = served.iter().map(|(&id, &color)| Request::Tail { id, color }).collect();
         connection.sender.send(&mut requests).await.ok()?;
         let mut answers = Vec::new();
@@ -182,7 +184,7 @@ async fn tells_any_tail(mut connection: ClientConnection, colors: Vec<Color>) ->
         if served.is_empty() {
             return Some(false);
         }
-        sleep(ASK_AGAIN_AFTER).await;
+        sleep(ASK_AGAIN_AFTER * (1 << attempt)).await;
     }
     Some(true)
 }
@@ -216,19 +218,4 @@ async fn ask(mut connection: ClientConnection, request: Request) -> Option<Answe
     let mut answers = Vec::new();
     connection.receiver.recv(&mut answers).await.ok()?;
     answers.pop()
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_deletion_waits_for_replicas_that_could_form_the_next_view() {
-        let all = [1, 2, 3].map(ReplicaId);
-        assert!(may_acknowledge(&all, 2, &all[1..]));
-        assert!(may_acknowledge(&all[..2], 2, &all[1..]));
-        assert!(!may_acknowledge(&all, 2, &all[2..]));
-        assert!(may_acknowledge(&all, 1, &all[2..]));
-        assert!(!may_acknowledge(&all[..2], 1, &all[2..]));
-    }
 }

@@ -62,4 +62,9 @@ async fn recreate(fleet: &Fleet) {
     operator.delete_color("d").await.unwrap();
     let new = operator.log(&operator.ensure_color(spec()).await.unwrap()).unwrap();
     assert!(new.append("first").await.unwrap() > last);
+
+    // One member is enough: the others would pull an append that it accepts.
+    fleet.block(fleet.slot("root"), fleet.replicas_of(0)[REPLICAS - 1], true);
+    let error = fleet.client(REPLICAS, Duration::from_secs(10)).await.delete_color("c").await.unwrap_err().to_string();
+    assert!(error.contains("still serves"), "{error}");
 }
