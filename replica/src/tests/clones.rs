@@ -156,7 +156,7 @@ fn a_session_that_is_known_to_be_shared_forgets_no_append() {
     let mut harness = harness.restart_and_follow();
     let other = || vec![new_append(session, 1, &["x"])];
     assert!(matches!(harness.clone_sends(other())[..], [Verdict::SessionShared { .. }]));
-    let far = 2 + flexlog_protocol::limits::TOKEN_WINDOW;
+    let far = 2 + TOKEN_WINDOW;
     let answers = harness.append_with(session, far, far, &["would raise the low mark"]);
     assert!(answers.contains(&refused(session, far, AppendRefusal::NotReady)), "{answers:?}");
     harness.sync();
