@@ -48,11 +48,18 @@ impl Client {
             }
         };
         if answers.iter().any(|answer| matches!(answer, Ok(Answer::Noted { .. }))) {
+            self.forget_name(log.name());
             return Ok(true);
         }
         let unsupported = || CallError::Failed(Failure::Unsupported("deleting colors: update the replicas".to_owned()));
         let error = answers.into_iter().find_map(Result::err).unwrap_or_else(unsupported);
         Err(ColorError::new(error, self.address(), name.to_owned()))
+    }
+
+    /// Frees what the client keeps so that the logs of a name from before and after a move share one append order.
+    #[doc(hidden)]
+    pub fn forget_name(&self, name: &str) {
+        self.handle.forget_name(name);
     }
 
     /// Fails if the log's color was deleted, even if its name was reused.

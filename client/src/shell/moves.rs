@@ -120,4 +120,8 @@ impl Handle {
         ids.insert(info.name.clone(), info.color);
         Ok(())
     }
+
+    pub(crate) fn forget_name(&self, name: &str) {
+        self.shared.state.lock().ids.remove(name);
+    }
 }

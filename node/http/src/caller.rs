@@ -3,7 +3,7 @@
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Weak};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use flexlog_client::{Client, Log};
 use flexlog_protocol::limits::MAX_SUBSCRIPTIONS_PER_CONNECTION;
@@ -12,17 +12,15 @@ use quick_cache::sync::Cache;
 use tokio::sync::{OnceCell, Semaphore, SemaphorePermit};
 
 use crate::idempotency::Keys;
+use crate::names::{Names, SHARED_NAMES};
 use crate::problem::{Code, Problem};
-use crate::share::{Pool, Reservation, Share};
+use crate::share::{Pool, Share};
 use crate::{Limits, Node};
 
 /// The number of cached callers. Each has two clients of the log, and more for many followers.
 const MAX_CALLERS: usize = 128;
 /// The most requests in progress other than followers, which bounds the memory of small bodies and appends.
 pub(crate) const MAX_REQUESTS: usize = 1024;
-/// The names that each client may cache, and those that all share beyond that. Each takes about 400 bytes.
-const MIN_NAMES: usize = 1024;
-const SHARED_NAMES: usize = 1 << 18;
 /// The followers of one client. With the streamed scans, they stay within a connection's subscriptions.
 const FOLLOWERS_PER_CLIENT: usize = MAX_SUBSCRIPTIONS_PER_CONNECTION - MAX_STREAMED_SCANS - 2;
 /// A caller's concurrent reads of many records or colors.
@@ -269,25 +267,12 @@ pub(crate) enum Missing {
 /// A client, and the colors that it has looked up.
 pub(crate) struct Logs {
     pub(crate) client: Client,
-    known: Cache<String, Log>,
-    /// The capacity of `known` beyond [`MIN_NAMES`], and where it comes from.
-    grown: Mutex<Option<Reservation>>,
-    names: Share,
+    known: Names<Log>,
 }
 
 impl Logs {
     fn new(client: Client, shares: &Shares) -> Self {
-        Self { client, known: Cache::new(MIN_NAMES), grown: Mutex::default(), names: shares.names.clone() }
-    }
-
-    /// Grows the cache before it evicts, as far as the principal's share allows. Its shards fill unevenly.
-    fn remember(&self, name: &str, log: &Log) {
-        let mut grown = self.grown.lock();
-        let extra = grown.as_ref().map_or(0, Reservation::amount);
-        if self.known.len() >= (MIN_NAMES + extra) / 2 && self.names.grow(&mut grown, extra + MIN_NAMES).is_ok() {
-            self.known.set_capacity((extra + 2 * MIN_NAMES) as u64);
-        }
-        self.known.insert(name.to_owned(), log.clone());
+        Self { client, known: Names::new(shares.names.clone(), Instant::now()) }
     }
 
     /// Runs `act` on a color. If the cached color was deleted, looks the name up and retries, since it may have been
@@ -298,7 +283,7 @@ impl Logs {
     {
         if let Some(log) = self.known.get(name) {
             match act(log).await {
-                Err(problem) if problem.is(Code::NO_SUCH_COLOR) => _ = self.known.remove(name),
+                Err(problem) if problem.is(Code::NO_SUCH_COLOR) => self.known.remove(name),
                 done => return done,
             }
         }
@@ -312,7 +297,9 @@ impl Logs {
             problem.is_outcome_unknown = false;
             problem
         })?;
-        self.remember(name, &log);
+        // A request uses one log, and concurrent requests have no order.
+        self.client.forget_name(log.name());
+        self.known.insert(name, log.clone(), Instant::now());
         act(log).await
     }
 }

@@ -18,6 +18,7 @@ mod front;
 mod idempotency;
 mod json;
 pub mod metrics;
+mod names;
 pub mod page;
 mod path;
 mod precondition;
