@@ -166,6 +166,9 @@ async fn serves(dialer: Dialer, replica: ReplicaId, address: String, colors: Vec
 async fn tells_any_tail(mut connection: ClientConnection, colors: Vec<Color>) -> Option<bool> {
     let mut served: BTreeMap<u64, Color> = (1..).zip(colors).collect();
     for attempt in 0..TRIES {
+        if let Some(doublings) = attempt.checked_sub(1) {
+            sleep(ASK_AGAIN_AFTER * (1 << doublings)).await;
+        }
         let mut requests: Vec<Request> = served.iter().map(|(&id, &color)| Request::Tail { id, color }).collect();
         connection.sender.send(&mut requests).await.ok()?;
         let mut answers = Vec::new();
@@ -184,7 +187,6 @@ async fn tells_any_tail(mut connection: ClientConnection, colors: Vec<Color>) ->
         if served.is_empty() {
             return Some(false);
         }
-        sleep(ASK_AGAIN_AFTER * (1 << attempt)).await;
     }
     Some(true)
 }
