@@ -43,6 +43,8 @@ pub(crate) struct Puller {
     /// The append that was last pulled again because a later one arrived first, and until when that is not repeated.
     last_repull: Option<(Token, Time)>,
     next_bulk_repull: Time,
+    /// The pulls whose answers came too early and were dropped. Numbered ones are repeated after an earlier one's answer.
+    overtaking: BTreeSet<Token>,
     blocked: VecDeque<Arc<Entry>>,
     /// The entries after the blocked ones, whose appends are not pulled yet. Only a learner has any.
     backlog: VecDeque<Arc<Entry>>,
@@ -125,6 +127,7 @@ impl Puller {
     /// Cancels the pulls of a session.
     pub(crate) fn cancel(&mut self, session: SessionId) {
         self.requested.retain(|token, _| token.session != session);
+        self.overtaking.retain(|token| token.session != session);
         self.lagging.remove(&session);
         self.arrivals.remove(&session);
     }

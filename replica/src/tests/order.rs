@@ -134,6 +134,25 @@ fn pulled_appends_are_staged_in_order() {
 }
 
 #[test]
+fn numbered_appends_that_came_too_early_are_pulled_again_at_once() {
+    let (mut harness, session) = Harness::serving();
+    let from = ReplicaId(1);
+    let appends = [1, 2, 3].map(|seq| Arc::new(new_append(session, seq, &["a"])));
+    let pulled = |nth: usize| Input::Peer { from, message: PeerMessage::Pulled(Arc::clone(&appends[nth])) };
+    let pull = |nth: usize| Output::ToPeer { to: from, message: PeerMessage::Pull { token: appends[nth].token() } };
+    let commit = Lsn(harness.lsn);
+    let entry = |nth: u32| {
+        let body = assign(session, u64::from(nth) + 1, n(1, nth));
+        Arc::new(Entry { lsn: Lsn(commit.0 + 1 + u64::from(nth)), epoch: Epoch(1), body })
+    };
+    harness.leader(ToMember::Entries { entries: (0..3).map(entry).collect(), commit });
+    assert_eq!(harness.step(pulled(1)), [pull(0)]);
+    assert_eq!(harness.step(pulled(2)), []);
+    assert_eq!(harness.step(pulled(0)), [pull(1), pull(2)]);
+    assert_eq!(harness.step(pulled(0)), [], "the second answer asks for nothing");
+}
+
+#[test]
 fn a_pulled_append_does_not_overtake_one_that_the_store_refused() {
     let (mut harness, session) = Harness::serving();
     let from = ReplicaId(1);

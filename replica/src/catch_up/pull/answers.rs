@@ -30,17 +30,29 @@ impl Puller {
     pub(crate) fn on_pulled(&mut self, peer: ReplicaId, append: Arc<Append>, sessions: &mut SessionTable, io: &mut Io) {
         self.in_flight.on_answer(peer, append.token(), io.now);
         self.last_source = Some(peer);
-        // If it were staged without its predecessor, it could be numbered first after that peer is lost (I13). The
-        // leader will ask again.
-        match self.overtaken_pull(peer, &append, sessions) {
-            Some(token) if self.last_repull.is_some_and(|(last, until)| last == token && io.now < until) => {}
-            Some(token) => {
-                mark!("a pull overtakes another");
-                self.last_repull = Some((token, io.now.after(COMPLETION_DELAY_MICROS)));
-                self.in_flight.pull(peer, token, io);
-                self.pull_unnumbered(token..append.token(), peer, sessions, io);
+        let answered = append.token();
+        let Some(token) = self.overtaken_pull(peer, &append, sessions) else {
+            if self.stage(append, sessions, io) {
+                self.pull_overtaking(answered, peer, io);
             }
-            None => self.stage(append, sessions, io),
+            return;
+        };
+        // If it were staged without its predecessor, it could be numbered first after that peer is lost (I13).
+        self.overtaking.insert(answered);
+        if self.last_repull.is_none_or(|(last, until)| last != token || until <= io.now) {
+            mark!("a pull overtakes another");
+            self.last_repull = Some((token, io.now.after(COMPLETION_DELAY_MICROS)));
+            self.in_flight.pull(peer, token, io);
+            self.pull_unnumbered(token..answered, peer, sessions, io);
+        }
+    }
+
+    /// Asks again for the appends that may have been dropped for overtaking `token`. A peer answers for a staged append
+    /// sooner than for a numbered one, so this needs no fault. For unnumbered appends the leader asks again.
+    fn pull_overtaking(&mut self, token: Token, peer: ReplicaId, io: &mut Io) {
+        let dropped = self.overtaking.extract_if(token..=Token { seq: u64::MAX, ..token }, |_| true);
+        for later in dropped.filter(|later| *later != token && self.requested.get(later) == Some(&Pull::Numbered)) {
+            self.in_flight.pull(peer, later, io);
         }
     }
 
@@ -83,7 +95,8 @@ impl Puller {
         earlier.find(|(_, other)| other.may_be_at(peer)).map(|(one, _)| *one)
     }
 
-    fn stage(&mut self, append: Arc<Append>, sessions: &mut SessionTable, io: &mut Io) {
+    /// Returns whether the append was still needed.
+    fn stage(&mut self, append: Arc<Append>, sessions: &mut SessionTable, io: &mut Io) -> bool {
         let token = append.token();
         // A pull ignores the client's low mark: the append is staged elsewhere and will be numbered.
         if self.requested.contains_key(&token)
@@ -95,13 +108,16 @@ impl Puller {
             sessions.usage.add(slot);
             self.lagging.insert(token.session);
             io.persist(Persist::Stage(append));
+            return true;
         }
+        false
     }
 
     /// Called when the store has accepted an append, whether it was pulled or not.
     pub(crate) fn on_staged(&mut self, token: Token) {
         self.requested.remove(&token);
         self.forgotten.remove(&token);
+        self.overtaking.remove(&token);
     }
 
     /// A peer forgets a token that its client has abandoned, but may still have the records under their numbers.
