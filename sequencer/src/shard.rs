@@ -150,10 +150,13 @@ impl ShardLeader {
     }
 
     /// Reports that a member is probably down, such as when its address refuses connections. Unless it sends a message
-    /// first, it is dropped as soon as the shard waits for it. Needs [`ShardLeader::with_fast_path`].
+    /// first, it is dropped as soon as the shard waits for it. A replica outside the view then returns without
+    /// probation, unless it is known to be slow. Needs [`ShardLeader::with_fast_path`].
     pub fn suspect(&mut self, now: Time, replica: ReplicaId) {
         if let Some(slot) = self.cx.views.slot_of(replica).filter(|slot| self.cx.views.members().contains(*slot)) {
             self.cx.detector.suspect(now, slot);
+        } else if let Role::Leading(leading) = &mut self.role {
+            leading.on_stopped(&mut self.cx, replica);
         }
     }
 

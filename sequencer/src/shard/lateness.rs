@@ -406,6 +406,10 @@ impl LateMembers {
         self.late.remove(slot);
     }
 
+    pub(super) fn end_unconfirmed_probation(&mut self, slot: usize) {
+        self.replicas[slot].probation.take_if(|probation| !probation.is_confirmed);
+    }
+
     pub(super) fn is_on_probation(&self, slot: usize) -> bool {
         self.replicas[slot].probation.is_some()
     }

@@ -79,7 +79,7 @@ pub(super) struct Views {
     /// Reachable replicas outside of the view.
     candidates: Vec<ReplicaId>,
     backoffs: BTreeMap<ReplicaId, Backoff>,
-    aborted_learners: usize,
+    aborted_copies: usize,
 }
 
 impl Views {
@@ -97,7 +97,7 @@ impl Views {
             registered: Vec::new(),
             candidates: Vec::new(),
             backoffs: BTreeMap::new(),
-            aborted_learners: 0,
+            aborted_copies: 0,
         }
     }
 
@@ -298,7 +298,7 @@ impl Views {
     /// Aborts the learner, if any. It is tried again after an exponential backoff.
     pub(super) fn abort_learner(&mut self, now: Time) {
         if let Some(learner) = self.learner.take() {
-            self.aborted_learners += 1;
+            self.aborted_copies += usize::from(learner.step != LearnerStep::Sealing);
             self.back_off(now, self.ids[learner.slot]);
         }
     }
@@ -310,9 +310,9 @@ impl Views {
         *backoff = Backoff { until: now.after(backoff.next), next: (backoff.next * 2).min(MAX_ADD_PAUSE_MICROS) };
     }
 
-    /// Chooses a donor among `slots`. The choice rotates with every aborted learner, since a dead donor never answers.
+    /// Chooses a donor among `slots`. The choice rotates with every aborted copy, since a dead donor never answers.
     pub(super) fn choose_donor(&self, slots: &[usize]) -> Option<usize> {
-        slots.get(self.aborted_learners % slots.len().max(1)).copied()
+        slots.get(self.aborted_copies % slots.len().max(1)).copied()
     }
 
     /// The learner's slot.

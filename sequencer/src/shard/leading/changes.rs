@@ -195,6 +195,14 @@ impl Leading {
         }
     }
 
+    /// Handles a replica outside the view whose process has stopped, which explains why it was late or missing.
+    pub(in crate::shard) fn on_stopped(&mut self, cx: &mut Context, replica: ReplicaId) {
+        self.inherited.remove(&replica);
+        if let Some(slot) = cx.views.slot(replica) {
+            cx.lateness.end_unconfirmed_probation(slot);
+        }
+    }
+
     /// Handles a member's repeated report, and sends it the entries that it has missed.
     pub(super) fn on_member_report(&mut self, cx: &mut Context, slot: usize, report: &SealReport) {
         cx.note_progress(slot);

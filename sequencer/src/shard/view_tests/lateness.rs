@@ -306,19 +306,41 @@ fn equally_noisy_members_stay() {
     }
 }
 
-#[test]
-fn a_replica_on_probation_copies_from_the_leaders_own_process() {
+/// A leader that has dropped C as slow, and has sealed it as a learner.
+fn sealing_a_slow_replica(anchor: ReplicaId) -> Rig {
     let mut rig = Rig::serving(&[A, B, C], 2);
-    rig.leader = rig.leader.with_fast_path(Some(B));
+    rig.leader = rig.leader.with_fast_path(Some(anchor));
     rig.leader.drop_slow(rig.now, C);
     rig.wait(100 * MILLISECOND);
     rig.input(Input::View(ViewOutcome::Applied));
     rig.flush();
     [A, B].iter().for_each(|member| _ = rig.receive(*member, ToLeader::Acked(Lsn(12))));
     rig.flush();
-    rig.wait(200 * MILLISECOND);
-    let outputs = rig.receive(C, ToLeader::Sealed(Box::new(report(10))));
-    assert_eq!(outputs, [to(C, ToMember::Learn { from: B, behind: Lsn(12) })]);
+    assert!(rig.wait(200 * MILLISECOND).contains(&to(C, ToMember::Seal)));
+    rig
+}
+
+#[test]
+fn a_replica_on_probation_copies_from_the_leaders_own_process() {
+    for loses_its_seal in [false, true] {
+        let mut rig = sealing_a_slow_replica(B);
+        if loses_its_seal {
+            rig.input(Input::Lost(C));
+            rig.input(Input::Present(C));
+            assert!(rig.wait(200 * MILLISECOND).contains(&to(C, ToMember::Seal)));
+        }
+        let outputs = rig.receive(C, ToLeader::Sealed(Box::new(report(10))));
+        assert_eq!(outputs, [to(C, ToMember::Learn { from: B, behind: Lsn(12) })], "{loses_its_seal}");
+    }
+}
+
+#[test]
+fn a_replica_that_was_late_because_it_stopped_has_no_probation() {
+    let mut rig = sealing_a_slow_replica(A);
+    rig.leader.suspect(rig.now, C);
+    rig.receive(C, ToLeader::Sealed(Box::new(report(10))));
+    rig.receive(C, ToLeader::Learned { upto: Lsn(12) });
+    assert!(rig.flush().contains(&change(view(2, &[A, B]), view(3, &[A, B, C]))));
 }
 
 #[test]
@@ -344,15 +366,7 @@ fn a_stalled_shard_waits_for_a_learner_that_is_slower_than_the_timeout() {
 #[test]
 fn a_slow_replica_joins_at_once_if_a_member_fails_or_wants_to_leave() {
     for is_leaving in [false, true] {
-        let mut rig = Rig::serving(&[A, B, C], 2);
-        rig.leader = rig.leader.with_fast_path(Some(A));
-        rig.leader.drop_slow(rig.now, C);
-        rig.wait(100 * MILLISECOND);
-        rig.input(Input::View(ViewOutcome::Applied));
-        rig.flush();
-        [A, B].iter().for_each(|member| _ = rig.receive(*member, ToLeader::Acked(Lsn(12))));
-        rig.flush();
-        assert!(rig.wait(200 * MILLISECOND).contains(&to(C, ToMember::Seal)));
+        let mut rig = sealing_a_slow_replica(A);
         rig.receive(C, ToLeader::Sealed(Box::new(report(10))));
         rig.receive(C, ToLeader::Learned { upto: Lsn(12) });
         let join = change(view(2, &[A, B]), view(3, &[A, B, C]));
