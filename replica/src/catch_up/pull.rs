@@ -43,8 +43,10 @@ pub(crate) struct Puller {
     /// The append that was last pulled again because a later one arrived first, and until when that is not repeated.
     last_repull: Option<(Token, Time)>,
     next_bulk_repull: Time,
-    /// The pulls whose answers came too early and were dropped. Numbered ones are repeated after an earlier one's answer.
-    overtaking: BTreeSet<Token>,
+    /// The pulls whose answers came too early and were dropped, each with the peer that answered.
+    overtaking: BTreeMap<Token, ReplicaId>,
+    /// Those of them for which the store has since accepted an earlier append. The next `unblock` repeats them.
+    due: Vec<(Token, ReplicaId)>,
     blocked: VecDeque<Arc<Entry>>,
     /// The entries after the blocked ones, whose appends are not pulled yet. Only a learner has any.
     backlog: VecDeque<Arc<Entry>>,
@@ -127,7 +129,7 @@ impl Puller {
     /// Cancels the pulls of a session.
     pub(crate) fn cancel(&mut self, session: SessionId) {
         self.requested.retain(|token, _| token.session != session);
-        self.overtaking.retain(|token| token.session != session);
+        self.overtaking.retain(|token, _| token.session != session);
         self.lagging.remove(&session);
         self.arrivals.remove(&session);
     }
@@ -210,6 +212,7 @@ impl Puller {
 
     /// Appends the blocked entries whose records have arrived.
     pub(crate) fn unblock(&mut self, state: &mut State, io: &mut Io) {
+        self.pull_due(io);
         let mut opened = BTreeSet::new();
         while let Some(entry) = self.blocked.front().cloned()
             && !io.is_stopped()

@@ -31,28 +31,14 @@ impl Puller {
         self.in_flight.on_answer(peer, append.token(), io.now);
         self.last_source = Some(peer);
         let answered = append.token();
-        let Some(token) = self.overtaken_pull(peer, &append, sessions) else {
-            if self.stage(append, sessions, io) {
-                self.pull_overtaking(answered, peer, io);
-            }
-            return;
-        };
+        let Some(token) = self.overtaken_pull(peer, &append, sessions) else { return self.stage(append, sessions, io) };
         // If it were staged without its predecessor, it could be numbered first after that peer is lost (I13).
-        self.overtaking.insert(answered);
+        self.overtaking.insert(answered, peer);
         if self.last_repull.is_none_or(|(last, until)| last != token || until <= io.now) {
             mark!("a pull overtakes another");
             self.last_repull = Some((token, io.now.after(COMPLETION_DELAY_MICROS)));
             self.in_flight.pull(peer, token, io);
             self.pull_unnumbered(token..answered, peer, sessions, io);
-        }
-    }
-
-    /// Asks again for the appends that may have been dropped for overtaking `token`. A peer answers for a staged append
-    /// sooner than for a numbered one, so this needs no fault. For unnumbered appends the leader asks again.
-    fn pull_overtaking(&mut self, token: Token, peer: ReplicaId, io: &mut Io) {
-        let dropped = self.overtaking.extract_if(token..=Token { seq: u64::MAX, ..token }, |_| true);
-        for later in dropped.filter(|later| *later != token && self.requested.get(later) == Some(&Pull::Numbered)) {
-            self.in_flight.pull(peer, later, io);
         }
     }
 
@@ -95,8 +81,7 @@ impl Puller {
         earlier.find(|(_, other)| other.may_be_at(peer)).map(|(one, _)| *one)
     }
 
-    /// Returns whether the append was still needed.
-    fn stage(&mut self, append: Arc<Append>, sessions: &mut SessionTable, io: &mut Io) -> bool {
+    fn stage(&mut self, append: Arc<Append>, sessions: &mut SessionTable, io: &mut Io) {
         let token = append.token();
         // A pull ignores the client's low mark: the append is staged elsewhere and will be numbered.
         if self.requested.contains_key(&token)
@@ -108,16 +93,24 @@ impl Puller {
             sessions.usage.add(slot);
             self.lagging.insert(token.session);
             io.persist(Persist::Stage(append));
-            return true;
         }
-        false
     }
 
     /// Called when the store has accepted an append, whether it was pulled or not.
     pub(crate) fn on_staged(&mut self, token: Token) {
-        self.requested.remove(&token);
         self.forgotten.remove(&token);
-        self.overtaking.remove(&token);
+        if self.requested.remove(&token).is_some() {
+            self.due.extend(self.overtaking.extract_if(token..=Token { seq: u64::MAX, ..token }, |_, _| true));
+        }
+    }
+
+    /// Asks again for the numbered appends that have overtaken one which is now accepted. Overtaking needs no fault: a
+    /// peer answers sooner for a staged append than for a numbered one. For unnumbered appends the leader asks again.
+    pub(super) fn pull_due(&mut self, io: &mut Io) {
+        for (token, peer) in self.due.drain(..).filter(|(token, _)| self.requested.get(token) == Some(&Pull::Numbered))
+        {
+            self.in_flight.pull(peer, token, io);
+        }
     }
 
     /// A peer forgets a token that its client has abandoned, but may still have the records under their numbers.
