@@ -87,7 +87,7 @@ struct Stream {
     wanted: Wanted,
     shard: ShardId,
     node: NodeId,
-    /// How often it has moved to another member while its connection lasted.
+    /// How often it has left a member while its connection lasted.
     moves: u8,
     window: u64,
     /// Bytes received but not yet consumed.
@@ -106,8 +106,8 @@ struct Stream {
 }
 
 impl Stream {
-    /// The id of its requests, which changes with each move. After a return to its old node, it would otherwise accept
-    /// the rest of the old deliveries, and miss those that it has ignored meanwhile.
+    /// The id of its requests, which changes whenever it leaves a node. After a return, it would otherwise accept the
+    /// rest of the old deliveries, and miss those that it has ignored meanwhile.
     fn request_id(&self, id: RequestId) -> RequestId {
         id | (RequestId::from(self.moves) << STREAM_BITS)
     }
@@ -121,6 +121,7 @@ impl Stream {
         if std::mem::take(&mut self.asked) {
             ended.push((self.node, self.request_id(id)));
             routing.nodes.wake(self.node);
+            self.moves = self.moves.wrapping_add(1);
         }
     }
 }
@@ -247,7 +248,6 @@ impl Streams {
             if node != stream.node {
                 stream.leave(*id, &mut self.ended, routing);
                 stream.node = node;
-                stream.moves = stream.moves.wrapping_add(1);
                 self.dirty.push(*id);
             }
         }
@@ -298,7 +298,6 @@ impl Streams {
                 if let Some(node) = better {
                     stream.leave(id, &mut self.ended, routing);
                     stream.node = node;
-                    stream.moves = stream.moves.wrapping_add(1);
                     self.dirty.push(id);
                 }
                 Some(BlockDelivery::Records { records, upto: stream.wanted.from })

@@ -190,6 +190,27 @@ fn a_live_subscription_moves_to_the_anchor_and_misses_nothing_when_it_returns() 
 }
 
 #[test]
+fn an_idle_subscription_misses_nothing_when_it_returns() {
+    let mut bench = Bench::new();
+    bench.core.learn(HOME, &color_info(&["a/r1", "b/r2"]));
+    let nodes = [1, 2, 3].map(NodeId);
+    bench.core.connected(nodes[0]);
+    bench.core.connected(nodes[1]);
+    subscribe(&mut bench);
+    let (first, old_id, _) = subscribed(&mut bench, nodes).unwrap();
+    bench.core.routing.move_on(To::Shard(SHARD), first);
+    bench.core.subscriptions.streams.move_idle(bench.now.after(60 * SECOND), SHARD, &mut bench.core.routing);
+    assert_eq!(bench.sent_to(first), [Request::Unsubscribe { id: old_id }]);
+    let (second, id, from) = subscribed(&mut bench, nodes).unwrap();
+    assert_eq!(deliver(&mut bench, first, old_id, 0), 0);
+
+    bench.core.disconnected(second);
+    assert_eq!(subscribed(&mut bench, nodes), Some((first, id, from)));
+    assert_eq!(deliver(&mut bench, first, old_id, 1), 0, "it would skip a record");
+    assert_eq!(deliver(&mut bench, first, id, 0), 1);
+}
+
+#[test]
 fn a_subscription_moves_to_a_local_member_and_looks_for_no_anchor() {
     let mut bench = Bench::new();
     bench.core.routing.local_addresses = vec!["c".to_owned()];
