@@ -79,7 +79,7 @@ impl<D: Device> ReplicaStore<D> {
                 return false;
             }
             *budget -= 1;
-            if runs.contains(number) && !loc.is_removed() && !self.may_hide_damage(color, number) {
+            if runs.contains(number) && !loc.is_removed() {
                 self.index.void(color, number, 1);
                 self.policy.since.trims += 1;
             }
@@ -88,8 +88,8 @@ impl<D: Device> ReplicaStore<D> {
         true
     }
 
-    /// Whether a record may be the repair of one in an SSD file. It must then stay even if it is removed: the damaged
-    /// copy has no readable tags, so readers would take it for a live record.
+    /// Whether a record may be the repair of one in an SSD file. It must then stay even if its tags are trimmed: the
+    /// damaged copy has no readable tags, so readers would take it for a live record.
     fn may_hide_damage(&self, color: Color, number: SeqNum) -> bool {
         planted_bug!(RemovalUncoversDamage => return false);
         let is_repair = |loc: Loc| self.header_at(loc.entry()).is_none_or(|header| header.kind == Kind::Repaired);

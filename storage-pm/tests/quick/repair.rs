@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use crate::common::{append, open_tiered, options, read_all, token};
 use crate::each_device::{assign, entry, fence_and_wait, n};
+use flexlog_protocol::holes::NumberSet;
 use flexlog_protocol::media::{LogStore, Query, ReadError, StoreError};
 use flexlog_protocol::{Append, Assign, Body, Color, Lsn, Record, SeqNum, Tag, Time};
 use flexlog_storage_pm::device::{SimDevice, SimMedia, SplitMix};
@@ -488,26 +489,51 @@ fn a_lost_repair_is_found_beside_a_record_that_is_damaged_in_its_file() {
     assert!(matches!(read, Err(ReadError::Damaged { .. })), "{read:?}");
 }
 
-#[test]
-fn a_tag_trim_does_not_bring_back_the_damage_that_a_repair_hides() {
+fn move_everything(world: &mut World) {
+    for _ in 0..300 {
+        world.append();
+        world.work();
+    }
+}
+
+fn offset_of(record: &Record, bytes: &[u8]) -> Option<usize> {
+    bytes.windows(record.payload().len()).position(|window| window == &record.payload()[..])
+}
+
+/// A store whose area has the repair of a record that is damaged in its file.
+fn with_repair(color: Color, record: &Record) -> World {
     let mut world = World::new(1);
-    let (color, tag) = (Color(7), Tag::new("tag").unwrap());
-    let record = Record::with_tags("a record that is damaged in its file", vec![tag.clone()]).unwrap();
-    let move_everything = |world: &mut World| {
-        for _ in 0..300 {
-            world.append();
-            world.work();
-        }
-    };
-    world.store.copy(color, n(0), std::slice::from_ref(&record)).unwrap();
+    world.store.copy(color, n(0), std::slice::from_ref(record)).unwrap();
     move_everything(&mut world);
     for name in world.files() {
-        let bytes = world.folder.contents(&name).unwrap();
-        if let Some(at) = bytes.windows(record.payload().len()).position(|window| window == &record.payload()[..]) {
+        if let Some(at) = offset_of(record, &world.folder.contents(&name).unwrap()) {
             world.folder.damage(&name, at, b"X");
         }
     }
-    assert!(world.store.repair(color, n(0), &record).unwrap());
+    assert!(world.store.repair(color, n(0), record).unwrap());
+    world
+}
+
+#[test]
+fn a_damaged_repair_of_a_removed_record_does_not_block_its_segment() {
+    let (color, record) = (Color(7), Record::new("a record that is damaged twice").unwrap());
+    let mut world = with_repair(color, &record);
+    let mut removed = NumberSet::default();
+    removed.insert(n(0)..n(1));
+    world.store.remove_records(color, removed);
+    fence_and_wait(&mut world.store);
+    while let Some(at) = offset_of(&record, &world.media.bytes()) {
+        world.media.damage(at as u64, b"X");
+    }
+    move_everything(&mut world);
+    assert!(world.store.take_damage().is_empty(), "no member would repair it");
+}
+
+#[test]
+fn a_tag_trim_does_not_bring_back_the_damage_that_a_repair_hides() {
+    let (color, tag) = (Color(7), Tag::new("tag").unwrap());
+    let record = Record::with_tags("a record that is damaged in its file", vec![tag.clone()]).unwrap();
+    let mut world = with_repair(color, &record);
     world.store.trim_tag(color, &tag, n(0));
     move_everything(&mut world);
     let read = world.store.read_through(Query::new(color, n(0)..n(1)), &mut Vec::new());
