@@ -166,6 +166,8 @@ impl Numbering {
     /// Ends the last epoch of an imported color, so that its owner need not know of it.
     pub(super) fn finish_import(&mut self, log: &mut ShardLog, Finish { color, end, next, trim, .. }: Finish) {
         let state = self.color(color);
+        // A recovery during the import has taken these for grants. No position would pass their settlement on.
+        state.known.own.clear();
         if end > SeqNum::MIN {
             state.inherited_upto = log.append(Body::EpochEnd { color, end, next });
             state.known.end = end;

@@ -180,6 +180,19 @@ fn an_interrupted_finish_can_be_repeated() {
 }
 
 #[test]
+fn numbers_that_were_imported_before_a_failover_do_not_hold_back_the_stable_mark() {
+    let own = vec![Range { first: n(1, 0), count: 4 }];
+    let mut rig = Rig::recovered(&SealReport {
+        phases: vec![PhaseChange { color: WIDE, attempt: 5, phase: Importing }],
+        colors: vec![ColorEnd { own, ..ColorEnd::narrow(WIDE, n(1, 4), false) }],
+        ..report(&[], &[])
+    });
+    assert!(!rig.refuses(finish(WIDE, 5, n(1, 4), n(1, 9))));
+    let colors = vec![ColorEnd::narrow(WIDE, n(1, 9), true)];
+    assert_eq!(rig.seal(4)[0], Output::Parent(ToParent::Sealed { by: by(4), nth: 0, colors }));
+}
+
+#[test]
 fn a_hold_delays_numbering_until_its_snapshot_or_deadline() {
     let snapshot = |id| Command::Snapshot { id, scope: Scope::All, is_held: true };
     let mut rig = Rig::serving();
