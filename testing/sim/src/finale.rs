@@ -234,8 +234,11 @@ impl World {
             }
             if round >= JOIN_ROUNDS / 2 {
                 self.enlarge_rotten_areas()?;
+                // A replica outside the view needs a copy, and each jump of the clock sends only one chunk of a state.
+                self.wait_in_steps(JOIN_MICROS)?;
+            } else {
+                self.wait(JOIN_MICROS)?;
             }
-            self.wait(JOIN_MICROS)?;
         }
         i18::all_have_space(&self.machines)
     }

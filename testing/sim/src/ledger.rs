@@ -110,6 +110,8 @@ pub(crate) struct Ledger {
     pub(crate) short: Option<Short>,
     /// How much of its log was durable when it lost that, 0 if it has as much, and the newest leader that it followed.
     had: (u64, Epoch),
+    /// The shard's commit when this log last lost its end.
+    pub(crate) commit_at_loss: u64,
     /// What was staged here when it lost that, and is not any more: its leader may have heard of it.
     pub(crate) forgotten: BTreeSet<Token>,
     /// What it has reported to a leader. It may have lost or dropped that since.

@@ -408,10 +408,20 @@ impl World {
         Ok(())
     }
 
+    /// Whether damage excuses a refusal as full. A member repeats its reason for the session's later appends.
+    fn may_answer_full(&mut self, at: usize, answer: &Answer) -> bool {
+        let Answer::AppendRefused { token, why: AppendRefusal::Full, .. } = answer else { return false };
+        let is_full = self.is_full_of_damage(at);
+        let Some(member) = self.machines[at].up_mut() else { return false };
+        member.damage.refused_sessions.extend(is_full.then_some(token.session));
+        member.damage.refused_sessions.contains(&token.session)
+    }
+
     /// Checks that a replica outside the view serves nobody, and that no member denies an open session.
     pub(crate) fn check_answer(&mut self, at: usize, answer: &Answer) -> Checked {
+        let is_excused = self.kind.small_areas && self.may_answer_full(at, answer);
         let Some(member) = self.machines[at].up() else { return Ok(()) };
-        if self.kind.small_areas && !self.is_full_of_damage(at) {
+        if self.kind.small_areas && !is_excused {
             i18::is_not_full(at, member.store(), answer)?;
         }
         if let Answer::AppendRefused { why: AppendRefusal::StorageFailed, .. }

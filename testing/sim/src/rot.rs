@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Range;
 
 use flexlog_protocol::internal::{NodeMessage, ToMember};
-use flexlog_protocol::{Color, SeqNum, Token};
+use flexlog_protocol::{Color, SeqNum, SessionId, Token};
 use flexlog_replica::Damage;
 
 use crate::invariants::{Checked, mended};
@@ -164,6 +164,8 @@ pub(crate) struct Found {
     mended: BTreeMap<(Color, SeqNum), u64>,
     /// At which event its store last had no space for a repair.
     refused: u64,
+    /// The sessions that it has refused while its area was full of damage.
+    pub(crate) refused_sessions: BTreeSet<SessionId>,
     /// At which event its store was opened, or a scrub read from it last.
     pub(crate) read: u64,
 }

@@ -21,6 +21,13 @@ impl World {
         self.history.ledgers.iter().any(|ledger| ledger.short.is_some())
     }
 
+    /// A log that has all entries again may have lost their commit, after which its store discarded void records. Nobody
+    /// could pull those until the entries commit again.
+    fn may_lack_records(&self, at: usize) -> bool {
+        let ledger = &self.history.ledgers[at];
+        ledger.short.is_some() || self.member(at).is_some_and(|it| it.replica().commit().0 < ledger.commit_at_loss)
+    }
+
     /// Whether this may happen while some replica lacks what it had: it takes nobody away who has it.
     pub(crate) fn spares_the_whole(fault: Fault) -> bool {
         use Fault::{ClaimAgain, LeaderDies, LogLosesEnd, LoseConnection, PositionsDie, Wait};
@@ -43,14 +50,14 @@ impl World {
         let shard = self.history.home(at);
         let of = &self.shape.shards[shard];
         let others = of.replicas.iter().copied().filter(|other| *other != at);
-        let short = others.clone().filter(|other| self.history.ledgers[*other].short.is_some()).count();
+        let short = others.clone().filter(|other| self.may_lack_records(*other)).count();
         let machine = &self.machines[at];
         let may = (short as u32) + 1 < of.min_view
             && self.history.ledgers[at].short.is_none()
             && self.history.of(at).view.contains(&at)
             && others.clone().all(|other| {
                 let machine = &self.machines[other];
-let is_spare = machine.opened == 0 && !self.history.of(at).view.contains(&other);
+                let is_spare = machine.opened == 0 && !self.history.of(at).view.contains(&other);
                 let is_well = machine.up().is_some() && !machine.armed && machine.still_until <= self.history.event;
                 self.history.ledgers[other].rot.is_none() && (is_well || is_spare)
             })
@@ -126,6 +133,7 @@ let is_spare = machine.opened == 0 && !self.history.of(at).view.contains(&other)
         }
         self.machines[at].lost = lost;
         self.history.ledgers[at].loses_end();
+        self.history.ledgers[at].commit_at_loss = self.history.of(at).committed.len() as u64;
         let gone = starts.len() - first;
         self.record(|| format!("         the last {gone} entries of replica {at} are gone"));
     }

@@ -227,7 +227,12 @@ fn learner_outlives_the_old_members(play: &mut Play<'_>) -> Checked {
         w.leader(0).is_some_and(|leader| leader.status().learner == Some(replica_id(2)))
     })?;
     play.hold_time();
-    play.until("assignments are on their way to it", |w| w.on_the_way_to(2).any(|message| brings(message, assigns)))?;
+    // Writes pause once it has copied, so there is no assignment if only other entries were written meanwhile.
+    let latest = play.world.history.event + 10_000;
+    play.until("assignments are on their way to it", |w| {
+        let is_wanted = if w.history.event > latest { |_: &Entry| true } else { assigns };
+        w.on_the_way_to(2).any(|message| brings(message, is_wanted))
+    })?;
     play.stays(200, "it does not join without them", |w| !w.view(0).contains(&2))?;
     play.release();
     play.until("it joins", |w| w.view(0) == [0, 1, 2])?;
