@@ -4,7 +4,7 @@
 //!
 //! A delivered message waits in a [`Stream::Link`] until its receiver takes it.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use flexlog_protocol::internal::NodeMessage;
 use flexlog_protocol::link::{Incoming, LinkFrame, Outgoing, Parcel, Via, Welcomed};
@@ -28,6 +28,7 @@ pub(crate) struct Links {
     capabilities: Capabilities,
     incoming: Incoming,
     outgoing: BTreeMap<Peer, Link>,
+    forgotten: BTreeSet<Peer>,
     /// The addresses that it knows for the holders of positions, by place.
     located: BTreeMap<usize, usize>,
 }
@@ -48,9 +49,10 @@ enum Connection {
 }
 
 impl Links {
-    /// Drops the links to the peers that `is_kept` rejects.
+    /// Drops the links to the peers that `is_kept` rejects, and like a server all later messages to them.
     pub(crate) fn retain(&mut self, is_kept: impl Fn(Peer) -> bool) {
-        self.outgoing.retain(|peer, _| is_kept(*peer));
+        self.forgotten.retain(|peer| !is_kept(*peer));
+        self.forgotten.extend(self.outgoing.extract_if(.., |peer, _| !is_kept(*peer)).map(|(peer, _)| peer));
     }
 }
 
@@ -58,7 +60,7 @@ impl World {
     /// Makes a process connect to a peer, and stay connected.
     pub(crate) fn reach(&mut self, from: Endpoint, peer: Peer) {
         let stream = self.chooser.uuid();
-        let Some(links) = self.links.get_mut(&from) else { return };
+        let Some(links) = self.links.get_mut(&from).filter(|links| !links.forgotten.contains(&peer)) else { return };
         let link = || Link { outgoing: Outgoing::new(stream), connection: Connection::None, sent: Sent::default() };
         links.outgoing.entry(peer).or_insert_with(link);
         if let Peer::Position(position) = peer {
@@ -80,8 +82,14 @@ impl World {
         let process = self.chooser.uuid();
         let located = places.into_iter().map(|place| (place, self.metadata.addresses[place])).collect();
         let capabilities = self.kind.versions.capabilities(process, self.kind.compares_times);
-        let links =
-            Links { process, capabilities, incoming: Incoming::new(process), outgoing: BTreeMap::new(), located };
+        let links = Links {
+            process,
+            capabilities,
+            incoming: Incoming::new(process),
+            outgoing: BTreeMap::new(),
+            forgotten: BTreeSet::new(),
+            located,
+        };
         self.links.insert(endpoint, links);
         process
     }

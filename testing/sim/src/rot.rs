@@ -114,8 +114,10 @@ impl Rot {
         self.durable = self.writes;
     }
 
-    /// The end of the log is gone, perhaps with what had taken the place of rotten records.
+    /// The end of the log is gone, perhaps with what had taken the place of rotten records, and with the entries that
+    /// said what was durable.
     pub(crate) fn loses_repairs(&mut self) {
+        self.known = 0;
         self.rotten.extend(&self.were);
     }
 

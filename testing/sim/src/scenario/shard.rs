@@ -178,11 +178,21 @@ fn has_tags(w: &World, entry: &Entry) -> bool {
     sent.flat_map(|sent| &sent.variants).flat_map(|append| append.records()).any(|record| !record.tags().is_empty())
 }
 
+/// How much of member 0's log any other may have. One that waits for records has received more than it has written.
+fn received_by_others(w: &World) -> usize {
+    let ledgers = &w.history.ledgers;
+    let received = |member: usize| {
+        let next = w.on_the_way_to(member).flat_map(entries).map(|entry| entry.lsn.0 as usize).min();
+        next.map_or(ledgers[0].log.len(), |next| ledgers[member].log.len().max(next - 1))
+    };
+    (1..ledgers.len()).map(received).max().unwrap_or_default()
+}
+
 /// Whether member 0's log is durable, and has an assignment that no other has. That need not be its last entry: while
 /// nothing commits, all clients may end up waiting for sessions, and append no more.
 fn assigns_alone(w: &World) -> bool {
     let ledgers = &w.history.ledgers;
-    let others = ledgers[1..].iter().map(|ledger| ledger.log.len()).max().unwrap_or_default();
+    let others = received_by_others(w);
     let log = &ledgers[0].log;
     ledgers[0].durable == log.len() as u64 && log.iter().skip(others).any(|entry| assigns(entry))
 }
@@ -190,7 +200,7 @@ fn assigns_alone(w: &World) -> bool {
 /// Whether an entry that only member 0 has gives a tag another last number.
 fn moves_a_tag(w: &World) -> bool {
     let ledgers = &w.history.ledgers;
-    let others = ledgers[1..].iter().map(|ledger| ledger.log.len()).max().unwrap_or_default();
+    let others = received_by_others(w);
     let is_durable = ledgers[0].durable == ledgers[0].log.len() as u64;
     is_durable && !ledgers[0].lasts_above(Lsn(others as u64)).is_empty()
 }
