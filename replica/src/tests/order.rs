@@ -151,7 +151,9 @@ fn numbered_appends_that_came_too_early_are_pulled_again_at_once() {
     assert_eq!(harness.step(pulled(0)), []);
     assert_eq!(harness.refuse_last(), [], "a full store would refuse them without end");
     harness.step(pulled(0));
-    assert!(harness.sync().starts_with(&[pull(1), pull(2)]));
+    let mut outputs = harness.sync();
+    outputs.retain(|output| matches!(output, Output::ToPeer { .. }));
+    assert_eq!(outputs, [pull(1), pull(2)]);
 }
 
 #[test]

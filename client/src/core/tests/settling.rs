@@ -118,7 +118,7 @@ fn a_blocked_subscription_restarts_only_if_the_resolution_fails() {
     assert!(matches!(sent.as_slice(), [Request::Unsubscribe { .. }]), "{sent:?}");
     bench.pass(5_000);
     let sent = bench.send();
-    assert!(matches!(sent.as_slice(), [Request::Subscribe { .. }]), "{sent:?}");
+    let [Request::Subscribe { id, .. }] = sent[..] else { panic!("{sent:?}") };
     say(&mut bench, pending(id, SHARD.0));
     let note = noting(&mut bench, SHARD, &decide(SHARD.0));
     say(&mut bench, Answer::Noted { id: note, commit: false });
