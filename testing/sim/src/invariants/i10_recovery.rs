@@ -169,7 +169,12 @@ pub(crate) fn reads_back(history: &History, member: usize, store: &SimStore) -> 
             let is_punched = ledger.rot.is_punched(run.color, range.end.min(run.end()));
             // The lost end of a log may have had the entry that let the store discard this record.
             let is_discarded = ledger.short.is_some() && range.end <= range.start.above() && is_gone(range.start);
-            check(is_rotten || was_rotten || is_punched || is_discarded, I10, || format!("member {member}: {error}"))?;
+            // A full learner applies its donor's removals ahead of its log.
+            let is_removed_ahead = !history.of(member).view.contains(&member)
+                && range.end <= range.start.above()
+                && history.is_removed(run.color, range.start);
+            let is_excused = is_rotten || was_rotten || is_punched || is_discarded || is_removed_ahead;
+            check(is_excused, I10, || format!("member {member}: {error}"))?;
         }
         for (token, first) in run.each() {
             let staged = ledger.staged.get(&token).map(|written| &written.append);
