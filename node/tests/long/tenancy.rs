@@ -125,8 +125,8 @@ async fn check(rig: &Rig, processes: &mut [Process], admin: &str, token: &str) {
     // These fill the window of the client that the unlimited color uses too, for over an hour.
     let mut limited = Vec::new();
     for index in 0..TOKEN_WINDOW {
-        // The tag keeps them from being merged into batches, which would pass whole.
-        let record = Record::with_tags(index.to_string(), vec![Tag::new("single").unwrap()]).unwrap();
+        // Different tags keep them from being merged into batches, which would pass whole.
+        let record = Record::with_tags(index.to_string(), vec![Tag::new(index.to_string()).unwrap()]).unwrap();
         limited.push(slow.submit(record).await.unwrap());
     }
 

@@ -65,7 +65,7 @@ fn whole_log_survives_lost_lines() {
 #[test]
 fn nothing_is_lost_below_a_tree() {
     let (mut acknowledged, mut counts) = (0, Counts::default());
-    for seed in seeds(5001, 400) {
+    for seed in seeds(5001, 700) {
         let report = survives(seed, Config::default());
         acknowledged += report.acknowledged;
         counts += report.counts;
