@@ -39,7 +39,7 @@ pub(crate) fn survives(seed: u64, config: Config) -> Report {
 #[test]
 fn whole_log_survives_lost_lines() {
     let (mut acknowledged, mut counts) = (0, Counts::default());
-    for seed in seeds(1, 400) {
+    for seed in seeds(1, 700) {
         let report = survives(seed, Config { tree: false, ..Config::default() });
         acknowledged += report.acknowledged;
         counts += report.counts;

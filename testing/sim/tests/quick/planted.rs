@@ -142,7 +142,7 @@ fn finds(bug: Bug) -> Option<String> {
             return None;
         }
         others.push(violation.invariant);
-        if others.len() > 1 {
+        if others.len() > 16 {
             break;
         }
     }
