@@ -442,8 +442,7 @@ impl State {
     pub(crate) fn begin_copy(&mut self, snapshot: &Self) -> bool {
         let mut has_grown = false;
         for (color, (lsn, end)) in snapshot.ends() {
-            let own = self.colors.get(color).and_then(ColorState::end).map(|(end, _)| end);
-            if Some(end) > own.max(self.copied.get(&color).map(|(_, end)| *end)) {
+            if Some(end) > self.end_of(color).max(self.copied.get(&color).map(|(_, end)| *end)) {
                 self.copied.insert(color, (lsn, end));
                 has_grown = true;
             }
@@ -456,6 +455,10 @@ impl State {
         self.copied.iter().map(|(color, end)| (*color, *end)).filter(move |(_, (lsn, _))| *lsn > commit)
     }
 
+    fn end_of(&self, color: Color) -> Option<SeqNum> {
+        Some(self.colors.get(color)?.end()?.0)
+    }
+
     /// Each color with the commit and its end.
     fn ends(&self) -> impl Iterator<Item = (Color, (Lsn, SeqNum))> {
         self.colors.iter().filter_map(|(color, state)| Some((color, (self.log.commit(), state.end()?.0))))
@@ -466,9 +469,10 @@ impl State {
     pub(crate) fn trims_since(&self, old: &Self) -> Vec<Output> {
         let moved = self.colors.trim_points().filter(|(color, upto)| old.colors.trim_point(*color) != Some(*upto));
         let mut trims: Vec<_> = moved.collect();
-        // Colors that the shard forgot while this replica was outside the view.
+        // Colors that the shard forgot while this replica was outside the view. A repeated deletion brings one back
+        // for a while, but without numbers.
         let known = old.ends().chain(old.copied_after(old.log.commit()));
-        let forgotten = known.filter(|(color, (lsn, _))| *lsn < self.log.commit() && self.colors.get(*color).is_none());
+        let forgotten = known.filter(|(color, (lsn, _))| *lsn < self.log.commit() && self.end_of(*color).is_none());
         trims.extend(forgotten.filter_map(|(color, (_, end))| Some((color, end.below()?))));
         trims.sort_unstable();
         trims.into_iter().map(|(color, upto)| Output::Trim { color, upto }).collect()
@@ -532,6 +536,10 @@ mod tests {
         assert!(own.begin_copy(&snapshot) && !own.begin_copy(&snapshot));
         let own = crate::checkpoint::round_trip(&own);
         assert_eq!(at(1).trims_since(&own), [], "an older snapshot may precede the color");
-        assert_eq!(at(3).trims_since(&own), [Output::Trim { color, upto: SeqNum::new(Epoch(1), 7) }]);
+        let mut later = at(3);
+        let trim = [Output::Trim { color, upto: SeqNum::new(Epoch(1), 7) }];
+        assert_eq!(later.trims_since(&own), trim);
+        later.colors.entry(color);
+        assert_eq!(later.trims_since(&own), trim, "a repeated deletion has brought the color back");
     }
 }
