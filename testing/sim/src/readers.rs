@@ -456,9 +456,8 @@ impl Asked {
             (Question::Seek(time), Answer::NothingBefore { .. }) => i05::sought(history, scope, time, None),
             // The member has reached its limit of reads for one request.
             (Question::Seek(_), Answer::NotYet { .. }) => Ok(()),
-            // After 64 reads in vain it leaves the search to its client. Simulated blocks have only a few records.
             (Question::Seek(_), Answer::Failed { why: Failure::Unsupported(_), .. })
-                if history.colors.get(&color).is_some_and(|it| it.records.len() + it.voids.len() > 256) =>
+                if i05::may_exceed_seek_reads(history, scope) =>
             {
                 Ok(())
             }

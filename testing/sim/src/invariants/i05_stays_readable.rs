@@ -33,6 +33,13 @@ pub(crate) fn sought(history: &History, scope: &Scope, time: Option<UnixNanos>, 
     check(told == first, I5, || format!("a search for {time:?} in {scope:?} finds {told:?} instead of {first:?}"))
 }
 
+/// Whether a search by time may need more than 64 reads, after which a member leaves it to its client. Simulated blocks
+/// have only a few records, and a hidden record may cost a read of its own. Up to 8 reads go into the sums.
+pub(crate) fn may_exceed_seek_reads(history: &History, &Scope { shard, color, .. }: &Scope) -> bool {
+    let stored = history.colors.get(&color).map_or(0, |it| it.records.len() + it.voids.len());
+    stored > 256 || stored - visible(history, shard, color).len() >= 56
+}
+
 /// A member of a shard that is at rest tells the sum over a color.
 pub(crate) fn sum(history: &History, &Scope { shard, color, .. }: &Scope, told: Tally) -> Checked {
     let tallies = visible(history, shard, color).into_iter().map(|(number, record)| Tally::of(number, record));
