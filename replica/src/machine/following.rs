@@ -255,7 +255,7 @@ impl Replica {
         let placements: Vec<ToLeader> =
             report.staged.iter().filter_map(|staged| state.placement_report(*staged)).collect();
         let mut in_use: Vec<Color> = report.staged.iter().map(|staged| staged.color).collect();
-        in_use.extend(self.readers.subscriptions.by_color.colors());
+        in_use.extend(self.readers.colors());
         in_use.sort_unstable();
         if let Some(offer) = io.budget.as_ref().map(|budget| budget.offer) {
             io.send_leader(ToLeader::Offer(offer));

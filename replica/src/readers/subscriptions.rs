@@ -92,7 +92,7 @@ impl Subscription {
 #[derive(Debug, Default)]
 pub(crate) struct Subscriptions {
     all: BTreeMap<Caller, Subscription>,
-    pub(crate) by_color: ByColor<Caller>,
+    pub(super) by_color: ByColor<Caller>,
     /// Those that each commit of their color feeds. All others are in `sleepers`.
     pub(super) awake: ByColor<Caller>,
     sleepers: Sleepers,

@@ -624,6 +624,19 @@ fn a_leader_is_asked_once_to_watch_a_color_in_use() {
 }
 
 #[test]
+fn a_new_leader_is_asked_to_watch_the_color_of_a_read_that_has_its_tail() {
+    let mut world = World::new(2, 0);
+    world.send_input(0, Input::Request { from: CLIENT, request: Request::Unsubscribe { id: SUBSCRIPTION } });
+    world.append(1, 1);
+    world.write_one(1);
+    let id = world.ask_for(0, n(1, 0), true);
+    world.answer_tails(0);
+    assert_eq!(world.asked[&id].answers[0], None, "the read waits for the stable mark");
+    world.take_over(0);
+    assert_eq!(world.shards[0].tails, [0]);
+}
+
+#[test]
 fn a_watched_color_is_reported_even_without_numbers() {
     let mut world = World::new(2, 0);
     world.append(1, 2);
