@@ -25,6 +25,8 @@ const ROUNDS: usize = 60;
 /// backoff.
 pub(crate) const JOIN_ROUNDS: usize = 80;
 pub(crate) const JOIN_MICROS: u64 = 1_000_000;
+/// The longest probation, in such intervals.
+const PROBATION_ROUNDS: usize = 300;
 /// How many such intervals a member may need to fetch a damaged record: its first request may have reached a peer that
 /// did not know the record yet.
 const MEND_ROUNDS: usize = 3;
@@ -356,11 +358,9 @@ impl World {
 
     /// Waits until all replicas are in their views.
     pub(crate) fn join(&mut self) -> Checked {
-        let mut last = String::new();
         for round in 0..JOIN_ROUNDS {
-            match self.unjoined(&[]) {
-                None => return Ok(()),
-                Some(why) => last = why,
+            if self.unjoined(&[]).is_none() {
+                return Ok(());
             }
             self.make_room(round);
             self.enlarge_blocked_shards(round)?;
@@ -372,8 +372,22 @@ impl World {
                 self.leaders_look()?;
             }
         }
+        self.wait_for_probations()?;
+        let Some(why) = self.unjoined(&[]) else { return Ok(()) };
         let usage: Vec<_> = self.machines.iter().filter_map(Machine::up).map(|member| member.store().usage()).collect();
-        Err(liveness::stuck(format!("with every replica there, not all are in the view: {last}; {usage:?}")))
+        Err(liveness::stuck(format!("with every replica there, not all are in the view: {why}; {usage:?}")))
+    }
+
+    /// Each relapse doubles a replica's probation, which may therefore outlast the rounds of a join.
+    pub(crate) fn wait_for_probations(&mut self) -> Checked {
+        for _ in 0..PROBATION_ROUNDS {
+            let mut leaders = (0..self.shape.shards.len()).filter_map(|shard| self.leader(shard));
+            if !leaders.any(|leader| leader.has_learner_on_probation()) {
+                break;
+            }
+            self.wait_in_steps(JOIN_MICROS)?;
+        }
+        Ok(())
     }
 
     /// Describes a shard whose view is not exactly its replicas without `away`, if there is one.

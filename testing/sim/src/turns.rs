@@ -125,10 +125,8 @@ matches!(world.next_message(action), Some(NodeMessage::ToLeader { from, .. }) if
     /// Lets time pass until every view has all replicas but these.
     pub(crate) fn go_on_without(&mut self, away: &[usize]) -> Checked {
         let at = self.auditor();
-        let mut last = None;
         for round in 0..JOIN_ROUNDS {
-            last = self.unjoined(away);
-            if last.is_none() {
+            if self.unjoined(away).is_none() {
                 break;
             }
             // A member that was dropped for being full needs a trim. With none away, the caller has seen to that.
@@ -145,6 +143,10 @@ matches!(world.next_message(action), Some(NodeMessage::ToLeader { from, .. }) if
             self.wait(JOIN_MICROS)?;
             self.leaders_look()?;
         }
+        if self.unjoined(away).is_some() {
+            self.wait_for_probations()?;
+        }
+        let last = self.unjoined(away);
         self.disconnect_all(|owner| owner == Owner::Reader(at));
         match last {
             None => Ok(()),
