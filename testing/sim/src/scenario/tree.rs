@@ -215,6 +215,9 @@ fn epoch_ends_twice(play: &mut Play<'_>) -> Checked {
     play.hold(|_, action| matches!(action, Action::Reader(_)));
     play.until("nothing is open", |w| !w.clients.iter().any(Client::waits))?;
     play.world.rest()?;
+    let is_idle = |w: &World, shard| w.leader(shard).is_some_and(|leader| leader.status().pending == 0);
+    play.until("no abandoned append is left", |w| is_idle(w, 0) && is_idle(w, 1))?;
+    play.world.rest()?;
     play.position_dies(ROOT);
     play.asks_of(0, color, false);
     play.until("shard 0 has the end of the old root's epoch", |w| end(w, 0, color, old).is_some())?;
