@@ -340,6 +340,11 @@ impl Run<'_> {
             assert!((offset..).zip(&batch).all(is_stored), "seed {}: a late batch is at {offset}", self.seed);
         }
         self.random_steps();
+        if self.seed != first_seed() {
+            // Repeated freezes double a node's probation, up to five minutes. A restart shortens it.
+            self.gateways.nodes.kill(leader);
+            self.gateways.nodes.restart(leader);
+        }
         let check = ["status", "--check", "--interval", "0", "--token", self.gateways.admin_token.as_str()];
         self.gateways.nodes.wait_until("the cluster is whole", || self.gateways.nodes.try_run(&check));
     }
