@@ -64,6 +64,11 @@ impl Claims {
         }
     }
 
+    /// The planner balances the leaders anew after each removal of a replica, which may hand a position over once more.
+    pub(crate) fn allow_rebalancing(&mut self, removed_replicas: usize) {
+        self.failovers.iter_mut().for_each(|count| *count = count.saturating_sub(removed_replicas as u32));
+    }
+
     pub(crate) fn had_stopped_by(&self, time: Time) -> bool {
         self.last.after(QUIET_MICROS) <= time
     }

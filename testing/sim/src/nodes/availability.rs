@@ -118,7 +118,9 @@ impl World {
                     probes.push(self.new_probe(probe.shard, self.now.after(PAUSE_MICROS)));
                 }
             }
+            let before = self.count_replicas();
             self.wait(STEP_MICROS)?;
+            claims.allow_rebalancing(before.saturating_sub(self.count_replicas()));
             let controller = self.nodes.controllers.iter().find(|it| it.is_in_office()).map(|it| it.node);
             claims.update(self.now, &self.metadata, controller);
             claims.stop_in_time(timeout)?;
@@ -127,6 +129,10 @@ impl World {
             }
         }
         Ok(())
+    }
+
+    fn count_replicas(&self) -> usize {
+        self.shape.shards.iter().map(|shard| shard.replicas.len()).sum()
     }
 
     fn new_probe(&mut self, shard: usize, start: Time) -> Probe {
