@@ -384,30 +384,20 @@ impl Tokens {
     /// Sets the members that must report a token. Returns the tokens that this releases.
     pub(super) fn set_needed(&mut self, now: Time, needed: MemberSet) -> Vec<Staged> {
         self.needed = needed;
-        self.recount(now, |_, _| {})
+        self.recount(now)
     }
 
-    /// Applies a member's repeated report: of the unreleased tokens, the member has only `staged`. Returns the tokens
-    /// that this releases, since a token that no member has is not waited for.
+    /// Applies a member's repeated report. It has only `staged`, since a restart or its disk may have lost appends, even
+    /// of released tokens. Unreleased ones that no member has are discarded. Returns the tokens that this releases.
     pub(super) fn resync(&mut self, now: Time, slot: usize, staged: &[Staged]) -> Vec<Staged> {
-        let has: FxHashSet<Token> = staged.iter().map(|staged| staged.token).collect();
-        for pending in self.sessions.values_mut().flat_map(|session| session.pending.values_mut()) {
-            pending.pulling.remove(slot);
-        }
-        self.recount(now, |token, holders| {
-            if !has.contains(&token) {
-                holders.remove(slot);
-            }
-        })
-    }
-
-    /// Applies the repeated report of a member that may have lost buffered appends, even of released tokens. Unreleased
-    /// ones that no member has any more are discarded. [`Tokens::resync`] comes next.
-    pub(super) fn forget_lost(&mut self, slot: usize, staged: &[Staged]) {
         let has: FxHashSet<_> = staged.iter().map(|staged| (staged.token.session, staged.token.seq)).collect();
         for (id, Session { pending, queues, .. }) in &mut self.sessions {
-            let lost = pending.iter_mut().filter(|(seq, _)| !has.contains(&(*id, **seq)));
-            lost.for_each(|(_, known)| known.holders.remove(slot));
+            for (seq, known) in pending.iter_mut() {
+                known.pulling.remove(slot);
+                if !has.contains(&(*id, *seq)) {
+                    known.holders.remove(slot);
+                }
+            }
             for queue in queues.by_color.values_mut() {
                 queue.waiting.retain(|seq| {
                     let is_lost = pending.get(seq).is_some_and(|it| it.holders.is_empty());
@@ -415,12 +405,12 @@ impl Tokens {
                 });
             }
         }
+        self.recount(now)
     }
 
-    /// Recomputes which unreleased tokens are complete, after applying `update` to each token's holders. Returns the
-    /// released ones, in order. Tokens that are no longer complete become late at once, keeping the order in which
-    /// members must pull them.
-    fn recount(&mut self, now: Time, update: impl Fn(Token, &mut MemberSet)) -> Vec<Staged> {
+    /// Recomputes which unreleased tokens are complete. Returns the released ones, in order. Tokens that are no longer
+    /// complete become late at once, keeping the order in which members must pull them.
+    fn recount(&mut self, now: Time) -> Vec<Staged> {
         let mut released = Vec::new();
         let mut late = Vec::new();
         for (session, Session { pending, queues, .. }) in &mut self.sessions {
@@ -429,7 +419,6 @@ impl Tokens {
                 queue.complete = 0;
                 for seq in &queue.waiting {
                     let Some(known) = pending.get_mut(seq) else { continue };
-                    update(token(*seq), &mut known.holders);
                     let was_complete = std::mem::replace(&mut known.complete, self.needed.is_subset(known.holders));
                     queue.complete += usize::from(known.complete);
                     late.extend((was_complete && !known.complete).then(|| token(*seq)));

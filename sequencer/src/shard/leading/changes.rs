@@ -226,9 +226,6 @@ impl Leading {
             self.send_entries(cx, MemberSet::from_iter([slot]), &entries);
         }
         self.numbering.resend_stable();
-        if cx.fast_path.capable.contains(slot) {
-            self.tokens.forget_lost(slot, &report.staged);
-        }
         let complete = self.tokens.resync(cx.now, slot, &report.staged);
         self.enqueue(&complete);
         self.on_persisted(cx, slot, &report.staged);

@@ -297,6 +297,18 @@ fn a_token_that_its_only_holder_lost_is_not_waited_for() {
 }
 
 #[test]
+fn a_member_that_has_lost_a_released_token_is_no_source_after_a_view_change() {
+    let mut t = tokens();
+    (0..3).for_each(|member| _ = report(&mut t, START, member, &[staged(1)]));
+    t.resync(START, 0, &[]);
+    t.requeue(staged(1).token);
+    t.set_needed(START, MemberSet::first(4));
+    let late = t.take_late(START.after(COMPLETION_DELAY_MICROS), MemberSet::default());
+    let pulls: Vec<_> = late.iter().map(|late| (late.holders, late.lacking)).collect();
+    assert_eq!(pulls, [(MemberSet::from_iter([1, 2]), MemberSet::from_iter([0, 3]))]);
+}
+
+#[test]
 fn a_session_remembers_few_colors() {
     let mut t = tokens();
     for seq in 1..=4 * TOKEN_WINDOW {
