@@ -300,6 +300,7 @@ fn a_token_that_its_only_holder_lost_is_not_waited_for() {
 fn a_member_that_has_lost_a_released_token_is_no_source_after_a_view_change() {
     let mut t = tokens();
     (0..3).for_each(|member| _ = report(&mut t, START, member, &[staged(1)]));
+    t.prune_incomplete();
     t.resync(START, 0, &[]);
     t.requeue(staged(1).token);
     t.set_needed(START, MemberSet::first(4));
