@@ -13,7 +13,7 @@ use flexlog_protocol::api::{AppendRefusal, AppendRequest};
 use flexlog_protocol::internal::Answer;
 use flexlog_protocol::media::Room;
 use flexlog_protocol::transfer::{Phase, Placement};
-use flexlog_protocol::{Append, Guard, SessionId, Token, limit, limits, mark};
+use flexlog_protocol::{Append, Guard, SessionId, Token, ViewNumber, limit, limits, mark};
 use rustc_hash::{FxHashMap, FxHashSet};
 
 use crate::forgotten::Forgotten;
@@ -47,6 +47,8 @@ pub(crate) struct Appenders {
     /// Appends that were refused or dropped outside the view, or while their session was not known here.
     early_refusals: FxHashMap<SessionId, Refusals>,
     pub(crate) forgotten: Forgotten,
+    /// See [`Replica::awaits_metadata`](crate::Replica::awaits_metadata).
+    pub(crate) awaited_view: Option<ViewNumber>,
     /// The free space in the members' stores.
     pub(crate) free_space: Room,
     pub(crate) max_staged_bytes: u64,
@@ -187,6 +189,10 @@ impl Appenders {
         if let Some(why) = session.refused_before(color, seq) {
             mark!("an append follows a refused one");
             return Err(session.refuse(color, seq, why));
+        }
+        if self.awaited_view.is_some() {
+            mark!("a new member awaits the metadata");
+            return Err(session.refuse(color, seq, AppendRefusal::NotReady));
         }
         match phases.newest(color) {
             Phase::Open if color.is_wide() && append.guard().is_some_and(Guard::needs_one_shard) => {

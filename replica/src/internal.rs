@@ -11,7 +11,7 @@ use flexlog_protocol::internal::{
 use flexlog_protocol::media::Room;
 use flexlog_protocol::peer::LeaderEnvelope;
 use flexlog_protocol::summary::{Summary, SummaryQuery};
-use flexlog_protocol::{Color, Lsn, Position, Record, ReplicaId, SeqNum, Tag, Token, extend_enum};
+use flexlog_protocol::{Color, Lsn, Position, Record, ReplicaId, SeqNum, Tag, Token, ViewNumber, extend_enum};
 
 use crate::message::{ConnId, Damage, Fetch, FetchId, Persist};
 
@@ -46,6 +46,8 @@ extend_enum! {
     added {
         /// The store can take another chunk of a rewrite of its tag journal.
         JournalReady { is_damaged: bool },
+        /// The server has applied the metadata up to this view of the shard.
+        ViewKnown(ViewNumber),
         /// The store has written more of a refill.
         RefillAdvanced,
         /// A refill has ended. Its ranges are durable, except for `missing`.
@@ -63,7 +65,7 @@ extend_enum! {
     }
     into_released {
         Self::Scanned { fetch, records } => Some(Released::Fetched { fetch, result: Ok(records.to_records()) }),
-        Self::FindExcess { .. } | Self::JournalReady { .. } | Self::ReadsArchive(_) => None,
+        Self::FindExcess { .. } | Self::JournalReady { .. } | Self::ReadsArchive(_) | Self::ViewKnown(_) => None,
         Self::RefillAdvanced | Self::Refilled { .. } | Self::Summarized { .. } => None,
     }
 }

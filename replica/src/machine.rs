@@ -23,7 +23,7 @@ use flexlog_protocol::holes::Presence;
 use flexlog_protocol::internal::{Answer, AuxRequest, PeerMessage, Request, ToLeader};
 use flexlog_protocol::media::Recovered;
 use flexlog_protocol::transfer::{Ask, Command, Phase};
-use flexlog_protocol::{Color, Epoch, Lsn, ReplicaId, SeqNum, ShardId, Time, View, limits};
+use flexlog_protocol::{Color, Epoch, Lsn, ReplicaId, SeqNum, ShardId, Time, View, ViewNumber, limits};
 
 use crate::appenders::Appenders;
 use crate::catch_up::donor::{CopyRequest, Donor, PeerFetch, PullRequest};
@@ -52,6 +52,8 @@ const ID_BITS: u32 = 40;
 #[derive(Debug)]
 pub struct Replica {
     role: Role,
+    /// The view in the server's copy of the metadata, if the server reports it.
+    known_view: Option<ViewNumber>,
     state: State,
     follower: Follower,
     appenders: Appenders,
@@ -83,6 +85,7 @@ impl Replica {
         state.tags.budget.has_journal = journal.is_enabled();
         let mut replica = Self {
             role: Role::Member,
+            known_view: None,
             state,
             follower: Follower::new(fence),
             appenders: Appenders::new(),
@@ -243,6 +246,7 @@ impl Replica {
             Input::CheckpointRefused | Input::CheckpointWanted => {}
             Input::StoreFailed(why) => self.io.stop(why),
             Input::LeftOut => self.leave_view(),
+            Input::ViewKnown(number) => self.on_view_known(number),
             Input::ColorDeleted(color) => self.reads().fail_all(color, &Failure::deleted(color)),
             Input::Fetched { fetch, result } => self.on_fetched(fetch, result),
             Input::ReadsArchive(fetch) => self.reads().on_archive_read(fetch),

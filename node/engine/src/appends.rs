@@ -8,8 +8,8 @@ use flexlog_protocol::ReplicaId;
 use flexlog_protocol::api::{AppendRefusal, AppendRequest};
 use flexlog_protocol::internal::Answer;
 use flexlog_protocol::media::{LogStore, Room};
-use flexlog_replica::ConnId;
 use flexlog_replica::internal::Input;
+use flexlog_replica::{ConnId, Replica};
 
 use crate::admission::Capacity;
 use crate::internal::Message;
@@ -17,6 +17,10 @@ use crate::{Engine, Member};
 
 impl<S: LogStore> Engine<S> {
     pub(crate) fn append(&mut self, from: ConnId, request: &Arc<AppendRequest>) {
+        // If it were held, it could be accepted after the server has learned that its color is deleted.
+        if self.replicas().any(Replica::awaits_metadata) && !self.admission.holds(request.session) {
+            return self.dispatch(from, request);
+        }
         if self.room() == Room::None {
             for member in &mut self.members {
                 // New space also unblocks a checkpoint that did not fit.

@@ -283,13 +283,15 @@ impl<S: LogStore> Engine<S> {
         }
     }
 
-    /// Reports a shard's view from the metadata. No leader tells a member that it was removed, so without this its
-    /// readers would wait forever. Call [`Engine::run`] next.
+    /// Reports a shard's view from the metadata, after all earlier deletions. No leader tells a member that it was
+    /// removed, so without this its readers would wait forever. Call [`Engine::run`] next.
     pub fn view_known(&mut self, shard: ShardId, view: &View) {
         self.cores.iter_mut().for_each(|cores| cores.note_view(shard, view));
-        for (index, Member { id, replica, .. }) in self.members.iter().enumerate() {
+        let members = self.members.iter().enumerate().filter(|(_, member)| member.replica.shard() == shard);
+        for (index, Member { id, replica, .. }) in members {
+            self.queue.push_back(internal::Message::Member(index, Input::ViewKnown(view.number)));
             let is_newer = replica.view().is_some_and(|known| known.number < view.number);
-            if replica.shard() == shard && is_newer && !view.members.contains(id) && !replica.is_outside() {
+            if is_newer && !view.members.contains(id) && !replica.is_outside() {
                 self.queue.push_back(internal::Message::Member(index, Input::LeftOut));
             }
         }

@@ -9,7 +9,7 @@
 //!
 //! The [`Seal`](crate::io::Seal) of its leader, and whether it is stopped, are independent of the role.
 
-use flexlog_protocol::{Lsn, View};
+use flexlog_protocol::{Lsn, View, ViewNumber};
 
 use super::Replica;
 use crate::catch_up::learner::Learner;
@@ -52,6 +52,7 @@ impl Replica {
         match (&self.role, view.members.contains(&self.io.id)) {
             (Role::Outside, true) => {
                 self.role = Role::Member;
+                self.appenders.awaited_view = self.known_view.filter(|known| *known < view.number).map(|_| view.number);
                 // No committed entry numbers these appends, so the leader must learn of them now.
                 self.state.report_staged(self.state.sessions.staged(&self.io), &mut self.io);
             }
@@ -60,6 +61,19 @@ impl Replica {
             (Role::Learner(_), _) | (Role::Member, true) | (Role::Outside, false) => {}
         }
         self.appenders.acknowledge_all_settled(view, &self.state, &mut self.io);
+    }
+
+    pub(super) fn on_view_known(&mut self, number: ViewNumber) {
+        self.known_view = Some(number);
+        self.appenders.awaited_view.take_if(|awaited| *awaited <= number);
+    }
+
+    /// Whether the replica has joined in a view that its server has not yet seen in the metadata. Until then the server
+    /// may miss deletions that did not wait for it, so the replica takes new appends only from its peers.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn awaits_metadata(&self) -> bool {
+        self.appenders.awaited_view.is_some()
     }
 
     /// Stops serving clients: the local state may have diverged, and they can use another member.

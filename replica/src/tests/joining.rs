@@ -30,6 +30,36 @@ fn a_joining_replica_drops_its_staged_appends_and_takes_them_again_in_order() {
 }
 
 #[test]
+fn a_new_member_takes_appends_only_from_peers_until_its_server_knows_its_view() {
+    let (mut harness, session) = Harness::serving();
+    let rejoin = |harness: &mut Harness, number| {
+        harness.leader(ToMember::Learn { from: OTHER, behind: Lsn(harness.lsn) });
+        harness.commit(Body::NewView(view(number)));
+    };
+    let report = |harness: &mut Harness, number| {
+        let input = crate::internal::Input::ViewKnown(view(number).number);
+        harness.replica.handle_internal(harness.now, input, &mut Vec::new());
+    };
+    report(&mut harness, 1);
+    rejoin(&mut harness, 3);
+    report(&mut harness, 2);
+    assert_eq!(harness.append(session, 1, "a"), [refused(session, 1, AppendRefusal::NotReady)]);
+
+    let append = Arc::new(new_append(session, 1, &["a"]));
+    harness.leader(ToMember::Complete { token: append.token(), from: OTHER });
+    harness.step(peer(PeerMessage::Pulled(append)));
+    assert_eq!(harness.replica.summary().staged, 1);
+    assert_eq!(harness.append(session, 1, "a"), []);
+    assert_eq!(harness.append(session, 2, "b"), [refused(session, 2, AppendRefusal::NotReady)]);
+
+    // The metadata may also be the first to know.
+    report(&mut harness, 5);
+    assert_eq!(harness.append(session, 2, "b"), []);
+    rejoin(&mut harness, 5);
+    assert!(!harness.replica.awaits_metadata());
+}
+
+#[test]
 fn a_learner_replays_appends_that_are_void_removed_or_trimmed_at_its_donor() {
     let (mut donor, session) = Harness::serving();
     let mut learner = Harness::fresh();

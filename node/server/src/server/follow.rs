@@ -12,7 +12,7 @@ use std::time::Duration;
 use flexlog_protocol::{Position, ReplicaId, ShardId};
 use flexlog_tree_config::fields::Stage;
 use flexlog_tree_config::operations::{self, OperationError, Tree};
-use flexlog_tree_config::record::PositionRecord;
+use flexlog_tree_config::record::{PositionRecord, ShardRecord};
 use flexlog_tree_config::{Event, Key, Kind, Metadata, ReadError, Revision, Value};
 use tokio::time::sleep;
 
@@ -127,6 +127,8 @@ impl Follower {
             }
             return;
         };
+        let own = self.mode.shard().and_then(|shard| self.catalog.tree().shard(shard).cloned());
+        own.iter().for_each(|record| self.report_view(record));
         let catalog = Rc::clone(&self.catalog);
         let driver = Rc::clone(&self.driver);
         let following = async {
@@ -168,11 +170,13 @@ impl Follower {
                     self.after = changes.revision;
                 }
                 Event::Lagged { revision } => {
-                    self.replace_tree(links, operations::tree(local).await?);
+                    // The tombstones must be at least as new as the views.
+                    let tree = operations::tree(local).await?;
+                    self.deleter.replace_tombstones(&operations::tombstones(local).await?);
+                    self.replace_tree(links, tree);
                     if let Some(record) = operations::cluster(local).await? {
                         self.apply(links, record.into());
                     }
-                    self.deleter.replace_tombstones(&operations::tombstones(local).await?);
                     // There are many colors, so only those with a retention are reloaded.
                     self.stale_bounds = self.mode.shard().is_some();
                     self.stale_labels = true;
@@ -241,14 +245,18 @@ impl Follower {
             }
             Value::Shard(record) => {
                 self.forget_replaced(links);
-                if !self.mode.is_single_process() {
-                    self.driver.step(|engine| engine.view_known(record.shard, &record.view));
-                }
+                self.report_view(&record);
             }
             Value::ColorName(_) | Value::Access(_) => {}
         }
         if is_changed {
             self.check_position();
+        }
+    }
+
+    fn report_view(&self, record: &ShardRecord) {
+        if !self.mode.is_single_process() {
+            self.driver.step(|engine| engine.view_known(record.shard, &record.view));
         }
     }
 

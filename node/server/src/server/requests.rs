@@ -330,13 +330,16 @@ impl Dispatcher {
     async fn append_to_checked_colors(&self, client: &Client, request: &AppendRequest) {
         let colors: BTreeSet<Color> = request.appends.iter().map(|append| append.color()).collect();
         let mut refused = BTreeMap::new();
-        for color in colors {
+        for &color in &colors {
             let refusal = match self.check_color(color).await {
                 Ok(()) => self.is_unaware_of_move(color).then_some(AppendRefusal::NotReady),
                 Err(why) => Some(why.refusal()),
             };
             refused.extend(refusal.map(|why| (color, why)));
         }
+        // The check of a later color may have taken long.
+        let deleted = colors.into_iter().filter(|color| self.catalog.is_deleted(*color));
+        refused.extend(deleted.map(|color| (color, NotServed::Deleted.refusal())));
         let mut appends = Vec::new();
         let mut answers = Vec::new();
         for append in &request.appends {
