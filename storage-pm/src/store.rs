@@ -241,7 +241,7 @@ impl<D: Device> ReplicaStore<D> {
         self.log.check()?;
         let head = self.log.head();
         if !self.log.fits(ENTRY_HEADER + len) {
-            while !self.require_free(self.log.min_free + 1)? && self.overflow_for_entry()? {}
+            while !self.require_free(self.log.min_free + 1, 0)? && self.overflow_for_entry()? {}
         }
         self.log.ensure_space_in_reserve(ENTRY_HEADER + len)?;
         self.policy.since.segments += u64::from(head != self.log.head());
@@ -398,7 +398,7 @@ impl<D: Device> ReplicaStore<D> {
         let first = ENTRY_HEADER + PART_META + piece.min(max_bytes);
         // A checkpoint that fits into the head needs no free segment. It may be the only way to free any.
         let fits = self.log.fits(max_bytes + max_bytes.div_ceil(piece) * padded(ENTRY_HEADER + PART_META + 8));
-        while !fits && !self.require_free(segments + self.log.min_free)? {
+        while !fits && !self.require_free(segments + self.log.min_free, max_bytes)? {
             if ends_copy && self.log.segments.pending_free() > 0 {
                 self.log.wait_for_a_fence()?;
             } else if !(ends_copy && self.overflow_for_entry()?) {

@@ -1,4 +1,4 @@
-//! The last resort of an area that cannot free space: it grows beyond its limit, by a few segments at most.
+//! The last resort of an area that cannot free space: it grows beyond its limit, by a few segments and checkpoints.
 //!
 //! Every member must store the staged appends of all others before any is numbered and can move to an SSD file, and a
 //! damaged record must be repaired before its segment can move. In the smallest areas these writes may not fit. No trim
@@ -15,9 +15,10 @@ const DELAY_MICROS: u64 = 2_000_000;
 /// The delay while many appends are staged, in microseconds. They usually wait for another member, but some are never
 /// numbered.
 const STAGED_DELAY_MICROS: u64 = 20_000_000;
-/// The maximum number of segments beyond the limit: enough for five members that each have another append of the
-/// largest size.
+/// The segments beyond the limit: enough for five members that each have another append of the largest size.
 const MAX_EXTRA_SEGMENTS: usize = 4;
+/// The checkpoints that may take further segments: the last one, and the reserve for the next.
+const MAX_EXTRA_CHECKPOINTS: usize = 3;
 
 /// Tracks for how long the area has been blocked. It is reset whenever records are written or move.
 #[derive(Clone, Copy, Debug, Default)]
@@ -35,8 +36,15 @@ impl<D: Device> ReplicaStore<D> {
     }
 
     fn has_extra_segments_left(&self) -> bool {
+        self.has_extra_segments_for(0)
+    }
+
+    /// Whether the area may grow, if the next checkpoint has at least `checkpoint_bytes`.
+    fn has_extra_segments_for(&self, checkpoint_bytes: usize) -> bool {
         let limit = self.log.max_segments();
-        (limit..limit + MAX_EXTRA_SEGMENTS).contains(&self.log.segments.len())
+        let checkpoints = MAX_EXTRA_CHECKPOINTS * checkpoint_bytes.max(self.policy.checkpoint_bytes());
+        let extra = MAX_EXTRA_SEGMENTS + checkpoints / self.log.segment_bytes() as usize;
+        (limit..limit + extra).contains(&self.log.segments.len())
     }
 
     /// Adds a segment for a log entry or for the records that it numbers, even to an area that is full of records: no
@@ -88,9 +96,10 @@ impl<D: Device> ReplicaStore<D> {
     /// Tries to provide `count` free segments for a log entry or checkpoint, which cannot wait for records to move: a
     /// refusal may stop the replica. Returns whether it succeeded.
     #[cold]
-    pub(super) fn require_free(&mut self, count: usize) -> Result<bool, StoreError> {
+    pub(super) fn require_free(&mut self, count: usize, checkpoint_bytes: usize) -> Result<bool, StoreError> {
         while !self.log.try_provide_free(count)? {
-            if !(self.knows_commits && self.may_move() && self.may_overflow() && self.add_extra_segment()?) {
+            let may_grow = self.knows_commits && self.may_move() && self.has_extra_segments_for(checkpoint_bytes);
+            if !(may_grow && self.add_extra_segment()?) {
                 return Ok(false);
             }
         }

@@ -175,6 +175,23 @@ fn an_area_exceeds_its_limit_promptly_only_for_a_refused_write_and_by_four_segme
 }
 
 #[test]
+fn an_area_grows_with_checkpoints_that_exceed_its_limit() {
+    let (media, folder) = (SimMedia::new(4 << 20), SimFolder::new());
+    let mut member = Member::new(open_tiered(&media, &folder, options(SEGMENT, 3)).unwrap().0);
+    for segments in [1, 2, 6] {
+        member.state = vec![0; (segments * SEGMENT) as usize];
+        let checkpoints = member.checkpoints;
+        while member.checkpoints < checkpoints + 3 {
+            let is_stored = (0..10).any(|_| {
+                assert!(extra_segments_after(1, &mut member) <= 4 + 3 * segments);
+                member.append(1000).is_ok()
+            });
+            assert!(is_stored, "{:?}", member.store.usage());
+        }
+    }
+}
+
+#[test]
 fn an_area_that_is_full_of_records_grows_only_for_numbered_appends() {
     let mut member = Member::new(open(&SimMedia::new(4 << 20), options(SEGMENT, 3)).unwrap().0);
     member.fill();

@@ -30,7 +30,7 @@ pub(crate) const CLUSTER: ClusterId = ClusterId(Uuid::from_u128(0x5f10));
 /// A count of medium operations that no run reaches.
 const NEVER: u64 = 1 << 60;
 /// Segments that a medium has beyond the limit of its area.
-const SPARE_SEGMENTS: u64 = 8;
+const SPARE_SEGMENTS: u64 = 16;
 /// A capacity that no run fills.
 const LARGE_SSD_BYTES: u64 = 1 << 40;
 
