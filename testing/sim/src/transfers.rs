@@ -208,8 +208,9 @@ impl World {
                 let is_tight = !self.transfers.moves.is_empty() && self.machines[0].staged_limit < u64::MAX;
                 return if is_tight { self.wait(SESSION_IDLE_MICROS) } else { Ok(()) };
             }
-            // A move needs space for both copies of its color, and neither can be trimmed.
-            for at in (0..self.machines.len()).filter(|_| round == ROUNDS / 2) {
+            // A move needs space for both copies of its color, and neither can be trimmed. Between its attempts the
+            // areas have some.
+            for at in (0..self.machines.len()).filter(|_| round >= ROUNDS / 2) {
                 if self.member(at).is_some_and(|member| member.store().room() == Room::None) {
                     self.enlarge(at)?;
                 }
