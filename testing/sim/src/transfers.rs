@@ -202,6 +202,7 @@ impl World {
         if self.transfers.running().is_some() {
             self.rest().and_then(|()| self.join())?;
         }
+        let mut room_round = ROOM_ROUNDS;
         for round in 1..=ROUNDS {
             if self.transfers.running().is_none() {
                 // What a leader refuses to import stays staged, and takes room, until its session is over.
@@ -215,11 +216,13 @@ impl World {
                     self.enlarge(at)?;
                 }
             }
-            if round % ROOM_ROUNDS == 0 {
-                self.trim_everything();
-                self.wait(SESSION_IDLE_MICROS)?;
-            }
             if self.transfers.tools[0].is_none() {
+                // Only between attempts, since snapshots expire during this wait.
+                if round >= room_round {
+                    room_round = round + ROOM_ROUNDS;
+                    self.trim_everything();
+                    self.wait(SESSION_IDLE_MICROS)?;
+                }
                 self.start_mover(0, false);
             }
             self.run_tool(0)?;
