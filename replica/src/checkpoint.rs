@@ -226,8 +226,7 @@ fn encode_head(state: &State, version: u32, leaders: Vec<u64>) -> StateBytes {
     let mut sessions: Vec<SessionBytes> =
         sessions.committed(commit).into_iter().map(|(id, session)| encode_session(id, session, commit)).collect();
     sessions.sort_unstable_by_key(|session| session.lsn);
-    let mut colors: Vec<ColorBytes> = colors.iter().map(|(color, state)| encode_color(color, state)).collect();
-    colors.sort_unstable_by_key(|color| color.color);
+    let colors: Vec<ColorBytes> = colors.iter().map(|(color, state)| encode_color(color, state)).collect();
     let runs = log.committed_runs().into_iter().flat_map(|(epoch, last)| [u64::from(epoch.0), last.0]).collect();
     let pending = |(color, first, count, decision): (Color, SeqNum, u32, Token)| PendingRangeBytes {
         color: color.0,

@@ -8,11 +8,12 @@ mod narrow;
 mod wide;
 
 use std::ops::Range;
+use std::sync::Arc;
 
 use flexlog_protocol::holes::{Compacted, Deletions, MAX_PACKED_BYTES, NumberSet, PackedHoles, Presence, counted};
 use flexlog_protocol::peer::{self, ColorEnd};
 use flexlog_protocol::{Color, Epoch, SeqNum, limits};
-use rustc_hash::FxHashMap;
+use imbl::OrdMap;
 
 pub(crate) use narrow::{Narrow, Span};
 pub(crate) use wide::Wide;
@@ -276,10 +277,13 @@ impl ColorState {
     }
 }
 
+/// The states of some colors. A clone takes constant time, and shares their memory.
+pub(crate) type ColorStates = OrdMap<Color, Arc<ColorState>>;
+
 /// All colors that a member knows.
 #[derive(Debug, Default)]
 pub(crate) struct Colors {
-    all: FxHashMap<Color, ColorState>,
+    all: ColorStates,
     /// The number of listed holes in all colors, and the bytes of the packed ones.
     holes: usize,
     packed_bytes: usize,
@@ -287,12 +291,16 @@ pub(crate) struct Colors {
 
 impl Colors {
     pub(crate) fn get(&self, color: Color) -> Option<&ColorState> {
-        self.all.get(&color)
+        self.all.get(&color).map(Arc::as_ref)
+    }
+
+    pub(crate) fn states(&self) -> &ColorStates {
+        &self.all
     }
 
     /// A change that may add or remove holes needs [`Colors::update`] instead.
     pub(crate) fn entry(&mut self, color: Color) -> &mut ColorState {
-        self.all.entry(color).or_insert_with(|| ColorState::new(color))
+        Arc::make_mut(self.all.entry(color).or_insert_with(|| ColorState::new(color).into()))
     }
 
     pub(crate) fn forget(&mut self, color: Color) {
@@ -300,8 +308,9 @@ impl Colors {
         self.all.remove(&color);
     }
 
+    /// In ascending order.
     pub(crate) fn iter(&self) -> impl ExactSizeIterator<Item = (Color, &ColorState)> {
-        self.all.iter().map(|(color, state)| (*color, state))
+        self.all.iter().map(|(color, state)| (*color, &**state))
     }
 
     pub(crate) fn stable(&self, color: Color) -> SeqNum {
@@ -376,9 +385,7 @@ impl Colors {
             let stable = if stable.epoch() > end.epoch() { stable } else { SeqNum::MIN };
             (end.max(stable) > SeqNum::MIN).then(|| ColorEnd { stable, ..ColorEnd::narrow(color, end, closed) })
         };
-        let mut ends: Vec<ColorEnd> = self.iter().filter_map(end_of).collect();
-        ends.sort_unstable_by_key(|end| end.color);
-        ends
+        self.iter().filter_map(end_of).collect()
     }
 }
 

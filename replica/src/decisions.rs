@@ -14,7 +14,6 @@ use std::ops::Bound;
 
 use flexlog_planted::planted_bug;
 use flexlog_protocol::limits::MAX_DECISIONS;
-use flexlog_protocol::peer::Range;
 use flexlog_protocol::{Color, SeqNum, SessionId, Time, Token};
 
 /// How long a reader waits for a decision before it gets a `Pending` answer, in microseconds: 1 s.
@@ -55,13 +54,6 @@ impl Undecided {
         self.all
             .iter()
             .map(|((color, first), pending_range)| (*color, *first, pending_range.count, pending_range.decision))
-    }
-
-    /// The pending ranges of a color, ascending.
-    pub(crate) fn of(&self, color: Color) -> impl Iterator<Item = (Range, Token)> {
-        let of_color = self.all.range((color, SeqNum::MIN)..=(color, SeqNum::MAX));
-        of_color
-            .map(|(&(_, first), pending_range)| (Range { first, count: pending_range.count }, pending_range.decision))
     }
 
     /// Marks `count` numbers of `color`, starting at `first`, as pending.

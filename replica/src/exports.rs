@@ -10,10 +10,10 @@ use std::ops::Range;
 
 use flexlog_protocol::api::Failure;
 use flexlog_protocol::internal::{Answer, ToLeader};
-use flexlog_protocol::transfer::{Ask, ColorImage, Command, Image, Phase, SNAPSHOT_IDLE_MICROS, Scope};
+use flexlog_protocol::transfer::{Ask, Command, Phase, SNAPSHOT_IDLE_MICROS, Scope};
 use flexlog_protocol::{Color, SeqNum, Time, limit};
 
-use crate::color::ColorState;
+use crate::color::ColorStates;
 use crate::io::{Caller, Io, Limit};
 use crate::message::{ConnId, Damage, FetchId, Records};
 use crate::state::State;
@@ -41,17 +41,13 @@ pub(crate) struct SnapshotRead {
 }
 
 #[derive(Debug)]
-struct FrozenColor {
-    state: ColorState,
-    tag_trim: Option<SeqNum>,
-}
-
-#[derive(Debug)]
 struct Snapshot {
     scope: Scope,
     image: ImageReader,
     /// The colors as of the image. A record that was removed since then still belongs to the snapshot.
-    colors: BTreeMap<Color, FrozenColor>,
+    colors: ColorStates,
+    /// The highest trim point of each color's tags.
+    tag_trims: BTreeMap<Color, SeqNum>,
     expires: Time,
 }
 
@@ -145,8 +141,8 @@ impl Exports {
             Ok(mut records) => {
                 let upto = records.last().map_or(end, |(last, _)| last.above());
                 let found = records.iter().map(|(number, _)| *number);
-                let missing =
-                    snapshot.colors.get(&color).and_then(|it| it.state.first_missing(start..upto, found, it.tag_trim));
+                let tag_trim = snapshot.tag_trims.get(&color).copied();
+                let missing = snapshot.colors.get(&color).and_then(|it| it.first_missing(start..upto, found, tag_trim));
                 if let Some(number) = missing {
                     records.retain(|(found, _)| *found < number);
                     if records.is_empty() {
@@ -204,9 +200,9 @@ impl Exports {
         let color = read.color;
         let Some(frozen) = self.snapshots.get(&read.key()).and_then(|it| it.colors.get(&color)) else { return false };
         if !color.is_wide() {
-            return frozen.state.first_missing(numbers, records.iter().map(|(number, _)| *number), None).is_none();
+            return frozen.first_missing(numbers, records.iter().map(|(number, _)| *number), None).is_none();
         }
-        let holes = frozen.state.settled().holes.count_in(numbers.clone());
+        let holes = frozen.settled().holes.count_in(numbers.clone());
         state.colors.trim_point(color) < Some(numbers.start) && state.colors.holes(color).count_in(numbers) == holes
     }
 
@@ -245,8 +241,7 @@ impl Exports {
             if let (&Command::Snapshot { id, scope, .. }, Some(state)) = (command, state) {
                 // A duplicate must not replace a partly read image.
                 let expires = io.now.after(SNAPSHOT_IDLE_MICROS);
-                let new = || Snapshot { scope, image: image(state, scope), colors: colors(state, scope), expires };
-                self.snapshots.entry((conn, id)).or_insert_with(new);
+                self.snapshots.entry((conn, id)).or_insert_with(|| Snapshot::new(state, scope, expires));
             }
             io.answer(conn, Answer::Noted { id: request, commit: state.is_some() });
         }
@@ -306,67 +301,37 @@ impl SnapshotRead {
 }
 
 impl Snapshot {
+    /// Copies no color's state: with many colors, that would stall the member until it is dropped from its view.
+    fn new(state: &State, scope: Scope, expires: Time) -> Self {
+        let mut colors = state.colors.states().clone();
+        if let Scope::Color(color) = scope {
+            colors = colors.range(color..=color).map(|(color, known)| (*color, known.clone())).collect();
+        }
+        let tags = &state.tags.committed().colors;
+        let tags: BTreeMap<_, _> = match scope {
+            Scope::All => tags.clone(),
+            Scope::Color(color) => tags.get(&color).map(|it| (color, it.clone())).into_iter().collect(),
+            Scope::Ends => BTreeMap::new(),
+        };
+        let tag_trims = tags.iter().filter_map(|(color, tags)| Some((*color, tags.highest_trim?))).collect();
+        let image = ImageReader::of(state, scope, colors.clone(), tags);
+        if scope == Scope::All {
+            for change in state.phases.list().into_iter().filter(|change| change.phase == Phase::Dropped) {
+                colors.remove(&change.color);
+            }
+        }
+        Self { scope, image, colors, tag_trims, expires }
+    }
+
     fn covers(&self, color: Color) -> bool {
         self.scope == Scope::All || self.scope == Scope::Color(color)
     }
 
     /// The exclusive end of the prefix of `numbers` that has no records. `None` if the first number may have one.
     fn gap_end(&self, color: Color, numbers: &Range<SeqNum>) -> Option<SeqNum> {
-        match self.colors.get(&color)?.state.removable(numbers) {
+        match self.colors.get(&color)?.removable(numbers) {
             Some(records) => (records.start > numbers.start).then_some(records.start),
             None => Some(numbers.end),
         }
     }
-}
-
-/// Copies the states of the colors whose records `scope` covers.
-fn colors(state: &State, scope: Scope) -> BTreeMap<Color, FrozenColor> {
-    let freeze = |(color, known): (Color, &ColorState)| {
-        (color, FrozenColor { state: known.clone(), tag_trim: state.tags.may_lack_upto(color) })
-    };
-    match scope {
-        Scope::Color(color) => state.colors.get(color).map(|known| freeze((color, known))).into_iter().collect(),
-        Scope::All => state
-            .colors
-            .iter()
-            .filter(|(color, _)| state.phases.committed(*color) != Phase::Dropped)
-            .map(freeze)
-            .collect(),
-        Scope::Ends => BTreeMap::new(),
-    }
-}
-
-/// Builds the image of `scope` as of the commit.
-fn image(state: &State, scope: Scope) -> ImageReader {
-    let image_of = |(color, known): (Color, &ColorState)| {
-        let end = known.end().map_or(SeqNum::MIN, |(end, _)| end);
-        let stable = known.stable();
-        let phase = state.phases.committed(color);
-        let trim = known.trim_point();
-        let ends = ColorImage { color, phase, end, stable, trim, ..ColorImage::default() };
-        if scope == Scope::Ends {
-            return ends;
-        }
-        let spans = known.narrow().into_iter().flat_map(|narrow| &narrow.spans);
-        ColorImage {
-            epochs: spans.map(|span| SeqNum::new(span.epoch, span.end)).collect(),
-            holes: known.settled().listed_holes().collect(),
-            undecided: state.undecided.of(color).collect(),
-            ..ends
-        }
-    };
-    let mut colors: Vec<ColorImage> = match scope {
-        Scope::Color(color) => state.colors.get(color).map(|known| image_of((color, known))).into_iter().collect(),
-        Scope::All | Scope::Ends => state.colors.iter().map(image_of).collect(),
-    };
-    colors.sort_unstable_by_key(|image| image.color);
-    let commits = state.decisions.list().filter(|(_, commit)| *commit && scope != Scope::Ends);
-    let image = Image { colors, commits: commits.map(|(decision, _)| decision).collect() };
-    let packed = state.colors.packed(|color| scope == Scope::All || scope == Scope::Color(color));
-    ImageReader::new(packed.image_prefix().into(), image, |image| {
-        match state.tags.committed().colors.get(&image.color) {
-            Some(tags) if scope != Scope::Ends => tags.clone(),
-            _ => Default::default(),
-        }
-    })
 }

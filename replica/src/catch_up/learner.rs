@@ -158,8 +158,7 @@ impl Learner {
             let from = donor_state.trim_point().map_or(end, |trim| end.max(trim.above()));
             (from < upto).then_some((color, from, upto))
         };
-        let mut remaining: Vec<CopyRange> = snapshot.state.colors.iter().filter_map(missing_range).collect();
-        remaining.sort_unstable();
+        let remaining: Vec<CopyRange> = snapshot.state.colors.iter().filter_map(missing_range).collect();
         io.send_leader(ToLeader::Learning);
         if !self.may_refill || remaining.is_empty() {
             return self.copy_by_number(snapshot, remaining, io);

@@ -1,17 +1,22 @@
-//! Encodes a snapshot's [`Image`] while it is read, so that no step takes time in proportion to its tags.
+//! Encodes a snapshot's [`Image`] while it is read, so that no step takes time in proportion to its colors or tags.
 //!
 //! ```text
 //! color   0x0a, length | its fields other than tags | each tag, ascending
 //! tag     0x3a, length | 0x0a, length, tag | 0x11, last number (if any) | 0x19, trim point (if any)
 //! ```
 
-use std::collections::VecDeque;
+use std::collections::BTreeMap;
+use std::fmt;
+use std::iter::Peekable;
 
 use bytes::{Buf, Bytes};
-use flexlog_protocol::SeqNum;
-use flexlog_protocol::transfer::{ColorImage, Image};
+use flexlog_protocol::peer::Range;
+use flexlog_protocol::transfer::{ColorImage, Image, Phase, Scope};
+use flexlog_protocol::{Color, SeqNum, Token};
 use prost::encoding::encode_varint;
 
+use crate::color::ColorStates;
+use crate::state::State;
 use crate::tags::ColorTags;
 
 /// The approximate number of bytes in one answer.
@@ -20,37 +25,78 @@ const CHUNK_BYTES: usize = 512 << 10;
 const TAG_HEAD: usize = 4;
 const NUMBER: usize = 9;
 
+/// Encoded bytes, and the tags that follow them.
+type Part = (Bytes, ColorTags);
+
 /// An image that is read once, in order. The latest chunk can be read again.
-#[derive(Debug, Default)]
 pub(super) struct ImageReader {
-    /// Encoded bytes, each with the tags that follow them.
-    parts: VecDeque<(Bytes, ColorTags)>,
+    parts: Peekable<Box<dyn Iterator<Item = Part> + Send + Sync>>,
     /// The next tag of the first part.
     tag: Vec<u8>,
     chunk: Bytes,
     chunk_offset: u64,
 }
 
+impl fmt::Debug for ImageReader {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.debug_struct("ImageReader").field("chunk_offset", &self.chunk_offset).finish_non_exhaustive()
+    }
+}
+
 impl ImageReader {
-    /// `image` has no tags; `tags_of` supplies them.
-    pub(super) fn new(prefix: Bytes, mut image: Image, tags_of: impl Fn(&ColorImage) -> ColorTags) -> Self {
-        let mut parts = VecDeque::from([(prefix, ColorTags::default())]);
-        for color in std::mem::take(&mut image.colors) {
-            let tags = tags_of(&color);
+    /// The image of `scope` as of the commit, which has these colors and tags.
+    pub(super) fn of(state: &State, scope: Scope, colors: ColorStates, mut tags: BTreeMap<Color, ColorTags>) -> Self {
+        let phases = BTreeMap::from_iter(state.phases.list().into_iter().map(|change| (change.color, change.phase)));
+        let mut undecided = BTreeMap::<_, Vec<_>>::new();
+        for (color, first, count, decision) in state.undecided.list() {
+            undecided.entry(color).or_default().push((Range { first, count }, decision));
+        }
+        let images = colors.into_iter().map(move |(color, known)| {
+            let mut image = ColorImage {
+                color,
+                phase: phases.get(&color).copied().unwrap_or(Phase::Open),
+                end: known.end().map_or(SeqNum::MIN, |(end, _)| end),
+                stable: known.stable(),
+                trim: known.trim_point(),
+                ..ColorImage::default()
+            };
+            if scope != Scope::Ends {
+                let spans = known.narrow().into_iter().flat_map(|narrow| &narrow.spans);
+                image.epochs = spans.map(|span| SeqNum::new(span.epoch, span.end)).collect();
+                image.holes = known.settled().listed_holes().collect();
+                image.undecided = undecided.remove(&color).unwrap_or_default();
+            }
+            (image, tags.remove(&color).unwrap_or_default())
+        });
+        let commits = state.decisions.list().filter(|(_, commit)| *commit && scope != Scope::Ends);
+        let packed = state.colors.packed(|color| scope == Scope::All || scope == Scope::Color(color));
+        Self::new(packed.image_prefix().into(), images, commits.map(|(decision, _)| decision).collect())
+    }
+
+    /// The images of `colors` have no tags.
+    fn new(
+        prefix: Bytes,
+        colors: impl Iterator<Item = (ColorImage, ColorTags)> + Send + Sync + 'static,
+        commits: Vec<Token>,
+    ) -> Self {
+        let colors = colors.map(|(color, tags)| {
             let fields = color.to_vec();
             let len = fields.len() + tags.distinct_bytes(TAG_HEAD) + NUMBER * (tags.lasts.len() + tags.trims.len());
             let mut head = vec![0x0a];
             encode_varint(len as u64, &mut head);
             head.extend(fields);
-            parts.push_back((head.into(), tags));
-        }
-        parts.push_back((image.to_bytes(), ColorTags::default()));
-        Self { parts, ..Self::default() }
+            (head.into(), tags)
+        });
+        let without_tags = |bytes| std::iter::once((bytes, ColorTags::default()));
+        let suffix = Image { colors: Vec::new(), commits }.to_bytes();
+        let parts: Box<dyn Iterator<Item = Part> + Send + Sync> =
+            Box::new(without_tags(prefix).chain(colors).chain(without_tags(suffix)));
+        Self { parts: parts.peekable(), tag: Vec::new(), chunk: Bytes::new(), chunk_offset: 0 }
     }
 
     /// Some bytes from `offset` on, or none beyond those read so far. `None` if they have been discarded.
     pub(super) fn read(&mut self, offset: u64) -> Option<Bytes> {
-        if offset == self.chunk_offset + self.chunk.len() as u64 && !self.parts.is_empty() {
+        if offset == self.chunk_offset + self.chunk.len() as u64 && self.parts.peek().is_some() {
             self.chunk = self.next_chunk().into();
             self.chunk_offset = offset;
         }
@@ -61,7 +107,7 @@ impl ImageReader {
     fn next_chunk(&mut self) -> Vec<u8> {
         let mut chunk = Vec::new();
         while chunk.len() < CHUNK_BYTES
-            && let Some((head, tags)) = self.parts.front_mut()
+            && let Some((head, tags)) = self.parts.peek_mut()
         {
             let len = head.len().min(CHUNK_BYTES - chunk.len());
             chunk.extend_from_slice(&head[..len]);
@@ -71,7 +117,7 @@ impl ImageReader {
             }
             let next = put_tags(tags, &self.tag, &mut chunk);
             if next.is_none() {
-                self.parts.pop_front();
+                self.parts.next();
             }
             self.tag = next.unwrap_or_default();
         }
@@ -107,11 +153,30 @@ fn put_tags(tags: &mut ColorTags, from: &[u8], chunk: &mut Vec<u8>) -> Option<Ve
 
 #[cfg(test)]
 mod tests {
+    use std::sync::Arc;
+    use std::sync::atomic::{AtomicU64, Ordering};
+
+    use flexlog_protocol::Tag;
     use flexlog_protocol::transfer::TagState;
-    use flexlog_protocol::{Color, Tag, Token};
 
     use super::*;
     use crate::tags::{Tags, VISITED};
+
+    #[test]
+    fn a_step_encodes_only_the_colors_of_its_chunk() {
+        let encoded = Arc::new(AtomicU64::new(0));
+        let counter = Arc::clone(&encoded);
+        let colors = (0..300_000).map(move |nth| {
+            counter.fetch_add(1, Ordering::Relaxed);
+            (ColorImage { color: Color(nth), end: SeqNum::MAX, ..ColorImage::default() }, ColorTags::default())
+        });
+        let (mut reader, mut bytes) = (ImageReader::new(Bytes::new(), colors, Vec::new()), Vec::new());
+        while let Some(chunk) = reader.read(bytes.len() as u64).filter(|chunk| !chunk.is_empty()) {
+            assert!(encoded.swap(0, Ordering::Relaxed) < 50_000);
+            bytes.extend_from_slice(&chunk);
+        }
+        assert_eq!(Image::from_bytes(bytes.into()).unwrap().colors.len(), 300_000);
+    }
 
     #[test]
     fn an_image_is_encoded_in_bounded_steps() {
@@ -127,8 +192,8 @@ mod tests {
             let color = ColorImage { epochs: vec![SeqNum::MAX; 1000], ..ColorImage::default() };
             let mut image = Image { colors: vec![color; 2], commits: vec![Token::default()] };
             VISITED.set(0);
-            let mut reader =
-                ImageReader::new(Bytes::new(), image.clone(), |_| tags.committed().colors[&Color(1)].clone());
+            let colors = image.colors.clone().into_iter().zip(vec![tags.committed().colors[&Color(1)].clone(); 2]);
+            let mut reader = ImageReader::new(Bytes::new(), colors, image.commits.clone());
             let mut bytes = Vec::new();
             while let Some(chunk) = reader.read(bytes.len() as u64).filter(|chunk| !chunk.is_empty()) {
                 assert!(VISITED.replace(0) < 15_000);

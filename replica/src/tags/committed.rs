@@ -34,7 +34,7 @@ pub(crate) struct ColorTags {
     pub(crate) trims: Table,
     /// The same under [`point_key`].
     by_point: Table,
-    pub(super) highest_trim: Option<SeqNum>,
+    pub(crate) highest_trim: Option<SeqNum>,
     /// Trim points up to here are redundant, since the color is trimmed as far.
     pub(super) redundant_upto: Option<SeqNum>,
     /// Tags without a last number may have records up to here.
