@@ -59,6 +59,8 @@ pub(super) struct Leading {
     /// Whether [`Output::ClaimAgain`] was sent.
     reclaim_requested: bool,
     started: Time,
+    /// The end of the log when the members were last probed at the start of a pause in the writes.
+    probed_at: Lsn,
     /// The replicas that it has found outside the view, until their first turn as learners.
     inherited: BTreeSet<ReplicaId>,
 }
@@ -112,6 +114,7 @@ impl Leading {
             removals: Removals::new(),
             reclaim_requested: false,
             started: cx.now,
+            probed_at: Lsn(0),
             inherited: BTreeSet::new(),
         };
 

@@ -61,7 +61,13 @@ impl Leading {
         let writes = (self.tokens.lacking(doubted) & members) | lagging.collect();
         let confirmations = self.tails.lacking(members) | cx.detector.absent(members) | sources;
         cx.detector.check(cx.now, writes, confirmations);
-        for slot in cx.detector.probe_quiet(cx.now, members - cx.views.unsynced).iter() {
+        let mut probes = cx.detector.probe_quiet(cx.now, members - cx.views.unsynced);
+        // A member that freezes after its acknowledgement owes nothing here, but may still owe its client the answer.
+        if cx.detector.acts_early() && (writes | confirmations).is_empty() && self.probed_at < self.log.last() {
+            self.probed_at = self.log.last();
+            probes = members - cx.views.unsynced;
+        }
+        for slot in probes.iter() {
             cx.send(slot, ToMember::Confirm { round: PROBE_ROUND });
         }
         cx.detector.stalled = cx.detector.stalled | (cx.late() & cx.lateness.absent());

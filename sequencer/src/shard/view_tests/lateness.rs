@@ -274,6 +274,29 @@ fn a_member_that_freezes_costs_80_ms_and_returns_after_its_probation() {
 }
 
 #[test]
+fn a_member_that_freezes_after_its_last_acknowledgement_is_dropped_within_150_ms() {
+    let mut rig = Rig::serving(&[A, B, C], 2);
+    rig.leader = rig.leader.with_fast_path(Some(A));
+    rig.receive(B, ToLeader::OpenSession { nonce: Uuid::nil() });
+    rig.flush();
+    let last = rig.leader.last_lsn();
+    [A, B, C].iter().for_each(|member| _ = rig.receive(*member, ToLeader::Acked(last)));
+    let mut outputs = rig.flush();
+    for _ in 0..150 {
+        for output in rig.wait(MILLISECOND) {
+            if let Output::Member { to: to @ (A | B), message } = &output
+                && let ToMember::Confirm { round } = message.message
+            {
+                rig.receive(*to, ToLeader::Confirmed { round });
+            }
+            outputs.push(output);
+        }
+        outputs.extend(rig.flush());
+    }
+    assert!(outputs.contains(&change(view(1, &[A, B, C]), view(2, &[A, B]))), "{outputs:?}");
+}
+
+#[test]
 fn distant_members_both_stay_after_one_has_frozen() {
     for distance in [7, 15, 60].map(|millis| millis * MILLISECOND) {
         let run = Run { distance, fault_micros: 900 * MILLISECOND, ..Run::lasting(C, Fault::Stalls(900)) };
