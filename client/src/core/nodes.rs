@@ -57,6 +57,8 @@ struct Node {
     wanted: bool,
     /// May have something to send.
     woken: bool,
+    /// Has had something to send since the last check for idle connections.
+    was_used: bool,
     /// When it was last in use.
     needed: Time,
     /// The shard that its connections are bound to, where its address has several.
@@ -158,6 +160,7 @@ impl Nodes {
     pub(super) fn wake(&mut self, node: NodeId) {
         if let Some(node) = self.list.get_mut(node.0 as usize) {
             node.woken = true;
+            node.was_used = true;
             self.changed |= !node.wanted;
             node.wanted = true;
         }
@@ -575,7 +578,7 @@ impl Routing {
         let seed_node = self.seed_nodes.pick(&self.nodes);
         for (id, node) in self.nodes.list.iter_mut().enumerate() {
             let id = NodeId(id as u32);
-            if id == seed_node || id == NodeId::HOME || needs(id) {
+            if std::mem::take(&mut node.was_used) || id == seed_node || id == NodeId::HOME || needs(id) {
                 node.needed = now;
             } else if node.wanted && now >= node.needed.after(IDLE_MICROS) {
                 node.wanted = false;
@@ -762,6 +765,19 @@ mod tests {
         }
         routing.nodes.wake(NodeId(1));
         assert_eq!(wanted(&routing), [0, 1, 2]);
+    }
+
+    #[test]
+    fn a_connection_that_is_used_only_between_the_checks_stays_open() {
+        let mut routing = routing(&["a"]);
+        routing.learn(NodeId(0), &info(1, &["b"]), "x");
+        for step in 0..=8 {
+            if step % 3 == 0 {
+                assert_eq!(routing.pick(To::Shard(ShardId(7))), NodeId(1));
+            }
+            routing.sweep(Time(step * IDLE_MICROS / 4), |_| false);
+            assert!(routing.nodes.wanted().any(|(id, _)| id == NodeId(1)), "{step}");
+        }
     }
 
     #[test]

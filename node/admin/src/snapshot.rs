@@ -86,7 +86,7 @@ impl Snapshot {
         }
     }
 
-    /// Keeps the snapshot from expiring, which it does after some minutes without a read.
+    /// Keeps the snapshot from expiring, which it does after a minute without a read.
     ///
     /// # Errors
     /// A member has released it, or does not answer.

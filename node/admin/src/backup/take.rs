@@ -6,7 +6,7 @@ use std::time::{Duration, Instant, SystemTime};
 
 use flexlog_protocol::api::{cursors_of, functions_state_of};
 use flexlog_protocol::holes::Compacted;
-use flexlog_protocol::transfer::{ColorImage, SNAPSHOT_IDLE_MICROS};
+use flexlog_protocol::transfer::ColorImage;
 use flexlog_protocol::{Color, Labels, SeqNum};
 use flexlog_tree_config::features::Feature;
 use futures::{Stream, StreamExt, TryStreamExt, stream};
@@ -32,7 +32,8 @@ const CHUNK_BYTES: usize = 1 << 20;
 const READERS: usize = 8;
 /// The most requests for labels in flight.
 const LABEL_READERS: usize = 64;
-const KEEP_ALIVE: Duration = Duration::from_micros(SNAPSHOT_IDLE_MICROS / 5);
+/// A snapshot also ends with its connection, which the client closes after an idle minute.
+const KEEP_ALIVE: Duration = Duration::from_secs(15);
 
 /// A finished backup.
 #[derive(Clone, Debug)]
