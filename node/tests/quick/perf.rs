@@ -54,7 +54,7 @@ fn perf_spreads_records_over_colors_and_counts_latency_from_the_due_time() {
     let report = |options: &str| json_lines(&server.run(&Vec::from_iter(options.split(' ')))).remove(0);
     let spread = report("perf --json --records 50 --colors 7 --tags 3 --rate 500");
     assert_eq!([&spread["append"]["records"], &spread["scan"]["records"], &spread["colors"]], [50, 50, 7]);
-    assert!(spread["append"]["secs"].as_f64().unwrap() >= 49.0 / 500.0, "{spread}");
+    assert!(spread["append"]["secs"].as_f64().unwrap() >= 0.1, "{spread}");
     assert_eq!(report("perf --json --records 50 --conditional")["scan"]["records"], 50);
     // All are due at once, and go one at a time. So the last has waited for nearly the whole run.
     let behind = &report("perf --json --records 50 --concurrency 1 --rate 10000000")["append"];

@@ -130,7 +130,12 @@ async fn send_all<T, F: Future<Output = Result<T, Stop>>>(
         meter.record(Some(latency));
         completed(value);
     }
-    Ok(meter.finish())
+    let mut measurement = meter.finish();
+    if let Some(rate) = args.rate {
+        // The last request has its interval too, however soon it is answered.
+        measurement.elapsed = measurement.elapsed.max(Duration::from_secs(measurement.records) / rate);
+    }
+    Ok(measurement)
 }
 
 async fn read_one(log: &Log, expected: Written, size: usize) -> Result<(), Stop> {
