@@ -29,8 +29,10 @@ mod overload;
 mod pauses;
 mod slow_node;
 mod steady;
+mod sustained;
 mod systems;
 
+use std::num::NonZeroUsize;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -105,6 +107,11 @@ pub(crate) struct ConsensusArgs {
     #[arg(conflicts_with_all = ["only", "systems", "plot", "steady", "moves", "each_node", "slow_node"])]
     #[arg(value_parser = clap::value_parser!(u32).range(1..))]
     overload: Option<u32>,
+    /// Only append batches on the disk, in turns of so many megabytes, and keep all records: to one log, with tags, and
+    /// to many logs. etcd holds five turns of up to 300.
+    #[arg(long, value_name = "MEGABYTES")]
+    #[arg(conflicts_with_all = ["only", "plot", "steady", "moves", "each_node", "slow_node", "overload"])]
+    sustained: Option<NonZeroUsize>,
     /// Two runs of short turns, two loads, and few failures: to see that everything works.
     #[arg(long)]
     quick: bool,
@@ -273,6 +280,9 @@ pub(crate) fn run(args: &ConsensusArgs) -> Outcome<()> {
     }
     if let Some(disk_mb_s) = args.overload {
         return overload::run(args, disk_mb_s);
+    }
+    if let Some(megabytes) = args.sustained {
+        return sustained::run(args, megabytes.get());
     }
     if args.each_node {
         return each_node::run(args);

@@ -12,6 +12,7 @@ mod cache;
 mod catchup;
 mod chance;
 mod changes;
+mod chart;
 mod clients;
 mod cluster;
 mod cluster_append;
@@ -146,6 +147,8 @@ enum What {
     Cache(cache::CacheArgs),
     /// Functions near their users, with injected delays: beside running them at the primary, and beside workerd.
     Edge(edge::EdgeArgs),
+    /// Draws the README's chart from the results of `consensus`, `rocksdb` and `ordering`.
+    Chart(chart::ChartArgs),
     /// The worker that `functions` calls.
     #[command(hide = true)]
     FunctionsWorker(functions::WorkerArgs),
@@ -221,6 +224,7 @@ fn main() -> ExitCode {
         What::FunctionsWorker(args) => functions::serve(&args),
         What::Cache(args) => cache::run(&args),
         What::Edge(args) => edge::run(&args),
+        What::Chart(args) => chart::run(&args),
         What::Memory(args) => memory::run(&args),
         What::Replication(args) => replication::run(&args),
         What::Failover(args) => failover::run(&args),

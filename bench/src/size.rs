@@ -46,6 +46,12 @@ pub(crate) struct SizeArgs {
     /// Back all colors up at each size.
     #[arg(long)]
     backup: bool,
+    /// Also create this many colors at once in a new cluster, beside appends to existing ones.
+    #[arg(long, value_name = "COLORS")]
+    burst: Option<usize>,
+    /// Also create, append to and delete colors in a new cluster for this long.
+    #[arg(long, value_name = "SECONDS")]
+    churn: Option<u64>,
     #[command(flatten)]
     output: Output,
 }
@@ -69,6 +75,12 @@ pub(crate) fn run(args: &SizeArgs) -> Outcome<()> {
     }
     if args.nats {
         systems.push(("nats", runtime.block_on(of_nats(args, limit))?));
+    }
+    if let Some(colors) = args.burst {
+        systems.push(("burst", vec![runtime.block_on(burst(args, colors))?]));
+    }
+    if let Some(seconds) = args.churn {
+        systems.push(("churn", runtime.block_on(churn(args, Duration::from_secs(seconds)))?));
     }
     let object = |row: &Row| Map::from_iter(row.iter().map(|(name, it)| ((*name).to_owned(), json!(it))));
     let mut value = json!({ "connections": args.connections, "voters": true });
@@ -133,14 +145,67 @@ async fn connect(nodes: &Nodes) -> Outcome<Client> {
     Ok(Client::builder().append_timeout(PATIENCE).request_timeout(PATIENCE).connect(nodes.addresses()).await?)
 }
 
-async fn of_nodes(args: &SizeArgs, program: Option<&Path>, limit: Duration) -> Outcome<Vec<Row>> {
+fn launch(args: &SizeArgs, program: Option<&Path>) -> Outcome<Nodes> {
     let nodes = Nodes::launch_program(program, &args.tmpfs, Endpoint::direct(NODES), false, |_, _| {})?;
     nodes.operator()?.init_with(&["--shards", "3"])?;
     nodes.operator()?.wait_until_settled()?;
+    Ok(nodes)
+}
+
+async fn write_to(client: &Client, nth: usize) -> Outcome<()> {
+    Ok(client.color(&name_of(nth)).await?.append("x").await.map(drop)?)
+}
+
+async fn delete(client: &Client, nth: usize) -> Outcome<()> {
+    if client.delete_color(&name_of(nth)).await? { Ok(()) } else { Err(format!("{} was missing", name_of(nth)).into()) }
+}
+
+/// Both clients have the default timeouts. The second looks up an existing color for each of its appends.
+async fn burst(args: &SizeArgs, colors: usize) -> Outcome<Row> {
+    let nodes = launch(args, None)?;
+    let creator = Client::builder().connect(nodes.addresses()).await?;
+    let other = Client::builder().connect(nodes.addresses()).await?;
+    try_join_all((0..IN_FLIGHT).map(|nth| write_to(&creator, nth))).await?;
+    let is_done = Cell::new(false);
+    let creating = millis(async {
+        try_join_all((0..colors).map(|nth| write_to(&creator, IN_FLIGHT + nth))).await?;
+        is_done.set(true);
+        Ok(())
+    });
+    let appending = async {
+        let mut longest = 0.0_f64;
+        for nth in (0..IN_FLIGHT).cycle().take_while(|_| !is_done.get()) {
+            longest = longest.max(millis(write_to(&other, nth)).await?.0);
+        }
+        Ok(longest)
+    };
+    let ((all, ()), longest) = tokio::try_join!(creating, appending)?;
+    Ok(vec![("colors", colors as f64), ("all ms", all), ("longest other append ms", longest)])
+}
+
+/// A row for each tenth of the time.
+async fn churn(args: &SizeArgs, time: Duration) -> Outcome<Vec<Row>> {
+    let nodes = launch(args, None)?;
+    let client = connect(&nodes).await?;
+    let cycle = async |(): &mut (), nth| {
+        write_to(&client, nth).await?;
+        delete(&client, nth).await
+    };
+    let (mut rows, count) = (Vec::new(), Cell::new(0));
+    for _ in 0..10 {
+        let rate = in_flight([(); IN_FLIGHT], (&count, usize::MAX), time / 10, cycle).await?;
+        let memory = largest_mib(&nodes.group)?;
+        rows.push(vec![("colors", count.get() as f64), ("deleted/s", rate), ("largest process MiB", memory)]);
+    }
+    Ok(rows)
+}
+
+async fn of_nodes(args: &SizeArgs, program: Option<&Path>, limit: Duration) -> Outcome<Vec<Row>> {
+    let nodes = launch(args, program)?;
     let client = connect(&nodes).await?;
     let (mut rows, count) = (Vec::<Row>::new(), Cell::new(0));
     for &size in &args.colors {
-        let create = async |(): &mut (), nth| Ok(client.color(&name_of(nth)).await?.append("x").await.map(drop)?);
+        let create = async |(): &mut (), nth| write_to(&client, nth).await;
         let created = in_flight([(); IN_FLIGHT], (&count, size), limit, create).await?;
         let mut row = vec![("colors", count.get() as f64), ("created/s", created)];
         row.extend(measure(args, &nodes, count.get()).await?);
@@ -149,10 +214,7 @@ async fn of_nodes(args: &SizeArgs, program: Option<&Path>, limit: Duration) -> O
             break;
         }
     }
-    let delete = async |(): &mut (), nth| match client.delete_color(&name_of(nth)).await? {
-        true => Ok(()),
-        false => Err(format!("{} was missing", name_of(nth)).into()),
-    };
+    let delete = async |(): &mut (), nth| delete(&client, nth).await;
     let deleted = in_flight([(); IN_FLIGHT], (&Cell::new(0), count.get().min(DELETED)), limit, delete).await?;
     rows.last_mut().into_iter().for_each(|row| row.push(("deleted/s", deleted)));
     Ok(rows)

@@ -7,7 +7,7 @@ use std::sync::{Arc, Barrier, LazyLock};
 use std::time::Instant;
 
 use bytes::Bytes;
-use flexlog_protocol::media::LogStore;
+use flexlog_protocol::media::{Background, LogStore};
 use flexlog_protocol::{
     Append, Assign, Body, ClusterId, Color, Entry, Epoch, Lsn, Record, ReplicaId, SeqNum, SessionId, ShardId, StoreId,
     Time, Token,
@@ -162,11 +162,16 @@ impl Log {
 
     /// Does what the store has to do in the background, here and now.
     pub(crate) fn work(&mut self) -> Outcome<()> {
-        let now = Time(self.began.elapsed().as_micros() as u64);
-        while let Some(work) = self.store.background(now, self.entry.lsn)? {
-            work();
+        while let Some(job) = self.next_job()? {
+            job();
         }
         Ok(())
+    }
+
+    /// The store's next background job. The previous one must have ended.
+    pub(crate) fn next_job(&mut self) -> Outcome<Option<Background>> {
+        let now = Time(self.began.elapsed().as_micros() as u64);
+        Ok(self.store.background(now, self.entry.lsn)?)
     }
 
     /// Fences, and waits until that is done.

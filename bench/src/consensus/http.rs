@@ -27,7 +27,8 @@ use tokio::net::TcpStream;
 use super::lineup::{Kind, Lineup};
 use super::load::{self, Load, Turn};
 use super::network::Network;
-use super::systems::{Configuration, Gateway, STREAM, Subscriber, System};
+use super::sustained::Layout;
+use super::systems::{BatchWriter, Configuration, Gateway, STREAM, Subscriber, System};
 use crate::Outcome;
 use crate::measure::{Output, Spread, columns, in_turns, runtime};
 
@@ -181,6 +182,10 @@ impl System for OnTheWeb {
 
     async fn subscribe(&self) -> Outcome<Box<dyn Subscriber>> {
         self.native.subscribe().await
+    }
+
+    async fn batch_writer(&self, layout: Layout) -> Outcome<Box<dyn BatchWriter + '_>> {
+        self.native.batch_writer(layout).await
     }
 
     fn gateway(&self) -> Option<Gateway> {

@@ -12,6 +12,7 @@ use rustix::process::Pid;
 pub(super) use self::etcd::Etcd;
 pub(super) use self::flexlog::{Configuration, FlexLog};
 pub(super) use self::nats::{Nats, STREAM};
+use super::sustained::{Keyed, Layout};
 use crate::Outcome;
 use crate::servers::once_it_serves;
 
@@ -41,6 +42,9 @@ pub(super) trait System {
     /// A second client, which receives the records that are appended from now on.
     async fn subscribe(&self) -> Outcome<Box<dyn Subscriber>>;
 
+    /// Creates the logs of a layout, and a writer to them.
+    async fn batch_writer(&self, layout: Layout) -> Outcome<Box<dyn BatchWriter + '_>>;
+
     /// Where web clients append, if that is measured.
     fn gateway(&self) -> Option<Gateway>;
 }
@@ -61,6 +65,26 @@ pub(super) trait Peer: System {
 pub(super) trait Subscriber {
     /// Waits for the next record, and returns its number.
     async fn receive(&mut self) -> Outcome<u64>;
+}
+
+/// A client that appends many records in the fastest way that its system has.
+#[async_trait(?Send)]
+pub(super) trait BatchWriter {
+    /// Returns once all records are acknowledged. Calls must not wait for one another.
+    async fn append(&self, records: Vec<Keyed>) -> Outcome<()>;
+
+    /// The number of records that the system has.
+    async fn count(&self) -> Outcome<u64>;
+
+    /// Whether further records cost as much as they will in the long run.
+    async fn is_steady(&self) -> Outcome<bool> {
+        Ok(true)
+    }
+
+    /// Waits for work that the system has deferred.
+    async fn finish_background_work(&self) -> Outcome<()> {
+        Ok(())
+    }
 }
 
 /// What a system has for web clients.

@@ -2,8 +2,8 @@
 //!
 //! One append is a record that is durable and can be read when it returns: ours stages it, gives it its number, and
 //! fences, once for each record. RocksDB puts it with its write-ahead log on, and syncs that log where the medium says
-//! so; ours fences always. Reads ask for a number drawn evenly from those that the thread has appended and that are
-//! still held. Keys only go up, and no two slices write the same.
+//! so; ours fences always. Reads ask for a number drawn evenly from those that the thread has appended. Both
+//! keep all records, and move them to files in the background. Keys only go up, and no two slices write the same.
 //!
 //! On memory every thread has a store of its own, as every shard has; RocksDB's threads share one database. On a disk
 //! all threads share one store, and all waiting appends share a fence; a store for each thread is measured too. With

@@ -1,40 +1,75 @@
 //! Our store as it is measured: one for each thread, or one that all threads share with a fence for all that waits.
 //!
-//! A store holds so many bytes and forgets the oldest records beyond; forgetting, and the checkpoints for it, are part of
-//! what is timed.
+//! A store keeps all records, as RocksDB does. Another thread moves the older ones to SSD files on the same medium, and
+//! appends wait for it when the area is full.
 
 use std::hint::black_box;
 use std::path::Path;
 use std::sync::Arc;
+use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use flexlog_protocol::media::{FenceId, LogStore, Query};
+use flexlog_protocol::media::{FenceId, LogStore, Query, Room};
 use flexlog_protocol::{Color, Record, SeqNum};
 use flexlog_storage_pm::Options;
 use parking_lot::{Condvar, Mutex, MutexGuard};
 
 use super::cell::{Cell, Client};
 use crate::Outcome;
-use crate::stores::{AROUND_A_RECORD, Log, SEGMENT, number, open, payload, pool};
+use crate::stores::{Log, number, open_tiered, payload, pool, prefaulted};
 
-/// What all stores of a row hold together, about.
-pub(super) const HELD_BYTES: u64 = 256 << 20;
-/// Segments beyond what is held: those that are about to be given back, and the reserves.
-const SPARE_SEGMENTS: u64 = 8;
+/// The memory for records that were read from files, of all stores of a row together.
+pub(super) const CACHE_BYTES: u64 = 256 << 20;
+/// The segments of an area. Moves begin at half of them, which is twice the size of RocksDB's memtable.
+const SEGMENTS: u64 = 16;
 /// Records that share a fence before the first slice.
 const BEFORE_GROUP: u64 = 1024;
+/// Bytes of records between two checks for background work.
+const CHECK_BYTES: usize = 256 << 10;
 
-fn open_log(folder: &Path, held: u64) -> Outcome<Log> {
-    // A segment is given back as a whole, so some hold less than they have room for.
-    let segments = held.div_ceil(SEGMENT) + held.div_ceil(SEGMENT) / 4 + SPARE_SEGMENTS;
-    let options = Options {
-        segment_bytes: SEGMENT,
-        limit_bytes: 8192 + segments * SEGMENT,
-        prefault: true,
-        ..Options::default()
-    };
-    Ok(Log::new(open(folder, options)?))
+/// A store, and the thread of its background job.
+struct Tiered {
+    log: Log,
+    job: Option<JoinHandle<()>>,
+    unchecked_bytes: usize,
+}
+
+impl Tiered {
+    fn open(folder: &Path, cache_bytes: u64) -> Outcome<Self> {
+        let options = Options { cache_bytes, ..prefaulted(SEGMENTS) };
+        let ssd = folder.join("ssd");
+        std::fs::create_dir_all(&ssd)?;
+        let store = open_tiered(&folder.join("area"), &ssd, options)?;
+        Ok(Self { log: Log::new(store), job: None, unchecked_bytes: 0 })
+    }
+
+    /// Starts the next job if the last has ended, and waits for jobs while the area lacks space.
+    fn make_space(&mut self) -> Outcome<()> {
+        self.unchecked_bytes = 0;
+        loop {
+            self.log.checkpoint_if_wanted()?;
+            if self.job.as_ref().is_none_or(JoinHandle::is_finished) {
+                self.job = self.log.next_job()?.map(std::thread::spawn);
+            }
+            match self.log.store.room() {
+                Room::Enough => return Ok(()),
+                Room::Soon => self.log.fence()?,
+                Room::None => return Err("the store's medium is full: use fewer or shorter slices".into()),
+            }
+            if let Some(job) = self.job.take() {
+                job.join().map_err(|_| "a job of the store panicked")?;
+            }
+        }
+    }
+}
+
+impl Drop for Tiered {
+    fn drop(&mut self) {
+        if let Some(job) = self.job.take() {
+            let _ = job.join();
+        }
+    }
 }
 
 /// One thread's records in a store.
@@ -42,57 +77,42 @@ struct Stream {
     color: Color,
     pool: &'static [u8],
     size: usize,
-    /// The oldest record that is held, and the one that comes next.
-    oldest: u64,
     next: u64,
-    /// How many are held, and how many more there may be until the oldest are forgotten.
-    held: u64,
-    slack: u64,
     found: Vec<(SeqNum, Record)>,
 }
 
 impl Stream {
     fn new(nth: usize, cell: Cell) -> Self {
-        let each = cell.size as u64 + AROUND_A_RECORD;
-        Self {
-            color: Color(nth as u64 + 1),
-            pool: pool(),
-            size: cell.size,
-            oldest: 0,
-            next: 0,
-            held: HELD_BYTES / cell.threads as u64 / each,
-            slack: SEGMENT / each,
-            found: Vec::with_capacity(1),
-        }
+        Self { color: Color(nth as u64 + 1), pool: pool(), size: cell.size, next: 0, found: Vec::with_capacity(1) }
     }
 
     /// Stages the next record and gives it its number.
     #[inline]
-    fn put(&mut self, log: &mut Log) -> Outcome<()> {
-        if self.next - self.oldest >= self.held + self.slack {
-            self.oldest = self.next - self.held;
-            log.store.trim(self.color, number(self.oldest - 1));
-            log.checkpoint_if_wanted()?;
+    fn put(&mut self, tiered: &mut Tiered) -> Outcome<()> {
+        tiered.unchecked_bytes += self.size;
+        if tiered.unchecked_bytes >= CHECK_BYTES {
+            tiered.make_space()?;
         }
+        let log = &mut tiered.log;
         log.stage(self.color, self.next, Bytes::from_static(payload(self.pool, self.next, self.size)))?;
         log.assign(self.color, self.next, 1)?;
         self.next += 1;
         Ok(())
     }
 
-    fn put_before(&mut self, log: &mut Log, cell: Cell) -> Outcome<()> {
+    fn put_before(&mut self, tiered: &mut Tiered, cell: Cell) -> Outcome<()> {
         for record in 1..=cell.before() {
-            self.put(log)?;
+            self.put(tiered)?;
             if record % BEFORE_GROUP == 0 {
-                log.fence()?;
+                tiered.log.fence()?;
             }
         }
-        log.fence()
+        tiered.log.fence()
     }
 
     #[inline]
     fn read(&mut self, log: &Log, drawn: u64, compare: bool) -> Outcome<()> {
-        let record = self.oldest + drawn % (self.next - self.oldest);
+        let record = drawn % self.next;
         self.found.clear();
         log.store.read_through(
             Query::new(self.color, number(record)..number(record + 1)).limit(1, usize::MAX),
@@ -112,29 +132,29 @@ impl Stream {
 
 /// A store that one thread has for itself.
 pub(super) struct OwnStore {
-    log: Log,
+    tiered: Tiered,
     stream: Stream,
 }
 
 impl OwnStore {
     pub(super) fn new(folder: &Path, nth: usize, cell: Cell) -> Outcome<Self> {
-        let mut log = open_log(folder, HELD_BYTES / cell.threads as u64)?;
+        let mut tiered = Tiered::open(folder, CACHE_BYTES / cell.threads as u64)?;
         let mut stream = Stream::new(nth, cell);
-        stream.put_before(&mut log, cell)?;
-        Ok(Self { log, stream })
+        stream.put_before(&mut tiered, cell)?;
+        Ok(Self { tiered, stream })
     }
 }
 
 impl Client for OwnStore {
     #[inline]
     fn append(&mut self) -> Outcome<()> {
-        self.stream.put(&mut self.log)?;
-        self.log.fence()
+        self.stream.put(&mut self.tiered)?;
+        self.tiered.log.fence()
     }
 
     #[inline]
     fn read(&mut self, drawn: u64, compare: bool) -> Outcome<()> {
-        self.stream.read(&self.log, drawn, compare)
+        self.stream.read(&self.tiered.log, drawn, compare)
     }
 }
 
@@ -158,7 +178,7 @@ impl Bell {
 }
 
 struct Shared {
-    log: Log,
+    tiered: Tiered,
     /// Records put so far, how many of them the fence under way covers, and how many are durable.
     put: u64,
     covered: u64,
@@ -181,11 +201,11 @@ pub(super) struct SharedStore {
 impl SharedStore {
     /// One that waits this long for all threads before a fence.
     pub(super) fn new(folder: &Path, cell: Cell, gather: Duration) -> Outcome<Self> {
-        let mut log = open_log(folder, HELD_BYTES)?;
+        let mut tiered = Tiered::open(folder, CACHE_BYTES)?;
         let bell = Arc::new(Bell::default());
         let ringing = Arc::clone(&bell);
-        log.store.on_fenced(Box::new(move || ringing.ring()));
-        let shared = Shared { log, put: 0, covered: 0, durable: 0, fence: FenceId(0), gathering: false };
+        tiered.log.store.on_fenced(Box::new(move || ringing.ring()));
+        let shared = Shared { tiered, put: 0, covered: 0, durable: 0, fence: FenceId(0), gathering: false };
         Ok(Self { shared: Mutex::new(shared), bell, threads: cell.threads as u64, gather })
     }
 
@@ -212,7 +232,7 @@ pub(super) struct SharedClient<'a> {
 impl<'a> SharedClient<'a> {
     pub(super) fn new(store: &'a SharedStore, nth: usize, cell: Cell) -> Outcome<Self> {
         let mut stream = Stream::new(nth, cell);
-        stream.put_before(&mut store.shared.lock().log, cell)?;
+        stream.put_before(&mut store.shared.lock().tiered, cell)?;
         Ok(Self { store, stream })
     }
 }
@@ -226,12 +246,12 @@ impl Client for SharedClient<'_> {
             let mine = match mine {
                 Some(mine) => mine,
                 None => {
-                    self.stream.put(&mut shared.log)?;
+                    self.stream.put(&mut shared.tiered)?;
                     shared.put += 1;
                     *mine.insert(shared.put)
                 }
             };
-            if shared.log.store.fenced()? >= shared.fence {
+            if shared.tiered.log.store.fenced()? >= shared.fence {
                 shared.durable = shared.covered;
             }
             if shared.durable >= mine {
@@ -241,7 +261,7 @@ impl Client for SharedClient<'_> {
             if shared.durable == shared.covered && !shared.gathering {
                 shared = self.store.gather(shared);
                 shared.covered = shared.put;
-                shared.fence = shared.log.store.fence()?;
+                shared.fence = shared.tiered.log.store.fence()?;
             }
             drop(shared);
             self.store.bell.wait(seen);
@@ -249,6 +269,6 @@ impl Client for SharedClient<'_> {
     }
 
     fn read(&mut self, drawn: u64, compare: bool) -> Outcome<()> {
-        self.stream.read(&self.store.shared.lock().log, drawn, compare)
+        self.stream.read(&self.store.shared.lock().tiered.log, drawn, compare)
     }
 }

@@ -1,5 +1,5 @@
 //! RocksDB as it is measured: one database, its write-ahead log on, 64 MiB of memtable, no compression, all else as it
-//! comes. Its block cache is as large as what our store holds, so that neither reads from further away.
+//! comes. Its block cache is as large as our store's cache.
 
 use std::hint::black_box;
 use std::path::{Path, PathBuf};
@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use rocksdb::{BlockBasedOptions, Cache, DB, DBCompressionType, Options, ReadOptions, WriteOptions};
 
 use super::cell::{Cell, Client, Medium};
-use super::ours::HELD_BYTES;
+use super::ours::CACHE_BYTES;
 use crate::Outcome;
 use crate::stores::{payload, pool};
 
@@ -27,7 +27,7 @@ impl Database {
         options.set_recycle_log_file_num(recycled_logs);
         options.set_compression_type(DBCompressionType::None);
         let mut tables = BlockBasedOptions::default();
-        tables.set_block_cache(&Cache::new_lru_cache(HELD_BYTES as usize));
+        tables.set_block_cache(&Cache::new_lru_cache(CACHE_BYTES as usize));
         options.set_block_based_table_factory(&tables);
         let database = Self { db: DB::open(&options, path)?, path: path.to_owned() };
         // Beside a sync of a disk a checksum in software is a hundredth.

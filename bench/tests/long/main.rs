@@ -62,6 +62,14 @@ mod tests {
     }
 
     #[test]
+    fn every_layout_of_a_sustained_load_is_stored_whole() {
+        let (found, said) = quick(|command| command.args(["--sustained", "1", "--disk", env!("CARGO_TARGET_TMPDIR")]));
+        let rows = list(&found["sustained"]);
+        assert_eq!(rows.len(), 3 * (3 - said.matches("SKIPPED").count()), "{found}");
+        assert!(rows.iter().all(|row| median(&row["flexlog_is_times_faster"]) > 0.0), "{found}");
+    }
+
+    #[test]
     fn a_slow_node_is_measured_in_each_role_and_drawn() {
         let folder = tempfile::tempdir().unwrap();
         let plot = folder.path().join("plot.svg");

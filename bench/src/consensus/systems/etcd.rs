@@ -4,11 +4,13 @@ use std::cell::Cell;
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use etcd_client::{Client, CompactionOptions, DeleteOptions, KvClient, WatchOptions, WatchStream};
+use etcd_client::{
+    Client, CompactionOptions, DeleteOptions, GetOptions, KvClient, Txn, TxnOp, WatchOptions, WatchStream,
+};
 use flexlog_testkit::etcd::Members;
 use rustix::process::Pid;
 
-use super::{Gateway, Peer, REPLICAS, Subscriber, System, once_it_serves};
+use super::{BatchWriter, Gateway, Keyed, Layout, Peer, REPLICAS, Subscriber, System, once_it_serves};
 use crate::Outcome;
 use crate::consensus::lineup::Kind;
 use crate::consensus::network::Network;
@@ -77,6 +79,10 @@ impl System for Etcd {
         Ok(Box::new(watch))
     }
 
+    async fn batch_writer(&self, _: Layout) -> Outcome<Box<dyn BatchWriter + '_>> {
+        Ok(Box::new(Transactions(self)))
+    }
+
     fn gateway(&self) -> Option<Gateway> {
         Some(Gateway::Etcd(self.etcd.urls.clone()))
     }
@@ -92,6 +98,28 @@ impl Peer for Etcd {
         let key = self.next_key.replace(self.next_key.get() + 1);
         let answer = self.clients[server].clone().put(key.to_be_bytes(), payload.to_vec(), None).await?;
         Ok(answer.header().ok_or("a put got no revision")?.revision().try_into()?)
+    }
+}
+
+/// Puts each batch in one transaction. A tag or a log is a prefix of the key.
+struct Transactions<'a>(&'a Etcd);
+
+#[async_trait(?Send)]
+impl BatchWriter for Transactions<'_> {
+    async fn append(&self, records: Vec<Keyed>) -> Outcome<()> {
+        let Etcd { clients, leader, next_key, .. } = self.0;
+        let first = next_key.replace(next_key.get() + records.len() as u64);
+        let put = |(Keyed { key, payload }, number)| {
+            TxnOp::put([key as u64, number].map(u64::to_be_bytes).concat(), payload, None)
+        };
+        let puts = Vec::from_iter(records.into_iter().zip(first..).map(put));
+        clients[*leader].clone().txn(Txn::new().and_then(puts)).await?;
+        Ok(())
+    }
+
+    async fn count(&self) -> Outcome<u64> {
+        let options = GetOptions::new().with_all_keys().with_count_only();
+        Ok(self.0.clients[self.0.leader].clone().get("", Some(options)).await?.count().try_into()?)
     }
 }
 

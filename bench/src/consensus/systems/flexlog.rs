@@ -2,6 +2,8 @@
 //!
 //! `serve` has no QUIC. That transport is measured on a topology cluster: a sequencer and three replicas as processes.
 
+mod batches;
+
 use std::process::Command;
 
 use async_trait::async_trait;
@@ -13,7 +15,7 @@ use rustix::process::Pid;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
-use super::{Gateway, REPLICAS, Subscriber, System, once_it_serves};
+use super::{BatchWriter, Gateway, Layout, REPLICAS, Subscriber, System, once_it_serves};
 use crate::Outcome;
 use crate::cluster::{Cluster, PositionSpec, Setup, Transport, client_builder};
 use crate::consensus::lineup::Kind;
@@ -256,6 +258,10 @@ impl System for FlexLog {
     async fn subscribe(&self) -> Outcome<Box<dyn Subscriber>> {
         let log = self.servers.connect().await?.existing_color(self.log.name()).await?;
         Ok(Box::new(log.subscribe_from_now().await?))
+    }
+
+    async fn batch_writer(&self, layout: Layout) -> Outcome<Box<dyn BatchWriter + '_>> {
+        Ok(Box::new(batches::Writer::new(self, layout).await?))
     }
 
     fn gateway(&self) -> Option<Gateway> {

@@ -2,6 +2,7 @@
 
 use std::path::Path;
 
+use async_nats::Subject;
 use async_nats::jetstream::consumer::{AckPolicy, DeliverPolicy, push};
 use async_nats::jetstream::stream::{self, ClusterInfo, StorageType, Stream};
 use async_nats::jetstream::{self, Context};
@@ -11,7 +12,7 @@ use flexlog_testkit::Endpoint;
 use futures::StreamExt as _;
 use rustix::process::Pid;
 
-use super::{Gateway, Peer, REPLICAS, Subscriber, System, once_it_serves};
+use super::{BatchWriter, Gateway, Keyed, Layout, Peer, REPLICAS, Subscriber, System, once_it_serves};
 use crate::Outcome;
 use crate::consensus::lineup::Kind;
 use crate::consensus::network::Network;
@@ -51,26 +52,33 @@ impl Nats {
     }
 }
 
-/// Connects to all servers and makes the stream. Fails until all replicas follow its leader.
+/// Connects to all servers and creates the stream.
 async fn connect(servers: &[Endpoint]) -> Outcome<Connections> {
     let mut contexts = Vec::new();
     for server in servers {
         contexts.push(jetstream::new(async_nats::connect(&server.advertised).await?));
     }
+    let (_, leader) = create_stream(&contexts[0], STREAM, STREAM).await?;
+    let stream = contexts[leader].get_stream(STREAM).await?;
+    Ok(Connections { contexts, leader, stream })
+}
+
+/// Returns the stream and its leader. Fails until all replicas follow that.
+async fn create_stream(context: &Context, name: &str, subjects: &str) -> Outcome<(Stream, usize)> {
     let config = stream::Config {
-        name: STREAM.to_owned(),
+        name: name.to_owned(),
+        subjects: vec![subjects.to_owned()],
         storage: StorageType::File,
         num_replicas: REPLICAS,
         ..stream::Config::default()
     };
-    let stream = contexts[0].get_or_create_stream(config).await?;
+    let stream = context.get_or_create_stream(config).await?;
     let cluster = stream.cached_info().cluster.as_ref().ok_or("the stream is not replicated")?;
     if cluster.replicas.iter().filter(|follower| follower.current).count() != REPLICAS - 1 {
         return Err("not all replicas of the stream follow its leader".into());
     }
     let leader = leader_of(cluster).ok_or("the stream has no leader")?;
-    let stream = contexts[leader].get_stream(STREAM).await?;
-    Ok(Connections { contexts, leader, stream })
+    Ok((stream, leader))
 }
 
 fn leader_of(cluster: &ClusterInfo) -> Option<usize> {
@@ -122,6 +130,19 @@ impl System for Nats {
         Ok(Box::new(once_it_serves(self.name(), create).await?))
     }
 
+    async fn batch_writer(&self, layout: Layout) -> Outcome<Box<dyn BatchWriter + '_>> {
+        let contexts = &self.connections.contexts;
+        let (logs, tags) = if layout == Layout::Logs { (layout.keys(), 1) } else { (1, layout.keys()) };
+        let mut publisher = Publisher { streams: Vec::new(), routes: Vec::new() };
+        for log in 0..logs {
+            let create = async || create_stream(&contexts[0], &format!("log{log}"), &format!("log{log}.*")).await;
+            let (stream, leader) = once_it_serves(self.name(), create).await?;
+            publisher.streams.push(stream);
+            publisher.routes.extend((0..tags).map(|tag| (&contexts[leader], format!("log{log}.{tag}").into())));
+        }
+        Ok(Box::new(publisher))
+    }
+
     fn gateway(&self) -> Option<Gateway> {
         Some(Gateway::Nats(format!("ws://{}", self.servers.websockets[self.leader()])))
     }
@@ -135,6 +156,37 @@ impl Peer for Nats {
 
     async fn append_at(&self, server: usize, payload: &Bytes) -> Outcome<u64> {
         Ok(self.connections.contexts[server].publish(STREAM, payload.clone()).await?.await?.sequence)
+    }
+}
+
+/// Publishes a whole batch before it awaits an acknowledgement. The client then joins its writes, and the server its
+/// proposals; NATS 2.10 has no request for several messages.
+struct Publisher<'a> {
+    streams: Vec<Stream>,
+    /// For each key, the connection to its stream's leader, and its subject.
+    routes: Vec<(&'a Context, Subject)>,
+}
+
+#[async_trait(?Send)]
+impl BatchWriter for Publisher<'_> {
+    async fn append(&self, records: Vec<Keyed>) -> Outcome<()> {
+        let mut acks = Vec::new();
+        for Keyed { key, payload } in records {
+            let (context, subject) = &self.routes[key];
+            acks.push(context.publish(subject.clone(), payload).await?);
+        }
+        for ack in acks {
+            ack.await?;
+        }
+        Ok(())
+    }
+
+    async fn count(&self) -> Outcome<u64> {
+        let mut count = 0;
+        for stream in &self.streams {
+            count += stream.get_info().await?.state.messages;
+        }
+        Ok(count)
     }
 }
 
