@@ -851,6 +851,7 @@ fn id_of(answer: &Answer) -> Option<RequestId> {
         | Answer::TrimDone { id, .. }
         | Answer::RemovedExtents { id, .. }
         | Answer::ProducerState { id, .. }
+        | Answer::Stable { id, .. }
         | Answer::Lost { id, .. }
         | Answer::Noted { id, .. }
         | Answer::Aux { id, .. }

@@ -25,6 +25,7 @@
 
 mod access;
 mod atomic;
+mod committed;
 mod compaction;
 mod conditional;
 // Public for the simulator, and because the first release exported it. cargo-semver-checks reads rustdoc's output, and

@@ -10,8 +10,11 @@ use std::time::Duration;
 use flexlog_protocol::api::Failure;
 use flexlog_protocol::limits::{MAX_RECORDS_PER_TOKEN, MAX_TOKEN_BYTES};
 use flexlog_protocol::record::AppendHints;
+use flexlog_protocol::transaction::remove_hold;
+use flexlog_protocol::transfer::Placement;
 use flexlog_protocol::{Color, Condition, Guard, Record, RecordError, SeqNum, ShardId, Time};
 
+use crate::committed::Isolation;
 use crate::core::moves::ColorLocation;
 use crate::core::{AppendFailure, open_cost};
 use crate::error::AppendError;
@@ -36,6 +39,7 @@ use crate::shell::{Failed, Handle, Submission, Submitted};
 #[derive(Debug, Clone)]
 pub struct Log {
     inner: Arc<Inner>,
+    isolation: Isolation,
 }
 
 #[derive(Debug)]
@@ -54,7 +58,15 @@ impl Log {
     pub(crate) fn new(handle: Arc<Handle>, color: Color, name: String, shards: Vec<ShardId>) -> Self {
         let first = Arc::new(ColorLocation { color, shards });
         let inner = Inner { handle, name, first, turn: 0.into(), knows_extended: false.into() };
-        Self { inner: Arc::new(inner) }
+        Self { inner: Arc::new(inner), isolation: Isolation::Uncommitted }
+    }
+
+    pub(crate) fn with_isolation(&self, isolation: Isolation) -> Self {
+        Self { inner: Arc::clone(&self.inner), isolation }
+    }
+
+    pub(crate) fn isolation(&self) -> Isolation {
+        self.isolation
     }
 
     pub(crate) fn handle(&self) -> &Arc<Handle> {
@@ -206,13 +218,13 @@ impl Log {
     pub async fn submit_within(
         &self,
         records: Vec<Record>,
-        condition: Option<Condition>,
+        guard: Option<Guard>,
         hints: AppendHints,
         timeout: Duration,
     ) -> Result<Pending, AppendError> {
         let deadline = self.handle().append_deadline_within(timeout);
-        let submission = self.submission(records, condition.map(Guard::One), deadline);
-        self.submit_as(Submission { hints: hints.shared(), ..submission }).await
+        let submission = self.submission(records, guard, deadline);
+        self.submit_verbatim(Submission { hints: hints.shared(), ..submission }).await
     }
 
     pub(crate) async fn submit_with(
@@ -238,7 +250,17 @@ impl Log {
         Submission { color, name, records, guard, deadline, merged: 0, hints: None, is_awaited: false }
     }
 
-    async fn submit_as(&self, append: Submission<'_>) -> Result<Pending, AppendError> {
+    fn submit_as(&self, mut append: Submission<'_>) -> impl Future<Output = Result<Pending, AppendError>> {
+        if append.guard.as_ref().and_then(Placement::of).is_none() {
+            for record in &mut append.records {
+                // A record with fewer tags is valid too.
+                let _ = remove_hold(record);
+            }
+        }
+        self.submit_verbatim(append)
+    }
+
+    async fn submit_verbatim(&self, append: Submission<'_>) -> Result<Pending, AppendError> {
         check_bounds(&append.records)
             .and_then(|()| append.guard.iter().flat_map(Guard::conditions).try_for_each(Condition::check))
             .map_err(|source| self.invalid(source))?;

@@ -92,7 +92,7 @@ impl Log {
         if start.is_always_valid() {
             return Ok(());
         }
-        let failure = start.failure(self.tail().await?);
+        let failure = start.failure(self.ask_tail().await?);
         failure.map_or(Ok(()), |why| Err(self.read_error(CallError::Failed(why), "the records")))
     }
 }

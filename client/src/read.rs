@@ -13,6 +13,7 @@ use flexlog_protocol::internal::{Answer, Request};
 use flexlog_protocol::limits::MAX_AUX_BYTES;
 use flexlog_protocol::{Color, Record, SeqNum, Tag, Time};
 
+use crate::committed::Isolation;
 use crate::core::To;
 use crate::core::moves::ColorLocation;
 use crate::core::record_search::{self, Nearest};
@@ -87,6 +88,13 @@ impl Log {
     /// # Errors
     /// [`ReadError`].
     pub async fn read(&self, number: SeqNum) -> Result<ReadOutcome, ReadError> {
+        match self.isolation() {
+            Isolation::Uncommitted => self.read_uncommitted(number).await,
+            _ => Box::pin(self.read_committed(number)).await,
+        }
+    }
+
+    pub(crate) async fn read_uncommitted(&self, number: SeqNum) -> Result<ReadOutcome, ReadError> {
         self.following(|location| self.read_number(location, number))
             .await
             .map_err(|error| self.read_error(error, number))
@@ -117,6 +125,13 @@ impl Log {
     }
 
     pub(crate) async fn next_of(&self, tag: Option<&Tag>, from: SeqNum) -> Result<NextOutcome, ReadError> {
+        match self.isolation() {
+            Isolation::Uncommitted => self.next_uncommitted(tag, from).await,
+            _ => Box::pin(self.next_committed(tag, from)).await,
+        }
+    }
+
+    pub(crate) async fn next_uncommitted(&self, tag: Option<&Tag>, from: SeqNum) -> Result<NextOutcome, ReadError> {
         let error = |error| self.read_error(error, format!("what follows {from}"));
         self.following(|location| self.next_at(location, tag, from)).await.map_err(error)
     }
@@ -171,6 +186,13 @@ impl Log {
     }
 
     pub(crate) async fn prev_of(&self, tag: Option<&Tag>, upto: SeqNum) -> Result<PrevOutcome, ReadError> {
+        match self.isolation() {
+            Isolation::Uncommitted => self.prev_uncommitted(tag, upto).await,
+            _ => Box::pin(self.prev_committed(tag, upto)).await,
+        }
+    }
+
+    pub(crate) async fn prev_uncommitted(&self, tag: Option<&Tag>, upto: SeqNum) -> Result<PrevOutcome, ReadError> {
         let error = |error| self.read_error(error, format!("what precedes {upto}"));
         self.following(|location| self.prev_at(location, tag, upto)).await.map_err(error)
     }
@@ -216,10 +238,13 @@ impl Log {
     /// # Errors
     /// [`ReadError`].
     pub async fn tail(&self) -> Result<SeqNum, ReadError> {
-        self.ask_tail().await
+        match self.isolation() {
+            Isolation::Uncommitted => self.ask_tail().await,
+            _ => Ok(Box::pin(self.stable(None)).await?.bound()),
+        }
     }
 
-    /// Like [`Log::tail`], but sends the request before it is awaited.
+    /// The tail after all records, committed or not. It sends the request before it is awaited.
     pub(crate) fn ask_tail(&self) -> impl Future<Output = Result<SeqNum, ReadError>> {
         let answer = self.ask(self.handle().deadline().0, |id, color| Request::Tail { id, color });
         async {

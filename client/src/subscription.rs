@@ -13,6 +13,7 @@ use flexlog_protocol::block::Block;
 use flexlog_protocol::internal::{Answer, Request};
 use flexlog_protocol::{Record, SeqNum, Tag};
 
+use crate::committed::{Gate, Isolation, Passage};
 use crate::core::{BlockDelivery, MIN_PART_WINDOW, To, Wanted};
 use crate::error::{CallError, ReadError, SubscribeError};
 use crate::fork::Mutex;
@@ -166,6 +167,8 @@ pub struct Subscription {
     unchecked: Option<Start>,
     /// The request for the tail that checks it.
     tail: Option<Answered>,
+    /// Only for a [committed](Log::committed) reader.
+    gate: Option<Box<Gate>>,
     /// The remaining records of the current delivery.
     records: Block,
     /// Progress not yet reported to the consumer.
@@ -228,6 +231,7 @@ impl Log {
             locating: None,
             unchecked: None,
             tail: None,
+            gate: (self.isolation() != Isolation::Uncommitted).then(Box::default),
             records: Block::default(),
             upto: None,
             taken: 0,
@@ -291,11 +295,19 @@ impl Subscription {
         self.log.handle().unsubscribe(self.id);
         self.inbox = Arc::default();
         self.records = Block::default();
+        self.reset_gate();
         self.upto = None;
         self.locating = None;
         self.wanted.from = from;
         self.window = window;
         self.begin();
+    }
+
+    /// The next delivery may begin within an append.
+    fn reset_gate(&mut self) {
+        if let Some(gate) = &mut self.gate {
+            **gate = Gate::default();
+        }
     }
 
     /// Resumes at the color's new location once that is known. Fails if there is none.
@@ -355,6 +367,24 @@ impl Subscription {
                 self.take(cost);
                 return Poll::Ready(Some(Ok(event)));
             }
+            if let Some(gate) = self.gate.as_mut().filter(|gate| !gate.is_empty()) {
+                match ready!(gate.poll(&self.log, context)) {
+                    Passage::Records { records, dropped } => {
+                        self.records = records;
+                        self.take(dropped);
+                    }
+                    Passage::Waits(number) => return Poll::Ready(Some(Ok(E::progress(number)))),
+                    Passage::Outdated(from) => self.restart(from, self.window),
+                    Passage::Failed(error) => {
+                        self.over = true;
+                        return Poll::Ready(Some(Err(match error {
+                            CallError::Failed(why) => self.failed(why),
+                            _ => SubscribeError::Stopped { address: self.log.handle().address() },
+                        })));
+                    }
+                }
+                continue;
+            }
             if let Err(error) = ready!(self.poll_move(context)) {
                 self.over = true;
                 return Poll::Ready(Some(Err(error)));
@@ -362,12 +392,17 @@ impl Subscription {
             let mut state = self.inbox.state.lock();
             let event = match state.deliveries.pop_front() {
                 Some(BlockDelivery::Records { records, upto }) => {
-                    self.records = records;
+                    match &mut self.gate {
+                        Some(gate) => gate.put(records),
+                        None => self.records = records,
+                    }
                     self.upto = Some(upto);
                     self.wanted.from = upto;
                     continue;
                 }
                 Some(BlockDelivery::Trimmed(point)) => {
+                    drop(state);
+                    self.reset_gate();
                     // Report progress, because no record may follow.
                     self.upto = Some(point.above());
                     self.wanted.from = point.above();

@@ -27,6 +27,7 @@ mod serve;
 mod status;
 mod storage;
 mod token;
+mod transaction;
 mod up;
 mod verify;
 
@@ -81,6 +82,9 @@ enum Command {
     Status(status::StatusArgs),
     /// Measure append and read performance on a temporary color.
     Perf(perf::PerfArgs),
+    /// List, describe or abort the transactions of Kafka's producers.
+    #[command(subcommand)]
+    Transaction(transaction::TransactionCommand),
     /// List or remove nodes.
     #[command(subcommand)]
     Node(node::NodeCommand),
@@ -192,6 +196,7 @@ fn start(command: Command) -> Running {
             output::note_if_unoptimized(false);
             perf::run(args)
         }
+        Command::Transaction(command) => Box::pin(transaction::run(command)),
         Command::Node(command) => Box::pin(node::run(command)),
         Command::Rights(command) => Box::pin(rights::run(command)),
         Command::Token(command) => Box::pin(token::run(command)),

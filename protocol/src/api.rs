@@ -251,7 +251,7 @@ macro_rules! accessors {
 }
 
 accessors!(Request);
-accessors!(crate::internal::Request, Bind; SeekTime; ReleaseTags; TagSlot; Remove; RemovedExtents; ProducerState);
+accessors!(crate::internal::Request, Bind; SeekTime; ReleaseTags; TagSlot; Remove; RemovedExtents; ProducerState; Stable);
 
 /// A batch of a color's tags whose records are all trimmed. It is empty if there are none left.
 ///

@@ -71,6 +71,8 @@ pub mod tag_map;
 #[cfg(feature = "serde")]
 #[doc(hidden)]
 pub mod topic;
+#[doc(hidden)]
+pub mod transaction;
 pub mod transfer;
 pub mod version;
 pub mod wire;

@@ -367,9 +367,13 @@ impl Colors {
 
     /// Whether there is space for these holes. At the limit, they must join as many others as they add.
     pub(crate) fn has_space_to_remove(&self, color: Color, ranges: &[Range<SeqNum>]) -> bool {
+        self.has_space_within(MAX_PACKED_BYTES, color, ranges)
+    }
+
+    pub(crate) fn has_space_within(&self, limit: usize, color: Color, ranges: &[Range<SeqNum>]) -> bool {
         let holes = self.holes(color);
         let touched = ranges.iter().flat_map(|run| holes.overlapping(predecessor(run.start)..run.end.above()));
-        self.packed_bytes < MAX_PACKED_BYTES || touched.take(ranges.len()).count() == ranges.len()
+        self.packed_bytes < limit || touched.take(ranges.len()).count() == ranges.len()
     }
 
     /// The ends of all colors for a seal report, sorted by color.

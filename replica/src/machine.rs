@@ -329,6 +329,11 @@ impl Replica {
             Request::ProducerState { id, color, tag } => {
                 self.reads().query((from, id), color, QueryKind::ProducerState, Some(tag), 0)
             }
+            Request::Stable { id, color, .. } if color.is_wide() => self.refuse_unsupported((from, id)),
+            Request::Stable { id, color, from: first, tag, wait_micros } => {
+                let kind = QueryKind::Stable { from: first, waits: wait_micros > 0 };
+                self.reads().query((from, id), color, kind, tag, wait_micros)
+            }
             Request::RemovedExtents { id, color } => {
                 self.reads().query((from, id), color, QueryKind::RemovedExtents, None, 0)
             }
@@ -811,10 +816,17 @@ impl Replica {
     pub fn gap_warning(&self) -> Option<String> {
         let percent = self.state.colors.packed_percent_if_high()?;
         Some(format!(
-            "the gaps in the compacted colors of shard {} take {percent} % of their limit, at which compaction stops: \
-             trim such a color, or move it to another shard",
+            "the gaps in the compacted colors of shard {} take {percent} % of their limit, and compaction stops at \
+             90 %: trim such a color, or move it to another shard",
             self.shard()
         ))
+    }
+
+    /// Whether compaction may remove these records. It leaves a tenth of the space for gaps to aborted transactions.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn has_space_to_compact(&self, color: Color, ranges: &[std::ops::Range<SeqNum>]) -> bool {
+        self.state.colors.has_space_within(flexlog_protocol::holes::MAX_PACKED_BYTES / 10 * 9, color, ranges)
     }
 
     /// Whether a committed entry has made `number` a hole. That may be forgotten once it is trimmed.

@@ -239,6 +239,14 @@ impl Tags {
         is_current.then_some((to_tag(tag)?, last))
     }
 
+    /// Of the committed tags with this prefix, the one with the lowest last number.
+    pub(crate) fn lowest(&self, color: Color, prefix: &str) -> Option<(Tag, SeqNum)> {
+        let tags = self.of(color)?.lasts.scan(prefix.as_bytes(), SeqNum::MAX);
+        let (tag, last) =
+            tags.take_while(|(tag, _)| tag.starts_with(prefix.as_bytes())).min_by_key(|(_, last)| *last)?;
+        Some((to_tag(tag)?, last))
+    }
+
     /// Whether there are free slots for the tags of an append that are new to `color`.
     pub(crate) fn has_slots_for(&self, color: Color, marks: &Marks) -> bool {
         let free = self.max_slots().saturating_sub(self.occupied_slots());

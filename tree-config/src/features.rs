@@ -34,7 +34,8 @@ pub enum Feature {
     Compaction,
     /// An older command could not restore them after a rollback.
     CompressedBackups,
-    /// The state tags of Kafka producers. An older member would keep a slot for each batch.
+    /// The state tags of Kafka producers, and transactions. An older member would keep a slot for each batch, and an
+    /// older gateway or cleaner would take open records for committed ones.
     ProducerStates,
 }
 

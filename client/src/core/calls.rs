@@ -56,12 +56,12 @@ struct Call<C> {
 impl<C> Call<C> {
     /// `None` for requests that are about one node, or whose late duplicate could undo a later request.
     fn hedge_after(&self) -> Option<u64> {
-        use Request::{Aux, Colors, Lookup, Read, ReadNext, ReadPrev, SeekTime, Tail, Trim};
+        use Request::{Aux, Colors, Lookup, Read, ReadNext, ReadPrev, SeekTime, Stable, Tail, Trim};
         match &self.request {
             Lookup { retention, .. } => retention.is_nothing().then_some(HEDGE_LOOKUP_MICROS),
             Colors { .. } => Some(HEDGE_LOOKUP_MICROS),
             Read { .. } | ReadNext { .. } | ReadPrev { .. } | Tail { .. } | Trim { .. } => Some(HEDGE_READ_MICROS),
-            Aux { request: AuxRequest::Stats { .. }, .. } | SeekTime { .. } => Some(HEDGE_READ_MICROS),
+            Aux { request: AuxRequest::Stats { .. }, .. } | SeekTime { .. } | Stable { .. } => Some(HEDGE_READ_MICROS),
             Aux { request: AuxRequest::Locate, .. } => Some(HEDGE_LOOKUP_MICROS),
             _ => None,
         }

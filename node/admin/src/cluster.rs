@@ -111,12 +111,21 @@ impl Cluster {
     /// # Errors
     /// Those of the operations.
     pub async fn release_names(&self, is_selected: impl Fn(&Reservation) -> bool) -> Result<bool, Error> {
-        let mut all: Vec<Reservation> = self.send_if_supported(&NameOperation::Reservations).await?.unwrap_or_default();
+        let mut all = self.reservations().await?;
         all.retain(is_selected);
         for reservation in &all {
             self.send::<()>(&NameOperation::Release(reservation.clone())).await?;
         }
         Ok(!all.is_empty())
+    }
+
+    /// The names that restores have reserved.
+    ///
+    /// # Errors
+    /// Those of the operation.
+    #[doc(hidden)]
+    pub async fn reservations(&self) -> Result<Vec<Reservation>, Error> {
+        Ok(self.send_if_supported(&NameOperation::Reservations).await?.unwrap_or_default())
     }
 
     /// Sends a command to a shard. Returns whether it was accepted.

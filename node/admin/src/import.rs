@@ -11,6 +11,7 @@ use flexlog_client::{ColorInfo, Pending};
 use flexlog_protocol::holes::NumberSet;
 use flexlog_protocol::limits::{MAX_RECORDS_PER_TOKEN, MAX_TOKEN_BYTES};
 use flexlog_protocol::quota::{INLINE_DIGEST_PREFIX, producer_of_state};
+use flexlog_protocol::transaction::producer_of_hold;
 use flexlog_protocol::transfer::{ColorImage, Command, Finish, Phase, PhaseChange, Placement, Scope, TagState};
 use flexlog_protocol::{Epoch, Position, Record, SeqNum, ShardId, Tag};
 use flexlog_tree_config::features::Feature;
@@ -252,6 +253,12 @@ impl Import {
                 self.info.name
             )));
         }
+        if self.info.color.is_wide() && has_open_transaction(source) {
+            return Err(Error::Impossible(format!(
+                "'{}' has an open Kafka transaction, which a color on several shards cannot have: keep its width 1",
+                self.info.name
+            )));
+        }
         Ok(())
     }
 
@@ -329,6 +336,10 @@ fn difference(own: &[TagState], wanted: &[TagState]) -> Vec<TagState> {
     }
     changes.extend(removals.into_iter().chain(own.filter_map(forgotten)));
     changes
+}
+
+pub(crate) fn has_open_transaction(image: &ColorImage) -> bool {
+    image.tags.iter().any(|it| it.last.is_some() && producer_of_hold(it.tag.as_bytes()).is_some())
 }
 
 #[cfg(test)]

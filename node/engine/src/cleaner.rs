@@ -9,7 +9,7 @@
 //! |---|---|
 //! | C1 | a value is removed only for a later record with its key |
 //! | C2 | a key's last tombstone goes only the delete retention after all its earlier records, and is announced first |
-//! | C3 | records without a key, younger ones than the minimum lag, pinned ones and the color's last one stay |
+//! | C3 | records without a key other than abort markers, younger ones than the minimum lag, pinned ones and the color's last one stay |
 //! | C4 | the records of a topic's newest [`Segment`] stay, and replace no others |
 //!
 //! The reason for a removal stays true, so removals may arrive late or twice, and two cleaners need no lock. A round
@@ -25,6 +25,7 @@ use std::mem;
 use std::ops::Range;
 
 use flexlog_planted::planted_bug;
+use flexlog_protocol::transaction::Note;
 use flexlog_protocol::{Compaction, Record, SeqNum};
 
 pub use self::keys::MAX_KEYS;
@@ -213,7 +214,9 @@ impl Turn {
 
     /// Whether to remove a record.
     fn decide(&mut self, number: SeqNum, record: &Record, is_pinned: impl FnOnce() -> bool) -> bool {
-        let Some(key) = self.policy.key(record) else { return false };
+        let Some(key) = self.policy.key(record) else {
+            return Note::of(record).is_some_and(Note::is_marker) && number.above() != self.seen.end && !is_pinned();
+        };
         let Some(entry) = self.keys.get_mut(key) else { return false };
 
         // C1: a later record has replaced it.

@@ -14,6 +14,7 @@ mod operations;
 pub(crate) mod produce;
 pub(crate) mod sasl;
 mod topics;
+mod transactions;
 
 use std::io::IoSlice;
 use std::rc::Rc;
@@ -74,6 +75,10 @@ apis! {
     DeleteRecords = 21, 0..=2, flexible 2;
     InitProducerId = 22, 0..=5, flexible 2;
     OffsetForLeaderEpoch = 23, 0..=4, flexible 4;
+    AddPartitionsToTxn = 24, 0..=3, flexible 3;
+    AddOffsetsToTxn = 25, 0..=3, flexible 3;
+    EndTxn = 26, 0..=3, flexible 3;
+    TxnOffsetCommit = 28, 0..=3, flexible 3;
     DescribeAcls = 29, 0..=3, flexible 2;
     CreateAcls = 30, 0..=3, flexible 2;
     DeleteAcls = 31, 0..=3, flexible 2;
@@ -86,6 +91,9 @@ apis! {
     IncrementalAlterConfigs = 44, 0..=1, flexible 1;
     OffsetDelete = 47, 0..=0, flexible i16::MAX;
     DescribeCluster = 60, 0..=1, flexible 0;
+    DescribeProducers = 61, 0..=0, flexible 0;
+    DescribeTransactions = 65, 0..=0, flexible 0;
+    ListTransactions = 66, 0..=1, flexible 0;
     ConsumerGroupHeartbeat = 68, 0..=1, flexible 0;
     DescribeTopicPartitions = 75, 0..=0, flexible 0;
 }
@@ -125,7 +133,7 @@ impl Request {
         let mut input = Reader::new(frame, 0, false);
         let (key, version, correlation_id) = (input.i16()?, input.i16()?, input.i32()?);
         let index = APIS.iter().position(|api| api.key as i16 == key).ok_or(Malformed(match key {
-            24..=28 | 65 | 66 => "transactions are not supported: remove transactional.id from the producer",
+            27 => "only a coordinator writes markers: use `flexlog transaction abort`",
             69 | 76..=79 | 88 | 89 => declined::ONLY_CLASSIC,
             _ => "its API is not supported: see the table in docs/reference/kafka.md",
         }))?;
@@ -182,7 +190,14 @@ pub(crate) async fn handle(session: &Rc<Session>, request: Request) -> Decoded<R
         Key::ApiVersions => api_versions(w, is_too_new),
         Key::SaslHandshake => sasl::handshake(session, r, w)?,
         Key::SaslAuthenticate => sasl::authenticate(session, r, w)?,
-        Key::InitProducerId => produce::init_producer_id(r, w)?,
+        Key::InitProducerId => Box::pin(transactions::init_producer_id(session, r, w)).await?,
+        Key::AddPartitionsToTxn => Box::pin(transactions::add_partitions(session, r, w)).await?,
+        Key::AddOffsetsToTxn => Box::pin(transactions::add_offsets(session, r, w)).await?,
+        Key::TxnOffsetCommit => Box::pin(commits::commit_in_transaction(session, r, w)).await?,
+        Key::EndTxn => Box::pin(transactions::end(session, r, w)).await?,
+        Key::ListTransactions => Box::pin(transactions::list(session, r, w)).await?,
+        Key::DescribeTransactions => Box::pin(transactions::describe(session, r, w)).await?,
+        Key::DescribeProducers => Box::pin(transactions::describe_producers(session, r, w)).await?,
         Key::Fetch => reserved = fetch::fetch(session, r, w).await?,
         Key::ListOffsets => list_offsets::list_offsets(session, r, w).await?,
         Key::Metadata => metadata::metadata(session, r, w).await?,

@@ -19,7 +19,7 @@ mod workers;
 
 pub(crate) use self::codec::{Codec, add_notes, notes_len};
 pub(crate) use self::compression::Compression;
-pub(crate) use self::decode::{Batch, no_transactions};
+pub(crate) use self::decode::Batch;
 pub(crate) use self::encode::{Draft, Run, record_size};
 pub(crate) use self::workers::encode_all;
 use crate::error::{Code, Error};

@@ -50,8 +50,13 @@ impl Code {
     pub const OUT_OF_ORDER_SEQUENCE_NUMBER: Self = Self(45);
     pub const DUPLICATE_SEQUENCE_NUMBER: Self = Self(46);
     pub const INVALID_PRODUCER_EPOCH: Self = Self(47);
+    pub const INVALID_TXN_STATE: Self = Self(48);
+    pub const INVALID_PRODUCER_ID_MAPPING: Self = Self(49);
+    pub const INVALID_TRANSACTION_TIMEOUT: Self = Self(50);
+    pub const CONCURRENT_TRANSACTIONS: Self = Self(51);
     pub const TRANSACTIONAL_ID_AUTHORIZATION_FAILED: Self = Self(53);
     pub const SECURITY_DISABLED: Self = Self(54);
+    pub const OPERATION_NOT_ATTEMPTED: Self = Self(55);
     pub const KAFKA_STORAGE_ERROR: Self = Self(56);
     pub const SASL_AUTHENTICATION_FAILED: Self = Self(58);
     pub const NON_EMPTY_GROUP: Self = Self(68);
@@ -63,7 +68,10 @@ impl Code {
     pub const FENCED_INSTANCE_ID: Self = Self(82);
     pub const GROUP_SUBSCRIBED_TO_TOPIC: Self = Self(86);
     pub const INVALID_RECORD: Self = Self(87);
+    pub const UNSTABLE_OFFSET_COMMIT: Self = Self(88);
+    pub const PRODUCER_FENCED: Self = Self(90);
     pub const UNKNOWN_TOPIC_ID: Self = Self(100);
+    pub const TRANSACTIONAL_ID_NOT_FOUND: Self = Self(105);
     pub const MISMATCHED_ENDPOINT_TYPE: Self = Self(114);
 
     pub fn because(self, message: impl Display) -> Error {
@@ -102,6 +110,11 @@ impl Error {
     /// Gives a temporary failure the code on which clients retry this kind of request.
     pub fn retried_as(self, code: Code) -> Self {
         if self.is_unavailable() { Self { code, ..self } } else { self }
+    }
+
+    /// Replaces `PRODUCER_FENCED` where a client does not know it.
+    pub fn fenced_as(self, code: Code) -> Self {
+        if self.code == Code::PRODUCER_FENCED { Self { code, ..self } } else { self }
     }
 
     fn of_failure(why: Option<&Failure>, message: impl Display) -> Self {

@@ -17,11 +17,12 @@ use tokio_rustls::TlsAcceptor;
 use crate::brokers::{Broker, Brokers, View, epoch_floor};
 use crate::callers::Callers;
 use crate::connection::{self, LOGIN_TIMEOUT};
+use crate::finalization::Finalization;
 use crate::group::coordinator::Coordinator;
-use crate::producer::state_tag::StateTags;
 use crate::session::Session;
 use crate::socket::Socket;
 use crate::topics::Topics;
+use crate::transaction::coordinator::Transactions;
 use crate::{Config, metrics};
 
 const RETRY_AFTER: Duration = Duration::from_millis(50);
@@ -40,7 +41,8 @@ pub(crate) struct Gateway {
     pub callers: Callers,
     pub topics: Rc<Topics>,
     pub groups: Coordinator,
-    pub state_tags: StateTags,
+    pub transactions: Transactions,
+    pub finalization: Finalization,
     /// `None` if it is alone.
     pub brokers: Option<Brokers>,
     /// The leader epoch if it is alone.
@@ -55,7 +57,8 @@ impl Gateway {
             topics: Topics::new(client.clone(), config.node.clone()),
             groups: Coordinator::new(client.clone()),
             brokers: advertised.map(|(host, port)| Brokers::new(Broker::at(host, port), config.node.clone())),
-            state_tags: StateTags::default(),
+            transactions: Transactions::default(),
+            finalization: Finalization::default(),
             sole_epoch: epoch_floor(),
             client,
             config,
@@ -74,7 +77,7 @@ impl Gateway {
         )
     }
 
-    /// Tells which groups this gateway coordinates: none while it is out of touch with the others.
+    /// Tells which groups and transactional ids this gateway coordinates: none while it is out of touch with the others.
     pub fn coordinated(&self) -> impl Fn(&str) -> bool + use<> {
         let view = self.brokers((Ipv4Addr::LOCALHOST, 0).into());
         let is_member = self.brokers.as_ref().is_none_or(Brokers::is_member);
@@ -96,9 +99,10 @@ impl Gateway {
             }
         };
         // Each is a task of its own, so that a request wakes none of them.
-        let (groups, lag) = (Rc::clone(self), Rc::clone(self));
+        let [groups, transactions, lag] = [self; 3].map(Rc::clone);
         let mut tasks = JoinSet::new();
         tasks.spawn_local(async move { Coordinator::run(&groups).await });
+        tasks.spawn_local(async move { Transactions::run(&transactions).await });
         tasks.spawn_local(async move { crate::group::lag::measure(&lag).await });
         tokio::select! {
             never = heartbeats => never,

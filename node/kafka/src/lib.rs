@@ -4,7 +4,7 @@
 //! on one thread. `docs/reference/kafka.md` lists what is supported, and `docs/internals/kafka.md` explains how.
 //!
 //! A request passes through `connection` to its handler in `api`. Handlers use `topics` and `partition` for records,
-//! and `group` for consumer groups.
+//! `group` for consumer groups, and `transaction` for transactions.
 
 mod api;
 mod batch;
@@ -13,6 +13,7 @@ mod callers;
 mod config;
 mod connection;
 mod error;
+mod finalization;
 #[cfg(any(flexlog_fuzz, clippy))]
 #[doc(hidden)]
 pub mod fuzz;
@@ -23,6 +24,8 @@ mod leadership;
 pub mod metrics;
 mod offsets;
 mod partition;
+#[cfg(test)]
+mod planted;
 mod producer;
 mod reader;
 mod record;
@@ -30,6 +33,7 @@ mod session;
 mod socket;
 mod times;
 mod topics;
+mod transaction;
 mod unsaved;
 mod wire;
 
@@ -41,6 +45,8 @@ use flexlog_client::Client;
 
 pub use flexlog_protocol::labels::MAX_KAFKA_PARTITIONS as MAX_PARTITIONS;
 pub use gateway::serve;
+#[doc(hidden)]
+pub use transaction::operator::{TransactionInfo, abort_transaction, list_transactions};
 #[doc(hidden)]
 pub use unsaved::trim_unsaved_offsets;
 
@@ -85,6 +91,12 @@ pub trait Node: Send + Sync + 'static {
     #[doc(hidden)]
     fn is_dropped(&self, _address: &str) -> bool {
         false
+    }
+
+    /// The colors of this node whose oldest transaction has been open for some seconds, each with its producer's id.
+    #[doc(hidden)]
+    fn lasting_holds(&self) -> Vec<(String, i64)> {
+        Vec::new()
     }
 
     /// A number that changes when replicas or colors move.

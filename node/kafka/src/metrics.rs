@@ -1,6 +1,6 @@
 //! What the gateway of this process has counted and measured.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
@@ -15,6 +15,7 @@ static CONNECTIONS: AtomicU64 = AtomicU64::new(0);
 static REQUESTS: [AtomicU64; APIS.len()] = [const { AtomicU64::new(0) }; APIS.len()];
 static ERRORS: Mutex<BTreeMap<i16, u64>> = Mutex::new(BTreeMap::new());
 static LAGS: Mutex<Option<Arc<[Lag]>>> = Mutex::new(None);
+static TRANSACTIONAL_IDS: Mutex<Option<HashMap<i64, String>>> = Mutex::new(None);
 
 /// How far a consumer group is behind in one topic.
 #[derive(Clone, Debug, Serialize)]
@@ -62,6 +63,17 @@ pub fn errors() -> BTreeMap<i16, u64> {
 #[must_use]
 pub fn lags() -> Arc<[Lag]> {
     LAGS.lock().clone().unwrap_or_default()
+}
+
+/// The transactional id of a producer that has had a transaction open for some seconds.
+#[doc(hidden)]
+#[must_use]
+pub fn transactional_id(producer: i64) -> Option<String> {
+    TRANSACTIONAL_IDS.lock().as_ref()?.get(&producer).cloned()
+}
+
+pub(crate) fn set_transactional_ids(ids: HashMap<i64, String>) {
+    *TRANSACTIONAL_IDS.lock() = Some(ids);
 }
 
 pub(crate) fn enable() {

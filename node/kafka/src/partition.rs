@@ -39,6 +39,9 @@ pub(crate) struct Partition {
     /// A number, and the end offset of the records below it.
     known_end: Cell<Option<(SeqNum, i64)>>,
     known_start: Cell<i64>,
+    /// A lower bound of the last stable offset, and whether a transaction was open when the end was last read.
+    known_stable: Cell<i64>,
+    is_held: Cell<bool>,
     is_deleted: Cell<bool>,
 }
 
@@ -54,6 +57,8 @@ impl Partition {
             extending: Mutex::default(),
             known_end: Cell::default(),
             known_start: Cell::default(),
+            known_stable: Cell::default(),
+            is_held: Cell::default(),
             is_deleted: Cell::default(),
             has_unsaved_rows: Cell::default(),
             this: Weak::clone(this),
@@ -150,6 +155,7 @@ impl Partition {
         if table.contradicts(&saved) {
             self.known_end.take();
             self.known_start.take();
+            self.known_stable.take();
             tracing::error!(
                 color = self.log.name(),
                 "an older node or an edited label has changed Kafka offsets: reset the consumers' offsets"
@@ -289,14 +295,40 @@ impl Partition {
         self.known_end.get().map_or(0, |(_, end)| end)
     }
 
-    /// Whether all offsets below the known end have numbers below this one.
-    pub fn ends_below(&self, number: SeqNum) -> bool {
-        self.table.borrow().number_of(self.known_end() - 1) < number
+    /// A lower bound of the last stable offset: the first of an open transaction, or else the end.
+    pub fn known_stable(&self) -> i64 {
+        self.known_stable.get()
     }
 
-    /// The offset after the last record. The color's tail would not do, since void numbers may precede it.
+    /// The offset up to which a reader is expected to get records.
+    pub fn expected_end(&self, is_committed: bool) -> i64 {
+        if is_committed && self.is_held.get() { self.known_stable() } else { self.known_end() }
+    }
+
+    /// Whether all offsets below `end` have numbers below this one.
+    pub fn ends_below(&self, end: i64, number: SeqNum) -> bool {
+        self.table.borrow().number_of(end - 1) < number
+    }
+
+    /// The offset after the last record. It also brings [`Partition::known_stable`] up to date.
     pub async fn end(&self) -> Result<i64> {
-        let tail = self.observe(self.log.tail().await)?;
+        let stable = self.observe(self.log.stable(None).await)?;
+        let end = self.end_below(stable.end).await?;
+        // A trim may pass an open transaction.
+        let bound = stable.bound().max(stable.trim_point.map_or(SeqNum::MIN, SeqNum::above));
+        if bound < stable.end && end > 0 {
+            // It may be in an epoch whose row is not derived yet.
+            let last = self.table.borrow().number_of(end - 1);
+            Box::pin(self.offset_of(bound.min(last))).await?;
+        }
+        let offset = self.table.borrow().offset_from(bound).map_or(end, |offset| offset.min(end));
+        self.known_stable.set(self.known_stable.get().max(offset));
+        self.is_held.set(stable.hold.is_some());
+        Ok(end)
+    }
+
+    /// At least the offset after the records below `tail`. That number would not do, since void ones may precede it.
+    async fn end_below(&self, tail: SeqNum) -> Result<i64> {
         if let Some((_, end)) = self.known_end.get().filter(|(below, _)| *below >= tail) {
             return Ok(end);
         }

@@ -7,11 +7,14 @@
 //! The shard may release the slot of an idle producer's tag. The state stays in its last record, so nothing is lost.
 //! Conversely, a [`state_tag`] keeps it in a slot when that record is trimmed or compacted.
 
+pub(crate) mod history;
+pub(crate) mod marker;
 pub(crate) mod parts;
 pub(crate) mod plain;
 pub(crate) mod state_tag;
 pub(crate) mod target;
 pub(crate) mod throttle;
+pub(crate) mod transactional;
 
 use std::cell::RefCell;
 use std::collections::HashMap;
@@ -19,19 +22,21 @@ use std::fmt;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
-use flexlog_client::{AppendError, Condition, PrevOutcome, ReadOutcome, Record, SeqNum, Tag};
+use flexlog_client::{AppendError, Condition, PrevOutcome, Record, SeqNum, Tag};
 use flexlog_protocol::quota::PRODUCER_PREFIX;
 use tokio::sync::Mutex;
 
+use self::history::{History, State};
 use self::parts::Part;
 use self::plain::Fence;
 use self::target::Target;
-use crate::error::{Code, Error, Result};
+use self::transactional::Joined;
+use crate::error::{Code, Result};
 use crate::record::PRODUCER;
 
-/// Upper bounds of what the headers add to a record, without and with the tags.
+/// Upper bounds of what the headers add to a record, and to an append with its tags and a transaction's notes.
 pub(crate) const MARK_HEADER_BYTES: usize = 160;
-const MARK_BYTES: usize = 272;
+const MARK_BYTES: usize = 416;
 /// How many appends back a duplicate finds its offset. Clients have at most five batches in flight.
 const MAX_LOOKBACK: usize = 256;
 /// The most producers of a partition whose state stays cached while they are idle.
@@ -60,11 +65,16 @@ impl Sequence {
     fn precedes(self, other: Self) -> bool {
         (1..1 << 30).contains(&(other.first.wrapping_sub(self.first) & i32::MAX))
     }
+}
 
-    /// Nodes forget a tag with this prefix once its records are trimmed.
-    fn tag(self) -> Result<Tag> {
-        Ok(Tag::new(format!("{PRODUCER_PREFIX}{}", self.producer))?)
-    }
+/// Nodes forget a tag with this prefix once its records are trimmed.
+pub(crate) fn producer_tag(producer: i64) -> Result<Tag> {
+    Ok(Tag::new(format!("{PRODUCER_PREFIX}{producer}"))?)
+}
+
+/// 62 random bits.
+pub(crate) fn random_id() -> u64 {
+    uuid::Uuid::new_v4().as_u64_pair().1 & u64::MAX >> 2
 }
 
 /// The state after one append. A batch that exceeds the limits of an append takes several.
@@ -109,29 +119,12 @@ impl Mark {
     fn put_on(self, record: &Record) -> Result<Record> {
         let texts = [self.start.map(|start| start.to_string()), Some(self.to_string())];
         let own = texts.iter().flatten().map(|text| (PRODUCER, Some(text.as_bytes())));
-        Ok(record.clone().with_headers(record.headers().chain(own))?.with_tag(self.batch.tag()?)?)
+        Ok(record.clone().with_headers(record.headers().chain(own))?.with_tag(producer_tag(self.batch.producer)?)?)
     }
 
     /// The batch's first number if it ends at `last` without a gap. Otherwise no base offset describes its records.
     fn first_if_consecutive(self, last: SeqNum) -> Option<SeqNum> {
         self.first.filter(|first| first.plus(self.stored - 1) == Some(last))
-    }
-}
-
-/// A producer's tag in the log.
-#[derive(Clone, Copy, Default)]
-struct State {
-    /// The number of its last record.
-    last: Option<SeqNum>,
-    /// Whether it has lost its slot, so that conditions find no last number.
-    is_released: bool,
-    /// `None` for a new producer, and once both its last record and its state tag are gone.
-    mark: Option<Mark>,
-}
-
-impl State {
-    fn at(number: SeqNum, record: &Record) -> Self {
-        Self { last: Some(number), is_released: false, mark: Mark::of(number, record) }
     }
 }
 
@@ -199,6 +192,13 @@ impl Producers {
         }
         Rc::clone(all.entry(producer).or_default())
     }
+
+    /// Drops a producer's cached state, which saves its next batch a false condition.
+    pub fn forget(&self, producer: i64) {
+        if let Some(Ok(mut cached)) = self.idempotent.borrow().get(&producer).map(|cached| cached.try_lock()) {
+            *cached = None;
+        }
+    }
 }
 
 /// An idempotent producer's batch on its way into a partition.
@@ -215,6 +215,7 @@ impl IdempotentAppend<'_> {
         let target = self.target;
         let producer = target.partition.producers.get(self.batch.producer);
         let mut cached = producer.lock().await;
+        let history = History::new(&target.partition.log, self.batch.producer)?;
         let judged = |state: &State| match judge(state.mark, self.batch, follows_failure()) {
             // Compaction may have removed the later marks of a released tag.
             Verdict::Refuse(Code::OUT_OF_ORDER_SEQUENCE_NUMBER) if state.is_released && target.is_compacted => {
@@ -224,9 +225,11 @@ impl IdempotentAppend<'_> {
         };
         // After a failure the state is unknown. And only the log can justify anything but an append.
         let mut state = match cached.take().filter(|(state, _)| matches!(judged(state), Verdict::Append(_))) {
-            Some((state, time)) if time.elapsed() < SLOT_CHECK_AFTER => state,
-            Some((state, _)) if !self.lacks_slot().await? => state,
-            _ => self.load().await?,
+            Some((state, time)) if time.elapsed() < SLOT_CHECK_AFTER || !history.lacks_slot().await? => {
+                let joined = target.transaction.as_ref().zip(state.joined);
+                State { joined: joined.and_then(|(transaction, last)| transaction.continues(last, time)), ..state }
+            }
+            _ => history.load().await?,
         };
         let mut turn = None;
         let mut conflicts = 0;
@@ -237,10 +240,17 @@ impl IdempotentAppend<'_> {
                     *cached = Some((state, Instant::now()));
                     return Ok(state.mark.zip(state.last).and_then(|(mark, last)| mark.first_if_consecutive(last)));
                 }
-                Verdict::Earlier => return self.find_duplicate(state).await,
+                Verdict::Earlier => return self.find_duplicate(&history, state).await,
                 Verdict::Refuse(code) => return Err(code.into()),
             };
-            let (part, mark) = self.part(from, state.mark)?;
+            let (mut part, mark) = self.part(from, state.mark)?;
+            let mut conditions = vec![Condition::Tag { tag: history.tag.clone(), last: state.slot() }];
+            if let (Some(transaction), None) = (&target.transaction, state.joined) {
+                state.joined = Some(Box::pin(transaction.join(target, self.batch, state.last)).await?);
+            }
+            if let Some(joined) = state.joined {
+                conditions.push(joined.prepare(&mut part, self.batch.producer)?);
+            }
             let count = part.records.len() as u32;
             // The parts of a batch are not interleaved with the principal's other batches.
             let held = match turn.take() {
@@ -250,17 +260,18 @@ impl IdempotentAppend<'_> {
             if from == 0 {
                 target.check(false).await?;
             }
-            let last = if state.is_released { None } else { state.last };
-            let pending = target.submit(part, Some(Condition::Tag { tag: self.batch.tag()?, last })).await?;
+            let pending = target.submit(part, conditions).await?;
             turn = (mark.stored < self.batch.count).then_some(held);
             state = match pending.await {
                 Ok(first) => {
                     let mark = Some(Mark { first: mark.first.or(Some(first)), ..mark });
-                    State { last: first.plus(count - 1), is_released: false, mark }
+                    let joined = state.joined.map(|it| Joined { hold: it.hold.or(Some(first)), ..it });
+                    State { last: first.plus(count - 1), is_released: false, mark, joined }
                 }
                 Err(AppendError::ConditionFailed { last, .. }) if conflicts < MAX_CONFLICTS => {
                     conflicts += 1;
-                    self.state_at(last).await?
+                    // Of two conditions, either may have met that number.
+                    if state.joined.is_some() { history.load().await? } else { history.state_at(last).await? }
                 }
                 Err(error) => return Err(error.into()),
             };
@@ -280,61 +291,6 @@ impl IdempotentAppend<'_> {
         Ok((part, mark))
     }
 
-    async fn lacks_slot(&self) -> Result<bool> {
-        Ok(self.target.partition.log.has_tag_slot(self.batch.tag()?).await == Some(false))
-    }
-
-    async fn last_upto(&self, upto: SeqNum) -> Result<PrevOutcome> {
-        Ok(self.target.partition.log.tag(self.batch.tag()?).read_prev(upto).await?)
-    }
-
-    /// The state in the producer's state tag, if it has one.
-    async fn kept_state(&self) -> Result<Option<State>> {
-        let log = &self.target.partition.log;
-        let Some((tag, last)) = log.producer_state(self.batch.tag()?).await? else { return Ok(None) };
-        let Some(mark) = state_tag::decode(&tag, last) else { return Ok(None) };
-        if mark.first == Some(state_tag::UNKNOWN_FIRST)
-            && let ReadOutcome::Record(record) = log.read(last).await?
-        {
-            return Ok(Some(State::at(last, &record)));
-        }
-        Ok(Some(State { last: Some(last), is_released: false, mark: Some(mark) }))
-    }
-
-    async fn load(&self) -> Result<State> {
-        if let Some(state) = Box::pin(self.kept_state()).await? {
-            return Ok(state);
-        }
-        match self.last_upto(SeqNum::MAX).await? {
-            PrevOutcome::Record { number, record } => {
-                return Ok(State { is_released: self.lacks_slot().await?, ..State::at(number, &record) });
-            }
-            // No record tells the number in the slot. If the release fails, a false condition does.
-            PrevOutcome::Trimmed { point } if !self.lacks_slot().await? => {
-                let _ = self.target.partition.log.release_tags([self.batch.tag()?], point).await;
-            }
-            PrevOutcome::Trimmed { .. } | PrevOutcome::Nothing => {}
-        }
-        Ok(State::default())
-    }
-
-    /// The state at the number that a false condition has met.
-    async fn state_at(&self, last: Option<SeqNum>) -> Result<State> {
-        // The tag may have been released after another gateway appended to it.
-        let Some(number) = last else { return Ok(State { is_released: true, ..self.load().await? }) };
-        Ok(match self.target.partition.log.read(number).await? {
-            ReadOutcome::Record(record) => State::at(number, &record),
-            // Without a state tag, compaction removes it only once the tag has a later record or no slot. So the next
-            // condition fails too.
-            ReadOutcome::Hole | ReadOutcome::Trimmed { .. } => {
-                Box::pin(self.kept_state()).await?.unwrap_or(State { last, ..State::default() })
-            }
-            ReadOutcome::NotYet { .. } => {
-                return Err(Error::unavailable("the producer's last record is not readable yet"));
-            }
-        })
-    }
-
     /// Whether compaction can explain that the batch has no mark. The topic's policy does not tell: it may have
     /// changed, and a partition's color may have its own.
     async fn may_be_removed(&self) -> Result<bool> {
@@ -343,7 +299,7 @@ impl IdempotentAppend<'_> {
 
     /// Finds the numbers of a batch that precedes the producer's last. On `OUT_OF_ORDER_SEQUENCE_NUMBER` a client sends
     /// the batch again in a new epoch, so one that was stored must never get that.
-    async fn find_duplicate(&self, mut state: State) -> Result<Option<SeqNum>> {
+    async fn find_duplicate(&self, history: &History<'_>, mut state: State) -> Result<Option<SeqNum>> {
         let start = state.mark.and_then(|mark| mark.start);
         for _ in 0..MAX_LOOKBACK {
             let Some((mark, last)) = state.mark.zip(state.last) else { break };
@@ -356,7 +312,7 @@ impl IdempotentAppend<'_> {
                 }
                 return Err(Code::OUT_OF_ORDER_SEQUENCE_NUMBER.into());
             }
-            state = match self.last_upto(last.below().unwrap_or_default()).await? {
+            state = match history.last_upto(last.below().unwrap_or_default()).await? {
                 PrevOutcome::Record { number, record } => State::at(number, &record),
                 PrevOutcome::Nothing => {
                     if self.may_be_removed().await? {
@@ -440,7 +396,9 @@ mod tests {
         let marked = mark.put_on(&plain).unwrap().with_tag(state).unwrap();
         assert_eq!(marked.header(PRODUCER), Some(mark.to_string().as_bytes()), "what older releases read");
         assert!(marked.encoded_headers().len() <= MARK_HEADER_BYTES);
-        assert!(marked.encoded_len() - plain.encoded_len() <= MARK_BYTES);
+        let mut part = Part { records: vec![plain.clone(), marked.clone()], compressed: None };
+        Joined { count: u64::MAX, hold: None }.prepare(&mut part, batch.producer).unwrap();
+        assert!(part.records.iter().map(|it| it.encoded_len() - plain.encoded_len()).sum::<usize>() <= MARK_BYTES);
         assert_eq!(Mark::of(SeqNum::MIN, &marked), Some(mark));
     }
 }

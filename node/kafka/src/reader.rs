@@ -6,7 +6,8 @@ use std::future::poll_fn;
 use std::rc::Rc;
 use std::task::{Context, Poll, Waker};
 
-use flexlog_client::{Block, BlockEvent, SeqNum, Subscription};
+use flexlog_client::{Block, BlockEvent, RecordRef, SeqNum, Subscription};
+use flexlog_protocol::transaction::Note;
 use flexlog_service::share::{Reservation, Share};
 
 use crate::batch::Run;
@@ -29,6 +30,8 @@ struct Source {
 
 pub(crate) struct Reader {
     pub partition: Rc<Partition>,
+    /// Kafka's `read_committed`.
+    pub is_committed: bool,
     source: Option<Box<Source>>,
     /// The offset after the last one that was taken.
     position: i64,
@@ -43,14 +46,20 @@ fn trimmed() -> Error {
     Error::unavailable("the partition was trimmed while it was read: fetch again")
 }
 
+#[inline]
+fn is_marker(record: RecordRef<'_>) -> bool {
+    Note::of_stored(record).is_some_and(Note::is_marker)
+}
+
 impl Reader {
     /// Starts at an offset, which must be within `bounds`.
-    pub fn new(partition: &Rc<Partition>, offset: i64, bounds: &Bounds) -> Result<Self> {
+    pub fn new(partition: &Rc<Partition>, offset: i64, bounds: &Bounds, is_committed: bool) -> Result<Self> {
         if !(bounds.start..=bounds.end).contains(&offset) {
             return Err(Code::OFFSET_OUT_OF_RANGE.into());
         }
         Ok(Self {
             partition: Rc::clone(partition),
+            is_committed,
             source: None,
             position: offset,
             block: Block::default(),
@@ -62,6 +71,7 @@ impl Reader {
     /// `place` is one of the caller's readers or turns.
     pub async fn subscribe(&mut self, caller: &Caller, place: Reservation) -> Result<()> {
         let (log, slot) = caller.reader(&self.partition, place).await?;
+        let log = if self.is_committed { log.committed() } else { log };
         let (subscription, windows) = (log.subscribe(self.next), caller.shares.windows.clone());
         self.source = Some(Box::new(Source { subscription, _slot: slot, windows, large_window: None }));
         Ok(())
@@ -86,7 +96,11 @@ impl Reader {
 
     /// Whether the partition is known to have later offsets.
     pub fn is_behind(&self) -> bool {
-        self.position < self.partition.known_end()
+        self.position < self.expected_end()
+    }
+
+    fn expected_end(&self) -> i64 {
+        self.partition.expected_end(self.is_committed)
     }
 
     /// Whether it can serve a request for this offset.
@@ -98,7 +112,7 @@ impl Reader {
 
     /// Whether it is behind, but only by offsets that have no record.
     fn has_only_holes_left(&self) -> bool {
-        self.block.is_empty() && self.is_behind() && self.partition.ends_below(self.next)
+        self.block.is_empty() && self.is_behind() && self.partition.ends_below(self.expected_end(), self.next)
     }
 
     /// Ready once [`Reader::take`] has records, a failure, or holes to pass.
@@ -109,8 +123,11 @@ impl Reader {
                 return if self.has_only_holes_left() { Poll::Ready(()) } else { Poll::Pending };
             };
             match event {
-                Some(Ok(BlockEvent::Records(block))) => {
+                Some(Ok(BlockEvent::Records(mut block))) => {
                     self.next = block.last().map_or(self.next, SeqNum::above);
+                    if !self.is_committed && block.iter().any(|(_, record)| is_marker(record)) {
+                        block.retain(|_, record| !is_marker(record));
+                    }
                     self.block = block;
                 }
                 Some(Ok(BlockEvent::Progress { upto })) => self.next = self.next.max(upto),
@@ -139,7 +156,7 @@ impl Reader {
             return Err(failure.clone());
         }
         let Some(first) = self.block.first() else {
-            self.position = self.partition.known_end();
+            self.position = self.expected_end();
             return Ok(None);
         };
         let offset = match self.partition.known_offset_of(first) {

@@ -14,10 +14,13 @@ use crate::error::{Code, Result};
 use crate::gateway::Gateway;
 use crate::leadership::Fence;
 use crate::producer::Sequence;
+use crate::transaction::state::Serial;
 use crate::{Principal, Right};
 
 /// The most partitions with a failed batch that a connection remembers. Beyond that it is closed.
 const MAX_FAILURES: usize = 4096;
+/// The most producers whose transactions a connection remembers. A forgotten one costs a retry.
+const MAX_TRANSACTIONS: usize = 1024;
 
 /// The progress of SASL.
 #[derive(Clone, PartialEq, Eq, Default)]
@@ -46,12 +49,14 @@ pub(crate) struct Session {
     pub readers: RefCell<Readers>,
     /// The first batch of each producer that has failed, and not succeeded since.
     failures: RefCell<HashMap<ProducerKey, Sequence>>,
+    /// For each producer, the count of the transaction during which it was last answered here.
+    transactions: RefCell<HashMap<i64, u64>>,
 }
 
 impl Session {
     pub fn new(gateway: Rc<Gateway>, peer: SocketAddr, local: SocketAddr) -> Self {
-        let (login, readers, failures) = Default::default();
-        Self { fence: Fence::new(&gateway), gateway, peer, local, login, caller: OnceCell::new(), readers, failures }
+        let (login, caller, readers, failures, transactions) = Default::default();
+        Self { fence: Fence::new(&gateway), gateway, peer, local, login, caller, readers, failures, transactions }
     }
 
     pub fn principal(&self) -> Option<Box<dyn Principal>> {
@@ -119,6 +124,18 @@ impl Session {
         } else if failures.len() < MAX_FAILURES {
             failures.entry(key).or_insert(batch);
         }
+    }
+
+    pub fn note_transaction(&self, (producer, count): Serial) {
+        let mut transactions = self.transactions.borrow_mut();
+        if transactions.len() >= MAX_TRANSACTIONS {
+            transactions.clear();
+        }
+        transactions.insert(producer, count);
+    }
+
+    pub fn has_seen(&self, (producer, count): Serial) -> bool {
+        self.transactions.borrow().get(&producer) == Some(&count)
     }
 
     pub fn has_too_many_failures(&self) -> bool {

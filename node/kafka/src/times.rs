@@ -49,7 +49,7 @@ async fn scan<T>(
     if offsets.is_empty() {
         return Ok(None);
     }
-    let mut reader = Reader::new(partition, offsets.start, bounds)?;
+    let mut reader = Reader::new(partition, offsets.start, bounds, false)?;
     let turn = caller.shares.turns.wait_for(1).await;
     reader.subscribe(caller, turn.ok_or_else(|| Error::unavailable("the node is stopping: ask another"))?).await?;
     reader.enlarge_window();

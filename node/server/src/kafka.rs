@@ -72,6 +72,11 @@ impl Node for KafkaGateway {
         self.0.access().is_some_and(|access| access.mirror.has_dropped_replica(address))
     }
 
+    fn lasting_holds(&self) -> Vec<(String, i64)> {
+        let holds = self.0.monitoring.reports().into_iter().flat_map(|report| report.holds.lock().clone());
+        holds.map(|hold| (hold.color, hold.producer)).collect()
+    }
+
     fn placement_version(&self) -> u64 {
         self.0.access().map_or(0, |access| access.mirror.placement_version())
     }

@@ -29,6 +29,7 @@ mod finder;
 mod follow;
 mod forgetting;
 mod handover;
+pub(crate) mod holds;
 mod label_queue;
 mod labels;
 mod lifecycle;
@@ -361,6 +362,7 @@ impl Server {
             spawn_local(Rc::clone(rebalancer).run(claim, metadata, Rc::clone(lifecycle), connect()));
         }
         let report = self.monitor.report();
+        spawn_local(holds::scan(Rc::clone(driver), Rc::clone(catalog), Arc::clone(report)));
         let compactor = Compactor::new(connect(), driver, catalog, mode, retention, self.access(), report);
         let file = options.compaction_file(match &**mode {
             Mode::UpShard { siblings, .. } => siblings.own(),

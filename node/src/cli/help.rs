@@ -10,7 +10,7 @@ const GROUPS: &[(&str, &[&str])] = &[
     ("RUN A CLUSTER", &["up", "serve", "cluster", "node"]),
     ("WRITE AND READ RECORDS", &["append", "read", "tail", "trim", "forget"]),
     ("MANAGE COLORS", &["colors", "info", "color"]),
-    ("MONITOR AND DIAGNOSE", &["status", "perf", "inspect", "verify"]),
+    ("MONITOR AND DIAGNOSE", &["status", "transaction", "perf", "inspect", "verify"]),
     ("BACK UP AND RESTORE", &["backup", "restore"]),
     ("CONTROL ACCESS", &["rights", "token", "role", "limit", "audit", "cert"]),
     ("GET HELP", &["help", "man", "completions"]),

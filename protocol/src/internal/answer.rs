@@ -12,6 +12,7 @@ use crate::api::{
 use crate::block::Block;
 use crate::labels::LabelReply;
 use crate::quota::QuotaRequest;
+use crate::transaction::Stable;
 use crate::wire::legacy;
 use crate::{Record, ReplicaId, SeqNum, SessionId, Tag, Token, extend_enum};
 
@@ -64,6 +65,7 @@ extend_enum! {
         },
         /// The [state tag](crate::quota::STATE_SEPARATOR) and the number of a producer's last record.
         ProducerState { id: RequestId, state: Option<(Tag, SeqNum)> },
+        Stable { id: RequestId, stable: Box<Stable> },
         /// To a read of a snapshot: its next records are among `numbers`, and no member has an intact copy of those.
         Lost { id: RequestId, numbers: Range<SeqNum>, why: String },
         /// `count` is 0 except for [`QuotaRequest::Tags`].
@@ -75,7 +77,7 @@ extend_enum! {
         Self::NotStored { token, member } => {
             Some(Released::AppendRefused { token, member, why: AppendRefusal::SessionExpired })
         }
-        Self::RemovedExtents { .. } | Self::ProducerState { .. } => None,
+        Self::RemovedExtents { .. } | Self::ProducerState { .. } | Self::Stable { .. } => None,
         Self::Lost { id, why, .. } => Some(Released::Failed { id, why: Failure::Unreadable(why) }),
         Self::Staged(report) => Some(report.to_answer()),
         Self::AppendNotice(notice) => Some(notice.to_answer()),

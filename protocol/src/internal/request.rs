@@ -57,9 +57,12 @@ extend_enum! {
         RemovedExtents { id: RequestId, color: Color },
         /// Answered by `ProducerState`, once the member knows the tail. `tag` is the producer's own.
         ProducerState { id: RequestId, color: Color, tag: Tag },
+        /// Answered by `Stable`, with the holes from `from` on, and with only the hold `tag` if that is given. For up to
+        /// `wait_micros` it waits while a hold is at or below `from`, and is then answered by `NotYet`.
+        Stable { id: RequestId, color: Color, from: SeqNum, tag: Option<Tag>, wait_micros: u64 },
     }
     into_released {
-        Self::Remove { .. } | Self::RemovedExtents { .. } | Self::ProducerState { .. } => None,
+        Self::Remove { .. } | Self::RemovedExtents { .. } | Self::ProducerState { .. } | Self::Stable { .. } => None,
         Self::OpenSession { id, shard, nonce, .. } => Some(Released::OpenSession { id, shard, nonce }),
         Self::Bind { shard } => Some(Released::bind(shard)),
         Self::Aux { id, color, request } => Some(request.encode(id, color)),
@@ -82,6 +85,7 @@ impl Request {
             Self::ReleaseTags { .. } | Self::TagSlot { .. } => Capabilities::TAG_RELEASE,
             Self::Remove { .. } | Self::RemovedExtents { .. } => Capabilities::REMOVAL,
             Self::ProducerState { .. } => Capabilities::PRODUCER_STATES,
+            Self::Stable { .. } => Capabilities::TRANSACTIONS,
             _ => Capabilities::NONE,
         }
     }

@@ -16,6 +16,7 @@ use crate::entry::Assign;
 use crate::ids::{SeqNum, Token};
 use crate::internal::{self, Extends, FailureCode, with_released};
 use crate::record::Record;
+use crate::transaction::Stable;
 
 const UNKNOWN: &str = "unknown response type";
 
@@ -48,6 +49,13 @@ impl Message for internal::Answer {
                         .as_ref()
                         .map(|(tag, last)| proto::ProducerState { tag: tag.to_wire(), last: last.to_raw() });
                     (*id, Kind::ProducerState(state.unwrap_or_default()))
+                }
+                Self::Stable { id, stable } => {
+                    let hold = stable.hold.as_ref().map(|(tag, number)| (tag.to_wire(), number.to_raw()));
+                    let (hold, hold_number) = hold.unwrap_or_default();
+                    let (end, trim_point) = (stable.end.to_raw(), stable.trim_point.map(SeqNum::to_raw));
+                    let holes = stable.holes.to_wire();
+                    (*id, Kind::Stable(proto::Stable { end, hold, hold_number, trim_point, holes }))
                 }
                 Self::Lost { id, numbers, why } if agreed.has(Capabilities::LOST_RECORDS) => {
                     let lost =
@@ -122,6 +130,19 @@ fn decode(frame: &Bytes, message: &[u8]) -> Result<internal::Answer, WireError> 
             let state = if tag.is_empty() { None } else { Some((Wire::from_wire(tag)?, SeqNum::from_raw(last))) };
             internal::Answer::ProducerState { id, state }
         }
+        Kind::Stable(proto::Stable { end, hold, hold_number, trim_point, holes }) => {
+            let stable = Stable {
+                end: SeqNum::from_raw(end),
+                hold: if hold.is_empty() {
+                    None
+                } else {
+                    Some((Wire::from_wire(hold)?, SeqNum::from_raw(hold_number)))
+                },
+                trim_point: trim_point.map(SeqNum::from_raw),
+                holes: Wire::from_wire(holes)?,
+            };
+            internal::Answer::Stable { id, stable: Box::new(stable) }
+        }
         Kind::Lost(proto::Lost { first, end, .. }) if first >= end => {
             return Err(WireError::Malformed("a range of lost records is empty"));
         }
@@ -167,7 +188,7 @@ fn deliveries(records: &[(SeqNum, Record)], upto: SeqNum) -> impl Iterator<Item 
 wire! {
     Answer as (u64, Kind), check: check_answer,
     refuse: (_, Kind::DeliveredBlock(_) | Kind::RemovedExtents(_)
-        | Kind::ProducerState(_) | Kind::Lost(_)) => UNKNOWN;
+        | Kind::ProducerState(_) | Kind::Stable(_) | Kind::Lost(_)) => UNKNOWN;
     Self::Appended(appended) <=> (id, Kind::Appended(appended)), with id = 0;
     Self::AppendRefused { token: Token { shard, session, seq }, member, why }
         <=> (id, Kind::AppendRefused(proto::AppendRefused { shard, session, seq, member, why })), with id = 0;

@@ -35,6 +35,8 @@ impl Capabilities {
     pub const LOST_RECORDS: Self = Self(1 << 21);
     /// A member keeps the state of each Kafka producer in a tag slot.
     pub const PRODUCER_STATES: Self = Self(1 << 24);
+    /// A member tells up to where Kafka's transactions have ended.
+    pub const TRANSACTIONS: Self = Self(1 << 25);
     /// Those of this program.
     pub const ALL: Self = Self(
         Self::FAST_PATH_MESSAGES.0
@@ -48,6 +50,7 @@ impl Capabilities {
             | Self::TAG_RELEASE.0
             | Self::REMOVAL.0
             | Self::PRODUCER_STATES.0
+            | Self::TRANSACTIONS.0
             | Self::LOST_RECORDS.0
             | Self::PULL_ORDER.0
             | Self::PACED_STATE.0,

@@ -58,7 +58,7 @@ pub struct Request {
     pub id: u64,
     #[prost(
         oneof = "request::Kind",
-        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 24, 25, 60, 61, 70"
+        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 24, 25, 60, 61, 70, 71"
     )]
     pub kind: ::core::option::Option<request::Kind>,
 }
@@ -114,6 +114,8 @@ pub mod request {
         RemovedExtents(u64),
         #[prost(message, tag = "70")]
         ProducerState(super::TagSlot),
+        #[prost(message, tag = "71")]
+        Stable(super::StableAsk),
     }
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -263,6 +265,37 @@ pub struct ProducerState {
     pub tag: ::prost::bytes::Bytes,
     #[prost(fixed64, tag = "2")]
     pub last: u64,
+}
+/// Needs the capability 2^25. Asks up to where Kafka's transactions have ended. Answered by `stable`.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct StableAsk {
+    #[prost(uint64, tag = "1")]
+    pub color: u64,
+    /// holes are listed from here on
+    #[prost(fixed64, tag = "2")]
+    pub from: u64,
+    /// only this hold counts
+    #[prost(bytes = "bytes", optional, tag = "3")]
+    pub tag: ::core::option::Option<::prost::bytes::Bytes>,
+    /// Unless it is 0: waits for so long while a hold is at or below `from`, and is then answered by `not_yet`.
+    #[prost(uint64, tag = "4")]
+    pub wait_micros: u64,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Stable {
+    /// all numbers below are settled
+    #[prost(fixed64, tag = "1")]
+    pub end: u64,
+    /// the tag with the prefix "kafka.open:" whose number is the lowest; empty without one
+    #[prost(bytes = "bytes", tag = "2")]
+    pub hold: ::prost::bytes::Bytes,
+    #[prost(fixed64, tag = "3")]
+    pub hold_number: u64,
+    #[prost(fixed64, optional, tag = "4")]
+    pub trim_point: ::core::option::Option<u64>,
+    /// the bounds of up to 1024 ranges below the hold
+    #[prost(fixed64, repeated, tag = "5")]
+    pub holes: ::prost::alloc::vec::Vec<u64>,
 }
 /// With the capability 2097152, answers a read of a snapshot: no member has an intact copy of the next records.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -463,7 +496,7 @@ pub struct Answer {
     pub code: i32,
     #[prost(
         oneof = "answer::Kind",
-        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 40, 60, 70, 61"
+        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 40, 60, 70, 71, 61"
     )]
     pub kind: ::core::option::Option<answer::Kind>,
 }
@@ -522,6 +555,8 @@ pub mod answer {
         RemovedExtents(super::RemovedExtents),
         #[prost(message, tag = "70")]
         ProducerState(super::ProducerState),
+        #[prost(message, tag = "71")]
+        Stable(super::Stable),
         #[prost(message, tag = "61")]
         Lost(super::Lost),
     }

@@ -46,6 +46,10 @@ impl Message for internal::Request {
                 Self::ProducerState { id, color, ref tag } => {
                     (id, Kind::ProducerState(proto::TagSlot { color: color.0, tag: tag.to_wire() }))
                 }
+                Self::Stable { id, color, from, ref tag, wait_micros } => {
+                    let ask = proto::StableAsk { color: color.0, from: from.to_raw(), tag: tag.to_wire(), wait_micros };
+                    (id, Kind::Stable(ask))
+                }
                 Self::TagSlot { id, color, ref tag } => {
                     (id, Kind::TagSlot(proto::TagSlot { color: color.0, tag: tag.to_wire() }))
                 }
@@ -81,6 +85,10 @@ impl Message for internal::Request {
             }
             (id, Kind::ProducerState(proto::TagSlot { color, tag })) => {
                 Ok(Self::ProducerState { id, color: Color(color), tag: Wire::from_wire(tag)? })
+            }
+            (id, Kind::Stable(proto::StableAsk { color, from, tag, wait_micros })) => {
+                let (from, tag) = (SeqNum::from_raw(from), Wire::from_wire(tag)?);
+                Ok(Self::Stable { id, color: Color(color), from, tag, wait_micros })
             }
             (id, Kind::RemovedExtents(color)) => Ok(Self::RemovedExtents { id, color: Color(color) }),
             released => Request::from_wire(released).map(Self::from),
@@ -157,7 +165,7 @@ wire! {
     // The module `append` encodes and decodes appends. One reaches this table only if it followed another kind's field.
     write: Self::Append(_) => (0, Kind::Append(proto::Append::default())),
     refuse: (_, kind @ (Kind::Append(_) | Kind::SeekTime(_) | Kind::ReleaseTags(_) | Kind::TagSlot(_)
-        | Kind::Remove(_) | Kind::RemovedExtents(_) | Kind::ProducerState(_)))
+        | Kind::Remove(_) | Kind::RemovedExtents(_) | Kind::ProducerState(_) | Kind::Stable(_)))
         => if matches!(kind, Kind::Append(_)) { "a request has two types" } else { UNKNOWN };
     Self::Lookup { id, name, create, retention } <=> (id, Kind::Lookup(proto::Lookup { name, create, retention }));
     Self::Colors { id, after } <=> (id, Kind::Colors(proto::Colors { after }));

@@ -130,7 +130,12 @@ impl Replica {
                 }
             }
             Body::CloseSession(id) => self.close_session(*id),
-            Body::Command(command) => self.apply_command(entry.lsn, command),
+            Body::Command(command) => {
+                if let Command::SetTags { color, .. } = command {
+                    batch.touch(*color, readers);
+                }
+                self.apply_command(entry.lsn, command);
+            }
         }
         Ok(())
     }

@@ -52,6 +52,13 @@ impl Replica {
         self.state.tags.slots(color, from, upto)
     }
 
+    /// The colors from `from` on that have tags, each with its lowest tag that has this prefix.
+    #[doc(hidden)]
+    pub fn lowest_tags(&self, from: Color, prefix: &str) -> impl Iterator<Item = (Color, Option<(Tag, SeqNum)>)> {
+        let tags = &self.state.tags;
+        tags.committed().colors.range(from..).map(move |(color, _)| (*color, tags.lowest(*color, prefix)))
+    }
+
     /// Scans a color's slots from `from` on. Each slot yields its tag if that is an idempotency key whose records are
     /// all trimmed.
     pub fn spent_keys(&self, color: Color, from: TagId) -> impl Iterator<Item = Option<Tag>> {

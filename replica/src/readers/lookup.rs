@@ -275,6 +275,7 @@ impl ReadHandler<'_> {
                 | QueryKind::Tail
                 | QueryKind::RemovedExtents
                 | QueryKind::ProducerState
+                | QueryKind::Stable { .. }
                 | QueryKind::Stats(_)
                 | QueryKind::Trim(_)
                 | QueryKind::TrimTag { .. },

@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 
 use flexlog_protocol::api::Failure;
 use flexlog_protocol::internal::Answer;
+use flexlog_protocol::transaction::{HOLD_PREFIX, MAX_HOLES, Stable};
 use flexlog_protocol::{Color, Lsn, Note, SeqNum, Tag, Time};
 use rustc_hash::FxHashMap;
 
@@ -28,6 +29,11 @@ pub(crate) enum QueryKind {
     RemovedExtents,
     /// The state of the producer whose tag the query has.
     ProducerState,
+    /// The holds and holes from this number on. It may wait until no hold is at or below it.
+    Stable {
+        from: SeqNum,
+        waits: bool,
+    },
     /// Statistics, or a search by time.
     Stats(Count),
     Trim(SeqNum),
@@ -36,6 +42,12 @@ pub(crate) enum QueryKind {
         upto: SeqNum,
         forget: bool,
     },
+}
+
+impl QueryKind {
+    fn has_client_deadline(self) -> bool {
+        matches!(self, Self::Read(_) | Self::Next(_) | Self::Prev(_) | Self::Stable { waits: true, .. })
+    }
 }
 
 /// A request that has one answer.
@@ -190,6 +202,19 @@ impl Query {
                 id,
                 state: self.tag.as_ref().and_then(|tag| state.tags.producer_state(self.color, tag)),
             }),
+            QueryKind::Stable { from, waits } => match tail {
+                None => Verdict::NeedTail,
+                Some(tail) if color.stable() < tail => Verdict::Wait,
+                Some(_) => {
+                    let stable = self.stable(state, color, from);
+                    let is_held = waits && stable.bound() <= from && stable.trim_point < Some(from);
+                    if is_held {
+                        Verdict::Wait
+                    } else {
+                        Verdict::Answer(Answer::Stable { id, stable: Box::new(stable) })
+                    }
+                }
+            },
             QueryKind::RemovedExtents => Verdict::Answer(Answer::RemovedExtents {
                 id,
                 extents: color.settled().removed_extents.iter().collect(),
@@ -222,6 +247,16 @@ impl Query {
         }
     }
 
+    fn stable(&self, state: &State, color: &ColorState, from: SeqNum) -> Stable {
+        let hold = match &self.tag {
+            Some(tag) => state.tags.committed_last(self.color, tag).map(|last| (tag.clone(), last)),
+            None => state.tags.lowest(self.color, HOLD_PREFIX),
+        };
+        let mut stable = Stable { end: color.stable(), hold, trim_point: color.trim_point(), holes: Vec::new() };
+        stable.holes = state.colors.holes(self.color).overlapping(from..stable.bound()).take(MAX_HOLES).collect();
+        stable
+    }
+
     /// The verdict on a trim, which must end below the tail.
     fn trim(&self, upto: SeqNum, trim: Verdict, stable: SeqNum, tail: Option<SeqNum>) -> Verdict {
         match tail {
@@ -244,9 +279,7 @@ impl Query {
                 let tail = tail.min(stable).min(self.searched_upto.max(from));
                 Answer::NotYet { id, tail }
             }
-            (QueryKind::Read(_) | QueryKind::Next(_) | QueryKind::Prev(_), Some((tail, _))) => {
-                Answer::NotYet { id, tail }
-            }
+            (kind, Some((tail, _))) if kind.has_client_deadline() => Answer::NotYet { id, tail },
             _ => {
                 let why = Failure::NotReady("the shard did not answer in time: try again".into());
                 Answer::failed(id, why)
@@ -301,7 +334,7 @@ impl Queries {
     pub(crate) fn set_tail(&mut self, id: u64, tail: SeqNum, after: Lsn) -> Option<Color> {
         let query = self.all.get_mut(&id)?;
         query.tail = Some((tail, after));
-        if matches!(query.kind, QueryKind::Read(_) | QueryKind::Next(_) | QueryKind::Prev(_)) {
+        if query.kind.has_client_deadline() {
             self.deadlines.remove(&(query.deadline, id));
             query.deadline = query.client_deadline;
             self.deadlines.insert((query.deadline, id));

@@ -28,13 +28,15 @@ use super::{Error, GIVE_UP_AFTER, LostRecords, RETRY_AFTER, Remarks, Repository,
 use crate::Cluster;
 use crate::cluster::shards_of;
 use crate::control::Control;
-use crate::import::{Import, epoch_extents};
+use crate::import::{Import, epoch_extents, has_open_transaction};
 use crate::operation::{NameOperation, Operation, Survey, Target, Transfer};
 use crate::snapshot::{Records, Snapshot, shows};
 
 /// Colors restored concurrently. Each occasionally needs one of a replica's 8 snapshots.
 const COLORS: usize = 6;
 const _: () = assert!(COLORS < MAX_TRANSFERS);
+/// The color with the states of Kafka's transactions.
+const KAFKA_GROUPS: &str = "kafka.groups";
 /// Chunks of a color that are read ahead.
 const CHUNKS: usize = 3;
 
@@ -136,6 +138,14 @@ pub async fn restore_with(
     }
     for records in missing.iter().flat_map(|entry| LostRecords::of(entry)) {
         remark(&format!("the backup lacks {records}: no replica had an intact copy, but an older backup may have one"));
+    }
+    if missing.iter().all(|entry| entry.name != KAFKA_GROUPS) {
+        for Entry { name, .. } in missing.iter().filter(|entry| has_open_transaction(&entry.image)) {
+            remark(&format!(
+                "'{name}' has records of a Kafka transaction that was open at the backup. Without the color \
+                 '{KAFKA_GROUPS}' they are aborted, even if other partitions have committed theirs"
+            ));
+        }
     }
 
     let mut done = Restored { id, skipped: there.len() as u64, ..Restored::default() };

@@ -38,7 +38,9 @@ impl<'a> Requirement<'a> {
             Request::Lookup { ref name, retention, .. } => {
                 Self::ByName(if retention.is_nothing() { Action::Describe } else { Action::Manage }, name)
             }
-            Request::Tail { color, .. } | Request::Since { color, .. } => Self::ById(Action::Describe, color),
+            Request::Tail { color, .. } | Request::Stable { color, .. } | Request::Since { color, .. } => {
+                Self::ById(Action::Describe, color)
+            }
             Request::Read { color, .. }
             | Request::ReadNext { color, .. }
             | Request::ReadPrev { color, .. }

@@ -79,11 +79,13 @@ struct Wanted {
     leader_epoch: i32,
     offset: i64,
     max_bytes: usize,
+    is_committed: bool,
 }
 
 /// What a response says about a partition.
 struct Fetched {
     start: i64,
+    stable: i64,
     end: i64,
     batches: Vec<Bytes>,
 }
@@ -94,14 +96,14 @@ fn decode(r: &mut Reader) -> Decoded<(Demand, Vec<WantedTopic>)> {
         r.i32()?;
     }
     let (max_wait, min_bytes, max_bytes) = (r.i32()?, size(r.i32()?), size(r.i32()?));
-    let (_isolation, _session) = (r.i8()?, r.since(7, Reader::i64)?);
+    let (is_committed, _session) = (r.bool()?, r.since(7, Reader::i64)?);
     let deadline = Instant::now() + Duration::from_millis(max_wait.max(0) as u64).min(MAX_WAIT);
     let topics = r.array(|r| {
         let key = if r.version >= WITH_IDS { TopicKey::Id(r.uuid()?) } else { TopicKey::Name(r.string()?) };
         let partitions = r.array(|r| {
             let (index, leader_epoch) = (r.i32()?, r.since(9, Reader::i32)?.unwrap_or(NO_LEADER_EPOCH));
             let (offset, _last_epoch, _log_start) = (r.i64()?, r.since(12, Reader::i32)?, r.since(5, Reader::i64)?);
-            Ok(Wanted { index, leader_epoch, offset, max_bytes: size(r.i32()?) })
+            Ok(Wanted { index, leader_epoch, offset, max_bytes: size(r.i32()?), is_committed })
         })?;
         Ok(WantedTopic { key, partitions })
     })?;
@@ -132,12 +134,15 @@ async fn open(session: &Session, key: &TopicKey, name: &str, wanted: &Wanted, ve
     session.check_epoch(name, wanted.index, wanted.leader_epoch)?;
     let partition = session.gateway.topics.open(&topic, wanted.index as u32).await?;
     let mut earlier = session.readers.borrow_mut().0.remove(&partition.serial);
-    let kept = match earlier.take_if(|kept| kept.reader.continues_at(wanted.offset)) {
+    let continues =
+        |it: &mut Kept| it.reader.is_committed == wanted.is_committed && it.reader.continues_at(wanted.offset);
+    let kept = match earlier.take_if(continues) {
         Some(kept) => kept,
         None => {
             let served = earlier.and_then(|kept| kept.served);
             let bounds = Box::pin(partition.bounds_for(wanted.offset)).await?;
-            let (reader, now) = (PartitionReader::new(&partition, wanted.offset, &bounds)?, Instant::now());
+            let reader = PartitionReader::new(&partition, wanted.offset, &bounds, wanted.is_committed)?;
+            let now = Instant::now();
             Kept { reader, used: now, busy: now, polled: now, served }
         }
     };
@@ -155,7 +160,7 @@ async fn finish(session: &Session, part: Part, is_response_empty: bool, now: Ins
         return Err(failure);
     }
     let mut least_end = kept.reader.position();
-    if bytes > 0 || is_response_empty || now - kept.polled >= POLL_EVERY {
+    if bytes > 0 || is_response_empty || kept.reader.is_behind() || now - kept.polled >= POLL_EVERY {
         let outcome = Box::pin(within_step(kept.reader.partition.end())).await;
         match outcome {
             Ok(_) => kept.polled = now,
@@ -171,9 +176,10 @@ async fn finish(session: &Session, part: Part, is_response_empty: bool, now: Ins
         kept.reader.shrink_window();
     }
     let partition = Rc::clone(&kept.reader.partition);
+    let stable = partition.known_stable().max(if kept.reader.is_committed { least_end } else { 0 });
     session.readers.borrow_mut().0.insert(partition.serial, kept);
     let end = partition.known_end().max(least_end);
-    Ok(Fetched { start: partition.known_start().min(end), end, batches: Vec::new() })
+    Ok(Fetched { start: partition.known_start().min(end), stable, end, batches: Vec::new() })
 }
 
 /// Encodes the parts' batches while their ends are read.
@@ -224,10 +230,10 @@ pub(super) async fn fetch(session: &Session, r: &mut Reader, w: &mut Writer) -> 
         };
         w.array(topic.partitions.iter().zip(&mut fetched), |w, (wanted, fetched)| {
             w.i32(wanted.index).code(&fetched);
-            let Fetched { start, end, batches } =
-                fetched.unwrap_or(Fetched { start: -1, end: -1, batches: Vec::new() });
-            w.i64(end).i64(end).since(5, |w| w.i64(start));
-            // No aborted transactions, and no preferred replica.
+            let Fetched { start, stable, end, batches } =
+                fetched.unwrap_or(Fetched { start: -1, stable: -1, end: -1, batches: Vec::new() });
+            w.i64(end).i64(stable).since(5, |w| w.i64(start));
+            // Aborted records are not sent, so no aborted transactions are listed. No replica is preferred.
             w.length(Some(0)).since(11, |w| w.i32(-1)).shared_bytes(batches)
         })
     });

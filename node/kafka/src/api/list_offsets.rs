@@ -25,8 +25,15 @@ const LATEST_TIERED: i64 = -5;
 const TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The offset and its timestamp.
-async fn find(session: &Session, topic: &str, partition: Rc<Partition>, timestamp: i64) -> Result<(i64, i64)> {
+async fn find(
+    session: &Session,
+    topic: &str,
+    partition: Rc<Partition>,
+    timestamp: i64,
+    is_committed: bool,
+) -> Result<(i64, i64)> {
     let wanted = match timestamp {
+        LATEST if is_committed => return Ok((stable_end(&partition).await?, NO_TIMESTAMP)),
         LATEST => return Ok((partition.end().await?, NO_TIMESTAMP)),
         LATEST_TIERED => return Ok((-1, NO_TIMESTAMP)),
         EARLIEST | EARLIEST_LOCAL => return Ok((partition.bounds().await?.start, NO_TIMESTAMP)),
@@ -35,11 +42,17 @@ async fn find(session: &Session, topic: &str, partition: Rc<Partition>, timestam
         _ => return Err(Code::UNSUPPORTED_VERSION.because("ask for a time, or the earliest or latest offset")),
     };
     session.authorize(Right::Read, "kafka-fetch", topic)?;
-    Ok(times::find(&partition, session.caller()?, wanted).await?.unwrap_or((-1, NO_TIMESTAMP)))
+    let end = if is_committed { stable_end(&partition).await? } else { i64::MAX };
+    let found = times::find(&partition, session.caller()?, wanted).await?;
+    Ok(found.filter(|(offset, _)| *offset < end).unwrap_or((-1, NO_TIMESTAMP)))
+}
+
+async fn stable_end(partition: &Partition) -> Result<i64> {
+    partition.end().await.map(|_| partition.known_stable())
 }
 
 pub(super) async fn list_offsets(session: &Session, r: &mut Reader, w: &mut Writer) -> Decoded<()> {
-    let (_replica, _isolation) = (r.i32()?, r.since(2, Reader::i8)?);
+    let (_replica, is_committed) = (r.i32()?, r.since(2, Reader::bool)?.unwrap_or(false));
     let wanted = r.topics(|r| {
         let (index, leader_epoch, timestamp) = (r.i32()?, r.since(4, Reader::i32)?, r.i64()?);
         if r.version == 0 {
@@ -53,7 +66,7 @@ pub(super) async fn list_offsets(session: &Session, r: &mut Reader, w: &mut Writ
         let found = async {
             allowed.clone()?;
             session.check_epoch(topic, index, leader_epoch)?;
-            let search = |partition| find(session, topic, partition, timestamp);
+            let search = |partition| find(session, topic, partition, timestamp, is_committed);
             let found = timeout_at(deadline, session.gateway.topics.query(topic, index, search)).await;
             found
                 .map_err(|_| Error::unavailable("an offset was not found within 20 s: a retry continues the search"))?

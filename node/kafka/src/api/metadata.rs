@@ -7,7 +7,6 @@ use uuid::Uuid;
 use super::operations::{self, NOT_ASKED};
 use super::{each, unique};
 use crate::Right;
-use crate::batch::no_transactions;
 use crate::brokers::{Broker, View};
 use crate::error::{Code, Malformed, Result};
 use crate::session::Session;
@@ -197,18 +196,20 @@ pub(super) async fn find_coordinator(session: &Session, r: &mut Reader, w: &mut 
     let only_key = if r.version < 4 { Some(r.string()?) } else { None };
     let kind = r.since(1, Reader::i8)?.unwrap_or(0);
     let brokers = living_brokers(session).await;
-    let outcome = match kind {
+    let check = async |key: &str| match kind {
         0 => Ok(()),
-        1 => Err(no_transactions()),
+        1 => session.admit_id(key).await,
         _ => Err(Code::INVALID_REQUEST.because("share groups are not supported: use a consumer group")),
     };
     w.throttle(1);
     if let Some(key) = only_key {
+        let outcome = check(&key).await;
         w.code(&outcome).since(1, |w| w.message(&outcome));
         endpoint(w, outcome.is_ok().then(|| brokers.coordinator(&key)));
         return Ok(());
     }
-    w.array(r.values(Reader::string)?, |w, key| {
+    let checked = each(r.values(Reader::string)?, async |key| (check(&key).await, key)).await;
+    w.array(checked, |w, (outcome, key)| {
         let broker = outcome.is_ok().then(|| brokers.coordinator(&key));
         endpoint(w.string(&key), broker).code(&outcome).message(&outcome)
     });

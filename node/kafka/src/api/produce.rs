@@ -1,4 +1,4 @@
-//! `Produce` and `InitProducerId`.
+//! `Produce`.
 
 use std::ops::RangeInclusive;
 use std::rc::Rc;
@@ -13,15 +13,17 @@ use tokio::time::{Instant, sleep, timeout_at};
 
 use super::{Request, Response};
 use crate::Right;
-use crate::batch::{Batch, Codec, no_transactions};
+use crate::batch::{Batch, Codec};
 use crate::callers::{Appender, Caller};
 use crate::error::{Code, Error, Malformed, Result};
 use crate::producer::parts::Part;
 use crate::producer::target::{Source, Target, Terms};
-use crate::producer::{IdempotentAppend, plain, throttle};
+use crate::producer::transactional::Membership;
+use crate::producer::{IdempotentAppend, plain, random_id, throttle};
 use crate::record::{KEY, KafkaRecord, NO_TIMESTAMP, NULL_VALUE};
 use crate::session::Session;
-use crate::wire::{ByTopic, Decoded, Reader, Writer};
+use crate::transaction::state::Producer;
+use crate::wire::{ByTopic, Decoded, Reader};
 
 /// The offset of a batch that has none, or whose records' offsets are not consecutive.
 const NO_OFFSET: i64 = -1;
@@ -47,6 +49,8 @@ struct Prepared {
 struct Entry<'a> {
     source: &'a Rc<Source>,
     terms: Terms,
+    /// The transactional id, and since when this gateway has all changes of it.
+    transaction: Option<&'a (String, Result<std::time::Instant>)>,
     topic: &'a str,
     index: i32,
     /// The indexes of the records for which the batch is refused.
@@ -62,7 +66,7 @@ pub(crate) async fn start(
 ) -> Decoded<impl Future<Output = Decoded<Option<Response>>> + use<>> {
     let session = &source.session;
     let Request { input: mut r, output: mut w, .. } = request;
-    let is_transactional = r.since(3, Reader::nullable_string)?.flatten().is_some();
+    let transactional_id = r.since(3, Reader::nullable_string)?.flatten();
     let (acks, timeout) = (r.i16()?, Duration::from_millis(r.i32()?.max(0) as u64));
     let batches = r.topics(|r| Ok((r.i32()?, r.bytes()?)))?;
     let is_answered = acks != 0;
@@ -86,16 +90,20 @@ pub(crate) async fn start(
     let timeout = timeout.max(if is_answered { MIN_TIMEOUT } else { UNANSWERED_TIMEOUT });
     let deadline = Instant::now() + timeout;
     let terms = Terms { timeout, deadline, is_answered, admission: admission.is_some().then(random_id) };
+    let transaction = match transactional_id {
+        Some(id) => Some((id.clone(), Box::pin(catch_up(session, &id)).await)),
+        None => None,
+    };
     let mut topics = Vec::new();
     for (name, partitions) in batches {
         let allowed = match acks {
-            _ if is_transactional => Err(no_transactions()),
             -1..=1 => session.authorize(Right::Append, "kafka-produce", &name),
             _ => Err(Code::INVALID_REQUIRED_ACKS.because("set acks to all, 1 or 0")),
         };
         let mut started = Vec::with_capacity(partitions.len());
         for (index, bytes) in partitions {
-            let mut entry = Entry { source, terms, topic: &name, index, invalid: Vec::new() };
+            let mut entry =
+                Entry { source, terms, transaction: transaction.as_ref(), topic: &name, index, invalid: Vec::new() };
             let task = entry.start(bytes, &allowed).await;
             started.push((index, task, entry.invalid));
         }
@@ -125,6 +133,16 @@ pub(crate) async fn start(
             0 => Ok(None),
             _ => Response::of(w, None).map(Some),
         }
+    })
+}
+
+/// Returns a time before which this gateway has all changes of transactions.
+async fn catch_up(session: &Session, id: &str) -> Result<std::time::Instant> {
+    let now = std::time::Instant::now();
+    let caught_up = async { session.admit_id(id).await.and(Ok(&session.gateway.groups.store))?.catch_up().await };
+    caught_up.await.map(|()| now).map_err(|error| match error.code {
+        Code::COORDINATOR_NOT_AVAILABLE => Error::unavailable(error.message),
+        _ => error,
     })
 }
 
@@ -197,9 +215,19 @@ impl Entry<'_> {
         }))
     }
 
+    fn membership(&self, batch: &Batch) -> Result<Option<Membership>> {
+        let Some(sequence) = batch.sequence.filter(|_| batch.is_transactional) else { return Ok(None) };
+        let (id, caught_up) =
+            self.transaction.ok_or(Malformed("it is transactional, but its request has no such id"))?;
+        let (checked_at, producer) = (caught_up.clone()?, Producer { id: sequence.producer, epoch: sequence.epoch });
+        let count = self.source.session.check_open(id, producer, |it| it.has_partition(self.topic, self.index))?;
+        Ok(Some(Membership { id: id.clone(), count, checked_at }))
+    }
+
     async fn prepare(&mut self, batch: Batch, size: usize) -> Result<Prepared> {
         let Self { source, terms, topic: name, index, .. } = *self;
         let (gateway, caller) = (&source.session.gateway, source.session.caller()?);
+        let transaction = self.membership(&batch)?;
         let topic = gateway.topics.with_partition(name, index).await?;
         if size as u64 > topic.max_batch_bytes() {
             let why = format!("a batch of {size} bytes exceeds max.message.bytes of the topic '{name}': send less");
@@ -208,11 +236,13 @@ impl Entry<'_> {
         let partition = gateway.topics.open(&topic, index as u32).await?;
         let appender = caller.appender(&partition).await?;
         let mut memory = caller.shares.batches.wait_for(batch.memory_bound() + TASK_BYTES).await;
-        let (codec, has_peers) = (topic.codec(), !gateway.config.is_alone);
-        let keeps_state = batch.sequence.is_some() && gateway.state_tags.are_allowed(&gateway.client).await;
+        // A transaction changes the first record later.
+        let (codec, compresses) = (topic.codec(), !gateway.config.is_alone && transaction.is_none());
+        let keeps_state =
+            batch.sequence.is_some() && gateway.finalization.was_done(&gateway.client).await == Some(true);
         let (parts, bytes) = if batch.is_compressed() {
             // Codecs would delay all other connections.
-            spawn_blocking(move || decode(batch, codec, has_peers.then_some(size)))
+            spawn_blocking(move || decode(batch, codec, compresses.then_some(size)))
                 .await
                 .map_err(Error::unavailable)??
         } else {
@@ -232,7 +262,8 @@ impl Entry<'_> {
             throttle::announce(&appender.log, &parts).await;
         }
         let (source, topic) = (Rc::clone(source), name.to_owned());
-        let target = Target { source, terms, topic, index, is_compacted, keeps_state, partition, appender };
+        let target =
+            Target { source, terms, topic, index, is_compacted, keeps_state, transaction, partition, appender };
         Ok(Prepared { target, parts, memory })
     }
 
@@ -281,30 +312,15 @@ impl Entry<'_> {
 /// `compressed_size` shows that this saves an eighth.
 fn decode(batch: Batch, codec: Codec, compressed_size: Option<usize>) -> Result<(Vec<Part>, usize)> {
     let noted = if let Codec::AsSent { .. } = codec { batch.compression } else { None };
+    let max_record_bytes = batch.max_marked_bytes();
     let (records, mut memory) = batch.decode()?;
     let plain_size = || records.iter().map(Record::read_len).sum::<usize>();
     let is_compressible = compressed_size.is_some_and(|size| size < plain_size() / 8 * 7);
-    let mut parts = Part::split(records, noted);
+    let mut parts = Part::split(records, noted, max_record_bytes);
     if is_compressible {
         for part in &mut parts {
             memory += part.compress();
         }
     }
     Ok((parts, memory))
-}
-
-/// 62 random bits.
-fn random_id() -> u64 {
-    uuid::Uuid::new_v4().as_u64_pair().1 & u64::MAX >> 2
-}
-
-/// Ids are random, so they need no registry, and no tenant can guess another's. As in Kafka, a producer that names
-/// its previous id gets a new one too.
-pub(super) fn init_producer_id(r: &mut Reader, w: &mut Writer) -> Decoded<()> {
-    let id = match r.nullable_string()? {
-        Some(_) => Err(no_transactions()),
-        None => Ok(random_id() as i64),
-    };
-    w.throttle(0).code(&id).i64(*id.as_ref().unwrap_or(&-1)).i16(if id.is_ok() { 0 } else { -1 });
-    Ok(())
 }

@@ -4,6 +4,7 @@ use bytes::Bytes;
 use flexlog_client::Record;
 use flexlog_protocol::checksum::crc32c;
 use flexlog_protocol::limits::MAX_RECORD_BYTES;
+use flexlog_protocol::transaction::NOTE_BYTES;
 
 use super::compression::Compression;
 use super::{CRC_END, FORMAT, FORMAT_AT, HEADER_BYTES, LENGTH_END, MAX_BATCH_BYTES, batch_too_large};
@@ -18,18 +19,14 @@ const MAX_BATCH_RECORDS: usize = 200_000;
 const RECORD_OVERHEAD_BYTES: usize = 192 + ADDED_HEADER_BYTES;
 const ADDED_HEADER_BYTES: usize = 80;
 const COMPRESSION_BITS: i16 = 0x07;
-const TRANSACTION_BITS: i16 = 0x30;
-
-/// On any other code librdkafka retries for ever, and shows no message.
-pub(crate) fn no_transactions() -> Error {
-    let why = "transactions are not supported: remove transactional.id from the producer";
-    Code::TRANSACTIONAL_ID_AUTHORIZATION_FAILED.because(why)
-}
+const TRANSACTIONAL_BIT: i16 = 0x10;
+const CONTROL_BIT: i16 = 0x20;
 
 /// A batch whose header and checksum are verified.
 pub(crate) struct Batch {
     /// Set for an idempotent producer.
     pub sequence: Option<Sequence>,
+    pub is_transactional: bool,
     pub compression: Option<Compression>,
     base_timestamp: i64,
     count: usize,
@@ -54,8 +51,9 @@ impl Batch {
         let (attributes, last_delta) = (header.i16()?, header.i32()?);
         let (base_timestamp, _largest_timestamp) = (header.i64()?, header.i64()?);
         let (producer, epoch, first, count) = (header.i64()?, header.i16()?, header.i32()?, header.i32()?);
-        if attributes & TRANSACTION_BITS != 0 {
-            return Err(no_transactions());
+        let is_transactional = attributes & TRANSACTIONAL_BIT != 0;
+        if attributes & CONTROL_BIT != 0 || is_transactional && producer < 0 {
+            return Err(Malformed("it is a control batch, or is transactional without a producer id").into());
         }
         if count < 1 || last_delta != count - 1 {
             return Err(Malformed("its count of records is zero, or does not match its last offset").into());
@@ -69,6 +67,7 @@ impl Batch {
         }
         Ok(Self {
             sequence: (producer >= 0).then_some(Sequence { producer, epoch, first, count: count as u32 }),
+            is_transactional,
             compression: Compression::of(attributes & COMPRESSION_BITS)?,
             base_timestamp,
             count: count as usize,
@@ -78,6 +77,11 @@ impl Batch {
 
     pub fn is_compressed(&self) -> bool {
         self.compression.is_some()
+    }
+
+    /// The largest record that has space for the headers of its producer.
+    pub fn max_marked_bytes(&self) -> usize {
+        MAX_RECORD_BYTES - MARK_HEADER_BYTES - if self.is_transactional { NOTE_BYTES } else { 0 }
     }
 
     /// An upper bound of the memory that decoding takes, in bytes.
@@ -92,9 +96,9 @@ impl Batch {
     pub fn decode(self) -> Result<(Vec<Record>, usize)> {
         let body = match self.compression {
             Some(compression) => compression.decompress(&self.body)?.into(),
-            None => self.body,
+            None => self.body.clone(),
         };
-        let limit = MAX_RECORD_BYTES - if self.sequence.is_some() { MARK_HEADER_BYTES } else { 0 };
+        let limit = if self.sequence.is_some() { self.max_marked_bytes() } else { MAX_RECORD_BYTES };
         let mut rest = &body[..];
         let mut builder = RecordBuilder::default();
         let mut records = Vec::with_capacity(self.count.min(body.len()));

@@ -185,7 +185,7 @@ fn other_formats_and_damage_are_refused_by_name() {
     let code = |batch| decode(batch).unwrap_err().code;
     assert_eq!(code(changed(FORMAT_AT, 1)), Code::UNSUPPORTED_FOR_MESSAGE_FORMAT);
     assert_eq!(code(changed(HEADER_BYTES, 0)), Code::CORRUPT_MESSAGE);
-    assert_eq!(decode(sealed(changed(CRC_END + 1, 0x10))), Err(no_transactions()));
+    assert_eq!(Code::of(&decode(sealed(changed(CRC_END + 1, 0x20)))), Code::INVALID_RECORD);
     assert_eq!(code(batch.repeat(2)), Code::INVALID_RECORD);
     assert_eq!(code(batch[..5].to_vec()), Code::INVALID_RECORD);
 }

@@ -249,7 +249,7 @@ impl Coordinator {
         let (now, is_coordinated) = (unix_secs(), gateway.coordinated());
         let needs_work = |name: &str, group: &StoredGroup| {
             let is_orphaned = !group.membership.members.is_empty() && !self.live.borrow().contains_key(name);
-            (is_orphaned || has_expired(group, now) || self.store.needs_copy(group)) && is_coordinated(name)
+            (is_orphaned || has_expired(group, now) || self.store.needs_copy(group.base_bytes)) && is_coordinated(name)
         };
         let names = self.store.names(needs_work);
         if names.is_empty() || self.store.catch_up().await.is_err() {
@@ -263,7 +263,7 @@ impl Coordinator {
             let _ = if self.store.state().get(&name).is_some_and(is_due) {
                 tracing::info!(group = name, "a consumer group is deleted, as it has had no members for long");
                 self.store.change(&name, "", |stored| Ok(stored.filter(|it| is_due(it)).map(|_| Change::Delete))).await
-            } else if self.store.state().get(&name).is_some_and(|group| self.store.needs_copy(group)) {
+            } else if self.store.state().get(&name).is_some_and(|group| self.store.needs_copy(group.base_bytes)) {
                 self.store.copy_forward(&name).await
             } else {
                 Ok(())
@@ -275,27 +275,34 @@ impl Coordinator {
 
 fn has_expired(group: &StoredGroup, now: i64) -> bool {
     let kept = if group.offsets.is_empty() { KEEP_EMPTY_SECS } else { KEEP_OFFSETS_SECS };
-    group.membership.members.is_empty() && now.saturating_sub(group.used_at) > kept
+    group.membership.members.is_empty() && group.pending.is_empty() && now.saturating_sub(group.used_at) > kept
 }
 
 impl Session {
-    /// The coordinator's copy of a group, which is empty if the group does not exist.
-    pub async fn group(&self, name: &str, access: Access) -> Result<Rc<Live>> {
+    /// Checks a group's name, and the right to a group of this owner.
+    fn check_group(&self, name: &str, access: Access, owner: &str, audits_success: bool) -> Result<()> {
         if !(1..=MAX_NAME_BYTES).contains(&name.len()) {
             return Err(Code::INVALID_GROUP_ID.because(format_args!("give a group.id of 1 to {MAX_NAME_BYTES} bytes")));
         }
-        let principal = self.principal();
-        let authorize = |owner: &str, audits_success: bool| {
-            let Some(principal) = &principal else { return Ok(()) };
-            let is_allowed = access.is_granted(&**principal, name, owner);
-            if audits_success || !is_allowed {
-                principal.audit(self.peer.ip(), "kafka-group", Some(name), is_allowed);
-            }
-            let refusal = || Code::GROUP_AUTHORIZATION_FAILED.because(principal.refusal(Right::Read, name));
-            if is_allowed { Ok(()) } else { Err(refusal()) }
-        };
+        let Some(principal) = self.principal() else { return Ok(()) };
+        let is_allowed = access.is_granted(&*principal, name, owner);
+        if audits_success || !is_allowed {
+            principal.audit(self.peer.ip(), "kafka-group", Some(name), is_allowed);
+        }
+        let refusal = || Code::GROUP_AUTHORIZATION_FAILED.because(principal.refusal(Right::Read, name));
+        if is_allowed { Ok(()) } else { Err(refusal()) }
+    }
+
+    /// Checks the right to use a group, as far as a gateway can that does not coordinate it.
+    pub fn authorize_group(&self, name: &str) -> Result<()> {
+        let state = self.gateway.groups.store.state();
+        self.check_group(name, Access::Use, state.get(name).map_or("", |group| &group.owner), false)
+    }
+
+    /// The coordinator's copy of a group, which is empty if the group does not exist.
+    pub async fn group(&self, name: &str, access: Access) -> Result<Rc<Live>> {
         // A caller without roles must not cause reads of the log.
-        authorize("", false)?;
+        self.check_group(name, access, "", false)?;
         if !self.gateway.coordinated()(name) {
             return Err(Code::NOT_COORDINATOR.into());
         }
@@ -305,8 +312,8 @@ impl Session {
             None => groups.store.catch_up().await.map(|()| groups.load(name))?,
         };
         let mut owner = live.owner.borrow_mut();
-        authorize(&owner, true)?;
-        if let Some(principal) = principal.as_ref().filter(|_| access == Access::Use && owner.is_empty()) {
+        self.check_group(name, access, &owner, true)?;
+        if let Some(principal) = self.principal().filter(|_| access == Access::Use && owner.is_empty()) {
             principal.name().clone_into(&mut owner);
         }
         drop(owner);

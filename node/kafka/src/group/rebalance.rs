@@ -403,6 +403,14 @@ impl Group {
         if matches!(self.phase, Phase::Syncing { .. }) { Err(Code::REBALANCE_IN_PROGRESS.into()) } else { Ok(()) }
     }
 
+    /// A transaction that names no member commits for any. Clients take a refusal during a rebalance for fatal.
+    pub fn check_transactional_commit(&mut self, identity: &Identity, generation: i32, now: Instant) -> Result<()> {
+        if generation < 0 && identity.id.is_empty() {
+            return Ok(());
+        }
+        self.current_member(identity, generation, now).map(drop)
+    }
+
     /// Removes a member. An operator names a static one by its instance id alone.
     pub fn leave(&mut self, identity: &Identity, now: Instant) -> Result<()> {
         if self.offered.remove(&identity.id).is_some() {

@@ -1,8 +1,10 @@
-//! The stored state of all groups, and the records that change it.
+//! The stored state of all groups and transactional ids, and the records that change it.
 //!
 //! ```text
 //! record     group | owner | time 8, in seconds | is a base 1 | kind 1 | change
 //! change     0: version 16, membership | 1: offsets, each: topic, partition 4, is set 1, offset 8, metadata | 2: delete
+//!            | 3: pending offsets, each: topic, partition 4, producer 8, is set 1, offset 8, metadata, and its trailer
+//!            | 4: settle: producer 8, is committed 1 | 5: a transactional id in place of the group: exists 1, state
 //! trailer    after offsets, for each that is set: topic id 16, leader epoch 4. Older programs ignore and omit it
 //! ```
 //!
@@ -17,11 +19,15 @@ use uuid::Uuid;
 
 use super::membership::Membership;
 use crate::error::Malformed;
+use crate::transaction::state::Transaction;
+use crate::transaction::table::{Stored, Table};
 use crate::wire::{Decoded, Reader, Writer};
 
 /// The memory that a group takes besides its members and offsets, and an offset besides its texts.
 pub(crate) const GROUP_OVERHEAD_BYTES: usize = 1024;
 const OFFSET_OVERHEAD_BYTES: usize = 24;
+/// What a pending offset takes more: its producer and its trailer.
+const PENDING_OVERHEAD_BYTES: usize = 32;
 /// The size limit of a group does not count the trailer. With this many offsets, a record still has space for it.
 const OFFSETS_PER_RECORD: usize = 2000;
 
@@ -50,11 +56,22 @@ impl Committed {
 /// A topic and a partition, with their new offset or `None` to delete it.
 pub(crate) type OffsetChange = ((String, i32), Option<Committed>);
 
+/// A topic and a partition, and the producer whose transaction is to commit an offset there.
+pub(crate) type PendingKey = ((String, i32), i64);
+
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) enum Change {
     Members(Version, Membership),
     Offsets(Vec<OffsetChange>),
     Delete,
+    Pending(Vec<(PendingKey, Option<Committed>)>),
+    /// Commits or drops a producer's pending offsets.
+    Settle {
+        producer: i64,
+        is_committed: bool,
+    },
+    /// Replaces or deletes a transactional id, which is not a group.
+    Transaction(Option<Transaction>),
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -96,6 +113,14 @@ impl Entry {
                 committed.iter().fold(w, |w, committed| w.i64(committed.offset).string(&committed.metadata))
             }),
             Change::Delete => w.i8(2),
+            Change::Pending(changes) => w.i8(3).array(changes, |w, (((topic, index), producer), committed)| {
+                w.string(topic).i32(*index).i64(*producer).bool(committed.is_some());
+                committed
+                    .iter()
+                    .fold(w, |w, it| w.i64(it.offset).string(&it.metadata).uuid(it.topic).i32(it.leader_epoch))
+            }),
+            Change::Settle { producer, is_committed } => w.i8(4).i64(*producer).bool(*is_committed),
+            Change::Transaction(state) => state.iter().fold(w.i8(5).bool(state.is_some()), |w, it| it.encode(w)),
         };
         if let Change::Offsets(changes) = &self.change {
             for committed in changes.iter().filter_map(|(_, committed)| committed.as_ref()) {
@@ -115,6 +140,15 @@ impl Entry {
                 Ok((key, if r.bool()? { Some(Committed::new(r.i64()?, r.string()?)) } else { None }))
             })?),
             2 => Change::Delete,
+            3 => Change::Pending(r.array(|r| {
+                let key = ((r.string()?, r.i32()?), r.i64()?);
+                let committed = |r: &mut Reader| {
+                    Ok(Committed { offset: r.i64()?, metadata: r.string()?, topic: r.uuid()?, leader_epoch: r.i32()? })
+                };
+                Ok((key, if r.bool()? { Some(committed(r)?) } else { None }))
+            })?),
+            4 => Change::Settle { producer: r.i64()?, is_committed: r.bool()? },
+            5 => Change::Transaction(if r.bool()? { Some(Transaction::decode(r)?) } else { None }),
             _ => return Err(Malformed("its kind is unknown")),
         };
         if let Change::Offsets(changes) = &mut change {
@@ -135,8 +169,10 @@ pub(crate) struct StoredGroup {
     pub version: Version,
     pub membership: Membership,
     pub offsets: BTreeMap<(String, i32), Committed>,
+    pub pending: BTreeMap<PendingKey, Committed>,
     membership_bytes: usize,
     offset_bytes: usize,
+    pub pending_bytes: usize,
     /// The numbers of its last record and of its last base.
     pub last: SeqNum,
     pub base: SeqNum,
@@ -149,9 +185,39 @@ fn offset_bytes((topic, _): &(String, i32), committed: Option<&Committed>) -> us
     committed.map_or(0, |committed| OFFSET_OVERHEAD_BYTES + topic.len() + committed.metadata.len())
 }
 
+fn pending_bytes((key, _): &PendingKey, committed: Option<&Committed>) -> usize {
+    committed.map_or(0, |_| PENDING_OVERHEAD_BYTES + offset_bytes(key, committed))
+}
+
 impl StoredGroup {
     pub fn bytes(&self) -> usize {
-        GROUP_OVERHEAD_BYTES + self.membership_bytes + self.offset_bytes
+        GROUP_OVERHEAD_BYTES + self.membership_bytes + self.offset_bytes + self.pending_bytes
+    }
+
+    /// The offsets that open transactions have for a partition.
+    pub fn pending_of(&self, key: &(String, i32)) -> impl Iterator<Item = &PendingKey> {
+        self.pending.range((key.clone(), i64::MIN)..=(key.clone(), i64::MAX)).map(|(key, _)| key)
+    }
+
+    fn put_offset(&mut self, key: (String, i32), committed: Option<Committed>) {
+        self.offset_bytes -= offset_bytes(&key, self.offsets.remove(&key).as_ref());
+        self.offset_bytes += offset_bytes(&key, committed.as_ref());
+        self.offsets.extend(committed.map(|committed| (key, committed)));
+    }
+
+    fn put_pending(&mut self, key: PendingKey, committed: Option<Committed>) {
+        self.pending_bytes -= pending_bytes(&key, self.pending.remove(&key).as_ref());
+        self.pending_bytes += pending_bytes(&key, committed.as_ref());
+        self.pending.extend(committed.map(|committed| (key, committed)));
+    }
+
+    fn settle(&mut self, producer: i64, is_committed: bool) {
+        for (key, committed) in Vec::from_iter(self.pending.extract_if(.., |key, _| key.1 == producer)) {
+            self.pending_bytes -= pending_bytes(&key, Some(&committed));
+            if is_committed {
+                self.put_offset(key.0, Some(committed));
+            }
+        }
     }
 
     /// An upper bound of the size of its offsets after these changes.
@@ -167,14 +233,25 @@ impl StoredGroup {
         match change {
             Change::Members(_, membership) => membership.bytes().saturating_sub(self.membership_bytes),
             Change::Offsets(changes) => self.offset_bytes_after(changes) - self.offset_bytes,
-            Change::Delete => 0,
+            Change::Pending(changes) => changes
+                .iter()
+                .map(|(key, new)| {
+                    pending_bytes(key, new.as_ref()).saturating_sub(pending_bytes(key, self.pending.get(key)))
+                })
+                .sum(),
+            Change::Delete | Change::Settle { .. } | Change::Transaction(_) => 0,
         }
     }
 
     /// The records of a new base.
     pub fn copy(&self, name: &str) -> Vec<Entry> {
         let offsets = self.offsets.iter().map(|(key, committed)| (key.clone(), Some(committed.clone())));
-        let changes = [Change::Members(self.version, self.membership.clone()), Change::Offsets(offsets.collect())];
+        let mut changes =
+            vec![Change::Members(self.version, self.membership.clone()), Change::Offsets(offsets.collect())];
+        if !self.pending.is_empty() {
+            changes
+                .push(Change::Pending(self.pending.iter().map(|(key, it)| (key.clone(), Some(it.clone()))).collect()));
+        }
         let entry = |(is_base, change)| Entry {
             group: name.to_owned(),
             owner: self.owner.clone(),
@@ -182,13 +259,14 @@ impl StoredGroup {
             is_base,
             change,
         };
-        [true, false].into_iter().zip(changes).map(entry).collect()
+        [true, false, false].into_iter().zip(changes).map(entry).collect()
     }
 }
 
 #[derive(Default)]
 pub(crate) struct State {
     groups: BTreeMap<String, StoredGroup>,
+    pub transactions: Table,
     bytes_by_owner: HashMap<String, usize>,
     bytes: usize,
     /// The size of all records that were applied.
@@ -221,6 +299,11 @@ impl State {
         Entry { group: name, owner, used_at, is_base, change }: Entry,
     ) {
         self.applied_bytes += size as u64;
+        if let Change::Transaction(transaction) = change {
+            let (last, base_bytes) = (number, self.applied_bytes);
+            let stored = transaction.map(|transaction| Stored { owner, used_at, transaction, last, base_bytes });
+            return self.transactions.put(name, stored);
+        }
         let before = self.groups.remove(&name).inspect(|group| {
             self.bytes -= group.bytes();
             self.bytes_by_owner.entry(group.owner.clone()).and_modify(|bytes| *bytes -= group.bytes());
@@ -233,12 +316,16 @@ impl State {
             }
             Change::Offsets(changes) => {
                 for (key, committed) in changes {
-                    group.offset_bytes -= offset_bytes(&key, group.offsets.remove(&key).as_ref());
-                    group.offset_bytes += offset_bytes(&key, committed.as_ref());
-                    group.offsets.extend(committed.map(|committed| (key, committed)));
+                    group.put_offset(key, committed);
                 }
             }
-            Change::Delete => return,
+            Change::Pending(changes) => {
+                for (key, committed) in changes {
+                    group.put_pending(key, committed);
+                }
+            }
+            Change::Settle { producer, is_committed } => group.settle(producer, is_committed),
+            Change::Delete | Change::Transaction(_) => return,
         }
         if is_base {
             (group.base, group.base_bytes) = (number, self.applied_bytes);
@@ -264,6 +351,10 @@ mod tests {
             4 => proptest::collection::vec(offset, 0..4).prop_map(|changes| Some(Change::Offsets(changes))),
             2 => members.prop_map(|members| Some(Change::Members((1, members.generation.into()), members))),
             1 => Just(Some(Change::Delete)),
+            2 => (0..3, 0..2_i64, 0..9_i64).prop_map(|(index, producer, offset)| {
+                Some(Change::Pending(vec![((("t".into(), index), producer), Some(Committed::new(offset, "m".into())))]))
+            }),
+            1 => (0..2_i64, any::<bool>()).prop_map(|(producer, is_committed)| Some(Change::Settle { producer, is_committed })),
             2 => Just(None),
         ]
     }

@@ -1,6 +1,6 @@
-//! Keeps the groups' state in the color `kafka.groups`, which every gateway follows.
+//! Keeps the state of groups and transactional ids in the color `kafka.groups`, which every gateway follows.
 //!
-//! A group is a tag, and each append is conditional on the tag's last number. So a change is stored only if its writer
+//! Each of them is a tag, and each append is conditional on the tag's last number. So a change is stored only if its writer
 //! has seen all earlier ones, whichever gateways take themselves for the coordinator.
 
 use std::cell::{Ref, RefCell};
@@ -17,11 +17,14 @@ use super::membership::Membership;
 use super::state::{Change, Entry, GROUP_OVERHEAD_BYTES, State, StoredGroup};
 use crate::error::{Code, Error, Result};
 use crate::internal::{self, GROUPS};
+use crate::transaction::state::{Outcome, Serial};
 
 /// The size of all groups, which every gateway has in memory. While rights are on, one principal gets half.
 const MAX_BYTES: usize = 64 << 20;
 /// The size of one group's offsets, and of its members, so that each fits into a record.
 const MAX_PART_BYTES: usize = 1_000_000;
+/// The size of one group's pending offsets, so that a whole group fits into an append.
+const MAX_PENDING_BYTES: usize = 900_000;
 /// A group is copied forward after this many bytes of records since its base, or twice the size of all groups.
 const MIN_COPY_BYTES: u64 = 1 << 20;
 /// How long a request waits for the log.
@@ -30,13 +33,37 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 const LOOK_EVERY: Duration = Duration::from_secs(5);
 const RETRY_AFTER: Duration = Duration::from_millis(200);
 
-pub(crate) fn unix_secs() -> i64 {
-    SystemTime::UNIX_EPOCH.elapsed().map_or(0, |since| since.as_secs() as i64)
+pub(crate) fn unix_millis() -> i64 {
+    SystemTime::UNIX_EPOCH.elapsed().map_or(0, |since| since.as_millis() as i64)
 }
 
-/// Nodes forget a tag with this prefix once its records are trimmed.
-fn tag_of(group: &str) -> Result<Tag> {
-    Ok(Tag::new(format!("{KEY_PREFIX}{}", &blake3::hash(group.as_bytes()).to_hex()[..32]))?)
+pub(crate) fn unix_secs() -> i64 {
+    unix_millis() / 1000
+}
+
+/// What an append changes.
+#[derive(Clone, Copy)]
+pub(crate) enum Key<'a> {
+    Group(&'a str),
+    Transaction(&'a str),
+}
+
+impl Key<'_> {
+    /// Nodes forget a tag with this prefix once its records are trimmed.
+    fn tag(self) -> Result<Tag> {
+        let (kind, name) = match self {
+            Self::Group(name) => ("", name),
+            Self::Transaction(id) => ("t", id),
+        };
+        Ok(Tag::new(format!("{KEY_PREFIX}{kind}{}", &blake3::hash(name.as_bytes()).to_hex()[..32]))?)
+    }
+
+    fn last_in(self, state: &State) -> Option<SeqNum> {
+        match self {
+            Self::Group(name) => state.get(name).map(|group| group.last),
+            Self::Transaction(id) => state.transactions.get(id).map(|stored| stored.last),
+        }
+    }
 }
 
 /// The number after a color's last record.
@@ -56,6 +83,19 @@ async fn bounded<T>(step: impl Future<Output = Result<T>>) -> Result<T> {
         }
         _ => error,
     })
+}
+
+/// Whether a change would make a group's offsets, now or at a commit, too large for an append.
+fn exceeds_offsets(group: &StoredGroup, change: &Change) -> bool {
+    match change {
+        Change::Offsets(changes) => group.offset_bytes_after(changes) > MAX_PART_BYTES,
+        Change::Pending(changes) => {
+            let committed = Vec::from_iter(changes.iter().map(|((key, _), it)| (key.clone(), it.clone())));
+            group.pending_bytes + group.growth(change) > MAX_PENDING_BYTES
+                || group.offset_bytes_after(&committed) > MAX_PART_BYTES
+        }
+        _ => false,
+    }
 }
 
 pub(crate) struct Store {
@@ -102,6 +142,11 @@ impl Store {
         let _ = self.applied.subscribe().wait_for(|applied| *applied >= Some(number)).await;
     }
 
+    /// Waits until the state is whole and `is_done`.
+    pub async fn wait_until(&self, is_done: impl Fn(&State) -> bool) {
+        let _ = self.applied.subscribe().wait_for(|applied| applied.is_some() && is_done(&self.state())).await;
+    }
+
     /// Waits until the state has every change that was stored before the call.
     pub async fn catch_up(&self) -> Result<()> {
         bounded(async {
@@ -128,6 +173,15 @@ impl Store {
             self.reset();
             self.log.take();
             sleep(RETRY_AFTER).await;
+        }
+    }
+
+    /// Like [`Store::run`], for a command: it ends at the first failure.
+    pub async fn follow_once(&self) -> Error {
+        match self.open(false).await {
+            Ok(Some(log)) => self.follow(&log).await.map_or_else(|error| error, |never| match never {}),
+            Ok(None) => std::future::pending().await,
+            Err(error) => error,
         }
     }
 
@@ -162,17 +216,17 @@ impl Store {
         }
     }
 
-    /// Appends the entries that `decide` derives from the group's stored state, and waits until they are applied.
-    async fn append(&self, name: &str, decide: impl Fn(&State) -> Result<Vec<Entry>>) -> Result<()> {
+    /// Appends the entries that `decide` derives from the stored state, and waits until they are applied.
+    pub async fn append(&self, key: Key<'_>, decide: impl Fn(&State) -> Result<Vec<Entry>>) -> Result<()> {
         bounded(async {
             let log = self.open(true).await?.ok_or_else(|| Error::unavailable("the color is missing"))?;
-            let tag = tag_of(name)?;
+            let tag = key.tag()?;
             let mut met = None;
             loop {
                 self.wait_for(met.flatten().map_or(SeqNum::MIN, SeqNum::above)).await;
                 let (entries, known) = {
                     let state = self.state();
-                    (decide(&state)?, state.get(name).map(|group| group.last))
+                    (decide(&state)?, key.last_in(&state))
                 };
                 let record = |entry: Entry| Ok(Record::with_tags(entry.encode()?, vec![tag.clone()])?);
                 let records = entries.into_iter().flat_map(Entry::split).map(record).collect::<Result<Vec<_>>>()?;
@@ -201,7 +255,7 @@ impl Store {
         user: &str,
         decide: impl Fn(Option<&StoredGroup>) -> Result<Option<Change>>,
     ) -> Result<()> {
-        self.append(name, |state| {
+        self.append(Key::Group(name), |state| {
             let stored = state.get(name);
             let Some(mut change) = decide(stored)? else { return Ok(Vec::new()) };
             let owner = stored.map(|group| &*group.owner).filter(|owner| !owner.is_empty()).unwrap_or(user);
@@ -219,19 +273,54 @@ impl Store {
                 change =
                     Change::Members(*version, Membership { generation: membership.generation, ..Default::default() });
             }
-            if matches!(&change, Change::Offsets(changes) if group.offset_bytes_after(changes) > MAX_PART_BYTES) {
+            if matches!(change, Change::Delete) && !group.pending.is_empty() {
+                let why = format_args!("an open transaction has offsets for the group '{name}': wait for its end");
+                return Err(Code::NON_EMPTY_GROUP.because(why));
+            }
+            if exceeds_offsets(group, &change) {
                 let why =
                     format_args!("the offsets of the group '{name}' exceed 1 MB: delete some, or use several groups");
                 return Err(Code::INVALID_COMMIT_OFFSET_SIZE.because(why));
             }
             if !has_room(&change) {
                 let why = "the consumer groups, or this principal's, have reached their size limit: delete some";
-                let is_commit = matches!(change, Change::Offsets(_));
+                let is_commit = matches!(change, Change::Offsets(_) | Change::Pending(_));
                 return Err(if is_commit { Code::INVALID_COMMIT_OFFSET_SIZE } else { Code::GROUP_MAX_SIZE_REACHED }
                     .because(why));
             }
-            let (group, owner, is_base) = (name.to_owned(), owner.to_owned(), stored.is_none());
-            Ok(vec![Entry { group, owner, used_at: unix_secs(), is_base, change }])
+            // T7: a later commit wins over an offset that a transaction commits afterwards.
+            let mut outdated = Vec::new();
+            if let (Change::Offsets(changes), false) = (&change, group.pending.is_empty()) {
+                outdated
+                    .extend(changes.iter().flat_map(|(key, _)| group.pending_of(key)).map(|key| (key.clone(), None)));
+            }
+            let entry = |change, is_base| Entry {
+                group: name.into(),
+                owner: owner.into(),
+                used_at: unix_secs(),
+                is_base,
+                change,
+            };
+            let mut entries = vec![entry(change, stored.is_none())];
+            if !outdated.is_empty() {
+                entries.push(entry(Change::Pending(outdated), false));
+            }
+            Ok(entries)
+        })
+        .await
+    }
+
+    /// Commits or drops the group's offsets from an ending transaction. Even without any it changes the group's tag,
+    /// which voids those that are late.
+    pub async fn settle(&self, name: &str, id: &str, serial: Serial) -> Result<()> {
+        self.append(Key::Group(name), |state| {
+            let Some(transaction) = state.transactions.ending(id, serial) else { return Ok(Vec::new()) };
+            let is_committed = transaction.outcome_to_apply() == Some(Outcome::Commit);
+            let (owner, change) = match state.get(name) {
+                Some(group) => (group.owner.clone(), Change::Settle { producer: serial.0, is_committed }),
+                None => (String::new(), Change::Delete),
+            };
+            Ok(vec![Entry { group: name.to_owned(), owner, used_at: unix_secs(), is_base: false, change }])
         })
         .await
     }
@@ -256,20 +345,22 @@ impl Store {
         self.state().groups().filter(|(name, group)| wanted(name, group)).map(|(name, _)| name.clone()).collect()
     }
 
-    /// Whether enough has been appended since a group's base to copy it forward.
-    pub fn needs_copy(&self, group: &StoredGroup) -> bool {
+    /// Whether enough has been appended since a base to copy it forward.
+    pub fn needs_copy(&self, base_bytes: u64) -> bool {
         let state = self.state();
-        state.applied_bytes - group.base_bytes > MIN_COPY_BYTES.max(2 * state.bytes() as u64)
+        state.applied_bytes - base_bytes > MIN_COPY_BYTES.max(2 * (state.bytes() + state.transactions.bytes()) as u64)
     }
 
     pub async fn copy_forward(&self, name: &str) -> Result<()> {
-        self.append(name, |state| Ok(state.get(name).map(|group| group.copy(name)).unwrap_or_default())).await
+        self.append(Key::Group(name), |state| Ok(state.get(name).map(|group| group.copy(name)).unwrap_or_default()))
+            .await
     }
 
-    /// The last number that no group needs.
+    /// The last number that nothing needs.
     pub fn last_unneeded(&self) -> Option<SeqNum> {
         let state = self.state();
-        let oldest = state.groups().map(|(_, group)| group.base).min();
+        let oldest =
+            state.groups().map(|(_, group)| group.base).chain(state.transactions.all().map(|(_, it)| it.last)).min();
         oldest.or(*self.applied.borrow()).filter(|_| self.is_loaded())?.below()
     }
 

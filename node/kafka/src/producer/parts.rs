@@ -1,11 +1,11 @@
 //! Splits a batch into appends.
 
 use flexlog_client::Record;
-use flexlog_protocol::limits::{MAX_RECORD_BYTES, MAX_RECORDS_PER_TOKEN, MAX_TOKEN_BYTES};
+use flexlog_protocol::limits::{MAX_RECORDS_PER_TOKEN, MAX_TOKEN_BYTES};
 use flexlog_protocol::record::Compressed;
 use flexlog_protocol::wire::compress;
 
-use super::{MARK_BYTES, MARK_HEADER_BYTES};
+use super::MARK_BYTES;
 use crate::batch::{Compression, add_notes, notes_len};
 
 /// The records of one append. The last one may still get a tag and a header.
@@ -17,7 +17,7 @@ pub(crate) struct Part {
 
 impl Part {
     /// `noted` is the batch's codec, if fetches are to use it.
-    pub fn split(mut records: Vec<Record>, noted: Option<Compression>) -> Vec<Self> {
+    pub fn split(mut records: Vec<Record>, noted: Option<Compression>, max_record_bytes: usize) -> Vec<Self> {
         let reserved = MARK_BYTES + noted.map_or(0, |_| notes_len(MAX_TOKEN_BYTES));
         let mut starts = Vec::new();
         let mut start = fitting(&records, reserved);
@@ -34,7 +34,7 @@ impl Part {
         parts.reverse();
         if let Some(compression) = noted {
             for part in &mut parts {
-                add_notes(&mut part.records, compression, MAX_RECORD_BYTES - MARK_HEADER_BYTES);
+                add_notes(&mut part.records, compression, max_record_bytes);
             }
         }
         parts

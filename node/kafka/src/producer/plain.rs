@@ -73,7 +73,7 @@ pub(crate) async fn append(target: &Target, parts: Vec<Part>) -> Result<Option<S
         claimed = current().and_then(|claim| claim.number);
     }
 
-    let condition = claimed.is_some().then_some(Condition::Tag { tag: tag()?, last: claimed });
+    let condition = Vec::from_iter(claimed.is_some().then_some(Condition::Tag { tag: tag()?, last: claimed }));
     let mut submitted = Vec::with_capacity(parts.len());
     for part in parts {
         let count = part.records.len() as u32;
@@ -126,7 +126,7 @@ async fn claim(target: &Target, part: &Part) -> Result<Option<SeqNum>> {
     }
     for _ in 0..MAX_CONFLICTS {
         target.check(true).await?;
-        match target.submit(part.clone(), Some(Condition::Tag { tag: tag.clone(), last: expected })).await?.await {
+        match target.submit(part.clone(), vec![Condition::Tag { tag: tag.clone(), last: expected }]).await?.await {
             Ok(first) => return Ok(Some(first)),
             Err(AppendError::ConditionFailed { last, .. }) => expected = last,
             Err(error) if is_unfenceable(&error) => {

@@ -6,15 +6,10 @@
 //!         | count (18) | stored (18)
 //! ```
 
-use std::cell::Cell;
-use std::time::{Duration, Instant};
-
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use flexlog_admin::control::Control;
-use flexlog_client::{Client, SeqNum, Tag};
+use flexlog_client::{SeqNum, Tag};
 use flexlog_protocol::quota::{PRODUCER_PREFIX, STATE_SEPARATOR};
-use tokio::time::timeout;
 
 use super::{Mark, Sequence};
 use crate::error::Result;
@@ -23,8 +18,6 @@ use crate::error::Result;
 const WIDTHS: [u32; 6] = [18, 18, 31, 15, 31, 1];
 /// Stands for the first number of a batch of several appends, which the tag lacks. No record has it.
 pub(super) const UNKNOWN_FIRST: SeqNum = SeqNum::MIN;
-/// The pause between two questions whether the cluster is finalized, and the timeout of one.
-const ASK_EVERY: Duration = Duration::from_secs(2);
 
 pub(super) fn encode(Mark { batch, stored, first, start }: Mark) -> Result<Tag> {
     let fields = [
@@ -57,25 +50,6 @@ pub(super) fn decode(tag: &Tag, last: SeqNum) -> Option<Mark> {
     let first =
         if is_later == 1 { UNKNOWN_FIRST } else { SeqNum::new(last.epoch(), last.counter().checked_sub(stored - 1)?) };
     Some(Mark { batch, stored, first: Some(first), start: (start != 0).then_some(start as i32) })
-}
-
-/// Whether the cluster is finalized for state tags, and when that was last asked.
-#[derive(Default)]
-pub(crate) struct StateTags(Cell<Option<(bool, Instant)>>);
-
-impl StateTags {
-    pub async fn are_allowed(&self, client: &Client) -> bool {
-        if let Some((is_finalized, asked)) = self.0.get()
-            && (is_finalized || asked.elapsed() < ASK_EVERY)
-        {
-            return is_finalized;
-        }
-        // An older node does not know the question.
-        let reply = Box::pin(timeout(ASK_EVERY, client.operate(Control::HasLevel4.encode()))).await;
-        let is_finalized = matches!(reply, Ok(Ok(reply)) if reply[..] == *b"true");
-        self.0.set(self.0.get().max(Some((is_finalized, Instant::now()))));
-        is_finalized
-    }
 }
 
 #[cfg(test)]

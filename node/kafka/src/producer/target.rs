@@ -5,10 +5,12 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use flexlog_client::{AppendError, Condition, Pending};
+use flexlog_protocol::Guard;
 use flexlog_protocol::record::AppendHints;
 use tokio::time::{Instant, sleep_until};
 
 use super::parts::Part;
+use super::transactional::Membership;
 use crate::callers::Appender;
 use crate::error::{Code, Result};
 use crate::partition::Partition;
@@ -42,6 +44,7 @@ pub(crate) struct Target {
     pub is_compacted: bool,
     /// Whether the batch gets a [state tag](super::state_tag).
     pub keeps_state: bool,
+    pub transaction: Option<Membership>,
     pub partition: Rc<Partition>,
     pub appender: Rc<Appender>,
 }
@@ -65,9 +68,9 @@ impl Target {
         Ok(())
     }
 
-    pub(super) async fn submit(&self, part: Part, condition: Option<Condition>) -> Result<Pending, AppendError> {
+    pub(super) async fn submit(&self, part: Part, conditions: Vec<Condition>) -> Result<Pending, AppendError> {
         let hints = AppendHints { batch: self.terms.admission.unwrap_or(0), compressed: part.compressed };
-        self.appender.log.submit_within(part.records, condition, hints, self.remaining()).await
+        self.appender.log.submit_within(part.records, Guard::all(conditions), hints, self.remaining()).await
     }
 
     fn remaining(&self) -> Duration {

@@ -1,7 +1,7 @@
 //! A record of the log as Kafka's clients see it.
 
 use flexlog_client::{Record, RecordRef};
-use flexlog_protocol::UnixNanos;
+use flexlog_protocol::{UnixNanos, transaction};
 
 use super::{KEY, NO_TIMESTAMP, NULL_VALUE, PREFIX, PRODUCER, TIMESTAMP};
 
@@ -54,7 +54,7 @@ impl<'a> KafkaRecord<'a> {
                 view.timestamp = parsed.unwrap_or(view.timestamp);
             } else if name == PRODUCER.as_bytes() {
                 view.producer = view.producer.or(value);
-            } else {
+            } else if name != transaction::HEADER.as_bytes() {
                 view.headers = headers;
             }
         }
@@ -65,7 +65,11 @@ impl<'a> KafkaRecord<'a> {
     pub fn headers(&self) -> impl Iterator<Item = Header<'a>> + use<'a> {
         headers_in(self.headers).filter_map(|(name, value)| match name.strip_prefix(PREFIX.as_bytes()) {
             Some(rest) if rest.starts_with(PREFIX.as_bytes()) => Some((rest, value)),
-            Some(_) if [KEY, NULL_VALUE, TIMESTAMP, PRODUCER].map(str::as_bytes).contains(&name) => None,
+            Some(_)
+                if [KEY, NULL_VALUE, TIMESTAMP, PRODUCER, transaction::HEADER].map(str::as_bytes).contains(&name) =>
+            {
+                None
+            }
             _ => Some((name, value)),
         })
     }

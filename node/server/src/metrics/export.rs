@@ -118,6 +118,9 @@ fn traffic(families: &mut Families, report: &Report) {
         &report.append_seconds,
     );
     out.histogram("flexlog_read_duration_seconds", "Sampled time from a read to its answer.", &report.read_seconds);
+    let oldest = report.holds.lock().iter().map(|hold| hold.since.elapsed().as_secs()).max();
+    let help = "How long the oldest Kafka transaction has been open in this shard.";
+    out.gauge("flexlog_oldest_transaction_seconds", help, oldest.unwrap_or(0));
     let stats = report.compaction.lock().clone();
     out.gauge("flexlog_compaction_colors", "Colors that this process compacts.", stats.colors);
     out.gauge(

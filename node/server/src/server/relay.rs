@@ -204,6 +204,7 @@ impl<'a> Relays<'a> {
             | Request::RemovedExtents { color, .. }
             | Request::TagSlot { color, .. }
             | Request::ProducerState { color, .. }
+            | Request::Stable { color, .. }
             | Request::Subscribe { color, .. } => *color,
             Request::Aux { color, request, .. } => match request {
                 AuxRequest::StagedQuery(query) => return Ok(Some(query.shard)),

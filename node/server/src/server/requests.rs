@@ -11,6 +11,7 @@ use flexlog_protocol::compaction::POLICY_LABEL;
 use flexlog_protocol::internal::{Answer, AuxKind, AuxRequest, Request};
 use flexlog_protocol::labels::{LabelReply, LabelRequest};
 use flexlog_protocol::limits::MAX_AUX_BYTES;
+use flexlog_protocol::transaction::producer_of_hold;
 use flexlog_protocol::{Color, Labels};
 use flexlog_replica::ConnId;
 use flexlog_tree_config::features::Feature;
@@ -173,6 +174,7 @@ impl Dispatcher {
                 | Request::RemovedExtents { .. }
                 | Request::TagSlot { .. }
                 | Request::ProducerState { .. }
+                | Request::Stable { .. }
                 | Request::Subscribe { .. }
                 | Request::Credit { .. }
                 | Request::Unsubscribe { .. } => {
@@ -303,9 +305,13 @@ impl Dispatcher {
                     Answer::Aux { id, value: self.auxiliary.borrow_mut().get_or_set(color, number, set, trimmed) }
                 }
             }
-            Request::Aux { id, color, request: AuxRequest::SpentTags } if engine.has_members() => engine
-                .spent_tags(color)
-                .map_or(Answer::Aux { id, value: None }, |spent| Answer::SpentTags { id, spent }),
+            Request::Aux { id, color, request: AuxRequest::SpentTags } if engine.has_members() => {
+                engine.spent_tags(color).map_or(Answer::Aux { id, value: None }, |mut spent| {
+                    // A transaction stays open when its first record is trimmed.
+                    spent.tags.retain(|tag| producer_of_hold(tag.as_bytes()).is_none());
+                    Answer::SpentTags { id, spent }
+                })
+            }
             Request::Remove { id, .. } if !self.catalog.tree().is_finalized_for(Feature::Compaction) => {
                 Answer::failed(id, not_finalized(Feature::Compaction))
             }

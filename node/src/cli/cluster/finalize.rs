@@ -27,6 +27,7 @@ pub(super) async fn run(args: FinalizeArgs) -> Result<(), Stop> {
     for process in &unchecked {
         note(&format!("{process} does not answer: upgrade it before it starts again"));
     }
+    note("upgrade function workers before they consume Kafka's transactions: older ones read aborted records too");
     let line = format!("cluster {id} is finalized: its replicas compress their SSD files");
     args.common.output().result(&json!({ "finalized": true, "unchecked": unchecked }), [line])
 }

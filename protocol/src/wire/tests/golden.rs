@@ -15,6 +15,7 @@ use crate::api::*;
 use crate::fast_path::{Notice, Offer, Reporting};
 use crate::internal::FailureCode;
 use crate::peer::*;
+use crate::transaction::Stable;
 use crate::wire::{
     Capabilities, LinkFrame, Message, Parcel, decode_node_messages, decode_runs, encode_node_messages, encode_run,
     split_frame,
@@ -567,6 +568,18 @@ fn producer_states_keep_their_bytes() {
     let answers =
         [Some((tag, SeqNum::from_raw(5))), None].map(|state| internal::Answer::ProducerState { id: 1, state });
     check_frames(include_str!("golden/producer_state.hex"), &answers);
+}
+
+#[test]
+fn stable_points_keep_their_bytes() {
+    let (tag, n) = (Tag::new("a").unwrap(), SeqNum::from_raw);
+    let request =
+        internal::Request::Stable { id: 1, color: Color(3), from: n(2), tag: Some(tag.clone()), wait_micros: 4 };
+    check_frames(include_str!("golden/stable_request.hex"), &[request]);
+    let held =
+        Stable { end: n(9), hold: Some((tag, n(8))), trim_point: Some(n(0)), holes: vec![n(2)..n(3), n(4)..n(6)] };
+    let answers = [held, Stable::default()].map(|stable| internal::Answer::Stable { id: 1, stable: Box::new(stable) });
+    check_frames(include_str!("golden/stable.hex"), &answers);
 }
 
 #[test]

@@ -11,6 +11,7 @@ use flexlog_engine::cleaner::{MAX_KEYS, Observation, Progress, Segment, Step, Tu
 use flexlog_protocol::compaction::HORIZON_LABEL;
 use flexlog_protocol::quota::{KAFKA_LEADER_TAG, PRODUCER_PREFIX, producer_of_state};
 use flexlog_protocol::{Color, Compaction, Labels, Record, SeqNum, TombstoneHorizon};
+use flexlog_replica::Replica;
 use flexlog_tree_config::operations;
 use rustc_hash::FxHashMap;
 use tokio::time::timeout;
@@ -111,7 +112,8 @@ impl Runner {
             }
         };
         let log = match client.existing_color(name).await {
-            Ok(log) if log.color() == color => log,
+            // An open value must not replace a committed one.
+            Ok(log) if log.color() == color => log.committed_with_markers(),
             Err(error) if !error.is_no_such_color() => return Err(TurnError::failed(error)),
             // It is being moved, restored or deleted.
             _ => return Err(TurnError::Unwanted),
@@ -160,6 +162,11 @@ impl Runner {
                             return Err(TurnError::Unwanted);
                         }
                         is_confirmed = true;
+                    }
+                    let has_space = |it: &Replica| it.has_space_to_compact(job.color, &removal.ranges);
+                    if !self.driver.engine().current_member().is_none_or(has_space) {
+                        let why = "its shard has too many gaps: trim a compacted color, or move it to another shard";
+                        return Err(TurnError::failed(why));
                     }
                     log.remove_records(&removal.ranges).await.map_err(TurnError::failed)?;
                     self.report.compaction.lock().removed_records += removal.records;

@@ -1,0 +1,61 @@
+//! Aborts holds that no transaction will release, as after a restore of a topic without `kafka.groups`.
+
+use std::collections::HashMap;
+use std::convert::Infallible;
+use std::time::Duration;
+
+use flexlog_protocol::transaction::Note;
+use futures::{StreamExt as _, stream};
+use tokio::time::sleep;
+
+use super::finish::{abort, hold_number, is_being_restored};
+use crate::error::Result;
+use crate::gateway::Gateway;
+use crate::internal::GROUPS;
+use crate::metrics;
+
+const LOOK_EVERY: Duration = Duration::from_secs(5);
+const HOLDS_AT_ONCE: usize = 16;
+/// The count in the marker of an orphan. Those of transactions begin at 1.
+const NO_TRANSACTION: u64 = 0;
+
+pub(super) async fn run(gateway: &Gateway) -> Infallible {
+    loop {
+        sleep(LOOK_EVERY).await;
+        let holds = gateway.config.node.lasting_holds();
+        let mut ids = HashMap::new();
+        if !holds.is_empty() {
+            let state = gateway.groups.store.state();
+            ids.extend(state.transactions.unfinished().map(|(id, it)| (it.producer.id, id.clone())));
+        }
+        metrics::set_transactional_ids(ids);
+        let check = async |(color, producer): (String, i64)| {
+            if let Err(error) = abort_if_orphan(gateway, &color, producer).await {
+                tracing::warn!(color, error = error.message, "cannot check an open Kafka transaction; will retry");
+            }
+        };
+        stream::iter(holds).for_each_concurrent(HOLDS_AT_ONCE, check).await;
+    }
+}
+
+async fn abort_if_orphan(gateway: &Gateway, color: &str, producer: i64) -> Result<()> {
+    let (client, store) = (&gateway.client, &gateway.groups.store);
+    let log = client.existing_color(color).await?;
+    let has_transaction = |last: Option<Note>| {
+        let state = store.state();
+        let mut own = state.transactions.unfinished().filter(|(_, it)| it.producer.id == producer);
+        own.any(|(_, it)| last.is_none_or(|note| note.transaction == it.count))
+    };
+    let is_orphan = async |last: Option<Note>| {
+        if has_transaction(last) || is_being_restored(client, GROUPS).await? {
+            return Ok(false);
+        }
+        store.catch_up().await?;
+        let is_orphan = !has_transaction(last) && hold_number(&log, producer).await?.is_some();
+        if is_orphan {
+            tracing::warn!(color, producer, "records of a Kafka transaction that is not known are aborted");
+        }
+        Ok(is_orphan)
+    };
+    abort(gateway, &log, (producer, NO_TRANSACTION), is_orphan).await
+}

@@ -1,0 +1,79 @@
+//! Finds the Kafka transactions that stay open in this server's shard, for the status, the metrics and the gateway.
+
+use std::collections::BTreeMap;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+#[cfg(feature = "kafka")]
+use flexlog_kafka::metrics::transactional_id;
+use flexlog_protocol::transaction::{HOLD_PREFIX, producer_of_hold};
+use flexlog_protocol::transfer::Phase;
+use flexlog_protocol::{Color, SeqNum};
+
+use super::catalog::Catalog;
+use super::driver::{Driver, ticks};
+use crate::metrics::Report;
+
+const SCAN_EVERY: Duration = Duration::from_secs(2);
+/// The most colors with tags that one step looks at.
+const COLORS_AT_ONCE: usize = 32_768;
+/// The age from which the status names a transaction. Kafka's clients time out after a minute by default.
+const OLD_AFTER: Duration = Duration::from_secs(60);
+
+/// A color's oldest open transaction, which two scans have found.
+#[derive(Clone)]
+pub(crate) struct Hold {
+    pub(crate) color: String,
+    pub(crate) producer: i64,
+    /// When this server first saw it.
+    pub(crate) since: Instant,
+}
+
+#[cfg(not(feature = "kafka"))]
+fn transactional_id(_producer: i64) -> Option<String> {
+    None
+}
+
+pub(super) fn warning(holds: &[Hold]) -> Option<String> {
+    let Hold { color, producer, since } = holds.iter().min_by_key(|hold| hold.since)?;
+    let minutes = Some(since.elapsed()).filter(|age| *age >= OLD_AFTER)?.as_secs() / 60;
+    let (name, step) = match transactional_id(*producer) {
+        Some(id) => (format!("{id:?}"), "if its producer is gone, run `flexlog transaction abort` with that id"),
+        None => (format!("of the producer {producer}"), "see `flexlog transaction list`, and give every node --kafka"),
+    };
+    Some(format!(
+        "the Kafka transaction {name} has been open for {minutes} min, and committed readers of '{color}' wait: {step}"
+    ))
+}
+
+pub(super) async fn scan(driver: Rc<Driver>, catalog: Rc<Catalog>, report: Arc<Report>) {
+    let mut due = ticks(SCAN_EVERY);
+    // By color and number: the producer, and when the hold was first seen.
+    let mut known: BTreeMap<(Color, SeqNum), (i64, Instant)> = BTreeMap::new();
+    loop {
+        let mut found = BTreeMap::new();
+        let mut next = Some(Color(0));
+        while let Some(from) = next.take() {
+            due.tick().await;
+            let engine = driver.engine();
+            let Some(member) = engine.current_member() else { break };
+            let mut colors = member.lowest_tags(from, HOLD_PREFIX);
+            for (color, hold) in colors.by_ref().take(COLORS_AT_ONCE) {
+                let Some((tag, number)) = hold.filter(|_| member.phase(color) == Phase::Open) else { continue };
+                found.extend(producer_of_hold(tag.as_bytes()).map(|id| ((color, number), (id, Instant::now()))));
+            }
+            next = colors.next().map(|(color, _)| color);
+        }
+        let mut lasting = Vec::new();
+        for (key, hold) in &mut found {
+            let Some(&(producer, since)) = known.get(key) else { continue };
+            *hold = (producer, since);
+            if let Ok(Some(record)) = catalog.finder().any_version(key.0).await {
+                lasting.push(Hold { color: record.name.to_string(), producer, since });
+            }
+        }
+        known = found;
+        *report.holds.lock() = lasting;
+    }
+}
