@@ -31,22 +31,26 @@ pub const NO_PRODUCER: Sequence = (-1, -1, -1);
 
 /// A batch of these values and timestamps.
 pub fn timed_batch(sequence: Sequence, records: impl IntoIterator<Item = (String, i64)>) -> Bytes {
-    encode_batch(sequence, records.into_iter().map(|(value, timestamp)| (None, Some(value), timestamp)))
+    encode_batch(sequence, false, records.into_iter().map(|(value, timestamp)| (None, Some(value), timestamp)))
 }
 
 /// A key, and a value or a tombstone.
 pub type Keyed = (String, Option<String>);
 
 pub fn keyed_batch(sequence: Sequence, records: &[Keyed]) -> Bytes {
-    encode_batch(sequence, records.iter().map(|(key, value)| (Some(key.clone()), value.clone(), 1)))
+    encode_batch(sequence, false, records.iter().map(|(key, value)| (Some(key.clone()), value.clone(), 1)))
+}
+
+pub fn transactional_batch(sequence: Sequence, records: &[Keyed]) -> Bytes {
+    encode_batch(sequence, true, records.iter().map(|(key, value)| (Some(key.clone()), value.clone(), 1)))
 }
 
 /// A key, a value and a timestamp.
 type Fields = (Option<String>, Option<String>, i64);
 
-fn encode_batch((id, epoch, first): Sequence, records: impl Iterator<Item = Fields>) -> Bytes {
+fn encode_batch((id, epoch, first): Sequence, transactional: bool, records: impl Iterator<Item = Fields>) -> Bytes {
     let record = |(index, (key, value, timestamp)): (i32, Fields)| Record {
-        transactional: false,
+        transactional,
         control: false,
         delete_horizon: false,
         partition_leader_epoch: -1,
@@ -130,6 +134,51 @@ pub fn commit_request(group: &str, topic: &str, offset: i64, metadata: &str) -> 
 pub fn committed_request(group: &str, topic: &str) -> OffsetFetchRequest {
     let topic = offset_fetch_request::OffsetFetchRequestTopic::default().with_name(s(topic));
     OffsetFetchRequest::default().with_group_id(s(group)).with_topics(Some(vec![topic.with_partition_indexes(vec![0])]))
+}
+
+/// A transactional id, with its producer's id and epoch.
+pub type Transactional<'a> = (&'a str, i64, i16);
+
+pub fn init_request(id: &str, timeout_ms: i32) -> InitProducerIdRequest {
+    InitProducerIdRequest::default().with_transactional_id(Some(s(id))).with_transaction_timeout_ms(timeout_ms)
+}
+
+/// For the versions up to 3. Its results are in `results_by_topic_v3_and_below`.
+pub fn add_partitions_request(
+    (id, producer, epoch): Transactional<'_>,
+    topic: &str,
+    partitions: &[i32],
+) -> AddPartitionsToTxnRequest {
+    let topic = add_partitions_to_txn_request::AddPartitionsToTxnTopic::default().with_name(s(topic));
+    AddPartitionsToTxnRequest::default()
+        .with_v3_and_below_transactional_id(s(id))
+        .with_v3_and_below_producer_id(producer.into())
+        .with_v3_and_below_producer_epoch(epoch)
+        .with_v3_and_below_topics(vec![topic.with_partitions(partitions.to_vec())])
+}
+
+pub fn add_offsets_request((id, producer, epoch): Transactional<'_>, group: &str) -> AddOffsetsToTxnRequest {
+    let request = AddOffsetsToTxnRequest::default().with_transactional_id(s(id)).with_group_id(s(group));
+    request.with_producer_id(producer.into()).with_producer_epoch(epoch)
+}
+
+pub fn transactional_commit_request(
+    (id, producer, epoch): Transactional<'_>,
+    group: &str,
+    topic: &str,
+    offset: i64,
+) -> TxnOffsetCommitRequest {
+    use txn_offset_commit_request::{TxnOffsetCommitRequestPartition, TxnOffsetCommitRequestTopic};
+
+    let partition = TxnOffsetCommitRequestPartition::default().with_committed_offset(offset);
+    let topic = TxnOffsetCommitRequestTopic::default().with_name(s(topic)).with_partitions(vec![partition]);
+    let request = TxnOffsetCommitRequest::default().with_transactional_id(s(id)).with_group_id(s(group));
+    request.with_producer_id(producer.into()).with_producer_epoch(epoch).with_topics(vec![topic])
+}
+
+pub fn end_request((id, producer, epoch): Transactional<'_>, is_committed: bool) -> EndTxnRequest {
+    let request = EndTxnRequest::default().with_transactional_id(s(id)).with_committed(is_committed);
+    request.with_producer_id(producer.into()).with_producer_epoch(epoch)
 }
 
 /// A request with its header, but without its size.
