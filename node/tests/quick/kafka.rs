@@ -2,11 +2,13 @@
 
 #[path = "../common/kafka.rs"]
 mod client;
+mod committed;
 mod fetches;
 mod hostile;
 mod offsets;
 mod producers;
 mod topics;
+mod transactions;
 mod versions;
 
 use std::process::Command;

@@ -1,6 +1,8 @@
 //! Removed records: a member gives the same answers whether or not its store has discarded them.
 
 use flexlog_protocol::Note;
+use flexlog_protocol::transaction::Stable;
+use flexlog_protocol::transfer::{Command, TagState};
 
 use super::conditions::{numbers, run, send, tagged};
 use super::learning::OTHER;
@@ -129,4 +131,31 @@ fn a_record_trimmed_during_a_read_is_not_a_hole() {
     harness.commit(Body::Trim { color: COLOR, upto: n(1, 0) });
     harness.records.remove(&(COLOR, n(1, 0)));
     assert_eq!(harness.fetch(), [answer(Answer::Trimmed { id: 9, point: n(1, 0) })]);
+}
+
+#[test]
+fn a_waiting_query_gets_the_holes_below_the_lowest_hold_once_its_own_is_released() {
+    let (mut harness, session) = Harness::serving();
+    for (seq, tags) in (1..).zip([&["a"][..], &["kafka.open:2"], &[], &["kafka.open:1"]]) {
+        send(&mut harness, &tagged(session, seq, None, tags));
+    }
+    harness.sync();
+    harness.commit(Body::Assign(vec![run(session, 1, 4, n(1, 0))]));
+    let mut ask = |wait_micros| {
+        let asked = harness.ask(Request::Stable { id: 9, color: COLOR, from: n(1, 1), tag: None, wait_micros });
+        harness.tail(&asked, n(1, 4))
+    };
+    let stable = |hold: &'static str, number, holes: Option<_>| {
+        let hold = Some((Tag::new(hold).unwrap(), number));
+        let stable = Stable { end: n(1, 4), hold, trim_point: None, holes: Vec::from_iter(holes) };
+        answer(Answer::Stable { id: 9, stable: Box::new(stable) })
+    };
+    assert_eq!(ask(0), [stable("kafka.open:2", n(1, 1), None)]);
+    assert_eq!(ask(SECOND), []);
+
+    harness.commit(Body::Hole { color: COLOR, first: n(1, 1), count: 1 });
+    let tags = vec![TagState { tag: Tag::new("kafka.open:2").unwrap(), last: None, trim: None }];
+    harness.write(Body::Command(Command::SetTags { color: COLOR, attempt: 0, tags }));
+    assert!(!harness.sync().iter().any(|output| matches!(output, Output::Answer { .. })), "it is not committed");
+    assert_eq!(harness.commit_all(), [stable("kafka.open:1", n(1, 3), Some(n(1, 1)..n(1, 2)))]);
 }

@@ -11,7 +11,7 @@ use futures::{StreamExt as _, stream};
 use tokio::task::spawn_local;
 use tokio::time::{sleep, timeout};
 
-use super::finish::{self, Permits};
+use super::finish::{self, Queues};
 use super::state::{Outcome, Phase, Producer, Serial, Transaction, check_timeout, unknown_producer};
 use super::table::{Stored, bytes_of};
 use crate::Right;
@@ -37,7 +37,8 @@ const CHANGES_AT_ONCE: usize = 16;
 pub(crate) struct Transactions {
     /// Those that a task is finishing.
     finishing: RefCell<HashSet<Serial>>,
-    pub(super) permits: Permits,
+    pub(super) releases: Queues,
+    pub(super) removals: Queues,
 }
 
 /// The answer of a release without transactions. On any other code librdkafka retries for ever, and shows no message.

@@ -27,21 +27,22 @@ use crate::topics::color_of;
 const RETRY_AFTER: (Duration, Duration) = (Duration::from_millis(20), Duration::from_secs(1));
 /// The most partitions or groups of one transaction that are finished at once.
 const PARTS_AT_ONCE: usize = 256;
-/// The releases that a member takes at once from a connection. It takes half as many removals.
+/// The releases, and the removals, that a member takes at once from a connection.
 const RELEASES_AT_ONCE: usize = 16;
+const REMOVALS_AT_ONCE: usize = 8;
 /// The most ranges that are collected before they are removed.
 const RANGES_AT_ONCE: usize = 4096;
 const READ_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Queues releases and removals by their colors' sequencers, so that an unreachable shard delays no other.
+/// A queue for each sequencer of colors, so that an unreachable shard delays no other.
 #[derive(Default)]
-pub(crate) struct Permits(RefCell<HashMap<Position, Rc<Semaphore>>>);
+pub(crate) struct Queues(RefCell<HashMap<Position, Rc<Semaphore>>>);
 
-impl Permits {
-    async fn with<T>(&self, log: &Log, count: u32, step: impl Future<Output = T>) -> T {
-        let new = || Rc::new(Semaphore::new(RELEASES_AT_ONCE));
-        let permits = Rc::clone(self.0.borrow_mut().entry(log.color().owner()).or_insert_with(new));
-        let _held = permits.acquire_many(count).await;
+impl Queues {
+    async fn run<T>(&self, log: &Log, at_once: usize, step: impl Future<Output = T>) -> T {
+        let new = || Rc::new(Semaphore::new(at_once));
+        let queue = Rc::clone(self.0.borrow_mut().entry(log.color().owner()).or_insert_with(new));
+        let _permit = queue.acquire().await;
         step.await
     }
 }
@@ -131,7 +132,7 @@ pub(super) async fn hold_number(log: &Log, producer: i64) -> Result<Option<SeqNu
 
 /// Releases the hold, unless it has passed to a later transaction.
 async fn release(gateway: &Gateway, log: &Log, producer: i64, hold: SeqNum) -> Result<()> {
-    Ok(gateway.transactions.permits.with(log, 1, log.release_tags([hold_of(producer)?], hold)).await?)
+    Ok(gateway.transactions.releases.run(log, RELEASES_AT_ONCE, log.release_tags([hold_of(producer)?], hold)).await?)
 }
 
 async fn commit(gateway: &Gateway, log: &Log, producer: i64, is_ending: impl AsyncFn() -> Result<bool>) -> Result<()> {
@@ -154,7 +155,7 @@ pub(super) async fn abort(
     let Some(hold) = hold_number(log, producer).await?.filter(|hold| *hold < marker) else { return Ok(()) };
     planted_bug!(ReleasesBeforeRemoval => release(gateway, log, producer, hold).await?);
     // T3: readers pass the hold only once the records are gone.
-    gateway.transactions.permits.with(log, 2, remove(log, producer, hold..marker)).await?;
+    gateway.transactions.removals.run(log, REMOVALS_AT_ONCE, remove(log, producer, hold..marker)).await?;
     release(gateway, log, producer, hold).await
 }
 

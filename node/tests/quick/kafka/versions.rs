@@ -242,6 +242,57 @@ impl Tour {
         assert_eq!(["g0", "g5", "g6"].map(|group| self.kafka.committed(group, "t")), [Ok(-1), Ok(4), Ok(-1)]);
     }
 
+    fn transactions(&mut self) {
+        self.kafka.create("x");
+        let first = self.kafka.call(0, &init_request("id", 60_000)).producer_id;
+        self.each(|_| init_request("id", 60_000), |v, it| (it.producer_id, it.producer_epoch) == (first, v + 1));
+        let producer = ("id", first.0, 6);
+        self.each(
+            |_| add_partitions_request(producer, "x", &[0]),
+            |_, it| it.results_by_topic_v3_and_below[0].results_by_partition[0].partition_error_code == 0,
+        );
+        self.each(|_| add_offsets_request(producer, "of x"), |_, it| it.error_code == 0);
+        self.each(
+            |v| transactional_commit_request(producer, "of x", "x", v.into()),
+            |_, it| it.topics[0].partitions[0].error_code == 0,
+        );
+        let records = [("k".to_owned(), None), ("l".to_owned(), None)];
+        let request = produce_request("x", transactional_batch((first.0, 6, 0), &records));
+        self.kafka.send(9, &request.with_transactional_id(Some(s("id"))));
+        assert_eq!(self.kafka.produced(), Ok(0));
+
+        self.each(
+            |_| ListTransactionsRequest::default().with_state_filters(vec![s("Ongoing"), s("Other")]),
+            |_, it| {
+                it.transaction_states[0].producer_id == first && it.unknown_state_filters == [s::<StrBytes>("Other")]
+            },
+        );
+        self.each(
+            |_| DescribeTransactionsRequest::default().with_transactional_ids(vec![s("id"), s("other")]),
+            |_, it| {
+                let (found, not_found) = (&it.transaction_states[0], 105);
+                (&*found.transaction_state, found.producer_epoch, &found.topics[0].partitions)
+                    == ("Ongoing", 6, &vec![0])
+                    && it.transaction_states[1].error_code == not_found
+            },
+        );
+        let topic = describe_producers_request::TopicRequest::default().with_name(s("x"));
+        self.each(
+            |_| DescribeProducersRequest::default().with_topics(vec![topic.clone().with_partition_indexes(vec![0])]),
+            |_, it| {
+                let active = it.topics[0].partitions[0].active_producers.iter();
+                active.map(|it| (it.producer_id, it.last_sequence, it.current_txn_start_offset)).eq([(first, 1, 0)])
+            },
+        );
+        self.each(|_| end_request(producer, true), |_, it| it.error_code == 0);
+        assert_eq!(self.kafka.committed("of x", "x"), Ok(3));
+        let (invalid_epoch, fenced) = (47, 90);
+        self.each(
+            |_| end_request(("id", first.0, 5), true),
+            |version, it| it.error_code == if version < 2 { invalid_epoch } else { fenced },
+        );
+    }
+
     fn declined(&mut self) {
         let (security_disabled, unsupported_version) = (54, 35);
         self.each(|_| DescribeAclsRequest::default(), |_, it| it.error_code == security_disabled);
@@ -282,6 +333,7 @@ fn every_listed_version_is_answered() {
     tour.commits();
     tour.operations();
     tour.static_leader();
+    tour.transactions();
     tour.declined();
     tour.logins(&up);
     assert_eq!(tour.tried, listed.iter().map(|api| api.api_key).collect());
