@@ -4,6 +4,7 @@
 mod catch_up;
 mod parts;
 mod rig;
+mod transactions;
 pub(crate) mod wire;
 
 use std::path::{Path, PathBuf};
@@ -52,6 +53,9 @@ pub(crate) struct KafkaArgs {
     /// Lone records in a turn.
     #[arg(long, default_value_t = 300, value_parser = clap::value_parser!(u32).range(1..))]
     lone: u32,
+    /// Transactions in the part `growth`.
+    #[arg(long, default_value_t = 100_000, value_parser = clap::value_parser!(u32).range(1..))]
+    transactions: u32,
     /// Counted runs, each with all clients in turn.
     #[arg(long, default_value_t = 7)]
     runs: usize,

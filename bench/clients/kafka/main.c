@@ -12,7 +12,7 @@
 #include <string.h>
 #include <time.h>
 
-enum { NODES = 3, TIMEOUT_MS = 120000, BATCH = 1000, JSON_BYTES = 512, POOL_BYTES = 16 << 20 };
+enum { NODES = 3, TIMEOUT_MS = 120000, BATCH = 1000, COMMIT_MS = 100, JSON_BYTES = 512, POOL_BYTES = 16 << 20 };
 
 struct usage {
     double seconds, server_seconds, loopback_bytes;
@@ -20,7 +20,7 @@ struct usage {
 
 static clockid_t servers[NODES];
 static char *brokers, *name, **settings, error[512];
-static int partitions;
+static int partitions, is_transactional;
 static long records, size, in_flight;
 
 static void require(int holds, const char *otherwise) {
@@ -32,6 +32,10 @@ static void require(int holds, const char *otherwise) {
 
 static void check(rd_kafka_resp_err_t code) {
     if (code) require(0, rd_kafka_err2str(code));
+}
+
+static void check_call(rd_kafka_error_t *failure) {
+    if (failure) require(0, rd_kafka_error_string(failure));
 }
 
 static double seconds(clockid_t clock) {
@@ -76,11 +80,24 @@ static rd_kafka_t *new_client(rd_kafka_type_t type) {
         char key[100], value[100];
         require(sscanf(*setting, "%99[^=]=%99s", key, value) == 2, "a setting is not NAME=VALUE");
         set(conf, key, value);
+        is_transactional |= !strcmp(key, "transactional.id");
     }
     rd_kafka_conf_set_dr_msg_cb(conf, on_delivery);
     rd_kafka_t *client = rd_kafka_new(type, conf, error, sizeof error);
     require(client != NULL, error);
+    if (is_transactional) {
+        check_call(rd_kafka_init_transactions(client, TIMEOUT_MS));
+        check_call(rd_kafka_begin_transaction(client));
+    }
     return client;
+}
+
+/* Waits until all records are acknowledged. A transactional producer commits them, and begins again. */
+static void complete(rd_kafka_t *client) {
+    while (in_flight) rd_kafka_poll(client, 100);
+    if (!is_transactional) return;
+    check_call(rd_kafka_commit_transaction(client, TIMEOUT_MS));
+    check_call(rd_kafka_begin_transaction(client));
 }
 
 static void submit(rd_kafka_t *client, rd_kafka_topic_t *topic, int partition, char *value, size_t length) {
@@ -91,12 +108,12 @@ static void submit(rd_kafka_t *client, rd_kafka_topic_t *topic, int partition, c
     in_flight++;
 }
 
-/* Produces one record to each partition, and returns the seconds until all are acknowledged. */
+/* Produces one record to each partition, and returns the seconds until all are complete. */
 static double round_trip(rd_kafka_t *client, rd_kafka_topic_t *topic) {
     static char value[1024];
     double start = seconds(CLOCK_MONOTONIC);
     for (int partition = 0; partition < partitions; partition++) submit(client, topic, partition, value, sizeof value);
-    while (in_flight) rd_kafka_poll(client, 100);
+    complete(client);
     return seconds(CLOCK_MONOTONIC) - start;
 }
 
@@ -124,12 +141,20 @@ static struct usage produce(void) {
     rd_kafka_topic_t *topic = rd_kafka_topic_new(client, name, NULL);
     round_trip(client, topic);
     struct usage start = begin();
+    double committed = start.seconds;
     for (long index = 0; index < records; index++) {
         char *value = pool + index % values * stride;
         submit(client, topic, index % partitions, value, size ? (size_t)size : strlen(value));
-        if (index % BATCH == 0) rd_kafka_poll(client, 0);
+        if (index % BATCH) continue;
+        rd_kafka_poll(client, 0);
+        if (is_transactional && seconds(CLOCK_MONOTONIC) - committed >= COMMIT_MS / 1e3) {
+            committed = seconds(CLOCK_MONOTONIC);
+            check(rd_kafka_flush(client, TIMEOUT_MS));
+            complete(client);
+        }
     }
     check(rd_kafka_flush(client, TIMEOUT_MS));
+    complete(client);
     return since(start);
 }
 
@@ -174,21 +199,21 @@ static int ascending(const void *left, const void *right) {
     return (difference > 0) - (difference < 0);
 }
 
-/* The median time until a lone record is acknowledged, and with a `queue` also consumed. */
-static struct usage latency(rd_kafka_queue_t *queue) {
+/* A percentile of the time until a lone record is complete, and with a `queue` also consumed. */
+static struct usage latency(rd_kafka_queue_t *queue, int pause_ms, int percent) {
     rd_kafka_t *client = new_client(RD_KAFKA_PRODUCER);
     rd_kafka_topic_t *topic = rd_kafka_topic_new(client, name, NULL);
     double *times = calloc(records, sizeof *times);
     require(times != NULL, "out of memory");
     for (long index = 0; index < records; index++) {
-        poll(NULL, 0, 4);
+        poll(NULL, 0, pause_ms);
         double start = seconds(CLOCK_MONOTONIC);
         round_trip(client, topic);
         if (queue) receive(queue, partitions);
         times[index] = seconds(CLOCK_MONOTONIC) - start;
     }
     qsort(times, records, sizeof *times, ascending);
-    return (struct usage){.seconds = times[records / 2]};
+    return (struct usage){.seconds = times[records * percent / 100]};
 }
 
 static int has_input(int timeout_ms) { return poll(&(struct pollfd){.events = POLLIN}, 1, timeout_ms); }
@@ -207,12 +232,28 @@ static struct usage longest_pause(void) {
     return longest;
 }
 
+/* The line may arrive in pieces, and its writer fails if this process exits before the last. */
+static void read_line(void) {
+    for (int byte = 0; byte != '\n' && byte != EOF;) byte = getchar();
+}
+
+/* A round trip every 100 ms, from `ready` until a line of input. */
+static void keep_pace(void) {
+    rd_kafka_t *client = new_client(RD_KAFKA_PRODUCER);
+    rd_kafka_topic_t *topic = rd_kafka_topic_new(client, name, NULL);
+    round_trip(client, topic);
+    puts("ready");
+    for (int left_ms = 0; !has_input(left_ms > 0 ? left_ms : 0);) {
+        left_ms = COMMIT_MS - (int)(round_trip(client, topic) * 1e3);
+    }
+    read_line();
+}
+
 /* The cost of what others do from `ready` until a line of input. */
 static struct usage observe(void) {
     struct usage start = begin();
     puts("ready");
-    /* The line may arrive in pieces, and its writer fails if this process exits before the last. */
-    for (int byte = 0; byte != '\n' && byte != EOF;) byte = getchar();
+    read_line();
     return since(start);
 }
 
@@ -265,8 +306,11 @@ int main(int argc, char **argv) {
     else if (!strcmp(job, "delete")) used = administer(0);
     else if (!strcmp(job, "produce")) used = produce();
     else if (!strcmp(job, "consume")) used = consume();
-    else if (!strcmp(job, "lone")) used = latency(NULL);
-    else if (!strcmp(job, "end-to-end")) used = latency(subscribe(&used));
+    else if (!strcmp(job, "lone")) used = latency(NULL, 4, 50);
+    else if (!strcmp(job, "p99")) used = latency(NULL, 1, 99);
+    else if (!strcmp(job, "repeat")) used = latency(NULL, 0, 50);
+    else if (!strcmp(job, "paced")) keep_pace();
+    else if (!strcmp(job, "end-to-end")) used = latency(subscribe(&used), 4, 50);
     else if (!strcmp(job, "pause")) used = longest_pause();
     else if (!strcmp(job, "observe")) used = observe();
     else require(0, "unknown job");

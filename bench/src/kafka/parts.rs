@@ -8,7 +8,7 @@ use serde::Serialize;
 use serde_json::json;
 
 use super::rig::{self, JSON, Load, NODES, Rig, Usage};
-use super::{KafkaArgs, SIZES, catch_up, native_latency};
+use super::{KafkaArgs, SIZES, catch_up, native_latency, transactions};
 use crate::Outcome;
 use crate::measure::{Spread, columns, folder_in, in_turns, in_warm_turns, runtime};
 
@@ -40,10 +40,14 @@ pub(super) enum Part {
     Http,
     /// The latency of a lone record.
     Lone,
+    /// The rate and the latency of transactions, and their cost to another producer. Only with --only.
+    Transactions,
+    /// Memory and tag slots over many transactions. Only with --only.
+    Growth,
 }
 
 /// The named figures of one turn.
-type Figures = Vec<(&'static str, f64)>;
+pub(super) type Figures = Vec<(&'static str, f64)>;
 
 #[derive(Serialize)]
 struct Row {
@@ -70,7 +74,7 @@ fn case(action: &str, load: Load) -> String {
     format!("{action}, {value}, partitions={}{setting}", load.partitions)
 }
 
-async fn open(rig: &Rig) -> Outcome<Log> {
+pub(super) async fn open(rig: &Rig) -> Outcome<Log> {
     Ok(Client::connect(rig.nodes.addresses()).await?.color(&rig.topic()).await?)
 }
 
@@ -187,6 +191,29 @@ impl Comparison<'_> {
         })
     }
 
+    fn transactions(&mut self) -> Outcome<()> {
+        for size in SIZES {
+            let load = self.load(size, 1, PLAIN);
+            self.write("a commit every 100 ms", load, |rig| transactions::rate(rig, load))?;
+        }
+        for partitions in [1, 100] {
+            let load = Load { setting: PLAIN, ..self.lone_load(partitions) };
+            self.write("a lone transaction", load, |rig| transactions::lone(rig, load))?;
+            self.write("beside transactions", load, |rig| transactions::neighbour(rig, load))?;
+        }
+        Ok(())
+    }
+
+    fn growth(&mut self) -> Outcome<()> {
+        let load = Load { records: self.args.transactions as usize, ..self.lone_load(1) };
+        let turns = in_warm_turns(1, &mut self.rigs, |rig| {
+            rig.create(load)?;
+            transactions::growth(rig, load)
+        })?;
+        self.add_rows(&format!("{} transactions", load.records), &turns);
+        Ok(())
+    }
+
     fn create(&mut self) -> Outcome<()> {
         let load = self.lone_load(1000);
         let turns = in_warm_turns(self.args.runs, &mut self.rigs, |rig| {
@@ -236,6 +263,8 @@ impl Comparison<'_> {
                 self.http("HTTP follow", catch_up::follow)
             }
             Part::Lone => self.lone(),
+            Part::Transactions => self.transactions(),
+            Part::Growth => self.growth(),
         }
     }
 }
@@ -247,9 +276,11 @@ pub(super) fn run(args: &KafkaArgs) -> Outcome<()> {
     let mut programs = vec![None];
     programs.extend(args.baseline.as_deref().map(Some));
     let mut comparison = Comparison { args, client, programs, rigs: Vec::new(), rows: Vec::new() };
-    let parts = if args.only.is_empty() { Part::value_variants() } else { args.only.as_slice() };
+    // A baseline may have no transactions.
+    let usual = Part::value_variants().iter().filter(|part| !matches!(part, Part::Transactions | Part::Growth));
+    let parts = if args.only.is_empty() { usual.copied().collect() } else { args.only.clone() };
     for part in parts {
-        comparison.measure(*part)?;
+        comparison.measure(part)?;
     }
 
     let rows = &comparison.rows;

@@ -20,7 +20,7 @@ pub(super) struct Load {
     pub partitions: usize,
     pub records: usize,
     pub size: usize,
-    /// One of librdkafka's, as `NAME=VALUE`.
+    /// librdkafka's, each as `NAME=VALUE`, with spaces between them.
     pub setting: &'static str,
 }
 
@@ -75,11 +75,12 @@ impl Rig {
         self.run("create", load)
     }
 
-    fn command(&self, job: &str, load: Load) -> Command {
+    pub fn command(&self, job: &str, load: Load) -> Command {
         let pids = Vec::from_iter(self.nodes.group.pids().iter().map(|pid| pid.as_raw_pid().to_string()));
         let mut command = Command::new(&self.client);
         command.arg(pids.join(",")).arg(&self.brokers).arg(job).arg(self.topic());
-        command.args([load.partitions, load.records, load.size].map(|number| number.to_string())).arg(load.setting);
+        command.args([load.partitions, load.records, load.size].map(|number| number.to_string()));
+        command.args(load.setting.split(' '));
         command
     }
 
