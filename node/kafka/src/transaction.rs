@@ -10,3 +10,5 @@ pub(crate) mod operator;
 mod orphans;
 pub(crate) mod state;
 pub(crate) mod table;
+#[cfg(test)]
+mod tests;
