@@ -1,7 +1,9 @@
-"""Nodes with a Kafka port, and `kcat`."""
+"""Nodes with a Kafka port, `kcat`, and the workers."""
 
+import os
 import socket
 import subprocess
+import sys
 import threading
 import time
 from collections.abc import Callable, Iterator
@@ -46,6 +48,12 @@ def kcat(address: str, *words: str, stdin: str = "") -> str:
     )
     assert done.returncode == 0, done.stderr
     return done.stdout
+
+
+def worker_command(client: str, *arguments: str) -> list[str]:
+    if client == "kafkajs":
+        return ["node", f"{os.environ['KAFKAJS']}/worker.js", *arguments]
+    return [sys.executable, str(Path(__file__).with_name("worker.py")), client, *arguments]
 
 
 def is_listening(address: str) -> bool:

@@ -121,13 +121,10 @@ def test_topics_and_groups_are_administered(started: tuple[Node, str], settings:
     assert "stock" not in started[0].command("colors")
 
 
-def test_transactions_and_append_times_are_refused(settings: Settings) -> None:
+def test_append_times_are_refused(settings: Settings) -> None:
     admin = AdminClient(settings)
     with pytest.raises(KafkaException, match="LogAppendTime is not supported"):
         only(admin.create_topics([NewTopic("table", 1, config={"message.timestamp.type": "LogAppendTime"})]))
-    with pytest.raises(KafkaException, match="transactions are not supported") as refusal:
-        Producer(settings | {"transactional.id": "t"}).init_transactions(PATIENCE)
-    assert refusal.value.args[0].fatal()
 
 
 def test_tls_tokens_and_rights_apply(tmp_path: Path) -> None:
@@ -236,10 +233,12 @@ def test_a_function_reads_a_grown_topic_in_order(started: tuple[Node, str], sett
 def test_the_tutorial_prints_what_it_says(tmp_path: Path) -> None:
     page = (ROOT / "docs/start/kafka.md").read_text()
     blocks = re.findall(r"^```(sh|python|text)\n(.*?)^```", page, re.DOTALL | re.MULTILINE)
-    script, program, expected = ("".join(it for kind, it in blocks if kind == own) for own in ["sh", "python", "text"])
-    (tmp_path / "billing.py").write_text(program)
+    script, expected = ("".join(it for kind, it in blocks if kind == own) for own in ["sh", "text"])
+    names = re.findall(r"Put this into `(.+?)`", page)
+    for name, program in zip(names, (it for kind, it in blocks if kind == "python"), strict=True):
+        (tmp_path / name).write_text(program)
     assert (
         subprocess.run(["bash", "-c", script], cwd=tmp_path, stdout=subprocess.PIPE, text=True, check=True).stdout
         == expected
     )
-    subprocess.run(["mypy", "--strict", "billing.py"], cwd=tmp_path, check=True)
+    subprocess.run(["mypy", "--strict", *names], cwd=tmp_path, check=True)

@@ -1,8 +1,6 @@
 """Five clients produce and consume in groups, while each of three nodes is killed in turn."""
 
-import os
 import subprocess
-import sys
 from collections import defaultdict
 from contextlib import ExitStack
 from pathlib import Path
@@ -10,7 +8,7 @@ from pathlib import Path
 import pytest
 from confluent_kafka.cimpl import NewTopic
 
-from brokers import kcat, three_brokers, until
+from brokers import kcat, three_brokers, until, worker_command
 
 CLIENTS = ["kcat", "confluent-kafka", "kafka-python", "aiokafka", "kafkajs"]
 PARTITIONS = 3
@@ -25,10 +23,8 @@ FORMAT = r"%p %o %k:%s\n"
 
 
 def command(client: str, role: str, brokers: str) -> list[str]:
-    if client == "kafkajs":
-        return ["node", f"{os.environ['KAFKAJS']}/worker.js", role, brokers, client]
     if client != "kcat":
-        return [sys.executable, str(Path(__file__).with_name("worker.py")), client, role, brokers, client]
+        return worker_command(client, role, brokers, client)
     words = ["kcat", "-b", brokers, "-E", "-q"]
     if role == "produce":
         return [*words, "-P", "-t", client, "-K:", "-z", "lz4", "-X", "enable.idempotence=true"]

@@ -2,6 +2,7 @@
 
 The applications in `streams` answer each record of `orders` in `totals`, with the sum of its key's amounts. A negative
 amount deletes the key, and 0 only reads it. They get a record at least once, and recognize a repeat by its serial.
+In its exactly-once mode, Quix Streams relies on transactions instead.
 """
 
 import json
@@ -9,7 +10,7 @@ import os
 import subprocess
 from collections import Counter
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from tempfile import mkdtemp
 
@@ -18,6 +19,7 @@ from confluent_kafka import ConsumerGroupTopicPartitions
 from confluent_kafka.admin import AdminClient, AlterConfigOpType, ConfigEntry, ConfigResource, ResourceType
 from confluent_kafka.cimpl import NewTopic
 
+import pipeline
 from brokers import PATIENCE, kcat, three_brokers, until
 
 PARTITIONS = 2
@@ -117,6 +119,23 @@ def test_state_is_restored_from_a_compacted_changelog(tmp_path: Path, framework:
         until("two brokers are left", lambda: len(admin.list_topics(timeout=PATIENCE).brokers) == 2)
         with sums.running(tmp_path):
             sums.add(KEYS, 0)
+
+
+def test_quix_sums_exactly_once(tmp_path: Path) -> None:
+    def values(serial: int) -> tuple[str, str]:
+        answer = {"serial": serial, "total": serial // pipeline.KEYS + 1}
+        return json.dumps({"serial": serial, "amount": 1}), json.dumps(answer, separators=(",", ":"))
+
+    with three_brokers(tmp_path) as (nodes, brokers, _), ExitStack() as running:
+        script = Path(__file__).parent / "streams/quix_sums.py"
+        words = [f"{os.environ['STREAMS']}/bin/python", str(script), brokers, mkdtemp(dir=tmp_path), "exactly-once"]
+        sums = pipeline.Pipeline(brokers, words, "sums", values, running)
+        sums.survive_kills(nodes)
+        # Without local state, the sums come from a changelog that has had aborted records.
+        sums.kill_in_transaction()
+        words[3] = mkdtemp(dir=tmp_path)
+        sums.advance("after a restore")
+        sums.finish()
 
 
 @pytest.mark.parametrize("version", ["1", "2"])

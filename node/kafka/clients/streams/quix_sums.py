@@ -1,11 +1,15 @@
-"""Sums each key's amounts in a Quix Streams store: quix_sums.py BROKERS FOLDER. See test_frameworks.py."""
+"""Sums each key's amounts in a Quix Streams store. See test_frameworks.py.
+
+quix_sums.py BROKERS FOLDER [exactly-once]
+"""
 
 import sys
 from pathlib import Path
 
 from quixstreams import Application, State
 
-brokers, folder = sys.argv[1:]
+brokers, folder = sys.argv[1:3]
+is_exactly_once = sys.argv[3:] == ["exactly-once"]
 app = Application(
     brokers,
     consumer_group="sums",
@@ -13,6 +17,9 @@ app = Application(
     commit_interval=0.5,
     state_dir=folder,
     consumer_extra_config={"session.timeout.ms": 10_000},
+    processing_guarantee="exactly-once" if is_exactly_once else "at-least-once",
+    # Each start takes a new transactional id, so only the timeout ends the transaction of a killed process.
+    producer_extra_config={"transaction.timeout.ms": 15_000} if is_exactly_once else {},
 )
 
 
@@ -21,7 +28,7 @@ def add(order: dict[str, int], state: State[str, list[int]]) -> dict[str, int]:
     if order["amount"] < 0:
         state.delete("sum")
         total = 0
-    elif order["amount"] > 0 and order["serial"] > serial:
+    elif order["amount"] > 0 and (is_exactly_once or order["serial"] > serial):
         total += order["amount"]
         state.set("sum", [order["serial"], total])
     return {"serial": order["serial"], "total": total}
