@@ -35,6 +35,10 @@ pub struct ReadArgs {
     /// Print only records with this tag.
     #[arg(long, value_name = "TAG", value_parser = tags::known)]
     tag: Option<Tag>,
+    /// Print only what Kafka's transactions have committed: no aborted record, and none from the oldest open
+    /// transaction on.
+    #[arg(long)]
+    committed: bool,
     #[command(flatten)]
     shape: Shape,
     #[command(flatten)]
@@ -58,8 +62,12 @@ impl Start {
     }
 
     /// Refuses a start in a future epoch, and warns of one that skips future records of the current epoch.
-    async fn check(&self, log: &Log, tail: SeqNum) -> Result<(), ReadError> {
-        if let Some(from) = self.number().filter(|from| *from > tail) {
+    async fn check(&self, stream: &Stream, tail: SeqNum) -> Result<(), ReadError> {
+        let Some(from) = self.number().filter(|from| *from > tail) else { return Ok(()) };
+        let log = &stream.log;
+        // The records of an open transaction have their numbers already.
+        let tail = if stream.is_committed { log.stable(None).await?.end } else { tail };
+        if from > tail {
             log.check_start(from).await?;
             let name = log.name();
             note(&format!("the next number of {name} is only {tail}: new records below {from} are skipped"));
@@ -72,19 +80,28 @@ impl Start {
 struct Stream {
     log: Log,
     tagged: Option<Tagged>,
+    /// Whether `log` and `tagged` read only [committed](Log::committed) records.
+    is_committed: bool,
     label: Label,
 }
 
 impl Stream {
     /// The `nth` that a command prints.
-    async fn open(client: &Client, color: &str, tag: Option<Tag>, nth: usize) -> Result<Self, Stop> {
+    async fn open(
+        client: &Client,
+        color: &str,
+        tag: Option<Tag>,
+        is_committed: bool,
+        nth: usize,
+    ) -> Result<Self, Stop> {
         let log = suggest::existing_color(client, color).await?;
+        let log = if is_committed { log.committed() } else { log };
         let tagged = match tag {
             Some(tag) => Some(log.tag(tags::of(Some(&log), tag).await?)),
             None => None,
         };
         let label = Label { name: log.name().to_owned(), style: terminal::hue(nth) };
-        Ok(Self { log, tagged, label })
+        Ok(Self { log, tagged, is_committed, label })
     }
 
     fn subscribe(&self, from: SeqNum) -> Subscription {
@@ -116,13 +133,13 @@ pub fn run_read(args: ReadArgs) -> Running {
 }
 
 async fn read_command(args: ReadArgs) -> Result<(), Stop> {
-    let stream = Stream::open(&args.common.connect().await?, &args.color, args.tag, 0).await?;
+    let stream = Stream::open(&args.common.connect().await?, &args.color, args.tag, args.committed, 0).await?;
     let mut output = args.common.output().with_shape(args.shape);
     if let Some(number) = args.number {
         read_one(&stream, number, &mut output).await?;
     } else {
         let tail = stream.log.tail().await?;
-        args.start.check(&stream.log, tail).await?;
+        args.start.check(&stream, tail).await?;
         // A record requested by number may be about to arrive; all other reads end at the current tail.
         let span = Span { from: args.start.number().unwrap_or(SeqNum::MIN), end: tail, limit: args.limit };
         table::print(&stream, span, args.to, &mut output).await?;
@@ -137,7 +154,7 @@ async fn read_one(stream: &Stream, number: SeqNum, output: &mut Output) -> Resul
         ReadOutcome::Hole => {
             format!(
                 "{color} has no record at {number}: the number was skipped, or is past the end of its epoch, or \
-                 compaction has removed the record"
+                 compaction has removed the record, or its transaction was aborted"
             )
         }
         ReadOutcome::Trimmed { point } => {
@@ -146,8 +163,27 @@ async fn read_one(stream: &Stream, number: SeqNum, output: &mut Output) -> Resul
                 point.above()
             )
         }
-        ReadOutcome::NotYet { tail } => format!("{color} has no record at {number} yet: its next number is {tail}"),
+        ReadOutcome::NotYet { tail } => explain_not_yet(stream, number, tail).await?,
     }))
+}
+
+async fn explain_not_yet(stream: &Stream, number: SeqNum, mut tail: SeqNum) -> Result<String, ReadError> {
+    let color = &stream.label.name;
+    if stream.is_committed {
+        let stable = stream.log.stable(None).await?;
+        if (stable.bound()..stable.end).contains(&number) {
+            return Ok(format!(
+                "{number} of {color} is in or after a Kafka transaction that is open since {}: try again when that \
+                 has ended, or omit --committed",
+                stable.bound()
+            ));
+        }
+        if number < stable.end {
+            return Ok(format!("{number} of {color} was not committed yet when it was read: try again"));
+        }
+        tail = stable.end;
+    }
+    Ok(format!("{color} has no record at {number} yet: its next number is {tail}"))
 }
 
 /// Records to read.

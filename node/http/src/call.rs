@@ -11,7 +11,7 @@ use axum::http::request::Parts;
 use axum::http::{HeaderValue, Uri, header};
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
-use flexlog_client::{SeqNum, Tag};
+use flexlog_client::{Log, SeqNum, Tag};
 use flexlog_service::http::server::Connection;
 use percent_encoding::percent_decode_str;
 use serde::{Deserialize, Serialize};
@@ -192,6 +192,26 @@ impl Query {
 
     pub(crate) fn tag(&self) -> Result<Option<Tag>, Problem> {
         self.one("tag")?.map(tag).transpose()
+    }
+
+    pub(crate) fn isolation(&self) -> Result<Isolation, Problem> {
+        Ok(if self.flag("committed")? { Isolation::Committed } else { Isolation::Uncommitted })
+    }
+}
+
+/// Which records of Kafka's transactions a request reads.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Isolation {
+    Uncommitted,
+    Committed,
+}
+
+impl Isolation {
+    pub(crate) fn apply(self, log: Log) -> Log {
+        match self {
+            Self::Uncommitted => log,
+            Self::Committed => log.committed(),
+        }
     }
 }
 

@@ -15,7 +15,7 @@ use tokio::time::sleep;
 use self::events::{Events, Output};
 pub(crate) use self::events::{is_event_source, retry_as_stream};
 use self::follower::Follower;
-use crate::call::{self, Call};
+use crate::call::{self, Call, Isolation};
 use crate::caller::{Logs, Missing};
 use crate::metrics;
 use crate::problem::{Code, Problem};
@@ -57,9 +57,15 @@ enum Start {
     Last(usize),
 }
 
+/// Which records a follower gets.
+struct Selection {
+    tag: Option<Tag>,
+    isolation: Isolation,
+}
+
 pub(crate) async fn follow(call: Call) -> Result<Response, Problem> {
-    let query =
-        call.query(&["from", "since", "last", "tag", "wait", "cluster", "access_token"])?.without_default("last", 0);
+    let query = call.query(&["from", "since", "last", "tag", "committed", "wait", "cluster", "access_token"])?;
+    let query = query.without_default("last", 0);
     query.either(&["from", "since", "last"])?;
     check_cluster(&call, query.parsed("cluster", "a cluster's id", |text| text.parse().ok())?)?;
     let last_id = call.header("last-event-id").filter(|id| !id.is_empty());
@@ -72,7 +78,7 @@ pub(crate) async fn follow(call: Call) -> Result<Response, Problem> {
         (None, Some(time), _) => Start::Since(time),
         (None, None, last) => Start::Last(last.unwrap_or(0)),
     };
-    let tag = query.tag()?;
+    let selection = Selection { tag: query.tag()?, isolation: query.isolation()? };
     // A follower that has seen records of the color must learn that it was deleted.
     let may_wait = query.flag("wait")? && last_id.is_none_or(|id| id.epoch() == SeqNum::MIN.epoch());
     if call.connection.is_spare() {
@@ -80,7 +86,7 @@ pub(crate) async fn follow(call: Call) -> Result<Response, Problem> {
     }
     let slot = call.caller.shares.followers.take(1)?;
     let reader = call.caller.reader_for_follower().await?;
-    let follower = match open(&call, &reader, start, tag.as_ref()).await {
+    let follower = match open(&call, &reader, start, &selection).await {
         Err(problem) if may_wait && problem.is(Code::NO_SUCH_COLOR) => None,
         opened => Some(opened?),
     };
@@ -90,7 +96,7 @@ pub(crate) async fn follow(call: Call) -> Result<Response, Problem> {
         let stream = async {
             let follower = match follower {
                 Some(follower) => Some(follower),
-                None => wait_for_color(&call, &reader, start, tag.as_ref(), &output).await,
+                None => wait_for_color(&call, &reader, start, &selection, &output).await,
             };
             if let Some(follower) = follower {
                 follower.run(&output).await;
@@ -105,11 +111,14 @@ pub(crate) async fn follow(call: Call) -> Result<Response, Problem> {
     Ok(response)
 }
 
-async fn open(call: &Call, reader: &Logs, start: Start, tag: Option<&Tag>) -> Result<Follower, Problem> {
-    let open = |log: Log| async move {
+async fn open(call: &Call, reader: &Logs, start: Start, selection: &Selection) -> Result<Follower, Problem> {
+    let tag = selection.tag.as_ref();
+    let open = |uncommitted: Log| async move {
+        let log = selection.isolation.apply(uncommitted.clone());
         let from = match start {
             Start::From(from) => from,
-            Start::Resume(from) => check_resume(&log, from).await?,
+            // A valid position may be beyond an open transaction.
+            Start::Resume(from) => check_resume(&uncommitted, from).await?,
             Start::Since(time) => log.since(time).await?,
             Start::Last(count) => start_of_last(&log, tag, count).await?,
         };
@@ -141,7 +150,7 @@ async fn wait_for_color(
     call: &Call,
     reader: &Logs,
     mut start: Start,
-    tag: Option<&Tag>,
+    selection: &Selection,
     output: &Output,
 ) -> Option<Follower> {
     let mut events = Events::default();
@@ -157,7 +166,7 @@ async fn wait_for_color(
     let lookup = async {
         loop {
             sleep(waiting.interval()).await;
-            match open(call, reader, start, tag).await {
+            match open(call, reader, start, selection).await {
                 Err(problem) if problem.is(Code::NO_SUCH_COLOR) || problem.is_retryable => {}
                 opened => return opened,
             }

@@ -12,7 +12,7 @@ use serde::Serialize;
 use serde_json::json;
 use tokio::time::timeout;
 
-use crate::call::Call;
+use crate::call::{Call, Isolation};
 use crate::caller::Missing;
 use crate::json::{self, Number, StoredRecord};
 use crate::problem::{Code, Problem};
@@ -32,11 +32,28 @@ const STREAM_TIMEOUT: Duration = Duration::from_millis(250);
 
 pub(crate) async fn one(call: Call) -> Result<Response, Problem> {
     let is_json = |text: &str| ["raw", "json"].contains(&text).then_some(text == "json");
-    let is_json = call.query(&["format"])?.parsed("format", "raw or json", is_json)? == Some(true);
+    let query = call.query(&["format", "committed"])?;
+    let is_json = query.parsed("format", "raw or json", is_json)? == Some(true);
+    let isolation = query.isolation()?;
     let color = call.color();
     let number = call.number()?;
-    let read = |log: Log| async move { Ok(log.read(number).await?) };
     let problem = |code, what| Problem::new(code, format!("{number} of color '{color}' {what}"));
+    let read = |log: Log| async move {
+        let outcome = isolation.apply(log.clone()).read(number).await?;
+        if let (ReadOutcome::NotYet { tail }, Isolation::Committed) = (&outcome, isolation) {
+            let stable = log.stable(None).await?;
+            if (stable.bound()..stable.end).contains(&number) {
+                let step = "Wait for it with GET …/follow?from=NUMBER&committed=true, or omit committed.";
+                let open = problem(Code::NOT_YET, "is in or after a Kafka transaction that is still open");
+                return Err(open.with("tail", *tail).next_step(step));
+            }
+            // An open transaction may keep `tail` in an earlier epoch.
+            if number.epoch() <= stable.end.epoch() {
+                return Err(problem(Code::NOT_YET, "has no record yet").with("tail", *tail));
+            }
+        }
+        Ok(outcome)
+    };
     let record = match call.caller.reader.with(color, Missing::Fail, read).await? {
         ReadOutcome::Record(record) => record,
         ReadOutcome::Hole => return Err(problem(Code::HOLE, "names no record, and never will")),
@@ -65,8 +82,9 @@ pub(crate) async fn one(call: Call) -> Result<Response, Problem> {
 }
 
 pub(crate) async fn tail(call: Call) -> Result<Response, Problem> {
-    call.query(&[])?;
-    let tail = call.caller.reader.with(call.color(), Missing::Fail, |log| async move { Ok(log.tail().await?) }).await?;
+    let isolation = call.query(&["committed"])?.isolation()?;
+    let read = |log| async move { Ok(isolation.apply(log).tail().await?) };
+    let tail = call.caller.reader.with(call.color(), Missing::Fail, read).await?;
     call.answer(&json!({ "tail": Number(tail) }))
 }
 
@@ -86,19 +104,22 @@ struct Page {
 }
 
 pub(crate) async fn page(call: Call) -> Result<Response, Problem> {
-    let query = call.query(&["from", "since", "to", "limit", "last", "tag"])?.without_default("limit", DEFAULT_LIMIT);
+    let query = call.query(&["from", "since", "to", "limit", "last", "tag", "committed"])?;
+    let query = query.without_default("limit", DEFAULT_LIMIT);
     query.either(&["from", "since"])?;
     query.either(&["limit", "last"])?;
     let from = query.number("from")?;
     let since = query.time("since")?;
     let to = query.number("to")?;
     let tag = &query.tag()?;
+    let isolation = query.isolation()?;
     let (direction, limit) = match query.count("last", 1..=MAX_LIMIT)? {
         Some(last) => (Direction::Backwards, last),
         None => (Direction::Forwards, query.count("limit", 1..=MAX_LIMIT)?.unwrap_or(DEFAULT_LIMIT)),
     };
     let caller = &call.caller;
     let read = |log: Log| async move {
+        let log = isolation.apply(log);
         let start = match since {
             Some(time) => log.since(time).await?,
             None => from.unwrap_or(SeqNum::MIN),

@@ -46,7 +46,9 @@ pub(super) async fn print(
     let bound = to.map_or(SeqNum::MAX, SeqNum::above);
     let mut baseline = Baseline::take(log).await?;
     if let Some(baseline) = &baseline {
-        span.end = span.end.max(end_of(&baseline.stats));
+        // Statistics count open transactions, which the read must not wait for. Compaction never passes those.
+        let readable = if stream.is_committed { log.tail().await? } else { SeqNum::MAX };
+        span.end = span.end.max(end_of(&baseline.stats).min(readable));
     }
     // The shards of a wide color count at different moments, so prefer another round.
     if log.color().is_wide() && to.is_none() {
@@ -72,6 +74,10 @@ pub(super) async fn print(
         // Decide whether later records may have replaced some that the round has missed.
         let next = if limit == Some(0) { None } else { round.next_round(log).await? };
         let Some(next) = next else { return Ok(span.end) };
+        // Aborts remove records too, but nothing replaces those.
+        if stream.is_committed && matches!(log.compaction().await, Ok(None)) {
+            return Ok(span.end);
+        }
         if let Some(baseline) = baseline.take()
             && baseline.is_intact(log).await?
         {

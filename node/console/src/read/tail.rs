@@ -1,9 +1,10 @@
 //! `flexlog tail`: prints the last records of each color in turn, and optionally follows them.
 
 use clap::Args;
-use flexlog_client::{Client, Cursor};
+use flexlog_client::{Client, Cursor, Log, ReadError};
 use flexlog_protocol::limits::MAX_SUBSCRIPTIONS_PER_CONNECTION;
 use flexlog_protocol::{SeqNum, Tag};
+use futures::stream::{self, StreamExt as _, TryStreamExt as _};
 
 use super::follow::{Followed, follow};
 use super::last::Last;
@@ -14,6 +15,8 @@ use crate::{Common, Running, Stop, amount, note, tags};
 
 /// The default number of records to print.
 const LAST: u64 = 10;
+/// The most colors whose committed ends are requested concurrently.
+const TAILS_AT_ONCE: usize = 64;
 
 /// Arguments of `flexlog tail`.
 #[derive(Args)]
@@ -42,6 +45,10 @@ pub struct TailArgs {
     /// Print only records with this tag.
     #[arg(long, value_name = "TAG", value_parser = tags::known)]
     tag: Option<Tag>,
+    /// Print only what Kafka's transactions have committed: no aborted record, and none from the oldest open
+    /// transaction on.
+    #[arg(long)]
+    committed: bool,
     /// Keep printing new records until interrupted.
     #[arg(long, short)]
     follow: bool,
@@ -69,7 +76,7 @@ impl TailArgs {
         tail: SeqNum,
         output: &mut Output,
     ) -> Result<(SeqNum, bool), Stop> {
-        self.start.check(&stream.log, tail).await?;
+        self.start.check(stream, tail).await?;
         if let Some(saved) = saved.filter(|saved| *saved > tail && self.start.number().is_none()) {
             stream.log.check_position(saved).await?;
         }
@@ -118,11 +125,16 @@ async fn tail_command(args: TailArgs) -> Result<(), Stop> {
     result
 }
 
+/// [`Client::tails`] would count open transactions.
+async fn committed_tails(logs: &[Log]) -> Result<Vec<SeqNum>, ReadError> {
+    stream::iter(logs).map(Log::tail).buffered(TAILS_AT_ONCE).try_collect().await
+}
+
 async fn tail(client: &Client, args: &TailArgs) -> Result<(), Stop> {
     // Fail on a wrong name before printing anything.
     let mut streams: Vec<Stream> = Vec::new();
     for color in &args.colors {
-        let stream = Stream::open(client, color, args.tag.clone(), streams.len()).await?;
+        let stream = Stream::open(client, color, args.tag.clone(), args.committed, streams.len()).await?;
         if streams.iter().all(|other| other.log.name() != stream.log.name()) {
             streams.push(stream);
         }
@@ -130,8 +142,9 @@ async fn tail(client: &Client, args: &TailArgs) -> Result<(), Stop> {
     let shape = Shape { names: args.shape.names || args.colors.len() > 1, ..args.shape };
     let mut output = args.common.output().with_shape(shape);
     let logs: Vec<_> = streams.iter().map(|stream| stream.log.clone()).collect();
+    let tails = if args.committed { committed_tails(&logs).await? } else { client.tails(&logs).await? };
     let mut followed = Vec::new();
-    for (stream, tail) in streams.into_iter().zip(client.tails(&logs).await?) {
+    for (stream, tail) in streams.into_iter().zip(tails) {
         let cursor = match &args.cursor {
             Some(name) => Some(stream.log.cursor(name).await?),
             None => None,
