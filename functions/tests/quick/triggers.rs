@@ -2,6 +2,7 @@
 
 mod signals;
 mod topics;
+mod transactions;
 mod waits;
 
 use std::process::Command;

@@ -479,7 +479,10 @@ impl Triggers {
                 invalid(format!("invalid start '{from:.40}': use 'beginning', 'end' or a number such as 1.5"))
             })?,
         };
-        if source.is_some() && next > extent.end {
+        if let Some(source) = &source
+            && next > extent.end
+            && !source.has_reached(next).await?
+        {
             return Err(invalid(format!(
                 "cannot start at {next}, because color '{}' ends at {}: use a lower number, or 'end'",
                 consumer.color, extent.end

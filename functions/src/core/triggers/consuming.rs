@@ -120,7 +120,11 @@ async fn look_up(
     is_merged: bool,
 ) -> Result<Option<Found>, CallError> {
     let Some(source) = environment.source(&color, tag).await? else { return Ok(None) };
-    let extent = source.extent().await?;
+    let mut extent = source.extent().await?;
+    // A position beyond an open transaction must not pass for one from another cluster, which would be reset.
+    if position.next > extent.end && source.has_reached(position.next).await? {
+        extent.end = position.next;
+    }
     let is_same = match position.color {
         Some(saved) => source.is_same(saved).await?,
         None => true,

@@ -63,8 +63,13 @@ pub(crate) trait Source: Send + Sync {
     /// color counts if the same run restored the application: the position is then of the same cut.
     async fn is_same(&self, saved: SourceId) -> Result<bool, CallError>;
 
-    /// From the first number above the trim point to the tail.
+    /// From the first number above the trim point to the tail, or to the oldest open transaction.
     async fn extent(&self) -> Result<Range<SeqNum>, CallError>;
+
+    /// Whether the tail is at or above this position. Open transactions count.
+    async fn has_reached(&self, position: SeqNum) -> Result<bool, CallError> {
+        Ok(position <= self.extent().await?.end)
+    }
 
     /// The events from this number on. An error is the last item.
     fn follow(&self, from: SeqNum) -> BoxStream<'static, Result<SourceEvent, String>>;

@@ -7,6 +7,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use flexlog_protocol::limits::{BASE_TAGS, MAX_TAG_BYTES};
 use flexlog_protocol::quota::{KEY_PREFIX, PRODUCER_PREFIX};
+use flexlog_protocol::transaction::producer_of_hold;
 use flexlog_protocol::{Record, SeqNum};
 use serde::{Deserialize, Serialize};
 
@@ -57,7 +58,10 @@ fn escaped(bytes: &[u8]) -> String {
 
 /// Whether [`Ctx::append`](crate::Ctx::append) or the Kafka gateway has added this tag for its own purposes.
 fn is_internal(tag: &[u8]) -> bool {
-    tag.starts_with(b"flexlog.lane.") || tag.starts_with(PRODUCER_PREFIX.as_bytes()) || tag == b"kafka.leader"
+    tag.starts_with(b"flexlog.lane.")
+        || tag.starts_with(PRODUCER_PREFIX.as_bytes())
+        || tag == b"kafka.leader"
+        || producer_of_hold(tag).is_some()
 }
 
 /// The tags that the record's writer chose.

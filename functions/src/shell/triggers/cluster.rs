@@ -79,7 +79,9 @@ impl Environment for Cluster {
 
     async fn source(&self, color: &str, tag: Option<Tag>) -> Result<Option<Box<dyn Source>>, CallError> {
         match self.client.existing_color(color).await {
-            Ok(log) => Ok(Some(Box::new(Records { cluster: self.clone(), log, tag }))),
+            Ok(uncommitted) => {
+                Ok(Some(Box::new(Records { cluster: self.clone(), log: uncommitted.committed(), uncommitted, tag })))
+            }
             Err(error) if error.is_no_such_color() => Ok(None),
             Err(error) => Err(failure(error.is_retryable(), &error)),
         }
@@ -88,7 +90,10 @@ impl Environment for Cluster {
 
 struct Records {
     cluster: Cluster,
+    /// A call cannot be taken back, so it must not start for a record whose transaction may still abort.
     log: Log,
+    /// Only for the color's bounds.
+    uncommitted: Log,
     tag: Option<Tag>,
 }
 
@@ -108,11 +113,15 @@ impl Source for Records {
     }
 
     async fn extent(&self) -> Result<Range<SeqNum>, CallError> {
-        let start = match self.log.read_next(SeqNum::MIN).await.map_err(read_failure)? {
+        let start = match self.uncommitted.read_next(SeqNum::MIN).await.map_err(read_failure)? {
             NextOutcome::Trimmed { point } => point.above(),
             NextOutcome::Record { .. } | NextOutcome::NotYet { .. } => SeqNum::MIN,
         };
         Ok(start..self.log.tail().await.map_err(read_failure)?.max(start))
+    }
+
+    async fn has_reached(&self, position: SeqNum) -> Result<bool, CallError> {
+        Ok(position <= self.uncommitted.tail().await.map_err(read_failure)?)
     }
 
     fn follow(&self, from: SeqNum) -> BoxStream<'static, Result<SourceEvent, String>> {
