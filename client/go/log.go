@@ -66,6 +66,21 @@ func (s Stream) selector() (*C.char, C.size_t) {
 // Name returns the color's name.
 func (l *Log) Name() string { return l.color.name }
 
+// Committed returns a log of the same color that reads only what Kafka's transactions have committed. For its reads,
+// subscriptions and tail, the color ends before the oldest open transaction, and has no aborted record or abort marker.
+func (l *Log) Committed() *Log {
+	// The finalizer must not free the handle before it is copied.
+	defer runtime.KeepAlive(l.color)
+	client := l.color.client
+	if client.hold(context.Background(), l.color.reading) != nil {
+		// The client is closed, so every request fails.
+		return l
+	}
+	handle := C.flexlog_log_committed(l.color.handle)
+	client.mutex.RUnlock()
+	return &Log{Stream{color: client.adopt(l.color.name, handle)}}
+}
+
 // Tag returns the sub-stream of the records that have this tag.
 func (l *Log) Tag(tag string) Stream {
 	return Stream{color: l.color, tag: tag, hasTag: true}

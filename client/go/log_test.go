@@ -61,6 +61,23 @@ func start(t *testing.T) (*flexlog.Client, *flexlog.Log) {
 	return testnode.New(t).Start().Connect(nil)
 }
 
+func TestCommittedLogHidesAnAbortMarker(t *testing.T) {
+	client, log := start(t)
+	committed := log.Committed()
+	batch := records("a", "", "b")
+	batch[1].Headers = []flexlog.Header{{Name: "kafka.txn", Value: []byte("0 abort")}}
+	first := must(log.AppendBatch(ctx, batch))
+	equal(t, must(log.ReadNext(ctx, first+1)).Number, first+1)
+	equal(t, must(committed.ReadNext(ctx, first+1)).Number, first+2)
+	fails(t, flexlog.ErrHole, errorOf(committed.Read(ctx, first+1)))
+	subscription := must(committed.Subscribe(0))
+	for _, want := range []string{"a", "b"} {
+		equal(t, string(must(subscription.Next(ctx)).Data), want)
+	}
+	check(client.Close())
+	fails(t, flexlog.ErrClosed, errorOf(log.Committed().Tail(ctx)))
+}
+
 func TestNumbersPrintAndParse(t *testing.T) {
 	equal(t, must(flexlog.ParseSeqNum("3.17")), 3<<32|17)
 	equal(t, must(flexlog.ParseSeqNum(flexlog.MaxSeqNum.String())), flexlog.MaxSeqNum)

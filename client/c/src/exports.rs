@@ -166,6 +166,14 @@ pub unsafe extern "C" fn flexlog_replace_labels(
     })
 }
 
+/// Returns another log of the same color, which reads only what Kafka's transactions have committed. For its reads,
+/// subscriptions and tail, the color ends before the oldest open transaction, and has no aborted record or abort
+/// marker. It is NULL if `log` is. Otherwise it outlives `log`: pass it to `flexlog_log_free` once.
+#[unsafe(no_mangle)]
+pub extern "C" fn flexlog_log_committed(log: Option<&Log>) -> Option<Box<Log>> {
+    guarded(|| log.map(|log| Box::new(log.committed()))).ok().flatten()
+}
+
 /// Frees a log. Its calls continue.
 #[unsafe(no_mangle)]
 pub extern "C" fn flexlog_log_free(log: Option<Box<Log>>) {

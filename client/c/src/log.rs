@@ -25,6 +25,10 @@ impl Log {
         Self { inner, closing, runtime }
     }
 
+    pub(crate) fn committed(&self) -> Self {
+        Self::new(self.inner.committed(), self.closing.clone(), Arc::clone(&self.runtime))
+    }
+
     pub(crate) fn is_inherited(&self) -> bool {
         self.runtime.is_inherited()
     }

@@ -134,6 +134,25 @@ static void a_null_value_differs_from_an_empty_one(void) {
     flexlog_close(client);
 }
 
+static void a_committed_log_hides_an_abort_marker_and_outlives_its_origin(void) {
+    flexlog_client *client = connect_client();
+    flexlog_log *log = color(client, "transactions");
+    flexlog_log *committed = flexlog_log_committed(log);
+    flexlog_batch *batch = flexlog_batch_new();
+    flexlog_batch_add(batch, "a", 1);
+    flexlog_batch_add(batch, "", 0);
+    flexlog_batch_header(batch, "kafka.txn", 9, "0 abort", 7);
+    uint64_t first = EXPECT(FLEXLOG_OK, flexlog_append_batch(log, batch)).number;
+    flexlog_batch_free(batch);
+    EXPECT(FLEXLOG_OK, flexlog_read(log, first + 1));
+    flexlog_log_free(log);
+    EXPECT(FLEXLOG_HOLE, flexlog_read(committed, first + 1));
+    CHECK(EXPECT(FLEXLOG_OK, flexlog_read_prev(committed, NULL, 0, UINT64_MAX)).number == first);
+    CHECK(flexlog_log_committed(NULL) == NULL);
+    flexlog_log_free(committed);
+    flexlog_close(client);
+}
+
 static void the_labels_of_a_conflict_can_be_expected(void) {
     flexlog_client *client = connect_client();
     REFUSED(FLEXLOG_INVALID, "NAME=VALUE", flexlog_color(client, "labeled", (const char *[]){"label", "a", NULL}));
@@ -319,6 +338,7 @@ int main(int argc, char **argv) {
     invalid_options_are_named();
     null_and_negative_arguments_are_errors();
     a_null_value_differs_from_an_empty_one();
+    a_committed_log_hides_an_abort_marker_and_outlives_its_origin();
     the_labels_of_a_conflict_can_be_expected();
     a_new_color_can_be_compacted();
     a_call_outlasts_a_timeout_and_wakes_its_poller();

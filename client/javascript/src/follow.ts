@@ -56,7 +56,7 @@ export class Follower {
       throw new TypeError("both 'from' and 'last' say where to begin: pass only one of them");
     }
     const start = firstQuery(options);
-    const query = { ...start, last, wait: wait ? true : undefined };
+    const query = { ...start, last, wait: wait ? true : undefined, ...source.isolation };
     if (from === undefined && last === undefined) query.from = new SeqNum(0, 0);
     this.#source = source;
     this.#options = options;

@@ -69,10 +69,20 @@ export class Log {
   readonly #isIdempotent: boolean;
 
   /** @internal */
-  constructor(connection: Connection, name: string, isIdempotent: boolean) {
+  constructor(connection: Connection, name: string, isIdempotent: boolean, isolation: Source["isolation"] = {}) {
     this.name = name;
-    this.#source = { connection, name, path: pathOf(name) };
+    this.#source = { connection, name, path: pathOf(name), isolation };
     this.#isIdempotent = isIdempotent;
+  }
+
+  /**
+   * This color, for reading only what Kafka's transactions have committed.
+   *
+   * For `read`, `last`, `tail`, `records` and `follow`, it ends before the oldest open transaction, and has no aborted
+   * record or abort marker. With a node that predates transactions they throw `InvalidRequest`.
+   */
+  committed(): Log {
+    return new Log(this.#source.connection, this.name, this.#isIdempotent, { committed: true });
   }
 
   /**
@@ -108,14 +118,14 @@ export class Log {
   async read(number: SeqNum | string, options: RequestOptions = {}): Promise<LogRecord> {
     checkMembers(options, ["signal"], "read");
     const path = `/records/${toSeqNum(number)}`;
-    const request = { method: "GET", path, query: { format: "json" }, signal: options.signal } as const;
-    return this.#call(request, (json) => new LogRecord(json));
+    const query = { format: "json", ...this.#source.isolation };
+    return this.#call({ method: "GET", path, query, signal: options.signal }, (json) => new LogRecord(json));
   }
 
   /** The last record of the color, or of a tag. */
   async last(options: TagOptions = {}): Promise<LogRecord | undefined> {
     checkMembers(options, ["tag", "signal"], "last");
-    const query = { last: 1, tag: optionalTag(options.tag) };
+    const query = { last: 1, tag: optionalTag(options.tag), ...this.#source.isolation };
     const page = await this.#call({ method: "GET", path: "/records", query, signal: options.signal }, decodePage);
     return page.records[0];
   }
@@ -123,7 +133,8 @@ export class Log {
   /** The color's next number: above that of every append that has returned. */
   async tail(options: RequestOptions = {}): Promise<SeqNum> {
     checkMembers(options, ["signal"], "tail");
-    return this.#call({ method: "GET", path: "/tail", signal: options.signal }, (json) => SeqNum.parse(json.tail));
+    const request = { method: "GET", path: "/tail", query: this.#source.isolation, signal: options.signal } as const;
+    return this.#call(request, (json) => SeqNum.parse(json.tail));
   }
 
   /**

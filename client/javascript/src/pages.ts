@@ -40,7 +40,7 @@ export class Pager {
   constructor(source: Source, options: RecordsOptions) {
     this.#source = source;
     this.#options = options;
-    this.#query = { ...firstQuery(options), to: optionalSeqNum(options.to), limit: PAGE_RECORDS };
+    this.#query = { ...firstQuery(options), to: optionalSeqNum(options.to), limit: PAGE_RECORDS, ...source.isolation };
   }
 
   async *records(signal: AbortSignal): AsyncGenerator<LogRecord, void> {
@@ -53,7 +53,7 @@ export class Pager {
       const { records, next, trimmed } = await this.#get("/records", query, decodePage);
       if (trimmed && !this.#options.skipTrimmed) checkNothingMissed(this.#source, query.from, trimmed);
       if (next && end === undefined) {
-        const tail = await this.#get("/tail", {}, (json) => SeqNum.parse(json.tail));
+        const tail = await this.#get("/tail", this.#source.isolation, (json) => SeqNum.parse(json.tail));
         const color = await this.#color();
         colorId = color?.id;
         end = new ReadEnd(tail, color, query.to);

@@ -22,6 +22,8 @@ export interface Source {
   connection: Connection;
   name: string;
   path: string;
+  /** The parameters of each request for records or the tail. */
+  isolation: { committed?: true };
 }
 
 /** The parameters of a reader's first request. */

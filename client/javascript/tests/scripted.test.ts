@@ -69,6 +69,16 @@ test("an answer that is not FlexLog's is explained, and acknowledges nothing", a
   }
 });
 
+test("a committed log reports a node that lacks the option, and does not read without it", async () => {
+  const refusal = reply(400, '{"code":"bad_request","detail":"unknown parameter committed","next_step":"fix it"}');
+  const { log, requests } = scripted([refusal]);
+  await assert.rejects(log.committed().tail(), { name: "InvalidRequest", message: /committed/ });
+  assert.deepEqual(
+    requests.map(({ url }) => url),
+    [`${NODE}/v1/colors/a/tail?committed=true`],
+  );
+});
+
 test("a request that a proxy has not passed on is retried, after its Retry-After", async () => {
   const { log, requests } = scripted([reply(408), reply(429, null, { "retry-after": "0.3" }), appended]);
   const started = performance.now();

@@ -77,6 +77,11 @@ class Log(_Facade[AsyncLog]):
         self._inner = inner
         self.name = inner.name
 
+    def committed(self) -> Log:
+        return Log(self._inner.committed())
+
+    committed.__doc__ = AsyncLog.committed.__doc__
+
     append = _call(AsyncLog.append)
     append_batch = _call(AsyncLog.append_batch)
     read = _call(AsyncLog.read)

@@ -1,5 +1,6 @@
 """One color, for asyncio."""
 
+import copy
 import json
 import math
 import re
@@ -44,6 +45,18 @@ class AsyncLog:
         self._idempotent = idempotent
         # URLs cannot hold these two names as they are.
         self._path = "/v1/colors/" + quote(f"{name} " if name in (".", "..") else name, safe="")
+        # The parameters of each request for records or the tail.
+        self._isolation: dict[str, str] = {}
+
+    def committed(self) -> "AsyncLog":
+        """This color, for reading only what Kafka's transactions have committed.
+
+        For `read`, `last`, `tail`, `records` and `follow`, it ends before the oldest open transaction, and has no
+        aborted record or abort marker. With a node that predates transactions they raise `InvalidRequest`.
+        """
+        log = copy.copy(self)
+        log._isolation = {"committed": "true"}
+        return log
 
     async def append(
         self,
@@ -132,16 +145,16 @@ class AsyncLog:
 
     async def read(self, number: SeqNum | str) -> Record:
         """The record with this number. Raises `NoSuchRecord` or `Trimmed` if there is none."""
-        return values.record_of(await self._get(f"/records/{values.to_number(number)}", format="json"))
+        return values.record_of(await self._read(f"/records/{values.to_number(number)}", format="json"))
 
     async def last(self, *, tag: Tag | None = None) -> Record | None:
         """The last record of the color, or of a tag."""
-        page = await self._get("/records", last=1, tag=tag)
+        page = await self._read("/records", last=1, tag=tag)
         return values.record_of(page["records"][0]) if page["records"] else None
 
     async def tail(self) -> SeqNum:
         """The color's next number: above that of every append that has returned."""
-        return SeqNum.parse((await self._get("/tail"))["tail"])
+        return SeqNum.parse((await self._read("/tail"))["tail"])
 
     async def records(
         self,
@@ -166,7 +179,7 @@ class AsyncLog:
         previous = color = None
         check_cluster = ClusterCheck()
         while True:
-            query = [*begin.items(), ("to", _number(upto)), ("tag", tag), ("limit", _PAGE)]
+            query = [*begin.items(), ("to", _number(upto)), ("tag", tag), ("limit", _PAGE), *self._isolation.items()]
             page = check_cluster(await self._connection.send(Request("GET", f"{self._path}/records", query))).json()
             if page["trimmed"] and not skip_trimmed:
                 self._check_nothing_missed(begin.get("from"), page["trimmed"])
@@ -227,6 +240,7 @@ class AsyncLog:
             raise ValueError("both start and last say where to begin: give one of them")
         begin = _begin("0.0" if start is None and last is None else start)
         query = [*begin.items(), ("last", last), ("tag", tag), ("wait", "true" if wait else None)]
+        query += self._isolation.items()
         request = Request("GET", f"{self._path}/follow", query, is_stream=True)
         wanted = None if start is None else begin.get("from")
         async with aclosing(self._events(request)) as events:
@@ -366,6 +380,9 @@ class AsyncLog:
         """Deletes the color and its records."""
         # A second attempt could delete a new color of this name.
         await self._connection.call(Request("DELETE", self._path, is_idempotent=False))
+
+    async def _read(self, route: str, **query: object) -> Json:
+        return await self._get(route, **query, **self._isolation)
 
     async def _get(self, route: str, **query: object) -> Json:
         return await self._connection.call(Request("GET", self._path + route, list(query.items())))

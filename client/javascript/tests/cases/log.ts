@@ -41,6 +41,21 @@ export const LOG: Cases = {
     assert.closeTo(read[0]!.time!.getTime(), Date.now(), 600_000);
   },
 
+  async "a committed log hides an abort marker from every way of reading"({ log }) {
+    const committed = log.committed();
+    const marker = { headers: { "kafka.txn": "0 abort" } };
+    await log.append("a");
+    const hidden = await log.append("", marker);
+    await log.append("b");
+    await log.append("", marker);
+    assert.deepEqual(await texts(log.records()), ["a", "", "b", ""]);
+    assert.deepEqual(await texts(committed.records()), ["a", "b"]);
+    assert.deepEqual(await texts(committed.follow(), 2), ["a", "b"]);
+    assert.equal((await committed.last())?.text, "b");
+    assert.deepEqual(await committed.tail(), await log.tail());
+    await fails(committed.read(hidden), NoSuchRecord);
+  },
+
   async "headers and 64 tags come back by every way"({ client, log }) {
     const headers = [
       ["k", Uint8Array.of(49)],
