@@ -10,7 +10,7 @@ use crate::Right;
 use crate::error::{Code, Error, Result};
 use crate::group::store::unix_millis;
 use crate::partition::Partition;
-use crate::producer::history::History;
+use crate::producer::history::{History, LastBatch};
 use crate::producer::random_id;
 use crate::record::NO_TIMESTAMP;
 use crate::session::Session;
@@ -99,12 +99,13 @@ pub(super) async fn list(session: &Session, r: &mut Reader, w: &mut Writer) -> D
     let producers = HashSet::<i64>::from_iter(r.values(Reader::i64)?);
     let min_age = r.since(1, Reader::i64)?.unwrap_or(-1);
     let store = &session.gateway.groups.store;
-    let outcome = store.catch_up().await;
+    // Java's client retries only on this code.
+    let outcome = store.catch_up().await.map_err(|error| Code::COORDINATOR_LOAD_IN_PROGRESS.because(error.message));
     let (state, now, is_coordinated) = (store.state(), unix_millis(), session.gateway.coordinated());
     let is_wanted = |it: &Transaction| {
         (states.is_empty() || states.contains(it.phase.name()))
             && (producers.is_empty() || producers.contains(&it.producer.id))
-            && (min_age < 0 || it.phase.is_unfinished() && now.saturating_sub(it.started_at) > min_age)
+            && (min_age < 0 || now.saturating_sub(it.started_at) > min_age)
     };
     let listed = Vec::from_iter(state.transactions.all().filter(|(id, stored)| {
         is_wanted(&stored.transaction) && is_coordinated(id) && session.may_use_id(Right::Describe, id, &stored.owner)
@@ -138,8 +139,8 @@ pub(super) async fn describe(session: &Session, r: &mut Reader, w: &mut Writer) 
 
 /// A producer with open records in a partition.
 struct Active {
-    producer: Producer,
-    last_sequence: i32,
+    id: i64,
+    last: LastBatch,
     first_offset: i64,
 }
 
@@ -153,9 +154,10 @@ async fn active_producers(session: &Session, topic: &str, index: i32, partition:
     }
     let describe = async |id: i64| {
         let Some((_, hold)) = log.stable(Some(hold_of(id)?)).await?.hold else { return Ok(None) };
-        let (epoch, last_sequence) = History::new(log, id)?.last_sequence().await?.unwrap_or((-1, -1));
+        let unknown = LastBatch { epoch: -1, sequence: -1, timestamp: NO_TIMESTAMP };
+        let last = History::new(log, id)?.last_batch().await?.unwrap_or(unknown);
         let first_offset = partition.offset_of(hold).await?.unwrap_or(-1);
-        Ok(Some(Active { producer: Producer { id, epoch }, last_sequence, first_offset }))
+        Ok(Some(Active { id, last, first_offset }))
     };
     each(unique(ids), describe).await.into_iter().filter_map(Result::transpose).collect()
 }
@@ -171,8 +173,9 @@ pub(super) async fn describe_producers(session: &Session, r: &mut Reader, w: &mu
     };
     let described = each_partition(topics(r)?, authorize, describe).await;
     w.throttle(0).topics(described, |w, (index, active)| {
+        let active = active.map_err(|error| error.retried_as(Code::NOT_LEADER_OR_FOLLOWER));
         w.i32(index).code(&active).message(&active).array(active.unwrap_or_default(), |w, it| {
-            w.i64(it.producer.id).i32(it.producer.epoch.into()).i32(it.last_sequence).i64(NO_TIMESTAMP);
+            w.i64(it.id).i32(it.last.epoch.into()).i32(it.last.sequence).i64(it.last.timestamp);
             // No coordinator has an epoch.
             w.i32(-1).i64(it.first_offset)
         })

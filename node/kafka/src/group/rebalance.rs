@@ -405,7 +405,7 @@ impl Group {
 
     /// A transaction that names no member commits for any. Clients take a refusal during a rebalance for fatal.
     pub fn check_transactional_commit(&mut self, identity: &Identity, generation: i32, now: Instant) -> Result<()> {
-        if generation < 0 && identity.id.is_empty() {
+        if generation < 0 && (self.is_empty() || identity.id.is_empty() && identity.instance.is_none()) {
             return Ok(());
         }
         self.current_member(identity, generation, now).map(drop)

@@ -6,6 +6,7 @@ use flexlog_protocol::transaction::Note;
 use super::transactional::Joined;
 use super::{Mark, producer_tag, state_tag};
 use crate::error::{Error, Result};
+use crate::record::{KafkaRecord, NO_TIMESTAMP};
 
 /// A producer's tag in the log.
 #[derive(Clone, Copy, Default)]
@@ -29,6 +30,13 @@ impl State {
     pub fn slot(&self) -> Option<SeqNum> {
         if self.is_released { None } else { self.last }
     }
+}
+
+/// A producer's last batch, by its last record.
+pub(crate) struct LastBatch {
+    pub epoch: i16,
+    pub sequence: i32,
+    pub timestamp: i64,
 }
 
 pub(crate) struct History<'a> {
@@ -102,8 +110,14 @@ impl<'a> History<'a> {
         Ok(if let ReadOutcome::Record(record) = self.log.read(number).await? { Note::of(&record) } else { None })
     }
 
-    /// The epoch and the last sequence number of the producer's last batch.
-    pub async fn last_sequence(&self) -> Result<Option<(i16, i32)>> {
-        Ok(self.load().await?.mark.map(|Mark { batch, .. }| (batch.epoch, batch.next().wrapping_sub(1) & i32::MAX)))
+    pub async fn last_batch(&self) -> Result<Option<LastBatch>> {
+        let State { last: Some(last), mark: Some(Mark { batch, .. }), .. } = self.load().await? else {
+            return Ok(None);
+        };
+        let timestamp = match self.log.read(last).await? {
+            ReadOutcome::Record(record) => KafkaRecord::of_owned(&record).timestamp,
+            _ => NO_TIMESTAMP,
+        };
+        Ok(Some(LastBatch { epoch: batch.epoch, sequence: batch.next().wrapping_sub(1) & i32::MAX, timestamp }))
     }
 }

@@ -190,6 +190,9 @@ impl Session {
 
     /// Checks that this transaction is open and has what `is_added` looks for, and returns its count.
     pub fn check_open(&self, id: &str, producer: Producer, is_added: impl Fn(&Transaction) -> bool) -> Result<u64> {
+        if !self.gateway.groups.store.is_loaded() {
+            return Err(Code::REQUEST_TIMED_OUT.because("the gateway is reading its transactions again: retry"));
+        }
         let state = self.gateway.groups.store.state();
         let stored = state.transactions.get(id).ok_or_else(unknown_producer)?;
         self.authorize_id(Right::Append, id, &stored.owner)?;
@@ -311,9 +314,10 @@ async fn make_space(store: &Store, needed: &str, owner: &str) -> Result<()> {
     let mut oldest = BTreeSet::from_iter(store.state().transactions.oldest_finished(owner, CHANGES_AT_ONCE));
     oldest.remove(needed);
     if oldest.is_empty() {
-        return Err(refusal(
-            "the transactional ids, or this principal's, are at their size limit: end some transactions",
-        ));
+        let why = "the transactional ids, or this principal's, are at their size limit: end some transactions";
+        // A running producer can abort after this code.
+        let is_running = store.state().transactions.get(needed).is_some();
+        return Err(if is_running { Code::INVALID_REQUEST.because(why) } else { refusal(why) });
     }
     tracing::warn!(owner, "the transactional ids are at their size limit, so the oldest finished ones are deleted");
     futures::future::try_join_all(oldest.iter().map(|id| delete(store, id, |_| true))).await.map(drop)

@@ -104,6 +104,8 @@ async fn finish_partition(
     let is_ending = async || store.catch_up().await.map(|()| store.state().transactions.ending(id, serial).is_some());
     let finish = async |partition: Rc<Partition>| {
         let finished = match outcome {
+            // It has replaced a deleted color, and has no holds.
+            _ if partition.log.color().is_wide() => Ok(()),
             Outcome::Commit => commit(gateway, &partition.log, serial.0, is_ending).await,
             Outcome::Abort => abort(gateway, &partition.log, serial, async |_| is_ending().await).await,
         };

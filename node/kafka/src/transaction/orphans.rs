@@ -1,5 +1,6 @@
 //! Aborts holds that no transaction will release, as after a restore of a topic without `kafka.groups`.
 
+use std::cell::Cell;
 use std::collections::HashMap;
 use std::convert::Infallible;
 use std::time::Duration;
@@ -46,16 +47,19 @@ async fn abort_if_orphan(gateway: &Gateway, color: &str, producer: i64) -> Resul
         let mut own = state.transactions.unfinished().filter(|(_, it)| it.producer.id == producer);
         own.any(|(_, it)| last.is_none_or(|note| note.transaction == it.count))
     };
+    let is_aborted = Cell::new(false);
     let is_orphan = async |last: Option<Note>| {
+        is_aborted.set(false);
         if has_transaction(last) || is_being_restored(client, GROUPS).await? {
             return Ok(false);
         }
         store.catch_up().await?;
-        let is_orphan = !has_transaction(last) && hold_number(&log, producer).await?.is_some();
-        if is_orphan {
-            tracing::warn!(color, producer, "records of a Kafka transaction that is not known are aborted");
-        }
-        Ok(is_orphan)
+        is_aborted.set(!has_transaction(last) && hold_number(&log, producer).await?.is_some());
+        Ok(is_aborted.get())
     };
-    abort(gateway, &log, (producer, NO_TRANSACTION), is_orphan).await
+    abort(gateway, &log, (producer, NO_TRANSACTION), is_orphan).await?;
+    if is_aborted.get() {
+        tracing::warn!(color, producer, "records of a Kafka transaction that is not known were aborted");
+    }
+    Ok(())
 }
