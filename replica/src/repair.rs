@@ -6,9 +6,10 @@
 //! Reads that found the damage wait for a bounded time. Members are asked in turn. A record is lost only when all of
 //! them have answered that they lack an intact copy, and that is reported with its color and number. While any member
 //! has not answered, readers are told to retry. A member answers only for numbers that it knows to be settled and
-//! untrimmed, so a record that it omits was removed. If its copy is damaged or lost, it reports that at once and starts
-//! no repair, so that members never wait for each other or ask each other endlessly. Its own readers and scrubs will
-//! find that damage.
+//! untrimmed, so a record that it omits was removed. If its copy of the first requested number is damaged or lost, it
+//! reports that at once and starts no repair. Its own readers and scrubs will find that damage. If a gap precedes its
+//! damage, it repairs that damage first, since the requester may have the records and lack only the gap. A repair thus
+//! waits only for repairs of higher numbers, so members never wait in a cycle or ask each other endlessly.
 //!
 //! Damage that a scrub found is deferred and retried with backoff if it cannot be repaired yet: the member may not know
 //! which numbers are settled, may be in no view, or may not reach the others. It is thus reported once, however early
@@ -247,8 +248,9 @@ impl RepairHandler<'_> {
                     self.on_read_damaged(damage, Some(Read::Client(read)));
                 }
             }
-            // Members whose copies are all damaged would ask each other endlessly.
-            Read::Peer(request) if request.purpose() == CopyPurpose::Repair => {
+            // Members whose copies are all damaged would ask each other endlessly. Damage after a gap is repaired,
+            // because a refusal would deny the gap too.
+            Read::Peer(request) if request.purpose() == CopyPurpose::Repair && damage.number <= request.from => {
                 mark!("a repair's source is damaged too");
                 request.refuse(damage.why, true, self.io)
             }

@@ -454,6 +454,37 @@ fn inexact_damage_rewrites_all_records_of_the_shard_in_its_range() {
     assert_eq!(repairs(&harness), [wide_record(1), wide_record(3)]);
 }
 
+/// The requester has lost a block's head: it has a repaired copy of record 3, but cannot tell that 2 has no record.
+#[test]
+fn a_member_repairs_damage_after_a_gap_before_it_answers_a_repair() {
+    let requested = 1 << 63 | 5;
+    let asked_for_gap = || {
+        let mut harness = wide();
+        wide_stable(&mut harness, 5);
+        harness.damaged.insert((WIDE, n(1, 3)));
+        let request = PeerMessage::CopyRead { copy: requested, color: WIDE, from: n(1, 2), upto: n(1, 4) };
+        harness.step(from_peer(OTHER, request));
+        let (copy, to, first, upto) = wide_copy_request(&harness.fetch());
+        assert_eq!((to, first, upto), (OTHER, n(1, 3), n(1, 4)));
+        (harness, copy)
+    };
+
+    let (mut harness, copy) = asked_for_gap();
+    let outputs = harness.step(from_peer(OTHER, wide_copied(copy, &[3])));
+    assert_eq!(outputs, [Output::ToPeer { to: OTHER, message: wide_copied(requested, &[3]) }]);
+    assert_eq!(repairs(&harness), [wide_record(3)]);
+
+    // The requester still learns of a record that no member has.
+    let (mut harness, copy) = asked_for_gap();
+    harness.step(from_peer(OTHER, damaged_reply(copy)));
+    harness.step(from_peer(THIRD, damaged_reply(copy)));
+    let outputs = harness.step(from_peer(ME, damaged_reply(copy)));
+    let is_refusal = |output: &Output| {
+        matches!(output, Output::ToPeer { to: OTHER, message: PeerMessage::CannotCopy { damaged: true, .. } })
+    };
+    assert!(outputs.iter().any(is_refusal), "{outputs:?}");
+}
+
 #[test]
 fn a_subscription_to_a_wide_color_continues_after_a_repair() {
     for counters in [&[1, 3][..], &[]] {
