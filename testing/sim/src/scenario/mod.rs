@@ -191,12 +191,7 @@ impl Play<'_> {
             if n % BREATH == 0 && !self.world.is_held(Action::PassTime) {
                 // A leader that is busy all the time takes nobody in, and what was given up is tried again after
                 // seconds.
-                for _ in 0..8 {
-                    self.world.rest()?;
-                    // A sync that the fast path has deferred must not seem to take a second.
-                    self.world.wait(5_000)?;
-                    self.world.pass(1_000_000)?;
-                }
+                self.pass_seconds()?;
                 self.world.leaders_look()?;
                 // A connection that gets nothing through for so long is given up, as a node's is.
                 let cuts = self.world.net.cuts.clone();
@@ -207,6 +202,17 @@ impl Play<'_> {
             } else {
                 self.happens()?;
             }
+        }
+        Ok(())
+    }
+
+    /// Advances the clock by some seconds, in steps, so that timers that start one another all expire.
+    fn pass_seconds(&mut self) -> Checked {
+        for _ in 0..8 {
+            self.world.rest()?;
+            // A sync that the fast path has deferred must not seem to take a second.
+            self.world.wait(5_000)?;
+            self.world.pass(1_000_000)?;
         }
         Ok(())
     }
@@ -354,6 +360,9 @@ impl Play<'_> {
         for _ in 0..3 {
             self.world.rest()?;
             self.world.now = self.world.now.after(SESSION_IDLE_MICROS + 1_000_000);
+            // An append in flight uses its session until it commits. It may need several timers for that, and a jump
+            // of the clock expires only one of them.
+            self.pass_seconds()?;
         }
         Ok(())
     }
