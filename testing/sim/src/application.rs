@@ -56,6 +56,8 @@ pub(crate) struct Submitted {
     pub(crate) tokens: Vec<Token>,
     /// Those of them that a member has answered with `NotStored`.
     pub(crate) not_stored: Vec<Token>,
+    /// It was sent to a replica that was not in the view at that time.
+    pub(crate) is_sent_outside_view: bool,
     pub(crate) outcome: Option<Result<SeqNum, AppendFailure>>,
 }
 
@@ -148,10 +150,15 @@ impl Application {
 
     fn sends(&mut self, request: &internal::Request, history: &mut History) {
         let internal::Request::Append(request) = request else { return };
+        let view = &history.shards[shard_of(request.shard)].view;
+        let is_outside_view = request.members.iter().any(|id| !view.contains(&member_of(*id)));
         for append in &request.appends {
             history.sends(append);
-            let of = self.submitted.iter_mut().rfind(|one| one.records[0] == append.records()[0]);
-            if let Some(one) = of.filter(|one| !one.tokens.contains(&append.token())) {
+            let Some(one) = self.submitted.iter_mut().rfind(|one| one.records[0] == append.records()[0]) else {
+                continue;
+            };
+            one.is_sent_outside_view |= is_outside_view;
+            if !one.tokens.contains(&append.token()) {
                 // The one before is of a session that is over.
                 one.tokens.iter().for_each(|token| history.gives_up(*token));
                 history.sent.entry(append.token()).and_modify(|sent| {
@@ -309,6 +316,7 @@ impl World {
             condition,
             tokens: Vec::new(),
             not_stored: Vec::new(),
+            is_sent_outside_view: false,
             outcome: None,
         };
         if self.kind.clones {
@@ -485,13 +493,25 @@ impl World {
         }
         self.until_applications_are_done()?;
         let living: Vec<usize> = self.living_applications().collect();
-        self.serve_applications(&living, 1)?;
+        for one in self.append_to_every_color(&living, 1)? {
+            if outcomes::has_outdated_session_and_view(&self.history, &one) {
+                // The faults have left it with both. Its next appends must succeed.
+                self.serve_applications(&[one.instance], 1)?;
+            } else {
+                outcomes::is_served(&one)?;
+            }
+        }
         (0..self.machines.len()).for_each(|member| self.reset_connections(member));
         Ok(())
     }
 
     /// These applications pipeline `count` appends to every color, and all must succeed.
     fn serve_applications(&mut self, these: &[usize], count: usize) -> Checked {
+        self.append_to_every_color(these, count)?.iter().try_for_each(outcomes::is_served)
+    }
+
+    /// Returns the new appends, once each has an outcome.
+    fn append_to_every_color(&mut self, these: &[usize], count: usize) -> Checked<Vec<Submitted>> {
         let before: Vec<usize> = these.iter().map(|at| self.applications[*at].submitted.len()).collect();
         for &at in these {
             for (color, shards) in self.shape.colors.clone() {
@@ -502,10 +522,8 @@ impl World {
             }
         }
         self.until_applications_are_done()?;
-        for (at, before) in these.iter().zip(before) {
-            self.applications[*at].submitted[before..].iter().try_for_each(outcomes::is_served)?;
-        }
-        Ok(())
+        let appends = these.iter().zip(before).flat_map(|(at, before)| &self.applications[*at].submitted[before..]);
+        Ok(appends.cloned().collect())
     }
 
     pub(crate) fn until_applications_are_done(&mut self) -> Checked {

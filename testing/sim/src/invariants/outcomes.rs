@@ -88,6 +88,16 @@ pub(crate) fn hold(history: &History, all: &[Submitted]) -> Checked {
     Ok(())
 }
 
+/// Whether an append has an unknown outcome because it was sent in a session that is not open, and to a replica that
+/// had left the view. `SessionExpired` proves an append absent only if all its recipients say so, and that one need not
+/// answer.
+pub(crate) fn has_outdated_session_and_view(history: &History, one: &Submitted) -> bool {
+    let is_open = |token: &Token| history.shards[one.shard].sessions.get(&token.session) == Some(&true);
+    one.outcome == Some(Err(AppendFailure::SessionExpired))
+        && one.is_sent_outside_view
+        && !one.tokens.iter().any(is_open)
+}
+
 /// An append that began after the last fault is done, unless its condition does not hold or there is no room.
 pub(crate) fn is_served(one: &Submitted) -> Checked {
     use AppendFailure::{ConditionFailed, Full, RefusedLater};
