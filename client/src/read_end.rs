@@ -6,6 +6,8 @@
 
 use std::ops::Range;
 
+use flexlog_protocol::compaction::POLICY_LABEL;
+use flexlog_protocol::topic::OFFSETS_LABEL;
 use flexlog_protocol::{Epoch, SeqNum};
 
 use crate::error::ReadError;
@@ -61,7 +63,7 @@ impl ReadEnd {
         let Some(gaps) = self.gaps else { return Ok(false) };
         let extents = log.removed_extents().await?;
         if extents.iter().any(|extent| *extent.start() < gaps.end && gaps.start <= *extent.end()) {
-            return Ok(true);
+            return Ok(!log.has_only_aborts().await);
         }
         // A trim during the round also takes replaced records away, and the extents below it.
         let Some(first) = self.first.filter(|first| *first < gaps.end) else { return Ok(false) };
@@ -79,5 +81,13 @@ impl ReadEnd {
         }
         let tail = log.tail().await?;
         Ok((end < tail).then_some(end..tail))
+    }
+}
+
+impl Log {
+    /// Whether it is a Kafka partition that is not compacted. Nothing replaces the records that its aborts remove.
+    #[doc(hidden)]
+    pub async fn has_only_aborts(&self) -> bool {
+        self.labels().await.is_ok_and(|labels| labels.contains_key(OFFSETS_LABEL) && !labels.contains_key(POLICY_LABEL))
     }
 }

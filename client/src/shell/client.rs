@@ -11,6 +11,7 @@ use flexlog_protocol::net::ConnectError;
 use flexlog_protocol::{ClusterId, Labels, SeqNum};
 
 use super::{ClientBuilder, Handle};
+use crate::committed::Isolation;
 use crate::core::To;
 use crate::error::{CallError, ColorError, ReadError, StatusError};
 use crate::log::Log;
@@ -244,9 +245,10 @@ impl Client {
         let (mut asked, mut tails) = (VecDeque::new(), Vec::with_capacity(logs.len()));
         let mut rest = logs.iter();
         loop {
-            asked.extend(rest.by_ref().take(MAX_TAILS - asked.len()).map(Log::ask_tail));
-            let Some(tail) = asked.pop_front() else { return Ok(tails) };
-            tails.push(tail.await?);
+            asked.extend(rest.by_ref().take(MAX_TAILS - asked.len()).map(|log| (log, log.ask_tail())));
+            let Some((log, tail)) = asked.pop_front() else { return Ok(tails) };
+            let tail = tail.await?;
+            tails.push(if log.isolation() == Isolation::Uncommitted { tail } else { log.tail().await? });
         }
     }
 

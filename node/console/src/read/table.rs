@@ -16,7 +16,7 @@ struct Baseline {
 impl Baseline {
     /// `None` if compaction has left no gaps yet.
     async fn take(log: &Log) -> Result<Option<Self>, ReadError> {
-        if log.removed_extents().await?.is_empty() {
+        if log.removed_extents().await?.is_empty() || log.has_only_aborts().await {
             return Ok(None);
         }
         // Counting may fail at a damaged record that the read does not need.
@@ -74,10 +74,6 @@ pub(super) async fn print(
         // Decide whether later records may have replaced some that the round has missed.
         let next = if limit == Some(0) { None } else { round.next_round(log).await? };
         let Some(next) = next else { return Ok(span.end) };
-        // Aborts remove records too, but nothing replaces those.
-        if stream.is_committed && matches!(log.compaction().await, Ok(None)) {
-            return Ok(span.end);
-        }
         if let Some(baseline) = baseline.take()
             && baseline.is_intact(log).await?
         {

@@ -1,10 +1,9 @@
 //! `flexlog tail`: prints the last records of each color in turn, and optionally follows them.
 
 use clap::Args;
-use flexlog_client::{Client, Cursor, Log, ReadError};
+use flexlog_client::{Client, Cursor};
 use flexlog_protocol::limits::MAX_SUBSCRIPTIONS_PER_CONNECTION;
 use flexlog_protocol::{SeqNum, Tag};
-use futures::stream::{self, StreamExt as _, TryStreamExt as _};
 
 use super::follow::{Followed, follow};
 use super::last::Last;
@@ -15,8 +14,6 @@ use crate::{Common, Running, Stop, amount, note, tags};
 
 /// The default number of records to print.
 const LAST: u64 = 10;
-/// The most colors whose committed ends are requested concurrently.
-const TAILS_AT_ONCE: usize = 64;
 
 /// Arguments of `flexlog tail`.
 #[derive(Args)]
@@ -125,11 +122,6 @@ async fn tail_command(args: TailArgs) -> Result<(), Stop> {
     result
 }
 
-/// [`Client::tails`] would count open transactions.
-async fn committed_tails(logs: &[Log]) -> Result<Vec<SeqNum>, ReadError> {
-    stream::iter(logs).map(Log::tail).buffered(TAILS_AT_ONCE).try_collect().await
-}
-
 async fn tail(client: &Client, args: &TailArgs) -> Result<(), Stop> {
     // Fail on a wrong name before printing anything.
     let mut streams: Vec<Stream> = Vec::new();
@@ -142,9 +134,8 @@ async fn tail(client: &Client, args: &TailArgs) -> Result<(), Stop> {
     let shape = Shape { names: args.shape.names || args.colors.len() > 1, ..args.shape };
     let mut output = args.common.output().with_shape(shape);
     let logs: Vec<_> = streams.iter().map(|stream| stream.log.clone()).collect();
-    let tails = if args.committed { committed_tails(&logs).await? } else { client.tails(&logs).await? };
     let mut followed = Vec::new();
-    for (stream, tail) in streams.into_iter().zip(tails) {
+    for (stream, tail) in streams.into_iter().zip(client.tails(&logs).await?) {
         let cursor = match &args.cursor {
             Some(name) => Some(stream.log.cursor(name).await?),
             None => None,

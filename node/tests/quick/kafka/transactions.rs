@@ -115,6 +115,8 @@ fn a_transaction_holds_readers_until_its_end_also_across_a_restart() {
     for is_committed in [true, false] {
         assert_eq!(consume(&up, is_committed), ["before", "kept", "behind", "between"]);
     }
+    let read = up.server.run_with(&["read", "t", "--to", "2.20"], b"");
+    assert_eq!((read.status.success(), &read.stderr[..]), (true, &b""[..]), "an abort is no compaction");
     assert_eq!(producer.send(["next"]), 10_006, "only the marker takes a further offset");
     producer.end(true).unwrap();
     assert_eq!(consume(&up, true).last().unwrap(), "next");
