@@ -27,7 +27,7 @@ use self::cluster::Cluster;
 use self::features::{Feature, Pairs, Schedule, Step};
 use self::model::Model;
 use self::readers::{Read, Reader};
-use self::steps::Backup;
+use self::steps::{Backup, Transaction};
 
 const NAMES: [&str; 3] = ["red", "green", "blue"];
 /// Background readers skip larger colors, and keep to this rate in bytes a millisecond.
@@ -92,6 +92,8 @@ struct Round<'a> {
     cluster: Cluster,
     colors: Mutex<Vec<Arc<Color>>>,
     backups: Mutex<Vec<Backup>>,
+    /// The one that is open.
+    transaction: Mutex<Option<Transaction>>,
     pairs: &'a Mutex<Pairs>,
     /// Stops the background writer.
     is_filling: AtomicBool,
@@ -115,6 +117,7 @@ impl Round<'_> {
                 for step in schedule.steps.iter().take_while(|_| Instant::now() < deadline) {
                     self.take(step);
                 }
+                self.end_transaction(&mut random);
             });
             self.is_over.store(true, Ordering::Relaxed);
         });
@@ -136,6 +139,10 @@ impl Round<'_> {
         self.append_any(color, random);
         self.check(color, &Read::draw(color, random));
         lock(self.pairs).count(&lock(&color.features));
+        // A transaction that stayed open for long would hide the faults of compaction.
+        if one_in(random, 3) {
+            self.end_transaction(random);
+        }
     }
 
     /// Repeats an action, which returns the longest pause after it in milliseconds.
@@ -180,6 +187,7 @@ fn run_seed(seed: u64, deadline: Instant, pairs: &Mutex<Pairs>) -> Option<()> {
         cluster: Cluster::start(&schedule)?,
         colors: Mutex::default(),
         backups: Mutex::default(),
+        transaction: Mutex::default(),
         pairs,
         is_filling: AtomicBool::new(false),
         is_over: AtomicBool::new(false),

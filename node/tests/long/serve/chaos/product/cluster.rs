@@ -22,7 +22,7 @@ use tokio::runtime::{Builder, Runtime};
 use super::features::Schedule;
 use super::{catch, describe, lock};
 use crate::full_disks::{SMALL_AREA, Volume};
-use crate::kafka::client::{Kafka, metadata_request, or_code};
+use crate::kafka::client::{FindCoordinatorRequest, Kafka, metadata_request, or_code, s};
 
 pub const NODES: u64 = 3;
 pub const VOLUME_MIB: u64 = 1024;
@@ -161,11 +161,6 @@ impl Cluster {
 
     /// A connection to the leader of a topic.
     pub fn kafka(&self, topic: &str, may_create: bool) -> Result<Kafka, String> {
-        let connect = |address: &str| {
-            let stream = TcpStream::connect(address).ok()?;
-            stream.set_read_timeout(Some(PATIENCE)).ok()?;
-            Some(Kafka(stream))
-        };
         let request = metadata_request(topic).with_allow_auto_topic_creation(may_create);
         let metadata = self.kafka.iter().find_map(|address| connect(address)?.try_call(9, &request));
         let metadata = metadata.ok_or("no broker answers")?;
@@ -173,6 +168,15 @@ impl Cluster {
         let leader = metadata.brokers.iter().find(|broker| broker.node_id == topic.partitions[0].leader_id);
         let connection = leader.and_then(|leader| connect(&format!("127.0.0.1:{}", leader.port)));
         Ok(connection.ok_or("the partition's leader is unreachable")?)
+    }
+
+    /// A connection to the coordinator of a group or a transactional id.
+    pub fn coordinator(&self, key: &str) -> Result<Kafka, String> {
+        let request = FindCoordinatorRequest::default().with_key(s(key));
+        let found = self.kafka.iter().find_map(|address| connect(address)?.try_call(3, &request));
+        let found = found.ok_or("no broker answers")?;
+        let port = kafka_result(found.error_code, found.port)?;
+        Ok(connect(&format!("127.0.0.1:{port}")).ok_or("the coordinator is unreachable")?)
     }
 
     pub fn settle(&self) {
@@ -210,8 +214,18 @@ impl Cluster {
     }
 }
 
+fn connect(address: &str) -> Option<Kafka> {
+    let stream = TcpStream::connect(address).ok()?;
+    stream.set_read_timeout(Some(PATIENCE)).ok()?;
+    Some(Kafka(stream))
+}
+
+pub fn kafka_error(code: i16) -> String {
+    format!("Kafka's error {code}")
+}
+
 pub fn kafka_result<T>(code: i16, value: T) -> Result<T, String> {
-    or_code(code, value).map_err(|code| format!("Kafka's error {code}"))
+    or_code(code, value).map_err(kafka_error)
 }
 
 pub struct Http(String);

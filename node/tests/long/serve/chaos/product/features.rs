@@ -33,6 +33,8 @@ features! {
     /// An idempotent append is sent several times.
     Retry: 8,
     Atomic: 8,
+    /// A transaction of Kafka, which stays open during some further steps.
+    Transaction: 10,
     Trim: 5,
     TagTrim: 14,
     SizeBound: 7,
@@ -52,7 +54,7 @@ features! {
     Backup: 6,
     Restore: 6,
     FullDisk: 4,
-    /// Nodes are killed during another step.
+    /// Nodes are killed during another step. A single one may be frozen first.
     Crash: 5,
     /// A node misses other steps, and may return empty.
     Absence: 4,

@@ -19,9 +19,30 @@ pub const MAX_AGE: Duration = Duration::from_secs(8);
 pub const DELETE_RETENTION: Duration = Duration::from_secs(4);
 /// More than the headers of any record.
 const HEADER_BYTES: usize = 150;
+/// More than a transaction adds to those.
+const TRANSACTION_BYTES: usize = 250;
 
 /// When an append was first known to be stored. All its records share this, in all colors: they are all there, or none.
 pub type Stored = Arc<OnceLock<Instant>>;
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Outcome {
+    Commit,
+    Abort,
+}
+
+/// The outcome that was requested for a transaction. All its records share this, also in backups.
+pub type Decision = Arc<OnceLock<Outcome>>;
+
+/// A record's part in a transaction.
+#[derive(Clone)]
+struct Hold {
+    decision: Decision,
+    /// When the color's stable point was first known to have passed it.
+    released: Option<Instant>,
+    /// It is in a backup that was taken before that, so a restored color may abort it despite a commit.
+    is_orphan: bool,
+}
 
 #[derive(Clone)]
 struct Entry {
@@ -33,6 +54,7 @@ struct Entry {
     offset: Option<(i64, Instant)>,
     sent: Instant,
     stored: Stored,
+    hold: Option<Hold>,
     /// When it was first known to be trimmed or removed, as a whole and under single tags.
     gone: Option<Instant>,
     gone_under: BTreeMap<String, Instant>,
@@ -48,7 +70,25 @@ impl Entry {
     }
 
     fn most_bytes(&self) -> usize {
-        self.item.payload().len() + HEADER_BYTES
+        self.item.payload().len() + HEADER_BYTES + if self.hold.is_some() { TRANSACTION_BYTES } else { 0 }
+    }
+
+    /// `None` in an open transaction.
+    fn outcome(&self) -> Option<Outcome> {
+        self.hold.as_ref().map_or(Some(Outcome::Commit), |hold| hold.decision.get().copied())
+    }
+
+    fn may_be_committed(&self) -> bool {
+        self.outcome() == Some(Outcome::Commit)
+    }
+
+    fn may_be_aborted(&self) -> bool {
+        let is_orphan = self.hold.as_ref().is_some_and(|hold| hold.is_orphan);
+        self.outcome().is_some_and(|outcome| outcome == Outcome::Abort || is_orphan)
+    }
+
+    fn may_be_held_after(&self, time: Instant) -> bool {
+        self.hold.as_ref().is_some_and(|hold| hold.released.is_none_or(|released| released > time))
     }
 }
 
@@ -74,6 +114,8 @@ pub struct Observation {
     pub tag: Option<&'static str>,
     /// The reader promises all keys of a compacted color.
     pub is_whole_table: bool,
+    /// The reader ends before the first open transaction, and skips aborted ones.
+    pub is_committed: bool,
     pub records: Vec<(Place, Item)>,
 }
 
@@ -109,13 +151,13 @@ pub struct Model {
     pub cursor: Option<SeqNum>,
 }
 
-/// The highest number that each key may have, among some records.
+/// The highest number that each key may have, among some records. Open and aborted ones replace no value.
 struct Latest<'a>(BTreeMap<&'a str, SeqNum>);
 
 impl<'a> Latest<'a> {
     fn of(entries: impl Iterator<Item = &'a Entry>) -> Self {
         let mut latest = BTreeMap::new();
-        for entry in entries {
+        for entry in entries.filter(|entry| entry.may_be_committed()) {
             if let Some(key) = entry.item.key.as_deref() {
                 let highest = latest.entry(key).or_insert(entry.highest);
                 *highest = entry.highest.max(*highest);
@@ -139,10 +181,44 @@ impl Model {
                 offset: None,
                 sent: Instant::now(),
                 stored: stored.clone(),
+                hold: None,
                 gone: None,
                 gone_under: BTreeMap::new(),
             };
             self.entries.entry(item.id).or_insert(entry);
+        }
+    }
+
+    pub fn send_in_transaction(&mut self, items: &[Item], decision: &Decision) {
+        self.send(items, &Stored::default());
+        for item in items {
+            let hold = Hold { decision: decision.clone(), released: None, is_orphan: false };
+            self.entries.get_mut(&item.id).unwrap().hold = Some(hold);
+        }
+    }
+
+    /// Returns a stand-in for the marker of an abort, which no reader reports but statistics and retention count.
+    pub fn allow_marker(&mut self) -> Item {
+        let marker = Item { key: None, ..Item::new(String::new(), TRANSACTION_BYTES) };
+        self.send(std::slice::from_ref(&marker), &Stored::default());
+        marker
+    }
+
+    pub fn has_hold(&self) -> bool {
+        let now = Instant::now();
+        self.entries.values().any(|entry| entry.may_be_held_after(now))
+    }
+
+    /// The stable point has passed all transactions.
+    pub fn release_holds(&mut self) {
+        let now = Instant::now();
+        for entry in self.entries.values_mut() {
+            if let Some(hold) = &mut entry.hold {
+                hold.released.get_or_insert(now);
+            }
+            if !entry.may_be_committed() {
+                entry.gone.get_or_insert(now);
+            }
         }
     }
 
@@ -228,14 +304,15 @@ impl Model {
 
     fn may_be_compacted(&self, entry: &Entry, latest: &Latest<'_>) -> bool {
         let is_obsolete = |latest| latest > entry.lowest || entry.item.value.is_none();
-        self.may(Permission::Compact) && latest.of_key(entry).is_some_and(is_obsolete)
+        self.may(Permission::Compact) && entry.may_be_committed() && latest.of_key(entry).is_some_and(is_obsolete)
     }
 
     /// The records that were stored before `time`, and that nothing may have deleted by now.
     fn required(&self, time: Instant) -> impl Iterator<Item = &Entry> {
         let latest = Latest::of(self.entries.values());
         self.entries.values().filter(move |entry| {
-            entry.was_stored_before(time) && !self.may_be_trimmed(entry, None) && !self.may_be_compacted(entry, &latest)
+            let may_be_removed = entry.may_be_aborted() || self.may_be_compacted(entry, &latest);
+            entry.was_stored_before(time) && !self.may_be_trimmed(entry, None) && !may_be_removed
         })
     }
 
@@ -293,25 +370,34 @@ impl Model {
             let entry = &self.entries[&item.id];
             let is_in_order = seen.insert(item.id) && previous < Some(*place) && lowest <= entry.highest;
             assert!(is_in_order && is_selected(entry), "{entry} does not belong at {place:?}, after {previous:?}");
+            assert!(!read.is_committed || entry.may_be_committed(), "{entry} is not committed: {:?}", entry.outcome());
             (previous, lowest) = (Some(*place), lowest.max(entry.lowest));
             let gone_under_tag = read.tag.and_then(|tag| entry.gone_under.get(tag));
             assert!(entry.gone.iter().chain(gone_under_tag).all(|gone| *gone >= read.settled), "{entry} has come back");
         }
 
+        // A committed reader may end at a hold, but must have what precedes its own last record.
+        let held = self.entries.values().filter(|entry| read.is_committed && entry.may_be_held_after(read.began));
+        let end = held.map(|entry| entry.lowest.max(lowest)).min();
+
         // What it did not get. A key is accounted for by a record that was read, or by one that may end the key.
         let was_seen = |entry: &&Entry| seen.contains(&entry.item.id);
         let may_end_key = |entry: &Entry| entry.item.value.is_none() || self.may_be_trimmed(entry, None);
-        let latest = Latest::of(self.entries.values());
         let table = Latest::of(self.entries.values().filter(was_seen));
+        // A commit may be requested at any time, and this must include whatever the table does.
+        let latest = Latest::of(self.entries.values());
         let accounted = Latest::of(self.entries.values().filter(|entry| was_seen(entry) || may_end_key(entry)));
         let is_prompt = read.began.elapsed() < DELETE_RETENTION / 2;
         let mut missing = Vec::new();
         for entry in self.entries.values().filter(|entry| !was_seen(entry) && is_selected(entry)) {
-            if !entry.was_stored_before(read.began) || entry.lowest < read.from {
+            if !entry.was_stored_before(read.began)
+                || entry.lowest < read.from
+                || end.is_some_and(|end| entry.highest >= end)
+            {
                 continue;
             }
             missing.push(entry.item.id);
-            if self.may_be_trimmed(entry, read.tag) {
+            if self.may_be_trimmed(entry, read.tag) || entry.may_be_aborted() {
                 continue;
             }
             assert!(self.may_be_compacted(entry, &latest), "{entry} is lost");
@@ -330,14 +416,21 @@ impl Model {
 
     /// The model of a copy that was taken between `began` and now. It may lack whatever happened in that time.
     pub fn copy_since(&self, began: Instant) -> Self {
-        let mut copy = self.clone();
+        let (mut copy, mut has_new_orphan) = (self.clone(), false);
         for entry in copy.entries.values_mut() {
+            if let Some(hold) = entry.hold.as_mut().filter(|hold| hold.released.is_none() && !hold.is_orphan) {
+                hold.is_orphan = true;
+                has_new_orphan = true;
+            }
             if !entry.was_stored_before(began) {
                 entry.stored = Stored::default();
             }
             entry.offset.take_if(|(_, told)| *told >= began);
             entry.gone.take_if(|gone| *gone >= began);
             entry.gone_under.retain(|_, gone| *gone < began);
+        }
+        if has_new_orphan {
+            copy.allow_marker();
         }
         copy
     }

@@ -12,7 +12,7 @@ use serde_json::Value;
 use super::cluster::kafka_result;
 use super::features::Feature;
 use super::model::{Observation, Place};
-use super::records::{Item, TAGS, tag};
+use super::records::{Item, TAGS, is_json_marker, is_marker, tag};
 use super::{Color, Round, describe, one_in, pick};
 use crate::kafka::client::{EARLIEST, LATEST, fetch_request, list_offsets_request};
 
@@ -26,9 +26,25 @@ pub enum Reader {
     Pages,
     PagesBackwards,
     Kafka,
+    CommittedFeed,
+    CommittedKafka,
 }
 
-pub const READERS: [Reader; 5] = [Reader::Feed, Reader::Command, Reader::Pages, Reader::PagesBackwards, Reader::Kafka];
+impl Reader {
+    fn is_committed(self) -> bool {
+        matches!(self, Self::CommittedFeed | Self::CommittedKafka)
+    }
+}
+
+pub const READERS: [Reader; 7] = [
+    Reader::Feed,
+    Reader::Command,
+    Reader::Pages,
+    Reader::PagesBackwards,
+    Reader::Kafka,
+    Reader::CommittedFeed,
+    Reader::CommittedKafka,
+];
 
 #[derive(Debug)]
 pub struct Read {
@@ -46,9 +62,9 @@ impl Read {
     pub fn draw(color: &Color, random: &mut Seeded) -> Self {
         let reader = pick(random, &READERS);
         if !one_in(random, 4) && color.model().bytes() > SMALL_BYTES {
-            return Self::all(Reader::Feed);
+            return Self::all(if reader.is_committed() { Reader::CommittedFeed } else { Reader::Feed });
         }
-        let has_tag = reader != Reader::Kafka && one_in(random, 4);
+        let has_tag = !matches!(reader, Reader::Kafka | Reader::CommittedKafka) && one_in(random, 4);
         Self { tag: has_tag.then(|| pick(random, &TAGS)), ..Self::all(reader) }
     }
 }
@@ -75,7 +91,9 @@ impl Output<'_> {
     /// Takes a record or a trim point.
     fn push_json(&mut self, line: &Value) {
         self.trimmed = self.trimmed.max(number(&line["trimmed"]));
-        if let Some(number) = number(&line["number"]) {
+        if let Some(number) = number(&line["number"])
+            && !is_json_marker(line)
+        {
             self.push(Place::Number(number), Item::from_json(line));
         }
     }
@@ -93,19 +111,19 @@ impl Round<'_> {
         let (settled, began) = (cluster.settled(), Instant::now());
         // A consumer of Kafka chooses its own end.
         let has_all_keys = match read.reader {
-            Reader::Feed | Reader::Command => true,
+            Reader::Feed | Reader::CommittedFeed | Reader::Command => true,
             Reader::Pages => !cluster.is_old(),
-            Reader::PagesBackwards | Reader::Kafka => false,
+            Reader::PagesBackwards | Reader::Kafka | Reader::CommittedKafka => false,
         };
         let was_wide = color.log.color().is_wide();
         let stats = cluster.block_on(color.log.stats()).map_err(describe)?;
         let is_wide = was_wide || color.log.color().is_wide();
         let mut output = Output { records: Vec::new(), trimmed: None, after_first };
         let outcome = match read.reader {
-            Reader::Feed => self.read_feed(color, read, &mut output),
+            Reader::Feed | Reader::CommittedFeed => self.read_feed(color, read, &mut output),
             Reader::Command => self.read_command(color, read, &mut output),
             Reader::Pages | Reader::PagesBackwards => self.read_pages(color, read, &mut output),
-            Reader::Kafka => self.read_kafka(color, &mut output),
+            Reader::Kafka | Reader::CommittedKafka => self.read_kafka(color, read, &mut output),
         };
         let Output { records, mut trimmed, .. } = output;
         let ends = [records.first(), records.last()].map(|record| record.map(|(place, _)| place));
@@ -123,7 +141,8 @@ impl Round<'_> {
             model.check_trim(point);
         }
         let is_whole_table = has_all_keys && read.tag.is_none() && read.from == SeqNum::MIN;
-        model.check_read(&Observation { began, settled, from: read.from, tag: read.tag, is_whole_table, records });
+        let (from, is_committed) = (read.from, read.reader.is_committed());
+        model.check_read(&Observation { began, settled, from, tag: read.tag, is_whole_table, is_committed, records });
         model.check_stats(began, is_wide, stats.count as usize, stats.bytes as usize);
         if read.tag.is_some() && count > 0 {
             color.set(Feature::Tags, true);
@@ -136,9 +155,13 @@ impl Round<'_> {
         if let Some(name) = read.tag {
             options = options.tag(tag(name));
         }
-        let mut feed = self.cluster.block_on(color.log.feed(options)).map_err(describe)?;
+        let log = if read.reader.is_committed() { color.log.committed() } else { color.log.clone() };
+        let mut feed = self.cluster.block_on(log.feed(options)).map_err(describe)?;
         loop {
             match self.cluster.block_on(feed.next()).map_err(describe)? {
+                Event::Record { number, record } if is_marker(&record) => {
+                    assert!(!read.reader.is_committed(), "a committed reader gets the marker at {number}");
+                }
                 Event::Record { number, record } => output.push(Place::Number(number), Item::from_native(&record)),
                 Event::Trimmed { point } => output.trimmed = Some(point),
                 Event::Progress { .. } => return Ok(()),
@@ -165,12 +188,12 @@ impl Round<'_> {
         loop {
             let line = format!("GET /v1/colors/{}/records?{size}=100{tag}{position}", color.name);
             let page = http.call(&line, "", "").map_err(describe)?;
-            let records = page["records"].as_array().unwrap();
+            let (records, earlier) = (page["records"].as_array().unwrap(), output.records.len());
             for line in records.iter().chain([&page]) {
                 output.push_json(line);
             }
             if is_backwards {
-                output.records.rotate_right(records.len());
+                output.records.rotate_left(earlier);
             }
             if page["more"] == false {
                 return Ok(());
@@ -179,17 +202,19 @@ impl Round<'_> {
         }
     }
 
-    fn read_kafka(&self, color: &Color, output: &mut Output<'_>) -> Result<(), String> {
+    fn read_kafka(&self, color: &Color, read: &Read, output: &mut Output<'_>) -> Result<(), String> {
         let mut kafka = self.cluster.kafka(color.name, false)?;
+        let isolation = i8::from(read.reader.is_committed());
         let mut offset = |which| {
-            let response = kafka.try_call(7, &list_offsets_request(color.name, which)).ok_or("no response")?;
+            let request = list_offsets_request(color.name, which).with_isolation_level(isolation);
+            let response = kafka.try_call(7, &request).ok_or("no response")?;
             let partition = &response.topics[0].partitions[0];
             kafka_result(partition.error_code, partition.offset)
         };
         let (mut next, end) = (offset(EARLIEST)?, offset(LATEST)?);
         while next < end {
             let from = next;
-            let request = fetch_request(color.name, from).with_max_wait_ms(10_000);
+            let request = fetch_request(color.name, from).with_max_wait_ms(10_000).with_isolation_level(isolation);
             let response = kafka.try_call(12, &request).ok_or("no response")?;
             let partition = &response.responses[0].partitions[0];
             let mut bytes = kafka_result(partition.error_code, partition.records.clone().unwrap_or_default())?;

@@ -19,6 +19,7 @@ use crate::kafka::client::{Sequence, batch, s};
 pub const KEY_HEADER: &str = "kafka.key";
 pub const TOMBSTONE_HEADER: &str = "kafka.null";
 const ID_HEADER: &str = "id";
+const TRANSACTION_HEADER: &str = "kafka.txn";
 /// The prefix of the test's tags. Gateways add others.
 pub const TAG_PREFIX: &str = "tag-";
 pub const TAGS: [&str; 3] = ["tag-a", "tag-b", "tag-c"];
@@ -33,6 +34,16 @@ static NOISE: LazyLock<Bytes> = LazyLock::new(|| {
 
 pub fn tag(name: &str) -> Tag {
     Tag::new(name.to_owned()).unwrap()
+}
+
+/// Whether this is the marker of an aborted transaction.
+pub fn is_marker(record: &Record) -> bool {
+    record.header(TRANSACTION_HEADER).is_some_and(|note| note.ends_with(b"abort"))
+}
+
+pub fn is_json_marker(record: &Value) -> bool {
+    let mut headers = record["headers"].as_array().into_iter().flatten();
+    headers.any(|it| it["name"] == TRANSACTION_HEADER && it["value"].as_str().is_some_and(|it| it.ends_with("abort")))
 }
 
 #[derive(Clone, PartialEq, Eq)]
@@ -138,10 +149,11 @@ impl Item {
         Self::parse(payload.into(), headers.collect(), list("tags").filter_map(string).collect())
     }
 
-    pub fn to_kafka(items: &[Self], sequence: Sequence) -> Bytes {
+    pub fn to_kafka(items: &[Self], sequence: Sequence, is_transactional: bool) -> Bytes {
         let mut blank = batch(sequence, vec![""; items.len()]);
         let mut records = RecordBatchDecoder::decode_all(&mut blank).unwrap().remove(0).records;
         for (record, item) in records.iter_mut().zip(items) {
+            record.transactional = is_transactional;
             record.key = item.key.clone().map(Bytes::from);
             record.value = item.value.clone();
             record.headers.insert(s(ID_HEADER), Some(item.id.to_string().into()));

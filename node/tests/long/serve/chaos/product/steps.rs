@@ -1,6 +1,7 @@
 //! What each feature does to a color.
 
 mod faults;
+mod transactions;
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, RwLock};
@@ -12,6 +13,7 @@ use flexlog_testkit::{Seeded, json_lines};
 use kafka_protocol::messages::IncrementalAlterConfigsRequest;
 use kafka_protocol::messages::incremental_alter_configs_request::{AlterConfigsResource, AlterableConfig};
 
+pub use self::transactions::Transaction;
 use super::cluster::kafka_result;
 use super::features::{Feature, Step};
 use super::model::{DELETE_RETENTION, MAX_AGE, MAX_BYTES, Model, Permission, Place, Register, Stored};
@@ -29,8 +31,8 @@ const KEPT_BACKUPS: usize = 2;
 const TOPIC: i8 = 2;
 /// More than a label or a client remembers.
 const MANY_EPOCHS: usize = 18;
-const NEED_ONE_SHARD: [Feature; 5] =
-    [Feature::Release, Feature::Retry, Feature::Atomic, Feature::TagTrim, Feature::FullDisk];
+const NEED_ONE_SHARD: [Feature; 6] =
+    [Feature::Release, Feature::Retry, Feature::Atomic, Feature::Transaction, Feature::TagTrim, Feature::FullDisk];
 const ALLOW_TWO_SHARDS: [Feature; 8] = [
     Feature::Condition,
     Feature::Trim,
@@ -66,6 +68,7 @@ impl Round<'_> {
             Feature::Release => self.release(color, random),
             Feature::Retry => self.repeat_append(color, random),
             Feature::Atomic => self.append_atomic(random),
+            Feature::Transaction => self.transact(random),
             Feature::Trim => self.trim(color, None, pick(random, &[10, 50, 100]), random),
             Feature::TagTrim => self.trim(color, Some(pick(random, &TAGS)), pick(random, &[50, 100]), random),
             Feature::SizeBound | Feature::AgeBound | Feature::Compaction => {
@@ -315,7 +318,7 @@ impl Round<'_> {
 
     fn read_slowly(&self, color: &Color, step: &Step, random: &mut Seeded) {
         let reader = if one_in(random, 4) { Reader::Command } else { pick(random, &READERS) };
-        if matches!(reader, Reader::Feed | Reader::Command) {
+        if matches!(reader, Reader::Feed | Reader::CommittedFeed | Reader::Command) {
             self.append_large(color, BUFFER_APPENDS, random);
         }
         let count = || self.cluster.block_on(color.log.stats()).map(|stats| stats.count).ok();
@@ -326,7 +329,8 @@ impl Round<'_> {
                 let before = count();
                 happens_soon(|| count() < before);
             }
-            self.interleave(step, &[Feature::Trim, Feature::TagTrim, Feature::Move, Feature::Atomic], random);
+            let changes = [Feature::Trim, Feature::TagTrim, Feature::Move, Feature::Atomic, Feature::Transaction];
+            self.interleave(step, &changes, random);
         };
         // A reader that was overtaken may report an error.
         if self.try_check(color, &Read::all(reader), &mut meanwhile).is_ok() {
@@ -361,7 +365,8 @@ impl Round<'_> {
         if self.colors()[step.color].has(Feature::TagTrim) {
             self.recreate(step.color, random);
         }
-        self.interleave(step, &[Feature::Release, Feature::Retry, Feature::Atomic], random);
+        self.interleave(step, &[Feature::Release, Feature::Retry, Feature::Atomic, Feature::Transaction], random);
+        self.end_transaction(random);
         let color = &self.colors()[step.color];
         color.model().register = None;
         self.cluster.run(&format!("color move {} --shard 1 --shard 2", color.name));

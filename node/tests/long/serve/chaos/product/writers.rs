@@ -10,7 +10,9 @@ use super::model::{Place, Stored};
 use super::readers::number;
 use super::records::Item;
 use super::{Color, Round, describe, lock, one_in};
-use crate::kafka::client::{NO_PRODUCER, Sequence, produce_request};
+use crate::kafka::client::{NO_PRODUCER, Sequence, produce_request, s};
+
+pub const TRANSACTIONAL_ID: &str = "writer";
 
 #[derive(Clone, Debug)]
 pub enum Writer {
@@ -19,6 +21,7 @@ pub enum Writer {
     /// With this idempotency key.
     HttpOnce(u64),
     Kafka(Sequence),
+    Transactional(Sequence),
 }
 
 #[derive(Debug)]
@@ -67,7 +70,8 @@ impl Round<'_> {
             Writer::Native(condition) => self.send_native(color, condition.as_slice(), items),
             Writer::Http(condition) => self.send_http(color, &query(condition.as_ref()), "", items),
             Writer::HttpOnce(key) => self.send_http(color, "", &format!("idempotency-key: {key}\r\n"), items),
-            Writer::Kafka(sequence) => self.send_kafka(color, *sequence, items),
+            Writer::Kafka(sequence) => self.send_kafka(color, *sequence, None, items),
+            Writer::Transactional(sequence) => self.send_kafka(color, *sequence, Some(TRANSACTIONAL_ID), items),
         };
         self.cluster.note(format!(
             "{}: {writer:?} appends {} from {:?}: {outcome:?}",
@@ -95,9 +99,16 @@ impl Round<'_> {
         Ok(Place::Number(number(&answer.map_err(Failure::of_http)?["first"]).unwrap()))
     }
 
-    fn send_kafka(&self, color: &Color, sequence: Sequence, items: &[Item]) -> Result<Place, Failure> {
+    fn send_kafka(
+        &self,
+        color: &Color,
+        sequence: Sequence,
+        id: Option<&str>,
+        items: &[Item],
+    ) -> Result<Place, Failure> {
         let mut kafka = self.cluster.kafka(color.name, false).map_err(Failure::Refused)?;
-        let request = produce_request(color.name, Item::to_kafka(items, sequence));
+        let batch = Item::to_kafka(items, sequence, id.is_some());
+        let request = produce_request(color.name, batch).with_transactional_id(id.map(s));
         let response = kafka.try_call(9, &request).ok_or_else(|| Failure::Unknown("no response".to_owned()))?;
         let partition = &response.responses[0].partition_responses[0];
         kafka_result(partition.error_code, Place::Offset(partition.base_offset)).map_err(Failure::Unknown)

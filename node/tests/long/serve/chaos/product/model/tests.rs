@@ -16,7 +16,19 @@ fn value(key: &str) -> Item {
 
 fn read(records: &[&(Place, Item)]) -> Observation {
     let (now, records) = (Instant::now(), records.iter().copied().cloned().collect());
-    Observation { began: now, settled: now, from: SeqNum::MIN, tag: None, is_whole_table: true, records }
+    Observation {
+        began: now,
+        settled: now,
+        from: SeqNum::MIN,
+        tag: None,
+        is_whole_table: true,
+        is_committed: false,
+        records,
+    }
+}
+
+fn committed(records: &[&(Place, Item)]) -> Observation {
+    Observation { is_committed: true, ..read(records) }
 }
 
 #[track_caller]
@@ -77,4 +89,54 @@ fn one_part_of_an_unanswered_atomic_append_requires_the_other() {
     other.check_read(&read(&[]));
     one.check_read(&read(&[&(Place::Number(SeqNum::MIN), items[0].clone())]));
     assert_rejects(&other, "is lost", |model| model.check_read(&read(&[])));
+}
+
+/// A compacted color with a committed value, an open one of the same key, and a later record.
+fn open_transaction(decision: &Decision) -> (Model, [(Place, Item); 3]) {
+    let mut model = Model { permissions: [Permission::Compact].into(), ..Model::default() };
+    let old = append(&mut model, value("key"));
+    let items = [value("key")];
+    model.send_in_transaction(&items, decision);
+    let open = append(&mut model, items[0].clone());
+    let later = append(&mut model, value("other"));
+    (model, [old, open, later])
+}
+
+#[test]
+fn open_and_aborted_records_are_hidden_and_replace_nothing() {
+    let decision = Decision::default();
+    let (mut model, [old, open, later]) = open_transaction(&decision);
+    model.check_read(&read(&[&old, &open, &later]));
+    model.check_read(&committed(&[&old]));
+    assert_rejects(&model, "is not committed", |model| model.check_read(&committed(&[&old, &open])));
+    assert_rejects(&model, "is lost", |model| model.check_read(&committed(&[&old, &later])));
+    assert_rejects(&model, "is lost", |model| model.check_read(&read(&[&open, &later])));
+    let mut restored = model.copy_since(Instant::now());
+
+    decision.set(Outcome::Abort).unwrap();
+    assert_rejects(&restored, "is not committed", |model| model.check_read(&committed(&[&old, &open, &later])));
+    restored.check_read(&committed(&[&old]));
+    model.release_holds();
+    assert_rejects(&model, "is lost", |model| model.check_read(&committed(&[&later])));
+    assert_rejects(&model, "has come back", |model| model.check_read(&read(&[&old, &open, &later])));
+    model.check_read(&committed(&[&old, &later]));
+}
+
+#[test]
+fn a_commit_is_whole_and_frees_the_stable_point() {
+    let decision = Decision::default();
+    let (mut model, [old, new, later]) = open_transaction(&decision);
+    let mut restored = model.copy_since(Instant::now());
+    decision.set(Outcome::Commit).unwrap();
+    model.check_read(&committed(&[&old]));
+    model.release_holds();
+    for (verdict, wrong) in [
+        ("is lost", committed(&[&old])),
+        ("is lost", committed(&[&old, &later])),
+        ("does not belong", committed(&[&new, &new, &later])),
+    ] {
+        assert_rejects(&model, verdict, |model| model.check_read(&wrong));
+    }
+    model.check_read(&committed(&[&new, &later]));
+    restored.check_read(&committed(&[&old, &later]));
 }

@@ -16,10 +16,11 @@ use crate::serve::chaos::product::writers::{Failure, Writer};
 use crate::serve::chaos::product::{Round, one_in, pause, pick};
 
 /// The features that are used during a fault.
-const DISTURBED: [Feature; 13] = [
+const DISTURBED: [Feature; 14] = [
     Feature::Condition,
     Feature::Retry,
     Feature::Atomic,
+    Feature::Transaction,
     Feature::Trim,
     Feature::TagTrim,
     Feature::Compaction,
@@ -46,6 +47,17 @@ impl Round<'_> {
         let crash = || {
             let most_millis = pick(timing, &[100, 1500]);
             pause(timing, most_millis);
+            // The restart then ends the node's probation, which could outlast the test's patience.
+            if let [node] = victims[..]
+                && one_in(timing, 2)
+            {
+                nodes.freeze(node);
+                cluster.note(format!("froze {}", name(node)));
+                pause(timing, 4000);
+                nodes.thaw(node);
+                cluster.note(format!("thawed {}", name(node)));
+                pause(timing, 1000);
+            }
             for &node in &victims {
                 nodes.kill(node);
                 cluster.note(format!("killed {}", name(node)));
@@ -122,6 +134,10 @@ impl Round<'_> {
         // The previous release frees a full disk only by trims of colors.
         if cluster.is_old() && matches!(remedy, Feature::Compaction | Feature::TagTrim) {
             return;
+        }
+        // Compaction ends at an open transaction.
+        if remedy == Feature::Compaction {
+            self.end_transaction(random);
         }
         for setting in SETTINGS.into_iter().filter(|setting| color.has(*setting)) {
             self.configure(color, setting, false, "none");
