@@ -3,6 +3,7 @@
 //! Offsets may have gaps. Tombstones never expire, and a failed batch is resolved before anything is read.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 
 use super::client::Keyed;
 
@@ -33,7 +34,18 @@ pub enum Event {
         from: i64,
         records: Records,
         next: i64,
+        /// Kafka's `read_committed`.
+        is_committed: bool,
     },
+    /// The batch that was produced at these offsets belongs to the open transaction.
+    Held(Range<i64>),
+    /// That transaction is finished. An abort has taken an offset below `end`.
+    Ended {
+        is_committed: bool,
+        end: i64,
+    },
+    /// The last stable offset.
+    Stable(i64),
     OutOfRange {
         from: i64,
     },
@@ -59,6 +71,8 @@ pub enum Violation {
     /// A record at an offset that is not its own, twice, or after its removal.
     Doubled,
     StaleOffset,
+    /// A committed consumer gets an open or an aborted record, or may pass an open one.
+    Uncommitted,
 }
 
 fn require(holds: bool, otherwise: Violation) -> Result<(), Violation> {
@@ -81,14 +95,23 @@ pub struct Model {
     /// Records below this may be gone.
     aged: i64,
     committed: Option<i64>,
+    /// The offsets of the open transaction's records.
+    pub open: BTreeSet<i64>,
+    /// Other consumers than committed ones may have read these ahead.
+    aborted: BTreeMap<i64, Keyed>,
 }
 
 impl Model {
-    /// The offsets of the records that compaction may remove.
+    /// The offsets of the records that compaction may remove. It ends at an open transaction.
     pub fn superseded(&self) -> BTreeSet<i64> {
         let mut keys = BTreeSet::new();
-        let newest_first = self.records.range(self.trimmed..).rev();
+        let newest_first = self.records.range(self.trimmed..self.stable().max(self.trimmed)).rev();
         newest_first.filter(|(_, (key, _))| self.is_compacted && !keys.insert(key.clone())).map(|(at, _)| *at).collect()
+    }
+
+    /// The lowest value of the last stable offset.
+    fn stable(&self) -> i64 {
+        self.open.first().copied().unwrap_or(self.end)
     }
 
     fn append(&mut self, offset: i64, record: &Keyed) -> Result<(), Violation> {
@@ -101,7 +124,8 @@ impl Model {
     fn fetched(&mut self, from: i64, records: &Records, next: i64) -> Result<(), Violation> {
         require(records.is_sorted_by(|a, b| a.0 < b.0), Violation::Doubled)?;
         for (offset, record) in records {
-            require(*offset >= self.trimmed && self.records.get(offset) == Some(record), Violation::Doubled)?;
+            let stored = self.records.get(offset).or_else(|| self.aborted.get(offset));
+            require(*offset >= self.trimmed && stored == Some(record), Violation::Doubled)?;
         }
         // Only compaction removes records without telling the consumer.
         let superseded = &self.superseded() | &self.superseded_at_trim;
@@ -130,7 +154,27 @@ impl Model {
                     self.append(*offset, record)?;
                 }
             }
-            Event::Fetched { from, ref records, next } => self.fetched(from, records, next)?,
+            Event::Fetched { from, ref records, next, is_committed } => {
+                let is_held = |offset: &i64| self.open.first().is_some_and(|first| offset >= first);
+                let has_hidden = records.iter().any(|(offset, _)| is_held(offset) || self.aborted.contains_key(offset));
+                require(!(is_committed && has_hidden), Violation::Uncommitted)?;
+                self.fetched(from, records, next)?;
+            }
+            Event::Held(ref offsets) => self.open.extend(offsets.clone()),
+            Event::Ended { is_committed, end } => {
+                for offset in std::mem::take(&mut self.open) {
+                    if !is_committed {
+                        self.aborted.extend(self.records.remove_entry(&offset));
+                    }
+                }
+                self.end = self.end.max(end);
+            }
+            Event::Stable(offset) => {
+                // Trims and retention may pass an open transaction.
+                let kept = self.records.range(self.stable().max(self.trimmed).max(self.aged)..).next();
+                require(kept.is_none_or(|(kept, _)| offset <= *kept), Violation::Uncommitted)?;
+                require(offset >= self.stable(), Violation::StaleOffset)?;
+            }
             Event::OutOfRange { from } => require(from < self.trimmed.max(self.aged), Violation::Skipped)?,
             Event::Bounds { start, end } => {
                 let kept = self.records.range(self.trimmed.max(self.aged)..).next();
@@ -153,9 +197,14 @@ impl Model {
     /// Wrong answers in the place of a right one, each with a name and the violation that it must cause.
     fn planted(&self, event: &Event) -> Vec<(&'static str, Event, Violation)> {
         match *event {
-            Event::Fetched { from, ref records, next } if next == self.end && from >= self.trimmed.max(self.aged) => {
+            Event::Fetched { from, ref records, next, is_committed }
+                if next == self.end && from >= self.trimmed.max(self.aged) =>
+            {
                 let Some(((last, record), rest)) = records.split_last() else { return Vec::new() };
-                let with = |records| Event::Fetched { from, records, next };
+                if self.aborted.contains_key(last) {
+                    return Vec::new();
+                }
+                let with = |records| Event::Fetched { from, records, next, is_committed };
                 let again = |offset: i64| with([records.clone(), vec![(offset, record.clone())]].concat());
                 vec![
                     ("skipped record", with(rest.to_vec()), Violation::Skipped),
@@ -167,6 +216,23 @@ impl Model {
             Event::Produced { ref batch, .. } => {
                 let reused = Event::Produced { offset: self.end - 1, batch: batch.clone() };
                 vec![("reused offset", reused, Violation::StaleOffset)]
+            }
+            Event::Stable(_) => {
+                let delivered = |from: i64, record: &Keyed| Event::Fetched {
+                    from,
+                    records: vec![(from, record.clone())],
+                    next: from + 1,
+                    is_committed: true,
+                };
+                let mut wrong = vec![("stuck stable offset", Event::Stable(self.stable() - 1), Violation::StaleOffset)];
+                if let Some((&offset, record)) = self.aborted.last_key_value() {
+                    wrong.push(("aborted record", delivered(offset, record), Violation::Uncommitted));
+                }
+                if let Some(&offset) = self.open.range(self.trimmed.max(self.aged)..).next() {
+                    wrong.push(("open record", delivered(offset, &self.records[&offset]), Violation::Uncommitted));
+                    wrong.push(("early stable offset", Event::Stable(offset + 1), Violation::Uncommitted));
+                }
+                wrong
             }
             Event::Resumed(-1) => vec![("offset of a deleted topic", Event::Resumed(1), Violation::StaleOffset)],
             Event::Resumed(offset) => vec![("older commit", Event::Resumed(offset - 1), Violation::StaleOffset)],
@@ -185,7 +251,7 @@ pub fn assert_planted_answers_are_caught(history: &[Event]) {
         }
         model.apply(event).unwrap();
     }
-    assert_eq!(caught.len(), 7, "{caught:?}");
+    assert_eq!(caught.len(), 11, "{caught:?}");
 }
 
 #[test]

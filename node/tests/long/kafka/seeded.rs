@@ -16,6 +16,12 @@ use super::model::{Event, Model, Records, assert_planted_answers_are_caught};
 const UNKNOWN_TOPIC: i16 = 3;
 const TOPIC_ALREADY_EXISTS: i16 = 36;
 const DUPLICATE_SEQUENCE_NUMBER: i16 = 46;
+const COORDINATOR_LOAD_IN_PROGRESS: i16 = 14;
+const CONCURRENT_TRANSACTIONS: i16 = 51;
+/// With this name it has the group's coordinator.
+const TRANSACTIONAL_ID: &str = GROUP;
+/// The longest one, so that only the test ends a transaction.
+const TRANSACTION_TIMEOUT_MS: i32 = 3_600_000;
 const RETENTION: Duration = Duration::from_secs(1);
 const KEYS: u64 = 12;
 /// The random steps before and after each slow one.
@@ -33,6 +39,19 @@ fn base_offset(response: ProduceResponse) -> Result<i64, i16> {
     or_code(partition.error_code, partition.base_offset)
 }
 
+/// Starts a new epoch, once the last transaction is finished.
+fn init_producer(gateways: &mut Gateways) -> Sequence {
+    gateways.call(
+        To::Coordinator,
+        4,
+        &init_request(TRANSACTIONAL_ID, TRANSACTION_TIMEOUT_MS),
+        |response| match response.error_code {
+            CONCURRENT_TRANSACTIONS => Err(COORDINATOR_LOAD_IN_PROGRESS),
+            code => or_code(code, (response.producer_id.0, response.producer_epoch, 0)),
+        },
+    )
+}
+
 struct Run<'a> {
     gateways: &'a mut Gateways,
     seed: u64,
@@ -44,6 +63,8 @@ struct Run<'a> {
     sequence: Sequence,
     /// Its last request, with the offset.
     last_request: Option<(ProduceRequest, i64)>,
+    /// The transactional producer's next batch.
+    transactional: Sequence,
     /// The records of plain batches whose outcome is unknown.
     failed: Vec<Keyed>,
     /// When each batch that can expire was first sent, and the offset after it.
@@ -122,7 +143,7 @@ impl Run<'_> {
         if !self.failed.is_empty() {
             let (mut from, mut found) = (self.model.end, Vec::new());
             until("the records before the batch are read", || {
-                let (records, next) = self.try_fetch(from, 1 << 20).unwrap_or((Vec::new(), from + 1));
+                let (records, next) = self.try_fetch(from, 1 << 20, false).unwrap_or((Vec::new(), from + 1));
                 found.extend(records.into_iter().filter(|record| record.0 < offset));
                 from = next;
                 from >= offset
@@ -177,6 +198,39 @@ impl Run<'_> {
         self.acknowledged(offset, batch, sent);
     }
 
+    /// Adds a batch to the open transaction, or begins one with it.
+    fn produce_transactional(&mut self) {
+        let (batch, (producer, epoch, _)) = (self.small_batch(), self.transactional);
+        if self.model.open.is_empty() {
+            let request = add_partitions_request((TRANSACTIONAL_ID, producer, epoch), TOPIC, &[0]);
+            self.gateways.call(To::Coordinator, 3, &request, |response| {
+                or_code(response.results_by_topic_v3_and_below[0].results_by_partition[0].partition_error_code, ())
+            });
+        }
+        let (request, sent) = (produce_request(TOPIC, transactional_batch(self.transactional, &batch)), Instant::now());
+        let request = request.with_transactional_id(Some(s(TRANSACTIONAL_ID)));
+        let offset = self.gateways.call(To::Leader, 9, &request, base_offset);
+        self.transactional.2 += batch.len() as i32;
+        self.acknowledged(offset, batch, sent);
+        self.check(Event::Held(offset..self.model.end));
+    }
+
+    /// Ends the open transaction, if there is one, between two reads of its part of the topic.
+    fn end_transaction(&mut self, is_committed: bool) {
+        let Some(&first) = self.model.open.first() else { return };
+        self.read_committed(first);
+        let ((producer, epoch, _), sent) = (self.transactional, Instant::now());
+        let request = end_request((TRANSACTIONAL_ID, producer, epoch), is_committed);
+        self.gateways.call(To::Coordinator, 3, &request, |response| or_code(response.error_code, ()));
+        self.transactional = init_producer(self.gateways);
+        let end = self.list_offset(LATEST, false);
+        if self.policy == Policy::Expire {
+            self.sent.push_back((sent, end));
+        }
+        self.check(Event::Ended { is_committed, end });
+        self.read_committed(first);
+    }
+
     /// Repeats the last idempotent batch at any gateway, even if its records are deleted.
     fn repeat(&mut self) {
         let node = self.any_node();
@@ -189,8 +243,8 @@ impl Run<'_> {
     }
 
     /// The records from an offset on, and the consumer's next offset. `None` if the offset is out of range.
-    fn try_fetch(&mut self, from: i64, max_bytes: i32) -> Option<(Records, i64)> {
-        let mut request = fetch_request(TOPIC, from);
+    fn try_fetch(&mut self, from: i64, max_bytes: i32, is_committed: bool) -> Option<(Records, i64)> {
+        let mut request = fetch_request(TOPIC, from).with_isolation_level(is_committed.into());
         request.topics[0].partitions[0].partition_max_bytes = max_bytes;
         let mut bytes = self.gateways.call(To::Leader, 12, &request, |response| {
             let partition = &response.responses[0].partitions[0];
@@ -211,22 +265,25 @@ impl Run<'_> {
     }
 
     /// Returns the offset at which a consumer continues.
-    fn fetch(&mut self, from: i64, max_bytes: i32) -> i64 {
-        let Some((records, next)) = self.try_fetch(from, max_bytes) else {
+    fn fetch(&mut self, from: i64, max_bytes: i32, is_committed: bool) -> i64 {
+        let Some((records, next)) = self.try_fetch(from, max_bytes, is_committed) else {
             self.check(Event::OutOfRange { from });
             return self.bounds().0;
         };
-        self.check(Event::Fetched { from, records, next });
+        self.check(Event::Fetched { from, records, next, is_committed });
         next
     }
 
+    fn list_offset(&mut self, which: i64, is_committed: bool) -> i64 {
+        let request = list_offsets_request(TOPIC, which).with_isolation_level(is_committed.into());
+        self.gateways.call(To::Leader, 7, &request, |response| {
+            let partition = &response.topics[0].partitions[0];
+            or_code(partition.error_code, partition.offset)
+        })
+    }
+
     fn bounds(&mut self) -> (i64, i64) {
-        let [start, end] = [EARLIEST, LATEST].map(|which| {
-            self.gateways.call(To::Leader, 7, &list_offsets_request(TOPIC, which), |response| {
-                let partition = &response.topics[0].partitions[0];
-                or_code(partition.error_code, partition.offset)
-            })
-        });
+        let [start, end] = [EARLIEST, LATEST].map(|which| self.list_offset(which, false));
         self.check(Event::Bounds { start, end });
         (start, end)
     }
@@ -234,10 +291,20 @@ impl Run<'_> {
     fn read_to_end(&mut self, mut from: i64) -> i64 {
         let (_, end) = self.bounds();
         until("the consumer reaches the end", || {
-            from = self.fetch(from, 1 << 20);
+            from = self.fetch(from, 1 << 20, false);
             from >= end
         });
         from
+    }
+
+    /// Fetches at least once, also if `from` is not below the last stable offset.
+    fn read_committed(&mut self, mut from: i64) {
+        let stable = self.list_offset(LATEST, true);
+        self.check(Event::Stable(stable));
+        until("the consumer reaches the last stable offset", || {
+            from = self.fetch(from, 1 << 20, true);
+            from >= stable
+        });
     }
 
     /// The group resumes, reads all, and commits.
@@ -267,17 +334,31 @@ impl Run<'_> {
     fn random_steps(&mut self) {
         for _ in 0..STEPS {
             let (offset, batch) = (self.dice.below(self.model.end as u64 + 1) as i64, self.small_batch());
-            match self.dice.below(14) {
+            let is_committed = self.dice.below(2) == 0;
+            match self.dice.below(17) {
                 0..3 => self.produce_plain(),
                 3..6 => self.produce_idempotent(batch),
                 6..8 => self.repeat(),
                 8..10 => self.consume(),
                 10 => self.trim(offset),
-                11 => _ = self.fetch(offset, 1),
-                _ => _ = self.fetch(offset, 300),
+                11..13 => self.produce_transactional(),
+                13 => self.end_transaction(is_committed),
+                14 => _ = self.fetch(offset, 1, is_committed),
+                _ => _ = self.fetch(offset, 300, is_committed),
             }
         }
+        let is_committed = self.dice.below(2) == 0;
+        self.end_transaction(is_committed);
         self.consume();
+    }
+
+    fn commit_and_abort(&mut self) {
+        for is_committed in [true, false] {
+            self.produce_transactional();
+            self.produce_plain();
+            self.produce_transactional();
+            self.end_transaction(is_committed);
+        }
     }
 
     /// The last batches wait longer than their timeout, which must not fail them.
@@ -309,8 +390,10 @@ impl Run<'_> {
         self.repeat();
     }
 
-    /// Freezes the leader, just before or after it gets a batch. Its successor takes newer ones.
+    /// Freezes the leader, just before or after it gets a batch. Its successor takes newer ones, and continues a
+    /// transaction that ends before or after the thaw.
     fn stall_leader(&mut self) {
+        self.produce_transactional();
         let (batch, is_idempotent, is_early) = (self.small_batch(), self.dice.below(3) == 0, self.dice.below(2) == 0);
         let request =
             produce_request(TOPIC, keyed_batch(if is_idempotent { self.sequence } else { NO_PRODUCER }, &batch));
@@ -329,7 +412,13 @@ impl Run<'_> {
             self.failed.extend(batch.clone());
         }
         self.produce_plain();
+        self.produce_transactional();
         self.consume();
+        self.read_committed(0);
+        let (ends_early, is_committed) = (self.dice.below(2) == 0, self.dice.below(2) == 0);
+        if ends_early {
+            self.end_transaction(is_committed);
+        }
 
         self.gateways.nodes.thaw(leader);
         if let Some(Ok(offset @ 0..)) = stalled.try_receive::<ProduceRequest>(9).map(base_offset) {
@@ -356,6 +445,7 @@ fn gateways_answer_as_the_model_of_kafka_allows() {
     let mut gateways = Gateways::start();
     for seed in (first_seed()..).take(rounds(15)) {
         eprintln!("seed {seed}");
+        let transactional = init_producer(&mut gateways);
         let mut run = Run {
             gateways: &mut gateways,
             seed,
@@ -365,6 +455,7 @@ fn gateways_answer_as_the_model_of_kafka_allows() {
             policy: Policy::Keep,
             sequence: NO_PRODUCER,
             last_request: None,
+            transactional,
             failed: Vec::new(),
             sent: VecDeque::new(),
         };
@@ -375,6 +466,7 @@ fn gateways_answer_as_the_model_of_kafka_allows() {
         for policy in policies {
             run.recreate(policy);
             run.random_steps();
+            run.commit_and_abort();
             if policy == stalled {
                 run.stall_leader();
             }
@@ -385,6 +477,7 @@ fn gateways_answer_as_the_model_of_kafka_allows() {
             }
             run.random_steps();
             run.read_to_end(0);
+            run.read_committed(0);
         }
         assert_planted_answers_are_caught(&run.history);
     }
