@@ -106,7 +106,7 @@ async fn finish_partition(
         let finished = match outcome {
             // It has replaced a deleted color, and has no holds.
             _ if partition.log.color().is_wide() => Ok(()),
-            Outcome::Commit => commit(gateway, &partition.log, serial.0, is_ending).await,
+            Outcome::Commit => commit(gateway, &partition.log, serial, is_ending).await,
             Outcome::Abort => abort(gateway, &partition.log, serial, async |_| is_ending().await).await,
         };
         if outcome == Outcome::Abort {
@@ -137,11 +137,20 @@ async fn release(gateway: &Gateway, log: &Log, producer: i64, hold: SeqNum) -> R
     Ok(gateway.transactions.releases.run(log, RELEASES_AT_ONCE, log.release_tags([hold_of(producer)?], hold)).await?)
 }
 
-async fn commit(gateway: &Gateway, log: &Log, producer: i64, is_ending: impl AsyncFn() -> Result<bool>) -> Result<()> {
+async fn commit(
+    gateway: &Gateway,
+    log: &Log,
+    (producer, count): Serial,
+    is_ending: impl AsyncFn() -> Result<bool>,
+) -> Result<()> {
     // T4: a hold that is read before the check is not the next transaction's.
-    let Some(hold) = hold_number(log, producer).await? else { return Ok(()) };
+    let own = log.tag(producer_tag(producer)?);
+    let (hold, last) = futures::future::join(hold_number(log, producer), own.last()).await;
+    let Some(hold) = hold? else { return Ok(()) };
     planted_bug!(ReleasesUnchecked => return release(gateway, log, producer, hold).await);
-    if is_ending().await? { release(gateway, log, producer, hold).await } else { Ok(()) }
+    // A restore may have brought back the hold of an earlier transaction, which is left to be aborted.
+    let is_own = last?.and_then(|(_, record)| Note::of(&record)).is_none_or(|note| note.transaction == count);
+    if is_own && is_ending().await? { release(gateway, log, producer, hold).await } else { Ok(()) }
 }
 
 /// Aborts a producer's records in a color, if `is_due` holds given the note on its last record.

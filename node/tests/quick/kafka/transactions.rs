@@ -247,6 +247,21 @@ fn a_restore_continues_a_transaction_with_its_state_and_aborts_it_without() {
 }
 
 #[test]
+fn a_commit_does_not_release_the_restored_records_of_an_aborted_transaction() {
+    let up = Up::start();
+    let mut producer = Producer::new(&up);
+    producer.send(["aborted"]);
+    let backups = up.folder.path().join("backups").display().to_string();
+    up.server.run(&["backup", &backups, "--color", "t"]);
+    producer.end(false).unwrap();
+    producer.send(["deleted"]);
+    up.server.run(&["color", "delete", "t", "--yes"]);
+    up.server.run(&["restore", &backups, "--color", "t"]);
+    producer.end(true).unwrap();
+    assert_eq!(consume(&up, true), [""; 0]);
+}
+
+#[test]
 fn an_id_belongs_to_its_first_principal_and_its_transaction_ends_without_rights() {
     let up = Up::start();
     up.with_topic().create("other");
@@ -316,4 +331,10 @@ fn a_wide_color_takes_no_transaction() {
     assert!(up.server.fails(&["color", "move", "t", "--width", "2"], b"", 1).contains("open Kafka transaction"));
     producer.end(true).unwrap();
     assert_eq!(consume(&up, true), ["open"]);
+
+    producer.send(["deleted"]);
+    up.server.run(&["color", "delete", "t", "--yes"]);
+    up.server.run(&["color", "create", "t", "--width", "2"]);
+    producer.end(false).unwrap();
+    until("the abort has finished", || up.server.run(&["transaction", "list", "--json"]).is_empty());
 }
