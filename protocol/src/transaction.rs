@@ -156,7 +156,7 @@ mod tests {
 
     #[test]
     fn notes_keep_their_text_and_count_only_as_the_first_header() {
-        let plain = Record::new("v").unwrap().with_header("name", "value").unwrap();
+        let plain = Record::new("v").unwrap().with_headers([("name", Some("value"))]).unwrap();
         let largest = Note { transaction: u64::MAX, kind: Kind::Append { before: 2048, after: 2047 } };
         for (note, text) in
             [(largest, "18446744073709551615 2048 2047"), (Note { transaction: 3, kind: Kind::Marker }, "3 abort")]
@@ -165,13 +165,13 @@ mod tests {
             assert_eq!((Note::of(&noted), noted.header("kafka.txn")), (Some(note), Some(text.as_bytes())));
             assert!(noted.read_len() - plain.read_len() <= NOTE_BYTES);
         }
-        assert_eq!(Note::of(&plain.with_header(HEADER, "3 abort").unwrap()), None);
+        assert_eq!(Note::of(&plain.with_headers([("name", None), (HEADER, Some("3 abort"))]).unwrap()), None);
     }
 
     #[test]
     fn a_copy_loses_only_its_hold() {
         let other = Record::with_tags("v", vec![Tag::new("kafka.open:door").unwrap()]).unwrap();
-        let other = other.with_header("name", "value").unwrap();
+        let other = other.with_headers([("name", Some("value"))]).unwrap();
         let mut held = other.clone().with_tag(hold_of(7).unwrap()).unwrap();
         remove_hold(&mut held).unwrap();
         assert_eq!(held, other);
