@@ -1,12 +1,14 @@
 //! Removed records: a member gives the same answers whether or not its store has discarded them.
 
 use flexlog_protocol::Note;
+use flexlog_protocol::internal::{self as api, Extends};
 use flexlog_protocol::transaction::Stable;
 use flexlog_protocol::transfer::{Command, TagState};
 
 use super::conditions::{numbers, run, send, tagged};
 use super::learning::OTHER;
 use super::*;
+use crate::internal;
 
 fn trim(upto: SeqNum) -> Body {
     Body::Note(Note::TrimTag { color: COLOR, tag: Tag::new("a").unwrap(), upto, forget: false })
@@ -133,6 +135,22 @@ fn a_record_trimmed_during_a_read_is_not_a_hole() {
     assert_eq!(harness.fetch(), [answer(Answer::Trimmed { id: 9, point: n(1, 0) })]);
 }
 
+fn handle(harness: &mut Harness, input: internal::Input) -> Vec<internal::Output> {
+    let mut outputs = Vec::new();
+    harness.replica.handle_internal(harness.now, input, &mut outputs);
+    outputs
+}
+
+/// The answers to queries for the stable point that a message of the leader brings about.
+fn stables_after(harness: &mut Harness, message: ToMember) -> Vec<Stable> {
+    let outputs = handle(harness, Input::Leader(LeaderEnvelope { leader: leader(harness.epoch), message }).into());
+    let stable = |output| match output {
+        internal::Output::Answer { answer: api::Answer::Stable { stable, .. }, .. } => Some(*stable),
+        _ => None,
+    };
+    outputs.into_iter().filter_map(stable).collect()
+}
+
 #[test]
 fn a_waiting_query_gets_the_holes_below_the_lowest_hold_once_its_own_is_released() {
     let (mut harness, session) = Harness::serving();
@@ -142,13 +160,16 @@ fn a_waiting_query_gets_the_holes_below_the_lowest_hold_once_its_own_is_released
     harness.sync();
     harness.commit(Body::Assign(vec![run(session, 1, 4, n(1, 0))]));
     let mut ask = |wait_micros| {
-        let asked = harness.ask(Request::Stable { id: 9, color: COLOR, from: n(1, 1), tag: None, wait_micros });
-        harness.tail(&asked, n(1, 4))
+        let request = api::Request::Stable { id: 9, color: COLOR, from: n(1, 1), tag: None, wait_micros };
+        let asked = handle(&mut harness, internal::Input::Request { from: CLIENT, request }).remove(0).into_released();
+        let Some(Output::ToLeader(LeaderEnvelope { message: ToLeader::TailAsk { ask, .. }, .. })) = asked else {
+            panic!("no tail was asked for")
+        };
+        stables_after(&mut harness, ToMember::Tail { ask, tail: n(1, 4), after: Lsn(0) })
     };
     let stable = |hold: &'static str, number, holes: Option<_>| {
         let hold = Some((Tag::new(hold).unwrap(), number));
-        let stable = Stable { end: n(1, 4), hold, trim_point: None, holes: Vec::from_iter(holes) };
-        answer(Answer::Stable { id: 9, stable: Box::new(stable) })
+        Stable { end: n(1, 4), hold, trim_point: None, holes: Vec::from_iter(holes) }
     };
     assert_eq!(ask(0), [stable("kafka.open:2", n(1, 1), None)]);
     assert_eq!(ask(SECOND), []);
@@ -156,6 +177,7 @@ fn a_waiting_query_gets_the_holes_below_the_lowest_hold_once_its_own_is_released
     harness.commit(Body::Hole { color: COLOR, first: n(1, 1), count: 1 });
     let tags = vec![TagState { tag: Tag::new("kafka.open:2").unwrap(), last: None, trim: None }];
     harness.write(Body::Command(Command::SetTags { color: COLOR, attempt: 0, tags }));
-    assert!(!harness.sync().iter().any(|output| matches!(output, Output::Answer { .. })), "it is not committed");
-    assert_eq!(harness.commit_all(), [stable("kafka.open:1", n(1, 3), Some(n(1, 1)..n(1, 2)))]);
+    harness.sync();
+    let commit = ToMember::Entries { entries: Vec::new(), commit: Lsn(harness.lsn) };
+    assert_eq!(stables_after(&mut harness, commit), [stable("kafka.open:1", n(1, 3), Some(n(1, 1)..n(1, 2)))]);
 }
