@@ -29,7 +29,10 @@ pub(super) fn rate(rig: &Rig, load: Load) -> Outcome<Figures> {
         runtime.block_on(async { trim_all(&open(rig).await?).await })?;
         Outcome::Ok(load.records as f64 / seconds / 1e3)
     };
-    let (idempotent, transactional) = (rate(IDEMPOTENT)?, rate(TRANSACTIONAL)?);
+    // The first producer of a topic is slower.
+    rate(IDEMPOTENT)?;
+    let (before, transactional, after) = (rate(IDEMPOTENT)?, rate(TRANSACTIONAL)?, rate(IDEMPOTENT)?);
+    let idempotent = before.midpoint(after);
     Ok(vec![("thousand records/s", transactional), ("of the idempotent rate", transactional / idempotent)])
 }
 

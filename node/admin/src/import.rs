@@ -255,7 +255,7 @@ impl Import {
         }
         if self.info.color.is_wide() && has_open_transaction(source) {
             return Err(Error::Impossible(format!(
-                "'{}' has an open Kafka transaction, which a color on several shards cannot have: keep its width 1",
+                "'{}' has an open Kafka transaction, which a color on several shards cannot have: try again after its end",
                 self.info.name
             )));
         }

@@ -104,6 +104,15 @@ impl Stream {
         Ok(Self { log, tagged, is_committed, label })
     }
 
+    /// Says so if a read has ended at `tail` because of an open transaction.
+    async fn note_if_held(&self, tail: SeqNum) -> Result<(), ReadError> {
+        if self.is_committed && self.log.stable(None).await?.hold.is_some_and(|(_, number)| number == tail) {
+            let name = &self.label.name;
+            note(&format!("{name} has an open Kafka transaction from {tail} on: see `flexlog transaction list`"));
+        }
+        Ok(())
+    }
+
     fn subscribe(&self, from: SeqNum) -> Subscription {
         match &self.tagged {
             None => self.log.subscribe(from),
@@ -143,6 +152,7 @@ async fn read_command(args: ReadArgs) -> Result<(), Stop> {
         // A record requested by number may be about to arrive; all other reads end at the current tail.
         let span = Span { from: args.start.number().unwrap_or(SeqNum::MIN), end: tail, limit: args.limit };
         table::print(&stream, span, args.to, &mut output).await?;
+        stream.note_if_held(tail).await?;
     }
     output.flush()
 }

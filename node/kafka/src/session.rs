@@ -1,6 +1,6 @@
 //! What the requests of one connection share: who sends them, and what they have left behind.
 
-use std::cell::{OnceCell, RefCell};
+use std::cell::{Cell, OnceCell, RefCell};
 use std::collections::HashMap;
 use std::net::SocketAddr;
 use std::rc::Rc;
@@ -14,7 +14,7 @@ use crate::error::{Code, Result};
 use crate::gateway::Gateway;
 use crate::leadership::Fence;
 use crate::producer::Sequence;
-use crate::transaction::state::Serial;
+use crate::transaction::state::{Producer, Serial};
 use crate::{Principal, Right};
 
 /// The most partitions with a failed batch that a connection remembers. Beyond that it is closed.
@@ -51,12 +51,25 @@ pub(crate) struct Session {
     failures: RefCell<HashMap<ProducerKey, Sequence>>,
     /// For each producer, the count of the transaction during which it was last answered here.
     transactions: RefCell<HashMap<i64, u64>>,
+    /// The producer whose last request here was to add partitions that were refused.
+    pub refused_producer: Cell<Option<Producer>>,
 }
 
 impl Session {
     pub fn new(gateway: Rc<Gateway>, peer: SocketAddr, local: SocketAddr) -> Self {
-        let (login, caller, readers, failures, transactions) = Default::default();
-        Self { fence: Fence::new(&gateway), gateway, peer, local, login, caller, readers, failures, transactions }
+        let (login, caller, readers, failures, transactions, refused_producer) = Default::default();
+        Self {
+            fence: Fence::new(&gateway),
+            gateway,
+            peer,
+            local,
+            login,
+            caller,
+            readers,
+            failures,
+            transactions,
+            refused_producer,
+        }
     }
 
     pub fn principal(&self) -> Option<Box<dyn Principal>> {

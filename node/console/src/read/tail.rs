@@ -151,6 +151,7 @@ async fn tail(client: &Client, args: &TailArgs) -> Result<(), Stop> {
             color.next = table::print(&color.stream, Span { from, end: tail, limit: None }, None, &mut output).await?;
         }
         output.flush()?;
+        color.stream.note_if_held(tail).await?;
         color.save().await?;
     }
     follow(client, followed, &mut output).await

@@ -69,6 +69,7 @@ pub(super) async fn add_partitions(session: &Session, r: &mut Reader, w: &mut Wr
         true => for_version(session.extend_transaction(&id, producer, add).await, w, 2),
         false => Err(Code::OPERATION_NOT_ATTEMPTED.into()),
     };
+    session.refused_producer.set((Code::of(&added) == Code::OPERATION_NOT_ATTEMPTED).then_some(producer));
     w.throttle(0).topics(checked, |w, (index, outcome)| w.i32(index).code(&outcome.and(added.clone())));
     Ok(())
 }

@@ -280,8 +280,14 @@ impl Session {
     pub async fn end_transaction(&self, id: &str, producer: Producer, outcome: Outcome) -> Result<()> {
         self.admit_id(id).await?;
         let unseen = RefCell::new(None);
+        let is_refused = self.refused_producer.take() == Some(producer);
         let end = |stored: Option<Transaction>| {
             let transaction = stored.ok_or_else(unknown_producer)?;
+            // librdkafka aborts a transaction whose first partition was refused, although that has not begun here.
+            let has_not_begun = is_refused && transaction.producer == producer && transaction.phase != Phase::Open;
+            if has_not_begun && outcome == Outcome::Abort {
+                return Ok(transaction);
+            }
             // T5: the request may have been sent during an earlier transaction, on a connection that its client has left.
             let is_unseen = transaction.phase == Phase::Open && !self.has_seen(transaction.serial());
             planted_bug!(EndsAnyTransaction => let is_unseen = false);

@@ -84,7 +84,11 @@ pub async fn abort_transaction(client: &Client, id: &str, wait: Duration) -> Res
         let refusal =
             |why| Code::INVALID_TXN_STATE.because(format_args!("'{id}' {why}: see `flexlog transaction list`"));
         let Some((serial, Phase::Open | Phase::Ending(Outcome::Abort))) = current() else {
-            return Err(refusal("has no open transaction"));
+            return Err(refusal(if current().is_some() {
+                "has no open transaction"
+            } else {
+                "is no transactional id"
+            }));
         };
         let is_aborted = std::cell::Cell::new(false);
         let fence = |it: &Transaction| {

@@ -106,7 +106,7 @@ pub(crate) struct Transaction {
 }
 
 fn fenced() -> Error {
-    Code::PRODUCER_FENCED.because("its transaction has timed out, or another producer has its transactional.id")
+    Code::PRODUCER_FENCED.because("a producer is fenced by a timeout, an operator or a successor: start it again")
 }
 
 pub(crate) fn check_timeout(timeout_ms: i32) -> Result<()> {

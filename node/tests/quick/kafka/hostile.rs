@@ -31,6 +31,9 @@ fn samples() -> Vec<Vec<u8>> {
             encode(0, &DescribeTopicPartitionsRequest::default().with_cursor(Some(Default::default()))),
             encode(version(7, 8), &commit_request("g", "t", 1, "m")),
             encode(version(5, 7), &committed_request("g", "t")),
+            encode(version(1, 4), &init_request("id", 1)),
+            encode(version(2, 3), &add_partitions_request(("id", 9, 0), "t", &[0])),
+            encode(version(2, 3), &transactional_commit_request(("id", 9, 0), "g", "t", 1)),
             encode(version(5, 7), &join_request("g", "")),
             encode(version(3, 5), &sync_request("g", "m", 1)),
             encode(version(4, 6), &CreateTopicsRequest::default().with_topics(vec![topic.clone()])),
@@ -84,8 +87,8 @@ fn mutated_requests_harm_only_their_own_connections() {
 fn what_is_no_request_or_too_large_is_refused_at_once() {
     let up = Up::start();
     let too_large = [&(33_u32 << 20).to_be_bytes()[..], b"\0\0"].concat();
-    let add_partitions_to_txn = b"\0\0\0\x0a\0\x18\0\0\0\0\0\0\xff\xff";
-    for bytes in [&b"GET / HTTP/1.1\r\n"[..], b"\x16\x03\x01\x02\0\x01", &too_large, add_partitions_to_txn] {
+    let write_txn_markers = b"\0\0\0\x0a\0\x1b\0\0\0\0\0\0\xff\xff";
+    for bytes in [&b"GET / HTTP/1.1\r\n"[..], b"\x16\x03\x01\x02\0\x01", &too_large, write_txn_markers] {
         let mut kafka = up.connect();
         kafka.0.write_all(bytes).unwrap();
         assert!(kafka.read_frame().is_err());
@@ -93,7 +96,7 @@ fn what_is_no_request_or_too_large_is_refused_at_once() {
     let message_too_large = Err(10);
     assert_eq!(up.with_topic().produce("t", batch(NO_PRODUCER, ["x".repeat((1 << 20) + 1)])), message_too_large);
     let (_, log) = up.server.terminate();
-    for advice in ["is it a Kafka client?", "--kafka-cert", "34603008 bytes", "transactions are not supported"] {
+    for advice in ["is it a Kafka client?", "--kafka-cert", "34603008 bytes", "use `flexlog transaction abort`"] {
         assert!(log.contains(advice), "{advice}: {log}");
     }
 }

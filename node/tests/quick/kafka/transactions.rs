@@ -103,6 +103,8 @@ fn a_transaction_holds_readers_until_its_end_also_across_a_restart() {
     let up = up.restart();
     producer.kafka = up.connect();
     assert_eq!((consume(&up, true), consume(&up, false).len()), (vec!["before".to_owned()], 3));
+    let read = up.server.run_with(&["read", "t", "--committed"], b"");
+    assert!(String::from_utf8_lossy(&read.stderr).contains("open Kafka transaction from 1.1"), "{read:?}");
     let load_in_progress = Err(14);
     assert_eq!([true; 3].map(|commit| producer.end(commit)), [load_in_progress, Ok(()), Ok(())]);
     assert_eq!(producer.end(false), Err(INVALID_TXN_STATE));
@@ -326,7 +328,7 @@ fn a_wide_color_takes_no_transaction() {
     let up = Up { server: Server::start_at(&folder.path().join("data"), "127.0.0.1:0", &options), address, folder };
     up.server.run(&["color", "create", "wide", "--width", "2"]);
     let (policy_violation, mut producer) = (Err(44), Producer::new(&up));
-    assert_eq!(producer.add("wide"), policy_violation);
+    assert_eq!((producer.add("wide"), producer.end(false)), (policy_violation, Ok(())));
     producer.send(["open"]);
     assert!(up.server.fails(&["color", "move", "t", "--width", "2"], b"", 1).contains("open Kafka transaction"));
     producer.end(true).unwrap();
