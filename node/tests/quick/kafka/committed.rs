@@ -67,13 +67,14 @@ impl Topic {
         Process::launch(command)
     }
 
-    /// The output of a command with `--committed`, which must end by itself, and without a remark.
+    /// The output of a command with `--committed`, which must end by itself. It may only name the open transaction.
     #[track_caller]
     fn run(&self, line: &str) -> String {
         let mut process = self.launch(line);
         process.exit_within(PATIENCE).unwrap();
         let (status, errors) = process.wait();
-        assert!(status.success() && errors.is_empty(), "{line}: {status} {errors}");
+        let is_expected = errors.lines().all(|remark| remark.contains("t has an open Kafka transaction from 1.6 on"));
+        assert!(status.success() && is_expected, "{line}: {status} {errors}");
         process.output()
     }
 
