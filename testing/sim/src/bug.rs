@@ -241,6 +241,10 @@ pub enum Bug {
     PauseRestartsTimeout,
     /// Reverts f80ae58a: see [`LeaderBug::LateDropRevivesColor`].
     LateDropRevivesColor,
+    /// A reader of committed records is told that a held tag is released.
+    StableOmitsHold,
+    /// It is not told of records that were removed before the release.
+    StableOmitsRemovals,
 }
 
 impl Bug {
@@ -260,7 +264,13 @@ impl Bug {
 
     /// Whether its runs need removals of records.
     pub(crate) fn needs_removals(self) -> bool {
-        matches!(self, Self::CheckpointLosesRemovals | Self::LearnerLosesRemovals | Self::MoveKeepsRemoved)
+        matches!(
+            self,
+            Self::CheckpointLosesRemovals
+                | Self::LearnerLosesRemovals
+                | Self::MoveKeepsRemoved
+                | Self::StableOmitsRemovals
+        )
     }
 
     /// Whether its runs need cloned applications.

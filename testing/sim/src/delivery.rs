@@ -48,6 +48,9 @@ impl World {
             (Stream::Request { conn, member }, Packet::Request(request)) => self.deliver_request(conn, member, request),
             (Stream::Request { conn, member }, Packet::InternalRequest(request)) => {
                 self.record(|| format!("         {request:?}"));
+                if !self.arrives(conn, member) {
+                    return Ok(());
+                }
                 self.at_member(member, |engine| engine.decoded_request(conn, request))
             }
             (Stream::Request { conn, member }, Packet::Taken) => {
@@ -64,8 +67,11 @@ impl World {
                 Ok(())
             }
             (Stream::Answer { conn, .. }, Packet::Answer(answer)) => self.deliver_answer(conn, answer),
-            (Stream::Answer { conn, .. }, Packet::InternalAnswer(answer)) => match self.conns.get(&conn) {
-                Some(&Owner::Application(at)) => self.application_hears(at, conn, answer),
+            (Stream::Answer { conn, .. }, Packet::InternalAnswer(answer)) => match (self.conns.get(&conn), answer) {
+                (Some(&Owner::Application(at)), answer) => self.application_hears(at, conn, answer),
+                (Some(&Owner::Reader(at)), internal::Answer::Stable { id, stable }) => {
+                    self.readers[at].hears_stable(id, &stable, &mut self.history)
+                }
                 _ => Ok(()),
             },
             _ => Ok(()),
@@ -81,13 +87,18 @@ impl World {
         }
     }
 
+    /// Whether a member runs. If not, a reader loses its connection; a client has other members, and goes on.
+    fn arrives(&mut self, conn: ConnId, member: usize) -> bool {
+        let is_up = self.member(member).is_some();
+        if !is_up && matches!(self.conns.get(&conn), Some(Owner::Reader(_))) {
+            self.disconnect(conn);
+        }
+        is_up
+    }
+
     fn deliver_request(&mut self, conn: ConnId, member: usize, request: Request) -> Checked {
         self.record(|| format!("         {request:?}"));
-        if self.member(member).is_none() {
-            // Nobody is there to talk to. A client has other members, and goes on.
-            if matches!(self.conns.get(&conn), Some(Owner::Reader(_))) {
-                self.disconnect(conn);
-            }
+        if !self.arrives(conn, member) {
             return Ok(());
         }
         if let Some(answer) = self.answered_by_node(&request).or_else(|| self.answered_wrongly(member, &request)) {

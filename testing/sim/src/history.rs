@@ -524,6 +524,7 @@ impl History {
     }
 
     fn commit(&mut self, shard: usize, entry: &Entry) -> Checked {
+        self.model.lsn = entry.lsn;
         match &entry.body {
             Body::Assign(runs) => {
                 for run in runs {

@@ -386,7 +386,21 @@ impl World {
             }
         }
         for (conn, original) in said.answers {
-            let Some(mut answer) = released(&original) else { continue };
+            let Some(mut answer) = released(&original) else {
+                if let internal::Answer::Stable { id, mut stable } = original {
+                    if self.is_bug(Bug::StableOmitsHold) {
+                        stable.hold = None;
+                    }
+                    if self.is_bug(Bug::StableOmitsRemovals) {
+                        let is_removed =
+                            |number| self.history.colors.values().any(|it| it.removed.contains_key(&number));
+                        stable.holes.retain(|hole| !is_removed(hole.start));
+                    }
+                    let answer = internal::Answer::Stable { id, stable };
+                    self.push(Stream::Answer { member: at, conn }, Packet::InternalAnswer(answer));
+                }
+                continue;
+            };
             self.check_answer(at, &answer)?;
             own_appends::answers(&self.history, at, conn, &answer)?;
             if self.is_bug(Bug::AcknowledgedToTwin) {

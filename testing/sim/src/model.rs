@@ -5,7 +5,9 @@
 use std::collections::BTreeMap;
 
 use flexlog_protocol::transfer::TagState;
-use flexlog_protocol::{Append, Color, Condition, Extended, Guard, Record, SeqNum, SessionId, ShardId, Tag, Token};
+use flexlog_protocol::{
+    Append, Color, Condition, Extended, Guard, Lsn, Record, SeqNum, SessionId, ShardId, Tag, Token,
+};
 
 use crate::ledger::tagged;
 
@@ -23,6 +25,8 @@ pub(crate) enum Outcome {
 /// See the module.
 #[derive(Debug, Default)]
 pub(crate) struct Model {
+    /// The entry that is being applied.
+    pub(crate) lsn: Lsn,
     /// The last number of each tag. What waits for a decision counts, whatever comes of it.
     lasts: BTreeMap<(Color, Tag), SeqNum>,
     /// Up to here records are gone under a tag.
@@ -33,8 +37,9 @@ pub(crate) struct Model {
     outcomes: BTreeMap<Token, Outcome>,
     /// What was noted first of decisions that nobody has said to forget.
     decisions: BTreeMap<Token, bool>,
-    /// How often the last number of a tag was forgotten; and how often it had been when an append looked at it.
-    forgotten: BTreeMap<(Color, Tag), u32>,
+    /// The last numbers of a tag that were forgotten, and by which entries.
+    forgotten: BTreeMap<(Color, Tag), Vec<(SeqNum, Lsn)>>,
+    /// How many of those there were when an append looked at its tag.
     looked: BTreeMap<Token, u32>,
     /// The append of each session that was numbered last: its seq, color and last number.
     latest: BTreeMap<(ShardId, SessionId), (u64, Color, Option<SeqNum>)>,
@@ -46,12 +51,22 @@ impl Model {
         self.lasts.get(&(color, tag.clone())).copied()
     }
 
+    /// The last numbers of a tag that were forgotten, and by which entries, oldest first.
+    pub(crate) fn forgotten(&self, color: Color, tag: &Tag) -> &[(SeqNum, Lsn)] {
+        self.forgotten.get(&(color, tag.clone())).map_or(&[], Vec::as_slice)
+    }
+
+    fn forget_last(&mut self, color: Color, tag: &Tag) -> Option<SeqNum> {
+        let last = self.lasts.remove(&(color, tag.clone()))?;
+        self.forgotten.entry((color, tag.clone())).or_default().push((last, self.lsn));
+        Some(last)
+    }
+
     fn judge(&mut self, append: &Append, condition: &Condition, first: SeqNum) -> Outcome {
         match condition {
             Condition::Tag { tag, last } => {
                 let met = self.last(append.color(), tag);
-                let times = self.forgotten.get(&(append.color(), tag.clone())).copied().unwrap_or_default();
-                self.looked.insert(append.token(), times);
+                self.looked.insert(append.token(), self.forgotten(append.color(), tag).len() as u32);
                 if met == *last { Outcome::Counts } else { Outcome::Void(met) }
             }
             Condition::Tail(tail) if *tail == first => Outcome::Counts,
@@ -90,7 +105,7 @@ impl Model {
 
     /// A tag of a color that is being imported is so.
     pub(crate) fn set(&mut self, color: Color, TagState { tag, last, trim }: &TagState) {
-        self.lasts.remove(&(color, tag.clone()));
+        self.forget_last(color, tag);
         self.lasts.extend(last.map(|last| ((color, tag.clone()), last)));
         trim.iter().for_each(|upto| self.trim(color, tag, *upto, false));
     }
@@ -103,10 +118,7 @@ impl Model {
 
     /// Releases a tag. Returns whether a request allows that.
     pub(crate) fn release(&mut self, color: Color, tag: &Tag) -> bool {
-        let key = (color, tag.clone());
-        let Some(last) = self.lasts.remove(&key) else { return true };
-        *self.forgotten.entry(key.clone()).or_default() += 1;
-        Some(&last) <= self.releasable.get(&key)
+        self.forget_last(color, tag) <= self.releasable.get(&(color, tag.clone())).copied()
     }
 
     /// How many appends had a condition.
@@ -147,8 +159,8 @@ impl Model {
 
     /// In `color` the records up to `upto` are gone under this tag.
     pub(crate) fn trim(&mut self, color: Color, tag: &Tag, upto: SeqNum, forget: bool) {
-        if forget && self.last(color, tag) <= Some(upto) && self.lasts.remove(&(color, tag.clone())).is_some() {
-            *self.forgotten.entry((color, tag.clone())).or_default() += 1;
+        if forget && self.last(color, tag) <= Some(upto) {
+            self.forget_last(color, tag);
         }
         let point = self.trims.entry((color, tag.clone())).or_insert(upto);
         *point = upto.max(*point);

@@ -6,6 +6,7 @@ use std::ops::Range;
 
 use flexlog_history::Operation;
 use flexlog_protocol::api::{Answer, Failure, Request, RequestId, StatsQuery, StatsReport, delivered_cost};
+use flexlog_protocol::transaction::Stable;
 use flexlog_protocol::{Color, Epoch, Record, SeqNum, Tag, Token, UnixNanos, internal};
 use flexlog_replica::ConnId;
 
@@ -31,6 +32,8 @@ pub(crate) enum Question {
     Prev(SeqNum),
     Tail,
     Stats,
+    /// Whether the tag is held, and the holes from this number on.
+    Stable(SeqNum),
     /// Asked only at rest.
     Seek(Option<UnixNanos>),
     Trim(SeqNum),
@@ -145,6 +148,10 @@ impl Reader {
             0..=6 => self.ask(conn, member, all, Question::Read(number), world),
             7..=9 => self.ask(conn, member, scope, Question::Next(number), world),
             10..=12 => self.ask(conn, member, scope, Question::Prev(number), world),
+            19 if !color.is_wide() && world.chooser.one_in(2) => {
+                let scope = Scope { tag: draw_tag(world), ..all };
+                self.ask(conn, member, scope, Question::Stable(number), world)
+            }
             13..=15 => self.ask(conn, member, all, Question::Tail, world),
             16..=17 if number > SeqNum::MIN && world.chooser.one_in(world.load.trims) => {
                 self.ask(conn, member, all, Question::Trim(number), world)
@@ -251,6 +258,11 @@ impl Reader {
                 let request = internal::Request::SeekTime { id, color, time, upto: SeqNum::MAX };
                 return world.net.push(Stream::Request { conn, member }, Packet::InternalRequest(request));
             }
+            Question::Stable(from) => {
+                // Nobody may ever release the tag.
+                let request = internal::Request::Stable { id, color, from, tag, wait_micros: wait_micros % FOR_EVER };
+                return world.net.push(Stream::Request { conn, member }, Packet::InternalRequest(request));
+            }
             Question::Trim(upto) => Request::Trim { id, color, upto },
         };
         world.request(conn, member, request);
@@ -332,6 +344,24 @@ impl Reader {
             heard.push(format!("{:?} {}", asked.question, strip_id(&answer)));
         }
         asked.take(answer, history)
+    }
+
+    /// Takes the answer to a [`Question::Stable`].
+    pub(crate) fn hears_stable(&mut self, id: RequestId, told: &Stable, history: &mut History) -> Checked {
+        let Some(Asked { scope: Scope { color, tag: Some(tag), .. }, question: Question::Stable(from), floor, .. }) =
+            self.asked.remove(&id)
+        else {
+            return Err(i12_bounds::wrong_refusal(format!("a reader is answered {told:?}")));
+        };
+        i05::tail(color, told.end, floor)?;
+        told.trim_point.map_or(Ok(()), |point| i06::told_trimmed(history, color, point))?;
+        let records = history.color(color).records.keys().copied();
+        for number in Vec::from_iter(records.filter(|number| told.is_hole(*number) && Some(*number) > told.trim_point))
+        {
+            i06::told_hole(history, color, number)?;
+        }
+        i06::told_stable(history, color, told.end);
+        i07::told_hold(history, color, &tag, from, told)
     }
 
     /// How far the slowest of its subscriptions to a color came; one by tag is told of that only now and then.
@@ -431,7 +461,9 @@ impl Asked {
                 history.saw(color, event, Operation::NotYet { number: n.to_raw() });
                 self.tail(tail, history)
             }
-            (Question::Read(_) | Question::Prev(_), Answer::NotYet { tail, .. }) => self.tail(tail, history),
+            (Question::Read(_) | Question::Prev(_) | Question::Stable(_), Answer::NotYet { tail, .. }) => {
+                self.tail(tail, history)
+            }
             // Who gives up says how far this shard has come with a wide color: that is no tail.
             (Question::Next(from), Answer::NotYet { tail, .. }) if color.is_wide() && !self.patient => {
                 i05::none_shown(history, scope, from..tail, event)

@@ -2,7 +2,8 @@
 //!
 //! What members say is held against the [`Model`](crate::model::Model) that replays the committed log.
 
-use flexlog_protocol::{Append, Color, Condition, Record, SeqNum, Tag, Token};
+use flexlog_protocol::transaction::Stable;
+use flexlog_protocol::{Append, Color, Condition, Lsn, Record, SeqNum, Tag, Token};
 
 use super::{Checked, Invariant, check};
 use crate::history::History;
@@ -72,4 +73,29 @@ pub(crate) fn level<T: PartialEq + std::fmt::Debug>(color: Color, all: &[T]) -> 
 pub(crate) fn releases(history: &mut History, color: Color, tag: &Tag) -> Checked {
     let last = history.model.last(color, tag);
     check(history.model.release(color, tag), I7, || format!("{tag:?} of {color} is released while in use at {last:?}"))
+}
+
+/// A reader of committed records is told whether a tag is held, and which numbers from `from` on are holes. Both must
+/// be of one committed state: an answer that knows of the tag's release lists what was removed before it.
+pub(crate) fn told_hold(history: &History, color: Color, tag: &Tag, from: SeqNum, told: &Stable) -> Checked {
+    let Some(truth) = history.colors.get(&color) else { return Ok(()) };
+    let has_tag = |number: &SeqNum| history.record(color, *number).is_some_and(|record| record.has_tag(tag));
+    let newest = truth.records.range(..told.end).rev().map(|(number, _)| *number).find(has_tag);
+    let releases = history.model.forgotten(color, tag);
+    let known_upto = match (&told.hold, newest) {
+        (Some((_, held)), _) => {
+            let was_last = history.model.last(color, tag) >= Some(*held) || releases.iter().any(|it| it.0 >= *held);
+            (Some(*held) >= newest && was_last).then_some(Lsn::default())
+        }
+        (None, Some(newest)) => releases.iter().find(|(last, _)| *last >= newest).map(|(_, lsn)| *lsn),
+        (None, None) => Some(Lsn::default()),
+    };
+    check(known_upto.is_some(), I7, || {
+        format!("{tag:?} of color {color} is told to be {told:?}, has {newest:?}, and was released at {releases:?}")
+    })?;
+    let removed = truth.removed.iter().filter(|(_, lsn)| Some(**lsn) < known_upto).map(|(number, _)| number);
+    let void = truth.voids.keys().filter(|number| !truth.parts.contains_key(number));
+    let is_asked = |number: SeqNum| (from..told.listed_bound()).contains(&number) && Some(number) > told.trim_point;
+    let missed = removed.chain(void).find(|number| is_asked(**number) && !told.is_hole(**number));
+    check(missed.is_none(), I7, || format!("{color}/{missed:?} is no record, and {told:?} does not list it"))
 }

@@ -122,7 +122,7 @@ fn broken_by(bug: Bug) -> &'static [Invariant] {
         Bug::TrimsNotDeferred => &[I::CutsAreConsistent],
         Bug::DigestsDropped | Bug::CompareTimesDropped => &[I::OneNumberOneRecord],
         Bug::RetryMatchedByToken | Bug::AcknowledgedToTwin | Bug::ExpiredTakenForNotStored => &[I::ClientTellsTheTruth],
-        Bug::StaleRelease => &[I::ConditionsAlike],
+        Bug::StaleRelease | Bug::StableOmitsHold | Bug::StableOmitsRemovals => &[I::ConditionsAlike],
         // Void numbers are among the lost holes.
         Bug::CheckpointLosesRemovals | Bug::LearnerLosesRemovals => &[I::RemovedStaysGone, I::ConditionsAlike],
         Bug::MoveKeepsRemoved => &[I::RemovedStaysGone],
