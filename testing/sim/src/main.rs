@@ -116,7 +116,7 @@ fn again(report: &Report, flags: &str, out: &mut impl Write) -> io::Result<()> {
         writeln!(out, "    event {:6} {}", fault.event, fault.what)?;
     }
     // A failed assertion is reproduced only by a build with assertions.
-    let profile = if cfg!(debug_assertions) { "" } else { " --release" };
+    let profile = if cfg!(debug_assertions) { " --profile checked" } else { " --release" };
     writeln!(out, "  again: cargo run{profile} -p flexlog-sim -- {flags}")
 }
 

@@ -114,14 +114,16 @@ pub(crate) fn all_modes(seed: u64, seconds: u32, needs_marks: bool, out: &mut im
         }
     }
 
+    let mut rarest = Vec::from_iter(marks.iter().filter(|(_, runs)| **runs < 3).map(|(mark, runs)| (*runs, mark)));
+    rarest.sort_unstable();
+    for (runs, mark) in rarest {
+        writeln!(out, "rare mark, {}: {mark}", ["not reached", "in one run", "in two runs"][runs as usize])?;
+    }
     for (symptom, runs) in &failures {
         writeln!(out, "{} times {symptom}", runs.len())?;
         for flags in runs.iter().take(SHOWN_PER_SYMPTOM) {
             writeln!(out, "    {flags}")?;
         }
-    }
-    for (mark, runs) in marks.iter().filter(|(_, runs)| **runs < 3) {
-        writeln!(out, "{}: {mark}", ["not reached", "reached in one run", "reached in two runs"][*runs as usize])?;
     }
     let failed: usize = failures.values().map(Vec::len).sum();
     let unreached = marks.values().filter(|runs| **runs == 0).count();
