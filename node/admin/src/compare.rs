@@ -80,6 +80,12 @@ impl ShardReport {
         }
     }
 
+    /// Whether every replica was read completely.
+    #[must_use]
+    pub fn is_complete(&self) -> bool {
+        self.unread.is_empty()
+    }
+
     /// The replicas to replace; `None` unless another has the majority's version of every record.
     #[must_use]
     pub fn outvoted(&self) -> Option<&BTreeSet<ReplicaId>> {

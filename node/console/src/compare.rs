@@ -150,6 +150,11 @@ fn remedy(report: &ShardReport, has_nodes: bool) -> Vec<String> {
     let outvoted = report.outvoted();
     let mut lines = vec![match outvoted {
         Some(wrong) => format!("shard {shard}: replace {}, since the majority has other records:", names(wrong)),
+        None if !report.is_complete() => format!(
+            "shard {shard}: replace nothing yet, since a replica that was not compared may make a majority. Compare \
+             again once `flexlog status --check` passes. Only if it stays unreadable, keep one of the others, and \
+             replace the rest:"
+        ),
         None => format!("shard {shard}: no majority decides. Choose one replica to keep, and replace the others:"),
     }];
     for info in report.place.replicas.iter().filter(|it| outvoted.is_none_or(|wrong| wrong.contains(&it.replica))) {
@@ -159,7 +164,7 @@ fn remedy(report: &ShardReport, has_nodes: bool) -> Vec<String> {
     if has_nodes {
         steps.extend([
             "Stop the nodes of all replicas to replace. Appends wait while most nodes are stopped.",
-            "Move each one's folder replica-N out of its node's --dir, and only then start the nodes.",
+            "Move each one's folder replica-N out of its node's --dir and of any --ssd, and only then start the nodes.",
         ]);
     } else {
         steps.extend([
@@ -171,7 +176,10 @@ fn remedy(report: &ShardReport, has_nodes: bool) -> Vec<String> {
             "Start the new replicas, with certificates if needed. If one votes, apply the voters as above.",
         ]);
     }
-    steps.push("When `flexlog status --check` passes, compare again.");
+    steps.extend([
+        "When `flexlog status --check` passes, compare again.",
+        "Append the discarded versions that you need, and take a new backup: see \"Comparing replicas\" in the manual.",
+    ]);
     lines.extend((1..).zip(steps).map(|(number, step)| format!("  {number}. {step}")));
     lines
 }

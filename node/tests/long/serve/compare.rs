@@ -84,6 +84,12 @@ fn wrong_and_missing_records_are_reported_and_the_remedy_repairs_them() {
     assert_eq!(lines[2]["replace"], wrong);
     let printed = nodes.try_run(&["cluster", "compare"]).unwrap_err();
     assert!(printed.contains(&format!("color 'orders', record {}", numbers[0])), "{printed}");
+    // The replica that is away would decide.
+    nodes.stop(&[2]);
+    let printed = nodes.try_run(&["cluster", "compare"]).unwrap_err();
+    assert!(printed.contains("replace nothing yet") && !printed.contains("no majority decides"), "{printed}");
+    nodes.restart(2);
+    nodes.wait_until_settled();
     replace(&nodes, &[1], &lines[2]);
 
     // Three versions leave the choice to the operator.
