@@ -359,11 +359,14 @@ impl Report {
         };
         let tree = self.tree();
         let is_whole = |place: &ShardPlace| place.replicas.iter().all(|it| place.view.members.contains(&it.replica));
+        // The table of nodes is from another moment than the tree.
+        let has_caught_up =
+            |list: &NodeList| !list.nodes.iter().any(|node| matches!(&*node.state, "behind" | "copying"));
         self.metadata_away().is_none()
             && self.alarms.is_empty()
             && self.slow_nodes().next().is_none()
             && super::waiting(&self.asked).is_none()
-            && (!has_nodes(tree) || self.nodes.is_some() && tree.shards.iter().all(is_whole))
+            && (!has_nodes(tree) || self.nodes.as_ref().is_some_and(has_caught_up) && tree.shards.iter().all(is_whole))
             && self.processes.iter().all(|process| process.answer.is_ok())
             && tree.positions.iter().all(|info| self.position_serves(info))
             && tree.shards.iter().all(shard)
