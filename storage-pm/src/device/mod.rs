@@ -118,7 +118,7 @@ pub fn unsuitable(folder: &Path, chosen: Option<DeviceKind>) -> Option<String> {
         DeviceKind::Pmem2 if !cfg!(feature = "pmem2") => "pmem2 needs a build with `--features pmem2`",
         DeviceKind::File | DeviceKind::Pmem2 => return None,
     };
-    Some(format!("wrong option: --device {why}. Remove --device, or `device` in a topology file"))
+    Some(format!("wrong option: --device {why}. Remove --device, FLEXLOG_DEVICE, or `device` in a topology file"))
 }
 
 /// Whether `folder` is on tmpfs or ramfs.
