@@ -7,7 +7,10 @@ mod model;
 mod seeded;
 mod slow_log;
 
+use std::time::Duration;
+
 use flexlog_testkit::nodes::{Nodes, Plan};
+use flexlog_testkit::wait::until_within;
 use flexlog_testkit::{Server, free_addresses, json_lines, memory_folder, turn, until};
 
 use self::client::*;
@@ -101,6 +104,35 @@ fn leader(addresses: &[String], node: usize) -> (usize, metadata_response::Metad
         let broker = described.brokers.iter().find(|broker| broker.node_id == partition.leader_id)?;
         Some((addresses.iter().position(|it| *it == format!("{}:{}", broker.host, broker.port))?, partition))
     })
+}
+
+#[test]
+fn the_status_and_a_metric_show_an_old_transaction_until_it_is_aborted() {
+    let _turn = turn();
+    let (nodes, addresses) = cluster(3);
+    Kafka::connect(&addresses[0]).create("t");
+    let mut kafka = Kafka::connect(&addresses[coordinator(&addresses, &addresses[0], "forgotten")]);
+    let own = until("the producer has its id", || {
+        let it = kafka.call(4, &init_request("forgotten", 3_600_000));
+        (it.error_code == 0).then_some(("forgotten", it.producer_id.0, it.producer_epoch))
+    });
+    let added = kafka.call(3, &add_partitions_request(own, "t", &[0]));
+    assert_eq!(added.results_by_topic_v3_and_below[0].results_by_partition[0].partition_error_code, 0);
+    let batch = transactional_batch((own.1, own.2, 0), &[("k".to_owned(), Some("v".to_owned()))]);
+    let mut kafka = Kafka::connect(&addresses[leader(&addresses, 0).0]);
+    kafka.send(9, &produce_request("t", batch).with_transactional_id(Some(s(own.0))));
+    kafka.produced().unwrap();
+
+    let is_named = || nodes.run(&["status", "--check"]).contains("the Kafka transaction \"forgotten\" has been open");
+    let oldest = || {
+        let metrics = String::from_iter(nodes.all().map(|node| nodes.metrics_text(node)));
+        let ages = metrics.lines().filter(|line| line.starts_with("flexlog_oldest_transaction_seconds"));
+        ages.map(|line| line.rsplit(' ').next().unwrap().parse::<u64>().unwrap()).max().unwrap()
+    };
+    until_within(Duration::from_secs(180), "the status names the transaction", is_named);
+    assert!(oldest() >= 60);
+    nodes.run(&["transaction", "abort", "forgotten"]);
+    until("neither shows it", || !is_named() && oldest() == 0);
 }
 
 #[test]

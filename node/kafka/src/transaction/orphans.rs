@@ -24,14 +24,16 @@ pub(super) async fn run(gateway: &Gateway) -> Infallible {
     loop {
         sleep(LOOK_EVERY).await;
         let holds = gateway.config.node.lasting_holds();
-        let mut ids = HashMap::new();
+        let (mut ids, mut counts) = (HashMap::new(), HashMap::new());
         if !holds.is_empty() {
-            let state = gateway.groups.store.state();
-            ids.extend(state.transactions.unfinished().map(|(id, it)| (it.producer.id, id.clone())));
+            for (id, transaction) in gateway.groups.store.state().transactions.unfinished() {
+                ids.insert(transaction.producer.id, id.clone());
+                counts.insert(transaction.producer.id, transaction.count);
+            }
         }
         metrics::set_transactional_ids(ids);
         let check = async |(color, producer): (String, i64)| {
-            if let Err(error) = abort_if_orphan(gateway, &color, producer).await {
+            if let Err(error) = abort_if_orphan(gateway, &color, producer, counts.get(&producer).copied()).await {
                 tracing::warn!(color, error = error.message, "cannot check an open Kafka transaction; will retry");
             }
         };
@@ -39,18 +41,19 @@ pub(super) async fn run(gateway: &Gateway) -> Infallible {
     }
 }
 
-async fn abort_if_orphan(gateway: &Gateway, color: &str, producer: i64) -> Result<()> {
+/// `known` is the count of the producer's unfinished transaction, which spares most holds a search of all transactions.
+async fn abort_if_orphan(gateway: &Gateway, color: &str, producer: i64, known: Option<u64>) -> Result<()> {
     let (client, store) = (&gateway.client, &gateway.groups.store);
     let log = client.existing_color(color).await?;
+    let belongs_to = |last: Option<Note>, count: u64| last.is_none_or(|note| note.transaction == count);
     let has_transaction = |last: Option<Note>| {
         let state = store.state();
-        let mut own = state.transactions.unfinished().filter(|(_, it)| it.producer.id == producer);
-        own.any(|(_, it)| last.is_none_or(|note| note.transaction == it.count))
+        state.transactions.unfinished().any(|(_, it)| it.producer.id == producer && belongs_to(last, it.count))
     };
     let is_aborted = Cell::new(false);
     let is_orphan = async |last: Option<Note>| {
         is_aborted.set(false);
-        if has_transaction(last) || is_being_restored(client, GROUPS).await? {
+        if known.is_some_and(|count| belongs_to(last, count)) || is_being_restored(client, GROUPS).await? {
             return Ok(false);
         }
         store.catch_up().await?;

@@ -113,7 +113,8 @@ impl Nodes {
         })
     }
 
-    fn metrics_text(&self, node: usize) -> String {
+    /// What a node answers at `/metrics`.
+    pub fn metrics_text(&self, node: usize) -> String {
         let scrape = || http::request(&self.http(node), "GET /metrics", "", b"");
         text(&self.as_client(|| self.wait_until("the node's metrics", scrape)).body)
     }
