@@ -18,6 +18,8 @@ pub const DELETING_LABEL: &str = "kafka.deleting";
 pub const SETTING_PREFIX: &str = "kafka.config.";
 /// The label of a partition whose records have offsets.
 pub const OFFSETS_LABEL: &str = "kafka.offsets";
+/// The color with the states of groups and transactions.
+pub const GROUPS_COLOR: &str = "kafka.groups";
 
 /// The name of a partition's color.
 #[must_use]

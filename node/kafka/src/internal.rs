@@ -5,7 +5,7 @@ use flexlog_client::{Client, ColorSpec, Labels, Log};
 use crate::error::{Error, Result};
 
 pub(crate) const BROKERS: &str = "kafka.brokers";
-pub(crate) const GROUPS: &str = "kafka.groups";
+pub(crate) const GROUPS: &str = flexlog_protocol::topic::GROUPS_COLOR;
 pub(crate) const UNSAVED_OFFSETS: &str = "kafka.unsaved-offsets";
 /// Marks such a color, and gives the format of its records.
 const LABEL: &str = "kafka.internal";

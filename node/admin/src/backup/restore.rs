@@ -11,6 +11,7 @@ use flexlog_client::{ColorInfo, Failure};
 use flexlog_protocol::api::{BoundChange, Retention, RetentionChange};
 use flexlog_protocol::compaction::POLICY_LABEL;
 use flexlog_protocol::holes::{Compacted, is_run};
+use flexlog_protocol::topic::GROUPS_COLOR;
 use flexlog_protocol::transfer::Scope;
 use flexlog_protocol::{Color, Record, SeqNum};
 use flexlog_tree_config::access::composed;
@@ -35,8 +36,6 @@ use crate::snapshot::{Records, Snapshot, shows};
 /// Colors restored concurrently. Each occasionally needs one of a replica's 8 snapshots.
 const COLORS: usize = 6;
 const _: () = assert!(COLORS < MAX_TRANSFERS);
-/// The color with the states of Kafka's transactions.
-const KAFKA_GROUPS: &str = "kafka.groups";
 /// Chunks of a color that are read ahead.
 const CHUNKS: usize = 3;
 
@@ -139,11 +138,11 @@ pub async fn restore_with(
     for records in missing.iter().flat_map(|entry| LostRecords::of(entry)) {
         remark(&format!("the backup lacks {records}: no replica had an intact copy, but an older backup may have one"));
     }
-    if missing.iter().all(|entry| entry.name != KAFKA_GROUPS) {
+    if missing.iter().all(|entry| entry.name != GROUPS_COLOR) {
         for Entry { name, .. } in missing.iter().filter(|entry| has_open_transaction(&entry.image)) {
             remark(&format!(
                 "'{name}' has records of a Kafka transaction that was open at the backup. Without the color \
-                 '{KAFKA_GROUPS}' they are aborted, even if other partitions have committed theirs"
+                 '{GROUPS_COLOR}' they are aborted, even if other partitions have committed theirs"
             ));
         }
     }
