@@ -51,6 +51,11 @@ impl World {
                 if !self.arrives(conn, member) {
                     return Ok(());
                 }
+                if let internal::Request::Stable { id, color, .. } = request
+                    && self.admit(conn, member, Request::Tail { id, color })?.is_none()
+                {
+                    return Ok(());
+                }
                 self.at_member(member, |engine| engine.decoded_request(conn, request))
             }
             (Stream::Request { conn, member }, Packet::Taken) => {
