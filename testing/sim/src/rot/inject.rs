@@ -234,8 +234,10 @@ impl World {
         rot.rotten.extend(&target.records);
         rot.were.extend(target.records);
         for (color, numbers) in &target.headless {
-            let voids = self.history.colors.get(color).into_iter().flat_map(|truth| truth.voids.range(numbers.clone()));
-            rot.were.extend(voids.map(|(number, _)| (*color, *number)));
+            let Some(truth) = self.history.colors.get(color) else { continue };
+            // An undecided record is missing from the block if its tags were trimmed.
+            let gaps = truth.voids.range(numbers.clone()).chain(truth.waiting.range(numbers.clone()));
+            rot.were.extend(gaps.map(|(number, _)| (*color, *number)));
         }
         rot.headless.extend(target.headless);
     }
