@@ -1,11 +1,11 @@
 //! The space that a store has for appends, and whether more will be freed.
 
-use flexlog_protocol::Lsn;
 use flexlog_protocol::media::Device;
+use flexlog_protocol::{Color, Lsn};
 
 use super::ReplicaStore;
 use super::policy::{Need, Progress, Space};
-use crate::segments::Segment;
+use crate::segments::{Segment, Span};
 
 impl<D: Device> ReplicaStore<D> {
     #[inline]
@@ -75,7 +75,8 @@ impl<D: Device> ReplicaStore<D> {
         if !self.is_short_of_space() || segments.free() <= 1 || segments.pending_free() > 0 {
             return false;
         }
-        let is_pinned = |segment: &Segment| segment.staged_bytes > 0 && !segment.moving && !self.has_records(segment);
+        // By staged appends, or by a repair in the head of a record that the segment has numbered.
+        let is_pinned = |segment: &Segment| !segment.moving && !self.has_records(segment.stored.iter());
         let is_last_resort =
             self.space().bytes_for_new_appends() == 0 && !self.policy.is_wanted && !self.policy.is_wanted_later;
         if !segments.closed(self.log.head()).all(|segment| is_last_resort && is_pinned(segment)) {
@@ -84,19 +85,21 @@ impl<D: Device> ReplicaStore<D> {
         // Its staged appends and a checkpoint would only be written again.
         let head = segments.get(self.log.head());
         let gains_space = u64::from(head.end - head.staged_bytes) > self.relocation_margin();
-        gains_space && (self.may_move() || !self.has_records(head)) && !self.policy.has_given_up(self.progress())
+        gains_space
+            && (self.may_move() || !self.has_records(head.pinning_spans()))
+            && !self.policy.has_given_up(self.progress())
     }
 
-    /// Whether live records pin the segment.
-    fn has_records(&self, segment: &Segment) -> bool {
-        segment.pinning_spans().any(|(color, span)| self.index.any(color, span.low, span.high))
+    /// Whether the area has live records in any of these spans.
+    fn has_records(&self, mut spans: impl Iterator<Item = (Color, Span)>) -> bool {
+        spans.any(|(color, span)| self.index.any(color, span.low, span.high))
     }
 }
 
 #[cfg(test)]
 mod tests {
     use flexlog_protocol::media::{LogStore, Room};
-    use flexlog_protocol::{Color, Epoch, Record, SeqNum, Time};
+    use flexlog_protocol::{Epoch, Record, SeqNum, Time};
 
     use super::*;
     use crate::device::{SimDevice, SimMedia};

@@ -10,7 +10,7 @@ use crate::each_device::{assign, entry, fence_and_wait, n};
 use flexlog_protocol::media::{AreaReader, Device, FenceId, LogStore, ReadError, Room, StoreError};
 use flexlog_protocol::{Body, Color, Incarnation, Lsn, Position, Record, Time};
 use flexlog_storage_pm::device::{SimDevice, SimMedia};
-use flexlog_storage_pm::ssd::SimFolder;
+use flexlog_storage_pm::ssd::{SimFolder, locate};
 use flexlog_storage_pm::{Closed, OpenError, Options, ReplicaStore};
 use uuid::Uuid;
 
@@ -283,6 +283,38 @@ fn a_damaged_record_is_reported_and_does_not_block_the_smallest_area() {
     assert_eq!([member.store.take_damage().len(), member.store.take_damage().len()], [1, 0], "the repair fits now");
     assert!(member.store.repair(Color(1), n(0), &record).unwrap());
     assert_eq!((member.store.room(), read_all(&member.store, 1).len()), (Room::Enough, member.appends as usize));
+}
+
+/// Appends to an area of four segments, and repairs the newest record of the SSD files whenever `age` others follow it.
+/// The area must never lack space. Returns the number of repairs.
+fn append_and_repair(age: u32) -> u32 {
+    let (media, folder) = (SimMedia::new(4 << 20), SimFolder::new());
+    let mut member = Member::new(open_tiered(&media, &folder, options(SEGMENT, 4)).unwrap().0);
+    let staged = |nth: u32| append(u64::from(nth) + 1, 1, &[vec![nth as u8; 1000]]);
+    let mut repairs = 0;
+    member.store.stage(&staged(0)).unwrap();
+    for nth in 0..100 {
+        // A segment's last record gets its number in the next one.
+        member.store.stage(&staged(nth + 1)).unwrap();
+        member.lsn += 1;
+        member.store.append(&assign(member.lsn, u64::from(nth) + 1, 1, nth, 1)).unwrap();
+        let in_file = |nth| Some((nth, locate(&folder, Color(1), n(nth)).pop()?));
+        if let Some((moved, block)) = (0..nth).rev().find_map(in_file)
+            && nth - moved == age
+        {
+            assert!(folder.damage(&block.file, block.body.end - 100, b"?"));
+            repairs += u32::from(member.store.repair(Color(1), n(moved), &staged(moved).records()[0]).unwrap());
+        }
+        member.written = true;
+        member.run_until_idle();
+        assert_eq!(member.store.room(), Room::Enough, "after record {nth}: {:?}", member.store.usage());
+    }
+    repairs
+}
+
+#[test]
+fn a_repair_in_the_head_does_not_pin_the_segment_that_numbered_its_record() {
+    assert!((10..20).map(append_and_repair).sum::<u32>() > 10);
 }
 
 #[test]
