@@ -199,6 +199,9 @@ impl Play<'_> {
             } else if n % (BREATH / 5) == 0 && n <= 4 * BREATH && self.world.kind.versions != Versions::Old {
                 // The fast path delays syncs and pulls. All these steps together are shorter than any timeout.
                 self.world.pass(5_000)?;
+            } else if n % (BREATH / 5) == 0 && n > PATIENCE / 2 {
+                // An append that only some members have holds up its session until a timer starts its pull.
+                self.world.pass(20_000)?;
             } else {
                 self.happens()?;
             }
