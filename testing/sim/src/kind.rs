@@ -11,6 +11,9 @@ use crate::nodes::NodeFault;
 use crate::schedule::Chooser;
 use crate::versions::Versions;
 
+/// Above the default a leader drops no member for its lateness or a refused connection, but only by the timeout.
+const RAISED_TIMEOUT_MICROS: u64 = flexlog_protocol::limits::REPLICA_TIMEOUT_MICROS + 100_000;
+
 /// How likely each kind of fault is to be among those of a run.
 const FAULTS: [(Fault, u64); 24] = [
     (Fault::PowerCut, 3),
@@ -170,6 +173,7 @@ impl Kind {
         let min_view = if is_serve { 2 } else { of("min view").pick(&[1, 2, 2, 3]).min(members) };
         let compresses = is_default || needs(Bug::needs_removals) || config.bug == Some(Bug::JournalLosesLasts);
         let has_short_epochs = !is_serve && !config.nodes && of("short epochs").one_in(3);
+        let is_patient = !is_serve && of("raised timeout").one_in(5);
         let clones = needs_clones || is_new && of("clones").one_in(3);
 
         let faults = draw_faults(of("faults"), config);
@@ -191,7 +195,11 @@ impl Kind {
             outside: if fixed { 0 } else { of("outside").pick(if is_serve { &[0, 0, 0, 1] } else { &[0, 1, 1, 2] }) },
             min_view: if fixed { members } else { min_view },
             // Longer than a leader waits before it makes a member fetch a missing record.
-            replica_timeout: of("timeout").pick(&[70_000, 150_000, 400_000]),
+            replica_timeout: if is_patient {
+                RAISED_TIMEOUT_MICROS
+            } else {
+                of("timeout").pick(&[70_000, 150_000, 400_000])
+            },
             fences: match config.bug {
                 Some(Bug::LyingFences) => Fences::Lying,
                 _ => of("fences").pick(&[Fences::AtOnce, Fences::WhenTold, Fences::WhenTold]),
