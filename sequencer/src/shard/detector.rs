@@ -21,8 +21,6 @@ const TIMEOUTS_UNTIL_RECLAIM: u64 = 2;
 const DISABLED: u64 = u64::MAX;
 /// The interval between checks while a suspected member is not known to be stalled, in microseconds.
 const SUSPECT_CHECK_MICROS: u64 = 1_000;
-/// A check that is later than this shows that the leader could not hear its members, in microseconds.
-const MAX_CHECK_DELAY_MICROS: u64 = 100_000;
 /// A write may take this many times as long as the slowest recent one of another member, up to this many timeouts.
 const WRITE_TIMES: u64 = 4;
 const MAX_TIMEOUTS: u64 = 10;
@@ -209,15 +207,13 @@ impl Detector {
         // A leader that was suspended could not receive messages, so it suspects no member.
         if at.after(self.timeout / 2) < now {
             self.resumed = now;
-            // Only the pause is discounted, or frequent pauses would keep a lengthened timeout from ever expiring.
+            // Only the pause is discounted, or frequent pauses would hide a silence and keep a timeout from expiring.
+            let discount = |since: Time| since.after(now.0 - at.0).min(now);
+            self.contacts.iter_mut().for_each(|contact| contact.heard = discount(contact.heard));
             for timer in self.timers.as_flattened_mut() {
-                let since = timer.owing_since.map_or(now, |since| since.max(timer.progress));
-                timer.progress = since.after(now.0 - at.0).min(now);
+                timer.progress = discount(timer.owing_since.map_or(now, |since| since.max(timer.progress)));
                 planted_bug!(PauseRestartsTimeout => timer.progress = now);
             }
-        }
-        if at.after(MAX_CHECK_DELAY_MICROS) < now {
-            self.contacts.iter_mut().for_each(|contact| contact.heard = now);
         }
         true
     }

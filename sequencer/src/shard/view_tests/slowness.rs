@@ -134,6 +134,21 @@ fn a_full_member_is_not_dropped_in_place_of_one_that_has_died_later() {
 }
 
 #[test]
+fn a_leader_that_checks_late_drops_the_dead_source_and_not_the_member_that_pulls() {
+    for delay in [60_000, 200_000, 400_000] {
+        let mut rig = Rig::serving(&[A, B], 1);
+        rig.stage_on(1, &[A]);
+        rig.sources = vec![B];
+        rig.flush();
+        let first_change = (0..100).find_map(|_| {
+            rig.now = rig.now.after(delay);
+            rig.wait(1).into_iter().find(|it| matches!(it, Output::ChangeView { .. }))
+        });
+        assert_eq!(first_change, Some(change(view(1, &[A, B]), view(2, &[B]))), "a check every {delay} µs");
+    }
+}
+
+#[test]
 fn a_dead_member_is_dropped_although_a_full_one_stalls_too() {
     let mut rig = Rig::serving(&[A, B, C], 2);
     rig.stage_on(1, &[A]);
