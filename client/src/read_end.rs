@@ -7,7 +7,7 @@
 use std::ops::Range;
 
 use flexlog_protocol::compaction::POLICY_LABEL;
-use flexlog_protocol::topic::OFFSETS_LABEL;
+use flexlog_protocol::labels::KAFKA_OFFSETS;
 use flexlog_protocol::{Epoch, SeqNum};
 
 use crate::error::ReadError;
@@ -88,6 +88,6 @@ impl Log {
     /// Whether it is a Kafka partition that is not compacted. Nothing replaces the records that its aborts remove.
     #[doc(hidden)]
     pub async fn has_only_aborts(&self) -> bool {
-        self.labels().await.is_ok_and(|labels| labels.contains_key(OFFSETS_LABEL) && !labels.contains_key(POLICY_LABEL))
+        self.labels().await.is_ok_and(|labels| labels.contains_key(KAFKA_OFFSETS) && !labels.contains_key(POLICY_LABEL))
     }
 }

@@ -15,6 +15,8 @@ pub const TRANSIENT: &str = "flexlog.transient";
 
 /// The label of a Kafka topic's first color that has the topic's number of partitions.
 pub const KAFKA_PARTITIONS: &str = "kafka.partitions";
+/// The label of a Kafka partition whose records have offsets.
+pub const KAFKA_OFFSETS: &str = "kafka.offsets";
 /// The most partitions of a Kafka topic.
 pub const MAX_KAFKA_PARTITIONS: u32 = 1024;
 

@@ -16,8 +16,6 @@ pub const PARTITION_LABEL: &str = "kafka.partition";
 pub const DELETING_LABEL: &str = "kafka.deleting";
 /// Precedes the name of a setting in a label.
 pub const SETTING_PREFIX: &str = "kafka.config.";
-/// The label of a partition whose records have offsets.
-pub const OFFSETS_LABEL: &str = "kafka.offsets";
 /// The color with the states of groups and transactions.
 pub const GROUPS_COLOR: &str = "kafka.groups";
 

@@ -11,7 +11,7 @@ use flexlog_client::{Labels, Retention};
 use flexlog_protocol::api::functions_state_of;
 use flexlog_protocol::compaction::{self, Compaction};
 use flexlog_protocol::labels;
-use flexlog_protocol::topic::{Definition, ID_LABEL, OFFSETS_LABEL, SETTING_PREFIX};
+use flexlog_protocol::topic::{Definition, ID_LABEL, SETTING_PREFIX};
 
 pub(crate) use self::settings::CODECS;
 use self::settings::{
@@ -83,7 +83,7 @@ pub(crate) fn check_retention(topic: &str, before: Retention, after: Retention) 
 pub(crate) fn check_space(labels: &Labels) -> Result<()> {
     let mut later = labels.clone();
     let horizon = labels.contains_key(compaction::POLICY_LABEL).then_some(compaction::HORIZON_LABEL);
-    for label in horizon.into_iter().chain([OFFSETS_LABEL]) {
+    for label in horizon.into_iter().chain([crate::offsets::LABEL]) {
         later.entry(label.to_owned()).or_insert_with(|| " ".repeat(RESERVED_BYTES));
     }
     labels::check(&later)

@@ -10,9 +10,7 @@ use std::time::Duration;
 
 use flexlog_protocol::api::Failure;
 use flexlog_protocol::compaction::POLICY_LABEL;
-use flexlog_protocol::topic::{
-    Definition, Description, OFFSETS_LABEL, TopicPage, TopicRecord, is_partition, partitions,
-};
+use flexlog_protocol::topic::{Definition, Description, TopicPage, TopicRecord, is_partition, partitions};
 use flexlog_protocol::{Color, Labels, labels};
 use flexlog_tree_config::features::Feature;
 use flexlog_tree_config::operations::topics::{self, First, Unfinished};
@@ -142,7 +140,7 @@ impl Topics {
         for name in &names {
             let Some(labels) = self.names.get(name).await?.map(|record| record.labels()) else { continue };
             // An older program leaves unused partitions behind if it is interrupted.
-            if !is_partition(name.as_str(), &labels) || labels.contains_key(OFFSETS_LABEL) {
+            if !is_partition(name.as_str(), &labels) || labels.contains_key(labels::KAFKA_OFFSETS) {
                 return Err(Failure::Placement(format!(
                     "a partition needs the name of the color '{name}': delete that, or choose another topic name"
                 )));
