@@ -1,7 +1,7 @@
 //! A small serverless runtime. Each request runs in a new process, which rebuilds an account from its color, and writes
 //! on a condition. The runtime kills some instances, repeats their requests, and checks that each deposit counts once.
 //!
-//! `cargo run --example runtime -- account-1` needs a running cluster, and a color that is new or empty.
+//! `cargo run --example runtime -- account-1` needs a running cluster, and a new color.
 
 #![allow(clippy::print_stdout, reason = "this is the program's output")]
 
@@ -16,6 +16,7 @@ type Outcome<T> = Result<T, Box<dyn std::error::Error + Send + Sync>>;
 /// The request `n` deposits `n` coins.
 const REQUESTS: u64 = 24;
 const CONCURRENT: u64 = 4;
+const TRIMMED: &str = "the account's records were trimmed, so its state is unknown: use a new color";
 
 /// An object's state: the sum of its records.
 #[derive(Default)]
@@ -31,7 +32,11 @@ impl Account {
     /// Applies the records that are new since the last call.
     async fn catch_up(&mut self, events: &Tagged) -> Outcome<()> {
         let from = self.last.map_or(SeqNum::MIN, SeqNum::above);
-        for (number, record) in events.read_all(from).await?.records {
+        let read = events.read_all(from).await?;
+        if read.trimmed.is_some() {
+            return Err(TRIMMED.into());
+        }
+        for (number, record) in read.records {
             let request = std::str::from_utf8(record.payload())?.parse()?;
             self.balance += request;
             self.applied.insert(request);
@@ -57,9 +62,14 @@ async fn instance(color: &str, request: u64) -> Outcome<()> {
     while !account.applied.contains(&request) {
         // This commits only if nobody has written since `last`. So it also loses against the append of a killed
         // instance that is still in flight, or makes that one lose.
-        match events.append_after(account.last, request.to_string()).await {
-            Ok(_) | Err(AppendError::ConditionFailed { .. }) => account.catch_up(&events).await?,
+        let last = match events.append_after(account.last, request.to_string()).await {
+            Ok(number) => Some(number),
+            Err(AppendError::ConditionFailed { last, .. }) => last,
             Err(error) => return Err(error.into()),
+        };
+        account.catch_up(&events).await?;
+        if account.last < last {
+            return Err(TRIMMED.into());
         }
     }
     println!("written");
@@ -74,7 +84,12 @@ fn instance_command(color: &str, request: u64) -> Outcome<Command> {
 
 /// Runs a request. Two of three first attempts are killed: while they write, or before their answer counts.
 fn dispatch(color: &str, request: u64) -> Outcome<()> {
-    if let Some(fatal) = [None, Some("rebuilt"), Some("written")][request as usize % 3] {
+    let kill_after = match request % 3 {
+        1 => Some("rebuilt"),
+        2 => Some("written"),
+        _ => None,
+    };
+    if let Some(fatal) = kill_after {
         let mut child = instance_command(color, request)?.spawn()?;
         let output = child.stdout.take().ok_or("the instance has no output")?;
         let mut lines = BufReader::new(output).lines();

@@ -48,6 +48,13 @@ fn runtime() {
     server.run_with(&["append", "account", "--tag", "deposits"], b"7\n");
     let doubled = start(&server, "runtime", &["account"]).wait_with_output().unwrap();
     assert!(String::from_utf8_lossy(&doubled.stderr).contains("a deposit was doubled"), "{doubled:?}");
+    // An instance refuses to work from a part of the history.
+    for (color, options) in [("trimmed", &[][..]), ("trimmed-tag", &["--tag", "deposits"])] {
+        let number = server.run_with(&["append", color, "--tag", "deposits"], b"3\n").stdout;
+        server.run(&[&["trim", color, std::str::from_utf8(&number).unwrap().trim()], options].concat());
+        let refused = start(&server, "runtime", &[color, "3"]).wait_with_output().unwrap();
+        assert!(String::from_utf8_lossy(&refused.stderr).contains("were trimmed"), "{refused:?}");
+    }
 }
 
 #[test]

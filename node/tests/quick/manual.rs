@@ -1,8 +1,8 @@
 //! The Rust code of the manual's pages for developers, line for line.
 
-use std::time::Duration;
-
-use flexlog_client::{AppendError, BoundChange, Client, ColorSpec, Event, Record, RetentionChange, SeqNum, Tag};
+use flexlog_client::{
+    AppendError, BoundChange, Client, ColorSpec, Condition, Event, Record, RetentionChange, SeqNum, Tag,
+};
 use flexlog_testkit::{On, Server, folder};
 
 type Outcome = Result<(), Box<dyn std::error::Error>>;
@@ -39,6 +39,7 @@ async fn examples_run() -> Outcome {
     let client = Client::connect(&server.address).await?;
     tags_select_records(&client).await?;
     false_condition_names_the_last_number(&client).await?;
+    tail_condition_holds_once(&client).await?;
     writer_pipelines_conditional_appends(&client).await?;
     forgotten_tag_is_unused(&client).await?;
     atomic_append_numbers_each_part(&client).await?;
@@ -52,7 +53,7 @@ async fn examples_run() -> Outcome {
 
 async fn tags_select_records(client: &Client) -> Outcome {
     let log = client.color("orders").await?;
-    let order = log.tag(Tag::new("order-17")?);
+    let order = log.tag(Tag::new("order-18")?);
     order.append("placed").await?;
     log.append("a record of something else").await?;
     let paid = order.append("paid").await?;
@@ -71,6 +72,16 @@ async fn false_condition_names_the_last_number(client: &Client) -> Outcome {
         other => panic!("the seat was given twice: {other:?}"),
     }
     seat.append_after(Some(first), "ann, checked in").await?;
+    Ok(())
+}
+
+async fn tail_condition_holds_once(client: &Client) -> Outcome {
+    let log = client.color("elections").await?;
+    let tail = log.tail().await?;
+    log.append_if(Record::new("ann leads")?, Condition::Tail(tail)).await?;
+
+    let late = log.append_if(Record::new("bob leads")?, Condition::Tail(tail)).await;
+    assert!(matches!(late, Err(AppendError::ConditionFailed { .. })));
     Ok(())
 }
 
@@ -183,6 +194,8 @@ async fn recreated_color_numbers_higher(client: &Client) -> Outcome {
 }
 
 async fn close_waits_for_appends(client: Client) -> Outcome {
+    use std::time::Duration;
+
     let log = client.color("results").await?;
     log.append("done").await?; // acknowledged: safe without a close
     let _pending = log.submit(Record::new("a metric")?).await?;
