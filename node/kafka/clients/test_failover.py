@@ -93,7 +93,8 @@ def advance(applications: list[Application], phase: str) -> None:
     behind = list(applications)
 
     def is_done() -> bool:
-        behind[:] = [application for application in applications if application.feed() < goals[application]]
+        # A client that is through rests, or it would take the processor from the slowest.
+        behind[:] = [application for application in behind if application.feed() < goals[application]]
         return not behind
 
     try:
@@ -112,14 +113,18 @@ def test_nothing_is_lost_doubled_or_reordered(tmp_path: Path) -> None:
             groups = admin.describe_consumer_groups(CLIENTS).values()
             return all(len(group.result().members) == 2 for group in groups)
 
-        def is_whole() -> bool:
+        def feed_all() -> None:
             for application in applications:
                 application.feed()
+
+        def is_whole() -> bool:
+            feed_all()
             return nodes[0].is_healthy()
 
         until("each group has two members", has_two_members)
         advance(applications, "at the start")
         for number, node in enumerate(nodes):
+            feed_all()
             node.kill()
             advance(applications, f"without node {number}")
             node.spawn()
