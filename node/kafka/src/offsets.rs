@@ -11,7 +11,7 @@ use flexlog_protocol::labels;
 use crate::config::{ORIGIN_LABEL, check_space};
 
 /// The label, with rows such as `1.0=0 4.0=1500`.
-pub(crate) const LABEL: &str = flexlog_protocol::labels::KAFKA_OFFSETS;
+pub(crate) const LABEL: &str = labels::KAFKA_OFFSETS;
 /// The most rows in the label. Older ones are derived from the records that they describe.
 const MAX_SAVED_ROWS: usize = 12;
 /// More than the numbers of an epoch.
