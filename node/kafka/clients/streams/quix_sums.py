@@ -10,6 +10,12 @@ from quixstreams import Application, State
 
 brokers, folder = sys.argv[1:3]
 is_exactly_once = sys.argv[3:] == ["exactly-once"]
+transactional = {
+    # Each start takes a new transactional id, so only the timeout ends the transaction of a killed process.
+    "transaction.timeout.ms": 15_000,
+    # Once the group's coordinator has left, librdkafka looks for the next only when a connection changes (its #5511).
+    "connections.max.idle.ms": 10_000,
+}
 app = Application(
     brokers,
     consumer_group="sums",
@@ -18,8 +24,7 @@ app = Application(
     state_dir=folder,
     consumer_extra_config={"session.timeout.ms": 10_000},
     processing_guarantee="exactly-once" if is_exactly_once else "at-least-once",
-    # Each start takes a new transactional id, so only the timeout ends the transaction of a killed process.
-    producer_extra_config={"transaction.timeout.ms": 15_000} if is_exactly_once else {},
+    producer_extra_config=transactional if is_exactly_once else {},
 )
 
 
