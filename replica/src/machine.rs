@@ -71,6 +71,10 @@ pub struct Replica {
     io: Io,
 }
 
+// Part of the released API. The boxed closures inside share no mutable state.
+impl std::panic::UnwindSafe for Replica {}
+impl std::panic::RefUnwindSafe for Replica {}
+
 impl Replica {
     /// [`Self::restore`] with internal messages.
     #[doc(hidden)]
