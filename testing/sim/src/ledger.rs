@@ -314,6 +314,7 @@ impl Ledger {
         staged: &BTreeSet<Token>,
         committed: &[Arc<Entry>],
     ) {
+        let last_epoch = self.epoch_at(self.had.0);
         self.pending.clear();
         self.log = committed[..(from.0 as usize).min(committed.len())].to_vec();
         self.log.extend(found.iter().cloned().map(Arc::new));
@@ -324,7 +325,8 @@ impl Ledger {
         self.staged.retain(|token, _| is_there(token));
         self.staged.values_mut().for_each(|written| written.durable = true);
         self.short = Some(Short::Lacks);
-        if self.durable >= self.had.0 {
+        // A log that has lost a truncation may be longer than before, with the entries of an earlier leader.
+        if self.durable >= self.had.0 && self.epoch_at(self.had.0) == last_epoch {
             self.had.0 = 0;
         }
     }
