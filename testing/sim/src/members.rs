@@ -218,7 +218,8 @@ impl World {
             ToMember::Notice(Notice::Digests(_)) if self.config.bug == Some(Bug::DigestsDropped) => return Ok(()),
             _ => {}
         }
-        if matches!(&of.message, ToMember::Learn { from, .. } if *from != replica_id(at)) {
+        // A replica whose store has failed ignores the request, and so does not know that it is outside the view.
+        if matches!(&of.message, ToMember::Learn { from, .. } if *from != replica_id(at)) && !member.has_failed() {
             member.outside = Some(u64::MAX);
         }
         if let ToMember::Entries { entries, .. } = &of.message
