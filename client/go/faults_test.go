@@ -154,10 +154,14 @@ func TestCloseDropsTheAppendsThatWaitForTheWindow(t *testing.T) {
 	must(log.AppendBatch(ctx, records("first"), never, never))
 	node.Freeze()
 	large := []flexlog.Record{{Data: make([]byte, 1<<20)}}
+	// Half of the window. Pacing holds some of these back, until it takes the shard for down and ends.
+	var last *flexlog.Pending
+	for i := 0; i < 16; i++ {
+		last = must(log.Submit(ctx, large))
+	}
 	untilFull, cancel := context.WithCancel(ctx)
 	defer cancel()
 	filling := started{untilFull, cancel}
-	var last *flexlog.Pending
 	for pending, err := log.Submit(filling, large); err == nil; pending, err = log.Submit(filling, large) {
 		last = pending
 	}
