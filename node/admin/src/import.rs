@@ -11,7 +11,7 @@ use flexlog_client::{ColorInfo, Pending};
 use flexlog_protocol::holes::NumberSet;
 use flexlog_protocol::limits::{MAX_RECORDS_PER_TOKEN, MAX_TOKEN_BYTES};
 use flexlog_protocol::quota::{INLINE_DIGEST_PREFIX, producer_of_state};
-use flexlog_protocol::transaction::producer_of_hold;
+use flexlog_protocol::transaction::{producer_of_hold, remove_hold};
 use flexlog_protocol::transfer::{ColorImage, Command, Finish, Phase, PhaseChange, Placement, Scope, TagState};
 use flexlog_protocol::{Epoch, Position, Record, SeqNum, ShardId, Tag};
 use flexlog_tree_config::features::Feature;
@@ -154,7 +154,13 @@ impl Import {
 
     /// Like [`Import::push`], and frees the slots of the tags that `source` has released: its records may have more
     /// tags than a shard has slots.
-    pub(crate) async fn push_from(&mut self, source: &ColorImage, records: Records) -> Result<(), Error> {
+    pub(crate) async fn push_from(&mut self, source: &ColorImage, mut records: Records) -> Result<(), Error> {
+        if source.color.is_wide() {
+            // It has no open transaction, and no slots to tell which tags are released. A hold would get a slot again.
+            for (_, record) in &mut records {
+                remove_hold(record).map_err(|error| Error::Impossible(error.to_string()))?;
+            }
+        }
         let [Part { shard, is_finished: false, .. }] = self.parts[..] else {
             return self.push_with_edges(records).await;
         };

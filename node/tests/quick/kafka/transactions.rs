@@ -321,11 +321,36 @@ fn transactions_are_refused_before_finalizing_and_beyond_their_limits() {
     assert_eq!(up.server.run(&["transaction", "list", "--json"]), "");
 }
 
-#[test]
-fn a_wide_color_takes_no_transaction() {
+fn with_two_shards() -> Up {
     let (folder, address) = (memory_folder(), free_addresses(1).remove(0));
     let options = ["--kafka", &address, "--shards", "2", "--segment", "8MiB", "--area-limit", "64MiB"];
-    let up = Up { server: Server::start_at(&folder.path().join("data"), "127.0.0.1:0", &options), address, folder };
+    Up { server: Server::start_at(&folder.path().join("data"), "127.0.0.1:0", &options), address, folder }
+}
+
+#[test]
+fn a_transaction_stays_committed_when_its_wide_color_becomes_narrow() {
+    let up = with_two_shards();
+    let mut producer = Producer::new(&up);
+    producer.send(["first"]);
+    producer.end(true).unwrap();
+    until("the commit has finished", || up.server.run(&["transaction", "list", "--json"]).is_empty());
+    up.server.run(&["color", "move", "t", "--width", "2"]);
+    let backups = up.folder.path().join("backups").display().to_string();
+    up.server.run(&["backup", &backups, "--color", "t"]);
+
+    let narrow = Up::start();
+    narrow.server.run(&["restore", &backups]);
+    up.server.run(&["color", "move", "t", "--width", "1"]);
+    assert_eq!([&narrow, &up].map(|up| consume(up, true)), [["first"]; 2]);
+    until("the gateway knows of the move", || producer.add("t"));
+    producer.produce(["second"]).unwrap();
+    producer.end(true).unwrap();
+    assert_eq!(consume(&up, true), ["first", "second"]);
+}
+
+#[test]
+fn a_wide_color_takes_no_transaction() {
+    let up = with_two_shards();
     up.server.run(&["color", "create", "wide", "--width", "2"]);
     let (policy_violation, mut producer) = (Err(44), Producer::new(&up));
     assert_eq!((producer.add("wide"), producer.end(false)), (policy_violation, Ok(())));
