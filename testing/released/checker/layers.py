@@ -62,4 +62,4 @@ def start_site(context: Context, sandbox: Sandbox, cluster: str, metrics: str) -
 
 
 def cache_command(folder: Path) -> list[str]:
-    return [need("node"), "--experimental-websocket", "--no-warnings", str(folder / "cache.mjs")]
+    return [need("node"), str(folder / "cache.mjs")]

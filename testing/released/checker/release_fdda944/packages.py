@@ -15,6 +15,9 @@ from ..sandbox import Sandbox, Word
 BUILDING = threading.Lock()
 # Each package with the folder of its `package.json`, and the folder of its sources in that.
 TYPESCRIPT_PACKAGES = ("flexlog", ".", "client/javascript"), ("flexlog-functions", "functions/typescript", ".")
+CHECKOUT_TOOLS = "typescript@7.1.2", "@types/node@26"
+# What the released programs were written with. Their users need not change it to take a new package.
+USERS_TOOLS = "typescript@5.9.3", "@types/node@20"
 
 
 class Packages(NamedTuple):
@@ -41,14 +44,21 @@ def install_uvicorn(sandbox: Sandbox) -> None:
     sandbox.pip_install("uvicorn", ">=0.30,<1")
 
 
-@functools.cache
-def build_checkout(sandbox: Sandbox, check_types: bool) -> tuple[Path, list[Word]]:
-    """Returns the folder of the checkout's packages, which all releases share, and the compiler's command."""
-    sandbox.npm_install(sandbox.dir, "typescript@5.9.3", "@types/node@20", YJS)
-    tools = sandbox.dir / "node_modules"
+def install_compiler(sandbox: Sandbox, folder: Path, check_types: bool, *packages: str) -> list[Word]:
+    """Returns the command of the compiler that is among `packages`."""
+    sandbox.npm_install(folder, *packages)
+    tools = folder / "node_modules"
     tsc: list[Word] = [need("node"), tools / "typescript/bin/tsc", "--typeRoots", tools / "@types"]
     if not check_types:
         tsc += ["--noCheck", "--declaration", "false", "--declarationMap", "false"]
+    return tsc
+
+
+@functools.cache
+def build_checkout(sandbox: Sandbox, check_types: bool) -> tuple[Path, list[Word]]:
+    """Returns the folder of the checkout's packages, which all releases share, and the compiler of their programs."""
+    users_tsc = install_compiler(sandbox, sandbox.dir, check_types, *USERS_TOOLS, YJS)
+    tsc = install_compiler(sandbox, sandbox.dir / "tools", check_types, *CHECKOUT_TOOLS)
 
     current = sandbox.dir / "current"
     # After a failure, the next part tries again and must report the same error.
@@ -63,7 +73,7 @@ def build_checkout(sandbox: Sandbox, check_types: bool) -> tuple[Path, list[Word
     shutil.copy(PROJECT / "cache/web/package.json", modules / "flexlog-cache")
     for path in "python/src/flexlog", "functions/python/src/flexlog_functions":
         shutil.copytree(PROJECT / path, current / "python" / Path(path).name)
-    return current, tsc
+    return current, users_tsc
 
 
 @functools.cache
