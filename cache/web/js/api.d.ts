@@ -78,7 +78,7 @@ export interface Options {
   capacity?: number;
   /** Leaves out properties that are `undefined`, as `JSON.stringify` does, instead of refusing the value. */
   omitUndefined?: boolean;
-  /** For runtimes without a global WebSocket, such as Node 20: the class from the package `ws`. */
+  /** Used instead of the global WebSocket: for example, the class from the package `ws`. */
   WebSocket?: new (url: string) => object;
   /** The URL or the bytes of `flexlog-cache/core.wasm`, for bundlers that do not include it automatically. */
   wasm?: string | URL | BufferSource;

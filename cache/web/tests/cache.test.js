@@ -3,7 +3,6 @@
 import assert from "node:assert/strict";
 import { after, test } from "node:test";
 import { CacheError, open } from "flexlog-cache";
-import { WebSocket } from "ws";
 import * as Y from "yjs";
 import { MemoryDisk, next, openFor, waitForStatus, shows } from "./support/caches.js";
 import { eventually, startDemo } from "./support/processes.js";
@@ -139,7 +138,7 @@ test("the error for an invalid option names the option", async () => {
     [{ disk: "ann" }, "disk", /object with load and save/],
   ];
   for (const [bad, code, message] of cases) {
-    await assert.rejects(open({ ...ann, WebSocket, ...bad }), error(code, message));
+    await assert.rejects(open({ ...ann, ...bad }), error(code, message));
   }
 });
 
@@ -260,7 +259,7 @@ test("closing saves, rejects pending waits, and reports a disk failure", async (
   assert(doc.isDestroyed);
   await assert.rejects(cache.transact(() => {}), error("closed"));
 
-  const again = await open({ ...ann, disk, WebSocket });
+  const again = await open({ ...ann, disk });
   again.disconnect();
   assert.equal((await again.text("list/10/note")).getText().toJSON(), "last words");
   disk.gate = () => Promise.reject(new Error("no space"));

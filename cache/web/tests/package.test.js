@@ -106,7 +106,6 @@ test("the installation survives later installs, and npm ci in a fresh checkout",
     await cache.close();
   `;
   for (const cwd of [project, clone]) {
-    const flags = ["--experimental-websocket", "--input-type=module"];
-    assert.equal(await run(process.execPath, [...flags, "--eval", script], cwd), "1");
+    assert.equal(await run(process.execPath, ["--input-type=module", "--eval", script], cwd), "1");
   }
 });

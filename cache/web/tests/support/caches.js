@@ -1,7 +1,6 @@
 // Helpers that open caches in Node, and wait for their events and states.
 
 import { open } from "flexlog-cache";
-import { WebSocket } from "ws";
 
 /** @import { TestContext } from "node:test" */
 /** @import { Cache, Disk, Events, Options, Status, View } from "flexlog-cache" */
@@ -13,7 +12,7 @@ import { WebSocket } from "ws";
  * @param {Options} options
  */
 export async function openFor(test, options) {
-  const cache = await open({ WebSocket, ...options });
+  const cache = await open(options);
   test.after(() => cache.close());
   return cache;
 }
