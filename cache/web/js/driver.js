@@ -15,7 +15,7 @@ import { Sockets } from "./sockets.js";
 /**
  * @typedef {object} Outputs The callbacks that the core invokes; see `src/driver.rs`.
  * @property {(connection: number, site: number) => void} dial
- * @property {(connection: number, frame: Uint8Array) => void} send
+ * @property {(connection: number, frame: Uint8Array<ArrayBuffer>) => void} send
  * @property {(connection: number) => void} close
  * @property {(bytes: Uint8Array, isWhole: boolean) => void} save
  * @property {(names: string) => void} changed

@@ -142,7 +142,7 @@ export class Sockets {
 
   /**
    * @param {number} connection
-   * @param {Uint8Array} frame
+   * @param {Uint8Array<ArrayBuffer>} frame
    */
   send(connection, frame) {
     const socket = this.#sockets.get(connection);

@@ -28,9 +28,7 @@ before(async () => {
   const archive = join(process.env.FLEXLOG_PACKAGES ?? project, stdout.trim());
   await run("npm", ["install", "--offline", "--no-audit", "--no-fund", archive], inProject);
   mkdirSync(join(project, "node_modules/@types"));
-  for (const tool of ["tsx", "@types/node"]) {
-    symlinkSync(join(PACKAGE, "node_modules", tool), join(project, "node_modules", tool));
-  }
+  symlinkSync(join(PACKAGE, "node_modules/@types/node"), join(project, "node_modules/@types/node"));
   copyFileSync(join(PACKAGE, "tests/programs/types.ts"), join(project, "types.ts"));
   for (const [index, { language, code }] of [...tutorial, ...blocksOf("develop/typescript.md")].entries()) {
     if (language === "ts") writeFileSync(join(project, /^\/\/ (\S+\.ts)\n/.exec(code)?.[1] ?? `${index}.ts`), code);
@@ -39,7 +37,13 @@ before(async () => {
 
 test("the manual's code type-checks against the installed package", async () => {
   const compilerOptions = { strict: true, exactOptionalPropertyTypes: true, noEmit: true, skipDefaultLibCheck: true };
-  const modules = { target: "es2022", lib: ["es2022"], module: "nodenext", types: ["node"] };
+  const modules = {
+    target: "es2022",
+    lib: ["es2022"],
+    module: "nodenext",
+    allowImportingTsExtensions: true,
+    types: ["node"],
+  };
   writeFileSync(
     join(project, "tsconfig.json"),
     JSON.stringify({ compilerOptions: { ...compilerOptions, ...modules } }),

@@ -37,7 +37,9 @@ async function runLive(release: typeof sdk, input: Program, cancelAt: number, pa
     body.write(`${JSON.stringify([message])}\n`);
     const replies = [];
     for (;;) {
-      const reply = JSON.parse(withoutStacks((await lines.next()).value));
+      const line = await lines.next();
+      assert.ok(!line.done, `seed ${input.seed}: the response has ended`);
+      const reply = JSON.parse(withoutStacks(line.value));
       assert.equal(reply.stuck, undefined, `seed ${input.seed}: ${reply.stuck?.message}`);
       replies.push(reply);
       if (reply.idle || reply.end || reply.attempted) return { message, replies };

@@ -17,7 +17,7 @@ const SLOT = "flexlog-functions.captures";
 type Properties = Inspector.Runtime.GetPropertiesReturnType;
 type Scope = { description: string; object: Record<string, unknown> };
 
-/** The innermost first, and without those of modules. Only a debugger sees them, so this needs Node.js 20.16. */
+/** The innermost first, and without those of modules. Only a debugger sees them. */
 function scopesOf(code: unknown): Scope[] {
   const slot = { code, scopes: [] as Scope[] };
   Reflect.set(globalThis, SLOT, slot);
