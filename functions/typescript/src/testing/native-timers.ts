@@ -27,8 +27,10 @@ export async function collectTimers(exchange: Exchange, run: Promise<unknown>): 
       // A timer that was cleared has no callback, and one in the background, such as a logger's, has no reference.
       const callback: ((...values: unknown[]) => void) | null = timer["_onTimeout"];
       if (due >= now || !callback || timer["_destroyed"] || !timer.hasRef()) continue;
+      // Clearing a timer drops its arguments.
+      const values = timer["_timerArgs"] ?? [];
       clearTimeout(timer);
-      callback.apply(timer, timer["_timerArgs"] ?? []);
+      callback.apply(timer, values);
       await new Promise<void>(defer);
     }
     return bug;
