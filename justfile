@@ -67,11 +67,11 @@ build:
 python: build
     ci/python "${CARGO_TARGET_DIR:-target}/release/flexlog"
 
-# The npm package of the log, in Node.js, workerd and a browser: apt-get install chromium npm
+# The npm package of the log, in Node.js, workerd and a browser: apt-get install chromium
 javascript: build
     ci/javascript "${CARGO_TARGET_DIR:-target}/release/flexlog"
 
-# The npm package of the cache, built anew and tested in a browser: apt-get install chromium npm
+# The npm package of the cache, built anew and tested in a browser: apt-get install chromium
 cache-web: build
     ci/cache-web "${CARGO_TARGET_DIR:-target}/release/flexlog" "${CARGO_TARGET_DIR:-target}/release/flexlog-cache-site"
 

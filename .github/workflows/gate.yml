@@ -10,7 +10,7 @@ jobs:
     runs-on: ubuntu-24.04
     # The scripts need Debian, and root with the right to make namespaces.
     container:
-      image: rust:1.95.0-bookworm
+      image: rust:1.100.1-bookworm
       options: --privileged --init --shm-size 8g
       volumes: ["/usr/local/lib/android:/unused/android", "/usr/share/dotnet:/unused/dotnet"]
     timeout-minutes: 120

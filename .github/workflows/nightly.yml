@@ -8,7 +8,7 @@ permissions: {contents: read}
 jobs:
   advisories:
     runs-on: ubuntu-24.04
-    container: rust:1.95.0-bookworm
+    container: rust:1.100.1-bookworm
     timeout-minutes: 20
     steps:
       - uses: actions/checkout@v5
@@ -35,7 +35,7 @@ jobs:
     runs-on: ubuntu-24.04
     # The scripts need Debian, and root with the right to make namespaces.
     container:
-      image: rust:1.95.0-bookworm
+      image: rust:1.100.1-bookworm
       options: --privileged --init --shm-size 8g
       volumes: ["/usr/local/lib/android:/unused/android", "/usr/share/dotnet:/unused/dotnet"]
     timeout-minutes: 240

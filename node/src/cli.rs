@@ -146,19 +146,16 @@ fn with_minus(command: clap::Command) -> clap::Command {
 }
 
 /// Runs the command that the process was started with.
-#[must_use]
 pub fn main() -> ExitCode {
     main_with(std::env::args_os())
 }
 
 /// Like [`main`], but `--version` prints `version` after the program's name. `-V` prints the crate's version alone.
-#[must_use]
 pub fn main_with_version(version: &'static str) -> ExitCode {
     parse_and_run(Cli::command().long_version(version), std::env::args_os())
 }
 
 /// Runs a command given as its words, the program's name first.
-#[must_use]
 pub fn main_with(words: impl IntoIterator<Item = impl Into<OsString> + Clone>) -> ExitCode {
     parse_and_run(Cli::command(), words)
 }

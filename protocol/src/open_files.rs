@@ -64,7 +64,7 @@ impl Slot {
     #[must_use]
     pub fn take() -> Option<Self> {
         let slots = slots();
-        TAKEN_SLOTS.fetch_update(Relaxed, Relaxed, |taken| (taken < slots).then_some(taken + 1)).ok()?;
+        TAKEN_SLOTS.try_update(Relaxed, Relaxed, |taken| (taken < slots).then_some(taken + 1)).ok()?;
         Some(Self(()))
     }
 

@@ -511,7 +511,7 @@ pub(crate) fn put_entry(into: &mut Vec<u8>, entry: &Entry) {
 #[inline]
 pub(crate) fn mark_assigns(into: &mut [u8], marked: &[bool]) {
     let start = into.len() - ASSIGN * marked.len();
-    for (assign, _) in into[start..].chunks_exact_mut(ASSIGN).zip(marked).filter(|(_, marked)| **marked) {
+    for (assign, _) in into[start..].as_chunks_mut::<ASSIGN>().0.iter_mut().zip(marked).filter(|(_, marked)| **marked) {
         assign[ASSIGN - 1] |= (MARKED >> 24) as u8;
     }
 }

@@ -64,7 +64,7 @@ impl std::fmt::Debug for Cache {
 impl Cache {
     /// A cache of `bytes`, or `None` if that is 0.
     pub(crate) fn new(bytes: u64) -> Option<Arc<Self>> {
-        // The count is an estimate that sizes its tables.
+        // The count is an estimate that keeps its shards large enough.
         let records = (bytes / 512).clamp(16, 1 << 20) as usize;
         (bytes > 0).then(|| Arc::new(Self(QuickCache::with_weighter(records, bytes, ByteWeighter))))
     }

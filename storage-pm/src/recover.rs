@@ -288,7 +288,7 @@ impl<'a, D: Device> Reader<'a, D> {
                 let scan = self.scan_bytes(&bytes, slot, &mut scanned.facts);
                 if let (true, SegmentBytes::Read(bytes)) = (scan.is_some(), bytes)
                     && cache_budget
-                        .fetch_update(Ordering::Relaxed, Ordering::Relaxed, |cache_budget| cache_budget.checked_sub(1))
+                        .try_update(Ordering::Relaxed, Ordering::Relaxed, |cache_budget| cache_budget.checked_sub(1))
                         .is_ok()
                 {
                     scanned.cached.insert(slot, bytes);

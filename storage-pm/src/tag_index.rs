@@ -37,7 +37,7 @@ impl Numbers {
 
     fn at(&self, at: usize) -> Option<SeqNum> {
         match self {
-            Self::One(number) => Some(*number).filter(|_| at == 0),
+            Self::One(number) => (at == 0).then_some(*number),
             Self::Many(numbers) => numbers.get(at).copied(),
         }
     }

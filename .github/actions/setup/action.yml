@@ -4,13 +4,12 @@ runs:
   using: composite
   steps:
     - uses: actions/setup-node@v5
-      with: {node-version: 20, package-manager-cache: false}
+      with: {node-version: 26, package-manager-cache: false}
     - uses: mamba-org/setup-micromamba@v2
       with: {init-shell: none, generate-run-shell: false}
     - shell: bash
       run: |
         rm -rf /unused/*/* # The runner's SDKs, whose space the builds need.
         git config --system safe.directory '*' # The checkout belongs to the runner's user.
-        npm install --global npm@11
         rustup component add clippy rustfmt
         rustup target add wasm32-unknown-unknown

@@ -1,7 +1,6 @@
 //! The ways in which one server of any system is made slow.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::convert::Infallible;
 use std::process::{Command, Stdio};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -53,7 +52,7 @@ impl Impairment {
     }
 
     /// Impairs the victim until the future is dropped. The process may then be left stopped.
-    pub(super) async fn apply(self, victim: Pid, links: &Links) -> Outcome<Infallible> {
+    pub(super) async fn apply(self, victim: Pid, links: &Links) -> Outcome<!> {
         let _tracer = match self {
             Self::SlowSyncs => Some(delay_syncs(victim, Duration::from_millis(100))?),
             Self::VerySlowSyncs => Some(delay_syncs(victim, Duration::from_secs(1))?),

@@ -187,7 +187,7 @@ async fn switches(functions: &Functions) -> Outcome<f64> {
     let caller = functions.clone();
     let load = tokio::spawn(async move {
         let mut ticks = tokio::time::interval(Duration::from_secs(1) / 300);
-        for id in 1000.. {
+        for id in 1000..=u64::MAX {
             ticks.tick().await;
             let (function, request) = applications::request(NAMES[id as usize % 3], id);
             tokio::spawn(caller.call(function, &request).into_future());

@@ -103,7 +103,7 @@ impl Framed for Word {
                 out.put_u32_le(0);
                 out.len() - HEADER_BYTES
             });
-            out.extend_from_slice(&postcard::to_allocvec(word).map_err(malformed)?);
+            out.extend_from_slice(&postcard::to_vec(word).map_err(malformed)?);
             open = Some(start);
             if out.len() - start > TARGET_FRAME_BYTES {
                 close(out, start);

@@ -13,13 +13,13 @@ pub const MAX_FRAME_BYTES: usize = 16 << 10;
 #[must_use]
 pub fn encode(value: &impl Serialize) -> Vec<u8> {
     // Only a sequence of unknown length fails, and no type here has one.
-    postcard::to_allocvec(value).unwrap_or_default()
+    postcard::to_vec(value).unwrap_or_default()
 }
 
 /// Decodes a value; `None` if the bytes are malformed or some are left over.
 #[must_use]
 pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Option<T> {
-    postcard::take_from_bytes(bytes).ok().and_then(|(value, rest)| rest.is_empty().then_some(value))
+    postcard::from_bytes_exact(bytes).ok()
 }
 
 /// The frames of a message.

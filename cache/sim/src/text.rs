@@ -61,7 +61,9 @@ pub(crate) fn characters(update: &Blob) -> impl Iterator<Item = Character> {
         .0
         .get(2..)
         .unwrap_or_default()
-        .chunks_exact(CHARACTER_BYTES)
+        .as_chunks::<CHARACTER_BYTES>()
+        .0
+        .iter()
         .take_while(|bytes| bytes.ends_with(&CONTENT));
     characters.map(move |bytes| Character { client: number(bytes[1], bytes[2]), clock: number(bytes[3], bytes[4]) })
 }

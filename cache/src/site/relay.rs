@@ -3,7 +3,6 @@
 //! The core repeats its states and lets those of others expire, so a record may be lost: a failed append is not
 //! repeated, readers begin at the tail, and records are trimmed after seconds.
 
-use std::convert::Infallible;
 use std::time::Duration;
 
 use flexlog_cache_core::SiteId;
@@ -84,7 +83,7 @@ pub(super) async fn follow(
     history: &str,
     site: SiteId,
     records: &mpsc::Sender<(SiteId, Vec<u8>)>,
-) -> Infallible {
+) -> ! {
     let color = color_name(history);
     let mut last_failure = String::new();
     loop {

@@ -206,7 +206,13 @@ async fn sites_work_on_logs_with_rights_and_speak_tls() {
 
     let mut roots = rustls::RootCertStore::empty();
     roots.add(certified.cert.der().clone()).unwrap();
-    let tls = std::sync::Arc::new(rustls::ClientConfig::builder().with_root_certificates(roots).with_no_client_auth());
+    let tls = std::sync::Arc::new(
+        rustls::ClientConfig::builder_with_provider(flexlog_service::http::crypto_provider().into())
+            .with_safe_default_protocol_versions()
+            .unwrap()
+            .with_root_certificates(roots)
+            .with_no_client_auth(),
+    );
     let open = |site: &Server| {
         let builder = Cache::builder().site(format!("wss://{}/cache", site.address)).tls(tls.clone());
         builder.fixed_token(crate::rig::token("ann", &["/"], &["/"])).open()

@@ -107,7 +107,10 @@ async fn a_site_starts_before_its_issuer_answers_and_tells_waiting_caches_why() 
     let certified = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()]).unwrap();
     fs::write(dir.join("ca.pem"), certified.cert.pem()).unwrap();
     let private = certified.signing_key.serialize_der().try_into().unwrap();
-    let tls = rustls::ServerConfig::builder().with_no_client_auth();
+    let tls = rustls::ServerConfig::builder_with_provider(flexlog_service::http::crypto_provider().into())
+        .with_safe_default_protocol_versions()
+        .unwrap()
+        .with_no_client_auth();
     let tls = tls.with_single_cert(vec![certified.cert.der().clone()], private).unwrap();
     let issuer = Issuer::start(Some(Arc::new(tls))).await;
     let log = Server::log(dir, "log").await;

@@ -138,7 +138,9 @@ async fn a_site_speaks_tls_to_caches_that_trust_it() {
     rig.sites[0].site.take().unwrap().stop().await.unwrap();
     let certified = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()]).unwrap();
     let key = certified.signing_key.serialize_der().try_into().unwrap();
-    let server = rustls::ServerConfig::builder()
+    let server = rustls::ServerConfig::builder_with_provider(flexlog_service::http::crypto_provider().into())
+        .with_safe_default_protocol_versions()
+        .unwrap()
         .with_no_client_auth()
         .with_single_cert(vec![certified.cert.der().clone()], key)
         .unwrap();
@@ -148,7 +150,13 @@ async fn a_site_speaks_tls_to_caches_that_trust_it() {
 
     let mut roots = rustls::RootCertStore::empty();
     roots.add(certified.cert.der().clone()).unwrap();
-    let trusting = Arc::new(rustls::ClientConfig::builder().with_root_certificates(roots).with_no_client_auth());
+    let trusting = Arc::new(
+        rustls::ClientConfig::builder_with_provider(flexlog_service::http::crypto_provider().into())
+            .with_safe_default_protocol_versions()
+            .unwrap()
+            .with_root_certificates(roots)
+            .with_no_client_auth(),
+    );
     write(&Cache::builder().site(site.url()).tls(trusting).open().await.unwrap(), |tx| tx.counter("n").add(1)).await;
     let untrusting = Cache::builder().site(site.url()).open().await.unwrap();
     status(&untrusting, |status| status.is_offline).await;

@@ -9,7 +9,6 @@ mod leader;
 mod locks;
 mod standby;
 
-use std::convert::Infallible;
 use std::pin::pin;
 use std::time::Duration;
 
@@ -105,13 +104,13 @@ enum LoadError {
 }
 
 /// Serves a domain until it is dropped.
-pub async fn run(host: &impl Host, config: &Config) -> Infallible {
+pub async fn run(host: &impl Host, config: &Config) -> ! {
     let mut known = None;
     loop {
         let (state, term) =
             match select(pin!(standby::take_over(host, config, known)), pin!(close_connections(host))).await {
                 Either::Left((taken, _)) => taken,
-                Either::Right((never, _)) => return never,
+                Either::Right((never, _)) => never,
             };
         let state = lead(host, config, state, term).await;
         host.observe(&state.data);
@@ -130,7 +129,7 @@ pub async fn read_state(host: &impl Host, config: &Config) -> Result<State, Stri
     standby::read_state(host, config).await.map_err(|error| error.to_string())
 }
 
-async fn close_connections(host: &impl Host) -> Infallible {
+async fn close_connections(host: &impl Host) -> ! {
     loop {
         if let Event::Connected(connection) | Event::Request(connection, _) = host.event().await {
             host.emit(Output::Close(connection));

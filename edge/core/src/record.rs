@@ -164,7 +164,7 @@ pub enum FormatError {
 /// Encodes a value in postcard.
 pub fn to_bytes(value: &impl Serialize) -> Vec<u8> {
     // It fails only for sequences of unknown length, and there are none.
-    postcard::to_allocvec(value).unwrap_or_default()
+    postcard::to_vec(value).unwrap_or_default()
 }
 
 /// Encodes a value after the byte [`FORMAT`].
@@ -173,7 +173,7 @@ pub fn encode(value: &impl Serialize) -> Vec<u8> {
 }
 
 pub(crate) fn encode_as(format: u8, value: &impl Serialize) -> Vec<u8> {
-    postcard::to_extend(value, vec![format]).unwrap_or_default()
+    to_bytes(&(format, value))
 }
 
 /// The reverse of [`encode`].
@@ -182,10 +182,7 @@ pub(crate) fn encode_as(format: u8, value: &impl Serialize) -> Vec<u8> {
 /// [`FormatError`].
 pub fn decode<'a, T: Deserialize<'a>>(bytes: &'a [u8]) -> Result<T, FormatError> {
     match bytes {
-        [FORMAT | FORMAT_2 | FORMAT_3, rest @ ..] => match postcard::take_from_bytes(rest) {
-            Ok((value, [])) => Ok(value),
-            _ => Err(FormatError::Foreign),
-        },
+        [FORMAT | FORMAT_2 | FORMAT_3, rest @ ..] => postcard::from_bytes_exact(rest).map_err(|_| FormatError::Foreign),
         // Text begins with a higher byte.
         [format @ 4..32, ..] => Err(FormatError::Newer(*format)),
         _ => Err(FormatError::Foreign),

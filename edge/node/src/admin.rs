@@ -17,6 +17,7 @@ use flexlog_edge::limits::VALUE_BYTES;
 use flexlog_edge::primary::Status;
 use flexlog_edge::system::SystemCall;
 use flexlog_edge::{Key, Value};
+use serde::de::DeserializeOwned;
 use serde_json::json;
 
 use self::deploy::{CallerArgs, ModuleFile};
@@ -226,12 +227,17 @@ async fn relocate(target: Target, to: String, owner: Option<String>) -> Result {
     tokio::time::timeout(MOVE_TIMEOUT, arrival).await.map_err(timed_out)?
 }
 
+fn decode_reply<T: DeserializeOwned>(reply: &[u8]) -> Result<T> {
+    let unreadable = |_| "cannot read the primary's reply: use the `flexlog-edge` of its version".into();
+    postcard::from_bytes(reply).map_err(unreadable)
+}
+
 async fn list(target: &Target, prefix: &str, as_json: bool) -> Result {
     let session = target.open().await?;
     let mut after = None;
     loop {
         let page = session.call(AdminCall::List { prefix: prefix.to_owned(), after }.input()).await?;
-        let mut keys: Vec<Key> = postcard::from_bytes(&page)?;
+        let mut keys: Vec<Key> = decode_reply(&page)?;
         let line = |key: &Key| if as_json { json!(**key).to_string() } else { printable(key) } + "\n";
         match std::io::stdout().write_all(keys.iter().map(line).collect::<String>().as_bytes()) {
             Err(error) if error.kind() == std::io::ErrorKind::BrokenPipe => return Ok(()),

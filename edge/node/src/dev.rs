@@ -1,6 +1,5 @@
 //! `flexlog-edge dev`: a log, a primary and edges in one process, for trying a module.
 
-use std::convert::Infallible;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -101,7 +100,7 @@ async fn redeploy(
     domain: &str,
     callers: &CallerArgs,
     allow_pause: bool,
-) -> Infallible {
+) -> ! {
     loop {
         let file = watcher.changed().await;
         let deploy = async {

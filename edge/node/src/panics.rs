@@ -1,7 +1,6 @@
 //! Confines a panic to the task of one domain: it is logged and counted, and the task is restarted.
 
 use std::any::Any;
-use std::convert::Infallible;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::time::Duration;
@@ -40,7 +39,7 @@ impl Supervisor {
     }
 
     /// Runs a task forever. Whenever it panics or returns, calls `clean_up`, and starts it again after a backoff.
-    pub(crate) async fn keep_running<F: Future>(&self, start: impl Fn() -> F, clean_up: impl Fn()) -> Infallible {
+    pub(crate) async fn keep_running<F: Future>(&self, start: impl Fn() -> F, clean_up: impl Fn()) -> ! {
         let mut backoff = FIRST_BACKOFF;
         loop {
             let started = Instant::now();

@@ -1,6 +1,5 @@
 //! The processes of primaries. Their futures are polled by hand, and reach the log over an unreliable connection.
 
-use std::convert::Infallible;
 use std::pin::{Pin, pin};
 use std::rc::Rc;
 use std::task::{Context, Poll, Waker};
@@ -21,7 +20,7 @@ use crate::{Checked, Time};
 
 struct Process {
     sim_host: Rc<SimHost>,
-    future: Pin<Box<dyn Future<Output = Infallible>>>,
+    future: Pin<Box<dyn Future<Output = !>>>,
     /// The last time for which a poll is scheduled.
     wake_at: Option<Time>,
 }

@@ -17,7 +17,6 @@ mod replay;
 mod scheduler;
 mod task;
 
-use std::convert::Infallible;
 use std::future::poll_fn;
 use std::sync::Arc;
 use std::task::{Context, Poll};
@@ -182,7 +181,7 @@ impl Attempt {
         journal.pin(WorkerId::NOBODY, Some(why.to_owned())).await
     }
 
-    async fn run_steps(&mut self) -> Result<Infallible, Stop> {
+    async fn run_steps(&mut self) -> Result<!, Stop> {
         self.load_modes().await?;
         self.admit().await?;
         self.replay.deliver_turn(&mut self.feed.journal.body)?;

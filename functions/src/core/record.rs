@@ -11,7 +11,6 @@ mod trailer;
 use std::fmt;
 use std::str::FromStr;
 
-use bytes::Bytes;
 use flexlog_protocol::SeqNum;
 use serde::{Deserialize, Serialize};
 
@@ -465,9 +464,9 @@ impl Entry {
             list.push(tags::index());
         }
         // postcard fails only for types that it does not support, and an entry has none.
-        let payload = postcard::to_extend(self, vec![self.format()]);
-        let payload =
-            payload.and_then(|bytes| trailer::append(&self.event, bytes)).map(Bytes::from).unwrap_or_default();
+        let payload = postcard::to_vec(&(self.format(), self))
+            .and_then(|mut bytes| trailer::append(&self.event, &mut bytes).map(|()| bytes.into()))
+            .unwrap_or_default();
         Appended { tags: list, payload }
     }
 
@@ -485,7 +484,7 @@ impl Entry {
             Event::Step { signature, .. } | Event::Progress { signature, .. } => signature.failure.as_deref(),
             _ => None,
         };
-        let entry = postcard::serialize_with_flavor(self, postcard::ser_flavors::Size::default()).unwrap_or_default();
+        let entry = postcard::serialized_size(self).unwrap_or_default();
         1 + entry + failure.map_or(0, Failure::bytes)
     }
 
@@ -507,9 +506,12 @@ impl Entry {
             }
             None => return Err("the application's color has an empty record: does another program use it?".to_owned()),
         };
-        decoded.map_err(|error| format!("a record of the application is damaged ({error}): restore the log"))
+        decoded.map_err(|_| "a record of the application is damaged: restore the log".to_owned())
     }
 }
+
+type EncodeError = postcard::SerializerError<!, !>;
+type DecodeError = postcard::DeserializerError<postcard::UnexpectedEnd, !>;
 
 /// A collision-resistant hash of a list of texts.
 pub(crate) fn hash(texts: &[&str]) -> u128 {

@@ -55,12 +55,12 @@ type Encoded = (Option<String>, u64, u32, u64);
 
 fn encode(cell: &Cell) -> Result<Vec<u8>, Failed> {
     let encoded: Encoded = (cell.value.clone(), cell.version.0.to_raw(), cell.version.1, cell.expires);
-    postcard::to_allocvec(&encoded).map_err(|error| Failed(error.to_string()))
+    postcard::to_vec(&encoded).map_err(|error| Failed(error.to_string()))
 }
 
 fn decode(bytes: &[u8]) -> Result<Cell, Failed> {
     let (value, number, count, expires): Encoded = postcard::from_bytes(bytes)
-        .map_err(|error| Failed(format!("a cell is damaged ({error}): restore a backup of the file")))?;
+        .map_err(|_| Failed("a cell is damaged: restore a backup of the file".to_owned()))?;
     Ok(Cell { value, version: (SeqNum::from_raw(number), count), expires })
 }
 

@@ -1,6 +1,5 @@
 //! The progress bar of `flexlog append`, on standard error. It counts what the log has acknowledged, not what was read.
 
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
@@ -48,7 +47,7 @@ impl Progress {
     }
 
     /// Draws the bar until it is dropped. `size` is that of the input, where it is known.
-    pub(super) async fn draw(self, size: Option<u64>) -> Infallible {
+    pub(super) async fn draw(self, size: Option<u64>) -> ! {
         sleep(SHOWN_AFTER).await;
         let (bar, template) = match size {
             Some(size) => (ProgressBar::new(size), "[{wide_bar}] {percent}% of {total_bytes}, {eta} left, {msg}"),

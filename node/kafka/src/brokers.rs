@@ -9,7 +9,6 @@ mod tests;
 mod view;
 
 use std::cell::{Cell, RefCell};
-use std::convert::Infallible;
 use std::io::ErrorKind;
 use std::num::NonZeroU64;
 use std::pin::pin;
@@ -220,7 +219,7 @@ impl Brokers {
         Some(process.clone())
     }
 
-    pub async fn run(&self, client: &Client) -> Infallible {
+    pub async fn run(&self, client: &Client) -> ! {
         loop {
             let Err(error) = self.take_part(client).await;
             tracing::warn!(error = error.message, "the Kafka gateway cannot reach the others; retrying");
@@ -228,7 +227,7 @@ impl Brokers {
         }
     }
 
-    async fn take_part(&self, client: &Client) -> Result<Infallible> {
+    async fn take_part(&self, client: &Client) -> Result<!> {
         let log = create_colors(client).await?;
         if self.log.replace(Some(log.clone())).is_some_and(|old| old.color() != log.color()) {
             // The color was created anew, and with it its numbers.
@@ -240,7 +239,7 @@ impl Brokers {
         }
     }
 
-    async fn send_heartbeats(&self) -> Result<Infallible> {
+    async fn send_heartbeats(&self) -> Result<!> {
         // The first heartbeat must know the epoch.
         self.read_to_end().await?;
         let mut placement = self.node.placement_version();
@@ -267,7 +266,7 @@ impl Brokers {
         }
     }
 
-    async fn follow(&self, log: &Log) -> Result<Infallible> {
+    async fn follow(&self, log: &Log) -> Result<!> {
         let applied = *self.applied.borrow();
         let mut events = log.subscribe(applied.map_or(SeqNum::MIN, SeqNum::above));
         loop {

@@ -157,7 +157,7 @@ async fn read_requests(
     source: &Rc<Source>,
     owe: mpsc::Sender<Owed>,
     mut written: tokio::sync::watch::Receiver<u64>,
-) -> Result<std::convert::Infallible, End> {
+) -> Result<!, End> {
     let session = &source.session;
     let window = Arc::new(Semaphore::new(MAX_IN_FLIGHT_BYTES));
     for earlier in 0_u64.. {

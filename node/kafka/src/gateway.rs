@@ -1,6 +1,5 @@
 //! The gateway's shared state, its background tasks and its accept loop.
 
-use std::convert::Infallible;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::rc::Rc;
 use std::time::Duration;
@@ -84,7 +83,7 @@ impl Gateway {
         move |group| is_member && view.coordinates(group)
     }
 
-    async fn run(self: &Rc<Self>, listener: TcpListener) -> Infallible {
+    async fn run(self: &Rc<Self>, listener: TcpListener) -> ! {
         let heartbeats = async {
             match &self.brokers {
                 Some(brokers) => brokers.run(&self.client).await,
@@ -112,7 +111,7 @@ impl Gateway {
         }
     }
 
-    async fn accept(self: &Rc<Self>, listener: TcpListener) -> Infallible {
+    async fn accept(self: &Rc<Self>, listener: TcpListener) -> ! {
         if let Some(brokers) = &self.brokers {
             let _ = timeout(JOIN_TIMEOUT, brokers.joined()).await;
         }

@@ -7,7 +7,6 @@
 //! previous row's epoch. It is trimmed once its row is saved: a gateway that then derives another fails to save that.
 
 use std::collections::BTreeSet;
-use std::convert::Infallible;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -64,7 +63,7 @@ pub(crate) async fn find(client: &Client, log: &Log, from: SeqNum) -> Result<Opt
 }
 
 /// Keeps the color at less than twice its unsaved rows, apart from recent records.
-pub(crate) async fn keep_trimmed(client: &Client) -> Infallible {
+pub(crate) async fn keep_trimmed(client: &Client) -> ! {
     let mut old_tail = SeqNum::MIN;
     loop {
         sleep(TRIM_EVERY).await;

@@ -9,7 +9,6 @@ pub mod exposure;
 pub mod secret;
 pub(crate) mod tally;
 
-use std::convert::Infallible;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -182,7 +181,7 @@ impl Access {
     }
 
     /// `local` is the process's own copy, which has the policy only after a change.
-    async fn watch(&self, metadata: &dyn Metadata, local: &dyn Metadata) -> Result<Infallible, OperationError> {
+    async fn watch(&self, metadata: &dyn Metadata, local: &dyn Metadata) -> Result<!, OperationError> {
         let mut watch = local.watch(server::revision(local).await?).await?;
         loop {
             self.install(access::policy(metadata).await?);

@@ -12,8 +12,6 @@ use quick_cache::unsync::Cache;
 
 /// Bytes charged for each value in addition to its length.
 const OVERHEAD: u64 = 96;
-/// The typical size of a value, for estimating the number of entries.
-const TYPICAL_BYTES: u64 = 256;
 
 #[derive(Clone, Debug)]
 struct Weight;
@@ -30,8 +28,7 @@ pub(crate) struct Auxiliary(Option<Cache<(Color, SeqNum), Bytes, Weight>>);
 impl Auxiliary {
     /// A cache of `bytes` bytes, including overhead; 0 turns it off.
     pub(crate) fn new(bytes: u64) -> Self {
-        let entries = (bytes / TYPICAL_BYTES).clamp(16, 1 << 20) as usize;
-        Self((bytes > 0).then(|| Cache::with_weighter(entries, bytes, Weight)))
+        Self((bytes > 0).then(|| Cache::with_weighter(bytes, Weight)))
     }
 
     /// Stores `set` for a record, if it is given, and returns the record's current value.

@@ -15,7 +15,6 @@ mod released;
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
-use std::convert::Infallible;
 use std::fmt;
 use std::pin::{Pin, pin};
 use std::rc::Rc;
@@ -465,7 +464,7 @@ impl Shared {
 
     /// Runs one connection until it ends, and returns the reason. Counts in `acks` the acknowledgements that made
     /// progress.
-    async fn connection(&self, link: &Link, address: String, acks: &Cell<u64>) -> Result<Infallible, String> {
+    async fn connection(&self, link: &Link, address: String, acks: &Cell<u64>) -> Result<!, String> {
         let Connection { mut sender, mut receiver, .. } = (self.dial)(address).await.map_err(to_text)?;
         let handshake = timeout(OPEN_TIMEOUT, self.handshake(link, &mut *sender, &mut *receiver)).await;
         handshake.map_err(|_| format!("{} did not answer within {} s", link.peer, OPEN_TIMEOUT.as_secs()))??;
@@ -645,11 +644,7 @@ fn refused(link: &Link, reason: &str) -> String {
 }
 
 /// Processes acknowledgements until the connection ends.
-async fn read_acks(
-    link: &Link,
-    receiver: &mut dyn Receiver<LinkFrame>,
-    acks: &Cell<u64>,
-) -> Result<Infallible, String> {
+async fn read_acks(link: &Link, receiver: &mut dyn Receiver<LinkFrame>, acks: &Cell<u64>) -> Result<!, String> {
     let mut frames = Vec::new();
     loop {
         read_frames(link, receiver, &mut frames).await?;

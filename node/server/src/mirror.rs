@@ -9,7 +9,6 @@ mod local;
 #[cfg(feature = "kafka")]
 mod placement;
 
-use std::convert::Infallible;
 use std::time::Duration;
 
 use flexlog_protocol::Color;
@@ -80,7 +79,7 @@ impl Mirror {
         }
     }
 
-    async fn watch(&self, metadata: &dyn Metadata, host: Host<'_>) -> Result<Infallible, OperationError> {
+    async fn watch(&self, metadata: &dyn Metadata, host: Host<'_>) -> Result<!, OperationError> {
         loop {
             let mut watch = metadata.watch(self.revision()).await?;
             while let Event::Changes(changes) = watch.next().await? {

@@ -130,7 +130,7 @@ impl HttpArgs {
     pub(super) fn words(&self, has_the_address: bool) -> Vec<String> {
         let place = match &self.place {
             Some(HttpAddress::Nowhere) => Some("none"),
-            Some(HttpAddress::At(address)) => Some(address.as_str()).filter(|_| has_the_address),
+            Some(HttpAddress::At(address)) => has_the_address.then_some(address.as_str()),
             None => None,
         };
         let hosts = self.hosts.iter().map(|host| format!("--http-host={host}"));

@@ -302,7 +302,7 @@ async fn rival(address: &str, left: &AtomicUsize) -> Vec<SeqNum> {
             Ok(number) => {
                 won.push(number);
                 last = Some(number);
-                let _ = left.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |left| left.checked_sub(1));
+                let _ = left.try_update(Ordering::Relaxed, Ordering::Relaxed, |left| left.checked_sub(1));
             }
             Err(AppendError::ConditionFailed { last: met, .. }) => last = met,
             Err(error) => panic!("{error}"),

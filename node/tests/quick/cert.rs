@@ -192,7 +192,11 @@ fn the_ports_take_a_web_certificate() {
     let certificate = params.self_signed(&key).unwrap();
     let mut roots = rustls::RootCertStore::empty();
     roots.add(certificate.der().clone()).unwrap();
-    let trust = rustls::ClientConfig::builder().with_root_certificates(roots).with_no_client_auth();
+    let trust = rustls::ClientConfig::builder_with_provider(flexlog_service::http::crypto_provider().into())
+        .with_safe_default_protocol_versions()
+        .unwrap()
+        .with_root_certificates(roots)
+        .with_no_client_auth();
     for (file, key_file) in [("tls.crt", "tls.key"), ("fullchain.pem", "privkey.pem"), ("both.pem", "both.pem")] {
         let folder = memory_folder();
         let ports = free_addresses(2);

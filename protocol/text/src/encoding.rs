@@ -127,7 +127,7 @@ impl<R: Read> Text<R> {
                 raw.truncate(before + read);
                 is_over = read == 0;
             }
-            let mut units: Vec<u16> = raw.chunks_exact(2).map(|pair| order([pair[0], pair[1]])).collect();
+            let mut units: Vec<u16> = raw.as_chunks().0.iter().map(|pair| order(*pair)).collect();
             // The second half of a surrogate pair may not have arrived yet.
             if !is_over && units.last().is_some_and(|unit| (0xd800..0xdc00).contains(unit)) {
                 units.pop();
@@ -146,7 +146,8 @@ impl<R: Read> Text<R> {
 /// Whether bytes look like Latin letters in UTF-16.
 fn looks_like_utf16(bytes: &[u8]) -> bool {
     let is_text = |byte: u8| byte >= b' ' || byte.is_ascii_whitespace();
-    let all = |text: usize| bytes.chunks_exact(2).take(32).all(|pair| is_text(pair[text]) && pair[1 - text] == 0);
+    let all =
+        |text: usize| bytes.as_chunks::<2>().0.iter().take(32).all(|pair| is_text(pair[text]) && pair[1 - text] == 0);
     bytes.len() >= 4 && (all(0) || all(1))
 }
 

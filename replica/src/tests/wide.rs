@@ -561,7 +561,7 @@ impl World {
                 }
             }
             Question::Prev(upto) if not_yet_tail.is_none() => {
-                let last = records().filter(|n| *n <= upto && *n < asked.tail).last();
+                let last = records().rfind(|n| *n <= upto && *n < asked.tail);
                 assert!(numbers.last().copied() >= last, "{last:?}, the last record up to {upto}, is lost");
             }
             Question::Prev(_) => {}

@@ -5,8 +5,6 @@
 
 use flexlog_protocol::Color;
 
-use crate::layout::u64_at;
-
 /// The maximum size of a filter.
 pub(crate) const MAX_BYTES: usize = 64 << 10;
 const BITS_PER_COLOR: usize = 10;
@@ -41,7 +39,7 @@ impl Filter {
     /// Decodes a filter. `None` if its length is invalid.
     pub(crate) fn decode(bytes: &[u8]) -> Option<Self> {
         let is_valid = !bytes.is_empty() && bytes.len() <= MAX_BYTES && bytes.len().is_multiple_of(8);
-        is_valid.then(|| Self { words: bytes.chunks_exact(8).map(|word| u64_at(word, 0)).collect() })
+        is_valid.then(|| Self { words: bytes.as_chunks().0.iter().copied().map(u64::from_le_bytes).collect() })
     }
 
     pub(crate) fn put(&self, into: &mut Vec<u8>) {

@@ -323,7 +323,7 @@ pub(crate) fn put_block_row(row: &Row, into: &mut Vec<u8>) {
 }
 
 /// `row` has [`BLOCK_ROW`] bytes.
-pub(crate) fn decode_block_row(row: &[u8]) -> Row {
+pub(crate) fn decode_block_row(row: &[u8; BLOCK_ROW]) -> Row {
     let key = |at| (Color(u64_at(row, at)), SeqNum::from_raw(u64_at(row, at + 8)));
     let sums = Sums { records: u32_at(row, 44).into(), ..Sums::default() };
     Row { offset: u64_at(row, 32), len: u32_at(row, 40).into(), ..Row::new(key(0), key(16), sums) }

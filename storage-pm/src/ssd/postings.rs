@@ -104,7 +104,7 @@ impl Postings {
         self.file.read_at(self.offset + pages.start * PAGE as u64, &mut bytes)?;
         let damaged = || io::Error::new(io::ErrorKind::InvalidData, "its tag index's checksum does not match");
         let mut postings = Vec::new();
-        for (ordinal, page) in pages.zip(bytes.chunks_exact(PAGE)) {
+        for (ordinal, page) in pages.zip(bytes.as_chunks::<PAGE>().0) {
             if page[4] == 0 || u32_at(page, 0) != page_crc(self.seed, ordinal, page) {
                 return Err(damaged());
             }

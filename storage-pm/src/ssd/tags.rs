@@ -64,7 +64,7 @@ impl TagEntry<'_> {
 }
 
 fn numbers(bytes: &[u8]) -> impl DoubleEndedIterator<Item = SeqNum> {
-    bytes.chunks_exact(8).map(|word| SeqNum::from_raw(u64_at(word, 0)))
+    bytes.as_chunks::<8>().0.iter().map(|word| SeqNum::from_raw(u64_at(word, 0)))
 }
 
 /// Iterates over a tag index. Yields `None` for a malformed entry, and then ends.
@@ -221,7 +221,6 @@ impl TagParts {
 
 #[cfg(test)]
 mod tests {
-    use std::convert::Infallible;
 
     use flexlog_protocol::Epoch;
 
@@ -248,7 +247,7 @@ mod tests {
         let load = |part: &Part| {
             let bytes = index[part.bytes.clone()].to_vec();
             assert!(bytes.len() <= PART_BYTES && crc32c_append(7, &bytes) == part.crc);
-            Ok::<_, Infallible>(bytes)
+            Ok::<_, !>(bytes)
         };
         for (color, name, numbers) in &tags {
             let tag = Tag::new(name.clone()).unwrap();

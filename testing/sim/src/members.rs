@@ -324,7 +324,7 @@ impl World {
                         _ => {}
                     }
                     self.history.writes(at, write)?;
-                    too_early = too_early.or(Some(written).filter(|_| self.is_bug(Bug::DurableBeforeFence)));
+                    too_early = too_early.or(self.is_bug(Bug::DurableBeforeFence).then_some(written));
                 }
                 Call::FenceStarted(upto) if self.is_bug(Bug::EntriesDurableWhenFenceStarts) => too_early = Some(upto),
                 Call::FenceStarted(_) if self.member(at).is_some_and(|member| member.restaged.has_new) => {

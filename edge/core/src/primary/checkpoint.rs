@@ -124,7 +124,7 @@ pub(super) async fn read(host: &impl Host, checkpoint: Checkpoint, state: &mut S
             let unreadable = |why| LoadError::Unreadable(color.clone(), why);
             let part: Part = record::decode(&bytes).map_err(unreadable)?;
             if part.nth == next && part.snapshot == checkpoint.snapshot {
-                load_items(state, &part.items).map_err(|_| unreadable(FormatError::Foreign))?;
+                load_items(state, &part.items).map_err(unreadable)?;
                 next += 1;
             }
             from = Number::after(Some(number));
@@ -133,10 +133,10 @@ pub(super) async fn read(host: &impl Host, checkpoint: Checkpoint, state: &mut S
     Ok(())
 }
 
-fn load_items(state: &mut State, mut items: &[u8]) -> postcard::Result<()> {
+fn load_items(state: &mut State, mut items: &[u8]) -> Result<(), FormatError> {
     while !items.is_empty() {
         let item;
-        (item, items) = postcard::take_from_bytes(items)?;
+        (item, items) = postcard::take_from_bytes(items).map_err(|_| FormatError::Foreign)?;
         match item {
             Item::Head(head) => state.head = head,
             Item::Value(key, entry) => state.data.set(key, entry),

@@ -4,7 +4,7 @@ use flexlog_edge::admin::{AdminCall, Entry};
 use flexlog_edge::limits::{ALARM_ATTEMPTS, KEYS, WRITE_BYTES};
 use serde_json::json;
 
-use super::{Target, archive, printable, timestamp, transfer};
+use super::{Target, archive, decode_reply, printable, timestamp, transfer};
 use crate::net::{ExportPart, Selection, entry_bytes};
 use crate::{Result, say};
 
@@ -72,7 +72,7 @@ pub(super) async fn retry(target: &Target, as_json: bool) -> Result {
             bytes += size;
         }
         let count = session.call(AdminCall::RetryAlarms(names).input()).await?;
-        retried += postcard::from_bytes::<u64>(&count)?;
+        retried += decode_reply::<u64>(&count)?;
     }
     if as_json {
         say(json!({ "retried": retried }));

@@ -12,8 +12,8 @@ use flexlog_edge::limits::MODULE_BYTES;
 use flexlog_edge::system::{CODE, Code, SystemCall};
 use flexlog_protocol::small_file;
 
-use super::alarms;
 use super::session::Session;
+use super::{alarms, decode_reply};
 use crate::edge::Primaries;
 use crate::net::{AdminRequest, Deployed, Details, FromPrimary, ToPrimary};
 use crate::{Result, wasm};
@@ -140,7 +140,7 @@ pub(super) async fn roll_back(
 ) -> Result<String> {
     let session = Session::open(primaries.clone(), domain).await?;
     let live = session.call(SystemCall::Get(CODE.into()).input()).await;
-    let live: Code = postcard::from_bytes(&live.map_err(|why| format!("cannot read the module of {why}"))?)?;
+    let live: Code = decode_reply(&live.map_err(|why| format!("cannot read the module of {why}"))?)?;
     // A standby's history may lag.
     let leader = Primaries { addresses: vec![session.find_leader().await?], ..primaries.clone() };
     let deployments = history(&leader).await?.remove(domain).unwrap_or_default();

@@ -42,10 +42,10 @@ fn without_bodies(module: &[u8]) -> Option<Vec<u8>> {
         let bodies;
         if id == CODE_SECTION {
             let (count, _) = postcard::take_from_bytes::<u32>(content).ok()?;
-            bodies = postcard::to_allocvec(&vec![EMPTY_BODY; count as usize]).ok()?;
+            bodies = postcard::to_vec(&vec![EMPTY_BODY; count as usize]).ok()?;
             content = &bodies;
         }
-        outline = postcard::to_extend(&(id, content.len()), outline).ok()?;
+        postcard::to_extend(&(id, content.len()), &mut outline).ok()?;
         outline.extend_from_slice(content);
     }
     Some(outline)

@@ -70,7 +70,7 @@ pub(crate) struct Changes {
 
 impl Changes {
     pub fn encode(&self) -> Result<Vec<u8>, Failed> {
-        Ok(postcard::to_allocvec(self)?)
+        Ok(postcard::to_vec(self)?)
     }
 }
 
@@ -88,7 +88,7 @@ pub(crate) enum Head {
 
 impl Head {
     pub fn encode(&self, nonce: u64, body: &[u8]) -> Result<Bytes, Failed> {
-        let head = postcard::to_allocvec(&(nonce, self))?;
+        let head = postcard::to_vec(&(nonce, self))?;
         Ok([MAGIC, &[FORMAT], head.as_slice(), body].concat().into())
     }
 }
@@ -112,7 +112,7 @@ impl Entry {
         let (nonce, head, body) = match payload.strip_prefix(MAGIC) {
             Some([FORMAT, rest @ ..]) => {
                 let ((nonce, head), body) =
-                    postcard::take_from_bytes::<(u64, Head)>(rest).map_err(|error| damaged(number, &error))?;
+                    postcard::take_from_bytes::<(u64, Head)>(rest).map_err(|_| damaged(number))?;
                 (nonce, head, payload.slice_ref(body))
             }
             Some([other, ..]) => {
@@ -130,10 +130,10 @@ impl Entry {
         if self.head == Head::Part {
             return Ok(Changes::default());
         }
-        postcard::from_bytes(&self.body).map_err(|error| damaged(SeqNum::from_raw(self.number), &error))
+        postcard::from_bytes(&self.body).map_err(|_| damaged(SeqNum::from_raw(self.number)))
     }
 }
 
-fn damaged(number: SeqNum, error: &postcard::Error) -> Failed {
-    Failed(format!("record {number} is damaged ({error}): restore a backup of the application"))
+fn damaged(number: SeqNum) -> Failed {
+    Failed(format!("record {number} is damaged: restore a backup of the application"))
 }

@@ -57,7 +57,7 @@ impl From<Init> for super::Init {
     }
 }
 
-pub(super) fn decode(bytes: &[u8]) -> postcard::Result<super::Entry> {
+pub(super) fn decode(bytes: &[u8]) -> Result<super::Entry, super::DecodeError> {
     use super::Event as New;
     let Entry { at, id, event } = postcard::from_bytes(&[bytes, &[0; 3]].concat())?;
     let event = match event {

@@ -8,7 +8,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{Entry, Event, Parked, Pin, Signature};
+use super::{DecodeError, EncodeError, Entry, Event, Parked, Pin, Signature};
 
 #[derive(Default, PartialEq, Serialize, Deserialize)]
 struct Trailer {
@@ -17,7 +17,7 @@ struct Trailer {
     parked: Option<Parked>,
 }
 
-pub(super) fn append(event: &Event, payload: Vec<u8>) -> postcard::Result<Vec<u8>> {
+pub(super) fn append(event: &Event, payload: &mut Vec<u8>) -> Result<(), EncodeError> {
     let mut trailer = Trailer::default();
     let mut memo = "";
     match event {
@@ -51,11 +51,11 @@ pub(super) fn append(event: &Event, payload: Vec<u8>) -> postcard::Result<Vec<u8
     if !memo.is_empty() {
         return postcard::to_extend(&(trailer, memo), payload);
     }
-    if trailer == Trailer::default() { Ok(payload) } else { postcard::to_extend(&trailer, payload) }
+    if trailer == Trailer::default() { Ok(()) } else { postcard::to_extend(&trailer, payload) }
 }
 
 /// Decodes an entry, and its trailer if it has one.
-pub(super) fn decode(bytes: &[u8]) -> postcard::Result<Entry> {
+pub(super) fn decode(bytes: &[u8]) -> Result<Entry, DecodeError> {
     let (mut entry, rest) = postcard::take_from_bytes::<Entry>(bytes)?;
     if rest.is_empty() {
         return Ok(entry);

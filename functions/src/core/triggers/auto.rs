@@ -4,7 +4,6 @@
 //! would have logged. [`Judge`] decides from these samples alone.
 
 use std::collections::BTreeMap;
-use std::convert::Infallible;
 use std::sync::Arc;
 
 use futures::FutureExt;
@@ -65,7 +64,7 @@ impl Definition for Auto {
     const MAX: usize = 256;
     type Progress = Progress;
 
-    fn run(trigger: &mut Trigger<Self>) -> BoxFuture<'_, Result<Infallible, Halt>> {
+    fn run(trigger: &mut Trigger<Self>) -> BoxFuture<'_, Result<!, Halt>> {
         run(trigger).boxed()
     }
 }
@@ -116,7 +115,7 @@ impl Judge {
     }
 }
 
-async fn run(trigger: &mut Trigger<Auto>) -> Result<Infallible, Halt> {
+async fn run(trigger: &mut Trigger<Auto>) -> Result<!, Halt> {
     let engine = Arc::clone(&trigger.triggers.engine);
     let table = trigger.name().to_owned();
     let mut judge = Judge::new();

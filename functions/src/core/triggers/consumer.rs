@@ -1,7 +1,5 @@
 //! Consumers: their definition, and how they are set and listed.
 
-use std::convert::Infallible;
-
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use flexlog_protocol::api::functions_state_of;
@@ -364,7 +362,7 @@ impl Definition for Consumer {
     const MAX: usize = 100;
     type Progress = Progress;
 
-    fn run(trigger: &mut Trigger<Self>) -> BoxFuture<'_, Result<Infallible, Halt>> {
+    fn run(trigger: &mut Trigger<Self>) -> BoxFuture<'_, Result<!, Halt>> {
         consuming::run(trigger).boxed()
     }
 }

@@ -2,7 +2,6 @@
 //! round.
 
 use std::collections::VecDeque;
-use std::convert::Infallible;
 use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
@@ -43,7 +42,7 @@ pub(super) enum Event {
 
 pub(super) type Events = BoxStream<'static, Result<Event, String>>;
 
-pub(super) async fn run(trigger: &mut Trigger<Consumer>) -> Result<Infallible, Halt> {
+pub(super) async fn run(trigger: &mut Trigger<Consumer>) -> Result<!, Halt> {
     let triggers = trigger.triggers.clone();
     let consumer = trigger.setting.definition.clone();
     let source = triggers.source(&consumer, 0).await?;

@@ -4,7 +4,6 @@
 //! setting with the same *generation*, a random number that is drawn when the name is defined and kept when its
 //! definition is replaced. So a name that is removed and defined again starts afresh, wherever the removal stopped.
 
-use std::convert::Infallible;
 use std::ops::RangeInclusive;
 
 use futures::future::BoxFuture;
@@ -37,7 +36,7 @@ pub(super) trait Definition: Clone + PartialEq + Serialize + DeserializeOwned + 
     type Progress: Clone + PartialEq + Serialize + DeserializeOwned + Send + Sync;
 
     /// Does the trigger's work.
-    fn run(trigger: &mut Trigger<Self>) -> BoxFuture<'_, Result<Infallible, Halt>>;
+    fn run(trigger: &mut Trigger<Self>) -> BoxFuture<'_, Result<!, Halt>>;
 }
 
 pub(super) fn prefix<D: Definition>() -> String {

@@ -1,7 +1,6 @@
 //! Schedules: their definition, and how they are set and listed.
 
 use std::collections::BTreeMap;
-use std::convert::Infallible;
 use std::time::Duration;
 
 use futures::FutureExt;
@@ -205,7 +204,7 @@ impl Definition for Schedule {
     const MAX: usize = 1000;
     type Progress = Progress;
 
-    fn run(trigger: &mut Trigger<Self>) -> BoxFuture<'_, Result<Infallible, Halt>> {
+    fn run(trigger: &mut Trigger<Self>) -> BoxFuture<'_, Result<!, Halt>> {
         ticking::run(trigger).boxed()
     }
 }

@@ -1,6 +1,5 @@
 //! The task of a schedule: it starts a call for each tick, and applies the policy for missed ticks.
 
-use std::convert::Infallible;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
@@ -71,7 +70,7 @@ impl Progress {
     }
 }
 
-pub(super) async fn run(trigger: &mut Trigger<Schedule>) -> Result<Infallible, Halt> {
+pub(super) async fn run(trigger: &mut Trigger<Schedule>) -> Result<!, Halt> {
     let host = trigger.triggers.engine.host.clone();
     let schedule = trigger.setting.definition.clone();
     let calendar = trigger.triggers.calendar(&schedule)?;

@@ -41,7 +41,7 @@ fn checksum(key: &str, bytes: &[u8]) -> [u8; CHECKSUM_BYTES] {
 }
 
 fn encode(key: &str, value: &impl Serialize) -> Result<Vec<u8>, Failed> {
-    let mut bytes = postcard::to_allocvec(value)?;
+    let mut bytes = postcard::to_vec(value)?;
     let sum = checksum(key, &bytes);
     bytes.extend(sum);
     Ok(bytes)
@@ -49,7 +49,9 @@ fn encode(key: &str, value: &impl Serialize) -> Result<Vec<u8>, Failed> {
 
 fn decode<T: DeserializeOwned>(key: &str, stored: &[u8]) -> Result<T, Failed> {
     match stored.split_last_chunk::<CHECKSUM_BYTES>() {
-        Some((bytes, sum)) if *sum == checksum(key, bytes) => Ok(postcard::from_bytes(bytes)?),
+        Some((bytes, sum)) if *sum == checksum(key, bytes) => {
+            postcard::from_bytes(bytes).map_err(|_| Failed("a value is malformed".to_owned()))
+        }
         _ => Err(Failed("a checksum is wrong".to_owned())),
     }
 }

@@ -1,6 +1,5 @@
 //! Applies the color's records to the cache, and builds the cache anew if the log no longer continues it.
 
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -28,7 +27,7 @@ pub(super) async fn run(shared: Arc<Shared>) {
     }
 }
 
-async fn follow(shared: &Arc<Shared>) -> Result<Infallible, Failed> {
+async fn follow(shared: &Arc<Shared>) -> Result<!, Failed> {
     let recovering = Arc::clone(shared);
     spawn_blocking(move || recovering.cache.recover()).await??;
     // The cache may be new, far behind, of another cluster, or ahead of a restored log.

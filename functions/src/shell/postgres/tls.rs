@@ -5,10 +5,10 @@ use std::path::{Path, PathBuf};
 use std::str::FromStr;
 use std::sync::{Arc, LazyLock};
 
+use flexlog_service::http::crypto_provider;
 use parking_lot::Mutex;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::{verify_server_cert_signed_by_trust_anchor, verify_server_name};
-use rustls::crypto::ring::default_provider;
 use rustls::crypto::{WebPkiSupportedAlgorithms, verify_tls12_signature, verify_tls13_signature_with_raw_key};
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
@@ -127,7 +127,7 @@ impl Tls {
 }
 
 fn load(mode: Mode, files: &Options) -> Result<ClientConfig, String> {
-    let provider = Arc::new(default_provider());
+    let provider = Arc::new(crypto_provider());
     let trust = match (files.root_certificates.as_deref(), mode) {
         (Some(path), _) if path != Path::new(SYSTEM) => Trust::from_file(path)?,
         (_, Mode::VerifyFull) => Trust::System,
@@ -162,7 +162,7 @@ fn read_certificates(parameter: &str, path: &Path) -> Result<Vec<CertificateDer<
 fn read_identity(certificate: &Path, key: &Path) -> Result<CertifiedKey, String> {
     let chain = read_certificates("sslcert", certificate)?;
     let private = PrivateKeyDer::from_pem_slice(&read_tls_file("sslkey", key)?).ok();
-    let private = private.and_then(|private| default_provider().key_provider.load_private_key(private).ok());
+    let private = private.and_then(|private| crypto_provider().key_provider.load_private_key(private).ok());
     let private = private
         .ok_or_else(|| format!("sslkey {} has no usable private key: name an unencrypted PEM file", key.display()))?;
     let identity = CertifiedKey::new(chain, private);

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use redis::{Client, ClientTlsConfig, ConnectionAddr, ConnectionInfo, IntoConnectionInfo, TlsCertificates};
-use rustls::crypto::{CryptoProvider, ring};
+use rustls::crypto::CryptoProvider;
 
 use super::durability::Persistence;
 use crate::shell::stores::{self, HIDDEN_ADDRESS, read_tls_file};
@@ -83,7 +83,7 @@ impl Address {
         }
         // The `redis` crate uses the process's default, and panics if none is set while two providers are linked.
         if CryptoProvider::get_default().is_none() {
-            _ = ring::default_provider().install_default();
+            _ = flexlog_service::http::crypto_provider().install_default();
         }
         let root_cert = self.root_certificates.as_deref().map(|path| read_tls_file("sslrootcert", path)).transpose()?;
         let client_tls = match &self.identity {

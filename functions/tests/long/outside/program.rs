@@ -1,7 +1,6 @@
 //! A user's worker, which is built outside the workspace: `outside CLUSTER STORE_FILE`.
 
 use std::collections::HashMap;
-use std::convert::Infallible;
 
 use flexlog_client::Client;
 use flexlog_functions::{Ctx, Error, Fun, Redb, Table, Worker};
@@ -21,7 +20,7 @@ async fn floats(ctx: Ctx, bits: Vec<u64>) -> Result<Vec<u64>, Error> {
     ctx.write(&FLOATS, "all", &bits.into_iter().map(f64::from_bits).collect()).await?;
     let numbers = ctx.read(&FLOATS, "all").await?.unwrap_or_default();
     let numbers = ctx.call(ECHO, &numbers).await?;
-    let numbers = ctx.run("copy", move |_| std::future::ready(Ok::<_, Infallible>(numbers.clone()))).await?;
+    let numbers = ctx.run("copy", move |_| std::future::ready(Ok::<_, !>(numbers.clone()))).await?;
     pause(&ctx).await?;
     Ok(numbers.into_iter().map(f64::to_bits).collect())
 }
@@ -32,7 +31,7 @@ async fn errors(ctx: Ctx, bits: u64) -> Result<[Option<String>; 4], Error> {
     let errors = [
         ctx.write(&FLOATS, "one", &vec![number]).await.err(),
         ctx.call(ECHO, &vec![number]).await.err(),
-        ctx.run("copy", move |_| std::future::ready(Ok::<_, Infallible>(Some(number)))).await.err(),
+        ctx.run("copy", move |_| std::future::ready(Ok::<_, !>(Some(number)))).await.err(),
         ctx.call(FROM_BITS, &bits).await.err(),
     ];
     Ok(errors.map(|error| error.map(|error| error.to_string())))
@@ -52,7 +51,7 @@ async fn pause(ctx: &Ctx) -> Result<(), Error> {
     let (promise, resumed) = ctx.promise();
     let announce = move |_| async move {
         println!("paused {promise}");
-        Ok::<_, Infallible>(())
+        Ok::<_, !>(())
     };
     ctx.run("announce", announce).await?;
     resumed.await

@@ -1,7 +1,6 @@
 //! Handlers of both protocol versions, in this process.
 
 use std::collections::BTreeMap;
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
@@ -217,7 +216,7 @@ impl Mock {
         drop(state);
         let (replies, lines) = mpsc::unbounded();
         tokio::spawn(Run { mock: self, replies, chain, function: Function::default(), hanging: 0 }.serve(body));
-        ([(header::CONTENT_TYPE, CONTENT_TYPE)], Body::from_stream(lines.map(Ok::<_, Infallible>))).into_response()
+        ([(header::CONTENT_TYPE, CONTENT_TYPE)], Body::from_stream(lines.map(Ok::<_, !>))).into_response()
     }
 }
 

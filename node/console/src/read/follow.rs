@@ -3,7 +3,6 @@
 //! Whenever no record is ready, the output is flushed, and only then are cursors saved. After a kill, the next run may
 //! repeat records, but skips none.
 
-use std::convert::Infallible;
 use std::time::Duration;
 
 use flexlog_client::{Client, Cursor, Event, Log, SaveError};
@@ -84,7 +83,7 @@ pub(super) async fn follow(client: &Client, mut colors: Vec<Followed>, output: &
     }
 }
 
-async fn explain_silence(colors: &[Followed]) -> Infallible {
+async fn explain_silence(colors: &[Followed]) -> ! {
     sleep(ASK_AFTER).await;
     join_all(colors.iter().map(|color| color.stream.explain_silence(color.next))).await;
     pending().await
@@ -106,7 +105,7 @@ struct Presence<'a> {
 }
 
 impl Presence<'_> {
-    async fn watch(&mut self) -> Infallible {
+    async fn watch(&mut self) -> ! {
         loop {
             sleep(ASK_AFTER).await;
             match timeout(AWAY_AFTER, self.client.tails(&self.logs)).await {

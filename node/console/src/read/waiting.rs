@@ -1,6 +1,5 @@
 //! Says why records that exist do not arrive. A subscription retries in silence, so a single read finds the cause.
 
-use std::convert::Infallible;
 use std::future::pending;
 use std::pin::pin;
 use std::time::Duration;
@@ -20,7 +19,7 @@ impl Stream {
         let explain = async {
             sleep(DELAY).await;
             self.explain_delay(from).await;
-            pending::<Infallible>().await
+            pending::<!>().await
         };
         tokio::select! {
             biased;

@@ -2,7 +2,6 @@
 
 use std::cell::{Cell, RefCell};
 use std::collections::HashMap;
-use std::convert::Infallible;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
@@ -196,7 +195,7 @@ impl Coordinator {
         })
     }
 
-    pub async fn run(gateway: &Rc<Gateway>) -> Infallible {
+    pub async fn run(gateway: &Rc<Gateway>) -> ! {
         let groups = &gateway.groups;
         let tick = async {
             loop {

@@ -1,7 +1,6 @@
 //! Measures how far each group is behind, for the metrics and the page.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::convert::Infallible;
 use std::time::{Duration, Instant};
 
 use futures::{StreamExt as _, stream};
@@ -18,7 +17,7 @@ const MAX_PAUSE: Duration = Duration::from_secs(60);
 const PARTITIONS_AT_ONCE: usize = 64;
 const PARTITION_TIMEOUT: Duration = Duration::from_secs(1);
 
-pub(crate) async fn measure(gateway: &Gateway) -> Infallible {
+pub(crate) async fn measure(gateway: &Gateway) -> ! {
     let mut ends = BTreeMap::new();
     loop {
         let started = Instant::now();

@@ -4,7 +4,6 @@
 //! has seen all earlier ones, whichever gateways take themselves for the coordinator.
 
 use std::cell::{Ref, RefCell};
-use std::convert::Infallible;
 use std::time::{Duration, SystemTime};
 
 use flexlog_client::{AppendError, Client, Condition, Event, Log, PrevOutcome, Record, SeqNum, Tag};
@@ -162,7 +161,7 @@ impl Store {
         .await
     }
 
-    pub async fn run(&self) -> Infallible {
+    pub async fn run(&self) -> ! {
         loop {
             let Ok(Some(log)) = self.open(false).await else {
                 let _ = timeout(LOOK_EVERY, self.found.notified()).await;
@@ -190,7 +189,7 @@ impl Store {
         self.state.take();
     }
 
-    async fn follow(&self, log: &Log) -> Result<Infallible> {
+    async fn follow(&self, log: &Log) -> Result<!> {
         let mut events = log.subscribe(SeqNum::MIN);
         let (mut next, mut loaded_at) = (SeqNum::MIN, end_of(log).await?);
         loop {

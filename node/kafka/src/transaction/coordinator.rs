@@ -2,7 +2,6 @@
 
 use std::cell::RefCell;
 use std::collections::{BTreeSet, HashSet};
-use std::convert::Infallible;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -92,7 +91,7 @@ impl Transactions {
         timeout(FINISH_TIMEOUT, finished).await.map_err(|_| Code::CONCURRENT_TRANSACTIONS.into())
     }
 
-    pub async fn run(gateway: &Rc<Gateway>) -> Infallible {
+    pub async fn run(gateway: &Rc<Gateway>) -> ! {
         let tick = async {
             loop {
                 gateway.groups.store.wait_until(|state| state.transactions.unfinished().next().is_some()).await;

@@ -2,7 +2,6 @@
 
 use std::cell::Cell;
 use std::collections::HashMap;
-use std::convert::Infallible;
 use std::time::Duration;
 
 use flexlog_protocol::transaction::Note;
@@ -20,7 +19,7 @@ const HOLDS_AT_ONCE: usize = 16;
 /// The count in the marker of an orphan. Those of transactions begin at 1.
 const NO_TRANSACTION: u64 = 0;
 
-pub(super) async fn run(gateway: &Gateway) -> Infallible {
+pub(super) async fn run(gateway: &Gateway) -> ! {
     loop {
         sleep(LOOK_EVERY).await;
         let holds = gateway.config.node.lasting_holds();

@@ -170,6 +170,7 @@ impl HttpService for Transport {
 }
 
 /// A plain HTTP endpoint works on a machine without root certificates. Its credential service may still use them.
+#[allow(deprecated, reason = "`ring` has no post-quantum key exchange, but builds with cargo alone")]
 fn tls_config(is_plain: bool) -> Result<ClientConfig, Box<dyn Error>> {
     let builder = ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()));
     let builder = builder.with_safe_default_protocol_versions()?;

@@ -178,7 +178,7 @@ impl Discovery<'_> {
             self.voters.insert(node.name.clone(), node.address.clone());
         }
         // Without a copy, this node may only be the namesake of a voter, which it must be able to reach.
-        let own = Some(node.record()).filter(|_| copy.role != Role::Empty);
+        let own = (copy.role != Role::Empty).then(|| node.record());
         for member in members.iter().map(|state| &state.node).chain(&own) {
             self.voters.entry(member.name.clone()).and_modify(|address| address.clone_from(&member.address));
         }

@@ -1,6 +1,5 @@
 //! A process's access to the metadata: through the root's process, the voters' leader, or etcd.
 
-use std::convert::Infallible;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
@@ -145,8 +144,8 @@ impl Process<'_> {
 
     /// Serves other voters and metadata clients during startup, because no process can start without a majority of
     /// voters.
-    pub(super) async fn vote_early(&self, listener: Option<&Listener>) -> Infallible {
-        let (Some(host), Some(listener)) = (self.host.get(), listener) else { return std::future::pending().await };
+    pub(super) async fn vote_early(&self, listener: Option<&Listener>) -> ! {
+        let (Some(host), Some(listener)) = (self.host.get(), listener) else { std::future::pending::<!>().await };
         let _starting = host.starting().await;
         tokio::select! {
             () = host.is_needed() => {}

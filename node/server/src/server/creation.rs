@@ -114,7 +114,7 @@ impl Creator {
         let parsed = color_name(name)?;
         let existing = |record| (record, false);
         // The only server would not learn of a retention from its metadata.
-        let retention = Some(retention.apply(Retention::default())).filter(|_| !self.mode.is_only_server());
+        let retention = (!self.mode.is_only_server()).then(|| retention.apply(Retention::default()));
         // The batch finds out whether a name that is unknown here is new.
         let is_known = self.catalog.has_heard_of(name).await;
         let requested = match create {

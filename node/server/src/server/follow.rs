@@ -4,7 +4,6 @@
 //! the tree in order, though of two in quick succession it may see only the later. While the metadata is unreachable,
 //! the server continues with its last known state.
 
-use std::convert::Infallible;
 use std::mem;
 use std::rc::Rc;
 use std::time::Duration;
@@ -142,7 +141,7 @@ impl Follower {
     }
 
     /// Applies changes until the watch ends.
-    async fn watch(&mut self, links: &Links) -> Result<Infallible, OperationError> {
+    async fn watch(&mut self, links: &Links) -> Result<!, OperationError> {
         let catalog = Rc::clone(&self.catalog);
         let local = catalog.local();
         let mut watch = local.watch(self.after).await?;

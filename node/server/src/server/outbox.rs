@@ -4,7 +4,6 @@
 //! [`Outbox::wait_for_space`].
 
 use std::cell::{Cell, RefCell};
-use std::convert::Infallible;
 use std::mem;
 use std::sync::Arc;
 use std::time::Duration;
@@ -89,7 +88,7 @@ impl Outbox {
     }
 
     /// Sends keep-alives to the client. Run it while one request delays later ones, such as the client's ping.
-    pub(super) async fn keep_alive(&self) -> Infallible {
+    pub(super) async fn keep_alive(&self) -> ! {
         loop {
             tokio::time::sleep(KEEP_ALIVE_EVERY).await;
             // Queued answers already serve as a keep-alive.

@@ -57,7 +57,7 @@ pub fn with_roots(roots: RootCertStore, connect_timeout: Duration) -> io::Result
 }
 
 fn tls_builder() -> io::Result<ConfigBuilder<ClientConfig, WantsVerifier>> {
-    let tls = ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()));
+    let tls = ClientConfig::builder_with_provider(Arc::new(super::crypto_provider()));
     tls.with_safe_default_protocol_versions().map_err(io::Error::other)
 }
 

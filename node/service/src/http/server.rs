@@ -12,7 +12,6 @@ mod tests;
 
 use std::cmp::Reverse;
 use std::collections::HashMap;
-use std::convert::Infallible;
 use std::io;
 use std::net::SocketAddr;
 use std::pin::pin;
@@ -370,7 +369,7 @@ impl Shared {
         let service = service_fn(|request| async {
             let mut response = self.respond(request, &connection).await;
             *session.lock() = handler::take_session(&mut response);
-            Ok::<_, Infallible>(response)
+            Ok::<_, !>(response)
         });
         let mut builder = http1::Builder::new();
         builder.max_buf_size(self.config.buffer_bytes);

@@ -14,7 +14,6 @@ use std::time::{Duration, Instant};
 use flexlog_protocol::net::pem::read_pem;
 use parking_lot::Mutex;
 use rustls::ServerConfig;
-use rustls::crypto::ring::default_provider;
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::server::{ClientHello, ResolvesServerCert};
@@ -52,7 +51,7 @@ pub fn server_config(certificate: &Path, key: &Path) -> io::Result<Arc<ServerCon
     let resolver = Arc::new(Reloading::new(certificate, key)?);
     IN_USE.lock().retain(|port| port.strong_count() > 0);
     IN_USE.lock().push(Arc::downgrade(&resolver));
-    let builder = ServerConfig::builder_with_provider(Arc::new(default_provider()));
+    let builder = ServerConfig::builder_with_provider(Arc::new(super::crypto_provider()));
     let builder = builder.with_safe_default_protocol_versions().map_err(io::Error::other)?;
     Ok(Arc::new(builder.with_no_client_auth().with_cert_resolver(resolver)))
 }
@@ -115,7 +114,7 @@ fn load(certificate: &Path, key: &Path) -> io::Result<Arc<CertifiedKey>> {
     // During `flexlog cert issue --renew` the file holds both the old key and the new one.
     for private in PrivateKeyDer::pem_slice_iter(read(key)?.as_bytes()) {
         let private = private.map_err(|error| invalid(&error))?;
-        match CertifiedKey::from_der(chain.clone(), private, &default_provider()) {
+        match CertifiedKey::from_der(chain.clone(), private, &super::crypto_provider()) {
             Ok(certified) => return Ok(Arc::new(certified)),
             Err(error) => failure = invalid(&error),
         }

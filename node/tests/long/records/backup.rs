@@ -135,7 +135,7 @@ async fn a_backup_under_load_is_of_one_moment() {
     let (x, y) = (on("x", "root").await, on("y", "shard-2").await);
     let chain = async {
         let mut cursor = a.cursor("reader").await.unwrap();
-        for nth in 0.. {
+        for nth in 0..=u64::MAX {
             let number = a.append(nth.to_string()).await.unwrap();
             b.append(nth.to_string()).await.unwrap();
             w.append(nth.to_string()).await.unwrap();
@@ -143,7 +143,7 @@ async fn a_backup_under_load_is_of_one_moment() {
         }
     };
     let atomics = async {
-        for nth in 0.. {
+        for nth in 0..=u64::MAX {
             let part = || vec![Record::new(nth.to_string()).unwrap()];
             client.append_atomic([(&x, part()), (&y, part())]).await.unwrap();
         }

@@ -159,7 +159,8 @@ impl fmt::Debug for Credentials {
     }
 }
 
-/// The cryptography provider. `ring` builds with cargo alone.
+/// The cryptography provider.
+#[allow(deprecated, reason = "`ring` has no post-quantum key exchange, but builds with cargo alone")]
 pub(in crate::net) fn provider() -> Arc<CryptoProvider> {
     let mut provider = rustls::crypto::ring::default_provider();
     // Prefer the suite that is fastest on processors with AES instructions.

@@ -81,7 +81,9 @@ impl BlockIndex {
         let load = || {
             let bytes = file.region(region, BAD_INDEX)?;
             let (rows, min_len) = match file.format() {
-                Format::Plain => (Some(bytes.chunks_exact(BLOCK_ROW).map(decode_block_row).collect()), BLOCK_HEADER),
+                Format::Plain => {
+                    (Some(bytes.as_chunks::<BLOCK_ROW>().0.iter().map(decode_block_row).collect()), BLOCK_HEADER)
+                }
                 Format::Compressed => (decode_table(&bytes), 1),
             };
             let fits = |row: &Row| {
@@ -156,7 +158,9 @@ impl SsdFile {
     pub(crate) fn runs(&self) -> Result<Vec<Row>, Refusal> {
         let bytes = self.region(self.footer.colors, "its color table's checksum does not match")?;
         let runs = match self.format() {
-            Format::Plain => Some(bytes.chunks_exact(COLOR_ROW).map(|row| ColorRow::decode(row).run()).collect()),
+            Format::Plain => {
+                Some(bytes.as_chunks::<COLOR_ROW>().0.iter().map(|row| ColorRow::decode(row).run()).collect())
+            }
             Format::Compressed => decode_table(&bytes),
         };
         let is_valid = |runs: &Vec<Row>| {

@@ -82,7 +82,12 @@ impl SsdFile {
         faults.extend(self.verify_tags(tags, is_complete).err().map(|what| Fault::new(self.footer.tags.offset, what)));
         let sources = self.footer.sources;
         match self.region(sources, "its sources' checksum does not match") {
-            Ok(bytes) if bytes.chunks_exact(4).map(|word| u32_at(word, 0)).eq(self.meta.sources.iter().copied()) => {}
+            Ok(bytes)
+                if bytes.as_chunks::<4>().0.iter().map(|word| u32_at(word, 0)).eq(self
+                    .meta
+                    .sources
+                    .iter()
+                    .copied()) => {}
             Ok(_) => faults.push(Fault::new(sources.offset, "the sources are not the manifest's")),
             Err(error) => faults.push(Fault::new(sources.offset, error.to_string())),
         }

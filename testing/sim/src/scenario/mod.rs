@@ -147,8 +147,8 @@ impl Scenario {
                 client.pin(at);
             }
         }
-        for at in self.cluster.members..self.cluster.members + self.cluster.outside {
-            world.machines[at].down_until = u64::MAX;
+        for machine in &mut world.machines[self.cluster.members..][..self.cluster.outside] {
+            machine.down_until = u64::MAX;
         }
         let mut play = Play { world, scenario: self, step: 0, clients, retries: false };
         (self.script)(&mut play)?;

@@ -1,7 +1,6 @@
 //! The leader reconciles the group's membership with the voters in the cluster record.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::convert::Infallible;
 use std::time::Duration;
 
 use futures::future::join_all;
@@ -70,7 +69,7 @@ fn next_step(members: &openraft::Membership<Id, Voter>, wanted: &[Answered], has
 
 impl Member {
     /// Reconciles the membership whenever this member leads. `name` is the name of its process.
-    pub(super) async fn reconcile_members(&self, name: &str) -> Infallible {
+    pub(super) async fn reconcile_members(&self, name: &str) -> ! {
         loop {
             let (leader, _) = self.lead().await;
             let work = async {

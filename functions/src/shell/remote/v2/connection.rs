@@ -4,7 +4,6 @@
 //! keep-alive lines, suspends an idle stream, and reads the response to its end, which returns the connection to the
 //! pool.
 
-use std::convert::Infallible;
 use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -177,7 +176,7 @@ struct Open {
     has_stalled: Arc<AtomicBool>,
     silence: Silence,
     /// The body of a streaming request. It holds no more than the call's history.
-    writer: Option<futures::channel::mpsc::UnboundedSender<Result<Bytes, Infallible>>>,
+    writer: Option<futures::channel::mpsc::UnboundedSender<Result<Bytes, !>>>,
     signer: Option<LineSigner>,
     /// Sent and received so far.
     bytes: usize,

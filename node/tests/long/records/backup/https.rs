@@ -16,7 +16,7 @@ use rustls::{ServerConfig, ServerConnection, StreamOwned, SupportedProtocolVersi
 fn empty_bucket(certificates: &Path, version: &'static SupportedProtocolVersion) -> String {
     let certificate = CertificateDer::from_pem_file(certificates.join("s3.pem")).unwrap();
     let key = PrivateKeyDer::from_pem_file(certificates.join("s3.key")).unwrap();
-    let builder = ServerConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()));
+    let builder = ServerConfig::builder_with_provider(Arc::new(flexlog_service::http::crypto_provider()));
     let builder = builder.with_protocol_versions(&[version]).unwrap().with_no_client_auth();
     let config = Arc::new(builder.with_single_cert(vec![certificate], key).unwrap());
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
