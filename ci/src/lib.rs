@@ -15,6 +15,9 @@ pub mod tree;
 
 use std::fmt;
 
+// Cargo.toml has these for their features alone, and cargo would report them as unused.
+use {md5 as _, rand_core as _, regex as _, siphasher as _, time as _, tonic as _, zerocopy as _};
+
 /// Something that breaks a rule.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct Finding {

@@ -1,6 +1,6 @@
 //! The paths of our own programs and of installed ones.
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::Command;
 use std::sync::LazyLock;
 
@@ -34,7 +34,7 @@ pub fn tool(name: &str) -> Option<PathBuf> {
 /// Cargo's output folder for the running test, such as `target/debug`.
 pub(crate) fn profile_folder() -> PathBuf {
     let test = std::env::current_exe().unwrap();
-    test.parent().and_then(Path::parent).unwrap().to_owned()
+    test.ancestors().find(|folder| folder.join(".cargo-lock").exists()).unwrap().to_owned()
 }
 
 fn built(path: PathBuf, target: &[&str]) -> PathBuf {

@@ -122,7 +122,7 @@ async fn overlapping_puts_do_not_starve_an_advance() {
     );
     let (count, mut counted) = tokio::sync::watch::channel(0);
     let puts = join_all((0..6).map(async |writer: u32| {
-        for number in 1..=u32::MAX {
+        for number in 1..=u64::MAX {
             store.put("t", &writer.to_string(), cell(0, number)).await.unwrap();
             count.send_modify(|count| *count += 1);
         }
