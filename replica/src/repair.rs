@@ -4,8 +4,8 @@
 //! of it, and the rest is requested next. If no member can, each record is requested separately.
 //!
 //! Reads that found the damage wait for a bounded time. Members are asked in turn. A record is lost only when all of
-//! them have answered that they lack an intact copy, and that is reported with its color and number. While any member
-//! has not answered, readers are told to retry. A member answers only for numbers that it knows to be settled and
+//! them have answered in one round that they lack an intact copy, and that is reported with its color and number. While
+//! any has not answered, readers are told to retry. A member answers only for numbers that it knows to be settled and
 //! untrimmed, so a record that it omits was removed. If its copy of the first requested number is damaged or lost, it
 //! reports that at once and starts no repair. Its own readers and scrubs will find that damage. If a gap precedes its
 //! damage, it repairs that damage first, since the requester may have the records and lack only the gap. A repair thus
@@ -78,7 +78,7 @@ struct Repair {
     damage: Damage,
     /// The member that was asked last, until it answers.
     asked: Option<ReplicaId>,
-    /// Members without an intact copy.
+    /// Members without an intact copy in this round.
     lacking: Vec<ReplicaId>,
     /// Members that did not answer in this round, or cannot answer yet.
     unresponsive: Vec<ReplicaId>,
@@ -441,6 +441,8 @@ impl RepairHandler<'_> {
                 format!("{}; and no other member of shard {shard} has the record {color}/{number} whole", damage.why);
             return self.report_lost(&Damage { why, ..damage }, waiting);
         }
+        // By the next round any of them may have repaired its copy.
+        repair.lacking.clear();
         repair.unresponsive.clear();
         repair.rounds += 1;
         repair.retry_at = now.after(RETRY_MICROS);

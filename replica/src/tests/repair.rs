@@ -146,6 +146,21 @@ fn a_record_is_lost_only_when_no_member_has_an_intact_copy() {
 }
 
 #[test]
+fn a_member_that_lacked_a_record_in_an_earlier_round_is_asked_again() {
+    let (mut harness, _) = view_of_three();
+    harness.damaged.insert((COLOR, n(1, 1)));
+    let (copy, ..) = copy_request(&harness.read(n(1, 1)));
+    harness.step(Input::PeerReplaced(OTHER));
+    harness.step(from_peer(THIRD, damaged_reply(copy)));
+    harness.step(from_peer(ME, damaged_reply(copy)));
+    // Meanwhile THIRD repairs its copy from OTHER, whose copy is damaged afterwards.
+    harness.now = harness.replica.next_deadline().unwrap();
+    assert_eq!(copy_request(&harness.step(Input::Tick)).1, OTHER);
+    assert_eq!(copy_request(&harness.step(from_peer(OTHER, damaged_reply(copy)))).1, THIRD);
+    assert_has_record(&harness.step(from_peer(THIRD, copied(copy, 1, "p1"))), 1, "p1");
+}
+
+#[test]
 fn the_client_is_told_to_retry_while_a_member_has_not_answered() {
     let (mut harness, _) = view_of_three();
     harness.damaged.insert((COLOR, n(1, 1)));
