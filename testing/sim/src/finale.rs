@@ -358,6 +358,7 @@ impl World {
 
     /// Waits until all replicas are in their views.
     pub(crate) fn join(&mut self) -> Checked {
+        let refused = self.refused_learners;
         for round in 0..JOIN_ROUNDS {
             if self.unjoined(&[]).is_none() {
                 return Ok(());
@@ -374,6 +375,10 @@ impl World {
         }
         self.wait_for_probations()?;
         let Some(why) = self.unjoined(&[]) else { return Ok(()) };
+        // A refusal is a fault, and starts a new backoff.
+        if self.refused_learners > refused {
+            return self.join();
+        }
         let usage: Vec<_> = self.machines.iter().filter_map(Machine::up).map(|member| member.store().usage()).collect();
         Err(liveness::stuck(format!("with every replica there, not all are in the view: {why}; {usage:?}")))
     }

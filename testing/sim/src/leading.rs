@@ -137,6 +137,7 @@ impl World {
         // The server may already know that the metadata is unreachable. Scripts control that themselves.
         let only_adds = from.members.iter().all(|member| to.members.contains(member));
         if self.held.is_empty() && only_adds && self.chooser.one_in(16) {
+            self.refused_learners += 1;
             return self.push(Stream::FromMetadata { at, shard: Some(shard) }, Packet::View(by, ViewOutcome::Away));
         }
         if let Some(led) = self.sequencers[at].led_mut(shard) {

@@ -135,6 +135,8 @@ pub(crate) struct World {
     options: Vec<(Action, u64)>,
     /// The actions that a scenario's script blocks.
     pub(crate) held: Vec<Held>,
+    /// How often a learner was refused by chance. That goes on after the other faults have ended.
+    pub(crate) refused_learners: u64,
 }
 
 impl World {
@@ -236,6 +238,7 @@ impl World {
             lines: VecDeque::new(),
             options: Vec::new(),
             held: Vec::new(),
+            refused_learners: 0,
         }
     }
 
