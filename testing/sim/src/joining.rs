@@ -168,9 +168,11 @@ impl World {
     fn await_join(&mut self, at: usize, queue: &Queue) -> Checked {
         let (mut delayed, mut first_copy_end) = (0, 0);
         for round in 0..FIRST_COPY_ROUNDS {
+            // The backlog grows during the first copy, and a small area pauses as often while it takes that.
+            let backlog = if self.kind.small_areas { first_copy_end } else { 0 };
             if delayed == 0 {
                 first_copy_end = round;
-            } else if round >= first_copy_end + ROUNDS && delayed > COPY_ROUNDS {
+            } else if round >= first_copy_end + backlog + ROUNDS && delayed > COPY_ROUNDS {
                 break;
             }
             self.work_on(queue)?;
