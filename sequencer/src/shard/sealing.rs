@@ -49,8 +49,10 @@ impl Sealing {
         if self.is_learning(cx, slot) && !self.on_learner_report(cx, slot, &report) {
             return false;
         }
-        if self.reports.contains_key(&slot) {
-            cx.ignored.out_of_turn += 1;
+        if let Some(first) = self.reports.get_mut(&slot) {
+            // The member has reconnected, and some of its reports of staged appends may have been lost.
+            first.staged = report.staged;
+            self.early.retain(|(from, message)| *from != slot || !matches!(message, ToLeader::Persisted(_)));
             return false;
         }
         cx.detector.note_progress(cx.now, slot);

@@ -236,6 +236,24 @@ fn other_incarnations_and_unknown_replicas_are_ignored() {
 }
 
 #[test]
+fn a_second_report_during_sealing_replaces_lost_reports_of_appends() {
+    let mut rig = Rig::sealing();
+    let appends = [staged(RED, 1, 1), staged(RED, 2, 2), staged(RED, 3, 4)];
+    let sealed = |staged: &[Staged]| ToLeader::Sealed(Box::new(report(&[], staged)));
+    rig.receive(A, sealed(&[]));
+    rig.receive(A, ToLeader::Persisted(vec![appends[0]]));
+    // Its report of the second append is lost, and it reconnects.
+    rig.receive(A, sealed(&appends[..2]));
+    rig.receive(A, ToLeader::Persisted(vec![appends[2]]));
+    rig.receive(B, sealed(&appends));
+    rig.receive(C, sealed(&appends));
+    rig.flush();
+    rig.ack_all(11);
+    rig.seal(me().epoch.0);
+    assert!(rig.flush().contains(&order(1, RED, 7)));
+}
+
+#[test]
 fn numbers_are_requested_when_all_members_have_the_record() {
     let mut rig = Rig::serving();
     rig.receive(A, ToLeader::Persisted(vec![staged(RED, 1, 2), staged(BLUE, 2, 1), staged(RED, 3, 5)]));
