@@ -119,9 +119,9 @@ impl Puller {
 
     /// Whether an append is probably on its way, because its client is still delivering earlier ones. Under overload
     /// most appends are late somewhere, and pulling them would add to the load. Appends that were refused may be resent
-    /// and refused forever, so their arrival means nothing.
+    /// and refused forever, as may those beyond the window of a closing session, so their arrival means nothing.
     pub(crate) fn is_arriving(&self, token: Token, sessions: &SessionTable, now: Time) -> bool {
-        let session = sessions.open.get(&token.session).filter(|it| it.refused.is_empty());
+        let session = sessions.open.get(&token.session).filter(|it| it.refused.is_empty() && !it.is_closing);
         let is_next = session.is_some_and(|it| token.seq >= it.base() && !it.has_later(token.seq));
         is_next && self.arrivals.get(&token.session).is_some_and(|at| now < at.after(COMPLETION_DELAY_MICROS))
     }

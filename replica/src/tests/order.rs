@@ -240,3 +240,14 @@ fn a_pull_waits_for_a_client_only_while_its_appends_are_accepted() {
     let pull = Output::ToPeer { to: from, message: PeerMessage::Pull { token } };
     assert_eq!(harness.leader(ToMember::Complete { token, from }), [pull]);
 }
+
+#[test]
+fn a_pull_does_not_wait_for_the_client_of_a_closing_session() {
+    let (mut harness, session) = Harness::serving();
+    let (token, from) = (Token { shard: SHARD, session, seq: 2 }, ReplicaId(1));
+    harness.append(session, 1, "a");
+    // Different records under one token close the session.
+    harness.append(session, 1, "b");
+    let pull = Output::ToPeer { to: from, message: PeerMessage::Pull { token } };
+    assert_eq!(harness.leader(ToMember::Complete { token, from }), [pull]);
+}
