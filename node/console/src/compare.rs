@@ -113,8 +113,8 @@ impl Printer<'_> {
                 count(other_times, "record")
             ));
         }
-        let advice = "not everything was compared. If a replica was unavailable, run this again once `flexlog status \
-                      --check` passes. If one cannot read a record, replace it";
+        let advice = "not everything was compared. Replace nothing while a node is down: run this again once \
+                      `flexlog status --check` passes. Then replace any replica that still cannot read a record";
         let (verdict, outcome) = match (differences, unread) {
             (0, 0) => ("all replicas are equal".to_owned(), Ok(())),
             (0, _) => ("INCOMPLETE".to_owned(), Err(Stop::Usage(advice.to_owned()))),

@@ -126,7 +126,7 @@ impl<'a> ShardComparison<'a> {
                     self.skipping.push(reader);
                 }
                 Err(ReadError::Replica(why)) => {
-                    self.unread(reader.replica, None, &format!("from color '{}' on: {why}", color.name));
+                    self.unread(reader.replica, None, &format!("it failed at color '{}': {why}", color.name));
                 }
             }
         }

@@ -153,6 +153,7 @@ fn a_busy_cluster_raises_no_false_alarm() {
     });
     // On a busy machine, a slow replica may leave its view.
     let mut findings = outcomes.iter().flat_map(|(_, lines)| lines).filter(|line| line["type"] != "summary");
-    assert_eq!(findings.find(|line| line["why"] != "it is outside its shard's view"), None);
+    let has_left = |why: &str| why.starts_with("it is outside its shard's view");
+    assert_eq!(findings.find(|line| !line["why"].as_str().is_some_and(has_left)), None);
     assert!(outcomes.iter().any(|(code, _)| *code == 0), "{outcomes:?}");
 }
