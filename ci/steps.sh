@@ -16,7 +16,6 @@ done
 
 # Copies of the programs of the test build, which a build with other features would replace.
 programs=$target/programs
-checked=$target/checked
 features=(--features "flexlog-functions/postgres,flexlog-functions/valkey,flexlog-node/pmem2,bench/peers,bench/pmem2")
 
 chosen=("$@")
@@ -41,8 +40,8 @@ copy_programs() {
 # Arguments: the number of seeds, a simulator and its options. Each of two processes takes half of the seeds.
 simulate() {
     local half=$(($1 / 2)) code=0
-    "$checked/$2" "${@:3}" --seeds "$half" --from "$FLEXLOG_SEED" &
-    "$checked/$2" "${@:3}" --seeds "$half" --from $((FLEXLOG_SEED + half)) || code=$?
+    "${@:2}" --seeds "$half" --from "$FLEXLOG_SEED" &
+    "${@:2}" --seeds "$half" --from $((FLEXLOG_SEED + half)) || code=$?
     wait $! && return "$code"
 }
 
