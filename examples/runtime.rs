@@ -68,6 +68,7 @@ async fn instance(color: &str, request: u64) -> Outcome<()> {
             Err(error) => return Err(error.into()),
         };
         account.catch_up(&events).await?;
+        // The tag's last record cannot be read, so it was trimmed.
         if account.last < last {
             return Err(TRIMMED.into());
         }
@@ -93,10 +94,11 @@ fn dispatch(color: &str, request: u64) -> Outcome<()> {
         let mut child = instance_command(color, request)?.spawn()?;
         let output = child.stdout.take().ok_or("the instance has no output")?;
         let mut lines = BufReader::new(output).lines();
-        lines.find(|line| line.as_ref().is_ok_and(|line| line == fatal));
-        child.kill()?;
+        if lines.any(|line| line.is_ok_and(|line| line == fatal)) {
+            child.kill()?;
+            println!("request {request}: killed after '{fatal}'");
+        }
         child.wait()?;
-        println!("request {request}: killed after '{fatal}'");
     }
     // The runtime does not know whether a killed instance has written, and need not.
     let output = instance_command(color, request)?.output()?;

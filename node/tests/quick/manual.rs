@@ -101,11 +101,14 @@ async fn forgotten_tag_is_unused(client: &Client) -> Outcome {
     let log = client.color("jobs").await?;
     let job = log.tag(Tag::new("job-1")?);
     let done = job.append_after(None, "done").await?;
+    let running = log.tag(Tag::new("job-2")?);
+    running.append_after(None, "started").await?;
 
     job.forget(done).await?; // trims the tag, and drops its last number
-    log.trim(done).await?; // frees its slot
+    log.trim(done).await?; // frees its slot; safe, as no unfinished job began earlier
 
     assert_eq!(job.last().await?, None);
+    assert!(running.last().await?.is_some());
     job.append_after(None, "the tag is unused again").await?;
     Ok(())
 }
@@ -158,10 +161,14 @@ async fn cursor_resumes(client: &Client) -> Outcome {
     let mut cursor = log.cursor("sender").await?;
     let mut events = cursor.subscribe(); // from the saved position, or the start
     while let Some(event) = events.next().await {
-        if let Event::Record { number, .. } = event? {
-            // Send the mail here. After a crash before the save, it comes again.
-            cursor.save(number.above()).await?;
-            break;
+        match event? {
+            Event::Record { number, .. } => {
+                // Send the mail here. After a crash before the save, it comes again.
+                cursor.save(number.above()).await?;
+                break;
+            }
+            Event::Trimmed { point } => return Err(format!("lost mails up to {point}").into()),
+            Event::Progress { .. } => {}
         }
     }
 
