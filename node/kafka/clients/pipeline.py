@@ -183,7 +183,10 @@ class Pipeline:
         assert len(stored) == len(self.wanted)
         ends = {int(index): int(offset) + 1 for index, offset in map(str.split, stored)}
         until("the worker has committed", has_committed)
-        until("all output is read", lambda: len(self.reader.poll()) >= len(self.wanted))
-        check(self.reader.records, self.wanted)
+        try:
+            until("all output is read", lambda: len(self.reader.poll()) >= len(self.wanted))
+        finally:
+            # After a timeout, this names the missing records.
+            check(self.reader.records, self.wanted)
         lines = kcat(self.brokers, "-C", "-E", "-e", "-t", "totals", "-f", "%k %s\n").splitlines()
         check([(key, value) for key, _, value in (line.partition(" ") for line in lines)], self.wanted)

@@ -31,7 +31,10 @@ async function copy(producer, batch, count) {
   }
   const transaction = await producer.transaction();
   const messages = batch.messages.map(({ key, value }) => ({ key, value: `${value}`.toUpperCase() }));
-  await transaction.send({ topic: "totals", messages });
+  // One partition at a time: a retry of kafkajs skips a partition whose new leader has answered for another one.
+  for (const ofKey of Map.groupBy(messages, ({ key }) => `${key}`).values()) {
+    await transaction.send({ topic: "totals", messages: ofKey });
+  }
   passed("records", count);
   const partitions = [{ partition: batch.partition, offset: `${BigInt(batch.lastOffset()) + 1n}` }];
   await transaction.sendOffsets({ consumerGroupId: topic, topics: [{ topic, partitions }] });
