@@ -1,6 +1,6 @@
 //! Spreads the leaders of shards over the nodes, and keeps each inner position on a suitable host.
 
-use flexlog_protocol::Position;
+use flexlog_protocol::{Position, Time};
 
 use super::Action;
 use super::disturbances::Disturbances;
@@ -26,11 +26,32 @@ pub(super) fn plan(
     actions: &mut Vec<Action>,
 ) {
     avoid_faults(survey, disturbances, pacing, actions);
-    // `flexlog cluster balance leaders` moves holders by their measured load, and must not be undone here.
-    let may_balance = !survey.cluster.balance().leaders && !disturbances.are_recent();
+    let may_balance = is_balanced_by_count(survey) && !disturbances.are_recent();
     place_inner(survey, may_balance, disturbances, pacing, actions);
+    if may_balance && !is_growing {
+        balance(survey, disturbances, pacing, actions);
+    }
+}
+
+/// Whether only a slow node or a broken link keeps leaders from being balanced.
+pub(super) fn is_balancing_postponed(survey: &Survey) -> bool {
+    let (mut disturbances, mut pacing, mut moves) = (Disturbances::default(), Pacing::default(), Vec::new());
+    disturbances.observe(Time::default(), survey);
+    if is_balanced_by_count(survey) && disturbances.are_recent() {
+        place_inner(survey, true, &disturbances, &mut pacing, &mut moves);
+        balance(survey, &disturbances, &mut pacing, &mut moves);
+    }
+    !moves.is_empty()
+}
+
+/// `flexlog cluster balance leaders` moves holders by their measured load instead, and must not be undone here.
+fn is_balanced_by_count(survey: &Survey) -> bool {
+    !survey.cluster.balance().leaders
+}
+
+fn balance(survey: &Survey, disturbances: &Disturbances, pacing: &mut Pacing, actions: &mut Vec<Action>) {
     let is_joining = |shard: &ShardInfo| shard.leaf.stage() == Stage::Joining && shard.can_copy();
-    if !may_balance || is_growing || !survey.is_calm() || survey.shards.iter().any(is_joining) {
+    if !survey.is_calm() || survey.shards.iter().any(is_joining) {
         return;
     }
 

@@ -8,6 +8,7 @@ use std::fmt;
 use flexlog_protocol::{ShardId, Time};
 
 use super::action::has_duties;
+use super::leaders::is_balancing_postponed;
 use super::liveness::Liveness;
 use super::replicas::free_nodes;
 use super::survey::{NodeIndex, ShardInfo, Survey, count_copies};
@@ -145,7 +146,8 @@ pub fn next_actions(tree: &Tree, cluster: &ClusterRecord, seen: &Observations) -
     Planner::new().decide(Time::default(), &survey(tree, cluster, seen))
 }
 
-/// What placement is waiting for. Empty if all nodes answer, none is leaving, and every shard has exactly its replicas.
+/// What placement is waiting for. Empty if all nodes answer, none is leaving, every shard has exactly its replicas,
+/// and no fault postpones the balancing of leaders.
 #[must_use]
 pub fn waiting(tree: &Tree, cluster: &ClusterRecord, seen: &Observations) -> Vec<Wait> {
     let survey = survey(tree, cluster, seen);
@@ -186,6 +188,10 @@ pub fn waiting(tree: &Tree, cluster: &ClusterRecord, seen: &Observations) -> Vec
             let (count, wanted) = (shard.replicas.len(), shard.wanted);
             note(false, format!("shard {id} is changing its number of replicas from {count} to {wanted}"));
         }
+    }
+    if is_balancing_postponed(&survey) {
+        let text = "leaders are balanced once no node is slow and no link between nodes is broken".to_owned();
+        waits.push(Wait { node: None, is_blocked: false, text });
     }
     waits
 }

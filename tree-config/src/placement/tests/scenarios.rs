@@ -397,6 +397,17 @@ fn only_a_node_that_cannot_dial_or_be_polled_loses_its_positions() {
     }
 }
 
+const POSTPONED: &str = "leaders are balanced once no node is slow and no link between nodes is broken";
+
+#[test]
+fn a_broken_link_is_waited_for_only_if_leaders_are_unbalanced() {
+    let mut world = stable("---", None);
+    world.machines[0].state.unanswered = Some(vec!["n1".to_owned()]);
+    assert_eq!(waits(&world), [""; 0]);
+    assert!(only_moves_leaders(&world.run(10)));
+    assert_eq!(waits(&world), [POSTPONED]);
+}
+
 #[test]
 fn a_slow_node_leads_nothing_until_it_is_fast_and_keeps_its_replicas() {
     for is_found_by_polls in [false, true] {
@@ -414,6 +425,7 @@ fn a_slow_node_leads_nothing_until_it_is_fast_and_keeps_its_replicas() {
         let actions = world.run(5 * REPLACE_STEPS);
         assert!(only_moves_leaders(&actions));
         assert_eq!((actions.len(), held_by(&world, 0)), (affected, 0));
+        assert_eq!(waits(&world), [POSTPONED]);
 
         world.machines.iter_mut().for_each(|machine| machine.state.vitals = Vitals::default());
         assert!(only_moves_leaders(&world.settle()));
