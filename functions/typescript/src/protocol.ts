@@ -7,7 +7,7 @@ import { messageOf } from "./shared/causes.js";
 import { markInexact } from "./shared/inexact.js";
 
 export const CONTENT_TYPE = "application/vnd.flexlog.functions.v2";
-export const SDK = "typescript/0.1.3";
+export const SDK = "typescript/0.2.0";
 export const MAX_REQUEST_LINE_BYTES = 16 << 20;
 const MAX_RESPONSE_LINE_BYTES = 8 << 20;
 const MAX_TEXT_CHARACTERS = 16_384;

@@ -15,7 +15,7 @@ from ._names import Function, Keyed
 from ._run import Run
 from ._values import Limit
 
-SDK = "python/0.1.3"
+SDK = "python/0.2.0"
 
 Code = Callable[..., Awaitable[Any]]
 
