@@ -10,18 +10,17 @@ use std::time::{Duration, Instant};
 
 use bytes::{Bytes, BytesMut};
 use criterion::Criterion;
-use flexlog_protocol::api::AppendRequest;
+use flexlog_protocol::api::{Answer, AppendRequest, Request};
 use flexlog_protocol::checksum::crc32c;
-use flexlog_protocol::internal::{Answer, NodeMessage, Request, ToLeader, ToMember};
 use flexlog_protocol::media::{LogStore, Query, Recovered};
-use flexlog_protocol::peer::{Child, LeaderEnvelope, SealReport, Staged};
+use flexlog_protocol::peer::{Child, LeaderEnvelope, NodeMessage, SealReport, Staged, ToLeader, ToMember};
 use flexlog_protocol::wire::{self, Capabilities, Message};
 use flexlog_protocol::{
     Append, Assign, Body, ClusterId, Color, Entry, Epoch, Incarnation, Lsn, Position, Record, ReplicaId, SeqNum,
     SessionId, ShardId, StoreId, Time, Token, View, ViewNumber, limits,
 };
-use flexlog_replica::{ConnId, Replica, internal as replica};
-use flexlog_sequencer::{Sequencer, ShardLeader, internal as leader, tree};
+use flexlog_replica::{self as replica, ConnId, Replica};
+use flexlog_sequencer::{self as leader, Sequencer, ShardLeader, position as tree};
 use flexlog_storage_pm::device::{AnyDevice, SplitMix};
 use flexlog_storage_pm::{Closed, Options, Owner, ReplicaStore};
 use tempfile::TempDir;
@@ -106,8 +105,8 @@ fn encoding(criterion: &mut Criterion) {
         let (messages, mut decoded) = ([message], Vec::new());
         criterion.bench_function(&format!("wire/{name}"), |b| {
             b.iter(|| {
-                wire::encode_run(&messages, Capabilities::ALL, &mut bytes);
-                wire::decode_runs(&bytes.split().freeze(), Capabilities::ALL, &mut decoded).unwrap();
+                wire::encode_run(&messages, &mut bytes);
+                wire::decode_runs(&bytes.split().freeze(), &mut decoded).unwrap();
                 decoded.pop().unwrap()
             });
         });
@@ -126,9 +125,9 @@ impl Member {
     fn step(&mut self, input: replica::Input) -> bool {
         use replica::Output;
         self.out.clear();
-        self.replica.handle_internal(NOW, input, &mut self.out);
+        self.replica.handle(NOW, input, &mut self.out);
         self.written += self.out.iter().filter(|output| matches!(output, Output::Persist(_))).count() as u64;
-        self.replica.handle_internal(NOW, replica::Input::Durable { upto: self.written }, &mut self.out);
+        self.replica.handle(NOW, replica::Input::Durable { upto: self.written }, &mut self.out);
         self.out.iter().any(|output| matches!(output, Output::Answer { answer: Answer::Appended(_), .. }))
     }
 
@@ -169,16 +168,16 @@ impl Root {
     fn hears(&mut self, message: &ToLeader) -> Option<Lsn> {
         for from in MEMBERS {
             let input = leader::Input::Member { from, message: envelope(message.clone()) };
-            self.leader.handle_internal(NOW, input, &mut self.from_leader);
+            self.leader.handle(NOW, input, &mut self.from_leader);
         }
         let mut last = None;
         loop {
             for output in self.from_sequencer.drain(..) {
                 if let tree::Output::Shard { message, .. } = output {
-                    self.leader.handle_internal(NOW, leader::Input::Parent(message), &mut self.from_leader);
+                    self.leader.handle(NOW, leader::Input::Parent(message), &mut self.from_leader);
                 }
             }
-            self.leader.flush_internal(&mut self.from_leader);
+            self.leader.flush(&mut self.from_leader);
             for output in self.from_leader.drain(..) {
                 match output {
                     leader::Output::Parent(message) => {
@@ -214,7 +213,7 @@ fn root(criterion: &mut Criterion) {
         from_sequencer: Vec::new(),
     };
     root.sequencer.start(&mut root.from_sequencer);
-    root.leader.start_internal(NOW, &mut root.from_leader);
+    root.leader.start(NOW, &mut root.from_leader);
     root.commits(&ToLeader::Sealed(Box::new(SealReport {
         phases: Vec::new(),
         last: (Epoch(0), Lsn(0)),

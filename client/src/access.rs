@@ -5,9 +5,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use flexlog_protocol::Color;
 use flexlog_protocol::access::{AccessRefusal, AccessRequest, MAX_TOKEN_SECRET_BYTES};
-use flexlog_protocol::api::{AppendRefusal, Failure};
-use flexlog_protocol::internal::{Answer, AuxRequest, Request};
-use flexlog_protocol::net::internal::{recv, send};
+use flexlog_protocol::api::{Answer, AppendRefusal, Failure, Request};
 use flexlog_protocol::net::{ClientConnection, ConnectError, NetError};
 use rustc_hash::FxHashMap;
 
@@ -36,7 +34,7 @@ impl Secret {
 
     /// Uses the id of pings, because nothing waits for their answers.
     fn request(&self) -> Request {
-        AuxRequest::Access(AccessRequest::Authenticate(self.0.clone())).with_id(0)
+        Request::Access { id: 0, request: AccessRequest::Authenticate(self.0.clone()) }
     }
 
     /// Inserts the token into a connection's first requests. A bind request must stay first.
@@ -48,9 +46,9 @@ impl Secret {
     pub(crate) async fn show(&self, connection: &mut ClientConnection, timeout: Duration) -> Result<(), ConnectError> {
         let address = connection.peer.clone();
         let asked = async {
-            send(&mut *connection.sender, &mut vec![self.request()]).await?;
+            connection.sender.send(&mut vec![self.request()]).await?;
             let mut answers = Vec::new();
-            while recv(&mut *connection.receiver, &mut answers).await? {
+            while connection.receiver.recv(&mut answers).await? {
                 match answers.drain(..).find(|answer| !matches!(answer, Answer::Pong { .. })) {
                     None => {}
                     Some(Answer::Failed { code, why, .. }) if code.access_refusal().is_some() => {
@@ -126,7 +124,7 @@ impl Client {
     /// [`StatusError`]. A node without access control reports that the color does not exist.
     #[doc(hidden)]
     pub async fn administer(&self, command: Bytes) -> Result<Bytes, StatusError> {
-        let request = |id| AuxRequest::Access(AccessRequest::Administer(command)).with_id(id);
+        let request = |id| Request::Access { id, request: AccessRequest::Administer(command) };
         match self.handle.call(self.handle.deadline(), To::Home, request).await {
             Ok(Answer::Aux { value: Some(reply), .. }) => Ok(reply),
             other => Err(StatusError::new(CallError::of(other), self.address())),

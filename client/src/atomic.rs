@@ -6,8 +6,7 @@ use std::time::Instant;
 
 use tokio::sync::oneshot;
 
-use flexlog_protocol::api::{AppendRefusal, Failure};
-use flexlog_protocol::internal::Request;
+use flexlog_protocol::api::{AppendRefusal, Failure, Request};
 use flexlog_protocol::quota::second_attempt;
 use flexlog_protocol::{Condition, Guard, Note, Record, RecordError, SeqNum, ShardId, Time, Token};
 

@@ -7,9 +7,8 @@
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 
-use flexlog_protocol::api::Failure;
+use flexlog_protocol::api::{Answer, Failure, Request};
 use flexlog_protocol::block::Block;
-use flexlog_protocol::internal::{Answer, Request};
 use flexlog_protocol::transaction::{Kind, Note, Stable};
 use flexlog_protocol::{Record, SeqNum, Tag};
 
@@ -76,7 +75,7 @@ impl Log {
     async fn stable_from(&self, from: SeqNum, tag: Option<Tag>) -> Result<Stable, ReadError> {
         match self.ask(0, |id, color| Request::Stable { id, color, from, tag: tag.clone(), wait_micros: 0 }).await {
             Ok(Answer::Stable { stable, .. }) => Ok(*stable),
-            // Neither a wide color nor a cluster with an older node has transactions.
+            // A wide color has no transactions.
             Err(CallError::Failed(Failure::Unsupported(_))) => {
                 Ok(Stable { end: self.ask_tail().await?, ..Stable::default() })
             }
@@ -211,7 +210,7 @@ impl Gate {
                     return Poll::Ready(Passage::Outdated(first));
                 }
                 Ok(Answer::NotYet { .. }) | Err(CallError::NoAnswer(_)) => continue,
-                // Neither a wide color nor a cluster with an older node has transactions.
+                // A wide color has no transactions.
                 Err(CallError::Failed(Failure::Unsupported(_))) => {
                     Stable { end: self.waiting.last().unwrap_or(first).above(), ..Stable::default() }
                 }

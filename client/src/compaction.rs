@@ -38,7 +38,7 @@ impl Log {
     /// ```
     ///
     /// # Errors
-    /// As [`Log::replace_labels`]; `Unsupported` for an invalid policy, and until the cluster is finalized.
+    /// As [`Log::replace_labels`]; `Unsupported` for an invalid policy.
     pub async fn set_compaction(&self, policy: Option<&Compaction>) -> Result<(), ColorError> {
         policy.map_or(Ok(()), Compaction::check).map_err(|why| self.invalid_label(why))?;
         self.update_labels(|labels| compaction::set(labels, policy)).await.map(drop)

@@ -30,7 +30,7 @@ impl Log {
     ///
     /// # Errors
     /// As [`Log::append_if`]; `ConditionFailed` has the number that the first false condition found. `NoSession` if
-    /// there are too many conditions, or if there are several and a replica runs the first release.
+    /// there are too many conditions.
     pub async fn append_batch_if(
         &self,
         records: Vec<Record>,
@@ -84,7 +84,7 @@ impl Log {
                 );
                 return Err(self.unsupported(what));
             }
-            self.require_extended("several conditions on one append").await?;
+            self.require_one_shard("several conditions on one append").await?;
         }
         Ok(guard)
     }

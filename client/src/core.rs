@@ -20,7 +20,6 @@ pub(crate) mod moves;
 mod nodes;
 mod pacing;
 pub mod record_search;
-mod released;
 mod session;
 mod session_pool;
 mod settling;
@@ -38,19 +37,17 @@ use rustc_hash::FxHashMap;
 use uuid::Uuid;
 
 use flexlog_protocol::access::{AccessRefusal, AppendNotice};
-use flexlog_protocol::api::{AppendRefusal, ColorInfo, Failure, RequestId, RetentionChange, ShardInfo};
-use flexlog_protocol::internal::{Answer, Request};
+use flexlog_protocol::api::{
+    Answer, AppendRefusal, ColorInfo, Failure, Request, RequestId, RetentionChange, ShardInfo,
+};
 use flexlog_protocol::record::AppendHints;
 use flexlog_protocol::{Color, Guard, Record, ReplicaId, SeqNum, ShardId, Tag, Time, Token, mark};
 
 pub use calls::CallFailure;
-pub use coordinator as together;
 pub use nodes::{NodeId, To};
 pub(crate) use pacing::Pace;
-pub use record_search as nearest;
-pub use released::Outcomes;
 pub use silence::SILENCE_MICROS;
-pub use streams::{BlockDelivery, Delivery, Wanted};
+pub use streams::{Delivery, Wanted};
 pub use subscriptions::MIN_PART_WINDOW;
 pub use window::Job;
 
@@ -123,25 +120,24 @@ pub struct Ticket {
 /// Completed appends: each waiter, with the first sequence number or the failure.
 pub type AppendOutcomes<A> = Vec<(A, Result<SeqNum, AppendFailure>)>;
 
-/// [`Outcomes`] with internal answers.
-#[doc(hidden)]
+/// Completed operations and subscription deliveries.
 #[derive(Clone, Debug)]
-pub struct Completed<A, C, S> {
+pub struct Outcomes<A, C, S> {
     /// Appends.
     pub appends: AppendOutcomes<A>,
     /// Calls, with the node's answer.
     pub calls: Vec<(C, Result<Answer, CallFailure>)>,
     /// Deliveries to subscriptions, in order.
-    pub deliveries: Vec<(S, BlockDelivery)>,
+    pub deliveries: Vec<(S, Delivery)>,
 }
 
-impl<A, C, S> Default for Completed<A, C, S> {
+impl<A, C, S> Default for Outcomes<A, C, S> {
     fn default() -> Self {
         Self { appends: Vec::new(), calls: Vec::new(), deliveries: Vec::new() }
     }
 }
 
-impl<A, C, S> Completed<A, C, S> {
+impl<A, C, S> Outcomes<A, C, S> {
     /// Whether there are no outcomes or deliveries.
     #[must_use]
     pub fn is_empty(&self) -> bool {
@@ -214,7 +210,7 @@ pub struct Core<A, C, S> {
     /// How many appends were submitted, to all shards.
     submitted: u64,
     /// The outcomes of calls and subscriptions. Sessions hold those of appends.
-    outcomes: Completed<A, C, S>,
+    outcomes: Outcomes<A, C, S>,
     detector: FailureDetector,
     /// Nodes that were silent until the deadline of a request, or for too long.
     silent: Vec<NodeId>,
@@ -237,7 +233,7 @@ impl<A, C, S: Clone> Core<A, C, S> {
             in_doubt: Vec::new(),
             moves: Moves::default(),
             submitted: 0,
-            outcomes: Completed::default(),
+            outcomes: Outcomes::default(),
             detector: FailureDetector::default(),
             silent: Vec::new(),
         }
@@ -252,7 +248,6 @@ impl<A, C, S: Clone> Core<A, C, S> {
     }
 
     /// Reads from the members at these addresses, which are those of the client's own process, whenever they answer.
-    #[doc(hidden)]
     #[must_use]
     pub fn with_local_addresses(mut self, addresses: Vec<String>) -> Self {
         self.routing.local_addresses = addresses;
@@ -266,14 +261,12 @@ impl<A, C, S: Clone> Core<A, C, S> {
     }
 
     /// Makes the later nonces of a clone its own.
-    #[doc(hidden)]
     pub fn reseed(&mut self, seed: Uuid) {
         self.ids.last_nonce = seed.as_u128();
     }
 
     /// Sets the time of the next submissions, by a clock that also runs while the process is frozen. A session that was
     /// not used for long is then replaced.
-    #[doc(hidden)]
     pub fn set_wall_time(&mut self, time: Time) {
         self.wall_time = time;
     }
@@ -445,15 +438,16 @@ impl<A, C, S: Clone> Core<A, C, S> {
         self.sessions.values().map(ShardSession::open).sum()
     }
 
-    /// [`Self::close_sessions`] with internal messages.
-    pub fn close_sessions_internal(&mut self, node: NodeId, into: &mut Vec<Request>) {
+    /// Closes the sessions that have no pending appends and a member at `node`, and appends the requests for that to
+    /// `into`. Does nothing if `node` is disconnected; the shard then expires the idle sessions.
+    pub fn close_sessions(&mut self, node: NodeId, into: &mut Vec<Request>) {
         if self.routing.nodes.is_up(node) {
             into.extend(self.sessions.values_mut().filter_map(|session| session.close(node)));
         }
     }
 
-    /// [`Self::call`] with internal messages.
-    pub fn call_internal(&mut self, deadline: Time, to: To, waiter: C, request: impl FnOnce(RequestId) -> Request) {
+    /// Starts a call. `request` builds the request from its allocated id.
+    pub fn call(&mut self, deadline: Time, to: To, waiter: C, request: impl FnOnce(RequestId) -> Request) {
         self.ask(deadline, to, Caller::User(waiter), request);
     }
 
@@ -496,12 +490,6 @@ impl<A, C, S: Clone> Core<A, C, S> {
     /// Omits the payloads of records with these tags. Call this before the subscription is sent.
     pub fn omit_payloads(&mut self, subscription: RequestId, tags: &[Tag]) {
         self.subscriptions.omit_payloads(subscription, tags);
-    }
-
-    /// The nodes that a shard's members are on, and their addresses.
-    pub(crate) fn nodes_of(&self, shard: ShardId) -> impl Iterator<Item = (NodeId, &str)> {
-        let lanes = self.routing.location(shard).into_iter().flat_map(|location| &location.lanes);
-        lanes.filter_map(|lane| Some((lane.node, self.routing.nodes.address(lane.node)?)))
     }
 
     /// Returns `bytes` of credit to the node after the user has consumed deliveries.
@@ -556,8 +544,8 @@ impl<A, C, S: Clone> Core<A, C, S> {
         self.routing.nodes.heard(node);
     }
 
-    /// [`Self::answer`] with internal messages.
-    pub fn answer_internal(&mut self, now: Time, node: NodeId, answer: Answer) {
+    /// Handles a response on the current connection to `node`.
+    pub fn answer(&mut self, now: Time, node: NodeId, answer: Answer) {
         self.heard(now, node);
         if matches!(answer, Answer::Delivered { .. }) && self.routing.has_alternative_to(node) {
             self.detector.note_reading(now, node);
@@ -751,8 +739,8 @@ impl<A, C, S: Clone> Core<A, C, S> {
         std::mem::take(&mut self.silent)
     }
 
-    /// [`Self::take_requests`] with internal messages.
-    pub fn take_requests_internal(&mut self, now: Time, node: NodeId, into: &mut Vec<Request>) {
+    /// Appends to `into` the requests to send to `node`, in order. Appends nothing while `node` is disconnected.
+    pub fn take_requests(&mut self, now: Time, node: NodeId, into: &mut Vec<Request>) {
         if !self.routing.nodes.is_up(node) {
             return;
         }
@@ -776,8 +764,8 @@ impl<A, C, S: Clone> Core<A, C, S> {
         }
     }
 
-    /// [`Self::take_outcomes`] with internal messages.
-    pub fn take_outcomes_internal(&mut self, into: &mut Completed<A, C, S>) {
+    /// Moves the outcomes and deliveries since the last call to `into`.
+    pub fn take_outcomes(&mut self, into: &mut Outcomes<A, C, S>) {
         // Done here so that it runs once per batch of responses.
         self.hand_over();
         self.sessions.values_mut().for_each(|session| session.take_outcomes(&mut into.appends));
@@ -834,7 +822,6 @@ fn id_of(answer: &Answer) -> Option<RequestId> {
         | Answer::SessionShared { .. }
         | Answer::NotStored { .. }
         | Answer::Closing { .. }
-        | Answer::Staged(_)
         | Answer::AppendNotice(_) => None,
         Answer::Color { id, .. }
         | Answer::Colors { id, .. }

@@ -1,8 +1,7 @@
 //! [`Client::delete_color`].
 
 use flexlog_protocol::Time;
-use flexlog_protocol::api::Failure;
-use flexlog_protocol::internal::{Answer, AuxRequest};
+use flexlog_protocol::api::{Answer, Failure, Request};
 
 use crate::core::To;
 use crate::error::{CallError, ColorError};
@@ -21,7 +20,7 @@ impl Client {
     /// color.
     ///
     /// # Errors
-    /// [`ColorError`]; `Unsupported` from a node of an earlier release. After [`ColorError::NoAnswer`] the outcome is
+    /// [`ColorError`]. After [`ColorError::NoAnswer`] the outcome is
     /// unknown, and a retry is safe. Both fail while a shard that is cut off from the metadata still serves the color.
     pub async fn delete_color(&self, name: &str) -> Result<bool, ColorError> {
         let log = match self.existing_color(name).await {
@@ -30,7 +29,7 @@ impl Client {
         };
         let answers = loop {
             let location = log.location();
-            let deletion = |id| AuxRequest::DeleteColor.about(id, location.color);
+            let deletion = |id| Request::DeleteColor { id, color: location.color };
             // One would do. Each shard that is asked refuses the color before it answers, and not only once it hears from the metadata.
             let deadline = self.handle.deadline();
             let left = self.handle.micros_until(deadline);
@@ -51,8 +50,7 @@ impl Client {
             self.forget_name(log.name());
             return Ok(true);
         }
-        let unsupported = || CallError::Failed(Failure::Unsupported("deleting colors: update the replicas".to_owned()));
-        let error = answers.into_iter().find_map(Result::err).unwrap_or_else(unsupported);
+        let error = answers.into_iter().find_map(Result::err).unwrap_or(CallError::Unexpected);
         Err(ColorError::new(error, self.address(), name.to_owned()))
     }
 

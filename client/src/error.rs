@@ -5,8 +5,7 @@ use std::fmt::Display;
 use std::time::Duration;
 
 use flexlog_protocol::access::AccessRefusal;
-use flexlog_protocol::api::{AppendRefusal, Failure};
-use flexlog_protocol::internal::Answer;
+use flexlog_protocol::api::{Answer, AppendRefusal, Failure};
 use flexlog_protocol::{RecordError, SeqNum};
 
 /// The node did not answer in time.

@@ -3,9 +3,7 @@
 use std::collections::BTreeMap;
 
 use flexlog_protocol::Color;
-use flexlog_protocol::access::AccessRefusal;
-use flexlog_protocol::api::{ColorInfo, Failure, Placement};
-use flexlog_protocol::internal::{Answer, AuxRequest};
+use flexlog_protocol::api::{Answer, ColorInfo, Failure, Placement, Request};
 use flexlog_protocol::labels::{self, LabelReply, LabelRequest, Labels};
 use flexlog_protocol::limits::MAX_COLOR_NAME_BYTES;
 
@@ -24,34 +22,16 @@ pub enum LabelOutcome {
     Conflict(Labels),
 }
 
-/// Sends a request about the color `name`. Returns `None` if the node is of a release without labels.
-async fn ask(handle: &Handle, name: &str, request: LabelRequest) -> Result<Option<LabelReply>, ColorError> {
-    match handle.call(handle.deadline(), To::Home, |id| AuxRequest::Labels(Box::new(request)).with_id(id)).await {
-        Ok(Answer::Labels { reply, .. }) => Ok(Some(reply)),
-        Ok(_) | Err(CallError::Failed(Failure::NoSuchColor(_))) => Ok(None),
-        Err(error) => Err(ColorError::new(error, handle.address(), name.to_owned())),
+/// Sends a request about the color `name`.
+async fn ask(handle: &Handle, name: &str, request: LabelRequest) -> Result<LabelReply, ColorError> {
+    match handle.call(handle.deadline(), To::Home, |id| Request::Labels { id, request: Box::new(request) }).await {
+        Ok(Answer::Labels { reply, .. }) => Ok(reply),
+        other => Err(ColorError::new(CallError::of(other), handle.address(), name.to_owned())),
     }
 }
 
 fn failed(handle: &Handle, name: &str, why: Failure) -> ColorError {
     ColorError::Failed { color: name.to_owned(), address: handle.address(), why }
-}
-
-/// Like [`ask`], for a request that fails at a node without labels.
-async fn write(handle: &Handle, name: &str, request: LabelRequest) -> Result<LabelReply, ColorError> {
-    match ask(handle, name, request).await {
-        Ok(Some(reply)) => Ok(reply),
-        Err(error) if !handle.is_denial_by_older_node(error.access_refusal()).await => Err(error),
-        _ => Err(failed(handle, name, Failure::Unsupported("labels: upgrade the cluster".to_owned()))),
-    }
-}
-
-/// Whoever may look a color up may read its labels. So a denial is from an older node, which has none.
-fn none_if_denied<T: Default>(labels: Result<T, ColorError>) -> Result<T, ColorError> {
-    match labels {
-        Err(error) if error.access_refusal() == Some(AccessRefusal::Denied) => Ok(T::default()),
-        labels => labels,
-    }
 }
 
 async fn replace(
@@ -64,7 +44,7 @@ async fn replace(
     labels::check(expected).and_then(|()| labels::check(labels)).map_err(|why| failed(handle, name, why))?;
     let change = uuid::Uuid::new_v4().as_u64_pair().1;
     let request = LabelRequest::Replace { color, change, expected: expected.clone(), labels: labels.clone() };
-    let mut reply = write(handle, name, request).await?;
+    let mut reply = ask(handle, name, request).await?;
     let (_, current) = reply.colors.pop().ok_or_else(|| failed(handle, name, Failure::deleted(color)))?;
     Ok(if reply.is_replaced { LabelOutcome::Replaced } else { LabelOutcome::Conflict(current) })
 }
@@ -75,9 +55,7 @@ impl Log {
     /// # Errors
     /// [`ColorError`].
     pub async fn labels(&self) -> Result<Labels, ColorError> {
-        let Some(mut reply) = ask(self.handle(), self.name(), LabelRequest::Get(self.color())).await? else {
-            return Ok(Labels::new());
-        };
+        let mut reply = ask(self.handle(), self.name(), LabelRequest::Get(self.color())).await?;
         let (_, labels) =
             reply.colors.pop().ok_or_else(|| failed(self.handle(), self.name(), Failure::deleted(self.color())))?;
         Ok(labels)
@@ -88,7 +66,7 @@ impl Log {
     /// A request that the client has to resend is applied once. It reports a conflict if another change followed it.
     ///
     /// # Errors
-    /// [`ColorError`]; `Unsupported` above 32 labels or 1 KiB, and until all processes are upgraded. After
+    /// [`ColorError`]; `Unsupported` above 32 labels or 1 KiB. After
     /// [`ColorError::NoAnswer`] the outcome is unknown.
     pub async fn replace_labels(&self, expected: &Labels, labels: &Labels) -> Result<LabelOutcome, ColorError> {
         replace(self.handle(), self.name(), self.color(), expected, labels).await
@@ -137,14 +115,14 @@ impl Client {
         last: Option<&str>,
     ) -> Result<BTreeMap<Color, Labels>, ColorError> {
         let mut all = BTreeMap::new();
-        while let Some(page) = ask(&self.handle, "", LabelRequest::List { after }).await? {
+        loop {
+            let page = ask(&self.handle, "", LabelRequest::List { after }).await?;
             all.extend(page.colors);
             after = page.next.filter(|next| last.is_none_or(|last| next.as_str() < last));
             if after.is_none() {
-                break;
+                return Ok(all);
             }
         }
-        Ok(all)
     }
 
     /// The labels of a `page` of colors, which the caller has listed after the name `after`.
@@ -155,13 +133,13 @@ impl Client {
         page: &[ColorInfo],
     ) -> Result<BTreeMap<Color, Labels>, ColorError> {
         let Some(last) = page.last() else { return Ok(BTreeMap::new()) };
-        none_if_denied(self.labels_between(after, Some(&last.name)).await)
+        self.labels_between(after, Some(&last.name)).await
     }
 
     /// The labels of a color that the caller has looked up, or of the one that it has moved to.
     #[doc(hidden)]
     pub async fn labels_of(&self, name: &str, color: Color) -> Result<Labels, ColorError> {
-        none_if_denied(Log::new(self.handle.clone(), color, name.to_owned(), Vec::new()).labels().await)
+        Log::new(self.handle.clone(), color, name.to_owned(), Vec::new()).labels().await
     }
 
     /// Gives labels to a color that is being restored, and has no name yet.
@@ -189,6 +167,6 @@ impl Client {
             return Err(failed(Failure::Placement(format!("there is no position '{owner}'"))));
         }
         let request = LabelRequest::Create { name: name.to_owned(), placement, labels };
-        write(&self.handle, name, request).await.map(drop)
+        ask(&self.handle, name, request).await.map(drop)
     }
 }

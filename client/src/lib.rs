@@ -20,22 +20,16 @@
 //! A record received over TCP keeps its receive buffer of up to 64 KiB alive. A program that retains a few small
 //! records out of many for a long time should copy their payloads.
 
-// Cargo.toml allows this lint only because one example needs it.
-#![warn(deprecated)]
-
 mod access;
 mod atomic;
 mod committed;
 mod compaction;
 mod conditional;
-// Public for the simulator, and because the first release exported it. cargo-semver-checks reads rustdoc's output, and
-// checks a hidden item only if it is deprecated there.
+// Public for the simulator.
 #[doc(hidden)]
-#[cfg_attr(doc, deprecated = "internal: use `Client`")]
 pub mod core;
 mod cursor;
 mod delete;
-mod deprecated;
 mod error;
 mod feed;
 // Public for the C library.
@@ -98,13 +92,6 @@ pub use tagged::Tagged;
 pub use tracked::Tracked;
 pub use writer::{Writer, WriterError};
 
-#[allow(deprecated)]
-pub use deprecated::{Builder, ColorOptions};
-// A type alias would emit the deprecation warning, but variants cannot be imported through one.
-#[doc(hidden)]
-#[deprecated = "use `AtomicAppendError`"]
-pub use atomic::AtomicAppendError as TogetherError;
-
 /// The parts of a [`Status`].
 pub mod status {
     pub use flexlog_protocol::api::{
@@ -115,11 +102,16 @@ pub mod status {
 
 /// Connections, errors and messages for custom transports. Implement [`Connect`], `Sender` and `Receiver` with the
 /// `async-trait` crate.
+///
+/// Any release may add variants to `Request` and `Answer`. A transport passes each message on unchanged: to another
+/// transport, or as the bytes of `Message::encode`.
 pub mod transport {
-    pub use flexlog_protocol::api::{Answer, AppendRequest, Appended, Placement, Request, RequestId, Role};
+    pub use flexlog_protocol::api::{
+        Answer, AppendRequest, Appended, FailureCode, Placement, Request, RequestId, Role,
+    };
     #[cfg(feature = "quic")]
     pub use flexlog_protocol::net::quic::certificate::{Certificate, CertificateFault, Moment};
     pub use flexlog_protocol::net::{Connection, NetError, Receiver, Sender};
-    pub use flexlog_protocol::wire::WireError;
+    pub use flexlog_protocol::wire::{Message, WireError, split_frame};
     pub use flexlog_protocol::{Append, Assign, Extended, Guard, Marks, Note};
 }

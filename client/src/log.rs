@@ -3,7 +3,7 @@
 use std::ops::Range;
 use std::pin::Pin;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
@@ -50,14 +50,12 @@ struct Inner {
     first: Arc<ColorLocation>,
     /// Counts appends, to choose shards round-robin.
     turn: AtomicUsize,
-    /// Whether the shard's members are known to support extended guards.
-    knows_extended: AtomicBool,
 }
 
 impl Log {
     pub(crate) fn new(handle: Arc<Handle>, color: Color, name: String, shards: Vec<ShardId>) -> Self {
         let first = Arc::new(ColorLocation { color, shards });
-        let inner = Inner { handle, name, first, turn: 0.into(), knows_extended: false.into() };
+        let inner = Inner { handle, name, first, turn: 0.into() };
         Self { inner: Arc::new(inner), isolation: Isolation::Uncommitted }
     }
 
@@ -273,25 +271,14 @@ impl Log {
         }
     }
 
-    /// Refuses the feature `what` unless all members support extended guards. An older member would stall its shard.
-    pub(crate) async fn require_extended(&self, what: &str) -> Result<(), AppendError> {
-        let inner = &self.inner;
+    /// Refuses the feature `what` unless the color is on one shard.
+    pub(crate) async fn require_one_shard(&self, what: &str) -> Result<(), AppendError> {
         if self.location().shards.len() > 1 {
             // The request reveals whether the color has since moved to a single shard.
             let _ = self.tail().await;
         }
-        let [_] = self.location().shards[..] else {
+        if self.location().shards.len() > 1 {
             return Err(self.unsupported(format!("{what} in a color on several shards: create it with width 1")));
-        };
-        let deadline = inner.handle.append_deadline();
-        while !inner.knows_extended.load(Ordering::Relaxed) {
-            match inner.handle.knows_extended(self.location().nth_shard(0)).await {
-                Ok(true) => inner.knows_extended.store(true, Ordering::Relaxed),
-                Err(node) => return Err(self.unsupported(format!("{what}: update the node at {node}"))),
-                // The tail request waits until a member is reachable, and follows a move.
-                Ok(false) if inner.handle.micros_until(deadline) > 0 && self.tail().await.is_ok() => {}
-                Ok(false) => return Err(self.append_error(AppendFailure::NotSent, None)),
-            }
         }
         Ok(())
     }

@@ -3,10 +3,9 @@
 //! A recreated or restored color continues above its name's earlier numbers, so saved positions stay valid. These
 //! checks catch the rest, such as a position from another cluster, which would make a reader skip records in silence.
 
-use flexlog_protocol::api::Failure;
-use flexlog_protocol::internal::FailureCode;
+use flexlog_protocol::api::{Failure, FailureCode};
 use flexlog_protocol::net::ConnectError;
-use flexlog_protocol::wire::legacy::text::UNKNOWN_POSITION;
+use flexlog_protocol::wire::text::UNKNOWN_POSITION;
 use flexlog_protocol::{Color, SeqNum};
 
 use crate::error::{CallError, ReadError};

@@ -8,9 +8,8 @@ use std::sync::Arc;
 use std::time::SystemTime;
 
 use bytes::Bytes;
-use flexlog_protocol::api::{self, Failure, RequestId};
-use flexlog_protocol::internal::{Answer, Request};
-use flexlog_protocol::limits::MAX_AUX_BYTES;
+use flexlog_protocol::api::{Answer, Failure, Request, RequestId};
+use flexlog_protocol::limits::{MAX_AUX_BYTES, MAX_AUX_NUMBER};
 use flexlog_protocol::{Color, Record, SeqNum, Tag, Time};
 
 use crate::committed::Isolation;
@@ -306,8 +305,11 @@ impl Log {
             let why = format!("auxiliary values of {bytes} bytes: the limit is {MAX_AUX_BYTES}");
             return Err(error(CallError::Failed(Failure::Unsupported(why))));
         }
-        // The conversion gives a reserved number the same meaning within a process as on the wire.
-        let request = |id, color| api::Request::Aux { id, color, number, set: set.clone() }.into();
+        if number > MAX_AUX_NUMBER {
+            let why = format!("an auxiliary value at {number}, which no record has: give a record's number");
+            return Err(error(CallError::Failed(Failure::Unsupported(why))));
+        }
+        let request = |id, color| Request::Aux { id, color, number, set: set.clone() };
         match self.ask(number.counter().into(), request).await {
             Ok(Answer::Aux { value, .. }) => Ok(value),
             other => Err(error(CallError::of(other))),

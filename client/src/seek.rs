@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use flexlog_protocol::internal::{Answer, Request};
+use flexlog_protocol::api::{Answer, Request};
 use flexlog_protocol::{Record, SeqNum, UnixNanos};
 
 use crate::core::To;
@@ -15,7 +15,7 @@ impl Log {
     /// Records without a time never match.
     ///
     /// # Errors
-    /// [`ReadError`]; `Unsupported` from a node of an earlier release, or with much data in files without sums.
+    /// [`ReadError`]; `Unsupported` with much data in files without sums.
     #[doc(hidden)]
     pub async fn seek_time(&self, time: Option<UnixNanos>) -> Result<Option<(SeqNum, Record)>, ReadError> {
         self.following(|location| self.seek_at(location, time)).await.map_err(|error| self.read_error(error, "a time"))

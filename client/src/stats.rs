@@ -4,8 +4,7 @@ use std::sync::Arc;
 use std::time::SystemTime;
 
 use flexlog_protocol::SeqNum;
-use flexlog_protocol::api::{Failure, StatsReport, Tally};
-use flexlog_protocol::internal::{Answer, AuxRequest};
+use flexlog_protocol::api::{Answer, Request, StatsReport, Tally};
 
 use crate::core::To;
 use crate::core::moves::ColorLocation;
@@ -47,7 +46,7 @@ impl Log {
     /// ```
     ///
     /// # Errors
-    /// [`ReadError`]; `Unsupported` from a node of an earlier release.
+    /// [`ReadError`].
     pub async fn stats(&self) -> Result<ColorStats, ReadError> {
         let Tally { records, bytes, first, last } = self
             .following(|location| self.tally(location))
@@ -69,7 +68,7 @@ impl Log {
         let mut left: Vec<_> = location.shards.iter().map(|shard| (*shard, SeqNum::MAX)).collect();
         while !left.is_empty() {
             let ask = |&(shard, upto)| {
-                handle.call(handle.deadline(), To::Shard(shard), move |id| AuxRequest::Stats { upto }.about(id, color))
+                handle.call(handle.deadline(), To::Shard(shard), move |id| Request::Stats { id, color, upto })
             };
             let calls = left.iter().map(ask).collect();
             let answers = join(calls).await;
@@ -77,10 +76,7 @@ impl Log {
                 match answer? {
                     Answer::Stats { report: StatsReport::Counted(tally), .. } => sum = sum.plus(tally),
                     Answer::Stats { report: StatsReport::Counting(upto), .. } => left.push((shard, upto)),
-                    _ => {
-                        let what = format!("statistics of colors: update the replicas of shard {shard}");
-                        return Err(CallError::Failed(Failure::Unsupported(what)));
-                    }
+                    _ => return Err(CallError::Unexpected),
                 }
             }
         }

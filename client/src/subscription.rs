@@ -8,13 +8,12 @@ use std::time::SystemTime;
 
 use futures_core::Stream;
 
-use flexlog_protocol::api::{Failure, RequestId, delivered_cost};
+use flexlog_protocol::api::{Answer, Failure, Request, RequestId, delivered_cost};
 use flexlog_protocol::block::Block;
-use flexlog_protocol::internal::{Answer, Request};
 use flexlog_protocol::{Record, SeqNum, Tag};
 
 use crate::committed::{Gate, Isolation, Passage};
-use crate::core::{BlockDelivery, MIN_PART_WINDOW, To, Wanted};
+use crate::core::{Delivery, MIN_PART_WINDOW, To, Wanted};
 use crate::error::{CallError, ReadError, SubscribeError};
 use crate::fork::Mutex;
 use crate::log::Log;
@@ -102,21 +101,21 @@ pub(crate) struct Inbox {
 
 #[derive(Debug, Default)]
 struct InboxState {
-    deliveries: VecDeque<BlockDelivery>,
+    deliveries: VecDeque<Delivery>,
     stopped: bool,
     waker: Option<Waker>,
 }
 
 impl Inbox {
-    pub(crate) fn put(&self, delivery: BlockDelivery) {
+    pub(crate) fn put(&self, delivery: Delivery) {
         self.update(|state| match (state.deliveries.back_mut(), delivery) {
             // Merge progress marks, which would otherwise pile up for an idle consumer.
-            (Some(BlockDelivery::Records { upto, .. }), BlockDelivery::Records { records, upto: later })
+            (Some(Delivery::Records { upto, .. }), Delivery::Records { records, upto: later })
                 if records.is_empty() =>
             {
                 *upto = later;
             }
-            (Some(BlockDelivery::Trimmed(point)), BlockDelivery::Trimmed(later)) => *point = later,
+            (Some(Delivery::Trimmed(point)), Delivery::Trimmed(later)) => *point = later,
             (_, delivery) => state.deliveries.push_back(delivery),
         });
     }
@@ -391,7 +390,7 @@ impl Subscription {
             }
             let mut state = self.inbox.state.lock();
             let event = match state.deliveries.pop_front() {
-                Some(BlockDelivery::Records { records, upto }) => {
+                Some(Delivery::Records { records, upto }) => {
                     match &mut self.gate {
                         Some(gate) => gate.put(records),
                         None => self.records = records,
@@ -400,7 +399,7 @@ impl Subscription {
                     self.wanted.from = upto;
                     continue;
                 }
-                Some(BlockDelivery::Trimmed(point)) => {
+                Some(Delivery::Trimmed(point)) => {
                     drop(state);
                     self.reset_gate();
                     // Report progress, because no record may follow.
@@ -408,13 +407,13 @@ impl Subscription {
                     self.wanted.from = point.above();
                     Ok(E::trimmed(point))
                 }
-                Some(BlockDelivery::Failed(why @ Failure::NoSuchColor(_))) => {
+                Some(Delivery::Failed(why @ Failure::NoSuchColor(_))) => {
                     // The core fills the inbox under its own lock.
                     drop(state);
                     self.locating = Some((why, self.log.handle().locate(self.wanted.color)));
                     continue;
                 }
-                Some(BlockDelivery::Failed(why)) => Err(self.failed(why)),
+                Some(Delivery::Failed(why)) => Err(self.failed(why)),
                 None => match self.upto.take() {
                     Some(upto) => Ok(E::progress(upto)),
                     None if state.stopped => Err(SubscribeError::Stopped { address: self.log.handle().address() }),

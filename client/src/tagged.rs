@@ -147,7 +147,7 @@ impl Tagged {
     /// using. [`Tagged::append_after`] still accepts the number of its last record.
     ///
     /// # Errors
-    /// As [`Tagged::trim`]; `Unsupported` until the cluster is finalized.
+    /// As [`Tagged::trim`].
     pub async fn release(&self, upto: SeqNum) -> Result<(), TrimError> {
         self.log.release_tags([self.tag.clone()], upto).await
     }

@@ -4,8 +4,7 @@
 use std::ops::Range;
 
 use bytes::Bytes;
-use flexlog_protocol::api::{self, ColorInfo, ShardInfo};
-use flexlog_protocol::internal::{Answer, AuxRequest, Extends, Request};
+use flexlog_protocol::api::{Answer, ColorInfo, Request, ShardInfo};
 use flexlog_protocol::transfer::{Ask, Placement, ShardRequest};
 use flexlog_protocol::{Color, Note, Record, ReplicaId, SeqNum, ShardId};
 
@@ -22,18 +21,15 @@ impl Client {
 
     /// Resolves a color id, following any moves.
     pub async fn locate(&self, color: Color) -> Result<ColorInfo, StatusError> {
-        match self.handle.call(self.handle.deadline(), To::Home, |id| AuxRequest::Locate.about(id, color)).await {
+        match self.handle.call(self.handle.deadline(), To::Home, |id| Request::Locate { id, color }).await {
             Ok(Answer::Color { info, .. }) => Ok(info),
             other => Err(self.failed(other)),
         }
     }
 
-    /// Sends an [`AuxRequest::Operation`], and returns the node's reply.
+    /// Sends an [`Request::Operation`], and returns the node's reply.
     pub async fn operate(&self, operation: Bytes) -> Result<Bytes, StatusError> {
-        match self
-            .handle
-            .call(self.handle.deadline(), To::Home, |id| AuxRequest::Operation(operation).with_id(id))
-            .await
+        match self.handle.call(self.handle.deadline(), To::Home, |id| Request::Operation { id, json: operation }).await
         {
             Ok(Answer::Aux { value: Some(reply), .. }) => Ok(reply),
             other => Err(self.failed(other)),
@@ -54,19 +50,8 @@ impl Client {
     }
 
     /// Sends a request to a member of a shard whose addresses are known. It is in flight before the future is awaited.
-    pub fn ask_shard(&self, shard: ShardId, ask: Ask) -> impl Future<Output = Result<api::Answer, StatusError>> {
-        let answer = self.ask_shard_internal(shard, ask);
-        async {
-            match answer.await?.into_released() {
-                Some(api::Answer::Failed { why, .. }) => Err(self.failed(Err(CallError::Failed(why)))),
-                answer => answer.ok_or_else(|| self.failed(Err(CallError::Unexpected))),
-            }
-        }
-    }
-
-    /// Like [`Client::ask_shard`], with the answers that the released type lacks.
-    pub fn ask_shard_internal(&self, shard: ShardId, ask: Ask) -> impl Future<Output = Result<Answer, StatusError>> {
-        let request = move |id| AuxRequest::Shard(Box::new(ShardRequest { shard, ask })).with_id(id);
+    pub fn ask_shard(&self, shard: ShardId, ask: Ask) -> impl Future<Output = Result<Answer, StatusError>> {
+        let request = move |id| Request::Shard { id, request: Box::new(ShardRequest { shard, ask }) };
         let answer = self.handle.call(self.handle.deadline(), To::Shard(shard), request);
         async { answer.await.map_err(|error| self.failed(Err(error))) }
     }

@@ -5,8 +5,7 @@ mod removal;
 
 use std::sync::Arc;
 
-use flexlog_protocol::api::{Failure, SpentTags};
-use flexlog_protocol::internal::{Answer, AuxRequest, Request};
+use flexlog_protocol::api::{Answer, Failure, Request, SpentTags};
 use flexlog_protocol::{Note, SeqNum, Tag};
 
 use crate::core::moves::ColorLocation;
@@ -42,12 +41,8 @@ impl Log {
     /// [`ReadError`].
     pub async fn spent_tags(&self) -> Result<SpentTags, ReadError> {
         // Only narrow colors occupy slots, so the first shard is enough.
-        let spent = match self.ask(0, |id, color| AuxRequest::SpentTags.about(id, color)).await {
+        let spent = match self.ask(0, |id, color| Request::SpentTags { id, color }).await {
             Ok(Answer::SpentTags { spent, .. }) => Ok(spent),
-            Ok(Answer::Aux { value: None, .. }) => {
-                let why = "lists of tags whose records are trimmed: update the node".to_owned();
-                Err(CallError::Failed(Failure::Unsupported(why)))
-            }
             other => Err(CallError::of(other)),
         };
         spent.map_err(|error| self.read_error(error, "the tags without records"))

@@ -2,8 +2,7 @@
 
 use std::collections::VecDeque;
 
-use flexlog_protocol::api::{Failure, RetentionChange};
-use flexlog_protocol::internal::{Answer, Request};
+use flexlog_protocol::api::{Answer, Failure, Request, RetentionChange};
 use flexlog_protocol::limits::TOKEN_WINDOW;
 use flexlog_protocol::{Condition, Extended, Guard, Record, SeqNum};
 
@@ -73,11 +72,10 @@ impl Tagged {
     /// Creates a [`Writer`] that continues after `last`; pass `None` for a tag that never had a record.
     ///
     /// # Errors
-    /// `NoSession` if the color is on several shards or a replica runs the first release; `NotSent` if no replica is
-    /// reachable.
+    /// `NoSession` if the color is on several shards; `NotSent` if no node is reachable.
     pub async fn writer(&self, last: Option<SeqNum>) -> Result<Writer, AppendError> {
         let log = self.log();
-        log.require_extended("ordered writers").await?;
+        log.require_one_shard("ordered writers").await?;
         let (handle, name) = (log.handle().fork(), log.name().to_owned());
         let lookup =
             |id| Request::Lookup { id, name: name.clone(), create: None, retention: RetentionChange::default() };
@@ -94,7 +92,7 @@ impl Tagged {
             if !log.handle().leads_on(color).await.map_err(error)? {
                 return Err(error(CallError::Failed(Failure::deleted(color))));
             }
-            log.require_extended("ordered writers").await?;
+            log.require_one_shard("ordered writers").await?;
         }
         let shards = info.shards.iter().map(|info| info.shard).collect();
         let tagged = Log::new(handle, info.color, name, shards).tag(self.tag().clone());

@@ -23,7 +23,7 @@ pub enum AccessRefusal {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum AccessRequest {
     /// Authenticates the connection as this token's principal. An empty token makes it anonymous, even with a
-    /// certificate. Only a [binding](crate::api::Request::bind) may precede it.
+    /// certificate. Only a [binding](crate::api::Request::Bind) may precede it.
     Authenticate(Bytes),
     /// A command of `flexlog rights`, `token`, `role`, `limit` or `audit`, in JSON.
     Administer(Bytes),

@@ -3,23 +3,24 @@
 //! A client numbers its requests per connection (`id`), and answers repeat that id. Appends are identified by their
 //! tokens instead, so a retry over another connection is the same append.
 
+mod answer;
 mod colors;
+mod request;
 mod status;
 
 use std::num::NonZeroU64;
 use std::sync::Arc;
 
-use bytes::Bytes;
-use uuid::Uuid;
-
 use crate::access::AccessRefusal;
-use crate::entry::{Assign, Note};
+use crate::entry::Assign;
 use crate::ids::{ClusterId, Color, ReplicaId, SeqNum, SessionId, ShardId, Token, View};
-use crate::internal::FailureCode;
 use crate::record::{Append, Record, Tag};
-use crate::wire::legacy::text::NO_REPLICA;
+use crate::wire::text::NO_REPLICA;
 
-pub use colors::{DeleteColor, StatsQuery, StatsReport, Tally, cursors_of, functions_state_of};
+pub use crate::wire::proto::FailureCode;
+pub use answer::Answer;
+pub use colors::{StatsReport, Tally, cursors_of, functions_state_of};
+pub use request::{MAX_FILTER_TAGS, Request};
 pub use status::{
     LinkStatus, PositionInfo, PositionStatus, ReplicaInfo, ReplicaStatus, ShardPlace, ShardStatus, Status, TreeInfo,
 };
@@ -27,282 +28,13 @@ pub use status::{
 /// Identifies a request within its connection.
 pub type RequestId = u64;
 
-/// From a client to a node.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Request {
-    /// Looks up a color by name. Answered by [`Answer::Color`] or [`Answer::Failed`].
-    Lookup {
-        /// The request's id.
-        id: RequestId,
-        /// The color's name.
-        name: String,
-        /// If set, a missing color is created with this placement.
-        create: Option<Placement>,
-        /// A change to the color's [`Retention`]. The answer has the retention after the change.
-        retention: RetentionChange,
-    },
-    /// Lists the colors. Answered by [`Answer::Colors`], in pages.
-    Colors {
-        /// The request's id.
-        id: RequestId,
-        /// Only names above this one, in byte order.
-        after: Option<String>,
-    },
-    /// Requests the node's status. Answered by [`Answer::Status`].
-    Status {
-        /// The request's id.
-        id: RequestId,
-    },
-    /// A heartbeat that asks whether the node holds its position of the tree. The engine's thread answers it
-    /// immediately with [`Answer::Pong`].
-    Ping {
-        /// The request's id.
-        id: RequestId,
-    },
-    /// Opens a session. Answered by [`Answer::SessionOpened`].
-    OpenSession {
-        /// The request's id.
-        id: RequestId,
-        /// The session's shard.
-        shard: ShardId,
-        /// Chosen at random by the client. The same nonce yields the same session, so the request is idempotent.
-        nonce: Uuid,
-    },
-    /// Closes a session: immediately if it has no appends in flight, otherwise once it is idle. Not answered.
-    CloseSession {
-        /// The session's shard.
-        shard: ShardId,
-        /// The session.
-        session: SessionId,
-    },
-    /// Appends records. Answered by [`Answer::Appended`] and [`Answer::AppendRefused`].
-    Append(Arc<AppendRequest>),
-    /// Reads the record at one number. Answered by [`Answer::Record`], `Hole`, `Trimmed`, `NotYet` or `Elsewhere`.
-    Read {
-        /// The request's id.
-        id: RequestId,
-        /// The color.
-        color: Color,
-        /// The number.
-        number: SeqNum,
-        /// How long to wait for a number that is assigned but not yet settled, in microseconds.
-        wait_micros: u64,
-    },
-    /// Reads the first record at or after `from`. Answered by `Record`, `Trimmed` or `NotYet`.
-    ReadNext {
-        /// The request's id.
-        id: RequestId,
-        /// The color.
-        color: Color,
-        /// Only records of this sub-stream.
-        tag: Option<Tag>,
-        /// The lower bound, inclusive.
-        from: SeqNum,
-        /// How long to wait for a number that is assigned but not yet settled, in microseconds.
-        wait_micros: u64,
-    },
-    /// Reads the last record at or before `upto`. Answered by `Record`, `Trimmed` or `NothingBefore`.
-    ReadPrev {
-        /// The request's id.
-        id: RequestId,
-        /// The color.
-        color: Color,
-        /// Only records of this sub-stream.
-        tag: Option<Tag>,
-        /// The upper bound, inclusive.
-        upto: SeqNum,
-        /// How long to wait for a number that is assigned but not yet settled, in microseconds.
-        wait_micros: u64,
-    },
-    /// Requests a color's tail, which is its next number. Answered by [`Answer::Tail`].
-    Tail {
-        /// The request's id.
-        id: RequestId,
-        /// The color.
-        color: Color,
-    },
-    /// Trims a color's records up to and including `upto`. Answered by [`Answer::TrimDone`].
-    Trim {
-        /// The request's id.
-        id: RequestId,
-        /// The color.
-        color: Color,
-        /// The trim point, inclusive. It must be below the color's tail.
-        upto: SeqNum,
-    },
-    /// Writes a [`Note`] to a shard's log. Answered by [`Answer::Noted`].
-    Note {
-        /// The request's id.
-        id: RequestId,
-        /// The shard. For a narrow color, the color's shard.
-        shard: ShardId,
-        /// The note to write.
-        note: Note,
-    },
-    /// Reads or sets a record's auxiliary data. Only the receiving node caches it, in memory, and may evict it at any
-    /// time. Answered by [`Answer::Aux`] with the resulting value.
-    Aux {
-        /// The request's id.
-        id: RequestId,
-        /// The color.
-        color: Color,
-        /// The record's number.
-        number: SeqNum,
-        /// The value to set, of at most [`crate::limits::MAX_AUX_BYTES`] bytes; `None` changes nothing.
-        set: Option<Bytes>,
-    },
-    /// Finds a lower bound for the numbers appended after a time. Answered by [`Answer::Since`].
-    Since {
-        /// The request's id.
-        id: RequestId,
-        /// The color.
-        color: Color,
-        /// Seconds since 1970, by the receiving node's clock.
-        unix_secs: u64,
-    },
-    /// All records of a color from `from` on, as they become stable. Answered by a run of [`Answer::Delivered`] and
-    /// [`Answer::Trimmed`] until [`Request::Unsubscribe`].
-    Subscribe {
-        /// The subscription's id.
-        id: RequestId,
-        /// The color.
-        color: Color,
-        /// Only records of this sub-stream.
-        tag: Option<Tag>,
-        /// The lower bound, inclusive.
-        from: SeqNum,
-        /// The initial credit in bytes; see [`delivered_cost`].
-        credit: u64,
-    },
-    /// Allows a subscription to send more.
-    Credit {
-        /// The subscription.
-        id: RequestId,
-        /// Bytes added to the remaining credit.
-        bytes: u64,
-    },
-    /// Ends a subscription. Not answered.
-    Unsubscribe {
-        /// The subscription.
-        id: RequestId,
-    },
-}
-
-/// Implements the accessors that [`Request`] and its internal form share. `$other` are the added variants that have
-/// neither an id nor a color, and `$both` those that have both.
-macro_rules! accessors {
-    ($request:ty $(, $other:ident)* $(; $both:ident)*) => {
-        impl $request {
-            /// The request's id, if the request expects an answer with that id.
-            #[must_use]
-            pub fn awaited(&self) -> Option<RequestId> {
-                match self {
-                    Self::Lookup { id, .. }
-                    | Self::Colors { id, .. }
-                    | Self::Status { id }
-                    | Self::Ping { id }
-                    | Self::OpenSession { id, .. }
-                    | Self::Read { id, .. }
-                    | Self::ReadNext { id, .. }
-                    | Self::ReadPrev { id, .. }
-                    | Self::Tail { id, .. }
-                    | Self::Trim { id, .. }
-                    | Self::Note { id, .. }
-                    | Self::Aux { id, .. }
-                    | Self::Since { id, .. }
-                    | Self::Subscribe { id, .. } => Some(*id),
-                    $(Self::$both { id, .. } => Some(*id),)*
-                    Self::CloseSession { .. } | Self::Append(_) | Self::Credit { .. } | Self::Unsubscribe { .. } => {
-                        None
-                    }
-                    $(Self::$other { .. } => None,)*
-                }
-            }
-
-            /// The color that the request names by id, if any. Always `None` for appends.
-            #[must_use]
-            pub fn color(&self) -> Option<Color> {
-                match self {
-                    Self::Read { color, .. }
-                    | Self::ReadNext { color, .. }
-                    | Self::ReadPrev { color, .. }
-                    | Self::Tail { color, .. }
-                    | Self::Trim { color, .. }
-                    | Self::Note { note: Note::Resolve { color, .. } | Note::TrimTag { color, .. }, .. }
-                    | Self::Aux { color, .. }
-                    | Self::Since { color, .. }
-                    | Self::Subscribe { color, .. } => Some(*color),
-                    $(Self::$both { color, .. } => Some(*color),)*
-                    Self::Lookup { .. }
-                    | Self::Colors { .. }
-                    | Self::Status { .. }
-                    | Self::Ping { .. }
-                    | Self::OpenSession { .. }
-                    | Self::CloseSession { .. }
-                    | Self::Append(_)
-                    | Self::Note { note: Note::Decide { .. } | Note::Forget { .. }, .. }
-                    | Self::Credit { .. }
-                    | Self::Unsubscribe { .. } => None,
-                    $(Self::$other { .. } => None,)*
-                }
-            }
-        }
-    };
-}
-
-accessors!(Request);
-accessors!(crate::internal::Request, Bind; SeekTime; ReleaseTags; TagSlot; Remove; RemovedExtents; ProducerState; Stable);
-
 /// A batch of a color's tags whose records are all trimmed. It is empty if there are none left.
-///
-/// A node returns it as the auxiliary value ([`Request::Aux`]) of [`SeqNum::MAX`], which no record has. An older node
-/// returns no value.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct SpentTags {
     /// The color's trim point.
     pub point: SeqNum,
     /// The tags.
     pub tags: Vec<Tag>,
-}
-
-/// Makes a subscription omit the payloads of records that have one of these tags.
-///
-/// It travels as a [`Request::Aux`] with a reserved number. An older node still sends the payloads.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub struct PayloadFilter {
-    /// An existing subscription.
-    pub subscription: RequestId,
-    /// Only the first [`PayloadFilter::MAX_TAGS`] are used.
-    pub tags: Vec<Tag>,
-}
-
-/// Asks the members on a node for a [`StagedReport`] of some appends, now or once they are staged.
-///
-/// It travels as a [`Request::Aux`] with a reserved number. Reports are optional, and only 0.1.0 to 0.1.2 send
-/// any. The client learns the appends' numbers either way.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub struct StagedQuery {
-    /// The shard.
-    pub shard: ShardId,
-    /// The session.
-    pub session: SessionId,
-    /// The seqs of the appends, at most [`StagedQuery::MAX_SEQS`].
-    pub seqs: Vec<u64>,
-}
-
-/// Appends that some members have persisted but not yet numbered. It travels as an unsolicited [`Answer::Aux`].
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub struct StagedReport {
-    /// The shard.
-    pub shard: ShardId,
-    /// The session.
-    pub session: SessionId,
-    /// The seqs of the appends.
-    pub seqs: Vec<u64>,
-    /// The reporting members. Each counts as a separate report.
-    pub members: Vec<ReplicaId>,
-    /// The newest view that the members know. It is committed.
-    pub view: View,
 }
 
 /// The placement of a new color. It has no effect on an existing one.
@@ -338,162 +70,6 @@ pub fn delivered_cost(record: &Record) -> u64 {
 }
 
 pub(crate) const DELIVERY_OVERHEAD: u64 = 32;
-
-/// From a node to a client.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Answer {
-    /// These members have the appends in their shard log at these numbers.
-    Appended(Appended),
-    /// A member refuses an append.
-    AppendRefused {
-        /// The append.
-        token: Token,
-        /// The member that refuses.
-        member: ReplicaId,
-        /// The reason.
-        why: AppendRefusal,
-    },
-    /// The result of a lookup.
-    Color {
-        /// The request's id.
-        id: RequestId,
-        /// The color.
-        info: ColorInfo,
-    },
-    /// Some colors in order of their names. An empty page is the last.
-    Colors {
-        /// The request's id.
-        id: RequestId,
-        /// The page.
-        colors: Vec<ColorInfo>,
-    },
-    /// The node's status.
-    Status {
-        /// The request's id.
-        id: RequestId,
-        /// The report.
-        status: Box<Status>,
-    },
-    /// The answer to a heartbeat.
-    Pong {
-        /// The request's id.
-        id: RequestId,
-        /// Set if the node holds its position of the tree. False for a standby, and for a node without a position.
-        holder: bool,
-    },
-    /// The session for the requested nonce.
-    SessionOpened {
-        /// The request's id.
-        id: RequestId,
-        /// The session's id.
-        session: SessionId,
-    },
-    /// A record.
-    Record {
-        /// The request's id.
-        id: RequestId,
-        /// The record's number.
-        number: SeqNum,
-        /// The record.
-        record: Record,
-    },
-    /// The number names no record, and never will.
-    Hole {
-        /// The request's id.
-        id: RequestId,
-    },
-    /// For a read: the number is at or below the trim point. For a subscription: the records from its offset up to and
-    /// including `point` are trimmed, and it continues after `point`.
-    Trimmed {
-        /// The request's id.
-        id: RequestId,
-        /// The trim point, inclusive.
-        point: SeqNum,
-    },
-    /// The number is not assigned yet, or did not settle within the request's wait time.
-    NotYet {
-        /// The request's id.
-        id: RequestId,
-        /// The next number of the color.
-        tail: SeqNum,
-    },
-    /// There is no record at or before the number asked for.
-    NothingBefore {
-        /// The request's id.
-        id: RequestId,
-    },
-    /// The number is not on this shard, and the color has other shards.
-    Elsewhere {
-        /// The request's id.
-        id: RequestId,
-    },
-    /// The next number of a color.
-    Tail {
-        /// The request's id.
-        id: RequestId,
-        /// The tail, exclusive: no record has this number or a higher one.
-        tail: SeqNum,
-    },
-    /// The color is trimmed up to at least the number asked for.
-    TrimDone {
-        /// The request's id.
-        id: RequestId,
-        /// The trim point, inclusive.
-        point: SeqNum,
-    },
-    /// The note is committed.
-    Noted {
-        /// The request's id.
-        id: RequestId,
-        /// For a decision: its final outcome.
-        commit: bool,
-    },
-    /// A record's auxiliary data.
-    Aux {
-        /// The request's id.
-        id: RequestId,
-        /// `None` if this node has no value cached.
-        value: Option<Bytes>,
-    },
-    /// Everything that was appended after the time has this number or a higher one.
-    Since {
-        /// The request's id.
-        id: RequestId,
-        /// A conservative bound: some records from here on may have been appended shortly before the time.
-        number: SeqNum,
-    },
-    /// The next record belongs to an atomic append that has been undecided for a second. A read ends with this answer;
-    /// a subscription continues once the append is decided.
-    Pending {
-        /// The request's id.
-        id: RequestId,
-        /// The number.
-        number: SeqNum,
-        /// The decision, which is recorded at the shard of its session.
-        decision: Token,
-    },
-    /// The next records of a subscription.
-    Delivered {
-        /// The subscription.
-        id: RequestId,
-        /// The records with their numbers, in ascending order.
-        records: Vec<(SeqNum, Record)>,
-        /// Exclusive: every record below this number was delivered, or was never there.
-        upto: SeqNum,
-    },
-    /// The request failed. This also ends a subscription.
-    Failed {
-        /// The request's id.
-        id: RequestId,
-        /// The reason.
-        why: Failure,
-    },
-    /// The node is closing the connection.
-    Closing {
-        /// The human-readable reason.
-        reason: String,
-    },
-}
 
 /// The numbers assigned to appends.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -548,7 +124,7 @@ pub enum AppendRefusal {
     #[error(
         "the shard's limit of tags, or this principal's share of it, is reached: trim colors and forget their tags \
          (`flexlog forget COLOR`), put colors on other shards, or raise `--tag-memory` (beyond {} tags, that needs SSD \
-         files and `flexlog cluster finalize`)",
+         files)",
         crate::limits::MAX_TAG_TAILS
     )]
     TagsFull,
@@ -644,6 +220,29 @@ impl Failure {
     #[must_use]
     pub fn access_refusal(&self) -> Option<AccessRefusal> {
         self.code().access_refusal()
+    }
+}
+
+impl FailureCode {
+    /// The kind of refusal, if this is a code of access control.
+    #[must_use]
+    pub fn access_refusal(self) -> Option<AccessRefusal> {
+        match self {
+            Self::Unauthenticated => Some(AccessRefusal::Unauthenticated),
+            Self::Denied => Some(AccessRefusal::Denied),
+            Self::OverLimit => Some(AccessRefusal::OverLimit),
+            _ => None,
+        }
+    }
+}
+
+impl From<AccessRefusal> for FailureCode {
+    fn from(refusal: AccessRefusal) -> Self {
+        match refusal {
+            AccessRefusal::Unauthenticated => Self::Unauthenticated,
+            AccessRefusal::Denied => Self::Denied,
+            AccessRefusal::OverLimit => Self::OverLimit,
+        }
     }
 }
 

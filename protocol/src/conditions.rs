@@ -24,7 +24,7 @@ const PART_HEADER_BYTES: usize = 10;
 pub enum Guard {
     /// A single condition.
     One(Condition),
-    /// Several conditions, or a chain. Needs version [`Extended::VERSION`] of the protocol.
+    /// Several conditions, or a chain.
     Extended(Extended),
 }
 
@@ -68,8 +68,6 @@ impl Guard {
 }
 
 impl Extended {
-    /// The protocol and store version that introduced extended guards.
-    pub const VERSION: u32 = 6;
     /// The most bytes that [`Extended::put`] writes.
     pub const MAX_BYTES: usize = MAX_CONDITIONS * (PART_HEADER_BYTES + MAX_TAG_BYTES);
 

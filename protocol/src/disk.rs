@@ -1,7 +1,6 @@
 //! Helpers for durable files and folders.
 #![allow(unsafe_code)]
 
-#[doc(hidden)]
 pub mod space;
 
 use std::fs::{self, File};
@@ -149,7 +148,6 @@ pub fn make_folder(path: &Path) -> io::Result<()> {
 ///
 /// # Errors
 /// As for [`PendingFile::replace`].
-#[doc(hidden)]
 pub fn replace(path: &Path, bytes: &[u8]) -> io::Result<()> {
     let pending = PendingFile::new(path)?;
     pending.file().write_all(bytes)?;
@@ -159,7 +157,6 @@ pub fn replace(path: &Path, bytes: &[u8]) -> io::Result<()> {
 /// A file that has a temporary name until it is complete. Dropping it earlier deletes it.
 ///
 /// It needs free space. A file that must stay writable on a full disk uses [`space::exchange`] instead.
-#[doc(hidden)]
 #[derive(Debug)]
 pub struct PendingFile {
     file: File,

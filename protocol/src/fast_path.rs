@@ -2,7 +2,7 @@
 //! soon as one member has it.
 //!
 //! A member sends an [`Offer`] before each seal report. The leader sends a [`Notice`] only to members that did, and a
-//! member reports no unsynced append before it has a notice. So either side falls back to two syncs with an older peer.
+//! member reports no unsynced append before it has a notice.
 
 use crate::ids::{Lsn, ReplicaId};
 

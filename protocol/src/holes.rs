@@ -20,7 +20,6 @@ use prost::encoding::{DecodeContext, WireType, decode_key, decode_varint, encode
 
 pub use self::number_set::{NumberSet, Probe, is_run};
 pub use self::presence::{Deletions, Presence};
-use crate::internal::ToLeader;
 use crate::{Body, Color, SeqNum, peer};
 
 /// The most ranges of one request to remove records.
@@ -58,37 +57,6 @@ pub fn epoch_extent(mut end: SeqNum, trim: Option<SeqNum>, holes: &NumberSet) ->
         end = hole.start;
     }
     None
-}
-
-/// Whether a message asks for a removal or reports the entry of one. A leader has no other source of such entries.
-#[inline]
-#[must_use]
-pub fn has_removal(message: &ToLeader) -> bool {
-    match message {
-        ToLeader::Remove { .. } => true,
-        ToLeader::Sealed(report) => is_any_removal(&report.colors, report.entries.iter().map(|entry| &entry.body)),
-        _ => false,
-    }
-}
-
-/// Whether a log with these ends continues with a hole below the end of its color.
-fn is_any_removal<'a>(ends: &[peer::ColorEnd], entries: impl Iterator<Item = &'a Body>) -> bool {
-    let mut ends: BTreeMap<Color, SeqNum> = ends.iter().map(|known| (known.color, known.end)).collect();
-    for body in entries {
-        match body {
-            Body::Assign(runs) => ends.extend(runs.iter().map(|run| (run.color, run.end()))),
-            Body::Hole { color, first, .. } if ends.get(color).is_some_and(|end| first < end) => return true,
-            Body::Hole { color, first, count } => _ = ends.insert(*color, run_of(*first, *count).end),
-            Body::EpochEnd { color, end, .. } => _ = ends.insert(*color, *end),
-            Body::Command(command) => {
-                if let Some(change) = command.phase_change().filter(|change| change.is_forget()) {
-                    ends.remove(&change.color);
-                }
-            }
-            _ => {}
-        }
-    }
-    false
 }
 
 /// What is packed of a compacted color.
@@ -223,15 +191,5 @@ mod tests {
             assert_eq!(PackedHoles::take_prefix(&mut bytes.slice(..len)), None);
         }
         assert_eq!(PackedHoles::default().add(&bytes[9..].repeat(2)), None, "chunks must ascend");
-    }
-
-    #[test]
-    fn only_a_hole_below_the_end_is_a_removal() {
-        let (color, n) = (Color(1), SeqNum::from_raw);
-        let ends = [peer::ColorEnd::narrow(color, n(5), false)];
-        let hole = |first| Body::Hole { color, first: n(first), count: 1 };
-        let assign = Body::Assign(vec![crate::Assign::one(crate::Token::default(), color, n(5), 1)]);
-        let logs = [[hole(5), hole(6)], [hole(5), hole(4)], [assign.clone(), hole(6)], [assign, hole(5)]];
-        assert_eq!(logs.map(|log| is_any_removal(&ends, log.iter())), [false, true, false, true]);
     }
 }

@@ -47,7 +47,6 @@ pub fn has_key_lifetime(labels: &Labels, change: BoundChange) -> bool {
 }
 
 /// Where a restored color comes from. The label's value is `RUN CLUSTER COLOR`, with the color in hexadecimal.
-#[doc(hidden)]
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct RestoredFrom {
     /// The run of `flexlog restore`. Colors with the same run come from one consistent cut.
@@ -140,34 +139,9 @@ pub struct LabelReply {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::api::{Answer, Request};
-    use crate::limits::MAX_AUX_BYTES;
 
     fn largest() -> Labels {
         (0..MAX_LABELS).map(|n| (format!("{n:02}"), "v".repeat(MAX_LABEL_BYTES / MAX_LABELS - 2))).collect()
-    }
-
-    #[test]
-    fn the_largest_requests_fit_and_round_trip() {
-        let placement = Placement { owner: Some("root".into()), width: 2 };
-        for request in [
-            LabelRequest::Get(Color(9)),
-            LabelRequest::Replace { color: Color(9), change: 7, expected: largest(), labels: largest() },
-            LabelRequest::Create { name: "n".repeat(256), placement, labels: largest() },
-            LabelRequest::List { after: None },
-        ] {
-            let Request::Aux { id, set: Some(value), .. } = request.to_request(1) else { panic!() };
-            assert!(value.len() <= MAX_AUX_BYTES);
-            assert_eq!(LabelRequest::decode(&value[..value.len() - 1]), None);
-            assert_eq!(LabelRequest::decode(&value), Some(request));
-            assert_eq!(LabelReply::of(&Answer::Aux { id, value: Some(value) }), None, "an echo");
-        }
-        let reply = LabelReply {
-            is_replaced: true,
-            next: Some("a".into()),
-            colors: vec![(Color(3), largest()), (Color(4), [].into())],
-        };
-        assert_eq!(LabelReply::of(&reply.to_answer(1)), Some(reply));
     }
 
     #[test]

@@ -1,5 +1,8 @@
 //! The types, wire format and network transports that the other FlexLog crates share.
 //!
+//! **This crate is internal:** any release may change it, except for the types that `flexlog-client` re-exports. Their
+//! hidden methods are internal too.
+//!
 //! The protocol cores do not import one another, only this crate. These modules need no feature, and do no I/O:
 //!
 //! | subject | modules |
@@ -21,33 +24,25 @@
 //! | `net` and `quic` | `net::quic` | connections over QUIC, and their TLS certificates |
 //! | `disk` | `disk` | durable files and folders |
 
+#![allow(missing_docs, reason = "the crate is internal")]
+
 pub mod access;
 pub mod address;
 pub mod api;
-#[doc(hidden)]
 pub mod batch_limit;
 pub mod checksum;
-#[doc(hidden)]
 pub mod compaction;
 pub mod conditions;
-#[doc(hidden)]
-pub mod decoded;
 #[cfg(feature = "disk")]
 pub mod disk;
 pub mod entry;
-#[doc(hidden)]
 pub mod fast_path;
 #[cfg(any(flexlog_fuzz, clippy))]
-#[doc(hidden)]
 pub mod fuzz;
-#[doc(hidden)]
 pub mod holes;
 pub mod ids;
-#[doc(hidden)]
-pub mod internal;
-#[doc(hidden)]
+pub mod journal;
 pub mod labels;
-#[doc(hidden)]
 pub mod lateness;
 pub mod limits;
 pub mod link;
@@ -55,37 +50,30 @@ pub mod media;
 #[cfg(feature = "net")]
 pub mod net;
 #[cfg(feature = "net")]
-#[doc(hidden)]
 pub mod open_files;
 pub mod peer;
-#[doc(hidden)]
 pub mod probes;
-#[doc(hidden)]
 pub mod quota;
 pub mod record;
-#[doc(hidden)]
+pub mod refill;
 pub mod small_file;
-#[doc(hidden)]
 pub mod summary;
 pub mod tag_map;
 #[cfg(feature = "serde")]
-#[doc(hidden)]
 pub mod topic;
-#[doc(hidden)]
 pub mod transaction;
 pub mod transfer;
 pub mod version;
 pub mod wire;
 
 pub use compaction::{Compaction, TombstoneHorizon};
-pub use conditions::{self as guard, Extended, Guard};
+pub use conditions::{Extended, Guard};
 pub use entry::{Assign, Body, Entry, Note};
 pub use ids::{
     ClusterId, Color, Epoch, Incarnation, Lsn, Position, ReplicaId, SeqNum, SessionId, ShardId, StoreId, Time, Token,
     View, ViewNumber,
 };
 pub use labels::Labels;
-#[doc(hidden)]
 pub use record::block;
 pub use record::{Append, Attributes, Condition, Headers, Marks, Record, RecordError, Tag, TraceContext, UnixNanos};
 pub use version::{UnknownVersion, Versions};

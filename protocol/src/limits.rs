@@ -25,6 +25,8 @@ pub const MAX_HOLES: usize = 1 << 20;
 pub const MAX_DECISIONS: usize = 1 << 16;
 /// The largest auxiliary value of a record, in bytes.
 pub const MAX_AUX_BYTES: usize = 4096;
+/// The highest number that can have an auxiliary value. No record has one above it.
+pub const MAX_AUX_NUMBER: crate::SeqNum = crate::SeqNum::from_raw(u64::MAX - 256);
 /// The default size of a process's cache of auxiliary data: 8 MiB.
 pub const AUX_CACHE_BYTES: u64 = 8 << 20;
 /// The longest name of a color, in bytes of UTF-8.
@@ -54,8 +56,6 @@ pub const MAX_STAGED_TOKENS: usize = 65_536;
 pub const MAX_SUBSCRIPTIONS_PER_CONNECTION: usize = 256;
 /// The most reads of one connection that wait for a number to settle.
 pub const MAX_WAITING_READS_PER_CONNECTION: usize = 4096;
-/// The fixed limit on connections of earlier releases. A node's limit now follows its limit on open files.
-pub const MAX_CONNECTIONS: usize = 1024;
 /// The most bytes queued for one client: 4 MiB. At half of that, the node stops reading its requests and stops reading
 /// the store for it.
 pub const MAX_OUTBOUND_BYTES: usize = 4 << 20;

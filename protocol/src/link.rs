@@ -7,10 +7,6 @@
 //! has forgotten the stream, or if the queue overflows. All unacknowledged messages are then dropped, the caller is
 //! notified, and a new stream begins.
 //!
-//! Queued messages are encoded for the capabilities of the receiving process. A peer that comes back as another version
-//! is another process, so it gets none of them. Before the first welcome they are encoded for this program, and then
-//! again if the peer has fewer capabilities.
-//!
 //! Both are pure state machines, and the caller supplies the uuids. They rely on a connection that delivers whole
 //! [`LinkFrame`]s in order until it ends.
 //!
@@ -27,8 +23,8 @@ use std::collections::{BTreeMap, VecDeque};
 use bytes::{Bytes, BytesMut};
 use uuid::Uuid;
 
-use crate::internal::NodeMessage;
-use crate::wire::{self, Capabilities, TARGET_FRAME_BYTES};
+use crate::peer::NodeMessage;
+use crate::wire::{self, TARGET_FRAME_BYTES};
 pub use crate::wire::{LinkFrame, Parcel};
 
 /// The most unacknowledged bytes in a stream, excluding bulk messages: 64 MiB.
@@ -100,8 +96,6 @@ pub struct Outgoing {
     stream: Uuid,
     /// The process at the other end; `None` before the first welcome.
     receiver: Option<Uuid>,
-    /// The capabilities that the queued messages are encoded for.
-    agreed: Capabilities,
     phase: Phase,
     /// Messages not yet packed into a parcel.
     waiting: BytesMut,
@@ -139,7 +133,6 @@ impl Outgoing {
         Self {
             stream,
             receiver: None,
-            agreed: Capabilities::ALL,
             phase: Phase::Waiting,
             waiting: BytesMut::new(),
             parcels: VecDeque::new(),
@@ -180,15 +173,13 @@ impl Outgoing {
         Ok(())
     }
 
-    /// Encodes and queues messages. Their stream must be welcomed with [`Outgoing::welcomed_with`].
+    /// Encodes and queues messages.
     ///
     /// # Errors
     /// `Overflowed`: the stream is lost, these messages included.
-    #[doc(hidden)]
     pub fn send_messages(&mut self, mut messages: &[NodeMessage]) -> Result<(), Overflowed> {
-        let agreed = self.agreed;
         while !messages.is_empty() {
-            self.send(|out| messages = &messages[wire::encode_run(messages, agreed, out)..])?;
+            self.send(|out| messages = &messages[wire::encode_run(messages, out)..])?;
         }
         Ok(())
     }
@@ -234,7 +225,7 @@ impl Outgoing {
 
     /// Begins another stream in place of a lost one.
     pub fn restart(&mut self, stream: Uuid) {
-        *self = Self { receiver: self.receiver, agreed: self.agreed, ..Self::new(stream) };
+        *self = Self { receiver: self.receiver, ..Self::new(stream) };
     }
 
     /// The first frame on a new connection, or on the same one after [`Outgoing::restart`].
@@ -269,31 +260,6 @@ impl Outgoing {
                 Welcomed::Restarted
             }
         }
-    }
-
-    /// Like [`Outgoing::welcomed`], over a connection that has agreed on capabilities.
-    #[doc(hidden)]
-    pub fn welcomed_with(&mut self, process: Uuid, next: Option<u64>, agreed: Capabilities) -> Welcomed {
-        let has_changed = std::mem::replace(&mut self.agreed, agreed) != agreed;
-        // Once the stream has begun, the receiver may have some of its parcels, so they cannot be replaced.
-        if has_changed && (self.begun || !self.encode_again()) {
-            self.drop_all();
-        }
-        self.welcomed(process, next)
-    }
-
-    /// Encodes the queue of a stream that has not begun for the agreed capabilities. Returns whether that succeeded.
-    fn encode_again(&mut self) -> bool {
-        self.pack();
-        let mut queued = BytesMut::with_capacity(self.unacked_bytes());
-        for (parcel, _) in self.parcels.drain(..) {
-            queued.extend_from_slice(&parcel.content);
-        }
-        self.bytes = 0;
-        self.bulk = 0;
-        let mut messages = Vec::new();
-        wire::decode_runs(&queued.freeze(), Capabilities::ALL, &mut messages).is_ok()
-            && self.send_messages(&messages).is_ok()
     }
 
     /// Handles an acknowledgement of every parcel below `upto`. Returns whether it acknowledges more than before.

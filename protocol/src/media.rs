@@ -9,9 +9,10 @@ use bytes::Bytes;
 use crate::block::Block;
 use crate::entry::Entry;
 use crate::ids::{Color, Epoch, Incarnation, Lsn, SeqNum, StoreId, Time, Token};
-use crate::internal::{JournalStore, RefillStore};
+use crate::journal::JournalStore;
 use crate::peer::Staged;
 use crate::record::{Append, Marks, Record, Tag};
+use crate::refill::RefillStore;
 use crate::summary::{Summarizing, SummaryQuery};
 
 /// The next step in messages about a store that is beyond repair, or that belongs to another replica.
@@ -46,7 +47,6 @@ pub trait Device: Send + Sync {
     fn grow(&mut self, len: u64) -> io::Result<()>;
 
     /// Whether growing to `len` leaves the reserve of its file system free.
-    #[doc(hidden)]
     fn leaves_reserve(&self, _len: u64) -> bool {
         true
     }
@@ -301,7 +301,6 @@ pub struct Late {
 }
 
 /// The outcome of starting a [`LogStore::scan`].
-#[doc(hidden)]
 pub enum Scanning {
     /// At least one record.
     Done(Block),
@@ -309,11 +308,9 @@ pub enum Scanning {
 }
 
 /// A scan that may wait for a disk.
-#[doc(hidden)]
 pub type LaterScan = Box<dyn FnOnce() -> Scanned + Send>;
 
 /// The result of a [`LaterScan`].
-#[doc(hidden)]
 pub enum Scanned {
     /// At least one record.
     Block(Block),
@@ -322,11 +319,9 @@ pub enum Scanned {
 }
 
 /// A step of the scrub of a store's files, which may wait for a disk.
-#[doc(hidden)]
 pub type LaterScrub = Box<dyn FnOnce() -> FileScrub + Send>;
 
 /// The result of a [`LaterScrub`].
-#[doc(hidden)]
 #[derive(Debug, Default)]
 #[non_exhaustive]
 pub struct FileScrub {
@@ -463,13 +458,11 @@ pub trait LogStore {
     fn copy(&mut self, color: Color, first: SeqNum, records: &[Record]) -> Result<(), StoreError>;
 
     /// The operations of a refill, if the store supports them.
-    #[doc(hidden)]
     fn refill(&mut self) -> Option<&mut dyn RefillStore> {
         None
     }
 
     /// The tag journal, if the store supports one.
-    #[doc(hidden)]
     fn journal(&mut self) -> Option<&mut dyn JournalStore> {
         None
     }
@@ -505,7 +498,6 @@ pub trait LogStore {
     ///
     /// # Errors
     /// As for [`LogStore::checkpoint`].
-    #[doc(hidden)]
     fn checkpoint_after_copy(&mut self, upto: Lsn, state: &[u8]) -> Result<(), StoreError> {
         self.checkpoint(upto, state)
     }
@@ -536,7 +528,6 @@ pub trait LogStore {
     fn void(&mut self, color: Color, first: SeqNum, count: u32);
 
     /// Like [`LogStore::void`], for any number of holes, whose records need have no tags or conditions.
-    #[doc(hidden)]
     fn remove_records(&mut self, color: Color, numbers: crate::holes::NumberSet) {
         for run in numbers.iter().map(crate::holes::counted) {
             self.void(color, run.first, run.count);
@@ -612,7 +603,6 @@ pub trait LogStore {
 
     /// Like [`LogStore::read`], but leaves the records in their stored form, and may stop earlier. After `None`, that
     /// method finds the first record, or says why there is none.
-    #[doc(hidden)]
     fn scan(&self, _query: Query<'_>) -> Option<Scanning> {
         None
     }
@@ -627,13 +617,11 @@ pub trait LogStore {
     ///
     /// # Errors
     /// As [`LogStore::scrub`].
-    #[doc(hidden)]
     fn scrub_area(&self, query: Query<'_>, into: &mut Vec<(SeqNum, Record)>) -> Result<Reading, ReadError> {
         self.scrub(query, into)
     }
 
     /// Returns a check of about the next `bytes` of the store's files, unless it has none.
-    #[doc(hidden)]
     fn scrub_files(&self, _bytes: u64) -> Option<LaterScrub> {
         None
     }
@@ -666,7 +654,6 @@ pub trait LogStore {
     }
 
     /// Starts to answer a query from stored sums. Returns `None` if its first records must be read instead.
-    #[doc(hidden)]
     fn summarize(&self, _query: &SummaryQuery) -> Option<Summarizing> {
         None
     }

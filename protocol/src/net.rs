@@ -13,8 +13,6 @@ mod accepted;
 mod buffer;
 mod frame;
 pub mod in_process;
-#[doc(hidden)]
-pub mod internal;
 pub mod pem;
 mod presence;
 #[cfg(feature = "quic")]
@@ -32,15 +30,13 @@ use std::time::Duration;
 use async_trait::async_trait;
 
 use crate::access::AccessRefusal;
-use crate::api::{Answer, Hello, Request};
-use crate::internal::FailureCode;
-use crate::wire::legacy::text::code_of_reason;
-use crate::wire::{Capabilities, WireError};
+use crate::address;
+use crate::api::{Answer, FailureCode, Hello, Request};
+use crate::wire::WireError;
+use crate::wire::text::code_of_reason;
 
-pub use crate::{address, link};
 pub use accepted::Accepted;
 pub use frame::{FrameReader, FrameWriter};
-#[doc(hidden)]
 pub use resolver::{cached_addresses, enable_address_cache, resolve, restore_addresses};
 
 /// How long [`close`] waits for the peer to read the reason and disconnect.
@@ -150,9 +146,8 @@ pub struct Shown<'a> {
     /// Whether that certificate is a node's: it may act as a server, and names a host. Loopback hosts count only if the
     /// accepting side's own certificate has no others.
     pub has_node_certificate: bool,
-    /// The server's name in the dialed [address]; empty for a plain `HOST:PORT`. `None` from a release without server
-    /// addresses.
-    pub server: Option<&'a str>,
+    /// The server's name in the dialed [address]; empty for a plain `HOST:PORT`.
+    pub server: &'a str,
 }
 
 /// The sending half of a connection.
@@ -178,18 +173,6 @@ pub trait Sender<M>: Send {
     fn is_kernel_buffered(&self) -> bool {
         false
     }
-
-    /// The capabilities that both sides have.
-    #[doc(hidden)]
-    fn capabilities(&self) -> Capabilities {
-        Capabilities::NONE
-    }
-
-    /// This half of a client's connection, if it can carry internal requests.
-    #[doc(hidden)]
-    fn as_internal(&mut self) -> Option<&mut dyn Sender<crate::internal::Request>> {
-        None
-    }
 }
 
 /// The receiving half of a connection.
@@ -209,12 +192,6 @@ pub trait Receiver<M>: Send {
     /// The number of bytes received so far, including partial messages. 0 for a transport without a byte stream.
     fn received_bytes(&self) -> u64 {
         0
-    }
-
-    /// This half of a client's connection, if it can carry internal answers.
-    #[doc(hidden)]
-    fn as_internal(&mut self) -> Option<&mut dyn Receiver<crate::internal::Answer>> {
-        None
     }
 }
 
@@ -257,7 +234,13 @@ pub trait Connect: Send + Sync + 'static {
 /// Closes a connection from the node's side: sends [`Answer::Closing`], then waits up to [`CLOSING_TIME`] for the
 /// client to disconnect. Without that wait, TCP may discard data that the client has not read yet.
 pub async fn close(sender: &mut dyn Sender<Answer>, receiver: &mut dyn Receiver<Request>, reason: String) {
-    internal::close(sender, receiver, reason).await;
+    let shutdown = async {
+        if sender.send(&mut vec![Answer::Closing { reason }]).await.is_ok() && sender.finish().await.is_ok() {
+            receiver.discard().await;
+        }
+    };
+    // The connection ends whether or not the client received the reason.
+    let _ = tokio::time::timeout(CLOSING_TIME, shutdown).await;
 }
 
 #[cfg(test)]

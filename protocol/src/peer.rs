@@ -4,6 +4,7 @@
 //! Every message between a member and a leader names the leader's incarnation. The receiver ignores a message from an
 //! incarnation older than the one that sealed it (I9).
 
+use std::collections::BTreeSet;
 use std::fmt;
 use std::sync::Arc;
 
@@ -12,9 +13,12 @@ use uuid::Uuid;
 
 use crate::conditions::Guard;
 use crate::entry::{Entry, Note};
+use crate::fast_path::{Notice, Offer};
 use crate::ids::{Color, Epoch, Incarnation, Lsn, Position, ReplicaId, SeqNum, SessionId, ShardId, Token, View};
 use crate::media::LogEnd;
+use crate::quota::Release;
 use crate::record::{Append, Record};
+use crate::refill::RefillMessage;
 use crate::transfer::{Command, PhaseChange, Placement};
 
 /// A token that a member has staged: its store has the records. On the fast path they need not be synced yet.
@@ -88,6 +92,12 @@ pub enum ToLeader {
         /// The learner's last lsn.
         upto: Lsn,
     },
+    /// Whether the member has space for appends that are numbered before it has them.
+    Offer(Offer),
+    /// A client wants the slots of tags freed.
+    Release(Release),
+    /// Asks for entries that turn these settled numbers into holes.
+    Remove { color: Color, ranges: Vec<std::ops::Range<SeqNum>> },
 }
 
 /// A sealed member's report. Its commit point may lag, so entries above it may already be settled.
@@ -213,6 +223,13 @@ pub enum ToMember {
         /// This shard's part of those numbers is in the log up to this lsn. A learner may have missed earlier messages.
         commit: Lsn,
     },
+    /// A message of the fast path.
+    Notice(Notice),
+    /// Precedes a seal. All digests that are exchanged with this leader include [`Append::stamp`]. A leader of 0.1.3
+    /// omits it in a cluster that is not finalized.
+    CompareTimes,
+    /// Answers a [`Release`]. `last` is the leader's last entry.
+    ReleaseOutcome { ask: u64, is_written: bool, last: Lsn },
 }
 
 /// A message of one leader incarnation, to or from a member.
@@ -295,6 +312,12 @@ pub enum PeerMessage {
         /// Set if the requested data is damaged on that member.
         damaged: bool,
     },
+    /// A step of a [refill](crate::refill).
+    Refill { copy: u64, message: RefillMessage },
+    /// Asks for the next `CopyState`. Before `CopyFrom`, it announces that the learner will ask for each.
+    NextState { copy: u64 },
+    /// Precedes the answer to a `Pull`: the sender's previous append of that session and color.
+    Predecessor { token: Token },
 }
 
 /// The destination of a message.
@@ -338,6 +361,8 @@ pub enum ToParent {
         nth: u32,
         /// The colors with numbers, or followed, that the child does not own itself.
         colors: Vec<ColorEnd>,
+        /// The shards below the child that the report leaves out.
+        missing: BTreeSet<ShardId>,
     },
     /// Requests `count` numbers for `color`. Requests for one color are answered in order.
     Order {
@@ -368,7 +393,7 @@ pub enum FromParent {
         /// The sealing incarnation: the parent, or an ancestor whose seal it forwards.
         by: Incarnation,
         /// The number of this parent's own earlier seals of this child. The parent ignores answers to those, and
-        /// everything sent in between. A forwarded seal has the number that it came with, or 0 from an earlier release.
+        /// everything sent in between. A forwarded seal has the number that it came with.
         nth: u32,
     },
     /// Numbers for a request, all of one epoch.

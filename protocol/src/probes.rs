@@ -7,7 +7,6 @@
 use std::cell::Cell;
 
 /// Marks a rare branch. The simulator aims faults at it, and reports if no run reaches it. The text must be unique.
-#[doc(hidden)]
 #[macro_export]
 macro_rules! mark {
     ($name:literal) => {
@@ -17,7 +16,6 @@ macro_rules! mark {
 }
 
 /// The value of a constant, or a tiny one that the simulator has drawn for its name. Wrap every use that must agree.
-#[doc(hidden)]
 #[macro_export]
 macro_rules! limit {
     ($constant:expr) => {

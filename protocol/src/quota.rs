@@ -1,8 +1,6 @@
 //! The messages and tag prefixes for rate limits and tag slots, shared by clients, servers and replicas.
 
-pub use crate::wire::legacy::text::{
-    limited_prefix, over_limit_text, prefix_subject_text, retry_after_secs, retry_after_text,
-};
+pub use crate::wire::text::{limited_prefix, over_limit_text, prefix_subject_text, retry_after_secs, retry_after_text};
 use crate::{Color, Lsn, Tag, Token};
 
 /// The prefix of all tags that belong to idempotency keys. Nodes forget them when their records are trimmed.
@@ -61,12 +59,11 @@ pub enum QuotaRequest {
     /// Counts the tag slots that the color occupies.
     Tags,
     /// Fails if rate limits would delay an append for more than a second.
-    /// Its count is the shorter delay that remains, in microseconds; 0 from earlier releases.
+    /// Its count is the shorter delay that remains, in microseconds.
     Peek,
     /// Like `Peek`, and on success counts the append against later announcements. A forced one always succeeds.
     Announce { records: u32, bytes: u32, is_forced: bool },
 }
 
 /// The tag by which the leader of a Kafka partition fences its predecessors. Only its slot matters, not its record.
-#[doc(hidden)]
 pub const KAFKA_LEADER_TAG: &str = "kafka.leader";

@@ -1,9 +1,7 @@
 //! Records and the appends that carry them.
 
 mod attributes;
-#[doc(hidden)]
 pub mod block;
-#[doc(hidden)]
 pub mod headers;
 mod hints;
 mod time;
@@ -20,12 +18,9 @@ use crate::limits;
 
 pub use attributes::{Attributes, UnixNanos, stored_checksum};
 pub use headers::Headers;
-#[doc(hidden)]
 pub use hints::{AppendHints, Compressed};
 pub use trace::{ParseTraceContextError, TraceContext};
 
-/// The protocol version that introduced headers, more than [`limits::BASE_TAGS`] tags, and labels.
-pub const EXTENDED_WIRE_VERSION: u32 = 8;
 /// What each tag beyond [`limits::BASE_TAGS`] adds to a record's size besides its own bytes. A store keeps tags twice,
 /// and this keeps the largest append within the smallest segment.
 const EXTRA_TAG_BYTES: usize = 64;
@@ -387,18 +382,11 @@ impl Record {
         self.payload.len() + self.encoded_headers().len() + extra_tags_read_len(self.tags.len())
     }
 
-    /// Whether it has headers or more than [`limits::BASE_TAGS`] tags, so that older programs cannot read it.
+    /// Whether it has headers or more than [`limits::BASE_TAGS`] tags.
     #[must_use]
     #[inline]
     pub fn is_extended(&self) -> bool {
         self.headers.is_some() || self.tags.len() > limits::BASE_TAGS
-    }
-
-    /// Removes what older programs cannot read.
-    pub fn remove_extensions(&mut self) {
-        self.headers = None;
-        self.tags.truncate(limits::BASE_TAGS);
-        self.update_checksums();
     }
 }
 
@@ -509,14 +497,12 @@ impl Append {
         Ok(Self { token, color, guard, records, totals, merged: 0, hints: None })
     }
 
-    #[doc(hidden)]
     #[must_use]
     #[inline]
     pub fn with_hints(self, hints: Option<Arc<AppendHints>>) -> Self {
         Self { hints, ..self }
     }
 
-    #[doc(hidden)]
     #[must_use]
     #[inline]
     pub fn hints(&self) -> Option<&Arc<AppendHints>> {
@@ -524,7 +510,6 @@ impl Append {
     }
 
     /// [`AppendHints::batch`].
-    #[doc(hidden)]
     #[must_use]
     #[inline]
     pub fn batch(&self) -> u64 {
@@ -532,7 +517,6 @@ impl Append {
     }
 
     /// The records from the first that has a tag on. There are none in most appends.
-    #[doc(hidden)]
     #[must_use]
     #[inline]
     pub fn tagged_records(&self) -> &[Record] {
@@ -609,7 +593,6 @@ impl Append {
     }
 
     /// A hash of the records' times, or 0 if none has one. It distinguishes clones that append equal records.
-    #[doc(hidden)]
     #[must_use]
     #[inline]
     pub fn stamp(&self) -> u64 {

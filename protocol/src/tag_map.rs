@@ -128,7 +128,6 @@ impl<V: Default> TagMap<V> {
     }
 
     /// The bytes of the tag with this id, without a copy; empty if there is none.
-    #[doc(hidden)]
     #[must_use]
     pub fn bytes_of(&self, id: TagId) -> &[u8] {
         let place = self.slot(id).map_or(0, |slot| slot.place);

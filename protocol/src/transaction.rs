@@ -72,7 +72,7 @@ impl Note {
     #[must_use]
     #[inline]
     pub fn of_stored(record: RecordRef<'_>) -> Option<Self> {
-        if record.is_extended() { Self::parse(record.encoded_headers()) } else { None }
+        Self::parse(record.encoded_headers())
     }
 
     #[inline]

@@ -11,14 +11,10 @@
 //!                                                           from any phase but Open, by Enter(Dropped):  Dropped
 //! ```
 
-use bytes::Bytes;
-
 use crate::ids::{Color, Epoch, SeqNum, ShardId, Token};
 use crate::peer::Range;
 use crate::record::Tag;
 
-/// The protocol version that introduced transfers.
-pub const WIRE_VERSION: u32 = 7;
 /// The format version of a store once a command has been written to it.
 pub const STORE_VERSION: u32 = 8;
 /// The longest that a shard numbers nothing for a [`Command::Hold`], in microseconds.
@@ -105,7 +101,6 @@ pub struct Finish {
 
 impl Finish {
     /// Whether the color continues in a later epoch than all of its numbers.
-    #[doc(hidden)]
     #[must_use]
     pub fn is_valid(&self) -> bool {
         let is_below = |number: SeqNum| number.epoch() < self.next;
@@ -250,16 +245,3 @@ pub struct ColorImage {
     /// Records that wait for a decision, ascending.
     pub undecided: Vec<(Range, Token)>,
 }
-
-/// Asks any node for a color's current location. Answered by `Color`, with the color itself or the one that it was
-/// moved to.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Locate {
-    /// The id that the client knows.
-    pub color: Color,
-}
-
-/// A request of the program `flexlog` to any node, about the cluster as a whole. It is JSON, and so is the `Aux` that
-/// answers it.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Operation(pub Bytes);

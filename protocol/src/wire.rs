@@ -17,9 +17,8 @@ mod answer;
 mod append;
 mod capabilities;
 mod delivery;
+mod embedded;
 mod hello;
-#[doc(hidden)]
-pub mod legacy;
 mod link;
 mod node;
 mod note;
@@ -34,28 +33,21 @@ use bytes::{BufMut, Bytes, BytesMut};
 
 use crate::limits::MAX_FRAME_BYTES;
 use crate::record::RecordError;
-use crate::version::Versions;
 
-#[doc(hidden)]
 pub use capabilities::Capabilities;
+pub use embedded::text;
 #[cfg(feature = "net")]
-pub(crate) use hello::{HelloExtras, decode_agreement, decode_dialer_hello, encode_agreement, encode_dialer_hello};
+pub(crate) use hello::{
+    HelloExtras, decode_agreement, decode_dialer_hello, encode_agreement, encode_dialer_hello, refusal,
+};
 pub use hello::{decode_hello, decode_welcome, encode_hello, encode_welcome, mismatch, not_a_client};
-pub use legacy::text::is_cluster_mismatch;
 pub use link::{LinkFrame, MAX_PEER_NAME_BYTES, Parcel};
-pub use node::{decode_node_messages, encode_node_messages};
-#[doc(hidden)]
 pub use node::{decode_runs, encode_run};
 #[cfg(feature = "zstd")]
-#[doc(hidden)]
 pub use packed::compression::compress;
 
-/// The protocol versions that this crate supports. A connection uses the newest that both sides support, which is in
-/// the peer's decoded hello ([`Hello::version`](crate::api::Hello::version)). A newer feature is used only if that
-/// version has it.
-pub const VERSIONS: Versions = Versions::new(5, crate::record::EXTENDED_WIRE_VERSION);
-/// The newest supported protocol version.
-pub const VERSION: u32 = VERSIONS.newest;
+/// The version of the protocol.
+pub const VERSION: u32 = 8;
 /// Bytes of a frame's header.
 pub const HEADER_BYTES: usize = 4;
 /// A frame is closed when it has this many bytes, unless one message alone has more.

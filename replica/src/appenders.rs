@@ -9,12 +9,11 @@ mod share;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use flexlog_protocol::api::{AppendRefusal, AppendRequest};
-use flexlog_protocol::internal::Answer;
+use flexlog_protocol::api::{Answer, AppendRefusal, AppendRequest};
 use flexlog_protocol::media::Room;
 use flexlog_protocol::transfer::{Phase, Placement};
 use flexlog_protocol::{Append, Guard, SessionId, Token, ViewNumber, limit, limits, mark};
-use rustc_hash::{FxHashMap, FxHashSet};
+use rustc_hash::FxHashMap;
 
 use crate::forgotten::Forgotten;
 use crate::io::Io;
@@ -40,8 +39,6 @@ const MIN_STAGED_TOKENS: usize = 32;
 #[derive(Debug, Default)]
 pub(crate) struct Appenders {
     connections: Connections,
-    /// The connections whose clients understand [`Answer::SessionShared`] and [`Answer::NotStored`].
-    pub(crate) with_failure_codes: FxHashSet<ConnId>,
     pub(crate) openings: Openings,
     unverified: Unverified,
     /// Appends that were refused or dropped outside the view, or while their session was not known here.
@@ -88,7 +85,6 @@ impl Appenders {
 
     pub(crate) fn disconnect(&mut self, conn: ConnId) {
         self.connections.disconnect(conn);
-        self.with_failure_codes.remove(&conn);
         self.openings.disconnect(conn);
     }
 

@@ -4,7 +4,6 @@
 //! too, since the store recovers them itself.
 
 #[cfg(any(flexlog_fuzz, clippy))]
-#[doc(hidden)]
 pub mod fuzz;
 mod journal;
 mod stream;

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use flexlog_protocol::holes::{NumberSet, counted, run_of};
 use flexlog_protocol::{Color, SeqNum, Tag};
 
-use crate::internal::Output;
+use crate::Output;
 
 /// What the store may discard of one color.
 #[derive(Debug, Default)]

@@ -8,8 +8,8 @@ mod image;
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
 
-use flexlog_protocol::api::Failure;
-use flexlog_protocol::internal::{Answer, ToLeader};
+use flexlog_protocol::api::{Answer, Failure};
+use flexlog_protocol::peer::ToLeader;
 use flexlog_protocol::transfer::{Ask, Command, Phase, SNAPSHOT_IDLE_MICROS, Scope};
 use flexlog_protocol::{Color, SeqNum, Time, limit};
 

@@ -20,8 +20,6 @@ pub(crate) struct Follower {
     pub(crate) is_accepted: bool,
     /// The leader under which it last completed a copy.
     pub(crate) copied_under: Option<Incarnation>,
-    /// It has dropped appends that a leader of 0.1.2 or earlier would have the other members pull for ever.
-    pub(crate) is_report_outdated: bool,
     /// A donor's log lacks entries that are committed here.
     pub(crate) has_diverged: bool,
     /// The end of the log at the seal, or the highest commit that the leader has announced since.

@@ -2,17 +2,16 @@
 
 use std::ops::Range;
 
-use flexlog_protocol::api::{AppendRefusal, Failure, RequestId};
+use flexlog_protocol::api::{Answer, AppendRefusal, Failure, RequestId};
 use flexlog_protocol::fast_path::Reporting;
-use flexlog_protocol::internal::{Answer, PeerMessage, ToLeader};
 use flexlog_protocol::media::Query;
-use flexlog_protocol::peer::LeaderEnvelope;
+use flexlog_protocol::peer::{LeaderEnvelope, PeerMessage, ToLeader};
 use flexlog_protocol::{Color, Incarnation, ReplicaId, SeqNum, ShardId, Tag, Time, Token, limit};
 use rustc_hash::FxHashSet;
 
+use crate::Output;
 use crate::budget::Budget;
 use crate::color::Colors;
-use crate::internal::Output;
 use crate::message::{ConnId, CopyPurpose, Fetch, FetchId, Persist};
 use crate::writes::{Write, Writes};
 

@@ -9,12 +9,15 @@
 //!
 //! | layer | modules |
 //! |---|---|
-//! | the interface in the released message types | `released` |
 //! | dispatch, roles, and steps that span several parts | `machine` |
 //! | stateful parts | `repair`, `readers`, `appenders`, `exports`, `discards`, `follower`, `catch_up` |
 //! | the replicated state | `checkpoint`, `state`, `session_table` |
-//! | outputs and outstanding writes | `io`, `writes`, `budget`, `internal` |
+//! | outputs and outstanding writes | `io`, `writes`, `budget` |
 //! | data structures | `log`, `history`, `session`, `color`, `tags`, `decisions`, `phases`, `forgotten`, `refusing`, `message` |
+//!
+//! This crate is internal: any release may change it.
+
+#![allow(missing_docs, reason = "the crate is internal")]
 
 mod appenders;
 mod budget;
@@ -26,20 +29,15 @@ mod discards;
 mod exports;
 mod follower;
 mod forgotten;
-#[doc(hidden)]
 pub mod history;
-#[doc(hidden)]
-pub mod internal;
 mod io;
 mod log;
 mod machine;
 mod message;
 mod phases;
-#[doc(hidden)]
 pub mod planted;
 mod readers;
 mod refusing;
-mod released;
 mod releases;
 mod removals;
 mod repair;
@@ -52,7 +50,6 @@ mod tests;
 mod writes;
 
 #[cfg(any(flexlog_fuzz, clippy))]
-#[doc(hidden)]
 pub use checkpoint::fuzz;
 pub use machine::Replica;
 pub use message::{ConnId, CopyPurpose, Damage, Fetch, FetchId, Input, Output, Persist, RestoreError, Summary};

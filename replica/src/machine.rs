@@ -18,10 +18,10 @@ mod withholding;
 
 use std::sync::Arc;
 
-use flexlog_protocol::api::{AppendRefusal, AppendRequest, Failure, RequestId, SpentTags};
+use flexlog_protocol::api::{Answer, AppendRefusal, AppendRequest, Failure, Request, RequestId, SpentTags};
 use flexlog_protocol::holes::Presence;
-use flexlog_protocol::internal::{Answer, AuxRequest, PeerMessage, Request, ToLeader};
 use flexlog_protocol::media::Recovered;
+use flexlog_protocol::peer::{PeerMessage, ToLeader};
 use flexlog_protocol::transfer::{Ask, Command, Phase};
 use flexlog_protocol::{Color, Epoch, Lsn, ReplicaId, SeqNum, ShardId, Time, View, ViewNumber, limits};
 
@@ -32,10 +32,8 @@ use crate::catch_up::pull::{Puller, Unavailable};
 use crate::catch_up::snapshots::SnapshotRequest;
 use crate::checkpoint::Journal;
 use crate::discards::Discards;
-use crate::ensure;
 use crate::exports::Exports;
 use crate::follower::Follower;
-use crate::internal::{Input, Output};
 use crate::io::{Io, Seal};
 use crate::message::{ConnId, CopyPurpose, Damage, FetchId, Records, RestoreError, Summary};
 use crate::readers::{Count, Goal, QueryKind, ReadHandler, Readers};
@@ -43,6 +41,7 @@ use crate::releases::Releases;
 use crate::removals::Removals;
 use crate::repair::{Read, RepairHandler, Repairs};
 use crate::state::{Origin, State, runs_of};
+use crate::{Input, Output, ensure};
 use role::Role;
 
 /// Each opening of a store has 2^`ID_BITS` request ids, more than it can use.
@@ -76,13 +75,11 @@ impl std::panic::UnwindSafe for Replica {}
 impl std::panic::RefUnwindSafe for Replica {}
 
 impl Replica {
-    /// [`Self::restore`] with internal messages.
-    #[doc(hidden)]
-    pub fn restore_internal(
-        id: ReplicaId,
-        shard: ShardId,
-        recovered: Recovered,
-    ) -> Result<(Self, Vec<Output>), RestoreError> {
+    /// Restores a member from its store's contents. Also returns the first outputs for the store.
+    ///
+    /// # Errors
+    /// When the store's contents are not a replica's.
+    pub fn restore(id: ReplicaId, shard: ShardId, recovered: Recovered) -> Result<(Self, Vec<Output>), RestoreError> {
         let Recovered { fence, checkpoint, entries, committed, staged, mut marks } = recovered;
         let (journal, mut state) =
             checkpoint.map(|(upto, bytes)| Journal::recover(upto, &bytes)).transpose()?.unwrap_or_default();
@@ -126,7 +123,6 @@ impl Replica {
 
     /// Counts a recovered staged append against the limit on staged bytes. Without this, each restart would admit as
     /// many again, until no member had space for those of the others.
-    #[doc(hidden)]
     pub fn count_recovered(&mut self, append: &flexlog_protocol::Append) {
         self.state.sessions.describe_staged(append);
     }
@@ -151,16 +147,9 @@ impl Replica {
         self
     }
 
-    /// [`Self::handle`] with internal messages.
-    #[doc(hidden)]
-    pub fn handle_internal(&mut self, now: Time, input: Input, out: &mut Vec<Output>) {
+    /// Handles `input`, and appends the resulting outputs to `out`, in order.
+    pub fn handle(&mut self, now: Time, input: Input, out: &mut Vec<Output>) {
         self.step(now, out, |this| this.dispatch(input));
-    }
-
-    /// Records that this client receives the codes of failures, until it disconnects.
-    #[doc(hidden)]
-    pub fn enable_failure_codes(&mut self, conn: ConnId) {
-        self.appenders.with_failure_codes.insert(conn);
     }
 
     fn step(&mut self, now: Time, out: &mut Vec<Output>, action: impl FnOnce(&mut Self)) {
@@ -281,15 +270,11 @@ impl Replica {
     }
 
     fn on_request(&mut self, from: ConnId, request: Request) {
-        // These two get no answer, so they are not refused either.
-        let is_hint =
-            matches!(request, Request::Aux { request: AuxRequest::PayloadFilter(_) | AuxRequest::StagedQuery(_), .. });
-        if let Some(id) = request.awaited().filter(|_| !is_hint && !self.role.is_member()) {
+        if let Some(id) = request.awaited().filter(|_| !self.role.is_member()) {
             return self.io.fail((from, id), self.io.catching_up());
         }
         // The request passed the server's check before the color was forgotten, and would now find an empty color.
         if let Some((id, color)) = request.awaited().zip(request.color())
-            && !is_hint
             && self.appenders.forgotten.contains(color)
         {
             return self.io.fail((from, id), Failure::deleted(color));
@@ -349,50 +334,39 @@ impl Replica {
             }
             Request::Credit { id, bytes } => self.reads().feed_after((from, id), |it| it.add_credit(bytes)),
             Request::Unsubscribe { id } => self.readers.unsubscribe((from, id)),
-            Request::Aux { id, color, request } => self.on_aux_request((from, id), color, request),
+            Request::PayloadFilter { subscription, tags, .. } => {
+                if let Some(subscription) = self.readers.subscriptions.get_mut((from, subscription)) {
+                    subscription.omitted_tags = tags;
+                }
+            }
+            Request::Stats { id, color, upto } => {
+                self.reads().query((from, id), color, QueryKind::Stats(Count::new(upto, Goal::Tally)), None, 0)
+            }
+            Request::Shard { id, request } if request.shard != self.io.shard => {
+                self.io.fail((from, id), Failure::NoSuchShard(request.shard));
+            }
+            Request::Shard { id, request } => match request.ask {
+                // A request from within the process has not passed the decoder, which makes the same check.
+                Ask::Command(Command::Finish(finish)) if !finish.is_valid() => self.refuse_unsupported((from, id)),
+                ask => self.exports.on_request((from, id), ask, &mut self.io),
+            },
             Request::Bind { .. } => {}
             // The server answers these itself.
             Request::Lookup { id, .. }
             | Request::Colors { id, .. }
             | Request::Status { id }
             | Request::Ping { id }
+            | Request::Aux { id, .. }
+            | Request::SpentTags { id, .. }
+            | Request::Quota { id, .. }
+            | Request::Labels { id, .. }
+            | Request::DeleteColor { id, .. }
+            | Request::Locate { id, .. }
+            | Request::Operation { id, .. }
+            | Request::Access { id, .. }
+            | Request::CheckExtensions { id }
+            | Request::Unknown { id }
             | Request::Since { id, .. } => self.refuse_unsupported((from, id)),
-        }
-    }
-
-    fn on_aux_request(&mut self, requester: (ConnId, RequestId), color: Color, request: AuxRequest) {
-        let (from, _) = requester;
-        match request {
-            AuxRequest::PayloadFilter(filter) => {
-                if let Some(subscription) = self.readers.subscriptions.get_mut((from, filter.subscription)) {
-                    subscription.omitted_tags = filter.tags;
-                }
-            }
-            // Reports are optional, and a staged append may still be dropped. The client waits for its number (I14).
-            AuxRequest::StagedQuery(_) => {}
-            AuxRequest::Stats { upto } => {
-                self.reads().query(requester, color, QueryKind::Stats(Count::new(upto, Goal::Tally)), None, 0)
-            }
-            AuxRequest::Shard(request) if request.shard != self.io.shard => {
-                self.io.fail(requester, Failure::NoSuchShard(request.shard));
-            }
-            AuxRequest::Shard(request) => match request.ask {
-                // A request from within the process has not passed the decoder, which makes the same check.
-                Ask::Command(Command::Finish(finish)) if !finish.is_valid() => self.refuse_unsupported(requester),
-                ask => self.exports.on_request(requester, ask, &mut self.io),
-            },
-            AuxRequest::Malformed(_) => self.refuse_unsupported(requester),
-            // The server answers these itself.
-            AuxRequest::Value { .. }
-            | AuxRequest::Unknown { .. }
-            | AuxRequest::SpentTags
-            | AuxRequest::Quota(_)
-            | AuxRequest::Labels(_)
-            | AuxRequest::CheckExtensions
-            | AuxRequest::DeleteColor
-            | AuxRequest::Locate
-            | AuxRequest::Operation(_)
-            | AuxRequest::Access(_) => self.refuse_unsupported(requester),
         }
     }
 
@@ -705,14 +679,12 @@ impl Replica {
     }
 
     /// Whether the checkpoint at `upto` ends a copy, so that the replica cannot do without it.
-    #[doc(hidden)]
     #[must_use]
     pub fn ends_copy_at(&self, upto: Lsn) -> bool {
         self.role.copied_upto() == Some(upto)
     }
 
     /// Whether a checkpoint is written and not durable yet.
-    #[doc(hidden)]
     #[must_use]
     pub fn is_writing_checkpoint(&self) -> bool {
         self.io.writes.has_checkpoint()
@@ -736,7 +708,6 @@ impl Replica {
     }
 
     /// The first record that was found without an intact copy, and is not repaired or deleted yet.
-    #[doc(hidden)]
     #[must_use]
     pub fn first_lost(&self) -> Option<(Color, SeqNum)> {
         self.repairs.first_lost(&self.state)
@@ -755,21 +726,18 @@ impl Replica {
     }
 
     /// Like [`Self::nonce_of`], also for a closed session that still answers retries.
-    #[doc(hidden)]
     #[must_use]
     pub fn nonce_of_known(&self, session: flexlog_protocol::SessionId) -> Option<uuid::Uuid> {
         self.state.sessions.get(session).map(|session| session.nonce)
     }
 
     /// Whether this nonce names an open session.
-    #[doc(hidden)]
     #[must_use]
     pub fn has_nonce(&self, nonce: uuid::Uuid) -> bool {
         self.state.sessions.by_nonce(nonce).is_some()
     }
 
     /// The number of open sessions whose nonces begin with these 64 bits.
-    #[doc(hidden)]
     #[must_use]
     pub fn sessions_with_prefix(&self, prefix: u64) -> usize {
         self.state.sessions.count_with_prefix(prefix)
@@ -787,14 +755,12 @@ impl Replica {
     }
 
     /// The number that no reader of `color` passes here.
-    #[doc(hidden)]
     #[must_use]
     pub fn readable_end(&self, color: Color) -> SeqNum {
         self.state.readable_end(color)
     }
 
     /// A number above all records of `color` here, committed or not.
-    #[doc(hidden)]
     #[must_use]
     pub fn numbered_end(&self, color: Color) -> SeqNum {
         self.state.numbered_end(color)
@@ -807,7 +773,6 @@ impl Replica {
     }
 
     /// The last untrimmed number up to `upto` that is not known to be a hole.
-    #[doc(hidden)]
     #[must_use]
     pub fn last_record_upto(&self, color: Color, upto: SeqNum) -> Option<SeqNum> {
         let narrow = self.state.colors.get(color).and_then(|state| state.narrow());
@@ -815,7 +780,6 @@ impl Replica {
     }
 
     /// A warning, if the gaps between the records of compacted colors are near their limit.
-    #[doc(hidden)]
     #[must_use]
     pub fn gap_warning(&self) -> Option<String> {
         let percent = self.state.colors.packed_percent_if_high()?;
@@ -827,14 +791,12 @@ impl Replica {
     }
 
     /// Whether compaction may remove these records. It leaves a tenth of the space for gaps to aborted transactions.
-    #[doc(hidden)]
     #[must_use]
     pub fn has_space_to_compact(&self, color: Color, ranges: &[std::ops::Range<SeqNum>]) -> bool {
         self.state.colors.has_space_within(flexlog_protocol::holes::MAX_PACKED_BYTES / 10 * 9, color, ranges)
     }
 
     /// Whether a committed entry has made `number` a hole. That may be forgotten once it is trimmed.
-    #[doc(hidden)]
     #[must_use]
     pub fn is_hole(&self, color: Color, number: SeqNum) -> bool {
         self.state.colors.holes(color).contains(number)
@@ -885,6 +847,6 @@ mod tests {
     fn every_step_is_validated() {
         let mut replica = fresh();
         replica.state.log.mark_persisted(Lsn(1));
-        replica.handle_internal(Time(0), Input::Tick, &mut Vec::new());
+        replica.handle(Time(0), Input::Tick, &mut Vec::new());
     }
 }

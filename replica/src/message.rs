@@ -3,9 +3,14 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use flexlog_protocol::api::{Answer, AppendRequest, Request, StagedReport};
+use flexlog_protocol::api::{Answer, AppendRequest, Request, RequestId};
+use flexlog_protocol::block::Block;
+use flexlog_protocol::holes::NumberSet;
+use flexlog_protocol::journal::JournalWrite;
 use flexlog_protocol::media::{Query, ReadError, Room};
 use flexlog_protocol::peer::{LeaderEnvelope, PeerMessage, ToLeader, ToMember};
+use flexlog_protocol::refill::{CopyRange, RefillMessage};
+use flexlog_protocol::summary::{self, SummaryQuery};
 use flexlog_protocol::{
     Append, Color, Entry, Epoch, Incarnation, Lsn, Position, Record, ReplicaId, SeqNum, Tag, Token, ViewNumber,
 };
@@ -175,6 +180,24 @@ pub enum Input {
     },
     /// The time of [`Replica::next_deadline`](crate::Replica::next_deadline) has been reached.
     Tick,
+    /// The store can take another chunk of a rewrite of its tag journal.
+    JournalReady { is_damaged: bool },
+    /// The server has applied the metadata up to this view of the shard.
+    ViewKnown(ViewNumber),
+    /// The store has written more of a refill.
+    RefillAdvanced,
+    /// A refill has ended. Its ranges are durable, except for `missing`.
+    Refilled { copy: u64, missing: Vec<CopyRange> },
+    /// A read in flight has reached the archive, and may take long.
+    ReadsArchive(FetchId),
+    /// The records that an [`Output::Scan`] has found.
+    Scanned { fetch: FetchId, records: Block },
+    /// The answer to an [`Output::Summarize`].
+    Summarized { fetch: FetchId, query: Box<SummaryQuery>, summary: Box<summary::Summary> },
+    /// Asks which records are followed by `limit` bytes of visible records below `upto`, to within a 64th of that.
+    /// [`Answer::Since`] has the number above them. If there are none, or the count is unfinished, the answer is
+    /// that to a request for statistics.
+    FindExcess { from: ConnId, id: RequestId, color: Color, upto: SeqNum, limit: u64 },
 }
 
 /// A write that the store must make, in order.
@@ -263,13 +286,6 @@ pub enum Output {
     },
     /// Discard these staged appends.
     DropStaged(Vec<Token>),
-    /// A report for a client that queried its staged appends. A replica sends none.
-    Staged {
-        /// The client.
-        to: ConnId,
-        /// The appends that are staged here.
-        report: StagedReport,
-    },
     /// A message to the shard leader.
     ToLeader(LeaderEnvelope<ToLeader>),
     /// A message to another member.
@@ -292,6 +308,18 @@ pub enum Output {
     Lost(Damage),
     /// The member has stopped accepting writes. It still serves settled records.
     Stopped(String),
+    /// Changes the store's tag journal.
+    Journal(JournalWrite),
+    /// Lets the store discard the records of these holes.
+    Remove { color: Color, numbers: NumberSet },
+    /// Gets as much as possible of `ranges` from the donor's files, and answers with [`Input::Refilled`].
+    StartRefill { donor: ReplicaId, copy: u64, upto: Lsn, ranges: Vec<CopyRange> },
+    /// A peer's message that the engine should act on.
+    Refill { from: ReplicaId, copy: u64, message: RefillMessage },
+    /// A fetch for a subscription, which [`Input::Scanned`] may answer too.
+    Scan(Fetch),
+    /// Asks the store for a summary, under the id of `fallback`. If it has none, that is fetched instead.
+    Summarize { query: Box<SummaryQuery>, fallback: Box<Fetch> },
 }
 
 /// The reason why a member cannot start from its store's contents.

@@ -3,8 +3,8 @@
 //! The entry that frees a slot has no condition. So the member selects the idle tags as of its last entry, and the
 //! leader writes only if the color has got no numbers since. Otherwise the member catches up, and selects again.
 
-use flexlog_protocol::api::Failure;
-use flexlog_protocol::internal::{Answer, ToLeader};
+use flexlog_protocol::api::{Answer, Failure};
+use flexlog_protocol::peer::ToLeader;
 use flexlog_protocol::quota::Release;
 use flexlog_protocol::transfer::Phase;
 use flexlog_protocol::{Color, Lsn, SeqNum, Tag, Time};

@@ -6,9 +6,9 @@
 use std::collections::VecDeque;
 use std::ops::Range;
 
-use flexlog_protocol::api::Failure;
+use flexlog_protocol::api::{Answer, Failure};
 use flexlog_protocol::holes::{MAX_REMOVED_RANGES, are_runs};
-use flexlog_protocol::internal::{Answer, ToLeader};
+use flexlog_protocol::peer::ToLeader;
 use flexlog_protocol::transfer::Phase;
 use flexlog_protocol::{Color, SeqNum, Time};
 

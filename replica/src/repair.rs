@@ -20,18 +20,17 @@ use std::ops::Range;
 
 use flexlog_protocol::api::Failure;
 use flexlog_protocol::holes::{NumberSet, Presence, is_run};
-use flexlog_protocol::internal::PeerMessage;
+use flexlog_protocol::peer::PeerMessage;
 use flexlog_protocol::{Color, ReplicaId, SeqNum, Tag, Time, limit, mark};
 
 use crate::catch_up::donor::{CopyRequest, Donor};
 use crate::color::ColorState;
 use crate::exports::{Exports, SnapshotRead};
-use crate::internal::Output;
 use crate::io::Io;
 use crate::message::{CopyPurpose, Damage, FetchId, Persist, Records};
 use crate::readers::{ClientFetch, QueryKind, ReadHandler, Readers};
 use crate::state::State;
-use crate::{Validity, ensure};
+use crate::{Output, Validity, ensure};
 
 /// How long a member may take to answer, in microseconds: 1 s.
 const REPLY_TIMEOUT_MICROS: u64 = 1_000_000;
@@ -512,8 +511,7 @@ impl RepairHandler<'_> {
         let covered = self.accept(color, number..end, records);
         if covered == number {
             mark!("a repair gets no record");
-            // An empty answer shows a removal that is not committed here yet. A member that has lost a record says so,
-            // unless it runs an earlier release: the repair is then retried until its upgrade.
+            // An empty answer shows a removal that is not committed here yet. A member that has lost a record says so.
             return self.on_refused(from, copy, !records.is_empty());
         }
         let records = &records[..records.partition_point(|(found, _)| *found < covered)];

@@ -3,8 +3,7 @@
 use std::collections::VecDeque;
 
 use flexlog_protocol::api::AppendRefusal;
-use flexlog_protocol::internal::ToLeader;
-use flexlog_protocol::peer::Staged;
+use flexlog_protocol::peer::{Staged, ToLeader};
 use flexlog_protocol::{Append, Color, Lsn, SessionId, ShardId, Token, limit};
 use rustc_hash::FxHashMap;
 use uuid::Uuid;

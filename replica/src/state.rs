@@ -8,15 +8,14 @@ use std::sync::Arc;
 
 use flexlog_protocol::block::Block;
 use flexlog_protocol::holes::Presence;
-use flexlog_protocol::internal::ToLeader;
-use flexlog_protocol::peer::Staged;
+use flexlog_protocol::peer::{Staged, ToLeader};
 use flexlog_protocol::quota::{INLINE_DIGEST_PREFIX, producer_of_state};
 use flexlog_protocol::transfer::{Command, Phase, PhaseChange, Placement, TagState};
 use flexlog_protocol::{Assign, Body, Color, Entry, Lsn, Marks, Note, Record, SeqNum, SessionId, Tag, Token};
 
+use crate::Output;
 use crate::color::{ColorState, Colors, OutOfOrder};
 use crate::decisions::{Decisions, Undecided};
-use crate::internal::Output;
 use crate::io::Io;
 use crate::log::{ShardLog, tag_key};
 use crate::message::{Persist, Records};

@@ -15,7 +15,7 @@ mod table;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use bytes::Bytes;
-use flexlog_protocol::internal::{TAG_MEMORY_BYTES, TAG_SLOT_BYTES};
+use flexlog_protocol::journal::{TAG_MEMORY_BYTES, TAG_SLOT_BYTES};
 use flexlog_protocol::quota::{
     INDEXED_DIGEST_PREFIX, INLINE_DIGEST_PREFIX, KEY_PREFIX, PRODUCER_PREFIX, STATE_SEPARATOR, producer_of_state,
 };

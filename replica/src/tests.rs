@@ -134,7 +134,10 @@ impl Harness {
         for output in all {
             match output {
                 Output::Persist(write) => self.written.push(write),
-                Output::Fetch(fetch) => self.fetches.push(fetch),
+                Output::Fetch(fetch) | Output::Scan(fetch) => self.fetches.push(fetch),
+                // This store has no summaries, no journal and no files.
+                Output::Summarize { fallback, .. } => self.fetches.push(*fallback),
+                Output::Journal(_) | Output::Remove { .. } | Output::StartRefill { .. } | Output::Refill { .. } => {}
                 Output::TrimTag { color, tag, upto } => {
                     self.tag_trims.insert((color, tag), upto);
                     self.discard_removed();
@@ -288,7 +291,7 @@ impl Harness {
 
     fn open_session(&mut self, nonce: u128) -> SessionId {
         let nonce = Uuid::from_u128(nonce);
-        let request = Request::OpenSession { id: 1, shard: SHARD, nonce };
+        let request = Request::OpenSession { id: 1, shard: SHARD, nonce, early: false };
         self.step(Input::Request { from: CLIENT, request });
         self.commit(Body::OpenSession { nonce });
         SessionId { epoch: Epoch(self.epoch), lsn: Lsn(self.lsn) }
@@ -680,7 +683,7 @@ fn a_nonce_opens_one_session_which_is_acknowledged_on_commit() {
     harness.seal(1);
     harness.commit(Body::NewView(view(1)));
     let nonce = Uuid::from_u128(5);
-    let open = Request::OpenSession { id: 1, shard: SHARD, nonce };
+    let open = Request::OpenSession { id: 1, shard: SHARD, nonce, early: false };
     assert_eq!(harness.ask(open.clone()), [to_leader(1, ToLeader::OpenSession { nonce })]);
     harness.write(Body::OpenSession { nonce });
     harness.sync();
@@ -784,7 +787,7 @@ fn a_trim_is_written_by_the_leader_and_takes_effect_when_committed() {
     assert_eq!(harness.ask(next), [answer(Answer::Trimmed { id: 9, point: n(1, 0) })]);
     let beyond = harness.ask(Request::Trim { id: 9, color: COLOR, upto: n(1, 5) });
     let why = Failure::TrimBeyondTail { upto: n(1, 5), tail: n(1, 2) };
-    assert_eq!(harness.tail(&beyond, n(1, 2)), [answer(Answer::Failed { id: 9, why })]);
+    assert_eq!(harness.tail(&beyond, n(1, 2)), [answer(Answer::failed(9, why))]);
 }
 
 fn subscribe(harness: &mut Harness, from: SeqNum, credit: u64) -> Vec<Output> {

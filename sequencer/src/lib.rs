@@ -10,18 +10,17 @@
 //! **Natural batching.** `handle` processes one input and emits only messages that cannot be batched. The rest
 //! accumulate until `flush`, which the caller invokes whenever no input is waiting. Batches therefore grow under load
 //! without a timer, and an idle system adds no delay.
+//!
+//! This crate is internal: any release may change it.
+
+#![allow(missing_docs, reason = "the crate is internal")]
 
 mod checks;
-#[doc(hidden)]
-pub mod internal;
-#[doc(hidden)]
 pub mod planted;
 pub mod position;
-mod released;
 mod requests;
 mod rounds;
 mod shard;
 
-pub use position::{self as tree, Sequencer};
-pub use released::{Input, Output};
-pub use shard::{LeaderPhase, MAX_UNCOMMITTED_ENTRIES, ShardLeader, Status, StopReason, ViewOutcome};
+pub use position::Sequencer;
+pub use shard::{Input, LeaderPhase, MAX_UNCOMMITTED_ENTRIES, Output, ShardLeader, Status, StopReason, ViewOutcome};

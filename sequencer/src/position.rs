@@ -424,13 +424,13 @@ impl Sequencer {
 
     fn on_child(&mut self, child: usize, from: Incarnation, message: ToParent, out: &mut Vec<Output>) {
         match message {
-            ToParent::Sealed { by, nth, colors } if by == self.me => {
-                self.on_report(child, from, Report::decode(nth, colors), out)
+            ToParent::Sealed { by, nth, colors, missing } if by == self.me => {
+                self.on_report(child, from, Report { nth, colors, missing }, out)
             }
             _ if self.children.incarnation(child) != Some(from) => self.ignored.stale += 1,
             _ if !self.children.has_reported(child) => self.ignored.out_of_turn += 1,
             ToParent::RequestSeal => self.ignored.out_of_turn += 1,
-            ToParent::Sealed { by, nth, colors } => {
+            ToParent::Sealed { by, nth, colors, .. } => {
                 if self.parent.add_report(by, nth, child, colors) {
                     self.answer_seals(out);
                 } else if let Some((_, nth)) = self.parent.pending_seals().find(|(pending, _)| *pending == by)

@@ -30,6 +30,7 @@ mod lateness;
 mod leading;
 mod log;
 mod members;
+mod message;
 mod numbering;
 mod recovery;
 mod sealing;
@@ -45,16 +46,15 @@ mod view_tests;
 use std::collections::VecDeque;
 
 use flexlog_protocol::fast_path::PROBE_ROUND;
-use flexlog_protocol::internal::{ToLeader, ToMember};
-use flexlog_protocol::peer::FromParent;
+use flexlog_protocol::peer::{FromParent, ToLeader, ToMember};
 use flexlog_protocol::{Epoch, Incarnation, Lsn, ReplicaId, ShardId, Time, Token, View};
 
 use crate::checks::ensure;
-use crate::internal::{Input, Output};
 use context::Context;
 use leading::Leading;
 pub use log::MAX_UNCOMMITTED_ENTRIES;
 use members::{MAX_MEMBERS, MemberSet};
+pub use message::{Input, Output};
 pub use recovery::StopReason;
 use sealing::Sealing;
 pub use views::ViewOutcome;
@@ -162,7 +162,6 @@ impl ShardLeader {
 
     /// Probes the members that have sent nothing lately, so that an idle shard also drops an absent one. Call it about
     /// once a second.
-    #[doc(hidden)]
     pub fn probe_members(&mut self, now: Time, out: &mut Vec<Output>) {
         if matches!(&self.role, Role::Leading(leading) if leading.serves()) {
             let silent = self.cx.detector.next_round(now, self.cx.views.members());
@@ -181,7 +180,6 @@ impl ShardLeader {
     }
 
     /// Whether the learner follows the log, and must still prove that it is fast.
-    #[doc(hidden)]
     #[must_use]
     pub fn has_learner_on_probation(&self) -> bool {
         let Context { views, lateness, .. } = &self.cx;
@@ -190,7 +188,6 @@ impl ShardLeader {
 
     /// The replica that is a late member, or is kept out of the view for being slow, with its recent response time and
     /// that of the other members, in microseconds.
-    #[doc(hidden)]
     #[must_use]
     pub fn slow_replica(&self, now: Time) -> Option<(ReplicaId, u64, u64)> {
         let Context { views, lateness, .. } = &self.cx;
@@ -213,22 +210,13 @@ impl ShardLeader {
         may_drop
     }
 
-    /// Has members tell appends apart by the times of their records too. Every replica must support that.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn comparing_times(mut self, is_on: bool) -> Self {
-        self.cx.compares_times = is_on;
-        self
-    }
-
     /// Lowers the time after which members that make no progress are dropped to `timeout_micros`, if it is longer.
     pub fn drop_after(&mut self, timeout_micros: u64) {
         self.cx.detector.timeout = self.cx.detector.timeout.min(timeout_micros);
     }
 
-    /// [`Self::start`] with internal messages.
-    #[doc(hidden)]
-    pub fn start_internal(&mut self, now: Time, out: &mut Vec<Output>) {
+    /// Seals the members.
+    pub fn start(&mut self, now: Time, out: &mut Vec<Output>) {
         self.cx.now = now;
         match self.view().members.len() {
             1..=MAX_MEMBERS => self.cx.broadcast(&ToMember::Seal),
@@ -238,9 +226,8 @@ impl ShardLeader {
         self.finish_step(out);
     }
 
-    /// [`Self::handle`] with internal messages.
-    #[doc(hidden)]
-    pub fn handle_internal(&mut self, now: Time, input: Input, out: &mut Vec<Output>) {
+    /// Processes one input. Adds to `out` the outputs that cannot wait for [`ShardLeader::flush`].
+    pub fn handle(&mut self, now: Time, input: Input, out: &mut Vec<Output>) {
         self.cx.now = now;
         if self.cx.views.writes_paused() && may_write(&input) {
             self.deferred.push_back(input);
@@ -254,18 +241,17 @@ impl ShardLeader {
         self.finish_step(out);
     }
 
-    /// [`Self::flush`] with internal messages.
-    #[doc(hidden)]
-    pub fn flush_internal(&mut self, out: &mut Vec<Output>) {
+    /// Sends the accumulated entries, commit, settlements, requests and tail round.
+    pub fn flush(&mut self, out: &mut Vec<Output>) {
         if let Role::Leading(leading) = &mut self.role {
             leading.flush(&mut self.cx);
         }
         self.finish_step(out);
     }
 
-    /// [`Self::do_without`] with internal messages.
-    #[doc(hidden)]
-    pub fn do_without_internal(&mut self, now: Time, replica: ReplicaId, out: &mut Vec<Output>) {
+    /// Reports that a member's store has failed or does not open. The shard does not wait for it if the view can drop
+    /// it.
+    pub fn do_without(&mut self, now: Time, replica: ReplicaId, out: &mut Vec<Output>) {
         let Some(slot) = self.cx.views.slot_of(replica) else { return };
         self.cx.now = now;
         self.cx.detector.enable();
@@ -310,14 +296,12 @@ impl ShardLeader {
     }
 
     /// [`Status::last`], without the scan of all sessions that a status needs.
-    #[doc(hidden)]
     #[must_use]
     pub fn last_lsn(&self) -> Lsn {
         if let Role::Leading(leading) = &self.role { leading.last_lsn() } else { self.status().last }
     }
 
     /// The number of entries whose commit was timed, and the sum of their times in microseconds.
-    #[doc(hidden)]
     #[must_use]
     pub fn commit_times(&self) -> (u64, u64) {
         self.cx.commit_times.totals

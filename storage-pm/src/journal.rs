@@ -14,7 +14,7 @@ use bytes::Bytes;
 use flexlog_planted::planted_bug;
 use flexlog_protocol::Time;
 use flexlog_protocol::checksum::{crc32c, crc32c_append};
-use flexlog_protocol::internal::{JOURNAL_CHUNK_BYTES, JournalStore, JournalWrite};
+use flexlog_protocol::journal::{JOURNAL_CHUNK_BYTES, JournalStore, JournalWrite};
 use flexlog_protocol::media::Background;
 use rustc_hash::FxHashSet;
 use tracing::warn;

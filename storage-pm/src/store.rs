@@ -26,15 +26,14 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use flexlog_protocol::holes::NumberSet;
-use flexlog_protocol::internal::{JournalStore, RefillStore};
+use flexlog_protocol::journal::JournalStore;
 use flexlog_protocol::media::{
     Background, Device, FenceId, LaterScrub, LogStore, Query, ReadError, Reading, Recovered, Room, Scanning,
     StoreError, Usage,
 };
+use flexlog_protocol::refill::RefillStore;
 use flexlog_protocol::summary::{Summarizing, SummaryQuery};
-use flexlog_protocol::{
-    Append, Assign, Body, Color, Entry, Extended, Guard, Incarnation, Lsn, Record, SeqNum, Tag, Time, Token,
-};
+use flexlog_protocol::{Append, Assign, Body, Color, Entry, Guard, Incarnation, Lsn, Record, SeqNum, Tag, Time, Token};
 use rustc_hash::FxHashMap;
 
 use crate::codec::{
@@ -339,7 +338,7 @@ impl<D: Device> ReplicaStore<D> {
     #[inline]
     fn stage_leaving(&mut self, append: &Append, reserve: usize) -> Result<(), StoreError> {
         if let Some(Guard::Extended(_)) = append.guard() {
-            self.log.require_version(Extended::VERSION)?;
+            self.log.require_version(6)?;
         }
         let before = self.log.head();
         let entry = self.put_append_leaving(Kind::Staged, append, reserve)?;

@@ -1,6 +1,6 @@
 //! The features that older programs cannot handle, and what a cluster needs before it uses each.
 
-use flexlog_protocol::record::EXTENDED_WIRE_VERSION;
+use flexlog_protocol::wire::VERSION as EXTENDED_WIRE_VERSION;
 
 use crate::nodes::ROOT;
 use crate::operations::Tree;

@@ -4,11 +4,10 @@
 use std::time::Duration;
 
 use clap::Args;
-use flexlog_node::links::{Dial, InternalEvent as Event, Links, Peer};
+use flexlog_node::links::{Dial, Event, Links, Peer};
 use flexlog_protocol::api::Role;
-use flexlog_protocol::internal::NodeMessage;
 use flexlog_protocol::net::tcp;
-use flexlog_protocol::peer::{FromParent, PositionEnvelope, ToParent};
+use flexlog_protocol::peer::{FromParent, NodeMessage, PositionEnvelope, ToParent};
 use flexlog_protocol::{Color, Epoch, Incarnation, Position, wire};
 use tokio::net::TcpListener;
 use tokio::task::spawn_local;
@@ -53,7 +52,7 @@ pub(super) fn request_bytes() -> usize {
     let message = ToParent::Order { batch: 100_000, color: Color(1), count: 1 };
     let mut content = bytes::BytesMut::new();
     let message = NodeMessage::Up { to: Position(0), message: PositionEnvelope { from: me, to: Some(me), message } };
-    wire::encode_run(&[message], wire::Capabilities::ALL, &mut content);
+    wire::encode_run(&[message], &mut content);
     let parcel = wire::Parcel { seq: 100_000, more: false, content: content.freeze() };
     let mut frame = bytes::BytesMut::new();
     // It is far smaller than a frame may be.
@@ -99,18 +98,18 @@ impl Child {
 
     fn say(&self, to: Option<Incarnation>, message: ToParent) -> Outcome<()> {
         let message = NodeMessage::Up { to: self.parent, message: PositionEnvelope { from: self.me, to, message } };
-        Ok(self.links.send_internal(Peer::Position(self.parent), &[message])?)
+        Ok(self.links.send(Peer::Position(self.parent), &[message])?)
     }
 
     fn hear(&mut self, granted: &mut Vec<u64>) -> Outcome<()> {
-        while let Some(event) = self.links.next_internal() {
+        while let Some(event) = self.links.next() {
             match event {
                 Event::Message(NodeMessage::Down { message: PositionEnvelope { from, message, .. }, .. }) => {
                     match message {
                         FromParent::Grant { batch, .. } => granted.push(batch),
                         FromParent::Seal { by, nth } => {
                             self.above = Some(from);
-                            self.say(Some(from), ToParent::Sealed { by, nth, colors: Vec::new() })?;
+                            self.say(Some(from), ToParent::Sealed { by, nth, colors: Vec::new(), missing: [].into() })?;
                         }
                         _ => {}
                     }
@@ -140,7 +139,7 @@ impl Target for Child {
     }
 
     async fn answered(&mut self, into: &mut Vec<u64>) -> Outcome<()> {
-        self.links.send_internal(Peer::Position(self.parent), &self.batch)?;
+        self.links.send(Peer::Position(self.parent), &self.batch)?;
         self.batch.clear();
         while into.is_empty() {
             self.links.ready().await;

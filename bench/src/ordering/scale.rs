@@ -12,7 +12,7 @@ use clap::Args;
 use flexlog_protocol::peer::{Child, FromParent, ToParent};
 use flexlog_protocol::{Color, Epoch, Incarnation, Position, ShardId};
 use flexlog_sequencer::Sequencer;
-use flexlog_sequencer::tree::{Input, Output};
+use flexlog_sequencer::position::{Input, Output};
 use serde::Serialize;
 use serde_json::json;
 use uuid::Uuid;
@@ -153,7 +153,7 @@ impl Simulation {
                     self.plan(arrival, Event::Arrive(to.0 as usize, Some(from), Input::Parent(message)));
                 }
                 Output::Shard { to, message: FromParent::Seal { by, nth } } => {
-                    let message = ToParent::Sealed { by, nth, colors: Vec::new() };
+                    let message = ToParent::Sealed { by, nth, colors: Vec::new(), missing: [].into() };
                     self.plan(now, Event::Arrive(from, None, Input::Shard { from: to, message }));
                 }
                 Output::Shard { message: FromParent::Grant { .. }, .. } => {

@@ -7,8 +7,7 @@
 use rustc_hash::FxHashMap;
 use uuid::Uuid;
 
-use flexlog_protocol::api::{Failure, RequestId};
-use flexlog_protocol::internal::{Answer, AuxRequest, FailureCode, Request};
+use flexlog_protocol::api::{Answer, Failure, FailureCode, Request, RequestId};
 use flexlog_protocol::{Time, Token};
 
 use super::NEVER;
@@ -56,13 +55,13 @@ struct Call<C> {
 impl<C> Call<C> {
     /// `None` for requests that are about one node, or whose late duplicate could undo a later request.
     fn hedge_after(&self) -> Option<u64> {
-        use Request::{Aux, Colors, Lookup, Read, ReadNext, ReadPrev, SeekTime, Stable, Tail, Trim};
+        use Request::{Colors, Locate, Lookup, Read, ReadNext, ReadPrev, SeekTime, Stable, Stats, Tail, Trim};
         match &self.request {
             Lookup { retention, .. } => retention.is_nothing().then_some(HEDGE_LOOKUP_MICROS),
             Colors { .. } => Some(HEDGE_LOOKUP_MICROS),
             Read { .. } | ReadNext { .. } | ReadPrev { .. } | Tail { .. } | Trim { .. } => Some(HEDGE_READ_MICROS),
-            Aux { request: AuxRequest::Stats { .. }, .. } | SeekTime { .. } | Stable { .. } => Some(HEDGE_READ_MICROS),
-            Aux { request: AuxRequest::Locate, .. } => Some(HEDGE_LOOKUP_MICROS),
+            Stats { .. } | SeekTime { .. } | Stable { .. } => Some(HEDGE_READ_MICROS),
+            Locate { .. } => Some(HEDGE_LOOKUP_MICROS),
             _ => None,
         }
     }
@@ -77,8 +76,10 @@ impl<C> Call<C> {
 
     /// Whether another node may succeed where one has failed like this.
     fn may_succeed_elsewhere(&self, code: FailureCode) -> bool {
-        let needs_metadata = matches!(self.request, Request::Lookup { .. } | Request::Colors { .. })
-            || matches!(self.request, Request::Aux { request: AuxRequest::DeleteColor | AuxRequest::Labels(_), .. });
+        let needs_metadata = matches!(
+            self.request,
+            Request::Lookup { .. } | Request::Colors { .. } | Request::DeleteColor { .. } | Request::Labels { .. }
+        );
         needs_metadata && code == FailureCode::Metadata
     }
 
@@ -92,7 +93,7 @@ impl<C> Call<C> {
 
     /// The undecided record that blocks this call, if it is a read.
     fn in_doubt(&self, decision: Token) -> Option<InDoubt> {
-        use Request::{Aux, Read, ReadNext, ReadPrev, SeekTime};
+        use Request::{Read, ReadNext, ReadPrev, SeekTime, Stats};
         match (self.to, &self.request) {
             (
                 To::Shard(shard),
@@ -100,16 +101,11 @@ impl<C> Call<C> {
                 | ReadNext { color, .. }
                 | ReadPrev { color, .. }
                 | SeekTime { color, .. }
-                | Aux { color, .. }),
+                | Stats { color, .. }),
             ) => Some(InDoubt { decision, color, shard }),
             _ => None,
         }
     }
-}
-
-/// A sequencer of a release without moves takes a `Locate` for a request to a replica, and would never be ready for it.
-fn is_unknown_to_node(request: &Request, code: FailureCode) -> bool {
-    matches!(request, Request::Aux { request: AuxRequest::Locate, .. }) && code == FailureCode::NoReplica
 }
 
 /// The open calls.
@@ -232,14 +228,6 @@ impl<C> Calls<C> {
         if let Some(call) = self.open.get_mut(&id) {
             call.slow.retain(|slow| *slow != from);
         }
-        let answer = match answer {
-            Answer::Failed { id, code, .. }
-                if self.open.get(&id).is_some_and(|call| is_unknown_to_node(&call.request, code)) =>
-            {
-                Answer::failed(id, Failure::Unsupported("moves of colors".to_owned()))
-            }
-            answer => answer,
-        };
         if let Answer::Failed { code, why, .. } = &answer
             && let Some(call) = self.open.get_mut(&id).filter(|call| call.may_succeed_elsewhere(*code))
         {

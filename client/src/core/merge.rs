@@ -140,7 +140,7 @@ mod tests {
                     Delivery::Records { records, upto } => {
                         prop_assert!(upto.to_raw() >= self.upto, "it went back");
                         self.upto = upto.to_raw();
-                        for (number, record) in records {
+                        for (number, record) in records.to_records() {
                             prop_assert!(number < upto);
                             prop_assert_eq!(costs.next().map(|(_, cost)| *cost), Some(delivered_cost(&record)));
                             prop_assert!(self.points.last().is_none_or(|point| number.to_raw() > *point));
@@ -254,11 +254,11 @@ mod tests {
         assert_eq!(merge.records(0, vec![record(6), record(8)], n(9)), Merged::default());
         let merged = merge.records(1, vec![record(7)], n(8));
         let records = vec![record(6), record(7)];
-        assert_eq!(merged.deliveries, [Delivery::Records { records, upto: n(8) }]);
+        assert_eq!(merged.deliveries, [Delivery::Records { records: records.into_iter().collect(), upto: n(8) }]);
         assert_eq!(merged.passed.iter().map(|(part, _)| *part).collect::<Vec<_>>(), [0, 1]);
         assert_eq!(merge.records(1, vec![], n(8)), Merged::default());
         let merged = merge.records(1, vec![], n(20));
-        assert_eq!(merged.deliveries, [Delivery::Records { records: vec![record(8)], upto: n(9) }]);
+        assert_eq!(merged.deliveries, [Delivery::Records { records: [record(8)].into_iter().collect(), upto: n(9) }]);
     }
 
     #[test]
@@ -267,7 +267,7 @@ mod tests {
         merge.records(0, vec![record(3), record(4)], n(5));
         let merged = merge.records(1, vec![record(3), record(4)], n(5));
         let records = vec![record(3), record(4)];
-        assert_eq!(merged.deliveries, [Delivery::Records { records, upto: n(5) }]);
+        assert_eq!(merged.deliveries, [Delivery::Records { records: records.into_iter().collect(), upto: n(5) }]);
         assert_eq!((merged.passed, merged.dropped), (vec![(0, 33), (0, 33)], vec![(1, 33), (1, 33)]));
     }
 
@@ -280,7 +280,7 @@ mod tests {
         assert_eq!(merged.dropped, [(0, 33)]);
         assert_eq!(merge.trimmed(0, n(4)), Merged::default());
         let merged = merge.records(1, vec![record(4)], n(12));
-        assert_eq!(merged.deliveries, [Delivery::Records { records: vec![record(9)], upto: n(10) }]);
+        assert_eq!(merged.deliveries, [Delivery::Records { records: [record(9)].into_iter().collect(), upto: n(10) }]);
         assert_eq!(merged.dropped, [(1, 33)]);
     }
 }

@@ -9,13 +9,12 @@ use std::sync::Arc;
 
 use rustc_hash::{FxHashMap, FxHashSet};
 
-use flexlog_protocol::api::{AppendRefusal, Failure, Status};
-use flexlog_protocol::internal::{Answer, AuxRequest, FailureCode, Request};
+use flexlog_protocol::api::{Answer, AppendRefusal, Failure, FailureCode, Request, Status};
 use flexlog_protocol::transfer::Placement;
 use flexlog_protocol::{Color, Condition, Guard, ShardId, Time, Token};
 
 use super::nodes::To;
-use super::{AppendFailure, BlockDelivery, CallFailure, Caller, Core, LOOKUP_MICROS};
+use super::{AppendFailure, CallFailure, Caller, Core, Delivery, LOOKUP_MICROS};
 
 /// How long a node's notice explains its refusals, in microseconds. It repeats the notice while that holds.
 pub(crate) const NOTICE_MICROS: u64 = 3_000_000;
@@ -110,8 +109,7 @@ pub(crate) fn is_pinned(guard: Option<&Guard>) -> bool {
     guard.is_some_and(|guard| matches!(guard, Guard::One(Condition::Decided(_))) || Placement::of(guard).is_some())
 }
 
-/// Whether a failed `Locate` leaves the location unknown. Any other failure means a deleted color, or a node of an
-/// earlier release.
+/// Whether a failed `Locate` leaves the location unknown. Any other failure means a deleted color.
 pub(crate) fn is_inconclusive(why: &Failure) -> bool {
     matches!(why.code(), FailureCode::Metadata | FailureCode::OverLimit)
 }
@@ -136,7 +134,7 @@ impl<A, C, S: Clone> Core<A, C, S> {
 
     /// Requests a color's location. If it was moved, [`Moves::newest`] is updated before the outcome is delivered.
     pub(crate) fn locate(&mut self, deadline: Time, color: Color, waiter: Option<C>) {
-        self.ask(deadline, To::Home, Caller::Locator(color, waiter), |id| AuxRequest::Locate.about(id, color));
+        self.ask(deadline, To::Home, Caller::Locator(color, waiter), |id| Request::Locate { id, color });
     }
 
     /// Handles a sign that a color may have been moved.
@@ -255,7 +253,7 @@ impl<A, C, S: Clone> Core<A, C, S> {
                 self.call_done(now, (caller, Err(CallFailure::Failed(why.clone()))));
             }
             for (subscription, stream) in self.subscriptions.streams.at(shard) {
-                let (failed, out) = (BlockDelivery::Failed(why.clone()), &mut self.outcomes.deliveries);
+                let (failed, out) = (Delivery::Failed(why.clone()), &mut self.outcomes.deliveries);
                 self.subscriptions.deliver(subscription, stream, failed, &mut self.routing, out);
             }
             let colors: Vec<_> = self.sessions.at_mut(shard).iter_mut().flat_map(|session| session.abandon()).collect();

@@ -21,7 +21,7 @@ use std::sync::Arc;
 
 #[cfg(test)]
 use flexlog_planted::planted_bug;
-use flexlog_protocol::internal::{Answer, Request};
+use flexlog_protocol::api::{Answer, Request};
 use rustc_hash::FxHashSet;
 use uuid::Uuid;
 

@@ -5,8 +5,7 @@
 //! wait, and is repeated while any do. If no lookup has named the decision's shard, a node's status provides its
 //! addresses. A shard is removed only after all its commits are resolved, so a decision on a removed shard is an abort.
 
-use flexlog_protocol::api::{ShardInfo, Status};
-use flexlog_protocol::internal::{Answer, Request};
+use flexlog_protocol::api::{Answer, Request, ShardInfo, Status};
 use flexlog_protocol::{Color, Note, ReplicaId, ShardId, Time, Token};
 
 use super::moves::is_removed;

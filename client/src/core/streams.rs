@@ -7,11 +7,10 @@
 use rustc_hash::FxHashMap;
 use uuid::Uuid;
 
-use flexlog_protocol::api::{Failure, PayloadFilter, RequestId};
+use flexlog_protocol::api::{Answer, Failure, MAX_FILTER_TAGS, Request, RequestId};
 use flexlog_protocol::block::Block;
-use flexlog_protocol::internal::{Answer, AuxRequest, Request};
 use flexlog_protocol::limits::MAX_SUBSCRIPTIONS_PER_CONNECTION;
-use flexlog_protocol::{Color, Record, SeqNum, ShardId, Tag, Time, Token, extend_enum};
+use flexlog_protocol::{Color, SeqNum, ShardId, Tag, Time, Token};
 
 use super::anchors::Anchors;
 use super::backoff::Backoff;
@@ -59,7 +58,7 @@ pub enum Delivery {
     /// Records in order. Everything below `upto` has now been delivered.
     Records {
         /// May be empty.
-        records: Vec<(SeqNum, Record)>,
+        records: Block,
         /// Exclusive.
         upto: SeqNum,
     },
@@ -67,17 +66,6 @@ pub enum Delivery {
     Trimmed(SeqNum),
     /// The subscription has ended.
     Failed(Failure),
-}
-
-extend_enum! {
-    /// A [`Delivery`] whose records are in a block.
-    #[doc(hidden)]
-    #[derive(Clone, PartialEq, Eq, Debug)]
-    pub enum BlockDelivery extends Delivery {
-        Records { records: Block, upto: SeqNum },
-        Trimmed(point: SeqNum),
-        Failed(why: Failure),
-    }
 }
 
 #[derive(Clone, Debug)]
@@ -267,7 +255,7 @@ impl Streams {
         answer: Answer,
         routing: &mut Routing,
         in_doubt: &mut Option<InDoubt>,
-    ) -> Option<BlockDelivery> {
+    ) -> Option<Delivery> {
         let id = stream_of(request);
         // A move must not exceed the anchor's limit, which would end the stream.
         let may_move = self.open.len() <= MAX_SUBSCRIPTIONS_PER_CONNECTION;
@@ -300,18 +288,18 @@ impl Streams {
                     stream.node = node;
                     self.dirty.push(id);
                 }
-                Some(BlockDelivery::Records { records, upto: stream.wanted.from })
+                Some(Delivery::Records { records, upto: stream.wanted.from })
             }
             Answer::Trimmed { point, .. } if point >= next => {
                 stream.wanted.from = point.above();
-                Some(BlockDelivery::Trimmed(point))
+                Some(Delivery::Trimmed(point))
             }
             Answer::Failed { why: Failure::NotReady(_), .. } => {
                 (stream.asked, stream.retry_at) = (false, Some(self.backoff.next(now)));
                 routing.move_on(To::Shard(stream.shard), from);
                 None
             }
-            Answer::Failed { why, .. } => self.open.remove(&id).map(|_| BlockDelivery::Failed(why)),
+            Answer::Failed { why, .. } => self.open.remove(&id).map(|_| Delivery::Failed(why)),
             Answer::Pending { decision, .. } => {
                 stream.blocked_by = Some(decision);
                 *in_doubt = Some(InDoubt { decision, color: stream.wanted.color, shard: stream.shard });
@@ -390,8 +378,8 @@ impl Streams {
             } else {
                 // No credit until the filter is installed.
                 into.push(Request::Subscribe { id, color, tag, from, credit: 0 });
-                let tags = stream.omitted.iter().take(PayloadFilter::MAX_TAGS).cloned().collect();
-                into.push(AuxRequest::PayloadFilter(PayloadFilter { subscription: id, tags }).about(0, color));
+                let tags = stream.omitted.iter().take(MAX_FILTER_TAGS).cloned().collect();
+                into.push(Request::PayloadFilter { color, subscription: id, tags });
                 into.push(Request::Credit { id, bytes: credit });
             }
         }

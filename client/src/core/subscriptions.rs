@@ -16,7 +16,7 @@ use flexlog_protocol::{ShardId, Tag};
 
 use super::merge::Merge;
 use super::nodes::Routing;
-use super::streams::{BlockDelivery, Streams, Wanted};
+use super::streams::{Delivery, Streams, Wanted};
 
 /// The smallest window of a stream, in bytes. Credit is returned in batches, so a smaller window could stall forever at
 /// a large record.
@@ -95,10 +95,10 @@ impl<S: Clone> Subscriptions<S> {
         }
     }
 
-    pub(super) fn fail_all(&mut self, why: &Failure, routing: &mut Routing, out: &mut Vec<(S, BlockDelivery)>) {
+    pub(super) fn fail_all(&mut self, why: &Failure, routing: &mut Routing, out: &mut Vec<(S, Delivery)>) {
         let ids: Vec<_> = self.open.keys().copied().collect();
         for id in ids {
-            self.deliver(id, id, BlockDelivery::Failed(why.clone()), routing, out);
+            self.deliver(id, id, Delivery::Failed(why.clone()), routing, out);
         }
     }
 
@@ -111,17 +111,17 @@ impl<S: Clone> Subscriptions<S> {
         &mut self,
         id: RequestId,
         stream: RequestId,
-        delivery: BlockDelivery,
+        delivery: Delivery,
         routing: &mut Routing,
-        out: &mut Vec<(S, BlockDelivery)>,
+        out: &mut Vec<(S, Delivery)>,
     ) {
         let Some(subscription) = self.open.get_mut(&id) else { return };
         let merged = match (delivery, &mut subscription.merge) {
-            (BlockDelivery::Records { records, upto }, Some(merge)) => {
+            (Delivery::Records { records, upto }, Some(merge)) => {
                 merge.records((stream - id) as usize, records.to_records(), upto)
             }
-            (BlockDelivery::Trimmed(point), Some(merge)) => merge.trimmed((stream - id) as usize, point),
-            (failed @ BlockDelivery::Failed(_), _) => {
+            (Delivery::Trimmed(point), Some(merge)) => merge.trimmed((stream - id) as usize, point),
+            (failed @ Delivery::Failed(_), _) => {
                 out.push((subscription.handle.clone(), failed));
                 return self.end(id, routing);
             }
@@ -134,7 +134,7 @@ impl<S: Clone> Subscriptions<S> {
             }
         }
         out.extend(
-            merged.deliveries.into_iter().map(|delivery| (subscription.handle.clone(), BlockDelivery::from(delivery))),
+            merged.deliveries.into_iter().map(|delivery| (subscription.handle.clone(), Delivery::from(delivery))),
         );
         for (part, cost) in merged.dropped {
             self.streams.consumed(id + part as u64, cost, routing);

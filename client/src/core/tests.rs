@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use flexlog_protocol::api::{Answer, AppendRequest, Appended, Request, StagedReport};
+use flexlog_protocol::api::{Answer, AppendRequest, Appended, Request};
 use flexlog_protocol::limits::TOKEN_WINDOW;
 use flexlog_protocol::{Assign, Epoch, Lsn, ReplicaId, SessionId, Token, View, ViewNumber};
 
@@ -81,7 +81,7 @@ impl Bench {
     /// Answers the request to open a session, which must be pending.
     fn open(&mut self) -> Uuid {
         let sent = self.send();
-        let [Request::OpenSession { id, shard: SHARD, nonce }] = sent.as_slice() else { panic!("{sent:?}") };
+        let [Request::OpenSession { id, shard: SHARD, nonce, .. }] = sent.as_slice() else { panic!("{sent:?}") };
         self.core.answer(self.now, HOME, Answer::SessionOpened { id: *id, session: self.session });
         *nonce
     }
@@ -143,14 +143,10 @@ pub(super) fn busy_session() -> ShardSession<u32> {
 }
 
 #[test]
-fn staged_appends_are_neither_queried_nor_taken_for_durable() {
+fn an_append_without_a_number_is_not_durable() {
     let mut bench = Bench::with_appends(1);
     assert_eq!(bench.core.want_durable(bench.core.last_ticket(SHARD).unwrap()), None);
     assert_eq!(bench.send(), []);
-    let view = shard_info(&[""; 3]).view;
-    let report =
-        StagedReport { shard: SHARD, session: bench.session, seqs: vec![1], members: view.members.clone(), view };
-    bench.core.answer(bench.now, HOME, report.to_answer());
     bench.core.take_durable(|waiter| panic!("{waiter} has no number"));
     assert_eq!(bench.done(), []);
 }
@@ -492,7 +488,7 @@ fn an_opening_is_asked_again_with_the_same_nonce() {
     let Request::OpenSession { nonce: again, .. } = bench.send().remove(0) else { panic!() };
     assert_eq!(nonce, again);
     let why = Failure::NotReady("no leaf".into());
-    bench.core.answer(bench.now, HOME, Answer::Failed { id, why });
+    bench.core.answer(bench.now, HOME, Answer::failed(id, why));
     assert!(bench.send().is_empty());
     bench.pass(1_000);
     assert_eq!(bench.open(), nonce);
@@ -504,7 +500,7 @@ fn a_session_that_is_refused_fails_what_waits_for_it() {
     let mut bench = Bench::new();
     bench.submit(1);
     let Request::OpenSession { id, .. } = bench.send().remove(0) else { panic!() };
-    bench.core.answer(bench.now, HOME, Answer::Failed { id, why: Failure::TooManySessions });
+    bench.core.answer(bench.now, HOME, Answer::failed(id, Failure::TooManySessions));
     assert_eq!(bench.done(), [(1, Err(AppendFailure::NoSession(Failure::TooManySessions)))]);
     bench.submit(2);
     bench.open();
@@ -546,7 +542,7 @@ fn calls_are_asked_again_and_answered_once() {
     bench.core.connected(HOME);
     assert_eq!(bench.send(), sent[1..]);
     let why = Failure::NotReady("recovering".into());
-    bench.core.answer(bench.now, HOME, Answer::Failed { id: 2, why });
+    bench.core.answer(bench.now, HOME, Answer::failed(2, why));
     assert!(bench.outcomes().calls.is_empty());
     bench.pass(500);
     assert_eq!(bench.outcomes().calls, [(8, Err(CallFailure::Deadline(Some("recovering".into()))))]);
@@ -559,12 +555,12 @@ fn a_node_that_is_not_ready_is_asked_again() {
     let mut bench = Bench::new();
     bench.core.call(Time(10_000_000), AT_SHARD, 7, |id| Request::Status { id });
     let sent = bench.send();
-    bench.core.answer(bench.now, HOME, Answer::Failed { id: 1, why: Failure::NotReady("x".into()) });
+    bench.core.answer(bench.now, HOME, Answer::failed(1, Failure::NotReady("x".into())));
     assert!(bench.send().is_empty());
     bench.pass(bench.core.next_deadline().unwrap().0);
     assert_eq!(bench.send(), sent);
     let why = Failure::Unreadable("damaged".into());
-    bench.core.answer(bench.now, HOME, Answer::Failed { id: 1, why: why.clone() });
+    bench.core.answer(bench.now, HOME, Answer::failed(1, why.clone()));
     assert_eq!(bench.outcomes().calls, [(7, Err(CallFailure::Failed(why)))]);
 }
 
@@ -633,7 +629,7 @@ fn a_subscription_resumes_where_it_stopped() {
     bench.core.answer(bench.now, HOME, delivered(id, 2..6, 1));
     let numbers = |deliveries: Vec<(u32, Delivery)>| -> Vec<u32> {
         let records = deliveries.into_iter().flat_map(|(_, delivery)| match delivery {
-            Delivery::Records { records, .. } => records,
+            Delivery::Records { records, .. } => records.to_records(),
             other => panic!("{other:?}"),
         });
         records.map(|(number, _)| number.counter()).collect()
@@ -653,12 +649,12 @@ fn a_subscription_ends_with_a_failure_or_with_its_user() {
     let id = bench.core.subscribe(&Wanted::all(Color(1), number(0)), &[SHARD], 10_000, 5);
     bench.send();
     // `NotReady` does not end it.
-    bench.core.answer(bench.now, HOME, Answer::Failed { id, why: Failure::NotReady("x".into()) });
+    bench.core.answer(bench.now, HOME, Answer::failed(id, Failure::NotReady("x".into())));
     assert!(bench.send().is_empty());
     bench.pass(5_000);
     assert!(matches!(bench.send().as_slice(), [Request::Subscribe { .. }]));
     let why = Failure::NoSuchColor("c".into());
-    bench.core.answer(bench.now, HOME, Answer::Failed { id, why: why.clone() });
+    bench.core.answer(bench.now, HOME, Answer::failed(id, why.clone()));
     assert_eq!(bench.outcomes().deliveries, [(5, Delivery::Failed(why))]);
     bench.core.unsubscribe(id);
     assert!(bench.send().is_empty());

@@ -19,7 +19,7 @@ use std::sync::Arc;
 
 #[cfg(test)]
 use flexlog_planted::planted_bug;
-use flexlog_protocol::internal::Request;
+use flexlog_protocol::api::Request;
 use rustc_hash::{FxHashMap, FxHashSet};
 
 use flexlog_protocol::api::{AppendRefusal, AppendRequest, Appended};

@@ -6,11 +6,12 @@ use std::task::Poll;
 use std::time::Duration;
 
 use flexlog_protocol::ClusterId;
+use flexlog_protocol::address;
 use flexlog_protocol::api::Hello;
 use flexlog_protocol::limits::{DEFAULT_PORT, MAX_CREDIT_BYTES};
 #[cfg(feature = "quic")]
 use flexlog_protocol::net::tls::{self, Authority, Credentials};
-use flexlog_protocol::net::{ClientConnection, Connect, ConnectError, address, tcp};
+use flexlog_protocol::net::{ClientConnection, Connect, ConnectError, tcp};
 use tokio::time::timeout;
 
 use super::shared::{Config, Settings};

@@ -5,8 +5,7 @@ use std::num::NonZeroU32;
 use std::sync::Arc;
 use std::time::Duration;
 
-use flexlog_protocol::api::{ColorInfo, Failure, Placement, RequestId, RetentionChange, Status};
-use flexlog_protocol::internal::{Answer, Request};
+use flexlog_protocol::api::{Answer, ColorInfo, Failure, Placement, Request, RequestId, RetentionChange, Status};
 use flexlog_protocol::net::ConnectError;
 use flexlog_protocol::{ClusterId, Labels, SeqNum};
 

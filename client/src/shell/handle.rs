@@ -7,13 +7,11 @@ use std::time::{Duration, SystemTime};
 use tokio::sync::oneshot;
 use tokio::task::AbortHandle;
 
-use flexlog_protocol::access::AccessRefusal;
-use flexlog_protocol::api::{Failure, RequestId, ShardInfo};
-use flexlog_protocol::internal::{Answer, AuxRequest, Request};
+use flexlog_protocol::api::{Answer, Request, RequestId, ShardInfo};
 use flexlog_protocol::net::ClientConnection;
-use flexlog_protocol::record::{AppendHints, EXTENDED_WIRE_VERSION};
+use flexlog_protocol::record::AppendHints;
 use flexlog_protocol::transfer::Placement;
-use flexlog_protocol::{ClusterId, Color, Extended, Guard, Note, Record, ShardId, Tag, Time, Token, UnixNanos};
+use flexlog_protocol::{ClusterId, Color, Guard, Note, Record, ShardId, Tag, Time, Token, UnixNanos};
 
 use super::attachment::Attachment;
 use super::shared::{AppendResult, AppendWaiter, Config, Settings, Shared, State};
@@ -222,56 +220,6 @@ impl Handle {
         NoAnswer { address: self.address(), after, trouble }
     }
 
-    /// Whether a shard's members support [`Extended`] guards; `false` if none is reachable. The error is the address of
-    /// a member that lacks support.
-    pub(crate) async fn knows_extended(&self, shard: ShardId) -> Result<bool, String> {
-        let shared = &self.shared;
-        let nodes: Vec<_> =
-            shared.state.lock().core.nodes_of(shard).map(|(node, at)| shared.connector(node, at)).collect();
-        let mut is_known = false;
-        for node in nodes {
-            match tokio::time::timeout(shared.silence_timeout(), node.connect(&shared.config.hello)).await {
-                Ok(Ok(connection)) if connection.hello.version < Extended::VERSION => return Err(connection.peer),
-                answered => is_known |= matches!(answered, Ok(Ok(_))),
-            }
-        }
-        Ok(is_known)
-    }
-
-    /// Whether a denial is from a node without extended records and labels. Such a node demands the role `admin` for
-    /// any request that it does not know, and granting that would not help.
-    pub(crate) async fn is_denial_by_older_node(&self, refusal: Option<AccessRefusal>) -> bool {
-        let shared = &self.shared;
-        let seed = shared.config.seed_nodes.iter().find(|seed| seed.address() == shared.address);
-        let (Some(AccessRefusal::Denied), Some(seed)) = (refusal, seed) else { return false };
-        let connected = tokio::time::timeout(shared.silence_timeout(), seed.connect(&shared.config.hello)).await;
-        matches!(connected, Ok(Ok(connection)) if connection.hello.version < EXTENDED_WIRE_VERSION)
-    }
-
-    /// Fails unless all processes support extended records. An older replica would take them for damaged, and stall
-    /// its shard. Returns `None` if the client is closed.
-    async fn require_extensions(&self, deadline: Time) -> Option<Result<(), AppendFailure>> {
-        let unsupported = || Failure::Unsupported("headers and more than 8 tags: upgrade the cluster".to_owned());
-        let why = match self.call(deadline, To::Home, |id| AuxRequest::CheckExtensions.with_id(id)).await {
-            Ok(Answer::Noted { .. }) => {
-                self.shared.has_extensions.store(true, Ordering::Relaxed);
-                return Some(Ok(()));
-            }
-            Err(CallError::Stopped) => return None,
-            Err(CallError::NoAnswer(_)) => return Some(Err(AppendFailure::NotSent)),
-            // An older node looks for the color 0.
-            Ok(_) | Err(CallError::Unexpected | CallError::Failed(Failure::NoSuchColor(_))) => unsupported(),
-            Err(CallError::Failed(why)) => {
-                if self.is_denial_by_older_node(why.access_refusal()).await {
-                    unsupported()
-                } else {
-                    why
-                }
-            }
-        };
-        Some(Err(AppendFailure::NoSession(why)))
-    }
-
     /// Records the locations of shards, including those without a known color.
     pub(crate) fn learn_shards(&self, shards: Vec<ShardInfo>) {
         self.input(|state| state.core.learn_shards(NodeId::HOME, &shards, ""));
@@ -298,12 +246,6 @@ impl Handle {
         turn: usize,
         Submission { color, name, mut records, guard, deadline, merged, mut hints, is_awaited }: Submission<'_>,
     ) -> Option<Result<Submitted, AppendFailure>> {
-        if !self.shared.has_extensions.load(Ordering::Relaxed)
-            && records.iter().any(Record::is_extended)
-            && let Err(failure) = Box::pin(self.require_extensions(deadline)).await?
-        {
-            return Some(Err(failure));
-        }
         // Set the timestamp once, so that it is the same on every replica and in every retry.
         let now = UnixNanos::from(SystemTime::now());
         let is_import = guard.as_ref().and_then(Placement::of).is_some();
@@ -418,7 +360,7 @@ impl Handle {
     ) -> super::Answered {
         let (waiter, answer) = oneshot::channel();
         self.begin(|state| {
-            state.core.call_internal(deadline, to, waiter, request);
+            state.core.call(deadline, to, waiter, request);
             self.shared.tick_by(state, deadline);
         });
         answer

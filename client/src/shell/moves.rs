@@ -6,8 +6,7 @@ use std::sync::atomic::Ordering;
 use tokio::sync::oneshot;
 
 use flexlog_protocol::Color;
-use flexlog_protocol::api::{ColorInfo, Failure};
-use flexlog_protocol::internal::Answer;
+use flexlog_protocol::api::{Answer, ColorInfo, Failure};
 
 use super::Handle;
 use crate::core::CallFailure;

@@ -10,8 +10,7 @@ use rustc_hash::FxHashMap;
 use tokio::sync::{Notify, oneshot};
 use tokio::time::Instant;
 
-use flexlog_protocol::api::Hello;
-use flexlog_protocol::internal::{Answer, Request};
+use flexlog_protocol::api::{Answer, Hello, Request};
 use flexlog_protocol::net::Connect;
 use flexlog_protocol::{Color, SeqNum, ShardId, Time};
 
@@ -19,7 +18,7 @@ use super::Dialer;
 use super::failed::{Failed, StoppedColors, cause_of};
 use super::turns::Queues;
 use crate::access::{Notices, Secret};
-use crate::core::{AppendOutcomes, CallFailure, Completed, Core, NEVER, NodeId, SILENCE_MICROS, SessionKey};
+use crate::core::{AppendOutcomes, CallFailure, Core, NEVER, NodeId, Outcomes, SILENCE_MICROS, SessionKey};
 use crate::fork::Mutex;
 use crate::subscription::Inbox;
 
@@ -166,8 +165,6 @@ pub(super) struct Shared {
     pub room: Notify,
     /// Whether the core knows of any move. Until it does, a request needs no lock to find its color.
     pub has_moves: AtomicBool,
-    /// Whether all processes of the cluster are known to support extended records.
-    pub has_extensions: AtomicBool,
     pub config: Config,
     /// The address of the seed node that answered first.
     pub address: String,
@@ -206,7 +203,6 @@ impl Shared {
             manager: Notify::new(),
             room: Notify::new(),
             has_moves: false.into(),
-            has_extensions: false.into(),
             config,
             address,
             start: Instant::now(),
@@ -278,7 +274,7 @@ impl Shared {
     /// Applies an input to the core, and delivers the resulting outcomes. Called by the task of `busy` or by the
     /// manager.
     pub(super) fn update(&self, busy: Option<NodeId>, input: impl FnOnce(&mut State)) {
-        let mut outcomes = Completed::default();
+        let mut outcomes = Outcomes::default();
         let mut state = self.state.lock();
         // A close with a deadline does not wait for the connection tasks.
         if state.stopped {
@@ -289,7 +285,7 @@ impl Shared {
             self.has_moves.store(true, Ordering::Release);
         }
         let is_handing_over = state.core.moves().is_any_leaving();
-        state.core.take_outcomes_internal(&mut outcomes);
+        state.core.take_outcomes(&mut outcomes);
         // Under the lock: the next deliveries, from another task, must not overtake these.
         outcomes.deliveries.into_iter().for_each(|(inbox, delivery)| inbox.put(delivery));
         let has_new_delay = state.core.take_new_delay();
@@ -314,14 +310,14 @@ impl Shared {
     pub(super) fn take_requests(&self, link: &Link, outbox: &mut Vec<Request>) -> bool {
         let now = self.now();
         let mut state = self.state.lock();
-        state.core.take_requests_internal(now, link.node, outbox);
+        state.core.take_requests(now, link.node, outbox);
         if !outbox.is_empty()
             && let Some(deadline) = state.core.next_deadline()
         {
             self.tick_by(&mut state, deadline);
         }
         if state.is_over() {
-            state.core.close_sessions_internal(link.node, outbox);
+            state.core.close_sessions(link.node, outbox);
             return true;
         }
         link.dismissed.load(Ordering::Relaxed)

@@ -10,11 +10,8 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until};
 
 use flexlog_protocol::access::AccessRefusal;
-use flexlog_protocol::api::{self, Failure};
-use flexlog_protocol::internal::{Answer, Request};
-use flexlog_protocol::net::internal::{recv, send};
+use flexlog_protocol::api::{Answer, Request};
 use flexlog_protocol::net::{CLOSING_TIME, ClientConnection, Connection, Receiver, Sender};
-use flexlog_protocol::wire::Capabilities;
 
 use super::shared::{Link, Shared};
 use crate::access::Secret;
@@ -108,9 +105,7 @@ async fn serve(
     let heard = (Instant::now(), receiver.received_bytes());
     let mut reader = Reader { shared, link, receiver, peer, inbox: Vec::new(), heard, is_full };
     let mut outbox = Vec::new();
-    let agreed = sender.as_internal().map_or(Capabilities::NONE, |sender| sender.capabilities());
     while !shared.take_requests(link, &mut outbox) {
-        reader.refuse_unsupported(&mut outbox, agreed);
         token.take().inspect(|token| token.precede(&mut outbox));
         if outbox.is_empty() {
             outbox.shrink_to(KEPT_MESSAGES);
@@ -118,7 +113,7 @@ async fn serve(
             reader.step().await?;
             continue;
         }
-        let mut sending = pin!(send(&mut *sender, &mut outbox));
+        let mut sending = pin!(sender.send(&mut outbox));
         loop {
             // The node may wait for its answers to be read before it reads requests.
             tokio::select! {
@@ -137,7 +132,7 @@ async fn serve(
 struct Reader<'a> {
     shared: &'a Shared,
     link: &'a Link,
-    receiver: Box<dyn Receiver<api::Answer>>,
+    receiver: Box<dyn Receiver<Answer>>,
     peer: String,
     inbox: Vec<Answer>,
     /// When data last arrived from the node, and the total bytes received by then.
@@ -147,20 +142,11 @@ struct Reader<'a> {
 }
 
 impl Reader<'_> {
-    /// Fails the requests that the node would not understand.
-    fn refuse_unsupported(&self, outbox: &mut Vec<Request>, agreed: Capabilities) {
-        for id in outbox.extract_if(.., |request| !agreed.has(request.needs())).filter_map(|it| it.awaited()) {
-            let why = Failure::Unsupported(format!("this request at {}: update that node", self.peer));
-            let (now, node) = (self.shared.now(), self.link.node);
-            self.shared.update(Some(node), |state| state.core.answer_internal(now, node, Answer::failed(id, why)));
-        }
-    }
-
     /// Waits for answers, which it delivers to the core, or for a notification. Cancel safe.
     async fn step(&mut self) -> Result<(), String> {
         tokio::select! {
             biased;
-            got = recv(&mut *self.receiver, &mut self.inbox) => {
+            got = self.receiver.recv(&mut self.inbox) => {
                 if !got.map_err(|error| error.to_string())? {
                     return Err(format!("{} closed the connection", self.peer));
                 }
@@ -178,7 +164,7 @@ impl Reader<'_> {
                         outcome = Err(format!("{} closed the connection: {reason}", self.peer));
                     }
                     state.notices.take_in(&answer);
-                    state.core.answer_internal(now, node, answer);
+                    state.core.answer(now, node, answer);
                 }
             });
         }
@@ -205,13 +191,9 @@ impl Reader<'_> {
 
 /// Sends the last requests, which close the sessions, and waits briefly until they no longer depend on this
 /// process. Best effort: otherwise the sessions expire.
-async fn leave(
-    mut sender: Box<dyn Sender<api::Request>>,
-    mut receiver: Box<dyn Receiver<api::Answer>>,
-    mut last: Vec<Request>,
-) {
+async fn leave(mut sender: Box<dyn Sender<Request>>, mut receiver: Box<dyn Receiver<Answer>>, mut last: Vec<Request>) {
     let goodbye = async {
-        if send(&mut *sender, &mut last).await.is_ok() && sender.finish().await.is_ok() {
+        if sender.send(&mut last).await.is_ok() && sender.finish().await.is_ok() {
             // Closing with unread answers would reset the connection.
             let drain = async move { receiver.discard().await };
             if sender.is_kernel_buffered() {

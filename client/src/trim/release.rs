@@ -3,8 +3,7 @@
 use std::num::NonZeroU64;
 use std::time::Duration;
 
-use flexlog_protocol::api::{BoundChange, Failure};
-use flexlog_protocol::internal::{Answer, Request};
+use flexlog_protocol::api::{Answer, BoundChange, Request};
 use flexlog_protocol::quota::MAX_RELEASED_TAGS;
 use flexlog_protocol::{SeqNum, Tag, labels};
 
@@ -46,8 +45,6 @@ impl Log {
     pub async fn producer_state(&self, tag: Tag) -> Result<Option<(Tag, SeqNum)>, ReadError> {
         match self.ask(0, |id, color| Request::ProducerState { id, color, tag: tag.clone() }).await {
             Ok(Answer::ProducerState { state, .. }) => Ok(state),
-            // No state is written while a cluster has an older node.
-            Err(CallError::Failed(Failure::Unsupported(_))) => Ok(None),
             other => Err(self.read_error(CallError::of(other), "the state of a Kafka producer")),
         }
     }

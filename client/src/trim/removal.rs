@@ -5,9 +5,8 @@ use std::ops::{Range, RangeInclusive};
 use std::sync::Arc;
 
 use flexlog_protocol::SeqNum;
-use flexlog_protocol::api::Failure;
+use flexlog_protocol::api::{Answer, Request};
 use flexlog_protocol::holes::MAX_REMOVED_RANGES;
-use flexlog_protocol::internal::{Answer, Request};
 
 use crate::core::moves::ColorLocation;
 use crate::error::{CallError, ReadError, TrimError};
@@ -36,7 +35,7 @@ impl Log {
     /// within one epoch. They may contain holes. The last numbers of tags stay as they are.
     ///
     /// # Errors
-    /// [`TrimError`]; `Unsupported` until the cluster is finalized. Some records may be removed. Retrying is safe.
+    /// [`TrimError`]. Some records may be removed. Retrying is safe.
     #[doc(hidden)]
     pub async fn remove_records(&self, ranges: &[Range<SeqNum>]) -> Result<(), TrimError> {
         let Some(upto) = ranges.iter().filter_map(|numbers| numbers.end.below()).max() else { return Ok(()) };
@@ -113,8 +112,6 @@ impl Log {
                     gone.extents.extend(extents);
                     gone.trimmed_holes.extend(trimmed_holes);
                 }
-                // Nothing is removed while a cluster has an older node.
-                Err(CallError::Failed(Failure::Unsupported(_))) => {}
                 other => return Err(CallError::of(other)),
             }
         }

@@ -3,7 +3,7 @@
 
 use flexlog_client::{Failure, SeqNum};
 use flexlog_protocol::access::AccessRefusal;
-use flexlog_protocol::wire::is_cluster_mismatch;
+use flexlog_protocol::wire::text::is_cluster_mismatch;
 
 #[test]
 fn refusals_of_access_keep_their_codes() {

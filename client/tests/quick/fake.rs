@@ -19,7 +19,6 @@ use flexlog_protocol::api::{
 use flexlog_protocol::entry::push_assign;
 use flexlog_protocol::limits::TOKEN_WINDOW;
 use flexlog_protocol::net::{ClientConnection, Connect, ConnectError, NodeConnection, in_process, tcp};
-use flexlog_protocol::transfer::Locate;
 use flexlog_protocol::{
     Append, Assign, ClusterId, Color, Condition, Epoch, Lsn, Note, Record, ReplicaId, SeqNum, SessionId, ShardId, Tag,
     Token, View, ViewNumber,
@@ -285,7 +284,7 @@ impl Node {
                     answers.append(&mut held);
                 }
                 for (id, sub) in subs.extract_if(.., |_, sub| state.moved.contains_key(&sub.color.0)) {
-                    answers.push(Answer::Failed { id, why: Failure::deleted(sub.color) });
+                    answers.push(Answer::failed(id, Failure::deleted(sub.color)));
                 }
                 for (id, sub) in &mut subs {
                     state.pump(which, *id, sub, &mut answers);
@@ -351,7 +350,7 @@ impl State {
                             self.logs.insert(color, Log { name, owner, width, ..Log::default() });
                             Answer::Color { id, info: self.info(color) }
                         }
-                        None => Answer::Failed { id, why: Failure::NoSuchColor(name) },
+                        None => Answer::failed(id, Failure::NoSuchColor(name)),
                     },
                 }
             }
@@ -370,7 +369,7 @@ impl State {
                 Answer::SessionOpened { id, session: *self.sessions.entry(nonce).or_insert(next) }
             }
             Request::Read { id, .. } if self.not_ready.contains(&which) => {
-                Answer::Failed { id, why: Failure::NotReady("asked to".into()) }
+                Answer::failed(id, Failure::NotReady("asked to".into()))
             }
             Request::Read { id, color, number, .. } => {
                 *self.reads.entry(which).or_default() += 1;
@@ -421,7 +420,7 @@ impl State {
             Request::Note { id, note, .. } => {
                 let answer = match self.note(note) {
                     Ok(commit) => Answer::Noted { id, commit },
-                    Err(why) => Answer::Failed { id, why },
+                    Err(why) => Answer::failed(id, why),
                 };
                 if let Some(left) = &mut self.close_after_notes {
                     *left -= 1;
@@ -447,7 +446,7 @@ impl State {
                 let log = self.logs.get_mut(&color.0).unwrap();
                 let tail = number(log.next);
                 if upto >= tail {
-                    Answer::Failed { id, why: Failure::TrimBeyondTail { upto, tail } }
+                    Answer::failed(id, Failure::TrimBeyondTail { upto, tail })
                 } else {
                     log.trimmed = log.trimmed.max(Some(upto));
                     Answer::TrimDone { id, point: log.trimmed.unwrap() }
@@ -470,10 +469,13 @@ impl State {
                 return false;
             }
             Request::Ping { id } => Answer::Pong { id, holder: false },
+            Request::Locate { id, color } => Answer::Color { id, info: self.info(color.0) },
+            Request::Bind { .. } | Request::PayloadFilter { .. } => return false,
             Request::Unsubscribe { id } => {
                 self.unsubscribed += usize::from(subs.remove(&id).is_some());
                 return false;
             }
+            other => Answer::failed(other.awaited().unwrap(), Failure::Unsupported("this request in a test".into())),
         };
         answers.push(answer);
         false
@@ -501,6 +503,7 @@ impl State {
         | Trim { id, color, .. }
         | Since { id, color, .. }
         | Aux { id, color, .. }
+        | Request::Locate { id, color }
         | Request::Note { id, note: Note::Resolve { color, .. } | Note::TrimTag { color, .. }, .. }) = request
         else {
             return None;
@@ -509,9 +512,9 @@ impl State {
         while let Some(next) = newest.and_then(|color| self.moved.get(&color)) {
             newest = *next;
         }
-        Some(match newest.filter(|_| *request == Locate { color }.to_request(id)) {
+        Some(match newest.filter(|_| *request == Request::Locate { id, color }) {
             Some(color) => Answer::Color { id, info: self.info(color) },
-            None => Answer::Failed { id, why: Failure::deleted(color) },
+            None => Answer::failed(id, Failure::deleted(color)),
         })
     }
 
@@ -617,7 +620,7 @@ impl State {
         sub.next = sub.next.max(upto);
         if !records.is_empty() || upto > sub.told {
             sub.told = upto;
-            answers.push(Answer::Delivered { id, records, upto });
+            answers.push(Answer::Delivered { id, records: Vec::into_iter(records).collect(), upto });
         }
         if let Some((number, decision)) = waiting.filter(|(n, _)| *n == sub.next)
             && sub.waits.replace(decision) != Some(decision)

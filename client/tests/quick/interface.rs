@@ -1,13 +1,12 @@
 //! The interface: its types can be named, old names keep working, and errors say what to do.
 
-use std::num::NonZeroU32;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use flexlog_client::transport::{Answer, Connection, NetError, Receiver, Request, Role, Sender, WireError};
 use flexlog_client::{
-    AppendError, AppendRefusal, AtomicAppendError, AuxError, Client, ClientConnection, ColorError, ColorSpec, Connect,
+    AppendError, AppendRefusal, AtomicAppendError, AuxError, Client, ClientConnection, ColorError, Connect,
     ConnectError, CursorError, Failure, Hello, NoAnswer, ReadError, Record, SaveError, SeqNum, StatusError,
     SubscribeError, TrimError, status,
 };
@@ -69,33 +68,6 @@ async fn an_address_that_never_answers_does_not_hold_up_the_next() {
     let connect = Client::builder().connect_timeout(Duration::from_secs(3600)).connect_any(&addresses);
     let client = tokio::time::timeout(Duration::from_secs(120), connect).await.unwrap().unwrap();
     assert_eq!(client.address(), addresses[1]);
-}
-
-#[tokio::test]
-#[allow(deprecated)]
-async fn old_names_do_what_the_new_ones_do() {
-    use flexlog_client::TogetherError::Nothing;
-    use flexlog_client::{Builder, ColorOptions};
-
-    let [one, two, three] = [1, 2, 3].map(Duration::from_secs);
-    let old = Builder::default().append_deadline(one).deadline(two).connect_deadline(three);
-    let new = Client::builder().append_timeout(one).request_timeout(two).connect_timeout(three);
-    assert_eq!(format!("{old:?}"), format!("{new:?}"));
-
-    let node = Node::new();
-    let client = Client::connect(node.serve_tcp().await).await.unwrap();
-    node.tell(|state| state.addresses = vec![client.address(); 3]);
-    for width in [0, 2] {
-        let options = ColorOptions { owner: Some("eu".into()), width, ..ColorOptions::default() };
-        let old = client.create_color(&format!("old{width}"), options).await.unwrap();
-        let spec = ColorSpec::new(format!("new{width}")).owner("eu").width(NonZeroU32::new(width));
-        let new = client.ensure_color(spec).await.unwrap();
-        assert_eq!((old.shards.len(), old.owner), (new.shards.len(), new.owner));
-        assert_eq!(new.shards.len(), width.max(1) as usize);
-    }
-    assert_eq!(client.append_together([]).await, Err(Nothing));
-    let log = client.color("old0").await.unwrap();
-    assert_eq!(client.append_together([(&log, vec![Record::new("x").unwrap()])]).await.unwrap().len(), 1);
 }
 
 #[test]

@@ -3,7 +3,6 @@
 // Helpers are outside of test functions, where the lints do not see that this is a test.
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
-mod capabilities;
 mod error_codes;
 mod fake;
 mod interface;

@@ -6,7 +6,6 @@ use flexlog_client::transport::Answer;
 use flexlog_client::{Client, ClientBuilder, ColorInfo, Failure};
 use flexlog_protocol::api::Status;
 use flexlog_protocol::transfer::{Ask, Command, Phase, PhaseChange};
-use flexlog_protocol::wire::legacy::text::is_unknown_request;
 use flexlog_protocol::{Color, Epoch, Position, ShardId};
 use flexlog_tree_config::operations::Reservation;
 use futures::future::try_join_all;
@@ -89,8 +88,6 @@ impl Cluster {
         let request = serde_json::to_vec(operation).map_err(|error| Error::Impossible(error.to_string()))?;
         match self.client.operate(request.into()).await.map_err(Error::from) {
             Ok(reply) => serde_json::from_slice(&reply).map_err(|_| outdated()),
-            // An earlier release reads the operation as a request about color 0.
-            Err(Error::Failed(why)) if is_unknown_request(&why) => Err(outdated()),
             Err(error) => Err(error),
         }
     }

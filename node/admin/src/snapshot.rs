@@ -7,8 +7,8 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use bytes::Bytes;
 use flexlog_client::Failure;
+use flexlog_protocol::api::Answer;
 use flexlog_protocol::holes::{Compacted, NumberSet, PackedHoles, counted};
-use flexlog_protocol::internal::Answer;
 use flexlog_protocol::peer::Range;
 use flexlog_protocol::transfer::{Ask, ColorImage, Command, Image, Phase, Scope};
 use flexlog_protocol::{Color, Record, SeqNum, ShardId, Tag, Token};
@@ -79,7 +79,7 @@ impl Snapshot {
     async fn fetch_image(&self, shard: ShardId) -> Result<Bytes, Error> {
         let (client, mut bytes) = (self.cluster.client(), Vec::new());
         loop {
-            match client.ask_shard_internal(shard, Ask::Image { id: self.id, offset: bytes.len() as u64 }).await? {
+            match client.ask_shard(shard, Ask::Image { id: self.id, offset: bytes.len() as u64 }).await? {
                 Answer::Aux { value: Some(piece), .. } if !piece.is_empty() => bytes.extend_from_slice(&piece),
                 _ => return Ok(bytes.into()),
             }
@@ -264,7 +264,7 @@ impl Part<'_> {
         let ask = Ask::Records { id: snapshot.id, color: self.image.color, from: self.next, upto: self.upto };
         let start = (self.shard, self.image.color, self.next);
         snapshot.unfinished.lock().insert(start);
-        let answer = client.ask_shard_internal(self.shard, ask).await?;
+        let answer = client.ask_shard(self.shard, ask).await?;
         snapshot.unfinished.lock().remove(&start);
         let (records, upto) = match answer {
             Answer::Delivered { records, upto, .. } => (records, upto),

@@ -1,16 +1,13 @@
 //! Buffers answers to clients until the server sends them, and applies backpressure: no more records are read for a
 //! client whose outbound buffer is full.
 
-use flexlog_protocol::api::{Appended, Failure};
-use flexlog_protocol::internal::Answer;
+use flexlog_protocol::api::{Answer, Appended, Failure};
 use flexlog_protocol::limits::MAX_OUTBOUND_BYTES;
 use flexlog_protocol::media::LogStore;
-use flexlog_replica::ConnId;
-use flexlog_replica::internal::Input;
+use flexlog_replica::{ConnId, Input};
 use rustc_hash::{FxHashMap, FxHashSet};
 
-use crate::internal::Message;
-use crate::{Engine, Mark, OWN};
+use crate::{Engine, Mark, Message, OWN};
 
 /// Outbound bytes above which a client counts as full. Half the limit, because as much again may be queued before the
 /// backpressure takes effect.
@@ -80,9 +77,9 @@ impl<S: LogStore> Engine<S> {
         }
     }
 
-    /// [`Self::take_answers`] with internal messages.
-    #[doc(hidden)]
-    pub fn take_answers_internal(&mut self) -> impl Iterator<Item = (ConnId, Vec<Answer>)> + use<'_, S> {
+    /// Takes the buffered answers, by connection. The caller sends them, then calls [`Engine::set_full`] for each
+    /// connection.
+    pub fn take_answers(&mut self) -> impl Iterator<Item = (ConnId, Vec<Answer>)> + use<'_, S> {
         let pending = &mut self.answers.pending;
         if !pending.is_empty() {
             pending.shrink_to(KEPT_CLIENTS.max(4 * pending.len()));
@@ -117,7 +114,6 @@ pub fn cost(answer: &Answer) -> usize {
         Answer::Appended(appended) => appended.runs.len() * 48,
         Answer::Colors { colors, .. } => colors.len() * 128,
         Answer::Aux { value, .. } => value.as_ref().map_or(0, |value| value.len()),
-        Answer::Staged(report) => size_of_val(&report.seqs[..]),
         Answer::AppendNotice(notice) => notice.why.len(),
         Answer::SpentTags { spent, .. } => spent.tags.iter().map(|tag| tag.as_bytes().len()).sum(),
         Answer::Labels { reply, .. } => {

@@ -5,15 +5,12 @@ use std::mem;
 use std::sync::Arc;
 
 use flexlog_protocol::ReplicaId;
-use flexlog_protocol::api::{AppendRefusal, AppendRequest};
-use flexlog_protocol::internal::Answer;
+use flexlog_protocol::api::{Answer, AppendRefusal, AppendRequest};
 use flexlog_protocol::media::{LogStore, Room};
-use flexlog_replica::internal::Input;
-use flexlog_replica::{ConnId, Replica};
+use flexlog_replica::{ConnId, Input, Replica};
 
 use crate::admission::Capacity;
-use crate::internal::Message;
-use crate::{Engine, Member};
+use crate::{Engine, Member, Message};
 
 impl<S: LogStore> Engine<S> {
     pub(crate) fn append(&mut self, from: ConnId, request: &Arc<AppendRequest>) {
@@ -37,14 +34,12 @@ impl<S: LogStore> Engine<S> {
     }
 
     /// Whether so many appends of a connection are held that it should not be read.
-    #[doc(hidden)]
     #[must_use]
     pub fn has_backlog(&self, conn: ConnId) -> bool {
         self.admission.exceeds_share(conn)
     }
 
     /// The bytes of the appends that wait for the stores.
-    #[doc(hidden)]
     #[must_use]
     pub fn held_bytes(&self) -> usize {
         self.admission.held_bytes()

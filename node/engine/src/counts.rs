@@ -127,7 +127,6 @@ impl<S: LogStore> Engine<S> {
     }
 
     /// Takes what was staged for each color since the last call.
-    #[doc(hidden)]
     pub fn take_traffic(&mut self) -> FxHashMap<Color, Written> {
         std::mem::take(&mut self.traffic.0)
     }

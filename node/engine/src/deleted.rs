@@ -3,8 +3,7 @@
 use flexlog_protocol::Color;
 use flexlog_protocol::media::LogStore;
 use flexlog_protocol::transfer::Phase;
-use flexlog_replica::Replica;
-use flexlog_replica::internal::Input;
+use flexlog_replica::{Input, Replica};
 
 use crate::{Engine, OWN};
 
@@ -16,7 +15,6 @@ impl<S: LogStore> Engine<S> {
 
     /// A count that rises whenever a member may have forgotten a color. A copy of the metadata from before then
     /// cannot tell that color from a new one.
-    #[doc(hidden)]
     #[must_use]
     pub fn forgettings(&self) -> u64 {
         self.replicas().map(Replica::forgettings).sum()

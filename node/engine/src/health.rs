@@ -16,7 +16,7 @@ impl<S: LogStore> Engine<S> {
         let Some(cores) = &mut self.cores else { return };
         let Some(shard) = cores.shard_of(replica) else { return };
         if let Some(leader) = cores.leader_mut(shard) {
-            leader.do_without_internal(self.now, replica, &mut self.leader_out);
+            leader.do_without(self.now, replica, &mut self.leader_out);
             self.route_leader(shard);
         }
     }

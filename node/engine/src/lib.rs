@@ -18,36 +18,32 @@
 //! finished, and at its deadline ([`Engine::next_deadline`]). It promises that writes reach each store in the order in
 //! which its member issued them, that a member learns of durable writes only after the fence that covers them, and that
 //! one fence covers all queued writes.
+//!
+//! This crate is internal: any release may change it.
+
+#![allow(missing_docs, reason = "the crate is internal")]
 
 use std::collections::{BTreeSet, VecDeque};
 use std::mem;
 
-use flexlog_protocol::api::{Failure, ReplicaStatus, SpentTags};
-use flexlog_protocol::holes::has_removal;
-use flexlog_protocol::internal::{Answer, AuxRequest, NodeMessage, Request, ToLeader, ToMember};
+use flexlog_protocol::api::{Answer, Failure, ReplicaStatus, Request, SpentTags};
 use flexlog_protocol::media::{Background, LogStore, Room};
-use flexlog_protocol::peer::Peer;
+use flexlog_protocol::peer::{NodeMessage, Peer, ToLeader, ToMember};
 use flexlog_protocol::{Color, Incarnation, Position, ReplicaId, SeqNum, ShardId, Time, View};
-use flexlog_replica::internal::Input;
-use flexlog_replica::{ConnId, Fetch};
-use flexlog_sequencer::{Sequencer, ShardLeader, ViewOutcome, internal as leader, tree};
+use flexlog_replica::{ConnId, Fetch, Input};
+use flexlog_sequencer::{self as leader, Sequencer, ShardLeader, ViewOutcome, position as tree};
 
-#[doc(hidden)]
 pub mod abandoned;
-#[doc(hidden)]
 pub mod access;
 mod admission;
 mod answers;
 mod appends;
-#[doc(hidden)]
 pub mod cleaner;
 mod counts;
 mod deleted;
 mod duty;
 mod growth;
 mod health;
-#[doc(hidden)]
-pub mod internal;
 mod large_records;
 mod members;
 mod missing;
@@ -55,7 +51,6 @@ mod missing;
 mod planted;
 mod position;
 mod refill;
-mod released;
 mod routing;
 mod scrub;
 mod slow;
@@ -67,14 +62,13 @@ mod validate;
 
 use admission::Admission;
 use answers::Answers;
-pub use answers::FULL_BYTES;
+pub use answers::{FULL_BYTES, cost};
 pub use counts::{MemberState, Stopwatch, Written};
 pub use duty::Duty;
 pub use growth::Growth;
 pub use members::{Member, ReadDone, SlowRead, StoreAt, restore};
 use position::PositionCores;
 pub use position::{Claimed, PositionConfig, ShardConfig};
-pub use released::{Message, cost};
 use routing::has_entries;
 pub use slow::Slow;
 pub use trace::{Mark, Tracer};
@@ -84,6 +78,17 @@ const MAX_SEARCHES: usize = 64;
 
 /// The connection id of the server's internal requests, which enforce retention. No client has this id.
 pub const OWN: ConnId = ConnId(u64::MAX);
+
+/// A message inside the process, and the core that it is addressed to.
+#[derive(Clone, Debug)]
+pub enum Message {
+    /// For the member at this index.
+    Member(usize, Input),
+    /// For the leader of this shard.
+    Leader(ShardId, leader::Input),
+    /// For the position's sequencer.
+    Sequencer(tree::Input),
+}
 
 /// An event that the engine's caller must handle.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -115,11 +120,9 @@ pub struct Engine<S> {
     /// Status of this process's replicas whose stores did not open.
     unopened: Vec<ReplicaStatus>,
     cores: Option<PositionCores>,
-    queue: released::Queue,
+    queue: VecDeque<Message>,
     /// Outgoing messages, in order for each destination process.
     remote: Vec<(Peer, Vec<NodeMessage>)>,
-    /// Those that [`Engine::remote_messages`] has converted, and its caller has not taken.
-    released_remote: Vec<(Peer, Vec<flexlog_protocol::peer::NodeMessage>)>,
     answers: Answers,
     reads: Vec<SlowRead>,
     work: Vec<(StoreAt, Background)>,
@@ -127,8 +130,6 @@ pub struct Engine<S> {
     searches: VecDeque<(usize, Fetch)>,
     large_records: large_records::LargeRecords,
     searched: usize,
-    /// See [`Engine::may_send_removals`].
-    may_send_removals: bool,
     admission: Admission,
     /// The space for appends as last announced to the members.
     announced_space: Room,
@@ -147,7 +148,7 @@ pub struct Engine<S> {
     tracer: Option<Tracer>,
     /// The time passed to the latest call of [`Engine::run`].
     now: Time,
-    member_out: Vec<flexlog_replica::internal::Output>,
+    member_out: Vec<flexlog_replica::Output>,
     leader_out: Vec<leader::Output>,
     sequencer_out: Vec<tree::Output>,
 }
@@ -163,16 +164,14 @@ impl<S> Engine<S> {
             members,
             unopened: Vec::new(),
             cores: position.map(PositionCores::new),
-            queue: released::Queue::default(),
+            queue: VecDeque::new(),
             remote: Vec::new(),
-            released_remote: Vec::new(),
             answers: Answers::default(),
             reads: Vec::new(),
             work: Vec::new(),
             searches: VecDeque::new(),
             large_records: large_records::LargeRecords::default(),
             searched: 0,
-            may_send_removals: false,
             admission: Admission::default(),
             announced_space: Room::default(),
             events: Vec::new(),
@@ -212,28 +211,7 @@ impl<S: LogStore> Engine<S> {
         self.with_anchors(anchors)
     }
 
-    /// From the next claim on, has members tell appends apart by their times too. Every replica must support that.
-    #[doc(hidden)]
-    pub fn set_compares_times(&mut self, is_on: bool) {
-        if let Some(cores) = &mut self.cores {
-            cores.compares_times = is_on;
-        }
-    }
-
-    /// Undoes [`Engine::set_compares_times`] at once, for a replica whose digests would differ from all others. Returns
-    /// whether it was on.
-    #[doc(hidden)]
-    pub fn stop_comparing_times(&mut self) -> bool {
-        let Some(cores) = self.cores.as_mut().filter(|cores| cores.compares_times) else { return false };
-        cores.compares_times = false;
-        if cores.held.is_some() {
-            self.events.push(Event::ClaimAgain);
-        }
-        true
-    }
-
     /// Like [`Engine::with_fast_path`], with any replicas as anchors. That is safe, but only a local one is faster.
-    #[doc(hidden)]
     #[must_use]
     pub fn with_anchors(mut self, anchors: Vec<ReplicaId>) -> Self {
         if let Some(cores) = &mut self.cores {
@@ -289,10 +267,10 @@ impl<S: LogStore> Engine<S> {
         self.cores.iter_mut().for_each(|cores| cores.note_view(shard, view));
         let members = self.members.iter().enumerate().filter(|(_, member)| member.replica.shard() == shard);
         for (index, Member { id, replica, .. }) in members {
-            self.queue.push_back(internal::Message::Member(index, Input::ViewKnown(view.number)));
+            self.queue.push_back(Message::Member(index, Input::ViewKnown(view.number)));
             let is_newer = replica.view().is_some_and(|known| known.number < view.number);
             if is_newer && !view.members.contains(id) && !replica.is_outside() {
-                self.queue.push_back(internal::Message::Member(index, Input::LeftOut));
+                self.queue.push_back(Message::Member(index, Input::LeftOut));
             }
         }
     }
@@ -302,13 +280,13 @@ impl<S: LogStore> Engine<S> {
     pub fn lead(&mut self, now: Time, incarnation: Incarnation, claimed: Claimed) {
         let Some(cores) = &mut self.cores else { return };
         // Messages queued for the old sequencer and leaders must not reach the new ones.
-        self.queue.retain(|message| matches!(message, internal::Message::Member(..)));
+        self.queue.retain(|message| matches!(message, Message::Member(..)));
         self.serving = false;
         self.stopped = None;
         cores.lead(incarnation, claimed, &mut self.sequencer_out);
         self.route_sequencer();
         self.now = now;
-        self.for_each_leader(|leader, out| leader.start_internal(now, out));
+        self.for_each_leader(|leader, out| leader.start(now, out));
         self.skip_failed_replicas();
         self.present_all();
     }
@@ -343,7 +321,7 @@ impl<S: LogStore> Engine<S> {
     fn present(&mut self, replica: ReplicaId) {
         let shard = self.cores.as_ref().and_then(|cores| cores.shard_of(replica));
         if let Some(shard) = shard.filter(|_| self.reached.contains(&replica)) {
-            self.queue.push_back(internal::Message::Leader(shard, leader::Input::Present(replica)));
+            self.queue.push_back(Message::Leader(shard, leader::Input::Present(replica)));
         }
     }
 
@@ -352,14 +330,14 @@ impl<S: LogStore> Engine<S> {
         if let Some(cores) = &mut self.cores {
             cores.set_replicas(shard, replicas.clone());
         }
-        self.queue.push_back(internal::Message::Leader(shard, leader::Input::Replicas(replicas.clone())));
+        self.queue.push_back(Message::Leader(shard, leader::Input::Replicas(replicas.clone())));
         replicas.into_iter().for_each(|replica| self.present(replica));
     }
 
     /// Takes the outcome of an [`Event::ChangeView`]. Call [`Engine::run`] next.
     pub fn view_decided(&mut self, by: Incarnation, shard: ShardId, outcome: ViewOutcome) {
         if self.cores.as_ref().and_then(PositionCores::incarnation) == Some(by) {
-            self.queue.push_back(internal::Message::Leader(shard, leader::Input::View(outcome)));
+            self.queue.push_back(Message::Leader(shard, leader::Input::View(outcome)));
             // A dropped member may have stayed connected, and then no link announces it again. An abandoned learner
             // still waits out its backoff.
             if outcome == ViewOutcome::Applied {
@@ -373,7 +351,7 @@ impl<S: LogStore> Engine<S> {
     pub fn depose(&mut self) {
         let Some(cores) = &mut self.cores else { return };
         cores.depose();
-        self.queue.retain(|message| matches!(message, internal::Message::Member(..)));
+        self.queue.retain(|message| matches!(message, Message::Member(..)));
         self.serving = false;
         self.stopped = None;
         self.flush_due = None;
@@ -391,32 +369,30 @@ impl<S: LogStore> Engine<S> {
         }
     }
 
-    /// [`Self::remote`] with internal messages.
-    #[doc(hidden)]
-    pub fn remote_internal(&mut self, message: NodeMessage) {
+    /// Takes a message from a core of another process. Call [`Engine::run`] next.
+    pub fn remote(&mut self, message: NodeMessage) {
         match message {
             NodeMessage::ToMember { to, message, .. } => {
                 if has_entries(&message) {
                     self.trace(Mark::Told);
                 }
                 if let Some(index) = self.members.iter().position(|member| member.id == to) {
-                    self.queue.push_back(internal::Message::Member(index, Input::Leader(message)));
+                    self.queue.push_back(Message::Member(index, Input::Leader(message)));
                 }
             }
             NodeMessage::ToLeader { shard, from, message } => {
-                self.may_send_removals |= has_removal(&message.message);
                 if matches!(message.message, ToLeader::Persisted(_)) {
                     self.trace(Mark::Heard);
                 }
-                self.queue.push_back(internal::Message::Leader(shard, leader::Input::Member { from, message }));
+                self.queue.push_back(Message::Leader(shard, leader::Input::Member { from, message }));
             }
             NodeMessage::Peer { from, to, message, .. } => self.send_to_peer(from, to, message),
             NodeMessage::Up { to, message } if self.holds(to) => {
                 let from = message.from.position;
-                self.queue.push_back(internal::Message::Sequencer(tree::Input::Child { from, message }));
+                self.queue.push_back(Message::Sequencer(tree::Input::Child { from, message }));
             }
             NodeMessage::Down { to, message } if self.holds(to) => {
-                self.queue.push_back(internal::Message::Sequencer(tree::Input::Parent(message)));
+                self.queue.push_back(Message::Sequencer(tree::Input::Parent(message)));
             }
             // Sent to another position that had this address before.
             NodeMessage::Up { .. } | NodeMessage::Down { .. } => {}
@@ -432,7 +408,7 @@ impl<S: LogStore> Engine<S> {
         match (peer, &self.cores) {
             (Peer::Replica(replica), cores) => {
                 if let Some(shard) = cores.as_ref().and_then(|cores| cores.shard_with(replica)) {
-                    self.queue.push_back(internal::Message::Leader(shard, leader::Input::Lost(replica)));
+                    self.queue.push_back(Message::Leader(shard, leader::Input::Lost(replica)));
                     // The replica may still be connected, and can then rejoin.
                     self.present(replica);
                 }
@@ -444,23 +420,22 @@ impl<S: LogStore> Engine<S> {
                 let held = cores.incarnation().map(|me| me.epoch);
                 for (index, member) in self.members.iter().enumerate() {
                     if held < Some(member.replica.summary().epoch) {
-                        self.queue.push_back(internal::Message::Member(index, Input::LeaderReplaced(position)));
+                        self.queue.push_back(Message::Member(index, Input::LeaderReplaced(position)));
                     }
                 }
             }
             (Peer::Position(position), Some(cores)) if cores.config.parent == Some(position) => {
-                self.queue.push_back(internal::Message::Sequencer(tree::Input::ParentReplaced));
+                self.queue.push_back(Message::Sequencer(tree::Input::ParentReplaced));
             }
             (Peer::Position(position), Some(_)) => {
-                self.queue.push_back(internal::Message::Sequencer(tree::Input::ChildReplaced(position)));
+                self.queue.push_back(Message::Sequencer(tree::Input::ChildReplaced(position)));
             }
             (Peer::Position(position), None) => self.broadcast(|| Input::LeaderReplaced(position)),
         }
     }
 
-    /// [`Self::remote_messages`] with internal messages.
-    #[doc(hidden)]
-    pub fn remote_messages_internal(&mut self) -> impl Iterator<Item = (Peer, &mut Vec<NodeMessage>)> {
+    /// Outgoing messages, in order for each destination process. The caller clears the lists.
+    pub fn remote_messages(&mut self) -> impl Iterator<Item = (Peer, &mut Vec<NodeMessage>)> {
         self.remote.iter_mut().filter(|(_, messages)| !messages.is_empty()).map(|(peer, messages)| (*peer, messages))
     }
 
@@ -480,9 +455,8 @@ impl<S: LogStore> Engine<S> {
         (0..count).map(|i| first.wrapping_add(i) % count).find(serves).unwrap_or(first % count)
     }
 
-    /// As [`Engine::request`], for a request that is already decoded.
-    #[doc(hidden)]
-    pub fn decoded_request(&mut self, from: ConnId, request: Request) {
+    /// Queues a client's request. Call [`Engine::run`] next.
+    pub fn request(&mut self, from: ConnId, request: Request) {
         match request {
             Request::Append(request) => {
                 self.trace(Mark::Received);
@@ -506,15 +480,12 @@ impl<S: LogStore> Engine<S> {
                 self.answer(from, Answer::failed(id, why));
             }
             // The connection's reader may have changed since it subscribed; members ignore unknown subscriptions.
-            // Each member reports its own staged appends.
-            Request::Credit { .. }
-            | Request::Unsubscribe { .. }
-            | Request::Aux { request: AuxRequest::StagedQuery(_), .. } => {
+            Request::Credit { .. } | Request::Unsubscribe { .. } => {
                 self.broadcast(|| Input::Request { from, request: request.clone() });
             }
             request => {
                 let reader = self.reader_of(from);
-                self.queue.push_back(internal::Message::Member(reader, Input::Request { from, request }));
+                self.queue.push_back(Message::Member(reader, Input::Request { from, request }));
             }
         }
     }
@@ -525,14 +496,6 @@ impl<S: LogStore> Engine<S> {
         self.broadcast(|| Input::CommitsDelayed);
     }
 
-    /// Records that this client receives the codes of failures, until it disconnects.
-    #[doc(hidden)]
-    pub fn enable_failure_codes(&mut self, conn: ConnId) {
-        for member in &mut self.members {
-            member.replica.enable_failure_codes(conn);
-        }
-    }
-
     /// Reports that a client has disconnected. Its appends continue.
     pub fn disconnected(&mut self, conn: ConnId) {
         self.set_full(conn, false);
@@ -541,14 +504,14 @@ impl<S: LogStore> Engine<S> {
     }
 
     fn broadcast(&mut self, input: impl Fn() -> Input) {
-        self.queue.extend((0..self.members.len()).map(|index| internal::Message::Member(index, input())));
+        self.queue.extend((0..self.members.len()).map(|index| Message::Member(index, input())));
     }
 
     /// Reports that [`Engine::next_deadline`] has passed.
     pub fn tick(&mut self) {
         self.broadcast(|| Input::Tick);
         let shards = self.cores.iter().flat_map(PositionCores::shards);
-        self.queue.extend(shards.map(|shard| internal::Message::Leader(shard, leader::Input::Tick)));
+        self.queue.extend(shards.map(|shard| Message::Leader(shard, leader::Input::Tick)));
     }
 
     /// When to call [`Engine::tick`], unless something else happens first.
@@ -571,8 +534,8 @@ impl<S: LogStore> Engine<S> {
         self.now = now;
         self.search_on();
         loop {
-            while let Some(message) = self.next_message_internal() {
-                self.step_internal(now, message);
+            while let Some(message) = self.next_message() {
+                self.step(now, message);
             }
             if !self.answers.is_empty() {
                 return true;
@@ -584,15 +547,13 @@ impl<S: LogStore> Engine<S> {
         }
     }
 
-    /// [`Self::queued`] with internal messages.
-    #[doc(hidden)]
-    pub fn queued_internal(&self) -> &VecDeque<internal::Message> {
+    /// The messages waiting for [`Engine::step`], oldest first.
+    pub fn queued(&self) -> &VecDeque<Message> {
         &self.queue
     }
 
-    /// [`Self::next_message`] with internal messages.
-    #[doc(hidden)]
-    pub fn next_message_internal(&mut self) -> Option<internal::Message> {
+    /// Takes the next message out of the queue, for [`Engine::step`].
+    pub fn next_message(&mut self) -> Option<Message> {
         let next = self.queue.pop_front();
         if next.is_none() {
             self.admission.on_stored();
@@ -607,7 +568,7 @@ impl<S: LogStore> Engine<S> {
         if self.queue.is_empty() {
             self.flush_members();
         }
-        self.for_each_leader(ShardLeader::flush_internal);
+        self.for_each_leader(ShardLeader::flush);
         let has_lingered = self.linger_micros == 0 || self.flush_due.is_some_and(|due| due <= now);
         if has_lingered && let Some(sequencer) = self.cores.as_mut().and_then(PositionCores::sequencer) {
             self.flush_due = None;
@@ -658,12 +619,11 @@ impl<S: LogStore> Engine<S> {
         mem::take(&mut self.events)
     }
 
-    /// [`Self::step`] with internal messages.
-    #[doc(hidden)]
-    pub fn step_internal(&mut self, now: Time, message: internal::Message) {
+    /// Delivers one message to its core, and routes the core's outputs.
+    pub fn step(&mut self, now: Time, message: Message) {
         self.now = now;
         match message {
-            internal::Message::Member(index, input) => {
+            Message::Member(index, input) => {
                 let member = &mut self.members[index];
                 match &input {
                     Input::StageRefused(_) => member.refusing.told(),
@@ -678,16 +638,16 @@ impl<S: LogStore> Engine<S> {
                     _ => {}
                 }
                 let Some(input) = self.members[index].hold_copy(now, input) else { return };
-                self.members[index].replica.handle_internal(now, input, &mut self.member_out);
+                self.members[index].replica.handle(now, input, &mut self.member_out);
                 self.route_member(index);
             }
-            internal::Message::Leader(shard, input) => {
+            Message::Leader(shard, input) => {
                 if let Some(leader) = self.cores.as_mut().and_then(|cores| cores.leader_mut(shard)) {
-                    leader.handle_internal(now, input, &mut self.leader_out);
+                    leader.handle(now, input, &mut self.leader_out);
                     self.route_leader(shard);
                 }
             }
-            internal::Message::Sequencer(input) => {
+            Message::Sequencer(input) => {
                 if let Some(sequencer) = self.cores.as_mut().and_then(PositionCores::sequencer) {
                     sequencer.handle(input, &mut self.sequencer_out);
                     if self.linger_micros > 0 {
@@ -724,11 +684,10 @@ impl<S: LogStore> Engine<S> {
     }
 
     /// Passes [`Input::FindExcess`] to the member that answers the server's internal requests.
-    #[doc(hidden)]
     pub fn find_excess(&mut self, id: u64, color: Color, upto: SeqNum, limit: u64) {
         let input = Input::FindExcess { from: OWN, id, color, upto, limit };
         let reader = self.reader_of(OWN);
-        self.queue.push_back(internal::Message::Member(reader, input));
+        self.queue.push_back(Message::Member(reader, input));
     }
 
     /// The growth of colors, for retention.

@@ -4,27 +4,25 @@ use std::mem;
 
 use flexlog_protocol::api::ReplicaStatus;
 use flexlog_protocol::block::Block;
-use flexlog_protocol::internal::PeerMessage;
 use flexlog_protocol::media::{
     FenceId, FileScrub, Late, LaterRead, LaterScrub, LogStore, Query, ReadError, Reading, Recovered, Room, Scanned,
     Scanning, StoreError,
 };
+use flexlog_protocol::peer::PeerMessage;
 use flexlog_protocol::summary::{Summarizing, SummaryQuery};
 use flexlog_protocol::{Append, Body, Color, Record, ReplicaId, SeqNum, ShardId, Time, limit, limits, mark};
 use flexlog_replica::history::Recorder;
-use flexlog_replica::internal::{Input, Output};
-use flexlog_replica::{Damage, Fetch, FetchId, Persist, Refusing, Replica, RestoreError};
+use flexlog_replica::{Damage, Fetch, FetchId, Input, Output, Persist, Refusing, Replica, RestoreError};
 
 use crate::admission::stored_bytes;
 use crate::counts::Fences;
-use crate::internal::Message;
 use crate::large_records::LargeRecords;
 use crate::position::PositionCores;
 use crate::refill::{ChunkRead, Refills};
 use crate::scrub::Scrub;
 use crate::space::SpaceWarning;
 use crate::sync_limit::SyncLimit;
-use crate::{Engine, MAX_SEARCHES, OWN};
+use crate::{Engine, MAX_SEARCHES, Message, OWN};
 
 /// How long a learner holds copied records while its store frees space, in microseconds.
 const HOLD_MICROS: u64 = 100_000;
@@ -71,7 +69,6 @@ impl SlowRead {
     }
 
     /// What to pass to [`Engine::read_done`] when the read reaches the archive, before its result.
-    #[doc(hidden)]
     #[must_use]
     pub fn take_archive_notice(&mut self) -> Option<ReadDone> {
         Some(ReadDone {
@@ -103,7 +100,7 @@ pub fn restore(
     recovered: Recovered,
 ) -> Result<Replica, RestoreError> {
     let staged: Vec<_> = recovered.staged.iter().map(|staged| staged.token).collect();
-    let (mut replica, outputs) = Replica::restore_internal(id, shard, recovered)?;
+    let (mut replica, outputs) = Replica::restore(id, shard, recovered)?;
     outputs.into_iter().for_each(|output| discard(store, output));
     // An unreadable one is reported when its records are needed.
     for append in staged.into_iter().filter_map(|token| store.read_staged(token).ok()?) {
@@ -210,7 +207,6 @@ impl<S> Member<S> {
 
 impl<S: LogStore> Member<S> {
     /// Logs a problem of the store's location, and keeps it for the status.
-    #[doc(hidden)]
     pub fn add_warning(&mut self, warning: String) {
         tracing::warn!("{warning}");
         self.warnings.push(warning);
@@ -254,7 +250,6 @@ impl<S: LogStore> Member<S> {
     }
 
     /// Sets where the replica's commits are noted.
-    #[doc(hidden)]
     #[must_use]
     pub fn with_recorder(mut self, recorder: Option<Recorder>) -> Self {
         self.recorder = recorder;
@@ -276,7 +271,6 @@ impl<S: LogStore> Member<S> {
     }
 
     /// Lets the replica keep its tags in a journal, if the store has SSD files. Older programs may then refuse it.
-    #[doc(hidden)]
     pub fn enable_tag_journal(&mut self, chunk_bytes: usize) {
         if let Some(journal) = self.store.journal() {
             journal.set_chunk_bytes(chunk_bytes);
@@ -413,7 +407,7 @@ impl<S: LogStore> Engine<S> {
             let has_room = !member.store.is_short_of_space();
             if let Some((_, input)) = member.held_copy.take_if(|(until, _)| has_room || *until <= now) {
                 mark!("a held copy is released");
-                member.replica.handle_internal(now, input, &mut self.member_out);
+                member.replica.handle(now, input, &mut self.member_out);
                 self.route_member(index);
             }
         }
@@ -674,7 +668,7 @@ impl<S: LogStore> Engine<S> {
         for index in 0..self.members.len() {
             let member = &mut self.members[index];
             let room = member.room();
-            member.replica.flush_internal(self.now, room, &mut self.member_out);
+            member.replica.flush(self.now, room, &mut self.member_out);
             self.route_member(index);
         }
     }

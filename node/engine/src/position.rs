@@ -3,7 +3,7 @@
 use flexlog_protocol::api::PositionStatus;
 use flexlog_protocol::peer::Child;
 use flexlog_protocol::{Epoch, Incarnation, Position, ReplicaId, ShardId, View};
-use flexlog_sequencer::{LeaderPhase, Sequencer, ShardLeader, StopReason, tree};
+use flexlog_sequencer::{LeaderPhase, Sequencer, ShardLeader, StopReason, position as tree};
 use flexlog_tree_config::operations::Tree;
 use flexlog_tree_config::record::{PositionRecord, ShardRecord};
 
@@ -72,8 +72,6 @@ impl ShardConfig {
 
 pub(crate) struct PositionCores {
     pub(crate) config: PositionConfig,
-    /// See [`Engine::set_compares_times`](crate::Engine::set_compares_times).
-    pub(crate) compares_times: bool,
     /// The incarnation that holds the position, and its sequencer.
     pub(crate) held: Option<(Incarnation, Sequencer)>,
     /// The shard leaders of that incarnation; empty while the position is not held.
@@ -86,7 +84,7 @@ pub(crate) struct PositionCores {
 
 impl PositionCores {
     pub(crate) fn new(config: PositionConfig) -> Self {
-        Self { config, held: None, leaders: Vec::new(), granted: 0, anchors: None, compares_times: false }
+        Self { config, held: None, leaders: Vec::new(), granted: 0, anchors: None }
     }
 
     /// Replaces all cores with those of a new incarnation and starts its sequencer. The caller starts the leaders.
@@ -101,7 +99,7 @@ impl PositionCores {
             .with_neighbours(claimed.neighbours);
         sequencer.start(out);
         let leader = |led: &ShardConfig| {
-            let mut leader = ShardLeader::new(me, led.shard, led.view.clone()).comparing_times(self.compares_times);
+            let mut leader = ShardLeader::new(me, led.shard, led.view.clone());
             if let Some(anchors) = &self.anchors {
                 let is_of_shard = |id: &ReplicaId| led.replicas.contains(id) || led.view.members.contains(id);
                 leader = leader.with_fast_path(anchors.iter().copied().find(is_of_shard));

@@ -5,13 +5,13 @@
 
 use std::collections::BTreeMap;
 
-use flexlog_protocol::internal::{Chunks, CopyRange, PeerMessage, REFILL_WINDOW, RefillMessage};
 use flexlog_protocol::media::LogStore;
+use flexlog_protocol::peer::PeerMessage;
+use flexlog_protocol::refill::{Chunks, CopyRange, REFILL_WINDOW, RefillMessage};
 use flexlog_protocol::{Lsn, ReplicaId, Time};
-use flexlog_replica::internal::Input;
+use flexlog_replica::Input;
 
-use crate::internal::Message;
-use crate::{Engine, OWN, SlowRead};
+use crate::{Engine, Message, OWN, SlowRead};
 
 /// The time after which a donor drops the pass of a silent learner, in microseconds. A pass keeps removed files open.
 const IDLE_MICROS: u64 = 60_000_000;

@@ -4,18 +4,15 @@
 use std::mem;
 use std::sync::Arc;
 
-use flexlog_protocol::holes::has_removal;
-use flexlog_protocol::internal::{Answer, NodeMessage, PeerMessage, ToLeader, ToMember};
 use flexlog_protocol::media::LogStore;
-use flexlog_protocol::peer::{LeaderEnvelope, Peer};
+use flexlog_protocol::peer::{LeaderEnvelope, NodeMessage, Peer, PeerMessage, ToLeader, ToMember};
 use flexlog_protocol::{ReplicaId, ShardId};
-use flexlog_replica::internal::Input;
-use flexlog_sequencer::{ShardLeader, StopReason, tree};
+use flexlog_replica::Input;
+use flexlog_sequencer::{ShardLeader, StopReason, position as tree};
 
-use crate::internal::Message;
 use crate::members::discard;
 use crate::position::{PositionCores, with_advice};
-use crate::{Engine, Event, Mark};
+use crate::{Engine, Event, Mark, Message};
 
 impl<S: LogStore> Engine<S> {
     pub(crate) fn route_sequencer(&mut self) {
@@ -25,7 +22,7 @@ impl<S: LogStore> Engine<S> {
             match output {
                 Output::Child { to, message } => push_remote(&mut self.remote, NodeMessage::Down { to, message }),
                 Output::Shard { to, message } => {
-                    self.queue.push_back(Message::Leader(to, flexlog_sequencer::internal::Input::Parent(message)));
+                    self.queue.push_back(Message::Leader(to, flexlog_sequencer::Input::Parent(message)));
                 }
                 Output::Parent(message) => {
                     if let Some(to) = cores.config.parent {
@@ -40,7 +37,7 @@ impl<S: LogStore> Engine<S> {
     }
 
     pub(crate) fn route_leader(&mut self, shard: ShardId) {
-        use flexlog_sequencer::internal::Output;
+        use flexlog_sequencer::Output;
         let mut outputs = mem::take(&mut self.leader_out);
         for output in outputs.drain(..) {
             match output {
@@ -85,16 +82,7 @@ impl<S: LogStore> Engine<S> {
         }
     }
 
-    /// Whether its messages may have entries that remove records. They must not reach an older program, which would
-    /// take such an entry for the end of its color.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn may_send_removals(&self) -> bool {
-        self.may_send_removals
-    }
-
     fn send_to_leader(&mut self, shard: ShardId, from: ReplicaId, message: LeaderEnvelope<ToLeader>) {
-        self.may_send_removals |= has_removal(&message.message);
         match message.message {
             ToLeader::Persisted(_) => self.trace(Mark::Staged),
             ToLeader::Acked(_) => self.trace(Mark::Acked),
@@ -103,14 +91,14 @@ impl<S: LogStore> Engine<S> {
         // A server that has a member and only stands by for the leaf must reach the leader in another process.
         let held = self.cores.as_ref().and_then(PositionCores::incarnation);
         if held.is_some_and(|me| me.position == message.leader.position && me.epoch >= message.leader.epoch) {
-            self.queue.push_back(Message::Leader(shard, flexlog_sequencer::internal::Input::Member { from, message }));
+            self.queue.push_back(Message::Leader(shard, flexlog_sequencer::Input::Member { from, message }));
         } else {
             push_remote(&mut self.remote, NodeMessage::ToLeader { shard, from, message });
         }
     }
 
     pub(crate) fn route_member(&mut self, index: usize) {
-        use flexlog_replica::internal::Output;
+        use flexlog_replica::Output;
         let member = &mut self.members[index];
         if let Some(recorder) = &mut member.recorder {
             member.replica.record_history(recorder);
@@ -153,7 +141,6 @@ impl<S: LogStore> Engine<S> {
                 Output::ToLeader(message) => self.send_to_leader(self.members[index].replica.shard(), from, message),
                 Output::ToPeer { to, message } => self.send_to_peer(from, to, message),
                 Output::Answer { to, answer } => self.answer_from(index, to, answer),
-                Output::Staged { to, report } => self.answer(to, Answer::Staged(report)),
                 Output::Damaged(damage) => {
                     // Only a narrow color's range is known to have no gaps.
                     let numbers = damage.end.to_raw() - damage.number.to_raw();

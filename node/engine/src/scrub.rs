@@ -9,12 +9,10 @@ use std::ops::Range;
 
 use flexlog_protocol::media::{FileScrub, Late, LogStore, Query, ReadError, Reading};
 use flexlog_protocol::{Color, SeqNum, Time, limit};
-use flexlog_replica::internal::Input;
-use flexlog_replica::{Damage, FetchId};
+use flexlog_replica::{Damage, FetchId, Input};
 
-use crate::Engine;
-use crate::internal::Message;
 use crate::members::{Member, Purpose, SlowRead};
+use crate::{Engine, Message};
 
 /// The most bytes read in one chunk.
 const CHUNK_BYTES: usize = 128 << 10;

@@ -18,7 +18,6 @@ pub struct Slow {
 
 impl<S: LogStore> Engine<S> {
     /// Has the shard leaders look for absent members. Call it about once a second, and [`Engine::run`] next.
-    #[doc(hidden)]
     pub fn probe_members(&mut self, now: Time) {
         self.for_each_leader(|leader, out| leader.probe_members(now, out));
     }

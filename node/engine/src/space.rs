@@ -118,7 +118,6 @@ impl<S: LogStore> Engine<S> {
     }
 
     /// Warnings about the locations of the members' stores, for the operator.
-    #[doc(hidden)]
     pub fn location_warnings(&self) -> impl Iterator<Item = String> {
         self.members.iter().flat_map(|member| member.warnings.iter().cloned())
     }

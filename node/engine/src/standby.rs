@@ -41,7 +41,6 @@ use flexlog_tree_config::topology::DEFAULT_DETECT_MS;
 use uuid::Uuid;
 
 use self::timeout::AdaptiveTimeout;
-#[doc(hidden)]
 pub use self::witnesses::{has_dropped_replica, witnesses};
 
 /// Heartbeat intervals per detection time.
@@ -204,13 +203,11 @@ impl Standby {
 
     /// Sets whether this process is still a candidate. One that was removed claims only on
     /// [`Input::TakeOver`]. Returns whether that has changed.
-    #[doc(hidden)]
     pub fn set_eligible(&mut self, is_eligible: bool) -> bool {
         mem::replace(&mut self.is_eligible, is_eligible) != is_eligible
     }
 
     /// The holder to ask witnesses about before passing [`Input::Read`], if it has never answered this process.
-    #[doc(hidden)]
     pub fn unheard_holder(&self) -> Option<&Holder> {
         match &self.phase {
             Phase::Waiting(Waiting { holder, heard: None, step: Step::Reading, .. }) => holder.as_ref(),
@@ -219,20 +216,17 @@ impl Standby {
     }
 
     /// Whether a failure of a holder that has answered may well be one of the link.
-    #[doc(hidden)]
     pub fn is_contested(&self, now: Time) -> bool {
         now < self.contested_until && matches!(self.phase, Phase::Waiting(Waiting { heard: Some(_), .. }))
     }
 
     /// Whether to ask witnesses along with this [`Output::Beat`]: once in a silence, at half the detection time.
-    #[doc(hidden)]
     pub fn wants_witnesses(&self, now: Time) -> bool {
         self.is_contested(now) && matches!(&self.phase, Phase::Waiting(waiting) if waiting.missed == BEATS / 2)
     }
 
     /// Like [`Standby::vouch`], for witnesses that were `asked` about a holder which this process had heard. That
     /// counts as unheard again, unless it has answered since.
-    #[doc(hidden)]
     pub fn vouch_since(&mut self, now: Time, epoch: Epoch, asked: Time) -> Vec<Output> {
         if let Phase::Waiting(waiting) = &mut self.phase
             && waiting.holder.as_ref().is_some_and(|holder| holder.epoch == epoch)
@@ -244,7 +238,6 @@ impl Standby {
     }
 
     /// Reports that the holder of this epoch has answered a witness. The pending read then leads to no claim.
-    #[doc(hidden)]
     pub fn vouch(&mut self, now: Time, epoch: Epoch) -> Vec<Output> {
         let mut out = Vec::new();
         if let Phase::Waiting(waiting) = &mut self.phase
@@ -259,7 +252,6 @@ impl Standby {
     }
 
     /// The unanswered heartbeats after which their connection should be reopened: half of those that may be missed.
-    #[doc(hidden)]
     pub fn beats_until_redial(&self, now: Time) -> u64 {
         (self.timeout.excused(now) / interval(self.config.detect_micros)).max(BEATS) / 2
     }

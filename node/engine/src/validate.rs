@@ -32,15 +32,14 @@ impl<S> Engine<S> {
 mod tests {
     use flexlog_protocol::media::Recovered;
     use flexlog_protocol::{ReplicaId, ShardId};
-    use flexlog_replica::Replica;
-    use flexlog_replica::internal::Output;
+    use flexlog_replica::{Output, Replica};
 
     use super::*;
     use crate::Member;
 
     fn broken_rule(plant: fn(&mut Engine<()>)) -> &'static str {
         let id = ReplicaId(1);
-        let (replica, _) = Replica::restore_internal(id, ShardId(1), Recovered::default()).unwrap();
+        let (replica, _) = Replica::restore(id, ShardId(1), Recovered::default()).unwrap();
         let mut engine = Engine::new(vec![Member::new(id, replica, (), String::new(), 1)], None);
         plant(&mut engine);
         engine.validate().err().unwrap_or_default()

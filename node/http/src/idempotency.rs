@@ -81,7 +81,7 @@ pub(crate) async fn append(caller: &Caller, append: &Append, key: &Tag, log: &Lo
     }
     rate::announce(caller, log, &append.records).await?;
     caller.keys.0.insert(recent.clone(), ());
-    let has_digest = append.records.len() > 1 && caller.node.knows_digests().await;
+    let has_digest = append.records.len() > 1;
     let records = if has_digest { keyed.with_digest()? } else { append.records.clone() };
     let mut is_first_attempt = true;
     loop {

@@ -85,11 +85,6 @@ pub trait Node: Send + Sync + 'static {
     async fn key_verifier(&self) -> Result<Option<Client>, Problem> {
         Ok(None)
     }
-
-    /// Whether all HTTP ports of the cluster know the digests that are stored with idempotency keys.
-    async fn knows_digests(&self) -> bool {
-        true
-    }
 }
 
 /// The configuration of an HTTP port.

@@ -41,7 +41,7 @@ fn announcement(records: &[Record], is_forced: bool) -> QuotaRequest {
 
 async fn ask(log: &Log, request: QuotaRequest) -> Result<(), Problem> {
     match log.quota(request).await {
-        // An older replica denies the request. If a role is really missing, the append reports that.
+        // If a role is missing, the append reports that.
         Err(error) if error.access_refusal() != Some(AccessRefusal::Denied) => Err(error.into()),
         _ => Ok(()),
     }

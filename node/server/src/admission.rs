@@ -9,8 +9,7 @@ use std::sync::{Arc, LazyLock};
 use std::time::{Duration, Instant};
 
 use flexlog_protocol::access::{AccessRefusal, AppendNotice};
-use flexlog_protocol::api::{AppendRefusal, Failure};
-use flexlog_protocol::internal::{Answer, Request};
+use flexlog_protocol::api::{Answer, AppendRefusal, Failure, Request};
 use flexlog_protocol::open_files::{self, Slot};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, Semaphore, SemaphorePermit};
@@ -197,7 +196,10 @@ fn needs_slot(request: &Request) -> bool {
     match request {
         Request::Append(_) => true,
         // Statistics, and what accompanies an append or a read.
-        Request::Aux { .. } => false,
+        Request::Stats { .. }
+        | Request::Aux { .. }
+        | Request::PayloadFilter { .. }
+        | Request::CheckExtensions { .. } => false,
         _ => matches!(
             Requirement::of(request),
             Requirement::AnyColor(Action::Append, _) | Requirement::ById(Action::Read, _)
@@ -207,7 +209,23 @@ fn needs_slot(request: &Request) -> bool {
 
 /// Whether a request is more than every client sends before its first append or read.
 fn is_operation(request: &Request) -> bool {
-    matches!(request, Request::Status { .. } | Request::Colors { .. } | Request::Trim { .. } | Request::Aux { .. })
+    matches!(
+        request,
+        Request::Status { .. }
+            | Request::Colors { .. }
+            | Request::Trim { .. }
+            | Request::Aux { .. }
+            | Request::Stats { .. }
+            | Request::SpentTags { .. }
+            | Request::Quota { .. }
+            | Request::Locate { .. }
+            | Request::DeleteColor { .. }
+            | Request::Labels { .. }
+            | Request::Access { .. }
+            | Request::Shard { .. }
+            | Request::Operation { .. }
+            | Request::CheckExtensions { .. }
+    )
 }
 
 fn refuse(request: &Request, answers: &mut Vec<Answer>) {

@@ -2,7 +2,7 @@
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use flexlog_protocol::internal::TAG_MEMORY_BYTES;
+use flexlog_protocol::journal::TAG_MEMORY_BYTES;
 
 use crate::metrics::Monitoring;
 

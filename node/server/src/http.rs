@@ -161,11 +161,6 @@ impl Node for Gateway {
         }
         Ok(Some(self.verifier.client(&self.monitoring).await?.clone()))
     }
-
-    async fn knows_digests(&self) -> bool {
-        matches!(self.entrance.get(), Some(Entrance::InProcess(_) | Entrance::Node(..)))
-            || self.verifier.knows_digests(&self.monitoring).await
-    }
 }
 
 /// The followers that fit into the port's half of the `slots`, beside some other requests, and into half of the memory.

@@ -11,8 +11,6 @@
 //! from the task that runs the engine. All messages of one read reach the engine together, and the reading task may run
 //! the engine itself ([`Links::on_arrival`]). No timer is on that path.
 
-mod released;
-
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use std::fmt;
@@ -20,11 +18,10 @@ use std::pin::{Pin, pin};
 use std::rc::Rc;
 use std::time::Duration;
 
-use flexlog_protocol::extend_enum;
-use flexlog_protocol::internal::NodeMessage;
 use flexlog_protocol::link::{Incoming, LinkFrame, Outgoing, Via, Welcomed};
 use flexlog_protocol::net::{ConnectError, Connection, Receiver, Sender};
-use flexlog_protocol::wire::{self, Capabilities};
+use flexlog_protocol::peer::NodeMessage;
+use flexlog_protocol::wire::{self};
 use tokio::select;
 use tokio::sync::Notify;
 use tokio::task::JoinSet;
@@ -36,7 +33,6 @@ use crate::writer::Writer;
 
 pub use flexlog_protocol::api::LinkStatus;
 pub use flexlog_protocol::peer::Peer;
-pub use released::Event;
 
 /// Delay before the second connection attempt; it doubles with each failure.
 const FIRST_BACKOFF: Duration = Duration::from_millis(10);
@@ -62,17 +58,24 @@ pub type Dial = Box<dyn Fn(String) -> Dialing>;
 /// Called after each failed attempt to connect, with whether the peer was ever connected.
 type OnUnreachable = Box<dyn Fn(Peer, bool)>;
 
-extend_enum! {
-    /// An [`Event`] with internal messages.
-    #[doc(hidden)]
-    #[derive(Clone, PartialEq, Eq, Debug)]
-    pub enum InternalEvent extends Event {
-        Message(message: NodeMessage),
-        Restarted(peer: Peer),
-        Overflowed(peer: Peer),
-        Up(peer: Peer),
-        Down { peer: Peer, why: String },
-    }
+/// An event for the engine: a message, or a change of a link.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Event {
+    /// A message for a core of this process.
+    Message(NodeMessage),
+    /// The peer restarted or lost the stream. Earlier messages that were not answered may not have arrived.
+    Restarted(Peer),
+    /// The peer's send queue overflowed. Earlier messages that were not answered may not have arrived.
+    Overflowed(Peer),
+    /// The peer is connected.
+    Up(Peer),
+    /// The connection to the peer was lost, or the first attempt failed. Attempts continue.
+    Down {
+        /// The peer.
+        peer: Peer,
+        /// The cause, for the operator.
+        why: String,
+    },
 }
 
 /// The address of the peer is not known; see [`Links::locate`].
@@ -90,8 +93,6 @@ pub struct Links {
 struct Shared {
     process: Uuid,
     dial: Dial,
-    /// See [`Links::require_removal`].
-    requires_removal: Cell<bool>,
     /// The peers that this process hosts.
     here: RefCell<BTreeSet<Peer>>,
     addresses: RefCell<BTreeMap<Peer, String>>,
@@ -126,10 +127,6 @@ struct Link {
     lost: Cell<bool>,
     /// The reason for the lack of a connection; `None` while connected.
     down: RefCell<Option<String>>,
-    /// Those of the latest connection.
-    capabilities: Cell<Capabilities>,
-    /// That connection lacks a required one, so it gets no messages.
-    is_outdated: Cell<bool>,
     /// Writes frames while there is a connection.
     writer: Writer<LinkFrame>,
     /// Signals that the connection must be dropped, and reopened unless the peer is forgotten.
@@ -145,9 +142,7 @@ impl Link {
     }
 
     fn take(&self, batch: &mut Vec<LinkFrame>) {
-        if !self.is_outdated.get() {
-            self.outgoing.borrow_mut().take(batch);
-        }
+        self.outgoing.borrow_mut().take(batch);
     }
 }
 
@@ -155,26 +150,26 @@ impl Link {
 #[derive(Default)]
 struct Inbox {
     /// Each event with the bytes charged for it.
-    events: RefCell<VecDeque<(InternalEvent, usize)>>,
+    events: RefCell<VecDeque<(Event, usize)>>,
     bytes: Cell<usize>,
     filled: Notify,
     emptied: Notify,
 }
 
 impl Inbox {
-    fn push(&self, event: InternalEvent, bytes: usize) {
+    fn push(&self, event: Event, bytes: usize) {
         self.bytes.set(self.bytes.get() + bytes);
         self.events.borrow_mut().push_back((event, bytes));
         self.filled.notify_one();
     }
 
     /// Queues events that arrived together, charging all their bytes to the first. The caller notifies the engine.
-    fn extend(&self, events: impl Iterator<Item = InternalEvent>, mut bytes: usize) {
+    fn extend(&self, events: impl Iterator<Item = Event>, mut bytes: usize) {
         self.bytes.set(self.bytes.get() + bytes);
         self.events.borrow_mut().extend(events.map(|event| (event, std::mem::take(&mut bytes))));
     }
 
-    fn pop(&self) -> Option<InternalEvent> {
+    fn pop(&self) -> Option<Event> {
         let (event, bytes) = self.events.borrow_mut().pop_front()?;
         let before = self.bytes.replace(self.bytes.get() - bytes);
         if before > MAX_INBOX_BYTES && before - bytes <= MAX_INBOX_BYTES {
@@ -204,7 +199,6 @@ impl Links {
         let shared = Shared {
             process,
             dial,
-            requires_removal: Cell::new(false),
             here: RefCell::new(here.into_iter().collect()),
             addresses: RefCell::new(addresses.into_iter().collect()),
             forgotten: RefCell::default(),
@@ -229,25 +223,6 @@ impl Links {
     /// Sets a callback for each failed attempt to connect. It also gets whether the peer was ever connected.
     pub(crate) fn on_unreachable(&self, unreachable: impl Fn(Peer, bool) + 'static) {
         self.shared.unreachable.replace(Some(Box::new(unreachable)));
-    }
-
-    /// Whether `peer` is known to lack a capability.
-    pub(crate) fn lacks(&self, peer: Peer, needed: Capabilities) -> bool {
-        self.shared.links.borrow().get(&peer).is_some_and(|link| !link.capabilities.get().has(needed))
-    }
-
-    /// From now on, a peer that cannot remove records gets no message, and counts as down.
-    #[doc(hidden)]
-    pub fn require_removal(&self) {
-        if self.shared.requires_removal.replace(true) {
-            return;
-        }
-        for link in self.shared.links.borrow().values() {
-            if !link.capabilities.get().has(Capabilities::REMOVAL) {
-                link.is_outdated.set(true);
-                link.reconnect.notify_one();
-            }
-        }
     }
 
     /// Ends the backoff of the link to `peer`, if it has no connection.
@@ -284,15 +259,20 @@ impl Links {
         }
     }
 
-    /// [`Self::send`] with internal messages.
-    #[doc(hidden)]
-    pub fn send_internal(&self, peer: Peer, messages: &[NodeMessage]) -> Result<(), NoAddress> {
+    /// Sends `messages` to `peer`, in one write if the connection accepts them. Returns at once; losses are reported as
+    /// events. The first message to a peer opens the connection. Must be called inside a `LocalSet`.
+    ///
+    /// # Errors
+    /// [`NoAddress`] if the peer's address is unknown. Nothing is sent then.
+    pub fn send(&self, peer: Peer, messages: &[NodeMessage]) -> Result<(), NoAddress> {
         self.enqueue(peer, messages).map(|link| link.iter().for_each(|link| link.write()))
     }
 
-    /// [`Self::send_later`] with internal messages.
-    #[doc(hidden)]
-    pub fn send_later_internal(&self, peer: Peer, messages: &[NodeMessage]) -> Result<(), NoAddress> {
+    /// Like [`Links::send`], but the messages are written with the next ones to `peer`, or at [`Links::flush`].
+    ///
+    /// # Errors
+    /// [`NoAddress`] if the peer's address is unknown. Nothing is sent then.
+    pub fn send_later(&self, peer: Peer, messages: &[NodeMessage]) -> Result<(), NoAddress> {
         self.enqueue(peer, messages).map(drop)
     }
 
@@ -316,7 +296,7 @@ impl Links {
         if sent.is_err() {
             link.outgoing.borrow_mut().restart(Uuid::new_v4());
             link.reconnect.notify_one();
-            self.shared.lost(&link, InternalEvent::Overflowed(peer));
+            self.shared.lost(&link, Event::Overflowed(peer));
             return Ok(None);
         }
         Ok(Some(link))
@@ -338,8 +318,6 @@ impl Links {
             outgoing: RefCell::new(Outgoing::new(Uuid::new_v4())),
             lost: Cell::new(false),
             down: RefCell::new(Some("not connected yet".into())),
-            capabilities: Cell::new(Capabilities::ALL),
-            is_outdated: Cell::new(false),
             writer: Writer::default(),
             reconnect: Notify::new(),
             retry: Notify::new(),
@@ -374,11 +352,11 @@ impl Links {
         }
     }
 
-    /// [`Self::next`] with internal messages.
-    #[doc(hidden)]
-    pub fn next_internal(&self) -> Option<InternalEvent> {
+    /// Takes the next event. After [`Links::ready`], call it until it returns `None`. Once it has returned a loss,
+    /// messages to that peer are sent again.
+    pub fn next(&self) -> Option<Event> {
         let event = self.shared.inbox.pop()?;
-        if let InternalEvent::Restarted(peer) | InternalEvent::Overflowed(peer) = event
+        if let Event::Restarted(peer) | Event::Overflowed(peer) = event
             && let Some(link) = self.shared.links.borrow().get(&peer)
         {
             link.lost.set(false);
@@ -401,7 +379,7 @@ impl Links {
 
 impl Shared {
     /// Reports lost messages. Further losses before the engine takes the event are not reported again.
-    fn lost(&self, link: &Link, event: InternalEvent) {
+    fn lost(&self, link: &Link, event: Event) {
         if !link.lost.replace(true) {
             self.inbox.push(event, 0);
         }
@@ -426,7 +404,7 @@ impl Shared {
             let was_up = link.down.replace(Some(why.clone())).is_none();
             if was_up || !failed {
                 logging::info!(peer = %link.peer, "no connection: {why}");
-                self.inbox.push(InternalEvent::Down { peer: link.peer, why }, 0);
+                self.inbox.push(Event::Down { peer: link.peer, why }, 0);
             }
             if link.forgotten.get() {
                 return;
@@ -468,13 +446,8 @@ impl Shared {
         let Connection { mut sender, mut receiver, .. } = (self.dial)(address).await.map_err(to_text)?;
         let handshake = timeout(OPEN_TIMEOUT, self.handshake(link, &mut *sender, &mut *receiver)).await;
         handshake.map_err(|_| format!("{} did not answer within {} s", link.peer, OPEN_TIMEOUT.as_secs()))??;
-        link.capabilities.set(sender.capabilities());
-        link.is_outdated.set(self.requires_removal.get() && !sender.capabilities().has(Capabilities::REMOVAL));
-        if link.is_outdated.get() {
-            return Err(format!("{} runs a program without compaction, which is in use: upgrade it", link.peer));
-        }
         link.down.replace(None);
-        self.inbox.push(InternalEvent::Up(link.peer), 0);
+        self.inbox.push(Event::Up(link.peer), 0);
         link.writer.open(sender);
         select! {
             biased;
@@ -498,12 +471,12 @@ impl Shared {
             read_frames(link, receiver, &mut frames).await?;
             match frames.drain(..).next() {
                 Some(LinkFrame::Welcome { process, next }) => {
-                    let welcomed = link.outgoing.borrow_mut().welcomed_with(process, next, sender.capabilities());
+                    let welcomed = link.outgoing.borrow_mut().welcomed(process, next);
                     if welcomed == Welcomed::Resumed {
                         return Ok(());
                     }
                     link.outgoing.borrow_mut().restart(Uuid::new_v4());
-                    self.lost(link, InternalEvent::Restarted(link.peer));
+                    self.lost(link, Event::Restarted(link.peer));
                 }
                 Some(LinkFrame::Refused { reason }) => return Err(refused(link, &reason)),
                 frame => return Err(format!("{} answered the opening of a link with {frame:?}", link.peer)),
@@ -625,12 +598,12 @@ impl Shared {
     }
 
     fn deliver(&self, via: Via, bytes: &bytes::Bytes, messages: &mut Vec<NodeMessage>) -> Result<(), String> {
-        if let Err(error) = wire::decode_runs(bytes, Capabilities::ALL, messages) {
+        if let Err(error) = wire::decode_runs(bytes, messages) {
             // The sender would resend it forever. Forgetting the stream makes the sender report a loss instead.
             self.incoming.borrow_mut().forget(via);
             return Err(error.to_string());
         }
-        self.inbox.extend(messages.drain(..).map(InternalEvent::Message), bytes.len());
+        self.inbox.extend(messages.drain(..).map(Event::Message), bytes.len());
         Ok(())
     }
 }

@@ -5,7 +5,7 @@ use std::sync::{Arc, Weak};
 
 use async_trait::async_trait;
 use flexlog_client::{ClientConnection, Connect, ConnectError, Dialer, Hello};
-use flexlog_protocol::{address, net, wire};
+use flexlog_protocol::{address, wire};
 
 use crate::access::Access;
 use crate::server::Directory;
@@ -31,7 +31,7 @@ impl LocalServers {
         let access = self.access.upgrade()?;
         let mut connection = self.directory.connect_as_node(server, &access, &self.hello).await?;
         to.clone_into(&mut connection.peer);
-        Some(net::internal::released(connection))
+        Some(connection)
     }
 }
 

@@ -33,11 +33,9 @@ pub(crate) mod holds;
 mod label_queue;
 mod labels;
 mod lifecycle;
-mod locations;
 mod lost_shards;
 mod mode;
 mod monitor;
-mod older_clients;
 mod operations;
 mod orphans;
 mod outbox;
@@ -66,10 +64,8 @@ use std::sync::Arc;
 
 use flexlog_client::{Client, ClientBuilder};
 use flexlog_protocol::api::{Hello, Retention, Role};
-use flexlog_protocol::net::in_process;
-use flexlog_protocol::net::internal::NodeConnection;
+use flexlog_protocol::net::{NodeConnection, in_process};
 use flexlog_protocol::{ClusterId, Color, wire};
-use flexlog_tree_config::features::Feature;
 use flexlog_tree_config::operations::Tree;
 use flexlog_tree_config::{ColorRecord, Metadata, Revision};
 use tokio::sync::watch;
@@ -209,7 +205,6 @@ impl Server {
             .with_fast_path()
             .with_unopened(stores.damaged.iter().map(Damaged::status).collect())
             .with_linger(candidacy.as_ref().map_or(0, |candidacy| candidacy.linger_micros));
-        engine.set_compares_times(tree.is_finalized_for(Feature::TimeComparison));
         engine.set_tracer(mode.peers().and_then(|_| Trace::wanted(&name)));
         // The shards of one process share its folder and its memory.
         let (file_shard, aux_bytes) = match &mode {
@@ -291,7 +286,7 @@ impl Server {
                 MetadataRequests::new(control, &catalog, &creator, &deleter, &retention, &versions, &reporter);
             let auxiliary = Auxiliary::new(aux_bytes);
             let dispatcher =
-                Dispatcher::new(auxiliary, requests, &driver, &catalog, &mode, holder, &rights, &retention, &versions);
+                Dispatcher::new(auxiliary, requests, &driver, &catalog, &mode, holder, &rights, &retention);
             let dispatcher = Rc::new(dispatcher);
             let decisions = Decisions::new(Self::serve_callback(server.clone()), &identity, &access, &catalog, &mode);
             let filter = Rc::new(RequestFilter::new(decisions, &rights, &dispatcher));

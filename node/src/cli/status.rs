@@ -6,7 +6,6 @@
 mod json;
 mod lobby;
 mod nodes;
-mod outdated;
 mod report;
 mod text;
 
@@ -162,7 +161,6 @@ async fn sample(
     add_details(&mut first, &client).await;
     let mut sampled = vec![(first, Some(client))];
     sampled.extend(concurrently(questions.into_iter()).await?);
-    outdated::add_alarms(&mut sampled).await;
     Ok((sampled, nodes))
 }
 

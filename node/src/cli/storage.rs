@@ -4,7 +4,7 @@ use std::path::Path;
 
 use clap::{Args, ValueEnum};
 use flexlog_objects::Location;
-use flexlog_protocol::internal::{TAG_MEMORY_BYTES, TAG_SLOT_BYTES};
+use flexlog_protocol::journal::{TAG_MEMORY_BYTES, TAG_SLOT_BYTES};
 use flexlog_protocol::limits::{AREA_LIMIT_BYTES, AUX_CACHE_BYTES, CACHE_BYTES, SCRUB_MIB_S, SEGMENT_BYTES};
 use flexlog_server::context::Context;
 use flexlog_server::options::{Options, SSD_LIMIT_BYTES, SsdPlace};

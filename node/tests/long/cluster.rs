@@ -371,7 +371,7 @@ fn a_position_tells_a_client_that_it_has_no_records() {
         connection.sender.send(&mut vec![Request::Tail { id: 7, color }]).await.unwrap();
         let mut answers = Vec::new();
         assert!(connection.receiver.recv(&mut answers).await.unwrap());
-        assert!(matches!(&answers[..], [Answer::Failed { id: 7, why: Failure::NotReady(_) }]), "{answers:?}");
+        assert!(matches!(&answers[..], [Answer::Failed { id: 7, why: Failure::NotReady(_), .. }]), "{answers:?}");
     });
     assert!(file.run("leaf-1", &["status", "--check"], "").contains("6 of 6 answer"));
     stop(cluster);

@@ -51,7 +51,7 @@ async fn a_shard_without_a_free_session_is_not_healthy() {
     let mut closes = Vec::new();
     // In batches, because a session is closed after a minute.
     for ids in Vec::from_iter(1..=MAX_SESSIONS as u64).chunks(1024) {
-        let opens = ids.iter().map(|&id| Request::OpenSession { id, shard, nonce: Uuid::new_v4() });
+        let opens = ids.iter().map(|&id| Request::OpenSession { id, shard, nonce: Uuid::new_v4(), early: false });
         connection.sender.send(&mut opens.collect()).await.unwrap();
         let expected = closes.len() + ids.len();
         while closes.len() < expected {

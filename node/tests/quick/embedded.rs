@@ -6,7 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use flexlog_node::embedded::{Embedded, Options};
 use flexlog_protocol::api::{
-    Answer, AppendRequest, ColorInfo, Failure, Hello, Placement, Request, RetentionChange, Role, StagedQuery,
+    Answer, AppendRequest, ColorInfo, Failure, Hello, Placement, Request, RetentionChange, Role,
 };
 use flexlog_protocol::net::{ClientConnection, Connect};
 use flexlog_protocol::transfer::{Ask, Command, Finish};
@@ -60,7 +60,7 @@ impl Talk {
     }
 
     async fn session(&mut self, shard: ShardId, nonce: u128) -> SessionId {
-        match self.ask(Request::OpenSession { id: 2, shard, nonce: Uuid::from_u128(nonce) }).await {
+        match self.ask(Request::OpenSession { id: 2, shard, nonce: Uuid::from_u128(nonce), early: false }).await {
             Answer::SessionOpened { session, .. } => session,
             other => panic!("{other:?}"),
         }
@@ -140,23 +140,6 @@ async fn an_invalid_command_from_within_the_process_does_not_reach_the_leader() 
     let finish = Finish { color: Color(1), attempt: 1, own_end: end, end, next: Epoch(2), trim: None };
     let error = client.ask_shard(shard, Ask::Command(Command::Finish(finish))).await.unwrap_err();
     assert!(error.to_string().contains("this request at a replica"), "{error}");
-}
-
-#[tokio::test]
-async fn a_released_client_that_asks_for_a_staged_report_gets_only_the_number() {
-    let folder = on_tmpfs();
-    let cluster = Embedded::start(Options::new(folder.path())).unwrap();
-    let mut talk = Talk::to(&cluster).await;
-    let info = talk.color("orders").await;
-    let (shard, view) = (info.shards[0].shard, info.shards[0].view.clone());
-    // The third member must pull the append first. Otherwise one sync would cover its number too.
-    let (session, members) = (talk.session(shard, 1).await, view.members[..2].to_vec());
-    talk.say(StagedQuery { shard, session, seqs: vec![1] }.to_request(info.color)).await;
-    let append = Append::new(Token { shard, session, seq: 1 }, info.color, None, vec![Record::new("a").unwrap()]);
-    let request = AppendRequest { shard, session, low: 1, members, appends: vec![append.unwrap().into()] };
-    let first = talk.ask(Request::Append(Arc::new(request))).await;
-    assert!(matches!(first, Answer::Appended(_)), "{first:?}");
-    cluster.stop();
 }
 
 #[tokio::test]
@@ -349,7 +332,7 @@ async fn sub_streams_are_read_and_trimmed_and_colors_that_are_not_there_are_refu
             Request::Since { id: 9, color: missing, unix_secs: 1 },
         ] {
             let answer = talk.ask(request).await;
-            assert!(matches!(answer, Answer::Failed { id: 9, why: Failure::NoSuchColor(_) }), "{answer:?}");
+            assert!(matches!(answer, Answer::Failed { id: 9, why: Failure::NoSuchColor(_), .. }), "{answer:?}");
         }
     }
 }

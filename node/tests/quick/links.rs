@@ -7,7 +7,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use flexlog_node::links::{Dial, Event, LinkConnection, Links, Peer};
 use flexlog_protocol::api::Hello;
-use flexlog_protocol::net::link::LinkFrame;
+use flexlog_protocol::link::LinkFrame;
 use flexlog_protocol::net::{ConnectError, Connection, FrameReader, FrameWriter, NetError, Receiver, Sender};
 use flexlog_protocol::peer::{LeaderEnvelope, NodeMessage, ToLeader, ToMember};
 use flexlog_protocol::wire::Message as _;
@@ -475,26 +475,4 @@ fn a_process_that_makes_itself_known_is_dialed_without_the_pause() {
         }
         assert!(*dialed_alone.borrow() < 24, "the pauses alone bring as many tries");
     });
-}
-
-#[tokio::test]
-async fn an_older_peer_gets_nothing_once_records_are_removed() {
-    let test = async {
-        let older = links(REPLICA, &[]);
-        let address = listen(Rc::new(RefCell::new(Some(Rc::clone(&older))))).await;
-        let connected = links(LEAF, &[(REPLICA, &address)]);
-        connected.send(REPLICA, &[confirm(1)]).unwrap();
-        assert_eq!(round(&wait(&older, message).await), 1);
-
-        for (leader, reason) in [(connected, "reconnecting"), (links(LEAF, &[(REPLICA, &address)]), "upgrade it")] {
-            leader.require_removal();
-            leader.send(REPLICA, &[confirm(2)]).unwrap();
-            let why = wait(&leader, |event| if let Event::Down { why, .. } = event { Some(why) } else { None }).await;
-            assert!(why.ends_with(reason), "{why}");
-        }
-        let other = links(LEAF, &[(REPLICA, &address)]);
-        other.send(REPLICA, &[confirm(3)]).unwrap();
-        assert_eq!(round(&wait(&older, message).await), 3);
-    };
-    LocalSet::new().run_until(test).await;
 }

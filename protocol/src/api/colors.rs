@@ -1,21 +1,11 @@
 //! Requests about a whole color: statistics and deletion.
 
-use super::Failure;
+use super::{Failure, FailureCode};
 use crate::ids::{Color, SeqNum};
-use crate::internal::FailureCode;
 use crate::record::{Record, UnixNanos};
-use crate::wire::legacy::text::UNKNOWN_POSITION;
+use crate::wire::text::UNKNOWN_POSITION;
 
-/// Requests a color's statistics on one shard. It is read-only, and answered by a [`StatsReport`].
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct StatsQuery {
-    /// The color.
-    pub color: Color,
-    /// Exclusive: records from here on need not be counted, nor those from the tail on.
-    pub upto: SeqNum,
-}
-
-/// The answer to a [`StatsQuery`].
+/// The answer to a [`Request::Stats`](super::Request::Stats).
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum StatsReport {
     /// The totals of the shard's readable records, at least up to the query's bound.
@@ -58,16 +48,6 @@ impl Tally {
     }
 }
 
-/// Deletes a color, and the color of its cursors. Answered by [`Answer::Noted`](super::Answer::Noted), also if it was
-/// deleted before.
-///
-/// It names the id, so a retry does not hit a newer color of the same name.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct DeleteColor {
-    /// The color.
-    pub color: Color,
-}
-
 impl Failure {
     /// The failure of a reader that resumes at `next`, which a color with this tail cannot have issued.
     #[must_use]
@@ -101,7 +81,6 @@ pub fn cursors_of(name: &str) -> String {
 }
 
 /// The name of the color that holds the state of the functions whose calls are in the color `name`.
-#[doc(hidden)]
 #[must_use]
 pub fn functions_state_of(name: &str) -> String {
     format!("{name}.functions-state")

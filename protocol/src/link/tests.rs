@@ -4,10 +4,6 @@ use bytes::BufMut as _;
 use proptest::prelude::*;
 
 use super::*;
-use crate::fast_path::Notice;
-use crate::internal::ToMember;
-use crate::peer::LeaderEnvelope;
-use crate::{Epoch, Incarnation, Lsn, Position, ReplicaId, ShardId};
 
 /// A test message's identity: the sender's incarnation, the stream, and the index in the stream.
 type Mark = (u32, u32, u32);
@@ -419,52 +415,4 @@ fn disconnected_streams_are_evicted() {
     incoming.closed(vias[8]);
     let (_, welcome, _) = incoming.open(seven, seven, "replica 1", Some(1)).unwrap();
     assert_eq!(welcome, LinkFrame::Welcome { process: Uuid::from_u128(9), next: None });
-}
-
-fn notice(digests: usize) -> NodeMessage {
-    let leader = Incarnation { position: Position(0), epoch: Epoch(1), uuid: Uuid::nil() };
-    let message = ToMember::Notice(Notice::Digests(vec![(Lsn(1), u64::MAX); digests]));
-    NodeMessage::ToMember { shard: ShardId(1), to: ReplicaId(1), message: LeaderEnvelope { leader, message } }
-}
-
-/// Checks that the stream writes exactly these messages from its start, encoded for `agreed`.
-fn assert_writes(outgoing: &mut Outgoing, messages: &[NodeMessage], agreed: Capabilities) {
-    let mut expected = BytesMut::new();
-    for message in messages.chunks(1) {
-        wire::encode_run(message, agreed, &mut expected);
-    }
-    let (mut frames, mut written) = (Vec::new(), BytesMut::new());
-    outgoing.take(&mut frames);
-    for (seq, frame) in (0..).zip(frames) {
-        let LinkFrame::Data(parcel) = frame else { panic!("{frame:?}") };
-        assert_eq!(parcel.seq, seq);
-        written.put_slice(&parcel.content);
-    }
-    assert!(written == expected, "{} bytes instead of {}", written.len(), expected.len());
-    assert_eq!(outgoing.unacked_bytes(), expected.len());
-}
-
-#[test]
-fn queued_and_resent_messages_fit_the_capabilities_of_their_receiver() {
-    let messages = [notice(1), notice(PARCEL_BYTES / 8), notice(2)];
-    let [first, second] = [1, 2].map(Uuid::from_u128);
-    for (before, after) in [(Capabilities::ALL, Capabilities::NONE), (Capabilities::NONE, Capabilities::ALL)] {
-        let mut outgoing = Outgoing::new(Uuid::from_u128(3));
-        outgoing.send_messages(&messages).unwrap();
-        for _connection in 0..2 {
-            assert_eq!(outgoing.welcomed_with(first, Some(0), before), Welcomed::Resumed);
-            assert_writes(&mut outgoing, &messages, before);
-            outgoing.disconnected();
-        }
-
-        // The peer comes back as another version.
-        assert_eq!(outgoing.welcomed_with(second, None, after), Welcomed::Restarted);
-        outgoing.restart(Uuid::from_u128(4));
-        outgoing.send_messages(&messages[..1]).unwrap();
-        assert_eq!(outgoing.welcomed_with(second, Some(0), after), Welcomed::Resumed);
-        assert_writes(&mut outgoing, &messages[..1], after);
-
-        outgoing.disconnected();
-        assert_eq!(outgoing.welcomed_with(second, Some(0), before), Welcomed::Restarted);
-    }
 }

@@ -62,8 +62,8 @@ impl Accepted {
 
     /// The server's name in the dialed address; see [`Shown::server`](super::Shown::server).
     #[must_use]
-    pub fn server(&self) -> Option<&str> {
-        self.greeting.server.as_deref()
+    pub fn server(&self) -> &str {
+        &self.greeting.server
     }
 
     /// Waits for the first message without consuming it. Returns `None` on failure; the next receive reports the cause.

@@ -8,9 +8,7 @@ use std::{io, mem};
 use async_trait::async_trait;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 
-use super::{
-    ClientConnection, Connect, ConnectError, Connection, NetError, NodeConnection, Receiver, Sender, internal,
-};
+use super::{ClientConnection, Connect, ConnectError, Connection, NetError, NodeConnection, Receiver, Sender};
 use crate::api::Hello;
 use crate::wire;
 
@@ -31,24 +29,18 @@ pub fn listen(name: impl Into<String>, hello: Hello) -> (Connector, Listener) {
 pub struct Connector {
     name: String,
     hello: Hello,
-    incoming: mpsc::Sender<internal::NodeConnection>,
+    incoming: mpsc::Sender<NodeConnection>,
 }
 
 /// Accepts client connections for as long as a [`Connector`] exists.
 #[derive(Debug)]
 pub struct Listener {
-    accepted: mpsc::Receiver<internal::NodeConnection>,
+    accepted: mpsc::Receiver<NodeConnection>,
 }
 
 impl Listener {
     /// The next connection; `None` when there is no [`Connector`] left.
     pub async fn accept(&mut self) -> Option<NodeConnection> {
-        self.accept_internal().await.map(internal::released)
-    }
-
-    /// [`Self::accept`] with internal messages.
-    #[doc(hidden)]
-    pub async fn accept_internal(&mut self) -> Option<internal::NodeConnection> {
         self.accepted.recv().await
     }
 }
@@ -71,7 +63,7 @@ impl Connect for Connector {
         }
         let client =
             Connection { sender: requests, receiver: client_in, hello: self.hello.clone(), peer: self.name.clone() };
-        Ok(internal::released(client))
+        Ok(client)
     }
 
     fn address(&self) -> String {
@@ -82,7 +74,6 @@ impl Connect for Connector {
 /// Both ends of a connection between the threads of a server. Each reports `name` as its peer.
 ///
 /// One batch may wait in each direction, so the limit on a batch bounds the memory, however large the messages are.
-#[doc(hidden)]
 #[must_use]
 pub fn pair<A: Send + 'static, B: Send + 'static>(name: &str, hello: &Hello) -> (Connection<A, B>, Connection<B, A>) {
     let (a_out, a_in) = channel(name, Capacity::OneBatch);
@@ -149,10 +140,6 @@ impl<M: Send + 'static> Sender<M> for ChannelSender<M> {
             self.out = None;
         }
         Ok(())
-    }
-
-    fn capabilities(&self) -> wire::Capabilities {
-        wire::Capabilities::ALL
     }
 }
 

@@ -13,7 +13,6 @@ use tokio::time::timeout;
 use super::frame::{FrameError, FrameReader, FrameWriter};
 use super::{CLOSING_TIME, ConnectError, Connection, NetError, Receiver, Sender, Shown, address};
 use crate::api::{Hello, Role, Welcome};
-use crate::internal::{Answer, Request};
 use crate::wire::{self, Capabilities, HelloExtras, MAX_HANDSHAKE_BYTES, Message};
 
 /// Gives up on a handshake with `address` after `patience`.
@@ -35,7 +34,7 @@ pub(super) struct PeerCertificate {
 /// What the accepting side has learned about the dialer.
 pub(super) struct Greeting {
     pub(super) hello: Hello,
-    pub(super) server: Option<String>,
+    pub(super) server: String,
     pub(super) certificate: Option<PeerCertificate>,
 }
 
@@ -77,7 +76,7 @@ impl<R: AsyncRead + Unpin + Send + 'static, W: AsyncWrite + Unpin + Send + 'stat
         Self {
             reader: FrameReader::new(read, MAX_HANDSHAKE_BYTES),
             writer: FrameWriter::new(write),
-            agreed: Capabilities::NONE,
+            agreed: Capabilities::REQUIRED,
             is_tcp: false,
             context,
         }
@@ -94,7 +93,7 @@ impl<R: AsyncRead + Unpin + Send + 'static, W: AsyncWrite + Unpin + Send + 'stat
 
     /// The dialing side's handshake, which asks for the server in the peer's address. Returns the peer's hello.
     pub(super) async fn dial(&mut self, hello: &Hello, node_key: Option<Bytes>) -> Result<Hello, ConnectError> {
-        let server = Some(address::split(self.peer()).1.to_owned());
+        let server = address::split(self.peer()).1.to_owned();
         let extras = HelloExtras { node_key, server, capabilities: Capabilities::ALL };
         wire::encode_dialer_hello(hello, extras, self.writer.buffer());
         self.flush().await?;
@@ -104,7 +103,7 @@ impl<R: AsyncRead + Unpin + Send + 'static, W: AsyncWrite + Unpin + Send + 'stat
         let refused = |reason| Err(ConnectError::Refused { address: self.peer().to_owned(), reason });
         match welcome {
             Welcome::Refused(reason) => refused(reason),
-            Welcome::Accepted(theirs) => match wire::mismatch(hello, &theirs) {
+            Welcome::Accepted(theirs) => match wire::refusal(hello, &theirs, agreed) {
                 Some(reason) => refused(reason),
                 None if theirs.role != Role::Node => {
                     refused("what answers does not say that it is a node: check the address".to_owned())
@@ -137,9 +136,9 @@ impl<R: AsyncRead + Unpin + Send + 'static, W: AsyncWrite + Unpin + Send + 'stat
             node_key: extras.node_key.as_deref(),
             certificate: certificate.as_ref().map(|certificate| certificate.name.as_str()),
             has_node_certificate: certificate.as_ref().is_some_and(|certificate| certificate.is_node),
-            server: extras.server.as_deref(),
+            server: &extras.server,
         };
-        let refusal = wire::mismatch(hello, &theirs).or_else(|| judge(&theirs, shown));
+        let refusal = wire::refusal(hello, &theirs, extras.capabilities).or_else(|| judge(&theirs, shown));
         match refusal {
             None => {
                 let chosen = Hello { version: theirs.version, ..hello.clone() };
@@ -233,14 +232,6 @@ impl<M: Message, W: AsyncWrite + Unpin + Send> Sender<M> for StreamSender<W> {
     fn is_kernel_buffered(&self) -> bool {
         self.is_tcp
     }
-
-    fn capabilities(&self) -> Capabilities {
-        self.agreed
-    }
-
-    fn as_internal(&mut self) -> Option<&mut dyn Sender<Request>> {
-        Some(self)
-    }
 }
 
 struct StreamReceiver<R> {
@@ -271,9 +262,5 @@ impl<M: Message, R: AsyncRead + Unpin + Send> Receiver<M> for StreamReceiver<R> 
 
     fn received_bytes(&self) -> u64 {
         self.reader.received_bytes()
-    }
-
-    fn as_internal(&mut self) -> Option<&mut dyn Receiver<Answer>> {
-        Some(self)
     }
 }

@@ -160,7 +160,6 @@ pub async fn accept_client(
 
 /// Lets as many connections wait to be accepted as the system allows (`net.core.somaxconn`). Beyond the default of 128,
 /// a client of a burst would wait a second for its retransmission.
-#[doc(hidden)]
 pub fn raise_backlog(listener: &tokio::net::TcpListener) {
     // A failure only adds latency.
     let _ = rustix::net::listen(listener, i32::MAX);

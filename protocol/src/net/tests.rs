@@ -160,7 +160,7 @@ async fn hellos_are_exchanged_and_checked(mut fixture: Fixture) {
     assert_eq!(client.hello, Hello::node(cluster()));
     assert_eq!(node.hello, Hello::client(ClusterId::default()));
     assert_eq!(client.peer, fixture.connector.address());
-    let versions = format!("speaks version 99 of the protocol, this node speaks {}", wire::VERSIONS);
+    let versions = format!("speaks version 99 of the protocol, this node speaks {}", wire::VERSION);
     for (hello, expected) in [
         (Hello { version: 99, ..Hello::client(cluster()) }, versions.as_str()),
         (Hello::client(ClusterId(Uuid::from_u128(78))), "is of cluster"),
@@ -267,29 +267,19 @@ async fn close_delivers_its_reason(mut fixture: Fixture) {
     closing.await.unwrap();
 }
 
-async fn capabilities_are_agreed_and_internal_messages_pass(mut fixture: Fixture) {
-    let (mut client, mut node) = fixture.pair().await;
-    assert_eq!([client.sender.capabilities(), node.sender.capabilities()], [Capabilities::ALL; 2]);
-    assert!(client.sender.as_internal().is_some() && client.receiver.as_internal().is_some());
-    let shard = ShardId(3);
-    internal::send(&mut *client.sender, &mut vec![crate::internal::Request::Bind { shard }]).await.unwrap();
-    assert_eq!(recv_exactly(&mut *node.receiver, 1).await, [Request::bind(shard)]);
-    let why = AccessRefusal::Denied.failure("no role");
-    node.sender.send(&mut vec![Answer::Failed { id: 1, why: why.clone() }]).await.unwrap();
-    let mut answers = Vec::new();
-    assert!(internal::recv(&mut *client.receiver, &mut answers).await.unwrap());
-    assert_eq!(answers, [crate::internal::Answer::Failed { id: 1, code: FailureCode::Denied, why }]);
-}
-
 #[tokio::test]
-async fn a_client_that_names_no_capabilities_gets_the_released_bytes() {
-    let (mut stream, mut node) = raw(&mut Fixture::tcp().await).await;
-    assert_eq!(node.sender.capabilities(), Capabilities::NONE);
-    node.sender.send(&mut vec![Answer::Failed { id: 1, why: crate::api::Failure::TooManySessions }]).await.unwrap();
-    node.sender.finish().await.unwrap();
-    let mut received = Vec::new();
-    stream.read_to_end(&mut received).await.unwrap();
-    assert_eq!(received, [9, 0, 0, 0, 10, 7, 8, 1, 0x8a, 1, 2, 32, 1]);
+async fn a_client_of_0_1_2_is_refused_with_the_upgrade_step() {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let mut stream = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
+    // Its oldest version, its role, its newest version and its capabilities.
+    stream.write_all(&[10, 0, 0, 0, 8, 5, 24, 1, 32, 8, 56, 0xdf, 0xa1, 0x4c]).await.unwrap();
+    stream.shutdown().await.unwrap();
+    let accepted = tcp::accept(listener.accept().await.unwrap().0, &Hello::node(cluster()), TIMEOUT).await;
+    assert!(matches!(accepted, Err(ConnectError::Refused { .. })));
+    let mut response = Vec::new();
+    stream.read_to_end(&mut response).await.unwrap();
+    let welcome = wire::decode_welcome(response.split_off(wire::HEADER_BYTES).into()).unwrap();
+    assert!(matches!(&welcome, Welcome::Refused(why) if why.contains("upgrade the client")), "{welcome:?}");
 }
 
 macro_rules! conformance {
@@ -331,7 +321,6 @@ macro_rules! conformance {
 
 conformance!(
     hellos_are_exchanged_and_checked,
-    capabilities_are_agreed_and_internal_messages_pass,
     messages_arrive_in_order_both_ways_at_once,
     large_messages_arrive_whole,
     dropped_calls_lose_nothing,
@@ -435,22 +424,16 @@ async fn the_handshake_carries_the_server_name() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let node = listener.local_addr().unwrap().to_string();
     let hello = Hello::node(cluster());
-    let accept = async |expected: Option<&str>| {
+    let accept = async |expected: &str| {
         let judge = |_: &Hello, shown: Shown<'_>| (shown.server != expected).then(|| "another server".to_owned());
         let accepted = tcp::accept_shown(listener.accept().await.unwrap().0, &hello, TIMEOUT, judge).await.unwrap();
         assert_eq!(accepted.server(), expected);
     };
     for server in ["replica-4", ""] {
         let address = address::join(&node, server);
-        let (dialed, ()) = tokio::join!(tcp::connect(&address, &hello, TIMEOUT), accept(Some(server)));
+        let (dialed, ()) = tokio::join!(tcp::connect(&address, &hello, TIMEOUT), accept(server));
         assert_eq!(dialed.unwrap().peer, address);
     }
-    // A program of an earlier release sends no name.
-    let mut earlier = TcpStream::connect(&node).await.unwrap();
-    let mut out = bytes::BytesMut::new();
-    wire::encode_hello(&hello, &mut out);
-    earlier.write_all(&out).await.unwrap();
-    accept(None).await;
 }
 
 /// Programs that speak more versions than this one, or none of its own.
@@ -460,8 +443,8 @@ async fn newer_peers_negotiate_a_common_version_or_are_refused() {
     let address = listener.local_addr().unwrap().to_string();
     let (ours, newer) = (wire::VERSION as u8, wire::VERSION as u8 + 1);
     for (oldest, common) in [(ours, true), (newer, false)] {
-        // A client's hello: its oldest version, its role, its newest version.
-        let hello = [6, 0, 0, 0, 8, oldest, 24, 1, 32, newer + 1];
+        // A client's hello: its oldest version, its role, its newest version, its capabilities.
+        let hello = [11, 0, 0, 0, 8, oldest, 24, 1, 32, newer + 1, 56, 0xff, 0xff, 0xff, 0x7f];
         let dial = async {
             let mut stream = TcpStream::connect(&address).await.unwrap();
             stream.write_all(&hello).await.unwrap();
@@ -483,7 +466,7 @@ async fn newer_peers_negotiate_a_common_version_or_are_refused() {
         }
         let expected = format!(
             "the client speaks version {newer} of the protocol, this node speaks {}: update this node",
-            wire::VERSIONS
+            wire::VERSION
         );
         assert_eq!(response, Welcome::Refused(expected.clone()));
         assert!(accepted.unwrap_err().to_string().ends_with(&expected));
@@ -502,7 +485,7 @@ async fn newer_peers_negotiate_a_common_version_or_are_refused() {
     let response = dialed.unwrap_err().to_string();
     let expected = format!(
         "the node speaks version {newer} of the protocol, this client speaks {}: update this client",
-        wire::VERSIONS
+        wire::VERSION
     );
     assert!(response.ends_with(&expected), "{response}");
 }

@@ -17,7 +17,6 @@ use super::{Attributes, Headers, Record, Tag, TraceContext, UnixNanos, extra_tag
 use crate::api::DELIVERY_OVERHEAD;
 use crate::checksum::crc32c_append;
 use crate::ids::SeqNum;
-use crate::internal::Extends;
 use crate::limits::{MAX_RECORD_BYTES, MAX_TAG_BYTES, MAX_TAGS};
 
 /// A range in one of a block's buffers, each of which is far below 4 GiB.
@@ -198,12 +197,6 @@ impl<'a> RecordRef<'a> {
     #[inline]
     pub fn full_crc(self) -> u32 {
         self.row.full_crc
-    }
-
-    #[must_use]
-    #[inline]
-    pub fn is_extended(self) -> bool {
-        self.row.headers_len > 0 || usize::from(self.row.tags) > crate::limits::BASE_TAGS
     }
 
     /// The record, which shares the block's buffers.
@@ -431,16 +424,6 @@ impl Record {
             into.push(tag.len() as u8);
             into.extend_from_slice(tag);
         }
-    }
-}
-
-impl Extends<Vec<(SeqNum, Record)>> for Block {
-    fn from_released(records: Vec<(SeqNum, Record)>) -> Self {
-        Self::from_iter(records)
-    }
-
-    fn into_released(self) -> Option<Vec<(SeqNum, Record)>> {
-        Some(self.to_records())
     }
 }
 

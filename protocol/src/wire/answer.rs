@@ -1,74 +1,37 @@
 //! Answers on the wire.
 
+use std::ops::Range;
+
 use bytes::{Bytes, BytesMut};
 use prost::Message as _;
 
 use super::convert::{Wire, ensure};
-use super::legacy::text::code_of_reason;
+use super::embedded::answers::NOTICE_ID;
+use super::embedded::text::code_of_reason;
 use super::proto::{self, answer::Kind};
-use super::values::{ascend_below, check_assign};
+use super::values::check_assign;
 use super::{
-    Capabilities, Frames, MAX_MEMBERS, MAX_MESSAGES_PER_FRAME, Message, TARGET_FRAME_BYTES, WireError, delivery,
+    Frames, MAX_MEMBERS, MAX_MESSAGES_PER_FRAME, Message, TARGET_FRAME_BYTES, WireError, delivery, embedded,
     for_each_message, put_all, scan,
 };
-use crate::api::{Answer, AppendRefusal, Appended, ColorInfo, Failure, Retention, ShardInfo};
+use crate::api::{Answer, AppendRefusal, Appended, ColorInfo, Failure, FailureCode, Retention, ShardInfo};
 use crate::entry::Assign;
 use crate::ids::{SeqNum, Token};
-use crate::internal::{self, Extends, FailureCode, with_released};
-use crate::record::Record;
+use crate::record::{Record, Tag};
 use crate::transaction::Stable;
 
-const UNKNOWN: &str = "unknown response type";
-
-impl Message for internal::Answer {
+impl Message for Answer {
+    /// Large deliveries are split.
     fn encode(answers: &[Self], out: &mut BytesMut) -> Result<(), WireError> {
-        Self::encode_for(answers, Capabilities::NONE, out)
-    }
-
-    fn encode_for(answers: &[Self], agreed: Capabilities, out: &mut BytesMut) -> Result<(), WireError> {
-        put_all(answers, out, |frames, answer| {
-            let (id, kind) = match answer {
-                // The frequent answers are not cloned.
-                Self::Delivered { id, records, upto }
-                    if agreed.has(Capabilities::BLOCKS) && delivery::fits(records) =>
-                {
-                    return delivery::put_block(frames, *id, records, *upto);
-                }
-                Self::Delivered { id, records, upto } => {
-                    return put_delivery(frames, *id, &records.to_records(), *upto);
-                }
-                Self::Appended(appended) => (0, Kind::Appended(appended.to_wire())),
-                // Only a client with the capability asks for it.
-                Self::RemovedExtents { id, extents, trimmed_holes, tag_trimmed } => {
-                    let [bounds, trimmed_holes, tag_trimmed] =
-                        [extents, trimmed_holes, tag_trimmed].map(|it| it.to_wire());
-                    (*id, Kind::RemovedExtents(proto::RemovedExtents { bounds, trimmed_holes, tag_trimmed }))
-                }
-                Self::ProducerState { id, state } => {
-                    let state = state
-                        .as_ref()
-                        .map(|(tag, last)| proto::ProducerState { tag: tag.to_wire(), last: last.to_raw() });
-                    (*id, Kind::ProducerState(state.unwrap_or_default()))
-                }
-                Self::Stable { id, stable } => {
-                    let hold = stable.hold.as_ref().map(|(tag, number)| (tag.to_wire(), number.to_raw()));
-                    let (hold, hold_number) = hold.unwrap_or_default();
-                    let (end, trim_point) = (stable.end.to_raw(), stable.trim_point.map(SeqNum::to_raw));
-                    let holes = stable.holes.to_wire();
-                    (*id, Kind::Stable(proto::Stable { end, hold, hold_number, trim_point, holes }))
-                }
-                Self::Lost { id, numbers, why } if agreed.has(Capabilities::LOST_RECORDS) => {
-                    let lost =
-                        proto::Lost { first: numbers.start.to_raw(), end: numbers.end.to_raw(), why: why.clone() };
-                    (*id, Kind::Lost(lost))
-                }
-                other => match other.clone().into_released() {
-                    Some(released) => Answer::to_wire(&released),
-                    None => return Ok(()),
-                },
-            };
-            let code = if agreed.has(Capabilities::FAILURE_CODES) { code_of(answer) } else { None };
-            frames.put(&proto::Answer { id, kind: Some(kind), code: code.unwrap_or_default().into() })
+        put_all(answers, out, |frames, answer| match answer {
+            Self::Delivered { id, records, upto } if delivery::fits(records) => {
+                delivery::put_block(frames, *id, records, *upto)
+            }
+            Self::Delivered { id, records, upto } => put_delivery(frames, *id, &records.to_records(), *upto),
+            _ => {
+                let (id, kind) = answer.to_wire();
+                frames.put(&proto::Answer { id, kind: Some(kind), code: code_of(answer).unwrap_or_default().into() })
+            }
         })
     }
 
@@ -77,87 +40,35 @@ impl Message for internal::Answer {
     }
 }
 
-impl Message for Answer {
-    /// Large deliveries are split.
-    fn encode(answers: &[Self], out: &mut BytesMut) -> Result<(), WireError> {
-        Self::encode_for(answers, Capabilities::NONE, out)
-    }
-
-    fn encode_for(answers: &[Self], agreed: Capabilities, out: &mut BytesMut) -> Result<(), WireError> {
-        let answers: Vec<_> = answers.iter().cloned().map(internal::Answer::from).collect();
-        internal::Answer::encode_for(&answers, agreed, out)
-    }
-
-    fn decode(frame: Bytes, into: &mut Vec<Self>) -> Result<(), WireError> {
-        with_released(into, |into| internal::Answer::decode(frame, into))
-    }
-}
-
 /// The code of an answer that reports a failure. For most refused appends, the [`AppendRefusal`] is enough.
-fn code_of(answer: &internal::Answer) -> Option<FailureCode> {
+fn code_of(answer: &Answer) -> Option<FailureCode> {
     match answer {
-        internal::Answer::Failed { code, .. } => Some(*code),
-        internal::Answer::SessionShared { .. } => Some(FailureCode::SessionShared),
-        internal::Answer::NotStored { .. } => Some(FailureCode::NotStored),
-        internal::Answer::Closing { reason } => Some(code_of_reason(reason)),
-        internal::Answer::AppendNotice(notice) => notice.refusal().map(FailureCode::from),
+        Answer::Failed { code, .. } => Some(*code),
+        Answer::SessionShared { .. } => Some(FailureCode::SessionShared),
+        Answer::NotStored { .. } => Some(FailureCode::NotStored),
+        Answer::Closing { reason } => Some(code_of_reason(reason)),
+        Answer::AppendNotice(notice) => notice.refusal().map(FailureCode::from),
         _ => None,
     }
 }
 
 #[inline]
-fn decode(frame: &Bytes, message: &[u8]) -> Result<internal::Answer, WireError> {
+fn decode(frame: &Bytes, message: &[u8]) -> Result<Answer, WireError> {
     if let Some(delivered) = delivery::decode(frame, message)? {
-        return check_answer(&delivered).map(|()| delivered.into());
+        return Ok(delivered);
     }
     let wire = proto::Answer::decode(scan::share(frame, message))?;
     // A code of a later release reads as unspecified.
     let (id, code) = (wire.id, wire.code());
-    Ok(match wire.kind.ok_or(WireError::Malformed(UNKNOWN))? {
-        Kind::DeliveredBlock(block) => delivery::decode_block(id, block)?,
-        Kind::Failed(why) if code != FailureCode::Unspecified => {
-            internal::Answer::Failed { id, code, why: Wire::from_wire(why.kind)? }
+    let kind = wire.kind.ok_or(WireError::Malformed("unknown response type"))?;
+    Ok(match (Answer::from_wire((id, kind))?, code) {
+        (answer, FailureCode::Unspecified) => answer,
+        (Answer::Failed { id, why, .. }, code) => Answer::Failed { id, code, why },
+        (Answer::AppendRefused { token, member, why }, FailureCode::SessionShared) => {
+            Answer::SessionShared { token, member, why }
         }
-        Kind::RemovedExtents(proto::RemovedExtents { bounds, trimmed_holes, tag_trimmed }) => {
-            internal::Answer::RemovedExtents {
-                id,
-                extents: Wire::from_wire(bounds)?,
-                trimmed_holes: Wire::from_wire(trimmed_holes)?,
-                tag_trimmed: Wire::from_wire(tag_trimmed)?,
-            }
-        }
-        Kind::ProducerState(proto::ProducerState { tag, last }) => {
-            let state = if tag.is_empty() { None } else { Some((Wire::from_wire(tag)?, SeqNum::from_raw(last))) };
-            internal::Answer::ProducerState { id, state }
-        }
-        Kind::Stable(proto::Stable { end, hold, hold_number, trim_point, holes }) => {
-            let stable = Stable {
-                end: SeqNum::from_raw(end),
-                hold: if hold.is_empty() {
-                    None
-                } else {
-                    Some((Wire::from_wire(hold)?, SeqNum::from_raw(hold_number)))
-                },
-                trim_point: trim_point.map(SeqNum::from_raw),
-                holes: Wire::from_wire(holes)?,
-            };
-            internal::Answer::Stable { id, stable: Box::new(stable) }
-        }
-        Kind::Lost(proto::Lost { first, end, .. }) if first >= end => {
-            return Err(WireError::Malformed("a range of lost records is empty"));
-        }
-        Kind::Lost(proto::Lost { first, end, why }) => {
-            internal::Answer::Lost { id, numbers: SeqNum::from_raw(first)..SeqNum::from_raw(end), why }
-        }
-        released => match (Answer::from_wire((id, released))?, code) {
-            (Answer::AppendRefused { token, member, why }, FailureCode::SessionShared) => {
-                internal::Answer::SessionShared { token, member, why }
-            }
-            (Answer::AppendRefused { token, member, .. }, FailureCode::NotStored) => {
-                internal::Answer::NotStored { token, member }
-            }
-            (answer, _) => answer.into(),
-        },
+        (Answer::AppendRefused { token, member, .. }, FailureCode::NotStored) => Answer::NotStored { token, member },
+        (answer, _) => answer,
     })
 }
 
@@ -187,8 +98,23 @@ fn deliveries(records: &[(SeqNum, Record)], upto: SeqNum) -> impl Iterator<Item 
 
 wire! {
     Answer as (u64, Kind), check: check_answer,
-    refuse: (_, Kind::DeliveredBlock(_) | Kind::RemovedExtents(_)
-        | Kind::ProducerState(_) | Kind::Stable(_) | Kind::Lost(_)) => UNKNOWN;
+    // The module `delivery` encodes deliveries, and `code_of` tells the refusals apart.
+    write: Self::Delivered { id, .. } => (*id, Kind::Delivered(proto::Delivered::default())),
+    write: &Self::SessionShared { token, member, why } => Self::AppendRefused { token, member, why }.to_wire(),
+    write: &Self::NotStored { token, member }
+        => Self::AppendRefused { token, member, why: AppendRefusal::SessionExpired }.to_wire(),
+    write: Self::Failed { id, why, .. } => (*id, Kind::Failed(proto::Failure { kind: why.to_wire() })),
+    write: Self::Aux { id, value } => (*id, Kind::Aux(proto::Aux { value: value.clone() })),
+    write: Self::AppendNotice(notice) => aux(NOTICE_ID, embedded::answers::encode_notice(notice)),
+    write: Self::Stats { id, report } => aux(*id, embedded::answers::encode_stats(*report)),
+    write: Self::SpentTags { id, spent } => aux(*id, spent.to_wire().encode_to_vec()),
+    write: Self::Labels { id, reply } => aux(*id, reply.encode()),
+    write: Self::Quota { id, count } => aux(*id, count.to_le_bytes().to_vec()),
+    read: (id, Kind::Aux(proto::Aux { value })) => embedded::answers::decode(id, value),
+    read: (id, Kind::Failed(failure)) => Self::failed(id, Wire::from_wire(failure.kind)?),
+    read: (id, Kind::DeliveredBlock(block)) => delivery::decode_block(id, block)?,
+    read: (id, Kind::Delivered(proto::Delivered { records, upto }))
+        => delivery::checked(id, Wire::from_wire(records)?, SeqNum::from_raw(upto))?;
     Self::Appended(appended) <=> (id, Kind::Appended(appended)), with id = 0;
     Self::AppendRefused { token: Token { shard, session, seq }, member, why }
         <=> (id, Kind::AppendRefused(proto::AppendRefused { shard, session, seq, member, why })), with id = 0;
@@ -206,18 +132,42 @@ wire! {
     Self::Tail { id, tail } <=> (id, Kind::Tail(tail));
     Self::TrimDone { id, point } <=> (id, Kind::TrimDone(point));
     Self::Noted { id, commit } <=> (id, Kind::Noted(commit));
-    Self::Aux { id, value } <=> (id, Kind::Aux(proto::Aux { value }));
     Self::Since { id, number } <=> (id, Kind::Since(number));
     Self::Pending { id, number, decision } <=> (id, Kind::Pending(proto::Pending { number, decision }));
-    Self::Delivered { id, records, upto } <=> (id, Kind::Delivered(proto::Delivered { records, upto }));
-    Self::Failed { id, why } <=> (id, Kind::Failed(proto::Failure { kind: why }));
+    Self::RemovedExtents { id, extents, trimmed_holes, tag_trimmed }
+        <=> (id, Kind::RemovedExtents(proto::RemovedExtents { bounds: extents, trimmed_holes, tag_trimmed }));
+    Self::ProducerState { id, state } <=> (id, Kind::ProducerState(proto::ProducerState { tag, last })),
+        split state into (tag, last);
+    Self::Stable { id, stable } <=> (id, Kind::Stable(stable));
+    Self::Lost { id, numbers: Range { start, end }, why } <=> (id, Kind::Lost(proto::Lost { first: start, end, why }));
     Self::Closing { reason } <=> (id, Kind::Closing(reason)), with id = 0;
+}
+
+fn aux(id: u64, value: Vec<u8>) -> (u64, Kind) {
+    (id, Kind::Aux(proto::Aux { value: Some(value.into()) }))
 }
 
 #[inline]
 fn check_answer(answer: &Answer) -> Result<(), WireError> {
-    let Answer::Delivered { records, upto, .. } = answer else { return Ok(()) };
-    ensure(ascend_below(records, *upto), delivery::NOT_ASCENDING)
+    let Answer::Lost { numbers, .. } = answer else { return Ok(()) };
+    ensure(!numbers.is_empty(), "a range of lost records is empty")
+}
+
+wire! {
+    Stable as proto::Stable;
+    Self { end, hold, trim_point, holes } <=> Proto { end, hold: tag, hold_number, trim_point, holes },
+        split hold into (tag, hold_number);
+}
+
+/// An empty tag stands for none.
+impl Wire<(Bytes, u64)> for Option<(Tag, SeqNum)> {
+    fn to_wire(&self) -> (Bytes, u64) {
+        self.as_ref().map(|(tag, number)| (tag.to_wire(), number.to_raw())).unwrap_or_default()
+    }
+
+    fn from_wire((tag, number): (Bytes, u64)) -> Result<Self, WireError> {
+        Ok(if tag.is_empty() { None } else { Some((Wire::from_wire(tag)?, SeqNum::from_raw(number))) })
+    }
 }
 
 wire! {

@@ -143,7 +143,7 @@ impl<'a> Encoding<'a> {
         {
             return Self { append, leading: Leading::Compressed(&compressed.field), separate };
         }
-        if records.len() >= MIN_PACKED_RECORDS && agreed.has(Capabilities::PACKED_APPENDS) {
+        if records.len() >= MIN_PACKED_RECORDS {
             let packed = Packed::leading(records);
             if packed.records.len() >= MIN_PACKED_RECORDS {
                 return Self { append, separate: &records[packed.records.len()..], leading: Leading::Packed(packed) };

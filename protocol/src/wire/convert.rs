@@ -44,6 +44,7 @@ pub(super) fn ensure(holds: bool, otherwise: &'static str) -> Result<(), WireErr
 /// | `required: "why"` | table | refuses an absent field of this type |
 /// | `check: f` | table | validates a decoded value |
 /// | `write: pattern => message` | table | a variant that is written without a row |
+/// | `read: pattern => value` | table | a message that is read without a row |
 /// | `refuse: pattern => "why"` | table | a message that has no corresponding value |
 /// | `with name = value` | row | a field that is written with this constant, and ignored when read |
 /// | `split name into (a, b)` | row | a value that travels as two fields |
@@ -54,7 +55,8 @@ macro_rules! wire {
     (
         $type:ty as $proto:ty
         $(, required: $missing:expr)? $(, check: $check:expr)?
-        $(, write: $written:pat => $as:expr)? $(, refuse: $refused:pat => $why:expr)?;
+        $(, write: $written:pat => $as:expr)* $(, read: $read:pat => $into:expr)*
+        $(, refuse: $refused:pat => $why:expr)?;
         $(
             $($left:ident)::* $({ $($left_named:tt)* })? $(( $($left_tuple:tt)* ))?
             <=> $($right:ident)::* $({ $($right_named:tt)* })? $(( $($right_tuple:tt)* ))?
@@ -75,7 +77,7 @@ macro_rules! wire {
                             $(let $parts = $whole;)?
                             $($right)::* $({ $($right_named)* })? $(( $($right_tuple)* ))?
                         })+
-                        $($written => $as,)?
+                        $($written => $as,)*
                     }
                 }
 
@@ -88,6 +90,7 @@ macro_rules! wire {
                             convert_names!(from_wire: $($($left_named)*)? $($($left_tuple)*)?);
                             $($left)::* $({ $($left_named)* })? $(( $($left_tuple)* ))?
                         })+
+                        $($read => $into,)*
                         $($refused => return Err(WireError::Malformed($why)),)?
                     };
                     $($check(&value)?;)?

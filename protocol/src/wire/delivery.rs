@@ -5,11 +5,11 @@ use bytes::{BufMut, Bytes, BytesMut};
 use super::append::{put_record, record, record_len};
 use super::convert::{MAX_ITEMS, TOO_MANY, ensure};
 use super::scan::{self, Fields, Value};
+use super::values::ascend_below;
 use super::{Frames, TARGET_FRAME_BYTES, WireError, proto};
 use crate::api::Answer;
 use crate::block::Block;
 use crate::ids::SeqNum;
-use crate::internal;
 use crate::record::{Record, RecordError};
 
 /// The field of an `Answer` that holds a `Delivered`, and its key, which takes two bytes.
@@ -19,7 +19,7 @@ const DELIVERED_KEY: u64 = (DELIVERED as u64) << 3 | 2;
 const BLOCK_KEY: u64 = 40 << 3 | 2;
 const ROW_BYTES: usize = 16;
 
-pub(super) const NOT_ASCENDING: &str = "delivered records are not in ascending order below their end";
+const NOT_ASCENDING: &str = "delivered records are not in ascending order below their end";
 
 fn number_len(number: SeqNum) -> usize {
     if number.to_raw() == 0 { 0 } else { 9 }
@@ -73,7 +73,7 @@ pub(super) fn put(
     })
 }
 
-/// Decodes the `Answer` in `message` if it consists of exactly an id and a delivery. The records' order is not checked.
+/// Decodes the `Answer` in `message` if it consists of exactly an id and a delivery.
 pub(super) fn decode(frame: &Bytes, message: &[u8]) -> Result<Option<Answer>, WireError> {
     let mut fields = Fields::new(message);
     let Ok(Some((1, Value::Varint(id)))) = fields.next() else { return Ok(None) };
@@ -91,7 +91,13 @@ pub(super) fn decode(frame: &Bytes, message: &[u8]) -> Result<Option<Answer>, Wi
             _ => {}
         }
     }
-    Ok(Some(Answer::Delivered { id, records, upto: SeqNum::from_raw(upto) }))
+    checked(id, records, SeqNum::from_raw(upto)).map(Some)
+}
+
+/// The delivery of these records, if they are in order.
+pub(super) fn checked(id: u64, records: Vec<(SeqNum, Record)>, upto: SeqNum) -> Result<Answer, WireError> {
+    ensure(ascend_below(&records, upto), NOT_ASCENDING)?;
+    Ok(Answer::Delivered { id, records: Block::from_iter(records), upto })
 }
 
 fn numbered(frame: &Bytes, message: &[u8]) -> Result<(SeqNum, Record), WireError> {
@@ -134,7 +140,7 @@ pub(super) fn put_block(frames: &mut Frames<'_>, id: u64, block: &Block, upto: S
 }
 
 /// Checks each record, and leaves it in its frame.
-pub(super) fn decode_block(id: u64, wire: proto::DeliveredBlock) -> Result<internal::Answer, WireError> {
+pub(super) fn decode_block(id: u64, wire: proto::DeliveredBlock) -> Result<Answer, WireError> {
     let (rows, rest) = wire.table.as_chunks::<ROW_BYTES>();
     let stored_len = wire.records.len();
     let mut end: usize = 0;
@@ -152,5 +158,5 @@ pub(super) fn decode_block(id: u64, wire: proto::DeliveredBlock) -> Result<inter
     ensure(rest.is_empty() && end == stored_len, "a block's table does not match its records")?;
     let upto = SeqNum::from_raw(wire.upto);
     ensure(records.iter().map(|(number, _)| number).chain([upto]).is_sorted_by(|a, b| a < b), NOT_ASCENDING)?;
-    Ok(internal::Answer::Delivered { id, records, upto })
+    Ok(Answer::Delivered { id, records, upto })
 }

@@ -1,23 +1,16 @@
 //! The handshake's encoding, and the compatibility check between two peers.
 //!
-//! The dialer sends its range of protocol versions, and the listener answers with the newest common one. A program of
-//! the first release supports one version, and ignores the field that extends the range. [`Capabilities`] are
-//! agreed in the same way: the dialer names its own, and the listener answers with the common ones.
+//! Each side names its version of the protocol and its [`Capabilities`]. The listener answers with the common ones. A
+//! dialer may name a range of versions, of which the listener chooses one.
 
 use bytes::{BufMut, Bytes, BytesMut};
 use prost::Message as _;
 
 use super::convert::Wire;
-use super::legacy::text::{OTHER_CLUSTER, code_of_reason};
-use super::{Capabilities, VERSION, VERSIONS, WireError, proto};
+use super::text::{OTHER_CLUSTER, code_of_reason};
+use super::{Capabilities, VERSION, WireError, proto};
 use crate::api::{Hello, Role, Welcome};
 use crate::ids::ClusterId;
-use crate::version::Versions;
-
-/// The versions that a side offers if its newest is `newest`, in a program that supports `known`.
-fn offered(known: Versions, newest: u32) -> Versions {
-    Versions::new(if known.has(newest) { known.oldest } else { newest }, newest)
-}
 
 wire! {
     Role as proto::Role, refuse: Proto::Unspecified => "the handshake has no role";
@@ -26,28 +19,22 @@ wire! {
     Self::Metadata <=> Proto::Metadata;
 }
 
-fn to_proto(hello: &Hello, offered: Versions) -> proto::Hello {
+fn to_proto(hello: &Hello, capabilities: Capabilities) -> proto::Hello {
     let role: proto::Role = hello.role.to_wire();
-    // Omitted for a single version, which makes this the first release's hello.
-    let newest = if offered.newest == offered.oldest { 0 } else { offered.newest };
     proto::Hello {
-        version: offered.oldest,
-        newest,
+        version: hello.version,
         cluster: hello.cluster.to_wire(),
         role: role.into(),
-        node_key: None,
-        server: None,
-        capabilities: 0,
+        capabilities: capabilities.bits(),
+        ..proto::Hello::default()
     }
 }
 
-/// Decodes the peer's hello. Its version is the newest that both sides support, or else the closest one.
-fn from_proto(hello: &proto::Hello, known: Versions) -> Result<Hello, WireError> {
+/// Decodes the peer's hello. Its version is the one of its range that is closest to this program's.
+fn from_proto(hello: &proto::Hello) -> Result<Hello, WireError> {
+    let version = VERSION.clamp(hello.version, hello.newest.max(hello.version));
     let role = Role::from_wire(hello.role())?;
-    let theirs = Versions::new(hello.version, hello.newest.max(hello.version));
-    let closest = if theirs.oldest > known.newest { theirs.oldest } else { theirs.newest };
-    let cluster = ClusterId::from_wire(hello.cluster.clone())?;
-    Ok(Hello { version: known.common(theirs).unwrap_or(closest), cluster, role })
+    Ok(Hello { version, cluster: ClusterId::from_wire(hello.cluster.clone())?, role })
 }
 
 fn frame(message: &impl prost::Message, out: &mut BytesMut) {
@@ -57,16 +44,19 @@ fn frame(message: &impl prost::Message, out: &mut BytesMut) {
 
 /// Puts a frame with the client's hello at the end of `out`.
 pub fn encode_hello(hello: &Hello, out: &mut BytesMut) {
-    encode_dialer_hello(hello, HelloExtras::default(), out);
+    encode_dialer_hello(
+        hello,
+        HelloExtras { node_key: None, server: String::new(), capabilities: Capabilities::ALL },
+        out,
+    );
 }
 
 /// The fields of a dialer's hello that [`Hello`] lacks.
-#[derive(Default)]
 pub(crate) struct HelloExtras {
     /// The key that a node presents to another.
     pub(crate) node_key: Option<Bytes>,
-    /// The server's name in the dialed address. Earlier releases send none.
-    pub(crate) server: Option<String>,
+    /// The server's name in the dialed address.
+    pub(crate) server: String,
     /// The dialer's capabilities. Once decoded, only those that this program has too.
     pub(crate) capabilities: Capabilities,
 }
@@ -74,8 +64,7 @@ pub(crate) struct HelloExtras {
 /// Like [`encode_hello`], with the dialer's fields.
 pub(crate) fn encode_dialer_hello(hello: &Hello, extras: HelloExtras, out: &mut BytesMut) {
     let HelloExtras { node_key, server, capabilities } = extras;
-    let capabilities = capabilities.bits();
-    frame(&proto::Hello { node_key, server, capabilities, ..to_proto(hello, offered(VERSIONS, hello.version)) }, out);
+    frame(&proto::Hello { node_key, server: Some(server), ..to_proto(hello, capabilities) }, out);
 }
 
 /// The hello in a frame without its header.
@@ -90,23 +79,23 @@ pub fn decode_hello(frame: Bytes) -> Result<Hello, WireError> {
 pub(crate) fn decode_dialer_hello(frame: Bytes) -> Result<(Hello, HelloExtras), WireError> {
     let hello = proto::Hello::decode(frame)?;
     let capabilities = Capabilities::from_bits(hello.capabilities);
-    Ok((from_proto(&hello, VERSIONS)?, HelloExtras { node_key: hello.node_key, server: hello.server, capabilities }))
+    Ok((
+        from_proto(&hello)?,
+        HelloExtras { node_key: hello.node_key, server: hello.server.unwrap_or_default(), capabilities },
+    ))
 }
 
 /// Appends a frame with the node's answer to `out`. Its version must be the negotiated one, from the decoded hello that
 /// it answers.
 pub fn encode_welcome(welcome: &Welcome, out: &mut BytesMut) {
-    encode_agreement(welcome, Capabilities::NONE, out);
+    encode_agreement(welcome, Capabilities::REQUIRED, out);
 }
 
 /// Like [`encode_welcome`], with the agreed capabilities.
 pub(crate) fn encode_agreement(welcome: &Welcome, agreed: Capabilities, out: &mut BytesMut) {
     use proto::welcome::Kind;
     let (kind, code) = match welcome {
-        Welcome::Accepted(hello) => {
-            let hello = to_proto(hello, Versions::new(hello.version, hello.version));
-            (Kind::Accepted(proto::Hello { capabilities: agreed.bits(), ..hello }), 0)
-        }
+        Welcome::Accepted(hello) => (Kind::Accepted(to_proto(hello, agreed)), 0),
         Welcome::Refused(reason) => (Kind::Refused(reason.clone()), code_of_reason(reason).into()),
     };
     frame(&proto::Welcome { kind: Some(kind), code }, out);
@@ -124,9 +113,9 @@ pub fn decode_welcome(frame: Bytes) -> Result<Welcome, WireError> {
 pub(crate) fn decode_agreement(frame: Bytes) -> Result<(Welcome, Capabilities), WireError> {
     match proto::Welcome::decode(frame)?.kind {
         Some(proto::welcome::Kind::Accepted(hello)) => {
-            Ok((Welcome::Accepted(from_proto(&hello, VERSIONS)?), Capabilities::from_bits(hello.capabilities)))
+            Ok((Welcome::Accepted(from_proto(&hello)?), Capabilities::from_bits(hello.capabilities)))
         }
-        Some(proto::welcome::Kind::Refused(reason)) => Ok((Welcome::Refused(reason), Capabilities::NONE)),
+        Some(proto::welcome::Kind::Refused(reason)) => Ok((Welcome::Refused(reason), Capabilities::REQUIRED)),
         None => Err(WireError::Malformed("the handshake response neither accepts nor refuses")),
     }
 }
@@ -134,21 +123,26 @@ pub(crate) fn decode_agreement(frame: Bytes) -> Result<(Welcome, Capabilities), 
 /// Returns the reason why the hellos `mine` and `theirs` are incompatible, if they are.
 #[must_use]
 pub fn mismatch(mine: &Hello, theirs: &Hello) -> Option<String> {
-    mismatch_among(VERSIONS, mine, theirs)
+    refusal(mine, theirs, Capabilities::ALL)
 }
 
-/// Like [`mismatch`], for a program that supports the versions `known`.
-fn mismatch_among(known: Versions, mine: &Hello, theirs: &Hello) -> Option<String> {
+/// Like [`mismatch`], for a peer that has named these capabilities.
+pub(crate) fn refusal(mine: &Hello, theirs: &Hello, capabilities: Capabilities) -> Option<String> {
     let (me, them) = match (mine.role, theirs.role) {
         (Role::Client, _) => ("this client", "the node"),
         (Role::Node | Role::Metadata, Role::Client) => ("this node", "the client"),
         (Role::Node | Role::Metadata, Role::Node | Role::Metadata) => ("this node", "the other node"),
     };
-    let own = offered(known, mine.version);
-    if !own.has(theirs.version) {
-        let version = theirs.version;
-        let older = if version > own.newest { me } else { them };
-        return Some(format!("{them} speaks version {version} of the protocol, {me} speaks {own}: update {older}"));
+    if theirs.version > mine.version {
+        let (version, own) = (theirs.version, mine.version);
+        return Some(format!("{them} speaks version {version} of the protocol, {me} speaks {own}: update {me}"));
+    }
+    if theirs.version < mine.version || !capabilities.has(Capabilities::REQUIRED) {
+        let step = match theirs.role {
+            Role::Client => "upgrade the client, or the program that contains it",
+            Role::Node | Role::Metadata => "stop all nodes of the cluster, upgrade them, and start them again",
+        };
+        return Some(format!("{them} is older than FlexLog 0.1.3, the oldest release that {me} talks to: {step}"));
     }
     if theirs.role != Role::Node && mine.role != Role::Node {
         return Some("neither side is a serving node: check the address".to_owned());
@@ -216,14 +210,11 @@ mod tests {
 
     #[test]
     fn unknown_capabilities_are_ignored_in_both_directions() {
-        let known = Capabilities::FAILURE_CODES;
-        let plain = to_proto(&Hello::node(ClusterId::default()), VERSIONS);
-        for (capabilities, agreed) in [(0, Capabilities::NONE), (1 << 63 | known.bits(), known)] {
-            let hello = proto::Hello { capabilities, ..plain.clone() };
-            assert_eq!(decode_dialer_hello(hello.encode_to_vec().into()).unwrap().1.capabilities, agreed);
-            let welcome = proto::Welcome { kind: Some(proto::welcome::Kind::Accepted(hello)), code: 0 };
-            assert_eq!(decode_agreement(welcome.encode_to_vec().into()).unwrap().1, agreed);
-        }
+        let plain = to_proto(&Hello::node(ClusterId::default()), Capabilities::REQUIRED);
+        let hello = proto::Hello { capabilities: 1 << 63 | plain.capabilities, ..plain };
+        assert_eq!(decode_dialer_hello(hello.encode_to_vec().into()).unwrap().1.capabilities, Capabilities::REQUIRED);
+        let welcome = proto::Welcome { kind: Some(proto::welcome::Kind::Accepted(hello)), code: 0 };
+        assert_eq!(decode_agreement(welcome.encode_to_vec().into()).unwrap().1, Capabilities::REQUIRED);
     }
 
     #[test]
@@ -260,7 +251,7 @@ mod tests {
         assert_eq!(mismatch(&node, &Hello::client(ClusterId::default())), None);
         let why = mismatch(&node, &Hello { version: 99, ..Hello::client(one) }).unwrap();
         assert!(
-            why.contains(&format!("the client speaks version 99 of the protocol, this node speaks {VERSIONS}")),
+            why.contains(&format!("the client speaks version 99 of the protocol, this node speaks {VERSION}")),
             "{why}"
         );
         assert!(mismatch(&node, &Hello::client(two)).unwrap().contains("cluster"));
@@ -270,48 +261,33 @@ mod tests {
             assert_eq!(mismatch(&other, &node), None);
             assert!(not_a_client(&other).unwrap().contains("this port serves clients"));
             let old = Hello { version: 0, ..other };
-            assert!(mismatch(&node, &old).unwrap().contains("the other node speaks version 0"));
+            assert!(mismatch(&node, &old).unwrap().contains("the other node is older"));
         }
         assert_eq!(not_a_client(&Hello::client(one)), None);
     }
 
-    /// Runs a handshake between programs with these version ranges. Returns each side's version, or the refusal.
-    fn negotiate(dialing: Versions, answering: Versions) -> Result<[u32; 2], String> {
-        let with_newest = |hello: Hello, known: Versions| Hello { version: known.newest, ..hello };
-        let client = with_newest(Hello::client(ClusterId::default()), dialing);
-        let node = with_newest(Hello::node(ClusterId::default()), answering);
-        let received = from_proto(&to_proto(&client, offered(dialing, client.version)), answering).unwrap();
-        if let Some(why) = mismatch_among(answering, &node, &received) {
-            return Err(why);
-        }
-        let chosen = Versions::new(received.version, received.version);
-        let answer = from_proto(&to_proto(&node, chosen), dialing).unwrap();
-        match mismatch_among(dialing, &client, &answer) {
-            Some(why) => Err(why),
-            None => Ok([answer.version, received.version]),
-        }
+    /// The refusal of a peer whose hello has these versions and capabilities.
+    fn judge(mine: &Hello, role: proto::Role, (version, newest, capabilities): (u32, u32, u64)) -> Option<String> {
+        let hello = proto::Hello { version, newest, capabilities, role: role.into(), ..proto::Hello::default() };
+        let (theirs, extras) = decode_dialer_hello(hello.encode_to_vec().into()).unwrap();
+        refusal(mine, &theirs, extras.capabilities)
     }
 
     #[test]
-    fn two_sides_speak_the_newest_version_that_both_know() {
-        let (first, second, both) = (Versions::new(1, 1), Versions::new(2, 2), Versions::new(1, 2));
-        for (dialing, answering, version) in
-            [(both, first, 1), (first, both, 1), (both, both, 2), (both, second, 2), (Versions::new(1, 9), both, 2)]
-        {
-            assert_eq!(negotiate(dialing, answering), Ok([version; 2]), "{dialing} with {answering}");
+    fn releases_before_0_1_3_are_refused_with_the_upgrade_step() {
+        let (node, client) = (Hello::node(ClusterId::default()), Hello::client(ClusterId::default()));
+        // Early 0.1.0, 0.1.0, 0.1.1 and 0.1.2.
+        for old in [(5, 0, 0), (5, 7, 0), (5, 8, 0), (5, 8, 0x0013_10df)] {
+            let why = judge(&node, proto::Role::Client, old).unwrap();
+            assert!(why.starts_with("the client is older than FlexLog 0.1.3") && why.contains("upgrade the client"));
+            for mine in [&node, &client] {
+                assert!(judge(mine, proto::Role::Node, old).unwrap().contains("stop all nodes"));
+            }
         }
-        let refusal = |dialing, answering| negotiate(dialing, answering).unwrap_err();
-        let newer = "the client speaks version 3 of the protocol, this node speaks 1 to 2: update this node";
-        assert_eq!(refusal(Versions::new(3, 4), both), newer);
-        let older = "the client speaks version 1 of the protocol, this node speaks 2: update the client";
-        assert_eq!(refusal(first, second), older);
-    }
-
-    /// The first release accepts this hello as one of its own version, since it ignores the unknown field.
-    #[test]
-    fn hello_is_compatible_with_the_first_release() {
-        let client = Hello::client(ClusterId::default());
-        assert_eq!(to_proto(&client, Versions::new(5, 5)).encode_to_vec(), [8, 5, 24, 1]);
-        assert_eq!(to_proto(&client, Versions::new(5, 6)).encode_to_vec(), [8, 5, 24, 1, 32, 6]);
+        // 0.1.3 with and without zstd, and a later release that still speaks this version.
+        for current in [(5, 8, 0x0333_11df), (5, 8, 0x0331_11df), (8, 9, u64::MAX)] {
+            assert_eq!(judge(&node, proto::Role::Client, current), None);
+            assert_eq!(judge(&client, proto::Role::Node, current), None);
+        }
     }
 }

@@ -1,7 +1,7 @@
 //! Messages between the processes of a cluster on the wire.
 //!
 //! The schema is `proto/flexlog/v1/node.proto`. A stream between two processes is a byte sequence that
-//! [`encode_node_messages`] writes run by run, and that [`decode_node_messages`] reads in pieces split at any run
+//! [`encode_run`] writes run by run, and that [`decode_runs`] reads in pieces split at any run
 //! boundary. The link provides framing and numbering; see [`super::LinkFrame`]. The guarantees are those of [`super`]:
 //! values round-trip, and all input is checked against its bounds. Input from the same cluster is not trusted either,
 //! since it may come from another version or from corrupted memory.
@@ -21,14 +21,17 @@ use prost::Message as _;
 use super::convert::{Wire, ensure};
 use super::proto::{self, node_message::Kind};
 use super::values::{ascend_below, check_token};
-use super::{Capabilities, WireError, for_each_message, legacy, scan};
+use super::{WireError, embedded, for_each_message, scan};
 use crate::entry::{Body, Entry};
 use crate::fast_path::{Notice, Offer, Reporting};
 use crate::ids::{Incarnation, Lsn, SeqNum, SessionId, Token};
-use crate::internal::{NodeMessage, PeerMessage, RefillMessage, ToLeader, ToMember, with_released};
-use crate::peer::{self, FromParent, LeaderEnvelope, PositionEnvelope, Range, SealReport, ToParent};
+use crate::peer::{
+    FromParent, LeaderEnvelope, NodeMessage, PeerMessage, PositionEnvelope, Range, SealReport, ToLeader, ToMember,
+    ToParent,
+};
 use crate::quota::Release;
 use crate::record::{Append, Record};
+use crate::refill::RefillMessage;
 use crate::transfer::Placement;
 
 const NO_KIND: &str = "unknown type of message between nodes";
@@ -36,19 +39,9 @@ const COPIED_OUT_OF_ORDER: &str = "copied records are not in ascending order, or
 
 /// Appends the first message to `out`, together with the following ones of the same run. Returns how many it encoded,
 /// which is 0 only if `messages` is empty.
-pub fn encode_node_messages(messages: &[peer::NodeMessage], out: &mut BytesMut) -> usize {
-    encode_run(&run::first(messages.iter().cloned().map(NodeMessage::from)), Capabilities::NONE, out)
-}
-
-/// Like [`encode_node_messages`], for a link that has agreed on capabilities; see [`NodeMessage::needs`].
-pub fn encode_run(messages: &[NodeMessage], agreed: Capabilities, out: &mut BytesMut) -> usize {
+pub fn encode_run(messages: &[NodeMessage], out: &mut BytesMut) -> usize {
     let Some(first) = messages.first() else { return 0 };
-    let mut kind = if agreed.has(first.needs()) {
-        first.to_wire()
-    } else {
-        let Some(older) = legacy::fast_path::encode(first.clone()) else { return 1 };
-        older.to_wire()
-    };
+    let mut kind = first.to_wire();
     let count = run::fill(&mut kind, messages);
     let message = proto::NodeMessage { kind: Some(kind) };
     let len = message.encoded_len();
@@ -63,16 +56,11 @@ pub fn encode_run(messages: &[NodeMessage], agreed: Capabilities, out: &mut Byte
 ///
 /// # Errors
 /// `NotProtobuf`, `Malformed` and `Record`. Messages before the invalid one have been appended.
-pub fn decode_node_messages(bytes: &Bytes, into: &mut Vec<peer::NodeMessage>) -> Result<(), WireError> {
-    with_released(into, |into| decode_runs(bytes, Capabilities::ALL, into))
-}
-
-/// Like [`decode_node_messages`], in a process that has the capabilities `own`.
-pub fn decode_runs(bytes: &Bytes, own: Capabilities, into: &mut Vec<NodeMessage>) -> Result<(), WireError> {
+pub fn decode_runs(bytes: &Bytes, into: &mut Vec<NodeMessage>) -> Result<(), WireError> {
     for_each_message(bytes, usize::MAX, |message| {
         let message = proto::NodeMessage::decode(scan::share(bytes, message))?;
         check_addressee(&message)?;
-        run::expand(message, own, into)
+        run::expand(message, into)
     })
 }
 
@@ -296,9 +284,11 @@ impl Wire<proto::Pulled> for Append {
 
 wire! {
     ToParent as proto::to_parent::Kind, required: NO_KIND,
-    write: Self::Order { .. } => Proto::Orders(proto::Numbers::default()), refuse: Proto::Orders(_) => NO_KIND;
+    write: Self::Order { .. } => Proto::Orders(proto::Numbers::default()),
+    write: Self::Sealed { by, nth, colors, missing } => Proto::Sealed(embedded::reports::encode(by, *nth, colors, missing)),
+    read: Proto::Sealed(sealed) => embedded::reports::decode(sealed)?,
+    refuse: Proto::Orders(_) => NO_KIND;
     Self::RequestSeal <=> Proto::Here(proto::Nothing {});
-    Self::Sealed { by, nth, colors } <=> Proto::Sealed(proto::SealedBelow { by, nth, colors });
     Self::Tails { round, colors } <=> Proto::Tails(proto::AskTails { round, colors });
     Self::Settle(settled) <=> Proto::Settle(proto::Numbers { numbers: settled });
 }

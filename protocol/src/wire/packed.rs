@@ -152,10 +152,9 @@ mod tests {
     use std::sync::Arc;
 
     use super::*;
-    use crate::api::AppendRequest;
-    use crate::internal::Request;
+    use crate::api::{AppendRequest, Request};
     use crate::record::{Append, AppendHints, Tag};
-    use crate::wire::{Capabilities, HEADER_BYTES, Message};
+    use crate::wire::{Capabilities, HEADER_BYTES, Message, proto};
     use crate::{Color, Token};
 
     fn timed(payload: impl Into<Bytes>) -> Record {
@@ -185,11 +184,12 @@ mod tests {
     }
 
     #[test]
-    fn only_large_appends_are_packed_and_only_by_agreement() {
+    fn only_large_appends_are_packed() {
         for (count, is_packed) in [(1, false), (40, true), (400, true)] {
-            let hints = || AppendHints { batch: 5, compressed: None };
-            let [old, new] = [Capabilities::NONE, Capabilities::ALL].map(|it| sent(&events(count), hints(), it));
-            assert_eq!(new.len() < old.len(), is_packed, "{count} records");
+            let frame = sent(&events(count), AppendHints { batch: 5, compressed: None }, Capabilities::REQUIRED);
+            let requests = <proto::Requests as prost::Message>::decode(frame).unwrap().requests;
+            let Some(proto::request::Kind::Append(append)) = &requests[0].kind else { panic!("{requests:?}") };
+            assert_eq!(append.appends[0].records.is_empty(), is_packed, "{count} records");
         }
     }
 
@@ -216,8 +216,7 @@ mod tests {
 
         for records in [events(40), events(400)] {
             let hints = || AppendHints { batch: 0, compressed: compress(&records) };
-            let [old, new] = [Capabilities::NONE, Capabilities::ALL].map(|it| sent(&records, hints(), it));
-            assert_eq!(old, sent(&records, AppendHints::default(), Capabilities::NONE));
+            let [old, new] = [Capabilities::REQUIRED, Capabilities::ALL].map(|it| sent(&records, hints(), it));
             assert!(new.len() < old.len() / 5, "{} of {} bytes", new.len(), old.len());
         }
         for records in [vec![timed(vec![0_u8; 1 << 20])], vec![timed(""); 4096]] {

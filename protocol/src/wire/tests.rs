@@ -121,10 +121,11 @@ fn request() -> impl Strategy<Value = Request> {
         (id, proptest::option::of(".*")).prop_map(|(id, after)| Request::Colors { id, after }),
         id.prop_map(|id| Request::Status { id }),
         id.prop_map(|id| Request::Ping { id }),
-        (id, any::<u32>(), any::<u128>()).prop_map(|(id, shard, nonce)| Request::OpenSession {
+        any::<(u64, u32, u128, bool)>().prop_map(|(id, shard, nonce, early)| Request::OpenSession {
             id,
             shard: ShardId(shard),
-            nonce: Uuid::from_u128(nonce)
+            nonce: Uuid::from_u128(nonce),
+            early
         }),
         (id, color.clone(), number(), wait_micros).prop_map(|(id, color, number, wait_micros)| Request::Read {
             id,
@@ -381,7 +382,7 @@ fn answer() -> impl Strategy<Value = Answer> {
             let records = records.map(|(i, record)| (SeqNum::from_raw(first + 2 * i as u64), record)).collect();
             Answer::Delivered { id, records, upto }
         }),
-        (id, failure()).prop_map(|(id, why)| Answer::Failed { id, why }),
+        (id, failure()).prop_map(|(id, why)| Answer::failed(id, why)),
         ".*".prop_map(|reason| Answer::Closing { reason }),
     ]
 }
@@ -485,10 +486,11 @@ fn large_appends_and_deliveries_are_split() {
 
     let records: Vec<_> = (0..20).map(|i| (SeqNum::from_raw(10 * i), Record::new(vec![1; 100_000]).unwrap())).collect();
     let upto = SeqNum::from_raw(1000);
-    Answer::encode(&[Answer::Delivered { id: 4, records: records.clone(), upto }], &mut out).unwrap();
+    Answer::encode(&[Answer::Delivered { id: 4, records: records.iter().cloned().collect(), upto }], &mut out).unwrap();
     let (mut got, mut end) = (Vec::new(), SeqNum::MIN);
     for answer in decode_all::<Answer>(out) {
         let Answer::Delivered { records, upto, .. } = answer else { panic!("{answer:?}") };
+        let records = records.to_records();
         assert!(records[0].0 >= end && records.last().unwrap().0 < upto);
         end = upto;
         got.extend(records);
@@ -567,13 +569,17 @@ fn hostile_requests_are_refused_with_a_reason() {
     refused(proto::Append { appends: vec![none], ..good.clone() }, "0 records");
 
     // Two bytes a message: 8 MiB of them would become hundreds of megabytes.
-    let many = vec![proto::Request { id: 1, kind: None }; MAX_MESSAGES_PER_FRAME + 1];
-    let error = decoded::<Request>(proto::Requests { requests: many }.encode_to_vec().into()).unwrap_err();
-    assert_eq!(error, WireError::Malformed("unknown request type"));
     let kind = Some(Kind::Status(proto::StatusAsk {}));
     let many = vec![proto::Request { id: 1, kind }; MAX_MESSAGES_PER_FRAME + 1];
     let error = decoded::<Request>(proto::Requests { requests: many }.encode_to_vec().into()).unwrap_err();
     assert_eq!(error, WireError::Malformed("a frame has too many messages"));
+}
+
+#[test]
+fn a_request_of_a_later_release_keeps_its_id() {
+    // Field 1 is the id, and field 1000 is no known kind.
+    let frame = Bytes::from_static(&[0x0a, 5, 0x08, 7, 0xc2, 0x3e, 0]);
+    assert_eq!(decoded::<Request>(frame).unwrap(), [Request::Unknown { id: 7 }]);
 }
 
 /// Unknown fields are skipped, and fields may come in any order.

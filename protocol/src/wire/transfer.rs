@@ -95,7 +95,6 @@ wire! { Image { colors, commits } }
 
 impl ColorImage {
     /// Returns the encoding that it has within an [`Image`].
-    #[doc(hidden)]
     #[must_use]
     pub fn to_vec(&self) -> Vec<u8> {
         Wire::<proto::ColorImage>::to_wire(self).encode_to_vec()
@@ -122,7 +121,7 @@ impl Image {
 mod tests {
     use super::*;
     use crate::api::Request;
-    use crate::limits::{MAX_AUX_BYTES, MAX_TAG_BYTES};
+    use crate::limits::MAX_TAG_BYTES;
     use crate::{Color, Epoch, SeqNum, ShardId, Tag, Token};
 
     #[test]
@@ -141,9 +140,9 @@ mod tests {
         for command in commands {
             assert_eq!(Command::from_bytes(&command.to_vec()).unwrap(), command);
             let asked = ShardRequest { shard: ShardId(u32::MAX), ask: Ask::Command(command) };
-            let request = asked.to_request(1);
-            assert!(matches!(&request, Request::Aux { set: Some(value), .. } if value.len() <= MAX_AUX_BYTES));
-            assert_eq!(ShardRequest::of(&request), Some(asked));
+            let request = Request::Shard { id: 1, request: Box::new(asked) };
+            // Decoding checks the size.
+            assert_eq!(Request::from_wire(request.to_wire()), Ok(request));
         }
         assert!(Command::from_bytes(&Command::Finish(Finish { next: Epoch(3), ..finish }).to_vec()).is_err());
 

@@ -3,9 +3,8 @@
 use std::collections::BTreeMap;
 
 use flexlog_planted::planted_bug;
-use flexlog_protocol::api::Appended;
+use flexlog_protocol::api::{Answer, Appended};
 use flexlog_protocol::entry::push_assign;
-use flexlog_protocol::internal::Answer;
 use flexlog_protocol::{Assign, Lsn, Token, View, ViewNumber};
 
 use super::Appenders;

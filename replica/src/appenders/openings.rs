@@ -1,7 +1,7 @@
 //! The clients that wait for a session.
 
-use flexlog_protocol::api::Failure;
-use flexlog_protocol::internal::{Answer, ToLeader};
+use flexlog_protocol::api::{Answer, Failure};
+use flexlog_protocol::peer::ToLeader;
 use flexlog_protocol::{SessionId, limits};
 use rustc_hash::FxHashMap;
 use uuid::Uuid;

@@ -4,9 +4,8 @@
 use std::collections::BTreeMap;
 
 use flexlog_planted::planted_bug;
-use flexlog_protocol::api::{AppendRefusal, AppendRequest};
+use flexlog_protocol::api::{Answer, AppendRefusal, AppendRequest};
 use flexlog_protocol::entry::push_assign;
-use flexlog_protocol::internal::Answer;
 use flexlog_protocol::{Append, Assign, Lsn, SessionId, Token, limit, limits, mark};
 
 use super::Appenders;
@@ -157,15 +156,9 @@ impl Appenders {
                     io.answer(from, Answer::NotStored { token, member: io.id })
                 }
                 (Some(_), None) if is_readable && is_closed => io.refuse(from, token, AppendRefusal::SessionExpired),
-                (Some(_), None) if is_readable && self.with_failure_codes.contains(&from) => {
+                (Some(_), None) if is_readable => {
                     mark!("a retry's records are gone");
                     io.answer(from, Answer::SessionShared { token, member: io.id, why: AppendRefusal::TooOld })
-                }
-                // A client of an earlier release cannot ask for the closing, and would resend until its deadline.
-                (Some(_), None) if is_readable => {
-                    mark!("an old client's retry cannot be verified");
-                    state.sessions.request_close(token.session, io);
-                    io.refuse(from, token, AppendRefusal::NotReady);
                 }
                 _ => io.refuse(from, token, AppendRefusal::NotReady),
             }

@@ -3,14 +3,14 @@
 use std::sync::Arc;
 
 use flexlog_protocol::holes::Presence;
-use flexlog_protocol::internal::PeerMessage;
+use flexlog_protocol::peer::PeerMessage;
 use flexlog_protocol::{Append, Assign, Color, Guard, ReplicaId, SeqNum, Token, limit, mark};
 use rustc_hash::{FxHashMap, FxHashSet};
 
 use super::COPY_LIMIT;
 use super::pin::Pin;
 use super::snapshots::Snapshots;
-use crate::internal::Output;
+use crate::Output;
 use crate::io::{Io, Limit};
 use crate::message::{CopyPurpose, FetchId, Records};
 use crate::session::{Slot, SlotState};

@@ -6,13 +6,14 @@
 use std::collections::VecDeque;
 
 use bytes::Bytes;
-use flexlog_protocol::internal::{CopyRange, PeerMessage, ToLeader};
+use flexlog_protocol::peer::{PeerMessage, ToLeader};
+use flexlog_protocol::refill::CopyRange;
 use flexlog_protocol::{Color, Lsn, Record, ReplicaId, SeqNum, Time, limits, mark};
 
 use super::COPY_LIMIT;
+use crate::Output;
 use crate::checkpoint::{Decoder, Journal};
 use crate::color::{ColorState, Colors};
-use crate::internal::Output;
 use crate::io::Io;
 use crate::log::ShardLog;
 use crate::message::{CopyPurpose, FetchId, Persist, Records, RestoreError};

@@ -8,8 +8,8 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use flexlog_protocol::fast_path::Reporting;
-use flexlog_protocol::internal::PeerMessage;
 use flexlog_protocol::limits::COMPLETION_DELAY_MICROS;
+use flexlog_protocol::peer::PeerMessage;
 use flexlog_protocol::{Assign, Body, Entry, Lsn, ReplicaId, SeqNum, SessionId, Time, Token, View, limit, mark};
 use rustc_hash::FxHashMap;
 

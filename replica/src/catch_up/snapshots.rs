@@ -5,8 +5,9 @@
 
 use std::collections::BTreeMap;
 
-use flexlog_protocol::internal::{PeerMessage, RefillMessage};
 use flexlog_protocol::media::LogEnd;
+use flexlog_protocol::peer::PeerMessage;
+use flexlog_protocol::refill::RefillMessage;
 use flexlog_protocol::{Lsn, ReplicaId, Time};
 
 use super::pin::Pin;

@@ -6,10 +6,10 @@
 
 use bytes::Bytes;
 use flexlog_protocol::Lsn;
-use flexlog_protocol::internal::{JOURNAL_CHUNK_BYTES, JournalWrite};
+use flexlog_protocol::journal::{JOURNAL_CHUNK_BYTES, JournalWrite};
 
 use super::{Decoder, without_tags};
-use crate::internal::Output;
+use crate::Output;
 use crate::io::Io;
 use crate::message::{Persist, RestoreError};
 use crate::state::State;

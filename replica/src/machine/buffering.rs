@@ -2,13 +2,13 @@
 //! then covers an append and its entry. The record precedes the entry in the log, so a durable entry has its record.
 
 use flexlog_protocol::fast_path::{Notice, Reporting};
-use flexlog_protocol::internal::ToLeader;
 use flexlog_protocol::media::Room;
+use flexlog_protocol::peer::ToLeader;
 use flexlog_protocol::{Assign, SessionId, Time, Token};
 
 use super::Replica;
+use crate::Output;
 use crate::budget::Budget;
-use crate::internal::Output;
 use crate::session::SlotState;
 
 impl Replica {
@@ -22,9 +22,9 @@ impl Replica {
         self
     }
 
-    /// [`Self::flush`] with internal messages.
-    #[doc(hidden)]
-    pub fn flush_internal(&mut self, now: Time, room: Room, out: &mut Vec<Output>) {
+    /// Reports that the store has accepted or refused every write so far, and that all refusals were handled. `room` is
+    /// its space for appends.
+    pub fn flush(&mut self, now: Time, room: Room, out: &mut Vec<Output>) {
         if self.io.budget.is_some() {
             self.step(now, out, |this| {
                 this.update_offer(room);
@@ -35,7 +35,6 @@ impl Replica {
 
     /// Reports that appends wait in this process until the store can take them. They would be pulled if they were
     /// numbered meanwhile.
-    #[doc(hidden)]
     pub fn on_backlog(&mut self, now: Time) {
         if let Some(budget) = &mut self.io.budget {
             budget.close(now);
@@ -43,7 +42,6 @@ impl Replica {
     }
 
     /// Reports that appends of this session wait in this process, and so need no pull.
-    #[doc(hidden)]
     pub fn on_appends_held(&mut self, now: Time, session: SessionId) {
         if self.state.sessions.open.contains_key(&session) {
             self.puller.note_arrival(now, session);

@@ -8,8 +8,8 @@ use flexlog_protocol::transfer::{Command, Phase, PhaseChange};
 use flexlog_protocol::{Assign, Body, Color, Entry, Lsn, Note, SeqNum, SessionId, mark};
 
 use super::Replica;
+use crate::Output;
 use crate::color::{ColorState, OutOfOrder};
-use crate::internal::Output;
 use crate::message::Persist;
 use crate::readers::Readers;
 
@@ -149,7 +149,7 @@ impl Replica {
             Some(change) if change.is_forget() => self.forget_color(change.color),
             Some(PhaseChange { color, phase: Phase::Dropped, .. }) => {
                 self.reads().fail_all(color, &Failure::deleted(color));
-                self.follower.is_report_outdated |= self.drop_appends_to(color);
+                self.drop_appends_to(color);
             }
             // The leader has ignored trims and removals of the color.
             Some(PhaseChange { phase: Phase::Open, .. }) if before != Some(Phase::Importing) => {
@@ -161,7 +161,6 @@ impl Replica {
     }
 
     /// A count that rises whenever the replica may have forgotten a color. It starts at 0 in each process.
-    #[doc(hidden)]
     #[must_use]
     pub fn forgettings(&self) -> u64 {
         self.appenders.forgotten.events
@@ -181,8 +180,8 @@ impl Replica {
         self.drop_appends_to(color);
     }
 
-    /// Drops and refuses the staged appends of a dropped color. Returns whether it had any.
-    fn drop_appends_to(&mut self, color: Color) -> bool {
+    /// Drops and refuses the staged appends of a dropped color.
+    fn drop_appends_to(&mut self, color: Color) {
         let dropped = self.state.sessions.drop_staged(|other| other == color, &mut self.io);
         for &(token, slot) in &dropped {
             mark!("a dropped color has staged appends");
@@ -190,7 +189,6 @@ impl Replica {
             self.donor.pulled.remove(&token);
             self.appenders.refuse(token, slot, AppendRefusal::NoSuchColor, &mut self.io);
         }
-        !dropped.is_empty()
     }
 
     /// Acknowledges the newly settled appends in [`Donor::pulled`](crate::catch_up::donor::Donor::pulled).

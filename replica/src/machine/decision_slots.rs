@@ -4,7 +4,6 @@ use flexlog_protocol::{Color, Token};
 
 use super::Replica;
 
-#[doc(hidden)]
 impl Replica {
     /// The number of stored commits, or of stored aborts if that is higher.
     #[must_use]

@@ -9,7 +9,6 @@ use crate::readers::confirmation::Confirmation;
 
 impl Replica {
     /// Restores the leaders of the recovered log, which the store does not record.
-    #[doc(hidden)]
     #[must_use]
     pub fn with_history(mut self, history: &History) -> Self {
         for term in history.terms.iter().filter(|term| term.leader != 0) {
@@ -25,28 +24,24 @@ impl Replica {
     }
 
     /// What it knows to be committed.
-    #[doc(hidden)]
     #[must_use]
     pub fn history(&self) -> History {
         self.state.log.history(self.io.shard)
     }
 
     /// Notes the commit. Call it after each step, before a client sees the step's outputs.
-    #[doc(hidden)]
     pub fn record_history(&self, recorder: &mut Recorder) {
         let log = &self.state.log;
         recorder.record((log.commit_epoch(), log.commit()), || log.history(self.io.shard));
     }
 
     /// Whether it has stopped because its shard lacks entries that it knows to be committed.
-    #[doc(hidden)]
     #[must_use]
     pub fn has_diverged(&self) -> bool {
         self.follower.has_diverged
     }
 
     /// Those of a color's stored records that are neither void nor trimmed by their tags.
-    #[doc(hidden)]
     #[must_use]
     pub fn visible(&self, color: Color, records: Vec<(SeqNum, Record)>) -> Vec<(SeqNum, Record)> {
         self.state.visible(color, None, records)

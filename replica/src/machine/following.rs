@@ -4,14 +4,13 @@
 use std::sync::Arc;
 
 use flexlog_protocol::api::Failure;
-use flexlog_protocol::internal::{ToLeader, ToMember};
-use flexlog_protocol::peer::{LeaderEnvelope, SealReport};
+use flexlog_protocol::peer::{LeaderEnvelope, SealReport, ToLeader, ToMember};
 use flexlog_protocol::{Body, Color, Entry, Epoch, Incarnation, Lsn, Position, ReplicaId, Token, mark};
 
 use super::Replica;
+use crate::Output;
 use crate::appenders::Acknowledgements;
 use crate::catch_up::learner::Learner;
-use crate::internal::Output;
 use crate::io::{NO_QUERY, Seal};
 use crate::message::Persist;
 use crate::session::SlotState;
@@ -90,17 +89,9 @@ impl Replica {
         }
         self.follower.on_commit(commit);
         self.commit_upto(commit);
-        if self.follower.is_report_outdated
-            && self.role.is_member()
-            && !self.io.is_stopped()
-            && let Some(leader) = self.io.seal.leader()
-        {
-            self.send_seal_report(leader);
-        }
     }
 
     /// Whether any subscription or query waits here.
-    #[doc(hidden)]
     #[must_use]
     pub fn has_readers(&self) -> bool {
         self.readers.colors().next().is_some()
@@ -235,7 +226,6 @@ impl Replica {
             state.sessions.drop_overtaken(follower.reported_to.replace(leader) != Some(leader), io);
         }
         follower.is_synced = false;
-        follower.is_report_outdated = false;
         // Numbers settled under an earlier leader are in the log, but this leader may still have to announce their
         // commit.
         follower.await_commit(state.log.last().1);

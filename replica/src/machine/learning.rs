@@ -1,14 +1,15 @@
 //! The steps of a learner that change the replica: starting a copy, truncating the log, and installing the snapshot.
 
 use flexlog_planted::planted_bug;
-use flexlog_protocol::internal::{PeerMessage, RefillMessage, ToLeader};
+use flexlog_protocol::peer::{PeerMessage, ToLeader};
+use flexlog_protocol::refill::RefillMessage;
 use flexlog_protocol::{Incarnation, Lsn, ReplicaId, mark};
 
 use super::Replica;
 use super::role::Role;
+use crate::Output;
 use crate::catch_up::learner::{Learner, Snapshot};
 use crate::checkpoint::Journal;
-use crate::internal::Output;
 use crate::io::Io;
 use crate::state::State;
 
@@ -62,7 +63,6 @@ impl Replica {
     }
 
     /// Whether the replica is a learner that waits for this refill.
-    #[doc(hidden)]
     #[must_use]
     pub fn awaits_refill(&self, donor: ReplicaId, copy: u64) -> bool {
         self.role.learner().is_some_and(|learner| learner.expects(donor, copy) && learner.is_refilling())

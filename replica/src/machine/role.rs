@@ -70,7 +70,6 @@ impl Replica {
 
     /// Whether the replica has joined in a view that its server has not yet seen in the metadata. Until then the server
     /// may miss deletions that did not wait for it, so the replica takes new appends only from its peers.
-    #[doc(hidden)]
     #[must_use]
     pub fn awaits_metadata(&self) -> bool {
         self.appenders.awaited_view.is_some()

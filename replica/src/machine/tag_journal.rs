@@ -3,12 +3,10 @@
 use super::Replica;
 use crate::STEP_PAUSE_MICROS;
 use crate::catch_up::learner::Learner;
-use crate::checkpoint::Journal;
 
 impl Replica {
     /// Refuses appends with new tags once the tags take `bytes` of memory. The tags of appends that other members have
     /// accepted are always kept, so members with different budgets agree.
-    #[doc(hidden)]
     #[must_use]
     pub fn with_tag_memory(mut self, bytes: u64) -> Self {
         self.state.tags.budget.memory = bytes;
@@ -16,35 +14,24 @@ impl Replica {
     }
 
     /// The number of tag slots that this member admits appends for.
-    #[doc(hidden)]
     #[must_use]
     pub fn max_tag_slots(&self) -> usize {
         self.state.tags.max_slots()
     }
 
     /// The occupied share of [`Replica::max_tag_slots`], up to 100.
-    #[doc(hidden)]
     #[must_use]
     pub fn tag_fill_percent(&self) -> usize {
         (self.tag_slots() * 100 / self.max_tag_slots().max(1)).min(100)
     }
 
     /// Keeps tags in the store's journal once they exceed `chunk_bytes`.
-    #[doc(hidden)]
     pub fn enable_tag_journal(&mut self, chunk_bytes: usize) {
         self.journal.enable(chunk_bytes);
         self.state.tags.budget.has_journal = true;
     }
 
-    /// Puts all tags into each checkpoint again.
-    pub(crate) fn disable_tag_journal(&mut self) {
-        self.journal = Journal::default();
-        self.state.tags.changes = None;
-        self.state.tags.budget.has_journal = false;
-    }
-
-    /// Whether [`Input::JournalReady`](crate::internal::Input::JournalReady) would write a chunk.
-    #[doc(hidden)]
+    /// Whether [`Input::JournalReady`](crate::Input::JournalReady) would write a chunk.
     #[must_use]
     pub fn wants_journal_rewrite(&self, is_damaged: bool) -> bool {
         let is_due = || is_damaged && self.journal.is_enabled() || self.journal.wants_rewrite(&self.state.tags);

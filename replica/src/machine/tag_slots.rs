@@ -21,7 +21,6 @@ impl Replica {
 
     /// Whether `number` is the last of a tag that has a slot, or would be after a rollback of uncommitted entries.
     /// `None` if the number is not settled here, or the color is not open.
-    #[doc(hidden)]
     #[must_use]
     pub fn is_last_of_tag(&self, color: Color, tag: &Tag, number: SeqNum) -> Option<bool> {
         let is_known = number < self.stable(color) && self.phase(color) == Phase::Open;
@@ -47,13 +46,11 @@ impl Replica {
     }
 
     /// The tags of `color` that have a slot and no number above `upto`, ascending from `from`, with their last numbers.
-    #[doc(hidden)]
     pub fn idle_tags(&self, color: Color, from: &[u8], upto: SeqNum) -> impl Iterator<Item = (&[u8], SeqNum)> {
         self.state.tags.slots(color, from, upto)
     }
 
     /// The colors from `from` on that have tags, each with its lowest tag that has this prefix.
-    #[doc(hidden)]
     pub fn lowest_tags(&self, from: Color, prefix: &str) -> impl Iterator<Item = (Color, Option<(Tag, SeqNum)>)> {
         let tags = &self.state.tags;
         tags.committed().colors.range(from..).map(move |(color, _)| (*color, tags.lowest(*color, prefix)))

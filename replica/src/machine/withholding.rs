@@ -3,7 +3,7 @@
 use flexlog_protocol::mark;
 
 use super::Replica;
-use crate::internal::Output;
+use crate::Output;
 
 impl Replica {
     /// Filters the outputs of a step, which begin at `start`.
@@ -20,14 +20,12 @@ impl Replica {
     }
 
     /// Whether [`Replica::free_pinned_space`] may free some.
-    #[doc(hidden)]
     #[must_use]
     pub fn has_pinned_space(&self) -> bool {
         self.discards.has_grown && self.donor.pin.is_active()
     }
 
     /// Lets a full store discard the records that only a learner needs. That learner may have to copy again.
-    #[doc(hidden)]
     pub fn free_pinned_space(&mut self, out: &mut Vec<Output>) {
         mark!("a full donor frees pinned records");
         self.discards.has_grown = false;

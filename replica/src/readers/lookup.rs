@@ -4,9 +4,9 @@
 //! numbers have a tag, or belong to this shard in a wide color. Its result is valid only if no trim intervened, because
 //! the store may or may not have discarded records that are trimmed or about to be.
 
-use flexlog_protocol::api::Failure;
+use flexlog_protocol::api::{Answer, Failure};
 use flexlog_protocol::holes::Presence;
-use flexlog_protocol::internal::{Answer, ToLeader};
+use flexlog_protocol::peer::ToLeader;
 use flexlog_protocol::transfer::Phase;
 use flexlog_protocol::{Color, Note, SeqNum, ShardId, Tag, limits};
 

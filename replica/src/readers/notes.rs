@@ -2,8 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use flexlog_protocol::api::Failure;
-use flexlog_protocol::internal::{Answer, ToLeader};
+use flexlog_protocol::api::{Answer, Failure};
+use flexlog_protocol::peer::ToLeader;
 use flexlog_protocol::{Color, Note, Time};
 
 use crate::io::{Caller, Io};

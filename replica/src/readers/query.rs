@@ -5,8 +5,7 @@
 
 use std::collections::BTreeSet;
 
-use flexlog_protocol::api::Failure;
-use flexlog_protocol::internal::Answer;
+use flexlog_protocol::api::{Answer, Failure};
 use flexlog_protocol::transaction::{HOLD_PREFIX, MAX_HOLES, Stable};
 use flexlog_protocol::{Color, Lsn, Note, SeqNum, Tag, Time};
 use rustc_hash::FxHashMap;

@@ -18,8 +18,7 @@ mod tallies;
 
 use std::ops::Range;
 
-use flexlog_protocol::api::{Failure, StatsReport};
-use flexlog_protocol::internal::Answer;
+use flexlog_protocol::api::{Answer, Failure, StatsReport};
 use flexlog_protocol::summary::{Hidden, Summary, SummaryQuery, Totals, Wanted};
 use flexlog_protocol::{Color, SeqNum, UnixNanos, media};
 
@@ -27,8 +26,8 @@ pub(crate) use self::tallies::Tallies;
 use self::tallies::{Chunks, Excess};
 use super::query::{Query, QueryKind};
 use super::{ClientFetch, ReadHandler};
+use crate::Output;
 use crate::color::{ColorState, Narrow};
-use crate::internal::Output;
 use crate::io::Limit;
 use crate::message::{Fetch, FetchId, Records};
 

@@ -3,10 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 
-use flexlog_protocol::api::{Failure, RequestId};
+use flexlog_protocol::api::{Answer, Failure, RequestId};
 use flexlog_protocol::block::Block;
 use flexlog_protocol::holes::Presence;
-use flexlog_protocol::internal::Answer;
 use flexlog_protocol::{Color, SeqNum, Tag, Time, limit, limits};
 
 use super::backpressure::QueuedRead;

@@ -156,7 +156,9 @@ impl Walk {
             7 => Request::Credit { id, bytes: 200 },
             8 => Request::Trim { id, color, upto: number },
             9 => Request::Note { id, shard: SHARD, note: self.note() },
-            10 => Request::OpenSession { id, shard: SHARD, nonce: Uuid::from_u128((self.lsn + id).into()) },
+            10 => {
+                Request::OpenSession { id, shard: SHARD, nonce: Uuid::from_u128((self.lsn + id).into()), early: false }
+            }
             _ => Request::Unsubscribe { id },
         }
     }

@@ -1,7 +1,5 @@
 //! Backpressure: reads for a client whose send queue is full.
 
-use flexlog_protocol::internal::Extends;
-
 use super::*;
 
 const OTHER: ConnId = ConnId(8);
@@ -52,9 +50,9 @@ fn a_bounded_number_of_archive_reads_let_others_pass() {
     let mut started = 0;
     while let Some(fetch) = harness.fetches.get(started) {
         let mut outputs = Vec::new();
-        harness.replica.handle_internal(harness.now, crate::internal::Input::ReadsArchive(fetch.id), &mut outputs);
+        harness.replica.handle(harness.now, Input::ReadsArchive(fetch.id), &mut outputs);
         for output in outputs {
-            let Some(Output::Fetch(fetch)) = output.into_released() else { panic!("expected a read") };
+            let (Output::Fetch(fetch) | Output::Scan(fetch)) = output else { panic!("expected a read") };
             harness.fetches.push(fetch);
         }
         started += 1;

@@ -1,6 +1,5 @@
 //! Conditional appends, void appends, and reads by tag.
 
-use flexlog_protocol::api::PayloadFilter;
 use flexlog_protocol::{Extended, Guard, Note};
 
 use super::learning::{OTHER, copy, peer};
@@ -98,7 +97,9 @@ fn the_loser_of_two_conflicting_appends_is_void_for_all_readers() {
 pub fn numbers(outputs: &[Output]) -> Vec<SeqNum> {
     let of = |output: &Output| match output {
         Output::Answer { answer: Answer::Record { number, .. }, .. } => vec![*number],
-        Output::Answer { answer: Answer::Delivered { records, .. }, .. } => records.iter().map(|(n, _)| *n).collect(),
+        Output::Answer { answer: Answer::Delivered { records, .. }, .. } => {
+            records.to_records().iter().map(|(n, _)| *n).collect()
+        }
         _ => vec![],
     };
     outputs.iter().flat_map(of).collect()
@@ -457,12 +458,15 @@ fn a_subscription_omits_the_payloads_of_some_tags() {
     harness.commit(Body::Assign(vec![run(session, 1, 2, n(1, 0))]));
     for (id, only) in [(1, None), (2, Some(tag("a")))] {
         harness.ask(Request::Subscribe { id, color: COLOR, tag: only, from: SeqNum::MIN, credit: 0 });
-        harness.ask(PayloadFilter { subscription: id, tags: vec![tag("large")] }.to_request(COLOR));
+        harness.ask(Request::PayloadFilter { color: COLOR, subscription: id, tags: vec![tag("large")] });
         harness.ask(Request::Credit { id, bytes: 1000 });
         let fetched = harness.fetch();
         let [Output::Answer { answer: Answer::Delivered { records, .. }, .. }] = &fetched[..] else {
             panic!("{fetched:?}")
         };
-        assert_eq!(records.iter().map(|(_, record)| record.payload().clone()).collect::<Vec<_>>(), ["", "2"]);
+        assert_eq!(
+            records.to_records().iter().map(|(_, record)| record.payload().clone()).collect::<Vec<_>>(),
+            ["", "2"]
+        );
     }
 }

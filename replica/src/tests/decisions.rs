@@ -147,7 +147,7 @@ fn a_subscription_reports_a_pending_record_after_holes() {
     let outputs =
         harness.ask(Request::Subscribe { id: 8, color: COLOR, tag: None, from: SeqNum::MIN, credit: 1 << 20 });
     let pending = answer(Answer::Pending { id: 8, number: n(1, 2), decision: remote_decision(session) });
-    assert_eq!(outputs, [answer(Answer::Delivered { id: 8, records: vec![], upto: n(1, 2) }), pending]);
+    assert_eq!(outputs, [answer(Answer::Delivered { id: 8, records: Default::default(), upto: n(1, 2) }), pending]);
 }
 
 #[test]
@@ -324,7 +324,7 @@ fn check_tag_trim(keeps_removed: bool) {
     let trim = |upto| Note::TrimTag { color: COLOR, tag: Tag::new("a").unwrap(), upto, forget: false };
     let asked = harness.ask(Request::Note { id: 5, shard: SHARD, note: trim(n(1, 4)) });
     let why = Failure::TrimBeyondTail { upto: n(1, 4), tail: n(1, 4) };
-    assert_eq!(harness.tail(&asked, n(1, 4)), [answer(Answer::Failed { id: 5, why })]);
+    assert_eq!(harness.tail(&asked, n(1, 4)), [answer(Answer::failed(5, why))]);
     assert_eq!(note(&mut harness, &trim(n(1, 2))), [noted(true)]);
     let tag = |name: &'static str| Some(Tag::new(name).unwrap());
     let mut next = |tag, from| {

@@ -1,6 +1,5 @@
 //! On the fast path one sync covers an append and its entry, and a member checks records that it has not reported.
 
-use flexlog_protocol::api::StagedQuery;
 use flexlog_protocol::fast_path::{Notice, Offer, Reporting, entry_digest};
 use flexlog_protocol::media::Room;
 
@@ -10,13 +9,13 @@ const ANCHOR: ReplicaId = ReplicaId(1);
 const QUIET: Reporting = Reporting::Quiet { anchor: ANCHOR };
 
 impl Harness {
-    /// A serving member on the fast path. A leader of an earlier release sends no `reporting`.
+    /// A serving member on the fast path. Without `reporting`, the leader has sent no notice yet.
     fn fast(reporting: Option<Reporting>) -> (Self, SessionId) {
         let (mut harness, session) = Self::serving();
         harness.replica = harness.replica.with_fast_path(1 << 20);
         harness.sync();
-        assert_eq!(harness.flush(Room::Enough), [to_leader(1, Offer::Open.into())]);
-        reporting.into_iter().for_each(|it| _ = harness.leader(Notice::Report(it).into()));
+        assert_eq!(harness.flush(Room::Enough), [to_leader(1, ToLeader::Offer(Offer::Open))]);
+        reporting.into_iter().for_each(|it| _ = harness.leader(ToMember::Notice(Notice::Report(it))));
         (harness, session)
     }
 
@@ -35,7 +34,7 @@ impl Harness {
     /// The leader numbers the append that has this payload.
     fn number(&mut self, session: SessionId, seq: u64, payload: &str) -> Vec<Output> {
         let digest = entry_digest([Some(new_append(session, seq, &[payload]).digest())].into_iter()).unwrap();
-        self.leader(Notice::Digests(vec![(Lsn(self.lsn + 1), digest)]).into());
+        self.leader(ToMember::Notice(Notice::Digests(vec![(Lsn(self.lsn + 1), digest)])));
         self.write(assign(session, seq, n(1, seq as u32 - 1)))
     }
 
@@ -78,18 +77,7 @@ fn an_append_without_an_entry_is_synced_and_reported_after_5_ms() {
 }
 
 #[test]
-fn a_staged_append_is_never_reported_to_its_client() {
-    let (mut harness, session) = Harness::fast(Some(Reporting::Eager));
-    let query = || StagedQuery { shard: SHARD, session, seqs: vec![1] }.to_request(COLOR);
-    harness.append(session, 1, "a");
-    harness.flush(Room::Enough);
-    assert_eq!(harness.ask(query()), []);
-    assert_eq!(harness.sync(), []);
-    assert_eq!(harness.ask(query()), []);
-}
-
-#[test]
-fn a_leader_of_an_earlier_release_is_told_of_durable_appends_only() {
+fn a_leader_that_has_sent_no_notice_is_told_of_durable_appends_only() {
     let (mut harness, session) = Harness::fast(None);
     harness.append(session, 1, "a");
     assert_eq!((harness.flush(Room::Enough), harness.needs_sync()), (vec![], true));
@@ -99,8 +87,8 @@ fn a_leader_of_an_earlier_release_is_told_of_durable_appends_only() {
 #[test]
 fn the_offer_closes_while_the_store_is_short_of_space() {
     let (mut harness, _) = Harness::fast(Some(QUIET));
-    assert_eq!(harness.flush(Room::Soon), [to_leader(1, Offer::Closed.into())]);
-    assert_eq!(harness.flush(Room::Enough), [to_leader(1, Offer::Open.into())]);
+    assert_eq!(harness.flush(Room::Soon), [to_leader(1, ToLeader::Offer(Offer::Closed))]);
+    assert_eq!(harness.flush(Room::Enough), [to_leader(1, ToLeader::Offer(Offer::Open))]);
 }
 
 #[test]

@@ -37,8 +37,8 @@ fn a_new_member_takes_appends_only_from_peers_until_its_server_knows_its_view() 
         harness.commit(Body::NewView(view(number)));
     };
     let report = |harness: &mut Harness, number| {
-        let input = crate::internal::Input::ViewKnown(view(number).number);
-        harness.replica.handle_internal(harness.now, input, &mut Vec::new());
+        let input = Input::ViewKnown(view(number).number);
+        harness.replica.handle(harness.now, input, &mut Vec::new());
     };
     report(&mut harness, 1);
     rejoin(&mut harness, 3);

@@ -624,7 +624,7 @@ fn a_truncated_append_is_dropped() {
 fn a_session_closed_before_its_acknowledgement_fails_the_request() {
     let (mut harness, _) = Harness::serving();
     let nonce = Uuid::from_u128(5);
-    let ask = Request::OpenSession { id: 4, shard: SHARD, nonce };
+    let ask = Request::OpenSession { id: 4, shard: SHARD, nonce, early: false };
     let asked = to_leader(1, ToLeader::OpenSession { nonce });
     assert_eq!(harness.ask(ask.clone()), std::slice::from_ref(&asked));
     harness.write(Body::OpenSession { nonce });

@@ -1,14 +1,12 @@
 //! Removed records: a member gives the same answers whether or not its store has discarded them.
 
 use flexlog_protocol::Note;
-use flexlog_protocol::internal::{self as api, Extends};
 use flexlog_protocol::transaction::Stable;
 use flexlog_protocol::transfer::{Command, TagState};
 
 use super::conditions::{numbers, run, send, tagged};
 use super::learning::OTHER;
 use super::*;
-use crate::internal;
 
 fn trim(upto: SeqNum) -> Body {
     Body::Note(Note::TrimTag { color: COLOR, tag: Tag::new("a").unwrap(), upto, forget: false })
@@ -58,7 +56,7 @@ fn readers_reach_the_tail_if_only_removed_records_follow() {
         let asked = next(&mut harness, n(1, 29));
         assert_eq!(harness.tail(&asked, n(1, 30)), [answer(Answer::NotYet { id: 9, tail: n(1, 30) })]);
         harness.ask(Request::Subscribe { id: 8, color: COLOR, tag: None, from: n(1, 29), credit: 1 << 20 });
-        assert_eq!(harness.fetch(), [answer(Answer::Delivered { id: 8, records: vec![], upto: n(1, 30) })]);
+        assert_eq!(harness.fetch(), [answer(Answer::Delivered { id: 8, records: Default::default(), upto: n(1, 30) })]);
     }
 }
 
@@ -135,17 +133,17 @@ fn a_record_trimmed_during_a_read_is_not_a_hole() {
     assert_eq!(harness.fetch(), [answer(Answer::Trimmed { id: 9, point: n(1, 0) })]);
 }
 
-fn handle(harness: &mut Harness, input: internal::Input) -> Vec<internal::Output> {
+fn handle(harness: &mut Harness, input: Input) -> Vec<Output> {
     let mut outputs = Vec::new();
-    harness.replica.handle_internal(harness.now, input, &mut outputs);
+    harness.replica.handle(harness.now, input, &mut outputs);
     outputs
 }
 
 /// The answers to queries for the stable point that a message of the leader brings about.
 fn stables_after(harness: &mut Harness, message: ToMember) -> Vec<Stable> {
-    let outputs = handle(harness, Input::Leader(LeaderEnvelope { leader: leader(harness.epoch), message }).into());
+    let outputs = handle(harness, Input::Leader(LeaderEnvelope { leader: leader(harness.epoch), message }));
     let stable = |output| match output {
-        internal::Output::Answer { answer: api::Answer::Stable { stable, .. }, .. } => Some(*stable),
+        Output::Answer { answer: Answer::Stable { stable, .. }, .. } => Some(*stable),
         _ => None,
     };
     outputs.into_iter().filter_map(stable).collect()
@@ -160,9 +158,9 @@ fn a_waiting_query_gets_the_holes_below_the_lowest_hold_once_its_own_is_released
     harness.sync();
     harness.commit(Body::Assign(vec![run(session, 1, 4, n(1, 0))]));
     let mut ask = |wait_micros| {
-        let request = api::Request::Stable { id: 9, color: COLOR, from: n(1, 1), tag: None, wait_micros };
-        let asked = handle(&mut harness, internal::Input::Request { from: CLIENT, request }).remove(0).into_released();
-        let Some(Output::ToLeader(LeaderEnvelope { message: ToLeader::TailAsk { ask, .. }, .. })) = asked else {
+        let request = Request::Stable { id: 9, color: COLOR, from: n(1, 1), tag: None, wait_micros };
+        let asked = handle(&mut harness, Input::Request { from: CLIENT, request }).remove(0);
+        let Output::ToLeader(LeaderEnvelope { message: ToLeader::TailAsk { ask, .. }, .. }) = asked else {
             panic!("no tail was asked for")
         };
         stables_after(&mut harness, ToMember::Tail { ask, tail: n(1, 4), after: Lsn(0) })

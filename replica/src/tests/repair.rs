@@ -128,8 +128,10 @@ fn a_record_is_lost_only_when_no_member_has_an_intact_copy() {
     // A member that lacks a settled record has no intact copy either.
     assert_eq!(copy_request(&harness.step(from_peer(THIRD, answer_without_record(copy, None)))).1, ME);
     let outputs = harness.step(from_peer(ME, damaged_reply(copy)));
-    let [Output::Lost(lost), Output::Answer { answer: Answer::Failed { id: 9, why: Failure::Unreadable(why) }, .. }] =
-        &outputs[..]
+    let [
+        Output::Lost(lost),
+        Output::Answer { answer: Answer::Failed { id: 9, why: Failure::Unreadable(why), .. }, .. },
+    ] = &outputs[..]
     else {
         panic!("{outputs:?}")
     };
@@ -173,7 +175,7 @@ fn the_client_is_told_to_retry_while_a_member_has_not_answered() {
         let outputs = harness.step(Input::Tick);
         seen.extend(outputs.into_iter().filter(|output| matches!(output, Output::Answer { .. })));
     }
-    let [Output::Answer { answer: Answer::Failed { id: 9, why: Failure::NotReady(why) }, .. }] = &seen[..] else {
+    let [Output::Answer { answer: Answer::Failed { id: 9, why: Failure::NotReady(why), .. }, .. }] = &seen[..] else {
         panic!("{seen:?}")
     };
     assert!(why.contains("1/1.1"), "{why}");
@@ -211,7 +213,7 @@ fn a_subscription_delivers_a_repaired_record_and_continues() {
     let delivered: Vec<SeqNum> = outputs
         .iter()
         .flat_map(|output| match output {
-            Output::Answer { answer: Answer::Delivered { records, .. }, .. } => records.clone(),
+            Output::Answer { answer: Answer::Delivered { records, .. }, .. } => records.to_records(),
             _ => vec![],
         })
         .map(|(number, _)| number)
@@ -349,7 +351,7 @@ fn a_replica_that_must_catch_up_aborts_its_repairs() {
     harness.read(n(1, 1));
     let outputs = harness.leader(ToMember::Learn { from: OTHER, behind: Lsn(1) });
     let is_not_ready = |output: &Output| {
-        matches!(output, Output::Answer { answer: Answer::Failed { id: 9, why: Failure::NotReady(_) }, .. })
+        matches!(output, Output::Answer { answer: Answer::Failed { id: 9, why: Failure::NotReady(_), .. }, .. })
     };
     assert!(outputs.iter().any(is_not_ready), "{outputs:?}");
     assert_eq!(harness.step(scrub_damage(&harness, damage(2))), []);

@@ -1,13 +1,11 @@
 //! Statistics and searches by time, with a store that has sums and with one that has none.
 
 use flexlog_protocol::api::{StatsReport, Tally};
-use flexlog_protocol::internal::{self as api, AuxRequest, Extends};
 use flexlog_protocol::summary::{Summary, SummaryQuery, Totals, Wanted};
 use flexlog_protocol::{Note, UnixNanos};
 
 use super::conditions::{numbers, run, send, tagged};
 use super::*;
-use crate::internal;
 
 const TIMES: [u64; 8] = [0, 20, 90, 30, 50, 40, 50, 10];
 
@@ -54,47 +52,41 @@ fn summarize(harness: &Harness, SummaryQuery { numbers, wanted, .. }: &SummaryQu
 }
 
 /// Runs a request to its answer. `meanwhile` commits while the first summary is in flight.
-fn ask(harness: &mut Harness, request: api::Request, has_sums: bool, meanwhile: Option<Body>) -> api::Answer {
-    answer_to(harness, internal::Input::Request { from: CLIENT, request }, has_sums, meanwhile)
+fn ask(harness: &mut Harness, request: Request, has_sums: bool, meanwhile: Option<Body>) -> Answer {
+    answer_to(harness, Input::Request { from: CLIENT, request }, has_sums, meanwhile)
 }
 
-fn answer_to(
-    harness: &mut Harness,
-    mut input: internal::Input,
-    has_sums: bool,
-    mut meanwhile: Option<Body>,
-) -> api::Answer {
+fn answer_to(harness: &mut Harness, mut input: Input, has_sums: bool, mut meanwhile: Option<Body>) -> Answer {
     loop {
         let mut outputs = Vec::new();
-        harness.replica.handle_internal(harness.now, input, &mut outputs);
+        harness.replica.handle(harness.now, input, &mut outputs);
         assert_eq!(outputs.len(), 1, "{outputs:?}");
         input = match outputs.remove(0) {
-            internal::Output::Answer { answer, .. } => return answer,
-            internal::Output::Summarize { query, fallback } if has_sums => {
+            Output::Answer { answer, .. } => return answer,
+            Output::Summarize { query, fallback } if has_sums => {
                 let summary = Box::new(summarize(harness, &query));
                 if let Some(body) = meanwhile.take() {
                     harness.commit(body);
                 }
-                internal::Input::Summarized { fetch: fallback.id, query, summary }
+                Input::Summarized { fetch: fallback.id, query, summary }
             }
-            other => match other.into_released() {
-                Some(Output::Fetch(fetch)) => harness.read_store(&fetch).into(),
-                Some(Output::ToLeader(LeaderEnvelope { leader, message: ToLeader::TailAsk { ask, .. } })) => {
-                    let message = ToMember::Tail { ask, tail: n(1, 10), after: Lsn(0) };
-                    Input::Leader(LeaderEnvelope { leader, message }).into()
-                }
-                other => panic!("{other:?}"),
-            },
+            Output::Summarize { fallback, .. } => harness.read_store(&fallback),
+            Output::Fetch(fetch) => harness.read_store(&fetch),
+            Output::ToLeader(LeaderEnvelope { leader, message: ToLeader::TailAsk { ask, .. } }) => {
+                let message = ToMember::Tail { ask, tail: n(1, 10), after: Lsn(0) };
+                Input::Leader(LeaderEnvelope { leader, message })
+            }
+            other => panic!("{other:?}"),
         };
     }
 }
 
 /// The counter of the first record at or after `time`; for 0, of the first with the highest time.
 fn seek(harness: &mut Harness, time: u64, has_sums: bool) -> Option<u32> {
-    let request = api::Request::SeekTime { id: 9, color: COLOR, time: UnixNanos::from_raw(time), upto: SeqNum::MAX };
+    let request = Request::SeekTime { id: 9, color: COLOR, time: UnixNanos::from_raw(time), upto: SeqNum::MAX };
     match ask(harness, request, has_sums, None) {
-        api::Answer::NothingBefore { .. } => None,
-        found => Some(numbers(&[answer(found.into_released().unwrap())])[0].counter()),
+        Answer::NothingBefore { .. } => None,
+        found => Some(numbers(&[answer(found)])[0].counter()),
     }
 }
 
@@ -129,8 +121,8 @@ fn a_summary_that_a_trim_has_overtaken_is_not_counted() {
     for (meanwhile, records, first) in [(None, 8, 0), (Some(trim_tag()), 7, 0), (Some(trim), 6, 2)] {
         let end = |at: u32| Some((n(1, at), UnixNanos::from_raw(TIMES[at as usize])));
         let report = StatsReport::Counted(Tally { records, bytes: records, first: end(first), last: end(7) });
-        let request = AuxRequest::Stats { upto: SeqNum::MAX }.about(9, COLOR);
-        assert_eq!(ask(&mut timed(), request, true, meanwhile), api::Answer::Stats { id: 9, report });
+        let request = Request::Stats { id: 9, color: COLOR, upto: SeqNum::MAX };
+        assert_eq!(ask(&mut timed(), request, true, meanwhile), Answer::Stats { id: 9, report });
     }
 }
 
@@ -139,8 +131,8 @@ fn a_void_record_that_the_store_has_kept_is_not_counted() {
     let mut harness = timed();
     harness.commit(Body::Trim { color: COLOR, upto: n(1, 5) });
     harness.records.insert((COLOR, n(1, 8)), Record::new("void").unwrap());
-    let answer = ask(&mut harness, AuxRequest::Stats { upto: SeqNum::MAX }.about(9, COLOR), true, None);
-    let api::Answer::Stats { report: StatsReport::Counted(tally), .. } = answer else { panic!("{answer:?}") };
+    let answer = ask(&mut harness, Request::Stats { id: 9, color: COLOR, upto: SeqNum::MAX }, true, None);
+    let Answer::Stats { report: StatsReport::Counted(tally), .. } = answer else { panic!("{answer:?}") };
     assert_eq!((tally.records, tally.bytes), (2, 2));
 }
 
@@ -153,8 +145,8 @@ fn a_damaged_void_record_after_the_last_visible_one_is_skipped() {
         harness.damaged.insert((COLOR, n(1, 8)));
         harness
     };
-    let answer = ask(&mut damaged(), AuxRequest::Stats { upto: SeqNum::MAX }.about(9, COLOR), false, None);
-    let api::Answer::Stats { report: StatsReport::Counted(tally), .. } = answer else { panic!("{answer:?}") };
+    let answer = ask(&mut damaged(), Request::Stats { id: 9, color: COLOR, upto: SeqNum::MAX }, false, None);
+    let Answer::Stats { report: StatsReport::Counted(tally), .. } = answer else { panic!("{answer:?}") };
     assert_eq!(tally.records, 1);
     assert_eq!(seek(&mut damaged(), 91, false), None);
 }
@@ -173,21 +165,16 @@ fn many_trimmed_tags_are_looked_up_unless_reading_the_color_is_cheaper() {
             let tag = Tag::new(seq.to_string()).unwrap();
             harness.commit(Body::Note(Note::TrimTag { color: COLOR, tag, upto: n(1, 99), forget: false }));
         }
-        let request = AuxRequest::Stats { upto: n(1, size) }.about(9, COLOR);
+        let request = Request::Stats { id: 9, color: COLOR, upto: n(1, size) };
         let mut outputs = Vec::new();
-        harness.replica.handle_internal(harness.now, internal::Input::Request { from: CLIENT, request }, &mut outputs);
-        let Some(Output::ToLeader(LeaderEnvelope { leader, message: ToLeader::TailAsk { ask, .. } })) =
-            outputs.remove(0).into_released()
+        harness.replica.handle(harness.now, Input::Request { from: CLIENT, request }, &mut outputs);
+        let Output::ToLeader(LeaderEnvelope { leader, message: ToLeader::TailAsk { ask, .. } }) = outputs.remove(0)
         else {
             panic!("no tail was asked for")
         };
         let message = ToMember::Tail { ask, tail: n(1, size), after: Lsn(0) };
-        harness.replica.handle_internal(
-            harness.now,
-            Input::Leader(LeaderEnvelope { leader, message }).into(),
-            &mut outputs,
-        );
-        let [internal::Output::Summarize { query, .. }] = &outputs[..] else { panic!("{outputs:?}") };
+        harness.replica.handle(harness.now, Input::Leader(LeaderEnvelope { leader, message }).into(), &mut outputs);
+        let [Output::Summarize { query, .. }] = &outputs[..] else { panic!("{outputs:?}") };
         let Wanted::Totals(hidden) = &query.wanted else { panic!("{query:?}") };
         assert_eq!((hidden.tags.len(), hidden.unlisted_upto.is_some()), (listed, listed < 100));
     }
@@ -203,18 +190,18 @@ fn a_count_ends_although_a_tag_is_trimmed_between_any_two_requests() {
     harness.commit(Body::Assign(vec![run(session, 1, 20, n(1, 0))]));
     // The tail is 10, so the trims below remove nothing that is counted.
     let mut upto = SeqNum::MAX;
-    let mut request = |harness: &mut Harness| match ask(harness, AuxRequest::Stats { upto }.about(9, COLOR), true, None)
-    {
-        api::Answer::Stats { report: StatsReport::Counting(next), .. } => {
-            upto = next;
-            None
-        }
-        api::Answer::Stats { report: StatsReport::Counted(tally), .. } => {
-            upto = SeqNum::MAX;
-            Some(tally.records)
-        }
-        other => panic!("{other:?}"),
-    };
+    let mut request =
+        |harness: &mut Harness| match ask(harness, Request::Stats { id: 9, color: COLOR, upto }, true, None) {
+            Answer::Stats { report: StatsReport::Counting(next), .. } => {
+                upto = next;
+                None
+            }
+            Answer::Stats { report: StatsReport::Counted(tally), .. } => {
+                upto = SeqNum::MAX;
+                Some(tally.records)
+            }
+            other => panic!("{other:?}"),
+        };
     let trim = |seq: u32| {
         Body::Note(Note::TrimTag {
             color: COLOR,
@@ -232,15 +219,15 @@ fn a_count_ends_although_a_tag_is_trimmed_between_any_two_requests() {
     assert_eq!((0..9).find_map(|_| request(&mut harness)), Some(9));
 }
 
-fn find_excess(limit: u64) -> internal::Input {
-    internal::Input::FindExcess { from: CLIENT, id: 9, color: COLOR, upto: n(1, 10), limit }
+fn find_excess(limit: u64) -> Input {
+    Input::FindExcess { from: CLIENT, id: 9, color: COLOR, upto: n(1, 10), limit }
 }
 
 /// The counter above the records that are followed by `limit` bytes, or 0.
 fn excess(harness: &mut Harness, limit: u64, has_sums: bool) -> u32 {
     let found = (0..20).find_map(|_| match answer_to(harness, find_excess(limit), has_sums, None) {
-        api::Answer::Since { number, .. } => Some(number.counter()),
-        api::Answer::Stats { report: StatsReport::Counted(_), .. } => Some(0),
+        Answer::Since { number, .. } => Some(number.counter()),
+        Answer::Stats { report: StatsReport::Counted(_), .. } => Some(0),
         _ => None,
     });
     found.expect("the search ends")
@@ -271,11 +258,11 @@ fn only_visible_records_count_against_a_limit() {
 fn an_unreadable_record_does_not_stop_a_limit() {
     let mut harness = timed();
     let mut outputs = Vec::new();
-    harness.replica.handle_internal(harness.now, find_excess(1), &mut outputs);
-    let [internal::Output::Summarize { fallback, .. }] = &outputs[..] else { panic!("{outputs:?}") };
-    let failure = internal::Input::Unavailable { fetch: fallback.id, why: String::new() };
+    harness.replica.handle(harness.now, find_excess(1), &mut outputs);
+    let [Output::Summarize { fallback, .. }] = &outputs[..] else { panic!("{outputs:?}") };
+    let failure = Input::Unavailable { fetch: fallback.id, why: String::new() };
     let report = StatsReport::Counting(n(1, 10));
-    assert_eq!(answer_to(&mut harness, failure, false, None), api::Answer::Stats { id: 9, report });
+    assert_eq!(answer_to(&mut harness, failure, false, None), Answer::Stats { id: 9, report });
     harness.damaged.insert((COLOR, n(1, 0)));
     assert_eq!(excess(&mut harness, 1, false), 7);
 }

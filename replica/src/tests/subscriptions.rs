@@ -26,7 +26,7 @@ fn with_replaced_subscription() -> (Harness, Fetch) {
 
 fn delivered(outputs: Vec<Output>) -> Vec<SeqNum> {
     let records = outputs.into_iter().flat_map(|output| match output {
-        Output::Answer { answer: Answer::Delivered { records, .. }, .. } => records,
+        Output::Answer { answer: Answer::Delivered { records, .. }, .. } => records.to_records(),
         other => panic!("{other:?}"),
     });
     records.map(|(number, _)| number).collect()
@@ -107,7 +107,7 @@ fn many_idle_subscribers_get_progress_on_a_timer() {
     let mut skip = |first| harness.commit(Body::Hole { color: COLOR, first: n(1, first), count: 5000 }).len();
     assert_eq!([skip(1), skip(5001), skip(10_001)], [32, 0, 0]);
     harness.now = harness.replica.next_deadline().unwrap();
-    let answer = Answer::Delivered { id: 1, records: vec![], upto: n(1, 15_001) };
+    let answer = Answer::Delivered { id: 1, records: Default::default(), upto: n(1, 15_001) };
     let expected: Vec<_> = (100..132).map(|conn| Output::Answer { to: ConnId(conn), answer: answer.clone() }).collect();
     assert_eq!(harness.step(Input::Tick), expected);
     assert_eq!((harness.replica.next_deadline(), harness.fetches.len()), (None, 0));
@@ -120,7 +120,7 @@ fn an_idle_subscriber_of_a_wide_color_gets_each_stable_mark() {
     harness.ask(Request::Subscribe { id: 1, color, tag: tag("a"), from: n(1, 0), credit: 1 << 20 });
     for upto in [n(1, 1), n(1, 2)] {
         let outputs = harness.leader(ToMember::Stable { upto: vec![(color, upto)], commit: Lsn(harness.lsn) });
-        assert_eq!(outputs, [answer(Answer::Delivered { id: 1, records: vec![], upto })]);
+        assert_eq!(outputs, [answer(Answer::Delivered { id: 1, records: Default::default(), upto })]);
     }
 }
 

@@ -9,7 +9,7 @@ fn enter(phase: Phase) -> Body {
 }
 
 pub fn ask(harness: &mut Harness, ask: Ask) -> Vec<Output> {
-    harness.ask(ShardRequest { shard: SHARD, ask }.to_request(5))
+    harness.ask(Request::Shard { id: 5, request: Box::new(ShardRequest { shard: SHARD, ask }) })
 }
 
 /// Requests a snapshot, and returns whether the client gets a confirmation.
@@ -48,7 +48,7 @@ fn a_read_in_flight_fails_when_its_color_is_dropped() {
     harness.ask(Request::ReadPrev { id: 9, color: COLOR, tag: Tag::new("t").ok(), upto: n(1, 0), wait_micros: 0 });
     harness.commit(enter(Phase::Dropped));
     harness.commit(Body::Trim { color: COLOR, upto: n(1, 0) });
-    assert_eq!(harness.fetch(), [answer(Answer::Failed { id: 9, why: Failure::deleted(COLOR) })]);
+    assert_eq!(harness.fetch(), [answer(Answer::failed(9, Failure::deleted(COLOR)))]);
 }
 
 #[test]
@@ -141,24 +141,23 @@ fn a_read_of_a_snapshot_fails_while_the_archive_is_unavailable() {
     ask(&mut harness, Ask::Records { id: 1, color: COLOR, from: n(1, 0), upto: n(1, 1) });
     let unavailable = Input::Unavailable { fetch: harness.replica.newest_fetch(), why: "no answer".into() };
     let why = Failure::NotReady("no answer".into());
-    assert_eq!(harness.step(unavailable), [answer(Answer::Failed { id: 5, why })]);
+    assert_eq!(harness.step(unavailable), [answer(Answer::failed(5, why))]);
 }
 
 #[test]
 fn waiting_requests_end_with_their_connection() {
     use flexlog_protocol::Note;
-    use flexlog_protocol::internal::{self, AuxRequest};
 
     let hold = ShardRequest { shard: SHARD, ask: Ask::Command(Command::Hold(1)) };
     for request in [
-        internal::Request::Note { id: 5, shard: SHARD, note: Note::Forget { decision: Token::default() } },
-        internal::Request::ReleaseTags { id: 5, color: COLOR, tags: Vec::new(), upto: n(1, 0) },
-        internal::Request::Remove { id: 5, color: COLOR, ranges: vec![n(1, 0)..n(1, 1), n(1, 2)..n(1, 3)] },
-        AuxRequest::Shard(Box::new(hold)).with_id(5),
+        Request::Note { id: 5, shard: SHARD, note: Note::Forget { decision: Token::default() } },
+        Request::ReleaseTags { id: 5, color: COLOR, tags: Vec::new(), upto: n(1, 0) },
+        Request::Remove { id: 5, color: COLOR, ranges: vec![n(1, 0)..n(1, 1), n(1, 2)..n(1, 3)] },
+        Request::Shard { id: 5, request: Box::new(hold) },
     ] {
         let (mut harness, _) = Harness::serving();
-        let input = crate::internal::Input::Request { from: CLIENT, request };
-        harness.replica.handle_internal(harness.now, input, &mut Vec::new());
+        let input = Input::Request { from: CLIENT, request };
+        harness.replica.handle(harness.now, input, &mut Vec::new());
         assert!(harness.replica.next_deadline().is_some());
         harness.step(Input::Disconnected(CLIENT));
         assert_eq!(harness.replica.next_deadline(), None);
@@ -166,7 +165,7 @@ fn waiting_requests_end_with_their_connection() {
 
     let (mut harness, _) = Harness::serving();
     let nonce = Uuid::from_u128(99);
-    harness.ask(Request::OpenSession { id: 5, shard: SHARD, nonce });
+    harness.ask(Request::OpenSession { id: 5, shard: SHARD, nonce, early: false });
     harness.step(Input::Disconnected(CLIENT));
     assert!(!harness.commit(Body::OpenSession { nonce }).iter().any(|it| matches!(it, Output::Answer { .. })));
 }

@@ -466,8 +466,8 @@ impl World {
             Answer::Delivered { id, records, upto } => {
                 assert_eq!(*id, SUBSCRIPTION);
                 assert!(*upto <= stable, "{upto} is not settled");
-                records.iter().for_each(|(n, record)| is_own(*n, record));
-                let numbers: Vec<SeqNum> = records.iter().map(|(n, _)| *n).collect();
+                records.to_records().iter().for_each(|(n, record)| is_own(*n, record));
+                let numbers: Vec<SeqNum> = records.to_records().iter().map(|(n, _)| *n).collect();
                 let from = self.shards[at].delivered;
                 let expected: Vec<SeqNum> = self.own(at).filter(|n| (from..*upto).contains(n)).collect();
                 assert_eq!(numbers, expected, "from {from} up to {upto}");

@@ -1,22 +1,10 @@
 //! The shards below a position that its children's reports leave out, and the colors that must wait for them.
-//!
-//! A *partial report* is a `Sealed` message that names missing shards:
-//!
-//! ```text
-//! nth      the number of the seal, with bit 31 set
-//! colors   the ends of the colors, then for each missing shard: color 0, with the shard's id as the counter of `end`
-//! ```
-//!
-//! A parent of an earlier release treats it as the answer to another seal, ignores it, and waits for the full report.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use flexlog_protocol::peer::{ColorEnd, ToParent};
-use flexlog_protocol::{Color, Epoch, Incarnation, SeqNum, ShardId};
+use flexlog_protocol::peer::ColorEnd;
+use flexlog_protocol::{Color, ShardId};
 use rustc_hash::FxHashMap;
-
-const PARTIAL: u32 = 1 << 31;
-const NO_COLOR: Color = Color(0);
 
 /// A child's answer to its parent's own seal.
 #[derive(Debug)]
@@ -24,24 +12,6 @@ pub(super) struct Report {
     pub(super) nth: u32,
     pub(super) colors: Vec<ColorEnd>,
     pub(super) missing: BTreeSet<ShardId>,
-}
-
-impl Report {
-    pub(super) fn decode(nth: u32, mut colors: Vec<ColorEnd>) -> Self {
-        let markers = colors.extract_if(.., |end| nth & PARTIAL != 0 && end.color == NO_COLOR);
-        let missing = markers.map(|marker| ShardId(marker.end.counter())).collect();
-        Self { nth: nth & !PARTIAL, colors, missing }
-    }
-
-    pub(super) fn encode(self, by: Incarnation) -> ToParent {
-        let Self { nth, mut colors, missing } = self;
-        let nth = if missing.is_empty() { nth } else { nth | PARTIAL };
-        for shard in missing {
-            let end = SeqNum::new(Epoch(0), shard.0);
-            colors.push(ColorEnd { color: NO_COLOR, end, closed: false, stable: SeqNum::MIN, own: Vec::new() });
-        }
-        ToParent::Sealed { by, nth, colors }
-    }
 }
 
 #[derive(Debug, Default)]

@@ -7,7 +7,7 @@ use flexlog_protocol::{Color, Incarnation};
 
 use super::Output;
 use super::children::Children;
-use super::missing::{Missing, Report};
+use super::missing::Missing;
 use crate::checks::ensure;
 
 #[derive(Debug)]
@@ -140,11 +140,11 @@ impl Parent {
         }
         let colors = colors.into_values().collect();
         if self.incarnation() == Some(by) {
-            self.send(Report { nth, colors, missing: missing.shards() }.encode(by), out);
+            self.send(ToParent::Sealed { by, nth, colors, missing: missing.shards() }, out);
             self.link = Link::Attached;
         } else {
             // The parent knows the missing shards from the answer to its own seal.
-            self.send(ToParent::Sealed { by, nth, colors }, out);
+            self.send(ToParent::Sealed { by, nth, colors, missing: [].into() }, out);
         }
         Some(by)
     }

@@ -49,7 +49,7 @@ fn sealed(by: Incarnation, colors: &[ColorEnd]) -> ToParent {
 }
 
 fn sealed_again(by: Incarnation, nth: u32, colors: &[ColorEnd]) -> ToParent {
-    ToParent::Sealed { by, nth, colors: colors.to_vec() }
+    ToParent::Sealed { by, nth, colors: colors.to_vec(), missing: [].into() }
 }
 
 fn wide_end(color: Color, own: &[Range]) -> ColorEnd {

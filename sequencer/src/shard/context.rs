@@ -1,7 +1,6 @@
 //! The state that a shard leader has in every role: its identity, the time, the views and the current step's outputs.
 
-use flexlog_protocol::internal::ToMember;
-use flexlog_protocol::peer::LeaderEnvelope;
+use flexlog_protocol::peer::{LeaderEnvelope, ToMember};
 use flexlog_protocol::{Incarnation, ReplicaId, ShardId, Time, View};
 
 use super::commit_times::CommitTimes;
@@ -24,8 +23,6 @@ pub(super) struct Context {
     pub(super) lateness: Box<LateMembers>,
     pub(super) commit_times: CommitTimes,
     pub(super) fast_path: FastPath,
-    /// Whether members include the times of records in their digests.
-    pub(super) compares_times: bool,
     /// Seals from above that are answered once the leader serves.
     pub(super) pending_seals: Vec<(Incarnation, u32)>,
     /// Faults in members' logs that the caller has not taken yet.
@@ -46,7 +43,6 @@ impl Context {
             lateness: Box::default(),
             commit_times: CommitTimes::default(),
             fast_path: FastPath::default(),
-            compares_times: false,
             pending_seals: Vec::new(),
             faults: Vec::new(),
             ignored: Ignored::default(),
@@ -57,9 +53,7 @@ impl Context {
     pub(super) fn send(&mut self, slot: usize, message: ToMember) {
         if matches!(message, ToMember::Seal) {
             self.fast_path.on_seal(slot);
-            if self.compares_times {
-                self.send(slot, ToMember::CompareTimes);
-            }
+            self.send(slot, ToMember::CompareTimes);
         }
         if matches!(message, ToMember::Confirm { .. }) {
             self.lateness.note_request(self.now, slot);

@@ -6,7 +6,7 @@
 
 use flexlog_protocol::ReplicaId;
 use flexlog_protocol::fast_path::{Notice, Offer, Reporting};
-use flexlog_protocol::internal::ToMember;
+use flexlog_protocol::peer::ToMember;
 
 use super::context::Context;
 use super::members::MemberSet;

@@ -15,9 +15,8 @@ use std::sync::Arc;
 
 use flexlog_planted::planted_bug;
 use flexlog_protocol::fast_path::Notice;
-use flexlog_protocol::internal::{ToLeader, ToMember};
 use flexlog_protocol::limits::MAX_SESSIONS;
-use flexlog_protocol::peer::{FromParent, Range, Staged, ToParent};
+use flexlog_protocol::peer::{FromParent, Range, Staged, ToLeader, ToMember, ToParent};
 use flexlog_protocol::transfer::Phase;
 use flexlog_protocol::{Body, Entry, Incarnation, Lsn, Note, ReplicaId, SessionId, Time, Token, mark};
 use uuid::Uuid;
@@ -447,7 +446,7 @@ impl Leading {
         self.stage = Stage::Attached;
         let mut colors = self.numbering.ends();
         colors.retain(|end| self.commands.phase(end.color) != Phase::Importing);
-        cx.out.push(Output::Parent(ToParent::Sealed { by, nth, colors }));
+        cx.out.push(Output::Parent(ToParent::Sealed { by, nth, colors, missing: [].into() }));
         cx.out.extend(self.numbering.all_settled().map(Output::Parent));
     }
 }

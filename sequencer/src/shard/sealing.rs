@@ -14,8 +14,7 @@
 
 use std::collections::BTreeMap;
 
-use flexlog_protocol::internal::{ToLeader, ToMember};
-use flexlog_protocol::peer::SealReport;
+use flexlog_protocol::peer::{SealReport, ToLeader, ToMember};
 use flexlog_protocol::{Lsn, ReplicaId, mark};
 
 use super::context::Context;

@@ -3,7 +3,7 @@
 //! The confirmations are requested only after the owner has answered. They therefore prove that no newer leader had
 //! settled anything at the time of that answer.
 
-use flexlog_protocol::internal::ToMember;
+use flexlog_protocol::peer::ToMember;
 use flexlog_protocol::{Color, Lsn, SeqNum, Time};
 use rustc_hash::{FxHashMap, FxHashSet};
 

@@ -97,12 +97,25 @@ struct Rig {
     now: Time,
 }
 
+/// Checks that `CompareTimes` precedes each seal, and removes it.
+pub(super) fn with_bare_seals(outputs: Vec<Output>) -> Vec<Output> {
+    let mut bare = Vec::new();
+    for output in outputs {
+        if let Output::Member { to, message: LeaderEnvelope { leader, message: ToMember::Seal } } = output {
+            let message = LeaderEnvelope { leader, message: ToMember::CompareTimes };
+            assert_eq!(bare.pop(), Some(Output::Member { to, message }));
+        }
+        bare.push(output);
+    }
+    bare
+}
+
 impl Rig {
     fn sealing() -> Self {
         let mut leader = ShardLeader::new(me(), ShardId(4), view());
         let mut out = Vec::new();
-        leader.start_internal(START, &mut out);
-        assert_eq!(out, to_all(&ToMember::Seal));
+        leader.start(START, &mut out);
+        assert_eq!(with_bare_seals(out), to_all(&ToMember::Seal));
         Self { leader, now: START }
     }
 
@@ -119,15 +132,16 @@ impl Rig {
         assert_eq!(rig.flush(), entries(11, vec![Body::NewView(view())], 10));
         rig.ack_all(11);
         assert_eq!(rig.flush(), entries(12, vec![], 11));
-        let sealed = Output::Parent(ToParent::Sealed { by: me(), nth: 0, colors: report.colors.clone() });
+        let sealed =
+            Output::Parent(ToParent::Sealed { by: me(), nth: 0, colors: report.colors.clone(), missing: [].into() });
         assert_eq!(rig.input(Input::Parent(FromParent::Seal { by: me(), nth: 0 })), [sealed]);
         rig
     }
 
     fn input(&mut self, input: Input) -> Vec<Output> {
         let mut out = Vec::new();
-        self.leader.handle_internal(self.now, input, &mut out);
-        out
+        self.leader.handle(self.now, input, &mut out);
+        with_bare_seals(out)
     }
 
     fn receive(&mut self, from: ReplicaId, message: ToLeader) -> Vec<Output> {
@@ -150,8 +164,8 @@ impl Rig {
 
     fn flush(&mut self) -> Vec<Output> {
         let mut out = Vec::new();
-        self.leader.flush_internal(&mut out);
-        out
+        self.leader.flush(&mut out);
+        with_bare_seals(out)
     }
 
     fn ignored(&self) -> u64 {
@@ -187,7 +201,7 @@ fn recovery_completes_the_longest_log_before_anything_is_numbered() {
     assert_eq!(rig.seal(3), [], "the seal waits for recovery");
     assert_eq!(rig.seal(4), [], "a newer seal replaces it");
     let colors = vec![ColorEnd::narrow(RED, n(2, 2), false)];
-    let sealed = Output::Parent(ToParent::Sealed { by: by(4), nth: 0, colors });
+    let sealed = Output::Parent(ToParent::Sealed { by: by(4), nth: 0, colors, missing: [].into() });
     assert_eq!(rig.receive(C, ToLeader::Acked(Lsn(13))), [Output::Serving, sealed]);
     let mut expected = entries(14, vec![], 13);
     expected.push(order(1, RED, 2));
@@ -212,7 +226,7 @@ fn a_leader_that_cannot_lead_stops_with_a_reason() {
         let members: Vec<_> = (0..members).map(ReplicaId).collect();
         let reason = StopReason::ViewSize(members.len());
         let mut out = Vec::new();
-        ShardLeader::new(me(), ShardId(4), View { number: ViewNumber(1), members }).start_internal(START, &mut out);
+        ShardLeader::new(me(), ShardId(4), View { number: ViewNumber(1), members }).start(START, &mut out);
         assert_eq!(out, [Output::Stopped(reason)]);
     }
 }
@@ -565,7 +579,7 @@ fn the_answer_to_a_seal_includes_all_grants() {
     rig.stage_on_all(&[staged(RED, 1, 2), staged(BLUE, 2, 1)]);
     rig.flush();
     rig.input(grant(1, RED, n(3, 0), 2, Some(n(2, 8))));
-    let sealed = |by, colors| [Output::Parent(ToParent::Sealed { by, nth: 0, colors })];
+    let sealed = |by, colors| [Output::Parent(ToParent::Sealed { by, nth: 0, colors, missing: [].into() })];
     assert_eq!(
         rig.seal(9),
         sealed(by(9), vec![ColorEnd::narrow(RED, n(3, 2), false)]),
@@ -603,7 +617,7 @@ fn numbers_of_a_wide_color_are_settled_here_and_stable_everywhere() {
     assert_eq!(rig.flush(), entries(12, vec![Body::Assign(runs)], 11), "a gap is another shard's");
     let own = vec![Range { first: n(3, 4), count: 3 }];
     let end = ColorEnd { own, ..ColorEnd::narrow(WIDE, n(3, 7), false) };
-    let sealed = |colors| Output::Parent(ToParent::Sealed { by: by(9), nth: 0, colors });
+    let sealed = |colors| Output::Parent(ToParent::Sealed { by: by(9), nth: 0, colors, missing: [].into() });
     assert_eq!(rig.seal(9), [sealed(vec![end.clone()])], "not committed, so not settled");
 
     rig.ack_all(12);
@@ -627,7 +641,10 @@ fn a_tail_query_makes_the_leader_follow_a_wide_color() {
     rig.receive(A, ToLeader::TailAsk { ask: 1, color: RED });
     rig.receive(A, ToLeader::TailAsk { ask: 2, color: WIDE });
     let followed = vec![ColorEnd::narrow(WIDE, SeqNum::MIN, false)];
-    assert_eq!(rig.seal(9), [Output::Parent(ToParent::Sealed { by: by(9), nth: 0, colors: followed })]);
+    assert_eq!(
+        rig.seal(9),
+        [Output::Parent(ToParent::Sealed { by: by(9), nth: 0, colors: followed, missing: [].into() })]
+    );
 }
 
 #[test]
@@ -647,7 +664,10 @@ fn a_new_leader_merges_the_members_reports_on_a_wide_color() {
     rig.ack_all(12);
     let expected = ColorEnd { end: n(2, 11), ..end(n(2, 6), &[(7, 4)]) };
     let settle = Output::Parent(ToParent::Settle(vec![(WIDE, n(2, 11))]));
-    assert_eq!(rig.seal(9), [Output::Parent(ToParent::Sealed { by: by(9), nth: 0, colors: vec![expected] }), settle]);
+    assert_eq!(
+        rig.seal(9),
+        [Output::Parent(ToParent::Sealed { by: by(9), nth: 0, colors: vec![expected], missing: [].into() }), settle]
+    );
 }
 
 /// Metadata that was rolled back reuses epochs.

@@ -9,6 +9,7 @@ use flexlog_protocol::peer::{LeaderEnvelope, SealReport, Staged, ToParent};
 use flexlog_protocol::{Assign, Body, Color, Entry, Position, SeqNum, SessionId, Token, ViewNumber};
 use uuid::Uuid;
 
+use super::tests::with_bare_seals;
 use super::*;
 
 mod fast_path;
@@ -89,7 +90,7 @@ impl Rig {
         let leader = ShardLeader::new(me(), ShardId(4), view(1, members));
         let mut leader = leader.with_views(min_view, REPLICA_TIMEOUT_MICROS);
         let mut out = Vec::new();
-        leader.start_internal(START, &mut out);
+        leader.start(START, &mut out);
         Self { leader, now: START, sources: Vec::new(), pulls: 0 }
     }
 
@@ -108,8 +109,8 @@ impl Rig {
 
     fn input(&mut self, input: Input) -> Vec<Output> {
         let mut out = Vec::new();
-        self.leader.handle_internal(self.now, input, &mut out);
-        out
+        self.leader.handle(self.now, input, &mut out);
+        with_bare_seals(out)
     }
 
     fn receive(&mut self, from: ReplicaId, message: ToLeader) -> Vec<Output> {
@@ -118,8 +119,8 @@ impl Rig {
 
     fn flush(&mut self) -> Vec<Output> {
         let mut out = Vec::new();
-        self.leader.flush_internal(&mut out);
-        out
+        self.leader.flush(&mut out);
+        with_bare_seals(out)
     }
 
     /// Advances the time with a tick at each deadline, and returns all outputs except requests to pull records and
@@ -888,7 +889,7 @@ fn an_unfit_member_that_restarts_during_its_copy_starts_over() {
 #[test]
 fn a_learner_whose_store_failed_during_the_seal_keeps_no_other_replica_out() {
     let mut rig = exchanging_member(&[A, B]);
-    rig.leader.do_without_internal(rig.now, D, &mut Vec::new());
+    rig.leader.do_without(rig.now, D, &mut Vec::new());
     rig.input(Input::Lost(D));
     rig.receive(B, sealed(longer(10)));
     rig.flush();

@@ -7,7 +7,7 @@ use flexlog_protocol::peer::{
     FromParent, LeaderEnvelope, PositionEnvelope, Range, Staged, ToLeader, ToMember, ToParent,
 };
 use flexlog_protocol::{Color, Epoch, Position, ReplicaId, SeqNum, SessionId, ShardId, Time, Token};
-use flexlog_sequencer::{Input, LeaderPhase, Output, tree};
+use flexlog_sequencer::{Input, LeaderPhase, Output, position as tree};
 
 use crate::checker::Checker;
 use crate::member::Member;

@@ -1,6 +1,6 @@
 //! The crashes of the tag journal, and its behavior on a damaged disk.
 
-use flexlog_protocol::internal::JournalWrite::{self, Append, AppendToRewrite, Attach, BeginRewrite, FinishRewrite};
+use flexlog_protocol::journal::JournalWrite::{self, Append, AppendToRewrite, Attach, BeginRewrite, FinishRewrite};
 
 use super::*;
 use crate::inspect::{Depth, examine};

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
-use flexlog_protocol::internal::{Chunks, CopyRange, REFILL_WINDOW, RefillStore};
 use flexlog_protocol::media::{Background, Device, StoreError};
+use flexlog_protocol::refill::{Chunks, CopyRange, REFILL_WINDOW, RefillStore};
 use flexlog_protocol::{Lsn, SeqNum};
 use tracing::warn;
 

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use flexlog_protocol::internal::{Chunks, CopyRange, RefillStore};
 use flexlog_protocol::media::LogStore;
+use flexlog_protocol::refill::{Chunks, CopyRange, RefillStore};
 use flexlog_protocol::{Color, Lsn, Record, SeqNum, Tag, Time};
 use flexlog_storage_pm::device::{SimDevice, SimMedia};
 use flexlog_storage_pm::ssd::{Folder, MANIFEST, SimFolder};

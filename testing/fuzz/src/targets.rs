@@ -6,7 +6,7 @@ use std::{fs, io};
 use flexlog_admin::backup::fuzz as backup;
 use flexlog_cache_core::site::fuzz as cache;
 use flexlog_kafka::fuzz as kafka;
-use flexlog_protocol::internal::{Answer, Request};
+use flexlog_protocol::api::{Answer, Request};
 use flexlog_protocol::wire::LinkFrame;
 use flexlog_replica::fuzz as replica;
 use flexlog_storage_pm::fuzz as area;

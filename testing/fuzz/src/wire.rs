@@ -5,10 +5,10 @@ use std::fs;
 use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
-use flexlog_protocol::api::{AppendRequest, Hello, Welcome};
+use flexlog_protocol::api::{Answer, AppendRequest, Hello, Request, Welcome};
 use flexlog_protocol::fuzz::{appends, numbered_records};
-use flexlog_protocol::internal::{Answer, NodeMessage, PeerMessage, Request};
 use flexlog_protocol::limits::MAX_FRAME_BYTES;
+use flexlog_protocol::peer::{NodeMessage, PeerMessage};
 use flexlog_protocol::record::AppendHints;
 use flexlog_protocol::wire::{self, Capabilities, HEADER_BYTES, LinkFrame, Message};
 use flexlog_protocol::{Append, ClusterId, Color, Record, ReplicaId, SeqNum, ShardId, Token, UnixNanos};
@@ -71,16 +71,15 @@ pub fn frame<M: Message + PartialEq + Debug>(input: &[u8]) -> Option<()> {
         received
     };
     assert_eq!(resend(Capabilities::ALL), messages);
-    // The encoding for older peers loses details, but must be valid.
-    resend(Capabilities::NONE);
+    assert_eq!(resend(Capabilities::REQUIRED), messages);
     Some(())
 }
 
-/// The golden frames, and these messages in their oldest and newest encodings.
+/// The golden frames, and these messages with and without compression.
 fn frame_seeds<M: Message + PartialEq + Debug>(messages: &[M]) -> Vec<Vec<u8>> {
     let mut seeds = golden(HEADER_BYTES, frame::<M>);
     for message in messages.chunks(1) {
-        for agreed in [Capabilities::NONE, Capabilities::ALL] {
+        for agreed in [Capabilities::REQUIRED, Capabilities::ALL] {
             seeds.extend(frames(|out| M::encode_for(message, agreed, out).unwrap()));
         }
     }
@@ -117,7 +116,7 @@ pub fn link_seeds() -> Vec<Vec<u8>> {
 fn encode_runs(mut messages: &[NodeMessage]) -> Bytes {
     let mut out = BytesMut::new();
     while !messages.is_empty() {
-        messages = &messages[wire::encode_run(messages, Capabilities::ALL, &mut out)..];
+        messages = &messages[wire::encode_run(messages, &mut out)..];
     }
     out.freeze()
 }
@@ -125,7 +124,7 @@ fn encode_runs(mut messages: &[NodeMessage]) -> Bytes {
 pub fn node(input: &[u8]) -> Option<()> {
     let decode = |bytes| {
         let mut messages = Vec::new();
-        wire::decode_runs(&bytes, Capabilities::ALL, &mut messages).map(|()| messages)
+        wire::decode_runs(&bytes, &mut messages).map(|()| messages)
     };
     let messages = decode(Bytes::copy_from_slice(input)).ok()?;
     assert_eq!(decode(encode_runs(&messages)), Ok(messages));

@@ -6,11 +6,7 @@ mod instances;
 use std::collections::BTreeMap;
 
 use flexlog_client::core::{AppendFailure, Core, Delivery, Job, NodeId, Outcomes, SILENCE_MICROS, Wanted, open_cost};
-use flexlog_protocol::api::{
-    Answer, AppendRefusal, ColorInfo, Failure, Request, RequestId, ShardInfo, StagedQuery, delivered_cost,
-};
-use flexlog_protocol::internal::{self, Extends};
-use flexlog_protocol::transfer::Locate;
+use flexlog_protocol::api::{Answer, AppendRefusal, ColorInfo, Failure, Request, RequestId, ShardInfo, delivered_cost};
 use flexlog_protocol::{Color, Condition, Record, SeqNum, Time, Token};
 use flexlog_replica::ConnId;
 
@@ -93,15 +89,13 @@ struct Connection {
 #[derive(Clone)]
 pub(crate) struct Application {
     state: State,
-    /// It uses the internal messages and the wall clock. Otherwise it stands for a client of an earlier release.
-    pub(crate) is_current: bool,
     /// The application that it descends from, or itself once it has a snapshot.
     family: Option<usize>,
     /// How far its monotonic clock and its wall clock are behind, in microseconds.
     lag: u64,
     wall_lag: u64,
     /// Answers that arrived while it was frozen.
-    unread: Vec<(ConnId, internal::Answer)>,
+    unread: Vec<(ConnId, Answer)>,
     core: Core<usize, (), ()>,
     connections: BTreeMap<NodeId, Connection>,
     /// One for all of its appends, as with a client.
@@ -139,17 +133,15 @@ impl Application {
     }
 
     fn submit(&mut self, nth: usize, now: Time, micros: u64) {
-        if self.is_current {
-            self.core.set_wall_time(Time(now.0 - self.wall_lag));
-        }
+        self.core.set_wall_time(Time(now.0 - self.wall_lag));
         let deadline = self.clock(now).after(micros);
         let Submitted { color, shard, records, condition, .. } = &self.submitted[nth];
         let job = Job { color: *color, records: records.clone(), condition: condition.clone(), deadline, waiter: nth };
         self.core.submit(shard_id(*shard), job);
     }
 
-    fn sends(&mut self, request: &internal::Request, history: &mut History) {
-        let internal::Request::Append(request) = request else { return };
+    fn sends(&mut self, request: &Request, history: &mut History) {
+        let Request::Append(request) = request else { return };
         let view = &history.shards[shard_of(request.shard)].view;
         let is_outside_view = request.members.iter().any(|id| !view.contains(&member_of(*id)));
         for append in &request.appends {
@@ -174,6 +166,7 @@ impl Application {
         let Some((id, color, next)) = &mut self.follows else { return Ok(()) };
         match delivery {
             Delivery::Records { records, upto } => {
+                let records = records.to_records();
                 for (number, record) in &records {
                     readers::shown(history, *color, None, *number, record)?;
                 }
@@ -187,14 +180,6 @@ impl Application {
         }
         Ok(())
     }
-}
-
-/// The question that a client of an earlier release sends after its appends, to learn when they are durable.
-fn staged_query(request: &internal::Request) -> Option<Packet> {
-    let internal::Request::Append(request) = request else { return None };
-    let seqs = request.appends.iter().map(|append| append.token().seq).collect();
-    let query = StagedQuery { shard: request.shard, session: request.session, seqs };
-    Some(Packet::Request(query.to_request(request.appends.first()?.color())))
 }
 
 impl World {
@@ -215,7 +200,6 @@ impl World {
         let core = self.new_core();
         self.applications.push(Application {
             state: State::Running,
-            is_current: self.kind.current_clients && !self.chooser.one_in(3),
             family: None,
             lag: 0,
             wall_lag: 0,
@@ -253,9 +237,9 @@ impl World {
         match *request {
             Request::Ping { id } => Some(Answer::Pong { id, holder: false }),
             // Applications take the new id of a color themselves.
-            Request::Aux { id, .. } if Locate::of(request).is_some() => Some(Answer::Aux { id, value: None }),
+            Request::Locate { id, .. } => Some(Answer::Aux { id, value: None }),
             Request::Lookup { id, .. } if self.net.away_until > self.history.event => {
-                Some(Answer::Failed { id, why: Failure::Metadata("it is away".to_owned()) })
+                Some(Answer::failed(id, Failure::Metadata("it is away".to_owned())))
             }
             Request::Lookup { id, ref name, .. } => {
                 Some(Answer::Color { id, info: self.color_info(Color(name.parse().ok()?)) })
@@ -370,8 +354,8 @@ impl World {
     }
 
     /// Applies the planted bugs that misread an answer.
-    fn misread(&self, answer: &mut internal::Answer) {
-        use internal::Answer::{AppendRefused, Appended, NotStored};
+    fn misread(&self, answer: &mut Answer) {
+        use Answer::{AppendRefused, Appended, NotStored};
         match (self.config.bug, &mut *answer) {
             (Some(Bug::OneAnswerIsEnough), Appended(appended)) => appended.settled = true,
             (
@@ -382,7 +366,7 @@ impl World {
         }
     }
 
-    pub(crate) fn application_hears(&mut self, at: usize, conn: ConnId, mut answer: internal::Answer) -> Checked {
+    pub(crate) fn application_hears(&mut self, at: usize, conn: ConnId, mut answer: Answer) -> Checked {
         self.misread(&mut answer);
         let application = &mut self.applications[at];
         match application.state {
@@ -393,14 +377,14 @@ impl World {
             }
             State::Vanished => return Ok(()),
         }
-        if let internal::Answer::NotStored { token, .. } = &answer {
+        if let Answer::NotStored { token, .. } = &answer {
             let open = application.submitted.iter_mut().filter(|one| one.outcome.is_none());
             open.filter(|one| one.tokens.contains(token)).for_each(|one| one.not_stored.push(*token));
         }
         let now = application.clock(self.now);
         if let Some((node, connection)) = application.connections.iter_mut().find(|(_, of)| of.conn == conn) {
             connection.heard = now;
-            application.core.answer_internal(now, *node, answer);
+            application.core.answer(now, *node, answer);
         }
         if self.config.faults && self.chooser.one_in(DEATHS) {
             self.application_dies(at);
@@ -425,24 +409,15 @@ impl World {
         for node in woken {
             let now = application.clock(self.now);
             let Some(connection) = application.connections.get_mut(&node) else { continue };
-            application.core.take_requests_internal(now, node, &mut requests);
+            application.core.take_requests(now, node, &mut requests);
             if connection.socket == Socket::Inherited && !requests.is_empty() {
                 connection.socket = Socket::Reset;
             }
             let Connection { socket, conn, member, .. } = *connection;
             for request in requests.drain(..) {
                 application.sends(&request, history);
-                let query = if application.is_current { None } else { staged_query(&request) };
-                // Only an opening loses something in its released form.
-                let packet = if application.is_current && matches!(request, internal::Request::OpenSession { .. }) {
-                    Some(Packet::InternalRequest(request))
-                } else {
-                    Extends::<Request>::into_released(request).map(Packet::Request)
-                };
                 if socket == Socket::Open {
-                    for packet in packet.into_iter().chain(query) {
-                        self.net.push(Stream::Request { conn, member }, packet);
-                    }
+                    self.net.push(Stream::Request { conn, member }, Packet::Request(request));
                 }
             }
         }

@@ -129,8 +129,6 @@ pub enum Bug {
     RepeatsWhatIsUnknown,
     /// A link takes a parcel for acknowledged once it is written.
     AckedWhenWritten,
-    /// A link encodes for its own capabilities, whatever the peer has.
-    CapabilitiesAssumed,
     /// What a link sends again over a new connection is not delivered.
     ResentParcelPassedOver,
     /// It is delivered twice.
@@ -141,8 +139,6 @@ pub enum Bug {
     ClaimAgainDropped,
     /// A holder that has claimed its position again starts new cores in the epoch before.
     LeadsAgainInTheSameEpoch,
-    /// A member reports a staged append as durable.
-    StagedAppendsReported,
     /// A color is closed at once, whatever is staged.
     ClosesWithoutDraining,
     /// A leader imports an append wherever its color ends.

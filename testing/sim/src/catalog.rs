@@ -167,7 +167,10 @@ impl World {
     /// Refuses what concerns deleted colors, and returns the rest of the request.
     pub(crate) fn admit(&mut self, conn: ConnId, member: usize, request: Request) -> Checked<Option<Request>> {
         let answers = Stream::Answer { member, conn };
-        let is_command = matches!((self.conns.get(&conn), &request), (Some(Owner::Tool(_)), Request::Aux { .. }));
+        let is_command = matches!(
+            (self.conns.get(&conn), &request),
+            (Some(Owner::Tool(_)), Request::Shard { .. } | Request::Remove { .. })
+        );
         if self.catalog.is_none() || is_command {
             return Ok(Some(request));
         }
@@ -189,7 +192,7 @@ impl World {
         if let Some((id, color)) = request.awaited().zip(request.color())
             && !self.is_served(member, color)?
         {
-            self.push(answers, Packet::Answer(Answer::Failed { id, why: Failure::deleted(color) }));
+            self.push(answers, Packet::Answer(Answer::failed(id, Failure::deleted(color))));
             return Ok(None);
         }
         Ok(Some(request))

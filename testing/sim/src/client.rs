@@ -344,7 +344,7 @@ impl Client {
     fn ask_for_session(&self, conn: ConnId, world: &mut Outside<'_>) {
         let Session::Opening { nonce, id } = self.session else { return };
         let member = world.chooser.pick(&self.members);
-        world.request(conn, member, Request::OpenSession { id, shard: shard_id(self.shard), nonce });
+        world.request(conn, member, Request::OpenSession { id, shard: shard_id(self.shard), nonce, early: false });
     }
 
     fn append(&mut self, conn: ConnId, session: SessionId, world: &mut Outside<'_>) {

@@ -1,13 +1,12 @@
 //! Takes packets out of their streams to the process, the metadata or the client that they are for.
 
-use flexlog_protocol::api::{Answer, Failure, Request, StagedQuery, StagedReport};
-use flexlog_protocol::internal::{self, NodeMessage};
-use flexlog_protocol::peer::Peer;
+use flexlog_protocol::api::{Answer, Failure, Request};
+use flexlog_protocol::peer::{NodeMessage, Peer};
 use flexlog_replica::ConnId;
 
 use crate::bug::Bug;
 use crate::invariants::Checked;
-use crate::machine::{member_of, replica_id};
+use crate::machine::member_of;
 use crate::net::{Endpoint, Packet, Stream};
 use crate::world::{Owner, World};
 
@@ -26,7 +25,7 @@ impl World {
                     return self.deliver_to_position(candidate, message);
                 }
                 self.forge_copy(at, &mut message);
-                self.at_member(at, |engine| engine.remote_internal(message))
+                self.at_member(at, |engine| engine.remote(message))
             }
             (Stream::Link { to: Endpoint::Position(at), .. }, Packet::Node(message)) => {
                 self.deliver_to_position(at, message)
@@ -46,39 +45,17 @@ impl World {
             (Stream::ToMetadata { at, .. }, Packet::FromStandby(uuid, asked)) => self.standby_asks(at, uuid, asked),
             (Stream::FromMetadata { at, .. }, Packet::ToStandby(answer)) => self.drive_standby(at, answer),
             (Stream::Request { conn, member }, Packet::Request(request)) => self.deliver_request(conn, member, request),
-            (Stream::Request { conn, member }, Packet::InternalRequest(request)) => {
-                self.record(|| format!("         {request:?}"));
-                if !self.arrives(conn, member) {
-                    return Ok(());
-                }
-                if let internal::Request::Stable { id, color, .. } = request
-                    && self.admit(conn, member, Request::Tail { id, color })?.is_none()
-                {
-                    return Ok(());
-                }
-                self.at_member(member, |engine| engine.decoded_request(conn, request))
-            }
             (Stream::Request { conn, member }, Packet::Taken) => {
                 self.at_member(member, |engine| engine.set_full(conn, false))
             }
             (Stream::Request { conn, member }, Packet::Disconnected) => {
                 self.at_member(member, |engine| engine.disconnected(conn))
             }
-            (
-                Stream::Answer { conn, .. },
-                Packet::Answer(Answer::Closing { .. }) | Packet::InternalAnswer(internal::Answer::Closing { .. }),
-            ) => {
+            (Stream::Answer { conn, .. }, Packet::Answer(Answer::Closing { .. })) => {
                 self.disconnect(conn);
                 Ok(())
             }
             (Stream::Answer { conn, .. }, Packet::Answer(answer)) => self.deliver_answer(conn, answer),
-            (Stream::Answer { conn, .. }, Packet::InternalAnswer(answer)) => match (self.conns.get(&conn), answer) {
-                (Some(&Owner::Application(at)), answer) => self.application_hears(at, conn, answer),
-                (Some(&Owner::Reader(at)), internal::Answer::Stable { id, stable }) => {
-                    self.readers[at].hears_stable(id, &stable, &mut self.history)
-                }
-                _ => Ok(()),
-            },
             _ => Ok(()),
         }
     }
@@ -110,13 +87,6 @@ impl World {
             self.push(Stream::Answer { member, conn }, Packet::Answer(answer));
             return Ok(());
         }
-        if self.is_bug(Bug::StagedAppendsReported)
-            && let Some(StagedQuery { shard, session, seqs }) = StagedQuery::of(&request)
-        {
-            let view = self.metadata.views[self.history.home(member)].clone();
-            let report = StagedReport { shard, session, seqs, members: vec![replica_id(member)], view };
-            return self.check_answer(member, &report.to_answer());
-        }
         let Some(request) = self.admit(conn, member, request)? else { return Ok(()) };
         self.trims_in_spite_of_snapshots(member);
         // Some clients take nothing for a while after they have asked for more.
@@ -124,12 +94,7 @@ impl World {
         if is_full {
             self.push(Stream::Request { conn, member }, Packet::Taken);
         }
-        let is_current =
-            matches!(self.conns.get(&conn), Some(Owner::Application(at)) if self.applications[*at].is_current);
         self.at_member(member, |engine| {
-            if is_current {
-                engine.enable_failure_codes(conn);
-            }
             if is_full {
                 engine.set_full(conn, true);
             }
@@ -139,7 +104,7 @@ impl World {
 
     fn deliver_answer(&mut self, conn: ConnId, mut answer: Answer) -> Checked {
         if let Some(Owner::Application(at)) = self.conns.get(&conn) {
-            return self.application_hears(*at, conn, answer.into());
+            return self.application_hears(*at, conn, answer);
         }
         // The others ask another member then, as they do where one is not ready.
         if let Answer::Failed { why: why @ Failure::StorageFailed(_), .. } = &mut answer {
@@ -154,7 +119,10 @@ impl World {
                 }
                 Ok(())
             }
-            Some(Owner::Reader(at)) => self.readers[*at].answer(answer, &mut self.history),
+            Some(Owner::Reader(at)) => match answer {
+                Answer::Stable { id, stable } => self.readers[*at].hears_stable(id, &stable, &mut self.history),
+                answer => self.readers[*at].answer(answer, &mut self.history),
+            },
             Some(Owner::Initiator(at)) => self.initiators[*at].answer(&answer, &mut self.history),
             Some(Owner::Tool(at)) => {
                 self.transfers.tools[*at].iter_mut().for_each(|tool| tool.hears(answer.clone()));

@@ -3,8 +3,8 @@
 //! The load is that of a queue's worker: whatever it appends in one round is void, trimmed or removed in the next. So
 //! the entries after the learner's snapshot name records that the members no longer need.
 
-use flexlog_protocol::internal::{NodeMessage, ToLeader};
 use flexlog_protocol::media::{LogStore, Room};
+use flexlog_protocol::peer::{NodeMessage, ToLeader};
 use flexlog_protocol::{Color, Condition, Note, Record, SeqNum};
 use flexlog_sequencer::ShardLeader;
 use flexlog_tree_config::StoreState;
@@ -221,7 +221,7 @@ impl World {
             }
             (Disposal::Remove, _) => {
                 if let Some(request) = self.draw_removal(member, color, 1) {
-                    self.at_member(member, |engine| engine.decoded_request(CONN, request))?;
+                    self.at_member(member, |engine| engine.request(CONN, request))?;
                 }
             }
             _ => self.reader(trimmer, |reader, outside| reader.ask_of(member, color, true, outside)),

@@ -9,7 +9,6 @@ use crate::bug::Bug;
 use crate::faults::{Fault, rots};
 use crate::nodes::NodeFault;
 use crate::schedule::Chooser;
-use crate::versions::Versions;
 
 /// Above the default a leader drops no member for its lateness or a refused connection, but only by the timeout.
 const RAISED_TIMEOUT_MICROS: u64 = flexlog_protocol::limits::REPLICA_TIMEOUT_MICROS + 100_000;
@@ -76,7 +75,10 @@ impl Load {
 /// The parameters of a run. They are drawn once, so that runs differ in kind.
 #[derive(Debug)]
 pub(crate) struct Kind {
-    pub(crate) versions: Versions,
+    /// Always set, except for some scripts and planted bugs, which need the reports and syncs that it omits.
+    pub(crate) fast_path: bool,
+    /// Some leaders are of 0.1.3, in a cluster that was not finalized.
+    pub(crate) is_upgrading: bool,
     /// The layout of `serve`: each shard has three replicas and its own leaf, whose candidates share their processes.
     pub(crate) is_serve: bool,
     /// Most of the cores' limits are tiny.
@@ -115,12 +117,8 @@ pub(crate) struct Kind {
     pub(crate) initiators: u64,
     /// Clients that use the production client's core.
     pub(crate) applications: u64,
-    /// Most of them use the internal messages.
-    pub(crate) current_clients: bool,
     /// They are cloned and frozen, and vanish.
     pub(crate) clones: bool,
-    /// Leaders have their members compare the records' times, as in a finalized cluster.
-    pub(crate) compares_times: bool,
     /// Colors are moved, and cuts taken.
     pub(crate) transfers: bool,
     /// Areas have three or four segments and unlimited SSDs, and clients append in bulk.
@@ -166,19 +164,20 @@ impl Kind {
         // The cluster.
         let is_default = config.bug.is_none() && of("defaults").one_in(2);
         let is_serve = is_default && is_free && config.views && config.members == 3;
-        let versions = if is_default { Versions::Finalized } else { Versions::draw(of("versions"), config) };
-        let is_new = is_plain && versions >= Versions::New;
+        let needs_fast_path = needs_clones || needs(Bug::needs_removals) || config.bug == Some(Bug::DigestsDropped);
+        let fast_path = config.bug.is_none() || needs_fast_path || of("fast path").one_in(2);
         let members = config.members as u32;
         let fixed = !config.views || !is_serve && !config.nodes && of("fixed").one_in(6);
         let min_view = if is_serve { 2 } else { of("min view").pick(&[1, 2, 2, 3]).min(members) };
         let compresses = is_default || needs(Bug::needs_removals) || config.bug == Some(Bug::JournalLosesLasts);
         let has_short_epochs = !is_serve && !config.nodes && of("short epochs").one_in(3);
         let is_patient = !is_serve && of("raised timeout").one_in(5);
-        let clones = needs_clones || is_new && of("clones").one_in(3);
+        let clones = needs_clones || is_plain && of("clones").one_in(3);
 
         let faults = draw_faults(of("faults"), config);
         Self {
-            versions,
+            fast_path,
+            is_upgrading: !needs_clones && !is_default && of("upgrade").one_in(2),
             is_serve,
             tiny_limits: config.bug.is_none() && of("tiny limits").one_in(2),
             keeps_window: transfers || !is_free,
@@ -187,9 +186,7 @@ impl Kind {
             time_weight: of("time").pick(&[1, 3, 6]),
             aimed_percent: of("aimed").pick(&[0, 3, 6, 10]),
             outages: of("outages").pick(&[1, 1, 3]),
-            current_clients: needs_clones || config.bug.is_none(),
             clones,
-            compares_times: needs_clones || is_default || is_new && of("times").one_in(2),
             fixed,
             standbys: is_serve || config.nodes || config.views && of("standbys").one_in(3),
             outside: if fixed { 0 } else { of("outside").pick(if is_serve { &[0, 0, 0, 1] } else { &[0, 1, 1, 2] }) },

@@ -2,8 +2,7 @@
 
 use std::sync::Arc;
 
-use flexlog_protocol::internal::{NodeMessage, ToLeader, ToMember};
-use flexlog_protocol::peer::{LeaderEnvelope, ToParent};
+use flexlog_protocol::peer::{LeaderEnvelope, NodeMessage, ToLeader, ToMember, ToParent};
 use flexlog_protocol::{Body, Entry, Epoch, Incarnation, Lsn, ReplicaId, View};
 use flexlog_sequencer::{LeaderPhase, ShardLeader, ViewOutcome};
 
@@ -40,10 +39,10 @@ impl World {
         self.unchain(shard, &mut of.message);
         let is_second = self.shape.shards[shard].replicas.get(1) == Some(&at);
         if is_second && self.is_bug(Bug::ForgedReport) && matches!(of.message, ToLeader::Persisted(_)) {
-            self.at_position(sequencer, |engine| engine.remote_internal(sent(replica_id(at + 1), of.clone())))?;
+            self.at_position(sequencer, |engine| engine.remote(sent(replica_id(at + 1), of.clone())))?;
         }
         for from in self.forged(sequencer, shard, from, &of.message) {
-            self.at_position(sequencer, |engine| engine.remote_internal(sent(from, of.clone())))?;
+            self.at_position(sequencer, |engine| engine.remote(sent(from, of.clone())))?;
         }
         if self.is_bug(Bug::ReportsCutShort)
             && let ToLeader::Sealed(report) = &mut of.message
@@ -57,7 +56,7 @@ impl World {
         {
             report.last.0 = report.last.0.min(Epoch(leader.0 - 1));
         }
-        self.at_position(sequencer, |engine| engine.remote_internal(sent(from, of)))
+        self.at_position(sequencer, |engine| engine.remote(sent(from, of)))
     }
 
     /// For planted bugs: the other members in whose names a message is also delivered.

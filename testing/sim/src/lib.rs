@@ -18,6 +18,7 @@ mod catalog;
 mod client;
 mod commit_file;
 mod delivery;
+mod engines;
 mod faults;
 mod finale;
 mod forged;
@@ -55,7 +56,6 @@ mod store;
 pub mod tenants;
 mod transfers;
 mod turns;
-mod versions;
 mod world;
 
 pub use bug::Bug;

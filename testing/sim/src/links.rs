@@ -6,10 +6,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use flexlog_protocol::internal::NodeMessage;
 use flexlog_protocol::link::{Incoming, LinkFrame, Outgoing, Parcel, Via, Welcomed};
-use flexlog_protocol::peer::Peer;
-use flexlog_protocol::wire::{Capabilities, decode_runs};
+use flexlog_protocol::peer::{NodeMessage, Peer};
+use flexlog_protocol::wire::decode_runs;
 use uuid::Uuid;
 
 use crate::bug::Bug;
@@ -19,13 +18,11 @@ use crate::machine::member_of;
 use crate::net::{Cut, Endpoint, Packet, Sites, Stream};
 use crate::shape::{place_of, position_of};
 use crate::store::Engine;
-use crate::versions::Versions;
 use crate::world::{Action, World};
 
 /// The links of a running process.
 pub(crate) struct Links {
     pub(crate) process: Uuid,
-    capabilities: Capabilities,
     incoming: Incoming,
     outgoing: BTreeMap<Peer, Link>,
     forgotten: BTreeSet<Peer>,
@@ -81,10 +78,8 @@ impl World {
     pub(crate) fn start_links(&mut self, endpoint: Endpoint, places: impl IntoIterator<Item = usize>) -> Uuid {
         let process = self.chooser.uuid();
         let located = places.into_iter().map(|place| (place, self.metadata.addresses[place])).collect();
-        let capabilities = self.kind.versions.capabilities(process, self.kind.compares_times);
         let links = Links {
             process,
-            capabilities,
             incoming: Incoming::new(process),
             outgoing: BTreeMap::new(),
             forgotten: BTreeSet::new(),
@@ -217,8 +212,7 @@ impl World {
         let whole = self.links.get_mut(&to).map_or(Ok(None), |links| links.incoming.data(via, parcel));
         let mut messages = Vec::new();
         if let Some(bytes) = whole.map_err(broken)? {
-            let own = self.links[&to].capabilities;
-            (0..times).try_for_each(|_| decode_runs(&bytes, own, &mut messages)).map_err(broken)?;
+            (0..times).try_for_each(|_| decode_runs(&bytes, &mut messages)).map_err(broken)?;
         }
         Ok(messages)
     }
@@ -233,15 +227,12 @@ impl World {
             return Ok(());
         };
         let (via, welcome, _) = there.incoming.open(process, stream, &name, first).map_err(broken)?;
-        let own = self.links[&from].capabilities;
-        let agreed = if self.is_bug(Bug::CapabilitiesAssumed) { own } else { own.common(self.links[&to].capabilities) };
         let (LinkFrame::Welcome { process, next }, Some(link), true) = (welcome, self.link(from, peer), is_heard)
         else {
             return Ok(());
         };
-        let welcomed = link.outgoing.welcomed_with(process, next, agreed);
+        let welcomed = link.outgoing.welcomed(process, next);
         link.sent.welcomed(process, welcomed)?;
-        link.sent.agrees_on(agreed);
         if welcomed == Welcomed::Resumed {
             link.connection = Connection::Open(to, via);
             self.write(from, peer, true)?;
@@ -267,7 +258,7 @@ impl World {
         link.outgoing.disconnected();
         // The connection may be refused, and the replica may be alive all the same.
         if let Peer::Replica(replica) = peer
-            && self.kind.versions != Versions::Old
+            && self.kind.fast_path
             && !self.is_short()
             && self.chooser.one_in(2)
         {

@@ -6,13 +6,11 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use flexlog_engine::internal::Message;
-use flexlog_engine::{PositionConfig, SlowRead, StoreAt};
-use flexlog_protocol::internal::NodeMessage;
+use flexlog_engine::{Message, PositionConfig, SlowRead, StoreAt};
 use flexlog_protocol::media::{Background, Recovered};
+use flexlog_protocol::peer::NodeMessage;
 use flexlog_protocol::{ClusterId, Incarnation, Lsn, ReplicaId, ShardId, StoreId};
-use flexlog_replica::internal::Input;
-use flexlog_replica::{Damage, Replica};
+use flexlog_replica::{Damage, Input, Replica};
 use flexlog_storage_pm::device::{Fences, SimDevice, SimMedia};
 use flexlog_storage_pm::ssd::{Folder, SimFolder};
 use flexlog_storage_pm::{Advanced, Closed, Intended, Mark, Options, Owner};
@@ -92,7 +90,7 @@ impl Member {
 
     /// Copies the messages between the member and the engine's own leader that were queued since the last call.
     pub(crate) fn take_local_messages(&mut self) -> Vec<NodeMessage> {
-        let inspected = std::mem::replace(&mut self.inspected, self.engine.queued_internal().len());
+        let inspected = std::mem::replace(&mut self.inspected, self.engine.queued().len());
         let Some((own_leader, _)) = self.engine.holding() else { return Vec::new() };
         let id = self.engine.members()[0].id();
         let shard = self.replica().shard();
@@ -100,12 +98,12 @@ impl Member {
             Message::Member(_, Input::Leader(message)) if message.leader == own_leader => {
                 Some(NodeMessage::ToMember { shard, to: id, message: message.clone() })
             }
-            Message::Leader(_, flexlog_sequencer::internal::Input::Member { from, message }) if *from == id => {
+            Message::Leader(_, flexlog_sequencer::Input::Member { from, message }) if *from == id => {
                 Some(NodeMessage::ToLeader { shard, from: id, message: message.clone() })
             }
             _ => None,
         };
-        self.engine.queued_internal().iter().skip(inspected).filter_map(copy).collect()
+        self.engine.queued().iter().skip(inspected).filter_map(copy).collect()
     }
 
     /// The number of writes that the fence in flight covers.

@@ -2,21 +2,19 @@
 
 use std::mem;
 
-use flexlog_engine::internal::Message;
+use flexlog_engine::Message;
 use flexlog_protocol::api::{Answer, AppendRefusal, Failure};
 use flexlog_protocol::fast_path::Notice;
-use flexlog_protocol::internal::{self, Extends, NodeMessage, ToLeader, ToMember};
-use flexlog_protocol::peer::{LeaderEnvelope, SealReport};
+use flexlog_protocol::peer::{LeaderEnvelope, NodeMessage, SealReport, ToLeader, ToMember};
 use flexlog_protocol::{Body, Incarnation, mark};
-use flexlog_replica::ConnId;
-use flexlog_replica::internal::Input;
+use flexlog_replica::{ConnId, Input};
 
 use crate::bug::Bug;
 use crate::history::identity;
 use crate::invariants::{
     Checked, i02_on_every_member as i02, i03_settled_before_shown as i03, i05_stays_readable as i05,
-    i09_old_incarnations as i09, i12_bounds, i14_durable_gets_its_number as i14, i18_space_is_reclaimed as i18,
-    i26_removed_stays_gone as i26, liveness, outside, own_appends, restaged,
+    i09_old_incarnations as i09, i12_bounds, i18_space_is_reclaimed as i18, i26_removed_stays_gone as i26, liveness,
+    outside, own_appends, restaged,
 };
 use crate::ledger::Write;
 use crate::machine::replica_id;
@@ -31,18 +29,25 @@ struct Said {
     messages: Vec<NodeMessage>,
     /// Copies of the messages between its member and its own leader, which stay in its queue.
     local: Vec<NodeMessage>,
-    answers: Vec<(ConnId, internal::Answer)>,
+    answers: Vec<(ConnId, Answer)>,
 }
 
 impl Said {
-    fn released_answers(&self) -> Vec<(ConnId, Answer)> {
-        self.answers.iter().filter_map(|(conn, answer)| Some((*conn, released(answer)?))).collect()
+    fn plain_answers(&self) -> Vec<(ConnId, Answer)> {
+        self.answers.iter().map(|(conn, answer)| (*conn, plain(answer))).collect()
     }
 }
 
-/// The form in which the invariants and most clients see an answer.
-fn released(answer: &internal::Answer) -> Option<Answer> {
-    Extends::<Answer>::into_released(answer.clone())
+/// The form in which the invariants, and all clients but the real one, see a refusal.
+fn plain(answer: &Answer) -> Answer {
+    match *answer {
+        Answer::SessionShared { token, member, why } => Answer::AppendRefused { token, member, why },
+        Answer::NotStored { token, member } => {
+            Answer::AppendRefused { token, member, why: AppendRefusal::SessionExpired }
+        }
+        Answer::Lost { id, ref why, .. } => Answer::failed(id, Failure::Unreadable(why.clone())),
+        _ => answer.clone(),
+    }
 }
 
 impl World {
@@ -51,8 +56,8 @@ impl World {
         let Some(member) = self.member(at) else { return };
         let engine = &member.engine;
         let may = [
-            (Action::Step(at), 8, !engine.queued_internal().is_empty()),
-            (Action::Idle(at), 6, engine.queued_internal().is_empty() && (member.is_stirred || engine.is_searching())),
+            (Action::Step(at), 8, !engine.queued().is_empty()),
+            (Action::Idle(at), 6, engine.queued().is_empty() && (member.is_stirred || engine.is_searching())),
             (Action::TickMember(at), 4, engine.next_deadline().is_some_and(|due| due <= self.now)),
             (Action::FinishFence(at), 4, member.observed().fence.is_some()),
             (Action::Read(at), 4, !member.reads.is_empty()),
@@ -79,7 +84,7 @@ impl World {
         while !self.power_fails
             && let Some(member) = self.machines[at].up_mut()
         {
-            let message = member.engine.next_message_internal();
+            let message = member.engine.next_message();
             member.is_stirred |= message.is_some();
             member.inspected = member.inspected.saturating_sub(1);
             match (message, candidate) {
@@ -124,7 +129,7 @@ impl World {
             member.engine.commits_delayed();
         }
         member.engine.search_on();
-        if member.engine.queued_internal().is_empty() {
+        if member.engine.queued().is_empty() {
             member.engine.idle(self.now);
         }
         let said = self.collect(at)?;
@@ -166,7 +171,7 @@ impl World {
 
     fn step_member(&mut self, at: usize, input: Input) -> Checked<Said> {
         if let Some(member) = self.machines[at].up_mut() {
-            member.engine.step_internal(self.now, Message::Member(0, input));
+            member.engine.step(self.now, Message::Member(0, input));
         }
         self.collect(at)
     }
@@ -176,14 +181,14 @@ impl World {
         let mut said = self.step_member(at, input)?;
         if let Some(request) = request {
             if self.is_bug(Bug::SilentRefusal) {
-                said.answers.retain(|(_, answer)| !matches!(released(answer), Some(Answer::AppendRefused { .. })));
+                said.answers.retain(|(_, answer)| !matches!(plain(answer), Answer::AppendRefused { .. }));
             }
             // A replica outside the view does not know the sessions.
             if let Some(member) = self.member(at).filter(|member| !member.has_failed() && member.outside.is_none()) {
-                i12_bounds::told(&self.history, at, &request, &said.released_answers(), &member.engine)?;
+                i12_bounds::told(&self.history, at, &request, &said.plain_answers(), &member.engine)?;
             }
             if self.is_bug(Bug::TakesBehindRefused) {
-                self.takes_behind_refused(at, &request, &said.released_answers());
+                self.takes_behind_refused(at, &request, &said.plain_answers());
                 let more = self.collect(at)?;
                 said.answers.extend(more.answers);
             }
@@ -192,6 +197,7 @@ impl World {
     }
 
     fn hears_leader(&mut self, at: usize, mut of: LeaderEnvelope<ToMember>) -> Checked {
+        let compares_times = self.compares_times(of.leader);
         let Some(member) = self.machines[at].up_mut() else { return Ok(()) };
         let leader = of.leader;
         let heeded = if matches!(of.message, ToMember::Seal) {
@@ -215,6 +221,7 @@ impl World {
         }
         match of.message {
             ToMember::Notice(Notice::Report(_)) => member.buffers_for = Some(leader),
+            ToMember::CompareTimes if !compares_times => return Ok(()),
             ToMember::Notice(Notice::Digests(_)) if self.config.bug == Some(Bug::DigestsDropped) => return Ok(()),
             _ => {}
         }
@@ -243,11 +250,7 @@ impl World {
     fn passes_over(&mut self, at: usize, leader: Incarnation, of: LeaderEnvelope<ToMember>) -> Checked {
         let state = |world: &Self, notices: usize| {
             let member = world.member(at)?;
-            Some((
-                member.replica().summary(),
-                member.observed().written,
-                member.engine.queued_internal().len() - notices,
-            ))
+            Some((member.replica().summary(), member.observed().written, member.engine.queued().len() - notices))
         };
         let is_notice = |message: &LeaderEnvelope<ToLeader>| {
             message.leader == leader
@@ -276,10 +279,8 @@ impl World {
         let Some(member) = self.machines[at].up_mut() else { return Ok(Said::default()) };
         let local = member.take_local_messages();
         let engine = &mut member.engine;
-        let messages: Vec<_> =
-            engine.remote_messages_internal().flat_map(|(_, messages)| mem::take(messages)).collect();
-        let answers =
-            engine.take_answers_internal().flat_map(|(to, answers)| answers.into_iter().map(move |one| (to, one)));
+        let messages: Vec<_> = engine.remote_messages().flat_map(|(_, messages)| mem::take(messages)).collect();
+        let answers = engine.take_answers().flat_map(|(to, answers)| answers.into_iter().map(move |one| (to, one)));
         let said = Said { messages, local, answers: answers.collect() };
         member.reads.extend(engine.take_reads());
         if let Some(job) = engine.take_work().pop() {
@@ -350,7 +351,7 @@ impl World {
             }
         }
         if let (Some(upto), Some(member)) = (too_early, self.machines[at].up_mut()) {
-            member.engine.step_internal(self.now, Message::Member(0, Input::Durable { upto }));
+            member.engine.step(self.now, Message::Member(0, Input::Durable { upto }));
         }
         Ok(())
     }
@@ -387,21 +388,16 @@ impl World {
             }
         }
         for (conn, original) in said.answers {
-            let Some(mut answer) = released(&original) else {
-                if let internal::Answer::Stable { id, mut stable } = original {
-                    if self.is_bug(Bug::StableOmitsHold) {
-                        stable.hold = None;
-                    }
-                    if self.is_bug(Bug::StableOmitsRemovals) {
-                        let is_removed =
-                            |number| self.history.colors.values().any(|it| it.removed.contains_key(&number));
-                        stable.holes.retain(|hole| !is_removed(hole.start));
-                    }
-                    let answer = internal::Answer::Stable { id, stable };
-                    self.push(Stream::Answer { member: at, conn }, Packet::InternalAnswer(answer));
+            let mut answer = plain(&original);
+            if let Answer::Stable { stable, .. } = &mut answer {
+                if self.is_bug(Bug::StableOmitsHold) {
+                    stable.hold = None;
                 }
-                continue;
-            };
+                if self.is_bug(Bug::StableOmitsRemovals) {
+                    let is_removed = |number| self.history.colors.values().any(|it| it.removed.contains_key(&number));
+                    stable.holes.retain(|hole| !is_removed(hole.start));
+                }
+            }
             self.check_answer(at, &answer)?;
             own_appends::answers(&self.history, at, conn, &answer)?;
             if self.is_bug(Bug::AcknowledgedToTwin) {
@@ -413,12 +409,12 @@ impl World {
             {
                 appended.voids.clear();
             }
-            let packet = match self.conns.get(&conn) {
-                Some(Owner::Application(to)) if self.applications[*to].is_current => Packet::InternalAnswer(original),
-                Some(_) => Packet::Answer(answer),
-                None => continue,
+            let answer = match (self.conns.get(&conn), original) {
+                (None, _) => continue,
+                (Some(Owner::Application(_)), original) => original,
+                (Some(_), _) => answer,
             };
-            self.push(Stream::Answer { member: at, conn }, packet);
+            self.push(Stream::Answer { member: at, conn }, Packet::Answer(answer));
         }
         Ok(())
     }
@@ -455,7 +451,6 @@ impl World {
             |copied: u64| views.take(1).any(|(lsn, view)| lsn > copied && view.members.contains(&replica_id(at)));
         let is_outside = copied.is_some_and(|copied| !is_in(copied));
         outside::answers(at, is_outside, answer)?;
-        i14::answers(at, answer)?;
         if let Answer::Appended(appended) = answer
             && !appended.settled
         {
@@ -481,7 +476,7 @@ impl World {
             sealing != Some(of.leader) && report.last.0 >= of.leader.epoch
         };
         let may_buffer = self.member(at).is_some_and(|member| member.buffers_for == Some(of.leader));
-        let stamped = self.kind.compares_times && !self.is_bug(Bug::CompareTimesDropped);
+        let stamped = self.compares_times(of.leader) && !self.is_bug(Bug::CompareTimesDropped);
         match &of.message {
             ToLeader::Sealed(report) if says_so(report) => {}
             ToLeader::Sealed(report) => {
@@ -574,7 +569,7 @@ mod tests {
         let Some(member) = world.machines[0].up_mut() else { unreachable!("it was opened") };
         member.engine.set_full(ConnId(7), true);
         member.engine.set_full(ConnId(7), false);
-        let last = member.engine.queued_internal().back();
+        let last = member.engine.queued().back();
         assert!(matches!(last, Some(Message::Member(0, Input::Taken(ConnId(7))))), "{last:?}");
     }
 }

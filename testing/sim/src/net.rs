@@ -7,8 +7,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use flexlog_engine::standby;
 use flexlog_protocol::api::{Answer, Request};
-use flexlog_protocol::internal::NodeMessage;
-use flexlog_protocol::peer::{FromParent, ToParent};
+use flexlog_protocol::peer::{FromParent, NodeMessage, ToParent};
 use flexlog_protocol::{Incarnation, View};
 use flexlog_replica::ConnId;
 use flexlog_sequencer::ViewOutcome;
@@ -67,14 +66,10 @@ pub(crate) enum Packet {
     ToSequencer(ToParent),
     FromSequencer(FromParent),
     Request(Request),
-    /// A request that the released API cannot express. It is not subject to access control.
-    InternalRequest(flexlog_protocol::internal::Request),
     Disconnected,
     /// The client has consumed its answers.
     Taken,
     Answer(Answer),
-    /// An answer to a client of this release.
-    InternalAnswer(flexlog_protocol::internal::Answer),
     /// A request to change a view from the first to the second; the next variant is its outcome.
     ChangeView(Incarnation, View, View),
     View(Incarnation, ViewOutcome),

@@ -2,15 +2,14 @@
 
 use std::sync::Arc;
 
-use flexlog_engine::internal::Message;
+use flexlog_engine::Message;
 use flexlog_protocol::api::{Answer, AppendRequest, Request};
-use flexlog_protocol::internal::{NodeMessage, PeerMessage, RefillStore, ToLeader, ToMember};
 use flexlog_protocol::media::{LogStore, Query, Room};
-use flexlog_protocol::peer::LeaderEnvelope;
+use flexlog_protocol::peer::{LeaderEnvelope, NodeMessage, PeerMessage, ToLeader, ToMember};
+use flexlog_protocol::refill::RefillStore;
 use flexlog_protocol::transfer::{Command, Phase, PhaseChange};
 use flexlog_protocol::{Body, Note, Record, SeqNum};
-use flexlog_replica::internal::Input;
-use flexlog_replica::{ConnId, CopyPurpose};
+use flexlog_replica::{ConnId, CopyPurpose, Input};
 
 use crate::bug::Bug;
 use crate::forged;
@@ -70,9 +69,9 @@ impl World {
                 let (token, from) = (append.token(), replica_id(at));
                 let complete = Input::Leader(LeaderEnvelope { leader, message: ToMember::Complete { token, from } });
                 let pulled = Input::Peer { from, message: PeerMessage::Pulled(Arc::clone(append)) };
-                member.engine.step_internal(self.now, Message::Member(0, complete));
+                member.engine.step(self.now, Message::Member(0, complete));
                 // It has asked itself.
-                member.engine.step_internal(self.now, Message::Member(0, pulled));
+                member.engine.step(self.now, Message::Member(0, pulled));
             }
         }
     }

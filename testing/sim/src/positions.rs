@@ -21,7 +21,6 @@ use crate::machine::{member_of, replica_id};
 use crate::net::{Endpoint, Packet, Stream};
 use crate::shape::{position_of, shard_id};
 use crate::store::Engine;
-use crate::versions::Versions;
 use crate::world::{Action, World};
 
 /// How long a holder may be silent, in microseconds.
@@ -388,7 +387,7 @@ impl World {
                     if let Some(to) = to.filter(|to| self.answers(Endpoint::Position(at), Endpoint::Position(*to))) {
                         self.probe_members(to)?;
                         self.drive_standby(at, Input::Answered(epoch))?;
-                    } else if self.kind.versions != Versions::Old && self.chooser.one_in(8) {
+                    } else if self.kind.fast_path && self.chooser.one_in(8) {
                         // The holder may have ended, or a firewall may refuse connections to it.
                         let outputs = self.sequencers[at].standby.as_mut().map(|it| it.holder_is_down(epoch));
                         self.on_standby_outputs(at, outputs.unwrap_or_default())?;

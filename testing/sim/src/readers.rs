@@ -5,9 +5,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 use flexlog_history::Operation;
-use flexlog_protocol::api::{Answer, Failure, Request, RequestId, StatsQuery, StatsReport, delivered_cost};
+use flexlog_protocol::api::{Answer, Failure, Request, RequestId, StatsReport, delivered_cost};
 use flexlog_protocol::transaction::Stable;
-use flexlog_protocol::{Color, Epoch, Record, SeqNum, Tag, Token, UnixNanos, internal};
+use flexlog_protocol::{Color, Epoch, Record, SeqNum, Tag, Token, UnixNanos};
 use flexlog_replica::ConnId;
 
 use crate::client::{Outside, Wish, draw_tag, nth_tag};
@@ -16,7 +16,6 @@ use crate::invariants::{
     Checked, i03_settled_before_shown as i03, i05_stays_readable as i05, i06_alike_below_stable as i06,
     i07_conditions_alike as i07, i08_all_or_none as i08, i12_bounds, i26_removed_stays_gone as i26, liveness,
 };
-use crate::net::{Packet, Stream};
 use crate::noting::{Notes, trim_of_tag};
 use crate::shape::Shape;
 
@@ -253,15 +252,11 @@ impl Reader {
             Question::Next(from) => Request::ReadNext { id, color, tag, from, wait_micros },
             Question::Prev(upto) => Request::ReadPrev { id, color, tag, upto, wait_micros },
             Question::Tail => Request::Tail { id, color },
-            Question::Stats => StatsQuery { color, upto: SeqNum::MAX }.to_request(id),
-            Question::Seek(time) => {
-                let request = internal::Request::SeekTime { id, color, time, upto: SeqNum::MAX };
-                return world.net.push(Stream::Request { conn, member }, Packet::InternalRequest(request));
-            }
+            Question::Stats => Request::Stats { id, color, upto: SeqNum::MAX },
+            Question::Seek(time) => Request::SeekTime { id, color, time, upto: SeqNum::MAX },
             Question::Stable(from) => {
                 // Nobody may ever release the tag.
-                let request = internal::Request::Stable { id, color, from, tag, wait_micros: wait_micros % FOR_EVER };
-                return world.net.push(Stream::Request { conn, member }, Packet::InternalRequest(request));
+                Request::Stable { id, color, from, tag, wait_micros: wait_micros % FOR_EVER }
             }
             Question::Trim(upto) => Request::Trim { id, color, upto },
         };
@@ -290,7 +285,7 @@ impl Reader {
             | Answer::Delivered { id, .. }
             | Answer::Pending { id, .. }
             | Answer::Noted { id, .. }
-            | Answer::Aux { id, .. }
+            | Answer::Stats { id, .. }
             | Answer::Failed { id, .. } => *id,
             other => return Err(i12_bounds::wrong_refusal(format!("a reader is answered {other:?}"))),
         };
@@ -298,7 +293,7 @@ impl Reader {
         match (scope, &answer) {
             (Some(scope), Answer::Record { number, .. }) if self.strict => i26::shows(history, scope.color, *number)?,
             (Some(scope), Answer::Delivered { records, .. }) if self.strict => {
-                records.iter().try_for_each(|(number, _)| i26::shows(history, scope.color, *number))?;
+                records.iter().try_for_each(|(number, _)| i26::shows(history, scope.color, number))?;
             }
             _ => {}
         }
@@ -328,11 +323,13 @@ impl Reader {
         }
         // What comes for an ended subscription is of no interest.
         let Some(asked) = self.asked.remove(&id) else { return Ok(()) };
-        match StatsReport::of(&answer) {
-            Some(StatsReport::Counted(told)) if self.strict => return i05::sum(history, &asked.scope, told),
+        match answer {
+            Answer::Stats { report: StatsReport::Counted(told), .. } if self.strict => {
+                return i05::sum(history, &asked.scope, told);
+            }
             // While the color changes there is no one right sum. What the member keeps of it shows in the audit.
-            Some(_) => return Ok(()),
-            None => {}
+            Answer::Stats { .. } => return Ok(()),
+            _ => {}
         }
         if self.auditor {
             if let Answer::Failed { why: Failure::NotReady(why), .. } = &answer
@@ -518,6 +515,7 @@ impl Subscription {
                 Ok(())
             }
             Answer::Delivered { records, upto, .. } => {
+                let records = records.to_records();
                 let numbers: Vec<SeqNum> = records.iter().map(|(number, _)| *number).collect();
                 for (number, record) in &records {
                     shown(history, self.scope.color, self.scope.tag.as_ref(), *number, record)?;

@@ -1,7 +1,7 @@
 //! Enters the records of a learner's SSD files into the ledger. It reads them from the store, and ignores what a refill
 //! calls complete.
 
-use flexlog_protocol::internal::RefillStore;
+use flexlog_protocol::refill::RefillStore;
 use flexlog_protocol::{Color, Lsn, SeqNum};
 use flexlog_storage_pm::ssd::locate;
 

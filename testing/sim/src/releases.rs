@@ -2,12 +2,11 @@
 //! The entries are checked (I7), not the answers.
 
 use flexlog_protocol::Body;
-use flexlog_protocol::internal::{Request, ToMember};
-use flexlog_replica::ConnId;
-use flexlog_replica::internal::Input;
+use flexlog_protocol::api::Request;
+use flexlog_protocol::peer::ToMember;
+use flexlog_replica::{ConnId, Input};
 
 use crate::client::nth_tag;
-use crate::versions::Versions;
 use crate::world::World;
 
 /// A connection that no client has.
@@ -20,7 +19,7 @@ impl World {
         let Some(Body::Assign(runs)) = entries.first().map(|entry| &entry.body) else { return None };
         let run = runs.first()?;
         let (color, upto) = (run.color, run.first.below()?);
-        if self.kind.versions < Versions::New || color.is_wide() || !self.chooser.one_in(6) {
+        if color.is_wide() || !self.chooser.one_in(6) {
             return None;
         }
         if self.transfers.is_unnamed(color) {

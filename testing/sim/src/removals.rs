@@ -1,11 +1,12 @@
 //! Requests the removal of records of colors in use. The entries and their effects are checked (I26), not the
 //! answers.
 
+use flexlog_protocol::api::Request;
 use flexlog_protocol::holes::NumberSet;
-use flexlog_protocol::internal::{Request, ToMember};
+use flexlog_protocol::peer::ToMember;
 use flexlog_protocol::transfer::Phase;
 use flexlog_protocol::{Color, Note, SeqNum};
-use flexlog_replica::internal::Input;
+use flexlog_replica::Input;
 
 use crate::bug::Bug;
 use crate::client::nth_tag;
@@ -13,7 +14,6 @@ use crate::invariants::Checked;
 use crate::ledger::runs;
 use crate::readers::Reader;
 use crate::releases::CONN;
-use crate::versions::Versions;
 use crate::world::World;
 
 impl World {
@@ -50,7 +50,7 @@ impl World {
             chosen.retain(|number| self.history.ledgers[at].rot.ever(color, *number, number.above()).next().is_some());
             chosen.extend(newest);
             if let Some(request) = self.removal_of(color, &chosen, 1) {
-                self.at_member(at, |engine| engine.decoded_request(CONN, request))?;
+                self.at_member(at, |engine| engine.request(CONN, request))?;
             }
         } else if !color.is_wide()
             && let Some(&upto) = self.history.color(color).records.keys().next_back()
@@ -66,7 +66,7 @@ impl World {
     /// The records of a color that a member has settled, if the cluster can remove them.
     fn removable(&self, at: usize, color: Color) -> Option<Vec<SeqNum>> {
         let shard = self.history.home(at);
-        let is_finalized = self.kind.versions >= Versions::New && self.kind.always_compresses();
+        let is_finalized = self.kind.always_compresses();
         let is_wanted = self.config.bug.is_none_or(Bug::needs_removals);
         if !is_finalized || !is_wanted || self.history.phase(shard, color) != Phase::Open {
             return None;

@@ -11,7 +11,7 @@ mod inject;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Range;
 
-use flexlog_protocol::internal::{NodeMessage, ToMember};
+use flexlog_protocol::peer::{NodeMessage, ToMember};
 use flexlog_protocol::{Color, SeqNum, SessionId, Token};
 use flexlog_replica::Damage;
 

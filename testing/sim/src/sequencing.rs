@@ -3,13 +3,10 @@
 
 use std::mem;
 
-use flexlog_engine::internal::Message;
-use flexlog_engine::{Event, standby};
-use flexlog_protocol::internal::NodeMessage;
-use flexlog_protocol::peer::{FromParent, PositionEnvelope, Range, ToParent};
+use flexlog_engine::{Event, Message, standby};
+use flexlog_protocol::peer::{FromParent, NodeMessage, PositionEnvelope, Range, ToParent};
 use flexlog_protocol::{Color, Epoch, SeqNum};
-use flexlog_sequencer::internal::Input;
-use flexlog_sequencer::{Sequencer, ShardLeader, tree};
+use flexlog_sequencer::{Input, Sequencer, ShardLeader, position as tree};
 
 use crate::bug::Bug;
 use crate::invariants::{Checked, i01_one_number_one_record as i01, i09_old_incarnations as i09, liveness};
@@ -28,11 +25,10 @@ impl World {
         self.sequencers[at].is_stirred = true;
         loop {
             let engine = self.engine_mut(at);
-            let said: Vec<_> =
-                engine.remote_messages_internal().flat_map(|(_, messages)| mem::take(messages)).collect();
+            let said: Vec<_> = engine.remote_messages().flat_map(|(_, messages)| mem::take(messages)).collect();
             self.chooser.note(said.len() as u64);
             said.into_iter().try_for_each(|message| self.position_says(at, message))?;
-            match self.engine_mut(at).next_message_internal() {
+            match self.engine_mut(at).next_message() {
                 Some(message) => self.step_position(at, message)?,
                 None if self.answer_lookups(at) => {}
                 None => return self.handle_events(at),
@@ -52,7 +48,7 @@ impl World {
             Message::Leader(shard, Input::Present(_))
                 if self.is_bug(Bug::RecalledReplicaNotAnnounced)
                     && self.engine(at).leader(shard).is_some_and(ShardLeader::lacks_members) => {}
-            message => self.engine_mut(at).step_internal(now, message),
+            message => self.engine_mut(at).step(now, message),
         }
         Ok(())
     }
@@ -117,19 +113,13 @@ impl World {
             let leaders = world.statuses(at).map(|status| flexlog_sequencer::Status { ignored: 0, ..status });
             let leaders: Vec<_> = leaders.collect();
             let engine = world.engine_mut(at);
-            (
-                sequencer,
-                leaders,
-                engine.queued_internal().len(),
-                engine.remote_messages_internal().count(),
-                engine.take_events(),
-            )
+            (sequencer, leaders, engine.queued().len(), engine.remote_messages().count(), engine.take_events())
         };
         let before = state(self);
         let now = self.now;
         let engine = self.engine_mut(at);
-        engine.remote_internal(message);
-        engine.next_message_internal().into_iter().for_each(|message| engine.step_internal(now, message));
+        engine.remote(message);
+        engine.next_message().into_iter().for_each(|message| engine.step(now, message));
         i09::unchanged("a position", &before, &state(self))
     }
 
@@ -146,7 +136,7 @@ impl World {
         {
             colors.retain(|end| end.color != Color(0));
         }
-        self.at_sequencer(at, |engine| engine.remote_internal(NodeMessage::Up { to: me.position, message }))
+        self.at_sequencer(at, |engine| engine.remote(NodeMessage::Up { to: me.position, message }))
     }
 
     pub(crate) fn deliver_down(&mut self, at: usize, mut message: PositionEnvelope<FromParent>) -> Checked {
@@ -166,15 +156,15 @@ impl World {
         }
         for old in if meant { self.sequencers[at].old_grants.clone() } else { Vec::new() } {
             let message = PositionEnvelope { message: old, ..message.clone() };
-            self.at_sequencer(at, |engine| engine.remote_internal(NodeMessage::Down { to, message }))?;
+            self.at_sequencer(at, |engine| engine.remote(NodeMessage::Down { to, message }))?;
         }
-        self.at_sequencer(at, |engine| engine.remote_internal(NodeMessage::Down { to, message }))
+        self.at_sequencer(at, |engine| engine.remote(NodeMessage::Down { to, message }))
     }
 
     pub(crate) fn deliver_to_sequencer(&mut self, at: usize, shard: usize, mut message: ToParent) -> Checked {
         self.hide_later_epochs(self.sequencers[at].incarnation.epoch, &mut message);
         let (now, input) = (self.now, tree::Input::Shard { from: shard_id(shard), message });
-        self.at_sequencer(at, |engine| engine.step_internal(now, Message::Sequencer(input)))
+        self.at_sequencer(at, |engine| engine.step(now, Message::Sequencer(input)))
     }
 
     pub(crate) fn deliver_from_sequencer(&mut self, at: usize, shard: usize, mut message: FromParent) -> Checked {
@@ -184,9 +174,7 @@ impl World {
             *end = SeqNum::new(end.epoch(), end.counter().saturating_sub(1));
         }
         let now = self.now;
-        self.at_position(at, |engine| {
-            engine.step_internal(now, Message::Leader(shard_id(shard), Input::Parent(message)))
-        })
+        self.at_position(at, |engine| engine.step(now, Message::Leader(shard_id(shard), Input::Parent(message))))
     }
 
     /// Gives a sequencer an input, and flushes it at once or later.

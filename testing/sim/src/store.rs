@@ -7,10 +7,11 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use flexlog_protocol::holes::NumberSet;
-use flexlog_protocol::internal::{Chunks, CopyRange, JournalStore, JournalWrite, RefillStore};
+use flexlog_protocol::journal::{JournalStore, JournalWrite};
 use flexlog_protocol::media::{
     Background, FenceId, LaterScrub, LogStore, Query, ReadError, Reading, Recovered, Room, Scanning, StoreError, Usage,
 };
+use flexlog_protocol::refill::{Chunks, CopyRange, RefillStore};
 use flexlog_protocol::summary::{Summarizing, SummaryQuery};
 use flexlog_protocol::{Append, Color, Entry, Incarnation, Lsn, Record, SeqNum, Tag, Time, Token};
 use flexlog_storage_pm::device::SimDevice;

@@ -15,7 +15,7 @@ use flexlog_engine::access::caller::{Action, Caller, Credential};
 use flexlog_engine::access::lanes::{Lanes, Verdict};
 use flexlog_engine::access::requirement::Requirement;
 use flexlog_engine::access::tag_shares::{TagShares, TagSlots};
-use flexlog_protocol::internal::Request;
+use flexlog_protocol::api::Request;
 use flexlog_protocol::quota::second_attempt;
 use flexlog_protocol::{Append, Color, Condition, Note, Record, SeqNum, Token};
 use flexlog_tree_config::access::{Change, Limit, Policy, Role, Subject};

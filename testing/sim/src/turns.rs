@@ -2,7 +2,7 @@
 //! leader without one of those that are left. Where the view may not be smaller, the leader has the first take the
 //! second's place before it recovers. Nothing that was acknowledged is lost, and the shard goes on by itself.
 
-use flexlog_protocol::internal::{NodeMessage, ToLeader};
+use flexlog_protocol::peer::{NodeMessage, ToLeader};
 
 use crate::finale::{JOIN_MICROS, JOIN_ROUNDS};
 use crate::invariants::{Checked, liveness};

@@ -595,12 +595,11 @@ impl World {
                 self.machines[at].lost.clear();
                 i10_recovery::recovered(&mut self.history, at, &recovered, &store)?;
                 let position = candidate.map(|candidate| self.position_config(self.sequencers[candidate].place));
-                self.machines[at].has_fast_path |= self.starts_new_version();
+                self.machines[at].has_fast_path = self.kind.fast_path;
                 let started = self.machines[at].start(store, recovered, position, self.config.bug);
                 started.map_err(|why| i10_recovery::opening(at, &why))?;
                 self.note_calls(at)?;
                 if let Some(member) = self.machines[at].up_mut() {
-                    member.engine.set_compares_times(self.kind.compares_times);
                     member.observed_mut().postpones_checkpoints = self.config.faults && self.kind.rare_checkpoints;
                     member.damage.read = self.history.event;
                     i10_recovery::reads_back(&self.history, at, member.store())?;

@@ -29,7 +29,7 @@ impl Bench {
 
     fn notify_delay(&mut self, color: u64, subject: &str) {
         let why = AccessRefusal::OverLimit.text(format!("{subject} is over its rate limit: send less"));
-        self.core.answer(self.now, HOME, AppendNotice { color: Color(color), why }.to_answer());
+        self.core.answer(self.now, HOME, Answer::AppendNotice(AppendNotice { color: Color(color), why }));
     }
 
     /// Its first session has one append of the color [`FREE`], and is otherwise full of delayed ones.
@@ -95,7 +95,7 @@ fn appends_wait_in_the_first_session_if_an_extra_one_is_refused() {
     let mut bench = Bench::delayed_by("colors 'slow/*'");
     assert!(bench.offer(9, "other"));
     let [Request::OpenSession { id, .. }] = bench.send()[..] else { panic!("no session is requested") };
-    bench.core.answer(bench.now, HOME, Answer::Failed { id, why: Failure::TooManySessions });
+    bench.core.answer(bench.now, HOME, Answer::failed(id, Failure::TooManySessions));
     assert!(bench.done().is_empty() && !bench.offer(10, "third"));
     bench.say(&[1, 2, 3], 1, false, 1, 1, 0);
     assert_eq!(bench.appends()[0].appends[0].color(), Color(9));

@@ -108,7 +108,7 @@ fn a_shard_is_found_by_a_status_once_the_color_that_led_there_is_deleted() {
         bench.told_by_second();
         bench.pass(1);
         let [Request::Lookup { id, .. }] = bench.take(HOME)[..] else { panic!("no lookup") };
-        let gone = Answer::Failed { id, why: Failure::NoSuchColor("named 'c'".into()) };
+        let gone = Answer::failed(id, Failure::NoSuchColor("named 'c'".into()));
         bench.core.answer(bench.now, HOME, successor.map_or(gone, |info| Answer::Color { id, info }));
         bench.pass(1);
         let sent: Vec<_> = [HOME, NodeId(1), NodeId(2)].into_iter().flat_map(|node| bench.take(node)).collect();

@@ -2,7 +2,7 @@
 
 use flexlog_protocol::access::AppendNotice;
 use flexlog_protocol::api::{ShardPlace, Status};
-use flexlog_protocol::transfer::{Locate, Placement};
+use flexlog_protocol::transfer::Placement;
 use flexlog_protocol::{Condition, Extended, Note, Position};
 
 use super::*;
@@ -64,8 +64,8 @@ impl Bench {
     #[track_caller]
     fn locating(&mut self) -> RequestId {
         let sent = self.send();
-        let [request @ Request::Aux { id, .. }] = sent.as_slice() else { panic!("{sent:?}") };
-        assert_eq!(*request, Locate { color: OLD }.to_request(*id));
+        let [request @ Request::Locate { id, .. }] = sent.as_slice() else { panic!("{sent:?}") };
+        assert_eq!(*request, Request::Locate { id: *id, color: OLD });
         *id
     }
 
@@ -147,7 +147,7 @@ fn the_end_of_a_closed_color_is_noticed_without_a_backoff() {
     bench.refuse(ALL, 2, Busy);
     let sent = bench.send();
     let [Request::Tail { id, color: OLD }] = sent.as_slice() else { panic!("{sent:?}") };
-    bench.tell(Answer::Failed { id: *id, why: Failure::deleted(OLD) });
+    bench.tell(Answer::failed(*id, Failure::deleted(OLD)));
     bench.moved_to(&[OTHER]);
     assert_eq!((bench.done(), bench.waiters_anew()), (vec![], vec![1, 2]));
 }
@@ -208,10 +208,10 @@ fn imports_and_parts_of_atomic_appends_fail_and_are_not_sent_elsewhere() {
 fn a_color_that_is_nowhere_else_fails_its_appends() {
     let down = Failure::Metadata("no quorum".into());
     let cases: [(&dyn Fn(RequestId) -> Answer, _); 4] = [
-        (&|id| Answer::Failed { id, why: Failure::deleted(OLD) }, AppendFailure::Refused(NoSuchColor)),
+        (&|id| Answer::failed(id, Failure::deleted(OLD)), AppendFailure::Refused(NoSuchColor)),
         (&|id| Answer::Aux { id, value: None }, AppendFailure::Refused(NoSuchColor)),
         (&|id| Answer::Color { id, info: info(OLD, &[SHARD]) }, AppendFailure::Refused(NoSuchColor)),
-        (&|id| Answer::Failed { id, why: down.clone() }, AppendFailure::NoSession(down.clone())),
+        (&|id| Answer::failed(id, down.clone()), AppendFailure::NoSession(down.clone())),
     ];
     for (answer, failure) in cases {
         let mut bench = with_guards(&[None]);
@@ -226,7 +226,7 @@ fn a_color_that_is_nowhere_else_fails_its_appends() {
 #[test]
 fn a_refusal_for_lack_of_rights_is_not_taken_for_a_move() {
     let mut bench = with_guards(&[None]);
-    bench.tell(AppendNotice { color: OLD, why: "denied".into() }.to_answer());
+    bench.tell(Answer::AppendNotice(AppendNotice { color: OLD, why: "denied".into() }));
     bench.refuse(ALL, 1, NoSuchColor);
     assert_eq!((bench.done(), bench.send()), (vec![(1, Err(AppendFailure::Refused(NoSuchColor)))], vec![]));
 }

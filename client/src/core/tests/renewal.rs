@@ -1,12 +1,10 @@
 //! A session is replaced when it was idle, or when a clone uses it too.
 
-use flexlog_protocol::internal::Answer as Verdict;
-
 use super::*;
 
 impl Bench {
     fn not_stored(&mut self, seq: u64) {
-        self.core.answer_internal(self.now, HOME, Verdict::NotStored { token: self.token(seq), member: ReplicaId(1) });
+        self.core.answer(self.now, HOME, Answer::NotStored { token: self.token(seq), member: ReplicaId(1) });
     }
 
     /// With one finished append, and a second that is submitted half a minute later by the wall clock.
@@ -34,7 +32,7 @@ fn an_idle_session_is_closed_once_the_next_is_open() {
 fn an_idle_session_continues_if_the_next_is_refused() {
     let mut bench = Bench::thawed();
     let [Request::OpenSession { id, .. }] = bench.send()[..] else { panic!("no session is requested") };
-    bench.core.answer(bench.now, HOME, Answer::Failed { id, why: Failure::TooManySessions });
+    bench.core.answer(bench.now, HOME, Answer::failed(id, Failure::TooManySessions));
     assert_eq!(bench.appends()[0].appends[0].token(), bench.token(2));
 }
 
@@ -44,8 +42,8 @@ fn a_clone_closes_the_shared_session_and_resends_in_order() {
     bench.core.disconnected(HOME);
     bench.core.connected(HOME);
     bench.appends();
-    let shared = Verdict::SessionShared { token: bench.token(1), member: ReplicaId(1), why: TooOld };
-    bench.core.answer_internal(bench.now, HOME, shared);
+    let shared = Answer::SessionShared { token: bench.token(1), member: ReplicaId(1), why: TooOld };
+    bench.core.answer(bench.now, HOME, shared);
     bench.submit(3);
     bench.pass(10_000);
     let sent = bench.send();

@@ -113,7 +113,7 @@ fn a_blocked_subscription_restarts_only_if_the_resolution_fails() {
     assert_eq!(bench.send().len(), 1);
     say(&mut bench, pending(id, SHARD.0));
     let note = noting(&mut bench, SHARD, &decide(SHARD.0));
-    say(&mut bench, Answer::Failed { id: note, why: Failure::TooMany("decisions".into()) });
+    say(&mut bench, Answer::failed(note, Failure::TooMany("decisions".into())));
     let sent = bench.send();
     assert!(matches!(sent.as_slice(), [Request::Unsubscribe { .. }]), "{sent:?}");
     bench.pass(5_000);

@@ -45,7 +45,7 @@ fn a_subscription_resumes_elsewhere_when_its_node_is_silent() {
     subscribe(&mut bench);
     let (first, id, from) = subscribed(&mut bench, nodes).unwrap();
     assert_eq!(from, number(0));
-    let answer = Answer::Delivered { id, records: vec![(number(3), record("r"))], upto: number(4) };
+    let answer = Answer::Delivered { id, records: [(number(3), record("r"))].into_iter().collect(), upto: number(4) };
     bench.core.answer(bench.now, first, answer);
     // A moment longer: it has the opening of a session to answer, too.
     assert_eq!(listen(&mut bench, first, 6), (vec![1], vec![6]));
@@ -71,7 +71,7 @@ fn a_subscription_leaves_a_member_that_answers_but_delivers_nothing() {
                     Request::Ping { id } => Answer::Pong { id, holder: false },
                     Request::Tail { id, .. } if node == first => {
                         asked.push(node);
-                        Answer::Failed { id, why: Failure::NotReady("the shard did not answer in time".into()) }
+                        Answer::failed(id, Failure::NotReady("the shard did not answer in time".into()))
                     }
                     Request::Tail { id, .. } => {
                         asked.push(node);
@@ -145,7 +145,11 @@ fn bytes_in_flight_extend_the_timeout() {
 /// Delivers a record, and returns the number of deliveries that reach the subscriber.
 fn deliver(bench: &mut Bench, node: NodeId, id: RequestId, counter: u32) -> usize {
     let records = vec![(number(counter), record("r"))];
-    bench.core.answer(bench.now, node, Answer::Delivered { id, records, upto: number(counter + 1) });
+    bench.core.answer(
+        bench.now,
+        node,
+        Answer::Delivered { id, records: records.into_iter().collect(), upto: number(counter + 1) },
+    );
     std::mem::take(&mut bench.core.outcomes.deliveries).len()
 }
 

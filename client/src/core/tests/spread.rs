@@ -85,7 +85,7 @@ fn a_session_is_opened_through_another_node_with_the_same_nonce() {
     let (mut bench, nodes) = spread();
     let (first, id, nonce) = bench.opening(nodes);
     let why = Failure::NotReady("no leaf".into());
-    bench.core.answer(bench.now, first, Answer::Failed { id, why });
+    bench.core.answer(bench.now, first, Answer::failed(id, why));
     bench.pass(1_000);
     let (second, id, again) = bench.opening(nodes);
     assert!(first != second && nonce == again);
@@ -230,7 +230,7 @@ fn parts_of_a_subscription_are_merged_and_credited_separately() {
     assert_eq!(*credit, MIN_PART_WINDOW);
     let large = |id, at: u32, upto: u32| Answer::Delivered {
         id,
-        records: vec![(number(at), Record::new(vec![0; 700_000]).unwrap())],
+        records: [(number(at), Record::new(vec![0; 700_000]).unwrap())].into_iter().collect(),
         upto: number(upto),
     };
     bench.core.answer(bench.now, HOME, large(*a, 1, 5));
@@ -245,7 +245,7 @@ fn parts_of_a_subscription_are_merged_and_credited_separately() {
     assert_eq!(bench.send(), [Request::Credit { id: *a, bytes: 700_032 }]);
     // One part's failure ends the whole.
     let why = Failure::NoSuchColor("c".into());
-    bench.core.answer(bench.now, HOME, Answer::Failed { id: *a, why: why.clone() });
+    bench.core.answer(bench.now, HOME, Answer::failed(*a, why.clone()));
     assert_eq!(bench.outcomes().deliveries, [(5, Delivery::Failed(why))]);
     assert_eq!(bench.send(), [Request::Unsubscribe { id: *b }]);
 }

@@ -5,9 +5,7 @@ use std::time::{Duration, Instant};
 
 use flexlog_client::status::ReplicaInfo;
 use flexlog_client::{AccessRefusal, ClientConnection, ColorInfo, Failure};
-use flexlog_protocol::api::RequestId;
-use flexlog_protocol::internal::{Answer, Request};
-use flexlog_protocol::net::internal::{recv, send};
+use flexlog_protocol::api::{Answer, Request, RequestId};
 use flexlog_protocol::{Record, ReplicaId, SeqNum};
 use tokio::time::{sleep, timeout};
 
@@ -115,9 +113,9 @@ impl<'a> Reader<'a> {
             None => self.cluster.builder.open_connection(self.address).await.map_err(|error| error.to_string())?,
         };
         let mut batch = vec![Request::Unsubscribe { id: self.last_id - 1 }, request];
-        send(&mut *connection.sender, &mut batch).await.map_err(|error| error.to_string())?;
+        connection.sender.send(&mut batch).await.map_err(|error| error.to_string())?;
         let mut answers = Vec::new();
-        while recv(&mut *connection.receiver, &mut answers).await.map_err(|error| error.to_string())? {
+        while connection.receiver.recv(&mut answers).await.map_err(|error| error.to_string())? {
             for answer in answers.drain(..) {
                 match answer {
                     Answer::Closing { reason } => return Err(reason),

@@ -14,7 +14,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use flexlog_protocol::access::AccessRefusal;
-use flexlog_protocol::internal::Request;
+use flexlog_protocol::api::Request;
 use flexlog_protocol::quota::{first_attempt, over_limit_text, retry_after_text};
 use flexlog_protocol::{Append, Condition, Note, Token};
 use flexlog_tree_config::access::{Limit, Subject};
@@ -297,7 +297,6 @@ impl Buckets {
     }
 
     /// Like [`Buckets::long_delay`], for a delay of any length.
-    #[doc(hidden)]
     pub fn announced_delay(&self, now: Duration, demand: &Demand) -> Option<Delay> {
         let own = |account: &Account| std::array::from_fn(|index| account.debts[index].max(account.announced[index]));
         self.longest(demand, |bucket| bucket.wait(now, demand, own))

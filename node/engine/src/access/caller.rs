@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use flexlog_protocol::access::AccessRefusal;
-use flexlog_protocol::limits::{MAX_CONNECTIONS, MAX_SESSIONS};
+use flexlog_protocol::limits::MAX_SESSIONS;
 use flexlog_tree_config::access::{ANYONE, Limit, NODE, Policy, Role, Subject, token_id};
 use uuid::Uuid;
 
@@ -228,14 +228,8 @@ impl Caller {
     }
 
     /// Its connection limit for one thread, if the policy sets one.
-    #[doc(hidden)]
     pub fn connection_limit(&self) -> Option<usize> {
         self.limit.connections.map(|limit| limit.get() as usize)
-    }
-
-    /// Its connection limit for one thread of a server that has a fixed total; by default half of that.
-    pub fn max_connections(&self) -> usize {
-        self.connection_limit().unwrap_or(MAX_CONNECTIONS / 2)
     }
 
     /// Its session limit at one shard; by default half of the total.

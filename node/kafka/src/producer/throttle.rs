@@ -49,7 +49,7 @@ pub(crate) async fn admit<'a>(
 
 async fn delay_of(log: &Log) -> Duration {
     match log.quota(QuotaRequest::Peek).await {
-        Ok(micros) => Duration::from_micros(micros.unwrap_or(0)),
+        Ok(micros) => Duration::from_micros(micros),
         Err(error) if error.access_refusal() == Some(AccessRefusal::OverLimit) => HORIZON,
         Err(_) => Duration::ZERO,
     }

@@ -22,7 +22,7 @@ pub enum Command {
     Change(Change),
     /// Replies with entries of the process's audit log, oldest first.
     Audit(Query),
-    /// Replies with `true`: the process's HTTP port knows the digests of idempotency keys. Older ones fail.
+    /// Replies with `true`. A node of 0.1.3 asks this before its HTTP port stores digests of idempotency keys.
     KnowsDigests,
 }
 

@@ -1,6 +1,6 @@
 //! The settings of an embedded cluster.
 
-use flexlog_protocol::internal::TAG_SLOT_BYTES;
+use flexlog_protocol::journal::TAG_SLOT_BYTES;
 use flexlog_storage_pm::device::DeviceKind;
 
 use super::{Embedded, Options, Ready, Security, SsdPlace, StartError, run_with_context};

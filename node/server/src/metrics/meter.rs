@@ -7,8 +7,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use flexlog_protocol::access::AccessRefusal;
-use flexlog_protocol::api::{AppendRefusal, AppendRequest, Appended, Failure, RequestId};
-use flexlog_protocol::internal::{Answer, FailureCode, Request};
+use flexlog_protocol::api::{Answer, AppendRefusal, AppendRequest, Appended, Failure, FailureCode, Request, RequestId};
 use flexlog_protocol::{Assign, Token};
 
 use super::report::{Count, Report};

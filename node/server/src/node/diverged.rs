@@ -148,7 +148,7 @@ fn rebuild_history(
     shard_of: impl Fn(&ReplicaId) -> Option<ShardId>,
 ) -> Option<History> {
     let (_, recovered) = inspect::open_read_only(folder, ssd, &|_, _| None).ok()?;
-    let (replica, _) = Replica::restore_internal(ReplicaId::default(), ShardId::default(), recovered).ok()?;
+    let (replica, _) = Replica::restore(ReplicaId::default(), ShardId::default(), recovered).ok()?;
     if replica.history().terms.is_empty() {
         return Some(History::default());
     }

@@ -12,10 +12,8 @@ use flexlog_admin::control::Control;
 use flexlog_admin::health::LOBBY;
 use flexlog_admin::node::NodeList;
 use flexlog_protocol::access::{AccessRefusal, AccessRequest};
-use flexlog_protocol::api::{Failure, Hello, Role, Status};
-use flexlog_protocol::internal::{Answer, AuxRequest, Request};
-use flexlog_protocol::net::internal::NodeConnection;
-use flexlog_protocol::net::{self, NetError, Shown};
+use flexlog_protocol::api::{Answer, Failure, Hello, Request, Role, Status};
+use flexlog_protocol::net::{self, NetError, NodeConnection, Shown};
 use tokio::task::spawn_local;
 use tokio::time::sleep;
 
@@ -55,7 +53,7 @@ async fn admit(node: &Rc<LocalNode>, incoming: Incoming) {
         is_proven.set(shown.has_node_certificate || shown.node_key.is_some_and(|shown| key.is(shown)));
         is_node.set(shown.node_key.is_some());
         credential.set(shown.certificate.map_or(Credential::Nothing, |name| Credential::Certificate(name.to_owned())));
-        let wants_gateway = shown.server.is_none_or(str::is_empty);
+        let wants_gateway = shown.server.is_empty();
         match theirs.role {
             // With certificates, the secret is only an admin's token.
             Role::Metadata if node.connector.transport.has_certificates() && !shown.has_node_certificate => {
@@ -68,7 +66,7 @@ async fn admit(node: &Rc<LocalNode>, incoming: Incoming) {
                 voter.refusal(shown, shown.has_node_certificate)
             }
             Role::Client if wants_gateway && (is_node.get() || node.cluster_id().is_none()) => None,
-            Role::Client if shown.server == Some(LOBBY) => None,
+            Role::Client if shown.server == LOBBY => None,
             // An empty reason looks as if nothing listened yet, so the peer retries.
             Role::Client | Role::Node => Some(String::new()),
         }
@@ -79,7 +77,7 @@ async fn admit(node: &Rc<LocalNode>, incoming: Incoming) {
     if accepted.hello().role == Role::Metadata {
         return voter.serve(accepted).await;
     }
-    let is_operator = accepted.server() == Some(LOBBY);
+    let is_operator = accepted.server() == LOBBY;
     // A client of a cluster has come to the wrong place, or to a node that has lost its folder: it must try another.
     if accepted.hello().cluster != own.cluster && !is_node.get() && !is_operator {
         return;
@@ -117,7 +115,7 @@ impl Visitor<'_> {
                 sender.send(&mut answers).await?;
             }
         };
-        net::internal::close(&mut *sender, &mut *receiver, reason.to_owned()).await;
+        net::close(&mut *sender, &mut *receiver, reason.to_owned()).await;
         Ok(())
     }
 
@@ -125,12 +123,12 @@ impl Visitor<'_> {
         Some(match request {
             Request::Ping { id } => Answer::Pong { id, holder: false },
             Request::Status { id } => Answer::Status { id, status: Box::new(self.status()) },
-            Request::Aux { id, request: AuxRequest::Access(AccessRequest::Authenticate(secret)), .. } => {
+            Request::Access { id, request: AccessRequest::Authenticate(secret), .. } => {
                 self.is_proven |= self.node.connector.key.is(&secret);
                 self.credential = Credential::Token(secret::hash(&secret));
                 Answer::Aux { id, value: None }
             }
-            Request::Aux { id, request: AuxRequest::Operation(json), .. } => match self.operate(&json).await {
+            Request::Operation { id, json, .. } => match self.operate(&json).await {
                 Ok(reply) => Answer::Aux { id, value: Some(reply) },
                 Err(why) => Answer::failed(id, why),
             },

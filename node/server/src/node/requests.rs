@@ -7,8 +7,7 @@ use std::rc::Rc;
 
 use flexlog_admin::control::Control;
 use flexlog_client::{ClientConnection, Connect, ConnectError, Dialer as _};
-use flexlog_protocol::api::{Answer, Failure, Hello};
-use flexlog_protocol::transfer;
+use flexlog_protocol::api::{Answer, Failure, Hello, Request};
 use flexlog_tree_config::nodes::NodeState;
 use flexlog_tree_config::operations::Tree;
 use flexlog_tree_config::placement::{Action, Basis};
@@ -86,7 +85,7 @@ impl Channel {
                 error => error.to_string(),
             })?,
         };
-        let mut batch = vec![transfer::Operation(operation.encode()).to_request(1)];
+        let mut batch = vec![Request::Operation { id: 1, json: operation.encode() }];
         connection.sender.send(&mut batch).await.map_err(|error| error.to_string())?;
         let mut fallback = operation.fallback();
         let mut answers = Vec::new();
@@ -101,7 +100,7 @@ impl Channel {
                         let (Failure::Unsupported(_), Some(older)) = (&why, fallback.take()) else {
                             return Err(why.to_string());
                         };
-                        let mut batch = vec![transfer::Operation(older.encode()).to_request(1)];
+                        let mut batch = vec![Request::Operation { id: 1, json: older.encode() }];
                         connection.sender.send(&mut batch).await.map_err(|error| error.to_string())?;
                     }
                     Answer::Closing { reason } => return Err(reason),

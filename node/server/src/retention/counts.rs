@@ -5,8 +5,7 @@
 
 use std::collections::VecDeque;
 
-use flexlog_protocol::api::{Failure, RequestId, StatsReport};
-use flexlog_protocol::internal::Answer;
+use flexlog_protocol::api::{Answer, Failure, RequestId, StatsReport};
 use flexlog_protocol::{Color, SeqNum};
 use rustc_hash::FxHashMap;
 

@@ -13,8 +13,7 @@ use std::path::{Path, PathBuf};
 use std::{io, mem};
 
 use flexlog_engine::OWN;
-use flexlog_protocol::api::Retention;
-use flexlog_protocol::internal::{Answer, Request};
+use flexlog_protocol::api::{Answer, Request, Retention};
 use flexlog_protocol::media::{LogStore as _, Room};
 use flexlog_protocol::{ClusterId, Color, SeqNum};
 use rustc_hash::FxHashMap;
@@ -442,7 +441,7 @@ impl Enforcer {
     fn send(&mut self, engine: &mut Engine, color: Color, stable: SeqNum, request: Request) {
         if self.in_flight.len() < MAX_IN_FLIGHT && !self.in_flight.contains_key(&color) {
             self.in_flight.insert(color, stable);
-            engine.decoded_request(OWN, request);
+            engine.request(OWN, request);
         }
     }
 

@@ -6,8 +6,7 @@
 use std::collections::BTreeSet;
 
 use flexlog_engine::OWN;
-use flexlog_protocol::api::{RequestId, SpentTags};
-use flexlog_protocol::internal::{Answer, AuxRequest, Request};
+use flexlog_protocol::api::{Answer, Request, RequestId, SpentTags};
 use flexlog_protocol::transfer::{Ask, Command, Phase, PhaseChange, ShardRequest};
 use flexlog_protocol::{Color, Note};
 use flexlog_replica::Replica;
@@ -71,7 +70,7 @@ impl Reaper {
         }
         done.iter().for_each(|color| _ = self.pending.remove(color));
         self.in_flight = requests.len();
-        requests.into_iter().for_each(|request| engine.decoded_request(OWN, request));
+        requests.into_iter().for_each(|request| engine.request(OWN, request));
     }
 
     /// Consumes an answer to one of the reaper's requests, and returns any other.
@@ -96,7 +95,7 @@ fn next_steps(member: &Replica, color: Color) -> Vec<Request> {
         Phase::Dropped if member.last_number(color) <= member.trim_point(color) => return Vec::new(),
         Phase::Importing | Phase::Closing | Phase::Closed | Phase::Dropped => {
             let ask = Ask::Command(Command::Enter(PhaseChange { color, attempt: 0, phase: Phase::Dropped }));
-            return vec![AuxRequest::Shard(Box::new(ShardRequest { shard: member.shard(), ask })).with_id(ID)];
+            return vec![Request::Shard { id: ID, request: Box::new(ShardRequest { shard: member.shard(), ask }) }];
         }
     }
     if let Some(upto) = member.last_number(color).filter(|last| Some(*last) > member.trim_point(color)) {

@@ -16,8 +16,7 @@ use std::mem;
 use std::num::NonZeroU64;
 
 use flexlog_engine::OWN;
-use flexlog_protocol::api::RequestId;
-use flexlog_protocol::internal::{Answer, Request};
+use flexlog_protocol::api::{Answer, Request, RequestId};
 use flexlog_protocol::quota::{INDEXED_DIGEST_PREFIX, KEY_PREFIX, MAX_RELEASED_TAGS, PRODUCER_PREFIX};
 use flexlog_protocol::transfer::Phase;
 use flexlog_protocol::{Color, Lsn, Note, SeqNum, Tag};
@@ -216,7 +215,7 @@ impl Sweeper {
         }
         self.unanswered = requests.len();
         for request in requests {
-            engine.decoded_request(OWN, request);
+            engine.request(OWN, request);
         }
     }
 

@@ -6,8 +6,7 @@ use std::time::Duration;
 
 use flexlog_engine::OWN;
 use flexlog_engine::abandoned::{Part, Plan, Sweep, Sweeper};
-use flexlog_protocol::api::Failure;
-use flexlog_protocol::internal::Request;
+use flexlog_protocol::api::{Failure, Request};
 use flexlog_protocol::limits::MAX_DECISIONS;
 use flexlog_protocol::{Note, SessionId, ShardId, Token};
 use flexlog_tree_config::operations;
@@ -81,13 +80,12 @@ impl SweepTask {
     fn close(&self, shard: ShardId, sessions: Vec<SessionId>) {
         logging::info!(%shard, sessions = sessions.len(), "closing sessions that hold many decisions");
         for session in sessions {
-            self.driver.engine_mut().decoded_request(OWN, Request::CloseSession { shard, session });
+            self.driver.engine_mut().request(OWN, Request::CloseSession { shard, session });
         }
         self.driver.run();
     }
 
     async fn forget(&self, own: ShardId, commits: BTreeSet<Token>) -> Result<(), Failure> {
-        self.decisions.require_upgraded(own).await?;
         let resolved = self.sweep(own, commits).await?;
         if !resolved.is_empty() {
             self.sweep(own, resolved).await?;

@@ -20,13 +20,11 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use flexlog_protocol::access::{AccessRefusal, AccessRequest};
-use flexlog_protocol::api::Failure;
-use flexlog_protocol::internal::{Answer, AuxRequest, Request};
+use flexlog_protocol::api::{Answer, Failure, Request};
 use flexlog_protocol::net::Shown;
 use flexlog_protocol::{Color, open_files};
-use flexlog_tree_config::Metadata;
-use flexlog_tree_config::Revision;
 use flexlog_tree_config::access::{ANYONE, Policy, composed};
+use flexlog_tree_config::{Metadata, Revision};
 use quick_cache::unsync::Cache;
 use tokio::task::{spawn_blocking, spawn_local};
 
@@ -83,10 +81,6 @@ pub(super) struct Origin {
     from: Arc<str>,
     /// The value of [`Policy::since`] when the client was admitted.
     since: u64,
-    /// The client is connected to a node, and is too old to dial the node's servers itself.
-    pub(super) needs_relay: bool,
-    /// Whether every connection between the client and this server carries the codes of failures.
-    pub(super) has_failure_codes: bool,
     /// A revision of the metadata from before the handshake; `None` for a client in this process.
     pub(super) opened_at: Option<Revision>,
 }
@@ -94,7 +88,7 @@ pub(super) struct Origin {
 impl Origin {
     pub(super) fn new(policy: &Policy, credential: Credential, peer: &str) -> Self {
         let from = peer.parse().map_or_else(|_| peer.into(), |address: SocketAddr| address.ip().to_string().into());
-        Self { credential, from, since: policy.since, needs_relay: false, has_failure_codes: true, opened_at: None }
+        Self { credential, from, since: policy.since, opened_at: None }
     }
 }
 
@@ -145,10 +139,6 @@ impl ClientAuth {
 
     pub(super) fn origin(&self) -> Origin {
         self.origin.borrow().clone()
-    }
-
-    pub(super) fn needs_relay(&self) -> bool {
-        self.origin.borrow().needs_relay
     }
 
     /// The reason why the connection must be closed now, if there is one.
@@ -266,8 +256,7 @@ impl Rights {
             (Some(_), Some(_)) if self.mode.is_node() && shown.has_node_certificate => Credential::Node,
             (Some(name), _) if self.mode.is_node() => Credential::Certificate(name.to_owned()),
             (Some(name), key) if !self.mode.is_single_process() && is_process_name(name, positions) => {
-                // Without a key field, even an empty one, the peer is an older release or a gateway that acts for
-                // others.
+                // Without a key field, even an empty one, the peer is a gateway that acts for others.
                 if key.is_some() { Credential::Node } else { Credential::Nothing }
             }
             (Some(name), _) => Credential::Certificate(name.to_owned()),
@@ -313,9 +302,7 @@ impl Rights {
         }
         let Some(first) = requests.iter().position(|request| request.bound_shard().is_none()) else { return };
         client.auth.is_past_token.set(true);
-        let Request::Aux { id, request: AuxRequest::Access(AccessRequest::Authenticate(ref secret)), .. } =
-            requests[first]
-        else {
+        let Request::Access { id, request: AccessRequest::Authenticate(ref secret), .. } = requests[first] else {
             return;
         };
         client.auth.caller.take();
@@ -398,11 +385,6 @@ impl Rights {
         }
         let caller = self.caller(client);
         caller.is_admin() && &*caller.principal != ANYONE
-    }
-
-    /// Whether a client may learn the members of shards, which a status shows to every principal with a role.
-    pub(super) fn may_locate_shards(&self, client: &Client) -> bool {
-        !self.access.is_on() || !self.caller(client).roles.is_empty()
     }
 
     /// Records one request that appends nothing in the audit log.

@@ -9,9 +9,8 @@ use std::rc::Rc;
 use std::time::{Duration, Instant};
 
 use flexlog_admin::control::Control;
-use flexlog_protocol::internal::{Answer, AuxRequest};
+use flexlog_protocol::api::{Answer, Request};
 use flexlog_protocol::net::ClientConnection;
-use flexlog_protocol::net::internal::{recv, send};
 use flexlog_protocol::{Color, ReplicaId};
 use flexlog_replica::Replica;
 use futures::future::join_all;
@@ -119,9 +118,9 @@ impl Collector {
 
 async fn read_page(connection: &mut ClientConnection, after: Option<Color>) -> Result<Page, Box<dyn Error>> {
     let json = Control::Ages { after }.encode();
-    send(&mut *connection.sender, &mut vec![AuxRequest::Operation(json).with_id(1)]).await?;
+    connection.sender.send(&mut vec![Request::Operation { id: 1, json }]).await?;
     let mut answers = Vec::new();
-    while recv(&mut *connection.receiver, &mut answers).await? {
+    while connection.receiver.recv(&mut answers).await? {
         for answer in answers.drain(..) {
             match answer {
                 Answer::Aux { value: Some(page), .. } => return Ok(serde_json::from_slice(&page)?),

@@ -10,12 +10,9 @@ use std::time::{Duration, Instant};
 
 use flexlog_engine::OWN;
 use flexlog_protocol::ShardId;
-use flexlog_protocol::api::{Hello, Role};
-use flexlog_protocol::internal::{Answer, Request};
-use flexlog_protocol::net::internal::NodeConnection;
-use flexlog_protocol::net::{self, Accepted, Shown, in_process};
+use flexlog_protocol::api::{Answer, Hello, Request, Role};
+use flexlog_protocol::net::{self, Accepted, NodeConnection, Shown, in_process};
 use flexlog_protocol::open_files::Reserved;
-use flexlog_protocol::wire::Capabilities;
 use flexlog_replica::ConnId;
 use rustc_hash::{FxHashMap, FxHashSet};
 use tokio::sync::mpsc;
@@ -121,7 +118,7 @@ impl Connections {
     pub(super) fn deliver(&self, engine: &mut Engine, mut own: impl FnMut(Answer)) {
         let clients = self.clients.borrow();
         let mut answered = Vec::new();
-        for (conn, answers) in engine.take_answers_internal() {
+        for (conn, answers) in engine.take_answers() {
             let outbox = clients.get(&conn).map(|client| &client.outbox);
             if conn == OWN {
                 answers.into_iter().for_each(&mut own);
@@ -191,7 +188,7 @@ impl Server {
 
     /// Accepts in-process clients until the server stops. Each has `credential` until it presents a token.
     pub(crate) async fn listen_in_process(self: Rc<Self>, mut listener: in_process::Listener, credential: Credential) {
-        while let Some(Some(connection)) = self.lifecycle.until_stopped(listener.accept_internal()).await {
+        while let Some(Some(connection)) = self.lifecycle.until_stopped(listener.accept()).await {
             spawn_local(Rc::clone(&self).route_in_process_client(connection, credential.clone()));
         }
     }
@@ -210,9 +207,7 @@ impl Server {
         let always_needs_proof = matches!(*self.mode, Mode::Gateway { needs_proof: true, .. });
         let needs_proof = || self.access().is_on() || always_needs_proof;
         let refusal = |theirs: &Hello, shown: Shown<'_>| {
-            if let Some(name) = shown.server.filter(|name| !name.is_empty())
-                && !self.mode.hosts(name)
-            {
+            if !shown.server.is_empty() && !self.mode.hosts(shown.server) {
                 // An empty reason looks as if nothing listened, so the peer retries.
                 is_absent.set(true);
                 return Some(String::new());
@@ -255,9 +250,9 @@ impl Server {
         }
         let mut origin = Origin::new(&policy, credential.take(), accepted.peer());
         origin.opened_at = Some(opened_at);
-        origin.needs_relay = self.mode.is_gateway() && accepted.server().is_none();
-        match (&*self.mode, accepted.server().filter(|name| !name.is_empty()).map(str::to_owned)) {
-            (Mode::Gateway { directory, .. }, Some(name)) => {
+        match &*self.mode {
+            Mode::Gateway { directory, .. } if !accepted.server().is_empty() => {
+                let name = accepted.server().to_owned();
                 directory.send(&name, Handoff::Socket(Box::new(accepted), origin, ticket)).await;
             }
             _ => self.admit(accepted, origin, ticket).await,
@@ -360,10 +355,9 @@ impl Server {
         self: Rc<Self>,
         connection: NodeConnection,
         requests: Vec<Request>,
-        mut origin: Origin,
+        origin: Origin,
         ticket: Ticket,
     ) {
-        origin.has_failure_codes &= connection.sender.capabilities().has(Capabilities::FAILURE_CODES);
         let client = self.connections.add(origin);
         client.auth.needs_slot.set(!ticket.is_exempt());
         spawn_local(self.serve(client, connection, requests, ticket));
@@ -377,11 +371,8 @@ impl Server {
         mut requests: Vec<Request>,
         mut ticket: Ticket,
     ) {
-        let NodeConnection { mut receiver, sender, peer, .. } = super::older_clients::adapt(connection);
+        let NodeConnection { mut receiver, sender, peer, .. } = connection;
         let conn = client.conn;
-        if client.auth.origin().has_failure_codes {
-            self.driver.engine_mut().enable_failure_codes(conn);
-        }
         let outbox = &client.outbox;
         outbox.writer.open(sender);
         outbox.report_to(self.monitor.report());
@@ -389,7 +380,7 @@ impl Server {
 
         let evicted = ticket.evicted();
         let read = async {
-            let mut relays = Relays::of(&self.identity, &self.catalog, &self.mode, &self.rights, &client);
+            let mut relays = Relays::of(&self.catalog, &self.mode, &client);
             while !requests.is_empty() || receive(&mut *receiver, &mut requests).await? {
                 // Boxed, so that an idle connection does not keep the space.
                 Box::pin(async {
@@ -435,7 +426,7 @@ impl Server {
             } else {
                 logging::debug!(peer, reason, "a connection closed");
             }
-            ticket.until_evicted(net::internal::close(&mut *sender, &mut *receiver, reason)).await;
+            ticket.until_evicted(net::close(&mut *sender, &mut *receiver, reason)).await;
         }
         self.connections.remove(conn);
     }

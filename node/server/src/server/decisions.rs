@@ -8,11 +8,8 @@ use std::time::Duration;
 
 use flexlog_admin::control::Control;
 use flexlog_engine::abandoned::{Part, Sweep};
-use flexlog_protocol::api::Failure;
-use flexlog_protocol::internal::{Answer, AuxRequest, Request};
-use flexlog_protocol::net::ClientConnection;
-use flexlog_protocol::net::in_process;
-use flexlog_protocol::net::internal::{NodeConnection, recv, released, send};
+use flexlog_protocol::api::{Answer, Failure, Request};
+use flexlog_protocol::net::{ClientConnection, NodeConnection, in_process};
 use flexlog_protocol::{Color, Note, ShardId, Token};
 use flexlog_tree_config::fields::Stage;
 use flexlog_tree_config::operations;
@@ -113,18 +110,6 @@ impl Decisions {
         self.at_any_member(shard, Member::pending_parts).await
     }
 
-    /// Fails if a reachable replica of the shard runs a release that reports a forgotten commit as an abort.
-    pub(super) async fn require_upgraded(&self, shard: ShardId) -> Result<(), Failure> {
-        for address in self.addresses(shard).into_iter().flatten() {
-            if let Some(mut member) = self.connect(shard, Some(address.clone())).await
-                && member.page(None).await.is_err_and(|why| !matches!(why, Failure::NotReady(_)))
-            {
-                return Err(Failure::NotReady(format!("the replica at {address} runs an earlier release: upgrade it")));
-            }
-        }
-        Ok(())
-    }
-
     /// The addresses of a shard's replicas, the members of its view first. A replica without one is in this process.
     fn addresses(&self, shard: ShardId) -> Vec<Option<String>> {
         let tree = self.catalog.tree();
@@ -154,13 +139,13 @@ impl Decisions {
         let origin = Origin::new(&self.access.policy(), Credential::Node, &self.identity.name);
         let connection = match (&*self.mode, self.mode.dialer().zip(address)) {
             (Mode::UpShard { siblings, .. }, _) => {
-                released(timeout(DIAL_TIMEOUT, siblings.connect(shard, origin)).await.ok()??)
+                timeout(DIAL_TIMEOUT, siblings.connect(shard, origin)).await.ok()??
             }
             (_, Some((dialer, address))) => dialer.probe(&address).await?,
             (_, None) => {
                 let (near, far) = in_process::pair(&self.identity.name, &self.identity.hello());
                 (self.serve)(far, origin);
-                released(near)
+                near
             }
         };
         Some(Member { shard, connection })
@@ -206,7 +191,7 @@ impl Member {
 
     async fn page(&mut self, after: Option<EncodedPart>) -> Result<Vec<EncodedPart>, Failure> {
         let shard = self.shard;
-        let request = AuxRequest::Operation(Control::PendingParts { shard, after }.encode()).with_id(1);
+        let request = Request::Operation { id: 1, json: Control::PendingParts { shard, after }.encode() };
         match self.call(vec![request]).await?.pop() {
             Some(Answer::Aux { value: Some(json), .. }) => {
                 serde_json::from_slice(&json).map_err(|_| unavailable(shard))
@@ -220,11 +205,11 @@ impl Member {
     async fn call(&mut self, mut requests: Vec<Request>) -> Result<Vec<Answer>, Failure> {
         let count = requests.len();
         let exchange = async {
-            send(&mut *self.connection.sender, &mut requests).await.ok()?;
+            self.connection.sender.send(&mut requests).await.ok()?;
             let mut by_id = BTreeMap::new();
             let mut answers = Vec::new();
             while by_id.len() < count {
-                if !recv(&mut *self.connection.receiver, &mut answers).await.ok()? {
+                if !self.connection.receiver.recv(&mut answers).await.ok()? {
                     return None;
                 }
                 for answer in answers.drain(..) {

@@ -10,8 +10,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use flexlog_protocol::api::{Failure, RequestId};
-use flexlog_protocol::internal::{Answer, FailureCode};
+use flexlog_protocol::api::{Answer, Failure, FailureCode, RequestId};
 use flexlog_tree_config::operations::OperationError;
 use flexlog_tree_config::{CommitError, Key, Kind, Metadata, Page, ReadError, Revision, Transaction, Versioned, Watch};
 use parking_lot::Mutex;

@@ -5,7 +5,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use flexlog_protocol::api::Failure;
-use flexlog_protocol::internal::JOURNAL_CHUNK_BYTES;
+use flexlog_protocol::journal::JOURNAL_CHUNK_BYTES;
 use flexlog_tree_config::features::{Feature, Gate, LEVEL};
 use flexlog_tree_config::nodes;
 use flexlog_tree_config::operations::{self, OperationError};
@@ -80,9 +80,7 @@ impl Finalizer {
     fn enable(&self, level: u32) {
         let adds = |feature: Feature| feature.gate() == Gate::Finalized(level);
         let mut engine = self.driver.engine_mut();
-        if adds(Feature::TimeComparison) {
-            engine.set_compares_times(true);
-        }
+        if adds(Feature::TimeComparison) {}
         for member in engine.members_mut() {
             let replica = member.id();
             let report = |feature: Feature, outcome| {

@@ -6,11 +6,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use flexlog_protocol::api::{Hello, Status};
-use flexlog_protocol::internal::Request;
-use flexlog_protocol::net::Accepted;
-use flexlog_protocol::net::in_process;
-use flexlog_protocol::net::internal::{ClientConnection, NodeConnection};
+use flexlog_protocol::api::{Hello, Request, Status};
+use flexlog_protocol::net::{Accepted, ClientConnection, NodeConnection, in_process};
 use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot};
 

@@ -8,9 +8,8 @@ use std::mem;
 use std::sync::Arc;
 use std::time::Duration;
 
-use flexlog_engine::FULL_BYTES;
-use flexlog_engine::internal::cost;
-use flexlog_protocol::internal::{Answer, Request};
+use flexlog_engine::{FULL_BYTES, cost};
+use flexlog_protocol::api::{Answer, Request};
 use flexlog_protocol::net::NetError;
 use tokio::sync::Notify;
 

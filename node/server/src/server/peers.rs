@@ -7,7 +7,6 @@ use std::time::Duration;
 use flexlog_engine::standby;
 use flexlog_protocol::Time;
 use flexlog_protocol::limits::REPLICA_TIMEOUT_MICROS;
-use flexlog_protocol::wire::Capabilities;
 use flexlog_replica::Replica;
 use flexlog_tree_config::Revision;
 use tokio::sync::Notify;
@@ -19,7 +18,7 @@ use super::mode::Mode;
 use super::piggyback::{MAX_DELAY_MICROS, Piggyback, precedes_commit};
 use super::position::PositionHolder;
 use crate::engine::Engine;
-use crate::links::{InternalEvent as Event, Links, Peer};
+use crate::links::{Event, Links, Peer};
 use crate::logging;
 
 /// The capacity that a peer's message buffer keeps between runs of the engine.
@@ -51,26 +50,23 @@ impl Peers {
     /// Whether readers wait for some of the engine's messages, which then go before its answers to clients.
     pub(super) fn are_awaited(&self, now: Time, engine: &mut Engine) -> bool {
         self.piggyback.borrow().has_readers(now)
-            && engine.remote_messages_internal().any(|(_, messages)| messages.iter().any(precedes_commit))
+            && engine.remote_messages().any(|(_, messages)| messages.iter().any(precedes_commit))
     }
 
     /// Sends the engine's messages.
     pub(super) fn send(&self, now: Time, engine: &mut Engine, catalog: &Catalog, driver: &Driver) {
         let mut readers_must_ask = false;
         let links = &self.links;
-        if engine.may_send_removals() {
-            links.require_removal();
-        }
         let mut piggyback = self.piggyback.borrow_mut();
-        for (peer, messages) in engine.remote_messages_internal() {
+        for (peer, messages) in engine.remote_messages() {
             for message in messages.iter() {
                 readers_must_ask |= piggyback.observe(now, message);
             }
             let sent = if piggyback.may_wait(now, messages) {
                 self.has_pending.notify_one();
-                links.send_later_internal(peer, messages)
+                links.send_later(peer, messages)
             } else {
-                links.send_internal(peer, messages)
+                links.send(peer, messages)
             };
             match (sent, peer) {
                 (Ok(()), _) => {}
@@ -158,11 +154,11 @@ impl LinkEvents {
         let Some(peers) = self.mode.peers() else { return };
         let now = self.driver.now();
         let mut readers_must_ask = false;
-        while let Some(event) = peers.links.next_internal() {
+        while let Some(event) = peers.links.next() {
             match event {
                 Event::Message(message) => {
                     readers_must_ask |= peers.piggyback.borrow_mut().observe(now, &message);
-                    self.driver.engine_mut().remote_internal(message);
+                    self.driver.engine_mut().remote(message);
                 }
                 Event::Restarted(peer) => {
                     logging::info!(%peer, "the peer restarted or lost messages");
@@ -182,12 +178,6 @@ impl LinkEvents {
                     logging::info!(%peer, "connected");
                     // No restart is reported for a process that was never connected.
                     self.end_drain(peer);
-                    if matches!(peer, Peer::Replica(_))
-                        && peers.links.lacks(peer, Capabilities::COMPARE_TIMES)
-                        && self.driver.engine_mut().stop_comparing_times()
-                    {
-                        logging::warn!(%peer, "an older program runs in a finalized cluster; upgrade it, then restart this process");
-                    }
                     self.driver.engine_mut().reached(peer);
                 }
                 Event::Down { peer, why } => {

@@ -6,7 +6,7 @@
 //! a tail query, which the leader and every member see. To the cores this is just network delay, so safety does not
 //! depend on it.
 
-use flexlog_protocol::internal::{NodeMessage, ToLeader, ToMember};
+use flexlog_protocol::peer::{NodeMessage, ToLeader, ToMember};
 use flexlog_protocol::{Body, Entry, Time};
 
 /// The longest that a message waits for another one, in microseconds.

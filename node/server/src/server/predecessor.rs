@@ -12,7 +12,7 @@ use std::time::Duration;
 use flexlog_admin::control::Control;
 use flexlog_protocol::api::{Answer, Failure, Request};
 use flexlog_protocol::net::{ClientConnection, ConnectError};
-use flexlog_protocol::{Color, ReplicaId, ShardId, address, transfer};
+use flexlog_protocol::{Color, ReplicaId, ShardId, address};
 use flexlog_tree_config::ColorRecord;
 use flexlog_tree_config::nodes::NodeState;
 use futures::StreamExt as _;
@@ -179,7 +179,7 @@ async fn tells_any_tail(mut connection: ClientConnection, colors: Vec<Color>) ->
         }
         for answer in answers {
             match answer {
-                Answer::Failed { id, why: Failure::NoSuchColor(_) } => _ = served.remove(&id),
+                Answer::Failed { id, why: Failure::NoSuchColor(_), .. } => _ = served.remove(&id),
                 Answer::Tail { .. } => {}
                 _ => return None,
             }
@@ -206,7 +206,7 @@ async fn udp_refusal(node: &str) -> Option<()> {
 }
 
 async fn describe(dialer: &Dialer, node: &str) -> Option<NodeState> {
-    let request = transfer::Operation(Control::Describe.encode()).to_request(1);
+    let request = Request::Operation { id: 1, json: Control::Describe.encode() };
     let Answer::Aux { value, .. } = ask(dialer.probe(node).await?, request).await? else { return None };
     serde_json::from_slice(&value?).ok()
 }

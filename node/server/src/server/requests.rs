@@ -6,13 +6,14 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use flexlog_admin::control::Control;
-use flexlog_protocol::api::{AppendRefusal, AppendRequest, Failure, Placement, RequestId, RetentionChange, Status};
+use flexlog_protocol::api::{
+    Answer, AppendRefusal, AppendRequest, Failure, Placement, Request, RequestId, RetentionChange, SpentTags, Status,
+};
 use flexlog_protocol::compaction::POLICY_LABEL;
-use flexlog_protocol::internal::{Answer, AuxKind, AuxRequest, Request};
 use flexlog_protocol::labels::{LabelReply, LabelRequest};
 use flexlog_protocol::limits::MAX_AUX_BYTES;
 use flexlog_protocol::transaction::producer_of_hold;
-use flexlog_protocol::{Color, Labels};
+use flexlog_protocol::{Color, Labels, SeqNum};
 use flexlog_replica::ConnId;
 use flexlog_tree_config::features::Feature;
 use tokio::sync::Semaphore;
@@ -81,7 +82,6 @@ pub(super) enum MetadataRequest {
     DeleteColor(Color),
     Operation(Box<Control>),
     Labels(LabelRequest),
-    CheckExtensions,
 }
 
 /// Routes the requests that a client is allowed to make.
@@ -95,7 +95,6 @@ pub(super) struct Dispatcher {
     holder: Option<Rc<PositionHolder>>,
     rights: Rc<Rights>,
     retention: Rc<RetentionTask>,
-    versions: Rc<Versions>,
 }
 
 impl Dispatcher {
@@ -109,7 +108,6 @@ impl Dispatcher {
         holder: Option<&Rc<PositionHolder>>,
         rights: &Rc<Rights>,
         retention: &Rc<RetentionTask>,
-        versions: &Rc<Versions>,
     ) -> Self {
         Self {
             auxiliary: RefCell::new(auxiliary),
@@ -121,7 +119,6 @@ impl Dispatcher {
             holder: holder.cloned(),
             rights: Rc::clone(rights),
             retention: Rc::clone(retention),
-            versions: Rc::clone(versions),
         }
     }
 
@@ -131,7 +128,7 @@ impl Dispatcher {
         for request in requests.drain(..) {
             outbox.on_request(&request);
             // An operation is classified once it is decoded.
-            if !matches!(request, Request::Aux { request: AuxRequest::Operation(_), .. }) {
+            if !matches!(request, Request::Operation { .. }) {
                 client.note_request(matches!(request, Request::Ping { .. }));
             }
             if outbox.is_full() {
@@ -157,7 +154,29 @@ impl Dispatcher {
                     let holder = self.holder.as_deref().is_some_and(PositionHolder::asserts_hold);
                     outbox.send([Answer::Pong { id, holder }]);
                 }
-                Request::Aux { id, color, request } => self.handle_aux(client, id, color, request).await,
+                Request::Locate { id, color } => {
+                    self.spawn_metadata_request(client, id, MetadataRequest::Locate(color)).await
+                }
+                Request::DeleteColor { id, color } => {
+                    self.spawn_metadata_request(client, id, MetadataRequest::DeleteColor(color)).await;
+                }
+                Request::Labels { id, request } => {
+                    self.spawn_metadata_request(client, id, MetadataRequest::Labels(*request)).await;
+                }
+                Request::Operation { id, json } => self.handle_operation(client, id, Control::decode(&json)).await,
+                Request::Quota { id, color, request } => {
+                    if self.require_color(client, id, color).await {
+                        self.rights.answer_quota(client, id, color, request).await;
+                    }
+                }
+                Request::Access { id, request } => {
+                    self.driver.run();
+                    self.rights.handle_access_request(client, id, request).await;
+                }
+                Request::CheckExtensions { id } => outbox.send([Answer::Noted { id, commit: true }]),
+                Request::Unknown { id } => {
+                    outbox.send([Answer::failed(id, Failure::Unsupported("this request: update the node".to_owned()))]);
+                }
                 Request::OpenSession { .. }
                 | Request::Bind { .. }
                 | Request::CloseSession { .. }
@@ -175,6 +194,11 @@ impl Dispatcher {
                 | Request::TagSlot { .. }
                 | Request::ProducerState { .. }
                 | Request::Stable { .. }
+                | Request::Aux { .. }
+                | Request::SpentTags { .. }
+                | Request::Stats { .. }
+                | Request::Shard { .. }
+                | Request::PayloadFilter { .. }
                 | Request::Subscribe { .. }
                 | Request::Credit { .. }
                 | Request::Unsubscribe { .. } => {
@@ -199,56 +223,6 @@ impl Dispatcher {
         }
     }
 
-    async fn handle_aux(&self, client: &Rc<Client>, id: RequestId, color: Color, request: AuxRequest) {
-        match request {
-            AuxRequest::Locate => self.spawn_metadata_request(client, id, MetadataRequest::Locate(color)).await,
-            AuxRequest::DeleteColor => {
-                self.spawn_metadata_request(client, id, MetadataRequest::DeleteColor(color)).await;
-            }
-            AuxRequest::Operation(json) => self.handle_operation(client, id, Control::decode(&json)).await,
-            AuxRequest::Labels(request) => {
-                self.spawn_metadata_request(client, id, MetadataRequest::Labels(*request)).await;
-            }
-            AuxRequest::CheckExtensions => {
-                self.spawn_metadata_request(client, id, MetadataRequest::CheckExtensions).await;
-            }
-            AuxRequest::Malformed(AuxKind::DeleteColor | AuxKind::Operation) => {
-                client.outbox.send([Answer::Aux { id, value: None }]);
-            }
-            AuxRequest::Quota(request) => {
-                if self.require_color(client, id, color).await {
-                    self.rights.answer_quota(client, id, color, request).await;
-                }
-            }
-            AuxRequest::Access(request) => {
-                self.driver.run();
-                self.rights.handle_access_request(client, id, request).await;
-            }
-            AuxRequest::Shard(_) | AuxRequest::Malformed(AuxKind::Shard) => {
-                self.driver.run();
-                match self.versions.is_on(Feature::ShardCommands).await {
-                    Ok(true) => self.dispatch(client, Request::Aux { id, color, request }),
-                    Ok(false) => {
-                        let what = "commands to shards before the cluster is prepared";
-                        client.outbox.send([Answer::failed(id, Failure::Unsupported(what.to_owned()))]);
-                    }
-                    Err(why) => client.outbox.send([Answer::failed(id, why)]),
-                }
-            }
-            AuxRequest::Value { .. }
-            | AuxRequest::Unknown { .. }
-            | AuxRequest::SpentTags
-            | AuxRequest::PayloadFilter(_)
-            | AuxRequest::StagedQuery(_)
-            | AuxRequest::Stats { .. }
-            | AuxRequest::Malformed(AuxKind::PayloadFilter | AuxKind::StagedQuery | AuxKind::Stats) => {
-                if self.require_color(client, id, color).await {
-                    self.dispatch(client, Request::Aux { id, color, request });
-                }
-            }
-        }
-    }
-
     /// Answers in a task of its own: the metadata may be unreachable, which must not delay later requests.
     async fn spawn_metadata_request(&self, client: &Rc<Client>, id: RequestId, request: MetadataRequest) {
         self.driver.run();
@@ -265,7 +239,7 @@ impl Dispatcher {
         spawn_local(async move {
             let ControlHandler { catalog, mode, .. } = &requests.control;
             let ask = async |fence: &Fence| rights.ask_metadata_for(&requests, &client, fence, id, request).await;
-            client.send_with_addresses(client.fences.answer(catalog, mode, id, ask).await);
+            client.outbox.send([client.fences.answer(catalog, mode, id, ask).await]);
             drop(permit);
         });
     }
@@ -286,16 +260,12 @@ impl Dispatcher {
             request = checked;
             // A repeated request is not deferred, so the session stops counting towards its principal's limit.
             if let Request::CloseSession { .. } = request {
-                self.driver.engine_mut().decoded_request(client.conn, request.clone());
+                self.driver.engine_mut().request(client.conn, request.clone());
             }
         }
         let mut engine = self.driver.engine_mut();
         let answer = match request {
-            Request::Aux {
-                id,
-                color,
-                request: AuxRequest::Value { number, set } | AuxRequest::Unknown { number, set },
-            } if engine.has_members() => {
+            Request::Aux { id, color, number, set } if engine.has_members() => {
                 // The wire format enforces this limit, but clients in this process do not use it.
                 if set.as_ref().is_some_and(|value| value.len() > MAX_AUX_BYTES) {
                     let why = Failure::Unsupported(format!("auxiliary values over {MAX_AUX_BYTES} bytes"));
@@ -305,12 +275,11 @@ impl Dispatcher {
                     Answer::Aux { id, value: self.auxiliary.borrow_mut().get_or_set(color, number, set, trimmed) }
                 }
             }
-            Request::Aux { id, color, request: AuxRequest::SpentTags } if engine.has_members() => {
-                engine.spent_tags(color).map_or(Answer::Aux { id, value: None }, |mut spent| {
-                    // A transaction stays open when its first record is trimmed.
-                    spent.tags.retain(|tag| producer_of_hold(tag.as_bytes()).is_none());
-                    Answer::SpentTags { id, spent }
-                })
+            Request::SpentTags { id, color } if engine.has_members() => {
+                let mut spent = engine.spent_tags(color).unwrap_or(SpentTags { point: SeqNum::MIN, tags: Vec::new() });
+                // A transaction stays open when its first record is trimmed.
+                spent.tags.retain(|tag| producer_of_hold(tag.as_bytes()).is_none());
+                Answer::SpentTags { id, spent }
             }
             Request::Remove { id, .. } if !self.catalog.tree().is_finalized_for(Feature::Compaction) => {
                 Answer::failed(id, not_finalized(Feature::Compaction))
@@ -324,10 +293,10 @@ impl Dispatcher {
             Request::Tail { id, color } if self.mode.is_only_server() || engine.members().len() > 1 => {
                 match engine.tail_while_blocked(color) {
                     Some(tail) => Answer::Tail { id, tail },
-                    None => return engine.decoded_request(client.conn, Request::Tail { id, color }),
+                    None => return engine.request(client.conn, Request::Tail { id, color }),
                 }
             }
-            request => return engine.decoded_request(client.conn, request),
+            request => return engine.request(client.conn, request),
         };
         client.outbox.send([answer]);
     }
@@ -458,10 +427,6 @@ impl MetadataRequests {
             }
             MetadataRequest::Labels(request) => {
                 Answer::Labels { id, reply: self.answer_labels(fence, request, |_| true).await? }
-            }
-            MetadataRequest::CheckExtensions => {
-                self.versions.require(Feature::ExtendedRecords).await?;
-                Answer::Noted { id, commit: true }
             }
         })
     }

@@ -11,11 +11,8 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use flexlog_protocol::api::{Hello, Role, Status};
-use flexlog_protocol::internal::Request;
-use flexlog_protocol::net::ConnectError;
-use flexlog_protocol::net::in_process;
-use flexlog_protocol::net::internal::ClientConnection;
+use flexlog_protocol::api::{Hello, Request, Role, Status};
+use flexlog_protocol::net::{ClientConnection, ConnectError, in_process};
 use flexlog_protocol::{ClusterId, Position, ShardId};
 use flexlog_tree_config::Revision;
 use flexlog_tree_config::operations::Tree;

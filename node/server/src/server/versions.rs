@@ -10,7 +10,7 @@ use flexlog_admin::control::Control;
 use flexlog_client::Client;
 use flexlog_protocol::api::Failure;
 use flexlog_protocol::net::ClientConnection;
-use flexlog_protocol::transfer::WIRE_VERSION;
+use flexlog_protocol::wire::VERSION as WIRE_VERSION;
 use flexlog_tree_config::features::{Feature, Gate};
 use flexlog_tree_config::operations::{self, OperationError, Tree};
 use flexlog_tree_config::record::{CHANGES_FORMAT, FORGETTING_FORMAT};

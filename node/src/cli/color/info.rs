@@ -27,8 +27,7 @@ pub(crate) async fn run(args: InfoArgs) -> Result<(), Stop> {
     let log = client.log(&info)?;
     // In this order, so that the tail is above the last record.
     let (stats, tail) = (log.stats().await?, log.tail().await?);
-    // An older node does not count tags, and denies the request while rights are on.
-    let tags = log.quota(QuotaRequest::Tags).await.ok().flatten();
+    let tags = log.quota(QuotaRequest::Tags).await.ok();
     let labels = client.labels_of(&info.name, info.color).await?;
     let mut output = args.common.output();
     if output.is_json() {

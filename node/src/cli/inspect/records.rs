@@ -47,7 +47,7 @@ pub(super) fn run(folders: &Folders, args: &RecordArgs) -> Result<(), Stop> {
     let (store, mut recovered) = inspect::open_read_only(dir, ssd.as_deref(), &archive).map_err(unreadable)?;
     let history = commit_file::read(dir);
     history.restore_commit(&mut recovered);
-    let (replica, _) = Replica::restore_internal(ReplicaId::default(), history.shard, recovered)
+    let (replica, _) = Replica::restore(ReplicaId::default(), history.shard, recovered)
         .map_err(|error| Stop::Failed(format!("{}: {error}: see `flexlog verify`", dir.display())))?;
 
     let mut colors: BTreeSet<Color> = replica.numbered_colors().collect();

@@ -133,7 +133,10 @@ async fn ask(connection: &mut ClientConnection, request: Request) -> Answer {
     loop {
         let mut answers = Vec::new();
         assert!(connection.receiver.recv(&mut answers).await.unwrap());
-        if let Some(answer) = answers.into_iter().find(|it| !matches!(it, Answer::Pong { .. } | Answer::Aux { .. })) {
+        if let Some(answer) = answers
+            .into_iter()
+            .find(|it| !matches!(it, Answer::Pong { .. } | Answer::Aux { .. } | Answer::AppendNotice(_)))
+        {
             return answer;
         }
     }
@@ -147,9 +150,11 @@ async fn void_append(node: &Node, secret: &str) -> (ClientConnection, Request) {
     let shard = info.shards[0].shard;
     let mut connection: ClientConnection =
         tcp::connect(&node.address, &Hello::client(ClusterId::default()), PATIENCE).await.unwrap();
-    let authenticate = AccessRequest::Authenticate(secret.to_owned().into()).into_request(1);
+    let authenticate = Request::Access { id: 1, request: AccessRequest::Authenticate(secret.to_owned().into()) };
     connection.sender.send(&mut vec![authenticate]).await.unwrap();
-    let opened = ask(&mut connection, Request::OpenSession { id: 2, shard, nonce: uuid::Uuid::from_u128(1) }).await;
+    let opened =
+        ask(&mut connection, Request::OpenSession { id: 2, shard, nonce: uuid::Uuid::from_u128(1), early: false })
+            .await;
     let Answer::SessionOpened { session, .. } = opened else { panic!("{opened:?}") };
     let records = vec![Record::with_tags("x", vec![Tag::new("resent").unwrap()]).unwrap()];
     let append = Append::new(Token { shard, session, seq: 1 }, info.color, Some(Condition::Tail(SeqNum::MIN)), records);

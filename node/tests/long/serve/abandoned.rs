@@ -45,7 +45,11 @@ impl Abandoned {
     async fn new(client: &Client, address: &str, colors: [&ColorInfo; 2]) -> Self {
         let shard = colors[0].shards[0].shard;
         let mut member = tcp::connect(address, &Hello::client(ClusterId::default()), PATIENCE).await.unwrap();
-        member.sender.send(&mut vec![Request::OpenSession { id: 1, shard, nonce: Uuid::new_v4() }]).await.unwrap();
+        member
+            .sender
+            .send(&mut vec![Request::OpenSession { id: 1, shard, nonce: Uuid::new_v4(), early: false }])
+            .await
+            .unwrap();
         let mut answers = Vec::new();
         let decision = loop {
             match answers.pop() {

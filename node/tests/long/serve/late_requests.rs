@@ -5,10 +5,8 @@ use std::num::NonZeroU64;
 
 use flexlog_client::{Client, ClientConnection};
 use flexlog_protocol::access::AccessRequest;
-use flexlog_protocol::api::{BoundChange, Failure, Placement, RetentionChange};
-use flexlog_protocol::internal::{Answer, AuxRequest, Request};
+use flexlog_protocol::api::{Answer, BoundChange, Failure, Placement, Request, RetentionChange};
 use flexlog_protocol::labels::{LabelRequest, Labels};
-use flexlog_protocol::net::internal::{recv, send};
 use flexlog_testkit::nodes::{Nodes, Plan};
 use flexlog_testkit::turn;
 use flexlog_testkit::wait::{PATIENCE, eventually};
@@ -23,7 +21,7 @@ const UNTESTED: &str = "drain take-over recovery give-up";
 const ID: u64 = 1;
 
 fn operation(json: &Value) -> Request {
-    AuxRequest::Operation(json.to_string().into()).with_id(ID)
+    Request::Operation { id: ID, json: json.to_string().into() }
 }
 
 fn name_of(json: &Value) -> String {
@@ -36,10 +34,10 @@ fn value_of(answer: Answer) -> Value {
 }
 
 async fn send_once(connection: &mut ClientConnection, request: &Request) -> Answer {
-    send(&mut *connection.sender, &mut vec![request.clone()]).await.unwrap();
+    connection.sender.send(&mut vec![request.clone()]).await.unwrap();
     let mut answers = Vec::new();
     while answers.is_empty() {
-        assert!(recv(&mut *connection.receiver, &mut answers).await.unwrap());
+        assert!(connection.receiver.recv(&mut answers).await.unwrap());
         answers.retain(|answer| !matches!(answer, Answer::Pong { .. }));
     }
     answers.remove(0)
@@ -146,7 +144,7 @@ async fn colors(rig: &mut Rig) {
             retention: RetentionChange { max_bytes, ..Default::default() },
         }
     };
-    let labels = |request| AuxRequest::Labels(Box::new(request)).with_id(ID);
+    let labels = |request| Request::Labels { id: ID, request: Box::new(request) };
     let some = Labels::from([("team".to_owned(), "shop".to_owned())]);
     let create = LabelRequest::Create { name: "a".into(), placement: Placement::default(), labels: some.clone() };
     for request in [lookup(Some(Placement::default()), 0), labels(create)] {
@@ -155,7 +153,7 @@ async fn colors(rig: &mut Rig) {
         rig.deliver().await;
     }
     let deleted = rig.client.color("a").await.unwrap().color();
-    rig.change(AuxRequest::DeleteColor.about(ID, deleted)).await;
+    rig.change(Request::DeleteColor { id: ID, color: deleted }).await;
     let color = rig.client.color("a").await.unwrap().color();
     for bytes in [1 << 20, 1 << 30] {
         rig.change(lookup(None, bytes)).await;
@@ -240,7 +238,7 @@ async fn rights(rig: &mut Rig) {
         for changes in [&[add, remove][..], &[add, remove, add]] {
             for change in changes {
                 let command = json!({ "change": change }).to_string();
-                rig.send_copies(AuxRequest::Access(AccessRequest::Administer(command.into())).with_id(ID)).await;
+                rig.send_copies(Request::Access { id: ID, request: AccessRequest::Administer(command.into()) }).await;
             }
             rig.deliver().await;
         }

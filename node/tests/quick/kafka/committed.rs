@@ -1,8 +1,12 @@
-//! The option `committed` of the command and of HTTP.
+//! The option `committed` of the command, of HTTP and of the client.
 
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::net::TcpStream;
 
+use async_trait::async_trait;
+use flexlog_client::transport::{Answer, Connection, NetError, Receiver, Request, Sender};
+use flexlog_client::{Client, ClientConnection, Connect, ConnectError, Hello, ReadOutcome, SeqNum, Tag};
+use flexlog_protocol::net::tcp;
 use flexlog_testkit::process::Process;
 use flexlog_testkit::wait::PATIENCE;
 use flexlog_testkit::{http, json_lines, text, until};
@@ -179,4 +183,52 @@ fn http_reads_only_committed_records() {
     assert_eq!(Vec::from_iter(follower.take(3)), ["o1", "o2", "after"]);
     assert_eq!(Vec::from_iter(resumed.take(2)), ["o2", "after"]);
     assert_eq!(topic.page("from=1.3"), json!([["o1", "o2", "after"], "1.9"]));
+}
+
+/// A program's own transport, which has only the required methods, and passes all messages on.
+struct Custom<T>(T);
+
+#[async_trait]
+impl Connect for Custom<String> {
+    async fn connect(&self, hello: &Hello) -> Result<ClientConnection, ConnectError> {
+        let Connection { sender, receiver, hello, peer } = tcp::connect(&self.0, hello, PATIENCE).await?;
+        Ok(Connection { sender: Box::new(Custom(sender)), receiver: Box::new(Custom(receiver)), hello, peer })
+    }
+
+    fn address(&self) -> String {
+        self.0.clone()
+    }
+}
+
+#[async_trait]
+impl Sender<Request> for Custom<Box<dyn Sender<Request>>> {
+    async fn send(&mut self, batch: &mut Vec<Request>) -> Result<(), NetError> {
+        self.0.send(batch).await
+    }
+
+    async fn finish(&mut self) -> Result<(), NetError> {
+        self.0.finish().await
+    }
+}
+
+#[async_trait]
+impl Receiver<Answer> for Custom<Box<dyn Receiver<Answer>>> {
+    async fn recv(&mut self, into: &mut Vec<Answer>) -> Result<bool, NetError> {
+        self.0.recv(into).await
+    }
+
+    async fn discard(&mut self) {
+        self.0.discard().await;
+    }
+}
+
+#[tokio::test]
+async fn a_custom_transport_reads_no_open_transaction() {
+    let topic = Topic::start();
+    let client = Client::builder().connect_with(Custom(topic.up.server.address.clone())).await.unwrap();
+    let log = client.existing_color("t").await.unwrap().committed();
+    let open = log.read("1.6".parse().unwrap()).await.unwrap();
+    assert!(matches!(open, ReadOutcome::NotYet { .. }), "{open:?}");
+    let tagged = log.tag(Tag::new("x").unwrap()).read_all(SeqNum::MIN).await.unwrap();
+    assert_eq!(Vec::from_iter(tagged.records.iter().map(|(_, record)| text(record.payload()))), ["before"]);
 }

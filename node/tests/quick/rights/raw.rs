@@ -5,9 +5,7 @@ use std::sync::Arc;
 
 use flexlog_client::{Client, ColorInfo, ColorSpec};
 use flexlog_protocol::access::AccessRequest;
-use flexlog_protocol::api::{
-    Answer, AppendRefusal, AppendRequest, DeleteColor, Failure, Hello, Request, StagedQuery, StatsQuery,
-};
+use flexlog_protocol::api::{Answer, AppendRefusal, AppendRequest, Failure, Hello, Request};
 use flexlog_protocol::net::{ClientConnection, tcp};
 use flexlog_protocol::{Append, ClusterId, Color, Condition, Note, Record, SeqNum, SessionId, Tag, Token};
 use flexlog_testkit::cluster::{Cluster, Plan};
@@ -28,7 +26,8 @@ impl Raw {
         let connection = tcp::connect(&user.address, &Hello::client(ClusterId::default()), PATIENCE).await.unwrap();
         let mut raw = Self { connection, answers: VecDeque::new() };
         if let Some(token) = &user.token {
-            let answer = raw.ask(AccessRequest::Authenticate(token.clone().into()).into_request(1)).await;
+            let answer =
+                raw.ask(Request::Access { id: 1, request: AccessRequest::Authenticate(token.clone().into()) }).await;
             assert_eq!(answer, Answer::Aux { id: 1, value: None });
         }
         raw
@@ -45,7 +44,7 @@ impl Raw {
         self.send(request).await;
         loop {
             match self.answers.pop_front() {
-                Some(Answer::Pong { .. } | Answer::Aux { id: 2.., .. }) => {}
+                Some(Answer::Pong { .. } | Answer::AppendNotice(_)) => {}
                 Some(Answer::Appended(appended)) if Some(appended.runs[0].token) != token => {}
                 Some(answer) => return answer,
                 None => {
@@ -67,7 +66,7 @@ impl Raw {
     /// The first token of a session at the color's shard.
     async fn open(&mut self, color: &ColorInfo) -> Token {
         let shard = color.shards[0].shard;
-        match self.ask(Request::OpenSession { id: 1, shard, nonce: Uuid::from_u128(7) }).await {
+        match self.ask(Request::OpenSession { id: 1, shard, nonce: Uuid::from_u128(7), early: false }).await {
             Answer::SessionOpened { session, .. } => Token { shard, session, seq: 1 },
             other => panic!("{other:?}"),
         }
@@ -122,10 +121,9 @@ async fn an_id_that_is_guessed_gives_nothing_on_its_own_thread_or_through_a_rela
                 Request::Note { id, shard, note: Note::Resolve { color, decision, commit: false } },
                 Request::Aux { id, color, number, set: None },
                 Request::Aux { id, color, number, set: Some("x".into()) },
-                Request::Aux { id, color, number: SeqNum::MAX, set: None },
-                StagedQuery { shard, session: decision.session, seqs: vec![1] }.to_request(color),
-                StatsQuery { color, upto: SeqNum::MAX }.to_request(id),
-                DeleteColor { color }.to_request(id),
+                Request::SpentTags { id, color },
+                Request::Stats { id, color, upto: SeqNum::MAX },
+                Request::DeleteColor { id, color },
             ]
         };
         for (user, refusal) in [(&app, DENIED), (&up.nobody(), UNAUTHENTICATED)] {

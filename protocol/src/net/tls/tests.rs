@@ -67,7 +67,7 @@ async fn the_certificate_is_verified_for_the_address_and_not_for_the_socket() {
     let (dialed, accepted) = pair(&node, &node, "a.nodes.example:7480/replica-4").await;
     let accepted = accepted.unwrap();
     assert_eq!(dialed.unwrap().peer, "a.nodes.example:7480/replica-4");
-    assert_eq!((accepted.server(), accepted.certificate_name()), (Some("replica-4"), Some("node")));
+    assert_eq!((accepted.server(), accepted.certificate_name()), ("replica-4", Some("node")));
 
     let (dialed, accepted) = pair(&node, &node, "127.0.0.1:7480").await;
     assert!(refusal(dialed).contains("is for the hosts [*.nodes.example], and the address says 127.0.0.1"));
@@ -192,7 +192,7 @@ async fn a_dialer_follows_a_change_of_transport() {
     let hello = hello();
     for _ in 0..2 {
         let _connection = dialer.connector(&*quic_address).connect(&hello).await.unwrap();
-        assert_eq!(accepted.recv().await.unwrap().server(), Some("root"));
+        assert_eq!(accepted.recv().await.unwrap().server(), "root");
         let connector = dialer.connector(&*tls_address);
         let (dialed, accepted) = tokio::join!(connector.connect(&hello), accept(&tls_listener, &node));
         dialed.unwrap();

@@ -1,10 +1,9 @@
 use bytes::BytesMut;
 
 use super::*;
-use crate::api::delivered_cost;
-use crate::internal::Answer;
+use crate::api::{Answer, delivered_cost};
 use crate::record::stored_checksum;
-use crate::wire::{Capabilities, HEADER_BYTES, Message, WireError};
+use crate::wire::{HEADER_BYTES, Message, WireError};
 
 /// Each 32 records have every combination of a record's parts.
 fn records(count: u64) -> Vec<(SeqNum, Record)> {
@@ -44,10 +43,10 @@ fn assert_holds(block: &Block, expected: &[(SeqNum, Record)]) {
     assert_eq!(block.stored_len(), expected.iter().map(|(_, record)| record.stored_len()).sum::<usize>());
 }
 
-fn encode(records: &[(SeqNum, Record)], upto: u64, agreed: Capabilities) -> Vec<u8> {
+fn encode(records: &[(SeqNum, Record)], upto: u64) -> Vec<u8> {
     let answer = Answer::Delivered { id: 1, records: records.iter().cloned().collect(), upto: SeqNum::from_raw(upto) };
     let mut out = BytesMut::new();
-    Answer::encode_for(&[answer], agreed, &mut out).unwrap();
+    Answer::encode(&[answer], &mut out).unwrap();
     out[HEADER_BYTES..].to_vec()
 }
 
@@ -62,7 +61,7 @@ fn decode(frame: Vec<u8>) -> Result<Block, WireError> {
 fn a_block_keeps_every_part_of_its_records() {
     let all = records(40);
     let (bytes, places) = stored(&all);
-    let sent = [Capabilities::NONE, Capabilities::BLOCKS].map(|agreed| decode(encode(&all, 999, agreed)).unwrap());
+    let sent = [decode(encode(&all, 999)).unwrap()];
     for mut block in [parse(&bytes, &places, usize::MAX), Block::from_iter(all.clone())].into_iter().chain(sent) {
         assert_holds(&block, &all);
         assert_holds(&block.split_to(7), &all[..7]);
@@ -104,7 +103,7 @@ fn a_block_has_one_buffer_and_frees_it_for_a_few_records() {
     for count in [100, 1000] {
         let all = records(count);
         let (bytes, places) = stored(&all);
-        let mut filtered = decode(encode(&all, 9999, Capabilities::BLOCKS)).unwrap();
+        let mut filtered = decode(encode(&all, 9999)).unwrap();
         assert_eq!(filtered.buffers.len(), 1);
         filtered.retain(|number, _| number == all[31].0);
         for block in [filtered, parse(&bytes, &places[31..32], usize::MAX)] {
@@ -117,11 +116,11 @@ fn a_block_has_one_buffer_and_frees_it_for_a_few_records() {
 #[test]
 fn a_block_on_the_wire_is_as_documented_and_is_checked() {
     let one = (SeqNum::from_raw(5), Record::new("ab").unwrap());
-    let mut frame = encode(std::slice::from_ref(&one), 6, Capabilities::BLOCKS);
+    let mut frame = encode(std::slice::from_ref(&one), 6);
     let start = b"\x0a\x25\x08\x01\xc2\x02\x20\x0a\x10\x05\0\0\0\0\0\0\0\x03\0\0\0";
     assert_eq!(frame, [&start[..], &one.1.crc().to_le_bytes(), b"\x12\x03\0ab\x19\x06\0\0\0\0\0\0\0"].concat());
     frame[start.len() + 7] ^= 1;
     assert_eq!(decode(frame), Err(WireError::Record(crate::RecordError::Damaged)));
-    assert!(decode(encode(std::slice::from_ref(&one), 5, Capabilities::BLOCKS)).is_err());
-    assert!(decode(encode(&[one.clone(), one], 6, Capabilities::BLOCKS)).is_err());
+    assert!(decode(encode(std::slice::from_ref(&one), 5)).is_err());
+    assert!(decode(encode(&[one.clone(), one], 6)).is_err());
 }

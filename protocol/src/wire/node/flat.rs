@@ -3,10 +3,10 @@
 
 use crate::entry::Assign;
 use crate::ids::{Color, Epoch, Lsn, SeqNum, SessionId, ShardId, Token};
-use crate::internal::CopyRange;
 use crate::limits::MAX_RECORDS_PER_TOKEN;
 use crate::media::LogEnd;
 use crate::peer::{ColorEnd, Range, Staged};
+use crate::refill::CopyRange;
 use crate::wire::WireError;
 use crate::wire::convert::{MAX_ITEMS, TOO_MANY, Wire, ensure};
 use crate::wire::values::{check_assign, check_token};

@@ -3,13 +3,12 @@
 use super::NO_KIND;
 use super::flat::{Flat, Grant, Order};
 use crate::ids::{Incarnation, Position};
-use crate::internal::NodeMessage;
-use crate::peer::{FromParent, PositionEnvelope, Range, ToParent};
+use crate::peer::{FromParent, NodeMessage, PositionEnvelope, Range, ToParent};
+use crate::wire::WireError;
 use crate::wire::convert::{Wire, ensure};
 use crate::wire::proto::from_parent::Kind::Grants;
 use crate::wire::proto::to_parent::Kind::Orders;
 use crate::wire::proto::{self, node_message::Kind};
-use crate::wire::{Capabilities, WireError, legacy};
 
 /// The most messages of one run.
 const MAX_RUN: usize = 4096;
@@ -24,23 +23,6 @@ pub(super) fn fill(first: &mut Kind, messages: &[NodeMessage]) -> usize {
         Kind::Down(proto::FromParent { kind: Some(Grants(run)), .. }) => pack(messages, as_grant, &mut run.numbers),
         _ => 1,
     }
-}
-
-/// The first of `messages`, and those that follow it in the same run.
-pub(super) fn first(messages: impl Iterator<Item = NodeMessage>) -> Vec<NodeMessage> {
-    let mut run = Vec::new();
-    for message in messages.take(MAX_RUN) {
-        if run.first().is_some_and(|first| !share_a_run(first, &message)) {
-            break;
-        }
-        run.push(message);
-    }
-    run
-}
-
-fn share_a_run(one: &NodeMessage, other: &NodeMessage) -> bool {
-    as_order(one).zip(as_order(other)).is_some_and(|(one, other)| one.0 == other.0)
-        || as_grant(one).zip(as_grant(other)).is_some_and(|(one, other)| one.0 == other.0)
 }
 
 fn as_order(message: &NodeMessage) -> Option<(Route<'_>, Order)> {
@@ -72,11 +54,7 @@ fn pack<T: Flat>(
 
 /// Appends the single message or the run in `wire` to `into`.
 #[inline]
-pub(super) fn expand(
-    wire: proto::NodeMessage,
-    own: Capabilities,
-    into: &mut Vec<NodeMessage>,
-) -> Result<(), WireError> {
+pub(super) fn expand(wire: proto::NodeMessage, into: &mut Vec<NodeMessage>) -> Result<(), WireError> {
     match wire.kind {
         Some(Kind::Up(proto::ToParent { to, from, addressed, kind: Some(Orders(run)) })) => {
             let (from, addressed) = (Wire::from_wire(from)?, Wire::from_wire(addressed)?);
@@ -93,10 +71,7 @@ pub(super) fn expand(
             })
         }
         Some(one) => {
-            let mut message = NodeMessage::from_wire(one)?;
-            ensure(own.has(message.needs()), NO_KIND)?;
-            legacy::fast_path::decode(&mut message);
-            into.push(message);
+            into.push(NodeMessage::from_wire(one)?);
             Ok(())
         }
         None => Err(WireError::Malformed(NO_KIND)),

@@ -217,10 +217,11 @@ fn peer() -> impl Strategy<Value = PeerMessage> {
 fn up() -> impl Strategy<Value = ToParent> {
     prop_oneof![
         Just(ToParent::RequestSeal),
-        (incarnation(), any::<u32>(), vec(color_end(), 0..4)).prop_map(|(by, nth, colors)| ToParent::Sealed {
+        (incarnation(), 0..1_u32 << 31, vec(color_end(), 0..4)).prop_map(|(by, nth, colors)| ToParent::Sealed {
             by,
             nth,
-            colors
+            colors,
+            missing: [].into()
         }),
         (any::<u64>(), color(), 1..=u32::MAX).prop_map(|(batch, color, count)| ToParent::Order { batch, color, count }),
         (any::<u64>(), vec(color(), 0..5)).prop_map(|(round, colors)| ToParent::Tails { round, colors }),
@@ -296,14 +297,14 @@ fn message() -> impl Strategy<Value = NodeMessage> {
 fn encoded(messages: &[NodeMessage]) -> Bytes {
     let (mut out, mut rest) = (BytesMut::new(), messages);
     while !rest.is_empty() {
-        rest = &rest[encode_node_messages(rest, &mut out)..];
+        rest = &rest[encode_run(rest, &mut out)..];
     }
     out.freeze()
 }
 
 fn decoded(bytes: &Bytes) -> Result<Vec<NodeMessage>, WireError> {
     let mut messages = Vec::new();
-    decode_node_messages(bytes, &mut messages)?;
+    decode_runs(bytes, &mut messages)?;
     Ok(messages)
 }
 
@@ -354,7 +355,7 @@ proptest! {
 /// The generated form of a single message.
 fn published(message: &NodeMessage) -> proto::NodeMessage {
     let mut alone = BytesMut::new();
-    assert_eq!(encode_node_messages(std::slice::from_ref(message), &mut alone), 1);
+    assert_eq!(encode_run(std::slice::from_ref(message), &mut alone), 1);
     let mut messages = proto::NodeMessages::decode(alone).unwrap().messages;
     assert_eq!(messages.len(), 1);
     messages.remove(0)
@@ -394,17 +395,17 @@ fn a_run_names_its_incarnations_once_and_is_bounded() {
     let order = |batch| up_from_here(ToParent::Order { batch, color: Color(1), count: 1 });
     let orders: Vec<_> = (0..5000).map(order).collect();
     let mut out = BytesMut::new();
-    assert_eq!(encode_node_messages(&orders, &mut out), 4096);
+    assert_eq!(encode_run(&orders, &mut out), 4096);
     assert!(out.len() < 4096 * 5);
-    assert_eq!(encode_node_messages(&orders[4096..], &mut out), 904);
+    assert_eq!(encode_run(&orders[4096..], &mut out), 904);
     assert_eq!(decoded(&out.freeze()).unwrap(), orders);
-    assert_eq!(encode_node_messages(&[], &mut BytesMut::new()), 0);
+    assert_eq!(encode_run(&[], &mut BytesMut::new()), 0);
     // Another pair is another run, and so is another kind of message.
     let NodeMessage::Up { message, .. } = order(1) else { panic!() };
     let other = NodeMessage::Up { to: Position(1), message };
     let settle = up_from_here(ToParent::Settle(Vec::new()));
     for (messages, first) in [([order(0), other, order(2)], 1), ([order(0), order(1), settle], 2)] {
-        assert_eq!(encode_node_messages(&messages, &mut BytesMut::new()), first);
+        assert_eq!(encode_run(&messages, &mut BytesMut::new()), first);
     }
     let long: Vec<u64> = (0..4097).flat_map(|batch| [batch, 1, 1]).collect();
     let kind = Some(proto::to_parent::Kind::Orders(proto::Numbers { numbers: long }));
@@ -471,7 +472,7 @@ fn out_of_bounds_values_are_refused_with_a_reason() {
         let range = |(counter, count)| Range { first: SeqNum::new(Epoch(1), counter), count };
         let own = own.into_iter().map(range).collect();
         let end = ColorEnd { own, ..ColorEnd::narrow(Color(1), SeqNum::MAX, false) };
-        up_from_here(ToParent::Sealed { by: leader(), nth: 0, colors: vec![end] })
+        up_from_here(ToParent::Sealed { by: leader(), nth: 0, colors: vec![end], missing: [].into() })
     };
     let end = |next| {
         let end = SeqNum::new(Epoch(4), 9);

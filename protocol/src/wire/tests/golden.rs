@@ -8,18 +8,20 @@ use std::num::NonZeroU64;
 use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
+use prost::Message as _;
 use uuid::Uuid;
 
-use crate::access::{AccessRefusal, AppendNotice};
+use crate::access::{AccessRefusal, AccessRequest, AppendNotice};
+use crate::api::FailureCode;
 use crate::api::*;
 use crate::fast_path::{Notice, Offer, Reporting};
-use crate::internal::FailureCode;
+use crate::labels::{LabelReply, LabelRequest};
 use crate::peer::*;
+use crate::quota::QuotaRequest;
 use crate::transaction::Stable;
-use crate::wire::{
-    Capabilities, LinkFrame, Message, Parcel, decode_node_messages, decode_runs, encode_node_messages, encode_run,
-    split_frame,
-};
+use crate::transfer::{Ask, ShardRequest};
+use crate::wire::convert::Wire as _;
+use crate::wire::{LinkFrame, Message, Parcel, decode_runs, encode_run, split_frame};
 use crate::*;
 
 const COLOR: Color = Color(1 << 40 | 11);
@@ -175,7 +177,7 @@ fn node_runs() -> Vec<Vec<NodeMessage>> {
     messages.extend(between_members().into_iter().map(peer));
     messages.extend([
         up(None, ToParent::RequestSeal),
-        up(to, ToParent::Sealed { by, nth: 4, colors: color_ends() }),
+        up(to, ToParent::Sealed { by, nth: 4, colors: color_ends(), missing: [].into() }),
         up(to, ToParent::Tails { round: 5, colors: vec![COLOR, Color(2)] }),
         up(to, ToParent::Settle(stables())),
         down(None, FromParent::Seal { by, nth: 4 }),
@@ -214,7 +216,7 @@ fn requests() -> Vec<Request> {
         Request::Colors { id, after: Some("after".into()) },
         Request::Status { id },
         Request::Ping { id },
-        Request::OpenSession { id, shard: SHARD, nonce: NONCE },
+        Request::OpenSession { id, shard: SHARD, nonce: NONCE, early: false },
         Request::CloseSession { shard: SHARD, session: SESSION },
         Request::Append(Arc::new(append)),
         Request::Read { id, color, number: LOW, wait_micros },
@@ -228,7 +230,7 @@ fn requests() -> Vec<Request> {
         Request::Subscribe { id, color, tag: None, from: SeqNum::MIN, credit: 0 },
         Request::Credit { id, bytes: 7 },
         Request::Unsubscribe { id },
-        PayloadFilter { subscription: 8, tags: vec![tag()] }.to_request(color),
+        Request::PayloadFilter { color, subscription: 8, tags: vec![tag()] },
     ];
     requests.extend(notes().map(|note| Request::Note { id, shard: ShardId(9), note }));
     requests
@@ -338,10 +340,10 @@ fn answers() -> Vec<Answer> {
         Answer::Tail { id, tail: LOW },
         Answer::TrimDone { id, point: LOW },
         Answer::Noted { id, commit: true },
-        Answer::Aux { id, value: Some(spent.to_bytes()) },
+        Answer::Aux { id, value: Some(spent.to_wire().encode_to_vec().into()) },
         Answer::Since { id, number: LOW },
         Answer::Pending { id, number: LOW, decision: TOKEN },
-        Answer::Delivered { id, records: vec![(LOW, record())], upto: HIGH },
+        Answer::Delivered { id, records: [(LOW, record())].into_iter().collect(), upto: HIGH },
         Answer::Closing { reason: "reason".into() },
     ];
     let refusals = [Full, Busy, SessionExpired, TooOld, WindowFull, Conflict, Unsupported, StorageFailed, NotReady];
@@ -362,7 +364,7 @@ fn answers() -> Vec<Answer> {
         Failure::Metadata("g".into()),
         Failure::NotReady("h".into()),
     ];
-    answers.extend(failures.map(|why| Answer::Failed { id, why }));
+    answers.extend(failures.map(|why| Answer::failed(id, why)));
     answers
 }
 
@@ -391,6 +393,19 @@ fn check_frames<M: Message + PartialEq + Debug>(golden: &str, messages: &[M]) {
     check(golden, messages, encode, only_message);
 }
 
+fn from_hex(line: &str) -> BytesMut {
+    (0..line.len()).step_by(2).map(|at| u8::from_str_radix(&line[at..at + 2], 16).unwrap()).collect()
+}
+
+fn check_runs(golden: &str, messages: &[NodeMessage]) {
+    let encode = |message: &_, out: &mut _| assert_eq!(encode_run(std::slice::from_ref(message), out), 1);
+    check(golden, messages, encode, |bytes| {
+        let mut run = Vec::new();
+        decode_runs(&bytes.freeze(), &mut run).unwrap();
+        run.remove(0)
+    });
+}
+
 fn only_message<M: Message>(mut bytes: BytesMut) -> M {
     let mut messages = Vec::new();
     M::decode(split_frame(&mut bytes, limits::MAX_FRAME_BYTES).unwrap().unwrap(), &mut messages).unwrap();
@@ -400,10 +415,10 @@ fn only_message<M: Message>(mut bytes: BytesMut) -> M {
 
 #[test]
 fn messages_between_nodes_keep_their_bytes() {
-    let encode = |run: &Vec<NodeMessage>, out: &mut BytesMut| assert_eq!(encode_node_messages(run, out), run.len());
+    let encode = |run: &Vec<NodeMessage>, out: &mut BytesMut| assert_eq!(encode_run(run, out), run.len());
     check(include_str!("golden/nodes.hex"), &node_runs(), encode, |bytes| {
         let mut run = Vec::new();
-        decode_node_messages(&bytes.freeze(), &mut run).unwrap();
+        decode_runs(&bytes.freeze(), &mut run).unwrap();
         run
     });
 }
@@ -420,120 +435,85 @@ fn requests_keep_their_bytes() {
 
 #[test]
 fn answers_keep_their_bytes() {
-    check_frames(include_str!("golden/answers.hex"), &answers());
+    check_frames(include_str!("golden/answers_with_codes.hex"), &answers());
+    // The same without codes, and with a delivery that is no block, as a large one is sent.
+    let decode = |line| only_message::<Answer>(from_hex(line));
+    assert_eq!(Vec::from_iter(include_str!("golden/answers.hex").lines().map(decode)), answers());
 }
 
 #[test]
-fn a_request_for_more_state_keeps_its_bytes_and_is_omitted_without_its_capability() {
-    let message = internal::PeerMessage::NextState { copy: 4 };
-    let run = [internal::NodeMessage::Peer { shard: ShardId(1), from: ReplicaId(2), to: ReplicaId(3), message }];
+fn a_request_for_more_state_keeps_its_bytes() {
+    let message = PeerMessage::NextState { copy: 4 };
+    let run = [NodeMessage::Peer { shard: ShardId(1), from: ReplicaId(2), to: ReplicaId(3), message }];
     let mut out = BytesMut::new();
-    assert_eq!((encode_run(&run, Capabilities::REFILL, &mut out), out.len()), (1, 0));
-    encode_run(&run, Capabilities::PACED_STATE, &mut out);
+    encode_run(&run, &mut out);
     assert!(out.windows(3).any(|field| field == [0x80, 0x01, 4]), "{out:?}");
     let mut decoded = Vec::new();
-    decode_runs(&out.freeze(), Capabilities::PACED_STATE, &mut decoded).unwrap();
+    decode_runs(&out.freeze(), &mut decoded).unwrap();
     assert_eq!(decoded, run);
 }
 
 #[test]
-fn a_predecessor_keeps_its_bytes_and_is_omitted_without_its_capability() {
+fn a_predecessor_keeps_its_bytes() {
     let token = Token { shard: ShardId(1), session: SessionId { epoch: Epoch(2), lsn: Lsn(3) }, seq: 4 };
-    let message = internal::PeerMessage::Predecessor { token };
-    let run = [internal::NodeMessage::Peer { shard: ShardId(1), from: ReplicaId(2), to: ReplicaId(3), message }];
+    let message = PeerMessage::Predecessor { token };
+    let run = [NodeMessage::Peer { shard: ShardId(1), from: ReplicaId(2), to: ReplicaId(3), message }];
     let mut out = BytesMut::new();
-    assert_eq!((encode_run(&run, Capabilities::REFILL, &mut out), out.len()), (1, 0));
-    encode_run(&run, Capabilities::PULL_ORDER, &mut out);
+    encode_run(&run, &mut out);
     assert!(out.ends_with(&[0x8a, 0x01, 8, 8, 1, 16, 2, 24, 3, 32, 4]), "{out:?}");
     let mut decoded = Vec::new();
-    decode_runs(&out.freeze(), Capabilities::PULL_ORDER, &mut decoded).unwrap();
+    decode_runs(&out.freeze(), &mut decoded).unwrap();
     assert_eq!(decoded, run);
 }
 
 #[test]
-fn refills_keep_their_bytes_and_are_omitted_without_their_capability() {
-    use internal::RefillMessage::{Chunk, End, Next, Offer, Start};
+fn refills_keep_their_bytes() {
+    use crate::refill::RefillMessage::{Chunk, End, Next, Offer, Start};
     let start = Start { upto: Lsn(5), ranges: vec![(Color(6), SeqNum::from_raw(7), SeqNum::from_raw(8))] };
     let messages = [Offer, start, Chunk("ab".into()), Next, End].map(|message| {
-        let message = internal::PeerMessage::Refill { copy: 4, message };
-        vec![internal::NodeMessage::Peer { shard: ShardId(1), from: ReplicaId(2), to: ReplicaId(3), message }]
+        let message = PeerMessage::Refill { copy: 4, message };
+        NodeMessage::Peer { shard: ShardId(1), from: ReplicaId(2), to: ReplicaId(3), message }
     });
-    let encode = |run: &Vec<_>, out: &mut BytesMut| {
-        assert_eq!((encode_run(run, Capabilities::NONE, out), out.len()), (1, 0));
-        encode_run(run, Capabilities::REFILL, out);
-    };
-    check(include_str!("golden/refill.hex"), &messages, encode, |bytes| {
-        let mut run = Vec::new();
-        decode_runs(&bytes.freeze(), Capabilities::REFILL, &mut run).unwrap();
-        run
-    });
+    check_runs(include_str!("golden/refill.hex"), &messages);
 }
 
 #[test]
-fn offers_and_notices_keep_their_bytes_with_and_without_their_capability() {
+fn offers_and_notices_keep_their_bytes() {
     let (shard, member, leader) = (SHARD, ReplicaId(4), incarnation(1));
     let mut messages = Vec::new();
-    for message in [Offer::Open, Offer::Closed].map(internal::ToLeader::Offer) {
-        messages.push(internal::NodeMessage::ToLeader {
-            shard,
-            from: member,
-            message: LeaderEnvelope { leader, message },
-        });
+    for message in [Offer::Open, Offer::Closed].map(ToLeader::Offer) {
+        messages.push(NodeMessage::ToLeader { shard, from: member, message: LeaderEnvelope { leader, message } });
     }
     let quiet = Reporting::Quiet { anchor: ReplicaId(5) };
     let notices = [Notice::Report(Reporting::Eager), Notice::Report(quiet), Notice::Digests(vec![(Lsn(6), u64::MAX)])];
-    for message in notices.map(internal::ToMember::Notice) {
-        messages.push(internal::NodeMessage::ToMember {
-            shard,
-            to: member,
-            message: LeaderEnvelope { leader, message },
-        });
+    for message in notices.map(ToMember::Notice) {
+        messages.push(NodeMessage::ToMember { shard, to: member, message: LeaderEnvelope { leader, message } });
     }
-    for (golden, agreed) in [
-        (include_str!("golden/fast_path.hex"), Capabilities::FAST_PATH_MESSAGES),
-        (include_str!("golden/fast_path_legacy.hex"), Capabilities::NONE),
-    ] {
-        let encode = |message: &_, out: &mut _| assert_eq!(encode_run(std::slice::from_ref(message), agreed, out), 1);
-        check(golden, &messages, encode, |bytes| {
-            let (bytes, mut run) = (bytes.freeze(), Vec::new());
-            decode_runs(&bytes, agreed, &mut run).unwrap();
-            assert_eq!(decode_runs(&bytes, Capabilities::NONE, &mut Vec::new()).is_ok(), agreed == Capabilities::NONE);
-            run.remove(0)
-        });
-    }
+    check_runs(include_str!("golden/fast_path.hex"), &messages);
 }
 
 #[test]
 fn a_search_by_time_keeps_its_bytes() {
     let (time, upto) = (UnixNanos::from_raw(2), SeqNum::from_raw(4));
-    let request = internal::Request::SeekTime { id: 1, color: Color(3), time, upto };
+    let request = Request::SeekTime { id: 1, color: Color(3), time, upto };
     check_frames(include_str!("golden/seek_time.hex"), &[request]);
 }
 
 #[test]
-fn releases_keep_their_bytes_and_need_their_capability() {
+fn releases_keep_their_bytes() {
     let requests = [
-        internal::Request::ReleaseTags { id: 1, color: COLOR, tags: vec![tag()], upto: LOW },
-        internal::Request::TagSlot { id: 2, color: COLOR, tag: tag() },
+        Request::ReleaseTags { id: 1, color: COLOR, tags: vec![tag()], upto: LOW },
+        Request::TagSlot { id: 2, color: COLOR, tag: tag() },
     ];
     let (shard, member, leader) = (SHARD, ReplicaId(4), incarnation(1));
     let release = quota::Release { ask: 5, color: COLOR, tags: vec![tag()], checked_at: Lsn(6) };
-    let release = LeaderEnvelope { leader, message: internal::ToLeader::Release(release) };
-    let outcome = internal::ToMember::ReleaseOutcome { ask: 5, is_written: true, last: Lsn(7) };
+    let release = LeaderEnvelope { leader, message: ToLeader::Release(release) };
+    let outcome = ToMember::ReleaseOutcome { ask: 5, is_written: true, last: Lsn(7) };
     let messages = [
-        internal::NodeMessage::ToLeader { shard, from: member, message: release },
-        internal::NodeMessage::ToMember { shard, to: member, message: LeaderEnvelope { leader, message: outcome } },
+        NodeMessage::ToLeader { shard, from: member, message: release },
+        NodeMessage::ToMember { shard, to: member, message: LeaderEnvelope { leader, message: outcome } },
     ];
-    let encode = |message: &_, out: &mut BytesMut| {
-        encode_run(std::slice::from_ref(message), Capabilities::NONE, out);
-        assert!(out.is_empty());
-        encode_run(std::slice::from_ref(message), Capabilities::TAG_RELEASE, out);
-    };
-    check(include_str!("golden/release.hex"), &messages, encode, |bytes| {
-        let mut run = Vec::new();
-        decode_runs(&bytes.freeze(), Capabilities::TAG_RELEASE, &mut run).unwrap();
-        run.remove(0)
-    });
+    check_runs(include_str!("golden/release.hex"), &messages);
     check_frames(include_str!("golden/release_requests.hex"), &requests);
 }
 
@@ -541,113 +521,125 @@ fn releases_keep_their_bytes_and_need_their_capability() {
 fn removals_keep_their_bytes() {
     let ranges: Vec<_> = std::iter::once(SeqNum::from_raw(5)..SeqNum::from_raw(7)).collect();
     let requests = [
-        internal::Request::Remove { id: 1, color: Color(3), ranges: ranges.clone() },
-        internal::Request::RemovedExtents { id: 2, color: Color(3) },
+        Request::Remove { id: 1, color: Color(3), ranges: ranges.clone() },
+        Request::RemovedExtents { id: 2, color: Color(3) },
     ];
     check_frames(include_str!("golden/removal_requests.hex"), &requests);
     check_frames(
         include_str!("golden/removed_extents.hex"),
-        &[internal::Answer::RemovedExtents {
-            id: 2,
-            extents: ranges.clone(),
-            trimmed_holes: vec![],
-            tag_trimmed: vec![],
-        }],
+        &[Answer::RemovedExtents { id: 2, extents: ranges.clone(), trimmed_holes: vec![], tag_trimmed: vec![] }],
     );
     check_frames(
         include_str!("golden/tag_trimmed_extents.hex"),
-        &[internal::Answer::RemovedExtents { id: 2, extents: vec![], trimmed_holes: vec![], tag_trimmed: ranges }],
+        &[Answer::RemovedExtents { id: 2, extents: vec![], trimmed_holes: vec![], tag_trimmed: ranges }],
     );
 }
 
 #[test]
 fn producer_states_keep_their_bytes() {
     let tag = Tag::new("a").unwrap();
-    let request = internal::Request::ProducerState { id: 1, color: Color(3), tag: tag.clone() };
+    let request = Request::ProducerState { id: 1, color: Color(3), tag: tag.clone() };
     check_frames(include_str!("golden/producer_state_request.hex"), &[request]);
-    let answers =
-        [Some((tag, SeqNum::from_raw(5))), None].map(|state| internal::Answer::ProducerState { id: 1, state });
+    let answers = [Some((tag, SeqNum::from_raw(5))), None].map(|state| Answer::ProducerState { id: 1, state });
     check_frames(include_str!("golden/producer_state.hex"), &answers);
 }
 
 #[test]
 fn stable_points_keep_their_bytes() {
     let (tag, n) = (Tag::new("a").unwrap(), SeqNum::from_raw);
-    let request =
-        internal::Request::Stable { id: 1, color: Color(3), from: n(2), tag: Some(tag.clone()), wait_micros: 4 };
+    let request = Request::Stable { id: 1, color: Color(3), from: n(2), tag: Some(tag.clone()), wait_micros: 4 };
     check_frames(include_str!("golden/stable_request.hex"), &[request]);
     let held =
         Stable { end: n(9), hold: Some((tag, n(8))), trim_point: Some(n(0)), holes: vec![n(2)..n(3), n(4)..n(6)] };
-    let answers = [held, Stable::default()].map(|stable| internal::Answer::Stable { id: 1, stable: Box::new(stable) });
+    let answers = [held, Stable::default()].map(|stable| Answer::Stable { id: 1, stable: Box::new(stable) });
     check_frames(include_str!("golden/stable.hex"), &answers);
 }
 
 #[test]
-fn lost_records_keep_their_bytes_and_are_a_failure_without_the_capability() {
-    let lost = [internal::Answer::Lost { id: 2, numbers: SeqNum::from_raw(5)..SeqNum::from_raw(7), why: "a".into() }];
-    let encode = |_: &internal::Answer, out: &mut BytesMut| Message::encode_for(&lost, Capabilities::ALL, out).unwrap();
-    check(include_str!("golden/lost.hex"), &lost, encode, only_message);
-    let mut older = BytesMut::new();
-    Message::encode(&lost, &mut older).unwrap();
-    assert_eq!(only_message::<Answer>(older), Answer::Failed { id: 2, why: Failure::Unreadable("a".into()) });
+fn lost_records_keep_their_bytes() {
+    let lost = [Answer::Lost { id: 2, numbers: SeqNum::from_raw(5)..SeqNum::from_raw(7), why: "a".into() }];
+    check_frames(include_str!("golden/lost.hex"), &lost);
 }
 
 #[test]
 fn failure_codes_keep_their_bytes_and_override_the_text() {
     let why = Failure::NotReady("a".into());
-    let failed = |code| internal::Answer::Failed { id: 1, code, why: why.clone() };
+    let failed = |code| Answer::Failed { id: 1, code, why: why.clone() };
     let answers = [
         failed(FailureCode::NotReady),
         failed(FailureCode::NoReplica),
-        internal::Answer::Closing { reason: "b".into() },
-        internal::Answer::AppendNotice(AppendNotice { color: COLOR, why: AccessRefusal::OverLimit.text("c") }),
+        Answer::Closing { reason: "b".into() },
+        Answer::AppendNotice(AppendNotice { color: COLOR, why: AccessRefusal::OverLimit.text("c") }),
     ];
-    let encode = |answer: &internal::Answer, out: &mut BytesMut| {
-        Message::encode_for(std::slice::from_ref(answer), Capabilities::FAILURE_CODES, out).unwrap();
-    };
-    check(include_str!("golden/failure_codes.hex"), &answers, encode, only_message);
+    check_frames(include_str!("golden/failure_codes.hex"), &answers);
 
     let mut unknown_code = BytesMut::new();
-    encode(&answers[1], &mut unknown_code);
+    Answer::encode(&answers[1..2], &mut unknown_code).unwrap();
     *unknown_code.last_mut().unwrap() = 127;
-    assert_eq!(only_message::<internal::Answer>(unknown_code), answers[0]);
+    assert_eq!(only_message::<Answer>(unknown_code), answers[0]);
 }
 
 #[test]
 fn the_messages_for_clones_keep_their_bytes() {
     let (shard, member) = (ShardId(1), ReplicaId(4));
-    let request = internal::Request::OpenSession { id: 1, shard, nonce: Uuid::nil(), early: true };
+    let request = Request::OpenSession { id: 1, shard, nonce: Uuid::nil(), early: true };
     check_frames(include_str!("golden/early_session.hex"), &[request]);
 
     let token = Token { shard, session: SESSION, seq: 3 };
-    let shared = internal::Answer::SessionShared { token, member, why: AppendRefusal::Conflict };
-    let encode = |answer: &internal::Answer, out: &mut BytesMut| {
-        Message::encode_for(std::slice::from_ref(answer), Capabilities::FAILURE_CODES, out).unwrap();
-    };
-    check(
-        include_str!("golden/clones.hex"),
-        &[shared, internal::Answer::NotStored { token, member }],
-        encode,
-        only_message,
-    );
+    let shared = Answer::SessionShared { token, member, why: AppendRefusal::Conflict };
+    check_frames(include_str!("golden/clones.hex"), &[shared, Answer::NotStored { token, member }]);
 
-    let message = LeaderEnvelope { leader: incarnation(1), message: internal::ToMember::CompareTimes };
-    let agreed = Capabilities::COMPARE_TIMES;
-    let encode = |message: &_, out: &mut _| assert_eq!(encode_run(std::slice::from_ref(message), agreed, out), 1);
-    check(
-        include_str!("golden/compare_times.hex"),
-        &[internal::NodeMessage::ToMember { shard, to: member, message }],
-        encode,
-        |bytes| {
-            let mut run = Vec::new();
-            decode_runs(&bytes.freeze(), agreed, &mut run).unwrap();
-            run.remove(0)
-        },
-    );
+    let message = LeaderEnvelope { leader: incarnation(1), message: ToMember::CompareTimes };
+    check_runs(include_str!("golden/compare_times.hex"), &[NodeMessage::ToMember { shard, to: member, message }]);
 }
 
 #[test]
-fn internal_requests_have_the_released_bytes() {
-    let requests: Vec<_> = requests().into_iter().map(internal::Request::from).collect();
-    check_frames(include_str!("golden/requests.hex"), &requests);
+fn a_partial_report_keeps_its_bytes() {
+    let message = ToParent::Sealed { by: incarnation(50), nth: 4, colors: color_ends(), missing: [SHARD].into() };
+    let message = PositionEnvelope { from: incarnation(30), to: Some(incarnation(40)), message };
+    check_runs(include_str!("golden/partial_report.hex"), &[NodeMessage::Up { to: Position(1), message }]);
+}
+
+#[test]
+fn embedded_requests_keep_their_bytes() {
+    let (id, color) = (1, COLOR);
+    let announce = QuotaRequest::Announce { records: 2, bytes: 3, is_forced: true };
+    let requests = [
+        Request::Bind { shard: SHARD },
+        Request::SpentTags { id, color },
+        Request::Stats { id, color, upto: LOW },
+        Request::DeleteColor { id, color },
+        Request::Shard { id, request: Box::new(ShardRequest { shard: SHARD, ask: Ask::Release(2) }) },
+        Request::Locate { id, color },
+        Request::Operation { id, json: "{}".into() },
+        Request::Access { id, request: AccessRequest::Authenticate("a".into()) },
+        Request::Access { id, request: AccessRequest::Administer("b".into()) },
+        Request::Quota { id, color, request: announce },
+        Request::Labels { id, request: Box::new(LabelRequest::Get(color)) },
+        Request::CheckExtensions { id },
+    ];
+    check_frames(include_str!("golden/embedded_requests.hex"), &requests);
+}
+
+#[test]
+fn embedded_replies_keep_their_bytes() {
+    let (id, color) = (1, COLOR);
+    let tally = Tally { records: 2, bytes: 3, first: Some((LOW, None)), last: Some((HIGH, UnixNanos::from_raw(5))) };
+    let labels = LabelReply { is_replaced: true, next: None, colors: vec![(color, [("a".into(), "b".into())].into())] };
+    let pairs = [
+        (Request::Stats { id, color, upto: LOW }, Answer::Stats { id, report: StatsReport::Counted(tally) }),
+        (Request::Stats { id, color, upto: LOW }, Answer::Stats { id, report: StatsReport::Counting(LOW) }),
+        (
+            Request::SpentTags { id, color },
+            Answer::SpentTags { id, spent: SpentTags { point: LOW, tags: vec![tag()] } },
+        ),
+        (Request::Quota { id, color, request: QuotaRequest::Tags }, Answer::Quota { id, count: 4 }),
+        (Request::Labels { id, request: Box::new(LabelRequest::Get(color)) }, Answer::Labels { id, reply: labels }),
+    ];
+    let golden = Vec::from_iter(include_str!("golden/embedded_replies.hex").lines());
+    assert_eq!(golden.len(), pairs.len());
+    for ((request, reply), line) in pairs.into_iter().zip(golden) {
+        let encode = |reply: &_, out: &mut _| Answer::encode(std::slice::from_ref(reply), out).unwrap();
+        check(line, &[reply], encode, |bytes| only_message::<Answer>(bytes).in_reply_to(&request));
+    }
 }

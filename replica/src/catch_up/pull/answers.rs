@@ -4,8 +4,8 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use flexlog_planted::planted_bug;
-use flexlog_protocol::internal::PeerMessage;
 use flexlog_protocol::limits::COMPLETION_DELAY_MICROS;
+use flexlog_protocol::peer::PeerMessage;
 use flexlog_protocol::{Append, Assign, Color, Guard, ReplicaId, SeqNum, Token, mark};
 
 use super::{MAX_RETRIED, Pull, Puller, RETRY_MICROS, Unavailable};

@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use flexlog_protocol::internal::PeerMessage;
+use flexlog_protocol::peer::PeerMessage;
 use flexlog_protocol::{ReplicaId, Time, Token};
 use rustc_hash::FxHashSet;
 

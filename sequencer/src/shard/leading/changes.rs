@@ -4,8 +4,7 @@
 use std::cmp::Reverse;
 
 use flexlog_protocol::fast_path::PROBE_ROUND;
-use flexlog_protocol::internal::ToMember;
-use flexlog_protocol::peer::SealReport;
+use flexlog_protocol::peer::{SealReport, ToMember};
 use flexlog_protocol::{Assign, Body, Lsn, ReplicaId, SessionId, limit, mark};
 
 use super::{Leading, Stage};

@@ -8,8 +8,7 @@
 use std::collections::BTreeMap;
 
 use flexlog_planted::planted_bug;
-use flexlog_protocol::internal::ToMember;
-use flexlog_protocol::peer::{Range, Staged};
+use flexlog_protocol::peer::{Range, Staged, ToMember};
 use flexlog_protocol::transfer::{Command, Finish, HOLD_MICROS, Phase, PhaseChange, Placement};
 use flexlog_protocol::{Body, Color, Lsn, Note, Time, Token, mark};
 use rustc_hash::FxHashMap;

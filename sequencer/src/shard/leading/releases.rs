@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use flexlog_protocol::internal::ToMember;
+use flexlog_protocol::peer::ToMember;
 use flexlog_protocol::quota::Release;
 use flexlog_protocol::transfer::{Command, Phase, TagState};
 use flexlog_protocol::{Body, Color, Tag, Time};

@@ -189,7 +189,7 @@ fn numbers_that_were_imported_before_a_failover_do_not_hold_back_the_stable_mark
     });
     assert!(!rig.refuses(finish(WIDE, 5, n(1, 4), n(1, 9))));
     let colors = vec![ColorEnd::narrow(WIDE, n(1, 9), true)];
-    assert_eq!(rig.seal(4)[0], Output::Parent(ToParent::Sealed { by: by(4), nth: 0, colors }));
+    assert_eq!(rig.seal(4)[0], Output::Parent(ToParent::Sealed { by: by(4), nth: 0, colors, missing: [].into() }));
 }
 
 #[test]

@@ -169,7 +169,7 @@ impl World {
             }
             return Ok(());
         }
-        if sealed != Some(leader) {
+        if sealed != Some(leader) || message == ToMember::CompareTimes {
             return Ok(());
         }
         let member = &mut self.shards[at].members[place];
@@ -220,6 +220,9 @@ impl World {
                 self.coverage.tails += 1;
             }
             ToMember::Seal
+            | ToMember::CompareTimes
+            | ToMember::Notice(_)
+            | ToMember::ReleaseOutcome { .. }
             | ToMember::Conflict { .. }
             | ToMember::SessionRefused { .. }
             | ToMember::Refused(_)

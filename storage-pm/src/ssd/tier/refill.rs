@@ -7,7 +7,7 @@ mod ranges;
 mod reader;
 mod writer;
 
-use flexlog_protocol::internal::{Chunks, CopyRange};
+use flexlog_protocol::refill::{Chunks, CopyRange};
 use parking_lot::MutexGuard;
 
 use super::Tier;

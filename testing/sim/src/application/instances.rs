@@ -141,7 +141,7 @@ impl World {
     /// Gives a new append a unique time, and sometimes the bytes of a twin's append at the same index.
     pub(super) fn vary_among_twins(&mut self, one: &mut Submitted) {
         let (at, nth) = one.origin;
-        if self.kind.compares_times && self.chooser.one_in(2) {
+        if !self.kind.is_upgrading && self.chooser.one_in(2) {
             let mut others = self.twins(at).filter_map(|twin| twin.submitted.get(nth));
             let is_in_use =
                 |other: &Submitted| self.config.faults && self.shape.shards[other.shard].colors.contains(&other.color);
@@ -205,11 +205,8 @@ impl World {
         let mut clones = Vec::new();
         for at in self.living_applications().collect::<Vec<_>>() {
             self.thaw(at, Clocks::Both)?;
-            match (self.applications[at].family, self.applications[at].is_current) {
-                (None, _) => {}
-                // Clones of an earlier release are promised no progress.
-                (Some(_), false) => self.vanish(at),
-                (Some(_), true) => clones.push(at),
+            if self.applications[at].family.is_some() {
+                clones.push(at);
             }
         }
         self.disconnect_all(|owner| matches!(owner, Owner::Application(at) if clones.contains(&at)));
@@ -260,7 +257,6 @@ impl World {
         self.living_applications().collect::<Vec<_>>().into_iter().for_each(|at| self.vanish(at));
         let original = self.applications.len();
         self.add_application();
-        self.applications[original].is_current = true;
         self.serve_applications(&[original], 1)?;
 
         let snapshot = self.take_snapshot(original);

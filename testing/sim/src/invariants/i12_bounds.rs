@@ -1,13 +1,12 @@
 //! I12: memory, staged bytes, queues and sessions are bounded; at the bound the sender is told to wait; nothing is
 //! dropped in silence.
 
-use flexlog_engine::internal::Message;
+use flexlog_engine::Message;
 use flexlog_protocol::Token;
 use flexlog_protocol::api::{Answer, AppendRequest};
 use flexlog_protocol::limits::{MAX_SESSIONS, MAX_STAGED_TOKENS};
 use flexlog_protocol::media::LogStore;
-use flexlog_replica::internal::Input;
-use flexlog_replica::{ConnId, Summary};
+use flexlog_replica::{ConnId, Input, Summary};
 use flexlog_sequencer::{MAX_UNCOMMITTED_ENTRIES, Status};
 
 use super::{Checked, Invariant, Violation, check};
@@ -33,7 +32,7 @@ pub(crate) fn told(
         let heard = history.ledgers[member].knows(token)
             // A log that lost its end may have appends staged again.
             || matches!(engine.members()[0].store().read_staged(token), Ok(Some(_)))
-            || engine.queued_internal().iter().any(has_no_room)
+            || engine.queued().iter().any(has_no_room)
             || answers.iter().any(|(_, answer)| speaks_of(answer, token));
         check(heard, I12, || format!("member {member} dropped {token} and told nobody"))?;
     }

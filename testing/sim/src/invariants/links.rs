@@ -1,13 +1,11 @@
 //! A link delivers every message once, in order and as it was sent; or it tells its sender of a loss, and that only
-//! where the receiver is another process or has forgotten the stream. Messages that have no legacy
-//! encoding must arrive if both ends have their capability, and must not otherwise.
+//! where the receiver is another process or has forgotten the stream.
 
 use std::collections::VecDeque;
 use std::fmt::Display;
 
-use flexlog_protocol::internal::NodeMessage;
 use flexlog_protocol::link::Welcomed;
-use flexlog_protocol::wire::Capabilities;
+use flexlog_protocol::peer::NodeMessage;
 use uuid::Uuid;
 
 use super::{Invariant, Violation, check};
@@ -18,22 +16,11 @@ pub(crate) struct Sent {
     under_way: VecDeque<NodeMessage>,
     /// The process that knows the stream.
     receiver: Option<Uuid>,
-    agreed: Option<Capabilities>,
 }
 
 impl Sent {
     pub(crate) fn sends(&mut self, message: NodeMessage) {
-        let needs = message.needs();
-        if needs == Capabilities::FAST_PATH_MESSAGES || self.agreed.is_none_or(|agreed| agreed.has(needs)) {
-            self.under_way.push_back(message);
-        }
-    }
-
-    pub(crate) fn agrees_on(&mut self, agreed: Capabilities) {
-        self.agreed = Some(agreed);
-        for message in std::mem::take(&mut self.under_way) {
-            self.sends(message);
-        }
+        self.under_way.push_back(message);
     }
 
     pub(crate) fn arrives(&mut self, message: &NodeMessage) -> Result<(), Violation> {

@@ -17,7 +17,6 @@ pub(crate) mod i09_old_incarnations;
 pub(crate) mod i10_recovery;
 pub(crate) mod i12_bounds;
 pub(crate) mod i13_in_their_order;
-pub(crate) mod i14_durable_gets_its_number;
 pub(crate) mod i15_moves_keep_everything;
 pub(crate) mod i16_cuts_are_consistent;
 pub(crate) mod i17_positions_are_not_reused;
@@ -67,8 +66,6 @@ pub enum Invariant {
     Bounds,
     /// I13: a session's appends to a color are numbered in their order.
     InTheirOrder,
-    /// I14: an append is reported as durable only with its number.
-    DurableGetsItsNumber,
     /// I15: a move keeps every record under its number, invents none, and the color goes on above all of them.
     MovesKeepEverything,
     /// I16: a cut is a state that the cluster could have been in, and its records stay readable.
@@ -126,7 +123,6 @@ impl fmt::Display for Invariant {
             Self::Recovery => "I10 (recovery)",
             Self::Bounds => "I12 (bounds)",
             Self::InTheirOrder => "I13 (in their order)",
-            Self::DurableGetsItsNumber => "I14 (durable gets its number)",
             Self::MovesKeepEverything => "I15 (moves keep everything)",
             Self::CutsAreConsistent => "I16 (cuts are consistent)",
             Self::SpaceIsReclaimed => "I18 (space is reclaimed)",

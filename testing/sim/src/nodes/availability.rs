@@ -10,7 +10,6 @@ use super::{Ending, NodeFault, State};
 use crate::client::Client;
 use crate::invariants::Checked;
 use crate::invariants::i25_majority_stays_available::{self as i25, Claims};
-use crate::versions::Versions;
 use crate::world::{Owner, World};
 
 /// Short enough that no leader takes a step for a pause of its own.
@@ -44,7 +43,7 @@ struct Probe {
 impl World {
     /// Checks I25 on a cluster that has converged, and lets it converge again.
     pub(crate) fn check_availability(&mut self) -> Checked {
-        if !self.config.nodes || self.kind.versions < Versions::New || !self.can_spare_a_node() {
+        if !self.config.nodes || !self.kind.fast_path || !self.can_spare_a_node() {
             return Ok(());
         }
         let mut faults = Degradation::ALL.map(LastingFault::Degraded).to_vec();

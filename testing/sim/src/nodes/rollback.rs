@@ -9,9 +9,8 @@ use std::sync::Arc;
 
 use flexlog_engine::{Claimed, Event, PositionConfig, ShardConfig};
 use flexlog_protocol::api::{Answer, AppendRequest, Request};
-use flexlog_protocol::internal::NodeMessage;
 use flexlog_protocol::media::{LogStore, Query};
-use flexlog_protocol::peer::Peer;
+use flexlog_protocol::peer::{NodeMessage, Peer};
 use flexlog_protocol::{
     Append, Color, Epoch, Incarnation, Position, Record, SeqNum, SessionId, ShardId, Time, Token, View, ViewNumber,
     limits,
@@ -196,7 +195,7 @@ impl Shard {
                 self.restart(&[])?;
             }
             let nonce = self.chooser.uuid();
-            self.request(self.leader, Request::OpenSession { id: 1, shard: SHARD, nonce });
+            self.request(self.leader, Request::OpenSession { id: 1, shard: SHARD, nonce, early: false });
             self.run_until("a session opens", |shard| shard.session.is_some() && shard.is_settled())?;
             let session = self.session.take().unwrap_or_default();
             for seq in 1..=self.chooser.between(1, 6) {
@@ -265,7 +264,7 @@ impl Shard {
             Peer::Position(_) => self.leader,
         };
         if let Some(member) = self.machines[to].up_mut() {
-            member.engine.remote_internal(message);
+            member.engine.remote(message);
         }
         true
     }
@@ -280,7 +279,7 @@ impl Shard {
                 }
             }
         }
-        for (_, messages) in engine.remote_messages_internal() {
+        for (_, messages) in engine.remote_messages() {
             self.links[node].extend(messages.drain(..));
         }
         let events = engine.take_events();

@@ -1,6 +1,6 @@
 //! Executions of appends to several colors: who decides, who comes late, and who dies in between.
 
-use flexlog_protocol::internal::{NodeMessage, ToLeader};
+use flexlog_protocol::peer::{NodeMessage, ToLeader};
 use flexlog_protocol::{Body, Color, Note, Token};
 
 use super::{Checked, Cluster, Play, Scenario};

@@ -21,8 +21,8 @@ mod tree;
 
 use std::fmt;
 
-use flexlog_protocol::internal::{NodeMessage, ToLeader, ToMember};
 use flexlog_protocol::limits::SESSION_IDLE_MICROS;
+use flexlog_protocol::peer::{NodeMessage, ToLeader, ToMember};
 use flexlog_protocol::{Body, Color, Entry, Epoch};
 use flexlog_sequencer::LeaderPhase;
 use flexlog_storage_pm::device::Fences;
@@ -35,7 +35,6 @@ use crate::machine::member_of;
 use crate::net::{Cut, Endpoint, Sites, Stream};
 use crate::positions::Sequencer;
 use crate::shape::Shape;
-use crate::versions::Versions;
 use crate::world::{Action, World};
 use crate::{Config, Happened};
 
@@ -196,7 +195,7 @@ impl Play<'_> {
                 // A connection that gets nothing through for so long is given up, as a node's is.
                 let cuts = self.world.net.cuts.clone();
                 self.world.silence(|from, to| cuts.iter().any(|cut| cut.separates(from.site(), to.site())));
-            } else if n % (BREATH / 5) == 0 && n <= 4 * BREATH && self.world.kind.versions != Versions::Old {
+            } else if n % (BREATH / 5) == 0 && n <= 4 * BREATH && self.world.kind.fast_path {
                 // The fast path delays syncs and pulls. All these steps together are shorter than any timeout.
                 self.world.pass(5_000)?;
             } else if n % (BREATH / 5) == 0 && n > PATIENCE / 2 {
@@ -255,12 +254,11 @@ impl Play<'_> {
         Ok(())
     }
 
-    /// Has all processes run an earlier release, for a script that holds reports or syncs which the fast path omits.
+    /// Turns the fast path off, for a script that holds reports or syncs which it omits.
     /// It must come before the first event.
     fn without_fast_path(&mut self) {
         let kind = &mut self.world.kind;
-        kind.versions = Versions::Old;
-        kind.compares_times = false;
+        kind.fast_path = false;
         kind.compression = 0;
     }
 

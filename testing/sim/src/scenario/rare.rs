@@ -145,7 +145,7 @@ fn view_grows_after_an_expiry(play: &mut Play<'_>) -> Checked {
     play.begin_quietly()?;
     play.world.loses(2)?;
     play.world.go_on_without(&[2])?;
-    play.add_old_application()?;
+    play.add_application()?;
     play.world.end_session()?;
     play.world.rest()?;
     (0..2).try_for_each(|_| play.world.wait(JOIN_MICROS))?;

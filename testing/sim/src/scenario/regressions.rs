@@ -1,7 +1,7 @@
 //! Executions that once broke an invariant. Only their scripts send requests.
 
-use flexlog_protocol::internal::{NodeMessage, PeerMessage};
 use flexlog_protocol::media::LogStore;
+use flexlog_protocol::peer::{NodeMessage, PeerMessage};
 use flexlog_protocol::{Color, Condition, Record, SeqNum};
 use flexlog_storage_pm::ssd::SimFolder;
 
@@ -13,7 +13,6 @@ use crate::machine::member_of;
 use crate::net::{Endpoint, Stream};
 use crate::probes::MAX_RUNS_PER_ENTRY;
 use crate::shape::Shape;
-use crate::versions::Versions;
 use crate::world::{Action, World};
 
 /// A leaf with one shard, below a root.
@@ -40,7 +39,7 @@ pub(super) const ALL: &[Scenario] = &[
     Scenario {
         name: "clone-repeats-a-void-token",
         execution: 36,
-        says: "an old client's clone sends the token and condition of a void append whose records are gone",
+        says: "a clone sends the token and condition of a void append whose records are gone",
         cluster: CLUSTER,
         script: clone_repeats_a_void_token,
     },
@@ -114,11 +113,10 @@ impl Play<'_> {
         Ok(worker)
     }
 
-    /// Adds application 0, of an earlier release, with an open session.
-    pub(super) fn add_old_application(&mut self) -> Checked {
+    /// Adds application 0, with an open session.
+    pub(super) fn add_application(&mut self) -> Checked {
         self.world.kind.clones = true;
         self.world.add_application();
-        self.world.applications[0].is_current = false;
         self.submit(0, "first", None)?;
         self.world.until_applications_are_done()
     }
@@ -146,7 +144,7 @@ fn staged(world: &World, at: usize) -> u64 {
 
 fn clone_takes_a_staged_token(play: &mut Play<'_>) -> Checked {
     play.begin_quietly()?;
-    play.add_old_application()?;
+    play.add_application()?;
     let snapshot = play.world.take_snapshot(0);
     play.stage_unreported()?;
     play.world.vanish(0);
@@ -162,7 +160,7 @@ fn clone_takes_a_staged_token(play: &mut Play<'_>) -> Checked {
 
 fn session_of_a_frozen_client_ends(play: &mut Play<'_>) -> Checked {
     play.begin_quietly()?;
-    play.add_old_application()?;
+    play.add_application()?;
     play.stage_unreported()?;
     play.world.freeze(0);
     play.sessions_expire()?;
@@ -171,7 +169,7 @@ fn session_of_a_frozen_client_ends(play: &mut Play<'_>) -> Checked {
 
 fn clone_repeats_a_void_token(play: &mut Play<'_>) -> Checked {
     let worker = play.begin_quietly()?;
-    play.add_old_application()?;
+    play.add_application()?;
     let snapshot = play.world.take_snapshot(0);
     // A checkpoint would keep the append's identity.
     (0..3).for_each(|member| play.wants_checkpoint(member, false));
@@ -249,7 +247,7 @@ fn segment_outlives_its_file(play: &mut Play<'_>) -> Checked {
 }
 
 fn one_way_link_at_the_controller(play: &mut Play<'_>) -> Checked {
-    play.world.kind.versions = play.world.kind.versions.max(Versions::New);
+    play.world.kind.fast_path = true;
     play.world.converge()?;
     play.world.bear_one_way_link_at_controller()
 }

@@ -1,8 +1,8 @@
 //! Executions of one shard with one leader: members die and return, learners join, leaders are replaced.
 
-use flexlog_protocol::internal::{NodeMessage, PeerMessage, ToLeader, ToMember};
 use flexlog_protocol::limits::MIN_AREA_SEGMENTS;
 use flexlog_protocol::media::LogStore;
+use flexlog_protocol::peer::{NodeMessage, PeerMessage, ToLeader, ToMember};
 use flexlog_protocol::{Assign, Body, Entry, Lsn};
 use flexlog_storage_pm::ssd::SimFolder;
 

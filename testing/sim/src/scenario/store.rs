@@ -4,8 +4,8 @@
 use std::sync::Arc;
 
 use flexlog_protocol::Append;
-use flexlog_protocol::internal::ToLeader;
 use flexlog_protocol::media::LogStore;
+use flexlog_protocol::peer::ToLeader;
 use uuid::Uuid;
 
 use super::shard::shard;

@@ -1,7 +1,6 @@
 //! Executions of a tree: roots, inner positions and leaves are replaced while grants are under way.
 
-use flexlog_protocol::internal::NodeMessage;
-use flexlog_protocol::peer::{FromParent, ToParent};
+use flexlog_protocol::peer::{FromParent, NodeMessage, ToParent};
 use flexlog_protocol::{Body, Color, Epoch, SeqNum};
 
 use super::{Checked, Cluster, Play, Scenario, assigns, brings, entries};

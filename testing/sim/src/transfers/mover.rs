@@ -218,7 +218,9 @@ impl Mover {
     async fn import(&self, shard: usize, mut runs: Vec<(Placement, Vec<Record>)>) -> Step {
         let (port, color, conn) = (&self.port, self.plan.target, self.port.conn);
         let (members, nonce) = (port.members(&[shard]).await, port.with(|world| world.chooser.uuid()).await);
-        let opened = port.call(&members, |id, _| Request::OpenSession { id, shard: shard_id(shard), nonce }).await?;
+        let opened = port
+            .call(&members, |id, _| Request::OpenSession { id, shard: shard_id(shard), nonce, early: false })
+            .await?;
         let [Answer::SessionOpened { session, .. }] = opened[..] else { return Err(Stop::GivesUp) };
         // As when a client gives up one append of several.
         if runs.len() > 1 && port.one_in(5).await {

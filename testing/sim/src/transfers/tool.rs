@@ -11,7 +11,7 @@ use std::task::{Context, Poll, Waker};
 use flexlog_protocol::api::{Answer, Request, RequestId};
 use flexlog_protocol::holes::{PackedHoles, counted};
 use flexlog_protocol::transfer::{Ask, ColorImage, Command, Image, Scope, ShardRequest};
-use flexlog_protocol::{Color, Record, SeqNum, internal};
+use flexlog_protocol::{Color, Record, SeqNum};
 use flexlog_replica::ConnId;
 
 use crate::invariants::{Checked, Violation};
@@ -181,7 +181,11 @@ impl Port {
     }
 
     async fn ask(&self, members: &[usize], ask: Ask) -> Step<Vec<Answer>> {
-        self.call(members, |id, shard| ShardRequest { shard: shard_id(shard), ask: ask.clone() }.to_request(id)).await
+        self.call(members, |id, shard| Request::Shard {
+            id,
+            request: Box::new(ShardRequest { shard: shard_id(shard), ask: ask.clone() }),
+        })
+        .await
     }
 
     /// Returns for each member whether its shard carried the command out.
@@ -218,14 +222,14 @@ impl Port {
     pub(super) async fn remove(
         &self,
         shard: usize,
-        request: impl FnOnce(&mut World, usize, RequestId) -> Option<internal::Request> + 'static,
+        request: impl FnOnce(&mut World, usize, RequestId) -> Option<Request> + 'static,
     ) -> Step {
         let conn = self.conn;
         let sent = self.with(move |world| {
             let member = world.chooser.pick(&world.history.shards[shard].view);
             let id = world.transfers.fresh_id();
             let request = request(world, member, id)?;
-            world.net.push(Stream::Request { conn, member }, Packet::InternalRequest(request));
+            world.net.push(Stream::Request { conn, member }, Packet::Request(request));
             Some(id)
         });
         let Some(id) = sent.await else { return Ok(()) };
@@ -241,7 +245,7 @@ impl Port {
             let conn = self.conn;
             self.with(move |world| {
                 let request = ShardRequest { shard: shard_id(world.history.home(member)), ask: Ask::Release(id) };
-                world.outside().request(conn, member, request.to_request(0));
+                world.outside().request(conn, member, Request::Shard { id: 0, request: Box::new(request) });
             })
             .await;
         }
@@ -253,7 +257,7 @@ impl Port {
         while from < upto {
             let answer = self.ask(&[of.member], Ask::Records { id: of.id, color, from, upto }).await?.pop();
             let Some(Answer::Delivered { records, upto: covered, .. }) = answer else { return Err(Stop::GivesUp) };
-            all.extend(records);
+            all.extend(records.to_records());
             from = covered;
         }
         Ok(all)

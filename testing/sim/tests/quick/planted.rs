@@ -31,7 +31,6 @@ fn broken_by(bug: Bug) -> &'static [Invariant] {
             &[I::StaysReadable, I::AlikeBelowStable, I::OnEveryMember, I::Mended, I::Recovery]
         }
         Bug::ReachNotTold | Bug::HolderNotFollowed | Bug::ClaimAgainDropped => &[I::Liveness],
-        Bug::CapabilitiesAssumed => &[I::Links],
         Bug::AckedWhenWritten | Bug::ResentParcelPassedOver | Bug::ResentParcelTakenTwice => &[I::Links],
         // It gives numbers again, or those who know the epoch pass it by.
         Bug::LeadsAgainInTheSameEpoch => &[I::OneNumberOneRecord, I::OldIncarnations, I::Liveness],
@@ -84,7 +83,6 @@ fn broken_by(bug: Bug) -> &'static [Invariant] {
         Bug::SweepAsksOnlyItsShard | Bug::ForgottenCommitIsAborted => &[I::AllOrNone],
         Bug::AbandonedCommitsStay => &[I::Liveness],
         Bug::DecidedAsWished | Bug::PassesWhatWaits => &[I::AllOrNone],
-        Bug::StagedAppendsReported => &[I::DurableGetsItsNumber],
         Bug::ClosesWithoutDraining | Bug::ImportsWithoutChain => &[I::MovesKeepEverything],
         Bug::RecreatedFromZero | Bug::RecreatedInOlderEpoch => &[I::PositionsAreNotReused],
         // Only scenarios take the steps that these are planted in.

@@ -90,8 +90,6 @@ const FOUND: &[(&str, Bug)] = &[
     ("checkpoint-below-what-is-taken-back", Bug::LastsNotTakenBack),
     ("decided-and-nobody-told", Bug::PassesWhatWaits),
     ("commits-what-was-given-up", Bug::DecidedAsWished),
-    ("clone-takes-a-staged-token", Bug::StagedAppendsReported),
-    ("session-of-a-frozen-client-ends", Bug::StagedAppendsReported),
     ("clone-repeats-a-void-token", Bug::CloneGetsVoidOutcome),
     ("pulls-from-two-peers", Bug::PullsOvertake),
     ("segment-outlives-its-file", Bug::RepairedDamageReturns),

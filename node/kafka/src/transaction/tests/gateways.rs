@@ -8,11 +8,10 @@ use std::thread::{self, JoinHandle};
 
 use async_trait::async_trait;
 use flexlog_client::{Client, ClientConnection, Connect, ConnectError, Dialer, Hello};
-use flexlog_protocol::internal::{Answer, Request};
-use flexlog_protocol::net::{Connection, NetError, Receiver, Sender, internal, tcp};
+use flexlog_protocol::Record;
+use flexlog_protocol::api::{Answer, Request};
+use flexlog_protocol::net::{Connection, NetError, Receiver, Sender, tcp};
 use flexlog_protocol::transaction::Note;
-use flexlog_protocol::wire::Capabilities;
-use flexlog_protocol::{Record, api};
 use flexlog_testkit::wait::PATIENCE;
 use parking_lot::{Condvar, Mutex};
 use tokio::sync::Notify;
@@ -152,7 +151,7 @@ impl Connect for Link {
         let Connection { sender, receiver, hello, peer } = tcp::connect(&self.address, hello, PATIENCE).await?;
         let sender: Box<dyn Sender<Request>> = Box::new(Requests { sender, control: Arc::clone(&self.control) });
         let receiver: Box<dyn Receiver<Answer>> = Box::new(Answers { receiver, hides_holes: self.hides_holes });
-        Ok(internal::released(Connection { sender, receiver, hello, peer }))
+        Ok(Connection { sender, receiver, hello, peer })
     }
 
     fn address(&self) -> String {
@@ -161,7 +160,7 @@ impl Connect for Link {
 }
 
 struct Requests {
-    sender: Box<dyn Sender<api::Request>>,
+    sender: Box<dyn Sender<Request>>,
     control: Arc<Control>,
 }
 
@@ -169,27 +168,23 @@ struct Requests {
 impl Sender<Request> for Requests {
     async fn send(&mut self, batch: &mut Vec<Request>) -> Result<(), NetError> {
         batch.retain(|request| self.control.admit(request));
-        internal::send(&mut *self.sender, batch).await
+        self.sender.send(batch).await
     }
 
     async fn finish(&mut self) -> Result<(), NetError> {
         self.sender.finish().await
     }
-
-    fn capabilities(&self) -> Capabilities {
-        self.sender.capabilities()
-    }
 }
 
 struct Answers {
-    receiver: Box<dyn Receiver<api::Answer>>,
+    receiver: Box<dyn Receiver<Answer>>,
     hides_holes: bool,
 }
 
 #[async_trait]
 impl Receiver<Answer> for Answers {
     async fn recv(&mut self, into: &mut Vec<Answer>) -> Result<bool, NetError> {
-        let outcome = internal::recv(&mut *self.receiver, into).await;
+        let outcome = self.receiver.recv(into).await;
         for answer in into {
             if let (Answer::Stable { stable, .. }, true) = (answer, self.hides_holes) {
                 stable.holes.clear();

@@ -7,7 +7,7 @@ use std::cell::{Cell, RefCell};
 use std::rc::{Rc, Weak};
 use std::sync::Arc;
 
-use flexlog_protocol::internal::Request;
+use flexlog_protocol::api::Request;
 use rustc_hash::FxHashMap;
 
 use super::delayed::Authorized;

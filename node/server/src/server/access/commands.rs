@@ -6,8 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use flexlog_admin::control::decode;
 use flexlog_protocol::access::AccessRequest;
-use flexlog_protocol::api::{Failure, RequestId};
-use flexlog_protocol::internal::Answer;
+use flexlog_protocol::api::{Answer, Failure, RequestId};
 use flexlog_tree_config::CommitError;
 use flexlog_tree_config::access::{self, Change, ChangeError};
 use flexlog_tree_config::operations::OperationError;
@@ -101,10 +100,6 @@ impl Rights {
             Command::Change(change) => {
                 client.auth.is_changing_policy.set(true);
                 reply(&self.change(fence, client.auth.requester(&caller), is_on, change).await?)
-            }
-            // It would ask each node once for each of its servers, and repeat every entry.
-            Command::Audit(_) if client.auth.needs_relay() => {
-                Err(failed("this program cannot merge the audit logs of nodes: update it"))
             }
             Command::Audit(query) => {
                 let access = Arc::clone(&self.access);

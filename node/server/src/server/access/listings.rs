@@ -3,9 +3,8 @@
 use bytes::Bytes;
 use flexlog_admin::control::Control;
 use flexlog_admin::node::NodeList;
-use flexlog_protocol::api::{Failure, RequestId, Status};
+use flexlog_protocol::api::{Answer, Failure, RequestId, Status};
 use flexlog_protocol::compaction::POLICY_LABEL;
-use flexlog_protocol::internal::Answer;
 use flexlog_protocol::labels::LabelRequest;
 use flexlog_tree_config::access::composed;
 
@@ -99,7 +98,6 @@ impl Rights {
             | MetadataRequest::Status
             | MetadataRequest::Locate(_)
             | MetadataRequest::DeleteColor(_)
-            | MetadataRequest::CheckExtensions
             | MetadataRequest::Operation(_) => requests.ask_metadata(fence, id, request).await,
         }
     }

@@ -5,8 +5,7 @@ use std::cmp::Reverse;
 use std::sync::Arc;
 use std::time::Duration;
 
-use flexlog_protocol::api::{Failure, RequestId};
-use flexlog_protocol::internal::Answer;
+use flexlog_protocol::api::{Answer, Failure, RequestId};
 use flexlog_protocol::quota::QuotaRequest;
 use flexlog_protocol::{Append, Color, Record};
 use flexlog_replica::Replica;

@@ -10,8 +10,7 @@ use std::time::Duration;
 
 use flexlog_admin::control::{Control, Right};
 use flexlog_protocol::access::AppendNotice;
-use flexlog_protocol::api::{AppendRefusal, AppendRequest, Failure};
-use flexlog_protocol::internal::{Answer, AuxRequest, Request};
+use flexlog_protocol::api::{Answer, AppendRefusal, AppendRequest, Failure, Request};
 use flexlog_protocol::transfer::Placement;
 use flexlog_protocol::{Append, Color, Note, Record};
 use flexlog_tree_config::access::composed;
@@ -199,7 +198,7 @@ impl Admission<'_> {
         let rights = self.rights;
         let caller = self.rights.caller(self.client);
         let operation = match &request {
-            Request::Aux { request: AuxRequest::Operation(json), .. } => Some(Box::new(Control::decode(json))),
+            Request::Operation { json, .. } => Some(Box::new(Control::decode(json))),
             _ => None,
         };
         let (requirement, audit_name) = match operation.as_deref() {
@@ -224,7 +223,7 @@ impl Admission<'_> {
                 let Authorization { name, refusal } = authorize(rights, &caller, action, color).await?;
                 refusal.map_or(Ok(()), Err)?;
                 match request {
-                    Request::Aux { request: AuxRequest::Quota(_), .. } => self.admitted.push(request),
+                    Request::Quota { .. } => self.admitted.push(request),
                     _ => self.accompany(&caller, name, request),
                 }
                 return Ok(());
@@ -276,7 +275,7 @@ impl Admission<'_> {
         }
         let name = audit_key.color.clone();
         self.rights.access.audit.count(audit_key, 1, Cost::NOTHING, detail_of(&request, operation.as_deref()));
-        if let (&Request::Aux { id, .. }, Some(decoded)) = (&request, operation) {
+        if let (&Request::Operation { id, .. }, Some(decoded)) = (&request, operation) {
             self.flush().await;
             self.client.outbox.on_request(&request);
             self.dispatcher.handle_operation(self.client, id, *decoded).await;

@@ -7,8 +7,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use flexlog_protocol::access::AccessRefusal;
-use flexlog_protocol::api::{AppendRefusal, AppendRequest, Failure};
-use flexlog_protocol::internal::{Answer, AuxRequest, Request};
+use flexlog_protocol::api::{Answer, AppendRefusal, AppendRequest, Failure, Request};
 use flexlog_protocol::{Append, Note, SessionId};
 use uuid::Uuid;
 
@@ -65,7 +64,6 @@ impl Rights {
             Request::Note { note: Note::Decide { decision, commit: true }, .. } => (decision.session, false),
             // Readers still need the decision of a client that has disappeared.
             Request::Note { note: Note::Forget { decision }, .. } => (decision.session, true),
-            Request::Aux { request: AuxRequest::StagedQuery(query), .. } => (query.session, false),
             _ => return Some(request),
         };
         let caller = self.caller(client);

@@ -6,8 +6,8 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use flexlog_admin::control::Control;
-use flexlog_protocol::api::{Answer, Failure};
-use flexlog_protocol::{Epoch, transfer};
+use flexlog_protocol::Epoch;
+use flexlog_protocol::api::{Answer, Failure, Request};
 use flexlog_tree_config::placement::Basis;
 use tokio::time::{sleep, timeout};
 
@@ -34,7 +34,7 @@ pub(super) async fn watch_link(holder: Rc<PositionHolder>) {
         {
             logging::warn!(successor, "cannot reach the parent sequencer, so a standby takes over: check the network");
             let ask = |operation: Control| {
-                let request = transfer::Operation(operation.encode()).to_request(1);
+                let request = Request::Operation { id: 1, json: operation.encode() };
                 timeout(DIAL_TIMEOUT, witness::exchange(dialer, successor, request))
             };
             let basis = Basis { position: holder.candidacy.position, epoch: held.unwrap_or_default(), view: None };

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use flexlog_admin::control::Control;
 use flexlog_protocol::api::{Answer, Request};
-use flexlog_protocol::{Epoch, Position, transfer};
+use flexlog_protocol::{Epoch, Position};
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use tokio::time::timeout;
@@ -18,7 +18,7 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Whether the holder answers any of the witnesses. One of an earlier release refuses the question.
 pub(super) async fn any_reaches(dialer: &Dialer, witnesses: &[String], position: Position, epoch: Epoch) -> bool {
-    let request = transfer::Operation(Control::ProbeHolder(position, epoch).encode()).to_request(1);
+    let request = Request::Operation { id: 1, json: Control::ProbeHolder(position, epoch).encode() };
     let mut answers = FuturesUnordered::new();
     for address in witnesses {
         answers.push(timeout(2 * PROBE_TIMEOUT, exchange(dialer, address, request.clone())));

@@ -10,9 +10,8 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use flexlog_client::{ClientConnection, Connect, ConnectError, Dialer, Hello};
-use flexlog_protocol::internal::{Answer, Request};
-use flexlog_protocol::net::{Connection, NetError, Receiver, Sender, internal, tcp};
-use flexlog_protocol::wire::Capabilities;
+use flexlog_protocol::api::{Answer, Request};
+use flexlog_protocol::net::{Connection, NetError, Receiver, Sender, tcp};
 use tokio::runtime::{Builder, Runtime};
 use tokio::sync::{Notify, mpsc};
 use tokio::time::timeout;
@@ -84,26 +83,25 @@ impl Connect for Connector {
 /// Connects, and leaves the socket to tasks of the calling runtime.
 async fn relay(address: String, hello: Hello, is_lost: Arc<AtomicBool>) -> Result<ClientConnection, ConnectError> {
     let Connection { mut sender, mut receiver, hello, peer } = tcp::connect(&address, &hello, CONNECT_TIMEOUT).await?;
-    let capabilities = sender.capabilities();
     let (requests, mut outgoing) = mpsc::channel(BATCHES_IN_FLIGHT);
     let (incoming, answers) = mpsc::channel(BATCHES_IN_FLIGHT);
     tokio::spawn(async move {
         while let Some(mut batch) = outgoing.recv().await {
-            internal::send(&mut *sender, &mut batch).await?;
+            sender.send(&mut batch).await?;
         }
         sender.finish().await
     });
     tokio::spawn(async move {
         let mut batch = Vec::new();
-        while internal::recv(&mut *receiver, &mut batch).await.ok()? {
+        while receiver.recv(&mut batch).await.ok()? {
             incoming.send(std::mem::take(&mut batch)).await.ok()?;
         }
         Some(())
     });
     let path = Arc::new(Path { is_lost, reset: Notify::new(), peer: address });
-    let sender = Box::new(Requests { channel: Some(requests), capabilities, path: Arc::clone(&path) });
+    let sender = Box::new(Requests { channel: Some(requests), path: Arc::clone(&path) });
     let receiver = Box::new(Answers { channel: answers, path });
-    Ok(internal::released(internal::ClientConnection { sender, receiver, hello, peer }))
+    Ok(ClientConnection { sender, receiver, hello, peer })
 }
 
 /// What both halves of a connection share.
@@ -116,7 +114,6 @@ struct Path {
 struct Requests {
     /// `None` once it is finished.
     channel: Option<mpsc::Sender<Vec<Request>>>,
-    capabilities: Capabilities,
     path: Arc<Path>,
 }
 
@@ -133,10 +130,6 @@ impl Sender<Request> for Requests {
     async fn finish(&mut self) -> Result<(), NetError> {
         self.channel = None;
         Ok(())
-    }
-
-    fn capabilities(&self) -> Capabilities {
-        self.capabilities
     }
 }
 

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 
 use flexlog_protocol::SeqNum;
-use flexlog_protocol::internal::CopyRange;
+use flexlog_protocol::refill::CopyRange;
 
 use crate::ssd::rows::{ALL_KEYS, Key, clip, put_key, put_varint, take_key, take_varint};
 

@@ -8,7 +8,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use flexlog_protocol::internal::CopyRange;
+use flexlog_protocol::refill::CopyRange;
 use flexlog_protocol::{Lsn, SeqNum};
 use tracing::warn;
 

@@ -14,7 +14,7 @@ use std::io;
 
 use bytes::Bytes;
 use flexlog_protocol::Lsn;
-use flexlog_protocol::internal::CopyRange;
+use flexlog_protocol::refill::CopyRange;
 use tracing::warn;
 
 use super::Ranges;

@@ -1,10 +1,11 @@
-//! A shard leader's interface in the released message types. It converts them from and to those of `internal`.
+//! The inputs and outputs of a shard leader.
 
-use flexlog_protocol::internal::with_released;
 use flexlog_protocol::peer::{FromParent, LeaderEnvelope, ToLeader, ToMember, ToParent};
-use flexlog_protocol::{ReplicaId, Time, View};
+use flexlog_protocol::{ReplicaId, View};
 
-use crate::{ShardLeader, StopReason, ViewOutcome};
+#[cfg(doc)]
+use crate::ShardLeader;
+use crate::{StopReason, ViewOutcome};
 
 /// An input to a [`ShardLeader`].
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -58,27 +59,4 @@ pub enum Output {
     ClaimAgain,
     /// The leader cannot lead its shard and does nothing from here on.
     Stopped(StopReason),
-}
-
-impl ShardLeader {
-    /// Seals the members.
-    pub fn start(&mut self, now: Time, out: &mut Vec<Output>) {
-        with_released(out, |out| self.start_internal(now, out));
-    }
-
-    /// Processes one input. Adds to `out` the outputs that cannot wait for [`ShardLeader::flush`].
-    pub fn handle(&mut self, now: Time, input: Input, out: &mut Vec<Output>) {
-        with_released(out, |out| self.handle_internal(now, input.into(), out));
-    }
-
-    /// Sends the accumulated entries, commit, settlements, requests and tail round.
-    pub fn flush(&mut self, out: &mut Vec<Output>) {
-        with_released(out, |out| self.flush_internal(out));
-    }
-
-    /// Reports that a member's store has failed or does not open. The shard does not wait for it if the view can drop
-    /// it.
-    pub fn do_without(&mut self, now: Time, replica: ReplicaId, out: &mut Vec<Output>) {
-        with_released(out, |out| self.do_without_internal(now, replica, out));
-    }
 }

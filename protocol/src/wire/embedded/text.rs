@@ -1,13 +1,12 @@
 //! Failure codes and details as fixed parts of texts. No other module parses the text of a failure.
 //!
-//! Released peers send no code, and the released error types have no field for one.
+//! The public error types have no field for a code.
 
 use std::fmt::Display;
 use std::time::Duration;
 
-use crate::access::AccessRefusal;
-use crate::api::Failure;
-use crate::internal::FailureCode;
+use crate::access::{AccessRefusal, AppendNotice};
+use crate::api::{Failure, FailureCode};
 
 /// The start of the text of [`Failure::no_replica`].
 pub(crate) const NO_REPLICA: &str = "this process has no replica";
@@ -61,12 +60,6 @@ pub fn is_cluster_mismatch(reason: &str) -> bool {
     reason.contains(OTHER_CLUSTER)
 }
 
-/// Whether a node took a request about the whole cluster, which it does not know, for one about color 0.
-#[must_use]
-pub fn is_unknown_request(why: &Failure) -> bool {
-    matches!(why, Failure::NoSuchColor(text) if text == "with id 0")
-}
-
 impl AccessRefusal {
     /// The start of the text.
     fn prefix(self) -> &'static str {
@@ -89,10 +82,24 @@ impl AccessRefusal {
         [Self::Unauthenticated, Self::Denied, Self::OverLimit].into_iter().find(|it| text.starts_with(it.prefix()))
     }
 
-    /// Encodes the refusal in the failure variant whose text clients of every release display unchanged.
+    /// Encodes the refusal in the failure variant whose text clients display unchanged.
     #[must_use]
     pub fn failure(self, why: impl Display) -> Failure {
         Failure::Metadata(self.text(why))
+    }
+}
+
+impl AppendNotice {
+    /// The kind of the refusal. `None` for a kind of a later release.
+    #[must_use]
+    pub fn refusal(&self) -> Option<AccessRefusal> {
+        AccessRefusal::of_text(&self.why)
+    }
+
+    /// The prefix of color names whose rate limit delays the appends. `None` for a principal's limit.
+    #[must_use]
+    pub fn limited_prefix(&self) -> Option<&str> {
+        limited_prefix(&self.why)
     }
 }
 
@@ -133,7 +140,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_texts_that_released_clients_decode_stay_the_same() {
+    fn the_texts_that_clients_decode_stay_the_same() {
         let subject = over_limit_text(prefix_subject_text("shop/"));
         let text = format!("{subject}; {}", retry_after_text(Duration::from_millis(1500)));
         assert_eq!(text, "colors 'shop/*' is over its rate limit; retry after 2 s");

@@ -8,13 +8,13 @@
 //! text       length u16, UTF-8; empty for none
 //! ```
 //!
-//! Integers are little-endian. Both travel as auxiliary values of the color 0, so an older node answers `NoSuchColor`.
+//! Integers are little-endian.
 
 use bytes::{Buf as _, BufMut as _};
 
-use crate::api::{Answer, Placement, Request, RequestId};
+use crate::Color;
+use crate::api::Placement;
 use crate::labels::{LabelReply, LabelRequest, Labels, check};
-use crate::{Color, SeqNum};
 
 fn put_text(into: &mut Vec<u8>, text: &str) {
     into.put_u16_le(text.len() as u16);
@@ -44,11 +44,8 @@ fn labels(from: &mut &[u8]) -> Option<Labels> {
 }
 
 impl LabelRequest {
-    pub(crate) const NUMBER: SeqNum = SeqNum::from_raw(u64::MAX - 67);
-
-    /// Encodes it as a request with an auxiliary value. Its labels must have passed [`check`].
-    #[must_use]
-    pub fn to_request(&self, id: RequestId) -> Request {
+    /// Its labels must have passed [`check`].
+    pub(super) fn encode(&self) -> Vec<u8> {
         let mut value = Vec::new();
         match self {
             Self::Get(color) => {
@@ -74,16 +71,10 @@ impl LabelRequest {
                 put_text(&mut value, after.as_deref().unwrap_or_default());
             }
         }
-        Request::Aux { id, color: Color(0), number: Self::NUMBER, set: Some(value.into()) }
+        value
     }
 
-    /// Whether a request has the number of these requests.
-    #[must_use]
-    pub fn is(request: &Request) -> bool {
-        matches!(request, Request::Aux { number: Self::NUMBER, .. })
-    }
-
-    pub(crate) fn decode(mut value: &[u8]) -> Option<Self> {
+    pub(super) fn decode(mut value: &[u8]) -> Option<Self> {
         let from = &mut value;
         let request = match from.try_get_u8().ok()? {
             0 => Self::Get(Color(from.try_get_u64_le().ok()?)),
@@ -106,25 +97,20 @@ impl LabelRequest {
 }
 
 impl LabelReply {
-    /// The first byte of a reply. No request begins with it, so an older node's echo is not a reply.
+    /// The first byte of a reply.
     const MARKER: u8 = 0xff;
 
-    /// Encodes it as an answer.
-    #[must_use]
-    pub fn to_answer(&self, id: RequestId) -> Answer {
+    pub(in crate::wire) fn encode(&self) -> Vec<u8> {
         let mut value = vec![Self::MARKER, self.is_replaced.into()];
         put_text(&mut value, self.next.as_deref().unwrap_or_default());
         for (color, labels) in &self.colors {
             value.put_u64_le(color.0);
             put_labels(&mut value, labels);
         }
-        Answer::Aux { id, value: Some(value.into()) }
+        value
     }
 
-    /// Decodes it from an answer; `None` from an older node.
-    #[must_use]
-    pub fn of(answer: &Answer) -> Option<Self> {
-        let Answer::Aux { value: Some(value), .. } = answer else { return None };
+    pub(super) fn decode(value: &[u8]) -> Option<Self> {
         let from = &mut value.strip_prefix(&[Self::MARKER])?;
         let is_replaced = from.try_get_u8().ok()? != 0;
         let mut reply = Self { is_replaced, next: optional_text(from)?, colors: Vec::new() };
@@ -132,5 +118,37 @@ impl LabelReply {
             reply.colors.push((Color(from.try_get_u64_le().ok()?), labels(from)?));
         }
         Some(reply)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::limits::{MAX_AUX_BYTES, MAX_LABEL_BYTES, MAX_LABELS};
+
+    fn largest() -> Labels {
+        (0..MAX_LABELS).map(|n| (format!("{n:02}"), "v".repeat(MAX_LABEL_BYTES / MAX_LABELS - 2))).collect()
+    }
+
+    #[test]
+    fn the_largest_requests_fit_and_round_trip() {
+        let placement = Placement { owner: Some("root".into()), width: 2 };
+        for request in [
+            LabelRequest::Get(Color(9)),
+            LabelRequest::Replace { color: Color(9), change: 7, expected: largest(), labels: largest() },
+            LabelRequest::Create { name: "n".repeat(256), placement, labels: largest() },
+            LabelRequest::List { after: None },
+        ] {
+            let value = request.encode();
+            assert!(value.len() <= MAX_AUX_BYTES);
+            assert_eq!(LabelRequest::decode(&value[..value.len() - 1]), None);
+            assert_eq!(LabelRequest::decode(&value), Some(request));
+        }
+        let reply = LabelReply {
+            is_replaced: true,
+            next: Some("a".into()),
+            colors: vec![(Color(3), largest()), (Color(4), [].into())],
+        };
+        assert_eq!(LabelReply::decode(&reply.encode()), Some(reply));
     }
 }
