@@ -4,8 +4,8 @@
 //! must tolerate, or all are killed and come back. Any number of sequencers may be down. Afterwards the cluster must
 //! recover by itself, and every history must be linearizable.
 //!
-//! One cluster begins on the first release and is updated under kills; then an operator [changes](changes) it and takes
-//! [backups] amid all the other faults.
+//! One cluster has a rolling restart under kills; then an operator [changes](changes) it and takes [backups] amid all
+//! the other faults.
 //!
 //! `FLEXLOG_CHAOS_SECONDS` sets how long each test injects faults, and `FLEXLOG_CHAOS_SEED` their order; the seed is
 //! printed. Their timing is not reproducible, since these are real processes. A failing test copies all logs to the
@@ -123,7 +123,7 @@ impl Chaos {
             if !self.busy.borrow_mut().insert(at) {
                 continue;
             }
-            if self.fleet.released.is_some() && seeded.below(4) == 0 {
+            if self.fleet.plan.is_changed && seeded.below(4) == 0 {
                 self.drained(at, &[], &mut seeded).await;
             } else {
                 self.any(at, &mut seeded).await;
@@ -142,7 +142,7 @@ impl Chaos {
                 self.bulk_load(shard, at, &mut seeded).await;
                 self.whole(&client, shard).await;
             }
-            match seeded.below(if self.fleet.released.is_some() { 15 } else { 12 }) {
+            match seeded.below(if self.fleet.plan.is_changed { 15 } else { 12 }) {
                 0 | 1 => {
                     // A leaf that is cut off meanwhile may drop a good replica before it misses the one that is gone for
                     // good: then two are lost, which is more than is promised.
@@ -390,7 +390,7 @@ async fn run(plan: Plan, fleet: Fleet, duration: Duration, seed: u64) -> Fleet {
         pipelining: Some(fleet.client(3, HASTY).await),
     };
     // Moves and backups copy what was written, and have to catch up with it.
-    let pace = if plan.is_released { 6 * fleet.slowness * PACE } else { PACE };
+    let pace = if plan.is_changed { 6 * fleet.slowness * PACE } else { PACE };
     let mut tasks = JoinSet::new();
     for (name, _, width) in COLORS {
         load.spawn(&mut tasks, &clients, name, width, pace);
@@ -408,8 +408,8 @@ async fn run(plan: Plan, fleet: Fleet, duration: Duration, seed: u64) -> Fleet {
     let seeded = |lane| Seeded::new(seed.wrapping_mul(100).wrapping_add(lane));
     let backups = Rc::new(Backups::default());
     let mut lanes = Vec::new();
-    if plan.is_released {
-        chaos.update(seeded(70)).await;
+    if plan.is_changed {
+        chaos.restart_all(seeded(70)).await;
         chaos.until.set(Instant::now() + duration);
         lanes.push(spawn_local(Rc::clone(&chaos).reshape(seeded(71))));
         lanes.push(spawn_local(Rc::clone(&chaos).move_colors(seeded(72))));
@@ -443,7 +443,7 @@ async fn run(plan: Plan, fleet: Fleet, duration: Duration, seed: u64) -> Fleet {
     eprintln!("{plan:?}: {total} records acknowledged, {unknown} appends unknown, {not_appended} refused; {counts:?}");
     let readers = [chaos.fleet.client(0, patient_for).await, chaos.fleet.client(4, patient_for).await];
     load.judge(&readers).await;
-    if plan.is_released {
+    if plan.is_changed {
         backups.judge(&readers[0]).await;
         for what in changes::ALL.into_iter().chain([backups::TAKEN]) {
             assert!(counts.contains_key(what), "nothing was {what}: {counts:?}");
@@ -482,7 +482,7 @@ fn chaos(plan: Plan, otherwise: u64) {
     }
 }
 
-const PLAIN: Plan = Plan { is_quic: false, metadata: Metadata::InRoot, is_released: false, has_small_areas: false };
+const PLAIN: Plan = Plan { is_quic: false, metadata: Metadata::InRoot, is_changed: false, has_small_areas: false };
 
 #[test]
 fn a_cluster_bears_chaos_with_the_smallest_areas() {
@@ -506,7 +506,7 @@ fn a_cluster_bears_chaos_with_the_metadata_replicated() {
 
 #[test]
 fn a_cluster_bears_chaos_while_it_is_changed() {
-    chaos(Plan { metadata: Metadata::Replicated, is_released: true, ..PLAIN }, 6);
+    chaos(Plan { metadata: Metadata::Replicated, is_changed: true, ..PLAIN }, 6);
 }
 
 #[cfg(feature = "etcd")]

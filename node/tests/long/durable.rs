@@ -1,12 +1,10 @@
 //! `Pending::durable` with real processes: it waits for the number, also where replicas would report staged appends.
 
-use std::path::PathBuf;
-use std::process::Command;
 use std::time::Duration;
 
 use flexlog_client::{AppendError, Client, ColorSpec, Condition, ReadOutcome, Record, SeqNum};
 use flexlog_testkit::cluster::{Cluster, Plan};
-use flexlog_testkit::{On, Server, binary, folder, release, turn, until};
+use flexlog_testkit::{On, Server, folder, turn, until};
 use rustix::process::{Signal, kill_process};
 use tokio::runtime::{Builder, Runtime};
 
@@ -27,33 +25,27 @@ fn runtime() -> Runtime {
 #[test]
 fn an_append_is_not_durable_before_its_owner_has_numbered_it() {
     let _turn = turn();
-    for commit in [None, Some(release::V0_1_2)] {
-        let Some(folder) = folder(On::Disk) else { return };
-        let program = commit.map_or(Some(PathBuf::from(binary())), |commit| release::flexlog(commit, folder.path()));
-        let Some(program) = program else { return };
-        let file = PLAN.write(folder.path());
-        let mut up = Command::new(program);
-        up.args(file.up().get_args());
-        let cluster = Cluster::start(up);
-        let root = cluster.pid("root");
-        runtime().block_on(async {
-            let client = file.client(0).await;
-            client.ensure_color(ColorSpec::new("orders").owner("root")).await.unwrap();
-            let log = client.existing_color("orders").await.unwrap();
-            let first = log.append("first").await.unwrap();
+    let Some(folder) = folder(On::Disk) else { return };
+    let file = PLAN.write(folder.path());
+    let cluster = Cluster::start(file.up());
+    let root = cluster.pid("root");
+    runtime().block_on(async {
+        let client = file.client(0).await;
+        client.ensure_color(ColorSpec::new("orders").owner("root")).await.unwrap();
+        let log = client.existing_color("orders").await.unwrap();
+        let first = log.append("first").await.unwrap();
 
-            kill_process(root, Signal::STOP).unwrap();
-            let status = format!("/proc/{}/status", root.as_raw_nonzero());
-            until("the owner stops", || std::fs::read_to_string(&status).unwrap().contains("(stopped)"));
-            let mut pending = log.submit(Record::new("second").unwrap()).await.unwrap();
-            let early = tokio::time::timeout(Duration::from_secs(1), pending.durable()).await;
-            kill_process(root, Signal::CONT).unwrap();
-            assert!(early.is_err(), "{commit:?}: {early:?}");
-            pending.durable().await.unwrap();
-            assert!(pending.await.unwrap() > first);
-        });
-        cluster.stop();
-    }
+        kill_process(root, Signal::STOP).unwrap();
+        let status = format!("/proc/{}/status", root.as_raw_nonzero());
+        until("the owner stops", || std::fs::read_to_string(&status).unwrap().contains("(stopped)"));
+        let mut pending = log.submit(Record::new("second").unwrap()).await.unwrap();
+        let early = tokio::time::timeout(Duration::from_secs(1), pending.durable()).await;
+        kill_process(root, Signal::CONT).unwrap();
+        assert!(early.is_err(), "{early:?}");
+        pending.durable().await.unwrap();
+        assert!(pending.await.unwrap() > first);
+    });
+    cluster.stop();
 }
 
 #[test]

@@ -25,7 +25,6 @@ mod monitoring;
 mod netns;
 mod order;
 mod records;
-mod released;
 mod repair;
 #[cfg(feature = "quic")]
 mod replicated;
@@ -38,6 +37,7 @@ mod sessions;
 mod shards;
 mod shared_memory;
 mod space;
+mod stored;
 mod sync_order;
 mod tenancy;
 mod views;

@@ -17,11 +17,12 @@ mod lookups;
 mod many_colors;
 mod options;
 mod recover;
-mod released;
 mod retention;
 mod slow_nodes;
 mod snapshots;
 mod speed;
 mod status;
+mod stream;
 #[cfg(feature = "quic")]
 mod tls;
+mod upgrade;

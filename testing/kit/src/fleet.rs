@@ -5,7 +5,7 @@
 //! methods take a process by the index of its slot there.
 
 mod growth;
-mod update;
+mod restart;
 
 use std::cell::{Cell, RefCell};
 use std::fs;
@@ -28,7 +28,7 @@ use crate::namespaces::Net;
 use crate::process::Signal;
 use crate::stores::verify;
 use crate::topology::Topology;
-use crate::{On, binary, folder, free_addresses, json_lines, release, text};
+use crate::{On, binary, folder, free_addresses, json_lines, text};
 
 /// The number of shards.
 pub const SHARDS: usize = 2;
@@ -53,8 +53,8 @@ pub struct Plan {
     pub is_quic: bool,
     /// The metadata store.
     pub metadata: Metadata,
-    /// Whether it starts on the first release, with the metadata in the root, and has spare slots to grow into.
-    pub is_released: bool,
+    /// Whether it starts with the metadata in the root, and has spare slots to grow into.
+    pub is_changed: bool,
     /// Whether the areas have three segments, the minimum, rather than seven.
     pub has_small_areas: bool,
 }
@@ -72,8 +72,6 @@ pub enum Metadata {
 
 /// The address and folder of a process. They stay when the process is restarted, or replaced by another replica.
 struct Slot {
-    /// Whether it runs the first release.
-    is_released: bool,
     address: String,
     /// The topology file when its process was last started.
     topology: String,
@@ -84,14 +82,13 @@ struct Slot {
 
 /// A running fleet. Its processes are killed when it is dropped.
 pub struct Fleet {
-    plan: Plan,
+    /// Its configuration.
+    pub plan: Plan,
     file: PathBuf,
     slots: RefCell<Vec<Slot>>,
     next_replica: Cell<u32>,
     /// The lock of the task that changes the topology, since each change writes a new file.
     pub changing: tokio::sync::Mutex<()>,
-    /// The program of the first release.
-    pub released: Option<PathBuf>,
     /// The current location of the metadata.
     metadata: Cell<Metadata>,
     growth: RefCell<Growth>,
@@ -116,9 +113,8 @@ impl Fleet {
         names.extend(with_standby.iter().map(|name| format!("{name}-standby-1")));
         let sequencers = names.len();
         names.extend((1..=SHARDS * REPLICAS).map(|slot| format!("place-{slot}")));
-        let (count, mut released) = (names.len(), None);
-        if plan.is_released {
-            released = Some(release::program("flexlog", disk.path())?);
+        let count = names.len();
+        if plan.is_changed {
             names.extend((1..=GUESTS).map(|slot| format!("guest-{slot}")));
         }
         let spaces: Vec<&str> = names.iter().map(String::as_str).chain(["etcd"]).collect();
@@ -131,9 +127,8 @@ impl Fleet {
             true => Some(start_etcd(net.as_ref(), &folder.path().join("etcd"))?),
             false => None,
         };
-        let slot = |(at, (name, address)): (usize, (&String, &String))| {
+        let slot = |(at, address): (usize, &String)| {
             Slot {
-                is_released: plan.is_released && at < count && name != "root-standby-1",
                 address: address.clone(),
                 topology: String::new(),
                 replica: None,
@@ -141,7 +136,7 @@ impl Fleet {
                 on_disk: (sequencers..count).contains(&at) && (at - sequencers + 1).is_multiple_of(REPLICAS),
             }
         };
-        let slots: Vec<Slot> = names.iter().zip(&addresses).enumerate().map(slot).collect();
+        let slots: Vec<Slot> = addresses[..names.len()].iter().enumerate().map(slot).collect();
         let certificates = plan.is_quic.then(|| certificates(folder.path(), &names[..sequencers], net.as_ref()));
         let dial = Dial::new(certificates.as_deref(), CONNECT);
         let file = folder.path().join("cluster.toml");
@@ -153,8 +148,7 @@ impl Fleet {
             slots,
             next_replica,
             changing: tokio::sync::Mutex::default(),
-            released,
-            metadata: Cell::new(if plan.is_released { Metadata::InRoot } else { plan.metadata }),
+            metadata: Cell::new(if plan.is_changed { Metadata::InRoot } else { plan.metadata }),
             growth: RefCell::default(),
             dial,
             etcd,
@@ -171,10 +165,8 @@ impl Fleet {
         }
         fs::create_dir(fleet.folder.path().join("data")).unwrap();
         fleet.write(&fleet.file);
-        // The first release does not know the key `access`.
-        let known = fs::read_to_string(&fleet.file).unwrap().replace("access = \"open\"\n", "");
-        fs::write(fleet.file.with_extension("released"), known).unwrap();
-        for at in (0..fleet.count()).filter(|at| !plan.is_released || fleet.is_released(*at)) {
+        // A change adds the root's standby later.
+        for at in (0..count).filter(|at| !plan.is_changed || names[*at] != "root-standby-1") {
             fleet.make_folder(at);
             fleet.run(at);
         }
@@ -183,7 +175,7 @@ impl Fleet {
 
     /// The number of permanent slots. The slots of guests follow them.
     pub fn count(&self) -> usize {
-        self.slots.borrow().len() - if self.plan.is_released { GUESTS } else { 0 }
+        self.slots.borrow().len() - if self.plan.is_changed { GUESTS } else { 0 }
     }
 
     /// Gives a slot a replica with a new id, and returns that id.
@@ -283,10 +275,8 @@ impl Fleet {
     pub fn run(&self, at: usize) {
         let file = if at < self.count() { self.file.clone() } else { self.file.with_extension("grown") };
         self.slots.borrow_mut()[at].topology = fs::read_to_string(&file).unwrap();
-        let mut command = if self.is_released(at) { self.as_released(at) } else { self.command_in(at, binary()) };
-        if !self.is_released(at) {
-            command.args(words(&self.name(at))).arg(file);
-        }
+        let mut command = self.command_in(at, binary());
+        command.args(words(&self.name(at))).arg(file);
         command.env("FLEXLOG_LOG", std::env::var("FLEXLOG_LOG").unwrap_or_else(|_| "info".into()));
         self.spawn(at, &mut command).unwrap();
     }
@@ -403,19 +393,15 @@ impl Fleet {
     }
 
     /// Runs a client command. Returns its standard output, or its standard error if it fails. Dropping the future kills
-    /// the command.
+    /// the command. A hang or a crash fails the test.
     pub async fn ask(&self, words: &[&str]) -> Result<String, String> {
-        self.ask_as(Path::new(binary()), words, Stdio::null()).await
-    }
-
-    /// Like [`Fleet::ask`], with the given program and input. A hang or a crash fails the test.
-    pub async fn ask_as(&self, program: &Path, words: &[&str], input: Stdio) -> Result<String, String> {
-        let mut command = tokio::process::Command::new(program);
+        let mut command = tokio::process::Command::new(binary());
         command.args(words).args(["--cluster", &self.addresses(0)]);
         if self.plan.is_quic {
             command.arg("--certs").arg(self.folder.path().join("certs"));
         }
-        let ended = tokio::time::timeout(self.patience(), command.stdin(input).kill_on_drop(true).output()).await;
+        let ended =
+            tokio::time::timeout(self.patience(), command.stdin(Stdio::null()).kill_on_drop(true).output()).await;
         let output: Output = ended.unwrap_or_else(|_| panic!("{words:?} does not end")).unwrap();
         match output.status.code() {
             Some(0) => Ok(text(&output.stdout)),

@@ -1,4 +1,4 @@
-//! What an operator does to a cluster amid the faults: updates it, grows and shrinks it, moves its colors, drains its processes.
+//! What an operator does to a cluster amid the faults: restarts it, grows and shrinks it, moves its colors, drains its processes.
 //!
 //! A command may fail while something is down, and is then run again. Each lane goes on behind the end of the faults until it has
 //! succeeded once, so that none depends on luck or on the speed of the machine.
@@ -13,13 +13,13 @@ use tokio::time::{sleep, timeout};
 
 use super::{COLORS, Chaos, between};
 
-const UPDATED: &str = "updated";
+const RESTARTED: &str = "restarted in turn";
 const DRAINED: &str = "drained";
 const GROWN: &str = "grown";
 const SHRUNK: &str = "shrunk";
 const MOVED: &str = "moved to a new shard";
 /// What must have succeeded in the end.
-pub const ALL: [&str; 5] = [UPDATED, DRAINED, GROWN, SHRUNK, MOVED];
+pub const ALL: [&str; 5] = [RESTARTED, DRAINED, GROWN, SHRUNK, MOVED];
 
 impl Chaos {
     /// What has failed is tried again, but not for ever once the faults have ended.
@@ -27,18 +27,18 @@ impl Chaos {
         assert!(begun.max(self.until.get()).elapsed() < self.fleet.patience(), "{what} does not succeed: {said}");
     }
 
-    /// From the first release, while any other process may be killed. Then the root gets a standby, and the metadata voters.
-    pub async fn update(&self, mut seeded: Seeded) {
-        let (order, is_done) = (self.fleet.order_of_update(), Cell::new(false));
-        let updates = async {
+    /// Restarts each process while any other may be killed. Then the root gets a standby, and the metadata voters.
+    pub async fn restart_all(&self, mut seeded: Seeded) {
+        let (order, is_done) = (self.fleet.order_of_restart(), Cell::new(false));
+        let restarts = async {
             for at in order.iter().copied() {
                 while !self.busy.borrow_mut().insert(at) {
                     sleep(std::time::Duration::from_millis(20)).await;
                 }
-                if self.fleet.update(at).await {
+                if self.fleet.restart(at).await {
                     self.tell(DRAINED, at, "");
                 }
-                self.tell(UPDATED, at, "");
+                self.tell(RESTARTED, at, "");
                 self.busy.borrow_mut().remove(&at);
             }
             is_done.set(true);
@@ -56,7 +56,7 @@ impl Chaos {
                 sleep(between(&mut seeded, 500, 2000) * self.fleet.slowness).await;
             }
         };
-        tokio::join!(updates, kills);
+        tokio::join!(restarts, kills);
         self.fleet.replicate();
         self.apply("replicated", &mut seeded).await;
         self.heal().await;

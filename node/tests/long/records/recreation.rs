@@ -21,7 +21,7 @@ fn a_replica_that_joins_without_the_metadata_takes_no_record_of_a_deleted_color(
 
 fn in_namespaces(test: impl AsyncFnOnce(&Fleet) + Send + 'static) {
     let _turn = turn();
-    let plan = Plan { is_quic: false, metadata: Metadata::InRoot, is_released: false, has_small_areas: false };
+    let plan = Plan { is_quic: false, metadata: Metadata::InRoot, is_changed: false, has_small_areas: false };
     // A thread of its own: it stays in the client's namespace.
     let test = std::thread::spawn(move || {
         let Some(fleet) = Fleet::start(plan) else { return };

@@ -9,7 +9,7 @@ use flexlog_protocol::net::tcp;
 use flexlog_protocol::{ClusterId, Note, Token};
 use flexlog_testkit::nodes::{Nodes, Plan};
 use flexlog_testkit::wait::{PATIENCE, eventually};
-use flexlog_testkit::{On, Server, folder, release, turn};
+use flexlog_testkit::{On, Server, folder, turn};
 use futures::future::try_join_all;
 use uuid::Uuid;
 
@@ -129,33 +129,6 @@ async fn commits_stay_while_a_shard_is_down_and_are_freed_when_it_returns() {
     eventually("atomic appends work", async || abandoned.append_another().await).await;
     assert_eq!(abandoned.logs[1].read(abandoned.pending).await, Ok(ReadOutcome::Record(record())));
     nodes.wait_until("the cluster is healthy", || nodes.try_run(&["status", "--check"]));
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn slots_that_a_release_has_filled_fail_the_check_until_all_nodes_are_upgraded() {
-    let _turn = turn();
-    for commit in [release::V0_1_1, release::V0_1_2] {
-        let programs = tempfile::tempdir().unwrap();
-        let Some(old) = release::flexlog(commit, programs.path()) else { return };
-        let nodes = Plan::new(3).program(&old).start(&["--shards", "2"]);
-        let client = nodes.client(PATIENCE).await;
-        let [decider, other] = &colors(&client).await;
-        let abandoned = Abandoned::new(&client, member_of(decider), [decider, other]).await;
-        abandoned.commit(1..SLOTS).await;
-
-        for node in nodes.all() {
-            nodes.stop(&[node]);
-            nodes.set_program(node, flexlog_testkit::binary().as_ref());
-            nodes.restart(node);
-            nodes.wait_until_ready(node);
-            if node == 0 {
-                wait_for_status(&nodes, "refuses atomic appends");
-                assert!(nodes.try_run(&["status", "--check"]).is_err());
-            }
-        }
-        abandoned.assert_finished().await;
-        nodes.wait_until("the cluster is healthy", || nodes.try_run(&["status", "--check"]));
-    }
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -1,4 +1,4 @@
-//! Chaos on clusters of nodes. While current and released clients work, nodes are killed, frozen, cut off, wiped, rolled
+//! Chaos on clusters of nodes. While clients of two releases work, nodes are killed, frozen, cut off, wiped, rolled
 //! back, added, removed and updated, and whole zones are lost. No command repairs anything. Every history must be
 //! linearizable, and in the end the cluster must be balanced and the stores of each shard must agree.
 //!
@@ -12,12 +12,12 @@ mod instances;
 mod lasting;
 mod product;
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use flexlog_testkit::nodes::{Nodes, Plan, Workload, name};
-use flexlog_testkit::{On, Seeded, binary, chaos_duration, chaos_seed, exclusive_turn, folder, release};
+use flexlog_testkit::{Seeded, binary, chaos_duration, chaos_seed, exclusive_turn, release};
 
 use self::instances::Instances;
 
@@ -302,8 +302,7 @@ impl<'a> Chaos<'a> {
 #[test]
 fn nodes_fail_join_and_leave() {
     let _turn = exclusive_turn();
-    let Some(programs) = folder(On::Disk) else { return };
-    let release = release::flexlog("776c075", programs.path());
+    let release = release::previous();
     // Some outages outlast `--replace-after`, so nodes also return in the middle of their replacement.
     let nodes = Plan::new(FEWEST_NODES).partitionable().start(&["--shards", "2", "--replace-after", "2s"]);
     let mut chaos = Chaos::start(&nodes, release.as_deref(), 3);
@@ -322,21 +321,9 @@ fn nodes_fail_join_and_leave() {
 }
 
 #[test]
-fn zones_are_lost_after_an_update_from_0_1_1() {
-    update_and_lose_zones(release::V0_1_1);
-}
-
-#[test]
-fn zones_are_lost_after_an_update_from_0_1_2() {
-    update_and_lose_zones(release::V0_1_2);
-}
-
-fn update_and_lose_zones(commit: &str) {
+fn zones_are_lost_after_an_upgrade() {
     let _turn = exclusive_turn();
-    let Some(programs) = folder(On::Disk) else { return };
-    let release = release::flexlog("776c075", programs.path());
-    let previous = std::env::var_os("FLEXLOG_PREVIOUS_BINARY").map(PathBuf::from);
-    let previous = previous.or_else(|| release::flexlog(commit, programs.path())).unwrap_or_else(|| binary().into());
+    let Some(previous) = release::previous() else { return };
     let nodes = Plan::new(5).zones(&ZONES).program(&previous).partitionable().start(&["--shards", "2"]);
     let status = nodes.wait_until("a status", || nodes.status());
     let positions = status["positions"].as_array().unwrap();
@@ -344,8 +331,7 @@ fn update_and_lose_zones(commit: &str) {
         let leaf = positions.iter().find(|position| position["name"] == shard["leaf"]).unwrap();
         assert!(leaf["parent"].as_str().is_some_and(|parent| parent.starts_with("zone-")), "{status}");
     }
-    // Nodes of 0.1.1 cannot tell clones apart.
-    let mut chaos = Chaos::start(&nodes, release.as_deref(), 0);
+    let mut chaos = Chaos::start(&nodes, Some(&previous), 0);
     chaos.update();
     chaos.run(&[Fault::ZoneOutage, Fault::ZoneWipe, Fault::Outage(Outage::Terminate)]);
     chaos.finish();

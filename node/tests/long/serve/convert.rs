@@ -1,25 +1,19 @@
 //! The folders that earlier releases of `flexlog up` have stored become the first nodes of clusters.
 
-mod released;
-
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use flexlog_testkit::nodes::{Nodes, Plan};
-use flexlog_testkit::release::{has, released};
+use flexlog_testkit::release::{fixture, unpack};
 use flexlog_testkit::{Server, binary, damage_log, json_lines, memory_folder, outcome, turn};
 use flexlog_tree_config::Embedded;
 use flexlog_tree_config::nodes::{Node, convert};
 use serde_json::Value;
 
-use super::released::Stream;
-
-fn unpack(archive: &Path, to: &Path) {
-    let status = Command::new("tar").args(["--zstd", "-xf"]).arg(archive).arg("-C").arg(to).status();
-    assert!(status.unwrap().success());
-}
+use super::stream::Stream;
+use crate::stored::assert_whole;
 
 /// The files below a folder, each with its length and the time of its last change.
 fn files(folder: &Path) -> BTreeMap<PathBuf, (u64, std::time::SystemTime)> {
@@ -50,8 +44,8 @@ fn serve(nodes: &Nodes, options: &[&str]) -> Command {
     command
 }
 
-fn up(program: &Path, data: &Path) -> Command {
-    let mut command = Command::new(program);
+fn up(data: &Path) -> Command {
+    let mut command = Command::new(binary());
     command.args(["up", "--listen", "127.0.0.1:0", "--dir"]).arg(data);
     command
 }
@@ -59,13 +53,12 @@ fn up(program: &Path, data: &Path) -> Command {
 #[test]
 fn a_folder_with_rights_and_an_archive_grows_into_three_nodes() {
     let _turn = turn();
-    if !has(&["tar", "zstd"]) {
-        return;
-    }
     let stored = memory_folder();
     let path = |name: &str| stored.path().join(name).display().to_string();
-    unpack(&released("../776c075/data/up-killed.tar.zst"), stored.path());
-    let expected = fs::read_to_string(released("../776c075/data/up-killed.json")).unwrap();
+    if !unpack("776c075/data/up-killed.tar.zst", stored.path()) {
+        return;
+    }
+    let expected = fs::read_to_string(fixture("776c075/data/up-killed.json")).unwrap();
     let expected: Value = serde_json::from_str(&expected).unwrap();
     let data = stored.path().join("data");
     fs::create_dir(path("ssd")).unwrap();
@@ -121,4 +114,56 @@ fn a_folder_with_rights_and_an_archive_grows_into_three_nodes() {
 /// Whether there is a file below a folder, which may be deleted meanwhile.
 fn has_files(folder: &Path) -> bool {
     fs::read_dir(folder).into_iter().flatten().flatten().any(|entry| entry.path().is_file() || has_files(&entry.path()))
+}
+
+#[test]
+fn a_folder_of_the_first_release_is_converted_only_if_stopped_and_intact() {
+    let _turn = turn();
+    let nodes = Plan::new(1).prepare();
+    if !unpack("ae97ad9/up-killed.tar.zst", nodes.scratch()) {
+        return;
+    }
+    let data = nodes.dir(0);
+    fs::create_dir(&data).unwrap();
+    assert_refused(serve(&nodes, &["--convert"]), &data, "not a folder of `flexlog up`");
+    fs::rename(nodes.scratch().join("data"), &data).unwrap();
+    assert_refused(serve(&nodes, &[]), &data, "--convert");
+
+    let server = Server::start_at(&data, &nodes.address(0), &["--http", "none"]);
+    server.run(&["color", "create", "live"]);
+    let mut stream = Stream::start(Path::new(binary()), &server.address, "live");
+    stream.assert_flows();
+    let mut elsewhere = Command::new(binary());
+    elsewhere.args(["serve", "--convert", "--listen", "127.0.0.1:0", "--http", "none", "--dir"]).arg(&data);
+    let error = outcome(elsewhere, "").unwrap_err();
+    assert!(error.contains("in use by another process"), "{error}");
+    server.kill();
+
+    let replica = data.join("replica-2");
+    let intact = nodes.scratch().join("intact");
+    fs::rename(&replica, &intact).unwrap();
+    assert_refused(serve(&nodes, &["--convert"]), &data, "replica-2 has no store");
+    flexlog_testkit::copy_folder(&intact, &replica);
+    damage_log(&replica);
+    assert_refused(serve(&nodes, &["--convert"]), &data, "damaged");
+    fs::remove_dir_all(&replica).unwrap();
+    fs::rename(&intact, &replica).unwrap();
+
+    // The state after a crash just before the node's identity is written.
+    let metadata = Embedded::open(data.join("metadata")).unwrap();
+    let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
+    runtime.block_on(convert(&metadata, &Node::new("interrupted", "127.0.0.1:1"))).unwrap();
+    drop(metadata);
+    assert_refused(up(&data), &data, "flexlog serve");
+    assert_refused(serve(&nodes, &[]), &data, "--convert");
+
+    nodes.add_options(0, &["--convert"]);
+    for _ in 0..2 {
+        nodes.restart(0);
+        nodes.wait_until_settled();
+        stream.assert_flows();
+        assert_whole(|words| nodes.run(words));
+        assert_eq!(nodes.stop_and_verify().len(), 3, "a single node keeps all copies");
+    }
+    assert_refused(up(&data), &data, "flexlog serve");
 }

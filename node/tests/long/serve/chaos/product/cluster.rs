@@ -7,14 +7,14 @@ use std::net::TcpStream;
 use std::panic::resume_unwind;
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Mutex, OnceLock};
 use std::time::{Duration, Instant};
 
 use flexlog_client::Client;
 use flexlog_testkit::nodes::{Nodes, Plan};
 use flexlog_testkit::wait::PATIENCE;
-use flexlog_testkit::{On, binary, folder, free_addresses, memory_folder, outcome, release, text};
+use flexlog_testkit::{binary, free_addresses, memory_folder, outcome, release, text};
 use serde_json::Value;
 use tempfile::TempDir;
 use tokio::runtime::{Builder, Runtime};
@@ -39,22 +39,21 @@ pub struct Cluster {
     http_turns: AtomicUsize,
     /// The previous release, if the cluster began with it.
     pub previous: Option<PathBuf>,
-    pub is_finalized: AtomicBool,
     started: Instant,
     settled: Mutex<Instant>,
     history: Mutex<Vec<String>>,
     failure: OnceLock<String>,
-    _folders: [TempDir; 2],
+    _objects: TempDir,
 }
 
 impl Cluster {
     pub fn start(schedule: &Schedule) -> Option<Self> {
-        let (programs, objects) = (folder(On::Disk)?, memory_folder());
+        let objects = memory_folder();
         // Each segment moves to a file as soon as it is closed.
         let mut plan = Plan::new(NODES as usize).options(&SMALL_AREA).options(&["--high-mark", "1"]);
         let (mut previous, mut archive) = (None, None);
         if schedule.has_upgrade {
-            plan = plan.program(previous.insert(release::flexlog(release::V0_1_2, programs.path())?));
+            plan = plan.program(previous.insert(release::previous()?));
         }
         if schedule.has_archive {
             archive = Some(Volume::mount(objects.path(), NODES * VOLUME_MIB)?);
@@ -79,18 +78,12 @@ impl Cluster {
             kafka,
             http_turns: AtomicUsize::new(0),
             previous,
-            is_finalized: AtomicBool::new(!schedule.has_upgrade),
             started: Instant::now(),
             settled: Mutex::new(Instant::now()),
             history: Mutex::default(),
             failure: OnceLock::new(),
-            _folders: [programs, objects],
+            _objects: objects,
         })
-    }
-
-    /// Whether the cluster may still behave like the previous release.
-    pub fn is_old(&self) -> bool {
-        !self.is_finalized.load(Ordering::Relaxed)
     }
 
     /// Adds a line to the history, and returns it.

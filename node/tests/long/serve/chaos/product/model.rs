@@ -125,10 +125,6 @@ pub enum Permission {
     Compact,
     ExpireByAge,
     ExpireBySize,
-    /// The previous release counts dead bytes towards the bound on size.
-    CountDeadBytes,
-    /// The previous release shifts offsets after a trim by tag.
-    ShiftOffsets,
 }
 
 /// A tag that only conditional appends use, and its last number.
@@ -250,7 +246,6 @@ impl Model {
 
     /// A record has one content, one number and one offset.
     fn locate(&mut self, item: &Item, place: Place) {
-        let may_shift = self.may(Permission::ShiftOffsets);
         let entry = self.entries.get_mut(&item.id);
         let entry = entry.unwrap_or_else(|| panic!("{item:?} at {place:?} was refused, or not sent to this color"));
         assert!(entry.item.key == item.key && entry.item.value == item.value, "{entry} has become {item:?}");
@@ -263,7 +258,7 @@ impl Model {
             }
             Place::Offset(offset) => {
                 let (earlier, _) = *entry.offset.get_or_insert((offset, Instant::now()));
-                assert!(earlier == offset || may_shift, "the offset of {entry} has changed from {earlier} to {offset}");
+                assert!(earlier == offset, "the offset of {entry} has changed from {earlier} to {offset}");
             }
         }
         entry.stored.get_or_init(Instant::now);
@@ -338,8 +333,7 @@ impl Model {
         let expired = self.required(Instant::now()).filter(|entry| entry.highest <= point);
         if let Some(newest) = expired.max_by_key(|entry| entry.highest) {
             let (age, bytes) = (newest.sent.elapsed(), self.peak_bytes_from(newest));
-            let by_size =
-                self.may(Permission::ExpireBySize) && (bytes >= MAX_BYTES || self.may(Permission::CountDeadBytes));
+            let by_size = self.may(Permission::ExpireBySize) && bytes >= MAX_BYTES;
             let by_age = self.may(Permission::ExpireByAge) && age >= MAX_AGE;
             assert!(by_size || by_age, "{newest} expired early: after {age:.1?} and at most {bytes} live bytes");
         }

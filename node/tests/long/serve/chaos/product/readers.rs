@@ -111,8 +111,7 @@ impl Round<'_> {
         let (settled, began) = (cluster.settled(), Instant::now());
         // A consumer of Kafka chooses its own end.
         let has_all_keys = match read.reader {
-            Reader::Feed | Reader::CommittedFeed | Reader::Command => true,
-            Reader::Pages => !cluster.is_old(),
+            Reader::Feed | Reader::CommittedFeed | Reader::Command | Reader::Pages => true,
             Reader::PagesBackwards | Reader::Kafka | Reader::CommittedKafka => false,
         };
         let was_wide = color.log.color().is_wide();

@@ -204,20 +204,17 @@ impl Round<'_> {
     fn repeat_append(&self, color: &Color, random: &mut Seeded) {
         let _writer = lock(&color.writer);
         let items = if one_in(random, 2) { Item::large(0, &[]) } else { Item::plain(random) };
-        // The previous release refuses keys for a color that has replaced a wide one.
-        let may_refuse_keys = self.cluster.is_old() && (color.has(Feature::Deletion) || color.has(Feature::Restore));
-        let (is_kafka, purges) = (one_in(random, 2) || may_refuse_keys, one_in(random, 4));
+        let (is_kafka, purges) = (one_in(random, 2), one_in(random, 4));
         let writer = if is_kafka { Writer::Kafka((items[0].id as i64, 0, 0)) } else { Writer::HttpOnce(items[0].id) };
-        let outlives_records = is_kafka && !self.cluster.is_old();
-        let may_expire = [Permission::ExpireByAge, Permission::CountDeadBytes].iter().any(|it| color.model().may(*it));
-        if may_expire && !outlives_records {
+        // The state of a Kafka producer outlives its records. An idempotency key does not.
+        if color.model().may(Permission::ExpireByAge) && !is_kafka {
             return;
         }
         color.model().send(&items, &Stored::default());
         for attempt in 0..4 {
             let first = self.cluster.retry("an idempotent append", || self.send(color, &writer, &items));
             self.record_outcome(color, &items, Ok(first));
-            if attempt == 0 && purges && outlives_records {
+            if attempt == 0 && purges && is_kafka {
                 self.check(color, &Read::all(Reader::Feed));
                 self.trim(color, None, 100, random);
             }
@@ -239,15 +236,11 @@ impl Round<'_> {
     fn trim(&self, color: &Color, by_tag: Option<&str>, percent: u64, random: &mut Seeded) {
         let (cluster, name, port) = (&self.cluster, color.name, random.below(3));
         let Some((upto, offset)) = color.model().position_at(percent) else { return };
-        if by_tag.is_some() && cluster.is_old() {
-            color.model().permissions.insert(Permission::ShiftOffsets);
-        }
-        let has_fixed_offsets = !color.model().may(Permission::ShiftOffsets);
         color.model().request_trim(by_tag, upto);
         cluster.note(format!("{name}: trim of {by_tag:?} up to {upto}, offset {offset:?}, port {port}"));
         cluster.retry("a trim", || match (by_tag, port, offset) {
             (Some(by_tag), ..) => cluster.block_on(color.log.tag(tag(by_tag)).trim(upto)).map_err(describe),
-            (None, 0, Some(offset)) if has_fixed_offsets => {
+            (None, 0, Some(offset)) => {
                 let response = cluster.kafka(name, false)?.try_call(2, &delete_records_request(name, offset + 1));
                 kafka_result(response.ok_or("no response")?.topics[0].partitions[0].error_code, ())
             }
@@ -274,9 +267,6 @@ impl Round<'_> {
         };
         if is_on {
             color.model().permissions.insert(permission);
-            if setting == Feature::SizeBound && self.cluster.is_old() {
-                color.model().permissions.insert(Permission::CountDeadBytes);
-            }
         }
         self.cluster.run(&format!("color set {} {}", color.name, if is_on { &on } else { off }));
         color.set(setting, is_on);

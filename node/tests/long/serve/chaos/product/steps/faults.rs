@@ -123,7 +123,6 @@ impl Round<'_> {
             }
         }
         self.cluster.run("cluster finalize --yes");
-        self.cluster.is_finalized.store(true, Ordering::Relaxed);
         self.set_on_all(Feature::Finalize);
     }
 
@@ -131,10 +130,6 @@ impl Round<'_> {
     pub(super) fn fill_disks(&self, index: usize, random: &mut Seeded) {
         let (cluster, color) = (&self.cluster, &self.colors()[index]);
         let remedy = pick(random, &[SETTINGS, [Feature::Trim, Feature::TagTrim, Feature::Deletion]].concat());
-        // The previous release frees a full disk only by trims of colors.
-        if cluster.is_old() && matches!(remedy, Feature::Compaction | Feature::TagTrim) {
-            return;
-        }
         // Compaction ends at an open transaction.
         if remedy == Feature::Compaction {
             self.end_transaction(random);

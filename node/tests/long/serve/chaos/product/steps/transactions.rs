@@ -40,9 +40,6 @@ struct Part {
 
 impl Round<'_> {
     pub(super) fn transact(&self, random: &mut Seeded) {
-        if self.cluster.is_old() {
-            return;
-        }
         for _ in 0..2 {
             self.end_transaction(random);
             self.begin_transaction(random);

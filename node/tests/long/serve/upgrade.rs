@@ -1,11 +1,13 @@
-//! A running cluster of a release is upgraded node by node, while clients of both versions use it.
+//! A running cluster of the previous release is upgraded node by node, while clients of both versions use it.
 
 use std::path::{Path, PathBuf};
+use std::process::Stdio;
 
 use flexlog_testkit::nodes::{Nodes, Plan, Workload, name};
-use flexlog_testkit::{On, binary, exclusive_turn, folder, http, json_lines, outcome, release, text};
+use flexlog_testkit::process::Guard;
+use flexlog_testkit::{binary, exclusive_turn, http, json_lines, outcome, release, text, turn};
 
-use super::{Stream, client_command};
+use super::stream::{Stream, client_command};
 
 struct Upgrade<'a> {
     nodes: &'a Nodes,
@@ -129,19 +131,9 @@ impl<'a> Upgrade<'a> {
 }
 
 #[test]
-fn a_cluster_of_0_1_1_is_upgraded_node_by_node_and_one_node_goes_back() {
-    upgrade_and_roll_back(release::V0_1_1);
-}
-
-#[test]
-fn a_cluster_of_0_1_2_is_upgraded_node_by_node_and_one_node_goes_back() {
-    upgrade_and_roll_back(release::V0_1_2);
-}
-
-fn upgrade_and_roll_back(commit: &str) {
+fn a_cluster_is_upgraded_node_by_node_and_one_node_goes_back() {
     let _turn = exclusive_turn();
-    let Some(programs) = folder(On::Disk) else { return };
-    let Some(old) = release::flexlog(commit, programs.path()) else { return };
+    let Some(old) = release::previous() else { return };
     let new = PathBuf::from(binary());
     let nodes = Plan::new(3).program(&old).start(&["--shards", "2"]);
     let mut upgrade = Upgrade::start(&nodes, &old, &new);
@@ -156,4 +148,27 @@ fn upgrade_and_roll_back(commit: &str) {
         }
     }
     upgrade.finish();
+}
+
+#[test]
+fn clients_of_the_previous_release_follow_replicas_that_move() {
+    let _turn = turn();
+    let Some(old) = release::previous() else { return };
+    // With one replica a shard, a client that misses a move has no other member to learn it from.
+    let nodes = Plan::new(3).start(&["--replicas", "1", "--shards", "3"]);
+    let mut streams = ["1", "2", "3"].map(|shard| {
+        nodes.run(&["color", "create", shard, "--owner", &format!("shard-{shard}")]);
+        Stream::start(&old, &nodes.address(1), shard)
+    });
+    streams.iter_mut().for_each(Stream::assert_flows);
+    // The metadata needs a third voter.
+    nodes.add(0);
+    let mut removal = Guard::spawn(nodes.command(&["node", "remove", &name(1), "--yes"]).stdout(Stdio::null()));
+    let removed = nodes.wait_until("the node is removed", || {
+        streams.iter_mut().for_each(Stream::write);
+        removal.try_wait().unwrap()
+    });
+    assert!(removed.success());
+    // The clients' only seed still answers, but has no replica.
+    streams.iter_mut().for_each(Stream::assert_flows);
 }
