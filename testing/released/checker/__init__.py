@@ -1,4 +1,4 @@
-"""Checks that data stored by the releases opens in full, and that programs written against them still work."""
+"""Checks that data stored by the releases opens in full, and that programs written against the latest still work."""
 
 from pathlib import Path
 

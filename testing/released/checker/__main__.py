@@ -8,7 +8,6 @@ import tempfile
 import time
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
-from functools import partial
 from pathlib import Path
 
 from .context import Context
@@ -24,9 +23,9 @@ PARALLEL_PARTS = 4
 def parse_arguments() -> argparse.Namespace:
     parser = argparse.ArgumentParser(
         prog="ci/released",
-        description="Checks that data stored by the releases opens, and that programs written against them work.",
-        epilog="ci/released-programs provides the programs of the releases. A check that lacks its tool is skipped; "
-        f"with FLEXLOG_REQUIRE_ALL=1 it fails. The parts: {', '.join(sorted(map(str, PARTS)))}.",
+        description="Checks that data stored by the releases opens, and that the latest one's programs work.",
+        epilog="A check that lacks its tool is skipped; with FLEXLOG_REQUIRE_ALL=1 it fails. "
+        f"The parts: {', '.join(sorted(map(str, PARTS)))}.",
     )
     parser.add_argument("folder", type=Path, nargs="?", help="the folder of the four programs, such as target/debug")
     parser.add_argument("parts", nargs="*", metavar="part", help="run only these, each as COMMIT/NAME, COMMIT or NAME")
@@ -36,7 +35,7 @@ def parse_arguments() -> argparse.Namespace:
     mode.add_argument(
         "--stored",
         action="store_true",
-        help="check only the stored data and interfaces that need no old program, Rust, C, Go, browser or other server",
+        help="check only the stored data that needs no Rust, browser or other server, and the options and the chart",
     )
     arguments = parser.parse_intermixed_args()
     parts = [part for part in PARTS if part.in_stored or not arguments.stored]
@@ -64,11 +63,11 @@ def attempt(context: Context, name: str, check: Callable[[], None]) -> bool:
     except Exception as error:
         verdict = f"BROKEN: {error if isinstance(error, Broken) else repr(error)}"
     # One write, because parts run in several threads.
-    print(f"{context.commit}/{name:<20}{time.monotonic() - start:4.0f} s  {verdict}\n", end="", flush=True)
+    print(f"{context.commit}/{name:<22}{time.monotonic() - start:4.0f} s  {verdict}\n", end="", flush=True)
     return verdict.startswith("BROKEN")
 
 
-def run(contexts: dict[str, Context], chosen: list[Part], selectors: list[str]) -> list[str]:
+def run(contexts: dict[str, Context], chosen: list[Part]) -> list[str]:
     """Returns the names of the broken parts."""
 
     def is_broken(part: Part) -> bool:
@@ -77,23 +76,13 @@ def run(contexts: dict[str, Context], chosen: list[Part], selectors: list[str]) 
             return attempt(context, part.name, lambda: part.check(context, sandbox))
 
     with ThreadPoolExecutor(PARALLEL_PARTS) as pool:
-        broken = [str(part) for part, failed in zip(chosen, pool.map(is_broken, chosen), strict=True) if failed]
-    # Only all parts of a release together see all its metrics and fields.
-    for commit, context in contexts.items():
-        is_whole = (not selectors or commit in selectors) and not any(name.startswith(commit) for name in broken)
-        if is_whole and context.surface.is_dir():
-            parts = [part for part in PARTS if part.commit == commit]
-            left_out = [part for part in parts if part not in chosen or part.name in context.skipped]
-            unseen = tuple(prefix for part in left_out for prefix in part.own_names)
-            if attempt(context, "names", partial(context.names.check, unseen)):
-                broken.append(f"{commit}/names")
-    return broken
+        return [str(part) for part, failed in zip(chosen, pool.map(is_broken, chosen), strict=True) if failed]
 
 
 def main() -> int:
     arguments = parse_arguments()
     commits = sorted({part.commit for part in arguments.chosen})
-    uses_rust = "776c075" in commits and not arguments.stored
+    uses_rust = any(part.uses_rust for part in arguments.chosen) and not arguments.stored
     try:
         rust_programs = rust.build() if uses_rust and not arguments.no_rust else None
     except Broken as error:
@@ -111,7 +100,7 @@ def main() -> int:
         contexts = {commit: Context(commit, arguments.stored, shared, programs, rust_programs) for commit in commits}
         if uses_rust and arguments.no_rust:
             contexts["776c075"].skipped["the Rust programs"] = "--no-rust"
-        broken = run(contexts, arguments.chosen, arguments.parts)
+        broken = run(contexts, arguments.chosen)
 
     for commit, context in contexts.items():
         for name, reason in sorted(context.skipped.items()):

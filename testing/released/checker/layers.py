@@ -4,11 +4,10 @@ import json
 from pathlib import Path
 
 from .context import Context
-from .expect import Json, need, until
+from .expect import Broken, Json, Missing, until
 from .sandbox import ANY_PORT, Env, Sandbox, Word
+from .servers import free_port
 from .web import http, ok
-
-YJS = "yjs@13.6.33"
 
 
 class Worker:
@@ -17,7 +16,12 @@ class Worker:
     def __init__(self, context: Context, sandbox: Sandbox, *flags: str, env: Env | None = None) -> None:
         self.program = context.functions
         self.sandbox = sandbox
-        self.address = sandbox.start(self.program, "serve", "--listen", ANY_PORT, *flags, env=env).wait_for()
+        try:
+            self.address = sandbox.start(self.program, "serve", "--listen", ANY_PORT, *flags, env=env).wait_for()
+        except Broken as error:
+            if "no such store" in str(error):
+                raise Missing("flexlog-functions with the features postgres and valkey") from None
+            raise
         self.url = f"http://{self.address}"
 
     def call(self, path: str, value: Json, **headers: str) -> Json:
@@ -33,8 +37,8 @@ class Worker:
 class Dev:
     """`flexlog-edge dev`. It deploys to a new domain, so that the stored domains run their stored modules."""
 
-    def __init__(self, context: Context, sandbox: Sandbox, module: Path, metrics_port: int) -> None:
-        metrics = f"127.0.0.1:{metrics_port}"
+    def __init__(self, context: Context, sandbox: Sandbox, module: Path) -> None:
+        metrics = f"127.0.0.1:{free_port()}"
         flags = ["--domain", "fresh", "--dir", "data", "--edges", "1"]
         flags += ["--listen", ANY_PORT, "--primary", ANY_PORT, "--metrics", metrics]
         server = sandbox.start(context.edge, "dev", module, *flags)
@@ -53,13 +57,9 @@ def wait_for_site(url: str) -> None:
     until("the site serves", lambda: http("GET", health).status == 200)
 
 
-def start_site(context: Context, sandbox: Sandbox, cluster: str, metrics: str) -> str:
+def start_site(context: Context, sandbox: Sandbox, cluster: str, metrics: str = ANY_PORT) -> str:
     """Returns the site's URL once it serves."""
     flags = "--cluster", cluster, "--key", "key", "--listen", ANY_PORT, "--metrics", metrics
     url = sandbox.start(context.site, "up", *flags).wait_for()
     wait_for_site(url)
     return url
-
-
-def cache_command(folder: Path) -> list[str]:
-    return [need("node"), str(folder / "cache.mjs")]

@@ -7,16 +7,17 @@ from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import NamedTuple
 
-from .expect import Json, json_lines, same, until
+from .expect import TIMEOUT_SECONDS, Json, json_lines, same, until
 from .sandbox import ANY_PORT, Env, Sandbox, Server, Word
 
 COLOR_FIELDS = "id owner shards max_age_secs max_bytes count bytes first last first_time last_time"
 RECORD_FIELDS = "number", "payload", "tags", "time", "traceparent"
 SIZES = "--area-limit", "32MiB", "--segment", "8MiB"
+ALONE = "--shards", 1, "--replicas", 1
 
 
 def sha256(value: Json) -> str:
-    return hashlib.sha256(json.dumps(value).encode()).hexdigest()
+    return hashlib.sha256(json.dumps(value, sort_keys=True).encode()).hexdigest()
 
 
 @dataclass(frozen=True)
@@ -31,9 +32,9 @@ class Client:
     def with_env(self, **env: str) -> "Client":
         return replace(self, env={**self.env, **env})
 
-    def run(self, *words: Word, stdin: str = "", code: int = 0) -> str:
+    def run(self, *words: Word, stdin: str = "", code: int = 0, timeout: int = TIMEOUT_SECONDS) -> str:
         env = {"FLEXLOG_CLUSTER": self.address, **self.env}
-        return self.sandbox.run(self.program, *words, stdin=stdin, code=code, env=env)
+        return self.sandbox.run(self.program, *words, stdin=stdin, code=code, env=env, timeout=timeout)
 
     def succeeds(self, *words: Word) -> bool:
         env = {"FLEXLOG_CLUSTER": self.address, **self.env}
@@ -50,9 +51,13 @@ class Client:
         headers = [[[it["name"], it["value"]] for it in line.get("headers", [])] for line in lines if "number" in line]
         return {"records": len(records), "trimmed": trimmed, "sha256": sha256(records), "headers": sha256(headers)}
 
-    def describe(self, tags: dict[str, list[str]], omit: Iterable[str] = ()) -> Json:
-        """All colors and their records, in the form of the fixtures' expected values. `tags` are read as well."""
-        labels = {color["name"]: color.get("labels", {}) for color in self.json("colors")}
+    def describe(self, tags: dict[str, list[str]], omit: Iterable[str] = (), without: tuple[str, ...] = ()) -> Json:
+        """The colors and their records, in the form of the fixtures' expected values.
+
+        `tags` are read as well. `omit` has fields to leave out, and `without` prefixes of colors.
+        """
+        listed = [color for color in self.json("colors") if not color["name"].startswith(without)]
+        labels = {color["name"]: color.get("labels", {}) for color in listed}
         colors = {}
         for name in labels:
             info = self.json("info", name)[0]
@@ -75,6 +80,10 @@ class Log(NamedTuple):
     client: Client
     address: str
     url: str
+
+    def broker(self) -> str:
+        """The address of a log that was started with `--kafka`."""
+        return self.server.wait_for(r"^kafka (\S+)")
 
 
 def start_log(sandbox: Sandbox, program: Path, folder: str, *flags: Word, listen: str = ANY_PORT) -> Log:
@@ -100,3 +109,16 @@ def check_appends(client: Client, colors: Iterable[str]) -> None:
 
 def check_colors(what: str, client: Client, expected: Json, omit: Iterable[str] = ()) -> None:
     same(what, expected, client.describe(expected["tags"], omit))
+
+
+def check_recreation(client: Client, color: str, last: str) -> None:
+    """`last` is the last number of the deleted color of that name."""
+    before, after = (
+        tuple(map(int, number.split("."))) for number in (last, client.run("append", color, stdin="new\n"))
+    )
+    same("a recreated color continues above its name's numbers", True, after > before)
+
+
+def last_number(client: Client, color: str, tag: str) -> Json:
+    """The last number of a tag as conditions see it."""
+    return client.json("append", color, "--tag", tag, "--if-none", tag, stdin="refused", code=1)[0]["met"]

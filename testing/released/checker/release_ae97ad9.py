@@ -1,4 +1,4 @@
-"""The stored data of the release ae97ad9. Long tests of the server run its programs."""
+"""The stored data of the release ae97ad9."""
 
 import hashlib
 import shutil

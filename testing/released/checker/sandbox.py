@@ -32,7 +32,7 @@ def short_name(words: Sequence[Word]) -> str:
 class Server:
     """A process in a group of its own, whose output goes to a file."""
 
-    def __init__(self, words: Sequence[Word], output: Path, env: Env, user: str | None) -> None:
+    def __init__(self, words: Sequence[Word], output: Path, env: Env, user: str | None, stdin: int) -> None:
         self.name = short_name(words[:2])
         self.output = output
         self.kill_signal = signal.SIGKILL
@@ -41,7 +41,7 @@ class Server:
                 [str(word) for word in words],
                 cwd=output.parent,
                 env={**ENV, **env},
-                stdin=subprocess.DEVNULL,
+                stdin=stdin,
                 stdout=file,
                 stderr=file,
                 start_new_session=True,
@@ -90,8 +90,10 @@ class Sandbox:
         self.kill_servers()
         shutil.rmtree(self.dir, ignore_errors=True)
 
-    def start(self, *words: Word, env: Env | None = None, user: str | None = None) -> Server:
-        server = Server(words, self.dir / f"server-{len(self.servers)}.out", env or {}, user)
+    def start(
+        self, *words: Word, env: Env | None = None, user: str | None = None, stdin: int = subprocess.DEVNULL
+    ) -> Server:
+        server = Server(words, self.dir / f"server-{len(self.servers)}.out", env or {}, user, stdin)
         self.servers.append(server)
         return server
 
@@ -153,10 +155,10 @@ class Sandbox:
         ).returncode:
             raise Missing(f"{', '.join(packages)} from npm")
 
-    def pip_install(self, module: str, versions: str) -> None:
+    def pip_install(self, module: str, requirement: str) -> None:
         """Makes a module available with `python_env`, unless Python has it."""
         if self.try_run(sys.executable, "-c", f"import {module}").returncode:
-            pip = "-m", "pip", "install", "--retries=0", "--timeout=15", "--target", "pip", module + versions
+            pip = "-m", "pip", "install", "--retries=0", "--timeout=15", "--target", "pip", requirement
             if self.try_run(sys.executable, *pip, env=os.environ).returncode:
                 raise Missing(f"{module} from pip")
 

@@ -16,15 +16,31 @@ def free_port() -> int:
         return int(listener.getsockname()[1])
 
 
-def restore_etcd(sandbox: Sandbox, snapshot: str) -> None:
-    """The ports are those of `data/cluster-etcd.toml`."""
-    client = "http://127.0.0.1:27150"
-    peer = "http://127.0.0.1:27151"
-    member = ["--data-dir", "etcd", "--name", "one", "--initial-cluster", f"one={peer}"]
-    member += ["--initial-advertise-peer-urls", peer]
-    sandbox.run(shutil.which("etcdutl") or need("etcdctl"), "snapshot", "restore", snapshot, *member)
+def etcd_member(port: int) -> list[str]:
+    """The port for peers follows the one for clients."""
+    peer = f"http://127.0.0.1:{port + 1}"
+    return [
+        "--data-dir",
+        "etcd",
+        "--name",
+        "one",
+        "--initial-cluster",
+        f"one={peer}",
+        "--initial-advertise-peer-urls",
+        peer,
+    ]
+
+
+def start_etcd(sandbox: Sandbox, port: int) -> None:
+    """Starts a server on the sandbox's folder `etcd`."""
+    client, peer = f"http://127.0.0.1:{port}", f"http://127.0.0.1:{port + 1}"
     urls = "--listen-client-urls", client, "--advertise-client-urls", client, "--listen-peer-urls", peer
-    sandbox.start(need("etcd"), *urls, *member).wait_for(r"(ready to serve client requests)")
+    sandbox.start(need("etcd"), *urls, *etcd_member(port)).wait_for(r"(ready to serve client requests)")
+
+
+def restore_etcd(sandbox: Sandbox, snapshot: str, port: int) -> None:
+    sandbox.run(shutil.which("etcdutl") or need("etcdctl"), "snapshot", "restore", snapshot, *etcd_member(port))
+    start_etcd(sandbox, port)
 
 
 def restore_postgres(sandbox: Sandbox, dump: str) -> str:

@@ -3,4 +3,3 @@
 from .. import RELEASES
 
 PROGRAMS = RELEASES / "776c075/programs"
-BUILT = RELEASES / "776c075/built"

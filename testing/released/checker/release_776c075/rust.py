@@ -1,4 +1,4 @@
-"""Builds the released Rust programs against the checkout."""
+"""Builds the Rust programs that finish stored calls and send a stored disk."""
 
 import os
 import shutil
@@ -6,7 +6,7 @@ import subprocess
 import tomllib
 from pathlib import Path
 
-from .. import PROJECT, RELEASES
+from .. import PROJECT
 from ..expect import Broken, need
 from . import PROGRAMS
 
@@ -29,7 +29,6 @@ def build() -> Path:
     manifest = (crate / "Cargo.toml.in").read_text()
     (crate / "Cargo.toml").write_text(manifest.replace('"PROJECT/', f'"{PROJECT}/'))
     shutil.copy(PROJECT / "Cargo.lock", crate)
-    shutil.copy2(RELEASES / "ae97ad9/client.rs", crate / "first.rs")
     cargo = os.environ.get("CARGO") or need("cargo")
     command = [cargo, "build", "--quiet", f"--manifest-path={crate}/Cargo.toml", f"--target-dir={target}"]
     if subprocess.run([*command, *third_party_profiles()]).returncode:

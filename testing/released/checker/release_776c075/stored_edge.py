@@ -12,7 +12,7 @@ from . import PROGRAMS
 
 def edge(context: Context, sandbox: Sandbox) -> None:
     values = context.unpack(sandbox, "edge")["values"]
-    dev = Dev(context, sandbox, PROGRAMS / "hotel.wasm", 27160)
+    dev = Dev(context, sandbox, PROGRAMS / "hotel.wasm")
     for name, value in values.items():
         text = value if isinstance(value, str) else value["repeat"][0] * value["repeat"][1]
         same(name, text, dev.admin("get", *name.split(" ")).rstrip("\n"))
@@ -27,11 +27,10 @@ def edge(context: Context, sandbox: Sandbox) -> None:
     dev.admin("put", "fresh", "room/1/1", '{"free":1,"codes":[]}')
     same("a newly deployed module", [200, 409], [http("POST", f"{dev.url}/fresh/book/1/1").status for _ in range(2)])
     dev.admin("status")
-    context.names.wait_for_metrics("edge_", dev.metrics_url)
 
 
 def edge_keys(context: Context, sandbox: Sandbox) -> None:
     booking = context.unpack(sandbox, "edge-keys")["code"]
-    dev = Dev(context, sandbox, PROGRAMS / "hotel.wasm", 27161)
+    dev = Dev(context, sandbox, PROGRAMS / "hotel.wasm")
     same("a retry", booking, ok("POST", f"{dev.url}/hotel/book/7/0101", Idempotency_Key="a key of sixteen bytes"))
     same("the room", {"free": 4, "codes": [booking]}, ok("GET", f"{dev.url}/hotel/room/7/0101"))

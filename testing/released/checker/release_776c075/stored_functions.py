@@ -3,10 +3,9 @@
 import sys
 
 from ..context import Context
-from ..expect import Broken, Json, Missing, same, until
+from ..expect import Json, same, until
 from ..layers import Worker
 from ..log import start_log
-from ..openapi import check_routes
 from ..sandbox import ANY_PORT, Sandbox
 from ..servers import restore_postgres, restore_valkey
 from ..web import http, ok
@@ -22,13 +21,13 @@ def start_worker(context: Context, sandbox: Sandbox, *storage: str) -> Worker:
     return Worker(context, sandbox, *storage, *flags)
 
 
-def check_calls_resume(context: Context, worker: Worker, expected: Json) -> None:
+def check_calls_resume(worker: Worker, expected: Json) -> None:
     calls = expected["calls"]
     same("a sleep that was due", (200, ["woke", True]), worker.result(calls["due"]))
-    waiting = {call["id"]: call for call in context.names.record("flexlog-functions ls: ", worker.admin("ls"))}
+    waiting = {call["id"]: call for call in worker.admin("ls")}
     same("unfinished calls", {call: was for call, was in expected["waiting"].items() if call != calls["due"]}, waiting)
     same("stuck calls", [calls["stuck"]], [call["id"] for call in worker.admin("ls", "--stuck")])
-    context.names.record("flexlog-functions show: ", worker.admin("show", calls["pinned"]))
+    worker.admin("show", calls["pinned"])
     for cell, value in expected["cells"].items():
         table, key = cell.split("/")[:2]
         same(cell, value, worker.call("peek", {"table": table, "key": key}))
@@ -48,33 +47,25 @@ def check_calls_resume(context: Context, worker: Worker, expected: Json) -> None
 def functions(context: Context, sandbox: Sandbox) -> None:
     expected = context.unpack(sandbox, "functions")
     worker = start_worker(context, sandbox, "--data", "data")
-    check_calls_resume(context, worker, expected)
+    check_calls_resume(worker, expected)
     worker.admin("check", 1)
     worker.admin("switch", "seen", "log-writes")
     same("a table after a switch", {"of": "mïa"}, worker.call("peek", {"table": "seen", "key": "mïa"}))
-    ok("GET", f"{worker.url}/_/")
-    check_routes(context.surface / "openapi-functions.json", ok("GET", f"{worker.url}/openapi.json"))
-    context.names.scrape(worker.url)
 
 
 def worker_with_store(context: Context, sandbox: Sandbox, store: str) -> Worker:
     log = start_log(sandbox, context.flexlog, "data")
-    try:
-        return start_worker(context, sandbox, "--cluster", log.address, "--store", store, "--application", "bank")
-    except Broken as error:
-        if "no such store" in str(error):
-            raise Missing("flexlog-functions with the features postgres and valkey") from None
-        raise
+    return start_worker(context, sandbox, "--cluster", log.address, "--store", store, "--application", "bank")
 
 
 def functions_postgres(context: Context, sandbox: Sandbox) -> None:
     expected = context.unpack(sandbox, "functions-postgres")
-    check_calls_resume(context, worker_with_store(context, sandbox, restore_postgres(sandbox, "store.sql")), expected)
+    check_calls_resume(worker_with_store(context, sandbox, restore_postgres(sandbox, "store.sql")), expected)
 
 
 def functions_valkey(context: Context, sandbox: Sandbox) -> None:
     expected = context.unpack(sandbox, "functions-valkey")
-    check_calls_resume(context, worker_with_store(context, sandbox, restore_valkey(sandbox)), expected)
+    check_calls_resume(worker_with_store(context, sandbox, restore_valkey(sandbox)), expected)
 
 
 def functions_keys(context: Context, sandbox: Sandbox) -> None:

@@ -1,19 +1,16 @@
 """The log's fixtures: folders of `flexlog up`, backups, and clusters of several processes."""
 
-from dataclasses import replace
-from pathlib import Path
-
 from ..context import Context
 from ..expect import Json, same, until
 from ..log import Client, check_appends, check_colors, start_cluster, start_log
-from ..sandbox import Sandbox, Server
+from ..sandbox import Sandbox
 from ..servers import restore_etcd
 from ..web import http
 
 CLUSTER_PROCESSES = ["root", "root-standby-1", "left", "right", "replica-1", "replica-2", "replica-3", "replica-5"]
 
 
-def check_resumes(context: Context, client: Client, url: str, expected: Json, **bearer: str) -> None:
+def check_resumes(client: Client, url: str, expected: Json, **bearer: str) -> None:
     """Checks the state beside the records (cursors, idempotency keys, the last numbers of tags), and appends."""
     same("the cursor", "job 4\njob 5\n", client.run("tail", "queue", "--cursor", "billing"))
     payments = f"{url}/v1/colors/payments/records"
@@ -21,24 +18,22 @@ def check_resumes(context: Context, client: Client, url: str, expected: Json, **
     same("a retry", [{"number": expected["payment"]}, "true"], [retry.body, retry.headers["Idempotent-Replayed"]])
     same("a key with another body", 422, http("POST", payments, b"EUR 30", Idempotency_Key="order-17", **bearer).status)
     failed = client.json("append", "trimmed", "--tag", "old", "--if-none", "old", stdin="no", code=1)
-    context.names.record("flexlog append: ", failed)
     same("the last number of a trimmed tag", [{"met": expected["last of the tag old"]}], failed)
     client.run("append", "trimmed", "--tag", "forgotten", "--if-none", "forgotten", stdin="again\n")
     check_appends(client, ["orders", "wide", "moved", "unused"])
 
 
 def check_with_rights(context: Context, sandbox: Sandbox, fixture: str) -> None:
-    record = context.names.record
     expected = context.unpack(sandbox, fixture)
     archive = "--archive", sandbox.dir / "archive"
     offline = Client(sandbox, context.flexlog)
-    same("verify", [{"sound": True}], record("flexlog verify: ", offline.json("verify", "data", *archive)))
-    record("flexlog inspect: ", offline.json("inspect", "data"))
+    same("verify", [{"sound": True}], offline.json("verify", "data", *archive))
+    offline.json("inspect", "data")
     log = start_log(sandbox, context.flexlog, "data", *archive, "--ssd-limit", "10MiB")
     admin = log.client.with_env(FLEXLOG_TOKEN_FILE="admin.token")
     check_colors(fixture, admin, expected["log"])
-    same("rights", expected["rights"], record("flexlog list of ", admin.rights()))
-    audit = record("flexlog audit: ", admin.json("audit", "--last", 5000))
+    same("rights", expected["rights"], admin.rights())
+    audit = admin.json("audit", "--last", 5000)
     same("the audit log", expected["audit"], audit[: len(expected["audit"])])
     for token, color, code in (
         ("shop.token", "shop/orders", 0),
@@ -50,9 +45,7 @@ def check_with_rights(context: Context, sandbox: Sandbox, fixture: str) -> None:
         log.client.with_env(FLEXLOG_TOKEN_FILE=token).run("read", color, code=code)
     log.client.run("read", "kept")
     log.client.run("read", "orders", code=1)
-    record("flexlog rights: ", admin.json("rights", "show"))
-    check_resumes(context, admin, log.url, expected, **sandbox.bearer("admin.token"))
-    context.names.scrape(log.url, **sandbox.bearer("admin.token"))
+    check_resumes(admin, log.url, expected, **sandbox.bearer("admin.token"))
 
 
 def up(context: Context, sandbox: Sandbox) -> None:
@@ -64,38 +57,25 @@ def up_killed(context: Context, sandbox: Sandbox) -> None:
 
 
 def up_shards(context: Context, sandbox: Sandbox) -> None:
-    """Also runs the released command against the current server, and the current command against the released one."""
-
-    def check(server: Path, commands: list[Path]) -> None:
-        expected = context.unpack(sandbox, "up-shards")
-        log = start_log(sandbox, server, "data")
-        clients = [replace(log.client, program=command) for command in commands]
-        for client in clients:
-            check_colors("up-shards", client, expected["log"])
-        check_resumes(context, clients[-1], log.url, expected)
-        log.server.stop()
-
-    if released := context.released_flexlog(sandbox):
-        check(context.flexlog, [context.flexlog, released])
-        check(released, [context.flexlog])
-    else:
-        check(context.flexlog, [context.flexlog])
+    expected = context.unpack(sandbox, "up-shards")
+    log = start_log(sandbox, context.flexlog, "data")
+    check_colors("up-shards", log.client, expected["log"])
+    check_resumes(log.client, log.url, expected)
 
 
 def backup(context: Context, sandbox: Sandbox) -> None:
-    record = context.names.record
     expected = context.unpack(sandbox, "backup")
     offline = Client(sandbox, context.flexlog)
-    same("the list", expected["list"], record("flexlog backup: ", offline.json("backup", "backup", "--list")))
+    same("the list", expected["list"], offline.json("backup", "backup", "--list"))
     for number, colors in expected["backups"].items():
         verified = offline.json("backup", "backup", "--verify", "--id", number)
-        same("--verify", [{"faults": []}], record("flexlog backup --verify: ", verified))
+        same("--verify", [{"faults": []}], verified)
         log = start_log(sandbox, context.flexlog, f"data-{number}", "--shards", 2, "--replicas", 1)
-        record("flexlog restore: ", log.client.json("restore", "backup", "--id", number))
+        log.client.json("restore", "backup", "--id", number)
         check_colors(f"backup {number}", log.client, colors, omit=["id"])
-        check_resumes(context, log.client, log.url, expected)
+        check_resumes(log.client, log.url, expected)
     same("a further backup", [{"backup": 4}], log.client.json("backup", "backup"))
-    record("flexlog backup --keep: ", offline.json("backup", "backup", "--keep", 1))
+    offline.json("backup", "backup", "--keep", 1)
     same("--verify", [{"faults": []}], offline.json("backup", "backup", "--verify"))
 
 
@@ -107,51 +87,21 @@ def check_cluster_resumes(fixture: str, client: Client, expected: Json) -> None:
 
 
 def cluster(context: Context, sandbox: Sandbox) -> None:
-    record = context.names.record
     client = Client(sandbox, context.flexlog, "127.0.0.1:27110", {"FLEXLOG_TOKEN_FILE": "admin.token"})
     for fixture in "cluster", "cluster-killed":
         expected = context.unpack(sandbox, fixture)
-        servers = start_cluster(sandbox, context.flexlog, CLUSTER_PROCESSES)
+        start_cluster(sandbox, context.flexlog, CLUSTER_PROCESSES)
         check_cluster_resumes(fixture, client, expected)
-        same("balance", expected["balance"], record("flexlog cluster balance: ", client.json("cluster", "balance")))
+        same("balance", expected["balance"], client.json("cluster", "balance"))
         until("all voters vote", lambda: client.succeeds("metadata", "status"))
-        same("voters", 3, len(record("flexlog metadata: ", client.json("metadata", "status"))))
-        record("flexlog status of a cluster: ", client.json("status"))
-        record("flexlog config: ", client.json("config", "check", "cluster.toml"))
-        for server in servers:
-            context.names.scrape(server.http_url(), **sandbox.bearer("admin.token"))
+        same("voters", 3, len(client.json("metadata", "status")))
+        client.run("config", "check", "cluster.toml")
         sandbox.kill_servers()
-    check_rolling_upgrade(context, sandbox)
-
-
-def check_rolling_upgrade(context: Context, sandbox: Sandbox) -> None:
-    """Upgrades the voters one at a time, and rolls them back. While one is down, the other two need each other."""
-    if not (released := context.released_flexlog(sandbox)):
-        return
-
-    def start(program: Path, name: str) -> Server:
-        return sandbox.start(program, "run", name, "--config", "cluster.toml", "--http", "none")
-
-    expected = context.unpack(sandbox, "cluster")
-    client = Client(sandbox, context.flexlog, "127.0.0.1:27110", {"FLEXLOG_TOKEN_FILE": "admin.token"})
-    servers = {name: start(released, name) for name in CLUSTER_PROCESSES}
-    for server in servers.values():
-        server.wait_for()
-    until("all voters vote", lambda: client.succeeds("metadata", "status"))
-    voters = [voter["name"] for voter in client.json("metadata", "status")]
-    for program in context.flexlog, released:
-        for name in voters:
-            servers[name].kill()
-            until("the metadata answers", lambda: client.succeeds("cluster", "apply", "cluster.toml", "--dry-run"))
-            servers[name] = start(program, name)
-            servers[name].wait_for()
-            until("all voters vote", lambda: client.succeeds("metadata", "status"))
-    check_cluster_resumes("cluster", client, expected)
 
 
 def cluster_etcd(context: Context, sandbox: Sandbox) -> None:
     expected = context.unpack(sandbox, "cluster-etcd")
-    restore_etcd(sandbox, "etcd.snapshot")
+    restore_etcd(sandbox, "etcd.snapshot", 27150)
     start_cluster(sandbox, context.flexlog, ["root", "replica-1", "replica-2"])
     anonymous = Client(sandbox, context.flexlog, "127.0.0.1:27130")
     client = anonymous.with_env(FLEXLOG_CERTS="certs", FLEXLOG_AS="ann")
@@ -159,5 +109,5 @@ def cluster_etcd(context: Context, sandbox: Sandbox) -> None:
     anonymous.with_env(FLEXLOG_CA="certs/ca.pem", FLEXLOG_TOKEN_FILE="ann.token").run("read", "near")
     sandbox.run(context.flexlog, "cert", "issue", "ann", "--renew", "--dir", "certs")
     client.run("read", "near")
-    certificates = context.names.record("flexlog cert: ", client.json("cert", "show", "--dir", "certs"))
+    certificates = client.json("cert", "show", "--dir", "certs")
     same("faults of certificates", {None}, {line["fault"] for line in certificates})

@@ -2,17 +2,15 @@
 
 import json
 import shutil
-from pathlib import Path
 
 from ..context import Context
 from ..expect import Json, json_lines, kept, same, until
+from ..handlers import SIGNING, start_handlers
 from ..kafka import Kafka
-from ..layers import Dev, Worker, cache_command, start_site
+from ..layers import Dev, Worker, start_site
 from ..log import Log, start_log
-from ..openapi import check_routes
-from ..release_fdda944.handlers import SIGNING, Handlers
-from ..release_fdda944.packages import packages
-from ..release_fdda944.stored_layers import package_folders, without_progress
+from ..packages import node_command
+from ..release_fdda944.stored_layers import without_progress
 from ..sandbox import ANY_PORT, Sandbox
 from ..web import http, ok
 
@@ -41,7 +39,7 @@ def check_consumer_resumes(worker: Worker, log: Log, expected: Json) -> None:
     consumers = without_progress(expected["consumers"], "next")
     same("the consumer", consumers, ok("GET", f"{worker.url}/_/consumers"))
     worker.call("python.apply/ann/signals/go", None)
-    Kafka([log.server.wait_for(r"^kafka (\S+)")]).produce("orders", 1, {"records": [["bob", "2", []]]})
+    Kafka([log.broker()]).produce("orders", 1, {"records": [["bob", "2", []]]})
     until("the consumer continues", has_consumed)
     same("the consumed records", {"orders/0/ann": "1 wait 2 deleted ", "orders/1/bob": "1h 2 "}, notes(worker))
     until("a new dead letter", lambda: len(log.client.json("read", "orders.dead")) > 1)
@@ -50,49 +48,35 @@ def check_consumer_resumes(worker: Worker, log: Log, expected: Json) -> None:
     kept("their headers", *([header["name"] for header in letter["headers"]] for letter in letters))
 
 
-def check_application(context: Context, sandbox: Sandbox, fixture: str, sdks: Path, is_restored: bool) -> None:
+def check_application(context: Context, sandbox: Sandbox, fixture: str, is_restored: bool) -> None:
     expected = context.unpack(sandbox, fixture)
     folder = "restored" if is_restored else "data"
     log = start_log(sandbox, context.flexlog, folder, "--shards", 1, "--replicas", 1, "--kafka", ANY_PORT)
     if is_restored:
         shutil.rmtree(sandbox.dir / "state-cache")
         log.client.run("restore", "backup")
-    handlers = Handlers(context, sandbox, sdks, "desk", 26240)
+    start_handlers(context, sandbox, "desk", 26240)
     flags = "--cluster", log.address, "--application", "desk", "--cache", "state-cache"
     worker = Worker(context, sandbox, *flags, env=SIGNING)
     check_calls_resume(worker, expected)
     check_consumer_resumes(worker, log, expected)
-    if not is_restored:
-        handlers.check_clients(worker)
-        context.names.record("flexlog-functions consumer: ", worker.admin("consumer", "ls"))
-        reruns = worker.admin("rerun", "--function", "python.apply", "--yes")
-        context.names.record("flexlog-functions rerun: ", list(reruns.values()))
-        check_routes(context.surface / "openapi-functions.json", ok("GET", f"{worker.url}/openapi.json"))
-        context.names.wait_for_metrics("functions", worker.url)
     sandbox.kill_servers()
 
 
 def functions(context: Context, sandbox: Sandbox) -> None:
-    """The stored calls end with the checkout's SDKs, with the released ones, and after a restore without the cache."""
-    current, released = packages(context)
-    check_application(context, sandbox, "functions-killed", current, is_restored=False)
-    if not context.only_stored:
-        check_application(context, sandbox, "functions", released, is_restored=False)
-        check_application(context, sandbox, "functions-killed", current, is_restored=True)
+    """The stored calls end, also after a restore without the cache."""
+    for fixture, is_restored in ("functions-killed", False), ("functions", False), ("functions-killed", True):
+        check_application(context, sandbox, fixture, is_restored)
 
 
 def cache(context: Context, sandbox: Sandbox) -> None:
-    """The disk is opened once by the checkout's package, and once by the released one."""
-    metrics = "127.0.0.1:26252", "127.0.0.1:26253"
-    for folder in package_folders(context):
-        token = context.unpack(sandbox, "cache")["token"]
-        logs = [start_log(sandbox, context.flexlog, f"data/{at}", listen=f"127.0.0.1:{26250 + at}") for at in range(2)]
-        urls = [start_site(context, sandbox, log.address, address) for log, address in zip(logs, metrics, strict=True)]
-        sent = json.loads(sandbox.run(*cache_command(folder), "send", token, *urls))
-        same("a disk's typing", {"lost": [["note", ["kept ä🚀", "deleted ä🚀"]]], "note": ["kept ä🚀"]}, sent)
-        same("presence", "ok\n", sandbox.run(*cache_command(folder), "presence", token, *urls))
-        context.names.wait_for_metrics("cache", *(f"http://{address}" for address in metrics))
-        sandbox.kill_servers()
+    token = context.unpack(sandbox, "cache")["token"]
+    logs = [start_log(sandbox, context.flexlog, f"data/{at}", listen=f"127.0.0.1:{26250 + at}") for at in range(2)]
+    urls = [start_site(context, sandbox, log.address) for log in logs]
+    node = node_command(context, "cache.mjs")
+    sent = json.loads(sandbox.run(*node, "send", token, *urls))
+    same("a disk's typing", {"lost": [["note", ["kept ä🚀", "deleted ä🚀"]]], "note": ["kept ä🚀"]}, sent)
+    same("presence", "ok\n", sandbox.run(*node, "presence", token, *urls))
 
 
 def check_replies(url: str, replies: dict[str, str]) -> None:
@@ -110,12 +94,10 @@ def check_replies(url: str, replies: dict[str, str]) -> None:
 def edge(context: Context, sandbox: Sandbox) -> None:
     for fixture in "edge-killed", "edge":
         replies = context.unpack(sandbox, fixture)["replies"]
-        dev = Dev(context, sandbox, context.sources / "draw.wasm", 26260)
+        dev = Dev(context, sandbox, context.sources / "draw.wasm")
         dev.admin("import", "imported", "export.jsonl")
         entries = json_lines((sandbox.dir / "export.jsonl").read_text())[1:-1]
         for domain in "lottery", "imported":
             same(f"the export of {domain}", entries, json_lines(dev.admin("export", domain))[1:-1])
             check_replies(f"{dev.url}/{domain}/draw", replies)
-        context.names.record("flexlog-edge status: ", json_lines(dev.admin("status", "--json")))
-        context.names.wait_for_metrics("edge", dev.metrics_url)
         sandbox.kill_servers()

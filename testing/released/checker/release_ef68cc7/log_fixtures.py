@@ -5,21 +5,15 @@ import shutil
 
 from ..context import Context
 from ..expect import Json, json_lines, same, until
-from ..log import Client, check_colors, start_log
-from ..release_fdda944.libraries import check_http_clients
-from ..release_fdda944.nodes import Cluster
-from ..release_fdda944.stored_nodes import check_backups, check_sound, open_cluster
+from ..log import Client, check_colors, last_number, start_log
+from ..nodes import Cluster, check_sound, open_cluster
+from ..release_fdda944.stored_nodes import check_backups
 from ..sandbox import Sandbox
 from ..web import ok
 
 # The first and the last of the tags that fill a journal.
 RELEASED_TAG = f"{0:064}"
 JOURNALED_TAG = f"{7679:064}"
-
-
-def last_number(client: Client, color: str, tag: str) -> Json:
-    """The last number of a tag as conditions see it."""
-    return client.json("append", color, "--tag", tag, "--if-none", tag, stdin="refused", code=1)[0]["met"]
 
 
 def table(client: Client, color: str) -> list[str]:
@@ -31,22 +25,20 @@ def table(client: Client, color: str) -> list[str]:
     return rows
 
 
-def check_resumes(context: Context, client: Client, url: str, expected: Json) -> None:
+def check_resumes(client: Client, url: str, expected: Json) -> None:
     """Checks the state beside the records (the tag journal, released tags and keys, policies), and appends."""
-    record = context.names.record
     same("a tag in the journal", expected["last of the tags"], last_number(client, "tags", JOURNALED_TAG))
     same("a tag that was not released", expected["last of kept"], last_number(client, "jobs", "kept"))
     for color, tag in ("jobs", "released"), ("tags", RELEASED_TAG):
         client.run("append", color, "--tag", tag, "--if-none", tag, stdin="again\n")
     forgotten = client.json("forget", "jobs", "kept", "--keep-records")
-    same("releasing a tag", [{"forgotten": 1}], record("flexlog forget: ", forgotten))
+    same("releasing a tag", [{"forgotten": 1}], forgotten)
 
     payments = f"{url}/v1/colors/payments/records"
     bearer = client.sandbox.bearer("secret")
     same("a retry", expected["kept key"], ok("POST", payments, b"EUR 20", Idempotency_Key="kept", **bearer))
     appended = ok("POST", payments, b"EUR 10", Idempotency_Key="expired", **bearer)
     same("an expired key appends", True, appended != expected["expired key"])
-    record("flexlog info: ", client.json("info", "payments"))
 
     # The first backup has no compacted colors.
     if any(color["name"] == "users" for color in client.json("colors")):
@@ -54,24 +46,15 @@ def check_resumes(context: Context, client: Client, url: str, expected: Json) ->
         client.run("append", "users", "--record-key", "u3", stdin="".join(f"{count}\n" for count in range(50)))
         client.run("append", "users", "--tombstones", stdin="u4\n")
         until("compaction continues", lambda: table(client, "users") == [*others, "u3=49", "u4"])
-        record("flexlog info: ", client.json("info", "wide"))
 
 
 def serve(context: Context, sandbox: Sandbox) -> None:
-    """The stopped cluster starts with one released node, as during an upgrade, and is read by both commands."""
-    runs = [("serve-killed", context.flexlog)]
-    if not context.only_stored:
-        runs.append(("serve", context.released_flexlog(sandbox) or context.flexlog))
-    for fixture, third in runs:
+    for fixture in "serve-killed", "serve":
         expected = context.unpack(sandbox, fixture)
-        cluster = open_cluster(context, sandbox, fixture, expected, third, 26210)
-        if fixture == "serve-killed":
-            for command in "status", "node ls":
-                context.names.record(f"flexlog {command}: ", cluster.client.json(*command.split()))
-            context.names.record("flexlog perf: ", cluster.client.json("perf", "--records", 100))
-            context.names.wait_for_metrics("(placement|compaction)", *cluster.urls, **sandbox.bearer("secret"))
+        cluster = open_cluster(context, sandbox, fixture, 26210)
+        check_colors(fixture, cluster.client, expected["log"])
         cluster.nodes[1].kill()
-        check_resumes(context, cluster.client, cluster.urls[0], expected)
+        check_resumes(cluster.client, cluster.urls[0], expected)
         sandbox.kill_servers()
 
 
@@ -80,7 +63,7 @@ def backup(context: Context, sandbox: Sandbox) -> None:
 
 
 def upgraded(context: Context, sandbox: Sandbox) -> None:
-    """A cluster that the release had not finalized stays so, until the command is run."""
+    """A cluster that the release had not finalized has compaction from its first start on."""
     archive = "--archive", sandbox.dir / "archive"
     for fixture in "finalized", "unfinalized":
         expected = context.unpack(sandbox, fixture)
@@ -89,10 +72,8 @@ def upgraded(context: Context, sandbox: Sandbox) -> None:
         check_colors(fixture, client, expected["log"])
         if fixture == "finalized":
             same("a tag in the journal", expected["last of the tags"], last_number(client, "tags", JOURNALED_TAG))
-        client.run("color", "create", "table", "--compact", code=0 if fixture == "finalized" else 1)
-        report = client.json("cluster", "finalize", "--yes")
-        same("finalize", [{"finalized": True}], context.names.record("flexlog cluster finalize: ", report))
         client.run("color", "create", "table", "--compact")
+        same("finalize", [{"finalized": True}], client.json("cluster", "finalize", "--yes"))
         sandbox.kill_servers()
 
 
@@ -111,7 +92,7 @@ def tag_files(context: Context, sandbox: Sandbox) -> None:
 def recovered(context: Context, sandbox: Sandbox) -> None:
     """The cluster is healthy only after the diverged store is removed."""
     expected = context.unpack(sandbox, "recovered")
-    cluster = Cluster(context, sandbox, [context.flexlog] * 3, 26230, kafka=False)
+    cluster = Cluster(context, sandbox, 26230, kafka=False)
     client = cluster.client
     for node in cluster.nodes:
         node.wait_for()
@@ -126,5 +107,18 @@ def recovered(context: Context, sandbox: Sandbox) -> None:
     same("the records", "before\nafter\nnew\n", client.run("read", "orders"))
 
 
-def http_clients(context: Context, sandbox: Sandbox) -> None:
-    check_http_clients(context, sandbox, "compaction.mjs", "compaction.py")
+def bounds(context: Context, sandbox: Sandbox) -> None:
+    """The release did not trim records from before a bound. They stay until as many bytes follow, or it changes."""
+    expected = context.unpack(sandbox, "bounds")
+    client = open_cluster(context, sandbox, "bounds", 26270).client
+    check_colors("bounds", client, expected["log"])
+
+    def count(color: str) -> Json:
+        return client.json("info", color)[0]["count"]
+
+    for color, records in ("slow", 49), ("busy", 50):
+        client.run("append", color, stdin=f"{0:1000}\n" * records)
+    until("appends push the old records out", lambda: count("busy") == 50)
+    client.run("color", "set", "changed", "--max-bytes", "60kB")
+    until("a new bound acts", lambda: count("changed") == 60)
+    same("the other colors", [500, 549], [count("idle"), count("slow")])

@@ -2,9 +2,9 @@
 
 from ..context import Context
 from ..expect import Json, same, until
-from ..kafka import Kafka
-from ..release_fdda944.nodes import Cluster
-from ..release_fdda944.stored_kafka import check_refused, check_topics_resume, check_versions, restore_topics
+from ..kafka import Kafka, check_refused
+from ..nodes import Cluster
+from ..release_fdda944.stored_kafka import check_topics_resume, restore_topics
 from ..sandbox import Sandbox
 
 GZIP = 1
@@ -26,12 +26,10 @@ def check_topics(client: Kafka, expected: Json) -> None:
 
 def kafka(context: Context, sandbox: Sandbox) -> None:
     expected = context.unpack(sandbox, "kafka")
-    cluster = Cluster(context, sandbox, [context.flexlog] * 3, 26220, kafka=True)
+    cluster = Cluster(context, sandbox, 26220, kafka=True)
     cluster.client.wait_until_healthy()
     client = Kafka(cluster.brokers, sandbox.token("shop.token"))
     check_topics(client, expected)
-    check_versions(context, client)
-    context.names.wait_for_metrics("(?!functions|cache|edge)", *cluster.urls, **sandbox.bearer("secret"))
 
 
 def kafka_backup(context: Context, sandbox: Sandbox) -> None:

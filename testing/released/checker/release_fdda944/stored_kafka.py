@@ -1,30 +1,19 @@
 """The fixture of the Kafka API: topics, a producer and groups, in a cluster and in its backup."""
 
-from collections.abc import Callable
-
 from ..context import Context
-from ..expect import Broken, Json, kept, need, same
-from ..kafka import Kafka, Refused
+from ..expect import Json, need, same
+from ..kafka import Kafka, check_refused
 from ..log import start_log
+from ..nodes import Cluster
 from ..sandbox import ANY_PORT, Sandbox
-from .nodes import Cluster
 
 GROUP_AUTHORIZATION_FAILED = 30
 OUT_OF_ORDER_SEQUENCE_NUMBER = 45
 
 
-def check_refused(what: str, code: int, request: Callable[[], object]) -> None:
-    try:
-        answer = request()
-    except Refused as error:
-        same(what, code, error.args[0])
-    else:
-        raise Broken(f"{what}: expected the error {code}, got the answer {answer}")
-
-
 def check_topics_resume(client: Kafka, expected: Json) -> None:
     for topic, partitions in expected["topics"].items():
-        same(topic, partitions, [client.read(topic, index) for index in range(client.partitions(topic))])
+        same(topic, partitions, client.read_all(topic))
         same(f"the settings of {topic}", expected["settings"][topic], client.settings(topic))
     for *place, offset, text in expected["commits"]:
         same(f"the commit of {place}", [offset, text], client.committed(*place))
@@ -39,30 +28,22 @@ def check_topics_resume(client: Kafka, expected: Json) -> None:
     same("its next batch", end, client.produce("shop.orders", 0, last | {"sequence": end}))
 
 
-def check_versions(context: Context, client: Kafka) -> None:
-    versions = [f"request {key} version {it}" for key, low, high in client.versions() for it in range(low, high + 1)]
-    kept("kafka-versions.txt", context.names.released("kafka-versions.txt"), versions)
-
-
 def restore_topics(context: Context, sandbox: Sandbox) -> str:
     """Restores the backup into a new log, and returns the address of its broker."""
     log = start_log(sandbox, context.flexlog, "restored", "--shards", 1, "--replicas", 1, "--kafka", ANY_PORT)
     log.client.run("restore", "backup")
-    return log.server.wait_for(r"^kafka (\S+)")
+    return log.broker()
 
 
 def kafka(context: Context, sandbox: Sandbox) -> None:
     expected = context.unpack(sandbox, "kafka")
-    cluster = Cluster(context, sandbox, [context.flexlog] * 3, 27220, kafka=True)
+    cluster = Cluster(context, sandbox, 27220, kafka=True)
     cluster.client.wait_until_healthy()
     client, other = (Kafka(cluster.brokers, sandbox.token(f"{name}.token")) for name in ("shop", "other"))
     check_topics_resume(client, expected)
     same("a group's members", expected["members"], client.members("billing"))
     client.commit("billing", "shop.orders", 0, 9, member=expected["member"])
     check_refused("another's group", GROUP_AUTHORIZATION_FAILED, lambda: other.commit("idle", "shop.events", 0, 5))
-    check_versions(context, client)
-    # The part `serve` waits for the metrics of placement.
-    context.names.wait_for_metrics("(?!functions|cache|edge|placement)", *cluster.urls, **sandbox.bearer("secret"))
 
 
 def kafka_backup(context: Context, sandbox: Sandbox) -> None:

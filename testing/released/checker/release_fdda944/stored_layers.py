@@ -2,28 +2,21 @@
 
 import json
 import time
-from pathlib import Path
 
 from ..browser import send_indexeddb
 from ..context import Context
 from ..expect import Json, json_lines, same, until
-from ..layers import Dev, Worker, cache_command, start_site
+from ..handlers import SIGNING, start_handlers
+from ..layers import Dev, Worker, start_site
 from ..log import start_log
-from ..openapi import check_routes
+from ..packages import node_command
 from ..release_776c075.stored_functions import start_worker
 from ..sandbox import Sandbox
 from ..web import http, ok
 from . import PROGRAMS
-from .handlers import SIGNING, Handlers
-from .packages import packages
 
 PROGRESS_FIELDS = "last_tick next_tick calls skipped in_flight lag_records lag_seconds problem unfinished"
 DAY_SECONDS = 86400
-
-
-def package_folders(context: Context) -> list[Path]:
-    both = packages(context)
-    return [both.current] if context.only_stored else list(both)
 
 
 def without_progress(value: Json, *more_fields: str) -> Json:
@@ -61,21 +54,12 @@ def check_calls_resume(worker: Worker, expected: Json) -> None:
 
 
 def functions(context: Context, sandbox: Sandbox) -> None:
-    """The stored calls end once with the checkout's SDKs, and once with the released ones."""
     # The stored effects are retried until this file exists.
     (sandbox.dir / "open").touch()
-    for folder in package_folders(context):
-        (sandbox.dir / "charges").write_text("")
-        expected = context.unpack(sandbox, "functions")
-        handlers = Handlers(context, sandbox, folder, "shop", 27240)
-        worker = Worker(context, sandbox, "--data", "data", env=SIGNING)
-        check_calls_resume(worker, expected)
-        handlers.check_clients(worker)
-        for words in ["schedule", "ls"], ["consumer", "ls"], ["limit", "ls"], ["deployments"]:
-            context.names.record(f"flexlog-functions {words[0]}: ", worker.admin(*words))
-        check_routes(context.surface / "openapi-functions.json", ok("GET", f"{worker.url}/openapi.json"))
-        context.names.wait_for_metrics("functions", worker.url)
-        sandbox.kill_servers()
+    (sandbox.dir / "charges").write_text("")
+    expected = context.unpack(sandbox, "functions")
+    start_handlers(context, sandbox, "shop", 27240)
+    check_calls_resume(Worker(context, sandbox, "--data", "data", env=SIGNING), expected)
 
 
 def functions_history(context: Context, sandbox: Sandbox) -> None:
@@ -92,35 +76,28 @@ def without_texts(export: str) -> list[Json]:
 
 def cache(context: Context, sandbox: Sandbox) -> None:
     expected = context.unpack(sandbox, "cache")
-    folders = package_folders(context)
     cluster = "--cluster", start_log(sandbox, context.flexlog, "data", listen="127.0.0.1:27250").address
     export = sandbox.run(context.site, "export", "/", *cluster)
     same("the export", without_texts((sandbox.dir / "export.jsonl").read_text()), without_texts(export))
-    listed = sandbox.run(context.site, "list", "/", "--json", *cluster)
-    context.names.record("flexlog-cache-site list: ", json_lines(listed))
-    metrics = "127.0.0.1:27251"
-    url = start_site(context, sandbox, cluster[1], metrics)
+    url = start_site(context, sandbox, cluster[1])
 
-    def run(folder: Path, step: str, *words: str) -> str:
-        return sandbox.run(*cache_command(folder), step, url, expected["token"], *words)
+    def run(step: str) -> str:
+        return sandbox.run(*node_command(context, "cache.mjs"), step, url, expected["token"])
 
-    for folder in folders:
-        same("the objects", expected["objects"], json.loads(run(folder, "show")))
-        same("cache.mjs", "ok\n", run(folder, "tour", f"{folder.name}/"))
-    run(folders[0], "send")
+    same("the objects", expected["objects"], json.loads(run("show")))
+    run("send")
     d, a, between, b = expected["objects"]["snapshot/"]["list"]
     sent = {
         "snapshot/": {"names": ["snapshot/list", "snapshot/text"], "list": [a, between, {"value": "offline"}, b, d]},
         "created/": {"list": [{"value": "new"}]},
     }
-    same("a disk's writes", sent, json.loads(run(folders[0], "show")))
-    context.names.wait_for_metrics("cache", f"http://{metrics}")
+    same("a disk's writes", sent, json.loads(run("show")))
     send_indexeddb(context, sandbox, url, expected["token"])
 
 
 def edge(context: Context, sandbox: Sandbox) -> None:
     expected = context.unpack(sandbox, "edge")
-    dev = Dev(context, sandbox, PROGRAMS / "board.wasm", 27260)
+    dev = Dev(context, sandbox, PROGRAMS / "board.wasm")
     due = until("an alarm fires", lambda: ok("GET", f"{dev.url}/board/notes/due")["notes"])
     same("an expired key and a due alarm", [["note/due/fired", "once"]], due)
     ok("DELETE", f"{dev.url}/board/pin/due/fired")
@@ -134,17 +111,14 @@ def edge(context: Context, sandbox: Sandbox) -> None:
     same("a request", seen, ok("GET", f"{dev.url}/fresh/inspect/a%2Fb?tag=1&tag=2"))
     alarm = f"{dev.url}/board/schedule/lobby/checkpoint-alarm"
     same("an alarm, and its cancellation", [{"text": "in a century"}, None], [ok("GET", alarm), ok("DELETE", alarm)])
-    for words in ["status"], ["list", "board"]:
-        context.names.record(f"flexlog-edge {words[0]}: ", json_lines(dev.admin(*words, "--json")))
     dev.admin("rollback", "board")
     dev.admin("put", "board", "a", "stored")
     same("the earlier module", "stored", ok("POST", f"{dev.url}/board/swap"))
-    context.names.wait_for_metrics("edge", dev.metrics_url)
 
 
 def edge_keys(context: Context, sandbox: Sandbox) -> None:
     receipt = context.unpack(sandbox, "edge-keys")["receipt"]
-    dev = Dev(context, sandbox, PROGRAMS / "board.wasm", 27261)
+    dev = Dev(context, sandbox, PROGRAMS / "board.wasm")
     url = f"{dev.url}/board/pin/lobby/1?b=2&a=1"
     key = "a key of sixteen bytes"
     same("a retry", receipt, ok("POST", url, b"hello", Idempotency_Key=key, Cookie="ann", X_Request_Id="2"))

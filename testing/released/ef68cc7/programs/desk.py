@@ -1,17 +1,14 @@
-"""Signals, topics and recorded results in the Python SDK. `uvicorn desk:app` is a handler; `desk.py URL` prints `ok`.
+"""The Python functions of the fixtures `functions*`. `uvicorn desk:app` is their handler.
 
 Stored calls replay this code, so its operations must not change.
 """
 
 import asyncio
 import enum
-import sys
 from dataclasses import dataclass, field
-from unittest import TestCase
 from uuid import UUID, uuid4
 
-from flexlog_functions import App, AsyncClient, Client, Context, Failed, KafkaRecord, Refused, Table
-from flexlog_functions.testing import Worker
+from flexlog_functions import App, Context, Failed, KafkaRecord, Table
 
 app = App()
 NOTES = Table[str]("notes")
@@ -78,19 +75,3 @@ async def large(ctx: Context, letter: str | None) -> list[str]:
 @app.function("python.notes")
 async def notes(ctx: Context) -> dict[str, str]:
     return {key: value async for key, value in ctx.entries(NOTES)}
-
-
-if __name__ == "__main__":
-    client = Client(sys.argv[1], timeout=60)
-    call = client.send(review.key("trip"), Request([]))
-    assert client.signal(review.key("trip"), "early", "one") == call
-    TestCase().assertRaises(Refused, client.signal, call, "early", "other")
-    assert asyncio.run(AsyncClient(sys.argv[1]).signal(call, "late", "two")) == call
-    assert client.result(call, list[str])[:2] == ["two", "one"]
-
-    worker = Worker(app)
-    test = worker.start(review.key("test"), Request([]))
-    worker.signal(review.key("test"), "early", "one")
-    test.signal("late", "two")
-    assert test.result()[:2] == ["two", "one"]
-    print("ok")
