@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Checks that a release's packages and features still exist, and that each feature still enables what it did.
+"""Checks that a release's public packages and their features still exist, and that each feature still enables what it did.
 
     semver_features.py RELEASED_WORKSPACE CURRENT_WORKSPACE
 
@@ -12,12 +12,13 @@ import sys
 from collections.abc import Iterator
 
 Features = dict[str, list[str]]
+PUBLIC = {f"flexlog-{name}" for name in ("client", "cache", "edge-fn", "functions", "server", "http", "storage-pm")}
 
 
 def packages(workspace: str) -> dict[str, Features]:
     command = ["cargo", "metadata", "--no-deps", "--format-version=1", f"--manifest-path={workspace}/Cargo.toml"]
     metadata = json.loads(subprocess.run(command, check=True, stdout=subprocess.PIPE).stdout)
-    return {package["name"]: package["features"] for package in metadata["packages"]}
+    return {package["name"]: package["features"] for package in metadata["packages"] if package["name"] in PUBLIC}
 
 
 def enabled_by(feature: str, features: Features) -> set[str]:

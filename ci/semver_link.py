@@ -1,10 +1,12 @@
 #!/usr/bin/env python3
 """Links the rustdoc JSON of several crates into that of one crate, which has a module for each.
 
-    semver_link.py FOLDER OUTPUT
+    semver_link.py [--promised] FOLDER OUTPUT
 
 cargo-semver-checks does not follow a re-export into another crate, so it takes an item that has moved for one that is
 gone. In the linked crate every re-export leads to its definition, and the item is checked in full at its old path.
+
+With `--promised` the result has only what must stay: `PUBLIC`, without `BREAKS` and without deprecated items.
 """
 
 import json
@@ -13,6 +15,22 @@ from pathlib import Path
 from typing import Any
 
 Json = Any
+# The public API: whole crates, and the paths of other crates that the manual shows.
+PUBLIC = (
+    "flexlog_client",
+    "flexlog_cache",
+    "edge_fn",
+    "flexlog_functions",
+    *(f"flexlog_server::embedded::{name}" for name in ("Builder", "Embedded", "Ready", "SsdPlace", "finalize")),
+    "flexlog_server::metrics::Monitoring",
+    "flexlog_http::serve",
+    "flexlog_storage_pm::device::DeviceKind",
+)
+# What has changed on purpose since the release. Each has a step in docs/operate/upgrade.md.
+BREAKS = (
+    "flexlog_client::transport",
+    "flexlog_server::embedded::Embedded::start",
+)
 # The keys whose integers, alone or in a list, are ids of items.
 ID_KEYS = {"id", "parent", "items", "impls", "implementations", "fields", "variants", "tuple"}
 ROOT = 0
@@ -103,11 +121,62 @@ class Linker:
         return any_crate | {"root": ROOT, "index": self.index, "paths": self.paths, "external_crates": {}}
 
 
-def main(folder: Path, output: Path) -> None:
+def member_lists(index: dict[int, Json], number: int) -> list[list[int]]:
+    """The lists of the items below a module or a type, also through a re-export."""
+    if number not in index:
+        return []
+    [(kind, inner)] = index[number]["inner"].items()
+    if kind == "use":
+        return member_lists(index, inner["id"])
+    if kind in ("struct", "enum", "union"):
+        return [members for impl in inner["impls"] for members in member_lists(index, impl)]
+    return [inner["items"]] if kind in ("module", "impl") else []
+
+
+def name_of(item: Json) -> Json:
+    return item["inner"].get("use", item)["name"]
+
+
+def find(index: dict[int, Json], path: str) -> list[tuple[list[int], int]]:
+    """The item of each segment of a path, with the list that has it."""
+    steps, number = [], ROOT
+    for name in path.split("::"):
+        found = [(ids, it) for ids in member_lists(index, number) for it in ids if name_of(index[it]) == name]
+        if not found:
+            sys.exit(f"semver: the release has no {path}: correct the lists in ci/semver_link.py")
+        steps.append(found[0])
+        number = found[0][1]
+    return steps
+
+
+def keep_promised(index: dict[int, Json]) -> None:
+    """Makes all other items unreachable, so that the tool does not miss them."""
+    steps = [step for path in PUBLIC for step in find(index, path)]
+    public = {number for _, number in steps}
+    for members, _ in steps:
+        members[:] = [it for it in members if it in public]
+    for path in BREAKS:
+        members, number = find(index, path)[-1]
+        members.remove(number)
+
+    def is_deprecated(number: int) -> bool:
+        item = index.get(number)
+        return bool(
+            item and (item["deprecation"] or ("use" in item["inner"] and is_deprecated(item["inner"]["use"]["id"])))
+        )
+
+    for number in index:
+        for members in member_lists(index, number):
+            members[:] = [it for it in members if not is_deprecated(it)]
+
+
+def main(folder: Path, output: Path, only_promised: bool) -> None:
     crates = {file.stem: json.loads(file.read_text()) for file in sorted(folder.glob("*.json"))}
     if not crates:
         sys.exit(f"semver: no rustdoc JSON in {folder}")
     linked = Linker(crates).link()
+    if only_promised:
+        keep_promised(linked["index"])
     # The tool looks for the format's version at the end of the file.
     linked["format_version"] = linked.pop("format_version")
     output.write_text(json.dumps(linked, separators=(",", ":")))
@@ -115,4 +184,4 @@ def main(folder: Path, output: Path) -> None:
 
 
 if __name__ == "__main__":
-    main(Path(sys.argv[1]), Path(sys.argv[2]))
+    main(Path(sys.argv[-2]), Path(sys.argv[-1]), only_promised=sys.argv[1] == "--promised")
