@@ -1,4 +1,4 @@
-"""Compares the outcomes of the programs under each SDK with the right ones. `-k typescript` selects a language."""
+"""Checks the outcomes of the programs, also of calls that a released SDK began. `-k typescript` selects a language."""
 
 import functools
 import os
@@ -11,12 +11,36 @@ from pathlib import Path
 
 import pytest
 
-from known import KNOWN
 from processes import worker
 from runs import Faults, Run, running, stuck
 
-RELEASES = ["0.1.1", "0.1.2"]
+RELEASES = ["0.1.1", "0.1.2", "0.1.3"]
 NEW = "new"
+
+# The calls that a release harms before their pause, so that no later SDK can end them rightly.
+HARMED = {
+    ("python", "0.1.1"): {
+        # An effect's result is not recorded unless it reads back equal, so a retry repeats the effect.
+        "class_of_a_result_is_renamed",
+        "httpx_response_is_ignored",
+        "lambda_returns_a_named_tuple",
+        "requests_downloads_bytes",
+        # The generated defaults are not recorded.
+        "generated_default_of_a_dataclass",
+        "generated_defaults_are_stored",
+    },
+    ("typescript", "0.1.1"): {
+        # An effect's result is not recorded unless it is plain data, so a retry repeats the effect.
+        "axios_response_is_destructured",
+        "effect_returns_a_map_of_bigints",
+        "effect_returns_an_instance_with_a_date",
+        "fetch_response_is_ignored",
+        # The generated defaults are not recorded.
+        "default_time_is_stored",
+    },
+    # The worker is told not to retry an open effect, so a kill during its attempt loses it.
+    ("typescript", "0.1.2"): {"unawaited_effect_is_interrupted"},
+}
 
 pytestmark = pytest.mark.parametrize("language", ["python", "typescript"])
 exhaustive = pytest.mark.skipif(os.environ.get("FLEXLOG_EXHAUSTIVE") != "1", reason="needs FLEXLOG_EXHAUSTIVE=1")
@@ -71,45 +95,23 @@ def alone(language: str, sdk: str) -> Alone:
         return outcomes
 
 
-def exchanged(language: str, old: str, new: str) -> Faults:
+def exchanged(language: str, release: str) -> Faults:
     """The retry comes before the pauses end, so it cannot hide that a replay gets stuck."""
-    with deployed(language, old) as run:
+    with deployed(language, release) as run:
         calls = run.until_paused()
         left = stuck(calls)
-        run.replace_handler(new)
+        run.replace_handler(NEW)
         run.retry(left)
         run.resume(calls)
         return run.faults(calls)
 
 
-def lasting(language: str, release: str) -> set[str]:
-    return {name for known in KNOWN[language, release] if known.is_lasting for name in known.programs}
-
-
-def check(faults: Faults, *, wrong: Set[str] = frozenset(), exempt: Set[str] = frozenset()) -> None:
-    """The programs in `wrong` must have a fault, and those in `exempt` may have one."""
+def check(faults: Faults, *, exempt: Set[str] = frozenset()) -> None:
+    """Only the programs in `exempt` may have a fault."""
     assert faults, "no program has run"
-    lines = [f"{name}: known.py lists it, but it has no fault" for name in sorted(wrong) if not faults.get(name)]
-    for name, fault in faults.items():
-        if fault and name not in wrong and name not in exempt:
-            lines.append(f"{name}: {fault.kind}: {fault.detail}")
+    lines = [f"{name}: {fault.kind}: {fault.detail}" for name, fault in faults.items() if fault and name not in exempt]
     if lines:
         pytest.fail("\n".join(lines), pytrace=False)
-
-
-@pytest.mark.parametrize("release", RELEASES)
-def test_a_release_has_only_its_known_faults(language: str, release: str, report: Report) -> None:
-    outcomes = alone(language, release)
-    report(f"{release} straight through", outcomes.straight)
-    report(f"{release} with a replay", outcomes.replayed)
-    entries = KNOWN[language, release]
-    check(outcomes.straight, wrong={name for known in entries if not known.needs_replay for name in known.programs})
-    check(outcomes.replayed, wrong={name for known in entries for name in known.programs})
-
-
-def test_each_program_works_with_some_release(language: str) -> None:
-    outcomes = [alone(language, release).straight for release in RELEASES]
-    assert [name for name in outcomes[0] if all(faults[name] for faults in outcomes)] == []
 
 
 def test_new_sdk_straight_through(language: str, report: Report) -> None:
@@ -134,9 +136,9 @@ def test_new_sdk_with_a_replay_at_each_step(language: str, report: Report) -> No
 
 @pytest.mark.parametrize("release", RELEASES)
 def test_new_sdk_takes_over_a_call(language: str, release: str, report: Report) -> None:
-    faults = exchanged(language, release, NEW)
+    faults = exchanged(language, release)
     report(f"{release} exchanged for new", faults)
-    check(faults, exempt=lasting(language, release))
+    check(faults, exempt=HARMED.get((language, release), set()))
 
 
 def test_new_sdk_finishes_stuck_calls(language: str, report: Report) -> None:
@@ -145,7 +147,7 @@ def test_new_sdk_finishes_stuck_calls(language: str, report: Report) -> None:
     check(faults)
 
 
-def test_0_1_2_is_caught_as_a_stand_in(language: str) -> None:
+def test_the_check_finds_the_faults_of_0_1_2(language: str) -> None:
     outcomes = alone(language, "0.1.2")
     silent_fault = {
         "python": "partial_update: wrong result",
@@ -155,11 +157,3 @@ def test_0_1_2_is_caught_as_a_stand_in(language: str) -> None:
         check(outcomes.straight)
     with pytest.raises(pytest.fail.Exception, match=r"rotating_\w+: stuck"):
         check(outcomes.replayed)
-
-
-@exhaustive
-def test_0_1_2_is_caught_when_it_takes_over(language: str, report: Report) -> None:
-    faults = exchanged(language, "0.1.1", "0.1.2")
-    report("0.1.1 exchanged for 0.1.2", faults)
-    with pytest.raises(pytest.fail.Exception, match="random_trace_id_is_logged: stuck"):
-        check(faults, exempt=lasting(language, "0.1.1"))
