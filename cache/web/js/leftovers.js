@@ -22,8 +22,6 @@ export class Leftovers {
   #driver;
   #emit;
   #timer;
-  /** The channel on which a tab of an earlier release requests its part. */
-  #channel;
   /** @type {string[]} */
   #freeAtLastScan = [];
   /** @type {Set<string>} Parts that are damaged or in a newer format. They are left unchanged. */
@@ -47,8 +45,6 @@ export class Leftovers {
     this.#driver = driver;
     this.#emit = emit;
     this.#timer = setInterval(() => void this.#scan(), SCAN_INTERVAL_MS);
-    this.#channel = new BroadcastChannel(database.name);
-    this.#channel.addEventListener("message", () => this.pause());
   }
 
   /**
@@ -162,7 +158,6 @@ export class Leftovers {
   async stop() {
     this.#isStopped = true;
     clearInterval(this.#timer);
-    this.#channel.close();
     this.#pause.abort();
     await Promise.all(this.#running);
   }

@@ -1,10 +1,8 @@
 // The parts of a disk. Tabs that are one cache share a part, and each holds its Web Lock in shared mode. An exclusive
-// holder is a tab of an earlier release, which has a part to itself, or a tab that is collecting an abandoned part.
+// holder is a tab that is collecting an abandoned part.
 
 /** @import { Database } from "./database.js" */
 
-/** The time to wait for a shared lock behind an exclusive request, which an earlier release abandons after 1 s. */
-const LOCK_TIMEOUT_MS = 3000;
 /** The number of consecutive checkpoints that the core tries. The last one contains no objects. */
 const CHECKPOINT_ATTEMPTS = 3;
 
@@ -35,13 +33,13 @@ export class Part {
    *
    * @param {Database} database
    * @param {string} id
-   * @param {LockOptions} options
+   * @param {LockMode} mode
    * @returns {Promise<Part | undefined>}
    */
-  static lock(database, id, options = { ifAvailable: true }) {
+  static lock(database, id, mode = "exclusive") {
     return new Promise((resolve, reject) => {
       /** @type {Promise<unknown>} */
-      const released = navigator.locks.request(lockName(database, id), options, (lock) => {
+      const released = navigator.locks.request(lockName(database, id), { mode, ifAvailable: true }, (lock) => {
         if (!lock) return resolve(undefined);
         return new Promise((unlock) => {
           const release = () => {
@@ -51,7 +49,7 @@ export class Part {
           resolve(new Part(database, id, release));
         });
       });
-      released.catch((error) => (options.signal?.aborted ? resolve(undefined) : reject(error)));
+      released.catch(reject);
     });
   }
 
@@ -136,12 +134,12 @@ export async function joinPart(database, skipped) {
     const id = name.slice(prefix.length);
     // An id with a slash belongs to a disk whose name begins with this one's.
     if (mode !== "shared" || !name.startsWith(prefix) || id.includes("/") || skipped.has(id)) continue;
-    const part = await Part.lock(database, id, { mode, signal: AbortSignal.timeout(LOCK_TIMEOUT_MS) });
+    const part = await Part.lock(database, id, mode);
     if (part) return part;
   }
   for (let index = 0; ; index += 1) {
     const id = ids[index] ?? `shared-${index - ids.length}`;
-    const part = !skipped.has(id) && (await Part.lock(database, id, { mode: "shared", ifAvailable: true }));
+    const part = !skipped.has(id) && (await Part.lock(database, id, "shared"));
     if (part) return part;
   }
 }

@@ -31,7 +31,8 @@ const VOLATILE_CLAIMS = ["exp", "iat", "nbf", "jti"];
  */
 export function identityOf(token) {
   try {
-    const claims = JSON.parse(atob((token.split(".")[1] ?? "").replaceAll("-", "+").replaceAll("_", "/")));
+    const payload = Uint8Array.fromBase64(token.split(".")[1] ?? "", { alphabet: "base64url" });
+    const claims = JSON.parse(new TextDecoder().decode(payload));
     return JSON.stringify(Object.entries(claims).filter(([claim]) => !VOLATILE_CLAIMS.includes(claim)));
   } catch {
     return token;

@@ -26,7 +26,7 @@ import { identityOf } from "./sockets.js";
  * @property {"notes" | "snapshot"} type
  * @property {number} term Higher for each new leader.
  * @property {Uint8Array} bytes
- * @property {Uint8Array | undefined} authors With a snapshot, unless the leader is of an earlier release.
+ * @property {Uint8Array | undefined} authors Only with a snapshot.
  * @property {LeaderStatus} status
  * @property {ReturnType<Guests["takeViews"]>} views
  *
@@ -203,9 +203,6 @@ export class Tabs {
     if (signal.aborted) return;
     await part.fence(hasWriters);
     const saves = await unpack(await part.load());
-    // A new part begins with the objects of a tab of an earlier release.
-    const model = saves.length === 0 && this.#opening ? (await database.parts())[0] : undefined;
-    const copied = model === undefined ? [] : await unpack(await database.read(model));
     if (hasWriters) await this.#receivePending();
     const abandoned = await Leftovers.read(database);
     try {
@@ -229,11 +226,6 @@ export class Tabs {
     part.undurable = this.#opening ? driver.status.undurable : Infinity;
     this.#updateOff();
     leftovers.collect(abandoned);
-    try {
-      if (copied.length > 0) core.adopt(now(), savesOf(copied), false);
-    } catch {
-      // The part is reported as damaged once its tab has closed.
-    }
     if (isShared) this.#postToFollowers("snapshot", core.snapshot());
     this.#onOpened();
   }

@@ -37,7 +37,7 @@ export function colorPath(name) {
 /** @param {Bytes} value */
 export function bytesOf(value) {
   if (typeof value === "string") return new TextEncoder().encode(value);
-  return Uint8Array.from(atob(value.base64), (letter) => letter.charCodeAt(0));
+  return Uint8Array.fromBase64(value.base64);
 }
 
 /** @param {string} path @param {Query} query @param {AbortSignal} signal */

@@ -85,7 +85,7 @@ class List {
 function tagOf(params) {
   const base64 = params.get("tag64");
   try {
-    if (base64 && atob(base64)) return { base64 };
+    if (base64 && Uint8Array.fromBase64(base64).length > 0) return { base64 };
   } catch {
     // Invalid base64 is treated as text.
   }
