@@ -82,8 +82,19 @@ def test_calls_and_followers_survive_a_rotation(tmp_path: Path, monkeypatch: pyt
                 next(records)
 
 
-@pytest.mark.parametrize("mark", ["", "\ufeff"])
-@pytest.mark.parametrize("encoding", ["utf-8", "utf-16-le", "utf-16-be"])
+@pytest.mark.parametrize("encoding", ["utf-16-le", "utf-16-be", "utf-32"])
+def test_another_encoding_is_refused(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, encoding: str) -> None:
+    file = tmp_path / "token"
+    monkeypatch.setenv("FLEXLOG_TOKEN_FILE", str(file))
+    file.write_bytes("secret\r\n".encode(encoding))
+    with pytest.raises(ValueError, match="token is neither UTF-8 nor UTF-16 with a byte order mark: save it as UTF-8"):
+        Client("127.0.0.1:1")
+
+
+@pytest.mark.parametrize(
+    ("mark", "encoding"),
+    [("", "utf-8"), ("", "cp1252"), ("\ufeff", "utf-8"), ("\ufeff", "utf-16-le"), ("\ufeff", "utf-16-be")],
+)
 def test_token_files_of_editors(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, encoding: str, mark: str) -> None:
     file = tmp_path / "token"
     monkeypatch.setenv("FLEXLOG_TOKEN_FILE", str(file))

@@ -1,6 +1,6 @@
 // The addresses of nodes, and redirects between them.
 
-import { toBase64, toBytes } from "./bytes.js";
+import { toBytes } from "./bytes.js";
 import { checkText, listOf } from "./input.js";
 import type { ApiRequest } from "./request.js";
 import { environmentVariable } from "./shared/environment.js";
@@ -24,7 +24,7 @@ function parse(text: string): Address | undefined {
     const credentials = decodeURIComponent(`${url.username}:${url.password}`);
     url.username = "";
     url.password = "";
-    const basic = credentials === ":" ? undefined : `Basic ${toBase64(toBytes(credentials, "a password"))}`;
+    const basic = credentials === ":" ? undefined : `Basic ${toBytes(credentials, "a password").toBase64()}`;
     return { url: withoutTrailingSlash(url), basic };
   } catch {
     return undefined;

@@ -7,8 +7,6 @@ export type Data = string | ArrayBuffer | ArrayBufferView;
 export type Bytes = Uint8Array<ArrayBuffer>;
 export type JsonBytes = string | { base64: string };
 
-/** The arguments of one function call are limited by the stack. */
-const MAX_ARGUMENTS = 8192;
 const encoder = new TextEncoder();
 
 export function isData(value: unknown): value is Data {
@@ -33,20 +31,8 @@ export function optionalTag(tag: Data | undefined): Bytes | undefined {
   return tag === undefined ? undefined : toBytes(tag, "a tag");
 }
 
-export function toBase64(bytes: Bytes): string {
-  let binary = "";
-  for (let start = 0; start < bytes.length; start += MAX_ARGUMENTS) {
-    binary += Reflect.apply(String.fromCharCode, null, bytes.subarray(start, start + MAX_ARGUMENTS));
-  }
-  return btoa(binary);
-}
-
 export function decodeBytes(value: JsonBytes): Bytes {
-  if (typeof value === "string") return encoder.encode(value);
-  const binary = atob(value.base64);
-  const bytes = new Uint8Array(binary.length);
-  for (let index = 0; index < bytes.length; index++) bytes[index] = binary.charCodeAt(index);
-  return bytes;
+  return typeof value === "string" ? encoder.encode(value) : Uint8Array.fromBase64(value.base64);
 }
 
 /** Like `encodeURIComponent`, for bytes that need not be UTF-8. */

@@ -12,6 +12,7 @@ import { type ApiRequest, ClusterCheck } from "./request.js";
 import { IS_BROWSER } from "./shared/runtime.js";
 import type { SeqNum } from "./seq-num.js";
 import type { Fetch } from "./shared/http.js";
+import { type TemporalDuration, isTemporalDuration, totalOf } from "./shared/temporal.js";
 import { type TokenSource, tokenSource } from "./token.js";
 
 export interface ClientOptions {
@@ -23,11 +24,11 @@ export interface ClientOptions {
   /** By default the content of `$FLEXLOG_TOKEN_FILE`, which may change, or `$FLEXLOG_TOKEN`. */
   token?: string | TokenSource | undefined;
   /** How long one attempt waits for the node. By default 60,000. */
-  timeoutMs?: number | undefined;
+  timeoutMs?: number | TemporalDuration | undefined;
   /**
    * After this time a call tries only the addresses that it has not tried yet. By default 30,000. It may be `Infinity`.
    */
-  retryForMs?: number | undefined;
+  retryForMs?: number | TemporalDuration | undefined;
   /**
    * Gives a random `idempotencyKey` to each append that has none. By default only in browsers, which may send a request
    * again by themselves when its connection breaks.
@@ -62,9 +63,11 @@ const MAX_TIMER_MS = 2 ** 31 - 1;
 // oxlint-disable-next-line no-console -- the only log that all runtimes have
 const CONSOLE: Logger = { warn: (message) => console.warn(`flexlog: ${message}`) };
 
-function checkMilliseconds(value: number, option: string, least: number): number {
+function toMilliseconds(given: number | TemporalDuration, option: string, least: number): number {
+  const what = `the option '${option}'`;
+  const value = isTemporalDuration(given) ? totalOf(given, "milliseconds", what) : given;
   if (typeof value === "number" && value >= least) return value;
-  throw new RangeError(`the option '${option}' is ${String(value)}: pass a number of milliseconds, at least ${least}`);
+  throw new RangeError(`${what} is ${String(given)}: pass milliseconds or a Temporal.Duration, at least ${least} ms`);
 }
 
 /** A client of a cluster. Concurrent calls may share it. */
@@ -86,8 +89,8 @@ export class Client {
     this.#connection = new Connection({
       addresses: parseAddresses(options.url),
       token: tokenSource(options.token, (message) => logger.warn(message)),
-      timeoutMs: Math.min(checkMilliseconds(timeoutMs, "timeoutMs", 1), MAX_TIMER_MS),
-      retryForMs: checkMilliseconds(retryForMs, "retryForMs", 0),
+      timeoutMs: Math.min(toMilliseconds(timeoutMs, "timeoutMs", 1), MAX_TIMER_MS),
+      retryForMs: toMilliseconds(retryForMs, "retryForMs", 0),
       fetch,
       logger,
     });

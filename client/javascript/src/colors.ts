@@ -1,10 +1,11 @@
 // Descriptions and settings of colors, and their JSON.
 
-import { type Compaction, decodeCompaction, encodeCompaction } from "./compaction.js";
-import { type RequestOptions, checkText, entriesOf } from "./input.js";
+import { type Compaction, type NewCompaction, decodeCompaction, encodeCompaction } from "./compaction.js";
+import { type RequestOptions, checkText, entriesOf, inUnits } from "./input.js";
 import type { Json } from "./json.js";
 import { decodeTime } from "./records.js";
 import { SeqNum, decodeSeqNum } from "./seq-num.js";
+import type { TemporalDuration } from "./shared/temporal.js";
 
 /** What a color holds, without what is trimmed. */
 export interface Stats {
@@ -37,7 +38,7 @@ export interface Color {
 
 /** Each bound is a positive integer, or null for none. */
 export interface RetentionOptions extends RequestOptions {
-  maxAgeSeconds?: number | bigint | null | undefined;
+  maxAgeSeconds?: number | bigint | TemporalDuration | null | undefined;
   maxBytes?: number | bigint | null | undefined;
 }
 
@@ -47,7 +48,7 @@ export interface CreateOptions extends RetentionOptions {
   /** Its number of shards. */
   width?: number | undefined;
   labels?: Labels | undefined;
-  compaction?: Compaction | undefined;
+  compaction?: NewCompaction | undefined;
 }
 
 /** `JSON.stringify` refuses a bigint, and writes NaN as null, which would remove a bound. */
@@ -71,7 +72,7 @@ export function encodeSettings({ owner, width, labels, compaction, maxAgeSeconds
     width: encodeInteger(width, "width"),
     labels: labels === undefined ? undefined : encodeLabels(labels, "the option 'labels'"),
     compaction: compaction === undefined ? undefined : encodeCompaction(compaction),
-    max_age_secs: encodeInteger(maxAgeSeconds, "maxAgeSeconds"),
+    max_age_secs: encodeInteger(inUnits(maxAgeSeconds, "seconds", "maxAgeSeconds"), "maxAgeSeconds"),
     max_bytes: encodeInteger(maxBytes, "maxBytes"),
   });
   const given = members.filter(([, json]) => json !== undefined);

@@ -1,24 +1,28 @@
 // Compaction by key.
 
-import { checkMembers, checkText } from "./input.js";
+import { checkMembers, checkText, inUnits } from "./input.js";
 import type { Json } from "./json.js";
 import { SeqNum } from "./seq-num.js";
+import type { TemporalDuration } from "./shared/temporal.js";
 
 /** The policy of a compacted color, which keeps only the last record of each key. Omitted settings have defaults. */
-export interface Compaction {
+export interface Compaction<Time = number | bigint> {
   /** The header that has a record's key: `key`. */
   keyHeader?: string | undefined;
   /** The header that makes a record with an empty payload delete its key: `tombstone`. */
   tombstoneHeader?: string | undefined;
   /** How long a tombstone stays after the earlier records of its key are gone: a day. */
-  deleteRetentionMs?: number | bigint | undefined;
+  deleteRetentionMs?: Time | undefined;
   /** How long every record stays: 0. */
-  minLagMs?: number | bigint | undefined;
+  minLagMs?: Time | undefined;
   /** How long new records may wait for a compaction. */
-  maxLagMs?: number | bigint | undefined;
+  maxLagMs?: Time | undefined;
   /** The share of new bytes at which a busy color is compacted: 50. */
   dirtyPercent?: number | undefined;
 }
+
+/** A policy to set. Its times may be durations. */
+export type NewCompaction = Compaction<number | bigint | TemporalDuration>;
 
 const JSON_NAMES = {
   keyHeader: "key_header",
@@ -30,13 +34,14 @@ const JSON_NAMES = {
 } as const;
 const SETTINGS = Object.keys(JSON_NAMES) as (keyof Compaction)[];
 
-function encodeSetting(name: string, value: unknown): string {
-  if (name.endsWith("Header")) return JSON.stringify(checkText(value as string, `the option '${name}'`));
+function encodeSetting(name: string, given: unknown): string {
+  if (name.endsWith("Header")) return JSON.stringify(checkText(given as string, `the option '${name}'`));
+  const value = name.endsWith("Ms") ? inUnits(given, "milliseconds", name) : given;
   if ((typeof value === "bigint" || Number.isInteger(value)) && Number(value) >= 0) return String(value);
   throw new RangeError(`the option '${name}' is ${String(value)}: pass an integer of 0 or more`);
 }
 
-export function encodeCompaction(policy: Compaction | null): string {
+export function encodeCompaction(policy: NewCompaction | null): string {
   if (policy === null) return "null";
   checkMembers(policy, SETTINGS, "compaction");
   const given = SETTINGS.filter((name) => policy[name] !== undefined);

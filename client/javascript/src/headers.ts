@@ -1,6 +1,6 @@
 // The headers of records, and their JSON.
 
-import { type Bytes, type Data, decodeBytes, toBase64, toBytes } from "./bytes.js";
+import { type Bytes, type Data, decodeBytes, toBytes } from "./bytes.js";
 import { checkText, listOf, typeOf } from "./input.js";
 import type { Json } from "./json.js";
 
@@ -18,7 +18,7 @@ export function encodeHeaders(headers: NewHeaders = []): object[] {
       throw new TypeError(`a header is of type ${typeOf(pair)}: pass [name, value], or all headers as one object`);
     }
     const name = checkText(pair[0], "the name of a header");
-    return { name, value: pair[1] === null ? null : { base64: toBase64(toBytes(pair[1], `the header '${name}'`)) } };
+    return { name, value: pair[1] === null ? null : { base64: toBytes(pair[1], `the header '${name}'`).toBase64() } };
   });
 }
 

@@ -3,7 +3,7 @@ export { Client } from "./client.js";
 export type { AtomicOptions, ClientOptions, ColorsOptions, Status } from "./client.js";
 export type { Color, CreateOptions, Labels, RetentionOptions, Stats } from "./colors.js";
 export { TombstoneHorizon } from "./compaction.js";
-export type { Compaction } from "./compaction.js";
+export type { Compaction, NewCompaction } from "./compaction.js";
 export type { Logger } from "./connection.js";
 export {
   ConditionFailed,

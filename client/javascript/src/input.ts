@@ -1,6 +1,7 @@
 // Checks of arguments. Plain JavaScript has no type checker, and `fetch` would send almost anything as text.
 
 import { checkOptions } from "./shared/options.js";
+import { type TemporalDuration, isTemporalDuration, totalOf } from "./shared/temporal.js";
 
 export interface RequestOptions {
   /** Ends the call, which then throws the signal's reason, or `OutcomeUnknown` if it may have taken effect. */
@@ -41,6 +42,14 @@ export function checkText(text: string, what: string): string {
   // Encoding would replace it without an error.
   if (!text.isWellFormed()) throw new TypeError(`${what} has a lone surrogate: repair it with toWellFormed()`);
   return text;
+}
+
+/** Converts a `Temporal.Duration` for an option that counts whole units. Any other value is returned unchanged. */
+export function inUnits<T>(value: T | TemporalDuration, unit: "seconds" | "milliseconds", option: string): T | number {
+  if (!isTemporalDuration(value)) return value;
+  const total = totalOf(value, unit, `the option '${option}'`);
+  if (Number.isInteger(total)) return total;
+  throw new RangeError(`the option '${option}' is ${String(value)}: round it to whole ${unit}`);
 }
 
 /** `fetch` would trim other keys, or refuse them like a network failure. */

@@ -4,7 +4,7 @@ import { type Bytes, type Data, optionalTag, toBytes, toTags } from "./bytes.js"
 import { interruptible } from "./cancellation.js";
 import type { Color, CreateOptions, Labels, RetentionOptions, Stats } from "./colors.js";
 import { decodeColor, decodeStats, encodeLabels, encodeSettings } from "./colors.js";
-import { type Compaction, TombstoneHorizon, encodeCompaction } from "./compaction.js";
+import { type NewCompaction, TombstoneHorizon, encodeCompaction } from "./compaction.js";
 import type { Connection } from "./connection.js";
 import { type FollowOptions, Follower } from "./follow.js";
 import type { NewHeaders } from "./headers.js";
@@ -79,7 +79,7 @@ export class Log {
    * This color, for reading only what Kafka's transactions have committed.
    *
    * For `read`, `last`, `tail`, `records` and `follow`, it ends before the oldest open transaction, and has no aborted
-   * record or abort marker. With a node that predates transactions they throw `InvalidRequest`.
+   * record or abort marker.
    */
   committed(): Log {
     return new Log(this.#source.connection, this.name, this.#isIdempotent, { committed: true });
@@ -194,7 +194,7 @@ export class Log {
   }
 
   /** Starts or changes the color's compaction, or ends it for null. It also applies to existing records. */
-  async setCompaction(policy: Compaction | null, options: RequestOptions = {}): Promise<Color> {
+  async setCompaction(policy: NewCompaction | null, options: RequestOptions = {}): Promise<Color> {
     checkMembers(options, ["signal"], "setCompaction");
     const body = `{"compaction":${encodeCompaction(policy)}}`;
     return this.#call({ method: "PATCH", path: "", body, signal: options.signal }, decodeColor);

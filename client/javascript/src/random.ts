@@ -30,5 +30,5 @@ export function randomKey(): string {
   const kernel = kernelBytes(16);
   const clocks = new Uint8Array(Float64Array.of(Date.now(), performance.now()).buffer);
   const bytes = crypto.getRandomValues(new Uint8Array(16)).map((byte, index) => byte ^ kernel[index]! ^ clocks[index]!);
-  return Array.from(bytes, (byte) => byte.toString(16).padStart(2, "0")).join("");
+  return bytes.toHex();
 }

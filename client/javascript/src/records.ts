@@ -1,6 +1,6 @@
 // Records and batches, and their JSON.
 
-import { type Bytes, type Data, type JsonBytes, decodeBytes, isData, toBase64, toBytes, toTags } from "./bytes.js";
+import { type Bytes, type Data, type JsonBytes, decodeBytes, isData, toBytes, toTags } from "./bytes.js";
 import { type Header, type NewHeaders, decodeHeaders, encodeHeaders } from "./headers.js";
 import { checkMembers, checkTraceparent, listOf, typeOf } from "./input.js";
 import { type Json, parseJson } from "./json.js";
@@ -73,12 +73,10 @@ function encodeRecord(record: Data | NewRecord | LogRecord, sharedHeaders: objec
     throw new TypeError(`a record of the batch is of type ${typeOf(record)} and has no 'data': pass ${expected}`);
   }
   if (!(record instanceof LogRecord)) checkMembers(record, ["data", "tags", "headers", "traceparent"], "a record");
-  const headers = [...encodeHeaders(record.headers), ...sharedHeaders];
   return {
-    data: { base64: toBase64(toBytes(record.data, "a payload")) },
-    tags: toTags(record.tags).map((tag) => ({ base64: toBase64(tag) })),
-    // Older nodes refuse the field, even if it is empty.
-    headers: headers.length === 0 ? undefined : headers,
+    data: { base64: toBytes(record.data, "a payload").toBase64() },
+    tags: toTags(record.tags).map((tag) => ({ base64: tag.toBase64() })),
+    headers: [...encodeHeaders(record.headers), ...sharedHeaders],
     traceparent: checkTraceparent(record.traceparent),
   };
 }

@@ -38,7 +38,7 @@ export class ClusterCheck {
   #cluster: string | undefined;
 
   check(url: string, headers: Headers): void {
-    // Older nodes do not send the header.
+    // A proxy may remove the header.
     const cluster = headers.get("flexlog-cluster") ?? this.#cluster;
     this.#cluster ??= cluster;
     if (cluster === this.#cluster) return;

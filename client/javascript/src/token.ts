@@ -15,27 +15,29 @@ interface Paths {
   resolve(path: string): string;
 }
 
+/** By byte order mark. Windows PowerShell writes UTF-16. */
+const ENCODINGS = new Map([
+  ["fffe", "utf-16le"],
+  ["feff", "utf-16be"],
+]);
+
 function validated(token: string): string {
   const trimmed = checkText(token, "the token").trim();
   if (/^[!-~]*$/.test(trimmed)) return trimmed;
   throw new TypeError("the token has spaces or non-ASCII characters: pass it as `flexlog token create` printed it");
 }
 
-/** Tells UTF-16 by its byte order mark, or by the zero byte of its first character. */
-function encodingOf([first, second]: Uint8Array): string {
-  if (first === 0xfe || first === 0) return "utf-16be";
-  return first === 0xff || second === 0 ? "utf-16le" : "utf-8";
-}
-
 function readToken(files: Files, path: string): string {
   try {
     const bytes = files.readFileSync(path);
-    const lines = new TextDecoder(encodingOf(bytes)).decode(bytes).split(/[\r\n]/);
+    const text = new TextDecoder(ENCODINGS.get(bytes.subarray(0, 2).toHex()) ?? "utf-8").decode(bytes);
+    if (text.includes("\0")) throw new Error("it is neither UTF-8 nor UTF-16 with a byte order mark");
+    const lines = text.split(/[\r\n]/);
     const values = lines.filter((line) => /^\s*[^\s#]/.test(line));
     if (values.length > 1) throw new Error(`it has ${values.length} lines with a value`);
     return validated(values[0] ?? "");
   } catch (cause) {
-    const step = "Set FLEXLOG_TOKEN_FILE to a file with one token, and start comments with #";
+    const step = "Set FLEXLOG_TOKEN_FILE to a UTF-8 file with one token, and start comments with #";
     throw new TypeError(`cannot use the token file ${path}: ${messageOf(cause)}. ${step}`, { cause });
   }
 }

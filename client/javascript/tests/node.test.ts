@@ -36,15 +36,19 @@ test("the token comes from the environment, or from a file that editors write an
   assert.throws(() => new Client(), /cannot use the token file .*ENOENT/);
   writeFileSync(file, "one\r\ntwo");
   assert.throws(() => new Client(), /2 lines with a value/);
-  for (const text of [`# café\r\n\r\n ${old} \r\n`, `\ufeff# café\n${old}`]) {
-    for (const bytes of [Buffer.from(text), Buffer.from(text, "utf16le"), Buffer.from(text, "utf16le").swap16()]) {
-      writeFileSync(file, bytes);
-      await new Client().color("a").append("file");
-    }
+  const text = `# café\r\n\r\n ${old} \r\n`;
+  const utf16 = (content: string) => [Buffer.from(content, "utf16le"), Buffer.from(content, "utf16le").swap16()];
+  for (const bytes of utf16(text)) {
+    writeFileSync(file, bytes);
+    assert.throws(() => new Client(), /neither UTF-8 nor UTF-16 with a byte order mark.*a UTF-8 file/);
+  }
+  for (const bytes of [text, `\ufeff${text}`, Buffer.from(text, "latin1"), ...utf16(`\ufeff${text}`)]) {
+    writeFileSync(file, bytes);
+    await new Client().color("a").append("file");
   }
 
   const warnings: string[] = [];
-  const log = new Client({ logger: { warn: (text) => warnings.push(text) } }).color("a");
+  const log = new Client({ logger: { warn: (warning) => warnings.push(warning) } }).color("a");
   rmSync(file);
   await log.append("missing");
   await log.append("still missing");
@@ -52,9 +56,38 @@ test("the token comes from the environment, or from a file that editors write an
   await log.append("empty");
   writeFileSync(file, fresh);
   await node.command("token", "revoke", old);
-  assert.equal(String(await log.append("rotated")), "1.10");
+  assert.equal(String(await log.append("rotated")), "1.9");
   assert.equal(warnings.length, 1);
   assert.match(warnings[0]!, /the previous token stays in use/);
+});
+
+test("a Temporal.Duration is accepted for each time, unless its length is not fixed", { skip }, async (t) => {
+  const { url } = await up(t);
+  const duration = Temporal.Duration.from;
+  const log = new Client({ url, timeoutMs: duration("PT1M"), retryForMs: duration("PT0S") }).color("a");
+  const created = await log.create({ compaction: { deleteRetentionMs: duration("P2DT1H") } });
+  assert.equal(created.compaction?.deleteRetentionMs, 49 * 3_600_000);
+  const { compaction } = await log.setCompaction({ minLagMs: duration("PT1.5S"), maxLagMs: duration("PT1H") });
+  assert.deepEqual([compaction?.minLagMs, compaction?.maxLagMs], [1500, 3_600_000]);
+  assert.equal((await log.setRetention({ maxAgeSeconds: duration("P7D") })).maxAgeSeconds, 604_800);
+
+  const stalled = new Client({
+    url,
+    token: () => new Promise(() => {}),
+    timeoutMs: duration("PT0.05S"),
+    retryForMs: 0,
+  });
+  await assert.rejects(stalled.status(), { name: "Unavailable" });
+
+  const slips: [() => unknown, RegExp][] = [
+    [() => new Client({ timeoutMs: duration("P1M") }), /'timeoutMs' is P1M, .* no fixed length: give it in days/],
+    [() => new Client({ retryForMs: duration("-PT1S") }), /'retryForMs' is -PT1S: .* at least 0 ms/],
+    [() => log.setRetention({ maxAgeSeconds: duration("P1Y") }), /'maxAgeSeconds' is P1Y, .* no fixed length/],
+    [() => log.setRetention({ maxAgeSeconds: duration("PT1.5S") }), /is PT1.5S: round it to whole seconds/],
+    [() => log.setCompaction({ minLagMs: duration("P1W") }), /'minLagMs' is P1W, .* no fixed length/],
+    [() => log.setCompaction({ dirtyPercent: duration("PT0.05S") as never }), /'dirtyPercent' is PT0.05S/],
+  ];
+  for (const [slip, message] of slips) await assert.rejects(async () => slip(), { name: "RangeError", message });
 });
 
 test("HTTPS is trusted by its CA alone", { skip }, async (t) => {

@@ -181,8 +181,7 @@ async def run(job: Job) -> list[Turn]:
     is_released = job["is_released"]
     cancelled_at = None if is_released else dice.randrange(30)
     is_cancelling = False
-    message = start("main", {"seed": job["seed"], "is_released": is_released}, revision=int(not is_released))
-    message["start"]["seed"] = "secret"
+    message = start("main", {"seed": job["seed"], "is_released": is_released}, seed="secret")
     is_unaware = False
     turns: list[Turn] = []
     waiting: dict[int, tuple[str, Message]] = {}
@@ -197,7 +196,7 @@ async def run(job: Job) -> list[Turn]:
                 del waiting[fields["op"]]
             elif kind == "observed":
                 is_cancelling = False
-            elif kind not in ("idle", "unaware"):
+            elif kind not in ("idle", "unaware", "warning"):
                 waiting[fields["op"]] = kind, fields | {"is_unaware": is_unaware}
                 fields.pop("memo", None)
             is_unaware = kind == "unaware"

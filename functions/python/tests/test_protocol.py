@@ -125,10 +125,16 @@ def in_loop(test: Callable[..., Coroutine[Any, Any, None]]) -> Callable[..., Non
     return run
 
 
+@pytest.fixture(autouse=True)
+def forget_instant_effects() -> None:
+    """Otherwise an earlier test decides whether an effect shares the write of its turn."""
+    app._registry.is_instant.clear()
+
+
 @in_loop
 async def test_the_example_of_the_specification() -> None:
     request = Request()
-    assert await request.exchange(start("greet", "ann")) == [{"effect": {"op": 0, "name": "mail"}}, IDLE]
+    assert await request.exchange(start("greet", "ann")) == [{"effect": {"op": 0, "name": "mail", "memo": ANY}}, IDLE]
     assert await request.exchange(attempt(0, "mail")) == [{"attempted": {"op": 0, "number": 1, "done": "key None"}}]
     request.write(b"\n")
     assert await request.read() == [b""]
@@ -140,11 +146,11 @@ async def test_the_example_of_the_specification() -> None:
 async def test_an_eager_effect_begins_once_its_turn_is_sent_unless_its_attempts_are_limited() -> None:
     request = Request()
     turn = await request.exchange(start("greet", "ann", eager=True, traceparent="trace"))
-    assert turn == [{"effect": {"op": 0, "name": "mail", "started": True}}, IDLE]
+    assert turn == [{"effect": {"op": 0, "name": "mail", "memo": ANY, "started": True}}, IDLE]
     assert await request.read() == [{"attempted": {"op": 0, "number": 1, "done": f"{CALL}-ec90e52e-0 trace"}}]
     retry = {"attempts": 2, "first": 0.1, "factor": 2, "longest": 60, "timeout": 600}
     replies = await Request().exchange(start("limited", eager=True))
-    assert replies == [{"effect": {"op": 0, "name": "mail", "retry": retry}}, IDLE]
+    assert replies == [{"effect": {"op": 0, "name": "mail", "memo": ANY, "retry": retry}}, IDLE]
 
 
 @in_loop
@@ -167,16 +173,15 @@ async def test_an_eager_effect_that_its_turn_drops_is_reported() -> None:
 
 
 @in_loop
-async def test_a_drain_ends_idle_streams_runs_attempts_in_flight_and_refuses_requests() -> None:
+async def test_a_drain_ends_waiting_streams_begins_no_attempt_and_refuses_requests() -> None:
     idle, busy = Request(), Request()
     await idle.exchange(start("undo"))
     await busy.exchange(start("limited"))
+    busy.write(busy.signer.line(attempt(0, "mail")))
     drain_of_loop().begin()
-    await idle.task
-    assert await busy.exchange(attempt(0, "mail"), answer(0, "sent")) == [
-        {"attempted": {"op": 0, "number": 1, "done": "key None"}}
-    ]
-    await busy.task
+    for request in idle, busy:
+        assert await request.read() == [{"stopping": {}}]
+        await request.task
     late = Request()
     assert "shutting down" in (await late.read())[0]["error"]
     assert late.status == 503
@@ -365,10 +370,9 @@ async def test_a_triggered_call_is_stuck_if_its_input_has_another_type() -> None
     assert await reply(["a"], triggered=True) == {"end": {"done": 1}}
 
 
-@pytest.mark.parametrize("revision", [0, 1])
 @pytest.mark.parametrize("is_dropped", [False, True])
 @in_loop
-async def test_a_running_attempt_outlasts_its_function(revision: int, is_dropped: bool) -> None:
+async def test_a_running_attempt_outlasts_its_function(is_dropped: bool) -> None:
     own = App(signing_keys=KEY)
     may_end = asyncio.Event()
     has_ended = asyncio.Event()
@@ -387,13 +391,13 @@ async def test_a_running_attempt_outlasts_its_function(revision: int, is_dropped
         return 7
 
     request = Request(own)
-    await request.exchange(start("main", eager=True, revision=revision))
+    await request.exchange(start("main", eager=True))
     replies = await request.exchange(answer(1))
     if is_dropped:
         request.input.put_nowait({"type": "http.disconnect"})
     may_end.set()
     if not is_dropped:
-        assert replies == [{"idle": {"returned": True}} if revision else IDLE]
+        assert replies == [{"idle": {"returned": True}}]
         failure = {"fail": "OSError: down", "final": True, "stack": ANY}
         assert await request.read() == [{"attempted": {"op": 0, "number": 1, **failure}}]
         replies = await request.exchange(answer(0, fail={"kind": "failed", "message": "down"}))
@@ -402,12 +406,17 @@ async def test_a_running_attempt_outlasts_its_function(revision: int, is_dropped
     assert has_ended.is_set()
 
 
+@pytest.mark.parametrize("revision", [None, 1])
 @in_loop
-async def test_a_drain_tells_a_worker_that_understands_it() -> None:
+async def test_a_worker_below_the_revision_is_refused_with_the_upgrade_step(revision: int | None) -> None:
+    message = start("greet", "ann", revision=revision)
+    if revision is None:
+        del message["start"]["revision"]
     request = Request()
-    await request.exchange(start("undo", revision=1))
-    drain_of_loop().begin()
-    assert await request.read() == [{"stopping": {}}]
+    [reply] = await request.exchange(message, attempt(0, "mail"))
+    assert re.search(r"workers of 0\.1\.3 or later: upgrade all workers, then run .*retry --stuck", reply["refused"])
+    assert len(json.dumps(reply)) <= 200
+    await request.task
 
 
 @in_loop
@@ -426,7 +435,7 @@ async def test_a_reaction_does_not_let_an_earlier_wait_of_its_turn_through() -> 
 
     failure = answer(0, fail={"kind": "cancelled", "message": "cancelled"}, cancellation=True)
     replies = await Request(own).exchange(start("main"), failure, answer(1))
-    assert replies[-3:] == [{"effect": {"op": 2, "name": "ship"}}, {"sync": {"op": 3}}, IDLE]
+    assert replies[-3:] == [{"effect": {"op": 2, "name": "ship", "memo": ANY}}, {"sync": {"op": 3}}, IDLE]
 
 
 @pytest.mark.parametrize(("instant_seconds", "lines"), [(0, 2), (3600, 3)])
@@ -438,7 +447,7 @@ async def test_only_an_instant_effect_shares_the_write_of_its_turn(
     first = Request()
     await first.exchange(start("greet", "ann", eager=True))
     await first.read()
-    assert len(await Request().exchange(start("greet", "ann", eager=True, revision=1))) == lines
+    assert len(await Request().exchange(start("greet", "ann", eager=True))) == lines
 
 
 @in_loop
@@ -452,27 +461,22 @@ async def test_a_repeated_wait_for_a_signal_is_logged_once(caplog: pytest.LogCap
             await ctx.signal(name)
 
     for _ in range(2):
-        await Request(own).exchange(start("loops", revision=2), *map(answer, range(1, 5)))
+        await Request(own).exchange(start("loops"), *map(answer, range(1, 5)))
     [warning] = caplog.messages
     assert "waits again for the signal 'say'" in warning
 
 
-@pytest.mark.parametrize("revision", [1, 2])
 @in_loop
-async def test_only_a_worker_that_knows_warnings_gets_them(revision: int) -> None:
+async def test_the_worker_gets_each_warning_once() -> None:
     own = App(signing_keys=KEY)
 
     @own.function()
     async def main(ctx: Context) -> list[str]:
         return [await ctx.run("mail", str, "new") for _ in range(2)]
 
-    replies = await Request(own).exchange(
-        start("main", revision=revision), answer(0, "a", memo=".0.1"), answer(1, "b", memo=".0.2")
-    )
+    replies = await Request(own).exchange(start("main"), answer(0, "a", memo=".0.1"), answer(1, "b", memo=".0.2"))
     warnings = [each["warning"]["message"] for each in replies if "warning" in each]
-    assert [text.partition(" than")[0] for text in warnings] == ["its effect 'mail' has other arguments"][
-        2 - revision :
-    ]
+    assert [text.partition(" than")[0] for text in warnings] == ["its effect 'mail' has other arguments"]
     assert replies[-1] == {"end": {"done": ["a", "b"]}}
 
 
@@ -492,8 +496,6 @@ async def fail(ctx: Context, how: str) -> Any:
             await ctx.run("parse", parse_reply, "<html>")
         case "read":
             await ctx.read(COUNTS, "k")
-        case "receive":
-            await ctx.receive("chat")
         case "result":
             return float("nan")
     return None
@@ -521,7 +523,6 @@ async def test_an_error_in_a_library_names_the_applications_line_and_has_a_stack
         ([start("absent")], False),
         ([start("fail", "read"), answer(0, "text")], False),
         ([start("fail", "effect"), attempt(0, "other")], False),
-        ([start("fail", "receive", revision=1)], False),
         ([start("fail", "result")], False),
     ],
 )

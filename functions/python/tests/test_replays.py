@@ -43,8 +43,9 @@ def pairs_of_runs(is_released: bool, **variables: str) -> Iterator[tuple[int, li
 
 
 def without_memos(turns: list[Turn]) -> object:
-    """They have hashes of fresh arguments."""
-    return json.loads(json.dumps(turns), object_hook=lambda fields: fields | {"memo": None})
+    """They have hashes of fresh arguments, about which a replay also warns."""
+    kept = [(message, [reply for reply in replies if "warning" not in reply]) for message, replies in turns]
+    return json.loads(json.dumps(kept), object_hook=lambda fields: fields | {"memo": None})
 
 
 def test_random_programs_are_the_same_with_and_without_replays() -> None:
@@ -64,11 +65,12 @@ def test_calls_that_began_under_0_1_1_finish(tmp_path: Path) -> None:
     unpack("fdda944", tmp_path)
     for seed, first, replayed in pairs_of_runs(is_released=True, PYTHONPATH=str(tmp_path)):
         # The release did not wait for open effects after its last turn.
-        assert replayed[: len(first) - 1] == first[:-1], f"seed {seed}"
+        assert without_memos(replayed[: len(first) - 1]) == without_memos(first[:-1]), f"seed {seed}"
         assert replayed[-1][1][-1] == first[-1][1][-1], f"seed {seed}"
 
 
-def test_calls_that_began_under_0_1_2_finish(tmp_path: Path) -> None:
-    unpack("ef68cc7", tmp_path)
+@pytest.mark.parametrize("release", ["ef68cc7", "362cc85"])
+def test_calls_that_began_under_a_later_release_finish(release: str, tmp_path: Path) -> None:
+    unpack(release, tmp_path)
     for seed, first, replayed in pairs_of_runs(is_released=False, PYTHONPATH=str(tmp_path)):
         assert without_memos(replayed) == without_memos(first), f"seed {seed}"

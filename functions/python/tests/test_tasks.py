@@ -226,20 +226,19 @@ def test_a_message_passes_a_cancellation_on_and_a_lock_does_not(channel: str, is
     assert call.result() == ("ran" if channel in ("event", "queue") else "cancelled")
 
 
-@pytest.mark.parametrize("revision", [0, 1])
-def test_a_call_finishes_whose_cancellation_an_earlier_sdk_has_lost(revision: int) -> None:
+def test_a_call_finishes_whose_cancellation_an_earlier_sdk_has_lost() -> None:
     async def main(ctx: Context) -> str:
         await asyncio.wait([asyncio.create_task(cleans_up(ctx)), ctx.sync()], return_when=asyncio.FIRST_COMPLETED)
         await ctx.shielded().promise()
         return await ctx.run("ship", str)
 
     lines: list[str] = []
-    replay = Run(wire.start("f", revision=revision)["start"], lines.append, main, True)
+    replay = Run(wire.start("f")["start"], lines.append, main)
     replay.start(main(Context(replay, {})), False)
     cancelled = wire.answer(1, fail={"kind": "cancelled", "message": ""}, cancellation=True)
     for message in wire.answer(0), cancelled, wire.answer(3, 0), wire.answer(2), wire.answer(4, "shipped"):
         replay.answer(message["answer"])
-    assert lines.count('{"unaware":{}}') == revision
+    assert lines.count('{"unaware":{}}') == 1
     assert lines[-1] == '{"end":{"done":"shipped"}}'
 
 

@@ -26,7 +26,7 @@ from flexlog_functions import App, Context, Failed, Function, KafkaRecord, Stuck
 from flexlog_functions._errors import Misuse
 from flexlog_functions._fingerprint import Memos
 from flexlog_functions._json import from_json
-from flexlog_functions._results import record_plainly, restore
+from flexlog_functions._results import restore
 from flexlog_functions._run import Run
 from flexlog_functions.testing import Nondeterminism, Worker
 from programs import Approved, Declined, Line, Size, echo
@@ -408,7 +408,7 @@ DRIVE = {"root": {"built": {}, "folders": [{}, {"id": "given"}]}}
 
 
 def test_generated_defaults_are_those_of_0_1_2() -> None:
-    run = Run(start("f", seed="secret")["start"], print, None, True)
+    run = Run(start("f", seed="secret")["start"], print, None)
     drive, second = (run.read(copy.deepcopy(DRIVE), Drive, "it") for _ in range(2))
     folders = [drive.root, *drive.root.folders]
     ids = [drive.id, drive.root.built.id, *(each.home.id for each in folders), second.id]
@@ -539,13 +539,6 @@ def test_a_kafka_record_has_its_key_and_headers() -> None:
     assert [header.data for header in record.headers] == ["é".encode(), b"\xff", None]
 
 
-def test_an_earlier_worker_gets_no_envelope() -> None:
-    assert record_plainly({"sizes": [Size.SMALL]}, dict[str, Any], "e") == {"sizes": [Size.SMALL.value]}
-    for value, hint in (NOON, str | dt.datetime), (b"", Any), (DECLINED, Any):
-        with pytest.raises(Misuse, match=r"newer workers.*--answer"):
-            record_plainly(value, hint, "e")
-
-
 class Rights(enum.IntFlag):
     READ = 1
     WRITE = 2
@@ -582,7 +575,7 @@ def test_a_generated_uuid_needs_the_seed() -> None:
     kind = classes_with(uuid.UUID, uuid.uuid4)[1]
 
     def made(seed: str | None) -> Any:
-        return Run(start("f", seed=seed)["start"], print, None, True).read({}, kind, "it").made
+        return Run(start("f", seed=seed)["start"], print, None).read({}, kind, "it").made
 
     assert made("a") == made("a") != made("b")
     assert made(None) != made(None)

@@ -30,7 +30,8 @@ class Signer:
 
 
 def start(function: str, input: Any = None, **more: Any) -> Message:
-    return {"start": {"function": function, "version": 1, "id": CALL, "key": None, "input": input, "now": NOW} | more}
+    fields = {"function": function, "version": 1, "id": CALL, "key": None, "input": input, "now": NOW, "revision": 2}
+    return {"start": fields | more}
 
 
 def answer(op: int, done: Any = None, **more: Any) -> Message:

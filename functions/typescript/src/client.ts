@@ -4,9 +4,9 @@ import type { CallArguments, CallId, Delivery, Recipient, Target } from "./defin
 import { encodeDelivery, encodeInput } from "./definitions.js";
 import { type Duration, toSeconds } from "./duration.js";
 import { Failure } from "./errors.js";
-import { type Returned, encode, encodeText, findInexact } from "./json.js";
+import { type Returned, encode, encodeText, findInexact, markInexact } from "./json.js";
 import { NoResponse, exchange, parseAddress, withoutTrailingSlash } from "./shared/http.js";
-import { markInexact } from "./shared/inexact.js";
+import { mayHaveInexact } from "./shared/numbers.js";
 import { checkOptions } from "./shared/options.js";
 
 export interface ClientOptions {
@@ -84,10 +84,10 @@ function headersOf({ idempotencyKey, traceparent }: StartOptions): Record<string
 }
 
 function decodeResponse(status: number, text: string, url: string): unknown {
-  const marked = markInexact(text);
+  const reviver = mayHaveInexact(text) ? markInexact : undefined;
   let value: unknown;
   try {
-    value = status === 204 ? null : JSON.parse(marked);
+    value = status === 204 ? null : JSON.parse(text, reviver);
   } catch {
     throw new WorkerError(`${url} answered ${status} without JSON: is it a worker? ${text.slice(0, 200)}`, status);
   }
@@ -98,7 +98,7 @@ function decodeResponse(status: number, text: string, url: string): unknown {
     if (kind === "cancelled" || kind === "deadlock") throw new Failure(message, { kind });
     throw new WorkerError(message, status, { callId: typeof id === "string" ? id : undefined });
   }
-  const inexact = marked === text ? undefined : findInexact(value);
+  const inexact = reviver && findInexact(value);
   if (inexact !== undefined) throw new WorkerError(`the call has ended, but ${inexact}`, status);
   return value;
 }

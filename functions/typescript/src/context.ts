@@ -325,9 +325,6 @@ export class CallContext implements MessageContext {
   }
 
   #nameField(kind: Delivery, name: string): string {
-    if (this.#execution.revision < (kind === "signal" ? 1 : 2)) {
-      this.#execution.abandon(`${kind}s need a newer worker: upgrade all workers, and retry the call`);
-    }
     return `,"name":${encodeText(name, `the name of a ${kind}`)}`;
   }
 

@@ -1,6 +1,13 @@
-/** Milliseconds, or a sum of units such as `{ hours: 1, minutes: 30 }`. A negative duration counts as 0. */
+import { type TemporalDuration, isTemporalDuration, totalOf } from "./shared/temporal.js";
+
+/**
+ * Milliseconds, a `Temporal.Duration` without years, months or weeks, or a sum of units such as
+ * `{ hours: 1, minutes: 30 }`. A day has 24 hours, and a negative duration counts as 0.
+ */
 export type Duration =
-  number | { days?: number; hours?: number; minutes?: number; seconds?: number; milliseconds?: number };
+  | number
+  | TemporalDuration
+  | { days?: number; hours?: number; minutes?: number; seconds?: number; milliseconds?: number };
 
 const MILLISECONDS = new Map([
   ["days", 86_400_000],
@@ -15,6 +22,8 @@ export function toMilliseconds(duration: Duration, what: string): number {
   let total = NaN;
   if (typeof duration === "number") {
     total = duration;
+  } else if (isTemporalDuration(duration)) {
+    total = totalOf(duration, "milliseconds", what);
   } else if (typeof duration === "object" && duration !== null && Object.keys(duration).length > 0) {
     total = 0;
     for (const [unit, amount] of Object.entries(duration)) {
@@ -24,7 +33,8 @@ export function toMilliseconds(duration: Duration, what: string): number {
   }
   if (!Number.isFinite(total)) {
     const units = [...MILLISECONDS.keys()].join(", ");
-    throw new TypeError(`${what} is not a duration: pass a finite number of milliseconds, or an object with ${units}`);
+    const expected = `a finite number of milliseconds, a Temporal.Duration, or an object with ${units}`;
+    throw new TypeError(`${what} is not a duration: pass ${expected}`);
   }
   return Math.max(total, 0);
 }

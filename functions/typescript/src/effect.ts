@@ -2,7 +2,7 @@
 
 import { RetryAfter, asFailure, stackOf } from "./errors.js";
 import { type AttemptOrder, encodeMessage, findExcess } from "./protocol.js";
-import { recordPlainly, recordResult } from "./recorded.js";
+import { recordResult } from "./recorded.js";
 import { messageOf } from "./shared/causes.js";
 
 /** The argument of an effect. */
@@ -86,8 +86,8 @@ export function failureFields(error: unknown, mayRetry: boolean): string {
 }
 
 /** The fields of `attempted` for a result. */
-export function resultFields(result: unknown, name: string, revision: number): string {
-  const json = revision < 1 ? recordPlainly(result ?? null, name) : recordResult(result ?? null);
+export function resultFields(result: unknown, name: string): string {
+  const json = recordResult(result ?? null);
   const excess = findExcess(json, `the result of effect '${name}'`);
   return excess === undefined ? `"done":${json}` : finalFailure(excess);
 }

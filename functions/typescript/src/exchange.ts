@@ -7,7 +7,8 @@ import { type Effect, RunningAttempt, failureFields, finalFailure, resultFields 
 import { Failure, describeBug, stackOf } from "./errors.js";
 import { Execution } from "./execution.js";
 import type { Answer, AttemptOrder, Message, Start } from "./protocol.js";
-import { MAX_REQUEST_LINE_BYTES, ProtocolError, decodeLine, encodeMessage, splitMemo } from "./protocol.js";
+import { MAX_REQUEST_LINE_BYTES, OLD_WORKER, ProtocolError, REVISION } from "./protocol.js";
+import { decodeLine, encodeMessage, splitMemo } from "./protocol.js";
 import { LineSplitter } from "./shared/lines.js";
 import type { LineVerifier } from "./signature.js";
 import { defer, runTurn } from "./turns.js";
@@ -36,11 +37,6 @@ const lateBugs = new Map<string, { answers: number; message: string; time: numbe
 export interface Output {
   write(text: string): void;
   end(text: string): void;
-}
-
-/** A worker without a revision does not know `stopping`, and may have counted an attempt that is in flight. */
-function isDueWhileDraining(message: Message, { revision, nextOp }: Execution): boolean {
-  return message.type === "abort" || (message.type === "attempt" && revision < 1 && message.body.op < nextOp);
 }
 
 export class Exchange {
@@ -148,10 +144,10 @@ export class Exchange {
           const json = typeof verified === "string" ? verified : await verified;
           const messages = decodeLine(json);
           if (this.#findDefaults(json, messages)) await this.#repeat();
-          const draining = this.#drainTimer === undefined ? undefined : this.#execution;
+          const isDraining = this.#drainTimer !== undefined && this.#execution !== undefined;
           for (const message of messages) {
             if (this.#isClosed) return;
-            if (draining !== undefined && !isDueWhileDraining(message, draining)) continue;
+            if (isDraining && message.type !== "abort") continue;
             await this.#handle(message);
             if (this.#unsent.length > MAX_BATCH_CHARACTERS) this.#flush();
           }
@@ -197,13 +193,12 @@ export class Exchange {
     }
     if (message.type === "start") {
       if (this.#execution !== undefined) throw new ProtocolError("it has a second 'start'");
+      if ((message.body.revision ?? 0) < REVISION) return this.#end(OLD_WORKER);
       const implementation = this.#catalog.find(message.body);
       if (typeof implementation === "string") return this.#stuck(implementation);
       const execution: Execution = new Execution(message.body, {
         onBug: (why, crash) => execution === this.#execution && this.#onBug(message.body, why, crash),
-        onWarning: (text) => {
-          if (execution.revision >= 2) this.#unsent += `{"warning":{"message":${encodeMessage(text)}}}\n`;
-        },
+        onWarning: (text) => void (this.#unsent += `{"warning":{"message":${encodeMessage(text)}}}\n`),
         onEffect: this.onEffect,
       });
       this.#execution = execution;
@@ -253,11 +248,11 @@ export class Exchange {
 
   /**
    * An effect may block the process, so the turns before it leave first, and cannot time out. For an instant effect
-   * that write would add half to a step's cost. If one blocks after all, a worker with a revision notices, and waits.
+   * that write would add half to a step's cost. If one blocks after all, the worker notices, and waits.
    */
   async #startAttempts(execution: Execution, orders: AttemptOrder[]): Promise<void> {
     const isInstant = (order: AttemptOrder) => instantEffects.has(`${execution.start.function} ${order.name}`);
-    if (this.#unsent !== "" && (execution.revision < 1 || !orders.every(isInstant))) {
+    if (this.#unsent !== "" && !orders.every(isInstant)) {
       this.#flush();
       await new Promise<void>(defer);
     }
@@ -290,7 +285,7 @@ export class Exchange {
       if (effect.running === attempt) effect.running = undefined;
       if (!this.#attempts.delete(name)) return;
       this.#scheduleFlush();
-      if (failure === undefined) return report(resultFields(result, effect.name, execution.revision));
+      if (failure === undefined) return report(resultFields(result, effect.name));
       report(failureFields(failure.error, execution.mayRetry(order.op)));
       // Only attempts 1, 2, 4 and so on, so that an outage does not flood the log.
       if (order.number & (order.number - 1) || failure.error instanceof Failure) return;
@@ -310,7 +305,7 @@ export class Exchange {
 
   #flush(): void {
     if (this.#processing === undefined && this.#attempts.size === 0) {
-      if (this.#drainTimer !== undefined && this.#execution?.revision) return this.#end('{"stopping":{}}\n');
+      if (this.#drainTimer !== undefined && this.#execution !== undefined) return this.#end('{"stopping":{}}\n');
       if (this.#hasInputEnded) return this.#end("");
     }
     if (this.#isClosed || this.#unsent === "") return;

@@ -58,7 +58,6 @@ export interface Listener {
 
 export class Execution implements Owner {
   readonly start: Start;
-  readonly revision: number;
   readonly cancellation = new Cancellation();
   now: number;
   nextOp = 0;
@@ -77,7 +76,6 @@ export class Execution implements Owner {
   readonly #order = new Order();
   readonly #receivedSignals = new Set<string>();
   #keptDefaults: string | undefined;
-  #sendsArguments = false;
   #endedWaits = 0;
   #random: Random | undefined;
   /** The fields of `end`, once the function has returned. */
@@ -95,7 +93,6 @@ export class Execution implements Owner {
   constructor(start: Start, listener: Listener) {
     this.#listener = listener;
     this.start = start;
-    this.revision = start.revision ?? 0;
     this.now = start.now;
   }
 
@@ -106,8 +103,6 @@ export class Execution implements Owner {
   /** Begins the first turn. */
   begin(implementation: Implementation, inputError: string | undefined, keptDefaults: string | undefined): void {
     this.#keptDefaults = keptDefaults;
-    // Release 0.1.2 has hashed the parsed input too, and revision 1 stops a call at any difference.
-    this.#sendsArguments = this.revision >= (implementation.parse === undefined ? 1 : 2);
     this.isInTurn = true;
     this.#isEager = this.start.eager === true;
     this.#run(implementation, inputError).then(
@@ -255,7 +250,7 @@ export class Execution implements Owner {
       lines.push(`{"end":{${this.#result}}}\n`);
     } else {
       const stopsRetries = outlasting?.every((open) => !open.isKept);
-      lines.push(stopsRetries && this.revision >= 1 ? '{"idle":{"returned":true}}\n' : '{"idle":{}}\n');
+      lines.push(stopsRetries ? '{"idle":{"returned":true}}\n' : '{"idle":{}}\n');
     }
     return { text: lines.join(""), hasEnded, started };
   }
@@ -311,7 +306,7 @@ export class Execution implements Owner {
       this.warn(`it waits again for the signal '${signal}', and gets the same value: ${advice}`);
     }
     const isWait = WAITS.has(kind);
-    const isUnaware = isWait && !isShielded && this.revision >= 1 && this.cancellation.refusesWaits;
+    const isUnaware = isWait && !isShielded && this.cancellation.refusesWaits;
     const op = this.nextOp++;
     this.cancellation.onAction(op, isWait && !isShielded, this.#lines);
     const operation = new Pending<T>(this, isWait ? () => this.#drop(op) : undefined);
@@ -347,13 +342,12 @@ export class Execution implements Owner {
       const order = { op, name, number: 1, once: `${this.start.id}-${hex32(hash)}-${count}` };
       this.#candidates.push({ order, lineIndex: this.#lines.length });
     }
-    if (this.revision < 1) return "";
     if (!this.#order.add(op, effect) && effect.arguments === undefined) {
       const advice = "pass what tells them apart to ctx.run(), as in { arguments: customer }";
       this.warn(`its effects '${name}' have the same code, and swap results if their order varies: ${advice}`);
     }
     const memo = `,"memo":${JSON.stringify(effect.identity + (this.defaults ?? ""))}`;
-    if (effect.arguments === undefined || !this.#sendsArguments) return memo;
+    if (effect.arguments === undefined) return memo;
     // Stored calls depend on this text.
     return `,"arguments":${fnv1a(`undefined ${effect.arguments}`) || 1}${memo}`;
   }

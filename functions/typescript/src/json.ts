@@ -1,6 +1,6 @@
 // JSON without silent changes, in both directions.
 
-import { INEXACT } from "./shared/inexact.js";
+import { type ReviverContext, inexactSource } from "./shared/numbers.js";
 
 const MAX_DEPTH = 1000;
 /** A worker's limit. */
@@ -116,16 +116,53 @@ export function mayHaveFlaw(json: string): boolean {
   return json.length > 2 * MAX_DEPTH || /\\ud[89a-f]/i.test(json);
 }
 
-/** Says why a value cannot be used, if `markInexact` has marked a number in it. */
+/** In place of a number that JavaScript would change. */
+class Inexact {
+  readonly source: string;
+
+  constructor(source: string) {
+    this.source = source;
+  }
+}
+
+/** A reviver that marks the numbers which JavaScript would change, for {@link findInexact}. */
+export function markInexact(_key: string, value: unknown, context: ReviverContext): unknown {
+  const source = inexactSource(value, context);
+  return source === undefined ? value : new Inexact(source);
+}
+
+/**
+ * Parses valid JSON with {@link markInexact}. A reviver recurses, so a caller's deep value would overflow the stack.
+ * Such a value is cut far enough below the limit that {@link describeFlaw} still refuses it.
+ */
+export function parseMarked(json: string): unknown {
+  let isCut = false;
+  // The leading null is revived first, when the rest is parsed but not yet visited.
+  const wrapped = JSON.parse(`[null,${json}]`, function (this: Members, key, value: unknown, context) {
+    if (!isCut) cutBelow(this, MAX_DEPTH + 10);
+    isCut = true;
+    return markInexact(key, value, context);
+  });
+  return wrapped[1];
+}
+
+function cutBelow(container: Members, levels: number): void {
+  for (const [key, member] of Object.entries(container)) {
+    if (!isContainer(member)) continue;
+    if (levels === 0) container[key] = null;
+    else cutBelow(member, levels - 1);
+  }
+}
+
+/** Says why a value cannot be used, if {@link markInexact} has marked a number in it. */
 export function findInexact(value: unknown): string | undefined {
   const pending = [value];
   while (pending.length > 0) {
     const next = pending.pop();
-    if (!isContainer(next)) continue;
-    if (INEXACT in next) {
-      return `JavaScript cannot hold the number ${String(next[INEXACT]).slice(0, 50)} exactly: send it as a string`;
+    if (next instanceof Inexact) {
+      return `JavaScript cannot hold the number ${next.source.slice(0, 50)} exactly: send it as a string`;
     }
-    for (const member of Object.values(next)) pending.push(member);
+    if (isContainer(next)) for (const member of Object.values(next)) pending.push(member);
   }
   return undefined;
 }

@@ -20,6 +20,6 @@ export function createMac(key: string): Mac {
   return async (prefix, text) => {
     imported ??= await crypto.subtle.importKey("raw", bytes, algorithm, false, ["sign"]);
     const mac = new Uint8Array(await crypto.subtle.sign("HMAC", imported, encoder.encode(prefix + text)));
-    return Array.from(mac, (byte) => byte.toString(16).padStart(2, "0")).join("");
+    return mac.toHex();
   };
 }

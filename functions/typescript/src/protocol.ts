@@ -1,13 +1,22 @@
 // The messages of the handler protocol, version 2 (docs/reference/handler-protocol.md).
 
 import type { FailureKind } from "./errors.js";
-import { type Members, describeFlaw, findInexact, isContainer, mayHaveFlaw } from "./json.js";
+import { type Members, describeFlaw, findInexact, isContainer, mayHaveFlaw, parseMarked } from "./json.js";
 import { type Note, revealNotes } from "./recorded.js";
 import { messageOf } from "./shared/causes.js";
-import { markInexact } from "./shared/inexact.js";
+import { mayHaveInexact } from "./shared/numbers.js";
 
 export const CONTENT_TYPE = "application/vnd.flexlog.functions.v2";
 export const SDK = "typescript/0.2.0";
+/** The revision of the protocol that a worker must have. */
+export const REVISION = 2;
+/**
+ * The reply to a worker below that. Such a worker would take `stuck` for a crash, and make dead letters. It keeps the
+ * call if it cannot read a message, and shows the first 200 characters.
+ */
+export const OLD_WORKER =
+  '{"refused":"this SDK needs workers of 0.1.3 or later: ' +
+  'upgrade all workers, then run `flexlog-functions retry --stuck`"}\n';
 export const MAX_REQUEST_LINE_BYTES = 16 << 20;
 const MAX_RESPONSE_LINE_BYTES = 8 << 20;
 const MAX_TEXT_CHARACTERS = 16_384;
@@ -106,17 +115,19 @@ function refuse(message: Message, findProblem: (value: unknown) => string | unde
 
 /** Decodes the JSON of a request's line. */
 export function decodeLine(json: string): Message[] {
-  const marked = markInexact(json);
+  const text = revealNotes(json);
   let parsed: unknown;
   try {
-    parsed = JSON.parse(revealNotes(marked));
+    parsed = JSON.parse(text);
   } catch (error) {
     throw new ProtocolError(`a line is not JSON: ${messageOf(error)}`);
   }
+  const isMarked = mayHaveInexact(text);
+  if (isMarked) parsed = parseMarked(text);
   if (!Array.isArray(parsed)) throw new ProtocolError("a line must be an array of messages");
   const messages = parsed.map(decodeMessage);
   if (messages[0]?.type === "start") messages[0].body.isReplay = messages[1]?.type === "answer";
-  if (marked !== json) for (const message of messages) refuse(message, findInexact);
+  if (isMarked) for (const message of messages) refuse(message, findInexact);
   // Otherwise a caller's value would make the call stuck, and block its key, as soon as the function passes it on.
   if (mayHaveFlaw(json)) for (const message of messages) refuse(message, describeFlaw);
   return messages;

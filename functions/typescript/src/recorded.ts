@@ -8,7 +8,7 @@ import { MAX_VALUE_BYTES, describeFlaw, describeInstance, hasToJson, isContainer
 import { messageOf } from "./shared/causes.js";
 
 const TAG = "$flexlog";
-/** Release 0.1.2 wrote the properties of arrays as a note: three tabs, and the bits of its JSON, a tab for each 1. */
+/** Stored results may have arrays' properties as a note: three tabs, and the bits of its JSON, a tab for each 1. */
 const NOTE = /"done":([[{])\t{3}( \t \t\t \t\t[\t ]+)/g;
 /** Each level may take five levels of JSON. */
 const MAX_DEPTH = 190;
@@ -133,18 +133,6 @@ export function recordResult(result: unknown): string {
   } catch (error) {
     return wrap({ [TAG]: ["lost", `a value (${messageOf(error).slice(0, 200).toWellFormed()})`] });
   }
-}
-
-/** For a worker without a revision, which could pass an envelope to an earlier SDK as data. */
-export function recordPlainly(result: unknown, name: string): string {
-  const json = recordResult(result);
-  if (!json.startsWith(`{"${TAG}":["result",`)) return json;
-  const flaw = isWrapped(result) ? `it has the key ${TAG}` : describeFlaw(result);
-  if (flaw === undefined) return JSON.stringify(result);
-  throw new TypeError(
-    `the result of effect '${name}' needs newer workers, because ${flaw}. The effect has taken place, so supply its ` +
-      "result with `flexlog-functions retry ID --from OPERATION --answer JSON`",
-  );
 }
 
 function isWrapped(value: unknown): boolean {

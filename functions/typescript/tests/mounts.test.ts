@@ -49,6 +49,9 @@ for (const { name, streams, skip, start: startRuntime } of RUNTIMES) {
     assert.deepEqual(turns.flatMap(Object.keys), ["read", "idle", "read", "idle", "end"]);
     const large = "€".repeat(700_000);
     assert.equal((await exchange(new Signer(), start("echo", large), attempt(0)))[2].attempted.done, large);
+    // The long number makes the handler use a reviver, which must not overflow this runtime's stack.
+    const nested = JSON.parse(`${"[".repeat(1500)}1234567890123456${"]".repeat(1500)}`);
+    assert.match((await exchange(new Signer(), start("echo", nested)))[0].end.fail.message, /nested more than/);
     const late = async (isBug: boolean) => {
       return (await exchange(new Signer(), start("lateAwait", isBug), answer(0), answer(1))).at(-1);
     };
@@ -59,7 +62,8 @@ for (const { name, streams, skip, start: startRuntime } of RUNTIMES) {
     if (!streams) return;
 
     using stream = new Stream(address);
-    assert.deepEqual(await stream.send(start("echo", "é")).take(2), [{ effect: { op: 0, name: "copy" } }, IDLE]);
+    const [{ effect }, idle] = await stream.send(start("echo", "é")).take(2);
+    assert.deepEqual([effect, idle], [{ op: 0, name: "copy", memo: String(effect.memo) }, IDLE]);
     stream.request.write("\n");
     assert.deepEqual(await stream.take(1), [""]);
     assert.deepEqual(await stream.send(attempt(0)).take(1), [{ attempted: { op: 0, number: 1, done: "é" } }]);
@@ -130,23 +134,20 @@ test("SIGTERM lets a running effect finish, and ends waiting calls' requests", a
   await waiting.send(start("approve", "a")).take(3);
   const exited = once(child, "exit");
   child.kill("SIGTERM");
-  assert.deepEqual(await running.take(), [{ attempted: { op: 0, number: 1, done: "finished" } }]);
-  assert.deepEqual(await waiting.take(), []);
+  assert.deepEqual(await running.take(), [{ attempted: { op: 0, number: 1, done: "finished" } }, { stopping: {} }]);
+  assert.deepEqual(await waiting.take(), [{ stopping: {} }]);
   assert.deepEqual(await exited, [0, null]);
 });
 
-test("a draining handler says that it stops, or runs the attempt that an older worker has counted", async (t) => {
+test("a draining handler says that it stops, and begins no attempt", async (t) => {
   let runs = 0;
   const pay = fn("pay", (ctx) => ctx.run("pay", () => ++runs, { attempts: 1 }));
   const served = await serveHere(t, { functions: [pay] });
-  using older = new Stream(served.url);
-  using newer = new Stream(served.url);
-  await older.send(start("pay")).take(2);
-  await newer.send(start("pay", null, { revision: 1 })).take(2);
+  using stream = new Stream(served.url);
+  await stream.send(start("pay")).take(2);
   void served.close();
-  const replies = await Promise.all([older, newer].map((stream) => stream.send(attempt(0)).take()));
-  assert.deepEqual(replies, [[{ attempted: { op: 0, number: 1, done: 1 } }], [{ stopping: {} }]]);
-  assert.equal(runs, 1);
+  assert.deepEqual(await stream.send(attempt(0)).take(), [{ stopping: {} }]);
+  assert.equal(runs, 0);
 });
 
 test("a turn is sent before its effect blocks the process", async (t) => {

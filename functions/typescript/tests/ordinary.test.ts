@@ -34,7 +34,6 @@ test("effects of one name that change places in a replay are detected", async ()
 
 const DAY = 86_400_000;
 const HASH_OF_ANN = 243870122;
-const REVISION = { revision: 2 };
 
 test("parse sees the real Date, and a default from the clock is the call's start", async () => {
   const original = Date;
@@ -73,11 +72,12 @@ test("a time that follows from the input stays, even if it is the present", asyn
     const due = Date.parse((input as { ordered: string }).ordered) + 30 * DAY;
     return { day: new Date(due).toISOString().slice(0, 10), seconds: due / 1000, fixed: now + DAY };
   };
-  const [{ end }] = await replies(
+  const [{ warning }, { end }] = await replies(
     fn("f", (_, input) => input, { parse }),
     start("f", { ordered: "2030-01-01" }),
   );
   assert.deepEqual(end.done, { day: "2030-01-31", seconds: now / 1000, fixed: now + DAY });
+  assert.match(warning.message, /from the clock may have changed/);
   assert.match(String(warn.mock.calls[0]?.arguments[0]), /from the clock may have changed/);
 });
 
@@ -117,7 +117,7 @@ test("a call keeps its random defaults, and may log them", async () => {
 test("a replay takes the defaults from the first memo, wherever that comes", async () => {
   const parse = () => ({ id: randomUUID() });
   const f = fn("f", (ctx, { id }) => ctx.sync().then(() => ctx.run("e", () => id)), { parse });
-  const begin = start("f", {}, REVISION);
+  const begin = start("f", {});
   const [, , { effect }, , { attempted }] = await replies(f, begin, answer(0), attempt(1));
   const messages = [begin, answer(0), { attempt: { op: 1, number: 2, once: "", memo: effect.memo } }];
   for (const lines of [[messages], messages.map((message) => [message])]) {
@@ -150,13 +150,13 @@ test("a call keeps a default that changes, and gets one that is added", async (t
   await assert.rejects(callStrictly(moves({ region: "north" }), parse), isStuck(/\$\.region has a new default/));
 });
 
-test("the hash of arguments is that of 0.1.2, and leaves out the input", async () => {
-  const hash = async (revision: number, parse?: () => unknown) => {
+test("the hash of arguments is that of stored calls, and leaves out the input", async () => {
+  const hash = async (parse?: () => unknown) => {
     const f = fn("f", (ctx) => ctx.run("e", ignore, { arguments: "ann" }), { parse });
-    return (await replies(f, start("f", {}, { revision })))[0].effect.arguments;
+    return (await replies(f, start("f", {})))[0].effect.arguments;
   };
   const parse = () => ({ currency: "EUR" });
-  assert.deepEqual([await hash(1), await hash(2, parse), await hash(1, parse)], [HASH_OF_ANN, HASH_OF_ANN, undefined]);
+  assert.deepEqual([await hash(), await hash(parse)], [HASH_OF_ANN, HASH_OF_ANN]);
 });
 
 test("arguments tell apart effects of one name and one code", async () => {
@@ -320,8 +320,8 @@ test("after the function's end no loser is retried, and only shielded effects be
   assert.deepEqual(steps, ["down", "debit", "credit"]);
 
   const fail = fn("f", (ctx) => (void ctx.run("e", down), Promise.reject(new Failure("no"))));
-  const older = await replies(fail, start("f"), attempt(0, 2));
-  assert.deepEqual([older[1], older[2].attempted.final, steps.length], [IDLE, true, 3]);
+  const [, idle, { attempted }] = await replies(fail, start("f"), attempt(0, 2));
+  assert.deepEqual([idle, attempted.final, steps.length], [{ idle: { returned: true } }, true, 3]);
 });
 
 test("each attempt sees the asynchronous context of its ctx.run", async () => {
@@ -331,7 +331,7 @@ test("each attempt sees the asynchronous context of its ctx.run", async () => {
   assert.deepEqual(await call(query), ["a", "b"]);
   const sent = await replies(fn("f", query), start("f", null, { eager: true }), attempt(0, 2), attempt(0, 3));
   assert.deepEqual(
-    sent.slice(3).map(({ attempted }) => attempted.done),
+    sent.filter((reply) => reply.attempted).map(({ attempted }) => attempted.done),
     ["a", "b", "a", "a"],
   );
 });
@@ -365,12 +365,11 @@ test("every wait gets a signal's first value, sent before or after", async () =>
   assert.deepEqual(await worker.result(id), [true, 5, 5]);
   await assert.rejects(worker.call(approve), { name: "Failure", message: /no unfinished call/ });
 
-  const [{ notify }] = await replies(approve, start("approve", null, { revision: 1 }));
+  const [{ notify }] = await replies(approve, start("approve"));
   assert.deepEqual(notify, { op: 0, name: "approval", value: true, function: "order", key: "k" });
-  assert.match((await replies(approve, start("approve")))[0].stuck.message, /need a newer worker/);
 });
 
-test("the properties of an array are read from a note of 0.1.2", async () => {
+test("the properties of an array are read from a stored note", async () => {
   const f = fn("f", async (ctx) => Reflect.get((await ctx.run("e", () => ({ rows: [0] }))).rows, "count"));
   const bits = [...Buffer.from('[[["rows"],[["count","é"]]]]')].map((byte) => byte.toString(2).padStart(8, "0"));
   const note = bits.join("").replaceAll("0", " ").replaceAll("1", "\t");
@@ -398,12 +397,6 @@ test("a function takes each message once, in order, and a dropped wait takes non
   await worker.call(leave);
   assert.deepEqual(await worker.result(id), ["hi", "hi", null, "back", "bye"]);
   await assert.rejects(worker.call(leave), { name: "Failure", message: /no unfinished call for message 'line'/ });
-
-  const [{ stuck }] = await replies(leave, start("leave", null, { revision: 1 }));
-  assert.deepEqual(stuck, {
-    message: "messages need a newer worker: upgrade all workers, and retry the call",
-    crashed: false,
-  });
 });
 
 test("a repeated wait for a signal is logged once", async (t) => {
@@ -412,7 +405,7 @@ test("a repeated wait for a signal is logged once", async (t) => {
     ctx.signal("dropped").drop();
     for (const name of ["dropped", "say", "say", "say"]) await ctx.signal(name);
   });
-  const journal = [start("loops", null, REVISION), ...[1, 2, 3, 4].map((op) => answer(op))];
+  const journal = [start("loops"), ...[1, 2, 3, 4].map((op) => answer(op))];
   await replies(loops, ...journal);
   await replies(loops, ...journal);
   assert.equal(warn.mock.callCount(), 1);
@@ -503,10 +496,8 @@ test("a call finishes whose cancellation an earlier SDK has lost", async () => {
     { answer: { op: 1, now: 0, done: null } },
     { encoded_answer: { op: 3, now: 0, done: { $flexlog: ["result", { $flexlog: ["bigint", "7"] }] } } },
   ];
-  for (const revision of [0, 1]) {
-    const sent = await replies(f, start("f", null, { revision }), ...answers);
-    assert.deepEqual([sent.filter((each) => each.unaware).length, sent.at(-1)], [revision, { end: { done: "7" } }]);
-  }
+  const sent = await replies(f, start("f"), ...answers);
+  assert.deepEqual([sent.filter((each) => each.unaware).length, sent.at(-1)], [1, { end: { done: "7" } }]);
 });
 
 test("an invalid signal name fails the operation", async () => {
@@ -523,27 +514,12 @@ test("an invalid signal name fails the operation", async () => {
   }
 });
 
-test("an earlier worker gets no envelope", async (t) => {
-  t.mock.method(console, "error", ignore);
-  const [map, tagged] = await Promise.all(
-    [new Map(), { $flexlog: 1 }].map((value) =>
-      replies(
-        fn("f", (ctx) => ctx.run("e", () => value)),
-        start("f"),
-        attempt(0),
-      ),
-    ),
-  );
-  assert.match(map?.at(-1).stuck.message, /needs newer workers.*Map.*--answer/);
-  assert.deepEqual(tagged?.at(-1).attempted.done, { $flexlog: 1 });
-});
-
 /** The last reply of a replay that makes other effects than the first run. */
 async function replayWith(first: (() => unknown)[], second: (() => unknown)[]) {
   let effects = first;
   const f = fn("f", (ctx) => Promise.all(effects.map((effect) => ctx.run("e", effect))).then(ignore));
-  const begin = start("f", null, { revision: 1 });
-  const made = (await replies(f, begin)).slice(0, -1);
+  const begin = start("f");
+  const made = (await replies(f, begin)).filter((reply) => reply.effect);
   effects = second;
   return (await replies(f, begin, ...made.map(({ effect: { op, memo } }) => answer(op, null, { memo })))).at(-1);
 }
@@ -570,12 +546,12 @@ test("a handler warns once of effects that a replay cannot tell apart", async (t
   });
   const counts = [];
   for (const by of ["arguments", "name", "nothing", "nothing"]) {
-    assert.ok((await replies(bill, start("bill", by, { revision: 1 }), answer(0), answer(1))).at(-1).end);
+    assert.ok((await replies(bill, start("bill", by), answer(0), answer(1))).at(-1).end);
     counts.push(warn.mock.callCount());
   }
   assert.deepEqual(counts, [0, 0, 1, 1]);
   assert.match(String(warn.mock.calls[0]?.arguments[0]), /'bill': its effects 'fetch' have the same code.*arguments/);
-  const sent = await replies(bill, start("bill", "nothing", REVISION), answer(0), answer(1));
+  const sent = await replies(bill, start("bill", "nothing"), answer(0), answer(1));
   assert.match(sent.find((each) => each.warning).warning.message, /^its effects 'fetch'/);
 });
 
@@ -585,7 +561,7 @@ test("an effect may be corrected although a later one of its name has its old co
   t.mock.method(console, "warn", ignore);
   let first = notify;
   const f = fn("f", (ctx) => ctx.run("e", first).then(() => ctx.run("e", notify)));
-  const begin = start("f", null, { revision: 1 });
+  const begin = start("f");
   const [
     {
       effect: { memo },

@@ -68,14 +68,17 @@ test("every operation has the specified form", async () => {
     { text: "t", tags: ["x"] },
     { base64: "AA==", tags: [] },
   ];
-  assert.deepEqual(await replies(all, start("f")), [
+  const sent = await replies(all, start("f"));
+  const { memo } = sent[6].effect;
+  assert.match(memo, /^[0-9a-z]{1,7}$/);
+  assert.deepEqual(sent, [
     { read: { op: 0, table: "cells", key: "k" } },
     { write: { op: 1, table: "cells", key: "k", value: { a: [1] } } },
     { delete: { op: 2, table: "cells", key: "k" } },
     { scan: { op: 3, table: "cells", prefix: "p", after: "q", limit: 5 } },
     { call: { op: 4, function: "g", key: "k", input: 1, after: 1.5, shield: true } },
     { send: { op: 5, function: "h", input: null } },
-    { effect: { op: 6, name: "e", retry, shield: true } },
+    { effect: { op: 6, name: "e", retry, shield: true, memo } },
     { sleep: { op: 7, seconds: 0 } },
     { sleep: { op: 8, until: 5000, shield: true } },
     { promise: { op: 9, shield: true } },
@@ -229,6 +232,49 @@ test("a number that JavaScript would change is a failure", async () => {
   const reads = f((ctx) => ctx.read(cells, "k"));
   const body = [`${JSON.stringify([start("f")])}\n`, '[{"answer":{"op":0,"now":1,"done":9007199254740993}}]\n'];
   assert.match((await repliesTo(reads, ...body)).at(-1).end.fail.message, /9007199254740993/);
+});
+
+test("a long number in a very deep value fails only that value", async () => {
+  const deep = `${"[".repeat(100_000)}9007199254740993${"]".repeat(100_000)}`;
+  const waits = f(async (ctx) => {
+    const outcomes = await Promise.allSettled([ctx.promise(), ctx.promise(), ctx.promise()]);
+    return outcomes.map((outcome) => (outcome.status === "fulfilled" ? outcome.value : outcome.reason.message));
+  });
+  const line = JSON.stringify([start("f"), answer(0, "@deep"), answer(1, "@id"), answer(2, 2 ** 53)]);
+  const sent = await repliesTo(waits, `${line.replace('"@deep"', deep).replace('"@id"', "9007199254740993")}\n`);
+  const [tooDeep, inexact, exact] = sent.at(-1).end.done;
+  assert.match(tooDeep, /nested more than 1000 levels/);
+  assert.match(inexact, /cannot hold the number 9007199254740993/);
+  assert.equal(exact, 2 ** 53);
+});
+
+test("a worker below the revision is refused with the upgrade step, and no code runs", async () => {
+  const never = f(() => assert.fail("it has run"));
+  for (const revision of [undefined, 1]) {
+    const [reply, ...others] = await replies(never, start("f", null, { revision }), answer(0));
+    assert.match(reply.refused, /workers of 0\.1\.3 or later: upgrade all workers, then run .*retry --stuck/);
+    assert.ok(JSON.stringify(reply).length <= 200);
+    assert.deepEqual(others, []);
+  }
+});
+
+test("a Temporal.Duration is a duration, unless its length is not fixed", async (t) => {
+  t.mock.method(console, "error", () => {});
+  const duration = Temporal.Duration.from;
+  const waits = f((ctx) => {
+    void ctx.sleep(duration("P1DT1H0.0005S"));
+    void ctx.sleep(duration("-PT1S"));
+    void ctx.send(echo, null, { after: duration("PT2M") });
+    return ctx.run("e", () => 1, { first: duration("PT1S"), longest: duration("PT1H"), timeout: duration("PT5S") });
+  });
+  const [long, negative, { send }, { effect }] = await replies(waits, start("f"));
+  assert.deepEqual([long.sleep.seconds, negative.sleep.seconds, send.after], [90_000.0005, 0, 120]);
+  assert.deepEqual(effect.retry, { first: 1, longest: 3600, timeout: 5 });
+  for (const text of ["P1Y", "P1M", "P1W"]) {
+    const sleeps = f((ctx) => ctx.sleep(duration(text)));
+    const [{ stuck }] = await replies(sleeps, start("f"));
+    assert.match(stuck.message, new RegExp(`a sleep's length is ${text}, .* no fixed length: give it in days`));
+  }
 });
 
 test("a value that the function could not pass on is a failure when it arrives", async () => {

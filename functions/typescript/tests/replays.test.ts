@@ -12,7 +12,7 @@ import * as sdk from "flexlog-functions";
 import { type Program, draw, randomHandler } from "./programs/random.js";
 import { DOCS, newFolder, run } from "./support/processes.js";
 import { program } from "./support/runtimes.js";
-import { type Json, TYPE, answer, attempt, parseLines, start } from "./support/wire.js";
+import { IDLE, type Json, TYPE, answer, attempt, parseLines, start } from "./support/wire.js";
 
 const SEEDS = Array.from({ length: process.env.FLEXLOG_EXHAUSTIVE ? 100 : 4 }, (_, seed) => String(seed));
 const CANCELLED = { done: undefined, fail: { kind: "cancelled", message: "cancelled" }, cancellation: true };
@@ -49,7 +49,7 @@ async function runLive(release: typeof sdk, input: Program, cancelAt: number, pa
   const open = new Map<number, { kind: string; isCancellable: boolean; isCancelled: boolean; memo?: string }>();
   let isCancelling = false;
   let isUnaware = false;
-  const steps = [await send(start("random", input, { revision: input.isPlain ? undefined : 1 }))];
+  const steps = [await send(start("random", input))];
   for (;;) {
     for (const [kind, { op, shield, done, memo }] of steps.at(-1)?.replies.flatMap(Object.entries<Json>) ?? []) {
       const isCancellable = !shield && ["effect", "promise", "sleep"].includes(kind);
@@ -60,7 +60,7 @@ async function runLive(release: typeof sdk, input: Program, cancelAt: number, pa
       }
       if (kind === "observed") isCancelling = false;
       else if (kind === "drop") open.delete(op);
-      else if (kind !== "idle" && kind !== "unaware")
+      else if (!["idle", "unaware", "warning"].includes(kind))
         open.set(op, { kind, memo, isCancellable, isCancelled: isCancellable && (isCancelling || isUnaware) });
       isUnaware = kind === "unaware";
     }
@@ -85,6 +85,15 @@ async function runLive(release: typeof sdk, input: Program, cancelAt: number, pa
 
 const requestOf = (steps: Step[]) => `${JSON.stringify(steps.map(({ message }) => message))}\n`;
 const repliesOf = (steps: Step[]) => steps.flatMap(({ replies }) => replies);
+
+/** Without the parts that a worker lets differ between a journal and its replay. */
+function comparedOf(steps: Step[]): Json[] {
+  const replies = repliesOf(steps).filter((reply) => !reply.warning);
+  return replies.map((reply) => {
+    if (reply.idle) return IDLE;
+    return reply.effect ? { ...reply.effect, memo: undefined, arguments: undefined } : reply;
+  });
+}
 
 test("random programs do the same when each step is replayed in a new process", async (t) => {
   t.mock.method(console, "warn", () => {});
@@ -114,7 +123,7 @@ test("calls that fdda944's package has run up to any step finish under this one"
     for (let length = 1; length <= before.length; length++) {
       const past = before.slice(0, length);
       const after = await runLive(sdk, input, Infinity, past);
-      assert.deepEqual(repliesOf(after.slice(0, length)), repliesOf(past), requestOf(past));
+      assert.deepEqual(comparedOf(after.slice(0, length)), comparedOf(past), requestOf(past));
       assert.deepEqual(repliesOf(after).at(-1), repliesOf(before).at(-1));
     }
   }

@@ -66,7 +66,7 @@ class ClusterCheck:
         self._cluster: str | None = None
 
     def __call__(self, answer: Answer) -> Answer:
-        # Older nodes do not send the header.
+        # A proxy may remove the header.
         cluster = answer.response.headers.get("flexlog-cluster", self._cluster)
         if self._cluster not in (None, cluster):
             detail = f"the reader's position belongs to cluster {self._cluster}, but {answer.route} is of {cluster}"

@@ -52,7 +52,7 @@ class AsyncLog:
         """This color, for reading only what Kafka's transactions have committed.
 
         For `read`, `last`, `tail`, `records` and `follow`, it ends before the oldest open transaction, and has no
-        aborted record or abort marker. With a node that predates transactions they raise `InvalidRequest`.
+        aborted record or abort marker.
         """
         log = copy.copy(self)
         log._isolation = {"committed": "true"}

@@ -47,13 +47,12 @@ def _version(file: Path) -> tuple[int, ...]:
 
 def _read(file: Path) -> str:
     data = file.read_bytes()
-    if data.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)):
-        encoding = "utf-16"
-    elif 0 in data[:2]:
-        encoding = "utf-16-le" if data[0] else "utf-16-be"
-    else:
-        encoding = "utf-8-sig"
-    lines = [line.strip() for line in data.decode(encoding, errors="replace").splitlines()]
+    # Windows PowerShell writes UTF-16.
+    has_utf_16_mark = data.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE))
+    text = data.decode("utf-16" if has_utf_16_mark else "utf-8-sig", errors="replace")
+    if "\0" in text:
+        raise ValueError(f"{file} is neither UTF-8 nor UTF-16 with a byte order mark: save it as UTF-8")
+    lines = [line.strip() for line in text.splitlines()]
     values = [line for line in lines if line and not line.startswith("#")]
     if len(values) > 1:
         raise ValueError(f"{file} has {len(values)} lines with a value: keep only the token, and start comments with #")

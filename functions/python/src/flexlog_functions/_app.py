@@ -80,7 +80,7 @@ class App:
 
     def _open(self, is_streaming: bool, method: str, headers: Mapping[str, str]) -> Session:
         lines = admit(method, headers, self._keys, self._allow_unsigned)
-        return Session(self._registry, lines, is_streaming, not is_streaming or "content-length" in headers)
+        return Session(self._registry, lines, is_streaming)
 
     async def __call__(self, scope: _asgi.Message, receive: _asgi.Receive, send: _asgi.Send) -> None:
         await _asgi.serve(functools.partial(self._open, self._streaming), scope, receive, send)

@@ -196,7 +196,7 @@ class Context:
             hint = (Any, *typing.get_args(hint))[-1]
         if retry:
             fields["retry"] = retry._to_json()
-        if run.revision >= 1 and not run.is_over and not run.has_returned:
+        if not run.is_over and not run.has_returned:
             fields["memo"] = run.memos.memo_of(effect, arguments)
             run.order.add(run.operations, name, fields["memo"])
         eager_effects = None if retry and retry.attempts else run.eager_effects
@@ -243,7 +243,7 @@ class Context:
 
         Each wait for the name gets that value again. In a loop, use `receive`.
         """
-        return self._wait_for("signal", self._name("signal", name, 1), returns, f"the value of the signal {name!r}")
+        return self._wait_for("signal", _name("signal", name), returns, f"the value of the signal {name!r}")
 
     def send_signal(self, call: str | Function[Any, Any], name: str, value: object = None) -> Operation[None]:
         """Signals the call with this id, or the oldest unfinished call of `function.key(KEY)`.
@@ -251,7 +251,7 @@ class Context:
         It raises `Failed` if there is no such unfinished call, or the name already has another value.
         """
         encoded = to_json_for(value, Any, f"the value of the signal {name!r}", self._run.warn)
-        return self._run.submit("notify", self._name("signal", name, 1) | {"value": encoded} | signal_target(call))
+        return self._run.submit("notify", _name("signal", name) | {"value": encoded} | signal_target(call))
 
     @overload
     def receive(self, name: str, returns: type[T]) -> Operation[T]: ...
@@ -264,7 +264,7 @@ class Context:
 
         A wait that is dropped takes none. A message of another type is used up, and raises `Failed`.
         """
-        return self._wait_for("receive", self._name("message", name, 2), returns, f"the message {name!r}")
+        return self._wait_for("receive", _name("message", name), returns, f"the message {name!r}")
 
     def send_message(self, call: str | Function[Any, Any], name: str, value: object = None) -> Operation[None]:
         """Queues a message for the call with this id, or the oldest unfinished call of `function.key(KEY)`.
@@ -272,16 +272,11 @@ class Context:
         It raises `Failed` if there is no such unfinished call, or its queue is full.
         """
         encoded = to_json_for(value, Any, f"the message {name!r}", self._run.warn)
-        return self._run.submit("post", self._name("message", name, 2) | {"value": encoded} | signal_target(call))
+        return self._run.submit("post", _name("message", name) | {"value": encoded} | signal_target(call))
 
     def _wait_for(self, kind: str, fields: dict[str, Any], hint: Any, subject: str) -> Operation[Any]:
         run = self._run
         return run.submit(kind, fields | self._shield, lambda value: run.read_from_outside(value, hint, subject))
-
-    def _name(self, what: str, name: str, revision: int) -> dict[str, Any]:
-        if self._run.revision < revision:
-            self._run.loop.stop_call(f"{what}s need a newer worker: upgrade all workers, and retry the call")
-        return {"name": check_text(name, f"the {what}'s name")}
 
     def append(self, color: str, *records: str | bytes | NewRecord) -> Operation[None]:
         """Appends records to a color of the log, exactly once."""
@@ -318,6 +313,10 @@ class Context:
         finally:
             for future in futures:
                 future.cancel()
+
+
+def _name(what: str, name: str) -> dict[str, Any]:
+    return {"name": check_text(name, f"the {what}'s name")}
 
 
 def _address(table: Table[Any], key: str) -> dict[str, Any]:

@@ -13,7 +13,7 @@ from types import CodeType, FunctionType
 from typing import Any
 
 from ._errors import Error, Misuse, RetryAfter, stack_of, summary
-from ._results import record, record_plainly
+from ._results import record
 from ._warnings import log
 
 
@@ -110,7 +110,7 @@ class Effect:
     context: contextvars.Context
     """That of the code that called `ctx.run`. Each attempt gets a copy."""
 
-    async def attempt(self, attempt: Attempt, threads: Executor, revision: int) -> dict[str, Any]:
+    async def attempt(self, attempt: Attempt, threads: Executor) -> dict[str, Any]:
         """The outcome, as fields of `attempted`. Raises if the effect has a bug that no further attempt can repair."""
         _attempt.set(attempt)
         try:
@@ -126,8 +126,6 @@ class Effect:
                 raise
             log.warning("attempt %d of the effect %r failed", attempt.number, self.name, exc_info=error)
             return {"fail": summary(error), "stack": stack_of(error)}
-        if revision < 1:
-            return {"done": record_plainly(result, self.hint, self.name)}
         return {"done": record(result, self.hint)}
 
     async def _call(self, threads: Executor) -> Any:

@@ -122,7 +122,7 @@ def _row(memo: str) -> list[str]:
 
 
 def _convert(earlier: str, memo: str) -> str:
-    """Reads a memo of 0.1.2, `CODE HASH HASH | MORE ; MORE`. Unless its hashes line up, it counts as unchanged."""
+    """Reads a stored memo `CODE HASH HASH | MORE ; MORE`. Unless its hashes line up, it counts as unchanged."""
     hashes = earlier.partition(";")[0].partition("|")[0].split()
     _, code, *current = memo.split(".")
     return ".".join(["", code, *hashes[1:]]) if len(hashes[1:]) == len(current) else memo

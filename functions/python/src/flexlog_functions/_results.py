@@ -59,21 +59,6 @@ def record(result: Any, hint: Any) -> Any:
         return {_MARK: ["unrecorded", ascii(summary(error))]}
 
 
-def record_plainly(result: Any, hint: Any, name: str) -> Any:
-    """For a worker without a revision, which could pass an envelope to an earlier SDK as data."""
-    recorded = record(result, hint)
-    if not _is_marked(recorded):
-        return recorded
-    with contextlib.suppress(Exception):
-        encoded = to_json_exactly(result, hint, "it", "")
-        if not _is_marked(encoded):
-            return encoded
-    raise Misuse(
-        f"the result of the effect {name!r} needs a return annotation that fits it, or newer workers. The effect has "
-        "run: supply its result with `retry ID --from OPERATION --answer JSON`"
-    )
-
-
 def _is_json(value: Any) -> bool:
     if type(value) is dict:
         return all(map(_is_json, value)) and all(map(_is_json, value.values()))

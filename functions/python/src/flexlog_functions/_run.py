@@ -80,9 +80,7 @@ class Promise(Operation[T]):
 class Run:
     """Takes a turn for the start and for each answer, and passes the lines of its messages to `emit`."""
 
-    def __init__(self, start: dict[str, Any], emit: Callable[[str], None], code: object, is_streamed: bool) -> None:
-        self.revision: int = start.get("revision", 0)
-        """Of the worker's protocol."""
+    def __init__(self, start: dict[str, Any], emit: Callable[[str], None], code: object) -> None:
         self.id: str = start["id"]
         self.function: str = start["function"]
         self.key: str | None = start.get("key")
@@ -100,8 +98,6 @@ class Run:
         self.dropped: set[int] = set()
         self.is_over = False
         self._end_line: str | None = None
-        # Otherwise nothing could stop the retries: an attempt's request lacks the turn in which the function returned.
-        self._awaits_effects = is_streamed or self.revision >= 1
         self._seed: str | None = start.get("seed")
         self._warnings: set[str] = set()
         self._received_signals: set[str] = set()
@@ -142,7 +138,7 @@ class Run:
         self._tell(text)
 
     def _tell(self, warning: str) -> None:
-        if self.revision >= 2 and warning not in self._warnings and len(self._warnings) < _MAX_WARNINGS:
+        if warning not in self._warnings and len(self._warnings) < _MAX_WARNINGS:
             self._warnings.add(warning)
             self._emit(dumps({"warning": {"message": warning[:_MAX_WARNING_LENGTH]}}))
 
@@ -175,7 +171,7 @@ class Run:
             # The worker applies `observed` to the whole turn, so it would also let an earlier wait through.
             if not self._cancellable_in_turn and cancellation.observe(self._main):
                 self._emit('{"observed":{}}')
-            is_unaware = is_cancellable and self.revision >= 1 and cancellation.is_owed(self._main)
+            is_unaware = is_cancellable and cancellation.is_owed(self._main)
         if is_unaware:
             fields.pop("started", None)
         line = dumps({kind: {"op": self.operations, **fields}})
@@ -299,8 +295,8 @@ class Run:
 
     def _end_after_effects(self) -> None:
         assert self._end_line
-        if self.effects and self._awaits_effects:
-            self._emit('{"idle":{"returned":true}}' if self.revision >= 1 else '{"idle":{}}')
+        if self.effects:
+            self._emit('{"idle":{"returned":true}}')
         else:
             self._emit(self._end_line)
             self.discard()

@@ -13,11 +13,18 @@ from ._request import BadLine, Lines
 from ._run import Run, find_excess
 from ._warnings import log
 
+REVISION = 2
+"""The revision of the protocol that a worker must have."""
 MAX_UNSENT_LENGTH = 64 * 2**20
 _INSTANT_SECONDS = 0.0005
 _MAX_TIMED_EFFECTS = 4096
 _DROPPED = {"fail": "the function has dropped the effect"}
-_RETURNED = {"fail": "the function has returned, so the effect is not attempted again", "final": True}
+# The reply to a worker below `REVISION`. Such a worker would take `stuck` for a crash, and make dead letters. It keeps
+# the call if it cannot read a message, and shows the first 200 characters.
+_OLD_WORKER = {
+    "refused": "this SDK needs workers of 0.1.3 or later: "
+    "upgrade all workers, then run `flexlog-functions retry --stuck`"
+}
 
 
 class _Running(NamedTuple):
@@ -54,9 +61,8 @@ class _Flag:
 class Session:
     """Takes the request's body in chunks, and collects the response, so that one write carries all that is ready."""
 
-    def __init__(self, registry: Registry, lines: Lines, is_streaming: bool, is_whole: bool = True) -> None:
-        """`is_streaming`: the handler can stream. `is_whole`: this request is not a stream."""
-        self._is_whole = is_whole
+    def __init__(self, registry: Registry, lines: Lines, is_streaming: bool) -> None:
+        """`is_streaming`: the handler can stream."""
         self._registry = registry
         self._lines = lines
         self._is_streaming = is_streaming
@@ -82,7 +88,7 @@ class Session:
             self._turns_sent.set()
             self._changed.clear()
             await self._changed.wait()
-        if self._is_draining and self.is_finished and not self._is_closed and self._run and self._run.revision >= 1:
+        if self._is_draining and self.is_finished and not self._is_closed and self._run:
             self._emit('{"stopping":{}}')
             self.close()
         text = "\n".join([*self._output, ""])
@@ -105,13 +111,9 @@ class Session:
         self._unsent_length += len(line) + 1
 
     def drain(self) -> None:
-        """Takes no further turn, and ends the response once the running attempts have been reported.
-
-        With an effect open, it ends only at the worker's next message. So an `attempt` that is in flight still runs,
-        and does not count as failed.
-        """
+        """Takes no further turn, and ends the response once the running attempts have been reported."""
         self._is_draining = True
-        if self._run and not self._run.effects:
+        if self._run:
             self._has_input_ended = True
             self._changed.set()
 
@@ -157,15 +159,17 @@ class Session:
         run = self._run
         if self._is_draining and kind != "abort":
             self._has_input_ended = True
-            if kind != "attempt" or not run or fields["op"] not in run.effects:
-                return
+            return
         if run and "memo" in fields:
             run.order.compare(fields["op"], fields["memo"])
         if kind == "describe":
             self._emit(dumps({"manifest": self._registry.manifest(self._is_streaming)}))
+        elif kind == "start" and fields.get("revision", 0) < REVISION:
+            self._emit(dumps(_OLD_WORKER))
+            self._end_response()
         elif kind == "start" and not run:
             definition = self._registry.find(fields)
-            self._run = run = Run(fields, self._emit, definition.code, not self._is_whole)
+            self._run = run = Run(fields, self._emit, definition.code)
             run.order.receive(fields["input"])
             main = definition.main(run, fields["input"], fields.get("triggered", False))
             run.start(main, fields.get("eager", False))
@@ -194,9 +198,7 @@ class Session:
     def _on_attempt(self, run: Run, fields: dict[str, Any]) -> None:
         position = fields["op"]
         effect = run.effects.get(position)
-        if effect and run.has_returned and run.revision == 0 and fields["number"] > 1:
-            self._report_attempt(position, fields["number"], _RETURNED)
-        elif effect and fields.get("name", effect.name) == effect.name:
+        if effect and fields.get("name", effect.name) == effect.name:
             self._begin_attempt(position, effect, Attempt(fields["once"], fields["number"], run.traceparent))
         elif position in run.dropped:
             self._report_attempt(position, fields["number"], _DROPPED)
@@ -229,16 +231,16 @@ class Session:
     async def _call_after_turn(self, effect: Effect, attempt: Attempt) -> dict[str, Any]:
         """An effect that blocks the loop before its turn is sent makes the turn time out, and is repeated.
 
-        An instant one shares the turn's write instead. Should it block after all, a worker of revision 1 waits for it.
+        An instant one shares the turn's write instead. Should it block after all, the worker waits for it.
         """
         assert self._run
         is_instant = self._registry.is_instant
         which = self._run.function, effect.name
-        if self._run.revision < 1 or not is_instant.get(which):
+        if not is_instant.get(which):
             await self._turns_sent.wait()
         began = time.perf_counter()
         try:
-            return await effect.attempt(attempt, self._registry.threads, self._run.revision)
+            return await effect.attempt(attempt, self._registry.threads)
         finally:
             if len(is_instant) >= _MAX_TIMED_EFFECTS:
                 is_instant.clear()

@@ -6,6 +6,7 @@ import { WorkerError } from "../client.js";
 import type { Definition, Delivery } from "../definitions.js";
 import { Endpoint } from "../endpoint.js";
 import { WAITS } from "../execution.js";
+import { REVISION } from "../protocol.js";
 import { fnv1a, hex32 } from "../random.js";
 import { Journal, type OperationRequest, type Reply, type Result, type Signal, StuckError } from "./journal.js";
 import { failure, findRefusal, limitResult } from "./limits.js";
@@ -139,7 +140,7 @@ export class Runtime {
     if (call.result !== undefined) return;
     const { function: name, key = null, input, traceparent } = call.request;
     const start = { function: name, version: 1, id: call.id, key, input, now: this.#scheduler.clock.now, traceparent };
-    call.journal = new Journal(this.#endpoint, { ...start, revision: 2 }, this.#isStrict);
+    call.journal = new Journal(this.#endpoint, { ...start, revision: REVISION }, this.#isStrict);
     await this.#apply(call, call.journal, await call.journal.step());
   }
 

@@ -15,7 +15,7 @@ export const ID = "000102030405060708090a0b0c0d0e0f";
 export type Json = any;
 
 export function start(name: string, input: unknown = null, more: object = {}): object {
-  return { start: { function: name, version: 1, id: ID, key: null, input, now: 1000, ...more } };
+  return { start: { function: name, version: 1, id: ID, key: null, input, now: 1000, revision: 2, ...more } };
 }
 
 export function answer(op: number, done: unknown = null, more: object = {}): object {

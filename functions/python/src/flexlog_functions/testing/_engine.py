@@ -18,6 +18,7 @@ from .._errors import Refused, Stuck
 from .._json import dumps
 from .._names import Keyed
 from .._run import LOST_ERROR, WAITS
+from .._session import REVISION
 from .._values import Retry
 from .._warnings import describe, log_once
 from ._limits import find_large, find_refusal
@@ -169,7 +170,7 @@ class Engine:
     async def _begin(self, call: CallState) -> None:
         version = call.app._registry.version or 1
         start = {"function": call.function, "version": version, "id": call.id, "key": call.key, "input": call.input}
-        start |= {"now": self.now, "revision": 2, "seed": "test"}
+        start |= {"now": self.now, "revision": REVISION, "seed": "test"}
         call.replayer = Replayer(call.app, start, functools.partial(self._warn, call))
         await self._take_turn(call, None)
 
