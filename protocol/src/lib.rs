@@ -13,7 +13,7 @@
 //! | messages between servers, and their retransmission | [`peer`], [`link`] |
 //! | the encoding of all messages; format versions; limits | [`wire`], [`version`], [`limits`] |
 //! | the storage traits | [`media`] |
-//! | utilities | [`checksum`], [`tag_map`] |
+//! | utilities | [`backoff`], [`checksum`], [`tag_map`] |
 //!
 //! **The transports are here too**, because clients and servers both need them. They and the file helpers are behind
 //! features:
@@ -29,6 +29,7 @@
 pub mod access;
 pub mod address;
 pub mod api;
+pub mod backoff;
 pub mod batch_limit;
 pub mod checksum;
 pub mod compaction;
@@ -64,6 +65,8 @@ pub mod topic;
 pub mod transaction;
 pub mod transfer;
 pub mod version;
+#[cfg(feature = "net")]
+pub mod watcher;
 pub mod wire;
 
 pub use compaction::{Compaction, TombstoneHorizon};

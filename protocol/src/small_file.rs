@@ -5,6 +5,8 @@ use std::fs::File;
 use std::io::{self, Read as _};
 use std::path::Path;
 
+use encoding_rs::{Encoding, UTF_8};
+
 const KIB: usize = 1 << 10;
 const MIB: usize = 1 << 20;
 /// Far above the largest of these files: a bundle of all public CAs has less than 1 MiB.
@@ -31,6 +33,23 @@ pub fn read_at_most(path: &Path, limit: usize) -> io::Result<Vec<u8>> {
     let mut bytes = Vec::new();
     file.take(limit as u64 + 1).read_to_end(&mut bytes)?;
     if bytes.len() > limit { Err(too_large(limit)) } else { Ok(bytes) }
+}
+
+/// Reads a text file in UTF-8, or in UTF-16 with a byte order mark. The mark is dropped.
+///
+/// # Errors
+/// The errors of [`read`], or `InvalidData` if the file is not such a text.
+pub fn read_text(path: &Path) -> io::Result<String> {
+    let bytes = read(path)?;
+    let (text, encoding, is_malformed) = UTF_8.decode(&bytes);
+    if is_malformed || text.contains('\0') { Err(not_text(encoding)) } else { Ok(text.into_owned()) }
+}
+
+/// The error for bytes that are invalid in `encoding`, or that decode to NUL, as those of a wider encoding do.
+#[must_use]
+pub fn not_text(encoding: &'static Encoding) -> io::Error {
+    let why = format!("it is not text in {} (it has invalid bytes, or NUL): save it as UTF-8", encoding.name());
+    io::Error::new(io::ErrorKind::InvalidData, why)
 }
 
 fn too_large(limit: usize) -> io::Error {

@@ -19,6 +19,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
 
 use flexlog_protocol::api::Failure;
+use flexlog_protocol::backoff::Backoff;
 use flexlog_protocol::holes::{NumberSet, Presence, is_run};
 use flexlog_protocol::peer::PeerMessage;
 use flexlog_protocol::{Color, ReplicaId, SeqNum, Tag, Time, limit, mark};
@@ -40,9 +41,8 @@ const RETRY_MICROS: u64 = 1_000_000;
 const READ_TIMEOUT_MICROS: u64 = 5_000_000;
 /// The number of consecutive rounds of requests while no read waits.
 const MAX_IDLE_ROUNDS: u32 = 3;
-/// The backoff for deferred damage, in microseconds: it starts at 1 s and doubles up to 32 s.
-const FIRST_BACKOFF_MICROS: u64 = 1_000_000;
-const MAX_BACKOFF_MICROS: u64 = 32_000_000;
+/// The backoff for deferred damage.
+const BACKOFF: Backoff = Backoff::from_micros(1_000_000, 32_000_000);
 /// The maximum number of concurrent repairs, and of reads that wait for them.
 const MAX_REPAIRS: usize = 1024;
 const MAX_WAITING: usize = 4096;
@@ -102,9 +102,9 @@ enum Reported {
 pub(crate) struct Repairs {
     running: Vec<Repair>,
     deferred: Vec<(Damage, Reported)>,
-    /// When the deferred damage is tried again, and the current backoff in microseconds.
+    /// When the deferred damage is tried again, and how often it was.
     retry_at: Option<Time>,
-    backoff: u64,
+    retries: u32,
     /// The most recently rewritten records, each with the id of the newest fetch at that time.
     repaired: VecDeque<(Color, SeqNum, FetchId)>,
     /// The numbers that were reported as lost, and not repaired since. Of a wide color's range, only the first.
@@ -211,8 +211,8 @@ impl Repairs {
     fn defer(&mut self, now: Time, damage: Damage, reported: Reported) {
         self.deferred.push((damage, reported));
         if self.retry_at.is_none() {
-            self.retry_at = Some(now.after(FIRST_BACKOFF_MICROS));
-            self.backoff = FIRST_BACKOFF_MICROS;
+            self.retry_at = Some(now.after(BACKOFF.micros(0)));
+            self.retries = 0;
         }
     }
 }
@@ -589,13 +589,13 @@ impl RepairHandler<'_> {
         }
         due.into_iter().for_each(|copy| self.ask_next_member(copy));
         if self.repairs.retry_at.take_if(|at| *at <= now).is_some() {
-            let backoff = (self.repairs.backoff * 2).clamp(FIRST_BACKOFF_MICROS, MAX_BACKOFF_MICROS);
+            let retries = self.repairs.retries + 1;
             for (damage, reported) in std::mem::take(&mut self.repairs.deferred) {
                 self.start_or_defer(damage, reported);
             }
             if self.repairs.retry_at.is_some() {
-                self.repairs.retry_at = Some(now.after(backoff));
-                self.repairs.backoff = backoff;
+                self.repairs.retry_at = Some(now.after(BACKOFF.micros(retries)));
+                self.repairs.retries = retries;
             }
         }
     }

@@ -212,7 +212,7 @@ pub trait Metadata: Send + Sync {
 /// The retry delay after `tries` earlier failures. It starts at 20 ms and doubles up to 500 ms.
 #[cfg(any(feature = "etcd", feature = "served"))]
 pub(crate) fn backoff(tries: u32) -> std::time::Duration {
-    std::time::Duration::from_millis((20 << tries.min(8)).min(500))
+    flexlog_protocol::backoff::Backoff::from_micros(20_000, 500_000).delay(tries)
 }
 
 /// The maximum number of entries in a [`Page`].

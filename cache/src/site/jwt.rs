@@ -216,7 +216,7 @@ impl Jwt {
     pub fn sign(key: &[u8], rights: &Rights) -> Result<String, KeyError> {
         let exp = rights.until.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
         let claims = json!({ "sub": rights.who, "exp": exp, "read": rights.read, "write": rights.write });
-        let key = EncodingKey::from_secret(key::secret(key)?).map_err(|_| KeyError::NotSecret)?;
+        let key = EncodingKey::from_secret(&key::secret(key)?).map_err(|_| KeyError::NotSecret)?;
         jsonwebtoken::encode(&Header::default(), &claims, &key).map_err(|_| KeyError::NotSecret)
     }
 

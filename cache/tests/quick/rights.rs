@@ -100,6 +100,8 @@ fn a_key_verifies_only_what_it_has_signed() {
             assert!(gate.enter(&confused).is_err(), "a public key must not work as a secret");
         }
         let utf16: Vec<u8> = public.iter().flat_map(|byte| [*byte, 0]).collect();
+        let saved_by_windows = Jwt::new(&[b"\xff\xfe", &utf16[..]].concat()).unwrap();
+        assert_eq!(saved_by_windows.enter(&sign(algorithm, &claims, &key)).unwrap().read, ["a/"]);
         for other in [
             &utf16[..],
             &rcgen::PublicKeyData::subject_public_key_info(&pair),

@@ -2,13 +2,12 @@
 
 use uuid::Uuid;
 
-use flexlog_protocol::Time;
+use flexlog_protocol::{Time, backoff};
 
 /// A delay that doubles with each consecutive failure.
 #[derive(Debug, Clone)]
 pub struct Backoff {
-    first: u64,
-    last: u64,
+    delays: backoff::Backoff,
     tries: u32,
     /// State of a xorshift generator, which is good enough for jitter and deterministic for a seed.
     random: u64,
@@ -19,7 +18,7 @@ impl Backoff {
     #[must_use]
     pub fn new((first, last): (u64, u64), seed: Uuid) -> Self {
         let (high, low) = seed.as_u64_pair();
-        Self { first, last, tries: 0, random: (high ^ low ^ first) | 1 }
+        Self { delays: backoff::Backoff::from_micros(first, last), tries: 0, random: (high ^ low ^ first) | 1 }
     }
 
     /// Returns to the first delay, after a success.
@@ -29,7 +28,7 @@ impl Backoff {
 
     /// Records a failure at `now`, and returns when to retry: after between half and all of the current delay.
     pub fn next(&mut self, now: Time) -> Time {
-        let full = self.first.saturating_mul(1 << self.tries.min(32)).min(self.last).max(2);
+        let full = self.delays.micros(self.tries).max(2);
         self.tries = self.tries.saturating_add(1);
         self.random ^= self.random << 13;
         self.random ^= self.random >> 7;

@@ -8,6 +8,7 @@
 //! A cluster of one process has all its shards at one address, each on a thread of its own. Each shard but the first
 //! may count as a node of its own at that address, so that it has its own connection.
 
+use flexlog_protocol::backoff::Backoff;
 use rustc_hash::FxHashMap;
 use uuid::Uuid;
 
@@ -285,8 +286,9 @@ impl Location {
     /// When the next lookup is due, if it is stale.
     fn next_lookup(&self) -> Time {
         // A node learns of a view only moments after its members, and appends wait for a member that is unknown.
-        let interval = if self.is_outdated { OUTDATED_RETRY_MICROS << self.tries.min(16) } else { u64::MAX };
-        self.looked_up.map_or(Time::default(), |at| at.after(interval.min(LOOKUP_AGAIN_MICROS)))
+        let backoff = Backoff::from_micros(OUTDATED_RETRY_MICROS, LOOKUP_AGAIN_MICROS);
+        let interval = if self.is_outdated { backoff.micros(self.tries) } else { LOOKUP_AGAIN_MICROS };
+        self.looked_up.map_or(Time::default(), |at| at.after(interval))
     }
 }
 

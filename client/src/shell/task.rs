@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use flexlog_protocol::backoff::Backoff;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until};
 
@@ -19,7 +20,7 @@ use crate::core::NodeId;
 use crate::position::other_cluster;
 
 /// The first and the longest wait between two attempts to connect.
-const RECONNECT: (Duration, Duration) = (Duration::from_millis(5), Duration::from_secs(2));
+const RECONNECT: Backoff = Backoff::new(Duration::from_millis(5), Duration::from_secs(2));
 /// The capacity for requests, and for answers, that a connection keeps after a burst.
 const KEPT_MESSAGES: usize = 64;
 
@@ -56,14 +57,14 @@ impl Drop for StopOnDrop {
 
 /// Keeps a connection to one node until nothing needs it.
 async fn keep_connected(shared: Arc<Shared>, link: Arc<Link>, mut first: Option<ClientConnection>) -> NodeId {
-    let (node, mut wait) = (link.node, Duration::ZERO);
+    let (node, mut failures) = (link.node, 0);
     loop {
         // The first connection is already authenticated.
         let token = shared.config.token.as_ref().filter(|_| first.is_none());
         let connection = match first.take() {
             Some(connection) => connection,
             None => tokio::select! {
-                connection = connect(&shared, &link, wait) => connection,
+                connection = connect(&shared, &link, failures) => connection,
                 () = dismissed(&shared, &link) => return node,
             },
         };
@@ -83,7 +84,7 @@ async fn keep_connected(shared: Arc<Shared>, link: Arc<Link>, mut first: Option<
             return node;
         }
         // A full node accepts connections, so only this backs off from it.
-        wait = if is_full { (wait * 4).clamp(RECONNECT.0, RECONNECT.1) } else { RECONNECT.0 };
+        failures = if is_full && failures > 0 { failures + 2 } else { 1 };
     }
 }
 
@@ -206,15 +207,17 @@ async fn leave(mut sender: Box<dyn Sender<Request>>, mut receiver: Box<dyn Recei
     let _ = tokio::time::timeout(CLOSING_TIME, goodbye).await;
 }
 
-/// Retries until connected. The first attempt is immediate if `wait` is zero.
-async fn connect(shared: &Shared, link: &Link, mut wait: Duration) -> ClientConnection {
+/// Retries until connected. The first attempt is immediate if there are no `failures` yet.
+async fn connect(shared: &Shared, link: &Link, mut failures: u32) -> ClientConnection {
     loop {
         // Jitter, so that clients that lost the same node do not all reconnect at once.
         let jitter = rand::random_range(0.5..1.0);
-        if !wait.is_zero() && tokio::time::timeout(wait.mul_f64(jitter), link.redial.notified()).await.is_ok() {
-            wait = Duration::ZERO;
+        if let Some(earlier) = failures.checked_sub(1)
+            && tokio::time::timeout(RECONNECT.delay(earlier).mul_f64(jitter), link.redial.notified()).await.is_ok()
+        {
+            failures = 0;
         }
-        wait = (wait * 2).clamp(RECONNECT.0, RECONNECT.1);
+        failures += 1;
         match link.connector.connect(&shared.config.hello).await {
             Ok(connection) => return connection,
             Err(error) => {

@@ -5,13 +5,13 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::time::Duration;
 
+use flexlog_protocol::backoff::Backoff;
 use futures::FutureExt;
 use tokio::time::Instant;
 
 use crate::metrics::Metrics;
 
-const FIRST_BACKOFF: Duration = Duration::from_millis(50);
-const MAX_BACKOFF: Duration = Duration::from_secs(5);
+const BACKOFF: Backoff = Backoff::new(Duration::from_millis(50), Duration::from_secs(5));
 /// A task that has run this long is restarted with the first backoff again.
 const STABLE_AFTER: Duration = Duration::from_secs(60);
 
@@ -40,16 +40,16 @@ impl Supervisor {
 
     /// Runs a task forever. Whenever it panics or returns, calls `clean_up`, and starts it again after a backoff.
     pub(crate) async fn keep_running<F: Future>(&self, start: impl Fn() -> F, clean_up: impl Fn()) -> ! {
-        let mut backoff = FIRST_BACKOFF;
+        let mut failures = 0;
         loop {
             let started = Instant::now();
             self.catch_async(start()).await;
             self.catch(&clean_up);
             if started.elapsed() >= STABLE_AFTER {
-                backoff = FIRST_BACKOFF;
+                failures = 0;
             }
-            tokio::time::sleep(backoff).await;
-            backoff = MAX_BACKOFF.min(2 * backoff);
+            tokio::time::sleep(BACKOFF.delay(failures)).await;
+            failures += 1;
         }
     }
 

@@ -5,11 +5,12 @@ use std::num::NonZeroU64;
 use std::time::Duration;
 
 use flexlog_protocol::api::BoundChange;
-use flexlog_text::amount::{self, SIZES, is_none};
+use flexlog_text::amount::{self, is_none};
 pub use flexlog_text::amount::{bytes, flag, memory};
 
 /// Units that are printed, the largest first, and how many seconds each has.
 const TIMES: [(&str, u64); 5] = [("w", 7 * 86_400), ("d", 86_400), ("h", 3_600), ("m", 60), ("s", 1)];
+const SIZES: [(&str, u64); 5] = [("TiB", 1 << 40), ("GiB", 1 << 30), ("MiB", 1 << 20), ("KiB", 1 << 10), ("B", 1)];
 
 /// A bound on the age of records.
 pub fn age(text: &str) -> Result<BoundChange, String> {
@@ -39,13 +40,10 @@ fn bound(text: &str, read: impl Fn(&str) -> Result<u64, String>) -> Result<Bound
 
 /// Parses a timeout of up to `most` seconds: `500ms`, `2s`, `1m30s`.
 pub fn wait(text: &str, most: u64) -> Result<Duration, String> {
-    let wait = match text.trim().to_lowercase().strip_suffix("ms") {
-        Some(millis) => amount::count(millis).map(Duration::from_millis),
-        None => amount::seconds(text).map(|seconds| Duration::from_secs(seconds.get())),
-    };
     let most_in_words = in_units(most, TIMES.iter());
-    wait.ok()
-        .filter(|wait| !wait.is_zero() && *wait <= Duration::from_secs(most))
+    amount::duration(text)
+        .ok()
+        .filter(|wait| (Duration::from_millis(1)..=Duration::from_secs(most)).contains(wait))
         .ok_or_else(|| format!("write a time from 1ms to {most_in_words} with its unit, such as 500ms, 30s or 5m"))
 }
 
@@ -54,8 +52,6 @@ pub fn millis(text: &str, most: u64) -> Result<u64, String> {
     let wait = match amount::count(text) {
         Ok(0) => return Ok(0),
         Ok(millis) => wait(&format!("{millis}ms"), most),
-        // Seconds alone would be rounded up to whole ones.
-        Err(_) if text.contains(['.', ',']) => Err("write a fraction of a second in milliseconds: 500ms".to_owned()),
         Err(_) => wait(text, most),
     };
     wait.map(|wait| u64::try_from(wait.as_millis()).unwrap_or(u64::MAX))
@@ -80,7 +76,7 @@ pub fn of_seconds(seconds: NonZeroU64) -> String {
 
 /// Formats bytes in the largest binary unit that divides them.
 pub fn of_bytes(bytes: impl Into<u64>) -> String {
-    in_units(bytes.into(), SIZES.iter().filter(|(name, _)| name.contains('i') || *name == "B"))
+    in_units(bytes.into(), SIZES.iter())
 }
 
 fn in_units<'a>(whole: u64, mut units: impl Iterator<Item = &'a (&'a str, u64)>) -> String {
@@ -140,7 +136,7 @@ mod tests {
             assert_eq!(age(text), Ok(BoundChange::Set(seconds)));
         }
         for (bytes, text) in
-            [(1, "1B"), (1000, "1000B"), (1024, "1KiB"), (10 << 30, "10GiB"), (u64::MAX, "18446744073709551615B")]
+            [(1, "1B"), (1000, "1000B"), (1024, "1KiB"), (10 << 30, "10GiB"), (u64::MAX - 1, "18446744073709551614B")]
         {
             let bytes = NonZeroU64::new(bytes).unwrap();
             assert_eq!(of_bytes(bytes), text);

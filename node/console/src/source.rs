@@ -135,8 +135,9 @@ impl Source {
     /// Reads all of it as text, whatever its size.
     pub async fn text(self) -> Result<String, Stop> {
         let Self { name, input, .. } = self;
-        let text =
-            tokio::task::spawn_blocking(|| io::read_to_string(Text::new(input))).await.map_err(io::Error::other)?;
+        let text = tokio::task::spawn_blocking(|| io::read_to_string(Text::open(input)?.reader))
+            .await
+            .map_err(io::Error::other)?;
         text.map_err(|error| Stop::Failed(format!("{}. Give a text file in UTF-8", Fault::Read(error).about(&name))))
     }
 
@@ -162,7 +163,7 @@ fn read_tags(input: impl Read) -> Result<Vec<Tag>, Fault> {
     let mut line = Vec::new();
     let mut number = 1;
     let mut previous = 0;
-    for byte in BufReader::new(Text::new(input)).bytes().chain([Ok(b'\n')]) {
+    for byte in BufReader::new(Text::open(input).map_err(Fault::Read)?.reader).bytes().chain([Ok(b'\n')]) {
         let byte = byte.map_err(Fault::Read)?;
         match byte {
             b'\n' if previous == b'\r' => {}
@@ -199,9 +200,10 @@ fn read_lines(input: impl Read, mut lines: Parser, to: &mpsc::Sender<Batch>) -> 
     if lines.keeps_bytes() {
         return send_lines(BufReader::with_capacity(BUFFER_BYTES, input), lines, to);
     }
-    let mut input = BufReader::with_capacity(BUFFER_BYTES, Text::new(input));
+    let Text { reader, conversion } = Text::open(input).map_err(Fault::Read)?;
+    let mut input = BufReader::with_capacity(BUFFER_BYTES, reader);
     input.fill_buf().map_err(Fault::Read)?;
-    lines.detect(input.buffer(), input.get_ref().conversion());
+    lines.detect(input.buffer(), conversion);
     send_lines(input, lines, to)
 }
 

@@ -8,6 +8,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use flexlog_objects::{Environment, Error, Listed, Location, Objects, Settings};
+use flexlog_protocol::backoff::Backoff;
 use flexlog_protocol::{ClusterId, ReplicaId, StoreId};
 use flexlog_storage_pm::Owner;
 use flexlog_storage_pm::ssd::{Archive, Archiver, Archiving};
@@ -18,8 +19,7 @@ use crate::options::{Options, SsdPlace};
 
 /// The pause between two rounds. It doubles after each failed round, up to the maximum, because each failure may waste
 /// an upload.
-const PAUSE: Duration = Duration::from_secs(1);
-const MAX_PAUSE: Duration = Duration::from_secs(30);
+const PAUSE: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(30));
 /// Interval between repeats of the same warning.
 const WARN_EVERY: Duration = Duration::from_secs(600);
 /// Short, because the client can ask another replica.
@@ -184,10 +184,10 @@ pub(crate) fn start(replica: ReplicaId, archiver: Archiver) -> Result<(), StartE
 }
 
 fn run(replica: ReplicaId, mut archiver: Archiver) {
-    let mut pause = PAUSE;
+    let mut failures = 0;
     let mut last_warned = None::<Instant>;
     while !archiver.is_stopped() {
-        pause = if archiver.round() { PAUSE } else { (pause * 2).min(MAX_PAUSE) };
+        failures = if archiver.round() { 0 } else { failures + 1 };
         match archiver.warning() {
             Some(warning) if last_warned.is_none_or(|last_warned| last_warned.elapsed() >= WARN_EVERY) => {
                 logging::warn!(%replica, "its archive: {warning}");
@@ -196,7 +196,7 @@ fn run(replica: ReplicaId, mut archiver: Archiver) {
             None if last_warned.take().is_some() => logging::warn!(%replica, "its archive works again"),
             _ => {}
         }
-        thread::sleep(pause);
+        thread::sleep(PAUSE.delay(failures));
     }
 }
 

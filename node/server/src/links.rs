@@ -18,6 +18,7 @@ use std::pin::{Pin, pin};
 use std::rc::Rc;
 use std::time::Duration;
 
+use flexlog_protocol::backoff::Backoff;
 use flexlog_protocol::link::{Incoming, LinkFrame, Outgoing, Via, Welcomed};
 use flexlog_protocol::net::{ConnectError, Connection, Receiver, Sender};
 use flexlog_protocol::peer::NodeMessage;
@@ -34,10 +35,8 @@ use crate::writer::Writer;
 pub use flexlog_protocol::api::LinkStatus;
 pub use flexlog_protocol::peer::Peer;
 
-/// Delay before the second connection attempt; it doubles with each failure.
-const FIRST_BACKOFF: Duration = Duration::from_millis(10);
-/// The longest delay between two attempts.
-const MAX_BACKOFF: Duration = Duration::from_secs(1);
+/// The delay between two connection attempts.
+const BACKOFF: Backoff = Backoff::new(Duration::from_millis(10), Duration::from_secs(1));
 /// Timeout for the answer to a link's opening, and for delivering the reason of a refusal.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(5);
 /// A connection is abandoned if it has unacknowledged data and gets no acknowledgement for twice this time: the other
@@ -387,7 +386,7 @@ impl Shared {
 
     /// Maintains a connection to the peer, reconnecting with backoff.
     async fn maintain(self: Rc<Self>, link: Rc<Link>) {
-        let mut backoff = FIRST_BACKOFF;
+        let mut failures = 0;
         let mut failed = false;
         let mut was_ever_up = false;
         loop {
@@ -412,15 +411,15 @@ impl Shared {
             failed = true;
             // Appends wait for the link to a new leader, and failures at its old address say nothing about this one.
             if *link.address.borrow() != address {
-                backoff = FIRST_BACKOFF;
+                failures = 0;
                 continue;
             }
             if acks.get() > 0 {
-                backoff = FIRST_BACKOFF;
+                failures = 0;
             }
             was_ever_up |= was_up;
             // An immediate attempt shows whether the peer has ended. One that keeps closing connections gets a backoff.
-            if was_up && began.elapsed() >= backoff {
+            if was_up && began.elapsed() >= BACKOFF.delay(failures) {
                 continue;
             }
             if has_failed && !was_up {
@@ -428,11 +427,11 @@ impl Shared {
             }
             select! {
                 () = link.retry.notified() => {}
-                () = sleep(backoff) => backoff = (backoff * 2).min(MAX_BACKOFF),
-                () = link.reconnect.notified() => backoff = FIRST_BACKOFF,
+                () = sleep(BACKOFF.delay(failures)) => failures += 1,
+                () = link.reconnect.notified() => failures = 0,
                 // The new stream may come from this peer after a restart. Retry soon, or a leader could time out a
                 // member that is still in backoff.
-                () = new_stream => sleep(FIRST_BACKOFF).await,
+                () = new_stream => sleep(BACKOFF.first).await,
             }
             if link.forgotten.get() {
                 return;

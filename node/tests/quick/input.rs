@@ -19,8 +19,8 @@ fn text_is_the_same_however_it_was_saved() {
     let output = server.run_with(&["append", "mixed"], b"one\r\ntwo\nthree\r\n");
     assert_eq!(server.run(&["read", "mixed"]), "one\r\ntwo\nthree\r\n");
     assert_eq!(text(&output.stderr).matches("ends with CRLF").count(), 1, "{output:?}");
-    let says = server.fails(&["append", "none"], &utf16[2..], 1);
-    assert!(says.contains("standard input: it looks like text in UTF-16") && says.contains("UTF-8"), "{says}");
+    let says = server.fails(&["append", "none"], &utf16[..3], 1);
+    assert!(says.contains("standard input: it is not text in UTF-16") && says.contains("UTF-8"), "{says}");
     // Byte for byte there and back.
     for (color, bytes) in [("gzip", &b"\x1f\x8b\x00\xff"[..]), ("raw", &utf16), ("empty", b"")] {
         let number = text(&server.run_with(&["append", color, "--raw"], bytes).stdout);

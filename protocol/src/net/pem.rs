@@ -11,9 +11,10 @@ use crate::small_file;
 /// # Errors
 /// The file is unreadable, or larger than 16 MiB.
 pub fn read_pem(path: &Path) -> io::Result<String> {
-    // PEM is ASCII outside its comments, so this also decodes UTF-16.
-    let text: String =
-        small_file::read(path)?.into_iter().filter(|byte| matches!(byte, 1..=127)).map(char::from).collect();
-    let lines = text.split(['\r', '\n']).map(str::trim).filter(|line| !line.is_empty());
+    let bytes = small_file::read(path)?;
+    // Comments may be in any encoding. Inside a block, the parser refuses the character that replaces invalid bytes.
+    let (text, ..) = encoding_rs::UTF_8.decode(&bytes);
+    // Concatenated files have a byte order mark each.
+    let lines = text.split(['\r', '\n', '\u{feff}']).map(str::trim).filter(|line| !line.is_empty());
     Ok(lines.flat_map(|line| [line, "\n"]).collect())
 }

@@ -1,46 +1,14 @@
 //! Parses human-readable sizes and durations: `64MiB`, `1.5 GB`, `90s`, `10 min`, `6 months`.
 //!
-//! The command line and the topology file use the same parsers. An ambiguous value is rejected with both readings: `6M`
-//! could be six months or six minutes.
+//! The command line and the topology file use the same parsers. The decimal mark is a point. An ambiguous value is
+//! refused: `6M` could be six months or six minutes.
 
 use std::num::NonZeroU64;
+use std::time::Duration;
 
-/// Size units with their bytes, largest first.
-pub const SIZES: [(&str, u64); 9] = [
-    ("TiB", 1 << 40),
-    ("TB", 1_000_000_000_000),
-    ("GiB", 1 << 30),
-    ("GB", 1_000_000_000),
-    ("MiB", 1 << 20),
-    ("MB", 1_000_000),
-    ("KiB", 1 << 10),
-    ("kB", 1_000),
-    ("B", 1),
-];
-/// Alternative lowercase spellings of size units. A single letter is a power of 1024, as in most tools.
-const SIZE_SPELLINGS: [(&[&str], u64); 9] = [
-    (&["t", "ti", "tebibyte"], 1 << 40),
-    (&["terabyte"], 1_000_000_000_000),
-    (&["g", "gi", "gibibyte"], 1 << 30),
-    (&["gigabyte"], 1_000_000_000),
-    (&["m", "mi", "mebibyte"], 1 << 20),
-    (&["megabyte"], 1_000_000),
-    (&["k", "ki", "kibibyte"], 1 << 10),
-    (&["kilobyte"], 1_000),
-    (&["byte"], 1),
-];
-
-const DAY: u64 = 86_400;
-/// Time units with their seconds, largest first. The first spelling is the one that is printed.
-const SPANS: [(&[&str], u64); 7] = [
-    (&["y", "yr", "year"], 365 * DAY),
-    (&["mo", "month"], 30 * DAY),
-    (&["w", "wk", "week"], 7 * DAY),
-    (&["d", "day"], DAY),
-    (&["h", "hr", "hour"], 3_600),
-    (&["m", "min", "minute"], 60),
-    (&["s", "sec", "second"], 1),
-];
+use bytesize::{ParseOptions, UnitSystem};
+use jiff::SpanRelativeTo;
+use jiff::fmt::friendly::SpanParser;
 
 /// A memory size below this is useless, so a smaller number without a unit was not meant as bytes.
 const MIN_MEMORY_BYTES: u64 = 64 << 10;
@@ -50,21 +18,32 @@ const MIN_MEMORY_BYTES: u64 = 64 << 10;
 /// # Errors
 /// A message that names the problem and the expected form.
 pub fn bytes(text: &str) -> Result<u64, String> {
-    let invalid = || {
+    let size = if text.contains(char::is_alphabetic) {
+        refuse_thousands(text)?;
+        let size = ParseOptions::default().short_units(UnitSystem::Iec).parse(&text.replace(char::is_whitespace, " "));
+        // The parser saturates.
+        size.ok().map(|size| size.as_u64()).filter(|size| *size < u64::MAX)
+    } else {
+        count(text).ok()
+    };
+    size.ok_or_else(|| {
         format!(
-            "'{text}' is not a size: write a number and a unit, such as 500B, 64KiB, 10MiB, 10GiB or 2TiB (kB, MB, GB and TB \
-             are powers of 1000)"
+            "'{text}' is not a size: write a number and a unit, such as 500B, 64KiB, 1.5GiB, 10GiB or 2TiB (kB, MB, GB and \
+             TB are powers of 1000)"
         )
-    };
-    let (number, rest) = Number::read(text).map_err(|why| why.unwrap_or_else(invalid))?;
-    let unit = rest.trim_end().to_lowercase();
-    let spelled = |(names, each): &(&[&str], u64)| names.contains(&singular(&unit)).then_some(*each);
-    let each = match SIZES.iter().find(|(name, _)| name.eq_ignore_ascii_case(&unit)) {
-        Some((_, each)) => *each,
-        None if unit.is_empty() && number.places == 0 => 1,
-        None => SIZE_SPELLINGS.iter().find_map(spelled).ok_or_else(invalid)?,
-    };
-    number.times(each).ok_or_else(invalid)
+    })
+}
+
+/// Refuses a number such as `1.500`, which is 1500 in much of the world.
+fn refuse_thousands(text: &str) -> Result<(), String> {
+    let numbers = text.split(|c: char| !c.is_ascii_digit() && c != '.');
+    let mut fractions = numbers.filter_map(|number| number.split_once('.'));
+    if fractions.any(|(whole, part)| (1..=3).contains(&whole.len()) && whole != "0" && part.len() == 3) {
+        return Err(format!(
+            "'{text}' can be read in two ways: write it without a point, if need be in a smaller unit"
+        ));
+    }
+    Ok(())
 }
 
 /// Parses a memory size like [`bytes()`], and the words of [`is_none`] as zero. A small number without a unit is
@@ -80,33 +59,45 @@ pub fn memory(text: &str) -> Result<u64, String> {
     Ok(bytes)
 }
 
-/// Parses a duration in seconds: numbers with units, such as `90s`, `10 min`, `1h30m`, `6mo` or `1y`. A month has 30
-/// days, and a year 365.
+/// Parses a duration: numbers with units from the largest down, such as `500ms`, `10 min`, `1h30m`, `6mo` or `1y`. A
+/// month has 30 days, and a year 365. Only hours and smaller units may have a fraction.
+///
+/// # Errors
+/// A message that names the problem and the expected form.
+pub fn duration(text: &str) -> Result<Duration, String> {
+    refuse_thousands(text)?;
+    if text.split(|c: char| !c.is_alphabetic()).any(|unit| unit == "M") {
+        let (months, minutes) = (text.replace('M', "mo"), text.replace('M', "min"));
+        return Err(format!(
+            "'{text}' can be read in two ways: write {months} for months of 30 days, or {minutes} for minutes"
+        ));
+    }
+    // The parser would also take a decimal comma, a sign, and 12:00:00 for twelve hours.
+    if text.contains([',', '+', '-', ':']) {
+        return Err(invalid_duration(text));
+    }
+    let lowercase = text.trim().to_lowercase().replace(char::is_whitespace, " ");
+    let duration = SpanParser::new().parse_span(lowercase).and_then(|span| {
+        let days = 365 * i64::from(span.get_years()) + 30 * i64::from(span.get_months()) + i64::from(span.get_days());
+        span.years(0).months(0).try_days(days)?.to_duration(SpanRelativeTo::days_are_24_hours())?.try_into()
+    });
+    duration.map_err(|_| invalid_duration(text))
+}
+
+/// Parses a [`duration`] of whole seconds, and at least one.
 ///
 /// # Errors
 /// A message that names the problem and the expected form.
 pub fn seconds(text: &str) -> Result<NonZeroU64, String> {
-    let invalid =
-        || format!("invalid duration '{text}': expected a number and a unit, such as 90s, 15m, 12h, 7d, 2w, 6mo or 1y");
-    let mut rest = text.trim();
-    let mut whole = Some(0_u64);
-    while !rest.is_empty() {
-        let (number, behind) = Number::read(rest).map_err(|why| why.unwrap_or_else(invalid))?;
-        let letters = behind.find(|c: char| !c.is_alphabetic()).unwrap_or(behind.len());
-        let (unit, more) = behind.split_at(letters);
-        if unit == "M" {
-            let number = rest[..rest.len() - behind.len()].trim_end();
-            return Err(format!(
-                "'{text}' can be read in two ways: write {number}mo for months of 30 days, or {number}min for minutes"
-            ));
-        }
-        let unit = unit.to_lowercase();
-        let each = SPANS.iter().find(|(names, _)| names.contains(&unit.as_str()) || names.contains(&singular(&unit)));
-        let (_, each) = each.ok_or_else(invalid)?;
-        whole = whole.zip(number.times(*each)).and_then(|(whole, part)| whole.checked_add(part));
-        rest = more.trim_start();
+    let duration = duration(text)?;
+    match NonZeroU64::new(duration.as_secs()) {
+        Some(seconds) if duration.subsec_nanos() == 0 => Ok(seconds),
+        _ => Err(format!("invalid duration '{text}': expected whole seconds, at least 1s, such as 90s, 15m or 7d")),
     }
-    whole.and_then(NonZeroU64::new).ok_or_else(invalid)
+}
+
+fn invalid_duration(text: &str) -> String {
+    format!("invalid duration '{text}': expected a whole number and a unit, such as 90s, 15m, 1h30m, 7d, 2w, 6mo or 1y")
 }
 
 /// Returns whether `text` is `none`, `off`, `no`, `false`, `null` or `disabled`, ignoring case.
@@ -124,78 +115,17 @@ pub fn flag(text: &str) -> Option<bool> {
     }
 }
 
-/// Removes a unit's plural `s`. Single letters are unchanged.
-fn singular(unit: &str) -> &str {
-    unit.strip_suffix('s').filter(|one| one.len() > 1).unwrap_or(unit)
-}
-
 /// Parses a whole number, with or without separators: `1000`, `1_000`, `1 000` or `1,000`.
 ///
 /// # Errors
 /// A message that names the problem.
 pub fn count(text: &str) -> Result<u64, String> {
-    let invalid = || format!("invalid number '{text}': expected a whole number, such as 10");
-    let text = text.trim();
-    // In a whole number, a comma before three digits can only be a thousands separator.
-    let is_grouped = text.contains(',') && !text.contains('.');
-    let without = if is_grouped { text.replace(',', "_") } else { text.to_owned() };
-    match Number::read(&without) {
-        Ok((Number { digits, places: 0 }, "")) => Ok(digits),
-        _ => Err(invalid()),
+    let groups: Vec<&str> = text.trim().split(|c: char| c == ',' || c == '_' || c.is_whitespace()).collect();
+    let is_grouped = |first: &str, rest: &[&str]| (1..=3).contains(&first.len()) && rest.iter().all(|it| it.len() == 3);
+    match groups.concat().parse() {
+        Ok(count) if !text.contains('+') && (groups.len() == 1 || is_grouped(groups[0], &groups[1..])) => Ok(count),
+        _ => Err(format!("invalid number '{text}': expected a whole number, such as 10")),
     }
-}
-
-/// `digits` divided by 10 to the power of `places`.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-struct Number {
-    digits: u64,
-    places: u32,
-}
-
-impl Number {
-    /// Parses the number at the start of `text`, and returns it with the rest, without leading spaces.
-    ///
-    /// # Errors
-    /// A message if the number is ambiguous; `None` if there is no number.
-    fn read(text: &str) -> Result<(Self, &str), Option<String>> {
-        let text = text.trim_start();
-        let is_part = |(at, c): (usize, char)| {
-            // A separator belongs to the number only if a digit follows it.
-            c.is_ascii_digit()
-                || (is_separator(c) && text[at + c.len_utf8()..].starts_with(|c: char| c.is_ascii_digit()))
-        };
-        let end = text.char_indices().find(|part| !is_part(*part)).map_or(text.len(), |(at, _)| at);
-        let (number, rest) = text.split_at(end);
-        let separators: Vec<char> = number.chars().filter(|c| !c.is_ascii_digit()).collect();
-        // The last separator is the decimal mark if it is a point or a comma that occurs only once.
-        let fraction = separators.last().copied().filter(|last| {
-            matches!(last, '.' | ',') && separators.iter().filter(|separator| *separator == last).count() == 1
-        });
-        let (whole, part) = fraction.and_then(|c| number.rsplit_once(c)).unwrap_or((number, ""));
-        let groups: Vec<&str> = whole.split(|c: char| !c.is_ascii_digit()).collect();
-        let first = groups.first().map_or(0, |group| group.len());
-        let separator = separators.first();
-        let is_even = separators[..groups.len() - 1].iter().all(|other| Some(other) == separator)
-            && groups[1..].iter().all(|group| group.len() == 3);
-        if first == 0 || (groups.len() > 1 && (first > 3 || !is_even)) {
-            return Err(None);
-        }
-        if separators.len() == 1 && part.len() == 3 && (1..=3).contains(&first) && whole != "0" {
-            return Err(Some(format!("'{number}' can be read in two ways: write {whole}{part}, or {whole}.{part}0")));
-        }
-        let digits = format!("{}{part}", groups.concat()).parse().map_err(|_| None)?;
-        Ok((Self { digits, places: part.len() as u32 }, rest.trim_start()))
-    }
-
-    /// Multiplies the number by `each`, rounding up.
-    fn times(self, each: u64) -> Option<u64> {
-        let whole = u128::from(self.digits) * u128::from(each);
-        u64::try_from(whole.div_ceil(10_u128.checked_pow(self.places)?)).ok()
-    }
-}
-
-fn is_separator(c: char) -> bool {
-    c == '_' || c == '.' || c == ',' || c == '\'' || c.is_whitespace()
 }
 
 #[cfg(test)]
@@ -214,15 +144,12 @@ mod tests {
             ("1 GiB", 1 << 30),
             ("1\u{a0}GiB ", 1 << 30),
             ("1.5GiB", 3 << 29),
-            ("1,5 GiB", 3 << 29),
             ("0.125 KiB", 128),
-            ("1,048,576 B", 1 << 20),
-            ("1.048.576", 1 << 20),
+            ("1,048,576", 1 << 20),
             ("1 048 576", 1 << 20),
             ("1_000", 1000),
-            ("1,024.5 KiB", 1_049_088),
-            ("10 megabytes", 10_000_000),
-            ("512 bytes", 512),
+            ("1024.5 KiB", 1_049_088),
+            ("10 kB", 10_000),
             ("1073741824", 1 << 30),
             ("0", 0),
             ("18446744073709551615", u64::MAX),
@@ -235,10 +162,10 @@ mod tests {
             let says = bytes(text).unwrap_err();
             assert!(says.contains(&format!("'{text}'")) && says.contains("10GiB"), "{says}");
         }
-        for text in ["1.500 GB", "1,500GB"] {
-            let says = bytes(text).unwrap_err();
-            assert!(says.contains("two ways") && says.contains("1500, or 1.5000"), "{says}");
+        for text in ["1,500 GB", "1,5 GiB", "1.5", "1.500", "1 500 GB"] {
+            assert!(bytes(text).unwrap_err().contains("is not a size"), "{text}");
         }
+        assert!(bytes("1.500 GB").unwrap_err().contains("two ways"));
     }
 
     #[test]
@@ -267,6 +194,7 @@ mod tests {
             ("6 months", 15_552_000),
             ("1y", 31_536_000),
             ("1 year", 31_536_000),
+            ("1y 1mo 1w 1d", 403 * 86_400),
         ] {
             assert_eq!(seconds(text), Ok(NonZeroU64::new(of).unwrap()), "{text}");
         }
@@ -274,7 +202,15 @@ mod tests {
             let says = seconds(text).unwrap_err();
             assert!(says.contains(&format!("'{text}'")) && says.contains("7d"), "{says}");
         }
-        for text in ["6M", "6 M", "1y6M"] {
+        for text in ["1,500h", "1.500h", "1,5h", "1.5s", "1.5d", "12:00:00", "1h ago", "19998y 239976mo", "PT1H"] {
+            assert!(seconds(text).unwrap_err().contains(&format!("'{text}'")), "{text}");
+        }
+        assert_eq!(
+            [duration("500ms"), duration("0.5s")],
+            [Ok(Duration::from_millis(500)), Ok(Duration::from_millis(500))]
+        );
+        assert!(seconds("6 M").unwrap_err().contains("two ways"));
+        for text in ["6M", "1y6M"] {
             let says = seconds(text).unwrap_err();
             assert!(says.contains("6mo for months") && says.contains("6min for minutes"), "{says}");
         }

@@ -1,170 +1,91 @@
-//! Reads text files as UTF-8. A byte order mark is removed, and UTF-16 with such a mark is converted. Any other bytes
-//! pass through unchanged.
+//! Reads secrets and streams of text. A byte order mark is dropped, and UTF-16 with such a mark becomes UTF-8.
 
-use std::io::{self, Read};
-use std::mem;
+use std::io::{self, BufRead, BufReader, Cursor, Read};
 use std::path::Path;
 
-use flexlog_protocol::small_file;
+use encoding_rs::{Decoder, DecoderResult, Encoding, UTF_8};
+use flexlog_protocol::small_file::{not_text, read_text};
 
-/// The UTF-8 byte order mark.
-const UTF8_BOM: &[u8] = b"\xef\xbb\xbf";
-/// Bytes that are decoded at once.
-const CHUNK: usize = 64 << 10;
-
-/// Reads a whole text file through [`Text`].
-///
-/// # Errors
-/// The file is unreadable, is larger than 16 MiB, or is not text.
-pub fn read_file(path: &Path) -> io::Result<String> {
-    io::read_to_string(Text::new(small_file::read(path)?.as_slice()))
-}
+const BUFFER_BYTES: usize = 64 << 10;
+const MAX_MARK_BYTES: u64 = 3;
 
 /// Reads a file that holds one token or key, ignoring whitespace, blank lines and `#` comments. The result is empty if
 /// the file has nothing else.
 ///
 /// # Errors
-/// The errors of [`read_file`], or the file has several values.
+/// The errors of [`read_text`], or the file has several values.
 pub fn read_secret(path: &Path) -> io::Result<String> {
-    let text = read_file(path)?;
+    let text = read_text(path)?;
     let mut values = text.split(['\r', '\n']).map(str::trim).filter(|line| !line.is_empty() && !line.starts_with('#'));
     let secret = values.next().unwrap_or_default();
     if values.next().is_some() {
-        return Err(invalid("it has several lines: keep only the one with the secret"));
+        let why = "it has several lines: keep only the one with the secret";
+        return Err(io::Error::new(io::ErrorKind::InvalidData, why));
     }
     Ok(secret.to_owned())
 }
 
-/// Reads text from `inner` as UTF-8.
-///
-/// Reading fails with `InvalidData` for invalid UTF-16, and for apparent UTF-16 without a byte order mark.
-pub struct Text<R> {
-    inner: R,
-    kind: Kind,
-    /// Bytes of UTF-16 that are not decoded yet.
-    raw: Vec<u8>,
-    /// Decoded bytes, of which those from `at` on are not yet returned.
-    ready: Vec<u8>,
-    at: usize,
+/// A stream of text.
+pub struct Text<'a> {
+    /// The text without its byte order mark. Invalid UTF-16 fails with `InvalidData`; other bytes pass unchanged.
+    pub reader: Box<dyn Read + 'a>,
+    /// Describes how the bytes are changed, if they are.
+    pub conversion: Option<&'static str>,
 }
 
-enum Kind {
-    /// Nothing was read yet.
-    Unknown,
-    Plain,
-    /// UTF-8 with a byte order mark.
-    Marked,
-    Utf16(fn([u8; 2]) -> u16),
-}
-
-fn invalid(what: &str) -> io::Error {
-    io::Error::new(io::ErrorKind::InvalidData, what)
-}
-
-impl<R: Read> Text<R> {
-    /// Reads from `inner`, from which nothing was read yet.
-    pub fn new(inner: R) -> Self {
-        Self { inner, kind: Kind::Unknown, raw: Vec::new(), ready: Vec::new(), at: 0 }
-    }
-
-    /// Describes how the bytes are changed, if they are. It is known after the first read.
-    #[must_use]
-    pub fn conversion(&self) -> Option<&'static str> {
-        match self.kind {
-            Kind::Unknown | Kind::Plain => None,
-            Kind::Marked => Some("the byte order mark is dropped"),
-            Kind::Utf16(_) => Some("UTF-16 is converted to UTF-8"),
-        }
-    }
-
-    /// Reads the first bytes, and detects the encoding.
-    fn begin(&mut self) -> io::Result<()> {
-        let mut first = vec![0; CHUNK];
-        let mut len = 0;
-        loop {
-            let read = self.inner.read(&mut first[len..])?;
-            len += read;
-            // Wait for more only if a byte order mark may have begun, so that interactive input is not delayed.
-            let marks = [UTF8_BOM, b"\xff\xfe\0\0", b"\xfe\xff", b"\0\0\xfe\xff"];
-            if read == 0 || !marks.iter().any(|mark| len < mark.len() && mark.starts_with(&first[..len])) {
-                break;
+impl<'a> Text<'a> {
+    /// Waits for the first bytes of `input`, but not beyond its first line.
+    ///
+    /// # Errors
+    /// The input is unreadable.
+    pub fn open(input: impl Read + 'a) -> io::Result<Self> {
+        let mut input = BufReader::with_capacity(BUFFER_BYTES, input);
+        let mut start = Vec::new();
+        input.by_ref().take(MAX_MARK_BYTES).read_until(b'\n', &mut start)?;
+        start.extend_from_slice(input.buffer());
+        let mark = Encoding::for_bom(&start);
+        start.drain(..mark.map_or(0, |(_, length)| length));
+        let input = Cursor::new(start).chain(input.into_inner());
+        Ok(match mark {
+            None => Self { reader: Box::new(input), conversion: None },
+            Some((encoding, _)) if encoding == UTF_8 => {
+                Self { reader: Box::new(input), conversion: Some("the byte order mark is dropped") }
             }
-        }
-        first.truncate(len);
-        self.kind = match first.as_slice() {
-            [0xff, 0xfe, 0, 0, ..] | [0, 0, 0xfe, 0xff, ..] => {
-                return Err(invalid("it is text in UTF-32: save it as UTF-8"));
+            Some((encoding, _)) => {
+                let decoder = Some(encoding.new_decoder_without_bom_handling());
+                let decoded = Decoded { input: BufReader::with_capacity(BUFFER_BYTES, input), decoder };
+                // The decoder needs space for a whole character, whatever buffer the caller has.
+                Self { reader: Box::new(BufReader::new(decoded)), conversion: Some("UTF-16 is converted to UTF-8") }
             }
-            [0xff, 0xfe, ..] => Kind::Utf16(u16::from_le_bytes),
-            [0xfe, 0xff, ..] => Kind::Utf16(u16::from_be_bytes),
-            first if looks_like_utf16(first) => {
-                return Err(invalid("it looks like text in UTF-16 without a byte order mark: save it as UTF-8"));
-            }
-            first if first.starts_with(UTF8_BOM) => Kind::Marked,
-            _ => Kind::Plain,
-        };
-        match self.kind {
-            Kind::Utf16(_) => self.raw = first.split_off(2),
-            Kind::Marked => self.ready = first.split_off(UTF8_BOM.len()),
-            _ => self.ready = first,
-        }
-        Ok(())
-    }
-
-    /// Decodes more UTF-16 into the output buffer. Adds nothing at the end of the input.
-    fn decode(&mut self, order: fn([u8; 2]) -> u16) -> io::Result<()> {
-        let broken = || invalid("it is text in UTF-16, with an invalid character: save it as UTF-8");
-        self.at = 0;
-        self.ready.clear();
-        let mut is_over = false;
-        while self.ready.is_empty() && !is_over {
-            let mut raw = mem::take(&mut self.raw);
-            let before = raw.len();
-            // Decode what `begin` has read before waiting for more.
-            if before < 4 {
-                raw.resize(before + CHUNK, 0);
-                let read = self.inner.read(&mut raw[before..])?;
-                raw.truncate(before + read);
-                is_over = read == 0;
-            }
-            let mut units: Vec<u16> = raw.as_chunks().0.iter().map(|pair| order(*pair)).collect();
-            // The second half of a surrogate pair may not have arrived yet.
-            if !is_over && units.last().is_some_and(|unit| (0xd800..0xdc00).contains(unit)) {
-                units.pop();
-            }
-            self.raw = raw.split_off(2 * units.len());
-            if is_over && !self.raw.is_empty() {
-                return Err(broken());
-            }
-            let text = char::decode_utf16(units).collect::<Result<String, _>>().map_err(|_| broken())?;
-            self.ready = text.into_bytes();
-        }
-        Ok(())
+        })
     }
 }
 
-/// Whether bytes look like Latin letters in UTF-16.
-fn looks_like_utf16(bytes: &[u8]) -> bool {
-    let is_text = |byte: u8| byte >= b' ' || byte.is_ascii_whitespace();
-    let all =
-        |text: usize| bytes.as_chunks::<2>().0.iter().take(32).all(|pair| is_text(pair[text]) && pair[1 - text] == 0);
-    bytes.len() >= 4 && (all(0) || all(1))
+/// A decoder as a reader. That of `encoding_rs_io` would replace invalid characters without a word.
+struct Decoded<R> {
+    input: R,
+    /// `None` after the end of the input.
+    decoder: Option<Decoder>,
 }
 
-impl<R: Read> Read for Text<R> {
+impl<R: BufRead> Read for Decoded<R> {
     fn read(&mut self, to: &mut [u8]) -> io::Result<usize> {
-        if let Kind::Unknown = self.kind {
-            self.begin()?;
-        }
-        if self.at == self.ready.len() {
-            match self.kind {
-                Kind::Utf16(order) => self.decode(order)?,
-                _ => return self.inner.read(to),
+        while let Some(decoder) = &mut self.decoder {
+            let from = self.input.fill_buf()?;
+            let is_last = from.is_empty();
+            let (result, read, written) = decoder.decode_to_utf8_without_replacement(from, to, is_last);
+            self.input.consume(read);
+            if matches!(result, DecoderResult::Malformed(..)) || to[..written].contains(&0) {
+                return Err(not_text(decoder.encoding()));
+            }
+            if is_last {
+                self.decoder = None;
+            }
+            if written > 0 {
+                return Ok(written);
             }
         }
-        let read = (&self.ready[self.at..]).read(to)?;
-        self.at += read;
-        Ok(read)
+        Ok(0)
     }
 }
 
@@ -183,9 +104,13 @@ mod tests {
     }
 
     fn read(bytes: &[u8], at_once: usize) -> Result<String, String> {
-        let mut text = Vec::new();
-        Text::new(ChunkedReader(bytes, at_once)).read_to_end(&mut text).map_err(|error| error.to_string())?;
-        Ok(String::from_utf8(text).unwrap())
+        io::read_to_string(Text::open(ChunkedReader(bytes, at_once)).unwrap().reader).map_err(|error| error.to_string())
+    }
+
+    fn read_as_file(bytes: &[u8]) -> Result<String, String> {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        std::fs::write(&file, bytes).unwrap();
+        read_text(file.path()).map_err(|error| error.to_string())
     }
 
     fn utf16(text: &str, order: fn(u16) -> [u8; 2]) -> Vec<u8> {
@@ -195,7 +120,7 @@ mod tests {
     #[test]
     fn text_is_the_same_however_it_was_saved() {
         let long = "Größe 3 µ, 日本 🦀\r\n".repeat(10_000);
-        for text in ["", "a", "one\ntwo\n", "🦀", &long] {
+        for text in ["", "a", "one\ntwo\n", "🦀\u{fffd}", &long] {
             let marked = format!("\u{feff}{text}");
             let forms = [
                 text.as_bytes().to_vec(),
@@ -208,6 +133,7 @@ mod tests {
                 for &at_once in pieces {
                     assert_eq!(read(&bytes, at_once).as_deref(), Ok(text), "{at_once}");
                 }
+                assert_eq!(read_as_file(&bytes).as_deref(), Ok(text));
             }
         }
     }
@@ -216,23 +142,29 @@ mod tests {
     fn binary_data_passes_through() {
         let bytes = [0, 255, 254, 7, 0xef, 0xbb];
         let mut found = Vec::new();
-        Text::new(&bytes[..]).read_to_end(&mut found).unwrap();
+        Text::open(&bytes[..]).unwrap().reader.read_to_end(&mut found).unwrap();
         assert_eq!(found, bytes);
         assert_eq!(read(b"a\0", 9).as_deref(), Ok("a\0"));
     }
 
     #[test]
-    fn ambiguous_or_invalid_utf16_is_refused() {
-        for (bytes, word) in [
-            (&utf16("one\n", u16::to_le_bytes)[..], "UTF-16 without"),
-            (&utf16("one\n", u16::to_be_bytes), "UTF-16 without"),
-            (b"\xff\xfe\0\0a\0\0\0", "UTF-32"),
-            (b"\xff\xfea\0b", "invalid character"),
-            (b"\xff\xfe\x3e\xd8", "invalid character"),
-            (b"\xff\xfe\x3e\xd8a\0", "invalid character"),
-        ] {
-            let says = read(bytes, usize::MAX).unwrap_err();
-            assert!(says.contains(word) && says.contains("save it as UTF-8"), "{says}");
+    fn a_short_first_line_is_returned_without_waiting_for_more() {
+        let (pipe, mut writer) = io::pipe().unwrap();
+        io::Write::write_all(&mut writer, b"a\n").unwrap();
+        let mut input = BufReader::new(Text::open(pipe).unwrap().reader);
+        assert_eq!(input.fill_buf().unwrap(), b"a\n");
+    }
+
+    #[test]
+    fn invalid_text_is_refused() {
+        let utf32 = &b"\xff\xfe\0\0a\0\0\0"[..];
+        for bytes in [utf32, b"\xff\xfea\0b", b"\xff\xfe\x3e\xd8", b"\xff\xfe\x3e\xd8a\0"] {
+            for says in [read(bytes, usize::MAX).unwrap_err(), read_as_file(bytes).unwrap_err()] {
+                assert!(says.contains("not text in UTF-16LE") && says.contains("save it as UTF-8"), "{says}");
+            }
+        }
+        for bytes in [&b"M\xfcller"[..], &utf16("one\n", u16::to_le_bytes), &utf16("one\n", u16::to_be_bytes)] {
+            assert!(read_as_file(bytes).unwrap_err().contains("not text in UTF-8"));
         }
     }
 }

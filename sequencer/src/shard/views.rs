@@ -6,6 +6,7 @@
 
 use std::collections::BTreeMap;
 
+use flexlog_protocol::backoff::Backoff;
 use flexlog_protocol::limits::{ADD_PAUSE_MICROS, LEARNER_TIMEOUT_MICROS, MAX_ADD_PAUSE_MICROS};
 use flexlog_protocol::{ReplicaId, Time, View, ViewNumber};
 
@@ -51,11 +52,11 @@ struct Learner {
     progress: Time,
 }
 
-/// The earliest time of a replica's next try as a learner, and the delay after its next failure.
+/// The earliest time of a replica's next try as a learner, and the count of its failures.
 #[derive(Clone, Copy, Debug)]
-struct Backoff {
+struct Retries {
     until: Time,
-    next: u64,
+    failures: u32,
 }
 
 #[derive(Debug)]
@@ -78,7 +79,7 @@ pub(super) struct Views {
     registered: Vec<ReplicaId>,
     /// Reachable replicas outside of the view.
     candidates: Vec<ReplicaId>,
-    backoffs: BTreeMap<ReplicaId, Backoff>,
+    backoffs: BTreeMap<ReplicaId, Retries>,
     aborted_copies: usize,
 }
 
@@ -306,8 +307,10 @@ impl Views {
     fn back_off(&mut self, now: Time, id: ReplicaId) {
         // Old failures do not lengthen the backoff.
         self.backoffs.retain(|_, backoff| now < backoff.until.after(MAX_ADD_PAUSE_MICROS));
-        let backoff = self.backoffs.entry(id).or_insert(Backoff { until: now, next: ADD_PAUSE_MICROS });
-        *backoff = Backoff { until: now.after(backoff.next), next: (backoff.next * 2).min(MAX_ADD_PAUSE_MICROS) };
+        let backoff = self.backoffs.entry(id).or_insert(Retries { until: now, failures: 0 });
+        backoff.until =
+            now.after(Backoff::from_micros(ADD_PAUSE_MICROS, MAX_ADD_PAUSE_MICROS).micros(backoff.failures));
+        backoff.failures += 1;
     }
 
     /// Chooses a donor among `slots`. The choice rotates with every aborted copy, since a dead donor never answers.

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use flexlog_protocol::backoff::Backoff;
 use flexlog_protocol::{Position, ReplicaId, ShardId, Time};
 use uuid::Uuid;
 
@@ -17,17 +18,17 @@ const MAX_REFILL_DELAY: u64 = 600 * SECOND;
 /// The longest delay before a position is handed to the same process again.
 const MAX_HANDOVER_DELAY: u64 = 300 * SECOND;
 
-/// An exponential backoff.
+/// The earliest time of the next attempt, and the count of the earlier ones.
 #[derive(Debug, Default)]
-struct Backoff {
+struct Retries {
     until: Time,
-    delay: u64,
+    count: u32,
 }
 
-impl Backoff {
+impl Retries {
     fn extend(&mut self, now: Time, max_delay: u64) {
-        self.delay = (self.delay * 2).clamp(2 * SECOND, max_delay);
-        self.until = now.after(self.delay);
+        self.until = now.after(Backoff::from_micros(2 * SECOND, max_delay).micros(self.count));
+        self.count += 1;
     }
 }
 
@@ -35,14 +36,14 @@ impl Backoff {
 #[derive(Debug)]
 struct Losses {
     newest: ReplicaId,
-    backoff: Backoff,
+    backoff: Retries,
 }
 
 #[derive(Debug, Default)]
 pub(super) struct Pacing {
     now: Time,
     losses: BTreeMap<(ShardId, Uuid), Losses>,
-    handovers: BTreeMap<(Position, Uuid), Backoff>,
+    handovers: BTreeMap<(Position, Uuid), Retries>,
     /// When each replica may be drained again.
     drains: BTreeMap<ReplicaId, Time>,
     /// When each replica that may be under a forgotten drain is due to be readmitted.
@@ -61,7 +62,7 @@ impl Pacing {
                 let key = (shard.id(), state.process);
                 if replica.is_lost {
                     // The first loss is repaired at once.
-                    let first = Losses { newest: replica.id, backoff: Backoff { until: now, delay: 0 } };
+                    let first = Losses { newest: replica.id, backoff: Retries { until: now, count: 0 } };
                     let losses = self.losses.entry(key).or_insert(first);
                     if replica.id > losses.newest {
                         losses.newest = replica.id;

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use flexlog_text::encoding::read_file;
+use flexlog_protocol::small_file::read_text;
 
 use super::{Topology, TopologyError};
 
@@ -13,7 +13,7 @@ impl Topology {
     /// Any [`TopologyError`].
     pub fn load(path: &Path) -> Result<Self, TopologyError> {
         let unreadable = |source| TopologyError::Unreadable { path: path.to_owned(), source };
-        let text = read_file(path).map_err(unreadable)?;
+        let text = read_text(path).map_err(unreadable)?;
         Ok(Self::parse(path, &text)?)
     }
 }

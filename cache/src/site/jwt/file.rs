@@ -1,9 +1,10 @@
-//! A file of keys. Like a TLS certificate, it is read again when it is needed, at most once a second.
+//! A file of keys. Like a TLS certificate, it is checked for changes when it is needed, at most once a second.
 
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use flexlog_protocol::small_file;
+use flexlog_protocol::watcher::{Check, Watcher};
 use parking_lot::Mutex;
 
 use super::key::{KeyError, KeySet, parse_secret_or_pem};
@@ -16,13 +17,11 @@ type Parser = fn(&[u8]) -> Result<KeySet, String>;
 pub(super) struct KeyFile {
     path: PathBuf,
     parse: Parser,
-    /// A pipe can be read only once.
-    can_reload: bool,
     state: Mutex<State>,
 }
 
 struct State {
-    checked: Instant,
+    watcher: Watcher,
     loaded: Loaded,
 }
 
@@ -46,18 +45,20 @@ impl KeyFile {
 
     fn open(path: &Path, parse: Parser) -> Result<Self, KeyError> {
         let name = path.display().to_string();
+        let watcher = Watcher::new(&[path], CHECK_INTERVAL);
         let set = read(path, parse).map_err(|why| KeyError::Source { name: name.clone(), why })?;
         let mut loaded = Loaded::new(name);
         loaded.update(Ok(set));
-        let state = Mutex::new(State { checked: Instant::now(), loaded });
-        Ok(Self { path: path.to_owned(), parse, can_reload: path.is_file(), state })
+        let state = Mutex::new(State { watcher, loaded });
+        Ok(Self { path: path.to_owned(), parse, state })
     }
 
     pub(super) fn inspect<T>(&self, view: impl FnOnce(&Loaded) -> T) -> T {
         let mut state = self.state.lock();
-        if self.can_reload && state.checked.elapsed() >= CHECK_INTERVAL {
-            state.loaded.update(read(&self.path, self.parse));
-            state.checked = Instant::now();
+        match state.watcher.check(Instant::now()) {
+            Check::Skipped => {}
+            Check::Unchanged => state.loaded.count_refresh(),
+            Check::Changed => state.loaded.update(read(&self.path, self.parse)),
         }
         view(&state.loaded)
     }

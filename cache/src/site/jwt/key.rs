@@ -2,6 +2,7 @@
 
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use encoding_rs::UTF_8;
 use jsonwebtoken::{Algorithm, AlgorithmFamily, DecodingKey};
 use serde::Deserialize;
 use serde_json::Value;
@@ -14,7 +15,6 @@ const MIN_SECRET_BYTES: usize = 32;
 const MAX_SET_KEYS: usize = 256;
 const RSA_MODULUS_BYTES: std::ops::RangeInclusive<usize> = 256..=1024;
 const PEM_BEGIN: &str = "-----BEGIN";
-const BYTE_ORDER_MARK: &[u8] = "\u{feff}".as_bytes();
 
 /// Why a key, or a source of keys, cannot be used.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -97,32 +97,30 @@ impl Key {
     }
 }
 
-fn without_byte_order_mark(bytes: &[u8]) -> &[u8] {
-    bytes.strip_prefix(BYTE_ORDER_MARK).unwrap_or(bytes)
-}
-
 /// The secret without surrounding whitespace. A public key in any format is refused, since anyone could sign with it.
-pub(super) fn secret(key: &[u8]) -> Result<&[u8], KeyError> {
-    let secret = without_byte_order_mark(key).trim_ascii();
+pub(super) fn secret(key: &[u8]) -> Result<Vec<u8>, KeyError> {
+    // Invalid bytes become a character that is not printable.
+    let (text, ..) = UTF_8.decode(key);
+    let secret = text.as_bytes().trim_ascii();
     let is_printable = secret.iter().all(|byte| matches!(byte, b' '..=b'~'));
-    if String::from_utf8_lossy(key).contains(PEM_BEGIN) {
+    if text.contains(PEM_BEGIN) {
         Err(KeyError::NotSecret)
     } else if !is_printable || secret.starts_with(b"{") || secret.starts_with(b"ssh-") {
         Err(KeyError::Unknown)
     } else if secret.len() < MIN_SECRET_BYTES {
         Err(KeyError::Short(secret.len()))
     } else {
-        Ok(secret)
+        Ok(secret.to_vec())
     }
 }
 
 pub(super) fn parse_secret_or_pem(bytes: &[u8]) -> Result<KeySet, KeyError> {
     match secret(bytes) {
         Ok(secret) => {
-            let key = DecodingKey::from_secret(secret).ok().and_then(|decoding| Key::new(decoding).ok());
+            let key = DecodingKey::from_secret(&secret).ok().and_then(|decoding| Key::new(decoding).ok());
             Ok(KeySet { keys: vec![key.ok_or(KeyError::Unknown)?], skipped: Vec::new() })
         }
-        Err(KeyError::NotSecret) => parse_pems(&String::from_utf8_lossy(bytes)),
+        Err(KeyError::NotSecret) => parse_pems(&UTF_8.decode(bytes).0),
         Err(error) => Err(error),
     }
 }
@@ -173,7 +171,11 @@ pub(super) struct KeySet {
 impl KeySet {
     /// Reads a JSON Web Key Set. It may have no usable key.
     pub(super) fn parse(json: &[u8]) -> Result<Self, String> {
-        let document: Value = serde_json::from_slice(without_byte_order_mark(json))
+        let (json, encoding, is_malformed) = UTF_8.decode(json);
+        if is_malformed {
+            return Err(format!("it is not text in {}: give a JSON Web Key Set in UTF-8", encoding.name()));
+        }
+        let document: Value = serde_json::from_str(&json)
             .map_err(|error| format!("it is not JSON ({error}): give a JSON Web Key Set"))?;
         let Some(entries) = document["keys"].as_array() else {
             return Err(match document["jwks_uri"].as_str() {

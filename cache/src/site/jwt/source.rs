@@ -98,16 +98,24 @@ impl Loaded {
                 self.keys = keys.into();
                 self.skipped = skipped;
                 self.problem = None;
-                self.refreshed = Instant::now();
-                self.successes += 1;
             }
             Err(why) => {
                 if self.problem.as_ref() != Some(&why) {
                     tracing::warn!(source, "cannot load signing keys, so {} earlier ones stay: {why}", self.keys.len());
                 }
                 self.problem = Some(why);
-                self.failures += 1;
             }
+        }
+        self.count_refresh();
+    }
+
+    /// Counts a refresh with the outcome of the last update.
+    pub(super) fn count_refresh(&mut self) {
+        if self.has_failed() {
+            self.failures += 1;
+        } else {
+            self.refreshed = Instant::now();
+            self.successes += 1;
         }
     }
 

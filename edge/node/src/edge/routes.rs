@@ -106,9 +106,8 @@ fn table(flags: &[Route], file: Option<&Path>) -> Result<Table, String> {
 
 fn read(file: &Path) -> Result<Vec<Route>, String> {
     let name = file.display();
-    let text = small_file::read(file).and_then(|bytes| std::io::read_to_string(bytes.as_slice()));
-    let text = text.map_err(|error| format!("cannot read {name}: {error}. Correct --routes"))?;
-    let lines = (1..).zip(text.trim_start_matches('\u{feff}').lines().map(str::trim));
+    let text = small_file::read_text(file).map_err(|error| format!("cannot read {name}: {error}. Correct --routes"))?;
+    let lines = (1..).zip(text.lines().map(str::trim));
     let routes = lines.filter(|(_, line)| !line.is_empty() && !line.starts_with('#'));
     routes.map(|(number, line)| Route::parse(line).map_err(|why| format!("{name}, line {number}: {why}"))).collect()
 }

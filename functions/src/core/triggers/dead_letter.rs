@@ -7,6 +7,7 @@ use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use flexlog_planted::planted_bug;
+use flexlog_protocol::backoff::Backoff;
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 
@@ -28,7 +29,7 @@ pub(crate) const MESSAGES_VERSION: u32 = 2;
 /// About 50 s with the default pauses.
 const DEFAULT_ATTEMPTS: u32 = 10;
 const ERROR_BYTES: usize = 512;
-const LONGEST_PAUSE: Duration = Duration::from_secs(300);
+const BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(300));
 
 /// What a consumer does with its failed calls.
 #[derive(Clone, Debug)]
@@ -113,12 +114,12 @@ pub(in crate::core) async fn run(ctx: Ctx, input: String) -> Answer {
     }
     let ctx = ctx.shielded();
     for chunk in letters.chunks(MAX_APPENDED) {
-        let mut pause = Duration::from_secs(1);
+        let mut failures = 0;
         while let Err(error) = ctx.append(&letter.color, chunk.to_vec()).await {
             tracing::error!(consumer = letter.consumer, %error, "dead letters are refused, and will be appended again");
             ctx.set_note(Some(format!("color '{}' refuses its dead letters: {error}", letter.color)));
-            ctx.sleep(pause).await?;
-            pause = (2 * pause).min(LONGEST_PAUSE);
+            ctx.sleep(BACKOFF.delay(failures)).await?;
+            failures += 1;
         }
     }
     Ok("null".to_owned())

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use flexlog_protocol::backoff::Backoff;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
@@ -9,8 +10,7 @@ use super::endpoint::Fault;
 use crate::core::context::TryError;
 use crate::{Ctx, Retry};
 
-const FIRST_PAUSE: Duration = Duration::from_millis(100);
-const LONGEST_PAUSE: Duration = Duration::from_secs(10);
+const BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(10));
 /// After this time the call is stuck. Until then it keeps the log from being trimmed.
 const GIVE_UP_AFTER: Duration = Duration::from_secs(600);
 /// After this many attempts in a row without a report, from a handler that is up, the fault is taken to be lasting.
@@ -35,7 +35,7 @@ impl Outage {
     pub fn next_pause(&mut self) -> Duration {
         self.began.get_or_insert_with(Instant::now);
         self.failures = self.failures.saturating_add(1);
-        FIRST_PAUSE.saturating_mul(2_u32.saturating_pow(self.failures - 1)).min(LONGEST_PAUSE)
+        BACKOFF.delay(self.failures - 1)
     }
 
     /// The reason why the call is stuck, if it is.

@@ -10,6 +10,7 @@ use flexlog_admin::Cluster;
 use flexlog_client::{Client, Event, Log, SeqNum};
 use flexlog_planted::planted_bug;
 use flexlog_protocol::Position;
+use flexlog_protocol::backoff::Backoff;
 use flexlog_protocol::transaction::{Kind, Note, hold_of};
 use futures::{StreamExt as _, stream};
 use tokio::sync::Semaphore;
@@ -24,7 +25,9 @@ use crate::producer::{marker, producer_tag};
 use crate::topics::color_of;
 
 /// The first and the longest pause between two attempts.
-const RETRY_AFTER: (Duration, Duration) = (Duration::from_millis(20), Duration::from_secs(1));
+const BACKOFF: Backoff = Backoff::new(Duration::from_millis(20), Duration::from_secs(1));
+/// The consecutive failures from which a step is reported.
+const REPORTED_FAILURES: u32 = 6;
 /// The most partitions or groups of one transaction that are finished at once.
 const PARTS_AT_ONCE: usize = 256;
 /// The releases, and the removals, that a member takes at once from a connection.
@@ -73,16 +76,16 @@ async fn repeat<F: Future<Output = Result<()>>>(
     (id, serial): (&str, Serial),
     step: impl Fn() -> F,
 ) -> bool {
-    let mut pause = RETRY_AFTER.0;
+    let mut failures = 0;
     while let Err(error) = step().await {
         if gateway.groups.store.state().transactions.ending(id, serial).is_none() || !gateway.coordinated()(id) {
             return false;
         }
-        if pause < RETRY_AFTER.1 && 2 * pause >= RETRY_AFTER.1 {
+        failures += 1;
+        if failures == REPORTED_FAILURES {
             tracing::warn!(id, error = error.message, "cannot finish a Kafka transaction; will retry");
         }
-        sleep(pause).await;
-        pause = (2 * pause).min(RETRY_AFTER.1);
+        sleep(BACKOFF.delay(failures - 1)).await;
     }
     true
 }

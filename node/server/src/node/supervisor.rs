@@ -11,6 +11,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use flexlog_protocol::ReplicaId;
+use flexlog_protocol::backoff::Backoff;
 use flexlog_storage_pm::inspect;
 use flexlog_tree_config::nodes::recover::Recovery;
 use flexlog_tree_config::nodes::{self, Assignment};
@@ -30,9 +31,10 @@ use crate::server::{Directory, is_unneeded};
 use crate::stores::replica_folder;
 use crate::threads::Threads;
 
-/// The first and the longest delay before a server that has failed is started again.
-const FIRST_BACKOFF: Duration = Duration::from_millis(200);
-const MAX_BACKOFF: Duration = Duration::from_secs(30);
+/// The delay before a server that has failed is started again.
+const BACKOFF: Backoff = Backoff::new(Duration::from_millis(200), Duration::from_secs(15));
+/// A server that has run this long is started again with the first delay.
+const STABLE_AFTER: Duration = Duration::from_secs(30);
 /// A store that keeps failing is lost once its delay has grown to this.
 const UNUSABLE_BACKOFF: Duration = Duration::from_secs(5);
 /// Interval between checks for folders to delete, and for changes of the node's identity.
@@ -148,18 +150,18 @@ pub(super) async fn run(node: Rc<LocalNode>) {
 /// Keeps one server running until it is told to stop.
 async fn supervise(node: Rc<LocalNode>, server: HostedServer, state: Rc<Supervised>) {
     let name = &state.assignment.name;
-    let mut backoff = FIRST_BACKOFF;
+    let mut failures = 0;
     let mut logged = String::new();
     while !*state.stop.borrow() {
         let started = Instant::now();
         let Err(error) = run_once(server.clone(), &state).await else { break };
-        if started.elapsed() >= MAX_BACKOFF {
-            backoff = FIRST_BACKOFF;
+        if started.elapsed() >= STABLE_AFTER {
+            failures = 0;
             logged.clear();
         }
         let is_lost = match StoreFault::of(&error) {
             StoreFault::Lost => true,
-            StoreFault::Unusable => backoff >= UNUSABLE_BACKOFF,
+            StoreFault::Unusable => BACKOFF.delay(failures) >= UNUSABLE_BACKOFF,
             StoreFault::None => state.is_lost.get(),
         };
         let why = error.to_string();
@@ -170,8 +172,9 @@ async fn supervise(node: Rc<LocalNode>, server: HostedServer, state: Rc<Supervis
         }
         logged = why;
         // A lost store is tried again too, in case the operator has put it back.
-        backoff = if is_lost { MAX_BACKOFF } else { (backoff * 2).min(MAX_BACKOFF) };
-        let _ = timeout(backoff / 2, state.stop.subscribe().wait_for(|stop| *stop)).await;
+        failures = if is_lost { u32::MAX } else { failures };
+        let _ = timeout(BACKOFF.delay(failures), state.stop.subscribe().wait_for(|stop| *stop)).await;
+        failures = failures.saturating_add(1);
     }
     if state.is_lost.get()
         && let Some((replica, _)) = state.assignment.replica

@@ -17,6 +17,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use flexlog_engine::cleaner::Segment;
+use flexlog_protocol::backoff::Backoff;
 use flexlog_protocol::transfer::Phase;
 use flexlog_protocol::{ClusterId, Color, Compaction, Lsn, SeqNum, ShardId};
 use flexlog_tree_config::access::composed;
@@ -47,6 +48,8 @@ const POLL_WIDE_EVERY: u64 = 10_000;
 /// The most concurrent turns in the short lane, and the bytes that each may read.
 const SHORT_TURNS: usize = 4;
 const SHORT_BYTES: u64 = 32 << 20;
+/// The delay before a failed turn is repeated.
+const BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(256));
 /// The consecutive failures from which a color is reported. A failover or a move causes fewer.
 const REPORTED_FAILURES: u32 = 3;
 /// The most colors that are looked up without yielding.
@@ -297,7 +300,7 @@ impl Compactor {
                 tracked.failures = 0;
             }
             Err(TurnError::Failed(error)) => {
-                tracked.deadline = Some(now + (1000 << tracked.failures.min(8)));
+                tracked.deadline = Some(now + BACKOFF.micros(tracked.failures) / 1000);
                 tracked.failures = tracked.failures.saturating_add(1);
                 if tracked.failures == REPORTED_FAILURES {
                     logging::warn!(color = %tracked.name, %error, "cannot compact the color; will retry");

@@ -13,6 +13,7 @@ use std::{io, thread};
 use flexlog_admin::control::Control;
 use flexlog_admin::orphans::{NodeStores, Orphan, Orphans};
 use flexlog_protocol::api::Failure;
+use flexlog_protocol::backoff::Backoff;
 use flexlog_protocol::{ClusterId, ReplicaId, StoreId};
 use flexlog_storage_pm::Owner;
 use flexlog_tree_config::nodes::recover::Recovery;
@@ -34,8 +35,7 @@ use crate::logging;
 use crate::options::Options;
 
 /// The pause between two searches. After a change of the replicas it starts at the minimum, and doubles.
-const MIN_PAUSE: Duration = Duration::from_secs(2);
-const MAX_PAUSE: Duration = Duration::from_secs(600);
+const PAUSE: Backoff = Backoff::new(Duration::from_secs(2), Duration::from_secs(600));
 const NODE_TIMEOUT: Duration = Duration::from_secs(4);
 /// The most objects that one request deletes.
 const MAX_DELETED: usize = 2048;
@@ -87,9 +87,9 @@ impl OrphanFinder {
     }
 
     pub(super) async fn run(self: Rc<Self>, holder: Rc<PositionHolder>) {
-        let mut checks = ticks(MIN_PAUSE / 2);
+        let mut checks = ticks(PAUSE.first / 2);
         let mut known = None;
-        let mut pause = MIN_PAUSE;
+        let mut searches = 0;
         let mut due = Instant::now();
         while self.address.is_some() {
             checks.tick().await;
@@ -101,16 +101,16 @@ impl OrphanFinder {
             let current = Some(self.membership());
             if known != current {
                 known = current;
-                pause = MIN_PAUSE;
-                due = due.min(Instant::now() + pause);
+                searches = 0;
+                due = due.min(Instant::now() + PAUSE.first);
             }
             if due <= Instant::now() {
                 // Replicas warn of an unreachable archive, and the command reports any error.
                 if let Err(error) = self.search().await {
                     logging::debug!(%error, "cannot search the archive for objects without an owner");
                 }
-                due = Instant::now() + pause;
-                pause = MAX_PAUSE.min(2 * pause);
+                due = Instant::now() + PAUSE.delay(searches);
+                searches += 1;
             }
         }
     }

@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use flexlog_admin::control::Control;
 use flexlog_protocol::api::{Answer, Failure, Request};
+use flexlog_protocol::backoff::Backoff;
 use flexlog_protocol::net::{ClientConnection, ConnectError};
 use flexlog_protocol::{Color, ReplicaId, ShardId, address};
 use flexlog_tree_config::ColorRecord;
@@ -29,9 +30,9 @@ use super::mode::Mode;
 
 /// The most requests whose colors a shard is asked about at once.
 const MAX_BATCH: usize = 256;
-/// How often a replica is asked while it serves a color, and the first pause, which doubles: its watch may be behind.
+/// How often a replica is asked while it serves a color, and the pauses: its watch may be behind.
 const TRIES: u32 = 8;
-const ASK_AGAIN_AFTER: Duration = Duration::from_millis(2);
+const BACKOFF: Backoff = Backoff::new(Duration::from_millis(2), Duration::from_millis(128));
 
 /// A member has not refused the colors.
 #[derive(Clone, Copy)]
@@ -166,8 +167,8 @@ async fn serves(dialer: Dialer, replica: ReplicaId, address: String, colors: Vec
 async fn tells_any_tail(mut connection: ClientConnection, colors: Vec<Color>) -> Option<bool> {
     let mut served: BTreeMap<u64, Color> = (1..).zip(colors).collect();
     for attempt in 0..TRIES {
-        if let Some(doublings) = attempt.checked_sub(1) {
-            sleep(ASK_AGAIN_AFTER * (1 << doublings)).await;
+        if let Some(earlier) = attempt.checked_sub(1) {
+            sleep(BACKOFF.delay(earlier)).await;
         }
         let mut requests: Vec<Request> = served.iter().map(|(&id, &color)| Request::Tail { id, color }).collect();
         connection.sender.send(&mut requests).await.ok()?;

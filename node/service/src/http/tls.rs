@@ -12,6 +12,7 @@ use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use flexlog_protocol::net::pem::read_pem;
+use flexlog_protocol::watcher::{Check, Watcher};
 use parking_lot::Mutex;
 use rustls::ServerConfig;
 use rustls::pki_types::pem::PemObject as _;
@@ -60,28 +61,25 @@ pub fn server_config(certificate: &Path, key: &Path) -> io::Result<Arc<ServerCon
 struct Reloading {
     certificate: PathBuf,
     key: PathBuf,
-    /// A pipe can be read only once.
-    can_reload: bool,
     loaded: Mutex<Loaded>,
 }
 
 #[derive(Debug)]
 struct Loaded {
-    checked: Instant,
+    watcher: Watcher,
     certified: Arc<CertifiedKey>,
 }
 
 impl Reloading {
     fn new(certificate: &Path, key: &Path) -> io::Result<Self> {
-        let loaded = Loaded { checked: Instant::now(), certified: load(certificate, key)? };
-        let can_reload = certificate.is_file() && key.is_file();
-        Ok(Self { certificate: certificate.to_owned(), key: key.to_owned(), can_reload, loaded: Mutex::new(loaded) })
+        let watcher = Watcher::new(&[certificate, key], CHECK_INTERVAL);
+        let loaded = Loaded { watcher, certified: load(certificate, key)? };
+        Ok(Self { certificate: certificate.to_owned(), key: key.to_owned(), loaded: Mutex::new(loaded) })
     }
 
     fn current(&self, now: Instant) -> Arc<CertifiedKey> {
         let mut loaded = self.loaded.lock();
-        if self.can_reload && now.duration_since(loaded.checked) >= CHECK_INTERVAL {
-            loaded.checked = now;
+        if loaded.watcher.check(now) == Check::Changed {
             match load(&self.certificate, &self.key) {
                 Ok(certified) if certified.cert == loaded.certified.cert => {}
                 Ok(certified) => {

@@ -60,12 +60,12 @@ fn quiet_prints_no_numbers_but_all_failures() {
 #[test]
 fn times_to_wait_have_units() {
     let Some((server, _folder)) = cluster() else { return };
-    for interval in ["1", "1ms", "1 MS"] {
+    for interval in ["1", "1ms", "1 MS", "0.01s"] {
         assert!(json_lines(&server.run(&["status", "--json", "--interval", interval]))[0]["appends_per_s"].is_number());
     }
     for (words, advice) in [
         (&["status", "--interval", "2h"][..], "from 1ms to 1h"),
-        (&["status", "--interval", "0.5s"], "500ms"),
+        (&["status", "--interval", "0,5s"], "500ms"),
         (&["append", "a", "--timeout", "5"], "with its unit"),
         (&["append", "a", "--timeout", "-5s"], "with its unit"),
     ] {

@@ -17,7 +17,7 @@ use rustls::version::TLS13;
 use rustls::{CipherSuite, ClientConfig, Error, ServerConfig};
 
 use super::certificate::{Certificate, CertificateFault, Moment};
-use super::renewal::{Stamp, Watched};
+use super::renewal::Watched;
 use super::verify::Trust;
 use super::{ALPN, ClientCertificate};
 use crate::net::stream::PeerCertificate;
@@ -297,7 +297,7 @@ impl Credentials {
         if !files.certificate.exists() && mounted.exists() {
             return Self::from_files(&mounted, &directory.join("tls.key"), &directory.join("ca.crt"));
         }
-        Self::watch(files)
+        Watched::load(files)
     }
 
     /// Like [`Credentials::load`], for PEM files from any CA. `certificate` may continue with intermediate CAs, `key`
@@ -306,14 +306,7 @@ impl Credentials {
     /// # Errors
     /// [`CredentialsError`]
     pub fn from_files(certificate: &Path, key: &Path, ca: &Path) -> Result<Self, CredentialsError> {
-        Self::watch(Files { ca: ca.into(), certificate: certificate.into(), key: key.into(), issued: None })
-    }
-
-    fn watch(files: Files) -> Result<Self, CredentialsError> {
-        let stamp = Stamp::of(&files);
-        let read = Self::read(&files)?;
-        let watched = Watched::new(files, stamp, &read);
-        Ok(Self { files: Some(Arc::new(watched)), ..read })
+        Watched::load(Files { ca: ca.into(), certificate: certificate.into(), key: key.into(), issued: None })
     }
 
     /// Reads and validates the files once.

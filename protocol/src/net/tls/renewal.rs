@@ -1,16 +1,14 @@
 //! Reloads renewed certificates. The files are checked for changes before new connections are made. An inconsistent
 //! set, such as a new certificate with the old key, is logged and ignored. Existing connections are never affected.
 
-use std::fs;
-use std::os::unix::fs::MetadataExt as _;
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 
 use super::certificate::{Certificate, Moment};
-use super::credentials::{Credentials, Files};
+use super::credentials::{Credentials, CredentialsError, Files};
+use crate::watcher::{Check, Watcher};
 
 /// The minimum interval between checks of the files; zero in tests.
 const CHECK_INTERVAL: Duration = Duration::from_secs(if cfg!(test) { 0 } else { 1 });
@@ -22,21 +20,6 @@ const RENEWAL_WINDOW_SECS: i64 = 30 * 86_400;
 /// Its renewal is urgent for this many seconds, or for the last tenth of its lifetime if that is shorter.
 const URGENT_WINDOW_SECS: i64 = 7 * 86_400;
 
-/// The inodes, sizes and timestamps of the three files, for detecting changes. Symbolic links are followed.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub(super) struct Stamp([Option<[i64; 6]>; 3]);
-
-impl Stamp {
-    pub(super) fn of(files: &Files) -> Self {
-        let of = |path: &PathBuf| {
-            let found = fs::metadata(path).ok()?;
-            let (inode, size) = (found.ino().cast_signed(), found.size().cast_signed());
-            Some([inode, size, found.mtime(), found.mtime_nsec(), found.ctime(), found.ctime_nsec()])
-        };
-        Self([&files.ca, &files.certificate, &files.key].map(of))
-    }
-}
-
 /// The files that credentials come from.
 pub(super) struct Watched {
     files: Files,
@@ -44,8 +27,7 @@ pub(super) struct Watched {
 }
 
 struct WatchState {
-    checked_at: Instant,
-    stamp: Stamp,
+    watcher: Watcher,
     /// The last valid credentials.
     valid: Credentials,
     /// The reason why the current files were rejected, and when.
@@ -53,22 +35,20 @@ struct WatchState {
 }
 
 impl Watched {
-    pub(super) fn new(files: Files, stamp: Stamp, valid: &Credentials) -> Self {
-        let found = WatchState { checked_at: Instant::now(), stamp, valid: valid.clone(), fault: None };
-        Self { files, found: Mutex::new(found) }
+    /// Loads credentials that follow their files.
+    pub(super) fn load(files: Files) -> Result<Credentials, CredentialsError> {
+        let watcher = Watcher::new(&[&files.ca, &files.certificate, &files.key], CHECK_INTERVAL);
+        let valid = Credentials::read(&files)?;
+        let found = Mutex::new(WatchState { watcher, valid: valid.clone(), fault: None });
+        Ok(Credentials { files: Some(Arc::new(Self { files, found })), ..valid })
     }
 
     /// Returns the last valid credentials and, if the current files were rejected, the reason.
     fn refresh(&self) -> (Credentials, Option<String>) {
         let mut found = self.found.lock();
-        if found.checked_at.elapsed() >= CHECK_INTERVAL {
-            found.checked_at = Instant::now();
-            let stamp = Stamp::of(&self.files);
-            let is_retry_due = found.fault.as_ref().is_some_and(|(_, since)| since.elapsed() >= RETRY_INTERVAL);
-            if stamp != found.stamp || is_retry_due {
-                found.stamp = stamp;
-                self.reload(&mut found);
-            }
+        let is_retry_due = found.fault.as_ref().is_some_and(|(_, since)| since.elapsed() >= RETRY_INTERVAL);
+        if found.watcher.check(Instant::now()) == Check::Changed || is_retry_due {
+            self.reload(&mut found);
         }
         (found.valid.clone(), found.fault.as_ref().map(|(why, _)| why.clone()))
     }

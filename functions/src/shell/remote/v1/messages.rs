@@ -162,9 +162,9 @@ impl TryFrom<WrittenSpan> for Span {
             WrittenSpan::Seconds(seconds) => return Ok(Self(duration(seconds))),
             WrittenSpan::Text(text) => text,
         };
-        match amount::seconds(&text) {
-            Ok(seconds) => Ok(Self(Duration::from_secs(seconds.get()))),
-            // `amount` knows only positive whole seconds.
+        match amount::duration(&text) {
+            Ok(duration) => Ok(Self(duration)),
+            // A negative duration, or one in ISO 8601.
             Err(why) => match text.trim().parse::<jiff::SignedDuration>() {
                 Ok(signed) => Ok(Self(signed.try_into().unwrap_or_default())),
                 Err(_) => Err(why),
