@@ -36,10 +36,15 @@ mod shell;
 #[doc = include_str!("../../docs/start/functions.md")]
 struct Manual;
 
-pub use crate::core::admin::*;
+pub use crate::core::admin::{
+    Blocker, BlockerKind, Bulk, BulkAction, BulkFailure, BulkFilter, BulkReport, CallFailure, CallInfo, CallQuery,
+    CallState, Filter, Holdup, JournalInfo, OperationInfo, Stuck,
+};
 pub use crate::core::calling::CallError;
 pub use crate::core::context::{Call, Ctx, EffectError, Either, Op, Outgoing, Page, PromiseId, Retry, Run, first};
-pub use crate::core::history::*;
+pub use crate::core::history::{EndedCall, EndedCalls, Outcome, Search, SearchCursor};
+#[doc(hidden)]
+pub use crate::core::history::{format_span, format_time};
 pub use crate::core::json::Exact;
 pub use crate::core::limits::Limit;
 pub use crate::core::modes::Mode;
@@ -48,14 +53,16 @@ pub use crate::core::signals::Recipient;
 pub use crate::core::{Cell, Store, StoreError};
 pub use crate::error::Error;
 pub use crate::names::{Fun, Keyed, Named, Table, Target};
-pub use crate::shell::deployments::*;
+pub use crate::shell::deployments::{Deployed, Deployment};
 pub use crate::shell::edge::{Edge, EdgeReply};
 pub use crate::shell::functions::{Functions, Start};
 pub use crate::shell::log_store::LogStore;
 #[cfg(feature = "postgres")]
 pub use crate::shell::postgres::Postgres;
 pub use crate::shell::redb::Redb;
-pub use crate::shell::triggers::*;
+pub use crate::shell::triggers::{
+    ConsumedRecord, Consumer, ConsumerInfo, Header, Missed, Order, Schedule, ScheduleInfo, TableInfo, Tick,
+};
 #[cfg(feature = "valkey")]
 pub use crate::shell::valkey::Valkey;
 pub use crate::shell::worker::Worker;

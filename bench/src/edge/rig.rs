@@ -35,7 +35,7 @@ impl Rig {
         let data = folder.path().join("log");
         let up = ["up", "--shards", "1", "--listen", "127.0.0.1:0", "--http", "none", "--dir", utf8(&data)?];
         let log = servers::when_ready(servers::spawn(Command::new(flexlog).args(up))?)?;
-        let primary = node(&program, &["primary", "--log", log.address()])?;
+        let primary = node(&program, &["primary", "--cluster", log.address()])?;
         let beside = node(&program, &["edge", "--primary", primary.address()])?;
         Ok(Self { beside, primary, _log: log, program, folder })
     }

@@ -279,7 +279,6 @@ impl CacheCore {
     }
 
     /// Returns the outputs so far, such as a commit's events, and leaves saving and sending to [`CacheCore::outputs`].
-    #[doc(hidden)]
     pub fn queued_outputs(&mut self) -> Vec<Output> {
         std::mem::take(&mut self.outputs)
     }

@@ -4,6 +4,8 @@
 //!
 //! Nothing here uses a clock, a socket, a thread or randomness. The Rust client, the npm package and the simulator
 //! drive the same code.
+//!
+//! This crate is internal: its API may change in any release. Programs use `flexlog-cache`.
 
 pub mod client;
 mod effect;
@@ -14,8 +16,6 @@ mod json;
 pub mod limits;
 mod list;
 pub mod message;
-#[deprecated(since = "0.1.1", note = "use `planted`")]
-pub mod mistake;
 mod name;
 mod object;
 pub mod planted;
@@ -29,8 +29,6 @@ mod validate;
 mod view;
 pub mod yjs;
 
-/// The former name of [`client`].
-pub use client as cache;
 pub use effect::{ChangedKey, Effect};
 pub use error::{Refusal, Stop};
 pub use ids::{Day, Dot, Millis, RunId, Secret, SiteId, Stamp, Vector};
@@ -38,8 +36,6 @@ pub use list::{Author, Item};
 pub use name::{Access, Name, Scope};
 pub use object::{Blob, Json, Object, Op, Table, Write, Writes};
 pub use store::ObjectMap;
-/// The former name of [`ObjectMap`].
-pub use store::ObjectMap as Store;
 pub use txn::{Draft, Source, Txn};
 
 /// Like `collect`, which for a B-tree includes a sort: 8 kB of the WebAssembly module for each element type.

@@ -14,9 +14,9 @@ use crate::{Access, Day, Json, Name, Object, Refusal, RunId, Scope, Secret, Stam
 /// The version of these messages.
 pub const VERSION: u32 = 1;
 
-/// A cache with lists, deletions and presence adds this to [`Resume::hashes`]. A site that supports them too removes
-/// it, while an older one returns it in [`Welcome::stale`], like any hash that it does not know.
-pub(crate) const EXTENSIONS: [u8; 8] = *b"extended";
+/// Every cache adds these to [`Resume::hashes`], and every site removes them. A cache without them is too old, and so
+/// is a site that returns them in [`Welcome::stale`].
+pub(crate) const EXTENSIONS: [[u8; 8]; 2] = [*b"extended", *b"identity"];
 
 /// A stable vector, signed by a site. Any site of the group that has these dots may treat them as stable.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -126,7 +126,7 @@ pub enum ToSite {
 }
 
 /// A cache's state at the start of a connection.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Resume {
     /// The stable vector of its objects.
     pub point: Point,
@@ -137,6 +137,13 @@ pub struct Resume {
     pub scopes: Vec<Scope>,
     /// [`Object::hash`] of each object that it has.
     pub hashes: Vec<[u8; 8]>,
+}
+
+/// The request of a cache that has nothing.
+impl Default for Resume {
+    fn default() -> Self {
+        Self { point: Point::default(), runs: Vec::new(), scopes: Vec::new(), hashes: EXTENSIONS.into() }
+    }
 }
 
 /// A decoded scope takes many times its encoded size, so the count is checked while decoding.

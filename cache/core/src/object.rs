@@ -288,7 +288,7 @@ impl Object {
             || self.has_set() && (is_marker(reserved::COUNTER_OFFSET) || is_marker(reserved::MAX_RAISED))
     }
 
-    /// Whether it has a list or markers of a deletion, which older releases would misread.
+    /// Whether it has a list or markers of a deletion, which need the extended format.
     pub(crate) fn has_reserved(&self) -> bool {
         self.register.as_ref().is_some_and(|(_, value)| value.is_empty())
             || self.has_set() && self.puts_from(reserved::PREFIX).next().is_some()

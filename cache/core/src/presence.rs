@@ -13,10 +13,8 @@ const TAG: u8 = 100;
 pub const MAX_STATE_BYTES: usize = 8 << 10;
 /// The presences of one cache.
 pub const MAX_PRESENCES: usize = 256;
-/// The presences of an [identified](Request::Identify) cache are shown for this long after its last message.
+/// The presences of a cache are shown for this long after its last message.
 pub(crate) const LEASE: Millis = 8000;
-/// Negotiates [`Request::Identify`], in the same way as [`EXTENSIONS`](crate::message::EXTENSIONS).
-pub(crate) const IDENTITY: [u8; 8] = *b"identity";
 
 /// From a cache to a site. The cache numbers its presences.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

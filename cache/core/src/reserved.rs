@@ -12,7 +12,7 @@
 //! | `~l` + id + `.p` | position | where the item was moved |
 //! | `~l` + id + `.v` | JSON | the item's new value |
 //!
-//! A deleted register has the empty value. Sites hide all of this from older caches.
+//! A deleted register has the empty value.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -79,7 +79,7 @@ pub(crate) fn join(first: &str, second: &str) -> Arc<str> {
 }
 
 impl Op {
-    /// Whether older releases lack this operation.
+    /// Whether this operation belongs to a list or a deletion.
     pub(crate) fn is_reserved(&self) -> bool {
         match self {
             Self::Assign(value) => value.is_empty(),

@@ -11,13 +11,11 @@ mod admission;
 mod bootstrap;
 mod erasure;
 #[cfg(any(flexlog_fuzz, clippy))]
-#[doc(hidden)]
 pub mod fuzz;
 mod group;
 mod history;
 mod home;
 mod ledger;
-mod legacy;
 mod parts;
 mod peers;
 mod presence;
@@ -27,7 +25,6 @@ mod record;
 mod requests;
 mod serving;
 mod sessions;
-mod upgrade;
 mod users;
 
 use std::collections::BTreeMap;
@@ -44,13 +41,12 @@ use self::history::History;
 pub use self::ledger::Ledger;
 pub use self::parts::Parts;
 use self::peers::Peer;
+pub use self::peers::writer_id;
 use self::presence::Presences;
 use self::pruning::Pruning;
 use self::recent::Recent;
 pub use self::record::{FormatError, Mark, Position, Record, Transaction};
 use self::sessions::Sessions;
-use self::upgrade::UpgradeBlocker;
-pub use self::upgrade::writer_id;
 use self::users::Users;
 use crate::limits::{HEARTBEAT, REMEMBERED_DAYS};
 use crate::message::{Call, ToCache, ToSite};
@@ -252,8 +248,6 @@ pub struct SiteCore {
     /// The dots whose append is confirmed.
     durable: Vector,
     peers: BTreeMap<SiteId, Peer>,
-    /// The site that delays records which older releases cannot read.
-    upgrade_blocker: Option<UpgradeBlocker>,
     streams: u64,
     pruning: Pruning,
     sessions: Sessions,
@@ -280,7 +274,6 @@ impl SiteCore {
             mark: first,
             next_mark_at: 0,
             peers: BTreeMap::new(),
-            upgrade_blocker: None,
             streams: 0,
             sessions: Sessions::default(),
             users: Users::default(),
@@ -318,7 +311,6 @@ impl SiteCore {
         if !self.history.is_stopped() {
             if self.is_writing() {
                 self.follow_peers(now);
-                self.upgrade_blocker = self.find_upgrade_blocker(now);
                 self.answer_calls();
                 self.prune(now);
                 if now >= self.next_mark_at && !self.history.is_stalled(now) {

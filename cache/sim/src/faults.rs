@@ -98,10 +98,6 @@ pub(crate) enum Fault {
         name: usize,
         id: u8,
     },
-    /// A site's processes restart on the current release.
-    Upgrade {
-        site: usize,
-    },
     /// All sites are destroyed, and the backup is restored.
     Restore,
 }
@@ -172,7 +168,6 @@ impl World {
             Fault::Backup { site } => self.back_up(site % sites),
             Fault::Restore => self.restore(),
             Fault::Erase { site, name, id } => self.order_erasure(site, name, id),
-            Fault::Upgrade { site } => self.upgrade(site),
         }
         Ok(())
     }

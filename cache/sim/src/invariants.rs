@@ -1,7 +1,6 @@
 //! The invariants of `docs/internals/cache-protocol.md`, one in each file.
 
 pub(crate) mod closed;
-pub(crate) mod compatible;
 pub(crate) mod convergent;
 pub(crate) mod erased;
 pub(crate) mod forward;
@@ -46,8 +45,6 @@ pub enum Invariant {
     Erased,
     /// A cache shows the presences of the other caches at its site, and no others.
     Present,
-    /// No site accepts a transaction that an older site could not read.
-    Compatible,
 }
 
 /// An invariant that does not hold.

@@ -12,13 +12,13 @@ use flexlog_testkit::simulation::{SeedArgs, Totals};
 struct Arguments {
     #[command(flatten)]
     seeds: SeedArgs,
-    /// Plants the naive version of this execution, 1 to 43.
+    /// Plants the naive version of this execution, 1 to 42.
     #[arg(long, value_parser = plant)]
     plant: Option<Plant>,
 }
 
 fn plant(text: &str) -> Result<Plant, &'static str> {
-    let plant = text.parse().ok().and_then(Plant::numbered).ok_or("give a number from 1 to 43")?;
+    let plant = text.parse().ok().and_then(Plant::numbered).ok_or("give a number from 1 to 42")?;
     if plant.switch().is_some() {
         flexlog_planted::check_build()?;
     }

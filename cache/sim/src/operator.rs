@@ -39,7 +39,6 @@ impl World {
             is_abandoned: false,
             is_destroyed: false,
             is_restored: false,
-            is_older: false,
         });
         self.sites.len() - 1
     }
@@ -55,15 +54,8 @@ impl World {
             self.sites.iter().enumerate().for_each(|(at, other)| group.add(other.id, at.to_string()));
             group.members.values_mut().for_each(|member| member.has_begun = self.plan.sites > 1);
             self.sites[site].log.begin(beginning);
-            self.sites[site].is_older = self.plan.has_upgrade;
             self.start_all(site);
         }
-    }
-
-    pub(crate) fn upgrade(&mut self, site: usize) {
-        self.sites[site].is_older = false;
-        let running: Vec<usize> = self.running(site).map(|(process, _)| process).collect();
-        running.into_iter().for_each(|process| self.kill(process, Some(100)));
     }
 
     fn append_order(&mut self, site: usize, record: &Record) -> Check {

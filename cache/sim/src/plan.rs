@@ -38,8 +38,6 @@ pub(crate) struct Plan {
     pub(crate) has_lists: bool,
     pub(crate) has_presence: bool,
     pub(crate) has_erasures: bool,
-    /// Whether the first sites begin on an older release, and are upgraded one at a time.
-    pub(crate) has_upgrade: bool,
     /// The number of edits above the log's record limit that the workload may still make.
     pub(crate) large_edits: usize,
     pub(crate) names: Vec<usize>,
@@ -73,7 +71,6 @@ impl Plan {
             has_lists: false,
             has_presence: false,
             has_erasures: false,
-            has_upgrade: false,
             large_edits: 0,
             names,
             faults: Vec::new(),
@@ -94,17 +91,10 @@ impl Plan {
     /// keep finding the rare situations that tests know them for.
     pub(crate) fn add_features(&mut self, seed: u64, rng: &mut Dice) {
         match seed % 20 {
-            5 | 15 => self.add_lists(),
+            16 if seed % 200 == 56 => self.add_large_edits(),
+            5 | 15 | 16 => self.add_lists(),
             7 => self.has_presence = true,
             12 => self.add_erasures(rng),
-            16 if seed % 200 == 56 => {
-                self.add_large_edits();
-                self.add_upgrade(rng);
-            }
-            16 => {
-                self.add_lists();
-                self.add_upgrade(rng);
-            }
             _ => {}
         }
     }
@@ -124,14 +114,6 @@ impl Plan {
             if !skips_days {
                 self.faults.push((second, order));
             }
-        }
-    }
-
-    fn add_upgrade(&mut self, rng: &mut Dice) {
-        self.has_upgrade = true;
-        for site in 0..self.sites {
-            let latest = rng.pick(&[300, FAULT_PHASE / 2, FAULT_PHASE]);
-            self.faults.push((rng.within(200..latest), Fault::Upgrade { site }));
         }
     }
 

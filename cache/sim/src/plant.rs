@@ -31,14 +31,12 @@ pub enum DriverBug {
     NoTrimAfterErasure = 38,
     /// Caches are not notified when a presence ends.
     NoDepartures = 39,
-    /// An upgraded site does not wait for older ones.
-    NoUpgradeGate = 40,
     /// A writer appends only the first part of a long record, and reports success.
-    FirstPartOnly = 41,
+    FirstPartOnly = 40,
     /// A presence belongs to its connection, and not to its cache.
-    NoIdentity = 42,
+    NoIdentity = 41,
     /// The presences of other sites last until their end is relayed.
-    NoExpiry = 43,
+    NoExpiry = 42,
 }
 
 /// A bug to plant.
@@ -95,7 +93,6 @@ impl Plant {
             Driver(DeleteBySubtracting),
             Driver(NoTrimAfterErasure),
             Driver(NoDepartures),
-            Driver(NoUpgradeGate),
             Driver(FirstPartOnly),
             Driver(NoIdentity),
             Driver(NoExpiry),

@@ -60,10 +60,12 @@ impl World {
         self.drive_cache(client, false)
     }
 
-    pub(crate) fn on_presence_request(&mut self, socket: usize, request: Request, length: usize) -> Check {
+    pub(crate) fn on_presence_request(&mut self, socket: usize, mut request: Request, length: usize) -> Check {
         let Some(process) = self.sockets[socket].process else { return Ok(()) };
-        if self.is_planted(DriverBug::NoIdentity) && matches!(request, Request::Identify { .. }) {
-            return Ok(());
+        if self.is_planted(DriverBug::NoIdentity)
+            && let Request::Identify { cache, .. } = &mut request
+        {
+            *cache = socket as u64;
         }
         // The inbox of a paused process holds only inputs, so the connection is lost instead.
         if self.now < self.processes[process].paused {

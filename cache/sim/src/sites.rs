@@ -1,16 +1,14 @@
 //! The driver of a site's processes: it executes their outputs on a modelled log, and reads other sites' logs for
 //! them.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use flexlog_cache_core::message::{Call, ToSite};
-use flexlog_cache_core::site::{
-    Config, End, Input, Limits, Output, Position, Record, SiteCore, Stream, TICK, writer_id,
-};
+use flexlog_cache_core::site::{Config, End, Input, Limits, Output, Position, SiteCore, Stream, TICK, writer_id};
 use flexlog_cache_core::{Day, Json, Millis, SiteId, Stop, Txn, Vector};
 
-use crate::invariants::{Check, Invariant, compatible, convergent, k_safe, rights};
+use crate::invariants::{Check, Invariant, convergent, k_safe, rights};
 use crate::log::Log;
 use crate::users::{self, Grant, NAMES, STRICT, USERS};
 use crate::world::{Event, World};
@@ -37,8 +35,6 @@ pub(crate) struct Site {
     pub(crate) is_abandoned: bool,
     pub(crate) is_destroyed: bool,
     pub(crate) is_restored: bool,
-    /// Whether it runs a release without lists, deletions and records in parts.
-    pub(crate) is_older: bool,
 }
 
 /// One start of a process.
@@ -57,10 +53,6 @@ pub(crate) struct Process {
     pub(crate) logged: Option<Vector>,
     /// Its ledger's dots and stable dots when they were last checked.
     pub(crate) checked: (Vector, Vector),
-    /// The sites of which it has read a writer's mark, as of its last outputs. Tracked only during an upgrade.
-    pub(crate) known_peers: BTreeSet<SiteId>,
-    /// The additions to `known_peers` since its last outputs.
-    new_peers: Vec<SiteId>,
 }
 
 fn procedure(txn: &mut Txn<'_>, call: &Call) -> Result<Json, Stop> {
@@ -95,12 +87,9 @@ impl World {
             }
         }
         let (position, first) = self.sites[site].log.first()?;
-        let is_tagged =
-            self.plan.has_upgrade && !self.sites[site].is_older && !self.is_planted(DriverBug::NoUpgradeGate);
-        let random = self.rng.number();
-        let config = config(if is_tagged { writer_id(random) } else { random }, self.sites[site].cluster, limits);
+        let config = config(writer_id(self.rng.number()), self.sites[site].cluster, limits);
         let core = Some(Box::new(SiteCore::new(config, self.now, (position, first.mark), first.ledger)));
-        let (inbox, streams, checked, known_peers, new_peers) = Default::default();
+        let (inbox, streams, checked) = Default::default();
         self.processes.push(Process {
             site,
             core,
@@ -110,8 +99,6 @@ impl World {
             relayed: Vec::new(),
             logged: None,
             checked,
-            known_peers,
-            new_peers,
         });
         let process = self.processes.len() - 1;
         self.trace(|| format!("process {process} of site {site} starts"));
@@ -187,7 +174,6 @@ impl World {
 
     fn feed(&mut self, process: usize, input: Input) -> Check {
         let Some(input) = self.inject_into_site_input(process, input)? else { return Ok(()) };
-        let input = self.adapt_to_release(process, input);
         let Some(core) = &mut self.processes[process].core else { return Ok(()) };
         let submitted = match &input {
             Input::Message(session, ToSite::Submit { body, .. }, _) => Some((*session, body.clone())),
@@ -197,42 +183,14 @@ impl World {
         let before = originated(core);
         core.handle(self.now, input);
         match submitted.filter(|_| originated(core) > before) {
-            Some((session, body)) => {
-                rights::check_accepted(&self.sockets[session.0 as usize], &body)?;
-                compatible::check_accepted(self, process, &body)
-            }
+            Some((session, body)) => rights::check_accepted(&self.sockets[session.0 as usize], &body),
             None => Ok(()),
         }
-    }
-
-    /// Makes an older site close a connection that submits a transaction which it cannot read, and tracks the marks
-    /// that a process reads.
-    fn adapt_to_release(&mut self, process: usize, input: Input) -> Input {
-        let is_older = self.sites[self.processes[process].site].is_older;
-        match &input {
-            Input::Message(session, ToSite::Submit { body, .. }, _)
-                if is_older && !compatible::is_readable_by_older(body) =>
-            {
-                self.hang_up(session.0 as usize);
-                return Input::Left(*session);
-            }
-            Input::Peer(stream, _, bytes) if self.plan.has_upgrade => {
-                let process = &mut self.processes[process];
-                let is_read = process.core.as_ref().is_some_and(|core| core.report(self.now).is_writer);
-                if is_read && matches!(Record::decode(bytes), Ok(Record::Mark(mark)) if mark.writer.is_some()) {
-                    process.new_peers.push(stream.site);
-                }
-            }
-            _ => {}
-        }
-        input
     }
 
     fn drive_site(&mut self, process: usize) -> Check {
         let Some(core) = &mut self.processes[process].core else { return Ok(()) };
         let outputs = core.outputs(self.now);
-        let Process { known_peers, new_peers, .. } = &mut self.processes[process];
-        known_peers.extend(new_peers.drain(..));
         k_safe::check_site(self, process)?;
         convergent::check(self, process)?;
         outputs.into_iter().try_for_each(|output| self.execute_site_output(process, output))?;

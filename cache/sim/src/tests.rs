@@ -13,4 +13,3 @@ mod seeds;
 mod site_limits;
 mod tabs;
 mod takeover;
-mod upgrade;

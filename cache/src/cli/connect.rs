@@ -13,7 +13,7 @@ use crate::Outcome;
 
 /// The options of [`CredentialArgs`], with a file for each log.
 #[derive(Args, Clone)]
-#[command(mut_arg("cluster", |arg| arg.visible_alias("log")), mut_args(ignore_blank_credential))]
+#[command(mut_args(ignore_blank_credential))]
 pub(crate) struct ConnectArgs {
     #[command(flatten)]
     own: ClusterArgs,

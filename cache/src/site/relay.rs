@@ -103,7 +103,7 @@ async fn forward(
     records: &mpsc::Sender<(SiteId, Vec<u8>)>,
 ) -> Result<(), SiteError> {
     let log = match client.existing_color(color).await {
-        // The site is starting, or runs an older release.
+        // The site is starting.
         Err(error) if error.is_no_such_color() => return Ok(()),
         log => log.map_err(failed)?,
     };

@@ -46,7 +46,7 @@ impl DataCenter {
         let mut center = Self { folder, log: None, processes: [None, None], inner, outer, site_proxies };
         center.start_log().await;
         let verb = source.map_or("init".to_owned(), |source| format!("add --from {}", source.outer.address));
-        succeeds(SITE, &center.folder, &format!("{verb} --log {}", center.outer.address)).await;
+        succeeds(SITE, &center.folder, &format!("{verb} --cluster {}", center.outer.address)).await;
         center.repair().await;
         center
     }
@@ -63,7 +63,7 @@ impl DataCenter {
         if self.log.is_none() {
             self.start_log().await;
         }
-        let up = format!("up --log {} --listen 127.0.0.1:0 --key key --snapshot-every 32", self.inner.address);
+        let up = format!("up --cluster {} --listen 127.0.0.1:0 --key key --snapshot-every 32", self.inner.address);
         for (process, site_proxy) in self.processes.iter_mut().zip(&self.site_proxies) {
             if let Some(server) = process {
                 assert_eq!(server.process.try_wait().unwrap(), None, "a site's process has exited");

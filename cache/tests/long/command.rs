@@ -18,19 +18,19 @@ async fn an_operator_creates_runs_and_removes_sites() {
     fs::write(dir.join("short"), "short").unwrap();
     let logs = (Server::log(dir, "a").await, Server::log(dir, "b").await);
     let (a, b) = (logs.0.address, logs.1.address);
-    let up = |log| format!("up --log {log} --listen 127.0.0.1:0 --key key");
+    let up = |log| format!("up --cluster {log} --listen 127.0.0.1:0 --key key");
     fails(dir, &up(a), "make the first with `flexlog-cache-site init`").await;
-    fails(dir, &format!("up --log {a} --key short"), "short: the secret has 5 bytes").await;
-    let first = succeeds(SITE, dir, &format!("init --log {a}")).await;
-    fails(dir, &format!("init --log {a}"), &format!("has site {first} in color 'cache' already")).await;
-    fails(dir, &format!("status --log {a}"), "no process of this site is running").await;
+    fails(dir, &format!("up --cluster {a} --key short"), "short: the secret has 5 bytes").await;
+    let first = succeeds(SITE, dir, &format!("init --cluster {a}")).await;
+    fails(dir, &format!("init --cluster {a}"), &format!("has site {first} in color 'cache' already")).await;
+    fails(dir, &format!("status --cluster {a}"), "no process of this site is running").await;
     let one = Server::start(SITE, dir, &up(a)).await;
-    fails(dir, &format!("up --log {a} --listen {} --key key", one.address), "name another address").await;
+    fails(dir, &format!("up --cluster {a} --listen {} --key key", one.address), "name another address").await;
 
     // With a wrong address first, which is then corrected.
-    let second = succeeds(SITE, dir, &format!("add --log {b} --from {a} --address {a}")).await;
+    let second = succeeds(SITE, dir, &format!("add --cluster {b} --from {a} --address {a}")).await;
     let other = Server::start(SITE, dir, &up(b)).await;
-    assert_eq!(succeeds(SITE, dir, &format!("add --log {b} --from {a}")).await, second);
+    assert_eq!(succeeds(SITE, dir, &format!("add --cluster {b} --from {a}")).await, second);
     eventually("it is healthy", async || (get(other.address, "/health").await.0 == 200).then_some(())).await;
     assert_eq!(get(other.address, "/cache").await.0, 400);
     let token = succeeds(SITE, dir, "token --key key --who ann --read a/ --write a/").await;
@@ -39,14 +39,15 @@ async fn an_operator_creates_runs_and_removes_sites() {
     for _ in 0..100 {
         with_timeout("durable", insert(&mut text, 0, "x").durable()).await.unwrap();
     }
-    let status: Value = serde_json::from_str(&succeeds(SITE, dir, &format!("status --log {b} --json")).await).unwrap();
+    let status: Value =
+        serde_json::from_str(&succeeds(SITE, dir, &format!("status --cluster {b} --json")).await).unwrap();
     assert_eq!(
         (&status["site"], &status["sites"][0]["site"], &status["problems"]),
         (&json!(second), &json!(first), &json!([]))
     );
 
-    fails(dir, &format!("remove 00ff --log {a}"), "knows no site").await;
-    assert_eq!(succeeds(SITE, dir, &format!("remove {first} --log {a}")).await, format!("site {first} is removed"));
+    fails(dir, &format!("remove 00ff --cluster {a}"), "knows no site").await;
+    assert_eq!(succeeds(SITE, dir, &format!("remove {first} --cluster {a}")).await, format!("site {first} is removed"));
     let (exit, removed_log) = one.wait().await;
     assert_eq!(exit.code(), Some(1), "{removed_log}");
     fails(dir, &up(a), "this site was removed").await;
@@ -67,7 +68,7 @@ async fn a_writer_that_learns_of_its_successor_from_another_site_becomes_a_stand
     fs::write(dir.join("key"), SECRET).unwrap();
     let logs = (Server::log(dir, "a").await, Server::log(dir, "b").await);
     let (a, b) = (logs.0.address, logs.1.address);
-    let up = async |log| Server::start(SITE, dir, &format!("up --log {log} --listen 127.0.0.1:0 --key key")).await;
+    let up = async |log| Server::start(SITE, dir, &format!("up --cluster {log} --listen 127.0.0.1:0 --key key")).await;
     let reports = async |server: &Server, what: &str| {
         let has = async || str::from_utf8(&get(server.address, "/health").await.1).unwrap().contains(what);
         eventually(what, async || has().await.then_some(())).await;
@@ -78,10 +79,10 @@ async fn a_writer_that_learns_of_its_successor_from_another_site_becomes_a_stand
         write(&cache, |tx| tx.counter("n").add(1)).await;
         cache
     };
-    succeeds(SITE, dir, &format!("init --log {a}")).await;
+    succeeds(SITE, dir, &format!("init --cluster {a}")).await;
     wire.point_at(a);
     let first = up(wire.address).await;
-    succeeds(SITE, dir, &format!("add --log {b} --from {a}")).await;
+    succeeds(SITE, dir, &format!("add --cluster {b} --from {a}")).await;
     let _other = up(b).await;
     count(&first).await;
 
@@ -100,10 +101,10 @@ async fn a_restored_history_serves_only_as_a_new_site() {
     let (folder, site_proxy) = (tempfile::tempdir().unwrap(), Proxy::new().await);
     let dir = folder.path();
     fs::write(dir.join("key"), SECRET).unwrap();
-    let up = |log: &Server| format!("up --log {} --listen 127.0.0.1:0 --key key", log.address);
-    let recover = |log: &Server| format!("recover --log {} --give-up-other-sites", log.address);
+    let up = |log: &Server| format!("up --cluster {} --listen 127.0.0.1:0 --key key", log.address);
+    let recover = |log: &Server| format!("recover --cluster {} --give-up-other-sites", log.address);
     let log = Server::log(dir, "old").await;
-    succeeds(SITE, dir, &format!("init --log {}", log.address)).await;
+    succeeds(SITE, dir, &format!("init --cluster {}", log.address)).await;
     let site = Server::start(SITE, dir, &up(&log)).await;
     site_proxy.point_at(site.address);
     let cache = Cache::builder()
@@ -117,7 +118,7 @@ async fn a_restored_history_serves_only_as_a_new_site() {
     succeeds(FLEXLOG, dir, &format!("backup backups --cluster {}", log.address)).await;
     // A site that the backup does not know, and a write of it that the cache sees.
     let later_log = Server::log(dir, "later").await;
-    let later = succeeds(SITE, dir, &format!("add --log {} --from {}", later_log.address, log.address)).await;
+    let later = succeeds(SITE, dir, &format!("add --cluster {} --from {}", later_log.address, log.address)).await;
     let later_site = Server::start(SITE, dir, &up(&later_log)).await;
     let there = Cache::builder()
         .site(later_site.url())
@@ -144,7 +145,7 @@ async fn a_restored_history_serves_only_as_a_new_site() {
         problems().await.iter().any(|problem| problem.contains(&later)).then_some(())
     })
     .await;
-    succeeds(SITE, dir, &format!("remove {later} --unknown --log {}", log.address)).await;
+    succeeds(SITE, dir, &format!("remove {later} --unknown --cluster {}", log.address)).await;
     event(&mut events, |event| *event == Event::Rewound).await;
     write(&cache, |tx| tx.counter("n").add(100)).await;
     wait_for_counter(&cache, "n", 101).await;
@@ -194,14 +195,14 @@ async fn sites_work_on_logs_with_rights_and_speak_tls() {
         }
     }
     let [a, b] = [logs[0].address, logs[1].address];
-    let at_a = format!("--log {a} --token-file a.own --token-file {b}=b.peer");
-    let at_b = format!("--log {b} --token-file b.own --token-file {a}=a.peer");
-    fails(dir, &format!("init --log {a}"), "token").await;
+    let at_a = format!("--cluster {a} --token-file a.own --token-file {b}=b.peer");
+    let at_b = format!("--cluster {b} --token-file b.own --token-file {a}=a.peer");
+    fails(dir, &format!("init --cluster {a}"), "token").await;
     succeeds(SITE, dir, &format!("init {at_a}")).await;
     let up = "up --listen 127.0.0.1:0 --key key --tls-cert cert.pem --tls-key";
     fails(dir, &format!("{up} cert.pem {at_a}"), "give a certificate and its private key in PEM").await;
     let one = Server::start(SITE, dir, &format!("{up} private.pem {at_a}")).await;
-    succeeds(SITE, dir, &format!("add --log {b} --from {a} --token-file b.own --token-file {a}=a.own")).await;
+    succeeds(SITE, dir, &format!("add --cluster {b} --from {a} --token-file b.own --token-file {a}=a.own")).await;
     let other = Server::start(SITE, dir, &format!("{up} private.pem {at_b}")).await;
 
     let mut roots = rustls::RootCertStore::empty();

@@ -114,8 +114,8 @@ async fn a_site_starts_before_its_issuer_answers_and_tells_waiting_caches_why() 
     let tls = tls.with_single_cert(vec![certified.cert.der().clone()], private).unwrap();
     let issuer = Issuer::start(Some(Arc::new(tls))).await;
     let log = Server::log(dir, "log").await;
-    succeeds(SITE, dir, &format!("init --log {}", log.address)).await;
-    let up = format!("up --log {} --listen 127.0.0.1:0", log.address);
+    succeeds(SITE, dir, &format!("init --cluster {}", log.address)).await;
+    let up = format!("up --cluster {} --listen 127.0.0.1:0", log.address);
     fails(dir, &up, "--key").await;
     fails(dir, &format!("{up} --jwks ca.pem"), "ca.pem: it is not JSON").await;
     let options = "--jwks-ca ca.pem --issuer me --audience a --audience b --user-claim oid --read-claim scp \

@@ -43,12 +43,14 @@ test("a cache that has seen writes lost with two sites is rewound, and its text 
   await before.close();
 
   const lost = [];
-  for (const { log } of [first, second]) lost.push(JSON.parse(await command("status", "--log", log, "--json")).site);
+  for (const { log } of [first, second]) {
+    lost.push(JSON.parse(await command("status", "--cluster", log, "--json")).site);
+  }
   await Promise.all([first, second, ...logs.slice(0, 2)].map((child) => child.kill()));
   const cache = await openFor(t, { sites: [(await up(third.log)).address], token, disk });
   const [rewound, doc] = [next(cache, "rewound"), await cache.text("list/note")];
   assert.equal(doc.getText().toJSON(), "kept lost");
-  for (const id of lost) await command("remove", id, "--log", third.log);
+  for (const id of lost) await command("remove", id, "--cluster", third.log);
   await rewound;
   assert(doc.isDestroyed);
   assert.equal((await cache.text("list/note")).getText().toJSON(), "kept");

@@ -1,4 +1,4 @@
-//! The system calls behind listing, exporting and importing a domain. [`crate::system`] has the older ones.
+//! The system calls behind listing, exporting and importing a domain. [`crate::system`] has the others.
 
 use std::ops::Bound;
 use std::time::Duration;
@@ -17,10 +17,10 @@ use crate::run::{Run, Source, Stop};
 use crate::system::{self, Code, ONCE, encode, failed, read_as};
 
 const FUNCTION: &str = "~admin";
-/// Precedes the encoded call. A primary of format 1 reads it as an unknown kind of `SystemCall`, and refuses the call.
+/// Precedes the encoded call. No `SystemCall` begins with it.
 const TAG: u8 = 0x7f;
 
-/// A system call that primaries of format 1 do not have. It must be sent to the primary without a run at the edge.
+/// A system call that must be sent to the primary without a run at the edge.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum AdminCall {

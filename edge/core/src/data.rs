@@ -164,7 +164,6 @@ impl Data {
     }
 
     /// The number of alarms whose attempts have all failed.
-    #[doc(hidden)]
     #[must_use]
     pub fn failed_alarms(&self) -> usize {
         self.alarms - self.alarm_schedule.len()

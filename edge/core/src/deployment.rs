@@ -23,7 +23,7 @@ const MAX_PARTS: usize = (HISTORY_LENGTH + 3) * MODULE_BYTES / PART_BYTES;
 pub struct Deployment {
     /// The module and its fuel.
     pub code: Code,
-    /// The time of the deployment, since 1970; zero if an earlier release deployed it.
+    /// The time of the deployment, since 1970; zero if it was not recorded.
     pub time: Duration,
 }
 
@@ -32,7 +32,7 @@ pub(crate) fn is_deployment_key(key: &str) -> bool {
     key.starts_with("~part") || key == CODE || key == HISTORY
 }
 
-/// The history, with the current module first. Primaries of format 1 deploy without maintaining it, and delete parts.
+/// The history, with the current module first. Stored deployments of format 1 are not in it, and deleted parts.
 fn repair(mut history: Vec<Deployment>, current: Option<Code>, parts: &[Key]) -> Vec<Deployment> {
     if let Some(code) = current
         && history.first().is_none_or(|first| first.code != code)
@@ -130,7 +130,7 @@ pub(crate) fn deploy<S: Source>(
     let callers = Callers::in_module(&module).map_err(|why| failed(422, why))?;
     if callers.is_empty() && !may_drop_callers {
         let problem = "this deployment names none: run `deploy` with --caller-header and --caller-cookie, or give \
-                       --guess-callers. Upgrade `flexlog-edge` if it lacks these options";
+                       --guess-callers";
         require_no_callers(run, problem)?;
     }
     let (mut history, parts) = read_history(run)?;

@@ -12,10 +12,8 @@ use std::time::Duration;
 use self::cache::Cache;
 use crate::call::{CallId, Exec, Input, Reply};
 use crate::data::{Key, Keys, Place, Versioned, Versions};
-use crate::http;
 use crate::message::{Answer, Call, Lineage, Request, Then, Verdict};
 use crate::record::Term;
-use crate::reserved::FORMAT;
 use crate::run::Outcome;
 use crate::system::ONCE;
 
@@ -86,7 +84,7 @@ impl Pending {
     }
 
     /// The next copy of the unanswered request.
-    fn request(&mut self, id: CallId, place: Place, has_format_2: bool) -> Option<Request> {
+    fn request(&mut self, id: CallId, place: Place) -> Option<Request> {
         let (reads, then) = self.validation.clone()?;
         // A valid call needs the leader again only if its run fails.
         if self.valid.is_some() && self.outcome.is_none() {
@@ -97,8 +95,7 @@ impl Pending {
         if self.valid.is_some() {
             return Some(Request::Finish { exec, copy });
         }
-        let input = if has_format_2 { self.input.clone() } else { http::without_origin(&self.input) };
-        Some(Request::Call(Call { exec, copy, input, reads, then }))
+        Some(Request::Call(Call { exec, copy, input: self.input.clone(), reads, then }))
     }
 }
 
@@ -113,8 +110,6 @@ pub struct Edge {
     /// The highest place that a leader has reported.
     place: Place,
     is_connected: bool,
-    /// Whether the leader of this connection has announced format 2.
-    has_format_2: bool,
     /// The calls that were refused as `Old`, and are resent at the leader's next heartbeat.
     refused: Vec<CallId>,
     outputs: Vec<Output>,
@@ -133,7 +128,6 @@ impl Edge {
             term: None,
             place: Place::default(),
             is_connected: false,
-            has_format_2: false,
             refused: Vec::new(),
             outputs: Vec::new(),
         }
@@ -209,7 +203,6 @@ impl Edge {
             Answer::Differs(_) => self.cache.clear(),
             Answer::Written(place, values) => {
                 self.place = self.place.max(place);
-                self.has_format_2 |= values.first().is_some_and(|(key, _)| **key == *FORMAT);
                 values.into_iter().for_each(|(key, entry)| self.cache.refresh(key, entry));
             }
             Answer::Verdict { exec, copy, place, verdict } => {
@@ -222,7 +215,6 @@ impl Edge {
     /// The connection has ended.
     pub fn disconnected(&mut self) {
         self.is_connected = false;
-        self.has_format_2 = false;
     }
 
     /// Ends the calls that have waited too long.
@@ -259,7 +251,7 @@ impl Edge {
 
     fn send(&mut self, id: CallId) {
         let call = self.calls.get_mut(&id).filter(|_| self.is_connected);
-        self.outputs.extend(call.and_then(|call| call.request(id, self.place, self.has_format_2)).map(Output::Send));
+        self.outputs.extend(call.and_then(|call| call.request(id, self.place)).map(Output::Send));
     }
 
     fn on_verdict(&mut self, exec: Exec, copy: u32, verdict: Verdict) {

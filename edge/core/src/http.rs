@@ -5,9 +5,8 @@
 //! ```
 //!
 //! Numbers are little-endian. A STRING is a `u32` length and that many bytes; a LIST is a `u32` count and that many
-//! STRINGs. Everything up to the body is what a module gets as its input. The [`Origin`], in postcard, is missing from
-//! the calls of edges that know only format 1, and is not sent to such primaries. Edges of format 3 add 32
-//! random bytes, which older primaries ignore.
+//! STRINGs. Everything up to the body is what a module gets as its input. The [`Origin`] is in postcard, and 32 random
+//! bytes follow it. A stored intent may end after the body, or after the origin.
 
 use std::time::Duration;
 
@@ -42,12 +41,11 @@ pub struct HttpRequest<'a> {
     pub body: &'a [u8],
     /// Details of the request that are not part of the module's input.
     pub origin: Origin<'a>,
-    /// Secret random bits for the function; `None` if an edge of an earlier release took the request.
+    /// Secret random bits for the function; a stored intent may have none.
     pub random: Option<[u8; 32]>,
 }
 
-/// Details of a request that are not part of the module's input. All are `None` if an edge of an earlier release took
-/// the request.
+/// Details of a request that are not part of the module's input. A stored intent may have none of them.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Origin<'a> {
@@ -86,7 +84,7 @@ impl<'a> HttpRequest<'a> {
         if let Some(random) = self.random {
             bytes.extend(random);
         }
-        // Earlier releases keep a reply under exactly this key, and it must be found in both directions.
+        // Stored replies are under exactly this key.
         let target = self.origin.target.unwrap_or_default();
         let once = idempotency_key.map(|key| once_key([key, self.method.as_bytes(), target.as_bytes(), self.body]));
         Some(Input { function: function.into(), once, time: self.time, bytes: bytes.into() })
@@ -142,29 +140,12 @@ fn random_after_origin(bytes: &[u8]) -> Option<[u8; 32]> {
     rest.first_chunk().copied()
 }
 
-/// The random bits of a call, which its edge has chosen. An alarm has none, and neither has the call of an older edge,
-/// which cannot run a module that asks for them. Only a primary runs those, and derives the bits from its `secret` and
-/// the input, which the time and the seed make unique.
-#[doc(hidden)]
+/// The random bits of a call, which its edge has chosen. An alarm has none. Only a primary runs that, and derives the
+/// bits from its `secret` and the input, which the time and the seed make unique.
 #[must_use]
 pub fn random_bits(input: &Input, secret: &[u8; 32]) -> [u8; 32] {
     let chosen = split(&input.bytes).and_then(|(_, origin)| random_after_origin(origin));
     chosen.unwrap_or_else(|| blake3::keyed_hash(secret, &input.bytes).into())
-}
-
-/// A call as an edge of format 1 makes it. A primary of that format would pass the origin on to the module.
-#[must_use]
-pub fn without_origin(input: &Input) -> Input {
-    match split(&input.bytes) {
-        Some((module_input, _)) if !input.is_system() => Input { bytes: module_input.into(), ..input.clone() },
-        _ => input.clone(),
-    }
-}
-
-/// A call of an edge of format 1, as a current edge would have made it; `None` for any other call.
-pub(crate) fn with_unknown_origin(input: &Input) -> Option<Input> {
-    let (module_input, []) = split(&input.bytes)? else { return None };
-    Some(Input { bytes: [module_input, &to_bytes(&Origin::default())].concat().into(), ..input.clone() })
 }
 
 /// Appends the count of a LIST.

@@ -8,8 +8,7 @@
 //! | idempotency key, method, raw target, body: [`Input::once`] | time, reply, [`Fingerprint`], any [`Callers`] |
 //! | idempotency key, method, function, arguments: the index | time, the key above |
 //!
-//! Nodes of format 1 know only the first key, and neither write nor read the fingerprint. The index finds the reply
-//! when a retry's bytes differ.
+//! The index finds the reply when a retry's bytes differ. A reply stored in format 1 has no index and no fingerprint.
 
 mod fingerprint;
 
@@ -19,18 +18,17 @@ use std::time::Duration;
 use self::fingerprint::Fingerprint;
 use crate::call::{Input, Reply};
 use crate::callers::{self, Callers};
-use crate::data::{Data, Key, Versions};
+use crate::data::{Data, Key};
 use crate::http::{self, HttpRequest, IDEMPOTENCY_KEY};
 use crate::record::to_bytes;
-use crate::reserved::FORMAT_3_KEY;
 use crate::run::{Run, Source, Stop};
-use crate::system::{self, CODE, Code, ONCE, once_key};
+use crate::system::{self, ONCE, once_key};
 
 /// A call that has an idempotency key.
 pub(crate) struct Idempotent<'a> {
     input: &'a Input,
     reply_key: Key,
-    /// `None` for an intent that a primary of format 1 has accepted: it must be finished by that format's rules.
+    /// `None` for a stored intent without an origin: it must be finished by the rules of format 1.
     index: Option<(Key, Box<HttpRequest<'a>>)>,
     callers: Callers,
 }
@@ -48,19 +46,6 @@ pub(crate) fn index_key(function: &str, request: &HttpRequest<'_>) -> Key {
     // No idempotency key is empty, so the first field keeps these hashes apart from those of replies.
     let fields = ["", key, request.method, function].into_iter().chain(args);
     once_key(fields.map(str::as_bytes))
-}
-
-/// Whether an edge of format 2 has guessed a caller that the deployment or the kept reply names. `reads` are current.
-pub(crate) fn has_ignored_callers(input: &Input, reads: &Versions, data: &Data) -> bool {
-    if input.once.is_none() || reads.contains_key(FORMAT_3_KEY) {
-        return false;
-    }
-    let value = |key: &str| data.get(key).value;
-    if reads.contains_key(CODE) {
-        return value(CODE).is_some_and(|code| callers::follow::<Code>(&code));
-    }
-    let mut kept = reads.keys().filter(|key| key.starts_with(ONCE));
-    kept.any(|key| value(key).is_some_and(|reply| names_callers(&reply)))
 }
 
 /// Whether any reply is kept for a named caller. It outlives the deployment that had the names.

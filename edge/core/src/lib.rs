@@ -3,11 +3,12 @@
 //! An [`Edge`] runs a function on cached data while one message asks the [`primary`] whether that data is current. Both
 //! sides run functions through [`run::execute`], so a run gives the same result everywhere.
 //! `docs/internals/edge-protocol.md` has the rules and their reasons.
+//!
+//! This crate is internal: its API may change in any release. Functions use `flexlog-edge-fn`.
 
 pub mod admin;
 pub mod alarm;
 mod call;
-#[doc(hidden)]
 pub mod callers;
 mod data;
 mod deployment;
@@ -17,8 +18,6 @@ mod idempotency;
 pub mod limits;
 pub mod listing;
 pub mod message;
-#[deprecated(since = "0.1.1", note = "use `planted`")]
-pub mod mistake;
 pub mod planted;
 pub mod primary;
 pub mod record;

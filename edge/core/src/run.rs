@@ -30,7 +30,6 @@ pub trait Source {
     fn declare(&mut self, reads: &Versions, keys: &Keys) -> bool;
 
     /// Whether the run finishes an intent, and so must repeat its edge's run.
-    #[doc(hidden)]
     fn finishes_intent(&self) -> bool {
         false
     }
@@ -173,7 +172,6 @@ impl<S: Source> Run<S> {
     }
 
     /// Keeps a primary of format 1 or 2 from validating the run, and from finishing its intent.
-    #[doc(hidden)]
     pub fn require_format_3(&mut self) {
         self.reads.insert(FORMAT_3_KEY.into(), FORMAT_3_READ);
     }
@@ -228,8 +226,8 @@ impl<S: Source> Run<S> {
         if !(1..=PAGE_KEYS).contains(&listing.limit) {
             return Err(Stop::trap(format_args!("listed {} keys: a page has 1 to {PAGE_KEYS}", listing.limit)));
         }
-        // No key is empty, so this asks for the first page. Nodes of format 2 find an empty page instead. Their intents
-        // are finished that way, and they are given no intent that they would finish differently.
+        // No key is empty, so this asks for the first page. A stored intent may have found an empty page
+        // instead. So intents are finished that way, and a run with such a listing makes none.
         if listing.is_reverse && listing.after == Some("") && !self.source.finishes_intent() {
             self.defers_validation = true;
             return self.read_page(&Listing { after: None, ..*listing });
@@ -467,7 +465,6 @@ mod tests {
     use super::*;
     use crate::data::Place;
     use crate::http::HttpRequest;
-    use crate::idempotency::has_ignored_callers;
 
     fn apply(data: &mut Data, writes: Writes) {
         for (key, value) in writes {
@@ -475,15 +472,10 @@ mod tests {
         }
     }
 
-    fn deploy(data: &mut Data, headers: &[&str]) {
-        let code = callers::Callers::new(headers, &[]).unwrap().encode_after(&Code::of(b"", 1));
-        apply(data, Writes::from([(CODE.into(), Some(code.into()))]));
-    }
-
     #[test]
-    fn an_empty_after_gives_the_first_page_except_in_an_older_edges_intent() {
+    fn an_empty_after_gives_the_first_page_except_in_a_stored_intent() {
         let mut data = Data::default();
-        deploy(&mut data, &[]);
+        apply(&mut data, Writes::from([(CODE.into(), Some(system::encode(&Code::of(b"", 1))))]));
         apply(&mut data, Writes::from([("a".into(), Some(Value::default()))]));
         let input = HttpRequest::default().input("f", None).unwrap();
         for finishes_intent in [false, true] {
@@ -496,25 +488,6 @@ mod tests {
                 (run, end)
             });
             assert_eq!(outcome.end == Err(Stop::Incomplete), finishes_intent);
-        }
-    }
-
-    #[test]
-    fn an_older_edges_run_is_invalid_exactly_if_named_callers_apply() {
-        let input = HttpRequest::default().input("f", Some(&b"key"[..])).unwrap();
-        for headers in [&[][..], &["x-uid"]] {
-            let mut data = Data::default();
-            deploy(&mut data, headers);
-            for step in ["the first call", "a retry after a deployment without names"] {
-                let snapshot = Snapshot { data: data.clone(), date: 0, held: None, finishes_intent: false };
-                let outcome = execute(snapshot, &input, |run, _| (run, Ok(Reply::new(200, Value::default()))));
-                let mut reads = outcome.versions();
-                assert!(!has_ignored_callers(&input, &reads, &data), "{step}");
-                reads.remove(FORMAT_3_KEY);
-                assert_eq!(has_ignored_callers(&input, &reads, &data), !headers.is_empty(), "{step}");
-                apply(&mut data, outcome.writes);
-                deploy(&mut data, &[]);
-            }
         }
     }
 }

@@ -164,8 +164,8 @@ impl Call {
         self.header("host")
     }
 
-    /// The address from which the edge received the request; behind a proxy, that is the proxy's. `None` if an edge of
-    /// an earlier release received it.
+    /// The address from which the edge received the request; behind a proxy, that is the proxy's. `None` if it is
+    /// unknown.
     #[must_use]
     pub fn client(&self) -> Option<IpAddr> {
         #[cfg(target_arch = "wasm32")]

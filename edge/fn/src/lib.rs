@@ -70,7 +70,6 @@ mod host;
 mod listing;
 #[cfg(not(target_arch = "wasm32"))]
 mod memory;
-mod names;
 mod reply;
 #[cfg(any(target_arch = "wasm32", test))]
 mod wire;
@@ -82,8 +81,6 @@ pub use db::Db;
 #[doc(hidden)]
 pub use host::module::{pause, serve, serve_alarm};
 pub use listing::{Listing, Page};
-#[expect(deprecated, reason = "released programs use it")]
-pub use names::Names;
 pub use reply::Reply;
 
 /// Writes a line to the log of the node that runs the call; in tests, to standard error. A call may run more than once.

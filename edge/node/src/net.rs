@@ -32,10 +32,8 @@ const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(2);
 const ASK_TIMEOUT: Duration = Duration::from_secs(10);
 /// The default address of a primary.
 pub(crate) const PRIMARY: &str = "127.0.0.1:7580";
-/// The start of the refusal of an unknown request, in every release.
-pub(crate) const UNREADABLE: &str = "the primary cannot read the request";
 
-/// A message to a primary. Variants are encoded by position, so new ones go last. An older primary refuses them.
+/// A message to a primary. Variants are encoded by position, so new ones go last.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) enum ToPrimary {
     /// The first message of a connection for the calls of a domain.
@@ -50,7 +48,7 @@ pub(crate) enum ToPrimary {
         domain: String,
         selection: Selection,
     },
-    /// Answered by [`FromPrimary::Details`], from format 3 on.
+    /// Answered by [`FromPrimary::Details`].
     Details,
 }
 
@@ -69,14 +67,13 @@ pub(crate) enum Selection {
     Alarms,
 }
 
-/// A message from a primary. Older edges and commands never get the variants after `Refused`.
+/// A message from a primary.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) enum FromPrimary {
     Answer(Answer),
     /// This primary does not lead the domain; the last leader has this address.
     Elsewhere(Option<String>),
-    /// In answer to `Open`, this means that the domain does not exist. Older edges skip it, and read the `Refused` that
-    /// follows.
+    /// In answer to `Open`, this means that the domain does not exist.
     Report(Report),
     Refused(String),
     /// For each domain its last deployments, the current one first.
@@ -104,11 +101,11 @@ pub(crate) struct DomainReport {
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
 pub(crate) struct Deployed {
     pub(crate) code: Code,
-    /// The time of the deployment, since 1970. Older primaries did not record it.
+    /// The time of the deployment, since 1970, if it was recorded.
     pub(crate) time: Option<Duration>,
 }
 
-/// The part of a domain's status that older primaries do not report.
+/// The part of a domain's status that is not in its [`DomainReport`].
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub(crate) struct Details {
     pub(crate) callers: Callers,
@@ -133,11 +130,6 @@ pub(crate) fn entry_bytes(entry: &Entry) -> usize {
 
 pub(crate) fn no_such_domain(name: &str) -> String {
     format!("there is no domain '{}': `flexlog-edge deploy` makes one", name.escape_debug())
-}
-
-/// Rewords an older primary's refusal of a request that it cannot decode, which blames the address.
-pub(crate) fn explain_refusal(why: String) -> String {
-    if why.starts_with(UNREADABLE) { "the primary does not know this command: update it".to_owned() } else { why }
 }
 
 /// Adapts a message to the transports.
@@ -245,7 +237,7 @@ impl Transport {
             let mut frames = Vec::new();
             _ = tokio::time::timeout(ASK_TIMEOUT, connection.receiver.recv(&mut frames)).await;
             match frames.pop().map(|Frame(answer)| answer) {
-                Some(FromPrimary::Refused(why)) => refusal = Some(explain_refusal(why)),
+                Some(FromPrimary::Refused(why)) => refusal = Some(why),
                 answer => match answer.and_then(&accept) {
                     Some(accepted) => return Ok(accepted),
                     None => {

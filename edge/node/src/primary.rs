@@ -76,13 +76,10 @@ pub(crate) struct Options {
 /// How the log is reached. `--certs` and `--as` are taken: they are for connections from edges.
 #[derive(Args)]
 #[command(
-    mut_arg("cluster", |arg| arg.visible_alias("log")),
     mut_arg("cluster_certs", |arg| arg.long("log-certs")),
     mut_arg("cert_name", |arg| arg.long("log-as")),
-    mut_arg("token_file", |arg| arg.visible_alias("log-token-file")),
-    mut_arg("ca", |arg| arg.visible_alias("log-ca")),
     // An empty token is accepted here, and means an anonymous client.
-    mut_arg("token", |arg| arg.visible_alias("log-token").value_parser(clap::value_parser!(String))),
+    mut_arg("token", |arg| arg.value_parser(clap::value_parser!(String))),
     mut_args(ignore_blank_credential)
 )]
 struct ConnectArgs {

@@ -19,8 +19,6 @@ use crate::world::World;
 use crate::{Checked, Time};
 
 const TICK: Time = 100;
-/// This edge ignores a deployment's named callers, as one of format 2 does.
-const FORMAT_2_SITE: usize = 2;
 
 pub(crate) struct EdgeNode {
     pub(crate) edge: Edge,
@@ -153,8 +151,7 @@ impl World {
         let mut read_count = 0;
         let edge = &mut self.edges[site].edge;
         let step = Step { edge, id, recording: &mut run.recording, recorded_count, read_count: &mut read_count };
-        let mut step = self.injector.source(step, &call.input, None);
-        step.hides_callers = site == FORMAT_2_SITE && call.input.once.is_some();
+        let step = self.injector.source(step, &call.input, None);
         let outcome = call.program.execute(step, &call.input, run.trap, |_| run.has_module);
         if read_count == recorded_count {
             call.edge_run = Some(outcome.clone());

@@ -163,8 +163,7 @@ impl Program {
     ) -> Outcome {
         run::execute(source, input, |mut run, code| {
             let mut seed = mix(mix(mix(0, &code.hash), &input.bytes), &input.time.as_millis().to_le_bytes());
-            // Calls with an idempotency key use none, so that an edge of format 2 can run them.
-            if self.workload.uses_format_3 && (input.once.is_none() || run.firing().is_some()) {
+            if self.workload.uses_format_3 {
                 run.require_format_3();
                 seed = mix(mix(0, &code.hash), &http::random_bits(input, &[0; 32]));
             }

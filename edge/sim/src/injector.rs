@@ -14,7 +14,7 @@ use flexlog_edge::message::{Answer, Call, Request, Then, Verdict};
 use flexlog_edge::primary::{Config, Connection, Event, Job};
 use flexlog_edge::record::{Number, to_bytes};
 use flexlog_edge::run::{Outcome, Source};
-use flexlog_edge::system::{CODE, Code};
+use flexlog_edge::system::CODE;
 use flexlog_edge::{CallId, Data, Edge, Exec, Input, Key, Keys, Place, Value, Versioned, Versions, Writes, alarm};
 
 pub(crate) use self::log::LogInjector;
@@ -49,8 +49,6 @@ pub(crate) struct InjectedSource<S> {
     unexpired: Option<Data>,
     /// This module seems to be deployed.
     code: Option<Versioned>,
-    /// The deployment seems to name no callers.
-    pub(crate) hides_callers: bool,
 }
 
 impl<S> InjectedSource<S> {
@@ -61,12 +59,7 @@ impl<S> InjectedSource<S> {
 
 impl<S: Source> Source for InjectedSource<S> {
     fn get(&mut self, key: &Key) -> Option<Versioned> {
-        let mut read = self.source.get(key)?;
-        if self.hides_callers && **key == *CODE {
-            // The size and the fuel of every simulated module take one byte each.
-            let length = to_bytes(&Code::of(b"", 1)).len();
-            read.value = read.value.map(|code| Value::from(&code[..length]));
-        }
+        let read = self.source.get(key)?;
         let is_index = key.starts_with("~once/") && self.only_reply.as_ref().is_some_and(|reply| reply != key);
         Some(match (&self.code, &self.unexpired) {
             (Some(code), _) if **key == *CODE => code.clone(),
@@ -123,7 +116,7 @@ impl Injector {
         let hidden = input.once.clone().filter(|_| self.is(Bug::RetryRunsAgain));
         let code = current.filter(|_| self.is(Bug::NewCode)).map(|data| data.get(CODE));
         let only_reply = input.once.clone().filter(|_| self.has(Planted::ReencodedRetry));
-        InjectedSource { source, hidden, only_reply, unexpired: None, code, hides_callers: false }
+        InjectedSource { source, hidden, only_reply, unexpired: None, code }
     }
 
     /// Called before an edge learns that its run has ended.
@@ -162,9 +155,6 @@ impl World {
     pub(crate) fn tamper_with_event(&mut self, at: usize, mut event: Event) -> Event {
         if let Event::Request(_, Request::Call(call)) = &mut event {
             self.tamper_with_ranges(call);
-            if self.injector.has(Planted::GuessedCaller) {
-                call.reads.insert("~format3".into(), Place(3));
-            }
         }
         match (self.injector.bug(), &mut event) {
             (Some(bug), Event::Request(connection, Request::Call(call))) => {

@@ -12,14 +12,14 @@ use flexlog_testkit::simulation::{SeedArgs, Totals};
 struct Arguments {
     #[command(flatten)]
     seeds: SeedArgs,
-    /// Plants the naive version of this execution, 1 to 39.
+    /// Plants the naive version of this execution, 1 to 38.
     #[arg(long, value_parser = bug)]
     plant: Option<Planted>,
 }
 
 fn bug(text: &str) -> Result<Planted, &'static str> {
     let mut numbered = (1..).zip(Planted::all());
-    let (_, bug) = numbered.find(|(number, _)| text.parse() == Ok(*number)).ok_or("give a number from 1 to 39")?;
+    let (_, bug) = numbered.find(|(number, _)| text.parse() == Ok(*number)).ok_or("give a number from 1 to 38")?;
     if bug.core().is_some_and(Bug::has_switch) {
         flexlog_planted::check_build()?;
     }

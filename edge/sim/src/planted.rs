@@ -26,8 +26,6 @@ pub enum Planted {
     StaleAlarmRetry,
     /// A primary finishes an intent with random bits of its own.
     LocalRandom,
-    /// The run of an edge that ignores named callers is valid.
-    GuessedCaller,
 }
 
 impl Planted {
@@ -43,7 +41,6 @@ impl Planted {
             Self::UnloggedExpiry,
             Self::StaleAlarmRetry,
             Self::LocalRandom,
-            Self::GuessedCaller,
         ];
         Bug::ALL.into_iter().map(Self::Core).chain(later)
     }

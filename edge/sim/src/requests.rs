@@ -2,7 +2,7 @@
 
 use flexlog_edge::Input;
 use flexlog_edge::callers::Callers;
-use flexlog_edge::http::{self, HttpRequest, IDEMPOTENCY_KEY};
+use flexlog_edge::http::{HttpRequest, IDEMPOTENCY_KEY};
 use flexlog_testkit::simulation::Dice;
 
 use crate::Planted;
@@ -35,7 +35,7 @@ impl RequestContent {
 }
 
 impl World {
-    /// Encodes a request, with a new trace id and often a new boundary. Some come from an edge of format 1.
+    /// Encodes a request, with a new trace id and often a new boundary.
     pub(crate) fn input(&mut self, content: RequestContent) -> Input {
         let boundary = self.rng.pick(&["p", "q"]);
         let content_type = format!("multipart/form-data; boundary={boundary}");
@@ -63,6 +63,6 @@ impl World {
         let Some(input) = request.input("function", key.as_deref().map(str::as_bytes)) else {
             unreachable!("the request is small")
         };
-        if self.rng.percent(self.setup.old_edges) { http::without_origin(&input) } else { input }
+        input
     }
 }

@@ -51,8 +51,6 @@ pub(crate) struct Setup {
     /// The probability that a primary cannot run a function.
     pub(crate) run_failures: u64,
     pub(crate) lost_pushes: u64,
-    /// The probability that a call looks as if an edge of format 1 had made it.
-    pub(crate) old_edges: u64,
     pub(crate) workload: Workload,
     calls: u64,
     idempotent: u64,
@@ -103,7 +101,6 @@ impl Setup {
             stops_in_checkpoints: rng.pick(&[0, 0, 8]),
             run_failures: rng.pick(&[0, 0, 3, 30]),
             lost_pushes: rng.pick(&[0, 30]),
-            old_edges: rng.pick(&[0, 30]),
             workload: Workload {
                 keys: rng.pick(&[2, 4, 7, 12]),
                 writers: rng.pick(&[25, 60, 90]),

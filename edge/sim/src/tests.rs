@@ -96,17 +96,6 @@ fn local_random() {
     );
 }
 
-#[test]
-fn guessed_caller() {
-    assert_bug_is_found(
-        Planted::GuessedCaller,
-        0,
-        "N6",
-        |setup| setup.workload.uses_format_3 = true,
-        World::run_with_faults,
-    );
-}
-
 /// A leader is partitioned from the log while it finishes an intent, and reconnects just when its successor has
 /// finished it too.
 #[test]

@@ -15,16 +15,6 @@ use crate::Outcome;
 
 /// How a worker asks for a token.
 const CHALLENGE: &str = "Bearer realm=\"flexlog-functions\"";
-/// How released workers refuse what was added since. They report no version, so only their text shows it.
-const NEWER_FEATURES: [(&str, &str); 7] = [
-    ("unknown variant `rerun`", "`rerun`"),
-    ("unknown variant `key`", "--order key"),
-    ("unknown field `state`", "--state"),
-    ("unknown field `key`", "--key"),
-    ("unknown field `topic`", "--topic"),
-    ("unknown field `dead_letter`", "--dead-letter"),
-    ("unknown field `attempts`", "--dead-letter"),
-];
 
 #[derive(Args)]
 pub(crate) struct Admin {
@@ -88,31 +78,7 @@ impl Admin {
         let body: Value = serde_json::from_slice(response.body()).unwrap_or_default();
         let (_, worker) = self.address();
         let other = format!("{worker} answers {status}, and is not a worker: name one with --worker ADDRESS");
-        let why = body["error"].as_str().unwrap_or(&other);
-        if let Some(feature) = self.missing_feature(path, status, why, token.as_deref()).await {
-            return Err(format!("the worker at {worker} is too old for {feature}: upgrade all workers").into());
-        }
-        Err(why.into())
-    }
-
-    /// The command or flag that a worker lacks, if that is why it has refused a request.
-    async fn missing_feature(
-        &self,
-        path: &str,
-        status: StatusCode,
-        why: &str,
-        token: Option<&str>,
-    ) -> Option<&'static str> {
-        if status == StatusCode::BAD_REQUEST {
-            return NEWER_FEATURES.iter().find(|(refusal, _)| why.contains(*refusal)).map(|(_, feature)| *feature);
-        }
-        if status != StatusCode::NOT_FOUND || path != "signals" {
-            return None;
-        }
-        // The call may be missing instead, or all admin routes. A route for POST refuses a GET with another status.
-        let signals = self.send(&Method::GET, path, &Bytes::new(), token).await.ok()?;
-        let check = self.send(&Method::GET, "check", &Bytes::new(), token).await.ok()?;
-        (signals.status() == StatusCode::NOT_FOUND && check.status() != StatusCode::NOT_FOUND).then_some("`signal`")
+        Err(body["error"].as_str().unwrap_or(&other).into())
     }
 
     /// The scheme, and the rest of the URL.

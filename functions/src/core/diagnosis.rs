@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use super::record::preview;
 
-/// The name of a warning's record, which is a barrier to older workers.
+/// The name of a warning's record, which is a barrier with a text.
 pub(super) const WARNING: &str = "warning";
 /// The most warnings of one call, and the bytes of each.
 pub(super) const MAX_WARNINGS: usize = 8;

@@ -236,7 +236,7 @@ pub(super) fn write_cells(
 }
 
 impl Engine {
-    /// An ended call, from the log or else from the store. `None` also if it ended under an older release.
+    /// An ended call, from the log or else from the store. `None` also if it ended without a stored summary.
     pub(super) async fn ended_call(&self, id: Id) -> Result<Option<Ended>, CallError> {
         let (entries, _) = self.entries(&tags::journal(id), SeqNum::MIN).await?;
         let mut own = entries.iter().map(|(_, entry)| entry).filter(|entry| entry.id == id);
@@ -257,7 +257,7 @@ impl Engine {
         Ended::of_cell(&key, &get(ENDED, &key).await?.value?)
     }
 
-    /// The function that a call's caller asked for. `None` if the call ended under an older release.
+    /// The function that a call's caller asked for. `None` if the call ended without a stored summary.
     pub async fn function_of(&self, id: Id) -> Result<Option<String>, CallError> {
         let function = |init: &Init| super::admin::target(init).0.to_owned();
         if let Some(function) = self.with_index(|index| index.call(id).map(|call| function(&call.init))) {
@@ -281,7 +281,6 @@ impl Engine {
 }
 
 /// Formats milliseconds since 1970 as UTC, for the pages and the command.
-#[doc(hidden)]
 #[must_use]
 pub fn format_time(millis: u64) -> String {
     let time = i64::try_from(millis).ok().and_then(|millis| jiff::Timestamp::from_millisecond(millis).ok());
@@ -289,7 +288,6 @@ pub fn format_time(millis: u64) -> String {
 }
 
 /// Formats the time between two moments in one unit, for the pages and the command.
-#[doc(hidden)]
 #[must_use]
 pub fn format_span(from: u64, to: u64) -> String {
     let millis = to.saturating_sub(from);

@@ -20,7 +20,7 @@ use super::limits::{self, Gate, Numbered, Pass};
 use super::modes::Modes;
 use super::record::{Beat, Entry, Event, Id, Init, Parked, Pin, Waiting, WorkerId, queue_of};
 use super::settings::Space;
-use super::triggers::dead_letter::{DEAD_LETTER_VERSION, MESSAGES_VERSION, Policy};
+use super::triggers::dead_letter::Policy;
 
 /// An unfinished call.
 #[derive(Clone, Debug)]
@@ -461,16 +461,6 @@ impl Index {
 
     pub fn workers(&self) -> usize {
         self.workers.count()
-    }
-
-    /// Whether a live worker is of a release without signals and dead letters.
-    pub fn has_older_workers(&self) -> bool {
-        self.workers.has_one_without(DEAD_LETTER_VERSION)
-    }
-
-    /// Whether a live worker is of a release without messages.
-    pub fn has_workers_without_messages(&self) -> bool {
-        self.workers.has_one_without(MESSAGES_VERSION)
     }
 
     /// Whether a call holds its key, or has none.

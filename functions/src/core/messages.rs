@@ -19,7 +19,7 @@ use super::json::value_hash;
 use super::outside::NotAppended;
 use super::recipients::Reader;
 use super::record::{Entry, Event, Id, Message, Receipt, check_size, hash, tags};
-use super::signals::{self, Feature, Recipient};
+use super::signals::{self, Recipient};
 use crate::Error;
 
 /// The store's table of receipts.
@@ -73,7 +73,7 @@ impl Engine {
             return Ok(id);
         }
         let sent = async {
-            let call = self.find_recipient(to, Feature::Messages).await?;
+            let call = self.find_recipient(to).await?;
             message.receipt = receipt.map(|key| Receipt { key, call });
             Ok((call, self.post(call, &message).await?))
         };

@@ -26,9 +26,9 @@ use crate::Error;
 
 /// The format that this program writes.
 const FORMAT: u8 = 3;
-/// The same with signals. Only their records have it, so that older workers can read all others.
+/// The same with signals. Only their records have it.
 const SIGNAL_FORMAT: u8 = 4;
-/// The same with messages. The pins of a call with messages have it too, since an older worker would drop its inbox.
+/// The same with messages. The pins of a call with messages have it too.
 const MESSAGE_FORMAT: u8 = 5;
 /// The maximum size of a value with its key, an input or a result: 1 MiB, less space for the rest of the record.
 pub(crate) const MAX_VALUE_BYTES: usize = flexlog_protocol::limits::MAX_RECORD_BYTES - 4096;

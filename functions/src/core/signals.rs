@@ -55,13 +55,6 @@ impl<I, O> From<Target<I, O>> for Recipient {
     }
 }
 
-/// What all workers must be able to read before it is sent.
-#[derive(Clone, Copy)]
-pub(super) enum Feature {
-    Signals,
-    Messages,
-}
-
 /// What a function sends to a call.
 pub(super) enum Sent {
     Signal { name: String, value: String },
@@ -84,13 +77,13 @@ impl Engine {
     /// Sends a signal, and returns the call that has it.
     pub async fn send_signal(self: &Arc<Self>, to: &Recipient, name: &str, value: &str) -> Result<Id, CallError> {
         check(name, value).map_err(|error| CallError::Input { function: "signal".into(), why: error.to_string() })?;
-        let id = self.find_recipient(to, Feature::Signals).await?;
+        let id = self.find_recipient(to).await?;
         self.signal_call(id, name, value).await.map(|()| id)
     }
 
-    pub(super) async fn find_recipient(&self, to: &Recipient, feature: Feature) -> Result<Id, CallError> {
+    pub(super) async fn find_recipient(&self, to: &Recipient) -> Result<Id, CallError> {
         self.catch_up().await?;
-        let found = self.with_whole_index(|index| find(index, to, feature));
+        let found = self.with_whole_index(|index| find(index, to));
         found.unwrap_or_else(|| Err(CallError::Unavailable("this worker is catching up: send it again".to_owned())))
     }
 
@@ -149,14 +142,7 @@ impl Engine {
     }
 }
 
-fn find(index: &Index, to: &Recipient, feature: Feature) -> Result<Id, CallError> {
-    let (is_unknown, what) = match feature {
-        Feature::Signals => (index.has_older_workers(), "signals"),
-        Feature::Messages => (index.has_workers_without_messages(), "messages"),
-    };
-    if is_unknown {
-        return Err(CallError::Unavailable(format!("a worker of an older release cannot read {what}: upgrade it")));
-    }
+fn find(index: &Index, to: &Recipient) -> Result<Id, CallError> {
     match to {
         Recipient::Call(id) => Ok(*id),
         Recipient::Key { function, key } => index.oldest_with_key(function, key).ok_or_else(|| {
@@ -204,14 +190,13 @@ pub(super) async fn inherit(journal: &mut Journal, delayed: Id) -> Result<(), St
 /// Sends a function's signal or message. The recipient is journaled first, since a key may have another call in a
 /// replay.
 pub(super) async fn send_once(task: Task, to: Recipient, sent: Sent) -> Result<Answer, Stop> {
-    let feature = if matches!(sent, Sent::Message(_)) { Feature::Messages } else { Feature::Signals };
     let engine = &task.engine;
     let journaled = if let Some(Progress::Signal { to }) = task.progress { Some(to) } else { None };
     planted_bug!(ForgetsRecipient => let journaled = None);
     let outcome = loop {
         let found = match journaled {
             Some(id) => Ok(id),
-            None => engine.find_recipient(&to, feature).await,
+            None => engine.find_recipient(&to).await,
         };
         match found {
             Ok(id) => {

@@ -152,7 +152,7 @@ fn layers(here: &Path) -> (Running, [String; 3]) {
     let log = Running::start(here, UP).unwrap();
     fs::write(here.join("key"), [b'k'; 32]).unwrap();
     run(here, &format!("flexlog-cache-site init --cluster {}", log.address));
-    let site = format!("flexlog-cache-site up --listen 127.0.0.1:0 --key key --log {}", log.address);
+    let site = format!("flexlog-cache-site up --listen 127.0.0.1:0 --key key --cluster {}", log.address);
     // An edge serves, and answers 503, while its primary is unreachable.
     let edge = "flexlog-edge edge --listen 127.0.0.1:0 --primary 127.0.0.1:1".to_owned();
     (log, [SERVE.to_owned(), site, edge])
@@ -235,13 +235,13 @@ fn the_layers_ignore_blank_credentials() {
     let folder = folder();
     let here = folder.path();
     let (log, [worker, site, _]) = layers(here);
-    let primary = format!("flexlog-edge primary --listen 127.0.0.1:0 --log {}", log.address);
+    let primary = format!("flexlog-edge primary --listen 127.0.0.1:0 --cluster {}", log.address);
     for line in [&worker, &site, &primary] {
         let blank = "FLEXLOG_TOKEN= FLEXLOG_TOKEN_FILE= FLEXLOG_CA= FLEXLOG_CERTS=";
         Running::start(here, &format!("{blank} {line}")).unwrap().stop(Signal::TERM);
     }
     fs::write(here.join("blank"), "\n").unwrap();
-    for line in [format!("{site} --token-file blank"), format!("{primary} --log-token-file blank")] {
+    for line in [format!("{site} --token-file blank"), format!("{primary} --token-file blank")] {
         Running::start(here, &line).unwrap().stop(Signal::TERM);
     }
 }
@@ -269,7 +269,7 @@ fn a_site_and_a_primary_take_the_same_credentials_as_a_worker() {
     let token = fs::read_to_string(here.join("admin")).unwrap();
     starts(format!("{site} --ca certs/ca.pem --token {token}"));
     starts(format!("FLEXLOG_CERTS=missing {site} --ca certs/ca.pem --token-file admin"));
-    starts(format!("{primary} --log-ca certs/ca.pem --log-token wrong --log-token-file admin"));
+    starts(format!("{primary} --ca certs/ca.pem --token wrong --token-file admin"));
 }
 
 #[test]

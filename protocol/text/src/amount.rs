@@ -28,8 +28,8 @@ pub fn bytes(text: &str) -> Result<u64, String> {
     };
     size.ok_or_else(|| {
         format!(
-            "'{text}' is not a size: write a number and a unit, such as 500B, 64KiB, 1.5GiB, 10GiB or 2TiB (kB, MB, GB and \
-             TB are powers of 1000)"
+            "'{text}' is not a size: write a number and a unit, such as 500B, 64KiB, 1.5GiB, 10GiB or 2TiB (kB, MB, \
+             GB and TB are powers of 1000)"
         )
     })
 }

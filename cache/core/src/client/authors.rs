@@ -11,7 +11,6 @@ use crate::{Blob, Name, Object, Stamp, yjs};
 pub(super) struct Authored {
     pub(super) name: Name,
     /// Sorted. Also has the [`deletion_id`] of deletions that the cache has applied, for the time when it has no copy.
-    /// Earlier releases read those as clients without content.
     pub(super) clients: Vec<u64>,
     /// The clock ticks of `clients` that were orphaned in the cache's last copy. Used only while it has no copy.
     pub(super) orphaned: u64,

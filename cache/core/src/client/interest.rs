@@ -172,7 +172,6 @@ impl CacheCore {
     ///
     /// # Errors
     /// As [`CacheCore::has`], except for [`Stop::Offline`].
-    #[doc(hidden)]
     pub fn is_synced(&self, held: &Scope) -> Result<bool, Stop> {
         match self.has(held) {
             Ok(_) | Err(Stop::Offline(_)) => Ok(self.day().is_some() && self.state.covering(held.as_str()).is_some()),

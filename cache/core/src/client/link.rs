@@ -63,8 +63,6 @@ pub(super) struct Links {
     problem: Option<(usize, String)>,
     /// The site of the last welcome.
     last_site: Option<usize>,
-    /// Whether that site supports lists, deletions and presence.
-    pub(super) has_extensions: bool,
 }
 
 impl Links {
@@ -76,11 +74,6 @@ impl Links {
 
     pub(super) fn site(&self) -> Option<usize> {
         self.ready().map(|(link, _)| link.site)
-    }
-
-    /// Whether the cache is connected to a site that supports lists, deletions and presence.
-    pub(super) fn is_site_current(&self) -> bool {
-        self.has_extensions && self.ready().is_some()
     }
 
     pub(super) fn day(&self) -> Option<Day> {
@@ -273,12 +266,7 @@ impl CacheCore {
             // Also those without a day: another tab may have given them one, and sent them.
             runs: runs.iter().map(|run| run.secret).collect(),
             scopes: self.interests.scopes().take(MAX_RESUMED_SCOPES.0).take_while(fits).cloned().collect(),
-            hashes: hashes
-                .iter()
-                .take(MAX_RESUMED_OBJECTS)
-                .map(|(hash, _)| *hash)
-                .chain([EXTENSIONS, presence::IDENTITY])
-                .collect(),
+            hashes: hashes.iter().take(MAX_RESUMED_OBJECTS).map(|(hash, _)| *hash).chain(EXTENSIONS).collect(),
         };
         if let Some(link) = &mut self.links.main {
             link.phase = Phase::Resuming(hashes);

@@ -62,14 +62,12 @@ struct Incoming {
 impl CacheCore {
     /// Counts an edit that a live document has not committed yet as a part of its text for [`Event::Lost`], until
     /// [`CacheCore::clear_uncommitted`]. Meanwhile, commits to that text are checked as concurrent ones.
-    #[doc(hidden)]
     pub fn add_uncommitted(&mut self, name: Name, edit: Blob) {
         self.losses.note_edit(&name, &edit);
         self.losses.uncommitted.push((name, edit));
     }
 
     /// Forgets the edits of [`CacheCore::add_uncommitted`].
-    #[doc(hidden)]
     pub fn clear_uncommitted(&mut self) {
         self.losses.uncommitted.clear();
     }

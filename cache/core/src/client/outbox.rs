@@ -108,10 +108,6 @@ impl CacheCore {
         let sendable = self.journal.sendable(&self.state);
         let mut messages = Vec::new();
         for entry in queue.range(next..).take_while(|entry| entry.ticket <= sendable) {
-            if !self.links.is_site_current() && entry.body.has_reserved() {
-                outbox.problem = Some("it has no lists or deletions, so writes wait here: update the site".to_owned());
-                break;
-            }
             let cost = entry.body.cost();
             let fits =
                 outbox.in_flight.is_empty() || outbox.in_flight_bytes + cost <= WINDOW_BYTES - outbox.window_reduction;

@@ -40,9 +40,7 @@ pub(super) struct Presences {
     pub(super) expire_at: Option<Millis>,
     last_id: u32,
     send_at: Millis,
-    /// Whether the site of the last welcome knows [`Request::Identify`].
-    pub(super) may_identify: bool,
-    /// Whether the current connection has sent it.
+    /// Whether the current connection has sent [`Request::Identify`].
     is_identified: bool,
     epoch: u32,
 }
@@ -101,7 +99,7 @@ impl CacheCore {
         // Another presence of this name must reach the site first, or the site would stop sending its peers.
         self.presences.send_at = 0;
         self.send_presences(now);
-        if self.links.is_site_current() {
+        if self.links.site().is_some() {
             self.send_request(now, &Request::Leave(id.0));
         }
         if self.presences.own.iter().all(|own| own.name != name) {
@@ -149,19 +147,14 @@ impl CacheCore {
             if std::mem::replace(&mut own.is_sent, true) {
                 continue;
             }
-            let id = own.id;
-            let request = Request::Set(id, own.name.clone(), own.state.clone());
-            if self.links.is_site_current() {
-                self.send_request(now, &request);
-            } else {
-                self.on_notice(Notice::Refused(id, Stop::Invalid("the site has no presence: update it".to_owned())));
-            }
+            let request = Request::Set(own.id, own.name.clone(), own.state.clone());
+            self.send_request(now, &request);
         }
     }
 
     fn send_request(&mut self, now: Millis, request: &Request) {
         let presences = &mut self.presences;
-        if presences.may_identify && !presences.is_identified {
+        if !presences.is_identified {
             presences.is_identified = true;
             presences.epoch = presences.epoch.saturating_add(1);
             presences.expire_at = presences.has_unconfirmed.then_some(now + CONFIRM_TIMEOUT);
@@ -212,9 +205,7 @@ impl CacheCore {
 
     /// Drops the peers of earlier connections once no confirmation can be expected.
     pub(super) fn expire_peers(&mut self, now: Millis) {
-        // An older site gives the same peers other ids.
-        let may_confirm =
-            self.presences.may_identify && !(self.is_offline() || self.is_locked || self.tabs.is_following);
+        let may_confirm = !(self.is_offline() || self.is_locked || self.tabs.is_following);
         let Presences { own, peers, has_unconfirmed, expire_at, .. } = &mut self.presences;
         if *has_unconfirmed && may_confirm && now < *expire_at.get_or_insert(now + LEASE) {
             return;

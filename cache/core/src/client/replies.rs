@@ -10,7 +10,6 @@ use super::tabs::Note;
 use super::{CacheCore, Event, Output, Ticket};
 use crate::limits::{MAX_RESUMED_OBJECTS, RUN_DAYS};
 use crate::message::{Body, EXTENSIONS, Update, Welcome};
-use crate::presence::IDENTITY;
 use crate::reserved::{self, Key};
 use crate::{Access, Day, Millis, Name, Object, Op, Refusal, RunId, Stamp, Stop, Write, gather};
 
@@ -19,6 +18,9 @@ impl CacheCore {
     /// Why this site cannot be used.
     pub(super) fn on_welcome(&mut self, now: Millis, welcome: Welcome) -> Result<(), String> {
         let Welcome { access, taken, is_rewound, stale, mut update } = welcome;
+        if EXTENSIONS.iter().any(|hash| stale.contains(hash)) {
+            return Err("it is too old for this cache: upgrade the site".to_owned());
+        }
         let owner = self.state.access.as_ref().map(|access| &access.who);
         let owner = owner.filter(|owner| **owner != access.who);
         self.is_locked = owner.is_some();
@@ -38,8 +40,6 @@ impl CacheCore {
 
         self.evict_unlisted();
         // Objects that differ are emptied first, so that those which the site does not send are gone.
-        self.links.has_extensions = !stale.contains(&EXTENSIONS);
-        self.presences.may_identify = !stale.contains(&IDENTITY);
         let sent = std::mem::take(&mut update.objects);
         let mut stale_names = BTreeSet::new();
         for (at, (hash, name)) in hashes.into_iter().enumerate() {

@@ -219,8 +219,7 @@ impl CacheCore {
         notes
     }
 
-    /// Returns the message that follows a [`CacheCore::snapshot`]. It is separate, since older tabs cannot read it.
-    #[doc(hidden)]
+    /// Returns the message that follows a [`CacheCore::snapshot`].
     #[must_use]
     pub fn authors_message(&self) -> Vec<u8> {
         let mut notes = Vec::new();

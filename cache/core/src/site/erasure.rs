@@ -4,7 +4,7 @@
 //! order = 1  127  postcard(run, count, names)
 //! ```
 //!
-//! An order has no dot, and is not a [`Record`], so other sites, standbys and older releases skip it. The writer that
+//! An order has no dot, and is not a [`Record`], so other sites and standbys skip it. The writer that
 //! reads it deletes the objects in an ordinary transaction with the order's run and count. Hence an order takes effect
 //! at most once, and the operator can repeat it until that transaction appears in the history.
 //!
@@ -69,7 +69,7 @@ impl SiteCore {
             return;
         };
         let is_next = is_erasure(run) && count == self.ledger.last(run) + 1;
-        if !is_next || !self.is_writing() || self.upgrade_blocker.is_some() || names.len() > Erasure::MAX_NAMES {
+        if !is_next || !self.is_writing() || names.len() > Erasure::MAX_NAMES {
             return;
         }
         names.sort();

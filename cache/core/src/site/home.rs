@@ -4,10 +4,9 @@ use std::sync::Arc;
 
 use flexlog_planted::planted_bug;
 
-use super::upgrade::{UpgradeBlocker, needs_upgrade};
 use super::{Record, SiteCore};
 use crate::limits::{MAX_ANSWER_BYTES, MAX_OBJECT_BYTES};
-use crate::message::{Body, Call};
+use crate::message::Call;
 use crate::{Dot, Draft, Json, Op, Stop, Txn, Write, Writes};
 
 /// The most calls that run before the core yields to caches and the log.
@@ -28,11 +27,7 @@ impl SiteCore {
     }
 
     pub(super) fn has_calls_to_answer(&self) -> bool {
-        // Waiting costs at most a few seconds after a start, or else no answer could become durable anyway.
-        if self.ledger.next_call().is_none() || matches!(self.upgrade_blocker, Some(UpgradeBlocker::Unread(_))) {
-            return false;
-        }
-        self.is_writing() && self.history.has_room() && self.is_home()
+        self.ledger.next_call().is_some() && self.is_writing() && self.history.has_room() && self.is_home()
     }
 
     pub(super) fn answer_calls(&mut self) {
@@ -66,14 +61,6 @@ impl SiteCore {
             }
             stop => stop,
         })?;
-        // The call fails instead of waiting, since it would block all later calls.
-        if let Some(upgrade_blocker) = self.upgrade_blocker.filter(|_| needs_upgrade(&Body::Writes(writes.clone()))) {
-            return Err(Stop::Invalid(format!(
-                "the procedure '{}' failed, since {}",
-                call.procedure,
-                upgrade_blocker.explain()
-            )));
-        }
         for write in writes.iter() {
             if self.exceeds_object_limit(write) {
                 return Err(Stop::TooLarge(format!("'{}' (at most {MAX_OBJECT_BYTES} bytes)", write.name)));

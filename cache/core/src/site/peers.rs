@@ -2,7 +2,7 @@
 
 use flexlog_planted::planted_bug;
 
-use super::{End, FormatError, Group, Mark, Output, Parts, Position, Record, SiteCore, Stream, upgrade};
+use super::{End, FormatError, Group, Mark, Output, Parts, Position, Record, SiteCore, Stream};
 use crate::limits::PATIENCE;
 use crate::message::Body;
 use crate::{Day, Millis, SiteId, Vector};
@@ -10,6 +10,19 @@ use crate::{Day, Millis, SiteId, Vector};
 const RETRY_DELAY: Millis = 500;
 /// A stream that delivers nothing for this long is restarted on a new connection.
 const STREAM_TIMEOUT: Millis = 15_000;
+const WRITER_TAG: u64 = 0x00f1_e803;
+const RANDOM_BITS: u32 = 40;
+
+/// The [writer id](super::Config::writer) for a random number. Other sites take a writer without the tag for one that
+/// cannot read lists, deletions and records in parts.
+///
+/// ```text
+/// writer id = tag (24 bits)  random (40 bits)
+/// ```
+#[must_use]
+pub fn writer_id(random: u64) -> u64 {
+    WRITER_TAG << RANDOM_BITS | random & ((1 << RANDOM_BITS) - 1)
+}
 
 #[derive(Debug, Default)]
 pub(super) struct Peer {
@@ -24,14 +37,17 @@ pub(super) struct Peer {
     pub(super) vector: Vector,
     /// Its newest mark that was read. All earlier records have been copied.
     pub(super) last_mark: Option<Box<Mark>>,
-    /// Whether its last writer runs a current release; `None` until a mark with a writer was read.
-    pub(super) is_upgraded: Option<bool>,
     problem: Option<String>,
     parts: Parts,
 }
 
 impl Peer {
-    pub(super) fn is_silent(&self, now: Millis) -> bool {
+    fn is_outdated(&self) -> bool {
+        let writer = self.last_mark.as_ref().and_then(|mark| mark.writer);
+        writer.is_some_and(|writer| writer >> RANDOM_BITS != WRITER_TAG)
+    }
+
+    fn is_silent(&self, now: Millis) -> bool {
         self.last_contact_at > 0 && now >= self.last_contact_at + PATIENCE
     }
 }
@@ -161,7 +177,6 @@ impl SiteCore {
                 peer.last_contact_at = now;
                 peer.problem = None;
             }
-            peer.is_upgraded = mark.writer.map(upgrade::is_upgraded).or(peer.is_upgraded);
             peer.is_verified = true;
             peer.last_mark = Some(mark);
         }
@@ -231,8 +246,9 @@ impl SiteCore {
     }
 
     pub(super) fn peer_problems(&self, now: Millis) -> impl Iterator<Item = String> {
-        let silent = self.peers.iter().filter(move |(_, peer)| peer.is_silent(now));
-        silent.map(|(site, peer)| match &peer.problem {
+        let faulty = self.peers.iter().filter(move |(_, peer)| peer.is_silent(now) || peer.is_outdated());
+        faulty.map(move |(site, peer)| match &peer.problem {
+            _ if !peer.is_silent(now) => format!("site {site} is too old to read all records of this one: upgrade it"),
             Some(why) => format!("site {site} cannot be read: {why}"),
             None => format!("site {site} is silent: start it, or remove it if it is lost"),
         })

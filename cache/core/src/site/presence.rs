@@ -1,7 +1,7 @@
 //! The presences of a site's connections: their limits, their leases, and the rate at which their states are forwarded.
 //!
-//! A cache that has identified itself keeps its presences until its lease ends, even without a connection, so that its
-//! next connection can take them over. Those of an older cache last exactly as long as their connection.
+//! A cache keeps its presences until its lease ends, even without a connection, so that its next connection can take
+//! them over.
 
 mod relay;
 mod rooms;
@@ -12,6 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use self::relay::{Batch, Relay};
 use self::rooms::{Applied, Change, Origin, Owner, Rooms};
+use super::requests::PROTOCOL_VIOLATION;
 use super::{SessionId, SiteCore};
 use crate::presence::{LEASE, MAX_PRESENCES, Notice, Request, check_state};
 use crate::{Json, Millis, Name, Secret, SiteId, Stop, frame, ids};
@@ -60,8 +61,8 @@ enum Phase {
 struct Connection {
     owner: Owner,
     phase: Phase,
-    /// The end of its lease. An older cache has none.
-    expires_at: Option<Millis>,
+    /// The end of its lease.
+    expires_at: Millis,
 }
 
 #[derive(Debug, Default)]
@@ -121,10 +122,10 @@ impl Presences {
         self.connections.get(&session).map_or(Phase::Ended, |connection| connection.phase)
     }
 
-    fn connect(&mut self, now: Millis, session: SessionId, owner: Owner, has_lease: bool) {
+    fn connect(&mut self, now: Millis, session: SessionId, owner: Owner) {
         // The cache may have left some names while it had no connection.
         for earlier in self.sessions_of(&owner.who) {
-            if let Some(Connection { owner: other, expires_at: Some(at), .. }) = self.connections.get_mut(&earlier)
+            if let Some(Connection { owner: other, expires_at: at, .. }) = self.connections.get_mut(&earlier)
                 && other.cache == owner.cache
                 && other.epoch < owner.epoch
             {
@@ -132,13 +133,12 @@ impl Presences {
             }
         }
         self.sessions.insert((owner.who.clone(), session));
-        let expires_at = has_lease.then_some(now + LEASE);
-        self.connections.insert(session, Connection { owner, phase: Phase::Live, expires_at });
+        self.connections.insert(session, Connection { owner, phase: Phase::Live, expires_at: now + LEASE });
     }
 
     /// Extends a connection's lease, after any message of it.
     pub(super) fn renew(&mut self, now: Millis, session: SessionId) {
-        let Some(Connection { phase, expires_at: Some(at), .. }) = self.connections.get_mut(&session) else { return };
+        let Some(Connection { phase, expires_at: at, .. }) = self.connections.get_mut(&session) else { return };
         if *phase == Phase::Ended {
             return;
         }
@@ -154,7 +154,7 @@ impl Presences {
     pub(super) fn disconnect(&mut self, session: SessionId) {
         let has_presences = !self.keys_of(session).is_empty();
         match self.connections.get_mut(&session) {
-            Some(Connection { phase, expires_at: Some(_), .. }) if has_presences && *phase != Phase::Silent => {
+            Some(Connection { phase, .. }) if has_presences && *phase != Phase::Silent => {
                 *phase = Phase::Ended;
             }
             _ => self.end_session(session),
@@ -320,7 +320,7 @@ impl Presences {
     fn end_leases(&mut self, now: Millis) {
         let mut expired = Vec::new();
         for (session, connection) in &mut self.connections {
-            if connection.phase != Phase::Silent && connection.expires_at.is_some_and(|at| now >= at) {
+            if connection.phase != Phase::Silent && now >= connection.expires_at {
                 if connection.phase == Phase::Live {
                     connection.phase = Phase::Silent;
                 }
@@ -366,14 +366,13 @@ impl SiteCore {
         let Some(access) = self.sessions.all.get(&session).map(|session| &session.access) else { return };
         let presences = &mut self.presences;
         if !presences.connections.contains_key(&session) {
-            // Each connection of an older cache counts as another cache.
-            let (cache, epoch, unique) = match request {
-                Request::Identify { cache, epoch } => (cache, epoch, None),
-                _ => (session.0, 0, Some(self.config.writer)),
+            let Request::Identify { cache, epoch } = request else {
+                return self.disconnect(session, PROTOCOL_VIOLATION, false);
             };
             let key = Secret(self.mark.group.key.derive(b"presence"));
-            let cache = key.number(&frame::encode(&(&access.who, cache, unique)));
-            presences.connect(now, session, Owner { who: access.who.clone(), cache, epoch }, unique.is_none());
+            // All sites of a group must hash the same bytes, the final zero included.
+            let cache = key.number(&frame::encode(&(&access.who, cache, 0_u8)));
+            presences.connect(now, session, Owner { who: access.who.clone(), cache, epoch });
         }
         presences.renew(now, session);
         let sent = match request {
@@ -411,26 +410,22 @@ impl SiteCore {
     }
 
     /// Ends a connection's presences without waiting for its lease, since its cache will not reconnect.
-    #[doc(hidden)]
     pub fn end_presences(&mut self, session: SessionId) {
         self.presences.end_session(session);
     }
 
     /// The next record for the other sites. Call it after [`SiteCore::notices`], whenever one can be sent.
-    #[doc(hidden)]
     pub fn presence_record(&mut self, now: Millis) -> Option<Vec<u8>> {
         self.presences.next_record(now, self.mark.site)
     }
 
     /// Whether the bytes are a [`SiteCore::presence_record`] of any site.
-    #[doc(hidden)]
     #[must_use]
     pub fn is_presence_record(record: &[u8]) -> bool {
         Batch::decode(record).is_some()
     }
 
     /// Takes a [`SiteCore::presence_record`] of another site. Records of other formats and writers are not for it.
-    #[doc(hidden)]
     pub fn handle_presence_record(&mut self, now: Millis, from: SiteId, record: &[u8]) {
         if let Some(batch) = Batch::decode(record)
             && batch.site == from

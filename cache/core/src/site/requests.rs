@@ -5,12 +5,13 @@ use std::sync::Arc;
 use super::ledger::RUN_BYTES;
 use super::sessions::{Phase, Session};
 use super::users::MESSAGE_BYTES;
-use super::{Output, Record, SessionId, SiteCore, Transaction, User, upgrade};
+use super::{Output, Record, SessionId, SiteCore, Transaction, User};
 use crate::limits::{MAX_RUNS, MAX_TIME_STEP, WINDOW_BYTES};
-use crate::message::{Body, ToCache, ToSite};
+use crate::message::{Body, EXTENSIONS, ToCache, ToSite};
 use crate::{Access, Millis, Op, Refusal};
 
-const PROTOCOL_VIOLATION: &str = "the cache breaks the protocol: update it";
+pub(super) const PROTOCOL_VIOLATION: &str = "the cache breaks the protocol: update it";
+const OUTDATED: &str = "the cache is too old for this site: upgrade its library, and reload its page";
 const OTHER_GROUP: &str = "the cache has used another group of sites: correct its addresses, or give it a new disk";
 
 impl SiteCore {
@@ -74,6 +75,9 @@ impl SiteCore {
             (ToSite::Probe(point), Phase::Entered) if group.has_signed(&point) => {
                 session.phase = Phase::Probing(point);
                 sessions.waiting.insert(id);
+            }
+            (ToSite::Resume(resume), _) if !EXTENSIONS.iter().all(|hash| resume.hashes.contains(hash)) => {
+                self.disconnect(id, OUTDATED, false);
             }
             (ToSite::Resume(resume), Phase::Entered)
                 if group.has_signed(&resume.point) && resume.runs.len() <= 2 * MAX_RUNS =>
@@ -155,9 +159,6 @@ impl SiteCore {
         }
         if let Some(why) = self.overload_reason(&txn.body) {
             return Err(later(why));
-        }
-        if let Some(upgrade_blocker) = self.upgrade_blocker.filter(|_| upgrade::needs_upgrade(&txn.body)) {
-            return Err(ToCache::Later(format!("writes wait here, since {}", upgrade_blocker.explain())));
         }
         // A deletion is small, but takes time in proportion to its object.
         let deletions = txn.body.writes().iter().filter(|write| write.ops.iter().any(Op::deletes_puts));

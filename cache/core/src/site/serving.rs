@@ -7,10 +7,9 @@ use std::sync::Arc;
 
 use super::sessions::{PendingUpdate, Phase};
 use super::users::MESSAGE_BYTES;
-use super::{Output, SessionId, SiteCore, legacy};
+use super::{Output, SessionId, SiteCore};
 use crate::limits::{HEARTBEAT, MAX_FOLLOWED_BYTES};
 use crate::message::{EXTENSIONS, Point, Resume, ToCache, Update, Welcome};
-use crate::presence::IDENTITY;
 use crate::{Blob, Millis, Name, Object, Op, Scope, SiteId, Stop, Vector};
 
 /// After scanning this many bytes of objects for caches, the core yields to marks and heartbeats.
@@ -58,7 +57,7 @@ impl SiteCore {
                     continue;
                 };
                 let requested = if may_fetch { BTreeSet::new() } else { take(&mut pending.requested) };
-                let update = self.update(now, id, point.clone()).map(|update| self.for_session(id, update));
+                let update = self.update(now, id, point.clone());
                 if let Some(session) = self.sessions.all.get_mut(&id).filter(|_| !requested.is_empty()) {
                     session.pending.requested = requested;
                     self.sessions.with_pending.extend((self.sessions.work >= MAX_BATCH_WORK_BYTES).then_some(id));
@@ -133,13 +132,6 @@ impl SiteCore {
         }
     }
 
-    fn for_session(&self, id: SessionId, mut update: Update) -> Update {
-        if self.sessions.all.get(&id).is_some_and(|session| !session.has_extensions) {
-            legacy::translate(&mut update, self.ledger.store());
-        }
-        update
-    }
-
     fn acknowledge(&mut self) {
         let confirmed = self.history.progress().1;
         self.sessions.unacknowledged.retain(|id| {
@@ -200,24 +192,20 @@ impl SiteCore {
         let taken = runs.iter().map(|run| (*run, self.ledger.last(*run))).collect();
         session.pending = PendingUpdate { answered: runs.clone(), runs, requested, ..PendingUpdate::default() };
         let access = session.access.clone();
-        let mut stale: BTreeSet<[u8; 8]> = resume.hashes.into_iter().collect();
-        let has_extensions = stale.remove(&EXTENSIONS);
-        stale.remove(&IDENTITY);
-        session.has_extensions = has_extensions;
+        let mut stale: BTreeSet<[u8; 8]> =
+            resume.hashes.into_iter().filter(|hash| !EXTENSIONS.contains(hash)).collect();
         let Some(mut update) = self.update(now, id, self.mark.group.sign(self.ledger.stable())) else { return };
         let is_rewound = !self.durable.covers(&seen);
         update.objects.retain(|(name, object)| {
             if stale.is_empty() {
                 return true;
             }
-            let hash = if has_extensions { object.hash(name) } else { legacy::plain_object(object).hash(name) };
-            if stale.remove(&hash.to_le_bytes()) {
+            if stale.remove(&object.hash(name).to_le_bytes()) {
                 return false;
             }
             let missed = if is_rewound { None } else { self.recent.missed(name, &seen, &mut stale, object.size()) };
             missed.map(|missed| update.writes.extend(missed)).is_none()
         });
-        let update = self.for_session(id, update);
         let welcome = Welcome { access, taken, is_rewound, stale: stale.into_iter().collect(), update };
         self.outputs.push(Output::Send(id, ToCache::Welcome(Box::new(welcome))));
     }

@@ -21,8 +21,6 @@ pub(super) enum Phase {
 pub(super) struct Session {
     pub(super) access: Access,
     pub(super) phase: Phase,
-    /// Whether its cache supports lists and deletions.
-    pub(super) has_extensions: bool,
     /// The followed scopes, each with its size when it was requested, and the sum of the sizes.
     pub(super) scopes: BTreeMap<Scope, usize>,
     pub(super) followed_bytes: usize,
@@ -95,7 +93,6 @@ impl Session {
         Self {
             access,
             phase: Phase::Entered,
-            has_extensions: false,
             scopes: BTreeMap::new(),
             followed_bytes: 0,
             runs: BTreeSet::new(),

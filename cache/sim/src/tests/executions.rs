@@ -11,7 +11,7 @@ use crate::run;
 const SEARCHED: u64 = 3000;
 
 /// The execution, its planted bug, a seed that is known to find it, and by which invariant.
-const EXECUTIONS: [(usize, Plant, u64, Invariant); 43] = [
+const EXECUTIONS: [(usize, Plant, u64, Invariant); 42] = [
     (1, Core(NoAlias), 9, Once),
     (2, Core(FirstDotOnly), 11, Convergent),
     (3, Core(NoRelay), 4, Closed),
@@ -51,10 +51,9 @@ const EXECUTIONS: [(usize, Plant, u64, Invariant); 43] = [
     (37, Driver(DeleteBySubtracting), 25, Snapshot),
     (38, Driver(NoTrimAfterErasure), 12, Erased),
     (39, Driver(NoDepartures), 27, Present),
-    (40, Driver(NoUpgradeGate), 16, Compatible),
-    (41, Driver(FirstPartOnly), 56, KSafe),
-    (42, Driver(NoIdentity), 27, Present),
-    (43, Driver(NoExpiry), 47, Present),
+    (40, Driver(FirstPartOnly), 56, KSafe),
+    (41, Driver(NoIdentity), 27, Present),
+    (42, Driver(NoExpiry), 47, Present),
 ];
 
 #[test]

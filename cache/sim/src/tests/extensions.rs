@@ -1,28 +1,62 @@
-//! Lists and deletions as caches without them see them, merging before a refusal, and the growth of lists.
+//! Caches and sites without lists and deletions, merging before a refusal, and the growth of lists.
 
 use flexlog_cache_core::limits::MAX_OBJECT_BYTES;
-use flexlog_cache_core::message::{ToCache, ToSite};
-use flexlog_cache_core::site::Input;
-use flexlog_cache_core::{Blob, Draft, Op, Refusal, Source, Stop, Table, Txn};
+use flexlog_cache_core::message::{Resume, ToCache, ToSite};
+use flexlog_cache_core::site::{Input, Ledger, Limits, Mark, Position, Record, SiteCore, Stream, writer_id};
+use flexlog_cache_core::{Blob, Draft, Op, Refusal, SiteId, Source, Stop, Table, Txn, client, frame};
 
-use super::harness::{Device, Site, body};
+use super::harness::{Device, Site, TODAY, body, first_mark};
+use crate::sites;
 
 #[test]
-fn a_cache_without_extensions_sees_no_list_and_the_result_of_a_deletion() {
+fn a_cache_without_extensions_is_refused() {
+    let mut site = Site::new(|_| {});
+    for hashes in [vec![], vec![*b"extended"]] {
+        let session = site.enter("bob");
+        let replies = site.send(session, ToSite::Resume(Resume { hashes, ..Resume::default() }));
+        assert!(
+            matches!(&replies[..], [ToCache::Bye { why, .. }] if why.contains("upgrade its library")),
+            "{replies:?}"
+        );
+    }
+}
+
+#[test]
+fn a_site_without_extensions_is_refused() {
     let (mut site, mut device) = (Site::new(|_| {}), Device::new());
-    device.hold(&mut site, "x");
-    let older = site.connect("bob");
-    site.send(older, ToSite::Follow("x".try_into().unwrap()));
-    let mut run = |function: fn(&mut Txn<'_>) -> Result<(), Stop>| {
-        device.transact(function).unwrap();
-        device.settle(Some(&mut site));
-        let Some(ToCache::Update(update)) = site.replies(older).pop() else { panic!("no update") };
-        update
+    let session = site.enter("ann");
+    let Some(ToCache::Welcome(mut welcome)) = site.send(session, ToSite::Resume(Resume::default())).pop() else {
+        panic!("no welcome")
     };
-    let update = run(|txn| txn.insert("x", 0, "1").and_then(|_| txn.count("x", 5)));
-    assert_eq!(update.writes[0].1.ops, [Op::Count(5)]);
-    let update = run(|txn| txn.delete("x"));
-    assert!(update.writes[0].1.ops.is_empty() && update.objects[0].1.is_empty(), "{update:?}");
+    assert!(welcome.stale.is_empty());
+    welcome.stale.push(*b"identity");
+    let dialed = device.core.outputs(0).into_iter().find_map(|output| match output {
+        client::Output::Dial(connection, _) => Some(connection),
+        _ => None,
+    });
+    device.core.handle(0, client::Input::Opened(dialed.unwrap(), "ann".to_owned()));
+    device.core.outputs(0);
+    for frame in frame::split(&ToCache::Welcome(welcome)) {
+        device.core.handle(0, client::Input::Frame(dialed.unwrap(), &frame));
+    }
+    let status = format!("{:?}", device.core.status());
+    assert!(status.contains("upgrade the site"), "{status}");
+}
+
+#[test]
+fn another_site_without_the_writers_tag_is_a_problem() {
+    let mut mark = first_mark();
+    mark.group.add(SiteId(2), String::new());
+    let mut site = Site::new(|_| {});
+    let config = sites::config(writer_id(0), 1, Limits::default());
+    site.core = SiteCore::new(config, 0, (Position(0), mark.clone()), Ledger::default());
+    site.log.clear();
+    site.handle(Input::Day(TODAY));
+    for (writer, is_problem) in [(7, true), (writer_id(7), false)] {
+        let mark = Record::Mark(Box::new(Mark { site: SiteId(2), writer: Some(writer), ..mark.clone() }));
+        site.handle(Input::Peer(Stream { site: SiteId(2), serial: 1 }, Position(1), mark.encode()));
+        assert_eq!(site.core.report(site.now).problems.concat().contains("upgrade it"), is_problem);
+    }
 }
 
 #[test]

@@ -62,7 +62,6 @@ fn a_site_that_is_added_during_a_trim_begins() {
         plan.sites = 1 + seed as usize % 2;
         plan.snapshot_bytes = 1;
         plan.log_delay = 120;
-        plan.has_upgrade = false;
         plan.faults = vec![(6000, Fault::Add { source: 0 })];
         assert_eq!(world.run(), Ok(()), "seed {seed}");
         assert!(world.sites.last().is_some_and(|site| site.source.is_some() && site.has_begun()), "seed {seed}");

@@ -121,13 +121,13 @@ export async function startSites(count) {
   const started = [...logs];
   /** @param {string} log */
   const up = async (log) => {
-    const child = await start(site, ["up", "--log", log, "--listen", "127.0.0.1:0", "--key", key]);
+    const child = await start(site, ["up", "--cluster", log, "--listen", "127.0.0.1:0", "--key", key]);
     started.push(child);
     return { ...child, log };
   };
   const sites = [];
   for (const { address: log } of logs) {
-    await run(site, sites[0] ? ["add", "--log", log, "--from", sites[0].log] : ["init", "--log", log]);
+    await run(site, sites[0] ? ["add", "--cluster", log, "--from", sites[0].log] : ["init", "--cluster", log]);
     const child = await up(log);
     await eventually(async () => (await fetch(new URL("/health", child.address.replace("ws:", "http:")))).ok);
     sites.push(child);

@@ -205,7 +205,7 @@ mod tests {
     use crate::system::once_key;
 
     #[test]
-    fn a_reply_for_a_named_caller_keeps_older_primaries_out() {
+    fn a_reply_for_a_named_caller_needs_format_3() {
         let format_with = |value: Vec<u8>| {
             let mut state = State::new(Home { color: "d".to_owned(), site: String::new() }, 0);
             state.data.set(once_key([]), Versioned { version: Place(1), value: Some(value.into()) });

@@ -371,7 +371,7 @@ impl<'a> Leader<'a> {
     fn release(&mut self, answer: Unproven) {
         match answer {
             Unproven::Welcome(connection) => {
-                // Announces format 2 in a message that edges of format 1 ignore.
+                // An edge of the previous release leaves the origin out of its calls unless it gets this.
                 let format = Answer::Written(Place::default(), vec![(FORMAT.into(), FORMAT_2)]);
                 self.outputs.push(Output::Send(connection, format));
                 self.outputs.push(Output::Send(connection, Answer::Welcome(self.state.lineage())));

@@ -44,8 +44,6 @@ pub(super) async fn print(target: &Target, as_json: bool) -> Result {
 /// Retries the alarms that have failed by now, the earliest first.
 pub(super) async fn retry(target: &Target, as_json: bool) -> Result {
     let session = target.open().await?;
-    // An older primary refuses this more clearly than it does the calls.
-    session.details().await?;
     let mut failed = Vec::new();
     let collect = |part| {
         let ExportPart::Entries(entries) = part else { return Ok(()) };

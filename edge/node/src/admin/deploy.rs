@@ -36,7 +36,6 @@ pub(crate) struct CallerArgs {
 pub(crate) struct ModuleFile {
     bytes: Vec<u8>,
     functions: Vec<String>,
-    callers: Callers,
     may_drop_callers: bool,
 }
 
@@ -49,8 +48,8 @@ impl ModuleFile {
         Callers::new(&callers.caller_header, &callers.caller_cookie)?.append_to(&mut bytes);
         let functions = wasm::check(&bytes, allow_pause).await.map_err(|why| format!("{} {why}", file.display()))?;
         let may_drop_callers = callers.guess_callers;
-        let callers = Callers::in_module(&bytes).map_err(|why| format!("{}: {why}", file.display()))?;
-        Ok(Self { bytes, functions, callers, may_drop_callers })
+        Callers::in_module(&bytes).map_err(|why| format!("{}: {why}", file.display()))?;
+        Ok(Self { bytes, functions, may_drop_callers })
     }
 
     /// Creates the domain if necessary. Returns a line of output that names the live module.
@@ -66,52 +65,23 @@ impl ModuleFile {
         let mut before = None;
         for step in SystemCall::deployment(&self.bytes, fuel) {
             if let SystemCall::Deploy(code) = step {
-                before = check_leader(&session, &self.callers).await?;
-                session.call(deploy_call(code, self.may_drop_callers, before.as_ref())).await?;
+                before = session.details().await.ok();
+                session.call(deploy_call(code, self.may_drop_callers)).await?;
             } else {
                 session.call(step.input()).await?;
             }
         }
-        print_notes(domain, before, check_leader_again(&session, &self.callers).await?);
+        print_notes(domain, before, session.details().await.ok());
         Ok(format!("{domain} runs module {}: {}", Code::of(&self.bytes, fuel).name(), self.functions.join(", ")))
     }
 }
 
-/// The leader's details, if it reports them. One that does not would ignore named callers, which is an error.
-pub(super) async fn check_leader(session: &Session, callers: &Callers) -> Result<Option<Details>, String> {
-    match session.details().await {
-        Err(why) if !callers.is_empty() => Err(format!("cannot name the callers of {why}")),
-        details => Ok(details.ok()),
-    }
+/// The call that makes a module live.
+fn deploy_call(code: Code, may_drop_callers: bool) -> Input {
+    if may_drop_callers { AdminCall::DeployDroppingCallers(code).input() } else { SystemCall::Deploy(code).input() }
 }
 
-/// As [`check_leader`], after a deployment, during which the leader may have changed.
-async fn check_leader_again(session: &Session, callers: &Callers) -> Result<Option<Details>, String> {
-    let details = check_leader(session, callers).await;
-    details.map_err(|why| format!("{why}. The module is live, perhaps without them: deploy it again"))
-}
-
-/// The names in a module of the domain's history.
-async fn stored_callers(session: &Session, code: Code) -> Result<Callers, String> {
-    let mut module = Vec::new();
-    for key in code.parts() {
-        let part = session.call(SystemCall::Get(key).input()).await;
-        let part = part.map_err(|why| format!("cannot read module {} of {why}", code.name()))?;
-        module.extend_from_slice(&part);
-    }
-    Callers::in_module(&module)
-}
-
-/// The call that makes a module live. A leader without details is older: it has no names to drop, and no call for that.
-fn deploy_call(code: Code, may_drop_callers: bool, leader: Option<&Details>) -> Input {
-    if may_drop_callers && leader.is_some() {
-        AdminCall::DeployDroppingCallers(code).input()
-    } else {
-        SystemCall::Deploy(code).input()
-    }
-}
-
-/// Tells the operator what needs attention after a deployment.
+/// Tells the operator what needs attention after a deployment, if the leader has answered.
 fn print_notes(domain: &str, before: Option<Details>, after: Option<Details>) {
     let Some(Details { callers, failed_alarms }) = after else { return };
     if !callers.is_empty() {
@@ -163,14 +133,13 @@ pub(super) async fn roll_back(
         },
     };
     code.fuel = fuel.unwrap_or(code.fuel);
-    let callers = stored_callers(&session, code).await?;
-    let before = check_leader(&session, &callers).await?;
-    let call = deploy_call(code, may_drop_callers, before.as_ref());
+    let before = session.details().await.ok();
+    let call = deploy_call(code, may_drop_callers);
     let deployed = Session::for_deployment(primaries, domain).call(call).await;
     deployed.map_err(|why| format!("{why} (to retry this rollback, add --to {} --fuel {})", code.name(), code.fuel))?;
     if code.hash == live.hash {
         eprintln!("{domain} keeps its module; its fuel was {} and is {}", live.fuel, code.fuel);
     }
-    print_notes(domain, before, check_leader_again(&session, &callers).await?);
+    print_notes(domain, before, session.details().await.ok());
     Ok(format!("{domain} runs module {}", code.name()))
 }

@@ -76,7 +76,7 @@ impl Session {
         Err(format!("{}: {}", self.domain, self.why_no_leader()))
     }
 
-    /// Asks the leader, since a standby may lag. Fails if it does not know format 3.
+    /// Asks the leader, since a standby may lag.
     pub(super) async fn details(&self) -> Result<Details, String> {
         let leader = Primaries { addresses: vec![self.find_leader().await?], ..self.primaries.clone() };
         let mut all = super::status::details(&leader).await.map_err(|why| format!("{}: {why}", self.domain))?;

@@ -19,11 +19,10 @@ pub(super) async fn details(primaries: &Primaries) -> Result<BTreeMap<String, De
 
 pub(super) async fn print(primaries: &Primaries, as_json: bool) -> Result {
     let domains = primaries.admin_request(&AdminRequest::Report).await?.domains;
-    // An older primary keeps no history.
-    let history = deploy::history(primaries).await.ok();
-    let all_details = details(primaries).await.unwrap_or_default();
+    let history = deploy::history(primaries).await?;
+    let all_details = details(primaries).await?;
     for domain in &domains {
-        let deployments = history.as_ref().and_then(|history| history.get(&domain.name)).map(Vec::as_slice);
+        let deployments = history.get(&domain.name).map(Vec::as_slice);
         let details = all_details.get(&domain.name);
         if as_json {
             print_json(domain, deployments, details)

@@ -14,10 +14,9 @@ use futures::stream::{FuturesUnordered, TryStreamExt};
 use tokio::time::Instant;
 
 use super::archive::{Item, Reader, Writer};
-use super::deploy::check_leader;
 use super::session::Session;
 use crate::edge::Primaries;
-use crate::net::{AdminRequest, ExportPart, Frame, FromPrimary, Selection, ToPrimary, entry_bytes, explain_refusal};
+use crate::net::{AdminRequest, ExportPart, Frame, FromPrimary, Selection, ToPrimary, entry_bytes};
 use crate::{Result, wasm};
 
 /// The time for finding a leader, and for each of its messages. The first waits for the calls in flight.
@@ -46,7 +45,7 @@ pub(super) async fn fetch(
                 match message {
                     FromPrimary::Export(ExportPart::End) => return Ok(()),
                     FromPrimary::Export(part) => consume(part).map_err(|error| format!("cannot write: {error}"))?,
-                    FromPrimary::Refused(why) => return Err(format!("{domain}: {}", explain_refusal(why)).into()),
+                    FromPrimary::Refused(why) => return Err(format!("{domain}: {why}").into()),
                     // It comes only instead of the first part.
                     FromPrimary::Elsewhere(_) => {
                         tokio::time::sleep(Duration::from_millis(100)).await;
@@ -177,18 +176,16 @@ pub(super) async fn import(
 ) -> Result<String> {
     let mut export = Checked::open(file)?;
     let mut code = None;
-    let mut callers = Callers::default();
     let mut parts = Vec::new();
     if let Some((fuel, module)) = &export.module {
         wasm::check(module, allow_pause).await.map_err(|why| format!("the module in {} {why}", export.name))?;
-        callers = Callers::in_module(module).map_err(|why| format!("the module in {}: {why}", export.name))?;
+        Callers::in_module(module).map_err(|why| format!("the module in {}: {why}", export.name))?;
         code = Some(Code::of(module, *fuel));
         parts = SystemCall::deployment(module, *fuel);
         parts.retain(|step| matches!(step, SystemCall::Part { .. }));
     }
     primaries.admin_request(&AdminRequest::Create { domain: domain.to_owned(), owner }).await?;
     let session = Session::for_deployment(primaries, domain);
-    check_leader(&session, &callers).await?;
     if *session.call(AdminCall::BeginImport(export.id()).input()).await? == *b"done" {
         return Ok(format!("{domain} has imported this export already, and is unchanged"));
     }
@@ -197,8 +194,6 @@ pub(super) async fn import(
             session.call(part.input()).await?;
         }
         export.send_entries(&session).await?;
-        // The leader may have changed.
-        check_leader(&session, &callers).await?;
         Result::<Value>::Ok(session.call(AdminCall::FinishImport(export.id(), code).input()).await?)
     };
     load.await.map_err(|why| format!("{why}. The domain serves no calls until the same import is run again"))?;

@@ -4,9 +4,7 @@ use std::time::Duration;
 
 use super::export;
 use super::registry::Registry;
-use crate::net::{
-    AcceptedConnection, AdminRequest, Frame, FromPrimary, Incoming, ToPrimary, UNREADABLE, no_such_domain,
-};
+use crate::net::{AcceptedConnection, AdminRequest, Frame, FromPrimary, Incoming, ToPrimary};
 
 /// The time for a connection's first message, and for its last.
 const TIMEOUT: Duration = Duration::from_secs(5);
@@ -24,7 +22,7 @@ pub(super) async fn serve(registry: &Registry, incoming: Incoming) {
         (Some(Frame(first)), _) => {
             respond(registry, first, &mut connection).await.unwrap_or_else(|why| vec![FromPrimary::Refused(why)])
         }
-        (None, Ok(Err(error))) => vec![FromPrimary::Refused(format!("{UNREADABLE}: {error}"))],
+        (None, Ok(Err(error))) => vec![FromPrimary::Refused(format!("the primary cannot read the request: {error}"))],
         (None, _) => return,
     };
     let close = async {
@@ -51,7 +49,7 @@ async fn respond(
                     return Ok(vec![redirect]);
                 }
             }
-            return Ok(vec![FromPrimary::Report(registry.report()), FromPrimary::Refused(no_such_domain(&name))]);
+            return Ok(vec![FromPrimary::Report(registry.report())]);
         }
         ToPrimary::AdminRequest(admin_request) => {
             match admin_request {

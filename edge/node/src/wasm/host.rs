@@ -23,9 +23,9 @@ const IMPORT_FUEL: u64 = 1000;
 const LIST_FUEL: u64 = 50_000;
 /// The prefix of the exports of alarm functions. No request can name one, since a function's export has another.
 const ALARM_EXPORT: &str = "edge1-alarm:";
-/// The imports that nodes of format 1 lack.
+/// The imports whose intents need format 2.
 const FORMAT_2_IMPORTS: [&str; 7] = ["list", "put_for", "set_alarm", "get_alarm", "cancel_alarm", "target", "client"];
-/// The import that nodes of format 2 lack too.
+/// The import whose intents need format 3.
 const RANDOM_IMPORT: &str = "random";
 
 pub(super) struct AnySource(pub(super) Box<dyn Source + Send>);
@@ -157,7 +157,7 @@ fn link_call(linker: &mut Linker<Context>) -> wasmtime::Result<()> {
         let length = caller.data().origin.as_ref().map_or(0, |origin| origin.len());
         import(&mut caller, length as u64, |_, context| {
             let unknown =
-                || Stop::trap("needs the raw path, which an edge of an earlier release does not send: update it");
+                || Stop::trap("needs the raw path, which was not stored with this call: send the request again");
             let target = context.origin()?.target.ok_or_else(unknown)?.as_bytes().into();
             Ok(context.find(Some(target)))
         })

@@ -152,7 +152,9 @@ impl Fixture {
     }
 
     pub fn launch_primary(&self, address: &str, more: &[&str]) -> Process {
-        Process::launch(&[&["primary", "--log", &self.address, "--listen", address, "--metrics", ANY], more].concat())
+        Process::launch(
+            &[&["primary", "--cluster", &self.address, "--listen", address, "--metrics", ANY], more].concat(),
+        )
     }
 
     /// Starts `dev` with one edge, on a module in the rig's folder.

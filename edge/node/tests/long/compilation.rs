@@ -105,7 +105,7 @@ fn address_gib(node: &Process) -> u64 {
 #[test]
 fn address_space_follows_the_runs_and_the_limit() {
     let fixture = Fixture::new();
-    let primary = Process::of(limited(16, &["primary", "--log", &fixture.address, "--listen", ANY]));
+    let primary = Process::of(limited(16, &["primary", "--cluster", &fixture.address, "--listen", ANY]));
     let at = primary.address();
     fixture.deploy_greeter(at, "d", "hi");
     let args = ["edge", "--primary", at, "--listen", ANY];

@@ -113,7 +113,7 @@ fn a_primary_waits_for_its_log() {
     let mut fixture = Fixture::new();
     fixture.log.take().unwrap().stop();
     let metrics = format!("127.0.0.1:{}", free_port());
-    let args = ["primary", "--log", &fixture.address, "--listen", ANY];
+    let args = ["primary", "--cluster", &fixture.address, "--listen", ANY];
     let mut stopped = Process::launch(&args);
     let mut primary = Process::launch(&[&args[..], &["--metrics", &metrics]].concat());
     stopped.await_log("waiting for the log");
@@ -137,7 +137,7 @@ fn a_domain_recovers_from_a_panic_in_each_of_its_tasks() {
         command.env("FLEXLOG_EDGE_TEST_PANICS", "1");
         Process::of(command)
     };
-    let primary = start(&["primary", "--log", &fixture.address]);
+    let primary = start(&["primary", "--cluster", &fixture.address]);
     let edge = start(&["edge", "--primary", primary.address()]);
     fixture.deploy_greeter(primary.address(), "d", "hi");
     fixture.deploy_greeter(primary.address(), "e", "other");

@@ -166,12 +166,12 @@ fn a_primary_authenticates_to_a_log_with_access_control() {
     up.args(["up", "--access", "rights", "--listen", ANY, "--http", "none"]).env_clear().current_dir(&folder);
     let log = Process::of(up);
     let key = folder.path().join("flexlog-data/node.key");
-    let primary = ["primary", "--log", log.address(), "--listen", ANY];
+    let primary = ["primary", "--cluster", log.address(), "--listen", ANY];
     assert!(run(&primary).unwrap_err().contains("--token"));
     let token = std::fs::read_to_string(&key).unwrap();
     let module = folder.path().join("d.wasm");
     std::fs::write(&module, greeter("hi", 0)).unwrap();
-    for given in [["--token", token.trim()], ["--log-token-file", key.to_str().unwrap()]] {
+    for given in [["--token", token.trim()], ["--token-file", key.to_str().unwrap()]] {
         let primary = Process::start(&[&primary[..], &given].concat());
         deploy(primary.address(), "d", &module, &[]).unwrap();
     }
@@ -205,7 +205,7 @@ fn status_and_readiness_report_an_unreachable_log() {
     let primary = fixture.primary(&[]);
     let at = primary.address();
     fixture.deploy_greeter(at, "hotel", "hi");
-    assert!(run(&["primary", "--log", at]).unwrap_err().contains("not a node of the log"));
+    assert!(run(&["primary", "--cluster", at]).unwrap_err().contains("not a node of the log"));
     let edge = edge(at, &[]);
     edge.warm("/hotel/hello");
     fixture.log.take().unwrap().stop();

@@ -1,4 +1,4 @@
-//! Directed tests of listings, alarms, imports and deployments, and of what primaries of format 1 are shown.
+//! Directed tests of listings, alarms, imports and deployments, and of the formats of records.
 
 use std::time::Duration;
 

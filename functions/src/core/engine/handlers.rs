@@ -52,7 +52,7 @@ impl Engine {
         handlers.iter().flat_map(|(name, versions)| versions.keys().map(|version| (name.clone(), *version))).collect()
     }
 
-    /// The same for a heartbeat, with the built-in function that older workers lack.
+    /// The same for a heartbeat, with the built-in function.
     pub(super) fn announced(&self) -> Vec<(String, u32)> {
         let mut served = self.served();
         served.extend([DEAD_LETTER_VERSION, MESSAGES_VERSION].map(|version| (DEAD_LETTER.to_owned(), version)));

@@ -4,7 +4,6 @@ use std::collections::{BTreeMap, HashMap};
 
 use crate::core::calling::AFTER;
 use crate::core::record::{Beat, Id, Init, Phase, WorkerId, hash};
-use crate::core::triggers::dead_letter::DEAD_LETTER;
 
 /// A worker is dead once another has sent this many heartbeats since its last.
 const DEAD_AFTER: u32 = 5;
@@ -49,11 +48,6 @@ impl Workers {
 
     pub fn count(&self) -> usize {
         self.0.len()
-    }
-
-    /// Whether a worker lacks this version of the built-in function, which stands for its release.
-    pub fn has_one_without(&self, version: u32) -> bool {
-        self.0.values().any(|worker| !worker.serves(DEAD_LETTER, version))
     }
 
     pub fn first(&self) -> Option<WorkerId> {

@@ -6,9 +6,8 @@ use super::rig::Do::{Consult, Die, Else, First, Join, Post, Promise, Receive, Re
 use super::rig::{Checked, Rig, holds, same, scripted, seq};
 use crate::core::engine::Timing;
 use crate::core::messages::RECEIPTS;
-use crate::core::record::{Beat, Entry, Event, Id, Phase, WorkerId};
+use crate::core::record::{Entry, Event, Id};
 use crate::core::sim::{TIMING, World};
-use crate::core::triggers::dead_letter::{DEAD_LETTER, DEAD_LETTER_VERSION};
 use crate::planted::Bug;
 use crate::{CallError, Recipient};
 
@@ -168,31 +167,7 @@ fn a_full_inbox_refuses_messages_until_one_is_taken() {
 }
 
 #[test]
-fn no_message_is_sent_while_an_older_worker_runs() {
-    scripted(&[], |rig| {
-        let id = rig.start(None, Receive('a'))?;
-        let beat = Beat {
-            worker: WorkerId(u128::MAX),
-            nth: 1,
-            alone: false,
-            serves: vec![(DEAD_LETTER.to_owned(), DEAD_LETTER_VERSION)],
-            floor: 0,
-            waits: Vec::new(),
-            phase: Phase::Serving,
-            usage: Vec::new(),
-        };
-        let entries = [Entry { at: 0, id: Id(0), event: Event::Beat(beat) }];
-        let client = rig.client.clone();
-        rig.ask_of(client, async move |engine| engine.append(&entries, None, false).await.is_ok())?;
-        same(send(rig, id, 1, None).is_err_and(|why| why.contains("cannot read messages")), true)?;
-        rig.advance(4000);
-        send(rig, id, 2, None)?;
-        rig.ends(id, &[2])
-    });
-}
-
-#[test]
-fn the_pins_of_a_call_with_messages_are_refused_by_older_workers() {
+fn the_pins_of_a_call_with_messages_have_the_format_of_messages() {
     scripted(&[], |rig| {
         let with = rig.start(None, Promise)?;
         let without = rig.start(None, Promise)?;

@@ -19,7 +19,6 @@ use super::merge::{Partition, merge};
 use super::positions::{Position, Positions};
 use super::round::Round;
 use crate::core::calling::{CallError, NewCall};
-use crate::core::index::Index;
 use crate::core::trace::Trace;
 
 /// How often a consumer of a topic looks for new partitions.
@@ -67,7 +66,6 @@ pub(super) async fn run(trigger: &mut Trigger<Consumer>) -> Result<!, Halt> {
         pending: None,
         skip: None,
     };
-    task.check_workers()?;
     task.attach((0..partitions).collect()).await?;
     loop {
         match task.next_event(&*source).await? {
@@ -151,13 +149,6 @@ struct Task<'a> {
 }
 
 impl Task<'_> {
-    fn check_workers(&self) -> Result<(), Halt> {
-        if self.consumer.dead_letter.is_some() && self.trigger.triggers.engine.with_index(Index::has_older_workers) {
-            return Err(Halt::Problem("a worker of an older release writes no dead letters: upgrade it".to_owned()));
-        }
-        Ok(())
-    }
-
     async fn commit(&mut self, calls: Vec<NewCall>) -> Result<(), Halt> {
         let checkpoint = self.positions.take_checkpoint(&self.trigger.triggers.engine)?;
         self.trigger.commit_with(self.positions.progress.clone(), checkpoint, calls).await
@@ -324,7 +315,6 @@ impl Task<'_> {
     /// Starts the calls for this record, and for as many of the records that have already arrived as fit.
     async fn start_round(&mut self, partition: u32, number: SeqNum, record: Record) -> Result<(), Halt> {
         let capacity = self.capacity().await;
-        self.check_workers()?;
         let mut round = Round::new(&self.name, &self.consumer, capacity);
         let mut arrived = Some(Ok(Event::Source(partition, SourceEvent::Record(number, record))));
         while let Some(Ok(Event::Source(partition, event))) = &arrived {

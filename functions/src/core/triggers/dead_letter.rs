@@ -21,10 +21,10 @@ use crate::core::record::{Answer, Caller, Entry, Event, Id, Init, Signature, pre
 use crate::core::request::MAX_APPENDED;
 use crate::{Ctx, Error};
 
-/// The built-in function, and its version. A worker that serves it also reads records of format 4.
+/// The built-in function, and its version.
 pub(crate) const DEAD_LETTER: &str = "flexlog.dead-letter";
 pub(crate) const DEAD_LETTER_VERSION: u32 = 1;
-/// No call has this version. A worker announces it to say that it reads records of format 5.
+/// No call has this version. Workers of the previous release send no messages while one does not announce it.
 pub(crate) const MESSAGES_VERSION: u32 = 2;
 /// About 50 s with the default pauses.
 const DEFAULT_ATTEMPTS: u32 = 10;

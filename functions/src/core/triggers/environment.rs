@@ -38,7 +38,7 @@ pub(crate) trait Environment: Send + Sync + 'static {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct SourceId {
     pub color: Color,
-    /// The low bits of the cluster's id, since each round rewrites them. Positions saved by 0.1.1 have none.
+    /// The low bits of the cluster's id, since each round rewrites them. A saved position may have none.
     pub cluster: Option<u32>,
 }
 

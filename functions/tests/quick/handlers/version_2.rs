@@ -262,11 +262,9 @@ async fn only_a_crash_at_a_handler_makes_a_dead_letter() {
     let served = start(|worker| worker.deployment(&mock.url()).on(APPEND, append)).await;
     let consumer = Consumer::named("orders", "run").dead_letter("dead");
     served.functions.set_consumer("orders", consumer).await.unwrap();
-    let lacks_version = "the call began on version 1, but this URL now serves version 2";
     let mut expected = (0, 0);
     for (stuck, is_dead_letter) in [
         (json!({ "message": "no such version", "crashed": false }), false),
-        (json!({ "message": lacks_version }), false),
         (json!({ "message": "TypeError", "crashed": true }), true),
         (json!({ "message": "TypeError" }), true),
     ] {

@@ -2,15 +2,12 @@
 
 use std::process::Command;
 
-use axum::http::StatusCode;
-use axum::routing::{any, post};
-use axum::{Json, Router};
 use flexlog_functions::{Ctx, Fun, Table};
 use flexlog_testkit::program;
 use serde_json::{Value, json};
 
 use crate::handlers::mock::version_1;
-use crate::served::{assert_has, command, start, three_calls};
+use crate::served::{assert_has, start, three_calls};
 use crate::support::{Server, ask};
 
 const COMMAND: &str = "flexlog-functions";
@@ -57,25 +54,6 @@ async fn the_command_shows_and_repairs_calls() {
     assert_has(&served.command(&["cancel", &"0".repeat(32)], 1), &["there is no call"]);
     assert_has(&served.command(&["signal", &"0".repeat(32), "go"], 1), &["there is no call"]);
     assert_eq!(served.command(&["ls"], 0), "");
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn the_command_asks_to_upgrade_an_older_worker() {
-    let refuse =
-        |why: &'static str| any(move || async move { (StatusCode::BAD_REQUEST, Json(json!({ "error": why }))) });
-    let routes: Router = Router::new()
-        .route("/_/check", post(|| async { StatusCode::OK }))
-        .route("/_/calls", refuse("state: unknown field `state`, expected one of `stuck`, `function`, `limit`"))
-        .route("/_/calls/{id}", refuse("unknown variant `rerun`, expected one of `cancel`, `kill`, `retry`"))
-        .route("/_/consumers/{name}", refuse("topic: unknown field `topic`, expected one of `color`, `function`"));
-    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let address = listener.local_addr().unwrap().to_string();
-    tokio::spawn(async { axum::serve(listener, routes).await });
-    let needs = |words: &[&str], feature: &str| assert_has(&command(&address, words, &[], 1), &[feature, "upgrade"]);
-    needs(&["signal", "order/7", "go"], "`signal`");
-    needs(&["ls", "--state", "failing"], "--state");
-    needs(&["rerun", &"0".repeat(32)], "`rerun`");
-    needs(&["consumer", "set", "c", "--topic", "orders", "--function", "f"], "--topic");
 }
 
 #[tokio::test(flavor = "multi_thread")]

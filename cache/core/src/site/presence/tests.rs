@@ -6,7 +6,8 @@ use crate::presence::MAX_STATE_BYTES;
 const WATCHER: SessionId = SessionId(u64::MAX);
 
 fn enter(site: &mut Presences, session: SessionId, owner: Owner, name: &str, state: Option<Json>) {
-    site.connect(0, session, owner, session != WATCHER);
+    // The lease of the watcher outlasts every test.
+    site.connect(if session == WATCHER { Millis::MAX / 2 } else { 0 }, session, owner);
     site.join((session, 0), &name.try_into().unwrap()).unwrap();
     site.set((session, 0), state);
 }

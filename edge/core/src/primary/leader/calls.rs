@@ -9,7 +9,7 @@ use super::{Leader, ReadVerdict, Requester, Unproven};
 use crate::admin::AdminCall;
 use crate::call::{Exec, Input, Reply};
 use crate::data::{Key, Place, Versions, Writes};
-use crate::http::{self, HttpRequest};
+use crate::deployment;
 use crate::listing::Scan;
 use crate::message::{Call, Then, Verdict};
 use crate::primary::host::{Connection, Notice, RunId};
@@ -18,7 +18,6 @@ use crate::record::{Body, Commit, Intent};
 use crate::reserved::{DATE, IMPORT, lock_key};
 use crate::run::{Outcome, Snapshot, Stop};
 use crate::view::View;
-use crate::{deployment, idempotency};
 
 /// The number of runs after which a call claims all keys, so that the next one commits.
 const MAX_RUNS: u32 = 4;
@@ -56,20 +55,6 @@ impl Entry {
     }
 }
 
-/// An edge of format 1 looks up only the reply to the very same bytes, and does not check the caller. So its run of a
-/// call with an idempotency key is never valid, and the primary runs the call by the current rules.
-fn upgrade_idempotency(call: &mut Call) {
-    if let Some(reply_key) = call.input.once.clone()
-        && let Some(input) = http::with_unknown_origin(&call.input)
-        && let Some(request) = HttpRequest::parse(&call.input.bytes)
-    {
-        let mut keys = call.then.keys();
-        keys.extend([reply_key, idempotency::index_key(&input.function, &request)]);
-        call.then = Then::Unknown(keys);
-        call.input = input;
-    }
-}
-
 /// Whether a read, of a key or of a range, includes one of the locked keys.
 fn reads_locked(read: &str, locked: &OrdSet<Key>) -> bool {
     match Scan::from_key(read) {
@@ -79,7 +64,7 @@ fn reads_locked(read: &str, locked: &OrdSet<Key>) -> bool {
 }
 
 impl Leader<'_> {
-    pub(super) fn on_call(&mut self, from: Option<Connection>, mut call: Call) {
+    pub(super) fn on_call(&mut self, from: Option<Connection>, call: Call) {
         let exec = call.exec;
         let requester = from.map(|connection| Requester { connection, copy: call.copy });
         if let Some(entry) = self.calls.get_mut(&exec) {
@@ -102,7 +87,6 @@ impl Leader<'_> {
             // The leader's own calls are bounded, and may free space in the domain.
             Verdict::Busy
         } else {
-            upgrade_idempotency(&mut call);
             let Call { input, reads, then, .. } = call;
             let is_global = AdminCall::is_snapshot(&input);
             let claim = Claim { reads: reads.keys().cloned().collect(), writes: then.keys(), is_global };
@@ -157,10 +141,7 @@ impl Leader<'_> {
             if outcome.reply().is_some() && view.has_versions(&outcome.versions()) {
                 return self.commit_run(exec, outcome);
             }
-        } else if view.has_versions(&entry.reads)
-            && (!is_full || entry.claim.writes.is_empty())
-            && !idempotency::has_ignored_callers(&entry.input, &entry.reads, view.data)
-        {
+        } else if view.has_versions(&entry.reads) && (!is_full || entry.claim.writes.is_empty()) {
             match &mut entry.then {
                 Then::Keys(keys) if keys.is_empty() => return self.decide(exec, Writes::new()),
                 Then::Keys(keys) => {

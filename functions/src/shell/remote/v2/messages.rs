@@ -132,30 +132,10 @@ pub(super) struct Stuck {
     crashed: Option<bool>,
 }
 
-/// The SDKs up to 0.1.2 do not say whether the function has crashed. Their messages for the faults of a deployment or
-/// a replay have one of these parts.
-const FAULTS_OF_RELEASED_SDKS: [&str; 15] = [
-    "handler has no function ",
-    "but this URL now serves version ",
-    "but the handler has version ",
-    "or retry the call on another version",
-    "the handler refuses the request: ",
-    "check the worker's version",
-    "check that the SDK is as new as the worker",
-    "check that no proxy changes its body",
-    "signals need a newer worker",
-    "cannot be resolved: ",
-    "but the code no longer makes it there",
-    "in a replay, so ",
-    "would get the first choice's result",
-    "would change in a replay",
-    "--answer JSON",
-];
-
 impl Stuck {
     /// Whether the cause is the function's own code, or its input.
     pub fn has_crashed(&self) -> bool {
-        self.crashed.unwrap_or_else(|| !FAULTS_OF_RELEASED_SDKS.iter().any(|part| self.message.contains(part)))
+        self.crashed.unwrap_or(true)
     }
 }
 
@@ -453,23 +433,6 @@ mod tests {
         let delivery = Delivery { position: 0, answer: Ok("1".to_owned()), now: 0, is_cancellation: false };
         assert_eq!(answer(&delivery, "a"), r#"{"answer":{"op":0,"now":0,"memo":"a","done":1}}"#);
         assert!(is_repeated(r#"{"effect":{"op":0,"memo":"a"}}"#, r#"{"effect":{"op":0,"memo":"b"}}"#));
-    }
-
-    #[test]
-    fn only_a_fault_of_the_function_is_a_crash() {
-        let has_crashed = |stuck: Value| serde_json::from_value::<Stuck>(stuck).unwrap().has_crashed();
-        for (message, expected) in [
-            ("the function threw TypeError: x is null. To fail on purpose, throw a Failure", true),
-            ("KeyError: 'amount' (in place, shop.py:7)", true),
-            ("the schedule or consumer does not fit the function: expected a list", true),
-            ("this handler has no function 'f': serve the code that was deployed at this URL", false),
-            ("the call began on version 1, but this URL now serves version 2: serve the old code here", false),
-            ("the call needs version 1 of 'f', but the handler has version 2. Serve the call's code", false),
-            ("the effects 'a' have their code in another order in a replay, so they would get each other's", false),
-        ] {
-            assert_eq!(has_crashed(serde_json::json!({ "message": message })), expected, "{message}");
-            assert_eq!(has_crashed(serde_json::json!({ "message": message, "crashed": !expected })), !expected);
-        }
     }
 
     #[test]
