@@ -14,7 +14,6 @@ use flexlog_protocol::quota::{INLINE_DIGEST_PREFIX, producer_of_state};
 use flexlog_protocol::transaction::{producer_of_hold, remove_hold};
 use flexlog_protocol::transfer::{ColorImage, Command, Finish, Phase, PhaseChange, Placement, Scope, TagState};
 use flexlog_protocol::{Epoch, Position, Record, SeqNum, ShardId, Tag};
-use flexlog_tree_config::features::Feature;
 use futures::future::try_join_all;
 
 pub(crate) use self::removals::epoch_extents;
@@ -46,8 +45,6 @@ pub struct Import {
     pending_bytes: usize,
     /// Pushed tags that the source has released, and that still have a slot here.
     released: BTreeSet<Tag>,
-    /// Whether the cluster is known to support released tags.
-    may_release: bool,
     /// Holes of the source that are known to have no record here.
     excluded: NumberSet,
     /// The edges of the source's removed extents that are still to be imported, ascending.
@@ -97,7 +94,6 @@ impl Import {
             pending: VecDeque::new(),
             pending_bytes: 0,
             released: BTreeSet::new(),
-            may_release: false,
             excluded,
             edges: VecDeque::new(),
             stand_ins: VecDeque::new(),
@@ -167,29 +163,12 @@ impl Import {
         for (number, record) in &records {
             self.released.extend(record.tags().iter().filter(|tag| is_released(source, tag, *number)).cloned());
         }
-        if !self.released.is_empty() {
-            self.require_finalized().await?;
-        }
         self.push_with_edges(records).await?;
         if self.released.len() >= Command::MAX_TAGS * TAG_COMMANDS {
             self.flush().await?;
             let released = std::mem::take(&mut self.released).into_iter();
             let changes: Vec<_> = released.map(|tag| TagState { tag, last: None, trim: None }).collect();
             self.set_tags(shard, &changes).await?;
-        }
-        Ok(())
-    }
-
-    /// Fails unless the cluster supports released tags.
-    async fn require_finalized(&mut self) -> Result<(), Error> {
-        if !self.may_release {
-            if !self.cluster.is_finalized_for(Feature::TagRelease).await? {
-                return Err(Error::Impossible(format!(
-                    "'{}' has released tags: run `flexlog cluster finalize` first",
-                    self.info.name
-                )));
-            }
-            self.may_release = true;
         }
         Ok(())
     }
@@ -216,8 +195,7 @@ impl Import {
     /// or forgotten tags.
     ///
     /// # Errors
-    /// A request failed; [`Error::Impossible`] if the new color is wide and `source` has trimmed tags, or if it has
-    /// released tags and the cluster is not finalized.
+    /// A request failed; [`Error::Impossible`] if the new color is wide and `source` has trimmed tags.
     pub async fn copy_tags(&mut self, source: &ColorImage) -> Result<(), Error> {
         self.flush().await?;
         let color = self.info.color;
@@ -228,11 +206,7 @@ impl Import {
         let own = Snapshot::take(&self.cluster, &[shard], Scope::Color(color), false).await?;
         let tags = own.parts(color).next().map(|(_, image)| image.tags.as_slice()).unwrap_or_default();
         let changes = difference(tags, &source.tags);
-        let has_released = last_released(source, tags).is_some();
         drop(own);
-        if has_released {
-            self.require_finalized().await?;
-        }
         self.released.clear();
         self.set_tags(shard, &changes).await
     }
@@ -310,7 +284,7 @@ impl Import {
 }
 
 /// Whether the record at `number` is visible under `tag`, although the tag has given up its slot.
-pub(crate) fn is_released(image: &ColorImage, tag: &Tag, number: SeqNum) -> bool {
+fn is_released(image: &ColorImage, tag: &Tag, number: SeqNum) -> bool {
     // Its slot follows that of its producer's own tag.
     if producer_of_state(tag.as_bytes()).is_some() {
         return false;
@@ -318,11 +292,6 @@ pub(crate) fn is_released(image: &ColorImage, tag: &Tag, number: SeqNum) -> bool
     let state = image.tags.binary_search_by(|state| state.tag.cmp(tag)).ok().map(|at| &image.tags[at]);
     let had_slot = !image.color.is_wide() && !tag.as_bytes().starts_with(INLINE_DIGEST_PREFIX.as_bytes());
     had_slot && Some(number) > image.trim && state.is_none_or(|state| state.last.is_none() && Some(number) > state.trim)
-}
-
-/// The highest last number among those of `tags` that `image` has released.
-pub(crate) fn last_released(image: &ColorImage, tags: &[TagState]) -> Option<SeqNum> {
-    tags.iter().filter_map(|state| state.last.filter(|last| is_released(image, &state.tag, *last))).max()
 }
 
 /// The changes that turn `own` into `wanted`; both are sorted. A trim that only `own` has is below the color's trim

@@ -7,9 +7,8 @@
 //!           | the section of headers, if any | tags 1 | each: length 1, tag | length 4 | payload
 //! ```
 //!
-//! An object has format 2 if it has or refers to labels, headers or more than eight tags, and otherwise format 1.
-//! A manifest whose records have released tags has format 3, and one with a compacted color format 4. An object
-//! that has or refers to a [compressed](super::compressed) chunk has format 5.
+//! Objects are written in format 5, with [compressed](super::compressed) chunks. Formats 1 to 4 have the same layout
+//! with fewer kinds of content, and only uncompressed chunks, whose records are laid out as above.
 
 use bytes::{Buf, Bytes};
 use flexlog_protocol::checksum::crc32c;
@@ -20,25 +19,15 @@ use super::Error;
 use crate::snapshot::Records;
 
 const MAGIC: &[u8; 8] = b"FLEXBKUP";
-const FORMATS: Versions = Versions::new(1, COMPRESSED);
-pub(super) const EXTENDED: u32 = 2;
-pub(super) const WITH_RELEASED_TAGS: u32 = 3;
-pub(super) const WITH_PACKED_HOLES: u32 = 4;
-pub(super) const COMPRESSED: u32 = 5;
+const FORMAT: u32 = 5;
+const FORMATS: Versions = Versions::new(1, FORMAT);
 /// The sizes of an object's header and trailer.
 pub(super) const HEAD: usize = MAGIC.len() + 4;
 pub(super) const TAIL: usize = 4;
 
 /// Starts an object with its header.
 pub(super) fn begin() -> Vec<u8> {
-    [&MAGIC[..], &FORMATS.oldest.to_le_bytes()].concat()
-}
-
-/// Raises the format of an object that was begun, so that an older release refuses it.
-pub(super) fn raise(object: &mut [u8], format: u32) {
-    let field = &mut object[MAGIC.len()..HEAD];
-    let highest = format.max((&*field).get_u32_le());
-    field.copy_from_slice(&highest.to_le_bytes());
+    [&MAGIC[..], &FORMAT.to_le_bytes()].concat()
 }
 
 pub(super) fn seal(mut object: Vec<u8>) -> Vec<u8> {
@@ -59,17 +48,6 @@ pub(super) fn open(address: &str, object: &Bytes) -> Result<Bytes, Error> {
     Ok(object.slice_ref(rest))
 }
 
-/// Encodes a chunk without compression.
-pub(super) fn encode(records: &Records) -> Vec<u8> {
-    let mut chunk = Vec::new();
-    for (number, record) in records {
-        chunk.extend(number.to_raw().to_le_bytes());
-        chunk.extend(record.full_crc().to_le_bytes());
-        put_fields(&mut chunk, record);
-    }
-    chunk
-}
-
 /// Writes the part of a record that follows its checksum.
 pub(super) fn put_fields(into: &mut Vec<u8>, record: &Record) {
     into.push(record.attributes().encoded_len() as u8);
@@ -84,7 +62,7 @@ pub(super) fn put_fields(into: &mut Vec<u8>, record: &Record) {
     into.extend_from_slice(record.payload());
 }
 
-/// Decodes a chunk. Returns `None` unless each record matches its writer's checksum.
+/// Decodes an uncompressed chunk. Returns `None` unless each record matches its writer's checksum.
 pub(super) fn records(mut chunk: Bytes) -> Option<Records> {
     let mut records = Records::new();
     while !chunk.is_empty() {

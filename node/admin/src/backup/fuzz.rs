@@ -9,6 +9,7 @@ use flexlog_protocol::{ClusterId, Color};
 
 use super::manifest::{Chunk, Entry, Manifest, Pack, Summary};
 use super::{compressed, format};
+use crate::snapshot::Records;
 
 fn decode(object: Vec<u8>) -> Option<Manifest> {
     Manifest::from_body(format::open("manifest", &object.into()).ok()?)
@@ -28,18 +29,9 @@ pub fn manifest_seeds() -> Vec<Vec<u8>> {
     let summary =
         Summary { id: 1, cluster, time_ms: 2, is_whole: true, colors: 1, bytes: 9, new_records: 3, new_bytes: 9 };
     let pack = Pack(1, 2, 0);
-    let chunk = Chunk {
-        pack,
-        offset: 12,
-        len: 9,
-        crc: 0,
-        records: 3,
-        last: number(5),
-        last_crc: 0,
-        is_extended: true,
-        is_compressed: true,
-    };
-    let mut entry = Entry { name: "orders".into(), chunks: vec![chunk], released_upto: Some(1), ..Entry::default() };
+    let chunk =
+        Chunk { pack, offset: 12, len: 9, crc: 0, records: 3, last: number(5), last_crc: 0, is_compressed: true };
+    let mut entry = Entry { name: "orders".into(), chunks: vec![chunk], ..Entry::default() };
     entry.labels.insert("key".into(), "value".into());
     let run = number(2)..number(4);
     entry.lost_records.insert(run.clone());
@@ -53,14 +45,24 @@ pub fn manifest_seeds() -> Vec<Vec<u8>> {
     [entry, compacted].map(|entry| Manifest::new(summary.clone(), vec![entry]).to_object().unwrap()).into()
 }
 
+fn uncompressed(records: &Records) -> Vec<u8> {
+    let mut chunk = Vec::new();
+    for (number, record) in records {
+        chunk.extend(number.to_raw().to_le_bytes());
+        chunk.extend(record.full_crc().to_le_bytes());
+        format::put_fields(&mut chunk, record);
+    }
+    chunk
+}
+
 pub fn chunk(input: &[u8]) -> Option<()> {
     let records = format::records(Bytes::copy_from_slice(input))?;
-    assert_eq!(format::records(format::encode(&records).into()), Some(records));
+    assert_eq!(format::records(uncompressed(&records).into()), Some(records));
     Some(())
 }
 
 pub fn chunk_seeds() -> Vec<Vec<u8>> {
-    vec![format::encode(&numbered_records())]
+    vec![uncompressed(&numbered_records())]
 }
 
 /// Also takes the input for a chunk's content, since few mutations survive decompression.

@@ -51,7 +51,6 @@ pub(super) struct Manifest {
     pub lost: Losses,
 }
 
-/// Earlier releases read this as a [`Summary`], and ignore the rest.
 #[derive(Serialize, Deserialize)]
 struct Header {
     #[serde(flatten)]
@@ -79,9 +78,6 @@ pub(super) struct Entry {
     pub settled: SeqNum,
     /// Ascending. They may contain records that the image marks as trimmed or void, and removed ones.
     pub chunks: Vec<Chunk>,
-    /// The highest raw number that was found with a released tag, until it is trimmed.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub released_upto: Option<u64>,
     #[serde(skip)]
     pub image: ColorImage,
     #[serde(skip)]
@@ -113,10 +109,8 @@ pub(super) struct Chunk {
     pub last: SeqNum,
     /// That record's checksum.
     pub last_crc: u32,
-    /// Whether one of its records has headers or more than eight tags.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub is_extended: bool,
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    /// `false` in formats 1 to 4, and for some chunks of format 5.
+    #[serde(default)]
     pub is_compressed: bool,
 }
 
@@ -124,15 +118,6 @@ impl Chunk {
     /// Whether its pack is among `packs`, with a sufficient length.
     pub fn is_in(&self, packs: &BTreeMap<Pack, u64>) -> bool {
         packs.get(&self.pack).is_some_and(|len| *len >= self.range().end + format::TAIL as u64)
-    }
-
-    /// The format that an object needs to have it, or to refer to it.
-    pub fn format(&self) -> u32 {
-        match self {
-            Self { is_compressed: true, .. } => format::COMPRESSED,
-            Self { is_extended: true, .. } => format::EXTENDED,
-            _ => 1,
-        }
     }
 
     pub fn range(&self) -> Range<u64> {
@@ -169,20 +154,6 @@ impl Manifest {
         let mut object = format::begin();
         let compacted = self.entries.iter().filter(|entry| !entry.compacted.extents.is_empty());
         let packed = PackedHoles(compacted.map(|entry| (entry.image.color, entry.compacted.clone())).collect());
-        if !packed.0.is_empty() {
-            format::raise(&mut object, format::WITH_PACKED_HOLES);
-        }
-        for entry in &self.entries {
-            if entry.released_upto.is_some() {
-                format::raise(&mut object, format::WITH_RELEASED_TAGS);
-            }
-            if !entry.labels.is_empty() {
-                format::raise(&mut object, format::EXTENDED);
-            }
-            for chunk in &entry.chunks {
-                format::raise(&mut object, chunk.format());
-            }
-        }
         object.extend(u32::try_from(json.len()).map_err(|_| too_large())?.to_le_bytes());
         object.extend(json);
         object.extend(packed.image_prefix());
@@ -225,31 +196,5 @@ mod raw {
 
     pub fn deserialize<'de, D: serde::Deserializer<'de>>(from: D) -> Result<SeqNum, D::Error> {
         u64::deserialize(from).map(SeqNum::from_raw)
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_manifest_has_the_lowest_format_that_its_entries_allow() {
-        let cluster = ClusterId::default();
-        let summary =
-            Summary { id: 1, cluster, time_ms: 0, is_whole: true, colors: 1, bytes: 0, new_records: 0, new_bytes: 0 };
-        let format = |entry: &Entry| Manifest::new(summary.clone(), vec![entry.clone()]).to_object().unwrap()[8];
-        let chunk = r#"{"pack":[1,2,3],"offset":12,"len":0,"crc":0,"last":0,"last_crc":0}"#;
-        let mut entry = Entry { chunks: vec![serde_json::from_str(chunk).unwrap()], ..Entry::default() };
-        let run = SeqNum::from_raw(1)..SeqNum::from_raw(2);
-        entry.lost_records.insert(run.clone());
-        assert_eq!(format(&entry), 1);
-        entry.chunks[0].is_extended = true;
-        assert_eq!(format(&entry), 2);
-        entry.released_upto = Some(1);
-        assert_eq!(format(&entry), 3);
-        entry.compacted.extents.insert(run);
-        assert_eq!(format(&entry), 4);
-        entry.chunks[0].is_compressed = true;
-        assert_eq!(format(&entry), 5);
     }
 }

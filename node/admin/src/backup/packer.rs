@@ -23,12 +23,8 @@ pub(super) struct Piece {
     pub records: u64,
     pub last: SeqNum,
     pub last_crc: u32,
-    pub is_extended: bool,
-    pub is_compressed: bool,
     /// The lost records that were skipped since the preceding piece.
     pub lost: Ranges,
-    /// The raw number of its last record with a released tag.
-    pub released_upto: Option<u64>,
 }
 
 pub(super) struct Packer<'a> {
@@ -60,7 +56,7 @@ impl<'a> Packer<'a> {
 
     /// `entries` has all chunks that were returned before.
     pub async fn add(&mut self, piece: &Piece, entries: &BTreeMap<String, Entry>) -> Result<Chunk, Error> {
-        let &Piece { ref bytes, records, last, last_crc, is_extended, is_compressed, .. } = piece;
+        let &Piece { ref bytes, records, last, last_crc, .. } = piece;
         if self.object.len() + bytes.len() + format::TAIL >= PACK_BYTES {
             self.send(entries).await?;
         }
@@ -70,9 +66,7 @@ impl<'a> Packer<'a> {
         self.summary.new_records += records;
         self.summary.new_bytes += u64::from(len);
         let crc = crc32c(bytes);
-        let chunk = Chunk { pack: self.pack, offset, len, crc, records, last, last_crc, is_extended, is_compressed };
-        format::raise(&mut self.object, chunk.format());
-        Ok(chunk)
+        Ok(Chunk { pack: self.pack, offset, len, crc, records, last, last_crc, is_compressed: true })
     }
 
     /// Uploads the rest, and returns the summary with its counts.

@@ -15,7 +15,6 @@ use flexlog_protocol::topic::GROUPS_COLOR;
 use flexlog_protocol::transfer::Scope;
 use flexlog_protocol::{Color, Record, SeqNum};
 use flexlog_tree_config::access::composed;
-use flexlog_tree_config::features::Feature;
 use flexlog_tree_config::operations::{MAX_TRANSFERS, Reservation};
 use futures::{Stream, StreamExt, TryStreamExt, future, stream};
 use serde::de::DeserializeOwned;
@@ -393,7 +392,7 @@ impl Run<'_> {
         count: &Cell<u64>,
     ) -> Result<ColorInfo, Error> {
         let mut import = Import::begin(self.cluster, transfer).await?;
-        import.copy_removals(&entry.image, &self.removals(entry).await?).await?;
+        import.copy_removals(&entry.image, &removals(entry)).await?;
         let mut chunks = self.records(entry, import.next_number());
         while let Some(records) = chunks.try_next().await? {
             count.set(count.get() + records.iter().filter(|(number, _)| *number >= sent.get()).count() as u64);
@@ -409,23 +408,6 @@ impl Run<'_> {
         let finish = Control::Finish { to: transfer.to, attempt: transfer.attempt };
         retry_call(async || self.change::<()>(&finish).await).await?;
         Ok(info)
-    }
-
-    /// Lost records are imported as removed ones where possible, so that Kafka's offsets stay the same.
-    async fn removals(&self, entry: &Entry) -> Result<Compacted, Error> {
-        let mut removals = entry.compacted.clone();
-        let has_lost = !entry.lost_records.is_empty() && !entry.image.color.is_wide();
-        if has_lost && self.cluster.is_finalized_for(Feature::Compaction).await? {
-            // A lost range can span epochs, and so include numbers that never had a record.
-            for extent in epoch_extents(&entry.image, &entry.compacted) {
-                let runs = entry.lost_records.iter().map(|lost| lost.start.max(extent.start)..lost.end.min(extent.end));
-                for run in runs.filter(is_run) {
-                    removals.holes.insert(run.clone());
-                    removals.extents.insert(run);
-                }
-            }
-        }
-        Ok(removals)
     }
 
     async fn set_retention(&self, entry: &Entry) -> Result<(), Error> {
@@ -476,4 +458,20 @@ impl Run<'_> {
         }
         Ok(next().await?.is_none())
     }
+}
+
+/// Lost records are imported as removed ones where possible, so that Kafka's offsets stay the same.
+fn removals(entry: &Entry) -> Compacted {
+    let mut removals = entry.compacted.clone();
+    if !entry.lost_records.is_empty() && !entry.image.color.is_wide() {
+        // A lost range can span epochs, and so include numbers that never had a record.
+        for extent in epoch_extents(&entry.image, &entry.compacted) {
+            let runs = entry.lost_records.iter().map(|lost| lost.start.max(extent.start)..lost.end.min(extent.end));
+            for run in runs.filter(is_run) {
+                removals.holes.insert(run.clone());
+                removals.extents.insert(run);
+            }
+        }
+    }
+    removals
 }

@@ -8,7 +8,6 @@ use flexlog_protocol::api::{cursors_of, functions_state_of};
 use flexlog_protocol::holes::Compacted;
 use flexlog_protocol::transfer::ColorImage;
 use flexlog_protocol::{Color, Labels, SeqNum};
-use flexlog_tree_config::features::Feature;
 use futures::{Stream, StreamExt, TryStreamExt, stream};
 use tokio::time::sleep;
 use uuid::Uuid;
@@ -18,11 +17,10 @@ use super::commit::commit;
 use super::lost::{self, Losses};
 use super::manifest::{Entry, Manifest, Pack, Summary};
 use super::packer::{Packer, Piece};
-use super::{Error, GIVE_UP_AFTER, LostRecords, RETRY_AFTER, Remarks, Repository, compressed, damage, format};
+use super::{Error, GIVE_UP_AFTER, LostRecords, RETRY_AFTER, Remarks, Repository, compressed, damage};
 use crate::Cluster;
 use crate::cluster::shards_of;
 use crate::cut::{Cut, CutColor, Gaps};
-use crate::import::{is_released, last_released};
 use crate::ranges::Ranges;
 use crate::snapshot::{ReadStart, Records, Snapshot, off_thread};
 
@@ -81,7 +79,7 @@ async fn back_up(
     wait: Option<Duration>,
     remark: Remarks<'_>,
 ) -> Result<Taken, Error> {
-    // Checked before the cut, which pauses appends and locks out earlier releases.
+    // Checked before the cut, which pauses appends.
     let mut names = Vec::new();
     for name in typed_names {
         let info = cluster.client().color_info(name).await?;
@@ -110,12 +108,10 @@ async fn back_up(
     };
     let packer = Packer::new(repository, mode, empty, Pack(id, Uuid::new_v4().as_u64_pair().1, base.next_pack));
     let entries = std::mem::take(&mut base.entries);
-    let compresses = cluster.is_finalized_for(Feature::CompressedBackups).await?;
     let mut run = Run {
         cluster,
         base: &base,
         wait,
-        compresses,
         remark,
         unreadable: BTreeSet::new(),
         unfinished: BTreeSet::new(),
@@ -158,7 +154,6 @@ struct Run<'a> {
     base: &'a Base,
     /// How long to wait for a shard before leaving it out. `None`: all are required.
     wait: Option<Duration>,
-    compresses: bool,
     remark: Remarks<'a>,
     /// The colors that are left out, because no replica served one of their records for `wait`.
     unreadable: BTreeSet<Color>,
@@ -177,7 +172,6 @@ struct Run<'a> {
 struct Wanted<'a> {
     name: &'a str,
     color: Color,
-    image: &'a ColorImage,
     settled: Range<SeqNum>,
 }
 
@@ -278,16 +272,11 @@ impl Run<'_> {
             let known = self.entries.remove(&info.name).filter(|_| is_continued);
             let compacted = cut.snapshot.compacted(info.color).clone();
             let known = known.and_then(|entry| unless_mostly_removed(entry, &compacted));
-            // Reused chunks are not read again, so the two images must show which of their tags were released.
-            let released_upto = known.as_ref().and_then(|entry| {
-                let earlier = entry.released_upto.map(SeqNum::from_raw).filter(|upto| Some(*upto) > image.trim);
-                earlier.max(last_released(image, &entry.image.tags)).map(SeqNum::to_raw)
-            });
             let Entry { settled: from, mut chunks, removed, lost_records, .. } = known.unwrap_or_default();
             chunks.retain(|chunk| chunk.last < from && Some(chunk.last) > image.trim);
             self.goals.entry(info.name.clone()).or_insert(image.end);
             let settled = from..from.max(settled(&cut.snapshot, image));
-            wanted.push(Wanted { name: &info.name, color: info.color, image, settled });
+            wanted.push(Wanted { name: &info.name, color: info.color, settled });
             let entry = Entry {
                 name: info.name.clone(),
                 owner: info.owner.clone(),
@@ -297,7 +286,6 @@ impl Run<'_> {
                 labels,
                 settled: from,
                 chunks,
-                released_upto,
                 image: image.clone(),
                 compacted,
                 removed,
@@ -305,10 +293,9 @@ impl Run<'_> {
             };
             self.entries.insert(info.name.clone(), entry);
         }
-        let compresses = self.compresses;
         let mut pieces = stream::iter(&wanted)
             .map(|wanted| {
-                let read = |numbers| pieces(&cut.snapshot, wanted.color, wanted.image, numbers, compresses);
+                let read = |numbers| pieces(&cut.snapshot, wanted.color, numbers);
                 let both = read(wanted.settled.clone()).chain(read(wanted.settled.end..SeqNum::MAX));
                 Box::pin(both.map_ok(move |piece| (wanted, piece)))
             })
@@ -325,7 +312,6 @@ impl Run<'_> {
             let chunk = self.packer.add(&piece, &self.entries).await?;
             if let Some(entry) = self.entries.get_mut(wanted.name) {
                 entry.chunks.push(chunk);
-                entry.released_upto = entry.released_upto.max(piece.released_upto);
                 let before = std::mem::replace(&mut entry.settled, wanted.settled.end.min(chunk.last.above()));
                 self.steps += u64::from(before < entry.settled && Some(&before) < self.goals.get(wanted.name));
             }
@@ -389,13 +375,7 @@ fn settled(snapshot: &Snapshot, image: &ColorImage) -> SeqNum {
 }
 
 /// Reads and encodes `numbers`. The last piece may have only lost records.
-fn pieces(
-    snapshot: &Snapshot,
-    color: Color,
-    image: &ColorImage,
-    numbers: Range<SeqNum>,
-    compresses: bool,
-) -> impl Stream<Item = Result<Piece, Error>> {
+fn pieces(snapshot: &Snapshot, color: Color, numbers: Range<SeqNum>) -> impl Stream<Item = Result<Piece, Error>> {
     let start = (snapshot.read(color, numbers.start, numbers.end), Records::new().into_iter());
     stream::try_unfold(start, move |(mut reader, mut batch)| async move {
         let mut piece = Piece::default();
@@ -409,24 +389,16 @@ fn pieces(
             bytes += record.encoded_len();
             piece.records += 1;
             piece.last = number;
-            piece.is_extended |= record.is_extended();
             piece.last_crc = record.full_crc();
-            if record.tags().iter().any(|tag| is_released(image, tag, number)) {
-                piece.released_upto = Some(number.to_raw());
-            }
             records.push((number, record));
         }
         if records.is_empty() && piece.lost.is_empty() {
             return Ok(None);
         }
-        let encode = move || {
-            let compressed = if compresses { compressed::encode(&records).filter(|it| it.len() < bytes) } else { None };
-            Piece {
-                is_compressed: compressed.is_some(),
-                bytes: compressed.unwrap_or_else(|| format::encode(&records)),
-                ..piece
-            }
-        };
-        Ok(Some((off_thread(encode).await?, (reader, batch))))
+        let encoded = off_thread(move || compressed::encode(&records)).await?;
+        piece.bytes = encoded.ok_or_else(|| {
+            Error::Impossible(format!("cannot compress the records of the color with id {color}: report this as a bug"))
+        })?;
+        Ok(Some((piece, (reader, batch))))
     })
 }

@@ -111,25 +111,12 @@ async fn they_outlast_the_archive_and_its_compaction() {
     assert_kept(&start(), &written, "from compacted files").await;
 }
 
-/// The formats of the objects below `kind`, in the order of their names.
-fn formats(backups: &Path, kind: &str) -> Vec<u8> {
-    let mut paths = Vec::from_iter(fs::read_dir(backups.join(kind)).unwrap().map(|entry| entry.unwrap().path()));
-    paths.sort();
-    paths.iter().filter(|path| path.extension().is_none()).map(|path| fs::read(path).unwrap()[8]).collect()
-}
-
 #[tokio::test]
-async fn they_outlast_a_move_and_a_backup_whose_format_rises_only_as_needed() {
+async fn they_outlast_a_move_and_a_backup() {
     let Some(folder) = folder(On::Tmpfs) else { return };
     let backups = folder.path().join("backups");
     let destination = backups.to_str().unwrap();
     let old = start(&folder.path().join("old"), "2");
-    old.run_with(&["append", "plain"], b"line\n");
-    old.run(&["backup", destination]);
-    old.run(&["color", "labels", "plain", "--set", "a=b"]);
-    old.run(&["backup", destination]);
-    old.run(&["color", "labels", "plain", "--remove", "a"]);
-    old.run(&["backup", destination]);
     let client = connect(&old.address).await;
     let written = write(&client).await;
     let held = client.existing_color("kept").await.unwrap();
@@ -139,12 +126,8 @@ async fn they_outlast_a_move_and_a_backup_whose_format_rises_only_as_needed() {
 
     held.update_labels(Labels::clear).await.unwrap();
     old.run(&["backup", destination]);
-    // This one only refers to the records.
-    old.run(&["backup", destination]);
     held.update_labels(|current| *current = labels()).await.unwrap();
     old.run(&["backup", destination]);
-    // The records with headers are large enough to be compressed.
-    assert_eq!((formats(&backups, "backups"), formats(&backups, "packs")), (vec![1, 2, 1, 5, 5, 5], vec![1, 5]));
     let new = start(&folder.path().join("new"), "2");
     new.run(&["restore", destination]);
     assert_kept(&new, &written, "after a restore").await;

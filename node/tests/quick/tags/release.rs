@@ -32,12 +32,8 @@ async fn released_tags_keep_their_records_across_a_restart_and_a_restore() {
     assert!(log.release_tags(all.clone(), SeqNum::MAX).await.is_err());
     log.release_tags(all, upto).await.unwrap();
 
-    // These reuse the first backup's records.
+    // It reuses the first backup's records.
     server.run(&["backup", &backups]);
-    server.run(&["backup", &backups]);
-    let manifests = std::fs::read_dir(format!("{backups}/backups")).unwrap();
-    let formats: Vec<_> = manifests.map(|file| std::fs::read(file.unwrap().path()).unwrap()[8]).collect();
-    assert_eq!(formats, [5, 5, 5], "a new cluster's backups are compressed, so no command ignores released tags");
     server.terminate();
     for name in ["first", "restored"] {
         let server = Server::start(&folder.path().join(name));
