@@ -90,6 +90,10 @@ impl Nodes {
         Ok(nodes)
     }
 
+    pub(crate) fn is_other_release(&self) -> bool {
+        self.program.is_some()
+    }
+
     pub(crate) fn folder_of(&self, node: usize) -> PathBuf {
         self.folder.path().join(&self.endpoints[node].listen)
     }

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use clap::Args;
-use flexlog_client::Client;
+use flexlog_client::{Client, ColorInfo, NextOutcome, SeqNum};
 use flexlog_testkit::Endpoint;
 use flexlog_testkit::group::Group;
 use futures::future::try_join_all;
@@ -43,7 +43,7 @@ pub(crate) struct SizeArgs {
     /// The seconds in which the baseline and NATS must reach each size. They are measured where they stop.
     #[arg(long, default_value_t = 60)]
     peer_secs: u64,
-    /// Back all colors up at each size.
+    /// At each size, back all colors up, restore them into a new cluster, and compare the two.
     #[arg(long)]
     backup: bool,
     /// Also create this many colors at once in a new cluster, beside appends to existing ones.
@@ -267,11 +267,58 @@ async fn measure(args: &SizeArgs, nodes: &Nodes, colors: usize) -> Outcome<Row> 
         ("failover ms", failover),
     ];
     if args.backup {
-        let folder = folder_in(&args.tmpfs)?;
-        let target = folder.path().join("backup");
-        row.push(("backup ms", millis(async { operator.run(&["backup", utf8(&target)?]) }).await?.0));
+        drop(clients);
+        row.extend(back_up_and_restore(args, nodes).await?);
     }
     Ok(row)
+}
+
+/// The milliseconds of a command, and the processor milliseconds that the nodes take meanwhile.
+async fn time_command(nodes: &Nodes, command: &[&str]) -> Outcome<(f64, f64)> {
+    let before = cpu_s(nodes.group.pids())?;
+    let (elapsed, _) = millis(async { nodes.operator()?.run(command) }).await?;
+    Ok((elapsed, (cpu_s(nodes.group.pids())? - before) * 1e3))
+}
+
+/// Another release is only backed up: its restore may not cope with so many colors.
+async fn back_up_and_restore(args: &SizeArgs, nodes: &Nodes) -> Outcome<Row> {
+    let folder = folder_in(&args.tmpfs)?;
+    let target = folder.path().join("backup");
+    let (backup, backup_cpu) = time_command(nodes, &["backup", utf8(&target)?]).await?;
+    let mut row = vec![("backup ms", backup), ("backup processor ms", backup_cpu)];
+    if nodes.is_other_release() {
+        return Ok(row);
+    }
+    let new = launch(args, None)?;
+    let (restore, restore_cpu) = time_command(&new, &["restore", utf8(&target)?]).await?;
+    row.extend([("restore ms", restore), ("restore processor ms", restore_cpu), ("restore/backup", restore / backup)]);
+    compare(&connect(nodes).await?, &connect(&new).await?).await?;
+    Ok(row)
+}
+
+/// Fails unless both clusters have the same colors, with the same records under the same numbers.
+async fn compare(old: &Client, new: &Client) -> Outcome<()> {
+    let (saved, restored) = tokio::try_join!(old.colors(), new.colors())?;
+    if saved.len() != restored.len() {
+        return Err(format!("{} of {} colors were restored", restored.len(), saved.len()).into());
+    }
+    let records = async |client: &Client, info: &ColorInfo| {
+        let log = client.log(info)?;
+        let (mut records, mut from) = (Vec::new(), SeqNum::MIN);
+        while let NextOutcome::Record { number, record } = log.read_next(from).await? {
+            records.push((number, record.full_crc()));
+            from = number.above();
+        }
+        Outcome::Ok((info.name.clone(), records))
+    };
+    let compare_color = async |(): &mut (), nth: usize| {
+        let (before, after) = tokio::try_join!(records(old, &saved[nth]), records(new, &restored[nth]))?;
+        if before.1.is_empty() || before != after {
+            return Err(format!("{before:?} was restored as {after:?}").into());
+        }
+        Ok(())
+    };
+    in_flight([(); IN_FLIGHT], (&Cell::new(0), saved.len()), Duration::MAX, compare_color).await.map(drop)
 }
 
 #[expect(clippy::print_stderr, reason = "a peer's failure is a result, and ends only its part")]

@@ -204,7 +204,7 @@ struct ColorBytes {
 
 /// Encodes all of a state but its tags.
 fn without_tags(state: &State, is_journaled: bool, leaders: Vec<u64>) -> Vec<u8> {
-    let packed = state.colors.packed(|_| true);
+    let packed = state.colors.packed(..);
     let version = match (packed.0.is_empty(), is_journaled) {
         (true, false) => VERSION,
         (true, true) => JOURNALED_VERSION,

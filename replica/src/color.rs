@@ -7,7 +7,7 @@
 mod narrow;
 mod wide;
 
-use std::ops::Range;
+use std::ops::{Range, RangeBounds};
 use std::sync::Arc;
 
 use flexlog_protocol::holes::{Compacted, Deletions, MAX_PACKED_BYTES, NumberSet, PackedHoles, Presence, counted};
@@ -327,14 +327,12 @@ impl Colors {
     }
 
     /// The holes of the compacted colors among the wanted ones.
-    pub(crate) fn packed(&self, is_wanted: impl Fn(Color) -> bool) -> PackedHoles {
+    pub(crate) fn packed(&self, colors: impl RangeBounds<Color>) -> PackedHoles {
         let mut packed = PackedHoles::default();
         if self.packed_bytes > 0 {
-            for (color, state) in
-                self.iter().filter(|(color, state)| state.settled().is_compacted() && is_wanted(*color))
-            {
+            for (color, state) in self.all.range(colors).filter(|(_, state)| state.settled().is_compacted()) {
                 let Settled { holes, removed_extents, .. } = state.settled().clone();
-                packed.0.insert(color, Compacted { holes, extents: removed_extents });
+                packed.0.insert(*color, Compacted { holes, extents: removed_extents });
             }
         }
         packed

@@ -1,15 +1,14 @@
 //! The phases of colors that are imported, moved away or dropped. The leader validates each change; a member only
 //! records it.
 
-use std::collections::BTreeMap;
-
 use flexlog_protocol::transfer::{Phase, PhaseChange};
 use flexlog_protocol::{Color, Lsn};
+use imbl::OrdMap;
 
 /// The phase of each color that is being imported, moved away or dropped.
 #[derive(Debug, Default)]
 pub(crate) struct Phases {
-    committed: BTreeMap<Color, PhaseChange>,
+    committed: OrdMap<Color, PhaseChange>,
     /// The changes of uncommitted entries, in log order.
     uncommitted: Vec<(Lsn, PhaseChange)>,
 }
@@ -25,6 +24,11 @@ impl Phases {
     /// The committed changes, sorted by color.
     pub(crate) fn list(&self) -> Vec<PhaseChange> {
         self.committed.values().copied().collect()
+    }
+
+    /// The phases as of the commit. The copy shares their memory, so it takes constant time.
+    pub(crate) fn freeze(&self) -> Self {
+        Self { committed: self.committed.clone(), uncommitted: Vec::new() }
     }
 
     /// The phase of `color` as of the commit.

@@ -479,11 +479,7 @@ impl State {
 
     /// The packed holes for the store, which does not persist them.
     pub(crate) fn packed_holes(&self) -> impl Iterator<Item = Output> {
-        self.colors
-            .packed(|_| true)
-            .0
-            .into_iter()
-            .map(|(color, packed)| Output::Remove { color, numbers: packed.holes })
+        self.colors.packed(..).0.into_iter().map(|(color, packed)| Output::Remove { color, numbers: packed.holes })
     }
 
     /// The listed holes and the tag trims for the store, which does not persist them.

@@ -40,6 +40,9 @@ pub struct Transfer {
     pub attempt: u64,
     /// Why it failed, if it did. `from` must still be reopened.
     pub failure: Option<String>,
+    /// In a restore: the random number of its run, by which a repeated request is recognized.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub run: Option<u64>,
 }
 
 /// The settings of automatic load balancing.
@@ -164,9 +167,6 @@ fields! {
         moved_to, with_moved_to: Option<Color>;
         /// Why its last move failed.
         move_failure, with_move_failure: Option<String>;
-        /// While it is being restored: the random number of the run, by which a repeated request is recognized.
-        #[doc(hidden)]
-        restore_run, with_restore_run: Option<u64>;
         /// Its labels.
         labels, with_labels: Labels;
         /// The random number of the last change of its labels, by which a retry is recognized.

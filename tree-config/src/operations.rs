@@ -18,6 +18,7 @@ mod rebuild;
 mod replace;
 mod reservation;
 mod reshape;
+mod restore;
 #[doc(hidden)]
 pub mod topics;
 mod transfer;
@@ -56,9 +57,10 @@ pub use self::reshape::{
     add_missing, allow_other_files, colors_on, remove_replica, removed_shards, set_min_view, set_position_stage,
     set_shard_stage, set_standbys,
 };
+pub use self::restore::{FilledColor, MAX_RESTORES, NewRestore, UnnamedColor, try_begin_restores, try_finish_restores};
 pub use self::transfer::{
-    MAX_TRANSFERS, abandon_transfer, begin_transfer, claim_transfer, fail_transfer, finish_transfer, locate,
-    name_lost_transfer, note_served, prepare, set_balance, try_begin_restore, try_begin_transfer, want_epoch,
+    MAX_MOVES, abandon_transfer, begin_move, claim_transfer, fail_transfer, finish_transfer, locate,
+    name_lost_transfer, note_served, prepare, set_balance, want_epoch,
 };
 pub use self::tree::{Tree, tree};
 pub use self::view::{ViewChange, change_view};
@@ -325,6 +327,14 @@ pub async fn find_color(store: &dyn Metadata, name: &ColorName) -> Result<Option
         }
     }
     Ok(None)
+}
+
+/// The cluster's record, and its version.
+///
+/// # Errors
+/// [`OperationError::Missing`] without a cluster; a read failed.
+pub async fn versioned_cluster(store: &dyn Metadata) -> Result<(Revision, ClusterRecord), OperationError> {
+    read(store, &Key::Cluster).await
 }
 
 /// The color of this id, or its tombstone; `None` if it never existed or is forgotten.

@@ -33,7 +33,7 @@ pub use error::Error;
 pub use keep::{Kept, keep, keep_of};
 pub use manifest::Summary;
 pub use repository::{Repository, Repository as Store};
-pub use restore::{RestoreOptions, Restored, restore, restore_with};
+pub use restore::{RestoreOptions, Restored, restore};
 pub use select::newest;
 pub use take::{Taken, take, take_available};
 pub use verify::{Verified, verify};

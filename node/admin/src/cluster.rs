@@ -15,8 +15,7 @@ use tokio::time::timeout;
 
 use crate::Error;
 use crate::control::Control;
-use crate::operation::{NameOperation, Operation};
-use crate::restore_epoch::RestoreEpoch;
+use crate::operation::Operation;
 
 /// Timeout for connecting to a process that may be down, and again for its status.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -26,14 +25,13 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 pub struct Cluster {
     client: Client,
     pub(crate) builder: ClientBuilder,
-    pub(crate) restore_epoch: RestoreEpoch,
 }
 
 impl Cluster {
     /// Wraps a client and the builder that created it.
     #[must_use]
     pub fn new(client: Client, builder: ClientBuilder) -> Self {
-        Self { builder: builder.cluster(client.cluster()), client, restore_epoch: RestoreEpoch::default() }
+        Self { builder: builder.cluster(client.cluster()), client }
     }
 
     /// The underlying client.
@@ -103,17 +101,17 @@ impl Cluster {
         }
     }
 
-    /// Removes the selected reservations of unfinished restores. Returns whether there were any.
+    /// Removes the selected reservations of unfinished restores.
     ///
     /// # Errors
     /// Those of the operations.
-    pub async fn release_names(&self, is_selected: impl Fn(&Reservation) -> bool) -> Result<bool, Error> {
+    pub async fn release_names(&self, is_selected: impl Fn(&Reservation) -> bool) -> Result<(), Error> {
         let mut all = self.reservations().await?;
         all.retain(is_selected);
         for reservation in &all {
-            self.send::<()>(&NameOperation::Release(reservation.clone())).await?;
+            self.send::<()>(&Control::Release(reservation.clone())).await?;
         }
-        Ok(!all.is_empty())
+        Ok(())
     }
 
     /// The names that restores have reserved.
@@ -122,7 +120,7 @@ impl Cluster {
     /// Those of the operation.
     #[doc(hidden)]
     pub async fn reservations(&self) -> Result<Vec<Reservation>, Error> {
-        Ok(self.send_if_supported(&NameOperation::Reservations).await?.unwrap_or_default())
+        self.send(&Control::Reservations).await
     }
 
     /// Sends a command to a shard. Returns whether it was accepted.

@@ -15,7 +15,7 @@ use flexlog_protocol::api::Failure;
 use flexlog_protocol::topic::{Definition, TopicRecord};
 use flexlog_protocol::{Color, Epoch, Position, ReplicaId, ShardId, StoreId};
 use flexlog_tree_config::nodes::Settings;
-use flexlog_tree_config::operations::Reservation;
+use flexlog_tree_config::operations::{FilledColor, Reservation};
 use flexlog_tree_config::placement::Basis;
 use serde::{Deserialize, Serialize};
 
@@ -37,7 +37,7 @@ pub enum Control {
     Restore {
         name: String,
         target: Target,
-        /// A random number. A repeat with the same one gets the same transfer, except from servers up to 0.1.2.
+        /// A random number. A repeat with the same one gets the same transfer.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         run: Option<u64>,
     },
@@ -81,10 +81,21 @@ pub enum Control {
     /// From a standby that cannot reach the holder of a position in this epoch. Replies whether the server can.
     ProbeHolder(Position, Epoch),
 
-    // Reserved names: see `NameOperation`.
+    // Restores.
+    /// Reserves names. From then on, all new colors continue above the epoch.
     Reserve(Reservation, Epoch),
+    /// Replies with all reservations.
     Reservations,
+    /// Removes a reservation.
     Release(Reservation),
+    /// Like `Restore` for a batch, in one transaction. Replies with an
+    /// [`UnnamedColor`](flexlog_tree_config::operations::UnnamedColor) for each.
+    BeginRestores {
+        run: u64,
+        colors: Vec<ColorToRestore>,
+    },
+    /// Gives a batch of restored colors their names, labels and retentions, in one transaction.
+    FinishRestores(Vec<FilledColor>),
 
     // Nodes: see `NodeOperation`.
     Describe,
@@ -167,6 +178,15 @@ pub enum Control {
     DeleteTopic(Color),
 }
 
+/// A color in [`Control::BeginRestores`].
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct ColorToRestore {
+    /// Its future name, which must be unused.
+    pub name: String,
+    /// Its placement. It gets another owner if this one has no place for it.
+    pub target: Target,
+}
+
 /// Who may send an operation while rights are on.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Right {
@@ -232,6 +252,8 @@ impl Control {
             | Self::Reserve(..)
             | Self::Reservations
             | Self::Release(_)
+            | Self::BeginRestores { .. }
+            | Self::FinishRestores(_)
             | Self::Describe
             | Self::Init(_)
             | Self::Introduce(_)
@@ -263,6 +285,9 @@ impl Control {
             }
             Self::Move { name, .. } => format!("move {name}"),
             Self::Restore { name, .. } => format!("restore {name}"),
+            Self::BeginRestores { colors, .. } => {
+                format!("restore {}", Vec::from_iter(colors.iter().map(|color| color.name.as_str())).join(", "))
+            }
             Self::GiveUp(shard) => format!("give up shard {shard}"),
             Self::Remove(node) => format!("remove node {node}"),
             Self::Keep(node) => format!("keep node {node}"),

@@ -4,6 +4,7 @@
 //! import resumes at each shard's end.
 
 mod removals;
+mod slots;
 
 use std::collections::{BTreeSet, VecDeque};
 
@@ -17,6 +18,7 @@ use flexlog_protocol::{Epoch, Position, Record, SeqNum, ShardId, Tag};
 use futures::future::try_join_all;
 
 pub(crate) use self::removals::epoch_extents;
+use self::slots::Slots;
 use crate::cluster::shards_of;
 use crate::operation::{Operation, Transfer};
 use crate::snapshot::{Records, Snapshot};
@@ -45,6 +47,8 @@ pub struct Import {
     pending_bytes: usize,
     /// Pushed tags that the source has released, and that still have a slot here.
     released: BTreeSet<Tag>,
+    /// The tags of the new color, while the pushed records alone determine them.
+    slots: Option<Slots>,
     /// Holes of the source that are known to have no record here.
     excluded: NumberSet,
     /// The edges of the source's removed extents that are still to be imported, ascending.
@@ -86,7 +90,18 @@ impl Import {
         }
         // A hole of a wide color may not have reached the shard with its record.
         let excluded = if color.is_wide() { NumberSet::new() } else { snapshot.compacted(color).holes.clone() };
-        Ok(Self {
+        Ok(Self { excluded, ..Self::new(cluster, info, attempt, parts) })
+    }
+
+    /// Starts the first attempt, which needs no snapshot: nothing was ever sent to the color.
+    pub(crate) async fn begin_empty(cluster: &Cluster, info: ColorInfo, attempt: u64) -> Result<Self, Error> {
+        cluster.enter(&info, attempt, Phase::Importing).await?;
+        let parts = shards_of(&info).into_iter().map(|shard| Part { shard, end: SeqNum::MIN, is_finished: false });
+        Ok(Self { slots: Some(Slots::default()), ..Self::new(cluster, info, attempt, parts.collect()) })
+    }
+
+    fn new(cluster: &Cluster, info: ColorInfo, attempt: u64, parts: Vec<Part>) -> Self {
+        Self {
             cluster: cluster.clone(),
             info,
             attempt,
@@ -94,10 +109,15 @@ impl Import {
             pending: VecDeque::new(),
             pending_bytes: 0,
             released: BTreeSet::new(),
-            excluded,
+            slots: None,
+            excluded: NumberSet::new(),
             edges: VecDeque::new(),
             stand_ins: VecDeque::new(),
-        })
+        }
+    }
+
+    pub(crate) fn attempt(&self) -> u64 {
+        self.attempt
     }
 
     /// The new color.
@@ -139,6 +159,7 @@ impl Import {
                 end = end.above();
                 run.push(record);
             }
+            self.slots = self.slots.take().and_then(|slots| slots.with_records(first, &run));
             let placement = Placement { after: std::mem::replace(&mut part.end, end), first };
             let pending = self.cluster.client().import(&self.info, part.shard, placement, run).await?;
             self.pending.push_back((pending, bytes));
@@ -203,15 +224,20 @@ impl Import {
         if source.color.is_wide() {
             return Ok(());
         }
-        let own = Snapshot::take(&self.cluster, &[shard], Scope::Color(color), false).await?;
-        let tags = own.parts(color).next().map(|(_, image)| image.tags.as_slice()).unwrap_or_default();
-        let changes = difference(tags, &source.tags);
-        drop(own);
+        let changes = match self.slots.take() {
+            Some(slots) => difference(&slots.into_states(), &source.tags),
+            None => {
+                let own = Snapshot::take(&self.cluster, &[shard], Scope::Color(color), false).await?;
+                let tags = own.parts(color).next().map(|(_, image)| image.tags.as_slice()).unwrap_or_default();
+                difference(tags, &source.tags)
+            }
+        };
         self.released.clear();
         self.set_tags(shard, &changes).await
     }
 
     async fn set_tags(&mut self, shard: ShardId, changes: &[TagState]) -> Result<(), Error> {
+        self.slots = None;
         let color = self.info.color;
         let attempt = self.attempt;
         for some in changes.chunks(Command::MAX_TAGS * TAG_COMMANDS) {
@@ -247,19 +273,23 @@ impl Import {
         self.cluster.renew(self.info.color.owner(), above, after).await
     }
 
-    /// Copies the tags and the trim point of `source`, and names the color. All records must have been pushed. In a
-    /// move, `after` is the owner of `source`. In a restore it is `None`, and the color continues in an epoch derived
-    /// from the clock, which may take 2 s.
+    /// Ends a move: [opens](Import::open) the new color, and names it. `source` must be closed.
     ///
     /// # Errors
     /// A request failed.
-    pub async fn finish(mut self, source: &ColorImage, after: Option<Position>) -> Result<(), Error> {
-        self.open(source, after).await?;
+    pub async fn finish(mut self, source: &ColorImage) -> Result<(), Error> {
+        let above = self.parts.iter().map(|part| part.end.epoch()).fold(last_epoch(source), Epoch::max);
+        let next = self.renew(above, Some(source.color.owner())).await?;
+        self.open(source, next).await?;
         self.cluster.operate(&Operation::Finish { to: self.info.color, attempt: self.attempt }).await
     }
 
-    /// All of [`Import::finish`] but naming the color.
-    pub(crate) async fn open(&mut self, source: &ColorImage, after: Option<Position>) -> Result<(), Error> {
+    /// Copies the tags and the trim point of `source`, and opens the color. All records must have been pushed. Its
+    /// owner must serve in the epoch `next`, which must be above all numbers of `source`.
+    ///
+    /// # Errors
+    /// A request failed.
+    pub async fn open(&mut self, source: &ColorImage, next: Epoch) -> Result<(), Error> {
         let stand_ins = std::mem::take(&mut self.stand_ins);
         self.push_with_edges(stand_ins.into_iter().collect()).await?;
         while let Some(edge) = self.edges.pop_front() {
@@ -270,17 +300,17 @@ impl Import {
         let attempt = self.attempt;
         let trim = source.trim;
         let end = if let [part] = &self.parts[..] { part.end } else { source.end };
-        let mut above = end.max(source.end).max(source.stable).max(trim.unwrap_or_default()).epoch();
-        if after.is_none() {
-            above = above.max(self.cluster.restore_epoch.get().await);
-        }
-        let next = self.renew(above, after).await?;
         let open = self.parts.iter().filter(|part| !part.is_finished).map(|part| {
             let finish = Finish { color, attempt, own_end: part.end, end, next, trim };
             self.cluster.command(part.shard, Command::Finish(finish))
         });
         try_join_all(open).await.map(drop)
     }
+}
+
+/// The latest epoch in which a color has a number.
+pub(crate) fn last_epoch(image: &ColorImage) -> Epoch {
+    image.end.max(image.stable).max(image.trim.unwrap_or_default()).epoch()
 }
 
 /// Whether the record at `number` is visible under `tag`, although the tag has given up its slot.

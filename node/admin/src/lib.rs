@@ -33,7 +33,6 @@ pub mod orphans;
 mod ranges;
 #[doc(hidden)]
 pub mod recovery;
-mod restore_epoch;
 #[doc(hidden)]
 pub mod similar;
 pub mod snapshot;

@@ -260,7 +260,7 @@ impl Attempt<'_> {
             return Err(Error::Impossible("it was opened or deleted meanwhile".to_owned()));
         }
         self.copy(&snapshot, &image, &mut import, from..SeqNum::MAX).await?;
-        import.finish(&image, Some(source.color.owner())).await
+        import.finish(&image).await
     }
 }
 

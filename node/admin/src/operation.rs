@@ -2,7 +2,6 @@
 
 use flexlog_protocol::{Color, Epoch, Position, ReplicaId, ShardId};
 pub use flexlog_tree_config::fields::{Balance, Transfer};
-use flexlog_tree_config::operations::Reservation;
 use flexlog_tree_config::record::Voter;
 use serde::{Deserialize, Serialize};
 
@@ -95,19 +94,6 @@ pub enum ShardOperation {
     GivenUp,
     /// To the holder of a position. Replies with the ids of its drained replicas.
     Drained,
-}
-
-/// Operations on the names that restores have reserved, sent like an [`Operation`].
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-#[serde(rename_all = "kebab-case")]
-#[non_exhaustive]
-pub enum NameOperation {
-    /// Reserves names. From then on, all new colors continue above the epoch.
-    Reserve(Reservation, Epoch),
-    /// Replies with all reservations.
-    Reservations,
-    /// Removes a reservation.
-    Release(Reservation),
 }
 
 /// The cluster's transfers, balancing settings, active shards and voters.

@@ -196,7 +196,7 @@ async fn restore_command(args: RestoreArgs) -> Result<(), Stop> {
     options.names = args.color;
     options.new_name = args.new_name;
     options.only_missing = args.missing;
-    let Restored { id, colors, records, skipped } = backup::restore_with(&cluster, &store, &options, &note).await?;
+    let Restored { id, colors, records, skipped } = backup::restore(&cluster, &store, &options, &note).await?;
     let mut text = format!("restored {} with {} from backup {id}", count(colors, "color"), count(records, "record"));
     if skipped > 0 {
         let reason = if args.missing { "already in the cluster" } else { "restored before" };

@@ -269,7 +269,7 @@ impl Server {
             // The path of a request, from its end to its beginning.
             let control = ControlHandler {
                 name: name.clone(),
-                transfers: Transfers::new(&name, &catalog, &creator, &deleter),
+                transfers: Transfers::new(&name, &catalog, &mode, &creator, &deleter),
                 topics: Topics::new(&catalog, &creator, &deleter, &retention, &versions),
                 driver: Rc::clone(&driver),
                 catalog: Rc::clone(&catalog),

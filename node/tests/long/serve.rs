@@ -17,6 +17,7 @@ mod lookups;
 mod many_colors;
 mod options;
 mod recover;
+mod restore;
 mod retention;
 mod slow_nodes;
 mod snapshots;

@@ -10,8 +10,9 @@ use std::fmt;
 use std::iter::Peekable;
 
 use bytes::{Buf, Bytes};
+use flexlog_protocol::holes::PackedHoles;
 use flexlog_protocol::peer::Range;
-use flexlog_protocol::transfer::{ColorImage, Image, Phase, Scope};
+use flexlog_protocol::transfer::{ColorImage, Image, Scope};
 use flexlog_protocol::{Color, SeqNum, Token};
 use prost::encoding::encode_varint;
 
@@ -46,7 +47,7 @@ impl fmt::Debug for ImageReader {
 impl ImageReader {
     /// The image of `scope` as of the commit, which has these colors and tags.
     pub(super) fn of(state: &State, scope: Scope, colors: ColorStates, mut tags: BTreeMap<Color, ColorTags>) -> Self {
-        let phases = BTreeMap::from_iter(state.phases.list().into_iter().map(|change| (change.color, change.phase)));
+        let phases = state.phases.freeze();
         let mut undecided = BTreeMap::<_, Vec<_>>::new();
         for (color, first, count, decision) in state.undecided.list() {
             undecided.entry(color).or_default().push((Range { first, count }, decision));
@@ -54,7 +55,7 @@ impl ImageReader {
         let images = colors.into_iter().map(move |(color, known)| {
             let mut image = ColorImage {
                 color,
-                phase: phases.get(&color).copied().unwrap_or(Phase::Open),
+                phase: phases.committed(color),
                 end: known.end().map_or(SeqNum::MIN, |(end, _)| end),
                 stable: known.stable(),
                 trim: known.trim_point(),
@@ -69,7 +70,11 @@ impl ImageReader {
             (image, tags.remove(&color).unwrap_or_default())
         });
         let commits = state.decisions.list().filter(|(_, commit)| *commit && scope != Scope::Ends);
-        let packed = state.colors.packed(|color| scope == Scope::All || scope == Scope::Color(color));
+        let packed = match scope {
+            Scope::All => state.colors.packed(..),
+            Scope::Color(color) => state.colors.packed(color..=color),
+            Scope::Ends => PackedHoles::default(),
+        };
         Self::new(packed.image_prefix().into(), images, commits.map(|(decision, _)| decision).collect())
     }
 

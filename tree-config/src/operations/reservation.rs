@@ -7,7 +7,7 @@ use flexlog_protocol::checksum::crc32c;
 use serde::{Deserialize, Serialize};
 
 use super::tree::mix;
-use super::{MAX_TRANSFERS, OperationError, update};
+use super::{OperationError, update};
 use crate::access::composed;
 use crate::key::Key;
 use crate::metadata::Metadata;
@@ -16,6 +16,8 @@ use crate::record::ClusterRecord;
 /// The size of a filter: one 64-bit word for each name, within these bounds. The largest fits into a request.
 const MIN_WORDS: usize = 16;
 const MAX_WORDS: usize = 160;
+/// The most reservations.
+const MAX_RESERVATIONS: usize = 64;
 /// The bits that each name sets.
 const HASHES: u64 = 6;
 
@@ -79,7 +81,7 @@ pub async fn reserve_names(store: &dyn Metadata, names: &Reservation, above: Epo
         let mut all = cluster.reservations();
         all.retain(|known| known != names);
         all.push(names.clone());
-        if all.len() > MAX_TRANSFERS || all.iter().map(|known| known.words.len()).sum::<usize>() > 4 * MAX_WORDS {
+        if all.len() > MAX_RESERVATIONS || all.iter().map(|known| known.words.len()).sum::<usize>() > 4 * MAX_WORDS {
             let why = "too many restores are unfinished: wait for them, or cancel those that `flexlog status` names";
             return Err(OperationError::Transfer { name: names.name.clone(), why: why.to_owned() });
         }

@@ -1,11 +1,11 @@
 //! Moves and restores: a new color is filled without a name, and then takes the name in one transaction.
 //!
-//! Each operation is safe to repeat after a commit in doubt.
+//! [`restore`](super::restore) starts and finishes restores. Each operation is safe to repeat after a commit in doubt.
 
 use flexlog_protocol::{Color, Epoch, Incarnation, Position};
 
 use super::create::{Deletions, new_color};
-use super::{OperationError, Placement, find_color, read, try_commit, update};
+use super::{FilledColor, OperationError, Placement, find_color, read, try_commit, try_finish_restores, update};
 use crate::fields::{Balance, Transfer};
 use crate::key::Key;
 use crate::metadata::Metadata;
@@ -13,8 +13,9 @@ use crate::name::ColorName;
 use crate::record::{CHANGES_FORMAT, ClusterRecord, ColorRecord, PositionRecord};
 use crate::transaction::Transaction;
 
-/// The most concurrent transfers.
-pub const MAX_TRANSFERS: usize = 64;
+/// The most concurrent moves.
+pub const MAX_MOVES: usize = 64;
+pub(super) const CANCELLED: &str = "it was cancelled, or restarted by another process";
 /// The length at which a failure's reason is truncated, in characters.
 const MAX_REASON_CHARS: usize = 400;
 
@@ -49,106 +50,59 @@ pub async fn locate(store: &dyn Metadata, mut color: Color) -> Result<Option<Col
     }
 }
 
-/// Starts a move of the color `from`, or a restore of this name if `from` is `None`.
+/// Starts a move of the color `from`, which has this name.
 ///
 /// # Errors
-/// [`OperationError::Transfer`] if the name is taken or being moved, or too many transfers are in progress; the errors
-/// of [`create_color`](super::create_color).
-pub async fn begin_transfer(
+/// [`OperationError::Transfer`] if it is being moved elsewhere, or too many moves are in progress; the errors of
+/// [`create_color`](super::create_color).
+pub async fn begin_move(
     store: &dyn Metadata,
     name: &ColorName,
-    from: Option<Color>,
+    from: Color,
     placement: &Placement,
+    deletions: Deletions,
 ) -> Result<Transfer, OperationError> {
+    let refused = |why: &str| Err(OperationError::Transfer { name: name.to_string(), why: why.to_owned() });
     loop {
-        if let Some(transfer) = try_begin_transfer(store, name, from, placement, Deletions::default()).await? {
+        let (version, cluster): (_, ClusterRecord) = read(store, &Key::Cluster).await?;
+        let Some(ColorRecord { name, .. }) = find_color(store, name).await?.filter(|record| record.color == from)
+        else {
+            return refused("it was moved or deleted meanwhile");
+        };
+        let mut transfers = cluster.transfers();
+        if let Some(known) = transfers.iter().find(|known| known.name == name) {
+            let (_, target): (_, ColorRecord) = read(store, &Key::Color(known.to)).await?;
+            let is_same =
+                (known.from, target.owner, &target.shards) == (Some(from), placement.owner, &placement.shards);
+            match known.from {
+                // The name is taken, so this restore cannot finish.
+                None => abandon_transfer(store, known.to).await?,
+                Some(_) if is_same && known.failure.is_none() => return Ok(known.clone()),
+                Some(_) => return refused("it is being moved: wait for that, or run `flexlog color move --cancel`"),
+            }
+            continue;
+        }
+        if transfers.iter().filter(|known| known.from.is_some()).count() >= MAX_MOVES {
+            return refused("64 moves are in progress: wait for one to finish (see `flexlog status`)");
+        }
+        let (record, cluster) = new_color(store, cluster, name.clone(), placement, deletions).await?;
+        let attempt = next_attempt(&cluster);
+        let transfer = Transfer { name, from: Some(from), to: record.color, attempt, failure: None, run: None };
+        transfers.push(transfer.clone());
+        // Every move ends with a change of its source, by which a server recognizes a late request.
+        let (source_version, _): (_, ColorRecord) = read(store, &Key::Color(from)).await?;
+        let transaction = Transaction::new()
+            .put(Key::Color(record.color), record)
+            .when(Key::Color(from), source_version)
+            .replace(Key::Cluster, version, cluster.with_transfers(transfers).with_attempts(attempt));
+        if try_commit(store, transaction).await? {
             return Ok(transfer);
         }
     }
 }
 
-/// Like [`begin_transfer`], but takes deleted colors into account. Returns `None` if `deletions` is stale.
-///
-/// # Errors
-/// As [`begin_transfer`].
-pub async fn try_begin_transfer(
-    store: &dyn Metadata,
-    name: &ColorName,
-    from: Option<Color>,
-    placement: &Placement,
-    deletions: Deletions,
-) -> Result<Option<Transfer>, OperationError> {
-    try_begin(store, name, from, placement, deletions, None).await
-}
-
-/// Like [`try_begin_transfer`] for a restore. A repeat with the same `run` returns the same transfer.
-///
-/// # Errors
-/// As [`begin_transfer`].
-#[doc(hidden)]
-pub async fn try_begin_restore(
-    store: &dyn Metadata,
-    name: &ColorName,
-    placement: &Placement,
-    deletions: Deletions,
-    run: Option<u64>,
-) -> Result<Option<Transfer>, OperationError> {
-    try_begin(store, name, None, placement, deletions, run).await
-}
-
-async fn try_begin(
-    store: &dyn Metadata,
-    name: &ColorName,
-    from: Option<Color>,
-    placement: &Placement,
-    deletions: Deletions,
-    run: Option<u64>,
-) -> Result<Option<Transfer>, OperationError> {
-    let refused = |why: &str| Err(OperationError::Transfer { name: name.to_string(), why: why.to_owned() });
-    loop {
-        let (version, cluster): (_, ClusterRecord) = read(store, &Key::Cluster).await?;
-        if deletions.is_stale(version) {
-            return Ok(None);
-        }
-        let named = find_color(store, name).await?;
-        if named.as_ref().map(|record| record.color) != from {
-            return refused(if from.is_some() { "it was moved or deleted meanwhile" } else { "it already exists" });
-        }
-        let name = named.map_or_else(|| name.composed(), |record| record.name);
-        let mut transfers = cluster.transfers();
-        if let Some(known) = transfers.iter().find(|known| known.name == name) {
-            let (_, target): (_, ColorRecord) = read(store, &Key::Color(known.to)).await?;
-            let is_same = (known.from, target.owner, &target.shards) == (from, placement.owner, &placement.shards);
-            match known.from {
-                None if run.is_some() && target.restore_run() == run => return Ok(Some(known.clone())),
-                // Another run was interrupted, and may have had another backup.
-                None => abandon_transfer(store, known.to).await?,
-                Some(_) if is_same && known.failure.is_none() => return Ok(Some(known.clone())),
-                Some(_) => return refused("it is being moved: wait for that, or run `flexlog color move --cancel`"),
-            }
-            continue;
-        }
-        if transfers.len() >= MAX_TRANSFERS {
-            return refused("64 moves and restores are in progress: wait for one to finish (see `flexlog status`)");
-        }
-        let (record, cluster) = new_color(store, cluster, name.clone(), placement, deletions).await?;
-        let transfer = Transfer { name, from, to: record.color, attempt: next_attempt(&cluster), failure: None };
-        transfers.push(transfer.clone());
-        let cluster = cluster.with_transfers(transfers).with_attempts(transfer.attempt);
-        let mut transaction = Transaction::new().put(Key::Color(record.color), record.with_restore_run(run));
-        if let Some(from) = from {
-            // Every move ends with a change of its source, by which a server recognizes a late request.
-            let (version, _): (_, ColorRecord) = read(store, &Key::Color(from)).await?;
-            transaction = transaction.when(Key::Color(from), version);
-        }
-        if try_commit(store, transaction.replace(Key::Cluster, version, cluster)).await? {
-            return Ok(Some(transfer));
-        }
-    }
-}
-
 /// Shards remember attempts. The epoch in the high bits keeps them increasing after the metadata is rebuilt.
-fn next_attempt(cluster: &ClusterRecord) -> u64 {
+pub(super) fn next_attempt(cluster: &ClusterRecord) -> u64 {
     (cluster.attempts() + 1).max(u64::from(cluster.next_epoch.0) << 32)
 }
 
@@ -241,8 +195,8 @@ pub async fn name_lost_transfer(store: &dyn Metadata, to: Color) -> Result<(), O
     }
 }
 
-/// Gives the new color its name, and the source's retention and labels. The source becomes a tombstone that points to
-/// it.
+/// Gives the new color its name. In a move it also gets the source's retention and labels, and the source becomes a
+/// tombstone that points to it.
 ///
 /// # Errors
 /// [`OperationError::Transfer`] if this attempt is not the current one, or the name is unavailable; read and commit
@@ -256,36 +210,30 @@ pub async fn finish_transfer(store: &dyn Metadata, to: Color, attempt: u64) -> R
         let from = match transfers.extract_if(.., |known| known.to == to).next() {
             None if !target.is_tombstone() || target.moved_to().is_some() => return Ok(()),
             Some(Transfer { from, attempt: current, failure: None, .. }) if current == attempt => from,
-            _ => return refused("it was cancelled, or restarted by another process"),
+            _ => return refused(CANCELLED),
         };
-        let named = Key::ColorName(target.name.clone());
-        let mut restored_epoch = cluster.restored_epoch();
-        if from.is_none() {
-            // The backup's cluster may have had names that the backup lacks. They must continue above it too.
-            let wanted = super::position(store, target.owner).await?.wanted_epoch();
-            restored_epoch = restored_epoch.max(Epoch(wanted.0.saturating_sub(1)));
-        }
-        let cluster = cluster.with_restored_epoch(restored_epoch);
-        let mut transaction = Transaction::new().replace(Key::Cluster, version, cluster.with_transfers(transfers));
-        let mut finished = target.clone().with_restore_run(None);
-        match from {
-            Some(from) => {
-                let (version, source): (_, ColorRecord) = read(store, &Key::Color(from)).await?;
-                if source.is_tombstone() {
-                    return refused("it was deleted meanwhile");
-                }
-                finished.retention = source.retention;
-                finished = finished.with_labels(source.labels()).with_label_change(source.label_change());
-                finished = finished.with_unfinished(source.unfinished());
-                let tombstone = source.into_tombstone().with_moved_to(Some(to));
-                transaction = transaction.replace(Key::Color(from), version, tombstone);
+        let Some(from) = from else {
+            let filled = [FilledColor { to, attempt, definition: None }];
+            match try_finish_restores(store, store, (version, cluster), &filled).await? {
+                Some(_) => return Ok(()),
+                None => continue,
             }
-            // Creating it changes the cluster's record.
-            None if find_color(store, &target.name).await?.is_some() => return refused("it was created meanwhile"),
-            None => {}
+        };
+        let (source_version, source): (_, ColorRecord) = read(store, &Key::Color(from)).await?;
+        if source.is_tombstone() {
+            return refused("it was deleted meanwhile");
         }
-        let transaction = transaction.replace(Key::Color(to), target_version, finished);
-        if try_commit(store, transaction.put(named, to)).await? {
+        let named = Key::ColorName(target.name.clone());
+        let finished = ColorRecord { retention: source.retention, ..target }
+            .with_labels(source.labels())
+            .with_label_change(source.label_change())
+            .with_unfinished(source.unfinished());
+        let transaction = Transaction::new()
+            .replace(Key::Cluster, version, cluster.with_transfers(transfers))
+            .replace(Key::Color(from), source_version, source.into_tombstone().with_moved_to(Some(to)))
+            .replace(Key::Color(to), target_version, finished)
+            .put(named, to);
+        if try_commit(store, transaction).await? {
             return Ok(());
         }
     }

@@ -48,6 +48,11 @@ fn compress(content: &[u8]) -> Option<Vec<u8>> {
     Some([&(content.len() as u32).to_le_bytes()[..], &zstd::bulk::compress(content, LEVEL).ok()?].concat())
 }
 
+/// The length that a chunk claims for its content.
+pub(super) fn content_len(mut chunk: &[u8]) -> Option<usize> {
+    Some(chunk.try_get_u32_le().ok()? as usize)
+}
+
 /// Decodes a chunk. Returns `None` unless its records match their writers' checksums.
 pub(super) fn records(mut chunk: Bytes) -> Option<Records> {
     let len = chunk.try_get_u32_le().ok()? as usize;

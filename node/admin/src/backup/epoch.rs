@@ -1,5 +1,9 @@
 //! Chooses a restore's epoch, and checks the clock against the repository.
 //!
+//! After a backup, its cluster goes on to epochs that the backup does not record, and so does every other cluster that
+//! was restored from it. Those clusters may be lost, so a restore derives an epoch from the time, which is above
+//! theirs as long as they used fewer than four epochs a second on average.
+//!
 //! The repository knows the times and epochs of its backups, and each restore leaves an empty marker `restores/EPOCH`.
 //! If the clock is behind any of these, the restore continues far above them instead.
 
@@ -9,11 +13,23 @@ use flexlog_protocol::Epoch;
 
 use super::manifest::Manifest;
 use super::{Error, Remarks, Repository};
-use crate::restore_epoch::{HEAD_START, HEAD_START_EPOCHS, MAX_EPOCH, epoch_at};
 
+/// The time of epoch 0, since 1970: the start of 2026.
+const ORIGIN: Duration = Duration::from_secs(1_767_225_600);
+const MILLIS_PER_EPOCH: u128 = 250;
+/// A wrong clock must not exhaust the epochs. A correct one reaches this in 2057.
+const MAX_EPOCH: u32 = 0xF000_0000;
+/// The least duration of a restore. It keeps the clock ahead of the restored cluster's first epochs.
+const HEAD_START: Duration = Duration::from_secs(2);
+const HEAD_START_EPOCHS: u32 = (HEAD_START.as_millis() / MILLIS_PER_EPOCH) as u32;
 const MARKERS: &str = "restores/";
 /// Without a usable clock: how many epochs a cluster may have used since the last one that the repository knows.
 const MARGIN: u32 = 1 << 16;
+
+fn epoch_at(time: SystemTime) -> Epoch {
+    let elapsed = time.duration_since(SystemTime::UNIX_EPOCH + ORIGIN).unwrap_or_default();
+    Epoch(u32::try_from(elapsed.as_millis() / MILLIS_PER_EPOCH).unwrap_or(MAX_EPOCH).min(MAX_EPOCH))
+}
 
 /// The latest epoch of a backup's colors, or that of its time.
 pub(super) fn latest_in(manifest: &Manifest) -> Epoch {
@@ -91,6 +107,13 @@ async fn markers(repository: &Repository) -> Result<Vec<Epoch>, Error> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_epoch_follows_the_clock_within_bounds() {
+        assert_eq!(epoch_at(SystemTime::UNIX_EPOCH), Epoch(0));
+        assert_eq!(epoch_at(SystemTime::UNIX_EPOCH + ORIGIN + Duration::from_secs(10)), Epoch(40));
+        assert_eq!(epoch_at(SystemTime::UNIX_EPOCH + 100 * ORIGIN), Epoch(MAX_EPOCH));
+    }
 
     #[test]
     fn a_wrong_clock_is_ignored_or_refused() {

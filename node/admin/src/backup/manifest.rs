@@ -90,6 +90,12 @@ pub(super) struct Entry {
     pub lost_records: Ranges,
 }
 
+impl Entry {
+    pub fn stored_bytes(&self) -> u64 {
+        self.chunks.iter().map(|chunk| u64::from(chunk.len)).sum()
+    }
+}
+
 /// A pack's name: the next free backup id when its run began, the run's random number, and a counter.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 pub(super) struct Pack(pub u64, pub u64, pub u32);
@@ -124,10 +130,17 @@ impl Chunk {
         self.offset.into()..u64::from(self.offset) + u64::from(self.len)
     }
 
-    /// Verifies and decodes its bytes, which were read from the pack at `address`.
+    /// Verifies and decodes its bytes. Returns `None` if they are damaged.
+    pub fn decode(&self, bytes: Bytes) -> Option<Records> {
+        if crc32c(&bytes) != self.crc {
+            return None;
+        }
+        if self.is_compressed { compressed::records(bytes) } else { format::records(bytes) }
+    }
+
+    /// Like [`Chunk::decode`], for bytes that were read from the pack at `address`.
     pub fn records(&self, address: &str, bytes: Option<Bytes>) -> Result<Records, Error> {
-        let decode = if self.is_compressed { compressed::records } else { format::records };
-        let records = bytes.filter(|bytes| crc32c(bytes) == self.crc).and_then(decode);
+        let records = bytes.and_then(|bytes| self.decode(bytes));
         records.ok_or_else(|| Error::Damaged { object: address.to_owned(), why: "records do not match their checksum" })
     }
 }

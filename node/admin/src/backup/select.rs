@@ -1,5 +1,6 @@
 //! Selects the backup that a command means, and the colors to restore from it.
 
+use std::cell::LazyCell;
 use std::collections::{BTreeMap, BTreeSet};
 
 use flexlog_protocol::api::{cursors_of, functions_state_of};
@@ -40,10 +41,18 @@ pub async fn newest(repository: &Repository, preferred: Option<ClusterId>, remar
     Err(repository.is_empty())
 }
 
-/// Finds `name` as typed, or else in another Unicode normalization form.
-fn resolve(known: &BTreeSet<String>, name: &str) -> Option<String> {
-    let normal = composed(name);
-    known.get(name).or_else(|| known.iter().find(|other| composed(other) == normal)).cloned()
+/// The names in a backup, and each of them by its composed form.
+struct Names<'a>(&'a BTreeSet<String>, BTreeMap<String, &'a String>);
+
+impl<'a> Names<'a> {
+    fn new(known: &'a BTreeSet<String>) -> Self {
+        Self(known, known.iter().rev().map(|name| (composed(name), name)).collect())
+    }
+
+    /// Finds `name` as typed, or else in another Unicode normalization form.
+    fn resolve(&self, name: &str) -> Option<String> {
+        self.0.get(name).or_else(|| self.1.get(&composed(name)).copied()).cloned()
+    }
 }
 
 /// What the names of a color's partitions, state and cursors add to its own. The empty suffix stands for itself.
@@ -113,16 +122,16 @@ pub(super) async fn entries(
     let mut wanted = BTreeSet::new();
     // What each wanted color's name adds to the name that was given.
     let mut suffixes = BTreeMap::new();
+    let names = LazyCell::new(|| Names::new(&known));
     for name in &options.names {
         let unknown = || {
             let hint = similar::hint(similar::closest(name, &known));
             Error::Impossible(format!("backup {id} has no color '{name}'{hint}: check the name, or `--id`"))
         };
-        let name = resolve(&known, name).ok_or_else(unknown)?;
+        let name = names.resolve(name).ok_or_else(unknown)?;
         let labels = entries.iter().find(|entry| entry.name == name).map(|entry| entry.labels.clone());
         for suffix in family_suffixes(&labels.unwrap_or_default()) {
-            let found =
-                if suffix.is_empty() { Some(name.clone()) } else { resolve(&known, &format!("{name}{suffix}")) };
+            let found = if suffix.is_empty() { Some(name.clone()) } else { names.resolve(&format!("{name}{suffix}")) };
             suffixes.extend(found.map(|found| (found, suffix)));
         }
     }
@@ -196,9 +205,9 @@ mod tests {
         let names = ["e\u{301}", "u\u{308}", "\u{e9}"].map(str::to_owned);
         let known = BTreeSet::from(names.clone());
         for name in &names {
-            assert_eq!(resolve(&known, name).as_ref(), Some(name));
+            assert_eq!(Names::new(&known).resolve(name).as_ref(), Some(name));
         }
-        assert_eq!(resolve(&known, "\u{fc}").as_deref(), Some("u\u{308}"));
+        assert_eq!(Names::new(&known).resolve("\u{fc}").as_deref(), Some("u\u{308}"));
         let mut entries = Vec::from(names.map(|name| Entry { name, ..Entry::default() }));
         assert_eq!(remove_twins(&mut entries), ["e\u{301}"]);
         assert_eq!(entries.len(), 2);

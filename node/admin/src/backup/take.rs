@@ -135,7 +135,7 @@ async fn back_up(
     summary.time_ms = time.duration_since(SystemTime::UNIX_EPOCH).map_or(0, |since| since.as_millis() as u64);
     summary.is_whole = names.is_empty() && omitted.is_empty() && lost_record.is_none();
     summary.colors = entries.len() as u64;
-    summary.bytes = entries.iter().flat_map(|entry| &entry.chunks).map(|chunk| u64::from(chunk.len)).sum();
+    summary.bytes = entries.iter().map(Entry::stored_bytes).sum();
     let manifest = Manifest { summary, entries, omitted, lost };
     let details = manifest.details();
     Ok(Taken { summary: commit(repository, mode, base.last_id, manifest).await?, ..details })

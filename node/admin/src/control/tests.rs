@@ -7,7 +7,7 @@ use serde::de::DeserializeOwned;
 use super::decode::{name_of, variant_names};
 use super::*;
 use crate::node::NodeOperation;
-use crate::operation::{NameOperation, Operation, ShardOperation};
+use crate::operation::{Operation, ShardOperation};
 
 fn golden_rows() -> impl Iterator<Item = [&'static str; 3]> {
     include_str!("golden.tsv").lines().map(|line| Vec::from_iter(line.split('\t')).try_into().unwrap())
@@ -36,8 +36,8 @@ fn the_public_enums_encode_the_same_bytes() {
         }
         variant_names::<T>().len()
     }
-    let sizes = [check::<Operation>(), check::<ShardOperation>(), check::<NameOperation>(), check::<NodeOperation>()];
-    assert_eq!(sizes, [14, 3, 3, 7], "a new operation is a variant of `Control` alone");
+    let sizes = [check::<Operation>(), check::<ShardOperation>(), check::<NodeOperation>()];
+    assert_eq!(sizes, [14, 3, 7], "a new operation is a variant of `Control` alone");
 }
 
 #[test]

@@ -8,7 +8,7 @@ use flexlog_protocol::api::{self, AppendRefusal, ColorInfo, Failure, ShardInfo};
 use flexlog_protocol::limits::MAX_COLORS;
 use flexlog_protocol::{Color, Position, ReplicaId, ShardId};
 use flexlog_tree_config::operations::{self, OperationError, Placement, Tree};
-use flexlog_tree_config::{ClusterRecord, ColorName, ColorRecord, Key, Metadata, Revision};
+use flexlog_tree_config::{ClusterRecord, ColorName, ColorRecord, Metadata, Revision};
 use rustc_hash::{FxHashMap, FxHashSet};
 use tokio::sync::watch;
 use tokio::time::timeout;
@@ -21,8 +21,9 @@ use super::tombstones::Tombstones;
 use crate::logging;
 use crate::mirror::WATCH_TIMEOUT;
 
-/// The most colors in one page of the list.
+/// The most colors in one page of the list, and the size at which it ends earlier: each has its replicas' addresses.
 const COLORS_PER_PAGE: usize = 1000;
+const PAGE_BYTES: usize = 1 << 20;
 
 /// The reason why requests for a color are refused.
 pub(super) enum NotServed {
@@ -139,9 +140,7 @@ impl Catalog {
     }
 
     pub(super) async fn versioned_cluster(&self) -> Result<(Revision, ClusterRecord), OperationError> {
-        let found = self.metadata.get(&Key::Cluster).await?.ok_or(OperationError::Missing(Key::Cluster))?;
-        let cluster = found.value.try_into().map_err(|_| OperationError::Misplaced(Key::Cluster))?;
-        Ok((found.version, cluster))
+        operations::versioned_cluster(self.metadata()).await
     }
 
     /// Waits until this server has applied all changes up to `revision`. A cluster's only server makes them all itself.
@@ -296,7 +295,7 @@ impl Catalog {
     pub(super) async fn page(&self, after: Option<&str>) -> Result<Vec<ColorInfo>, Failure> {
         let after = after.map(color_name).transpose()?;
         let page = operations::colors_by_name(&*self.metadata, after.as_ref(), COLORS_PER_PAGE).await;
-        Ok(page.map_err(metadata_failure)?.into_iter().map(|record| self.info(record)).collect())
+        Ok(first_page(page.map_err(metadata_failure)?.into_iter().map(|record| self.info(record))))
     }
 
     /// A shard's view, and the addresses of its members.
@@ -315,6 +314,22 @@ impl Catalog {
         let owner = tree.position(record.owner).map(|owner| owner.name.clone()).unwrap_or_default();
         ColorInfo { color: record.color, name: record.name.to_string(), shards, owner, retention: record.retention }
     }
+}
+
+fn first_page(colors: impl Iterator<Item = ColorInfo>) -> Vec<ColorInfo> {
+    /// An upper bound of what the encoding adds to each text.
+    const OVERHEAD: usize = 32;
+    let mut page = Vec::new();
+    let mut bytes = 0;
+    for info in colors {
+        let addresses = info.shards.iter().flat_map(|shard| &shard.addresses);
+        bytes += addresses.chain([&info.name, &info.owner]).map(|text| text.len() + OVERHEAD).sum::<usize>();
+        page.push(info);
+        if bytes >= PAGE_BYTES {
+            break;
+        }
+    }
+    page
 }
 
 /// A replica of shard `own` serves only that shard's colors: for any other it would report holes instead of records.
@@ -394,6 +409,27 @@ mod tests {
             assert_eq!(refused.refusal(), AppendRefusal::NotReady);
         }
         assert_eq!(NotServed::NoSuchColor.refusal(), AppendRefusal::NoSuchColor);
+    }
+
+    #[test]
+    fn a_page_of_the_widest_colors_fits_into_a_frame() {
+        use flexlog_protocol::limits::{MAX_COLOR_NAME_BYTES, MAX_VIEW_MEMBERS};
+        use flexlog_protocol::wire::Message;
+        use flexlog_protocol::{View, ViewNumber};
+        use flexlog_tree_config::record::MAX_ADDRESS_BYTES;
+
+        let page = |width, members: usize, address_bytes| {
+            let view = View { number: ViewNumber(1), members: (1..=members as u32).map(ReplicaId).collect() };
+            let shard = ShardInfo { shard: ShardId(1), view, addresses: vec!["a".repeat(address_bytes); members] };
+            let (name, owner) = ("n".repeat(MAX_COLOR_NAME_BYTES), "root".to_owned());
+            let info =
+                ColorInfo { color: Color(1), name, shards: vec![shard; width], owner, retention: Default::default() };
+            first_page(std::iter::repeat_n(info, COLORS_PER_PAGE))
+        };
+        assert_eq!(page(1, 3, 100).len(), COLORS_PER_PAGE);
+        let colors = page(64, MAX_VIEW_MEMBERS, MAX_ADDRESS_BYTES);
+        assert!(!colors.is_empty());
+        Message::encode(&[api::Answer::Colors { id: 1, colors }], &mut bytes::BytesMut::new()).unwrap();
     }
 
     #[test]

@@ -4,7 +4,7 @@ use std::rc::Rc;
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use flexlog_admin::control::Control;
+use flexlog_admin::control::{ColorToRestore, Control};
 use flexlog_admin::node::{Founded, NodeList, SettingsChange};
 use flexlog_admin::operation::Balance;
 use flexlog_admin::orphans::NodeStores;
@@ -74,6 +74,7 @@ impl ControlHandler {
         let Self { transfers, topics, catalog, mode, versions, .. } = self;
         if let Control::Move { .. }
         | Control::Restore { .. }
+        | Control::BeginRestores { .. }
         | Control::Balance(_)
         | Control::Renew { .. }
         | Control::Reserve(..) = control
@@ -83,7 +84,10 @@ impl ControlHandler {
         match control {
             Control::Prepare => reply(versions.require(Feature::ShardCommands).await?),
             Control::Move { name, target } => reply(transfers.begin_move(fence, &name, &target).await?),
-            Control::Restore { name, target, run } => reply(transfers.begin_restore(fence, &name, &target, run).await?),
+            Control::Restore { name, target, run } => {
+                let mut begun = transfers.begin_restores(fence, &[ColorToRestore { name, target }], run).await?;
+                reply(begun.pop().map(|color| color.transfer))
+            }
             Control::Balance(balance) => reply(self.set_balance(fence, balance).await?),
             Control::Epoch(position) => {
                 let holder = operations::position(fence, position).await.map_err(failure)?.holder;
@@ -100,7 +104,7 @@ impl ControlHandler {
             Control::Fail { to, attempt, why } => {
                 reply(operations::fail_transfer(catalog.metadata(), to, attempt, &why).await.map_err(failure)?)
             }
-            Control::Abandon(to) => reply(transfers.abandon(to).await?),
+            Control::Abandon(to) => reply(transfers.abandon(catalog.metadata(), to).await?),
             Control::Await(transfer) => reply(transfers.await_outcome(&transfer).await?),
             Control::DrainFrom { basis, .. } | Control::TakeOverFrom(basis) if !basis.is_current(&catalog.tree()) => {
                 reply("its leader or view has changed meanwhile")
@@ -128,6 +132,11 @@ impl ControlHandler {
                 reply(cluster.map(|cluster| cluster.reservations()).unwrap_or_default())
             }
             Control::Release(names) => reply(operations::release_names(fence, &names).await.map_err(failure)?),
+            Control::BeginRestores { run, colors } => reply(transfers.begin_restores(fence, &colors, Some(run)).await?),
+            Control::FinishRestores(colors) => {
+                self.retention.on_records(&transfers.finish_restores(&colors).await?);
+                reply(())
+            }
 
             Control::Describe => reply(self.node()?.own_state()),
             Control::Init(settings) => reply(self.node()?.init(settings).await?),

@@ -7,7 +7,7 @@
 //! | a forgotten color, or one of a backup's cluster | waits until its owner serves above the epoch recorded for those |
 
 use std::cell::Cell;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::slice;
 use std::time::{Duration, Instant};
@@ -17,14 +17,16 @@ use flexlog_protocol::topic::Definition;
 use flexlog_protocol::{Color, Epoch, Labels, Position};
 use flexlog_tree_config::features::Feature;
 use flexlog_tree_config::operations::topics::BATCH;
-use flexlog_tree_config::operations::{self, Deletions, NewColors, OperationError, Placement, Tree};
+use flexlog_tree_config::operations::{
+    self, Deletions, NewColors, NewRestore, OperationError, Placement, Tree, UnnamedColor,
+};
 use flexlog_tree_config::{ClusterRecord, ColorName, ColorRecord, Key, Metadata};
 
 use super::batcher::Batcher;
 use super::catalog::{Catalog, color_name, metadata_failure, place};
 use super::fence::Fence;
 use super::mode::Mode;
-use super::operations::renew;
+use super::operations::{failure, renew};
 use super::placement::Probes;
 use super::position::PositionHolder;
 use super::predecessor::check_deletions_are_known;
@@ -241,7 +243,7 @@ impl Creator {
 
     /// Repeats `attempt`, which creates colors of these names and this owner, until it returns a value. Before each
     /// attempt it moves the owner to a later epoch if a name requires that. There must be at least one name.
-    pub(super) async fn take_names<T>(
+    async fn take_names<T>(
         &self,
         fence: &Fence,
         names: &[ColorName],
@@ -264,6 +266,47 @@ impl Creator {
                     drop(guard);
                     self.prepare(step, &names[0], owner, &mut passed).await?;
                 }
+            }
+        }
+    }
+
+    /// Creates the unnamed colors of a restore in one transaction. The names must be composed.
+    pub(super) async fn begin_restores(
+        &self,
+        fence: &Fence,
+        colors: &[(ColorName, Placement)],
+        run: Option<u64>,
+    ) -> Result<Vec<UnnamedColor>, Failure> {
+        let mut passed = BTreeMap::<Position, Epoch>::new();
+        loop {
+            let guard = self.catalog.lock_changes().await;
+            let current = self.catalog.current_cluster(&self.mode, failure).await?;
+            let (mut ready, mut unchecked, mut floors) = (Vec::new(), Vec::new(), BTreeMap::new());
+            for (name, placement) in colors {
+                let owner = placement.owner;
+                let passed = passed.get(&owner).copied().unwrap_or_default();
+                match self.judge(fence, &current.1, slice::from_ref(name), owner, passed).await.map_err(failure)? {
+                    Ok(deletions) => {
+                        ready.push(NewRestore { name: name.clone(), placement: placement.clone(), deletions });
+                    }
+                    Err(Preparation::Check(colors)) => unchecked.extend(colors),
+                    Err(Preparation::Pass(floor)) => {
+                        let highest = floors.entry(owner).or_insert((floor, name));
+                        *highest = (floor, name).max(*highest);
+                    }
+                }
+            }
+            if ready.len() == colors.len() {
+                let begun = operations::try_begin_restores(fence, self.catalog.local(), current, &ready, run).await;
+                match begun.map_err(failure)? {
+                    Some(unnamed) => return Ok(unnamed),
+                    None => continue,
+                }
+            }
+            drop(guard);
+            self.check_deletions(unchecked).await?;
+            for (owner, (floor, name)) in floors {
+                self.prepare(Preparation::Pass(floor), name, owner, passed.entry(owner).or_default()).await?;
             }
         }
     }
@@ -309,14 +352,19 @@ impl Creator {
         passed: &mut Epoch,
     ) -> Result<(), Failure> {
         match step {
-            Preparation::Check(colors) => {
-                check_deletions_are_known(&self.catalog, &self.mode, &colors).await?;
-                colors.into_iter().for_each(|color| self.catalog.mark_checked(color));
-            }
+            Preparation::Check(colors) => self.check_deletions(colors).await?,
             Preparation::Pass(floor) => {
                 self.pass_epoch(name, owner, floor).await?;
                 *passed = floor;
             }
+        }
+        Ok(())
+    }
+
+    async fn check_deletions(&self, colors: Vec<Color>) -> Result<(), Failure> {
+        check_deletions_are_known(&self.catalog, &self.mode, &colors).await?;
+        for color in colors {
+            self.catalog.mark_checked(color);
         }
         Ok(())
     }
@@ -328,17 +376,25 @@ impl Creator {
         deletions
     }
 
-    /// Moves the owner of a color that is being restored past the epochs of the deleted colors of its name.
-    pub(super) async fn pass_deletions(&self, name: &ColorName, color: Color) -> Result<(), Failure> {
-        // `take_names` has dealt with those of other owners.
-        if !color.is_successor() {
+    /// Moves the owners of colors that are being restored past the epochs of the deleted colors of their names.
+    pub(super) async fn pass_deletions(&self, colors: &[UnnamedColor]) -> Result<(), Failure> {
+        let (mut owners, mut deleted) = (BTreeSet::new(), Vec::new());
+        // `begin_restores` has dealt with those of other owners.
+        for UnnamedColor { transfer, .. } in colors.iter().filter(|color| color.transfer.to.is_successor()) {
+            owners.insert(transfer.to.owner());
+            deleted.extend(self.catalog.tombstones().named(&transfer.name));
+        }
+        if owners.is_empty() {
             return Ok(());
         }
-        let deleted: Vec<Color> = self.catalog.tombstones().named(name).collect();
+        // The copy has reached a version that was read after the shards had confirmed these deletions.
         let known = self.deletion_bound.get();
-        let bound = known.covering(self.catalog.metadata(), &deleted).await.map_err(metadata_failure)?;
+        let bound = known.covering(self.catalog.local(), &deleted).await.map_err(metadata_failure)?;
         self.deletion_bound.set(bound);
-        renew(&self.catalog, &self.mode, self.holder.as_ref(), color.owner(), bound.epoch()).await.map(drop)
+        for owner in owners {
+            renew(&self.catalog, &self.mode, self.holder.as_ref(), owner, bound.epoch()).await?;
+        }
+        Ok(())
     }
 
     async fn pass_epoch(&self, name: &ColorName, owner: Position, floor: Epoch) -> Result<(), Failure> {

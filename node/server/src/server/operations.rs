@@ -4,11 +4,13 @@ use std::rc::Rc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use flexlog_admin::control::ColorToRestore;
 use flexlog_admin::operation::{Outcome, Survey, Target, Transfer};
 use flexlog_protocol::api::{self, ColorInfo, Failure};
-use flexlog_protocol::{Color, Epoch, Position};
-use flexlog_tree_config::ColorRecord;
-use flexlog_tree_config::operations::{self, OperationError, Placement, Tree};
+use flexlog_protocol::{Color, Epoch, Position, labels};
+use flexlog_tree_config::operations::topics::BATCH;
+use flexlog_tree_config::operations::{self, FilledColor, OperationError, Placement, Tree, UnnamedColor};
+use flexlog_tree_config::{ColorRecord, Metadata};
 use serde::Serialize;
 use tokio::time::sleep;
 
@@ -48,15 +50,23 @@ async fn wait_for<T>(poll: impl AsyncFn() -> Result<Option<T>, OperationError>) 
 pub(super) struct Transfers {
     name: String,
     catalog: Rc<Catalog>,
+    mode: Rc<Mode>,
     creator: Rc<Creator>,
     deleter: Rc<Deleter>,
 }
 
 impl Transfers {
-    pub(super) fn new(name: &str, catalog: &Rc<Catalog>, creator: &Rc<Creator>, deleter: &Rc<Deleter>) -> Self {
+    pub(super) fn new(
+        name: &str,
+        catalog: &Rc<Catalog>,
+        mode: &Rc<Mode>,
+        creator: &Rc<Creator>,
+        deleter: &Rc<Deleter>,
+    ) -> Self {
         Self {
             name: name.to_owned(),
             catalog: Rc::clone(catalog),
+            mode: Rc::clone(mode),
             creator: Rc::clone(creator),
             deleter: Rc::clone(deleter),
         }
@@ -94,48 +104,63 @@ impl Transfers {
         }
         let placement =
             self.creator.avoid_lost_shards(placement, |tree| resolve(tree, &record.name, target, Some(&record))).await;
-        let from = Some(record.color);
-        operations::try_begin_transfer(fence, &record.name, from, &placement, self.creator.deletions())
-            .await
-            .map_err(failure)
+        let begun = operations::begin_move(fence, &record.name, record.color, &placement, self.creator.deletions());
+        begun.await.map(Some).map_err(failure)
     }
 
-    /// Starts a restore, abandoning another run's restore of the same name.
-    pub(super) async fn begin_restore(
+    /// Starts the restores of a batch of colors, abandoning another run's restores of the same names.
+    pub(super) async fn begin_restores(
         &self,
         fence: &Fence,
-        name: &str,
-        target: &Target,
+        colors: &[ColorToRestore],
         run: Option<u64>,
-    ) -> Result<Transfer, Failure> {
-        let name = color_name(name)?;
-        let metadata = self.catalog.metadata();
-        let placement = resolve(&operations::tree(metadata).await.map_err(failure)?, &name, target, None)?;
-        // The backup's owner may have no other shard than the lost one.
-        let anywhere = Target { owner: None, ..target.clone() };
-        let choose =
-            |tree: &Tree| resolve(tree, &name, target, None).or_else(|_| resolve(tree, &name, &anywhere, None));
-        let placement = self.creator.avoid_lost_shards(placement, choose).await;
-        let before = operations::cluster(metadata).await.map_err(failure)?.map(|cluster| cluster.transfers());
-        let begin = async |deletions| operations::try_begin_restore(fence, &name, &placement, deletions, run).await;
-        let transfer =
-            self.creator.take_names(fence, std::slice::from_ref(&name), placement.owner, failure, begin).await?;
-        for earlier in before.iter().flatten().filter(|earlier| earlier.name == transfer.name) {
-            self.free_if_abandoned(earlier.to).await?;
+    ) -> Result<Vec<UnnamedColor>, Failure> {
+        check_batch(colors.len())?;
+        let (_, cluster) = self.catalog.current_cluster(&self.mode, failure).await?;
+        let mut placed = Vec::new();
+        for ColorToRestore { name, target } in colors {
+            let name = color_name(name)?;
+            // The backup's owner may be missing here, or have no other shard than a lost one.
+            let choose = |tree: &Tree| {
+                resolve(tree, &name, target, None)
+                    .or_else(|_| resolve(tree, &name, &Target { owner: None, ..target.clone() }, None))
+            };
+            let preferred = choose(&self.catalog.tree())?;
+            placed.push((name.composed(), self.creator.avoid_lost_shards(preferred, choose).await));
         }
-        self.creator.pass_deletions(&name, transfer.to).await?;
-        Ok(transfer)
+        // Another run was interrupted, and may have had another backup.
+        for earlier in cluster.transfers() {
+            let is_replaced = earlier.from.is_none() && (run.is_none() || earlier.run != run);
+            if is_replaced && placed.iter().any(|(name, _)| *name == earlier.name) {
+                self.abandon(fence, earlier.to).await?;
+            }
+        }
+        let unnamed = self.creator.begin_restores(fence, &placed, run).await?;
+        self.creator.pass_deletions(&unnamed).await?;
+        Ok(unnamed)
     }
 
-    pub(super) async fn abandon(&self, to: Color) -> Result<(), Failure> {
-        operations::abandon_transfer(self.catalog.metadata(), to).await.map_err(failure)?;
-        self.free_if_abandoned(to).await
+    /// Names a batch of restored colors. Returns the records of those with labels or a retention.
+    pub(super) async fn finish_restores(&self, colors: &[FilledColor]) -> Result<Vec<ColorRecord>, Failure> {
+        check_batch(colors.len())?;
+        for definition in colors.iter().filter_map(|color| color.definition.as_ref()) {
+            labels::check(&definition.labels)?;
+        }
+        let _guard = self.catalog.lock_changes().await;
+        loop {
+            let current = self.catalog.current_cluster(&self.mode, failure).await?;
+            let finished =
+                operations::try_finish_restores(self.catalog.metadata(), self.catalog.local(), current, colors);
+            if let Some(defined) = finished.await.map_err(failure)? {
+                return Ok(defined);
+            }
+        }
     }
 
-    /// Deletes an abandoned color locally. A cluster's only server does not watch its metadata, and would keep the
-    /// records.
-    async fn free_if_abandoned(&self, color: Color) -> Result<(), Failure> {
-        let record = operations::color(self.catalog.metadata(), color).await.map_err(failure)?;
+    pub(super) async fn abandon(&self, store: &dyn Metadata, to: Color) -> Result<(), Failure> {
+        operations::abandon_transfer(store, to).await.map_err(failure)?;
+        // A cluster's only server does not watch its metadata, and would keep the records.
+        let record = operations::color(store, to).await.map_err(failure)?;
         if let Some(tombstone) = record.filter(ColorRecord::is_tombstone) {
             self.deleter.color_deleted(&tombstone);
         }
@@ -164,6 +189,13 @@ impl Transfers {
             source => Outcome::Failed(source.and_then(|it| it.move_failure()).unwrap_or("it was deleted".to_owned())),
         }))
     }
+}
+
+fn check_batch(colors: usize) -> Result<(), Failure> {
+    if colors > BATCH {
+        return Err(Failure::Unsupported(format!("{colors} colors in one step of a restore: send at most {BATCH}")));
+    }
+    Ok(())
 }
 
 /// Resolves a target to a placement. Whatever the target leaves open is kept from the `present` placement, as far as

@@ -130,6 +130,10 @@ impl StatusReporter {
         let engine = self.driver.engine();
         let transfers = cluster.as_ref().map(|it| it.transfers()).unwrap_or_default();
         let reservations = cluster.as_ref().map(|it| it.reservations()).unwrap_or_default();
+        // The warning of a reservation stands for all colors that its restore is filling.
+        let is_reserved = |transfer: &Transfer| {
+            transfer.from.is_none() && reservations.iter().any(|names| names.contains(transfer.name.as_str()))
+        };
         let holder = self.holder.as_ref();
         let holds_root = holder.is_some_and(|holder| holder.claim().holds_root());
         let unnamed = self.catalog.deleted() + transfers.len() as u64;
@@ -154,7 +158,7 @@ impl StatusReporter {
                 .chain(hold_warning)
                 .chain(engine.current_member().and_then(flexlog_replica::Replica::gap_warning))
                 .chain(holder.into_iter().flat_map(|holder| holder.roster().drain_warnings(self.mode.is_node())))
-                .chain(transfers.iter().filter(|_| holds_root).map(transfer_warning))
+                .chain(transfers.iter().filter(|it| holds_root && !is_reserved(it)).map(transfer_warning))
                 .chain(reservations.iter().filter(|_| holds_root).map(reservation_warning))
                 .chain(engine.archive_warnings())
                 .chain(self.orphans.warning())

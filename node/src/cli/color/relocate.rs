@@ -6,6 +6,7 @@ use flexlog_admin::{Cluster, mover};
 use flexlog_protocol::ShardId;
 use flexlog_protocol::api::Failure;
 use flexlog_tree_config::access::composed;
+use flexlog_tree_config::operations::Reservation;
 use serde_json::json;
 
 use crate::cli::{Common, Stop, amount, suggest};
@@ -58,33 +59,43 @@ pub(super) async fn run(args: MoveArgs) -> Result<(), Stop> {
 
 async fn cancel(cluster: &Cluster, color: &str) -> Result<(), Stop> {
     let transfers = cluster.operate::<Survey>(&Operation::Survey).await?.transfers;
-    let found = transfers.into_iter().find(|transfer| composed(transfer.name.as_str()) == composed(color));
-    let is_move = found.as_ref().is_some_and(|transfer| transfer.from.is_some());
-    let was_reserved = !is_move
-        && cluster
-            .release_names(|names| {
-                composed(names.name()) == composed(color) || found.is_some() && names.contains(color)
-            })
-            .await?;
-    let transfer = match found {
-        Some(transfer) => transfer,
-        None if was_reserved => return Ok(()),
-        None => {
-            let message = format!("color '{color}' is neither being moved nor restored");
-            return Err(suggest::failure(cluster.client(), color, message).await);
-        }
+    let found = transfers.iter().find(|transfer| composed(transfer.name.as_str()) == composed(color));
+    let Some(transfer) = found.filter(|transfer| transfer.from.is_some()) else {
+        return cancel_restore(cluster, color, &transfers, found).await;
     };
-    if !is_move {
-        return Ok(cluster.operate(&Operation::Abandon(transfer.to)).await?);
-    }
     let fail =
         Operation::Fail { to: transfer.to, attempt: u64::MAX, why: "an operator has cancelled the move".to_owned() };
     cluster.operate::<Option<Transfer>>(&fail).await?;
-    match mover::wait(cluster, &transfer).await {
+    match mover::wait(cluster, transfer).await {
         Ok(()) => Err(Stop::Failed(format!(
             "the move of color '{color}' has already finished: undo it with `flexlog color move`"
         ))),
         Err(flexlog_admin::Error::Impossible(_)) => Ok(()),
         Err(error) => Err(error.into()),
     }
+}
+
+/// Cancels the restore that is filling `color`, or whose reservation has that name, with all its unfinished colors.
+async fn cancel_restore(
+    cluster: &Cluster,
+    color: &str,
+    transfers: &[Transfer],
+    found: Option<&Transfer>,
+) -> Result<(), Stop> {
+    let is_meant =
+        |names: &Reservation| composed(names.name()) == composed(color) || found.is_some() && names.contains(color);
+    let (meant, others): (Vec<_>, Vec<_>) = cluster.reservations().await?.into_iter().partition(is_meant);
+    if meant.is_empty() && found.is_none() {
+        let message = format!("color '{color}' is neither being moved nor restored");
+        return Err(suggest::failure(cluster.client(), color, message).await);
+    }
+    for transfer in transfers.iter().filter(|transfer| transfer.from.is_none()) {
+        let is_in = |all: &[Reservation]| all.iter().any(|names| names.contains(transfer.name.as_str()));
+        let is_same_run =
+            found.is_some_and(|found| found == transfer || found.run.is_some() && found.run == transfer.run);
+        if is_same_run || is_in(&meant) && !is_in(&others) {
+            cluster.operate::<()>(&Operation::Abandon(transfer.to)).await?;
+        }
+    }
+    Ok(cluster.release_names(is_meant).await?)
 }

@@ -113,8 +113,10 @@ async fn an_append_waits_for_the_restore_of_its_color() {
     let mut import = Import::begin(&cluster, &transfer).await.unwrap();
     let restored: SeqNum = "1.0".parse().unwrap();
     import.push(vec![(restored, Record::new("restored").unwrap())]).await.unwrap();
-    let image = ColorImage::default();
-    let (log, finished) = tokio::join!(client.color("c"), import.finish(&image, None));
+    let next = cluster.renew(transfer.to.owner(), restored.epoch(), None).await.unwrap();
+    import.open(&ColorImage::default(), next).await.unwrap();
+    let finish = Operation::Finish { to: transfer.to, attempt: transfer.attempt };
+    let (log, finished) = tokio::join!(client.color("c"), cluster.operate::<()>(&finish));
     finished.unwrap();
     let log = log.unwrap();
     resume(&log, restored.above()).await;

@@ -184,6 +184,20 @@ async fn transfers(rig: &mut Rig) {
     rig.operate(json!({ "finish": { "to": claimed["to"], "attempt": claimed["attempt"] } })).await;
     assert!(rig.client.delete_color("running").await.unwrap());
     rig.deliver().await;
+
+    let colors = ["one", "two"].map(|name| json!({ "name": name, "target": { "shards": [] } }));
+    let of_run = |run: u64| json!({ "begin-restores": { "run": run, "colors": colors } });
+    let [first, repeated] = rig.send_copies(operation(&of_run(3))).await.map(value_of);
+    assert_eq!(first, repeated);
+    let begun = rig.operate(of_run(4)).await;
+    assert_ne!(begun[1]["transfer"]["to"], first[1]["transfer"]["to"]);
+    let definition = json!({ "labels": { "k": "v" }, "retention": { "max_age_secs": 60, "max_bytes": null } });
+    let filled = [&begun[0]["transfer"], &begun[1]["transfer"]]
+        .map(|it| json!({ "to": it["to"], "attempt": it["attempt"], "definition": definition }));
+    rig.operate(json!({ "finish-restores": filled })).await;
+    rig.client.existing_color("one").await.unwrap().update_labels(Labels::clear).await.unwrap();
+    assert!(rig.client.delete_color("two").await.unwrap());
+    rig.deliver().await;
 }
 
 async fn topics(rig: &mut Rig) {

@@ -19,7 +19,7 @@ async fn create(client: &Client, count: usize) -> Vec<Log> {
 }
 
 /// The index of the last entry in the voters' journals.
-fn last_entry(nodes: &Nodes) -> u64 {
+pub(super) fn last_entry(nodes: &Nodes) -> u64 {
     let journal = |node| std::fs::read_to_string(nodes.dir(node).join("metadata/journal")).unwrap();
     let index = |text: String| {
         let last_index = text.rsplit("\"index\":").next().unwrap();

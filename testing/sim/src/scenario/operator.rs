@@ -147,7 +147,8 @@ impl<'a, 'w> Operator<'a, 'w> {
 
     pub(super) fn relocate(&mut self, source: &ColorRecord) -> Checked<ColorRecord> {
         let placement = self.any_placement(source)?;
-        let transfer = done(operations::begin_transfer(&self.store, &source.name, Some(source.color), &placement))?;
+        let transfer =
+            done(operations::begin_move(&self.store, &source.name, source.color, &placement, Deletions::default()))?;
         let target = self.record(transfer.to)?;
         let world = self.world();
         world.history.color(target.color).source = Some(source.color);
@@ -174,7 +175,10 @@ impl<'a, 'w> Operator<'a, 'w> {
         let placement = self.any_placement(deleted)?;
         let is_planted = self.world().is_bug(Bug::RestoredInOldEpoch);
         let deletions = if is_planted { Deletions::default() } else { self.take_name(name, placement.owner)? };
-        let transfer = present(done(operations::try_begin_transfer(&self.store, name, None, &placement, deletions))?)?;
+        let new = [operations::NewRestore { name: name.clone(), placement, deletions }];
+        let cluster = done(operations::versioned_cluster(&self.store))?;
+        let begun = present(done(operations::try_begin_restores(&self.store, &self.store, cluster, &new, None))?)?;
+        let transfer = present(begun.into_iter().next())?.transfer;
         let target = self.record(transfer.to)?;
         if target.color.is_successor() {
             self.bound = done(self.bound.covering(&self.store, &self.deleted(name)?))?;
