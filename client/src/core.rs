@@ -451,10 +451,23 @@ impl<A, C, S: Clone> Core<A, C, S> {
         self.ask(deadline, to, Caller::User(waiter), request);
     }
 
+    /// Whether a call has ended since the outcomes were last taken.
+    #[must_use]
+    pub fn has_call_outcomes(&self) -> bool {
+        !self.outcomes.calls.is_empty()
+    }
+
     fn ask(&mut self, deadline: Time, to: To, caller: Caller<C>, request: impl FnOnce(RequestId) -> Request) {
         let id = self.ids.request();
+        let request = request(id);
+        let caller = match (request.check_size(), caller) {
+            (Err(why), Caller::User(waiter)) => {
+                return self.outcomes.calls.push((waiter, Err(CallFailure::Failed(why))));
+            }
+            (_, caller) => caller,
+        };
         self.moves.is_due |= matches!(to, To::Shard(shard) if self.routing.is_removed(shard));
-        self.calls.ask(id, request(id), to, deadline, caller, &mut self.routing);
+        self.calls.ask(id, request, to, deadline, caller, &mut self.routing);
     }
 
     fn call_done(&mut self, now: Time, (caller, outcome): CallOutcome<Caller<C>>) {

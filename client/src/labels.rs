@@ -142,13 +142,6 @@ impl Client {
         Log::new(self.handle.clone(), color, name.to_owned(), Vec::new()).labels().await
     }
 
-    /// Gives labels to a color that is being restored, and has no name yet.
-    #[doc(hidden)]
-    pub async fn import_labels(&self, name: &str, color: Color, labels: &Labels) -> Result<(), ColorError> {
-        // A conflict means that an earlier attempt has set them.
-        replace(&self.handle, name, color, &Labels::new(), labels).await.map(drop)
-    }
-
     /// Creates a color with its labels in one step, unless the name is taken.
     pub(crate) async fn create_with_labels(
         &self,

@@ -9,7 +9,7 @@ use std::time::SystemTime;
 
 use bytes::Bytes;
 use flexlog_protocol::api::{Answer, Failure, Request, RequestId};
-use flexlog_protocol::limits::{MAX_AUX_BYTES, MAX_AUX_NUMBER};
+use flexlog_protocol::limits::MAX_AUX_NUMBER;
 use flexlog_protocol::{Color, Record, SeqNum, Tag, Time};
 
 use crate::committed::Isolation;
@@ -301,10 +301,6 @@ impl Log {
     /// Uses the shard that a read of this number asks first.
     async fn aux_with(&self, number: SeqNum, set: Option<Bytes>) -> Result<Option<Bytes>, AuxError> {
         let error = |error| AuxError::new(error, self.handle().address(), self.name().to_owned(), number);
-        if let Some(bytes) = set.as_ref().map(Bytes::len).filter(|bytes| *bytes > MAX_AUX_BYTES) {
-            let why = format!("auxiliary values of {bytes} bytes: the limit is {MAX_AUX_BYTES}");
-            return Err(error(CallError::Failed(Failure::Unsupported(why))));
-        }
         if number > MAX_AUX_NUMBER {
             let why = format!("an auxiliary value at {number}, which no record has: give a record's number");
             return Err(error(CallError::Failed(Failure::Unsupported(why))));

@@ -27,6 +27,8 @@ pub const MAX_DECISIONS: usize = 1 << 16;
 pub const MAX_AUX_BYTES: usize = 4096;
 /// The highest number that can have an auxiliary value. No record has one above it.
 pub const MAX_AUX_NUMBER: crate::SeqNum = crate::SeqNum::from_raw(u64::MAX - 256);
+/// The largest administrative operation, in bytes of JSON: 64 KiB.
+pub const MAX_OPERATION_BYTES: usize = 64 << 10;
 /// The default size of a process's cache of auxiliary data: 8 MiB.
 pub const AUX_CACHE_BYTES: u64 = 8 << 20;
 /// The longest name of a color, in bytes of UTF-8.

@@ -69,3 +69,8 @@ pub struct TopicPage {
     /// The name to continue after; `None` on the last page.
     pub next: Option<String>,
 }
+
+impl TopicPage {
+    /// The most colors that one page covers.
+    pub const MAX_COLORS: usize = 1000;
+}

@@ -59,7 +59,7 @@ pub use self::reshape::{
 };
 pub use self::restore::{FilledColor, MAX_RESTORES, NewRestore, UnnamedColor, try_begin_restores, try_finish_restores};
 pub use self::transfer::{
-    MAX_MOVES, abandon_transfer, begin_move, claim_transfer, fail_transfer, finish_transfer, locate,
+    MAX_MOVES, MAX_REASON_CHARS, abandon_transfer, begin_move, claim_transfer, fail_transfer, finish_transfer, locate,
     name_lost_transfer, note_served, prepare, set_balance, want_epoch,
 };
 pub use self::tree::{Tree, tree};

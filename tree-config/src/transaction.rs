@@ -1,5 +1,8 @@
 //! Atomic, conditional updates of a metadata store.
 
+#[cfg(test)]
+mod largest;
+
 use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};

@@ -2,11 +2,14 @@
 //!
 //! An operation travels as JSON, `"name"` or `{"name": arguments}`, and so does its reply. A server decodes it once.
 //! A new one is a variant of [`Control`], for which the compiler then demands a right, an audit name and a handler.
+//! Its largest instance must fit into [`MAX_OPERATION_BYTES`](flexlog_protocol::limits::MAX_OPERATION_BYTES).
 //!
 //! The public enums in [`operation`](crate::operation) and [`node`](crate::node) encode some of the same operations.
 //! They describe those variants, and never grow.
 
 mod decode;
+#[cfg(test)]
+pub(crate) mod largest;
 #[cfg(test)]
 mod tests;
 

@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 use flexlog_client::ColorInfo;
 use flexlog_protocol::transfer::{ColorImage, Phase, Scope};
 use flexlog_protocol::{Color, Epoch, Note, SeqNum, ShardId, Token};
+use flexlog_tree_config::operations::MAX_REASON_CHARS;
 use tokio::time::{sleep, timeout};
 
 use crate::cluster::shards_of;
@@ -100,7 +101,11 @@ pub(crate) async fn carry_out(cluster: &Cluster, to: Color) -> Result<(), Error>
         }
         tracing::warn!(color = %transfer.name, %error, "an attempt to move a color has failed");
         if attempt.has_closed || !error.is_transient() || progress.elapsed() > GIVE_UP_AFTER {
-            let fail = Operation::Fail { to, attempt: transfer.attempt, why: error.to_string() };
+            let fail = Operation::Fail {
+                to,
+                attempt: transfer.attempt,
+                why: error.to_string().chars().take(MAX_REASON_CHARS).collect(),
+            };
             match cluster.operate::<Option<Transfer>>(&fail).await? {
                 Some(transfer) if transfer.failure.is_some() => break transfer,
                 // The move has completed after all, or another process has taken it over.

@@ -194,9 +194,6 @@ impl Silence {
 
 async fn try_ask<T: DeserializeOwned>(client: &Client, command: &Command) -> Result<T, Silence> {
     let (address, command) = (client.address(), json!(command).to_string());
-    if command.len() > flexlog_protocol::limits::MAX_AUX_BYTES {
-        return Err(Silence::Refused("a name in the command is far too long".to_owned()));
-    }
     match client.administer(command.into()).await {
         Ok(reply) => serde_json::from_slice(&reply).map_err(|error| {
             Silence::Refused(format!("cannot decode the reply of {address} ({error}): update this program"))

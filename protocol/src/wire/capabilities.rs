@@ -9,8 +9,14 @@ impl Capabilities {
     pub const REQUIRED: Self = Self(0x0331_11df);
     /// The packed records of a large append can be compressed.
     pub const COMPRESSED_APPENDS: Self = Self(1 << 17);
+    /// An operation can be larger than an auxiliary value.
+    pub const LARGE_OPERATIONS: Self = Self(1 << 26);
     /// Those of this program.
-    pub const ALL: Self = Self(Self::REQUIRED.0 | if cfg!(feature = "zstd") { Self::COMPRESSED_APPENDS.0 } else { 0 });
+    pub const ALL: Self = Self(
+        Self::REQUIRED.0
+            | Self::LARGE_OPERATIONS.0
+            | if cfg!(feature = "zstd") { Self::COMPRESSED_APPENDS.0 } else { 0 },
+    );
 
     /// The capabilities among a peer's `bits` that this program has too.
     pub(super) fn from_bits(bits: u64) -> Self {

@@ -58,7 +58,7 @@ pub struct Request {
     pub id: u64,
     #[prost(
         oneof = "request::Kind",
-        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 24, 25, 60, 61, 70, 71"
+        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 24, 25, 60, 61, 70, 71, 72"
     )]
     pub kind: ::core::option::Option<request::Kind>,
 }
@@ -116,6 +116,9 @@ pub mod request {
         ProducerState(super::TagSlot),
         #[prost(message, tag = "71")]
         Stable(super::StableAsk),
+        /// JSON, at most 64 KiB; one that fits into an auxiliary value is sent as that
+        #[prost(bytes, tag = "72")]
+        Operation(::prost::bytes::Bytes),
     }
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]

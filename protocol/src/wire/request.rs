@@ -13,7 +13,8 @@ use super::{
     Capabilities, Frames, MAX_MESSAGES_PER_FRAME, Message, TARGET_FRAME_BYTES, WireError, append, embedded,
     for_each_message, put_all, scan,
 };
-use crate::api::{AppendRequest, BoundChange, Placement, Request, RetentionChange};
+use crate::api::{AppendRequest, BoundChange, Failure, Placement, Request, RetentionChange};
+use crate::limits::{MAX_AUX_BYTES, MAX_OPERATION_BYTES, MAX_RECORD_BYTES};
 use crate::quota::MAX_RELEASED_TAGS;
 use crate::{Epoch, Lsn, SeqNum, SessionId, ShardId, UnixNanos};
 
@@ -25,10 +26,17 @@ impl Message for Request {
 
     fn encode_for(requests: &[Self], agreed: Capabilities, out: &mut BytesMut) -> Result<(), WireError> {
         put_all(requests, out, |frames, request| {
-            if let Self::Append(append) = request {
-                return put_appends(frames, append, agreed);
-            }
-            let (id, kind) = request.to_wire();
+            let (id, kind) = match request {
+                Self::Append(append) => return put_appends(frames, append, agreed),
+                Self::Operation { id, json } if json.len() > MAX_AUX_BYTES => {
+                    if agreed.has(Capabilities::LARGE_OPERATIONS) {
+                        (*id, Some(Kind::Operation(json.clone())))
+                    } else {
+                        (*id, Some(Kind::Aux(embedded::requests::omitted_operation())))
+                    }
+                }
+                _ => request.to_wire(),
+            };
             frames.put(&proto::Request { id, kind })
         })
     }
@@ -43,6 +51,36 @@ impl Message for Request {
             }
             Ok(())
         })
+    }
+}
+
+impl Request {
+    /// Checks the parts whose size a caller chooses. A node would close the connection, and the client resend the
+    /// request until its deadline.
+    ///
+    /// # Errors
+    /// `Unsupported`, with the size and the limit.
+    pub fn check_size(&self) -> Result<(), Failure> {
+        let embedded_len = || embedded::requests::encode(self).and_then(|aux| aux.set).map_or(0, |value| value.len());
+        let (what, bytes, limit) = match self {
+            Self::Operation { json, .. } => ("an operation", json.len(), MAX_OPERATION_BYTES),
+            Self::Aux { set: Some(value), .. } => ("auxiliary values", value.len(), MAX_AUX_BYTES),
+            Self::Access { .. } => ("a command about rights", embedded_len(), MAX_AUX_BYTES),
+            Self::Labels { .. } => ("a request about labels", embedded_len(), MAX_AUX_BYTES),
+            // The node explains what is wrong with a shorter name.
+            Self::Lookup { name, create, .. } => {
+                let owner = create.as_ref().and_then(|placement| placement.owner.as_ref());
+                ("a name", name.len().max(owner.map_or(0, String::len)), MAX_RECORD_BYTES)
+            }
+            Self::Colors { after: Some(name), .. } => ("a name", name.len(), MAX_RECORD_BYTES),
+            _ => return Ok(()),
+        };
+        if bytes > limit {
+            return Err(Failure::Unsupported(format!(
+                "{what} of {bytes} bytes: the limit is {limit}, so shorten the names or values in the request"
+            )));
+        }
+        Ok(())
     }
 }
 
@@ -88,6 +126,7 @@ wire! {
         session => Self::CloseSession { shard: ShardId(close.shard), session },
     },
     read: (id, Some(Kind::Aux(aux))) => embedded::requests::decode(id, aux)?,
+    read: (id, Some(Kind::Operation(json))) => Self::Operation { id, json },
     refuse: (_, Some(Kind::Append(_))) => "a request has two types";
     Self::Lookup { id, name, create, retention }
         <=> (id, Some(Kind::Lookup(proto::Lookup { name, create, retention })));
@@ -131,8 +170,15 @@ fn close_session(shard: ShardId, session: SessionId) -> (u64, Option<Kind>) {
 }
 
 fn check_request(request: &Request) -> Result<(), WireError> {
-    let Request::ReleaseTags { tags, .. } = request else { return Ok(()) };
-    ensure(tags.len() <= MAX_RELEASED_TAGS, "a release must have at most 1024 tags")
+    match request {
+        Request::ReleaseTags { tags, .. } => {
+            ensure(tags.len() <= MAX_RELEASED_TAGS, "a release must have at most 1024 tags")
+        }
+        Request::Operation { json, .. } => {
+            ensure(json.len() <= MAX_OPERATION_BYTES, "an operation must have at most 64 KiB")
+        }
+        _ => Ok(()),
+    }
 }
 
 impl Wire<u64> for Option<UnixNanos> {
@@ -173,5 +219,58 @@ impl Wire<Option<u64>> for BoundChange {
 
     fn from_wire(wire: Option<u64>) -> Result<Self, WireError> {
         Ok(wire.map_or(Self::Keep, |bound| NonZeroU64::new(bound).map_or(Self::Remove, Self::Set)))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::access::AccessRequest;
+    use crate::labels::LabelRequest;
+    use crate::limits::MAX_FRAME_BYTES;
+    use crate::wire::split_frame;
+
+    fn received(request: &Request, agreed: Capabilities) -> Result<Request, WireError> {
+        let (mut out, mut requests) = (BytesMut::new(), Vec::new());
+        Request::encode_for(std::slice::from_ref(request), agreed, &mut out)?;
+        Request::decode(split_frame(&mut out, MAX_FRAME_BYTES)?.unwrap(), &mut requests)?;
+        Ok(requests.remove(0))
+    }
+
+    fn operation(bytes: usize) -> Request {
+        Request::Operation { id: 1, json: vec![b' '; bytes].into() }
+    }
+
+    #[test]
+    fn a_large_operation_is_unknown_to_a_peer_without_the_capability() {
+        let (small, large) = (operation(MAX_AUX_BYTES), operation(MAX_AUX_BYTES + 1));
+        assert_eq!(received(&small, Capabilities::REQUIRED), Ok(small));
+        assert_eq!(received(&large, Capabilities::REQUIRED), Ok(Request::Unknown { id: 1 }));
+        assert_eq!(received(&large, Capabilities::ALL), Ok(large));
+    }
+
+    #[test]
+    fn a_sender_refuses_exactly_what_a_node_would() {
+        let aux = |bytes| Request::Aux {
+            id: 1,
+            color: crate::Color(1),
+            number: SeqNum::MIN,
+            set: Some(vec![0; bytes].into()),
+        };
+        let command = |bytes| Request::Access { id: 1, request: AccessRequest::Administer(vec![0; bytes].into()) };
+        let labels = |bytes| Request::Labels {
+            id: 1,
+            request: Box::new(LabelRequest::List { after: Some("a".repeat(bytes - 3)) }),
+        };
+        let kinds: [(fn(usize) -> Request, usize); 4] =
+            [(operation, MAX_OPERATION_BYTES), (aux, MAX_AUX_BYTES), (command, MAX_AUX_BYTES), (labels, MAX_AUX_BYTES)];
+        for (request, limit) in kinds {
+            let (largest, oversized) = (request(limit), request(limit + 1));
+            assert_eq!(largest.check_size(), Ok(()));
+            assert_eq!(received(&largest, Capabilities::ALL), Ok(largest));
+            assert!(oversized.check_size().unwrap_err().to_string().contains(&format!("the limit is {limit}")));
+            assert!(received(&oversized, Capabilities::ALL).is_err());
+        }
+        assert!(Request::Colors { id: 1, after: Some("a".repeat(MAX_FRAME_BYTES)) }.check_size().is_err());
     }
 }

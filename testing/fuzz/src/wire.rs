@@ -1,5 +1,6 @@
 //! The targets of the wire. An input is a frame without its header.
 
+use std::any::Any;
 use std::fmt::Debug;
 use std::fs;
 use std::sync::Arc;
@@ -7,7 +8,7 @@ use std::sync::Arc;
 use bytes::{Bytes, BytesMut};
 use flexlog_protocol::api::{Answer, AppendRequest, Hello, Request, Welcome};
 use flexlog_protocol::fuzz::{appends, numbered_records};
-use flexlog_protocol::limits::MAX_FRAME_BYTES;
+use flexlog_protocol::limits::{MAX_AUX_BYTES, MAX_FRAME_BYTES};
 use flexlog_protocol::peer::{NodeMessage, PeerMessage};
 use flexlog_protocol::record::AppendHints;
 use flexlog_protocol::wire::{self, Capabilities, HEADER_BYTES, LinkFrame, Message};
@@ -71,7 +72,11 @@ pub fn frame<M: Message + PartialEq + Debug>(input: &[u8]) -> Option<()> {
         received
     };
     assert_eq!(resend(Capabilities::ALL), messages);
-    assert_eq!(resend(Capabilities::REQUIRED), messages);
+    // Without its capability, a large operation is replaced.
+    let is_large = |message: &M| matches!((message as &dyn Any).downcast_ref(), Some(Request::Operation { json, .. }) if json.len() > MAX_AUX_BYTES);
+    if !messages.iter().any(is_large) {
+        assert_eq!(resend(Capabilities::REQUIRED), messages);
+    }
     Some(())
 }
 

@@ -15,7 +15,7 @@ use crate::record::ClusterRecord;
 
 /// The size of a filter: one 64-bit word for each name, within these bounds. The largest fits into a request.
 const MIN_WORDS: usize = 16;
-const MAX_WORDS: usize = 160;
+const MAX_WORDS: usize = 1024;
 /// The most reservations.
 const MAX_RESERVATIONS: usize = 64;
 /// The bits that each name sets.
@@ -116,7 +116,7 @@ mod tests {
 
     #[test]
     fn a_reservation_has_all_its_names_and_few_others() {
-        for (count, most_false) in [(1, 0), (150, 0), (1500, 550)] {
+        for (count, most_false) in [(1, 0), (1000, 0), (10_000, 550)] {
             let names = Vec::from_iter((0..count).map(|nth| format!("caf\u{e9}/{nth}")));
             let reservation = Reservation::of(&Vec::from_iter(names.iter().map(String::as_str))).unwrap();
             let has = |nth: &u32| reservation.contains(&format!("cafe\u{301}/{nth}"));

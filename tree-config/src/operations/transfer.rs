@@ -17,7 +17,7 @@ use crate::transaction::Transaction;
 pub const MAX_MOVES: usize = 64;
 pub(super) const CANCELLED: &str = "it was cancelled, or restarted by another process";
 /// The length at which a failure's reason is truncated, in characters.
-const MAX_REASON_CHARS: usize = 400;
+pub const MAX_REASON_CHARS: usize = 400;
 
 /// Bars earlier programs from the cluster. All of its processes must be updated.
 ///

@@ -4,7 +4,6 @@ use std::sync::Arc;
 
 use flexlog_admin::control::Control;
 use flexlog_client::{Client, ColorError, Failure, StatusError};
-use flexlog_protocol::limits::MAX_AUX_BYTES;
 use serde::de::DeserializeOwned;
 use tokio::sync::OnceCell;
 
@@ -26,13 +25,12 @@ impl Store {
 
     pub async fn send<T: DeserializeOwned>(&self, topic: &str, operation: Control) -> Result<T> {
         let json = operation.encode();
-        let sent = if json.len() <= MAX_AUX_BYTES { Some(self.client.operate(json.clone()).await) } else { None };
-        let outcome = match sent {
-            None | Some(Err(StatusError::Failed { why: Failure::Unsupported(_), .. })) => {
+        let outcome = match self.client.operate(json.clone()).await {
+            Err(StatusError::Failed { why: Failure::Unsupported(_), .. } | StatusError::Unexpected { .. }) => {
                 let local = self.local.get_or_try_init(|| self.node.connect_as_node()).await;
                 local.map_err(Error::unavailable)?.operate(json).await
             }
-            Some(outcome) => outcome,
+            outcome => outcome,
         };
         match outcome {
             Ok(reply) => serde_json::from_slice(&reply).map_err(Error::unavailable),

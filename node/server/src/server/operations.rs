@@ -7,6 +7,7 @@ use bytes::Bytes;
 use flexlog_admin::control::ColorToRestore;
 use flexlog_admin::operation::{Outcome, Survey, Target, Transfer};
 use flexlog_protocol::api::{self, ColorInfo, Failure};
+use flexlog_protocol::limits::MAX_FRAME_BYTES;
 use flexlog_protocol::{Color, Epoch, Position, labels};
 use flexlog_tree_config::operations::topics::BATCH;
 use flexlog_tree_config::operations::{self, FilledColor, OperationError, Placement, Tree, UnnamedColor};
@@ -25,14 +26,24 @@ use crate::error::is_transient;
 /// How long an operation waits for the metadata to change, and the longest pause between two polls.
 const WAIT: Duration = Duration::from_secs(2);
 const MAX_PAUSE: Duration = Duration::from_millis(20);
+/// It leaves space for the fields around the reply.
+const MAX_REPLY_BYTES: usize = MAX_FRAME_BYTES - 1024;
 
 /// Maps transient errors to `NotReady`, which clients retry. Every operation is idempotent.
 pub(crate) fn failure(error: OperationError) -> Failure {
     if is_transient(&error) { Failure::NotReady(error.to_string()) } else { metadata_failure(error) }
 }
 
+/// Refuses a reply that would outgrow its frame, which would close the connection.
 pub(crate) fn reply(value: impl Serialize) -> Result<Bytes, Failure> {
-    serde_json::to_vec(&value).map(Bytes::from).map_err(|error| Failure::Metadata(error.to_string()))
+    let json = serde_json::to_vec(&value).map_err(|error| Failure::Metadata(error.to_string()))?;
+    if json.len() > MAX_REPLY_BYTES {
+        let bytes = json.len();
+        return Err(Failure::Metadata(format!(
+            "the reply has {bytes} bytes, but the limit is {MAX_REPLY_BYTES}: ask for fewer entries"
+        )));
+    }
+    Ok(json.into())
 }
 
 /// Polls until `poll` returns a value, for at most [`WAIT`].

@@ -29,7 +29,6 @@ use super::operations::failure;
 use super::retention::RetentionTask;
 use super::versions::Versions;
 
-const COLORS_PER_PAGE: usize = 1000;
 /// How long a lookup waits for an unfinished change. After that, the partitions that exist are served.
 const FINISH_TIMEOUT: Duration = Duration::from_secs(2);
 /// Delay of a list from the node's own copy. This node may be cut off, and the client asks another in this time.
@@ -99,8 +98,8 @@ impl Topics {
         if !is_current && after.is_none() {
             sleep(STALE_LIST_DELAY).await;
         }
-        let colors = self.names.page(after.as_ref(), COLORS_PER_PAGE).await?;
-        let next = colors.get(COLORS_PER_PAGE - 1).map(|last| last.name.to_string());
+        let colors = self.names.page(after.as_ref(), TopicPage::MAX_COLORS).await?;
+        let next = colors.get(TopicPage::MAX_COLORS - 1).map(|last| last.name.to_string());
         let mut topics = Vec::new();
         for record in colors.iter().filter(|it| !it.is_tombstone() && !is_partition(it.name.as_str(), &it.labels())) {
             if is_current {

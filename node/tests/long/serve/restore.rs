@@ -36,7 +36,7 @@ fn tag(name: &'static str) -> Tag {
 
 /// As many labels as a color can have, whose values take the most space in JSON.
 fn largest_labels() -> Labels {
-    let value = "\"".repeat(MAX_LABEL_BYTES / MAX_LABELS - 2);
+    let value = "\u{1}".repeat(MAX_LABEL_BYTES / MAX_LABELS - 2);
     (0..MAX_LABELS).map(|nth| (format!("{nth:02}"), value.clone())).collect()
 }
 
@@ -97,6 +97,9 @@ fn many_colors_are_restored_in_few_transactions_also_after_a_kill_and_after_thei
         contents(&client).await
     });
     assert_eq!(saved.len(), COLORS);
+    // A client that sent it would resend it for as long as it is patient.
+    let oversized = runtime.block_on(async { connect(&old).await.operate(vec![b' '; 1 << 20].into()).await });
+    assert!(oversized.unwrap_err().to_string().contains("the limit is 65536"));
     old.run(&["backup", backups]);
     drop(old);
 

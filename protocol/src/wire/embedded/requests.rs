@@ -59,6 +59,11 @@ pub(in crate::wire) fn encode(request: &Request) -> Option<proto::AuxAsk> {
     Some(proto::AuxAsk { color: request.color().unwrap_or(Color(0)).0, number, set })
 }
 
+/// Stands for an operation that the peer cannot receive. It answers that it does not know the request.
+pub(in crate::wire) fn omitted_operation() -> proto::AuxAsk {
+    proto::AuxAsk { color: 0, number: OPERATION, set: None }
+}
+
 pub(in crate::wire) fn decode(id: RequestId, aux: proto::AuxAsk) -> Result<Request, WireError> {
     let fits = aux.set.as_ref().is_none_or(|value| value.len() <= MAX_AUX_BYTES);
     ensure(fits, "an auxiliary value must have at most 4096 bytes")?;

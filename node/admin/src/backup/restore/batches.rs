@@ -1,7 +1,7 @@
 //! Divides the colors of a restore into batches. Two changes of the metadata serve all colors of a batch.
 
 use flexlog_protocol::Color;
-use flexlog_protocol::limits::MAX_AUX_BYTES;
+use flexlog_protocol::limits::MAX_OPERATION_BYTES;
 use flexlog_protocol::topic::Definition;
 use flexlog_tree_config::operations::FilledColor;
 use flexlog_tree_config::operations::topics::BATCH;
@@ -14,7 +14,7 @@ use crate::operation::Target;
 /// The stored bytes at which a batch is closed. Its colors get their names together, so an interruption loses them all.
 const RECORD_BYTES: u64 = 8 << 20;
 /// The space for a batch's colors in an operation.
-const REQUEST_BYTES: usize = MAX_AUX_BYTES - 128;
+const REQUEST_BYTES: usize = MAX_OPERATION_BYTES - 128;
 
 /// `shards` is the number of shards that accept colors.
 pub(super) fn to_restore(entry: &Entry, shards: u32) -> ColorToRestore {
@@ -56,6 +56,7 @@ pub(super) fn batches<'a>(mut entries: &'a [&'a Entry]) -> impl Iterator<Item = 
 mod tests {
     use super::*;
     use crate::backup::manifest::{Chunk, Pack};
+    use crate::control::{Control, largest};
 
     fn lengths(entries: &[Entry]) -> Vec<usize> {
         batches(&Vec::from_iter(entries)).map(<[_]>::len).collect()
@@ -76,5 +77,23 @@ mod tests {
         let of_mib = |mib| Entry { chunks: vec![chunk; mib], ..Entry::default() };
         assert_eq!(lengths(&[0, 1, 100, 4, 4, 1].map(of_mib)), [2, 1, 2, 1]);
         assert_eq!(lengths(&[]), [0; 0]);
+    }
+
+    #[test]
+    fn the_requests_of_the_largest_batches_fit() {
+        let plain = Entry { name: largest::name(), owner: largest::text(64), width: 64, ..Entry::default() };
+        let Definition { labels, retention } = largest::definition();
+        for entry in [Entry { labels, retention, ..plain.clone() }, plain, Entry::default()] {
+            let entries = vec![&entry; 200];
+            assert_eq!(batches(&entries).map(<[_]>::len).sum::<usize>(), 200);
+            for batch in batches(&entries) {
+                let colors = batch.iter().map(|entry| to_restore(entry, 64)).collect();
+                let filled = FilledColor { to: Color(u64::MAX), attempt: u64::MAX, definition: definition(&entry) };
+                let finish = Control::FinishRestores(vec![filled; batch.len()]);
+                for operation in [Control::BeginRestores { run: u64::MAX, colors }, finish] {
+                    assert!(batch.len() <= BATCH && operation.encode().len() <= MAX_OPERATION_BYTES);
+                }
+            }
+        }
     }
 }

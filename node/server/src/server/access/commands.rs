@@ -10,7 +10,6 @@ use flexlog_protocol::api::{Answer, Failure, RequestId};
 use flexlog_tree_config::CommitError;
 use flexlog_tree_config::access::{self, Change, ChangeError};
 use flexlog_tree_config::operations::OperationError;
-use serde::Serialize;
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
@@ -21,6 +20,7 @@ use crate::access::command::{CallerInfo, Command, Prepared};
 use crate::access::{secret, unix_now};
 use crate::error::is_transient;
 use crate::server::fence::Fence;
+use crate::server::operations::reply;
 use crate::server::requests::Client;
 
 /// How long [`Command::Await`] waits for the policy version.
@@ -33,10 +33,6 @@ fn failed(why: impl ToString) -> Failure {
 /// Maps transient errors to `NotReady`, which clients retry.
 fn metadata_failure(error: OperationError) -> Failure {
     if is_transient(&error) { Failure::NotReady(error.to_string()) } else { failed(error) }
-}
-
-fn reply(value: &impl Serialize) -> Result<Bytes, Failure> {
-    serde_json::to_vec(value).map(Bytes::from).map_err(failed)
 }
 
 impl Rights {
@@ -75,19 +71,19 @@ impl Rights {
         match command {
             Command::Show => {
                 let roles = if is_on { caller.roles.clone() } else { Vec::new() };
-                reply(&CallerInfo { is_on, principal: caller.principal.to_string(), roles })
+                reply(CallerInfo { is_on, principal: caller.principal.to_string(), roles })
             }
             Command::Await(version) => {
                 let mut changes = self.access.changes();
                 let _ = timeout(AWAIT_TIMEOUT, changes.wait_for(|policy| policy.version >= version)).await;
-                reply(&self.access.policy().version)
+                reply(self.access.policy().version)
             }
-            Command::KnowsDigests => reply(&true),
+            Command::KnowsDigests => reply(true),
             Command::Prepare => {
                 let key = &self.access.key;
                 key.create().map_err(failed)?;
                 let fingerprint = self.mode.is_keyed().then(|| secret::fingerprint(&key.read()));
-                reply(&Prepared { key_file: key.to_string(), fingerprint })
+                reply(Prepared { key_file: key.to_string(), fingerprint })
             }
             Command::Policy => {
                 let policy = access::policy(self.catalog.metadata()).await.map_err(metadata_failure)?;
@@ -95,17 +91,17 @@ impl Rights {
                     // This process has not seen that policy yet, so the caller was not checked.
                     return Err(Failure::NotReady("rights are being turned on".to_owned()));
                 }
-                reply(&policy)
+                reply(policy)
             }
             Command::Change(change) => {
                 client.auth.is_changing_policy.set(true);
-                reply(&self.change(fence, client.auth.requester(&caller), is_on, change).await?)
+                reply(self.change(fence, client.auth.requester(&caller), is_on, change).await?)
             }
             Command::Audit(query) => {
                 let access = Arc::clone(&self.access);
                 let entries = spawn_blocking(move || access.audit.read(&query)).await.map_err(failed)?;
                 reply(
-                    &entries
+                    entries
                         .map_err(|error| failed(format!("the audit log of '{}' cannot be read: {error}", self.name)))?,
                 )
             }
