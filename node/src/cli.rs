@@ -145,13 +145,8 @@ fn with_minus(command: clap::Command) -> clap::Command {
     command.mut_subcommands(with_minus)
 }
 
-/// Runs the command that the process was started with.
-pub fn main() -> ExitCode {
-    main_with(std::env::args_os())
-}
-
-/// Like [`main`], but `--version` prints `version` after the program's name. `-V` prints the crate's version alone.
-pub fn main_with_version(version: &'static str) -> ExitCode {
+/// Runs the command that the process was started with. `--version` prints `version`, and `-V` the crate's alone.
+pub fn main(version: &'static str) -> ExitCode {
     parse_and_run(Cli::command().long_version(version), std::env::args_os())
 }
 

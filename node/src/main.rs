@@ -14,5 +14,5 @@ fn main() -> ExitCode {
         report(panic);
         std::process::abort();
     }));
-    flexlog_node::cli::main_with_version(flexlog_version::with_commit!())
+    flexlog_node::cli::main(flexlog_version::with_commit!())
 }

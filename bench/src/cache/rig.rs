@@ -9,7 +9,7 @@ use std::time::{Duration, SystemTime};
 use flexlog_cache::site::{DEFAULT_NAME, Denied, Limits, Rights, admin};
 use flexlog_cache::{Cache, CacheBuilder, Site, SiteConfig};
 use flexlog_client::Client;
-use flexlog_node::embedded::{self, Options, Ready};
+use flexlog_server::embedded::{Embedded, Ready};
 use flexlog_testkit::proxy::Proxy;
 use tokio::runtime::Handle;
 use tokio::sync::mpsc;
@@ -152,11 +152,10 @@ fn name(site: usize) -> String {
 }
 
 async fn start_log(folder: PathBuf) -> Outcome<(Ready, Worker)> {
-    let listen = Some("127.0.0.1:0".to_owned());
-    let options = Options { listen, replicas: Some(1), shards: Some(1), ..Options::new(folder) };
+    let builder = Embedded::builder(folder).listen("127.0.0.1:0").replicas(1);
     let (tell, mut told) = mpsc::unbounded_channel();
     let worker = Worker::start("log", async move |stopped| {
-        let ended = embedded::run(options, |ready| _ = tell.send(Ok(ready)), async { _ = stopped.await }).await;
+        let ended = builder.run(|ready| _ = tell.send(Ok(ready)), async { _ = stopped.await }).await;
         // After the start nobody listens: then the workload fails by itself.
         let _ = ended.map_err(|error| tell.send(Err(error.to_string())));
     })?;

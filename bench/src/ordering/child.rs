@@ -4,11 +4,11 @@
 use std::time::Duration;
 
 use clap::Args;
-use flexlog_node::links::{Dial, Event, Links, Peer};
 use flexlog_protocol::api::Role;
 use flexlog_protocol::net::tcp;
 use flexlog_protocol::peer::{FromParent, NodeMessage, PositionEnvelope, ToParent};
 use flexlog_protocol::{Color, Epoch, Incarnation, Position, wire};
+use flexlog_server::links::{Dial, Event, Links, Peer};
 use tokio::net::TcpListener;
 use tokio::task::spawn_local;
 use tokio::time::timeout;

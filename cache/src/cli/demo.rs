@@ -15,7 +15,7 @@ use clap::Args;
 use flexlog_cache::site::{DEFAULT_NAME, Jwt, Rights, SiteError, admin};
 use flexlog_cache::{Site, SiteConfig, Stop, Txn, Value};
 use flexlog_client::Client;
-use flexlog_server::embedded::{Embedded, Options};
+use flexlog_server::embedded::Embedded;
 use flexlog_service::http::server::{self, Config};
 use flexlog_service::lifecycle;
 
@@ -108,8 +108,8 @@ pub(crate) async fn run(args: DemoArgs) -> Outcome {
     let mut clients = BTreeMap::new();
     let names = (1..=8).map(|number| (number, format!("site-{number}")));
     for (_, name) in names.take_while(|(number, name)| *number <= args.sites || args.dir.join(name).exists()) {
-        let options = Options { replicas: Some(1), shards: Some(1), ..Options::new(args.dir.join(&name)) };
-        let log = tokio::task::spawn_blocking(|| Embedded::start(options)).await??;
+        let builder = Embedded::builder(args.dir.join(&name)).replicas(1).shards(1);
+        let log = tokio::task::spawn_blocking(|| builder.start()).await??;
         clients.insert(name, Client::builder().connect_with(log.ready().connector.clone()).await?);
         logs.push(log);
     }

@@ -7,7 +7,7 @@ use std::time::{Duration, SystemTime};
 use flexlog_cache::site::{DEFAULT_NAME, Jwt, Rights, SiteId, admin};
 use flexlog_cache::{Cache, CacheBuilder, Commit, Event, Events, Site, SiteConfig, Status, Stop, Txn, Value};
 use flexlog_client::Client;
-use flexlog_server::embedded::{Embedded, MIN_SEGMENT_BYTES, Options};
+use flexlog_server::embedded::{Embedded, MIN_SEGMENT_BYTES};
 use flexlog_testkit::proxy::{Proxy, Wire};
 use parking_lot::Mutex;
 use tempfile::TempDir;
@@ -157,14 +157,9 @@ impl Rig {
 
     /// Adds a site as a copy of another, and waits until it serves.
     pub async fn add(&mut self, source: usize) {
-        let options = Options {
-            replicas: Some(1),
-            shards: Some(1),
-            listen: Some("127.0.0.1:0".to_owned()),
-            segment_bytes: MIN_SEGMENT_BYTES,
-            ..Options::new(self.folder.path().join(self.sites.len().to_string()))
-        };
-        let log = tokio::task::spawn_blocking(|| Embedded::start(options)).await.unwrap().unwrap();
+        let folder = self.folder.path().join(self.sites.len().to_string());
+        let builder = Embedded::builder(folder).replicas(1).listen("127.0.0.1:0").segment_bytes(MIN_SEGMENT_BYTES);
+        let log = tokio::task::spawn_blocking(|| builder.start()).await.unwrap().unwrap();
         let client = Client::builder().connect_with(log.ready().connector.clone()).await.unwrap();
         let (site_proxy, log_proxy) = (Proxy::new().await, Proxy::new().await);
         log_proxy.point_at(log.ready().address.unwrap());

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use clap::Args;
 use flexlog_client::Client;
-use flexlog_server::embedded::{Embedded, Options};
+use flexlog_server::embedded::Embedded;
 
 use crate::admin::deploy::{CallerArgs, ModuleFile};
 use crate::edge::{self, Primaries, RunningEdge};
@@ -58,8 +58,8 @@ pub(crate) async fn run(mut args: DevArgs) -> Result {
     let metrics = Metrics::start(args.metrics.as_deref()).await?;
     let edge_node = edge::Node::new(args.edge, compiler.clone(), metrics.clone())?;
 
-    let options = Options { replicas: Some(1), shards: Some(1), ..Options::new(args.dir) };
-    let log = tokio::task::spawn_blocking(|| Embedded::start(options)).await??;
+    let builder = Embedded::builder(args.dir).replicas(1).shards(1);
+    let log = tokio::task::spawn_blocking(|| builder.start()).await??;
     let connect = async { Ok(Client::builder().connect_with(log.ready().connector.clone()).await?) };
     let transport = Transport::default();
     let config = primary::Config {

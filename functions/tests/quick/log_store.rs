@@ -9,7 +9,7 @@ use flexlog_client::{Client, Log};
 use flexlog_functions::conformance::{self, Fixture};
 use flexlog_functions::{Cell, LogStore, Mode, Redb, Store, StoreError, Table, Worker};
 use flexlog_protocol::SeqNum;
-use flexlog_server::embedded::{Embedded, Options};
+use flexlog_server::embedded::Embedded;
 use flexlog_testkit::memory_folder;
 use flexlog_testkit::wait::eventually;
 use futures::future::join_all;
@@ -28,8 +28,8 @@ struct Cluster {
 impl Cluster {
     async fn start() -> Self {
         let folder = memory_folder();
-        let options = Options { replicas: Some(1), ..Options::new(folder.path().join("log")) };
-        let log = tokio::task::spawn_blocking(|| Embedded::start(options)).await.unwrap().unwrap();
+        let builder = Embedded::builder(folder.path().join("log")).replicas(1);
+        let log = tokio::task::spawn_blocking(|| builder.start()).await.unwrap().unwrap();
         let client = Client::builder().connect_with(log.ready().connector.clone()).await.unwrap();
         Self { client, names: AtomicUsize::new(0), _log: log, folder }
     }

@@ -13,7 +13,7 @@ use flexlog_functions::{
     Schedule, Table, Tick, Worker,
 };
 use flexlog_protocol::{SeqNum, Tag};
-use flexlog_server::embedded::{Embedded, Options};
+use flexlog_server::embedded::Embedded;
 use flexlog_testkit::program;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -99,8 +99,8 @@ struct Cluster {
 impl Cluster {
     async fn start() -> Self {
         let folder = tempfile::tempdir().unwrap();
-        let options = Options { replicas: Some(1), ..Options::new(folder.path().join("log")) };
-        let log = tokio::task::spawn_blocking(|| Embedded::start(options)).await.unwrap().unwrap();
+        let builder = Embedded::builder(folder.path().join("log")).replicas(1);
+        let log = tokio::task::spawn_blocking(|| builder.start()).await.unwrap().unwrap();
         Self { client: Client::builder().connect_with(log.ready().connector.clone()).await.unwrap(), _log: log, folder }
     }
 

@@ -146,7 +146,6 @@ impl Output {
     }
 
     /// One record with its time and trace context, as text where possible, and with the name of a color if one is given.
-    #[doc(hidden)]
     pub fn whole_record(&mut self, color: Option<&str>, number: SeqNum, record: &Record) -> Result<(), Stop> {
         self.shape = Shape { names: color.is_some(), times: true, text: true, ..Shape::default() };
         self.record(&Label { name: color.unwrap_or_default().to_owned(), style: PLAIN }, number, record)

@@ -125,7 +125,6 @@ impl Source {
     }
 
     /// Reads one tag from each line that is not blank. Stops at the first invalid line.
-    #[doc(hidden)]
     pub async fn tags(self) -> Result<Vec<Tag>, Stop> {
         let Self { name, input, .. } = self;
         let tags = tokio::task::spawn_blocking(|| read_tags(input)).await.map_err(io::Error::other)?;

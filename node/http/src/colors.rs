@@ -165,7 +165,6 @@ impl Settings {
 }
 
 /// Why a color must not get this retention unless the user insists.
-#[doc(hidden)]
 #[must_use]
 pub fn retention_hazard(color: &str, change: RetentionChange) -> Option<String> {
     let application = color.trim().strip_suffix(&functions_state_of(""))?;

@@ -4,21 +4,28 @@
 //! the node alone authorizes callers. `openapi.json` describes the API, and `docs/reference/http.md` shows how to use
 //! it.
 //!
+//! Its public API is [`serve`], with the types that it takes, and [`OPENAPI`]. The hidden modules are internal to the
+//! `flexlog` command, and may change in any release.
+//!
 //! A request passes through `server` (connections) and `front` (origin, caller, body) to its route.
 
 mod append;
 mod body;
 mod call;
 mod caller;
-mod colors;
-mod compaction;
+#[doc(hidden)]
+pub mod colors;
+#[doc(hidden)]
+pub mod compaction;
 mod cors;
 mod follow;
 mod front;
 mod idempotency;
 mod json;
+#[doc(hidden)]
 pub mod metrics;
 mod names;
+#[doc(hidden)]
 pub mod page;
 mod path;
 mod precondition;
@@ -36,10 +43,6 @@ use async_trait::async_trait;
 use axum::Router;
 use flexlog_client::Client;
 
-#[doc(hidden)]
-pub use colors::retention_hazard;
-#[doc(hidden)]
-pub use compaction::{compaction_json, default_compaction};
 pub use problem::Problem;
 pub use server::serve;
 

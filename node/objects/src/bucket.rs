@@ -46,8 +46,13 @@ impl fmt::Debug for Bucket {
 }
 
 impl Bucket {
-    pub(crate) fn new(bucket: &str, prefix: &str, settings: &Settings, env: &Environment) -> Result<Self, Failure> {
-        let (provider, bucket) = Provider::of_bucket(bucket);
+    pub(crate) fn new(
+        provider: Provider,
+        bucket: &str,
+        prefix: &str,
+        settings: &Settings,
+        env: &Environment,
+    ) -> Result<Self, Failure> {
         let store = provider.open(bucket, settings, env)?;
         let prefix = if prefix.is_empty() { String::new() } else { format!("{prefix}/") };
         Ok(Self { store, provider, prefix, worker: Worker::start()? })

@@ -6,6 +6,8 @@
 //!
 //! A name is one or more parts joined by `/`. A part has ASCII letters, digits, `.`, `_`, `-` and `=`, and does not
 //! begin with a dot. In a folder, one name cannot be both an object and the beginning (up to a `/`) of another.
+//!
+//! This crate is internal to FlexLog, and may change in any release.
 
 #[cfg(feature = "s3")]
 mod bucket;
@@ -23,7 +25,7 @@ use std::sync::Arc;
 
 use error::Failure;
 pub use error::{Error, ErrorKind};
-pub use location::Location;
+pub use location::{Location, Provider};
 pub use settings::{Credentials, Environment, Settings};
 
 /// An object in a list.
@@ -47,13 +49,25 @@ trait Backend: Send + Sync + Debug {
 }
 
 #[cfg(feature = "s3")]
-fn open_bucket(name: &str, prefix: &str, settings: &Settings, env: &Environment) -> Result<Arc<dyn Backend>, Failure> {
-    Ok(Arc::new(bucket::Bucket::new(name, prefix, settings, env)?))
+fn open_bucket(
+    provider: Provider,
+    name: &str,
+    prefix: &str,
+    settings: &Settings,
+    env: &Environment,
+) -> Result<Arc<dyn Backend>, Failure> {
+    Ok(Arc::new(bucket::Bucket::new(provider, name, prefix, settings, env)?))
 }
 
 #[cfg(not(feature = "s3"))]
-fn open_bucket(name: &str, _: &str, _: &Settings, _: &Environment) -> Result<Arc<dyn Backend>, Failure> {
-    Err(location::Provider::of_bucket(name).0.not_built())
+fn open_bucket(
+    provider: Provider,
+    _: &str,
+    _: &str,
+    _: &Settings,
+    _: &Environment,
+) -> Result<Arc<dyn Backend>, Failure> {
+    Err(provider.not_built())
 }
 
 /// The objects at a [`Location`]. Clones share their connections.
@@ -90,8 +104,8 @@ impl Objects {
     pub fn open_in(location: &Location, settings: &Settings, env: &Environment) -> Result<Self, Error> {
         let backend: Arc<dyn Backend> = match location {
             Location::Folder(path) => Arc::new(folder::Folder::new(path.clone())),
-            Location::S3 { bucket, prefix } => {
-                open_bucket(bucket, prefix, settings, env).map_err(|failure| failure.of("use", location))?
+            Location::Bucket { provider, bucket, prefix } => {
+                open_bucket(*provider, bucket, prefix, settings, env).map_err(|failure| failure.of("use", location))?
             }
         };
         Ok(Self { location: Arc::new(location.clone()), backend })

@@ -12,8 +12,10 @@ pub enum Location {
     /// Files below a folder, which the first put creates.
     Folder(PathBuf),
     /// Keys in a bucket, which must exist.
-    S3 {
-        /// The bucket's name. Outside S3 it includes the scheme: `gs://NAME` or `az://NAME`.
+    Bucket {
+        /// The API through which it is reached.
+        provider: Provider,
+        /// The bucket's name.
         bucket: String,
         /// The prefix of all keys, without a `/` at either end; may be empty.
         prefix: String,
@@ -22,9 +24,12 @@ pub enum Location {
 
 /// The API through which a bucket is reached.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Provider {
+pub enum Provider {
+    /// Amazon S3, or a service with its API.
     S3,
+    /// Google Cloud Storage.
     Gcs,
+    /// Azure Blob Storage.
     Azure,
 }
 
@@ -41,11 +46,6 @@ impl Provider {
     fn of_url(url: &str) -> Option<(Self, &str)> {
         let all = [Self::S3, Self::Gcs, Self::Azure];
         all.into_iter().find_map(|provider| Some((provider, url.strip_prefix(provider.scheme())?)))
-    }
-
-    /// Decodes the `bucket` of a [`Location`], a released enum that cannot gain variants.
-    pub(crate) fn of_bucket(bucket: &str) -> (Self, &str) {
-        Self::of_url(bucket).unwrap_or((Self::S3, bucket))
     }
 
     #[cfg(not(all(feature = "gcs", feature = "azure")))]
@@ -90,8 +90,7 @@ impl Location {
         if !prefix.is_empty() {
             check_name(prefix).map_err(|failure| failure.of("use", text))?;
         }
-        let scheme = if provider == Provider::S3 { "" } else { provider.scheme() };
-        Ok(Self::S3 { bucket: format!("{scheme}{bucket}"), prefix: prefix.to_owned() })
+        Ok(Self::Bucket { provider, bucket: bucket.to_owned(), prefix: prefix.to_owned() })
     }
 }
 
@@ -107,8 +106,7 @@ impl fmt::Display for Location {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Folder(path) => path.display().fmt(f),
-            Self::S3 { bucket, prefix } => {
-                let (provider, bucket) = Provider::of_bucket(bucket);
+            Self::Bucket { provider, bucket, prefix } => {
                 let slash = if prefix.is_empty() { "" } else { "/" };
                 write!(f, "{}{bucket}{slash}{prefix}", provider.scheme())
             }

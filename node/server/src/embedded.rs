@@ -10,6 +10,8 @@ mod builder;
 mod folder;
 mod lost;
 mod security;
+#[doc(hidden)]
+pub mod up;
 
 use std::cell::Cell;
 use std::net::SocketAddr;
@@ -33,29 +35,24 @@ use uuid::Uuid;
 
 pub use self::builder::Builder;
 use self::folder::Folder;
-pub use self::lost::LostShard;
-#[doc(hidden)]
-pub use self::security::Security;
+use self::security::Security;
 use crate::access::Access;
 use crate::access::caller::Credential;
 use crate::context::Context;
 pub use crate::error::StartError;
 use crate::logging;
 use crate::metrics::Monitoring;
-use crate::options::FIRST_SHARD;
-pub use crate::options::{MIN_SEGMENT_BYTES, Options, SsdPlace, set_tag_memory};
-pub use crate::retention::file::ReadError as AgesError;
+use crate::options::{FIRST_SHARD, Options};
+pub use crate::options::{MIN_SEGMENT_BYTES, SsdPlace};
 use crate::rollback::Rollback;
 use crate::server::{self, Candidacy, Mode, Opened, Server, Siblings, bounds_of};
 use crate::start;
-use crate::stores::{self, Stores};
+use crate::stores::Stores;
 use crate::threads::Threads;
 use crate::transport::Transport;
 
 /// The default number of replicas of each shard in a new cluster.
 pub const DEFAULT_REPLICAS: u32 = 3;
-/// The most shards that [`suitable_shards`] suggests, because a cluster can grow but never shrink.
-const MAX_SUITABLE_SHARDS: u64 = 8;
 
 /// The addresses and properties of a cluster that has started serving.
 #[derive(Clone, Debug)]
@@ -70,24 +67,6 @@ pub struct Ready {
     pub shards: u32,
 }
 
-/// The suggested [`Options::shards`] for this machine: half its cores, at most 8, and no more than fit on the file
-/// system when all areas are full, but at least 1. `None` if the folder already holds a cluster.
-#[must_use]
-pub fn suitable_shards(options: &Options) -> Option<u32> {
-    let cores = thread::available_parallelism().map_or(1, |cores| cores.get() as u64);
-    // The folder may not exist yet.
-    let directory = std::path::absolute(&options.directory).ok()?;
-    let free_bytes = directory.ancestors().find(|path| path.exists()).and_then(stores::free_bytes);
-    folder::is_new(&options.directory).then(|| shards_for(options, cores, free_bytes))
-}
-
-fn shards_for(options: &Options, cores: u64, free_bytes: Option<u64>) -> u32 {
-    let shard_bytes = options.area_limit.saturating_mul(options.replicas.unwrap_or(DEFAULT_REPLICAS).into());
-    let max_by_space = free_bytes.and_then(|free| free.checked_div(shard_bytes)).unwrap_or(u64::MAX);
-    // The other half is for clients, the kernel's network stack, and the threads that read and write files.
-    (cores / 2).min(max_by_space).clamp(1, MAX_SUITABLE_SHARDS) as u32
-}
-
 /// Finalizes the upgraded cluster of `client`, like `flexlog cluster finalize`: it compresses its SSD files from now
 /// on, and earlier releases no longer open its folder. This cannot be undone. A new cluster is already finalized.
 ///
@@ -95,41 +74,6 @@ fn shards_for(options: &Options, cores: u64, free_bytes: Option<u64>) -> u32 {
 /// The client lacks the role `admin` on all colors, or the metadata cannot be written.
 pub async fn finalize(client: &Client) -> Result<(), StatusError> {
     client.operate(Control::Finalize.encode()).await.map(drop)
-}
-
-/// Runs a single-process cluster until `stopped` completes. Calls `ready` once it serves.
-///
-/// # Errors
-/// [`StartError`] if the start fails. After `ready` was called, only if a shard's thread fails.
-pub async fn run(
-    options: Options,
-    ready: impl FnOnce(Ready),
-    stopped: impl Future<Output = ()>,
-) -> Result<(), StartError> {
-    Builder::from(options).run(ready, stopped).await
-}
-
-/// Like [`run`], with the access mode and transport from `security`.
-#[doc(hidden)]
-pub async fn run_secured(
-    options: Options,
-    security: Security,
-    ready: impl FnOnce(Ready),
-    stopped: impl Future<Output = ()>,
-) -> Result<(), StartError> {
-    run_with_context(options, Context::default(), security, ready, stopped).await
-}
-
-/// Like [`run_secured`], with the settings that [`Options`] lacks.
-#[doc(hidden)]
-pub async fn run_with_context(
-    options: Options,
-    context: Context,
-    security: Security,
-    ready: impl FnOnce(Ready),
-    stopped: impl Future<Output = ()>,
-) -> Result<(), StartError> {
-    run_boxed(options, context, security, Box::new(ready), Box::pin(stopped)).await
 }
 
 /// Neither generic nor `async`, so that the server is compiled once, in this crate, and not again in each caller.
@@ -312,15 +256,7 @@ pub struct Embedded {
 impl Embedded {
     /// The default settings for a cluster in `directory`, which is created if it does not exist.
     pub fn builder(directory: impl Into<PathBuf>) -> Builder {
-        Builder::from(Options { high_mark: Options::AUTO_HIGH_MARK, ..Options::new(directory) })
-    }
-
-    /// Starts the cluster, and returns once it serves.
-    ///
-    /// # Errors
-    /// [`StartError`] if the options are invalid, or the folder, address or thread cannot be set up.
-    pub fn start(options: Options) -> Result<Self, StartError> {
-        Builder::from(options).start()
+        up::builder(Options::new(directory))
     }
 
     fn spawn(builder: Builder) -> Result<Self, StartError> {
@@ -372,28 +308,5 @@ impl Drop for Embedded {
         {
             logging::error!(%error, "the embedded cluster stopped with an error");
         }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_new_folder_gets_half_the_cores_limited_by_disk_space() {
-        let options = Options::new("data");
-        assert_eq!([1, 2, 3, 4, 16, 128].map(|cores| shards_for(&options, cores, None)), [1, 1, 1, 2, 8, 8]);
-        let with_gib = |options: &Options, gib: u64| shards_for(options, 16, Some(gib << 30));
-        assert_eq!([0, 23, 24, 50, 1000].map(|gib| with_gib(&options, gib)), [1, 1, 2, 4, 8]);
-        assert_eq!(with_gib(&Options { replicas: Some(1), area_limit: 1 << 30, ..options }, 5), 5);
-    }
-
-    #[test]
-    fn a_folder_with_a_cluster_gets_no_default() {
-        let folder = tempfile::tempdir().unwrap();
-        let options = Options { replicas: Some(1), ..Options::new(folder.path().join("data")) };
-        assert!(suitable_shards(&options).is_some());
-        assert_eq!(Embedded::start(options.clone()).unwrap().ready().shards, 1);
-        assert_eq!(suitable_shards(&options), None);
     }
 }

@@ -1,19 +1,20 @@
-//! The FlexLog server as a library: a cluster in one process ([`embedded`]), or one process of a cluster (`process`).
+//! The FlexLog server as a library.
+//!
+//! Its public API is [`embedded`], a cluster in one process, and that cluster's [`metrics::Monitoring`]. The hidden
+//! modules are internal to the `flexlog` command, and may change in any release.
 //!
 //! | feature | adds |
 //! |---|---|
-//! | `raft` | the module `process`: clusters of several processes, which store or replicate their own metadata |
+//! | `raft` | clusters of several processes, which store or replicate their own metadata |
 //! | `etcd` | metadata in etcd; implies `raft` |
 //! | `s3` | archives in S3 buckets; archives in folders need no feature |
-//! | `http` | the HTTP port, `metrics::router` and the export of spans |
+//! | `http` | the HTTP port, `Monitoring::router` and the export of spans |
 //! | `kafka` | the Kafka port; implies `http` |
 //! | `quic` | connections by QUIC, with certificates |
 //! | `pmem2` | persistent memory through libpmem2 |
 //!
 //! All but `kafka` and `pmem2` are on by default. A configuration that needs a missing feature fails at start, and the
 //! error names the feature.
-//!
-//! Hidden items are public for the `flexlog` command only, and may change in any release.
 
 // Shared modules have helpers that only `process` or the HTTP routes call. The full build finds real dead code.
 #![cfg_attr(not(all(feature = "http", feature = "raft")), allow(dead_code))]
@@ -31,6 +32,7 @@ pub mod commit_file;
 #[doc(hidden)]
 pub mod context;
 pub mod embedded;
+#[doc(hidden)]
 pub mod engine;
 #[doc(hidden)]
 pub mod error;
@@ -41,6 +43,7 @@ pub mod http;
 #[cfg(feature = "kafka")]
 #[doc(hidden)]
 pub mod kafka;
+#[doc(hidden)]
 pub mod links;
 mod logging;
 mod metadata_host;
@@ -55,6 +58,7 @@ mod port_certificates;
 #[doc(hidden)]
 pub mod port_dialer;
 #[cfg(feature = "raft")]
+#[doc(hidden)]
 pub mod process;
 mod retention;
 #[doc(hidden)]

@@ -1,4 +1,4 @@
-//! The macros of [`tracing`], with the released log targets.
+//! The macros of [`tracing`], with the log targets that the manual names.
 //!
 //! Operators filter by target, and the server's targets are `flexlog_node::<module>`. The default target would begin
 //! with this crate's name, so the server logs through these macros only.
@@ -56,7 +56,7 @@ pub(crate) use {debug, error, info, target, warning as warn};
 #[cfg(test)]
 mod tests {
     #[test]
-    fn targets_keep_their_released_prefix() {
+    fn targets_have_the_documented_prefix() {
         assert_eq!(super::target!(), "flexlog_node::logging::tests");
     }
 }

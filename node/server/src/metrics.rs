@@ -33,7 +33,5 @@ pub(crate) use self::meter::Meter;
 pub use self::monitoring::Monitoring;
 use self::monitoring::View;
 pub(crate) use self::report::{Link, Phase, PositionState, Report, ShardState, Snapshot};
-#[cfg(feature = "http")]
-pub use self::routes::router;
 pub(crate) use self::stalls::{Stalls, Wait};
 pub(crate) use self::vitals::VitalsMeter;

@@ -115,30 +115,11 @@ pub enum Exit {
     Replace,
 }
 
-/// Like [`run_until_exit`], for a caller that cannot replace its process.
-///
-/// # Errors
-/// Those of [`run_until_exit`], and one in the place of [`Exit::Replace`].
-pub fn run(
-    options: Options,
-    on_event: Rc<dyn Fn(Event)>,
-    stop: Stop<'_>,
-) -> LocalBoxFuture<'_, Result<(), StartError>> {
-    Box::pin(async move {
-        match run_until_exit(options, Context::default(), on_event, stop).await? {
-            Exit::Stopped => Ok(()),
-            Exit::Replace => {
-                Err(StartError::Topology("the metadata has a new history: restart this node's process".to_owned()))
-            }
-        }
-    })
-}
-
 /// Runs a node until it is stopped. Neither generic nor `async`, so that callers do not compile the server again.
 ///
 /// # Errors
 /// [`StartError`] if its options, address or folder cannot be used, or if the cluster refuses it.
-pub fn run_until_exit<'a>(
+pub fn run<'a>(
     options: Options,
     context: Context,
     on_event: Rc<dyn Fn(Event)>,
@@ -498,7 +479,3 @@ impl LocalNode {
         Ok(state)
     }
 }
-
-/// Pins the released signature.
-#[allow(clippy::type_complexity, reason = "it is spelled out on purpose")]
-const _: for<'a> fn(Options, Rc<dyn Fn(Event)>, Stop<'a>) -> LocalBoxFuture<'a, Result<(), StartError>> = run;

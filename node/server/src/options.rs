@@ -8,8 +8,6 @@ use std::time::Duration;
 use flexlog_protocol::{SeqNum, ShardId, limits};
 use flexlog_storage_pm::device::DeviceKind;
 
-pub use crate::context::set_tag_memory;
-
 /// The smallest segment size, in bytes. The largest append and the largest entry fit in it.
 pub const MIN_SEGMENT_BYTES: u64 = 2 * limits::MAX_TOKEN_BYTES as u64;
 
@@ -40,7 +38,7 @@ pub enum SsdPlace {
     Nowhere,
 }
 
-/// The settings of a single-process cluster. Newer ones are only in [`Builder`](crate::embedded::Builder).
+/// The settings of a process and of its replicas.
 #[derive(Clone, Debug)]
 pub struct Options {
     /// The data folder; created if it does not exist.
@@ -65,9 +63,9 @@ pub struct Options {
     pub archive: Option<String>,
     /// Bytes of SSD files per replica above which the oldest move to the archive, if there is one.
     pub ssd_limit: u64,
-    /// Percent of an area, 1 to 99, above which its oldest records move to SSD files; 50 by default. With 0 they move
-    /// above half of the area, and on a disk also above 256 MiB, which shortens a start. The commands default to that.
-    pub high_mark: u8,
+    /// Percent of an area, 1 to 99, above which its oldest records move to SSD files. With `None` they move above half
+    /// of the area, and on a disk also above 256 MiB, which shortens a start.
+    pub high_mark: Option<u8>,
     /// The size of each replica's read cache, in bytes.
     pub cache_bytes: u64,
     /// The size of the cache for auxiliary data, in bytes, divided equally among the shards; 0 turns it off.
@@ -84,10 +82,6 @@ pub struct Options {
 }
 
 impl Options {
-    /// The `high_mark` that suits the device.
-    #[doc(hidden)]
-    pub const AUTO_HIGH_MARK: u8 = 0;
-
     /// The default settings for a cluster in `directory`.
     #[must_use]
     pub fn new(directory: impl Into<PathBuf>) -> Self {
@@ -102,7 +96,7 @@ impl Options {
             ssd: SsdPlace::default(),
             archive: None,
             ssd_limit: SSD_LIMIT_BYTES,
-            high_mark: flexlog_storage_pm::Options::default().high_mark,
+            high_mark: None,
             cache_bytes: limits::CACHE_BYTES,
             aux_bytes: limits::AUX_CACHE_BYTES,
             scrub_mib_s: limits::SCRUB_MIB_S,
@@ -110,11 +104,6 @@ impl Options {
             sample_every: Duration::from_secs(10),
             rebuild_metadata: false,
         }
-    }
-
-    /// The high mark, if one was chosen.
-    pub(crate) fn chosen_high_mark(&self) -> Option<u8> {
-        (self.high_mark != Self::AUTO_HIGH_MARK).then_some(self.high_mark)
     }
 
     /// The path of the file with the progress of a shard's compactions, beside its retention file.

@@ -30,10 +30,7 @@ use flexlog_tree_config::{Metadata, Value};
 use futures::future::LocalBoxFuture;
 use uuid::Uuid;
 
-pub use self::ProcessRole as What;
-#[doc(hidden)]
 pub use self::apply::{Apply, StepError};
-#[doc(hidden)]
 pub use self::voters::Voters;
 use crate::access::exposure::{Exposure, HttpEndpoint, ModeOption, is_loopback};
 use crate::access::secret::NodeKey;
@@ -86,7 +83,7 @@ pub struct Options {
     pub what: ProcessRole,
     /// The most numbers that a color gets in one epoch. Only tests lower it.
     pub numbers_per_epoch: u32,
-    /// For a replica: rebuild missing metadata from its store, as in [`crate::embedded::Options`].
+    /// For a replica: rebuild missing metadata from its store, as in [`crate::options::Options`].
     pub rebuild_metadata: bool,
 }
 
@@ -105,16 +102,6 @@ impl Options {
 /// [`StartError`] if the start fails. After `ready` was called, only if the metadata that this process stores turns out
 /// to be an older copy.
 pub async fn run(
-    options: Options,
-    ready: impl FnOnce(Ready),
-    stopped: impl Future<Output = ()>,
-) -> Result<(), StartError> {
-    run_with_http(None, Context::default(), options, ready, stopped).await
-}
-
-/// Like [`run`], in a process that also serves HTTP.
-#[doc(hidden)]
-pub async fn run_with_http(
     http: Option<HttpEndpoint>,
     context: Context,
     options: Options,
@@ -184,16 +171,6 @@ async fn serve(
 /// [`StartError::Replicas`] if two belong to the same shard; otherwise the error of the first that fails, as for
 /// [`run`].
 pub async fn run_together(
-    all: Vec<Options>,
-    ready: impl FnMut(Ready),
-    stopped: impl Future<Output = ()>,
-) -> Result<(), StartError> {
-    run_together_with_http(None, Context::default(), all, ready, stopped).await
-}
-
-/// Like [`run_together`], in a process that also serves HTTP.
-#[doc(hidden)]
-pub async fn run_together_with_http(
     http: Option<HttpEndpoint>,
     context: Context,
     all: Vec<Options>,
@@ -220,9 +197,8 @@ pub async fn run_together_with_http(
     for (name, options) in names.into_iter().zip(all) {
         let http = http.clone();
         let context = context.clone();
-        threads.spawn(name, async |thread| {
-            run_with_http(http, context, options, |it| thread.ready(it), thread.stopped()).await
-        })?;
+        threads
+            .spawn(name, async |thread| run(http, context, options, |it| thread.ready(it), thread.stopped()).await)?;
     }
     let ended = loop {
         tokio::select! {
@@ -321,7 +297,7 @@ impl<'a> Process<'a> {
             ssd: if storage.ssd.unwrap_or(true) { SsdPlace::Beside } else { SsdPlace::Nowhere },
             archive: storage.archive.clone(),
             ssd_limit: storage.ssd_limit.unwrap_or(defaults.ssd_limit),
-            high_mark: storage.high_mark.unwrap_or(Settings::AUTO_HIGH_MARK),
+            high_mark: storage.high_mark,
             cache_bytes: storage.cache.unwrap_or(defaults.cache_bytes),
             aux_bytes: storage.aux.unwrap_or(defaults.aux_bytes),
             scrub_mib_s: storage.scrub_mib_s.unwrap_or(defaults.scrub_mib_s),
@@ -523,7 +499,6 @@ impl<'a> Process<'a> {
 }
 
 /// The name and address of a process. The error lists the processes that the topology has.
-#[doc(hidden)]
 pub fn name_and_address(topology: &Topology, role: &ProcessRole) -> Result<(String, String), String> {
     let file = topology.file.display();
     let sequencer = |name: &str| {
@@ -554,7 +529,6 @@ pub fn name_and_address(topology: &Topology, role: &ProcessRole) -> Result<(Stri
 }
 
 /// The error for a topology that `needs` a feature which this build lacks.
-#[doc(hidden)]
 pub fn built_without(topology: &Topology, needs: &str, feature: &str) -> StartError {
     let file = topology.file.display();
     StartError::Topology(format!(

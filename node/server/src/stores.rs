@@ -264,13 +264,13 @@ pub(crate) async fn open(
         if options.rebuild_metadata && store.is_compressing() {
             operations::finalize(metadata).await?;
         }
-        if options.chosen_high_mark().is_none() && is_on_disk(path) {
+        if options.high_mark.is_none() && is_on_disk(path) {
             store.move_above(DISK_HIGH_MARK_BYTES);
         }
         preflight::note_options(options, path);
         store.keep_spare_space();
         store.archiver().map_or(Ok(()), |archiver| archive::start(replica, archiver))?;
-        let core = core.opened(opened).with_tag_memory(context.tag_budget());
+        let core = core.opened(opened).with_tag_memory(context.tag_memory);
         let damage = store.damaged().into_iter().map(Damage::from).collect();
         let member = Member::new(replica, core, store, path.display().to_string(), opened).with_damage(damage);
         let member = member.with_recorder(Some(commit_file::recorder(path)));
@@ -438,7 +438,7 @@ async fn begin_opening(
     let store_options = flexlog_storage_pm::Options {
         segment_bytes: test_segment_bytes().unwrap_or(options.segment_bytes),
         limit_bytes: options.area_limit,
-        high_mark: options.chosen_high_mark().unwrap_or(defaults.high_mark),
+        high_mark: options.high_mark.unwrap_or(defaults.high_mark),
         cache_bytes: options.cache_bytes,
         ..defaults
     };

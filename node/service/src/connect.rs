@@ -123,7 +123,6 @@ impl CredentialArgs {
     }
 
     /// Whether the client certificate or its CA is in its last days.
-    #[doc(hidden)]
     #[must_use]
     pub fn is_expiring(&self) -> bool {
         #[cfg(feature = "quic")]

@@ -19,7 +19,6 @@ pub mod tls;
 
 /// The cryptography of HTTPS and of the connections to databases.
 #[cfg(any(feature = "http-client", feature = "http-server"))]
-#[doc(hidden)]
 #[allow(deprecated, reason = "`ring` has no post-quantum key exchange, but builds with cargo alone")]
 pub fn crypto_provider() -> rustls::crypto::CryptoProvider {
     rustls::crypto::ring::default_provider()

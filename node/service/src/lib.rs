@@ -11,12 +11,13 @@
 //! | `http-server` | `http::server`, `http::origin`, `http::tls`, `http::health`, `share`; with `cli` also `http::options` |
 //! | `axum` | the conversion of an axum router into a handler for `http::server` |
 //! | `metrics` | `http::metrics` |
-//! | `otlp` | `otlp` (the export of spans), which is internal to these programs |
+//! | `otlp` | `otlp` (the export of spans) |
+//!
+//! This crate is internal to these programs, and may change in any release.
 
 #[cfg(feature = "cli")]
 pub mod connect;
 #[cfg(feature = "cli")]
-#[doc(hidden)]
 pub mod help;
 pub mod http;
 #[cfg(feature = "cli")]
@@ -24,10 +25,8 @@ pub mod lifecycle;
 #[cfg(feature = "cli")]
 pub mod logging;
 #[cfg(feature = "otlp")]
-#[doc(hidden)]
 pub mod otlp;
 #[cfg(feature = "http-server")]
 pub mod share;
 #[cfg(feature = "cli")]
-#[doc(hidden)]
 pub mod variables;

@@ -77,7 +77,6 @@ impl LogArgs {
     }
 
     /// Whether each line of the log is JSON.
-    #[doc(hidden)]
     #[must_use]
     pub fn is_json(&self) -> bool {
         self.format(drop) == Some(LogFormat::Json)

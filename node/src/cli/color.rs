@@ -93,7 +93,7 @@ pub(super) async fn needs_finalizing(client: &Client) -> bool {
 
 impl Bounds {
     fn check(&self, color: &str) -> Result<(), Stop> {
-        match flexlog_http::retention_hazard(color, self.change()) {
+        match flexlog_http::colors::retention_hazard(color, self.change()) {
             Some(why) if !self.force => {
                 Err(Stop::Failed(format!("{why}: leave its size to the workers, or add --force")))
             }
@@ -279,7 +279,7 @@ fn with_labels(info: &ColorInfo, labels: &Labels) -> Value {
     if let Some(seconds) = key_lifetime(labels) {
         object["key_lifetime_secs"] = json!(seconds);
     }
-    if let Some(policy) = flexlog_http::compaction_json(labels) {
+    if let Some(policy) = flexlog_http::compaction::compaction_json(labels) {
         object["compaction"] = policy;
     }
     if !labels.is_empty() {

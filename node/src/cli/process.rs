@@ -129,10 +129,9 @@ async fn run(
     };
     let stopped = http.until(lifecycle::shutdown_signal_after_recovery()?);
     Ok(match <[_; 1]>::try_from(roles) {
-        Ok([role]) => process::run_with_http(door, context, options(role), ready, stopped).await,
+        Ok([role]) => process::run(door, context, options(role), ready, stopped).await,
         Err(roles) => {
-            process::run_together_with_http(door, context, roles.into_iter().map(options).collect(), ready, stopped)
-                .await
+            process::run_together(door, context, roles.into_iter().map(options).collect(), ready, stopped).await
         }
     }?)
 }

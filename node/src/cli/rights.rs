@@ -11,7 +11,7 @@ use flexlog_client::{Client, ClientBuilder, Failure, StatusError};
 use flexlog_server::access::command::{CallerInfo, Command, Prepared};
 use flexlog_server::access::exposure::HttpEndpoint;
 use flexlog_server::access::secret;
-use flexlog_server::embedded::Security;
+use flexlog_server::embedded::up::Security;
 use flexlog_tree_config::access::{ADMIN, ANYONE, AccessMode, Change, ChangeError, Policy};
 use serde::de::DeserializeOwned;
 use serde_json::json;

@@ -197,7 +197,7 @@ pub(crate) async fn run(args: ServeArgs) -> Result<(), Stop> {
             _ = port.await;
         }),
     };
-    match node::run_until_exit(options, context, Rc::new(move |event| announcer.on_event(event)), stop).await? {
+    match node::run(options, context, Rc::new(move |event| announcer.on_event(event)), stop).await? {
         Exit::Stopped => Ok(()),
         Exit::Replace => Err(replace_process()),
     }

@@ -32,9 +32,7 @@ fn parse_tag_memory(text: &str) -> Result<u64, String> {
 
 impl TagMemoryArg {
     pub(super) fn context(&self) -> Context {
-        let mut context = Context::default();
-        context.tag_memory = Some(self.tag_memory);
-        context
+        Context { tag_memory: self.tag_memory, ..Context::default() }
     }
 }
 
@@ -96,7 +94,7 @@ impl StorageArgs {
             ssd: self.ssd.clone(),
             archive: self.archive.clone(),
             ssd_limit: self.ssd_limit,
-            high_mark: self.high_mark.unwrap_or(Options::AUTO_HIGH_MARK),
+            high_mark: self.high_mark,
             cache_bytes: self.cache,
             aux_bytes: self.aux,
             scrub_mib_s: self.scrub_mib_s,

@@ -6,8 +6,9 @@ use std::sync::Arc;
 use clap::Args;
 use flexlog_client::Client;
 use flexlog_protocol::limits::{DEFAULT_PORT, MAX_LOCAL_SHARDS};
-use flexlog_server::embedded::{self, Options, Ready};
+use flexlog_server::embedded::{Ready, up};
 use flexlog_server::http::{Entrance, Local};
+use flexlog_server::options::Options;
 use flexlog_service::lifecycle;
 
 use super::http::{HttpArgs, close_after};
@@ -52,7 +53,7 @@ pub(crate) async fn run(args: UpArgs) -> Result<(), Stop> {
     let http = args.http.start(&context, &args.listen, &[], Client::builder())?;
     let Kafka { port: kafka, line: kafka_line } = args.kafka.start(&http.opener, None)?;
     let mut options = Options { listen: Some(args.listen), replicas: args.replicas, ..args.storage.options(&args.dir) };
-    options.shards = args.shards.or_else(|| embedded::suitable_shards(&options));
+    options.shards = args.shards.or_else(|| up::suitable_shards(&options));
     let directory = options.directory.display().to_string();
     let (opener, needs_rights) = (http.opener.clone(), Arc::clone(&security.needs_rights));
     let serves = |ready: Ready| {
@@ -63,7 +64,7 @@ pub(crate) async fn run(args: UpArgs) -> Result<(), Stop> {
         announce_ready(ready, &directory, args.security.certificates(), [http, kafka_line]);
     };
     let stopped = http.until(close_after(kafka, lifecycle::shutdown_signal_after_recovery()?));
-    Ok(embedded::run_with_context(options, context, security, serves, stopped).await?)
+    Ok(up::run(options, context, security, serves, stopped).await?)
 }
 
 fn announce_ready(ready: Ready, directory: &str, certificates: Option<&Path>, ports: [Option<String>; 2]) {

@@ -6,7 +6,8 @@ use std::path::Path;
 use std::process::Command;
 
 use flexlog_client::{Client, ColorSpec, Event, Log, ReadOutcome, Record, SeqNum};
-use flexlog_node::embedded::{Embedded, Options};
+use flexlog_server::embedded::up;
+use flexlog_server::options::Options;
 use flexlog_testkit::cluster::{Plan, words};
 use flexlog_testkit::process::Process;
 use flexlog_testkit::{On, Server, binary, copy_folder, damage_log, folder, json_lines, run, text};
@@ -200,7 +201,7 @@ async fn appends_to_a_further_shard_leave_the_first_thread_asleep() {
 async fn atomic_appends_and_wide_colors_span_the_threads_of_an_embedded_cluster() {
     let Some(folder) = folder(On::Tmpfs) else { return };
     let options = Options { shards: Some(2), numbers_per_epoch: 16, ..Options::new(folder.path()) };
-    let cluster = Embedded::start(options).unwrap();
+    let cluster = up::builder(options).start().unwrap();
     assert_eq!((cluster.ready().shards, cluster.ready().devices.len()), (2, 6));
     let client = Client::builder().connect_with(cluster.ready().connector.clone()).await.unwrap();
     let (first, second) = (color_at(&client, OWNERS[0]).await, color_at(&client, OWNERS[1]).await);

@@ -1,8 +1,8 @@
 //! Appends on conditions and to several colors, from the client to the replicas of an embedded cluster and back.
 
 use flexlog_client::{AppendError, Client, Condition, Event, Log, ReadOutcome, Record, SeqNum, Subscription, Tag};
-use flexlog_node::embedded::{Embedded, Options};
 use flexlog_protocol::{SessionId, Token};
+use flexlog_server::embedded::Embedded;
 
 struct Cluster {
     cluster: Embedded,
@@ -12,7 +12,7 @@ struct Cluster {
 impl Cluster {
     fn start() -> Self {
         let folder = tempfile::Builder::new().prefix("flexlog-test-").tempdir_in("/dev/shm").unwrap();
-        Self { cluster: Embedded::start(Options::new(folder.path())).unwrap(), _folder: folder }
+        Self { cluster: Embedded::builder(folder.path()).start().unwrap(), _folder: folder }
     }
 
     async fn client(&self) -> Client {

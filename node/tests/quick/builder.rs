@@ -1,7 +1,7 @@
 //! Clusters in one program have their own settings, readiness and metrics.
 
 use flexlog_client::{Client, Tag};
-use flexlog_node::embedded::{Builder, Embedded, MIN_SEGMENT_BYTES};
+use flexlog_server::embedded::{Builder, Embedded, MIN_SEGMENT_BYTES};
 use flexlog_testkit::{http, memory_folder, text};
 use tempfile::TempDir;
 
@@ -57,11 +57,7 @@ async fn each_cluster_has_its_own_readiness_and_metrics() {
     assert_ready([true, true]).await;
 
     let ids = [connect(&first).await, connect(&second).await].map(|client| client.cluster().to_string());
-    for (routes, expected) in [
-        (monitors[0].router(), [true, false]),
-        (monitors[1].router(), [false, true]),
-        (flexlog_node::metrics::router(), [true, true]),
-    ] {
+    for (routes, expected) in [(monitors[0].router(), [true, false]), (monitors[1].router(), [false, true])] {
         let metrics = text(&get(routes, "/metrics").await.body);
         assert_eq!(ids.each_ref().map(|id| metrics.contains(id)), expected, "{metrics}");
     }

@@ -4,7 +4,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use flexlog_node::embedded::{Embedded, Options};
 use flexlog_protocol::api::{
     Answer, AppendRequest, ColorInfo, Failure, Hello, Placement, Request, RetentionChange, Role,
 };
@@ -14,6 +13,8 @@ use flexlog_protocol::{
     Append, Assign, ClusterId, Color, Condition, Epoch, Note, Record, SeqNum, SessionId, ShardId, Tag, Token, limits,
     wire,
 };
+use flexlog_server::embedded::{Embedded, up};
+use flexlog_server::options::Options;
 use uuid::Uuid;
 
 struct Talk {
@@ -131,7 +132,7 @@ fn on_disk() -> tempfile::TempDir {
 #[tokio::test]
 async fn an_invalid_command_from_within_the_process_does_not_reach_the_leader() {
     let folder = on_tmpfs();
-    let cluster = Embedded::start(Options::new(folder.path())).unwrap();
+    let cluster = Embedded::builder(folder.path()).start().unwrap();
     let client = flexlog_client::Client::builder().connect_with(cluster.ready().connector.clone()).await.unwrap();
     client.operate(serde_json::to_vec(&flexlog_admin::operation::Operation::Prepare).unwrap().into()).await.unwrap();
     let shard = client.find_shards().await.unwrap()[0];
@@ -146,7 +147,7 @@ async fn an_invalid_command_from_within_the_process_does_not_reach_the_leader() 
 async fn appends_are_numbered_in_order_and_read_back_after_a_restart() {
     for folder in [on_tmpfs(), on_disk()] {
         let options = Options::new(folder.path());
-        let cluster = Embedded::start(options.clone()).unwrap();
+        let cluster = up::builder(options.clone()).start().unwrap();
         let mut talk = Talk::to(&cluster).await;
         let info = talk.color("orders").await;
         let session = talk.session(info.shards[0].shard, 1).await;
@@ -157,7 +158,7 @@ async fn appends_are_numbered_in_order_and_read_back_after_a_restart() {
         assert_eq!(talk.payload(&info, first.plus(41).unwrap()).await, "record 42");
         cluster.stop();
 
-        let cluster = Embedded::start(options).unwrap();
+        let cluster = up::builder(options).start().unwrap();
         let mut talk = Talk::to(&cluster).await;
         let again = talk.color("orders").await;
         assert_eq!(again.color, info.color);
@@ -178,7 +179,7 @@ async fn appends_are_numbered_in_order_and_read_back_after_a_restart() {
 async fn numbers_go_on_when_an_epoch_is_used_up() {
     let folder = on_tmpfs();
     let options = Options { numbers_per_epoch: 10, ..Options::new(folder.path()) };
-    let cluster = Embedded::start(options).unwrap();
+    let cluster = up::builder(options).start().unwrap();
     let mut talk = Talk::to(&cluster).await;
     let info = talk.color("orders").await;
     let session = talk.session(info.shards[0].shard, 1).await;
@@ -197,7 +198,7 @@ async fn numbers_go_on_when_an_epoch_is_used_up() {
 #[tokio::test]
 async fn what_is_kept_beside_a_record_is_there_until_the_record_or_the_process_goes() {
     let folder = on_tmpfs();
-    let cluster = Embedded::start(Options::new(folder.path())).unwrap();
+    let cluster = Embedded::builder(folder.path()).start().unwrap();
     let mut talk = Talk::to(&cluster).await;
     let info = talk.color("views").await;
     let session = talk.session(info.shards[0].shard, 1).await;
@@ -227,7 +228,7 @@ async fn since(talk: &mut Talk, color: Color, unix_secs: u64) -> SeqNum {
 async fn it_is_known_since_when_what_was_appended_also_after_a_restart() {
     let folder = on_disk();
     let options = Options { sample_every: Duration::from_millis(1), ..Options::new(folder.path()) };
-    let cluster = Embedded::start(options).unwrap();
+    let cluster = up::builder(options).start().unwrap();
     let mut talk = Talk::to(&cluster).await;
     let info = talk.color("news").await;
     assert_eq!(since(&mut talk, info.color, u64::MAX).await, SeqNum::MIN);
@@ -249,7 +250,7 @@ async fn it_is_known_since_when_what_was_appended_also_after_a_restart() {
     std::fs::write(&file, content.to_string()).unwrap();
     let options = Options { sample_every: Duration::from_secs(1 << 20), ..Options::new(folder.path()) };
     for round in 0..2 {
-        let cluster = Embedded::start(options.clone()).unwrap();
+        let cluster = up::builder(options.clone()).start().unwrap();
         let mut talk = Talk::to(&cluster).await;
         let first = old[9].1.plus(1).unwrap();
         assert_eq!(since(&mut talk, info.color, now - 3600).await, first);
@@ -274,7 +275,7 @@ async fn it_is_known_since_when_what_was_appended_also_after_a_restart() {
 #[tokio::test]
 async fn sub_streams_are_read_and_trimmed_and_colors_that_are_not_there_are_refused() {
     for folder in [on_tmpfs(), on_disk()] {
-        let cluster = Embedded::start(Options::new(folder.path())).unwrap();
+        let cluster = Embedded::builder(folder.path()).start().unwrap();
         let mut talk = Talk::to(&cluster).await;
         let info = talk.color("numbers").await;
         let (color, shard) = (info.color, info.shards[0].shard);
@@ -342,7 +343,7 @@ async fn many_records_that_do_not_count_are_passed_by() {
     // More than are looked at before others have their turn.
     const VOID: u64 = 1000;
     for folder in [on_tmpfs(), on_disk()] {
-        let cluster = Embedded::start(Options::new(folder.path())).unwrap();
+        let cluster = Embedded::builder(folder.path()).start().unwrap();
         let mut talk = Talk::to(&cluster).await;
         let info = talk.color("locks").await;
         let session = talk.session(info.shards[0].shard, 1).await;

@@ -5,13 +5,13 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use flexlog_node::links::{Dial, Event, LinkConnection, Links, Peer};
 use flexlog_protocol::api::Hello;
 use flexlog_protocol::link::LinkFrame;
 use flexlog_protocol::net::{ConnectError, Connection, FrameReader, FrameWriter, NetError, Receiver, Sender};
 use flexlog_protocol::peer::{LeaderEnvelope, NodeMessage, ToLeader, ToMember};
 use flexlog_protocol::wire::Message as _;
 use flexlog_protocol::{ClusterId, Epoch, Incarnation, Position, ReplicaId, SeqNum, ShardId};
+use flexlog_server::links::{Dial, Event, LinkConnection, Links, Peer};
 use flexlog_testkit::proxy::Proxy;
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::net::{TcpListener, TcpStream};

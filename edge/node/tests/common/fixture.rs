@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::sync::atomic::{AtomicU8, Ordering};
 
-use flexlog_server::embedded::{Embedded, Options};
+use flexlog_server::embedded::Embedded;
 use flexlog_testkit::wait::PATIENCE;
 pub use flexlog_testkit::wait::until;
 use flexlog_testkit::{process, program};
@@ -134,9 +134,7 @@ impl Fixture {
     }
 
     pub fn start_log(&mut self) {
-        let (listen, folder) = (Some(self.address.clone()), self.folder.path().join("log"));
-        let log =
-            Embedded::start(Options { listen, replicas: Some(1), shards: Some(1), ..Options::new(folder) }).unwrap();
+        let log = Embedded::builder(self.folder.path().join("log")).listen(&self.address).replicas(1).start().unwrap();
         self.address = log.ready().address.unwrap().to_string();
         self.log = Some(log);
     }

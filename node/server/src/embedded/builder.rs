@@ -3,7 +3,7 @@
 use flexlog_protocol::journal::TAG_SLOT_BYTES;
 use flexlog_storage_pm::device::DeviceKind;
 
-use super::{Embedded, Options, Ready, Security, SsdPlace, StartError, run_with_context};
+use super::{Embedded, Options, Ready, Security, SsdPlace, StartError, up};
 use crate::context::Context;
 use crate::metrics::Monitoring;
 
@@ -19,14 +19,8 @@ use crate::metrics::Monitoring;
 #[derive(Debug)]
 #[must_use]
 pub struct Builder {
-    options: Options,
-    context: Context,
-}
-
-impl From<Options> for Builder {
-    fn from(options: Options) -> Self {
-        Self { options, context: Context::default() }
-    }
+    pub(super) options: Options,
+    pub(super) context: Context,
 }
 
 impl Builder {
@@ -72,7 +66,8 @@ impl Builder {
         self
     }
 
-    /// The archive for the oldest SSD files, as in [`Options::archive`].
+    /// The archive for the oldest SSD files: a folder, or `s3://BUCKET/PREFIX` (also `gs://` and `az://`) with
+    /// credentials from the provider's environment variables.
     pub fn archive(mut self, address: impl Into<String>) -> Self {
         self.options.archive = Some(address.into());
         self
@@ -87,7 +82,7 @@ impl Builder {
     /// The percentage of an area, 1 to 99, above which its oldest records move to SSD files. By default, or with 0,
     /// they move above half of it, and on a disk also above 256 MiB.
     pub fn high_mark(mut self, percent: u8) -> Self {
-        self.options.high_mark = percent;
+        self.options.high_mark = (percent != 0).then_some(percent);
         self
     }
 
@@ -109,7 +104,8 @@ impl Builder {
         self
     }
 
-    /// Whether missing metadata is rebuilt from the replicas, as in [`Options::rebuild_metadata`].
+    /// Whether missing metadata is rebuilt from the replicas, for use when its newest copy is lost. Colors whose names
+    /// are lost are named `lost-` followed by their id.
     pub fn rebuild_metadata(mut self, is_allowed: bool) -> Self {
         self.options.rebuild_metadata = is_allowed;
         self
@@ -117,7 +113,7 @@ impl Builder {
 
     /// The memory limit for each replica's tags and idempotency keys, at 128 bytes each; 2 GiB by default.
     pub fn tag_memory(mut self, bytes: u64) -> Self {
-        self.context.tag_memory = Some(bytes);
+        self.context.tag_memory = bytes;
         self
     }
 
@@ -140,11 +136,12 @@ impl Builder {
     /// # Errors
     /// Those of [`Builder::start`]. After `ready` was called, only if a shard's thread fails.
     pub async fn run(self, ready: impl FnOnce(Ready), stopped: impl Future<Output = ()>) -> Result<(), StartError> {
-        if let Some(bytes) = self.context.tag_memory.filter(|bytes| *bytes < TAG_SLOT_BYTES) {
+        let bytes = self.context.tag_memory;
+        if bytes < TAG_SLOT_BYTES {
             return Err(StartError::Replicas(format!(
                 "a tag_memory of {bytes} bytes is too small for one tag: give at least {TAG_SLOT_BYTES}"
             )));
         }
-        run_with_context(self.options, self.context, Security::default(), ready, stopped).await
+        up::run(self.options, self.context, Security::default(), ready, stopped).await
     }
 }

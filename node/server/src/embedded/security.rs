@@ -22,14 +22,17 @@ const NEVER_OPEN_FILE: &str = "never-open";
 
 /// The security settings of `flexlog up`, in addition to its [`Options`].
 #[derive(Clone)]
-#[doc(hidden)]
 pub struct Security {
+    /// The access mode, if one was chosen.
     pub mode: Option<AccessMode>,
+    /// The transport of the listener.
     pub transport: Transport,
     /// Refuse a non-loopback address that has neither rights nor an access mode. Without this it only gets a
     /// warning.
     pub is_strict: bool,
+    /// The HTTP port, if its address was chosen.
     pub http: Option<HttpEndpoint>,
+    /// The Kafka port, if there is one.
     pub kafka: Option<HttpEndpoint>,
     /// Set during the start if the cluster admits only clients with a certificate while rights are off.
     pub needs_rights: Arc<OnceLock<Arc<Access>>>,

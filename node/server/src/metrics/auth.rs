@@ -11,19 +11,19 @@ use axum::response::{IntoResponse as _, Response};
 use flexlog_http::Problem;
 use flexlog_protocol::api::Failure;
 
-use super::routes::Scope;
+use super::Monitoring;
 use crate::access::Access;
 use crate::access::caller::Action;
 
 /// Restricts the routes to callers that may read metrics.
-pub(super) fn require_role(routes: Router<Scope>, scope: Scope) -> Router {
-    routes.route_layer(from_fn_with_state(scope.clone(), admit)).with_state(scope)
+pub(super) fn require_role(routes: Router<Monitoring>, cluster: Monitoring) -> Router {
+    routes.route_layer(from_fn_with_state(cluster.clone(), admit)).with_state(cluster)
 }
 
 /// Admits everyone while the process has no server: it knows no policy then, but also has no cluster data to show.
-async fn admit(State(scope): State<Scope>, request: Request, next: Next) -> Response {
+async fn admit(State(cluster): State<Monitoring>, request: Request, next: Next) -> Response {
     let token = bearer(request.headers());
-    match scope.accesses().iter().find_map(|access| refusal(access, token)) {
+    match cluster.accesses().find_map(|access| refusal(&access, token)) {
         Some(why) => Problem::from(&why).into_response(),
         None => next.run(request).await,
     }

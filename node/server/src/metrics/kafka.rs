@@ -9,18 +9,17 @@ use flexlog_kafka::metrics::{self, Lag};
 use flexlog_tree_config::access::composed;
 use serde_json::{Value, json};
 
+use super::Monitoring;
 use super::auth::bearer;
 use super::export::Families;
-use super::routes::Scope;
 use crate::access::caller::Action;
 
 /// The most pairs of a group and a topic in a response. Clients choose both, so there could be very many.
 const MAX_LAGS: usize = 5000;
 
 /// The largest of the lags that are `wanted` and visible to the caller, and the number of those that are left out.
-fn largest(scope: &Scope, headers: &HeaderMap, wanted: impl Fn(&Lag) -> bool) -> (Vec<Lag>, usize) {
-    let caller =
-        scope.accesses().into_iter().find(|access| access.is_on()).map(|access| access.bearer(bearer(headers)));
+fn largest(cluster: &Monitoring, headers: &HeaderMap, wanted: impl Fn(&Lag) -> bool) -> (Vec<Lag>, usize) {
+    let caller = cluster.accesses().find(|access| access.is_on()).map(|access| access.bearer(bearer(headers)));
     let is_visible = |lag: &Lag| caller.as_ref().is_none_or(|it| it.may(Action::Describe, &composed(&lag.topic)));
     let all = metrics::lags();
     let mut lags: Vec<&Lag> = all.iter().filter(|lag| wanted(lag) && is_visible(lag)).collect();
@@ -28,12 +27,12 @@ fn largest(scope: &Scope, headers: &HeaderMap, wanted: impl Fn(&Lag) -> bool) ->
     (lags.iter().copied().take(MAX_LAGS).cloned().collect(), lags.len().saturating_sub(MAX_LAGS))
 }
 
-pub(super) async fn lags(State(scope): State<Scope>, headers: HeaderMap) -> Json<Value> {
-    let (lags, omitted) = largest(&scope, &headers, |_| true);
+pub(super) async fn lags(State(cluster): State<Monitoring>, headers: HeaderMap) -> Json<Value> {
+    let (lags, omitted) = largest(&cluster, &headers, |_| true);
     Json(json!({ "lags": lags, "omitted": omitted }))
 }
 
-pub(super) fn export(mut families: Families, scope: &Scope, headers: &HeaderMap) -> Families {
+pub(super) fn export(mut families: Families, cluster: &Monitoring, headers: &HeaderMap) -> Families {
     if !metrics::is_enabled() {
         return families;
     }
@@ -46,7 +45,7 @@ pub(super) fn export(mut families: Families, scope: &Scope, headers: &HeaderMap)
         out.counter("flexlog_kafka_errors_total", "Errors in responses to Kafka clients.", count);
     }
     // Each group is reported by its coordinator alone, so that series can be summed over nodes.
-    let (lags, omitted) = largest(scope, headers, |lag| lag.is_coordinated);
+    let (lags, omitted) = largest(cluster, headers, |lag| lag.is_coordinated);
     for lag in lags {
         let mut out = families.with(&[("group", &lag.group), ("topic", &lag.topic)]);
         out.gauge("flexlog_kafka_group_lag", "Offsets between a group's commits and the ends of the topic.", lag.lag);

@@ -12,9 +12,6 @@ use super::{Finding, Report, Snapshot, findings, health};
 use crate::access::Access;
 use crate::server::Throttle;
 
-/// All clusters of this process. Only the released function `metrics::router` reads it, which takes no cluster.
-static CLUSTERS: Mutex<Vec<Weak<Shared>>> = Mutex::new(Vec::new());
-
 /// The readiness and the metrics of one cluster. Clones refer to the same cluster, and do not keep it running.
 #[derive(Clone)]
 pub struct Monitoring(Arc<Shared>);
@@ -52,13 +49,7 @@ impl fmt::Debug for Monitoring {
 
 impl Monitoring {
     pub(crate) fn new() -> Self {
-        let shared = Arc::default();
-        push_weak(&CLUSTERS, &shared);
-        Self(shared)
-    }
-
-    pub(super) fn of_all_clusters() -> Vec<Self> {
-        CLUSTERS.lock().iter().filter_map(Weak::upgrade).map(Self).collect()
+        Self(Arc::default())
     }
 
     /// Whether the cluster serves, as `/ready` reports it. `false` before its start and after its stop.
@@ -68,7 +59,7 @@ impl Monitoring {
     }
 
     pub(super) fn view(&self) -> View {
-        View::of(std::slice::from_ref(self))
+        View::of(self)
     }
 
     pub(crate) fn node(&self) -> &NodeReport {
@@ -94,7 +85,9 @@ impl Monitoring {
 
     /// Exposes a report until it is dropped.
     pub(crate) fn register(&self, report: &Arc<Report>) {
-        push_weak(&self.0.reports, report);
+        let mut reports = self.0.reports.lock();
+        reports.retain(|known| known.strong_count() > 0);
+        reports.push(Arc::downgrade(report));
     }
 
     pub(crate) fn reports(&self) -> Vec<Arc<Report>> {
@@ -111,12 +104,6 @@ impl Monitoring {
         self.0.opening.fetch_add(1, Ordering::SeqCst);
         Opening(&self.0.opening)
     }
-}
-
-fn push_weak<T>(list: &Mutex<Vec<Weak<T>>>, item: &Arc<T>) {
-    let mut list = list.lock();
-    list.retain(|known| known.strong_count() > 0);
-    list.push(Arc::downgrade(item));
 }
 
 /// The guard of [`Monitoring::begin_opening`].
@@ -146,7 +133,7 @@ fn readiness(mut view: View, needed: Option<Vec<String>>) -> (bool, Option<BTree
     (true, needed.map(|all| all.into_iter().filter(has_joined).collect()))
 }
 
-/// The state of some clusters' servers at one moment.
+/// The state of a cluster's servers at one moment.
 pub(super) struct View {
     pub(super) now: Instant,
     pub(super) is_opening: bool,
@@ -156,16 +143,16 @@ pub(super) struct View {
 }
 
 impl View {
-    pub(super) fn of(clusters: &[Monitoring]) -> Self {
+    fn of(cluster: &Monitoring) -> Self {
         // Read this first, because a server registers its report before its guard is dropped.
-        let is_opening = clusters.iter().any(|cluster| cluster.0.opening.load(Ordering::SeqCst) > 0);
-        let mut reports: Vec<_> = clusters.iter().flat_map(Monitoring::reports).collect();
+        let is_opening = cluster.0.opening.load(Ordering::SeqCst) > 0;
+        let mut reports = cluster.reports();
         reports.sort_by(|a, b| a.process.cmp(&b.process));
         let servers: Vec<_> = reports.iter().map(|report| (Arc::clone(report), report.snapshot())).collect();
-        let required = clusters.iter().find_map(|cluster| cluster.0.required.lock().clone());
+        let required = cluster.0.required.lock().clone();
         // A node reports by itself that a required server does not run.
         let is_opening = is_opening && required.is_none() || servers.is_empty();
-        let node = clusters.iter().flat_map(|cluster| cluster.node().findings.lock().clone()).collect();
+        let node = cluster.node().findings.lock().clone();
         Self { now: Instant::now(), is_opening, node, required, servers }
     }
 

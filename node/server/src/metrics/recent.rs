@@ -13,7 +13,6 @@ use serde_json::{Value, json};
 use tokio::time::sleep;
 
 use super::auth::require_role;
-use super::routes::Scope;
 use super::{Monitoring, View};
 
 const INTERVAL: Duration = Duration::from_secs(2);
@@ -44,16 +43,19 @@ struct Recent {
 
 /// The route. Spawns a task that takes samples for the lifetime of the current runtime.
 pub(crate) fn router(monitoring: Monitoring) -> Router {
-    let scope = Scope::Cluster(monitoring.clone());
     let recent = Arc::new(Mutex::new(Recent::default()));
     let sampled = Arc::clone(&recent);
+    let cluster = monitoring.clone();
     tokio::spawn(async move {
         loop {
-            sampled.lock().record(&monitoring.view());
+            sampled.lock().record(&cluster.view());
             sleep(INTERVAL).await;
         }
     });
-    require_role(Router::new().route("/metrics/recent", get(async move || Json(recent.lock().to_json()))), scope)
+    require_role(
+        Router::new().route("/metrics/recent", get(async move || Json(recent.lock().to_json()))),
+        monitoring,
+    )
 }
 
 impl Recent {

@@ -29,7 +29,6 @@ const MOVE_TRIES: usize = 3;
 
 /// The reason why a step did not complete.
 #[derive(Debug, thiserror::Error)]
-#[doc(hidden)]
 pub enum StepError {
     /// The step is waiting. The text says for what, and what the operator can do.
     #[error("{0}")]
@@ -55,7 +54,6 @@ impl StepError {
 }
 
 /// A cluster and the topology to apply to it. Authenticates with the certificate of the process that the options name.
-#[doc(hidden)]
 pub struct Apply<'a> {
     options: &'a Options,
     pub(super) topology: &'a Topology,
@@ -63,7 +61,6 @@ pub struct Apply<'a> {
     pub(super) cluster: Cluster,
 }
 
-#[doc(hidden)]
 impl<'a> Apply<'a> {
     pub async fn connect(options: &'a Options) -> Result<Self, StepError> {
         let process = Process::find(options)?;

@@ -160,7 +160,6 @@ pub(super) async fn voter_removals(
     Ok(plan::voter_removals(&current, topology.voters()))
 }
 
-#[doc(hidden)]
 impl Apply<'_> {
     /// Refuses a file that is of another cluster, or stale.
     pub async fn check_file(&self, options: &Options) -> Result<(), StepError> {

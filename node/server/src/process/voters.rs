@@ -13,13 +13,11 @@ use super::{Options, Process};
 use crate::error::StartError;
 
 /// A client for a cluster's voters. Authenticates with the certificate of the process that the options name.
-#[doc(hidden)]
 pub struct Voters<'a> {
     process: Process<'a>,
     locator: Arc<Locator>,
 }
 
-#[doc(hidden)]
 impl<'a> Voters<'a> {
     pub fn of(options: &'a Options) -> Result<Self, StartError> {
         if options.topology.metadata != MetadataPlace::Embedded {

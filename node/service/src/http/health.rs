@@ -23,12 +23,10 @@ pub fn response(problem: Option<String>) -> Response {
 }
 
 /// A request extension that marks a probe under an unknown host name. It must not reach a user's code.
-#[doc(hidden)]
 #[derive(Clone, Copy, Debug)]
 pub struct ForeignProbe;
 
 /// The response to such a probe, which a page of another site may be able to read: the status without its reasons.
-#[doc(hidden)]
 pub fn without_reasons(status: StatusCode) -> Response {
     let mut response = with_body(true, json!({ "ok": status.is_success() }).to_string());
     *response.status_mut() = status;

@@ -43,7 +43,6 @@ impl Policy {
     }
 
     /// Whether a request is a health probe that only its host keeps out. Load balancers probe under names of their own.
-    #[doc(hidden)]
     #[must_use]
     pub fn is_foreign_probe(&self, request: &Parts) -> bool {
         matches!(request.uri.path(), "/health" | "/ready" | "/~health" | "/~ready")

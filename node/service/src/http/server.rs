@@ -196,7 +196,6 @@ pub async fn serve(listener: TcpListener, config: Config, handler: Handler, stop
 }
 
 /// As [`serve`], for a node's port: each connection also needs a [`Slot`] of the process.
-#[doc(hidden)]
 pub async fn serve_port(listener: TcpListener, config: Config, handler: Handler, stopped: impl Future<Output = ()>) {
     serve_with(listener, config, handler, Closing::default(), Slot::take_for_port, stopped).await;
 }

@@ -30,14 +30,12 @@ fn in_use() -> Vec<Arc<Reloading>> {
 }
 
 /// The certificate that each port of this process presents, without its chain. Reads no file.
-#[doc(hidden)]
 #[must_use]
 pub fn presented() -> Vec<CertificateDer<'static>> {
     in_use().iter().filter_map(|port| port.loaded.lock().certified.cert.first().cloned()).collect()
 }
 
 /// Checks the files of all ports, as a handshake would.
-#[doc(hidden)]
 pub fn reload() {
     for port in in_use() {
         port.current(Instant::now());

@@ -6,7 +6,7 @@ use clap::Args;
 use flexlog_admin::node::has_nodes;
 use flexlog_admin::{drain, lost};
 use flexlog_protocol::{ClusterId, ShardId};
-use flexlog_server::embedded::LostShard;
+use flexlog_server::embedded::up::LostShard;
 use serde_json::json;
 
 use crate::cli::color::delete::confirm;

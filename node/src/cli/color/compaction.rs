@@ -64,7 +64,7 @@ impl CompactionArgs {
         }
         // An invalid label is replaced.
         let current = Compaction::of(&labels).unwrap_or_default();
-        let mut policy = current.clone().unwrap_or_else(|| flexlog_http::default_compaction(&labels));
+        let mut policy = current.clone().unwrap_or_else(|| flexlog_http::compaction::default_compaction(&labels));
         policy.key_header = self.key_header.clone().unwrap_or(policy.key_header);
         policy.tombstone_header = self.tombstone_header.clone().unwrap_or(policy.tombstone_header);
         policy.delete_retention = self.delete_retention.unwrap_or(policy.delete_retention);

@@ -10,8 +10,8 @@ use std::time::Duration;
 use async_trait::async_trait;
 use flexlog_client::Client;
 use flexlog_http::{Config, Limits, Problem};
-use flexlog_node::embedded::{Embedded, Options};
 use flexlog_protocol::net::in_process::Connector;
+use flexlog_server::embedded::Embedded;
 use serde_json::Value;
 use tokio::sync::oneshot;
 
@@ -42,7 +42,7 @@ struct Server {
 
 impl Server {
     fn start(folder: &Path, change: impl FnOnce(&mut Limits)) -> Self {
-        let cluster = Embedded::start(Options { replicas: Some(1), ..Options::new(folder) }).unwrap();
+        let cluster = Embedded::builder(folder).replicas(1).start().unwrap();
         let mut config = Config::new(Arc::new(Open(cluster.ready().connector.clone())));
         (config.limits.idle, config.limits.body) = (NEVER, NEVER);
         change(&mut config.limits);

@@ -2,7 +2,9 @@
 
 use std::fs;
 
-use flexlog_server::embedded::{Options, Security, run_secured};
+use flexlog_server::context::Context;
+use flexlog_server::embedded::up::{Security, run};
+use flexlog_server::options::Options;
 use flexlog_testkit::cluster::{Cluster, Plan};
 use flexlog_testkit::{On, folder};
 
@@ -58,7 +60,7 @@ async fn a_strict_program_refuses_an_address_that_it_never_served_without_rights
     let start = |listen: &str| {
         let options =
             Options { listen: Some(listen.into()), replicas: Some(1), ..Options::new(folder.path().join("data")) };
-        run_secured(options, Security { is_strict: true, ..Security::default() }, drop, async {})
+        run(options, Context::default(), Security { is_strict: true, ..Security::default() }, drop, async {})
     };
     assert!(start(BEYOND).await.unwrap_err().to_string().contains(DANGER));
     start("127.0.0.1:0").await.unwrap();

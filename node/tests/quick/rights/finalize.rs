@@ -21,7 +21,7 @@ async fn a_new_cluster_is_finalized_also_after_its_metadata_is_rebuilt() {
     let data = new.data();
     assert_eq!(finalized(&new.nobody()), true);
     assert!(is_compressing(&data) && !new.nobody().run("status").contains("finalize"));
-    flexlog_node::embedded::finalize(&new.nobody().client().await).await.unwrap();
+    flexlog_server::embedded::finalize(&new.nobody().client().await).await.unwrap();
     new.server.terminate();
     std::fs::remove_dir_all(data.join("metadata")).unwrap();
     let server = up(&data, "127.0.0.1:0", &["--rebuild-metadata"]).unwrap();

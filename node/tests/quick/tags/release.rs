@@ -3,7 +3,8 @@
 use std::time::Duration;
 
 use flexlog_client::{Client, Log, Record, SeqNum, Tag};
-use flexlog_node::embedded::{Embedded, Options};
+use flexlog_server::embedded::up;
+use flexlog_server::options::Options;
 use flexlog_testkit::wait::eventually;
 use flexlog_testkit::{Server, free_addresses, http, json_lines, memory_folder, text};
 
@@ -59,7 +60,7 @@ async fn released_tags_keep_their_records_across_a_restart_and_a_restore() {
 async fn only_the_keys_of_a_color_with_a_lifetime_expire() {
     let folder = memory_folder();
     let options = Options { sample_every: Duration::from_millis(50), ..Options::new(folder.path()) };
-    let cluster = Embedded::start(options).unwrap();
+    let cluster = up::builder(options).start().unwrap();
     let client = Client::builder().connect_with(cluster.ready().connector.clone()).await.unwrap();
     let keys = tags("idempotency-key:", 3000);
     for (name, lifetime) in [("without", None), ("long", Some(Duration::from_secs(3600)))] {

@@ -53,7 +53,6 @@ impl Connection {
     }
 
     /// Whether it is beyond its port's share. It then serves one request, such as a probe, and must not stream.
-    #[doc(hidden)]
     #[must_use]
     pub fn is_spare(&self) -> bool {
         self.is_spare
