@@ -145,6 +145,7 @@ def test_the_chart_passes_lint_and_names_this_version() -> None:
         ("tls.existingSecret=a,tls.issuerRef.name=b", "exclude each other"),
         ("serviceMonitor.enabled=true", "serviceMonitor.tokenSecret"),
         ("workers.bank.replicas=1", "workers.bank.tokenSecret"),
+        ("tls.transport=quic", "needs a certificate"),
     ],
 )
 def test_wrong_values_are_refused(setting: str, message: str) -> None:
@@ -159,7 +160,7 @@ def test_the_api_server_accepts_every_option(api: ControlPlane) -> None:
         "init": {"replicas": 1, "shards": 2},
         "access": "open",
         "secret": {"existingSecret": "mine"},
-        "tls": {"existingSecret": "my-tls"},
+        "tls": {"existingSecret": "my-tls", "transport": "quic"},
         "storage": {"className": "fast"},
         "resources": None,
         "zoneFieldPath": "metadata.annotations['zone']",

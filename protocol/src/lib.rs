@@ -68,6 +68,7 @@ pub mod version;
 #[cfg(feature = "net")]
 pub mod watcher;
 pub mod wire;
+pub mod zone;
 
 pub use compaction::{Compaction, TombstoneHorizon};
 pub use conditions::{Extended, Guard};

@@ -13,7 +13,7 @@ mod reset;
 #[doc(hidden)]
 pub mod vitals;
 
-use flexlog_protocol::{ClusterId, Position, ReplicaId, ShardId};
+use flexlog_protocol::{ClusterId, Position, ReplicaId, ShardId, address, zone};
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
@@ -32,8 +32,6 @@ pub const MAX_SHARDS: u32 = 64;
 pub const MAX_REPLICAS: u32 = 7;
 /// The longest name or address of a node, in bytes. A server's address adds a slash and the server's name.
 pub const MAX_NODE_BYTES: usize = MAX_ADDRESS_BYTES - 1 - MAX_POSITION_NAME_BYTES;
-/// The longest name of a zone, in bytes: that of a Kubernetes label's value.
-pub const MAX_ZONE_BYTES: usize = 63;
 
 pub(crate) const ROOT: Position = Position(0);
 
@@ -45,7 +43,7 @@ pub struct Node {
     pub name: String,
     /// Its advertised address, as `host:port`.
     pub address: String,
-    /// Its failure domain. A node without one is a failure domain of its own.
+    /// Its failure domain, as a [path](zone). A node without one is a failure domain of its own.
     #[serde(default)]
     pub zone: Option<String>,
     /// The number of its processor cores, which determines its share of the shards.
@@ -75,10 +73,22 @@ impl Node {
         (self.cores / 4).clamp(1, 8)
     }
 
+    /// Whether it is in this zone, or in one below it.
+    #[must_use]
+    pub fn is_in(&self, outer: &str) -> bool {
+        self.zone.as_deref().is_some_and(|own| zone::is_within(own, outer))
+    }
+
+    /// Whether its zone has more than one level.
+    #[must_use]
+    pub fn has_nested_zone(&self) -> bool {
+        self.zone.as_deref().is_some_and(zone::is_nested)
+    }
+
     /// The address of its server with this name.
     #[must_use]
     pub fn server_address(&self, server: &str) -> String {
-        flexlog_protocol::address::join(&self.address, server)
+        address::join(&self.address, server)
     }
 
     /// Validates its name, address and zone.
@@ -86,19 +96,19 @@ impl Node {
     /// # Errors
     /// [`OperationError::Shape`], which names the invalid value.
     pub fn check(&self) -> Result<(), OperationError> {
-        let check = |what: &str, text: &str, max_bytes: usize| {
+        let check = |what: &str, text: &str| {
             let has_invalid_char = text.chars().any(|c| c.is_whitespace() || c.is_control() || matches!(c, '/' | ','));
-            if has_invalid_char || !(1..=max_bytes).contains(&text.len()) {
+            if has_invalid_char || !(1..=MAX_NODE_BYTES).contains(&text.len()) {
                 return Err(OperationError::Shape(format!(
-                    "invalid {what} '{}': expected 1 to {max_bytes} bytes without spaces, commas or slashes",
+                    "invalid {what} '{}': expected 1 to {MAX_NODE_BYTES} bytes without spaces, commas or slashes",
                     text.escape_debug()
                 )));
             }
             Ok(())
         };
-        check("node address", &self.address, MAX_NODE_BYTES)?;
-        check("node name", &self.name, MAX_NODE_BYTES)?;
-        self.zone.iter().try_for_each(|zone| check("zone", zone, MAX_ZONE_BYTES))
+        check("node address", &self.address)?;
+        check("node name", &self.name)?;
+        self.zone.as_deref().map_or(Ok(()), zone::check).map_err(OperationError::Shape)
     }
 }
 
@@ -226,6 +236,25 @@ impl NodeState {
             vitals: vitals::Vitals::default(),
         }
     }
+
+    /// Whether its program's planner knows that zones nest. One of 0.1 takes each path for a zone below the root.
+    #[must_use]
+    pub fn knows_nested_zones(&self) -> bool {
+        !self.version.starts_with("0.1.")
+    }
+}
+
+/// Checks that these nodes may share a cluster with one that has a nested zone.
+///
+/// # Errors
+/// [`OperationError::Shape`], which names a node that must be upgraded.
+pub fn check_know_nested_zones<'a>(mut states: impl Iterator<Item = &'a NodeState>) -> Result<(), OperationError> {
+    let Some(NodeState { node, version, .. }) = states.find(|state| !state.knows_nested_zones()) else { return Ok(()) };
+    Err(OperationError::Shape(format!(
+        "node '{}' runs version {version}, which does not know nested zones: upgrade all nodes before you give any a \
+         --zone with a slash",
+        node.name
+    )))
 }
 
 /// The cluster's nodes, ordered by name. Empty unless it is a cluster of nodes.
@@ -265,6 +294,17 @@ pub fn assignments(tree: &Tree, node: &str) -> Vec<Assignment> {
 #[must_use]
 pub fn candidates(tree: &Tree, position: Position) -> Vec<String> {
     tree.position(position).map(|record| candidate_addresses(tree, &nodes(tree), record)).unwrap_or_default()
+}
+
+/// Whether the candidate at `server` is outside the zone of its position, while one inside could replace the holder.
+#[must_use]
+pub fn is_reserve(tree: &Tree, record: &PositionRecord, server: &str) -> bool {
+    let Some(zone) = record.zone() else { return false };
+    let hosts = record.hosts();
+    let local = nodes(tree).into_iter().filter(|node| node.is_in(&zone) && hosts.contains(&node.name));
+    let local: Vec<String> = local.map(|node| node.server_address(&record.name)).collect();
+    let holder = record.holder.as_ref().map(|holder| &holder.address);
+    local.iter().all(|address| address != server) && local.iter().any(|address| Some(address) != holder)
 }
 
 fn candidate_addresses(tree: &Tree, nodes: &[Node], record: &PositionRecord) -> Vec<String> {

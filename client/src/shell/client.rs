@@ -65,7 +65,7 @@ impl ColorSpec {
         }
     }
 
-    /// Sets the position that assigns the color's numbers.
+    /// Sets the position that assigns the color's numbers, by its name or by its zone, such as `eu/fra`.
     #[must_use]
     pub fn owner(self, position: impl Into<String>) -> Self {
         Self { owner: Some(position.into()), ..self }

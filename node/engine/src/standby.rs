@@ -128,6 +128,8 @@ pub struct Standby {
     timeout: AdaptiveTimeout,
     /// Whether it may replace a failed holder.
     is_eligible: bool,
+    /// Whether another candidate should get the position first.
+    is_reserve: bool,
     /// Until when it asks witnesses even about a holder that it has heard.
     contested_until: Time,
 }
@@ -197,6 +199,7 @@ impl Standby {
             seed,
             phase: Phase::Starting,
             is_eligible: true,
+            is_reserve: false,
             contested_until: Time(0),
         }
     }
@@ -205,6 +208,12 @@ impl Standby {
     /// [`Input::TakeOver`]. Returns whether that has changed.
     pub fn set_eligible(&mut self, is_eligible: bool) -> bool {
         mem::replace(&mut self.is_eligible, is_eligible) != is_eligible
+    }
+
+    /// Sets whether another candidate should replace a failed holder. A reserve waits for one more detection time, also
+    /// if the holder refuses connections.
+    pub fn set_reserve(&mut self, is_reserve: bool) {
+        self.is_reserve = is_reserve;
     }
 
     /// The holder to ask witnesses about before passing [`Input::Read`], if it has never answered this process.
@@ -337,6 +346,7 @@ impl Standby {
         let mut out = Vec::new();
         if let Phase::Waiting(waiting) = &mut self.phase
             && self.is_eligible
+            && !self.is_reserve
             && waiting.heard.is_some()
             && waiting.holder.as_ref().is_some_and(|holder| holder.epoch == epoch)
             && matches!(waiting.step, Step::Listening | Step::BackingOff { .. })
@@ -475,7 +485,8 @@ impl Standby {
                     waiting.heard.map_or(waiting.vouched_until, |at| at.after(self.timeout.excused(now)));
                 match waiting.step {
                     Step::Listening if waiting.missed >= BEATS && excused_until <= now && self.is_eligible => {
-                        let wait = next_random(&mut self.seed) % (detect / BEATS + 1);
+                        let head_start = if self.is_reserve { detect } else { 0 };
+                        let wait = head_start + next_random(&mut self.seed) % (detect / BEATS + 1);
                         waiting.step = Step::BackingOff { until: now.after(wait) };
                     }
                     Step::BackingOff { until } if until <= now => {

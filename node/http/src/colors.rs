@@ -9,6 +9,7 @@ use axum::response::{IntoResponse, Response};
 use flexlog_client::{BoundChange, Client, ColorInfo, ColorSpec, Failure, LabelOutcome, Labels, Log, RetentionChange};
 use flexlog_protocol::api::functions_state_of;
 use flexlog_protocol::labels;
+use flexlog_protocol::zone;
 use futures::future::join_all;
 use serde::{Deserialize, Deserializer};
 use serde_json::{Value, json};
@@ -155,7 +156,7 @@ impl Settings {
     }
 
     fn matches(&self, info: &ColorInfo, labels: &Labels) -> bool {
-        self.owner.as_ref().is_none_or(|owner| *owner == info.owner)
+        self.owner.as_ref().is_none_or(|owner| zone::is_position(owner, &info.owner))
             && self.width.is_none_or(|width| width.get() as usize == info.shards.len())
             && self.retention().apply(info.retention) == info.retention
             && labels::has_key_lifetime(labels, self.key_lifetime_secs)

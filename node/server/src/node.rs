@@ -472,7 +472,12 @@ impl LocalNode {
             let node = self.connect_to(address).await?;
             node.operate_node(&NodeOperation::Describe).await.map_err(|error| error.to_string())
         };
-        let state: NodeState = timeout(DESCRIBE_TIMEOUT, ask).await.map_err(|_| "it did not answer in time")??;
+        let silence = if self.connector.transport.is_quic() {
+            "it did not answer in time: if it runs, check that it has --transport quic, and that its UDP port is open"
+        } else {
+            "it did not answer in time"
+        };
+        let state: NodeState = timeout(DESCRIBE_TIMEOUT, ask).await.map_err(|_| silence)??;
         if state.cluster.is_some() && state.cluster == self.cluster_id() {
             self.lineage.observe(state.recoveries.as_deref());
         }

@@ -54,19 +54,19 @@ pub struct LocalRoute {
 }
 
 impl Transport {
-    /// TLS over TCP, with a node's PEM files from any CA. They are reloaded when they change.
+    /// Loads a node's PEM files, from any CA. They are reloaded when they change.
     ///
     /// # Errors
     /// A file is unreadable or invalid, or the certificate is not a node's.
     #[cfg(feature = "quic")]
-    pub fn tls(certificate: &Path, key: &Path, ca: &Path) -> Result<Self, CredentialsError> {
+    pub fn node_credentials(certificate: &Path, key: &Path, ca: &Path) -> Result<Credentials, CredentialsError> {
         let credentials = Credentials::from_files(certificate, key, ca)?;
         if !credentials.is_for_node() {
             let why = "this is a client's certificate. A node's names its host, and has the extended key usages \
                        serverAuth and clientAuth: `flexlog cert issue NAME --host HOST` makes one";
             return Err(CredentialsError::Useless { path: certificate.to_owned(), why: why.to_owned() });
         }
-        Ok(Self::Tls(credentials))
+        Ok(credentials)
     }
 
     /// Returns a transport that reaches the servers at `advertised` (`HOST:PORT`) through the listener at `listening`.

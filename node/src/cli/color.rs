@@ -15,6 +15,7 @@ use flexlog_admin::Cluster;
 use flexlog_client::{Client, ColorError, ColorSpec};
 use flexlog_protocol::api::{BoundChange, ColorInfo, Retention, RetentionChange};
 use flexlog_protocol::labels::{change_key_lifetime, has_key_lifetime, key_lifetime};
+use flexlog_protocol::zone;
 use flexlog_protocol::{Compaction, Labels, SeqNum, Tag};
 use flexlog_tree_config::features::Feature;
 use serde_json::{Value, json};
@@ -131,7 +132,7 @@ impl Bounds {
 pub(crate) struct CreateArgs {
     /// The color.
     color: String,
-    /// The sequencer position that numbers its records [default: the cluster chooses].
+    /// The sequencer that numbers its records: a position, or a zone such as eu/fra [default: the cluster chooses].
     #[arg(long, value_name = "POSITION")]
     owner: Option<String>,
     /// The number of shards to spread it across [default: 1].
@@ -238,7 +239,7 @@ async fn create(args: CreateArgs) -> Result<(), Stop> {
 
 /// Whether a color is where it was asked for.
 fn is_there(args: &CreateArgs, info: &ColorInfo) -> bool {
-    args.owner.as_ref().is_none_or(|owner| *owner == info.owner)
+    args.owner.as_ref().is_none_or(|owner| zone::is_position(owner, &info.owner))
         && args.width.is_none_or(|width| width as usize == info.shards.len())
 }
 

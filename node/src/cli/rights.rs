@@ -40,11 +40,21 @@ pub(crate) struct SecurityArgs {
 
 #[cfg(feature = "quic")]
 #[derive(Clone, Copy, ValueEnum)]
-enum EncryptedTransport {
+pub(super) enum EncryptedTransport {
     /// TLS over TCP.
     Tls,
     /// QUIC, over UDP.
     Quic,
+}
+
+#[cfg(feature = "quic")]
+impl EncryptedTransport {
+    pub(super) fn with(self, credentials: flexlog_client::Credentials) -> flexlog_server::transport::Transport {
+        match self {
+            Self::Tls => flexlog_server::transport::Transport::Tls(credentials),
+            Self::Quic => flexlog_server::transport::Transport::Quic(credentials),
+        }
+    }
 }
 
 #[derive(Clone, Copy, ValueEnum)]
@@ -78,10 +88,7 @@ impl SecurityArgs {
         #[cfg(feature = "quic")]
         if let Some(folder) = &self.certs {
             let credentials = flexlog_client::Credentials::load(&super::absolute(folder), "root")?;
-            let transport = match self.transport {
-                Some(EncryptedTransport::Tls) => flexlog_server::transport::Transport::Tls(credentials),
-                Some(EncryptedTransport::Quic) | None => flexlog_server::transport::Transport::Quic(credentials),
-            };
+            let transport = self.transport.unwrap_or(EncryptedTransport::Quic).with(credentials);
             return Ok(Security { transport, ..security });
         }
         Ok(security)

@@ -21,6 +21,8 @@ use super::cluster::init::whole_seconds;
 use super::http::{HttpArgs, Opener, close_after};
 use super::kafka::{Kafka, KafkaArgs};
 use super::output::{announce, note_if_unoptimized};
+#[cfg(feature = "quic")]
+use super::rights::EncryptedTransport;
 use super::rights::Mode;
 use super::storage::StorageArgs;
 use super::{Stop, absolute, address, amount, logging, note};
@@ -55,8 +57,9 @@ pub(crate) struct ServeArgs {
     /// The node's permanent name [default: its first advertised address].
     #[arg(long, value_name = "NAME")]
     name: Option<String>,
-    /// The node's failure domain, such as a rack or an availability zone. Copies are spread over zones.
-    #[arg(long, value_name = "NAME")]
+    /// The node's failure domain, such as a rack, or a path of up to 4 levels such as eu/fra/rack1. Copies are spread
+    /// over zones, and each has a sequencer.
+    #[arg(long, value_name = "PATH")]
     zone: Option<String>,
     /// How many cores this node contributes to the number of shards [default: all that it may use].
     #[arg(long, value_name = "N", value_parser = amount::within::<u32>(1, 65_536))]
@@ -104,13 +107,20 @@ struct SecurityArgs {
     /// The CA that has signed the certificates of all nodes.
     #[arg(long, value_name = "FILE")]
     ca: Option<PathBuf>,
+    /// With --cert: the encrypted transport, the same on all nodes. Clients detect it [default: tls].
+    #[cfg(feature = "quic")]
+    #[arg(long, value_enum, value_name = "NAME", ignore_case = true, requires = "cert")]
+    transport: Option<EncryptedTransport>,
 }
 
 impl SecurityArgs {
     fn transport(&self) -> Result<Transport, Stop> {
         match (&self.cert, &self.key, &self.ca) {
             #[cfg(feature = "quic")]
-            (Some(cert), Some(key), Some(ca)) => Ok(Transport::tls(&absolute(cert), &absolute(key), &absolute(ca))?),
+            (Some(cert), Some(key), Some(ca)) => {
+                let credentials = Transport::node_credentials(&absolute(cert), &absolute(key), &absolute(ca))?;
+                Ok(self.transport.unwrap_or(EncryptedTransport::Tls).with(credentials))
+            }
             (None, _, None) => Ok(Transport::Tcp),
             (None, _, Some(_)) => Err(Stop::Usage(
                 "a node with --ca or FLEXLOG_CA needs --cert and --key: add them, or unset FLEXLOG_CA to run without TLS"

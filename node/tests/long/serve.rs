@@ -16,6 +16,8 @@ mod late_requests;
 mod lookups;
 mod many_colors;
 mod options;
+#[cfg(feature = "quic")]
+mod quic;
 mod recover;
 mod restore;
 mod retention;
@@ -27,3 +29,4 @@ mod stream;
 #[cfg(feature = "quic")]
 mod tls;
 mod upgrade;
+mod zones;

@@ -73,3 +73,20 @@ fn three_identical_commands_and_an_init_make_a_cluster() {
         assert!(flexlog(0, words, "").is_err(), "{words:?} succeeds although no node serves");
     }
 }
+
+#[test]
+fn an_invalid_zone_or_transport_is_refused_before_the_folder_is_created() {
+    let folder = memory_folder();
+    for (option, value, expected) in [
+        ("--zone", "eu//fra", "invalid zone 'eu//fra'"),
+        ("--zone", "a/b/c/d/e", "at most 4 levels"),
+        #[cfg(feature = "quic")]
+        ("--transport", "quic", "--cert"),
+    ] {
+        let mut command = Command::new(binary());
+        command.args(["serve", "--dir", "data", "--listen", "127.0.0.1:0", "--http", "none", option, value]);
+        command.current_dir(folder.path());
+        let error = outcome(command, "").unwrap_err();
+        assert!(error.contains(expected) && !folder.path().join("data").exists(), "{error}");
+    }
+}

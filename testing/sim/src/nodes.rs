@@ -123,8 +123,8 @@ pub(crate) struct Nodes {
     pub(crate) tree: Rc<Tree>,
     all: Vec<Node>,
     servers: Vec<Server>,
-    /// The number of zones; 0 if nodes have none.
-    zones: usize,
+    /// The zones that nodes get in turn; empty if they have none.
+    zones: &'static [&'static str],
     /// The nodes that really vote, which follow the configured voters one change at a time.
     voting: Vec<usize>,
     controllers: Vec<Controller>,

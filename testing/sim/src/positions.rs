@@ -347,6 +347,12 @@ impl World {
         {
             self.ask_witnesses(at, holder);
         }
+        if self.config.nodes && matches!(input, Input::Told(_)) {
+            let is_reserve = self.is_reserve(at);
+            if let Some(standby) = &mut self.sequencers[at].standby {
+                standby.set_reserve(is_reserve);
+            }
+        }
         let outputs = self.sequencers[at].standby.as_mut().map(|standby| standby.handle(self.now, input));
         self.on_standby_outputs(at, outputs.unwrap_or_default())
     }

@@ -35,6 +35,12 @@ impl Tree {
         self.positions.iter().find(|record| record.name == name)
     }
 
+    /// Looks up the position of a zone.
+    #[must_use]
+    pub fn position_of_zone(&self, zone: &str) -> Option<&PositionRecord> {
+        self.positions.iter().find(|record| record.zone().as_deref() == Some(zone))
+    }
+
     /// Looks up a shard by id.
     #[must_use]
     pub fn shard(&self, shard: ShardId) -> Option<&ShardRecord> {

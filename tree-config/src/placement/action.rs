@@ -5,7 +5,7 @@
 
 use std::fmt;
 
-use flexlog_protocol::{Epoch, Position, ReplicaId, ShardId, ViewNumber};
+use flexlog_protocol::{Epoch, Position, ReplicaId, ShardId, ViewNumber, zone};
 
 use crate::fields::Stage;
 use crate::metadata::Metadata;
@@ -35,7 +35,7 @@ pub enum Action {
         /// The address of the candidate's server.
         to: String,
     },
-    /// Adds a joining position for a zone below the root.
+    /// Adds a joining position for a zone, below that of the zone that contains it or else below the root.
     AddZone {
         /// The zone.
         zone: String,
@@ -202,13 +202,12 @@ fn joining_leaf(tree: &Tree, shard: ShardId) -> Option<Position> {
     (leaf.stage() == Stage::Joining).then_some(leaf.position)
 }
 
-/// Adds a joining position, named as closely to `name` as is valid and unique.
+/// Adds a joining position, named as closely to `name` as is unique and not too long.
 fn add_position(draft: &mut Draft, parent: Position, name: &str) -> Position {
     let id = draft.next_position;
     draft.next_position = Position(id.0.saturating_add(1));
     let suffix = format!("-{}", id.0);
-    let valid = name.chars().map(|c| if c.is_ascii_alphanumeric() || c == '-' { c } else { '_' });
-    let mut name: String = valid.take(MAX_POSITION_NAME_BYTES - 2 * suffix.len()).collect();
+    let mut name: String = name.chars().take(MAX_POSITION_NAME_BYTES - 2 * suffix.len()).collect();
     while draft.tree.position_named(&name).is_some() {
         name += &suffix;
     }
@@ -225,9 +224,13 @@ fn new_replica(draft: &mut Draft, shard: ShardId, node: &str, replaces: Option<R
 }
 
 fn add_zone(draft: &mut Draft, zone: &str, hosts: &[String]) -> Option<()> {
-    require(draft.tree.positions.iter().all(|record| record.zone().as_deref() != Some(zone)))?;
+    require(draft.tree.position_of_zone(zone).is_none())?;
     require_staying(&draft.tree, hosts, &[])?;
-    let position = add_position(draft, ROOT, &format!("zone-{zone}"));
+    let parent = match zone::parent(zone) {
+        Some(outer) => draft.tree.position_of_zone(outer)?.position,
+        None => ROOT,
+    };
+    let position = add_position(draft, parent, &zone::position_name(zone));
     // A wanted epoch makes the holder record that it serves.
     draft.update_position(position, |record| {
         record.with_zone(Some(zone.to_owned())).with_hosts(hosts.to_vec()).with_wanted_epoch(Epoch(1))

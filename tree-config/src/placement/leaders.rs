@@ -9,14 +9,15 @@ use super::pacing::Pacing;
 use super::survey::{NodeIndex, ReplicaInfo, ShardInfo, Survey};
 use super::voters::wanted_hosts;
 use crate::fields::Stage;
+use crate::record::PositionRecord;
 
 /// The most leaders that one plan moves for the sake of balance.
 const MAX_HANDOVERS: usize = 4;
 
 // Each weight exceeds the largest possible sum of the costs below it.
 const HANDOVER_COST: i64 = 1;
-const OUTSIDE_HOME_COST: i64 = 1 << 8;
-const LOAD_WEIGHT: i64 = 1 << 16;
+const HOME_DISTANCE_COST: i64 = 1 << 8;
+const LOAD_WEIGHT: i64 = 1 << 18;
 
 pub(super) fn plan(
     survey: &Survey,
@@ -86,7 +87,9 @@ fn avoid_faults(survey: &Survey, disturbances: &Disturbances, pacing: &mut Pacin
         // No node is stable for the controller that has just taken over from a slow one.
         candidates.retain(|(node, _)| survey.nodes[*node].is_stable() || survey.nodes[holder].is_slow);
         let doubts = |node: NodeIndex| (disturbances.has_dropped_replica(node), !survey.nodes[node].is_stable());
-        let rank = |node: NodeIndex| (disturbances.faults(node), doubts(node), received[node]);
+        let zone = survey.tree.position(position).and_then(PositionRecord::zone);
+        let is_outside = |node: NodeIndex| !survey.nodes[node].is_in(zone.as_ref());
+        let rank = |node: NodeIndex| (disturbances.faults(node), doubts(node), is_outside(node), received[node]);
         let best = candidates.into_iter().min_by_key(|(node, _)| rank(*node));
         if let Some((node, to)) = best
             && disturbances.faults(node) < disturbances.faults(holder)
@@ -104,8 +107,7 @@ fn avoid_faults(survey: &Survey, disturbances: &Disturbances, pacing: &mut Pacin
     }
     for record in survey.inner_positions() {
         let address = |node: NodeIndex| survey.nodes[node].record.server_address(&record.name);
-        let holds = |node: &NodeIndex| record.holder.as_ref().is_some_and(|holder| holder.address == address(*node));
-        let Some(holder) = survey.indexes(&record.hosts()).into_iter().find(holds) else { continue };
+        let Some(holder) = survey.recorded_holder(record) else { continue };
         let hosts = wanted_hosts(survey, record).into_iter().filter(|node| survey.nodes[*node].runs(&record.name));
         improve(record.position, holder, hosts.map(|node| (node, address(node))).collect());
     }
@@ -152,8 +154,8 @@ fn choices(survey: &Survey, disturbances: &Disturbances, shard: &ShardInfo, lead
     let successor = disturbances.successor(shard.record.leaf);
     let next = shard.kept().find(|replica| replica.is_good() && Some(&replica.address) == successor).unwrap_or(leader);
     let choice = |replica: &ReplicaInfo| {
-        let is_home = survey.nodes[replica.node].is_in(shard.home.as_ref());
-        let cost = i64::from(replica.node != next.node) * HANDOVER_COST + i64::from(!is_home) * OUTSIDE_HOME_COST;
+        let distance = survey.nodes[replica.node].distance(shard.home.as_ref()) as i64;
+        let cost = i64::from(replica.node != next.node) * HANDOVER_COST + distance * HOME_DISTANCE_COST;
         Choice { node: replica.node, cost }
     };
     let members: Vec<Choice> = shard.kept().filter(|replica| replica.is_good()).map(choice).collect();

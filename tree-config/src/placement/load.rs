@@ -1,6 +1,6 @@
 //! The number of replicas on each node, including the effects of the actions that are being planned.
 
-use super::survey::{NodeIndex, NodeInfo, Survey};
+use super::survey::{Crowding, NodeIndex, NodeInfo, Survey};
 
 /// The least common multiple of all shares, which keeps costs integral.
 const SCALE: i64 = 840;
@@ -17,10 +17,10 @@ pub(super) struct Cost {
     /// The shard's other replicas on the same node.
     same_node: usize,
     /// The shard's other replicas in the same zone.
-    pub(super) same_zone: usize,
+    pub(super) same_zone: Crowding,
     pub(super) load: i64,
-    /// Whether the shard is left without a replica in its home zone.
-    lacks_home: bool,
+    /// The distance of the shard's nearest replica from its home zone.
+    home_distance: usize,
 }
 
 pub(super) struct Load {
@@ -68,8 +68,8 @@ impl Load {
 fn cost(survey: &Survey, node: NodeIndex, count: i64, others: &[NodeIndex], home: Option<&String>) -> Cost {
     Cost {
         same_node: others.iter().filter(|other| **other == node).count(),
-        same_zone: survey.same_domain(node, others),
+        same_zone: survey.crowding(node, others),
         load: marginal_cost(&survey.nodes[node], count),
-        lacks_home: !others.iter().chain([&node]).any(|it| survey.nodes[*it].is_in(home)),
+        home_distance: others.iter().chain([&node]).map(|it| survey.nodes[*it].distance(home)).min().unwrap_or(0),
     }
 }

@@ -5,7 +5,7 @@
 use std::collections::BTreeSet;
 use std::fmt;
 
-use flexlog_protocol::{ShardId, Time};
+use flexlog_protocol::{ShardId, Time, zone};
 
 use super::action::has_duties;
 use super::leaders::is_balancing_postponed;
@@ -103,9 +103,13 @@ fn survey<'a>(tree: &'a Tree, cluster: &'a ClusterRecord, seen: &'a Observations
 #[must_use]
 pub fn risks(tree: &Tree, cluster: &ClusterRecord, seen: &Observations) -> Vec<Risk> {
     let survey = survey(tree, cluster, seen);
-    let zones: BTreeSet<&String> = survey.nodes.iter().filter_map(|node| node.record.zone.as_ref()).collect();
+    let members = |zone: &str| survey.nodes_where(|node| node.record.is_in(zone));
+    let mut zones: BTreeSet<&str> =
+        survey.nodes.iter().filter_map(|node| node.record.zone.as_deref()).flat_map(zone::prefixes).collect();
+    // A zone that has all nodes of its parent is the same risk.
+    zones.retain(|zone| zone::parent(zone).is_none_or(|parent| members(parent) != members(zone)));
     let nodes = survey.nodes.iter().enumerate().map(|(index, it)| (Domain::Node(it.record.name.clone()), vec![index]));
-    let zones = zones.into_iter().map(|it| (Domain::Zone(it.clone()), survey.nodes_where(|node| node.is_in(Some(it)))));
+    let zones = zones.into_iter().map(|zone| (Domain::Zone(zone.to_owned()), members(zone)));
     let already = stopped_without(&survey, &[]);
     let mut risks = Vec::new();
     for (domain, failed) in nodes.chain(zones) {
@@ -152,6 +156,7 @@ pub fn next_actions(tree: &Tree, cluster: &ClusterRecord, seen: &Observations) -
 pub fn waiting(tree: &Tree, cluster: &ClusterRecord, seen: &Observations) -> Vec<Wait> {
     let survey = survey(tree, cluster, seen);
     let mut waits = Vec::new();
+    let has_nested_zones = survey.nodes.iter().any(|node| node.record.has_nested_zone());
     for (index, node) in survey.nodes.iter().enumerate() {
         let name = &node.record.name;
         let mut note = |is_blocked, text| waits.push(Wait { node: Some(name.clone()), is_blocked, text });
@@ -162,6 +167,8 @@ pub fn waiting(tree: &Tree, cluster: &ClusterRecord, seen: &Observations) -> Vec
         } else if node.state.is_none() {
             let (is_blocked, outlook) = outlook_if_absent(&survey, index);
             note(is_blocked, format!("node {name} is unavailable: {outlook}"));
+        } else if has_nested_zones && node.state.is_some_and(|state| !state.knows_nested_zones()) {
+            note(true, format!("node {name} runs a release that does not know nested zones: upgrade or remove it"));
         } else if !copying.is_empty() {
             let activity = if node.state.is_some_and(|it| it.hindrance.is_some()) { "behind in" } else { "copying" };
             note(false, format!("node {name} is {activity} {}", name_shards(&copying)));

@@ -6,13 +6,15 @@
 
 use std::collections::BTreeSet;
 
+use flexlog_protocol::zone;
+
 use super::Action;
 use super::action::{is_ready_to_activate, is_unused_zone};
 use super::load::{Load, marginal_cost};
 use super::survey::{NodeIndex, ReplicaInfo, ShardInfo, Survey};
 use super::voters::hosts_for_zone;
 use crate::fields::Stage;
-use crate::nodes::{MAX_NODES, MAX_SHARDS, ROOT};
+use crate::nodes::{MAX_SHARDS, ROOT};
 
 /// Adds the positions and shards that are missing. Returns whether there were any.
 pub(super) fn grow(survey: &Survey, load: &mut Load, actions: &mut Vec<Action>) -> bool {
@@ -20,38 +22,20 @@ pub(super) fn grow(survey: &Survey, load: &mut Load, actions: &mut Vec<Action>) 
     if !survey.is_calm() || usable.len() < survey.wanted_replicas {
         return false;
     }
-    let by_cores = || usable.iter().map(|node| survey.nodes[*node].record.shards()).sum();
-    let wanted = survey.settings.shards.unwrap_or_else(by_cores).min(MAX_SHARDS) as usize;
-    let zones: BTreeSet<&String> = usable.iter().filter_map(|node| survey.nodes[*node].record.zone.as_ref()).collect();
-    let zone_positions: Vec<_> =
-        survey.tree.positions.iter().filter_map(|it| Some((it.zone()?, it.position))).collect();
-    let position_of = |zone: &String| zone_positions.iter().find(|(name, _)| name == zone).map(|(_, id)| *id);
-
-    let mut leaders = vec![0; survey.nodes.len()];
-    for shard in &survey.shards {
-        if let Some(leader) = shard.leader().or(shard.replicas.first()) {
-            leaders[leader.node] += 1;
-        }
-    }
-    // All leaders are chosen first, so that the other replicas fill the space that they leave.
-    let mut new_leaders = Vec::new();
-    for _ in survey.tree.shards.len()..wanted {
-        let rank = |node: &&NodeIndex| {
-            let cost = marginal_cost(&survey.nodes[**node], leaders[**node] + 1);
-            (cost, survey.same_domain(**node, &new_leaders))
-        };
-        let Some(&leader) = usable.iter().min_by_key(rank) else { break };
-        leaders[leader] += 1;
-        new_leaders.push(leader);
-    }
+    let new_leaders = choose_leaders(survey, &usable);
+    let position_of = |zone: &str| survey.tree.position_of_zone(zone).map(|record| record.position);
 
     // A zone gets a position together with its first shard. One zone alone needs none.
-    let homes: BTreeSet<&String> = new_leaders.iter().filter_map(|it| survey.nodes[*it].record.zone.as_ref()).collect();
-    let missing: Vec<&String> = homes.into_iter().filter(|zone| position_of(zone).is_none()).collect();
-    if zones.len() > 1 && !missing.is_empty() && zone_positions.len() < MAX_NODES {
-        for zone in missing {
-            let hosts = survey.names(&hosts_for_zone(survey, Some(zone), &[]));
-            actions.push(Action::AddZone { zone: zone.clone(), hosts });
+    let zones_of = |nodes: &[NodeIndex]| -> BTreeSet<&str> {
+        nodes.iter().filter_map(|it| survey.nodes[*it].record.zone.as_deref()).flat_map(zone::prefixes).collect()
+    };
+    // The set is sorted, so a parent comes before its children.
+    let mut missing = zones_of(&new_leaders);
+    missing.retain(|zone| position_of(zone).is_none());
+    if zones_of(&usable).len() > 1 && !missing.is_empty() {
+        for zone in missing.into_iter().map(str::to_owned) {
+            let hosts = survey.names(&hosts_for_zone(survey, Some(&zone), &[], None));
+            actions.push(Action::AddZone { zone, hosts });
         }
         return true;
     }
@@ -73,10 +57,53 @@ pub(super) fn grow(survey: &Survey, load: &mut Load, actions: &mut Vec<Action>) 
         }
     }
     for (shards, shard) in (survey.tree.shards.len()..).zip(&new_shards) {
-        let parent = shard.home.and_then(position_of).unwrap_or(ROOT);
+        let parent = shard.home.and_then(|zone| position_of(zone)).unwrap_or(ROOT);
         actions.push(Action::AddShard { shards, parent, nodes: survey.names(&shard.nodes) });
     }
     !new_shards.is_empty()
+}
+
+/// The leaders of the missing shards. All are chosen first, so that the other replicas fill the space that they leave.
+fn choose_leaders(survey: &Survey, usable: &[NodeIndex]) -> Vec<NodeIndex> {
+    let by_cores = || usable.iter().map(|node| survey.nodes[*node].record.shards()).sum();
+    let wanted = survey.settings.shards.unwrap_or_else(by_cores).min(MAX_SHARDS) as usize;
+    let limit = survey.settings.shards.unwrap_or(MAX_SHARDS).min(MAX_SHARDS) as usize;
+    let mut leaders = vec![0; survey.nodes.len()];
+    for shard in &survey.shards {
+        if let Some(leader) = shard.leader().or(shard.replicas.first()) {
+            leaders[leader.node] += 1;
+        }
+    }
+    let mut unserved = nodes_of_zones_without_shards(survey, usable);
+    let mut chosen = Vec::new();
+    for count in survey.tree.shards.len()..limit {
+        if unserved.is_empty() && count >= wanted {
+            break;
+        }
+        let candidates = if unserved.is_empty() { usable } else { &unserved };
+        let rank = |node: &&NodeIndex| {
+            let cost = marginal_cost(&survey.nodes[**node], leaders[**node] + 1);
+            (cost, survey.crowding(**node, &chosen))
+        };
+        let Some(&leader) = candidates.iter().min_by_key(rank) else { break };
+        leaders[leader] += 1;
+        chosen.push(leader);
+        unserved.retain(|node| !survey.nodes[leader].is_in(survey.nodes[*node].record.zone.as_ref()));
+    }
+    chosen
+}
+
+/// Where zones nest, each is to have a position, and a position serves only with a shard below it.
+fn nodes_of_zones_without_shards(survey: &Survey, usable: &[NodeIndex]) -> Vec<NodeIndex> {
+    let knows_all_homes = survey.shards.len() == survey.tree.shards.len();
+    if !knows_all_homes || !usable.iter().any(|node| survey.nodes[*node].record.has_nested_zone()) {
+        return Vec::new();
+    }
+    let served: BTreeSet<&str> =
+        survey.shards.iter().filter_map(|shard| shard.home.as_deref()).flat_map(zone::prefixes).collect();
+    let is_unserved =
+        |node: &NodeIndex| survey.nodes[*node].record.zone.as_deref().is_some_and(|it| !served.contains(it));
+    usable.iter().copied().filter(is_unserved).collect()
 }
 
 /// Discards the zone positions that no new shard needs: the choice of its leader can change after its zone was added.

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use flexlog_protocol::zone::{self, MAX_DEPTH};
 use flexlog_protocol::{ReplicaId, ShardId};
 
 use super::Observations;
@@ -14,6 +15,9 @@ use crate::topology::Topology;
 
 /// An index into [`Survey::nodes`].
 pub(super) type NodeIndex = usize;
+
+/// How many other nodes share a node's zone, at each level. The widest level comes first, so it outweighs the others.
+pub(super) type Crowding = [usize; MAX_DEPTH];
 
 pub(super) struct Survey<'a> {
     pub(super) tree: &'a Tree,
@@ -34,8 +38,8 @@ pub(super) struct NodeInfo<'a> {
     pub(super) liveness: Liveness,
     /// Whether other nodes report it as slow.
     pub(super) is_slow: bool,
-    /// Equal for the nodes of one zone, and unique for a node without a zone.
-    pub(super) domain: usize,
+    /// Its failure domain at each level: equal for the nodes of one zone, and unique for a node without a zone.
+    domains: [NodeIndex; MAX_DEPTH],
 }
 
 impl NodeInfo<'_> {
@@ -58,8 +62,18 @@ impl NodeInfo<'_> {
     }
 
     pub(super) fn is_in(&self, zone: Option<&String>) -> bool {
-        zone.is_some() && self.record.zone.as_ref() == zone
+        zone.is_some_and(|zone| self.record.is_in(zone))
     }
+
+    /// The number of levels of `zone` that it is outside of.
+    pub(super) fn distance(&self, zone: Option<&String>) -> usize {
+        zone.map_or(0, |zone| zone::prefixes(zone).filter(|prefix| !self.record.is_in(prefix)).count())
+    }
+}
+
+/// A node's zone, cut off below a level. A shorter path is its own domain at all deeper levels.
+fn zone_at(node: &Node, level: usize) -> Option<&str> {
+    zone::prefixes(node.zone.as_deref()?).take(level + 1).last()
 }
 
 pub(super) struct ShardInfo<'a> {
@@ -160,8 +174,12 @@ impl<'a> Survey<'a> {
             let state = seen.nodes.get(&record.name);
             let state = state.filter(|state| state.cluster == Some(cluster.id) && !state.is_stopping);
             let liveness = classify(&record, state, &settings);
-            let domain = nodes.iter().position(|other| other.is_in(record.zone.as_ref())).unwrap_or(nodes.len());
-            nodes.push(NodeInfo { is_slow: slow.contains_key(&record.name), record, state, liveness, domain });
+            let domains = std::array::from_fn(|level| {
+                let own = zone_at(&record, level);
+                let first = nodes.iter().position(|other| own.is_some() && zone_at(&other.record, level) == own);
+                first.unwrap_or(nodes.len())
+            });
+            nodes.push(NodeInfo { is_slow: slow.contains_key(&record.name), record, state, liveness, domains });
         }
         let wanted_replicas = nodes.len().min(settings.replicas as usize);
         let mut survey =
@@ -232,8 +250,9 @@ impl<'a> Survey<'a> {
     }
 
     /// How many of `others` would fail together with `node`.
-    pub(super) fn same_domain(&self, node: NodeIndex, others: &[NodeIndex]) -> usize {
-        others.iter().filter(|other| self.nodes[**other].domain == self.nodes[node].domain).count()
+    pub(super) fn crowding(&self, node: NodeIndex, others: &[NodeIndex]) -> Crowding {
+        let own = self.nodes[node].domains;
+        std::array::from_fn(|level| others.iter().filter(|it| self.nodes[**it].domains[level] == own[level]).count())
     }
 
     /// Whether no node has just started, or may be about to return. Balancing waits for this.
@@ -252,12 +271,15 @@ impl<'a> Survey<'a> {
         tree.positions.iter().filter(|record| tree.shards.iter().all(|shard| shard.leaf != record.position))
     }
 
+    /// The host that the metadata names as the holder of an inner position, whether or not it runs.
+    pub(super) fn recorded_holder(&self, record: &PositionRecord) -> Option<NodeIndex> {
+        let holder = record.holder.as_ref()?;
+        let holds = |host: &NodeIndex| self.nodes[*host].record.server_address(&record.name) == holder.address;
+        self.indexes(&record.hosts()).into_iter().find(holds)
+    }
+
     /// The host on which the holder of an inner position runs.
     pub(super) fn holder_of(&self, record: &PositionRecord) -> Option<NodeIndex> {
-        let holder = record.holder.as_ref()?;
-        self.indexes(&record.hosts()).into_iter().find(|host| {
-            let node = &self.nodes[*host];
-            node.runs(&record.name) && node.record.server_address(&record.name) == holder.address
-        })
+        self.recorded_holder(record).filter(|host| self.nodes[*host].runs(&record.name))
     }
 }

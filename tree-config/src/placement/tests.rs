@@ -5,3 +5,4 @@ mod model;
 mod random;
 mod reports;
 mod scenarios;
+mod zones;

@@ -438,6 +438,22 @@ fn a_removed_standby_claims_only_when_it_is_asked_to() {
     assert_eq!(standby.handle(at, Input::TakeOver), [Output::Claim(Some(Epoch(1)))]);
 }
 
+#[test]
+fn a_reserve_gives_the_other_standbys_one_detection_time() {
+    let [usual, reserve] = [false, true].map(|is_reserve| {
+        let mut standby = waiting();
+        standby.set_reserve(is_reserve);
+        standby.handle(Time(1), Input::Answered(Epoch(1)));
+        if is_reserve {
+            assert_eq!(standby.holder_is_down(Epoch(1)), []);
+        }
+        let (at, _) = silence(&mut standby);
+        assert_eq!(standby.handle(at, Input::Read(Some(holder(1)))), [Output::Claim(Some(Epoch(1)))]);
+        at
+    });
+    assert_eq!(reserve, usual.after(DETECT));
+}
+
 /// The time from the holder's last answer to its detection, after answered heartbeats that were this late.
 fn detection_after(delays: &[u64]) -> u64 {
     let mut standby = waiting();

@@ -52,10 +52,7 @@ pub(crate) fn router(monitoring: Monitoring) -> Router {
             sleep(INTERVAL).await;
         }
     });
-    require_role(
-        Router::new().route("/metrics/recent", get(async move || Json(recent.lock().to_json()))),
-        monitoring,
-    )
+    require_role(Router::new().route("/metrics/recent", get(async move || Json(recent.lock().to_json()))), monitoring)
 }
 
 impl Recent {

@@ -9,7 +9,7 @@ use flexlog_admin::node::{Founded, NodeOperation};
 use flexlog_admin::{Cluster, Error};
 use flexlog_protocol::api::{Failure, Status};
 use flexlog_tree_config::access::AccessMode;
-use flexlog_tree_config::nodes::{Node, NodeState, Settings};
+use flexlog_tree_config::nodes::{self, Node, NodeState, Settings};
 use futures::future::join_all;
 use tokio::task::spawn_local;
 use tokio::time::timeout;
@@ -41,6 +41,10 @@ async fn find_or_create(node: Rc<LocalNode>, settings: Settings) -> Result<Found
     }
     let peers = agreeing_peers(&node, answers)?;
     check_folder(&node, &peers).map_err(|why| refusal(&node, &why.to_string()))?;
+    if peers.iter().any(|(_, state)| state.node.has_nested_zone()) {
+        let states = peers.iter().map(|(_, state)| state);
+        nodes::check_know_nested_zones(states).map_err(|why| refusal(&node, &why.to_string()))?;
+    }
     let Some((address, founder)) = peers.iter().min_by_key(|(_, state)| &state.node.name) else {
         return Err(refusal(&node, "it has no peers"));
     };

@@ -9,7 +9,7 @@ use flexlog_tree_config::operations::{self, OperationError};
 use flexlog_tree_config::record::Voter;
 use flexlog_tree_config::{Key, Metadata, nodes};
 
-use super::{Ended, Event, LocalNode, Phase, sole_voter};
+use super::{Ended, Event, LocalNode, Phase, discovery, sole_voter};
 use crate::access::exposure::{Exposure, ModeOption, is_loopback};
 use crate::access::{Access, Setup};
 use crate::clustered::{links, read_tree, retry};
@@ -43,6 +43,7 @@ pub(super) async fn join(node: &Rc<LocalNode>) -> Result<Option<Ended>, StartErr
         check_gone(node, &namesake.address).await?;
     }
     check_reachable(node, &known)?;
+    check_nested_zone(node, &known).await?;
     retry(async || Ok(register(node).await?)).await?;
     node.folder.update(|identity| identity.cluster = Some(cluster))?;
     start(node).await?;
@@ -60,6 +61,17 @@ fn check_reachable(node: &LocalNode, known: &[Node]) -> Result<(), StartError> {
          address of this machine",
         node.address
     )))
+}
+
+/// Fails if this node brings a nested zone to a cluster in which another node's planner would misplace it.
+async fn check_nested_zone(node: &LocalNode, known: &[Node]) -> Result<(), StartError> {
+    let own = node.record();
+    if !own.has_nested_zone() || known.iter().any(|it| it.name == own.name && it.zone == own.zone) {
+        return Ok(());
+    }
+    let answers = discovery::ask(node, known.iter().map(|it| it.address.clone())).await;
+    let states = answers.iter().filter_map(|(_, answer)| answer.as_ref().ok());
+    Ok(nodes::check_know_nested_zones(states)?)
 }
 
 /// Fails if a process with this node's name still runs at `address`.

@@ -39,7 +39,7 @@ pub struct Options {
     pub access: Option<AccessMode>,
     /// The file with the secret that all nodes share.
     pub secret_file: Option<PathBuf>,
-    /// TCP, or TLS with the node's certificate.
+    /// TCP, or TLS or QUIC with the node's certificate.
     pub transport: Transport,
     /// The HTTP port, if its address was chosen.
     pub http: Option<HttpEndpoint>,

@@ -157,10 +157,12 @@ impl<'a> Steps<'a> {
         self.staying.iter().any(|state| state.node.address == node && state.running.iter().any(|name| name == server))
     }
 
-    /// Hands a position to the candidate whose node holds the fewest, if any stays.
+    /// Hands a position to the candidate whose node holds the fewest, if any stays. Those in its zone come first.
     fn hand_over(&mut self, position: Position, candidates: &[String]) {
         let held = |address: &&String| self.held.get(split(address).0).copied().unwrap_or_default();
-        if let Some(to) = candidates.iter().filter(|address| self.stays(address)).min_by_key(held) {
+        let record = self.tree.position(position);
+        let rank = |to: &&String| (record.is_some_and(|record| nodes::is_reserve(self.tree, record, to)), held(to));
+        if let Some(to) = candidates.iter().filter(|address| self.stays(address)).min_by_key(rank) {
             *self.held.entry(split(to).0.to_owned()).or_default() += 1;
             self.actions.push(Action::MoveLeader { position, to: to.clone() });
             self.is_done = false;

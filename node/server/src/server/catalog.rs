@@ -7,6 +7,7 @@ use std::sync::Arc;
 use flexlog_protocol::api::{self, AppendRefusal, ColorInfo, Failure, ShardInfo};
 use flexlog_protocol::limits::MAX_COLORS;
 use flexlog_protocol::{Color, Position, ReplicaId, ShardId};
+use flexlog_tree_config::nodes;
 use flexlog_tree_config::operations::{self, OperationError, Placement, Tree};
 use flexlog_tree_config::{ClusterRecord, ColorName, ColorRecord, Metadata, Revision};
 use rustc_hash::{FxHashMap, FxHashSet};
@@ -353,10 +354,7 @@ pub(super) fn place(tree: &Tree, name: &ColorName, requested: &api::Placement) -
     let width = requested.width.max(1);
     let top = match &requested.owner {
         None => Position(0),
-        Some(owner) => tree.position_named(owner).map(|record| record.position).ok_or_else(|| {
-            let known: Vec<&str> = tree.positions.iter().map(|record| record.name.as_str()).collect();
-            Failure::Placement(format!("there is no position '{owner}': there are {}", known.join(", ")))
-        })?,
+        Some(owner) => find_owner(tree, owner)?,
     };
     // In a single-process cluster each position has its own shard on its thread. Any other shard would add two hops to
     // each append.
@@ -372,6 +370,22 @@ pub(super) fn place(tree: &Tree, name: &ColorName, requested: &api::Placement) -
     let leaf = || shards.first().and_then(|shard| tree.shard(*shard)).map(|shard| shard.leaf);
     let owner = if requested.owner.is_none() && width == 1 { leaf().unwrap_or(top) } else { top };
     Ok(Placement { owner, shards })
+}
+
+/// Looks up a position by its name, or else by its zone.
+fn find_owner(tree: &Tree, owner: &str) -> Result<Position, Failure> {
+    if let Some(record) = tree.position_named(owner).or_else(|| tree.position_of_zone(owner)) {
+        return Ok(record.position);
+    }
+    let nodes = nodes::nodes(tree);
+    if nodes.iter().any(|node| node.has_nested_zone()) && nodes.iter().any(|node| node.is_in(owner)) {
+        return Err(Failure::Placement(format!(
+            "zone '{owner}' gets a sequencer with its first shard: wait until `flexlog status` says that placement \
+             has settled, or add shards with `flexlog cluster set --shards`"
+        )));
+    }
+    let known: Vec<&str> = tree.positions.iter().map(|record| record.name.as_str()).collect();
+    Err(Failure::Placement(format!("there is no position '{owner}': there are {}", known.join(", "))))
 }
 
 /// The address at which clients find a member, among the replicas of its shard. Empty means this node, as in a

@@ -21,6 +21,7 @@ use flexlog_engine::{Claimed, Duty, PositionConfig, ShardConfig};
 use flexlog_protocol::api::{Answer, PositionStatus, Request};
 use flexlog_protocol::net::{ConnectError, Connection};
 use flexlog_protocol::{Epoch, Incarnation, Position, Time};
+use flexlog_tree_config::nodes;
 use flexlog_tree_config::operations::{self, OperationError, Tree};
 use flexlog_tree_config::record::PositionRecord;
 use futures::FutureExt as _;
@@ -280,6 +281,8 @@ impl PositionHolder {
     /// Takes the position's record from the metadata.
     pub(super) fn on_record(self: &Rc<Self>, record: PositionRecord) {
         self.check_removed(&record);
+        let is_reserve = nodes::is_reserve(&self.catalog.tree(), &record, &self.candidacy.candidate.address);
+        self.claim.standby.borrow_mut().set_reserve(is_reserve);
         self.drive_standby(Input::Told(record.holder));
     }
 

@@ -17,7 +17,7 @@ use crate::cli::{Common, Stop, amount, suggest};
 pub(crate) struct MoveArgs {
     /// The color.
     color: String,
-    /// The sequencer position that will number its records.
+    /// The sequencer that will number its records: a position, or a zone such as eu/fra.
     #[arg(long, value_name = "POSITION")]
     owner: Option<String>,
     /// The number of shards to spread it across.

@@ -22,9 +22,14 @@ pub(super) struct Stream {
 
 impl Stream {
     pub(super) fn start(program: &Path, address: &str, color: &str) -> Self {
-        let mut writer = client_command(program, address, &["append", color]);
+        Self::of(|words| client_command(program, address, words), color)
+    }
+
+    /// Like [`Stream::start`], with the commands that `client` makes of their words.
+    pub(super) fn of(client: impl Fn(&[&str]) -> Command, color: &str) -> Self {
+        let mut writer = client(&["append", color]);
         let writer = Guard::spawn(writer.stdin(Stdio::piped()).stdout(Stdio::null()));
-        let subscriber = client_command(program, address, &["tail", color, "--follow", "--from", "0.0"]);
+        let subscriber = client(&["tail", color, "--follow", "--from", "0.0"]);
         Self { writer, subscriber: Process::launch(subscriber), written: String::new() }
     }
 

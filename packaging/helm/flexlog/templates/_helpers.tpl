@@ -30,6 +30,16 @@
 {{ .Values.secret.existingSecret | default (printf "%s-secret" (include "flexlog.name" .)) }}
 {{- end -}}
 
+{{/* Empty without QUIC. */}}
+{{- define "flexlog.hasQuic" -}}
+{{- if eq (.Values.tls.transport | default "tls") "quic" -}}
+{{- if not (include "flexlog.tlsSecretName" .) -}}
+{{- fail "tls.transport `quic` needs a certificate: set tls.existingSecret or tls.issuerRef" -}}
+{{- end -}}
+true
+{{- end -}}
+{{- end -}}
+
 {{/* Empty without TLS. */}}
 {{- define "flexlog.tlsSecretName" -}}
 {{- if and .Values.tls.existingSecret .Values.tls.issuerRef -}}

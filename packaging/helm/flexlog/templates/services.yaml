@@ -14,6 +14,9 @@ spec:
     {{- include "flexlog.nodeLabels" . | nindent 4 }}
   ports:
     - {name: log, port: 7480, targetPort: log}
+    {{- if include "flexlog.hasQuic" . }}
+    - {name: quic, port: 7480, targetPort: quic, protocol: UDP}
+    {{- end }}
     - {name: http, port: 8480, targetPort: http}
 ---
 # The address for clients: any ready node.
@@ -28,4 +31,7 @@ spec:
     {{- include "flexlog.nodeLabels" . | nindent 4 }}
   ports:
     - {name: log, port: 7480, targetPort: log}
+    {{- if include "flexlog.hasQuic" . }}
+    - {name: quic, port: 7480, targetPort: quic, protocol: UDP}
+    {{- end }}
     - {name: http, port: 8480, targetPort: http}

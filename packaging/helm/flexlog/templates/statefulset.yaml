@@ -76,6 +76,9 @@ spec:
             - {name: FLEXLOG_KEY, value: /etc/flexlog/tls/node.key}
             - {name: FLEXLOG_HTTP_CERT, value: /etc/flexlog/tls/node.pem}
             {{- end }}
+            {{- if include "flexlog.hasQuic" . }}
+            - {name: FLEXLOG_TRANSPORT, value: quic}
+            {{- end }}
             {{- include "flexlog.adminEnv" . | nindent 12 }}
             {{- range .Values.env }}
             - {{ toJson . }}
@@ -85,6 +88,9 @@ spec:
           {{- end }}
           ports:
             - {name: log, containerPort: 7480}
+            {{- if include "flexlog.hasQuic" . }}
+            - {name: quic, containerPort: 7480, protocol: UDP}
+            {{- end }}
             - {name: http, containerPort: 8480}
           # /health answers while stores are opened and while the node waits, so no startup probe is needed.
           livenessProbe:

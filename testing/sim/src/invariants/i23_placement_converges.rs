@@ -5,6 +5,7 @@
 
 use std::collections::BTreeSet;
 
+use flexlog_protocol::zone::{self, MAX_DEPTH};
 use flexlog_tree_config::fields::Stage;
 use flexlog_tree_config::nodes::{self, Node};
 use flexlog_tree_config::operations::Tree;
@@ -23,13 +24,13 @@ pub(crate) struct Placement<'a> {
     pub(crate) voting: &'a [String],
 }
 
-/// A node's zone, or its name if it has none.
-fn domain(node: &Node) -> &String {
-    node.zone.as_ref().unwrap_or(&node.name)
+/// A node's zone down to a level, or its name if it has none.
+fn domain(node: &Node, level: usize) -> Option<&str> {
+    zone::prefixes(node.zone.as_ref().unwrap_or(&node.name)).take(level + 1).last()
 }
 
-fn count_domains<'a>(nodes: impl IntoIterator<Item = &'a Node>) -> usize {
-    nodes.into_iter().map(domain).collect::<BTreeSet<_>>().len()
+fn count_domains<'a>(nodes: impl IntoIterator<Item = &'a Node>, level: usize) -> usize {
+    nodes.into_iter().map(|node| domain(node, level)).collect::<BTreeSet<_>>().len()
 }
 
 fn require(holds: bool, flaw: impl FnOnce() -> String) -> Result<(), String> {
@@ -53,6 +54,7 @@ impl Placement<'_> {
         let replicas = self.alive.len().min(settings.replicas as usize);
         self.tree.shards.iter().try_for_each(|shard| self.check_shard(shard, replicas))?;
         self.check_positions()?;
+        self.check_zones()?;
         self.check_voters()?;
         self.check_balance("replicas", self.tree.replicas.iter().flat_map(|record| &record.addresses).collect())?;
         let leaves = self.tree.shards.iter().filter_map(|shard| self.tree.position(shard.leaf));
@@ -73,9 +75,15 @@ impl Placement<'_> {
         require(hosts.len() == wanted && names.len() == wanted, || {
             format!("shard {shard} has {} replicas on {names:?} instead of {wanted}", hosts.len())
         })?;
-        require(count_domains(hosts) == wanted.min(count_domains(self.alive)), || {
-            format!("shard {shard} is on {names:?}, although more zones are available")
-        })?;
+        // In the cluster, and then inside each zone, the replicas take as many zones as they can.
+        for (host, level) in hosts.iter().flat_map(|host| (0..MAX_DEPTH).map(move |level| (host, level))) {
+            let is_beside = |node: &&Node| level == 0 || domain(node, level - 1) == domain(host, level - 1);
+            let copies: Vec<&Node> = hosts.iter().copied().filter(is_beside).collect();
+            let possible = copies.len().min(count_domains(self.alive.iter().filter(is_beside), level));
+            require(count_domains(copies, level) == possible, || {
+                format!("shard {shard} is on {names:?}, although more zones are available")
+            })?;
+        }
         require(record.stage() == Stage::Active, || format!("shard {shard} is not active"))?;
         require(record.min_view as usize == wanted / 2 + 1, || {
             format!("shard {shard} has min_view {}", record.min_view)
@@ -92,10 +100,39 @@ impl Placement<'_> {
             let is_held = record.holder.as_ref().is_some_and(|holder| candidates.contains(&holder.address));
             require(is_held, || format!("no candidate holds position {name}"))?;
             // The root runs on the voters' nodes, and fewer than three nodes have only one.
-            let can_spread = self.alive.len() >= 3 && count_domains(self.alive) > 1;
-            require(!can_spread || count_domains(hosts) > 1, || format!("position {name} has only {candidates:?}"))?;
+            let level = self.first_level();
+            let can_spread = self.alive.len() >= 3 && count_domains(self.alive, level) > 1;
+            require(!can_spread || count_domains(hosts.iter().copied(), level) > 1, || {
+                format!("position {name} has only {candidates:?}")
+            })?;
+            if let (Some(zone), Some(holder)) = (record.zone(), &record.holder) {
+                let inside = self.alive.iter().filter(|node| node.is_in(&zone)).count();
+                let local = hosts.iter().filter(|node| node.is_in(&zone)).count();
+                require(local >= inside.min(2), || format!("position {name} cannot fail over within its zone"))?;
+                let is_home = self.node_of(&holder.address)?.is_in(&zone);
+                require(is_home || inside == 0, || format!("position {name} is held outside its zone"))?;
+            }
         }
         Ok(())
+    }
+
+    /// Where zones nest, each has a position below that of the zone around it, unless the number of shards is fixed.
+    fn check_zones(&self) -> Result<(), String> {
+        let needs_all = nodes::settings(self.tree).shards.is_none() && self.alive.iter().any(Node::has_nested_zone);
+        for zone in self.alive.iter().filter_map(|node| node.zone.as_deref()).flat_map(zone::prefixes) {
+            let Some(record) = self.tree.position_of_zone(zone) else {
+                require(!needs_all, || format!("zone {zone} has no position"))?;
+                continue;
+            };
+            let above = self.tree.path(record.position).nth(1).and_then(|parent| parent.zone());
+            require(above.as_deref() == zone::parent(zone), || format!("zone {zone} is below {above:?}"))?;
+        }
+        Ok(())
+    }
+
+    /// The widest level at which the nodes' zones differ.
+    fn first_level(&self) -> usize {
+        (0..MAX_DEPTH).find(|level| count_domains(self.alive, *level) > 1).unwrap_or(0)
     }
 
     fn check_voters(&self) -> Result<(), String> {
@@ -112,9 +149,10 @@ impl Placement<'_> {
             _ => &[5],
         };
         require(sizes.contains(&names.len()), || format!("the voters are {names:?}, expected {sizes:?} of them"))?;
+        let level = self.first_level();
         let has_majority =
-            |node: &&Node| hosts.iter().filter(|it| domain(it) == domain(node)).count() > hosts.len() / 2;
-        require(count_domains(self.alive) < 3 || !hosts.iter().any(has_majority), || {
+            |node: &&Node| hosts.iter().filter(|it| domain(it, level) == domain(node, level)).count() > hosts.len() / 2;
+        require(count_domains(self.alive, level) < 3 || !hosts.iter().any(has_majority), || {
             format!("one zone has a majority of the voters {names:?}")
         })
     }

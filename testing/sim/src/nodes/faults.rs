@@ -2,6 +2,7 @@
 //!
 //! Any number of nodes may be unavailable at once. Data is destroyed only as far as the cluster promises to survive it.
 
+use flexlog_protocol::zone;
 use flexlog_tree_config::fields::Stage;
 use flexlog_tree_config::nodes;
 
@@ -112,10 +113,12 @@ impl World {
                 self.execute(node, &action)?;
             }
             NodeFault::SecondController | NodeFault::StaleController | NodeFault::RepeatAction => {}
-            _ if self.nodes.zones > 0 && self.chooser.one_in(3) => {
-                let zone = &self.nodes.all[node].record.zone;
+            _ if let Some(own) = self.nodes.all[node].record.zone.clone()
+                && self.chooser.one_in(3) =>
+            {
+                let zone = self.chooser.pick(&Vec::from_iter(zone::prefixes(&own)));
                 let victims: Vec<usize> =
-                    alive.into_iter().filter(|at| self.nodes.all[*at].record.zone == *zone).collect();
+                    alive.into_iter().filter(|at| self.nodes.all[*at].record.is_in(zone)).collect();
                 self.counts.zone_faults += 1;
                 self.strike(&victims, fault)?;
             }

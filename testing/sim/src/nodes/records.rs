@@ -20,11 +20,24 @@ use crate::positions::Sequencer;
 use crate::shape::{Shard, place_of, position_of, shard_id, shard_of};
 use crate::world::World;
 
+/// The zones of a run's nodes. The nested ones have one or several tops, mixed depths, and zones that are prefixes.
+const ZONES: [&[&str]; 9] = [
+    &[],
+    &[],
+    &[],
+    &["z0", "z1"],
+    &["z0", "z1", "z2"],
+    &["z0", "z1", "z2"],
+    &["eu/a", "us/a", "eu/b", "ap", "eu/a"],
+    &["eu/a/1", "eu/b/1", "eu/a/2", "eu/c"],
+    &["eu", "eu/a/1/x", "us/a", "eu/a"],
+];
+
 impl World {
     /// Draws the first nodes and the settings, and creates the cluster as `cluster init` does.
     pub(crate) fn found_cluster(&mut self) -> Checked {
-        self.nodes.zones = self.chooser.pick(&[0, 0, 0, 2, 3, 3]);
-        let count = self.chooser.pick(if self.nodes.zones == 0 { &[1, 3, 3, 4, 5] } else { &[3, 3, 4, 5, 6] });
+        self.nodes.zones = self.chooser.pick(&ZONES);
+        let count = self.chooser.pick(if self.nodes.zones.is_empty() { &[1, 3, 3, 4, 5] } else { &[3, 3, 4, 5, 6] });
         let is_scripted = self.config.scenario.is_some();
         let count = if is_scripted { 5 } else { count };
         (0..count).for_each(|_| self.add_node());
@@ -45,7 +58,7 @@ impl World {
     pub(super) fn add_node(&mut self) {
         let index = self.nodes.all.len();
         let mut record = nodes::Node::new(format!("n{index}"), format!("n{index}:7481"));
-        record.zone = index.checked_rem(self.nodes.zones).map(|zone| format!("z{zone}"));
+        record.zone = self.nodes.zones.iter().cycle().nth(index).map(ToString::to_string);
         record.cores = if self.chooser.one_in(8) { 8 } else { 4 };
         self.nodes.all.push(Node {
             record,

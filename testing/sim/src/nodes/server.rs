@@ -36,6 +36,12 @@ impl World {
         record.is_some_and(|record| record.address == self.nodes.address_of(at))
     }
 
+    /// Whether a server should leave a failover to one in the zone of its position.
+    pub(crate) fn is_reserve(&self, at: usize) -> bool {
+        let record = self.nodes.tree.position(position_of(self.sequencers[at].place));
+        record.is_some_and(|record| nodes::is_reserve(&self.nodes.tree, record, &self.nodes.address_of(at)))
+    }
+
     /// Whether a server is the only candidate for its position, and so claims it from any holder.
     pub(crate) fn is_only_candidate(&self, at: usize) -> bool {
         nodes::candidates(&self.nodes.tree, position_of(self.sequencers[at].place)) == [self.nodes.address_of(at)]

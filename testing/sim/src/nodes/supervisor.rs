@@ -178,7 +178,10 @@ impl World {
                 let is_available = self.nodes.all[host].state == State::Running && self.reaches(node, host);
                 process.place == place && process.is_running() && is_available && process.member.is_none_or(is_member)
             };
-            let Some(heir) = (0..self.sequencers.len()).find(is_heir) else { return Ok(false) };
+            let Some(heir) = (0..self.sequencers.len()).filter(is_heir).min_by_key(|heir| self.is_reserve(*heir))
+            else {
+                return Ok(false);
+            };
             return self.drive_standby(heir, standby::Input::TakeOver).map(|()| true);
         }
         let Some(member) = self.sequencers[at].member.filter(|member| is_member(*member)) else { return Ok(false) };

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use flexlog_protocol::ReplicaId;
+use flexlog_protocol::zone::{self, MAX_DEPTH};
 
 use super::model::{Outcome, World};
 use crate::fields::Stage;
@@ -27,19 +28,24 @@ fn hosts(world: &World, replicas: &[ReplicaId]) -> BTreeSet<usize> {
     replicas.iter().filter_map(|replica| world.host(*replica)).collect()
 }
 
-/// A machine's zone, or its name if it has none.
-fn domain(world: &World, machine: usize) -> &String {
+/// A machine's zone down to a level, or its name if it has none.
+fn domain(world: &World, machine: usize, level: usize) -> &str {
     let node = &world.machines[machine].node;
-    node.zone.as_ref().unwrap_or(&node.name)
+    zone::prefixes(node.zone.as_ref().unwrap_or(&node.name)).take(level + 1).last().unwrap()
 }
 
-fn count_domains<'a>(world: &World, machines: impl IntoIterator<Item = &'a usize>) -> usize {
-    machines.into_iter().map(|machine| domain(world, *machine)).collect::<BTreeSet<_>>().len()
+fn count_domains<'a>(world: &World, machines: impl IntoIterator<Item = &'a usize>, level: usize) -> usize {
+    machines.into_iter().map(|machine| domain(world, *machine, level)).collect::<BTreeSet<_>>().len()
 }
 
-/// The number of zones in which a shard has running members.
+/// The widest level at which these machines differ.
+fn first_level(world: &World, machines: &[usize]) -> usize {
+    (0..MAX_DEPTH).find(|level| count_domains(world, machines, *level) > 1).unwrap_or(0)
+}
+
+/// The number of top-level zones in which a shard has running members.
 pub(super) fn zones_of(world: &World, shard: &ShardRecord) -> usize {
-    count_domains(world, &hosts(world, &shard.view.members))
+    count_domains(world, &hosts(world, &shard.view.members), 0)
 }
 
 /// Holds after every step.
@@ -53,6 +59,10 @@ pub(super) fn is_safe(world: &World) -> Outcome {
     for record in &world.tree().positions {
         let is_active = record.stage() == Stage::Active;
         ensure!(!is_active || world.served.contains(&record.position), "{} is active and never served", record.name);
+        if let Some(zone) = record.zone() {
+            let parent = world.tree().position(record.parent.unwrap()).unwrap().zone();
+            ensure!(parent.as_deref() == zone::parent(&zone), "zone {zone} is below {parent:?}");
+        }
         ensure!(!nodes::candidates(world.tree(), record.position).is_empty(), "{} has no candidate", record.name);
     }
     ensure!([1, 3, 5].contains(&world.voters().len()), "the voters are {:?}", world.voters());
@@ -104,14 +114,32 @@ pub(super) fn is_healed(world: &World) -> Outcome {
     ensure!(tree.shards.len() >= wanted_shards as usize, "{} shards instead of {wanted_shards}", tree.shards.len());
     for record in &tree.positions {
         ensure!(record.stage() == Stage::Active, "{} is not active", record.name);
-        let holder = world.holder(record.position).ok_or_else(|| format!("{} has no holder", record.name))?;
-        let is_home = |machine: &usize| world.machines[*machine].node.zone == record.zone();
-        let is_placed = record.zone().is_none() || is_home(&holder) || !live.iter().any(is_home);
-        ensure!(is_placed, "{} is held outside its zone", record.name);
+        ensure!(world.holder(record.position).is_some(), "{} has no holder", record.name);
     }
+    has_zone_positions(world, &live)?;
     has_all_replicas(world, &live)?;
     is_balanced(world, &live)?;
     has_good_voters(world, &live)
+}
+
+fn has_zone_positions(world: &World, live: &[usize]) -> Outcome {
+    let tree = world.tree();
+    let live_nodes = || live.iter().map(|machine| &world.machines[*machine].node);
+    if nodes::settings(tree).shards.is_none() && live_nodes().any(|node| node.has_nested_zone()) {
+        for zone in live_nodes().filter_map(|node| node.zone.as_deref()).flat_map(zone::prefixes) {
+            ensure!(tree.position_of_zone(zone).is_some(), "zone {zone} has no position");
+        }
+    }
+    for (record, zone) in tree.positions.iter().filter_map(|record| Some((record, record.zone()?))) {
+        let (inside, outside): (Vec<_>, Vec<_>) = live_nodes().partition(|node| node.is_in(&zone));
+        let holder = &world.machines[world.holder(record.position).unwrap()].node;
+        ensure!(inside.is_empty() || holder.is_in(&zone), "{} is held outside its zone", record.name);
+        let hosts = record.hosts();
+        let local = inside.iter().filter(|node| hosts.contains(&node.name)).count();
+        ensure!(local >= inside.len().min(2), "zone {zone} cannot fail over within itself: {hosts:?}");
+        ensure!(outside.is_empty() || local < hosts.len(), "zone {zone} has all of its candidates: {hosts:?}");
+    }
+    Ok(())
 }
 
 fn has_all_replicas(world: &World, live: &[usize]) -> Outcome {
@@ -125,7 +153,17 @@ fn has_all_replicas(world: &World, live: &[usize]) -> Outcome {
         ensure!(hosts(world, &replicas).len() == wanted, "shard {id} runs on fewer than {wanted} nodes");
         ensure!(shard.min_view as usize == wanted / 2 + 1, "shard {id} has min_view {}", shard.min_view);
         let zones = zones_of(world, shard);
-        ensure!(zones == wanted.min(count_domains(world, live)), "shard {id} is in only {zones} zones");
+        ensure!(zones == wanted.min(count_domains(world, live, 0)), "shard {id} is in only {zones} zones");
+        // Inside each zone, its replicas take as many of the zones below as they can.
+        let hosts = hosts(world, &replicas);
+        for (host, level) in hosts.iter().flat_map(|host| (1..MAX_DEPTH).map(move |level| (*host, level))) {
+            let outer = domain(world, host, level - 1);
+            let is_inside = |machine: &&usize| domain(world, **machine, level - 1) == outer;
+            let available = count_domains(world, live.iter().filter(is_inside), level);
+            let zones = count_domains(world, hosts.iter().filter(is_inside), level);
+            let copies = hosts.iter().filter(is_inside).count();
+            ensure!(zones == copies.min(available), "shard {id} is in only {zones} zones of {outer}");
+        }
     }
     Ok(())
 }
@@ -135,7 +173,7 @@ fn is_balanced(world: &World, live: &[usize]) -> Outcome {
     let replicas = |machine: usize| tree.replicas.iter().filter(|it| world.host(it.replica) == Some(machine)).count();
     let leaders = |machine: usize| tree.shards.iter().filter(|it| world.holder(it.leaf) == Some(machine)).count();
     // Zones and unequal nodes limit which leaders a node can have, so leaders are compared only without them.
-    let is_uniform = count_domains(world, live) == live.len() || count_domains(world, live) == 1;
+    let is_uniform = count_domains(world, live, 0) == live.len() || count_domains(world, live, MAX_DEPTH) == 1;
     let is_uniform = is_uniform && live.iter().all(|it| world.machines[*it].node.cores == world.machines[0].node.cores);
     for &a in live {
         for &b in live {
@@ -156,10 +194,12 @@ fn has_good_voters(world: &World, live: &[usize]) -> Outcome {
     let voters: Vec<usize> = live.iter().copied().filter(|it| names.contains(&world.machines[*it].node.name)).collect();
     ensure!(voters.len() == names.len(), "a voter of {names:?} does not run");
     ensure!(live.len() < 3 || voters.len() >= 3, "the voters are only {names:?}");
-    let zones = count_domains(world, live);
+    let level = first_level(world, live);
+    let zones = count_domains(world, live, level);
     ensure!(zones < 5 || voters.len() == 5, "the voters are only {names:?}");
     for voter in &voters {
-        let in_zone = voters.iter().filter(|other| domain(world, **other) == domain(world, *voter)).count();
+        let in_zone =
+            voters.iter().filter(|other| domain(world, **other, level) == domain(world, *voter, level)).count();
         ensure!(zones < 3 || in_zone <= voters.len() / 2, "one zone has a majority of the voters {names:?}");
     }
     let root = world.tree().position(nodes::ROOT).unwrap().hosts();

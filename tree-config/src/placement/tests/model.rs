@@ -83,8 +83,8 @@ pub(super) struct World {
 }
 
 /// Node `index`. The letter `-` stands for no zone.
-pub(super) fn node(index: usize, zone: char) -> Node {
-    let zone = (zone != '-').then(|| zone.to_string());
+pub(super) fn node(index: usize, zone: impl ToString) -> Node {
+    let zone = Some(zone.to_string()).filter(|zone| zone != "-");
     Node { zone, ..Node::new(format!("n{index}"), format!("10.0.0.{index}:7481")) }
 }
 
@@ -96,6 +96,11 @@ impl World {
     /// A new cluster with a node for each letter, which names its zone.
     pub(super) fn new(zones: &str, settings: Settings) -> Self {
         Self::of(&zones.chars().enumerate().map(|(index, zone)| node(index, zone)).collect::<Vec<_>>(), settings)
+    }
+
+    /// A new cluster with a node for each word, which is its zone.
+    pub(super) fn nested(zones: &str, settings: Settings) -> Self {
+        Self::of(&zones.split(' ').enumerate().map(|(index, zone)| node(index, zone)).collect::<Vec<_>>(), settings)
     }
 
     pub(super) fn of(nodes: &[Node], settings: Settings) -> Self {
@@ -141,7 +146,7 @@ impl World {
         self.start(index);
     }
 
-    pub(super) fn add_node(&mut self, zone: char) {
+    pub(super) fn add_node(&mut self, zone: impl ToString) {
         self.join(node(self.machines.len(), zone));
     }
 
@@ -266,6 +271,9 @@ impl World {
         let Some(holder) = record.holder.clone().filter(|holder| self.servers.contains(&holder.address)) else {
             let mut running = nodes::candidates(self.tree(), position);
             running.retain(|address| self.servers.contains(address));
+            if running.iter().any(|address| !nodes::is_reserve(self.tree(), &record, address)) {
+                running.retain(|address| !nodes::is_reserve(self.tree(), &record, address));
+            }
             // The first candidate claims a vacant position, but any may win a failover.
             let turn = if record.holder.is_some() { self.draft.cluster.next_epoch.0 as usize } else { 0 };
             if !running.is_empty() {

@@ -14,9 +14,23 @@ use crate::placement::{Action, Planner};
 
 const MAX_MACHINES: usize = 9;
 const FAULTY_STEPS: usize = 50;
+/// The zones that the nodes of a run are drawn from.
+const ZONES: [&str; 11] = [
+    "-",
+    "-",
+    "a b",
+    "a b c",
+    "a a b c",
+    "a b c d",
+    "- a b",
+    "a/x a/y b/x b/y c/x",
+    "a/x/1 a/x/2 a/y/1 a/z/1",
+    "a a/x a/x/1 a/x/1/i b -",
+    "a/x/1 a/x/1 a/y b/x",
+];
 
 fn seeds() -> std::ops::Range<u64> {
-    0..30
+    0..48
 }
 
 fn seeded(seed: u64) -> TestRng {
@@ -29,14 +43,14 @@ fn pick<T: Copy>(rng: &mut TestRng, choices: &[T]) -> T {
 
 struct Run {
     rng: TestRng,
-    zones: Vec<char>,
+    zones: Vec<&'static str>,
     has_equal_nodes: bool,
     world: World,
     /// The volumes that were taken out of machines, and may return.
     shelved: BTreeMap<usize, BTreeSet<ReplicaId>>,
 }
 
-fn random_node(rng: &mut TestRng, index: usize, zones: &[char], is_equal: bool) -> Node {
+fn random_node(rng: &mut TestRng, index: usize, zones: &[&str], is_equal: bool) -> Node {
     let cores = if is_equal { 1 } else { pick(rng, &[2, 4, 8]) };
     Node { cores, ..node(index, pick(rng, zones)) }
 }
@@ -44,7 +58,7 @@ fn random_node(rng: &mut TestRng, index: usize, zones: &[char], is_equal: bool) 
 impl Run {
     fn new(seed: u64) -> Self {
         let mut rng = seeded(seed);
-        let zones: Vec<char> = pick(&mut rng, &["-", "-", "ab", "abc", "aabc", "abcd", "-ab"]).chars().collect();
+        let zones: Vec<&str> = pick(&mut rng, &ZONES).split(' ').collect();
         let has_equal_nodes = rng.random_bool(0.75);
         let count = rng.random_range(1..=6);
         let nodes: Vec<Node> = (0..count).map(|index| random_node(&mut rng, index, &zones, has_equal_nodes)).collect();
@@ -188,6 +202,6 @@ fn planted_bugs_are_found() {
     ];
     for (bug, symptoms) in expected {
         let has_symptom = |why: String| symptoms.split('|').any(|symptom| why.contains(symptom));
-        assert!((0..30).any(|seed| run_with_faults(seed, Some(bug)).is_err_and(has_symptom)), "{bug:?}");
+        assert!(seeds().any(|seed| run_with_faults(seed, Some(bug)).is_err_and(has_symptom)), "{bug:?}");
     }
 }

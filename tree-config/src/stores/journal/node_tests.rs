@@ -134,7 +134,7 @@ async fn invalid_nodes_and_settings_are_refused() {
 
 #[test]
 fn every_zone_gets_a_valid_position_of_its_own() {
-    let long = "z".repeat(MAX_ZONE_BYTES - 1);
+    let long = "z".repeat(flexlog_protocol::zone::MAX_LEVEL_BYTES - 1);
     let zones = ["eu.1", "eu_1", "é", &format!("{long}a"), &format!("{long}b")];
     let all = zones.map(|zone| Node { zone: Some(zone.to_owned()), ..node(zone) });
     let (_, tree) = first_records(ID, "eu.1", &all, Settings::default()).unwrap();
