@@ -1000,68 +1000,68 @@ function __wbg_get_imports() {
         __wbg___wbindgen_throw_5fdf39e2e70b75b3: function(arg0, arg1) {
             throw new Error(getStringFromWasm0(arg0, arg1));
         },
-        __wbg_answered_76f3b25b63cedb08: function(arg0, arg1, arg2, arg3) {
+        __wbg_answered_4f2aeca37521e4c3: function(arg0, arg1, arg2, arg3) {
             arg0.answered(arg1 >>> 0, getStringFromWasm0(arg2, arg3));
         },
-        __wbg_changed_ec0a36e1c3592792: function(arg0, arg1, arg2) {
+        __wbg_changed_d11d83ea0d718711: function(arg0, arg1, arg2) {
             arg0.changed(getStringFromWasm0(arg1, arg2));
         },
-        __wbg_close_ca51a6727b57d272: function(arg0, arg1) {
+        __wbg_close_658ff472f10e5ce3: function(arg0, arg1) {
             arg0.close(arg1 >>> 0);
         },
-        __wbg_dial_67296422fe53dc82: function(arg0, arg1, arg2) {
+        __wbg_dial_12434badec039071: function(arg0, arg1, arg2) {
             arg0.dial(arg1 >>> 0, arg2 >>> 0);
         },
-        __wbg_discarded_c419e59a59d07ffe: function(arg0, arg1, arg2) {
+        __wbg_discarded_982fa851a47d3ac3: function(arg0, arg1, arg2) {
             arg0.discarded(getStringFromWasm0(arg1, arg2));
         },
-        __wbg_edited_caab201f1ef2123a: function(arg0, arg1, arg2, arg3, arg4) {
+        __wbg_edited_5db4794bb82e4a04: function(arg0, arg1, arg2, arg3, arg4) {
             arg0.edited(getStringFromWasm0(arg1, arg2), getArrayU8FromWasm0(arg3, arg4));
         },
-        __wbg_failed_9b0202a750b63248: function(arg0, arg1, arg2) {
+        __wbg_failed_90f994cb8313c5f8: function(arg0, arg1, arg2) {
             arg0.failed(arg1 >>> 0, arg2);
         },
-        __wbg_health_fd2db7c8ef02f467: function(arg0, arg1, arg2, arg3, arg4, arg5, arg6, arg7) {
+        __wbg_health_4d6115df3a7ac3e4: function(arg0, arg1, arg2, arg3, arg4, arg5, arg6, arg7) {
             arg0.health(arg1 === Number.MAX_SAFE_INTEGER ? undefined : arg1, arg2 !== 0, arg3 === 0 ? undefined : getStringFromWasm0(arg3, arg4), arg5 === Number.MAX_SAFE_INTEGER ? undefined : arg5, arg6 === 0 ? undefined : getStringFromWasm0(arg6, arg7));
         },
-        __wbg_keys_32b82ff5daa36ad1: function(arg0, arg1, arg2, arg3, arg4) {
+        __wbg_keys_ad1927b5c8d00b50: function(arg0, arg1, arg2, arg3, arg4) {
             arg0.keys(getStringFromWasm0(arg1, arg2), getStringFromWasm0(arg3, arg4));
         },
-        __wbg_lost_83a7b536d893e78d: function(arg0, arg1, arg2, arg3, arg4) {
+        __wbg_lost_3d9b1a45632fd3b5: function(arg0, arg1, arg2, arg3, arg4) {
             var v0 = getArrayJsValueFromWasm0(arg3, arg4);
             wasm.__wbindgen_free(arg3, arg4 * 4, 4);
             arg0.lost(getStringFromWasm0(arg1, arg2), v0);
         },
-        __wbg_moved_cac45a98a1b9f0be: function(arg0, arg1) {
+        __wbg_moved_e5dccb03fc9f2068: function(arg0, arg1) {
             arg0.moved(arg1 >>> 0);
         },
-        __wbg_new_b919d85252a06129: function(arg0, arg1, arg2, arg3) {
+        __wbg_new_2a9abb95ab47f685: function(arg0, arg1, arg2, arg3) {
             const ret = new CacheError(getStringFromWasm0(arg0, arg1), getStringFromWasm0(arg2, arg3));
             return ret;
         },
-        __wbg_presence_aeb5285e19eaac04: function(arg0, arg1, arg2) {
+        __wbg_presence_69f59bdcc078b243: function(arg0, arg1, arg2) {
             arg0.presence(getStringFromWasm0(arg1, arg2));
         },
-        __wbg_progress_27857e07ba787122: function(arg0, arg1, arg2, arg3, arg4, arg5) {
+        __wbg_progress_b62aa37d3435a5a0: function(arg0, arg1, arg2, arg3, arg4, arg5) {
             arg0.progress(arg1 >>> 0, arg2 >>> 0, arg3, arg4, arg5 !== 0);
         },
-        __wbg_refused_ae928be5bbbddf46: function(arg0, arg1, arg2) {
+        __wbg_refused_129e7068a2466565: function(arg0, arg1, arg2) {
             arg0.refused(arg1, arg2);
         },
-        __wbg_rewound_58da49d86fadafb9: function(arg0) {
+        __wbg_rewound_2e654c8072f542fc: function(arg0) {
             arg0.rewound();
         },
-        __wbg_save_e89a51be2a721aba: function(arg0, arg1, arg2, arg3) {
+        __wbg_save_88350388944cfb05: function(arg0, arg1, arg2, arg3) {
             var v0 = getArrayU8FromWasm0(arg1, arg2).slice();
             wasm.__wbindgen_free(arg1, arg2 * 1, 1);
             arg0.save(v0, arg3 !== 0);
         },
-        __wbg_send_5bd5172bcfbaee8c: function(arg0, arg1, arg2, arg3) {
+        __wbg_send_25a391461189c9c0: function(arg0, arg1, arg2, arg3) {
             var v0 = getArrayU8FromWasm0(arg2, arg3).slice();
             wasm.__wbindgen_free(arg2, arg3 * 1, 1);
             arg0.send(arg1 >>> 0, v0);
         },
-        __wbg_undone_a0b711420c5000f6: function(arg0, arg1, arg2, arg3, arg4, arg5, arg6, arg7, arg8, arg9, arg10) {
+        __wbg_undone_6d92e3226250feba: function(arg0, arg1, arg2, arg3, arg4, arg5, arg6, arg7, arg8, arg9, arg10) {
             arg0.undone(getStringFromWasm0(arg1, arg2), getStringFromWasm0(arg3, arg4), getStringFromWasm0(arg5, arg6), getStringFromWasm0(arg7, arg8), getArrayU8FromWasm0(arg9, arg10));
         },
         __wbindgen_generic_0000000000000001: function(arg0, arg1) {
