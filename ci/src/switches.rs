@@ -11,12 +11,8 @@ const MACRO: &str = "planted_bug";
 /// Folders without product code.
 const NOT_PRODUCT: &[&str] = &["testing/", "ci/", "bench/", "cache/sim/", "edge/sim/"];
 /// Files that keep the released names of former switches, and the names that each may use.
-const ALIASES: &[(&str, &[&str])] = &[
-    ("cache/core/src/mistake.rs", CORE_ALIASES),
-    ("edge/core/src/mistake.rs", CORE_ALIASES),
-    ("storage-pm/src/ssd/mod.rs", &["PlantedBug"]),
-    ("storage-pm/src/ssd/tier.rs", &["PlantedBug", "plant"]),
-];
+const ALIASES: &[(&str, &[&str])] =
+    &[("cache/core/src/mistake.rs", CORE_ALIASES), ("edge/core/src/mistake.rs", CORE_ALIASES)];
 const CORE_ALIASES: &[&str] = &["Bug", "Mistake", "mistake", "flexlog_planted", "plant", "planted"];
 /// Files whose tests change something other than a rule: a device that fails, and a polling interval.
 const TEST_HOOKS: &[&str] = &["tree-config/src/stores/journal/file.rs", "protocol/src/net/tls/renewal.rs"];

@@ -463,7 +463,7 @@ fn every_crash_while_staged_appends_are_relocated_keeps_them() -> Result<(), Str
     Ok(())
 }
 
-/// Enumerates the crashes while files are merged, rewritten after a trim, and given format 2.
+/// Enumerates the crashes while files are merged, and rewritten after a trim. Even seeds begin with files of format 1.
 fn try_rewrites(seed: u64, planted: Option<Bug>) -> Result<(), String> {
     flexlog_planted::plant(planted);
     let mut world = World::tiered(seed, Options { high_mark: 1, ..options(4096, 12) });
@@ -477,6 +477,9 @@ fn try_rewrites(seed: u64, planted: Option<Bug>) -> Result<(), String> {
         world.checkpoint_all()?;
         world.work()?;
     }
+    if seed.is_multiple_of(2) {
+        world.downgrade(Fences::WhenTold)?;
+    }
     fill(&mut world)?;
     fill(&mut world)?;
     let mut run = Run::watching(world, seed, None)?;
@@ -486,7 +489,6 @@ fn try_rewrites(seed: u64, planted: Option<Bug>) -> Result<(), String> {
     let result = (0..2).try_for_each(|round| {
         let before = files(&run);
         if round == 1 {
-            run.world.store.enable_compression().map_err(|error| error.to_string())?;
             run.workload(&[Op::TrimTag, Op::Trim], true)?;
         }
         run.workload(&[Op::Move; 3], true)?;
@@ -508,10 +510,8 @@ fn try_rewrites(seed: u64, planted: Option<Bug>) -> Result<(), String> {
 
 #[test]
 fn every_crash_of_a_rewrite_keeps_the_records() {
-    let is_compressing = |seed: &u64| World::tiered(*seed, options(4096, 4)).store.is_compressing();
-    let count = if std::env::var_os("FLEXLOG_EXHAUSTIVE").is_some() { 4 } else { 1 };
-    let plain = (0..).filter(|seed| !is_compressing(seed)).take(count);
-    for seed in plain.chain((0..).filter(is_compressing).take(count - 1)) {
+    let count = if std::env::var_os("FLEXLOG_EXHAUSTIVE").is_some() { 7 } else { 1 };
+    for seed in 0..count {
         assert_eq!(try_rewrites(seed, None), Ok(()), "seed {seed}");
     }
 }

@@ -32,7 +32,6 @@ use crate::superblock;
 
 pub use crate::superblock::Superblock;
 pub use lines::list_entries;
-#[doc(hidden)]
 pub use overlay::{Overlay, open_read_only};
 pub use recover::recover;
 pub use report::{
@@ -126,7 +125,6 @@ pub fn owner_of(folder: &Path) -> Result<Option<Owner>, InspectError> {
 }
 
 /// Like [`owner_of`], with the store's id.
-#[doc(hidden)]
 pub fn identity_of(folder: &Path) -> Result<Option<(Owner, StoreId)>, InspectError> {
     let area = match Area::open(folder) {
         Ok(area) => area,
@@ -143,7 +141,6 @@ pub fn identity_of(folder: &Path) -> Result<Option<(Owner, StoreId)>, InspectErr
 }
 
 /// Whether the store in `folder` has a folder of SSD files, and `ssd` is not that.
-#[doc(hidden)]
 #[must_use]
 pub fn lacks_ssd_folder(folder: &Path, ssd: Option<&Path>) -> bool {
     let Ok(area) = Area::open(folder) else { return false };

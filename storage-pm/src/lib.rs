@@ -1,5 +1,7 @@
 //! The store of one replica: a log of checksummed entries in persistent memory or on a plain disk.
 //!
+//! This crate is internal: all but [`device::DeviceKind`] may change in any release.
+//!
 //! [`ReplicaStore`] implements [`flexlog_protocol::media::LogStore`] over any [`flexlog_protocol::media::Device`]; the
 //! devices are in [`device`]. A store is opened in steps, through [`Closed`], [`Intended`] and [`Advanced`], because
 //! each opening is agreed with the metadata. Older records move from the area to the files of [`ssd`].
@@ -20,7 +22,6 @@ mod crash;
 mod damage_tests;
 pub mod device;
 #[cfg(any(flexlog_fuzz, clippy))]
-#[doc(hidden)]
 pub mod fuzz;
 mod index;
 pub mod inspect;
@@ -29,7 +30,6 @@ mod layout;
 mod log;
 mod offload;
 mod open;
-#[doc(hidden)]
 pub mod planted;
 mod recover;
 mod replay;
@@ -41,5 +41,3 @@ mod tag_index;
 
 pub use open::{Advanced, Closed, Intended, MAX_SEGMENT_BYTES, MIN_SEGMENT_BYTES, Mark, OpenError, Options, Owner};
 pub use store::ReplicaStore;
-/// The former name of [`ReplicaStore`].
-pub use store::ReplicaStore as Store;

@@ -173,11 +173,6 @@ impl<D: Device> Log<D> {
         self.base + u64::from(self.next.offset)
     }
 
-    /// The store's format version.
-    pub(crate) fn version(&self) -> u32 {
-        self.superblock.version
-    }
-
     pub(crate) fn segment_bytes(&self) -> u64 {
         u64::from(self.segment_bytes)
     }
@@ -403,23 +398,6 @@ impl<D: Device> Log<D> {
             None => self.fence()?,
         };
         self.wait(fence)
-    }
-
-    /// Durably raises both superblock copies to at least `version`. Call it before writing anything in that format.
-    pub(crate) fn require_version(&mut self, version: u32) -> Result<(), StoreError> {
-        if self.superblock.version >= version {
-            return Ok(());
-        }
-        self.check()?;
-        self.superblock.version = version;
-        let target_sequence = self.superblock.sequence + 2;
-        while self.superblock_write.is_some() || self.superblock.sequence < target_sequence {
-            if self.superblock_write.is_none() {
-                self.write_superblock()?;
-            }
-            self.wait_for_a_fence()?;
-        }
-        Ok(())
     }
 
     fn write_superblock(&mut self) -> Result<(), StoreError> {

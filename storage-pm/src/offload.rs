@@ -99,7 +99,7 @@ pub(crate) struct Source {
     pub(crate) slot: usize,
     pub(crate) generation: u32,
     pub(crate) end: u32,
-    /// The store's version lets any removed record be missing.
+    /// Whether removed records are left out whatever their entries say.
     pub(crate) omits_removed: bool,
 }
 
@@ -202,11 +202,6 @@ impl Offload {
 
     pub(crate) fn clear_failure(&mut self) {
         self.failure = None;
-    }
-
-    pub(crate) fn enable_compression(&mut self) {
-        self.tier.enable_compression();
-        self.request_maintenance();
     }
 
     /// Lets the tier look for files that can be rewritten now.

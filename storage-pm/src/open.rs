@@ -407,7 +407,7 @@ impl<D: Device> Closed<D> {
         options.check(&what, options.segment_bytes, 0)?;
         let bytes = HEAD_BYTES + options.segment_bytes;
         let superblock = Superblock {
-            version: superblock::VERSIONS.oldest,
+            version: superblock::VERSIONS.newest,
             sequence: 0,
             cluster: owner.cluster,
             store: fresh,
@@ -446,10 +446,7 @@ impl<D: Device> Closed<D> {
 
     /// Sets the archive for the oldest SSD files. The store needs it as long as any file is archived.
     #[must_use]
-    pub fn with_archive(mut self, archiving: Archiving) -> Self {
-        // The first release increments the number of openings before it reads the manifest. Programs that know this
-        // version do not.
-        self.superblock.version = self.superblock.version.max(superblock::WITH_ATTRIBUTES);
+    pub fn with_archive(self, archiving: Archiving) -> Self {
         Self { archiving: Some(archiving), ..self }
     }
 
@@ -539,7 +536,8 @@ impl<D: Device> Intended<D> {
         self.0.superblock.nonce
     }
 
-    /// Counts this opening. The metadata must already say `opening(nonce)` with this nonce.
+    /// Counts this opening, and raises the store's version to this program's. The metadata must already say
+    /// `opening(nonce)` with this nonce.
     ///
     /// # Errors
     /// `Io`.
@@ -550,6 +548,7 @@ impl<D: Device> Intended<D> {
             let why = "its segments were used 2^32 times: move the replica to a new folder".to_owned();
             return Err(OpenError::BadOptions { what: self.0.what, why });
         };
+        superblock.version = superblock::VERSIONS.newest;
         superblock.generation_limit = limit;
         superblock.sequence += 1;
         superblock.intent = false;

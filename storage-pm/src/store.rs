@@ -33,7 +33,7 @@ use flexlog_protocol::media::{
 };
 use flexlog_protocol::refill::RefillStore;
 use flexlog_protocol::summary::{Summarizing, SummaryQuery};
-use flexlog_protocol::{Append, Assign, Body, Color, Entry, Guard, Incarnation, Lsn, Record, SeqNum, Tag, Time, Token};
+use flexlog_protocol::{Append, Assign, Body, Color, Entry, Incarnation, Lsn, Record, SeqNum, Tag, Time, Token};
 use rustc_hash::FxHashMap;
 
 use crate::codec::{
@@ -50,7 +50,6 @@ use crate::recover::RecoveredLog;
 use crate::replay::Replayed;
 use crate::segments::Span;
 use crate::ssd::{Removal, Tier};
-use crate::superblock::{WITH_ATTRIBUTES, WITH_EXTENSIONS, WITH_JOURNAL, WITH_REMOVED_RECORDS};
 use blockers::Blocker;
 use moving::FinishedMove;
 use overflow::Overflow;
@@ -77,6 +76,9 @@ pub struct ReplicaStore<D> {
     pending_removals: VecDeque<(LogAddress, Removal)>,
     /// The index has applied the first of them below this number.
     removed_upto: SeqNum,
+    /// Whether compaction has removed records, as the replica tells after each opening. Its checkpoints then show which
+    /// records may be missing.
+    has_compacted_color: bool,
     /// The newest `Fence` in the log.
     fence: Option<Incarnation>,
     /// Truncations that affect live segments, in log order.
@@ -136,6 +138,7 @@ impl<D: Device> ReplicaStore<D> {
             shadowed: FxHashMap::default(),
             pending_removals: VecDeque::new(),
             removed_upto: SeqNum::MIN,
+            has_compacted_color: false,
             fence,
             truncations,
             damaged_entries,
@@ -158,9 +161,6 @@ impl<D: Device> ReplicaStore<D> {
             _lock: lock,
         };
         store.forget_repaired_damage();
-        if store.is_compressing() {
-            store.enable_compression()?;
-        }
         // Allocate now, so that the first append does not wait. If there is no space, staging reports it.
         store.log.try_provide_free(store.reserve())?;
         // Each opening may use a segment, so without checkpoints restarts alone would fill the area.
@@ -204,7 +204,6 @@ impl<D: Device> ReplicaStore<D> {
     }
 
     /// The length of the tag journal.
-    #[doc(hidden)]
     #[must_use]
     pub fn journal_bytes(&self) -> u64 {
         self.journal.as_ref().map_or(0, Journal::bytes)
@@ -316,11 +315,6 @@ impl<D: Device> ReplicaStore<D> {
     #[inline]
     fn put_append_leaving(&mut self, kind: Kind, append: &Append, reserve: usize) -> Result<u64, StoreError> {
         self.log.check()?;
-        if append.records().iter().any(Record::is_extended) {
-            self.log.require_version(WITH_EXTENSIONS)?;
-        } else if append.records().iter().any(|record| !record.attributes().is_empty()) {
-            self.log.require_version(WITH_ATTRIBUTES)?;
-        }
         let len = ENTRY_HEADER + codec::staged_len(append);
         let allocated = self.policy.allocated_reserve(reserve, self.log.available());
         if let Err(error) = self.log.ensure_space(len, allocated) {
@@ -337,9 +331,6 @@ impl<D: Device> ReplicaStore<D> {
 
     #[inline]
     fn stage_leaving(&mut self, append: &Append, reserve: usize) -> Result<(), StoreError> {
-        if let Some(Guard::Extended(_)) = append.guard() {
-            self.log.require_version(6)?;
-        }
         let before = self.log.head();
         let entry = self.put_append_leaving(Kind::Staged, append, reserve)?;
         let bytes = (self.log.next_at() - entry) as u32;
@@ -384,9 +375,6 @@ impl<D: Device> ReplicaStore<D> {
         ends_copy: bool,
     ) -> Result<(), StoreError> {
         let has_journal = journal.is_some();
-        if has_journal {
-            self.log.require_version(WITH_JOURNAL)?;
-        }
         self.drop_final_trims();
         let mut trims: Vec<(Color, SeqNum)> = self.index.trims().collect();
         trims.sort_unstable();
@@ -469,9 +457,6 @@ impl<D: Device> LogStore for ReplicaStore<D> {
     }
 
     fn append(&mut self, entry: &Entry) -> Result<(), StoreError> {
-        if let Body::Command(_) = entry.body {
-            self.log.require_version(flexlog_protocol::transfer::STORE_VERSION)?;
-        }
         let marked = self.marked_assigns(&entry.body);
         self.put_entry(Kind::Entry, codec::entry_len(entry), |body| {
             codec::put_entry(body, entry);
@@ -557,10 +542,8 @@ impl<D: Device> LogStore for ReplicaStore<D> {
     }
 
     fn remove_records(&mut self, color: Color, numbers: NumberSet) {
-        // A failure is final, and the next write reports it.
-        if self.log.require_version(WITH_REMOVED_RECORDS).is_ok() {
-            self.pending_removals.push_back((self.log.next(), Removal::Numbers { color, numbers }));
-        }
+        self.has_compacted_color = true;
+        self.pending_removals.push_back((self.log.next(), Removal::Numbers { color, numbers }));
     }
 
     fn drop_staged(&mut self, tokens: &[Token]) {

@@ -4,16 +4,13 @@
 //! always intact. The valid copy with the higher sequence is used.
 //!
 //! The version covers the whole store: the superblock, the area's entries and checkpoints with the replica's state, and
-//! the SSD files. It rises when any of them takes a new form, so that an older program refuses the store before it
-//! writes anything. Data in an old form stays readable: a new form of entry has a new kind, and SSD files have their
-//! own versions. The magic, the version and the checksum never move.
+//! the SSD files. Each opening raises it to the newest, before anything is written in a new form, so that an older
+//! program refuses the store. Data in an old form stays readable: a new form of entry has a new kind, and SSD files
+//! have their own versions. The magic, the version and the checksum never move.
 //!
 //! ```text
 //!   magic             0..8     "FLEXLOGS"
-//!   version           8..12    5; 6 after an append with an extended guard; 7 after a record with attributes;
-//!                              8 after a command; 9 after a record with headers or more than 8 tags;
-//!                              10 once SSD files may have format 2; 11 once tags may be released or in a journal;
-//!                              12 once a `Hole` entry may remove records; 13 once removed records may be missing
+//!   version           8..12    13
 //!   zero             12..16
 //!   sequence         16..24    writes of the superblock; even ones go to copy 0
 //!   cluster          24..40
@@ -40,20 +37,8 @@ use crate::layout::{is_zero, u32_at, u64_at, uuid_at};
 pub(crate) const BYTES: usize = 128;
 /// Bytes from one copy to the next.
 pub(crate) const STRIDE: u64 = 4096;
-/// The store versions that this code reads. A store has the oldest one that can hold its contents.
-pub(crate) const VERSIONS: Versions = Versions::new(5, WITH_REMOVED_RECORDS);
-/// The first version in which records may have attributes.
-pub(crate) const WITH_ATTRIBUTES: u32 = 7;
-/// The first version in which records may have headers, and more than eight tags.
-pub(crate) const WITH_EXTENSIONS: u32 = 9;
-/// The first version in which SSD files may have format 2. A store that has it writes no other.
-pub(crate) const WITH_COMPRESSION: u32 = 10;
-/// The first version in which a checkpoint may have a tag journal, and tags may be released.
-pub(crate) const WITH_JOURNAL: u32 = 11;
-/// The first version in which a `Hole` entry may remove records.
-pub(crate) const WITH_REMOVAL: u32 = 12;
-/// The first version in which records without tags or conditions may be missing, because they were removed.
-pub(crate) const WITH_REMOVED_RECORDS: u32 = 13;
+/// The store versions that this code reads. Each adds forms to the one before, and changes none.
+pub(crate) const VERSIONS: Versions = Versions::new(5, 13);
 const MAGIC: [u8; 8] = *b"FLEXLOGS";
 const CRC_AT: usize = BYTES - 4;
 

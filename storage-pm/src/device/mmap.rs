@@ -335,7 +335,6 @@ impl MmapDevice {
 
 /// A small file on any file system that is written without system calls. Its bytes survive the process at once, and the
 /// machine once the file is synced. Writes to a page that the file system cannot provide are lost.
-#[doc(hidden)]
 #[derive(Debug)]
 pub struct MappedFile {
     /// Declared before the mapping, so that it is dropped first.

@@ -15,7 +15,6 @@ use flexlog_protocol::media::{AreaReader, Device, FenceId};
 use rustix::fs::{AtFlags, Mode, OFlags, StatxAttributes, StatxFlags, open, openat, statx};
 
 mod area;
-#[doc(hidden)]
 pub mod dax;
 pub mod file;
 pub mod mmap;
@@ -105,7 +104,6 @@ pub fn device_for(folder: &Path) -> io::Result<DeviceKind> {
 }
 
 /// The reason why the chosen device cannot hold an area in the existing `folder`, if that shows without opening one.
-#[doc(hidden)]
 #[must_use]
 pub fn unsuitable(folder: &Path, chosen: Option<DeviceKind>) -> Option<String> {
     let suited = device_for(folder).ok()?;
@@ -122,14 +120,12 @@ pub fn unsuitable(folder: &Path, chosen: Option<DeviceKind>) -> Option<String> {
 }
 
 /// Whether `folder` is on tmpfs or ramfs.
-#[doc(hidden)]
 #[must_use]
 pub fn is_in_memory(folder: &Path) -> bool {
     folder.is_dir() && File::open(folder).and_then(|file| fs_kind(&file)).is_ok_and(|kind| kind == FsKind::Memory)
 }
 
 /// Whether the existing area in `folder` is on a disk, rather than in memory or persistent memory.
-#[doc(hidden)]
 #[must_use]
 pub fn is_on_disk(folder: &Path) -> bool {
     let area = folder.join(AREA);

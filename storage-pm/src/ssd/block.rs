@@ -1,4 +1,4 @@
-//! Encodes and parses blocks of records. [`super::format`] has the layout of format 1, and this is format 2:
+//! Encodes and parses blocks of records:
 //!
 //! ```text
 //! head                 its CRC32C is in the block's row
@@ -25,7 +25,7 @@ use flexlog_protocol::checksum::crc32c;
 use flexlog_protocol::record::stored_checksum;
 use zstd::bulk::{Compressor, Decompressor};
 
-use super::format::{BLOCK_HEADER, MAX_ENCODED, RECORD_HEADER, RecordHeader, block_header};
+use super::format::{MAX_ENCODED, RecordHeader};
 use super::rows::{ALL_KEYS, Key, Row, above, put_key, put_varint, take_key, take_varint};
 use crate::layout::u32_at;
 
@@ -60,31 +60,6 @@ pub(crate) struct Block {
 }
 
 impl Block {
-    /// Parses a block of format 1. Each record's header has a checksum, so damage costs only the records that it hits.
-    pub(crate) fn parse_plain(row: &Row, seed: u32, bytes: Bytes) -> Self {
-        let mut slots = Vec::new();
-        let mut remaining = row.keys();
-        let mut gap = None;
-        let mut at = BLOCK_HEADER;
-        while at < bytes.len() {
-            let header = RecordHeader::decode(&bytes[at..], seed, row.offset + at as u64);
-            let Some(header) = header.filter(|it| (remaining.start..=row.last).contains(&(it.color, it.number))) else {
-                gap.get_or_insert(at as u32);
-                // Search for the next header. Records are aligned to 4 bytes.
-                at += 4;
-                continue;
-            };
-            let key = (header.color, header.number);
-            slots.extend(gap.take().map(|at| Slot { keys: remaining.start..key, at, record: None }));
-            let encoded = at + RECORD_HEADER..at + RECORD_HEADER + header.len as usize;
-            slots.push(Slot { keys: key..above(key), at: at as u32, record: Some((header.crc, encoded)) });
-            remaining.start = above(key);
-            at += header.stride();
-        }
-        slots.extend(gap.map(|at| Slot { keys: remaining, at, record: None }));
-        Self { bytes, slots }
-    }
-
     /// Parses a block of format 2. It allocates no more than the largest record needs, whatever the block claims.
     pub(crate) fn parse_compressed(row: &Row, stored: &Bytes) -> Self {
         let parsed = split(row, stored).and_then(|(head, body)| Some((head, body, parse_head(row, head)?)));
@@ -195,24 +170,8 @@ impl BlockBuilder {
         self.skipped = 0;
     }
 
-    /// Appends the block in format 1, for the file offset `offset`.
-    pub(crate) fn put_plain(&self, seed: u32, offset: u64, into: &mut Vec<u8>) {
-        let start = into.len();
-        into.resize(start + BLOCK_HEADER, 0);
-        let mut from = 0;
-        for header in &self.records {
-            let at = into.len();
-            into.extend_from_slice(&header.encode(seed, offset + (at - start) as u64));
-            into.extend_from_slice(&self.body[from..from + header.len as usize]);
-            into.resize(at + header.stride(), 0);
-            from += header.len as usize;
-        }
-        let (head, records) = into[start..].split_at_mut(BLOCK_HEADER);
-        head.copy_from_slice(&block_header(seed, offset, records, self.records.len() as u32));
-    }
-
-    /// Appends the block in format 2, and returns the checksum of its head.
-    pub(crate) fn put_compressed(&mut self, into: &mut Vec<u8>) -> u32 {
+    /// Appends the block, and returns the checksum of its head.
+    pub(crate) fn put(&mut self, into: &mut Vec<u8>) -> u32 {
         let (codec, body) = if self.compress() { (ZSTD, &self.compressed) } else { (NO_CODEC, &self.body) };
         let start = into.len();
         into.extend_from_slice(&[0; 4]);

@@ -22,14 +22,12 @@ use super::caches::Caches;
 use super::error::{Refusal, SsdError};
 use super::filter::Filter;
 use super::folder::{Folder, Reading};
-use super::format::{
-    FOOTER, Footer, Format, HEADER, Invalid, Region, block_is_intact, decode_header, file_name, file_seed,
-};
+use super::format::{FOOTER, Footer, Format, HEADER, Invalid, Region, decode_header, file_name, file_seed};
 use super::manifest::{FileMeta, path};
 use super::postings::Postings;
 use super::read::{Budget, Cursor, Selection, merge};
 use super::rows::Row;
-use super::tags::{Part, TagParts};
+use super::v1::{self, Part, TagParts};
 use holes::Holes;
 pub(crate) use holes::{Trims, is_trimmed};
 pub use index::FileIndex;
@@ -227,14 +225,14 @@ impl SsdFile {
     /// Whether the checksums over a whole stored block match.
     pub(crate) fn is_intact(&self, row: &Row, stored: &[u8]) -> bool {
         match self.format() {
-            Format::Plain => block_is_intact(self.seed, row.offset, stored, row.sums.records as u32),
+            Format::Plain => v1::is_intact(row, self.seed, stored),
             Format::Compressed => block::is_intact(row, stored),
         }
     }
 
     pub(crate) fn parse(&self, row: &Row, stored: Bytes) -> Block {
         match self.format() {
-            Format::Plain => Block::parse_plain(row, self.seed, stored),
+            Format::Plain => v1::parse_block(row, self.seed, stored),
             Format::Compressed => Block::parse_compressed(row, &stored),
         }
     }

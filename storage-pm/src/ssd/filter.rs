@@ -42,10 +42,6 @@ impl Filter {
         is_valid.then(|| Self { words: bytes.as_chunks().0.iter().copied().map(u64::from_le_bytes).collect() })
     }
 
-    pub(crate) fn put(&self, into: &mut Vec<u8>) {
-        self.words.iter().for_each(|word| into.extend_from_slice(&word.to_le_bytes()));
-    }
-
     fn bits(&self, color: Color) -> [usize; 2] {
         let hash = mix(color);
         let bits = self.words.len() as u64 * 64;
@@ -75,8 +71,7 @@ mod tests {
         assert!(colors.clone().all(|color| filter.may_have(color)));
         let false_positives = (0..10_000).filter(|n| n % 3 != 0 && filter.may_have(Color(*n))).count();
         assert!(false_positives < 500, "{false_positives} of 6,667");
-        let mut bytes = Vec::new();
-        filter.put(&mut bytes);
+        let bytes: Vec<u8> = filter.words.iter().flat_map(|word| word.to_le_bytes()).collect();
         assert_eq!(Filter::decode(&bytes), Some(filter));
     }
 

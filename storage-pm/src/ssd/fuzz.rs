@@ -13,11 +13,12 @@ use super::block::Block;
 use super::file::BlockIndex;
 use super::format::{FOOTER, Footer, MAX_ENCODED, file_name};
 use super::rows::{decode_table, encode_table};
-use super::{FileMeta, MANIFEST, Manifest, Moved, SimFolder, SsdFile, Tier};
+use super::{FileMeta, MANIFEST, Manifest, Moved, SimFolder, SsdFile, Tier, v1};
 
 const STORE: StoreId = StoreId(Uuid::from_u128(3));
 const COLORS: [Color; 2] = [Color(1), Color(2)];
 const CACHE_BYTES: u64 = 1 << 20;
+const V1_FILE: &[u8] = include_bytes!("../../tests/golden/v1.ssd");
 
 fn meta(bytes: usize, records: u64) -> FileMeta {
     FileMeta { id: 1, bytes: bytes as u64, records, upto: Lsn(1), sources: vec![1], archived: false }
@@ -33,7 +34,7 @@ pub fn block(input: &[u8]) -> Option<()> {
     let row = rows.first().filter(|row| row.end() < 1 << 48)?;
     let stored = Bytes::copy_from_slice(stored);
     let mut has_record = false;
-    for block in [Block::parse_compressed(row, &stored), Block::parse_plain(row, 0, stored)] {
+    for block in [Block::parse_compressed(row, &stored), v1::parse_block(row, 0, stored)] {
         assert!(block.bytes.len() <= MAX_ENCODED);
         for (_, record) in block.slots_in(row.keys()).iter().filter_map(|slot| block.intact(slot)) {
             crate::fuzz::check_record(block.bytes.slice_ref(record));
@@ -58,7 +59,7 @@ pub fn block_seeds() -> Vec<Vec<u8>> {
 /// Puts a file into a folder whose manifest lists it.
 fn open(bytes: &[u8]) -> Option<(SimFolder, Arc<SsdFile>)> {
     let footer = Footer::decode(bytes.last_chunk::<FOOTER>()?, bytes.len() as u64).ok()?;
-    let meta = meta(bytes.len(), footer.records);
+    let meta = FileMeta { upto: footer.upto, ..meta(bytes.len(), footer.records) };
     let folder = SimFolder::new();
     folder.put(&file_name(meta.id), bytes);
     folder.put(MANIFEST, &Manifest { store: STORE, next_id: 2, files: vec![meta.clone()] }.encode());
@@ -85,12 +86,9 @@ pub fn file(input: &[u8]) -> Option<()> {
     faults.is_empty().then_some(())
 }
 
-fn write_file(records: &[(SeqNum, Record)], is_compressed: bool) -> Vec<u8> {
+fn write_file(records: &[(SeqNum, Record)]) -> Vec<u8> {
     let folder = SimFolder::new();
     let tier = Tier::open(Arc::new(folder.clone()), STORE, CACHE_BYTES).unwrap();
-    if is_compressed {
-        tier.enable_compression();
-    }
     let mut moved = Vec::new();
     for color in COLORS {
         for (number, record) in records {
@@ -108,12 +106,7 @@ pub fn file_seeds() -> Vec<Vec<u8>> {
     let records = numbered_records();
     // These fill several blocks.
     let large = [0, 1, 2].map(|at| (number(at), Record::new(vec![7; 20_000]).unwrap()));
-    vec![
-        write_file(&records, false),
-        write_file(&records, true),
-        write_file(&records[..1], true),
-        write_file(&large, true),
-    ]
+    vec![V1_FILE.to_vec(), write_file(&records), write_file(&records[..1]), write_file(&large)]
 }
 
 pub fn manifest(input: &[u8]) -> Option<()> {

@@ -6,13 +6,13 @@ use flexlog_protocol::{Color, SeqNum, StoreId};
 
 use super::file::{BlockIndex, SsdFile, local_name};
 use super::folder::Folder;
-use super::format::{BLOCK_HEADER, Format};
+use super::format::Format;
 use super::manifest::{MANIFEST, Manifest};
 use super::rows::{Key, above, runs_in};
+use super::v1::BLOCK_HEADER;
 use crate::layout::{u32_at, uuid_at};
 
 /// The place and contents of a block.
-#[doc(hidden)]
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct BlockPlace {
@@ -31,7 +31,6 @@ pub struct BlockPlace {
 }
 
 /// The blocks of the listed local files in which a record is intact.
-#[doc(hidden)]
 #[must_use]
 pub fn locate(folder: &dyn Folder, color: Color, number: SeqNum) -> Vec<BlockPlace> {
     let Some(Manifest { store, files, .. }) = manifest(folder) else { return Vec::new() };

@@ -8,7 +8,7 @@
 //! With an [`Archive`], an [`Archiver`] moves the oldest files on to it, and their records are read from there.
 //!
 //! ```text
-//! query ── catalog ── read ──────────── file ── block, rows, postings (format 2); format, tags (format 1)
+//! query ── catalog ── read ──────────── file ── format, block, rows, postings; v1 (reads format 1)
 //!             │                          │
 //! tier ── reclaim, plan ── rewrite ── merge ── scan
 //!   └──────────────────────────┴── output ── writer ── sink
@@ -26,7 +26,6 @@ mod filter;
 mod folder;
 mod format;
 #[cfg(any(flexlog_fuzz, clippy))]
-#[doc(hidden)]
 pub mod fuzz;
 mod handles;
 mod locate;
@@ -38,12 +37,11 @@ mod rows;
 mod scan;
 mod sim;
 mod sink;
-mod tags;
 mod tier;
+mod v1;
 mod writer;
 
 pub use archive::Archive;
-#[doc(hidden)]
 pub use archive::with_archive_gate;
 pub(crate) use archive::{Remote, stub_id};
 pub(crate) use dead::Removal;
@@ -54,12 +52,8 @@ pub use file::{Fault, FileIndex, SsdFile};
 pub use folder::{DirFolder, Folder, Reading, Writing};
 pub use format::ColorRow;
 pub(crate) use format::file_id;
-#[doc(hidden)]
 pub use locate::{BlockPlace, locate};
 pub use manifest::{FileMeta, MANIFEST, Manifest};
 pub use sim::SimFolder;
-#[expect(deprecated, reason = "kept for programs that name it")]
-pub use tier::PlantedBug;
 pub use tier::{Archiver, Archiving, Moved, Reclaimed, SPARE, Tier, TierUsage};
 pub(crate) use tier::{Changes, NextStep, Scrubber};
-pub use writer::Writer;

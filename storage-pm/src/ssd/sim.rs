@@ -289,7 +289,6 @@ impl SimFolder {
     }
 
     /// The bytes that were read from its files.
-    #[doc(hidden)]
     #[must_use]
     pub fn read_bytes(&self) -> u64 {
         self.0.lock().read_bytes

@@ -34,7 +34,7 @@ use super::dead::Dead;
 use super::error::{Refusal, SsdError};
 use super::file::{Fault, SsdFile, local_name};
 use super::folder::Folder;
-use super::format::{Format, file_id};
+use super::format::file_id;
 use super::handles::{Handle, Handles};
 use super::manifest::{FileMeta, MANIFEST, Manifest, path};
 use super::rows::{ALL_KEYS, Row, Sums};
@@ -83,21 +83,6 @@ pub struct Reclaimed {
     pub bytes: u64,
     /// The number of files removed.
     pub files: u64,
-}
-
-/// The argument of [`Tier::plant`].
-#[doc(hidden)]
-#[deprecated(since = "0.1.1", note = "has no effect: plant bugs in the `Folder` or the `Archive`")]
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum PlantedBug {
-    /// The manifest lists a file whose data was never made durable.
-    ManifestBeforeData,
-    /// A file is marked as archived without having been read back.
-    ArchivedUnread,
-    /// The manifest needs a stub that was never made durable.
-    ManifestBeforeStub,
-    /// A file is removed before the manifest says that it is archived.
-    RemovedBeforeManifest,
 }
 
 /// The state of the one job that may change the tier.
@@ -197,7 +182,7 @@ impl Tier {
             caches: Caches::new(index_cache_bytes),
             catalog: RwLock::default(),
             dead: RwLock::default(),
-            settings: Mutex::new(Settings { format: Format::Plain, sizes, live_segments: Vec::new() }),
+            settings: Mutex::new(Settings { sizes, live_segments: Vec::new() }),
             usage: Mutex::default(),
             chunk_writer: Mutex::default(),
             maintenance: Mutex::default(),
@@ -243,20 +228,13 @@ impl Tier {
         Ok((Entry { file, handle, runs, encoded, dead, condition: Condition::Normal, tag_file: None }, rows))
     }
 
-    /// Writes new files in format 2 from now on. The store must first have a version that older programs refuse.
-    #[doc(hidden)]
-    pub fn enable_compression(&self) {
-        self.0.settings.lock().format = Format::Compressed;
-    }
-
     /// Scales files, runs and blocks to the area's segments.
     pub(crate) fn set_segment_bytes(&self, bytes: u64) {
         self.0.settings.lock().sizes = Sizes::of(bytes);
     }
 
     fn write_options(&self, is_paced: bool) -> WriteOptions {
-        let settings = self.0.settings.lock();
-        WriteOptions { format: settings.format, block_bytes: settings.sizes.block, is_paced }
+        WriteOptions { block_bytes: self.0.settings.lock().sizes.block, is_paced }
     }
 
     /// Whether there is a manifest.
@@ -302,11 +280,6 @@ impl Tier {
     pub fn is_empty(&self) -> bool {
         self.catalog().files.is_empty()
     }
-
-    #[doc(hidden)]
-    #[deprecated(since = "0.1.1", note = "has no effect: plant bugs in the `Folder` or the `Archive`")]
-    #[expect(deprecated, reason = "kept with its argument for programs that name them")]
-    pub fn plant(&self, _: Option<PlantedBug>) {}
 
     pub(super) fn catalog(&self) -> RwLockReadGuard<'_, Catalog> {
         self.0.catalog.read()

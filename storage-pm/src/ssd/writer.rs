@@ -9,31 +9,24 @@ use flexlog_protocol::record::stored_checksum;
 use flexlog_protocol::{Color, Lsn, SeqNum, StoreId};
 
 use super::block::{Block, BlockBuilder, MAX_RECORDS};
-use super::filter::Filter;
 use super::folder::Folder;
-use super::format::{
-    BLOCK_BYTES, BLOCK_HEADER, ColorRow, Footer, Format, MAX_ENCODED, PAGE_ROWS, RecordHeader, Region, file_name,
-    file_seed, header, put_block_row,
-};
+use super::format::{Footer, Format, MAX_ENCODED, PAGE_ROWS, RecordHeader, Region, file_name, file_seed, header};
 use super::manifest::FileMeta;
 use super::postings::{Posting, PostingsBuilder, tag_hash};
 use super::rows::{Key, Row, Sums, Tags, encode_table};
 use super::sink::Sink;
-use super::tags::TagsBuilder;
 
 /// How a file is written.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct WriteOptions {
-    pub(super) format: Format,
-    /// Bytes of encoded records in a block of format 2.
+    /// Bytes of encoded records in a block.
     pub(super) block_bytes: usize,
     pub(super) is_paced: bool,
 }
 
 /// The writer of one SSD file. If dropped before [`Writer::finish`], it leaves only a temporary file.
-pub struct Writer {
+pub(super) struct Writer {
     sink: Sink,
-    format: Format,
     store: StoreId,
     id: u64,
     seed: u32,
@@ -49,8 +42,7 @@ pub struct Writer {
     /// If set, the next record starts a run with this [`Row::has_duplicates`].
     next_run: Option<bool>,
     blocks: Vec<Row>,
-    /// The tag index of format 1, and that of format 2.
-    tags: TagsBuilder,
+    /// The tag index.
     postings: Vec<Posting>,
     /// Bytes of all encoded records, and the entries of the tag index.
     pub(super) encoded: u64,
@@ -69,32 +61,23 @@ pub(super) fn damaged((color, number): Key) -> io::Error {
 }
 
 impl Writer {
-    /// Begins file `id` of `store`, in format 1.
-    ///
-    /// # Errors
-    /// Those of the file system.
-    pub fn new(folder: Arc<dyn Folder>, id: u64, store: StoreId) -> io::Result<Self> {
-        Self::create(folder, id, store, WriteOptions { format: Format::Plain, block_bytes: 0, is_paced: false })
-    }
-
+    /// Begins file `id` of `store`.
     pub(super) fn create(folder: Arc<dyn Folder>, id: u64, store: StoreId, options: WriteOptions) -> io::Result<Self> {
-        let WriteOptions { format, block_bytes, is_paced } = options;
+        let WriteOptions { block_bytes, is_paced } = options;
         Ok(Self {
-            sink: Sink::create(folder, file_name(id), &header(format, store, id), is_paced)?,
-            format,
+            sink: Sink::create(folder, file_name(id), &header(Format::Compressed, store, id), is_paced)?,
             store,
             id,
             seed: file_seed(store, id),
             block: BlockBuilder::default(),
             block_sums: Sums::default(),
             block_len: 0,
-            block_capacity: if format == Format::Plain { BLOCK_BYTES - BLOCK_HEADER } else { block_bytes },
+            block_capacity: block_bytes,
             block_run: 0,
             block_posting: 0,
             runs: Vec::new(),
             next_run: None,
             blocks: Vec::new(),
-            tags: TagsBuilder::default(),
             postings: Vec::new(),
             encoded: 0,
             tag_entries: 0,
@@ -106,7 +89,7 @@ impl Writer {
     /// # Errors
     /// `InvalidInput`: the record is out of order. `InvalidData`: it is malformed or fails its checksum. The file is
     /// unchanged in both cases. Other errors are those of the file system.
-    pub fn add(&mut self, color: Color, number: SeqNum, crc: u32, encoded: &[u8]) -> io::Result<()> {
+    pub(super) fn add(&mut self, color: Color, number: SeqNum, crc: u32, encoded: &[u8]) -> io::Result<()> {
         let key = (color, number);
         self.check_order(key)?;
         if encoded.len() > MAX_ENCODED || stored_checksum(encoded) != crc {
@@ -114,16 +97,16 @@ impl Writer {
         }
         let (sums, tags) = Sums::of(encoded).ok_or_else(|| damaged(key))?;
         let header = RecordHeader { color, number, len: encoded.len() as u32, crc };
-        let len = if self.format == Format::Plain { header.stride() } else { encoded.len() };
+        let len = encoded.len();
         // A long run ends its last block, so that it is read, punched and copied without the next color's records.
         let is_long = |run: &Row| run.last.0 != color && run.sums.encoded >= self.block_capacity as u64 / 2;
-        let ends_run = self.format == Format::Compressed && self.runs.last().is_some_and(is_long);
+        let ends_run = self.runs.last().is_some_and(is_long);
         if ends_run || self.block_len + len > self.block_capacity || self.block.records.len() == MAX_RECORDS {
             self.end_block()?;
         }
         self.extend_run(key, key, &sums);
         if sums.tagged > 0 {
-            self.add_tags(key, tags);
+            self.add_tags(color, tags);
         }
         self.block.push(header, encoded);
         self.block_sums.add(&sums);
@@ -131,10 +114,10 @@ impl Writer {
         Ok(())
     }
 
-    /// Adds an intact block of one color as it is stored. Both files must have format 2. Without the hashes of its
-    /// `tags`, it is decompressed to find them.
+    /// Adds an intact block of one color as it is stored, from a file of format 2. Without the hashes of its `tags`,
+    /// it is decompressed to find them.
     pub(super) fn add_block(&mut self, row: &Row, stored: &Bytes, tags: &[u64]) -> io::Result<()> {
-        debug_assert!(self.format == Format::Compressed && row.has_one_color());
+        debug_assert!(row.has_one_color());
         self.check_order(row.first)?;
         self.end_block()?;
         self.extend_run(row.first, row.last, &row.sums).len += row.len;
@@ -143,7 +126,7 @@ impl Writer {
             let block = Block::parse_compressed(row, stored);
             for slot in &block.slots {
                 let parsed = block.intact(slot).and_then(|(_, encoded)| Sums::of(encoded));
-                self.add_tags(slot.keys.start, parsed.ok_or_else(|| damaged(slot.keys.start))?.1);
+                self.add_tags(row.first.0, parsed.ok_or_else(|| damaged(slot.keys.start))?.1);
             }
         }
         let offset = self.sink.offset();
@@ -151,11 +134,9 @@ impl Writer {
         self.list_block(Row { offset, ..*row })
     }
 
-    /// Starts a run at the next record. Format 1 has only one for each color.
+    /// Starts a run at the next record.
     pub(super) fn start_run(&mut self, has_duplicates: bool) {
-        if self.format == Format::Compressed {
-            self.next_run = Some(has_duplicates);
-        }
+        self.next_run = Some(has_duplicates);
     }
 
     fn check_order(&self, key @ (color, number): Key) -> io::Result<()> {
@@ -168,7 +149,7 @@ impl Writer {
     #[inline]
     fn extend_run(&mut self, first: Key, last: Key, sums: &Sums) -> &mut Row {
         if self.next_run.is_some() || self.runs.last().is_none_or(|run| run.last.0 != first.0) {
-            self.end_run();
+            self.block.retry_compression();
             let has_duplicates = self.next_run.take().unwrap_or(false);
             self.runs.push(Row { has_duplicates, ..Row::new(first, last, Sums::default()) });
         }
@@ -180,32 +161,15 @@ impl Writer {
         run
     }
 
-    fn end_run(&mut self) {
-        if let Some(run) = self.runs.last() {
-            self.tags.end_color(run.last.0);
-            self.block.retry_compression();
-        }
-    }
-
-    fn add_tags(&mut self, (color, number): Key, tags: Tags<'_>) {
-        for tag in tags {
-            if self.format == Format::Plain {
-                self.tags.add(tag, number);
-                self.tag_entries += 1;
-            } else {
-                self.postings.push((tag_hash(color, tag), self.blocks.len() as u64));
-            }
-        }
+    fn add_tags(&mut self, color: Color, tags: Tags<'_>) {
+        self.postings.extend(tags.map(|tag| (tag_hash(color, tag), self.blocks.len() as u64)));
     }
 
     fn end_block(&mut self) -> io::Result<()> {
         let Some((first, last)) = self.block.records.first().zip(self.block.records.last()) else { return Ok(()) };
         let mut row = Row::new(first.key(), last.key(), std::mem::take(&mut self.block_sums));
         row.offset = self.sink.offset();
-        match self.format {
-            Format::Plain => self.block.put_plain(self.seed, row.offset, &mut self.sink.buffer),
-            Format::Compressed => row.crc = self.block.put_compressed(&mut self.sink.buffer),
-        }
+        row.crc = self.block.put(&mut self.sink.buffer);
         row.len = self.sink.offset() - row.offset;
         // The runs share the block in proportion to their bytes.
         let mut records = &self.block.records[..];
@@ -238,28 +202,8 @@ impl Writer {
         self.sink.spill().map(|()| region)
     }
 
-    /// Writes the regions of format 1, and returns them in the footer's order.
-    fn plain_regions(&mut self, sources: &[u8]) -> io::Result<[Region; 5]> {
-        let (mut colors, mut blocks, mut filter) = Default::default();
-        for row in ColorRow::table(&self.runs) {
-            row.put(&mut colors);
-        }
-        for row in &self.blocks {
-            put_block_row(row, &mut blocks);
-        }
-        Filter::of(self.runs.iter().map(|run| run.first.0)).put(&mut filter);
-        let tags = std::mem::take(&mut self.tags.bytes);
-        Ok([
-            self.region(&colors)?,
-            self.region(&blocks)?,
-            self.region(&filter)?,
-            self.region(&tags)?,
-            self.region(sources)?,
-        ])
-    }
-
-    /// Writes the regions of format 2, and returns them in the footer's order.
-    fn compressed_regions(&mut self, sources: &[u8]) -> io::Result<[Region; 5]> {
+    /// Writes the regions, and returns them in the footer's order.
+    fn regions(&mut self, sources: &[u8]) -> io::Result<[Region; 5]> {
         let mut pages = Vec::new();
         let mut directory = Vec::new();
         for rows in self.blocks.chunks(PAGE_ROWS) {
@@ -290,17 +234,14 @@ impl Writer {
     ///
     /// # Errors
     /// Those of the file system; there is no file then.
-    pub fn finish(mut self, upto: Lsn, sources: Vec<u32>) -> io::Result<FileMeta> {
+    pub(super) fn finish(mut self, upto: Lsn, sources: Vec<u32>) -> io::Result<FileMeta> {
         self.end_block()?;
-        self.end_run();
         let blocks_end = self.sink.offset();
         let source_bytes: Vec<u8> = sources.iter().flat_map(|source| source.to_le_bytes()).collect();
-        let [colors, blocks, lookup, tags, region] = match self.format {
-            Format::Plain => self.plain_regions(&source_bytes)?,
-            Format::Compressed => self.compressed_regions(&source_bytes)?,
-        };
-        let Self { format, id, store, mut sink, runs, .. } = self;
+        let [colors, blocks, lookup, tags, region] = self.regions(&source_bytes)?;
+        let Self { id, store, mut sink, runs, .. } = self;
         let records = Sums::total(&runs).records;
+        let format = Format::Compressed;
         let footer =
             Footer { format, id, store, records, blocks_end, upto, colors, blocks, lookup, tags, sources: region };
         sink.buffer.extend_from_slice(&footer.encode());

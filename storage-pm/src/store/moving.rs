@@ -13,7 +13,6 @@ use crate::index::TAGS_PER_STEP;
 use crate::offload::{Batch, MAX_SEGMENTS_PER_MOVE, MovingRecord, Offload, Outcome, SMALL_MOVE_RATIO, Source};
 use crate::segments::{Span, Spans};
 use crate::ssd::Archiver;
-use crate::superblock::{WITH_COMPRESSION, WITH_JOURNAL, WITH_REMOVED_RECORDS};
 
 /// The pause between two steps in which the index forgets tags, in microseconds.
 const FORGET_PAUSE_MICROS: u64 = 1000;
@@ -35,42 +34,12 @@ impl<D: Device> ReplicaStore<D> {
         self.offload.as_ref()?.tier.archiver()
     }
 
-    /// Compresses SSD files from now on, also after later openings, and rewrites the local ones in the background. This
-    /// raises the store's version, so older programs refuse it.
-    ///
-    /// # Errors
-    /// `Failed`, which is final.
-    pub fn enable_compression(&mut self) -> Result<(), StoreError> {
-        self.log.require_version(WITH_COMPRESSION)?;
-        if let Some(offload) = &mut self.offload {
-            offload.enable_compression();
-        }
-        Ok(())
-    }
-
-    /// Raises the store's version, so that programs refuse it that would hide the records of released tags.
-    ///
-    /// # Errors
-    /// `Failed`, which is final.
-    #[doc(hidden)]
-    pub fn allow_released_tags(&mut self) -> Result<(), StoreError> {
-        self.log.require_version(WITH_JOURNAL)
-    }
-
-    /// Whether [`ReplicaStore::enable_compression`] was ever called.
-    #[must_use]
-    pub fn is_compressing(&self) -> bool {
-        self.log.version() >= WITH_COMPRESSION
-    }
-
     /// Moves records to SSD files once the area holds more than `bytes`, even below the high mark.
-    #[doc(hidden)]
     pub fn move_above(&mut self, bytes: u64) {
         self.move_above = bytes;
     }
 
     /// Sets disk space aside for moving the last records of a segment, in case another program fills the disk.
-    #[doc(hidden)]
     pub fn keep_spare_space(&self) {
         if let Some(offload) = &self.offload {
             offload.tier.keep_spare_for_move(self.log.segment_bytes() / SMALL_MOVE_RATIO);
@@ -194,7 +163,7 @@ impl<D: Device> ReplicaStore<D> {
         let mut records = Vec::new();
         let mut source_spans = Vec::new();
         let mut sources = Vec::new();
-        let omits_removed = self.log.version() >= WITH_REMOVED_RECORDS;
+        let omits_removed = self.has_compacted_color;
         for slot in slots {
             let mut in_segment = self.records_in(slot);
             let spans = std::mem::take(&mut self.log.segments.get_mut(slot).stored);

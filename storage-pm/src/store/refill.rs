@@ -13,7 +13,6 @@ use tracing::warn;
 use super::ReplicaStore;
 use crate::offload::Outcome;
 use crate::ssd::{NextStep, SsdError, Tier};
-use crate::superblock::{WITH_ATTRIBUTES, WITH_EXTENSIONS};
 
 /// Records of the area that are at most this many numbers apart count as one range, since each range costs a request.
 const MAX_GAP: u64 = 1024;
@@ -98,7 +97,7 @@ impl<D: Device> RefillStore for ReplicaStore<D> {
         };
         // A record leaves the index only after the catalog has its file.
         let wanted = self.outside_area(ranges.iter().filter_map(in_files));
-        offload.tier.chunks(&wanted, self.log.version().min(WITH_EXTENSIONS))
+        offload.tier.chunks(&wanted)
     }
 
     fn missing(&self, ranges: &[CopyRange]) -> Vec<CopyRange> {
@@ -118,13 +117,9 @@ impl<D: Device> RefillStore for ReplicaStore<D> {
         if self.refill.jobs.len() >= REFILL_WINDOW || self.refill.has_given_up.load(Ordering::Relaxed) {
             return Ok(false);
         }
-        match Tier::store_version_of(&chunk) {
-            ..WITH_ATTRIBUTES => {}
-            version @ WITH_ATTRIBUTES..=WITH_EXTENSIONS => self.log.require_version(version)?,
-            version => {
-                warn!(version, "a refill needs an unknown store version: the remaining records are copied by number");
-                return Ok(false);
-            }
+        if Tier::is_newer_chunk(&chunk) {
+            warn!("a refill has records in a newer format: the remaining records are copied by number");
+            return Ok(false);
         }
         self.refill.jobs.push_back(Job::Write(chunk));
         Ok(true)

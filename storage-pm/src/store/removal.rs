@@ -5,7 +5,7 @@
 
 use flexlog_planted::planted_bug;
 use flexlog_protocol::holes::NumberSet;
-use flexlog_protocol::media::{Device, StoreError};
+use flexlog_protocol::media::Device;
 use flexlog_protocol::{Assign, Body, Color, SeqNum, limit, mark};
 
 use super::ReplicaStore;
@@ -13,21 +13,11 @@ use crate::index::Loc;
 use crate::layout::Kind;
 use crate::offload::MovingRecord;
 use crate::ssd::Removal;
-use crate::superblock::WITH_REMOVAL;
 
 /// The most records of the area that one step visits for [`Removal::Numbers`], while the engine waits.
 const RECORDS_PER_STEP: usize = 4096;
 
 impl<D: Device> ReplicaStore<D> {
-    /// Raises the store's version, so that programs refuse it that cannot follow a removal of records.
-    ///
-    /// # Errors
-    /// `Failed`, which is final.
-    #[doc(hidden)]
-    pub fn allow_removal(&mut self) -> Result<(), StoreError> {
-        self.log.require_version(WITH_REMOVAL)
-    }
-
     pub(super) fn has_durable_removal(&self) -> bool {
         self.pending_removals.front().is_some_and(|(address, _)| *address <= self.log.durable())
     }

@@ -5,6 +5,7 @@
 #![allow(dead_code)]
 
 mod expected;
+pub mod v1;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -300,10 +301,7 @@ impl World {
     fn over(seed: u64, options: Options, folder: Option<SimFolder>) -> Self {
         // Give the medium spare capacity, so that the store must enforce the limit itself.
         let media = SimMedia::new(options.limit_bytes + (1 << 20));
-        let (mut store, recovered) = Self::open(&media, folder.as_ref(), options).unwrap();
-        if folder.is_some() && SplitMix(seed).draw().is_multiple_of(2) {
-            store.enable_compression().unwrap();
-        }
+        let (store, recovered) = Self::open(&media, folder.as_ref(), options).unwrap();
         assert_eq!(Expected::default().differs(&recovered), None);
         Self {
             media,
@@ -695,6 +693,13 @@ impl World {
         }
         let folder = self.folder.as_ref().map(SimFolder::copy);
         self.reopen(self.media.copy(), folder, fences)
+    }
+
+    /// Restarts with all SSD files in format 1.
+    pub fn downgrade(&mut self, fences: Fences) -> Result<(), String> {
+        let folder = self.folder.as_ref().unwrap().copy();
+        v1::downgrade(&folder, STORE);
+        self.reopen(self.media.copy(), Some(folder), fences)
     }
 
     fn reopen(&mut self, media: SimMedia, folder: Option<SimFolder>, fences: Fences) -> Result<(), String> {

@@ -258,10 +258,8 @@ fn every_flipped_bit_and_truncation_of_the_files() {
 }
 
 #[test]
-fn attributes_raise_the_version_and_are_covered_by_the_checksum() {
+fn attributes_are_covered_by_the_checksum() {
     let Small { media, folder, .. } = small();
-    let version = || verify_store(&media, &folder).identity.unwrap().version;
-    assert_eq!(version(), 5);
     let color = Color(9);
     let number = crate::small::n(0);
     let trace = TraceContext::new([0xab; 16], [0xcd; 8], 1).unwrap();
@@ -274,7 +272,7 @@ fn attributes_raise_the_version_and_are_covered_by_the_checksum() {
         let fence = store.fence().unwrap();
         store.wait(fence).unwrap();
     }
-    assert_eq!((version(), verify_store(&media, &folder).faults().count()), (7, 0));
+    assert_eq!(verify_store(&media, &folder).faults().count(), 0);
     assert_eq!(crate::common::read_all(&store, color.0)[0].1.attributes(), record.attributes());
 
     let area = media.bytes();

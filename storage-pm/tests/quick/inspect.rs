@@ -14,7 +14,7 @@ fn a_sound_store_is_reported_completely_and_without_faults() {
     let report = verify_store(&media, &folder);
     assert_eq!(report.findings, vec![], "{report:#?}");
     let identity = report.identity.unwrap();
-    assert_eq!((identity.version, identity.opened, identity.tiered, identity.intent), (5, 1, true, false));
+    assert_eq!((identity.version, identity.opened, identity.tiered, identity.intent), (13, 1, true, false));
     assert!(report.superblocks.iter().all(|copy| copy.good));
     assert_eq!(report.superblocks.iter().filter(|copy| copy.counts).count(), 1);
     assert_eq!((report.log.last, report.log.clean), (written.entries.last().unwrap().lsn, true));
@@ -120,28 +120,23 @@ fn golden(name: &str) -> Vec<u8> {
     std::fs::read(format!("{}/tests/golden/{name}", env!("CARGO_MANIFEST_DIR"))).unwrap()
 }
 
-/// Reads the files that version 5 wrote, and checks that the same bytes are written today. `WRITE_GOLDEN=1` regenerates
-/// them, but a change without a new version breaks every existing store.
+/// The entries of version 5 are still written as they were. A change without a new version breaks every existing store.
 #[test]
-fn golden_files_of_version_5_are_read_and_written() {
-    let Small { media, folder, written } = small();
-    let made = [
-        ("v5.area", media.bytes()),
-        ("v5.area.ssd", folder.contents(FILE).unwrap()),
-        ("v5.area.manifest", folder.contents("manifest").unwrap()),
-    ];
-    for (name, bytes) in made {
-        if std::env::var_os("WRITE_GOLDEN").is_some() {
-            std::fs::write(format!("{}/tests/golden/{name}", env!("CARGO_MANIFEST_DIR")), &bytes).unwrap();
-        }
-        assert!(bytes == golden(name), "{name} is not written as version 5 was");
-    }
+fn entries_are_written_as_in_the_golden_area() {
+    let superblocks = 8192;
+    assert!(small().media.bytes()[superblocks..] == golden("v5.area")[superblocks..]);
+}
+
+#[test]
+fn a_store_of_version_5_opens_whole_and_is_raised() {
+    let Small { written, .. } = small();
     let media = media_of(&golden("v5.area"));
     let folder = SimFolder::new();
     folder.put(FILE, &golden("v5.area.ssd"));
     folder.put("manifest", &golden("v5.area.manifest"));
     assert_eq!(verify_store(&media, &folder).findings, vec![]);
     let (store, recovered) = open(&media, &folder).unwrap();
+    assert_eq!([8, 4096 + 8].map(|at| media.bytes()[at]), [13; 2], "the versions of both superblocks");
     let (upto, state) = recovered.checkpoint.unwrap();
     assert_eq!(&state[..], b"the second state");
     assert_eq!(recovered.entries, written.entries[upto.0 as usize..]);

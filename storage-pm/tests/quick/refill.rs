@@ -10,7 +10,7 @@ use flexlog_storage_pm::device::{SimDevice, SimMedia};
 use flexlog_storage_pm::ssd::{Folder, MANIFEST, SimFolder};
 use flexlog_storage_pm::{Options, ReplicaStore};
 
-use crate::common::{open_tiered, options, read_all, read_all_tagged};
+use crate::common::{STORE, open_tiered, options, read_all, read_all_tagged, v1};
 use crate::small::{n, verify_store};
 
 const SEGMENT: u64 = 16 << 10;
@@ -31,12 +31,8 @@ impl Node {
         Self { media, folder, store, now: Time(0) }
     }
 
-    fn new(compresses: bool) -> Self {
-        let mut node = Self::open(SimMedia::new(1 << 20), SimFolder::new());
-        if compresses {
-            node.store.enable_compression().unwrap();
-        }
-        node
+    fn new() -> Self {
+        Self::open(SimMedia::new(1 << 20), SimFolder::new())
     }
 
     fn crash(self, seed: u64) -> Self {
@@ -136,18 +132,21 @@ fn ranges_of(records: &Records) -> Vec<CopyRange> {
 }
 
 fn donor(compresses: bool, steps: u32, colors: u32) -> (Node, Records, Vec<CopyRange>) {
-    let mut donor = Node::new(compresses);
+    let mut donor = Node::new();
     let records = donor.fill(0..steps, colors);
+    if !compresses {
+        v1::downgrade(&donor.folder, STORE);
+        donor = Node::open(donor.media.copy(), donor.folder.copy());
+    }
     let wanted = ranges_of(&records);
     (donor, records, wanted)
 }
 
 #[test]
 fn the_donor_reads_its_files_about_once_at_any_size() {
-    for (scale, from, to) in [(1, true, true), (10, true, true), (1, false, true), (10, false, false), (1, true, false)]
-    {
-        let (donor, records, wanted) = donor(from, 1600 * scale, 200 * scale);
-        let mut learner = Node::new(to);
+    for (scale, compresses) in [(1, true), (10, true), (1, false), (10, false)] {
+        let (donor, records, wanted) = donor(compresses, 1600 * scale, 200 * scale);
+        let mut learner = Node::new();
         let before = donor.folder.read_bytes();
         learner.pass(&donor, &wanted);
         let (read, usage) = (donor.folder.read_bytes() - before, donor.store.usage());
@@ -155,7 +154,6 @@ fn the_donor_reads_its_files_about_once_at_any_size() {
         let missing = learner.check(&records);
         assert!(missing <= usage.records + 8, "{missing} are left, and the area has {}", usage.records);
         assert_eq!(learner.store.usage().ssd_records + missing, records.len() as u64);
-        assert_eq!(learner.store.is_compressing(), to);
         let tag = Tag::new("tag").unwrap();
         let tagged: Vec<_> = read_all(&learner.store, 0).into_iter().filter(|(_, it)| it.has_tag(&tag)).collect();
         assert_eq!(read_all_tagged(&learner.store, 0, &tag).unwrap(), tagged);
@@ -163,7 +161,7 @@ fn the_donor_reads_its_files_about_once_at_any_size() {
         assert!(report.is_sound(), "{report:?}");
 
         // A member that missed little gets only that.
-        let mut learner = Node::new(to);
+        let mut learner = Node::new();
         assert!(learner.pass(&donor, &[(Color(0), n(1000), n(1020))]) < 2000);
         assert_eq!(learner.store.usage().ssd_records, 10);
     }
@@ -172,11 +170,11 @@ fn the_donor_reads_its_files_about_once_at_any_size() {
 #[test]
 fn an_interrupted_refill_continues_and_stores_nothing_twice() {
     let (donor, records, wanted) = donor(true, 1600, 20);
-    let mut whole = Node::new(true);
+    let mut whole = Node::new();
     let all = whole.pass(&donor, &wanted);
     let mut least = all;
     for nth in 1..30 {
-        let mut learner = Node::new(true);
+        let mut learner = Node::new();
         learner.folder.fail_sync(nth);
         learner.pass(&donor, &wanted);
         let mut learner = learner.crash(nth);
@@ -195,7 +193,7 @@ fn an_interrupted_refill_continues_and_stores_nothing_twice() {
 fn progress_that_is_damaged_or_ahead_of_the_manifest_is_dropped() {
     let (donor, _, wanted) = donor(true, 800, 20);
     for is_damaged in [true, false] {
-        let mut learner = Node::new(true);
+        let mut learner = Node::new();
         let older = learner.folder.contents(MANIFEST).unwrap();
         learner.pass(&donor, &wanted);
         assert_ne!(learner.store.missing(&wanted), wanted);
@@ -211,7 +209,7 @@ fn progress_that_is_damaged_or_ahead_of_the_manifest_is_dropped() {
 #[test]
 fn the_donor_may_move_and_merge_files_meanwhile() {
     let (mut donor, records, wanted) = donor(true, 800, 20);
-    let mut learner = Node::new(true);
+    let mut learner = Node::new();
     let mut chunks = learner.begin(&donor, &wanted);
     learner.receive(chunks.by_ref().take(3));
     let before = donor.files();
@@ -227,7 +225,7 @@ fn the_donor_may_move_and_merge_files_meanwhile() {
 fn damage_lost_chunks_and_a_full_disk_leave_their_ranges_missing() {
     for compresses in [true, false] {
         let (donor, records, wanted) = donor(compresses, 1600, 20);
-        let mut learner = Node::new(compresses);
+        let mut learner = Node::new();
         let mut chunks: Vec<Bytes> = learner.begin(&donor, &wanted).collect();
         chunks.remove(1);
         chunks[3] = chunks[3].slice(..100);
@@ -238,7 +236,7 @@ fn damage_lost_chunks_and_a_full_disk_leave_their_ranges_missing() {
         let in_area = learner.check(&records);
         assert!(in_area < after_losses);
 
-        let mut learner = Node::new(compresses);
+        let mut learner = Node::new();
         learner.folder.set_limit(donor.folder.used() / 4 * 3);
         learner.pass(&donor, &wanted);
         assert!(learner.check(&records) > in_area);
@@ -247,7 +245,7 @@ fn damage_lost_chunks_and_a_full_disk_leave_their_ranges_missing() {
         assert_eq!(learner.check(&records), in_area);
 
         assert!(donor.folder.damage(&donor.files()[0], 1000, b"damage"));
-        let mut learner = Node::new(compresses);
+        let mut learner = Node::new();
         learner.pass(&donor, &wanted);
         assert!((1..150).contains(&(learner.check(&records) - in_area)));
     }

@@ -11,8 +11,8 @@ use flexlog_storage_pm::ssd::{DirFolder, Folder, Refusal, SimFolder, SsdError, T
 use proptest::prelude::*;
 use uuid::Uuid;
 
-/// Builds a tier whose colors are spread over several files, with some records in two of them. The later
-/// files may be compressed.
+/// Builds a tier whose colors are spread over several files, with some records in two of them. The earlier
+/// files may have format 1.
 fn build(seed: u64, files: usize, big: bool) -> (SimFolder, Tier, Model, Vec<Model>) {
     let mut draw = SplitMix(seed);
     let mut model = Model::new();
@@ -39,13 +39,13 @@ fn build(seed: u64, files: usize, big: bool) -> (SimFolder, Tier, Model, Vec<Mod
         }
     }
     let folder = SimFolder::new();
-    let tier = open(&folder).unwrap();
+    let mut tier = open(&folder).unwrap();
     for (at, part) in parts.iter().enumerate() {
-        if draw.draw().is_multiple_of(2) {
-            tier.enable_compression();
-        }
         let meta = add(&tier, part, at as u64 + 1).unwrap();
         assert_eq!((meta.records, meta.upto), (part.len() as u64, Lsn(at as u64 + 1)));
+        if draw.draw().is_multiple_of(at as u64 + 2) {
+            tier = downgraded(&folder);
+        }
     }
     (folder, tier, model, parts)
 }

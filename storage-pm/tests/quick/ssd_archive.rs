@@ -483,7 +483,6 @@ fn a_store_opens_scrubs_and_repairs_without_contacting_its_archive_and_is_refuse
     assert!(archiver.is_stopped());
 
     let before = media.bytes();
-    assert!(before[8] >= 7, "the first release refuses it by its superblock");
     let error = open_store(&media, &folder, None).unwrap_err();
     assert!(error.to_string().contains("--archive") && media.bytes() == before, "{error}");
 

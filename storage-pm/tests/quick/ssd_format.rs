@@ -5,7 +5,7 @@ use std::sync::Arc;
 use crate::ssd_common::*;
 use flexlog_protocol::media::Query;
 use flexlog_protocol::{Color, Lsn, Record, SeqNum, Tag};
-use flexlog_storage_pm::ssd::{FileMeta, Folder, Manifest, Refusal, SimFolder, SsdError, SsdFile, Tier, Writer};
+use flexlog_storage_pm::ssd::{FileMeta, Manifest, Refusal, SimFolder, SsdError, SsdFile, Tier};
 
 const FILE: &str = "0000000001.ssd";
 
@@ -22,29 +22,25 @@ fn small() -> Model {
     model
 }
 
-fn write_small(folder: &SimFolder) -> Tier {
-    let tier = open(folder).unwrap();
-    add(&tier, &small(), 5).unwrap();
-    tier
+fn write_plain(folder: &SimFolder) -> Tier {
+    write_compressed(folder);
+    downgraded(folder)
 }
 
 fn golden(name: &str) -> Vec<u8> {
     std::fs::read(format!("{}/tests/golden/{name}", env!("CARGO_MANIFEST_DIR"))).unwrap()
 }
 
-/// Reads the files that version 1 wrote, and checks that the same bytes are written today. `WRITE_GOLDEN=1` regenerates
-/// them, but a change without a new version breaks every existing store.
 #[test]
-fn golden_files_of_version_1_are_read_and_written() {
+fn the_writer_of_the_tests_reproduces_the_golden_files_of_version_1() {
     let folder = SimFolder::new();
-    write_small(&folder);
-    for (name, golden_name) in [(FILE, "v1.ssd"), ("manifest", "v1.manifest")] {
-        let bytes = folder.contents(name).unwrap();
-        if std::env::var_os("WRITE_GOLDEN").is_some() {
-            std::fs::write(format!("{}/tests/golden/{golden_name}", env!("CARGO_MANIFEST_DIR")), &bytes).unwrap();
-        }
-        assert!(bytes == golden(golden_name), "{name} is not written as version 1 was");
-    }
+    write_plain(&folder);
+    assert!(folder.contents(FILE).unwrap() == golden("v1.ssd"));
+    assert!(folder.contents("manifest").unwrap() == golden("v1.manifest"));
+}
+
+#[test]
+fn golden_files_of_version_1_are_read() {
     let folder = SimFolder::new();
     folder.put(FILE, &golden("v1.ssd"));
     folder.put("manifest", &golden("v1.manifest"));
@@ -84,7 +80,6 @@ fn the_golden_file_of_version_2_is_read() {
 
 fn write_compressed(folder: &SimFolder) -> Tier {
     let tier = open(folder).unwrap();
-    tier.enable_compression();
     add(&tier, &small(), 5).unwrap();
     tier
 }
@@ -141,7 +136,7 @@ fn refused_or_right(folder: &SimFolder, model: &Model, what: &str) -> bool {
 
 #[test]
 fn every_flipped_bit_of_a_file_is_detected_and_no_wrong_record_is_read() {
-    flip_every_bit(write_small);
+    flip_every_bit(write_plain);
 }
 
 #[test]
@@ -169,10 +164,10 @@ fn flip_every_bit(write: fn(&SimFolder) -> Tier) {
 }
 
 #[test]
-fn one_damaged_record_costs_that_record_only() {
+fn in_version_1_a_damaged_record_costs_that_record_only() {
     let folder = SimFolder::new();
     let model = small();
-    write_small(&folder);
+    write_plain(&folder);
     let bytes = folder.contents(FILE).unwrap();
     let at = bytes.windows(5).position(|window| window == b"third").unwrap();
     let tier = open(&folder).unwrap();
@@ -202,7 +197,7 @@ fn one_damaged_record_costs_that_record_only() {
 #[test]
 fn every_truncation_of_a_file_is_refused() {
     let folder = SimFolder::new();
-    write_small(&folder);
+    write_plain(&folder);
     let bytes = folder.contents(FILE).unwrap();
     let manifest = Manifest::decode(&folder.contents("manifest").unwrap(), STORE, "m").unwrap();
     for len in 0..bytes.len() {
@@ -216,11 +211,12 @@ fn every_truncation_of_a_file_is_refused() {
 }
 
 #[test]
-fn zeroed_and_misplaced_pages_are_detected() {
+fn zeroed_and_misplaced_pages_of_version_1_are_detected() {
     let folder = SimFolder::new();
     let tier = open(&folder).unwrap();
     let model: Model = (0..300).map(|at| ((Color(1), n(at)), record(vec![at as u8; 300], &[]))).collect();
     add(&tier, &model, 1).unwrap();
+    downgraded(&folder);
     let bytes = folder.contents(FILE).unwrap();
     for page in 0..bytes.len() / 4096 {
         for from in [None, Some(0), Some(page + 1), Some(page + 4)] {
@@ -257,6 +253,7 @@ fn a_payload_that_looks_like_a_record_is_not_read_as_one() {
     let mut model = run(1, 0, 1);
     model.insert((Color(1), n(2)), record(fake.repeat(20), &[]));
     add(&tier, &model, 1).unwrap();
+    let tier = downgraded(&folder);
     // Its own header is lost, so its payload is searched for the next record.
     assert!(folder.damage(FILE, 64 + 16 + 32, &[0xee; 8]));
     assert!(
@@ -269,7 +266,7 @@ fn a_payload_that_looks_like_a_record_is_not_read_as_one() {
 #[test]
 fn every_flipped_bit_and_truncation_of_a_manifest_is_refused() {
     let folder = SimFolder::new();
-    write_small(&folder);
+    write_plain(&folder);
     let bytes = folder.contents("manifest").unwrap();
     let manifest = Manifest::decode(&bytes, STORE, "m").unwrap();
     assert_eq!(manifest.encode(), bytes);
@@ -290,16 +287,10 @@ fn every_flipped_bit_and_truncation_of_a_manifest_is_refused() {
 }
 
 #[test]
-fn a_file_is_the_same_however_it_is_written() {
-    let (a, b) = (SimFolder::new(), SimFolder::new());
-    write_small(&a);
-    let mut writer = Writer::new(Arc::new(b.clone()) as Arc<dyn Folder>, 1, STORE).unwrap();
-    for ((color, number), record) in &small() {
-        writer.add(*color, *number, record.crc(), &encoded(record)).unwrap();
-    }
-    let meta = writer.finish(Lsn(5), vec![5, 6]).unwrap();
-    assert_eq!(a.contents(FILE), b.contents(FILE));
-    let file = Arc::new(SsdFile::open(&b, STORE, meta).unwrap());
+fn a_file_is_read_without_its_tier() {
+    let folder = SimFolder::new();
+    let meta = write_compressed(&folder).files().remove(0);
+    let file = Arc::new(SsdFile::open(&folder, STORE, meta).unwrap());
     let index = file.index().unwrap();
     assert_eq!(
         index.colors().iter().map(|row| (row.color.0, row.records)).collect::<Vec<_>>(),

@@ -196,7 +196,6 @@ fn tag(name: u8) -> Tag {
 fn a_scan_of_both_tiers_returns_blocks_of_many_records() {
     for appends in [20, 200] {
         let mut log = Log::new(Arc::new(SimFolder::new()), 8192, 1);
-        log.store.enable_compression().unwrap();
         for _ in 0..appends {
             let records = (0..20).map(|_| log.record(50, 1, &[])).collect();
             log.append(COLOR, vec![records]);
@@ -213,9 +212,6 @@ fn summaries_agree_with_a_model() {
     for seed in 0..6 {
         let mut log = Log::new(Arc::new(SimFolder::new()), 8192, seed);
         for step in 0..300 {
-            if step == seed % 2 * 120 {
-                log.store.enable_compression().unwrap();
-            }
             let mut appends = vec![Vec::new(); 3];
             for nth in 0..3 + log.below(9) as usize {
                 let tags = [log.below(40) as u8, 40 + log.below(2) as u8];
@@ -255,10 +251,27 @@ fn summaries_agree_with_a_model() {
 }
 
 #[test]
+fn summaries_of_files_of_format_1_agree_with_the_model() {
+    let folder = SimFolder::new();
+    let mut log = Log::new(Arc::new(folder.clone()), 8192, 1);
+    for time in 0..1000 {
+        let record = log.record(300, time, &[time as u8 % 3]);
+        log.append(COLOR, vec![vec![record]]);
+    }
+    crate::common::v1::downgrade(&folder, STORE);
+    log.store = (log.open)();
+    assert!(log.store.usage().ssd_records > 500);
+    for numbers in [n(0)..n(1000), n(123)..n(456)] {
+        log.check_scan(numbers.clone(), 90, usize::MAX);
+        log.check_totals(numbers.clone(), 0);
+        log.check_seek(numbers, 400);
+    }
+}
+
+#[test]
 fn a_damaged_block_is_left_to_the_caller_only_if_its_records_are_needed() {
     let folder = SimFolder::new();
     let mut log = Log::new(Arc::new(folder.clone()), 8192, 1);
-    log.store.enable_compression().unwrap();
     for time in 0..1000 {
         let record = log.record(300, time, &[]);
         log.append(COLOR, vec![vec![record]]);
@@ -287,7 +300,6 @@ fn summaries_read_as_little_at_ten_times_the_size() {
     for count in [3_000, 30_000] {
         let dir = tempfile::tempdir().unwrap();
         let mut log = Log::new(Arc::new(DirFolder::new(dir.path())), 128 << 10, 1);
-        log.store.enable_compression().unwrap();
         while log.tail < count {
             let tags = [u8::from(log.tail == count / 5)];
             let records = (0..10).map(|nth| log.record(1000, log.tail + 10 - nth, &tags)).collect();

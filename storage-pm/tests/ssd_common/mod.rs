@@ -51,6 +51,12 @@ pub fn open(folder: &SimFolder) -> Result<Tier, SsdError> {
     Tier::open(Arc::new(folder.clone()) as Arc<dyn Folder>, STORE, CACHE)
 }
 
+/// Opens the tier with all its files in format 1.
+pub fn downgraded(folder: &SimFolder) -> Tier {
+    crate::common::v1::downgrade(folder, STORE);
+    open(folder).unwrap()
+}
+
 pub fn add(tier: &Tier, records: &Model, upto: u64) -> Result<FileMeta, SsdError> {
     tier.add(&mut moved(records), Lsn(upto), vec![upto as u32, upto as u32 + 1])
 }

@@ -8,10 +8,9 @@ use flexlog_protocol::Color;
 use super::SsdFile;
 use crate::ssd::error::{Refusal, SsdError};
 use crate::ssd::filter::Filter;
-use crate::ssd::format::{
-    BLOCK_HEADER, BLOCK_ROW, COLOR_ROW, ColorRow, Format, HEADER, MAX_BLOCK, PAGE_ROWS, Region, decode_block_row,
-};
+use crate::ssd::format::{ColorRow, Format, HEADER, MAX_BLOCK, PAGE_ROWS, Region};
 use crate::ssd::rows::{ALL_KEYS, Key, Row, Sums, decode_table, is_table};
+use crate::ssd::v1;
 
 const BAD_INDEX: &str = "its block index's checksum does not match";
 const CONTRADICTION: &str = "its indexes contradict themselves";
@@ -41,7 +40,7 @@ impl FileIndex {
     #[must_use]
     pub fn bytes(&self) -> u64 {
         let rows = self.runs.capacity() + self.blocks.capacity();
-        (size_of::<Self>() + self.colors.capacity() * COLOR_ROW + rows * size_of::<Row>()) as u64
+        (size_of::<Self>() + self.colors.capacity() * size_of::<ColorRow>() + rows * size_of::<Row>()) as u64
     }
 }
 
@@ -81,9 +80,7 @@ impl BlockIndex {
         let load = || {
             let bytes = file.region(region, BAD_INDEX)?;
             let (rows, min_len) = match file.format() {
-                Format::Plain => {
-                    (Some(bytes.as_chunks::<BLOCK_ROW>().0.iter().map(decode_block_row).collect()), BLOCK_HEADER)
-                }
+                Format::Plain => (Some(v1::decode_blocks(&bytes)), v1::BLOCK_HEADER),
                 Format::Compressed => (decode_table(&bytes), 1),
             };
             let fits = |row: &Row| {
@@ -158,9 +155,7 @@ impl SsdFile {
     pub(crate) fn runs(&self) -> Result<Vec<Row>, Refusal> {
         let bytes = self.region(self.footer.colors, "its color table's checksum does not match")?;
         let runs = match self.format() {
-            Format::Plain => {
-                Some(bytes.as_chunks::<COLOR_ROW>().0.iter().map(|row| ColorRow::decode(row).run()).collect())
-            }
+            Format::Plain => Some(v1::decode_runs(&bytes)),
             Format::Compressed => decode_table(&bytes),
         };
         let is_valid = |runs: &Vec<Row>| {

@@ -12,7 +12,7 @@ use crate::ssd::error::Refusal;
 use crate::ssd::format::{FOOTER, Footer, Format, HEADER, header};
 use crate::ssd::postings::{Posting, tag_hash};
 use crate::ssd::rows::{Key, Row, Sums, runs_in};
-use crate::ssd::tags::TagEntries;
+use crate::ssd::v1::TagEntries;
 
 /// A fault that verification found in a file.
 #[derive(Clone, PartialEq, Eq, Debug)]

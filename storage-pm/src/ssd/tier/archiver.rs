@@ -118,7 +118,6 @@ impl Archiver {
     }
 
     /// Whether the last listing lacked any archived file.
-    #[doc(hidden)]
     #[must_use]
     pub fn lacks_objects(&self) -> bool {
         self.archiving.missing.lock().is_some()

@@ -15,7 +15,7 @@ use crate::ssd::caches::Loaded;
 use crate::ssd::catalog::Surroundings;
 use crate::ssd::error::{SsdError, write_error};
 use crate::ssd::file::{BlockIndex, SsdFile};
-use crate::ssd::format::{Format, file_name};
+use crate::ssd::format::file_name;
 use crate::ssd::manifest::{FileMeta, path};
 use crate::ssd::read::Direction;
 use crate::ssd::rows::{Key, Row, above};
@@ -196,7 +196,7 @@ impl Output {
         self.begin(tier, state)?;
         let others = self.enter(tier, row.first).others;
         let is_alone = row.has_one_color() && others.covered_end <= row.first.1 && row.last.1 < others.next_first;
-        if is_alone && self.options.format == Format::Compressed {
+        if is_alone {
             let added = self.writer.iter_mut().try_for_each(|writer| writer.add_block(row, stored, tags));
             return added.map_err(|error| self.add_error(tier, row.first, error));
         }

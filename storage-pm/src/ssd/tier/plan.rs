@@ -47,17 +47,11 @@ impl Sizes {
             reserve: 16 * segment,
         }
     }
-
-    /// Files of format 1 are cut at 96 MiB, because a read loads their whole index.
-    pub(super) fn in_format(self, format: Format) -> Self {
-        if format == Format::Plain { Self { max_file: 3 * self.small_file, ..self } } else { self }
-    }
 }
 
 /// What the store has told the tier.
 #[derive(Clone, Debug)]
 pub(super) struct Settings {
-    pub(super) format: Format,
     pub(super) sizes: Sizes,
     /// The sorted generations of the area's segments that recovery may read. Newer ones count too.
     pub(super) live_segments: Vec<u32>,
@@ -95,18 +89,20 @@ impl Entry {
         self.live(self.file.meta().bytes)
     }
 
-    pub(super) fn is_due(&self, format: Format) -> bool {
+    /// Whether it has enough dead bytes, or damage, for a rewrite.
+    pub(super) fn is_due(&self) -> bool {
         match self.file.meta() {
             // This costs a download and an upload.
             FileMeta { archived: true, bytes, .. } => {
                 *bytes > 2 * self.live_bytes() || is_sparse(self.kept_per_mille(), 1000)
             }
-            _ => {
-                is_sparse(self.live_bytes(), self.file.local_bytes())
-                    || self.condition == Condition::NeedsRewrite
-                    || self.file.format() < format
-            }
+            _ => is_sparse(self.live_bytes(), self.file.local_bytes()) || self.condition == Condition::NeedsRewrite,
         }
+    }
+
+    /// Whether it is a local file of format 1. Archived ones keep their format.
+    fn needs_conversion(&self) -> bool {
+        self.file.format() == Format::Plain && !self.file.meta().archived
     }
 
     /// Whether it is small, and far from the limits at which files are cut.
@@ -140,13 +136,14 @@ pub(super) struct Plan {
 
 /// Plans a rewrite of some of `files` that writes at most `space` bytes.
 pub(super) fn plan(mut files: Vec<&Entry>, settings: &Settings, space: u64) -> Option<Plan> {
-    let sizes = &settings.sizes.in_format(settings.format);
+    let sizes = &settings.sizes;
     let bytes_of = |files: &[&Entry]| files.iter().map(|entry| entry.live_bytes()).sum::<u64>();
     let may_merge = |entry: &Entry| !settings.has_live_source(entry.file.meta());
     let owned = |files: &[&Entry]| files.iter().copied().cloned().collect();
     files.retain(|entry| entry.condition != Condition::Damaged && entry.live_bytes() <= space);
     files.sort_by_key(|entry| entry.file.meta().upto);
-    let mut due: Vec<&Entry> = files.iter().copied().filter(|entry| entry.is_due(settings.format)).collect();
+    let mut due: Vec<&Entry> =
+        files.iter().copied().filter(|entry| entry.is_due() || entry.needs_conversion()).collect();
     files.retain(|entry| may_merge(entry) && (entry.is_small(sizes) || entry.has_short_runs(sizes)));
     let is_overdue = files.len() > sizes.fan_in * sizes.fan_in;
 
@@ -159,8 +156,8 @@ pub(super) fn plan(mut files: Vec<&Entry>, settings: &Settings, space: u64) -> O
         return Some(Plan { inputs: owned(window), must_join_runs: 2 * small <= window.len(), is_overdue });
     }
     // A change of format can wait for the others.
-    due.sort_by_key(|entry| !entry.is_due(Format::Plain));
-    let is_overdue = due.get(sizes.fan_in).is_some_and(|entry| entry.is_due(Format::Plain));
+    due.sort_by_key(|entry| !entry.is_due());
+    let is_overdue = due.get(sizes.fan_in).is_some_and(|entry| entry.is_due());
     let fits = |count: &usize| bytes_of(&due[..*count]) <= space.min(sizes.max_file);
     let most = due.iter().take(sizes.fan_in).take_while(|entry| may_merge(entry)).count();
     let count = (2..=most).rfind(fits).unwrap_or(1);

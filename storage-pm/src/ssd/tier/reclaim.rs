@@ -10,7 +10,6 @@ use crate::ssd::catalog::{Condition, DeadBytes};
 use crate::ssd::dead::Removal;
 use crate::ssd::error::{Refusal, SsdError, lacks_descriptor};
 use crate::ssd::file::{BlockIndex, SsdFile, is_trimmed};
-use crate::ssd::format::Format;
 use crate::ssd::manifest::FileMeta;
 use crate::ssd::rows::ALL_KEYS;
 
@@ -175,7 +174,7 @@ impl Tier {
         // Errors are left to readers and the scrub.
         let Some(share) = self.file(id).and_then(|file| self.removed_per_mille(&file)) else { return false };
         self.update_dead_bytes(id, |dead| dead.removed_per_mille = share);
-        self.catalog().files.get(&id).is_some_and(|entry| entry.is_due(Format::Plain))
+        self.catalog().files.get(&id).is_some_and(|entry| entry.is_due())
     }
 
     /// Like [`Self::sample`], for one of the archived files that `is_readable` accepts. A sample costs downloads, and

@@ -17,13 +17,13 @@ pub(super) use writer::ChunkWriter;
 
 impl Tier {
     /// Begins a donor's pass. The tier MUST have all of the store's live records in `wanted`.
-    pub(crate) fn chunks(&self, wanted: &[CopyRange], store_version: u32) -> Chunks {
-        Box::new(ChunkReader::new(self.clone(), wanted.into(), store_version))
+    pub(crate) fn chunks(&self, wanted: &[CopyRange]) -> Chunks {
+        Box::new(ChunkReader::new(self.clone(), wanted.into()))
     }
 
-    /// The version that a store needs for the records of a chunk.
-    pub(crate) fn store_version_of(chunk: &[u8]) -> u32 {
-        chunk.first_chunk().copied().map_or(0, u32::from_le_bytes)
+    /// Whether a chunk's records may be in a form that this program lacks.
+    pub(crate) fn is_newer_chunk(bytes: &[u8]) -> bool {
+        bytes.first_chunk().is_some_and(|version| u32::from_le_bytes(*version) > chunk::VERSION)
     }
 
     /// The learner's state. Jobs hold it during I/O, so the store's thread takes it only between them.

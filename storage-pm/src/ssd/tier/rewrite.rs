@@ -17,7 +17,6 @@ use super::{Tier, WriterState};
 use crate::ssd::catalog::{Condition, Entry};
 use crate::ssd::error::{Refusal, SsdError, is_temporary};
 use crate::ssd::file::SsdFile;
-use crate::ssd::format::Format;
 use crate::ssd::manifest::FileMeta;
 use crate::ssd::rows::{Row, Sums};
 use crate::ssd::scan::Scan;
@@ -114,7 +113,7 @@ impl Rewrite {
     /// Returns `None` if the plan is useless. The next plan is then another.
     pub(super) fn begin(tier: &Tier, plan: Plan) -> Option<Self> {
         let settings = tier.0.settings.lock().clone();
-        let sizes = settings.sizes.in_format(settings.format);
+        let sizes = settings.sizes;
         let metas = || plan.inputs.iter().map(|entry| entry.file.meta());
         let mut inputs: Vec<u64> = metas().map(|meta| meta.id).collect();
         inputs.sort_unstable();
@@ -145,9 +144,7 @@ impl Rewrite {
         let sources = sourced.map(|meta| meta.sources.clone()).unwrap_or_default();
         planted_bug!(MergeForgetsSources => let sources = metas().flat_map(|meta| meta.sources.clone()).collect());
         let upto = metas().map(|meta| meta.upto).max().unwrap_or_default();
-        let mut options = tier.write_options(true);
-        // A tier that was not told to compress must not inflate files beyond the estimate.
-        options.format = plan.inputs.iter().map(|entry| entry.file.format()).fold(options.format, Format::max);
+        let options = tier.write_options(true);
         Some(Self {
             merge: Merge::new(scans, sourced.is_none(), sizes.block as u64 / 2),
             outputs: [(); 2].map(|()| Output::new(options, upto, sources.clone(), inputs.clone())),

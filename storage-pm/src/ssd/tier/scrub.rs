@@ -31,9 +31,10 @@ use crate::ssd::block::MAX_RECORDS;
 use crate::ssd::catalog::Condition;
 use crate::ssd::error::is_temporary;
 use crate::ssd::file::{BlockIndex, IndexError, SsdFile, is_trimmed};
-use crate::ssd::format::{BLOCK_HEADER, Format, MAX_ENCODED, RECORD_HEADER};
+use crate::ssd::format::{Format, MAX_ENCODED};
 use crate::ssd::manifest::path;
 use crate::ssd::rows::{ALL_KEYS, Key, Row, above, runs_in};
+use crate::ssd::v1::{BLOCK_HEADER, RECORD_HEADER};
 
 const PLACE: &str = "scrub";
 /// Older programs would report a name with `.tmp` as a leftover.

@@ -55,15 +55,17 @@ fn number(counter: u32) -> SeqNum {
 /// Archived files and one local file. Each has two colors, and four tags in turn.
 fn archived(is_compressed: bool) -> (Tier, Arc<Bucket>) {
     let bucket = Arc::<Bucket>::default();
-    let archiving = Archiving::new(bucket.clone(), 0);
-    let tier = Tier::open_with(Arc::new(SimFolder::new()), STORE, 1 << 20, Some(archiving)).unwrap();
-    if is_compressed {
-        tier.enable_compression();
-    }
+    let folder = Arc::new(SimFolder::new());
+    let open = || Tier::open_with(folder.clone(), STORE, 1 << 20, Some(Archiving::new(bucket.clone(), 0))).unwrap();
+    let mut tier = open();
     let mut draw = SplitMix(1);
     let noise: Vec<u8> = (0..LEN / 8).flat_map(|_| draw.draw().to_le_bytes()).collect();
     for file in 0..=FILES {
         if file == FILES {
+            if !is_compressed {
+                crate::common::v1::downgrade(&*folder, STORE);
+                tier = open();
+            }
             assert!(tier.archiver().unwrap().round());
         }
         let mut records = (0..2 * RECORDS).map(|nth| {
@@ -133,7 +135,7 @@ fn readers_and_refills_fetch_ahead_and_only_their_own_blocks() {
             assert!(expected.contains(&requested), "{requested} with a step of {step}");
         }
 
-        tier.chunks(&[(COLOR, number(5), number(105))], 0).next().unwrap();
+        tier.chunks(&[(COLOR, number(5), number(105))]).next().unwrap();
         assert_eq!(take_requested(&tier), 100);
         assert_eq!(tier.archive_warning(), None, "a failed prefetch is no outage");
     }

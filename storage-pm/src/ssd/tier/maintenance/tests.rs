@@ -13,7 +13,7 @@ use flexlog_protocol::{Epoch, Lsn, Record, Tag};
 
 use super::*;
 use crate::codec;
-use crate::common::STORE;
+use crate::common::{STORE, v1};
 use crate::device::SplitMix;
 use crate::ssd::rows::Key;
 use crate::ssd::{Folder, Moved, Reading, SimFolder, Writing};
@@ -102,7 +102,6 @@ struct Harness {
     counts: Arc<Counts>,
     tier: Tier,
     segment: u64,
-    is_compressed: bool,
     draw: SplitMix,
     moves: u32,
     /// All records that were added, the durable trims and removals, and those that the tier does not know yet.
@@ -113,12 +112,11 @@ struct Harness {
 }
 
 impl Harness {
-    fn new(seed: u64, segment: u64, is_compressed: bool) -> Self {
+    fn new(seed: u64, segment: u64) -> Self {
         let (folder, counts, records, trims, removals, changes) = Default::default();
         let tier = Tier::open(Arc::new(SimFolder::new()), STORE, 0).unwrap();
         let draw = SplitMix(seed);
-        let mut harness =
-            Self { folder, counts, tier, segment, is_compressed, draw, moves: 0, records, trims, removals, changes };
+        let mut harness = Self { folder, counts, tier, segment, draw, moves: 0, records, trims, removals, changes };
         harness.reopen();
         harness
     }
@@ -128,10 +126,13 @@ impl Harness {
         self.folder = self.folder.crash(self.draw.draw());
         self.tier = Tier::open(Arc::new(Counting(self.folder.clone(), self.counts.clone())), STORE, 1 << 20).unwrap();
         self.tier.set_segment_bytes(self.segment);
-        if self.is_compressed {
-            self.tier.enable_compression();
-        }
         self.changes = Changes { trims: self.trims.clone(), removals: self.removals.clone() };
+    }
+
+    /// Opens the tier with all files in format 1.
+    fn downgrade(&mut self) {
+        v1::downgrade(&self.folder, STORE);
+        self.reopen();
     }
 
     fn below(&mut self, bound: u64) -> u64 {

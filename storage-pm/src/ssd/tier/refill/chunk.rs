@@ -1,7 +1,7 @@
 //! The bytes of a chunk. They travel between nodes, so another layout needs another capability.
 //!
 //! ```text
-//! version    4        of a store that may hold these records
+//! version    4        9: the oldest version of a store that holds any of today's records
 //! ranges              those that it completes; see `Ranges::put`
 //! pieces, in ascending order
 //!   0, key, crc 4, len, bytes       a record. The key is a difference from the previous record's
@@ -22,6 +22,7 @@ use crate::ssd::rows::{
 };
 use crate::ssd::tier::merge::Piece;
 
+pub(super) const VERSION: u32 = 9;
 const RECORD: u8 = 0;
 const BLOCK: u8 = 1;
 const TAGS: u8 = 2;
@@ -56,8 +57,8 @@ fn take_tags(rest: &mut &[u8]) -> Option<Vec<u64>> {
 }
 
 impl Chunk {
-    pub(super) fn encode(&self, store_version: u32) -> Bytes {
-        let mut bytes = store_version.to_le_bytes().to_vec();
+    pub(super) fn encode(&self) -> Bytes {
+        let mut bytes = VERSION.to_le_bytes().to_vec();
         self.ranges.put(&mut bytes);
         bytes.reserve(self.pieces.iter().map(|(Piece::Record(.., it) | Piece::Block(_, it, _))| it.len() + 128).sum());
         let mut previous = ALL_KEYS.start;

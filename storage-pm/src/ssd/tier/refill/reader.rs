@@ -79,7 +79,6 @@ impl Source {
 /// One pass over the files. It leaves out what it cannot read, and the files that are written after its start.
 pub(super) struct ChunkReader {
     tier: Tier,
-    store_version: u32,
     /// The ranges that no file has claimed yet.
     wanted: Ranges,
     /// The files still to visit, oldest first. They are listed by the first read, off the store's thread.
@@ -97,9 +96,9 @@ pub(super) struct ChunkReader {
 }
 
 impl ChunkReader {
-    pub(super) fn new(tier: Tier, wanted: Ranges, store_version: u32) -> Self {
+    pub(super) fn new(tier: Tier, wanted: Ranges) -> Self {
         let (unread, sources, window, frontier) = Default::default();
-        Self { tier, store_version, wanted, files: None, file: 0, unread, sources, work: 0, window, frontier }
+        Self { tier, wanted, files: None, file: 0, unread, sources, work: 0, window, frontier }
     }
 
     fn next_file(&mut self) -> Option<Arc<SsdFile>> {
@@ -258,6 +257,6 @@ impl Iterator for ChunkReader {
                 self.files = Some(BTreeSet::new());
             }
         }
-        Some(chunk.encode(self.store_version))
+        Some(chunk.encode())
     }
 }

@@ -7,8 +7,8 @@ const SIZES: [u32; 2] = [20, 200];
 const PER_MOVE: u32 = 100;
 
 /// A log whose files are too large to be merged. Color 1 is large, with a rare tag in each file, and color 2 is small.
-fn large_files(moves: u32, is_compressed: bool) -> Harness {
-    let mut log = Harness::new(1, SEGMENT, is_compressed);
+fn large_files(moves: u32) -> Harness {
+    let mut log = Harness::new(1, SEGMENT);
     for nth in 0..moves {
         let mut records = Records::from([(key(2, nth), log.noise(80, Vec::new()))]);
         for at in 0..PER_MOVE {
@@ -23,8 +23,8 @@ fn large_files(moves: u32, is_compressed: bool) -> Harness {
 }
 
 /// Each move has one record for each of the colors.
-fn small_colors(moves: u32, colors: u64, is_compressed: bool) -> Harness {
-    let mut log = Harness::new(1, SEGMENT, is_compressed);
+fn small_colors(moves: u32, colors: u64) -> Harness {
+    let mut log = Harness::new(1, SEGMENT);
     for nth in 0..moves {
         let records = (0..colors).map(|color| (key(color, nth), log.noise(160, Vec::new()))).collect();
         log.add(records);
@@ -42,7 +42,10 @@ fn assert_little_is_dead(log: &Harness) {
 #[test]
 fn reads_trims_and_descriptors_do_not_grow() {
     for (moves, is_compressed) in SIZES.into_iter().flat_map(|moves| [(moves, false), (moves, true)]) {
-        let mut log = large_files(moves, is_compressed);
+        let mut log = large_files(moves);
+        if !is_compressed {
+            log.downgrade();
+        }
         let start = log.cost(Harness::reopen);
         assert!(start < 500 * u64::from(moves) + 10_000, "a start reads {start} bytes of {moves} files");
 
@@ -60,6 +63,7 @@ fn reads_trims_and_descriptors_do_not_grow() {
         assert!(scan < u64::from(moves * PER_MOVE) * if is_compressed { 420 } else { 450 }, "a scan costs {scan}");
         assert!(log.counts.open.load(Ordering::Relaxed) <= 16);
 
+        log.settle();
         log.trim(key(1, 20));
         let trim = log.cost(Harness::settle);
         assert!(trim < 1000, "a trim costs {trim} bytes");
@@ -69,7 +73,7 @@ fn reads_trims_and_descriptors_do_not_grow() {
 #[test]
 fn a_rare_tag_costs_a_few_pages() {
     for moves in SIZES {
-        let mut log = large_files(moves, true);
+        let mut log = large_files(moves);
         log.reopen();
         let rare = tag(format!("rare-{}", moves / 2));
         let query = Query::new(Color(1), SeqNum::MIN..SeqNum::MAX).with_tag(Some(&rare));
@@ -80,8 +84,8 @@ fn a_rare_tag_costs_a_few_pages() {
 
 #[test]
 fn a_small_lasting_color_does_not_pin_files() {
-    for (moves, is_compressed) in SIZES.into_iter().zip([false, true]) {
-        let mut log = large_files(moves, is_compressed);
+    for moves in SIZES {
+        let mut log = large_files(moves);
         for nth in 1..moves {
             log.trim(key(1, nth * PER_MOVE));
             log.settle();
@@ -96,7 +100,7 @@ fn a_small_lasting_color_does_not_pin_files() {
 fn small_colors_get_long_runs_for_a_few_more_writes() {
     const COLORS: u64 = 250;
     for moves in SIZES {
-        let log = small_colors(moves, COLORS, true);
+        let log = small_colors(moves, COLORS);
         let bytes = u64::from(moves) * COLORS * 160;
         let runs: u64 = log.tier.catalog().files.values().map(|entry| entry.runs).sum();
         assert!(runs <= bytes / (SEGMENT / 16) + 2 * COLORS, "{runs} runs after {moves} moves");
@@ -107,8 +111,8 @@ fn small_colors_get_long_runs_for_a_few_more_writes() {
 
 #[test]
 fn trims_of_small_colors_free_their_space() {
-    for (moves, is_compressed) in SIZES.into_iter().zip([false, true]) {
-        let mut log = small_colors(moves, 100, is_compressed);
+    for moves in SIZES {
+        let mut log = small_colors(moves, 100);
         for color in (0..100).filter(|color| color % 10 != 0) {
             log.trim(key(color, moves));
         }
@@ -125,7 +129,7 @@ fn trims_of_small_colors_free_their_space() {
 
 #[test]
 fn trims_of_tags_free_their_space() {
-    let mut log = large_files(SIZES[0], true);
+    let mut log = large_files(SIZES[0]);
     for at in (0..PER_MOVE).filter(|at| at % 5 != 0) {
         log.remove(Removal::Tag { color: Color(1), tag: tag(at), upto: key(1, u32::MAX).1 });
     }
@@ -137,7 +141,7 @@ fn trims_of_tags_free_their_space() {
 #[test]
 fn removed_records_free_their_space_also_during_a_rewrite() {
     for moves in [5, 50] {
-        let mut log = large_files(moves, true);
+        let mut log = large_files(moves);
         for (from, upto) in [(0, 5), (5, 9)] {
             let tens = (0..moves * PER_MOVE).step_by(10);
             let numbers = tens.map(|at| key(1, at + from).1..key(1, at + upto).1).collect();
@@ -153,7 +157,7 @@ fn removed_records_free_their_space_also_during_a_rewrite() {
 
 #[test]
 fn a_damaged_or_missing_tag_file_is_built_again() {
-    let mut log = large_files(SIZES[0], true);
+    let mut log = large_files(SIZES[0]);
     let tag_files = |log: &Harness| -> Vec<String> {
         log.folder.list().unwrap().into_iter().filter(|name| name.ends_with(".tags")).collect()
     };
@@ -175,5 +179,5 @@ fn a_damaged_or_missing_tag_file_is_built_again() {
 #[test]
 fn a_tag_file_that_omits_a_file_is_caught() {
     flexlog_planted::plant(Some(crate::planted::Bug::TagFileOmitsInput));
-    assert!(large_files(SIZES[0], true).check(&[tag(1)]).is_err());
+    assert!(large_files(SIZES[0]).check(&[tag(1)]).is_err());
 }

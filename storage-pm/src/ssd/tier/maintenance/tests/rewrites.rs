@@ -48,9 +48,16 @@ fn check_sums(log: &Harness) -> Result<(), String> {
 }
 
 fn walk(seed: u64) -> Result<(), String> {
-    let mut log = Harness::new(seed, SEGMENT, seed.is_multiple_of(2));
+    let mut log = Harness::new(seed, SEGMENT);
     let mut next = [0; 8];
     let mut late = Records::new();
+    if seed % 2 == 1 {
+        for _ in 0..10 {
+            let records = next_move(&mut log, &mut next, &mut late);
+            log.add(records);
+        }
+        log.downgrade();
+    }
     for round in 1..=120 {
         let color = log.below(next.len() as u64);
         let (color, number) = key(color, log.below(u64::from(next[color as usize]) + 1) as u32);
@@ -62,10 +69,7 @@ fn walk(seed: u64) -> Result<(), String> {
             10..13 => log.trim((color, number)),
             13..16 => log.remove(Removal::Tag { color, tag: tag(round % 3), upto: number }),
             16 => log.remove(Removal::Void { color, first: number, count: 1 }),
-            17 => {
-                log.is_compressed |= log.below(2) == 0;
-                log.reopen();
-            }
+            17 => log.reopen(),
             _ => drop(log.step()),
         }
         if round == 120 {
@@ -76,8 +80,7 @@ fn walk(seed: u64) -> Result<(), String> {
             assert_eq!(log.tier.verify(&|color| log.trims.get(&color).copied()), [], "seed {seed}");
         }
     }
-    let format = if log.is_compressed { Format::Compressed } else { Format::Plain };
-    assert!(log.tier.catalog().files.values().all(|entry| entry.file.format() == format), "seed {seed}");
+    assert!(log.tier.catalog().files.values().all(|entry| entry.file.format() == Format::Compressed), "seed {seed}");
     let names = log.folder.list().unwrap();
     assert_eq!(names.iter().filter(|name| name.contains(".ssd")).count(), log.tier.files().len(), "seed {seed}");
     Ok(())
@@ -95,7 +98,7 @@ fn rewrites_keep_exactly_the_live_records() {
 
 /// Four files that are due to be merged, in several steps. File `n` has color `n`.
 fn due_for_a_merge() -> Harness {
-    let mut log = Harness::new(1, SEGMENT, true);
+    let mut log = Harness::new(1, SEGMENT);
     for color in 1..=4 {
         // They compress, but not so well that one step copies all.
         let mut record =
@@ -164,7 +167,7 @@ fn a_rewrite_leaves_the_reserve_to_appends() {
 
 #[test]
 fn a_disk_too_full_for_a_move_is_freed_of_colors_that_share_their_blocks() {
-    let mut log = Harness::new(1, SEGMENT, true);
+    let mut log = Harness::new(1, SEGMENT);
     for at in 0..10 {
         let records = (0..200).map(|color| (key(color, at), log.noise(160, Vec::new()))).collect();
         log.add(records);
@@ -183,7 +186,7 @@ fn a_disk_too_full_for_a_move_is_freed_of_colors_that_share_their_blocks() {
 /// Ten files on a disk with `free` bytes left, in which `dead` of any 50 records are then removed in one of three ways.
 /// Returns the bytes of the files too.
 fn full_of_removed_records(way: u32, dead: u32, free: u64) -> (Harness, u64) {
-    let mut log = Harness::new(1, SEGMENT, true);
+    let mut log = Harness::new(1, SEGMENT);
     log.tier.keep_spare_for_move(SEGMENT);
     for first in (0..1000).step_by(100) {
         let records = (first..first + 100).map(|at| (key(1, at), log.noise(120, vec![tag(at % 50 < dead)]))).collect();
@@ -232,7 +235,7 @@ fn a_full_disk_needs_space_only_for_the_live_records_of_one_file() {
 
 #[test]
 fn a_lack_of_descriptors_is_not_damage_and_leaks_no_file() {
-    let mut log = Harness::new(1, SEGMENT, true);
+    let mut log = Harness::new(1, SEGMENT);
     for at in 0..40 {
         let record = log.noise(10_000, Vec::new());
         log.add(Records::from([(key(1, at), record)]));

@@ -17,9 +17,12 @@ fn add_file(log: &mut Harness) {
 }
 
 fn with_files(count: u32, is_compressed: bool) -> Harness {
-    let mut log = Harness::new(1, SEGMENT, is_compressed);
+    let mut log = Harness::new(1, SEGMENT);
     for _ in 0..count {
         add_file(&mut log);
+    }
+    if !is_compressed {
+        log.downgrade();
     }
     log
 }

@@ -1,53 +1,149 @@
-//! The tag index of a file of format 1: which numbers of a color carry a tag.
+//! Reads SSD files of format 1. Maintenance rewrites local ones in format 2, and archived ones stay as they are.
 //!
-//! The index is sorted and may be large, so only the offsets of its parts stay in memory. They are computed at the
-//! first lookup. After that, one read of about [`PART_BYTES`] finds the numbers.
+//! The header, the sources and the footer are those of [`super::format`], with the filter in place of the directory.
+//!
+//! ```text
+//! header
+//! block                          about 16 KiB; a record that is larger has one of its own
+//!   bytes                0..4    of the records
+//!   records              4..8    number of records
+//!   zero                 8..12
+//!   crc                 12..16   over the block's offset in the file (u64), bytes, records, zero, and the records
+//! record
+//!   color                0..8
+//!   number               8..16
+//!   len                 16..20   bytes of the encoded form
+//!   crc                 20..24   the record's full checksum, from its client to its reader
+//!   check               24..28   over the record's offset in the file (u64) and the preceding header bytes
+//!   encoded                      as in the area, see [`crate::codec`]; padded to 4
+//! region: colors                 each 40, ascending
+//!   color                0..8
+//!   first                8..16   lowest number
+//!   last                16..24   highest number
+//!   records             24..32
+//!   bytes               32..40   of the encoded forms
+//! region: blocks                 each 48, in order: the sparse index
+//!   first color          0..8
+//!   first number         8..16
+//!   last color          16..24
+//!   last number         24..32
+//!   offset              32..40   in the file
+//!   len                 40..44   with the block's header
+//!   records             44..48
+//! region: filter                 words of 64 bits, see [`super::filter`]
+//! region: tags                   ascending by (color, tag)
+//!   color                0..8
+//!   last                 8..16   the tag's tail: its highest number
+//!   count               16..20
+//!   tag_len             20..24
+//!   tag                          padded to 8
+//!   numbers                      count times u64, ascending
+//! region: sources
+//! footer
+//! ```
+//!
+//! The checksums of blocks and record headers continue from the file's seed. Clients do not know it, so no payload can
+//! look like a record. They also cover their offset, so they are invalid anywhere else.
+//!
+//! The tag index may be large, so only the offsets of its parts stay in memory. They are computed at the first lookup.
+//! After that, one read of about [`PART_BYTES`] finds a tag's numbers.
 
-use std::collections::BTreeMap;
 use std::ops::Range;
 
 use bytes::Bytes;
 use flexlog_protocol::checksum::crc32c_append;
 use flexlog_protocol::{Color, SeqNum, Tag, limits};
 
-use super::format::TAG_HEADER;
+use super::block::{Block, Slot};
+use super::format::RecordHeader;
+use super::rows::{Key, Row, Sums, above};
 use crate::layout::{u32_at, u64_at};
 
-/// The maximum size of a part.
+/// Bytes of a block's header.
+pub(super) const BLOCK_HEADER: usize = 16;
+/// Bytes of a record's header.
+pub(super) const RECORD_HEADER: usize = 28;
+/// Bytes of a row of the color table.
+pub(super) const COLOR_ROW: usize = 40;
+/// Bytes of a row of the sparse index.
+pub(super) const BLOCK_ROW: usize = 48;
+/// Bytes of a tag's entry before the tag.
+const TAG_HEADER: usize = 24;
+/// The maximum size of a part of the tag index.
 const PART_BYTES: usize = 8 << 10;
 
-/// Encodes a tag index. It keeps the tags of one color in a map.
-#[derive(Default)]
-pub(super) struct TagsBuilder {
-    pub(super) bytes: Vec<u8>,
-    tags: BTreeMap<Vec<u8>, Vec<SeqNum>>,
+fn key_at(bytes: &[u8], at: usize) -> Key {
+    (Color(u64_at(bytes, at)), SeqNum::from_raw(u64_at(bytes, at + 8)))
 }
 
-impl TagsBuilder {
-    pub(super) fn add(&mut self, tag: &[u8], number: SeqNum) {
-        match self.tags.get_mut(tag) {
-            // A record may carry a tag twice.
-            Some(numbers) if numbers.last() == Some(&number) => {}
-            Some(numbers) => numbers.push(number),
-            None => drop(self.tags.insert(tag.to_vec(), vec![number])),
-        }
-    }
-
-    pub(super) fn end_color(&mut self, color: Color) {
-        for (tag, numbers) in std::mem::take(&mut self.tags) {
-            put(&mut self.bytes, color.0, &tag, &numbers);
-        }
-    }
+/// The checksum of `bytes` at the file offset `offset`.
+fn checksum_at(seed: u32, offset: u64, bytes: &[u8]) -> u32 {
+    crc32c_append(crc32c_append(seed, &offset.to_le_bytes()), bytes)
 }
 
-fn put(into: &mut Vec<u8>, color: u64, tag: &[u8], numbers: &[SeqNum]) {
-    into.extend_from_slice(&color.to_le_bytes());
-    into.extend_from_slice(&numbers[numbers.len() - 1].to_raw().to_le_bytes());
-    into.extend_from_slice(&(numbers.len() as u32).to_le_bytes());
-    into.extend_from_slice(&(tag.len() as u32).to_le_bytes());
-    into.extend_from_slice(tag);
-    into.resize(into.len().next_multiple_of(8), 0);
-    numbers.iter().for_each(|number| into.extend_from_slice(&number.to_raw().to_le_bytes()));
+/// Decodes the color table into one run for each color. It does not say whether a run has duplicates.
+pub(super) fn decode_runs(table: &[u8]) -> Vec<Row> {
+    let run = |row: &[u8; COLOR_ROW]| {
+        let (color, first) = key_at(row, 0);
+        let last = SeqNum::from_raw(u64_at(row, 16));
+        let sums = Sums { records: u64_at(row, 24), encoded: u64_at(row, 32), ..Sums::default() };
+        let len = sums.records.saturating_mul(RECORD_HEADER as u64).saturating_add(sums.encoded);
+        Row { len, has_duplicates: true, ..Row::new((color, first), (color, last), sums) }
+    };
+    table.as_chunks().0.iter().map(run).collect()
+}
+
+/// Decodes the sparse index.
+pub(super) fn decode_blocks(table: &[u8]) -> Vec<Row> {
+    let block = |row: &[u8; BLOCK_ROW]| {
+        let sums = Sums { records: u32_at(row, 44).into(), ..Sums::default() };
+        Row { offset: u64_at(row, 32), len: u32_at(row, 40).into(), ..Row::new(key_at(row, 0), key_at(row, 16), sums) }
+    };
+    table.as_chunks().0.iter().map(block).collect()
+}
+
+/// Whether a block is intact. `stored` includes its header.
+pub(super) fn is_intact(row: &Row, seed: u32, stored: &[u8]) -> bool {
+    let (head, records) = stored.split_at(BLOCK_HEADER);
+    u32_at(head, 0) as usize == records.len()
+        && u64::from(u32_at(head, 4)) == row.sums.records
+        && crc32c_append(checksum_at(seed, row.offset, &head[..12]), records) == u32_at(head, 12)
+}
+
+/// Decodes the header at the start of `bytes`, which are at the file offset `offset`. `None` if it is damaged or its
+/// record does not fit.
+fn decode_record_header(bytes: &[u8], seed: u32, offset: u64) -> Option<RecordHeader> {
+    let head = bytes.get(..RECORD_HEADER)?;
+    let (color, number) = key_at(head, 0);
+    let len = u32_at(head, 16);
+    let fits = (len as usize).next_multiple_of(4) <= bytes.len() - RECORD_HEADER;
+    let is_intact = fits && u32_at(head, 24) == checksum_at(seed, offset, &head[..24]);
+    is_intact.then(|| RecordHeader { color, number, len, crc: u32_at(head, 20) })
+}
+
+/// Parses a block. Each record's header has a checksum, so damage costs only the records that it hits.
+pub(super) fn parse_block(row: &Row, seed: u32, bytes: Bytes) -> Block {
+    let mut slots = Vec::new();
+    let mut remaining = row.keys();
+    let mut gap = None;
+    let mut at = BLOCK_HEADER;
+    while at < bytes.len() {
+        let header = decode_record_header(&bytes[at..], seed, row.offset + at as u64);
+        let Some(header) = header.filter(|it| (remaining.start..=row.last).contains(&it.key())) else {
+            gap.get_or_insert(at as u32);
+            // Search for the next header. Records are aligned to 4 bytes.
+            at += 4;
+            continue;
+        };
+        let key = header.key();
+        slots.extend(gap.take().map(|at| Slot { keys: remaining.start..key, at, record: None }));
+        let encoded = at + RECORD_HEADER..at + RECORD_HEADER + header.len as usize;
+        slots.push(Slot { keys: key..above(key), at: at as u32, record: Some((header.crc, encoded)) });
+        remaining.start = above(key);
+        at += RECORD_HEADER + (header.len as usize).next_multiple_of(4);
+    }
+    slots.extend(gap.map(|at| Slot { keys: remaining, at, record: None }));
+    Block { bytes, slots }
 }
 
 /// A tag's entry in the tag index.
@@ -221,10 +317,10 @@ impl TagParts {
 
 #[cfg(test)]
 mod tests {
-
     use flexlog_protocol::Epoch;
 
     use super::*;
+    use crate::common::v1::put_tag;
 
     fn n(counter: u32) -> SeqNum {
         SeqNum::new(Epoch(1), counter)
@@ -241,7 +337,9 @@ mod tests {
                 (color, name, (0..count).map(|i| n(nth + 3 * i)).collect())
             })
             .collect();
-        tags.iter().for_each(|(color, tag, numbers)| put(&mut index, *color, tag, numbers));
+        for (color, tag, numbers) in &tags {
+            put_tag(&mut index, Color(*color), tag, numbers);
+        }
         let parts = TagParts::of(&index, 7).unwrap();
         assert!(parts.0.len() > 20 && parts.bytes() < index.len() as u64 / 20);
         let load = |part: &Part| {
