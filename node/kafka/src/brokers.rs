@@ -274,7 +274,7 @@ impl Brokers {
             let Event::Record { number, record } = event else { continue };
             if let Some(announcement) = Announcement::parse(record.payload()) {
                 let is_old = record.time().and_then(|time| time.elapsed().ok()).is_some_and(|age| age >= MAX_AGE);
-                if is_old && !self.has_joined() && announcement.process.as_ref() != Some(&self.process) {
+                if is_old && !self.has_joined() && announcement.process != self.process {
                     self.roster.borrow_mut().remember(&announcement);
                 } else {
                     self.apply(&announcement);

@@ -16,7 +16,6 @@ use tokio_rustls::TlsAcceptor;
 use crate::brokers::{Broker, Brokers, View, epoch_floor};
 use crate::callers::Callers;
 use crate::connection::{self, LOGIN_TIMEOUT};
-use crate::finalization::Finalization;
 use crate::group::coordinator::Coordinator;
 use crate::session::Session;
 use crate::socket::Socket;
@@ -41,7 +40,6 @@ pub(crate) struct Gateway {
     pub topics: Rc<Topics>,
     pub groups: Coordinator,
     pub transactions: Transactions,
-    pub finalization: Finalization,
     /// `None` if it is alone.
     pub brokers: Option<Brokers>,
     /// The leader epoch if it is alone.
@@ -57,7 +55,6 @@ impl Gateway {
             groups: Coordinator::new(client.clone()),
             brokers: advertised.map(|(host, port)| Brokers::new(Broker::at(host, port), config.node.clone())),
             transactions: Transactions::default(),
-            finalization: Finalization::default(),
             sole_epoch: epoch_floor(),
             client,
             config,

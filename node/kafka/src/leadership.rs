@@ -42,7 +42,7 @@ impl Session {
         view.assign(&topic.name, index, replicas.unwrap_or_default())
     }
 
-    /// The epoch of all partitions; `None` if this gateway is alone, or older ones accept any batch.
+    /// The epoch of all partitions; `None` if this gateway is alone, or has not joined the others.
     pub fn leader_epoch(&self) -> Option<i32> {
         self.gateway.brokers.as_ref().filter(|brokers| brokers.has_joined())?.epoch()
     }

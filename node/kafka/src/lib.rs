@@ -1,7 +1,10 @@
 //! A gateway that serves Kafka's protocol from a FlexLog cluster.
 //!
-//! It is a client of the log, and keeps everything that must last there, so any gateway may die at any moment. It runs
-//! on one thread. `docs/reference/kafka.md` lists what is supported, and `docs/internals/kafka.md` explains how.
+//! This crate is internal: anything in it may change in any release.
+//!
+//! The gateway is a client of the log, and keeps everything that must last there, so any gateway may die at any
+//! moment. It runs on one thread. `docs/reference/kafka.md` lists what is supported, and `docs/internals/kafka.md`
+//! explains how.
 //!
 //! A request passes through `connection` to its handler in `api`. Handlers use `topics` and `partition` for records,
 //! `group` for consumer groups, and `transaction` for transactions.
@@ -13,9 +16,7 @@ mod callers;
 mod config;
 mod connection;
 mod error;
-mod finalization;
 #[cfg(any(flexlog_fuzz, clippy))]
-#[doc(hidden)]
 pub mod fuzz;
 mod gateway;
 mod group;
@@ -45,9 +46,7 @@ use flexlog_client::Client;
 
 pub use flexlog_protocol::labels::MAX_KAFKA_PARTITIONS as MAX_PARTITIONS;
 pub use gateway::serve;
-#[doc(hidden)]
 pub use transaction::operator::{TransactionInfo, abort_transaction, list_transactions};
-#[doc(hidden)]
 pub use unsaved::trim_unsaved_offsets;
 
 /// The gateway's access to the log. Errors are texts for the operator or the client.
@@ -61,7 +60,6 @@ pub trait Node: Send + Sync + 'static {
     async fn connect_as_node(&self) -> Result<Client, String>;
 
     /// Whether a rate limit applies to appends to this color with `token`.
-    #[doc(hidden)]
     fn is_rate_limited(&self, _token: Option<&str>, _color: &str) -> bool {
         false
     }
@@ -70,44 +68,37 @@ pub trait Node: Send + Sync + 'static {
     fn principal(&self, token: Option<&str>) -> Option<Box<dyn Principal>>;
 
     /// The address at which the other nodes reach this one, once it is ready.
-    #[doc(hidden)]
     fn node_address(&self) -> Option<String> {
         None
     }
 
     /// Whether a node of the cluster has this address. The gateway probes no other.
-    #[doc(hidden)]
     fn is_peer(&self, _address: &str) -> bool {
         false
     }
 
     /// A color's replicas in the node's copy of the metadata.
-    #[doc(hidden)]
     fn replicas(&self, _color: &str) -> Option<Vec<Replica>> {
         None
     }
 
     /// Whether a replica of the node at this address was dropped from its view, and has not returned.
-    #[doc(hidden)]
     fn is_dropped(&self, _address: &str) -> bool {
         false
     }
 
     /// The colors of this node whose oldest transaction has been open for some seconds, each with its producer's id.
-    #[doc(hidden)]
     fn lasting_holds(&self) -> Vec<(String, i64)> {
         Vec::new()
     }
 
     /// A number that changes when replicas or colors move.
-    #[doc(hidden)]
     fn placement_version(&self) -> u64 {
         0
     }
 }
 
 /// A replica of a partition.
-#[doc(hidden)]
 #[derive(Clone, Debug)]
 pub struct Replica {
     /// The address of its node.

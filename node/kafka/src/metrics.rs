@@ -66,7 +66,6 @@ pub fn lags() -> Arc<[Lag]> {
 }
 
 /// The transactional id of a producer that has had a transaction open for some seconds.
-#[doc(hidden)]
 #[must_use]
 pub fn transactional_id(producer: i64) -> Option<String> {
     TRANSACTIONAL_IDS.lock().as_ref()?.get(&producer).cloned()

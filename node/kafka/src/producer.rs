@@ -285,8 +285,7 @@ impl IdempotentAppend<'_> {
         let start = start_of(self.batch, previous);
         let mark = Mark { batch: self.batch, stored: (from + part.records.len()) as u32, first, start };
         if let Some(last) = part.records.last_mut() {
-            let marked = mark.put_on(last)?;
-            *last = if self.target.keeps_state { marked.with_tag(state_tag::encode(mark)?)? } else { marked };
+            *last = mark.put_on(last)?.with_tag(state_tag::encode(mark)?)?;
         }
         Ok((part, mark))
     }

@@ -114,7 +114,7 @@ pub(super) async fn commit_in_transaction(session: &Session, r: &mut Reader, w: 
     })?;
     let check_open = || session.check_open(&id, producer, |transaction| transaction.groups.contains(&name));
     let opened = async {
-        session.admit_id(&id).await?;
+        session.admit_id(&id)?;
         let live = session.group(&name, Access::Use).await?;
         session.gateway.groups.store.catch_up().await?;
         Ok((live, check_open()?))

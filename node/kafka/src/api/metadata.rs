@@ -198,7 +198,7 @@ pub(super) async fn find_coordinator(session: &Session, r: &mut Reader, w: &mut 
     let brokers = living_brokers(session).await;
     let check = async |key: &str| match kind {
         0 => Ok(()),
-        1 => session.admit_id(key).await,
+        1 => session.admit_id(key),
         _ => Err(Code::INVALID_REQUEST.because("share groups are not supported: use a consumer group")),
     };
     w.throttle(1);

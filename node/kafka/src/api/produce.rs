@@ -139,7 +139,10 @@ pub(crate) async fn start(
 /// Returns a time before which this gateway has all changes of transactions.
 async fn catch_up(session: &Session, id: &str) -> Result<std::time::Instant> {
     let now = std::time::Instant::now();
-    let caught_up = async { session.admit_id(id).await.and(Ok(&session.gateway.groups.store))?.catch_up().await };
+    let caught_up = async {
+        session.admit_id(id)?;
+        session.gateway.groups.store.catch_up().await
+    };
     caught_up.await.map(|()| now).map_err(|error| match error.code {
         Code::COORDINATOR_NOT_AVAILABLE => Error::unavailable(error.message),
         _ => error,
@@ -238,8 +241,6 @@ impl Entry<'_> {
         let mut memory = caller.shares.batches.wait_for(batch.memory_bound() + TASK_BYTES).await;
         // A transaction changes the first record later.
         let (codec, compresses) = (topic.codec(), !gateway.config.is_alone && transaction.is_none());
-        let keeps_state =
-            batch.sequence.is_some() && gateway.finalization.was_done(&gateway.client).await == Some(true);
         let (parts, bytes) = if batch.is_compressed() {
             // Codecs would delay all other connections.
             spawn_blocking(move || decode(batch, codec, compresses.then_some(size)))
@@ -262,8 +263,7 @@ impl Entry<'_> {
             throttle::announce(&appender.log, &parts).await;
         }
         let (source, topic) = (Rc::clone(source), name.to_owned());
-        let target =
-            Target { source, terms, topic, index, is_compacted, keeps_state, transaction, partition, appender };
+        let target = Target { source, terms, topic, index, is_compacted, transaction, partition, appender };
         Ok(Prepared { target, parts, memory })
     }
 

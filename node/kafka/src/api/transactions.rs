@@ -52,7 +52,7 @@ async fn check_partition(session: &Session, topic: &str, index: i32) -> Result<(
 
 pub(super) async fn add_partitions(session: &Session, r: &mut Reader, w: &mut Writer) -> Decoded<()> {
     let (id, producer, wanted) = (r.string()?, Producer::decode(r)?, topics(r)?);
-    let admitted = session.admit_id(&id).await;
+    let admitted = session.admit_id(&id);
     let authorize =
         |topic: &str| admitted.clone().and_then(|()| session.authorize(Right::Append, "kafka-produce", topic));
     let check = async |topic: &str, allowed: &Result<()>, index| match allowed {
@@ -77,7 +77,7 @@ pub(super) async fn add_partitions(session: &Session, r: &mut Reader, w: &mut Wr
 pub(super) async fn add_offsets(session: &Session, r: &mut Reader, w: &mut Writer) -> Decoded<()> {
     let (id, producer, group) = (r.string()?, Producer::decode(r)?, r.string()?);
     let added = async {
-        session.admit_id(&id).await?;
+        session.admit_id(&id)?;
         session.authorize_group(&group)?;
         session.extend_transaction(&id, producer, |transaction| _ = transaction.groups.insert(group.clone())).await
     };

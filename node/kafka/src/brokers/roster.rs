@@ -30,22 +30,23 @@ pub(super) enum Health {
     Down,
 }
 
-/// A record of `kafka.brokers`: `up|down HOST PORT EPOCH INCARNATION NODE fast|slow`. Older gateways know only the
-/// first three or six fields.
+/// A record of `kafka.brokers`: `up|down HOST PORT EPOCH INCARNATION NODE fast|slow`. A stored one may lack the last
+/// field. One that has only three is skipped, since nothing in it outlasts its gateway.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct Announcement {
     pub is_up: bool,
     pub broker: Broker,
     pub epoch: i32,
-    pub process: Option<Process>,
-    pub is_slow: Option<bool>,
+    pub process: Process,
+    pub is_slow: bool,
 }
 
 impl fmt::Display for Announcement {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} {} {}", if self.is_up { "up" } else { "down" }, self.broker.host, self.broker.port)?;
-        self.process.as_ref().map_or(Ok(()), |it| write!(f, " {} {} {}", self.epoch, it.incarnation, it.node))?;
-        self.is_slow.map_or(Ok(()), |is_slow| f.write_str(if is_slow { " slow" } else { " fast" }))
+        let Self { broker: Broker { host, port, .. }, epoch, process: Process { incarnation, node }, .. } = self;
+        let state = if self.is_up { "up" } else { "down" };
+        let speed = if self.is_slow { "slow" } else { "fast" };
+        write!(f, "{state} {host} {port} {epoch} {incarnation} {node} {speed}")
     }
 }
 
@@ -54,20 +55,18 @@ impl Announcement {
         let mut fields = str::from_utf8(payload).ok().filter(|text| text.len() <= MAX_ANNOUNCEMENT_BYTES)?.split(' ');
         let is_up = fields.next()? == "up";
         let broker = Broker::at(fields.next()?.to_owned(), fields.next()?.parse().ok()?);
-        let Some(epoch) = fields.next() else {
-            return Some(Self { is_up, broker, epoch: 0, process: None, is_slow: None });
-        };
+        let epoch = fields.next()?.parse().ok()?;
         let process = Process { incarnation: fields.next()?.parse().ok()?, node: fields.next()?.to_owned() };
-        let is_slow = fields.next().map(|speed| speed == "slow");
-        Some(Self { is_up, broker, epoch: epoch.parse().ok()?, process: Some(process), is_slow })
+        let is_slow = fields.next() == Some("slow");
+        Some(Self { is_up, broker, epoch, process, is_slow })
     }
 }
 
 #[derive(Clone)]
 struct Member {
     broker: Broker,
-    process: Option<Process>,
-    is_slow: Option<bool>,
+    process: Process,
+    is_slow: bool,
     /// The positions of its last heartbeats among all announcements, newest first; 0 for none.
     heartbeats: [u64; MAX_MISSED_HEARTBEATS],
 }
@@ -90,21 +89,19 @@ impl Roster {
     }
 
     pub fn processes(&self) -> impl Iterator<Item = (&Broker, &Process)> {
-        self.members.values().filter_map(|member| Some((&member.broker, member.process.as_ref()?)))
+        self.members.values().map(|member| (&member.broker, &member.process))
     }
 
     pub fn view(&self, own: &Broker) -> View {
         if self.members.is_empty() {
             return View::alone(own.clone(), None);
         }
-        // All must choose the same leaders, and older gateways avoid nobody.
-        let is_known = self.members.values().all(|member| member.is_slow.is_some());
-        let slow = self.members.values().filter(|member| is_known && member.is_slow == Some(true));
+        let slow = self.members.values().filter(|member| member.is_slow);
         View {
             slow: slow.map(|member| member.broker.id).collect(),
             all: self.members.values().map(|member| member.broker.clone()).collect(),
             own: own.clone(),
-            epoch: self.members.values().all(|member| member.process.is_some()).then_some(self.epoch),
+            epoch: Some(self.epoch),
             ids: self.ids.clone(),
         }
     }
@@ -115,8 +112,8 @@ impl Roster {
             is_up: health != Health::Down,
             broker: broker.clone(),
             epoch: self.epoch,
-            process: Some(process.clone()),
-            is_slow: Some(health == Health::Slow),
+            process: process.clone(),
+            is_slow: health == Health::Slow,
         };
         if self.needs_epoch || self.clone().change_members(&next) {
             next.epoch = self.epoch.saturating_add(1).max(floor);
@@ -137,13 +134,11 @@ impl Roster {
     /// Takes from an announcement what holds even if its broker is long gone.
     pub fn remember(&mut self, announcement: &Announcement) {
         self.epoch = self.epoch.max(announcement.epoch);
-        if let Some(process) = &announcement.process
-            && announcement.is_up
-        {
+        if announcement.is_up {
             let id = announcement.broker.id;
             let has_space = self.ids.len() < MAX_BROKERS;
             self.ids.retain(|_, other| *other != id && (has_space || self.members.contains_key(&*other)));
-            self.ids.insert(process.node.clone(), id);
+            self.ids.insert(announcement.process.node.clone(), id);
         }
     }
 
@@ -153,7 +148,7 @@ impl Roster {
         let known = self.members.get(&broker.id).filter(|it| it.process == *process).map(|it| it.heartbeats);
         if !is_up {
             // A late report of a death does not concern the next incarnation.
-            return (known.is_some() || process.is_none()) && self.members.remove(&broker.id).is_some();
+            return known.is_some() && self.members.remove(&broker.id).is_some();
         }
         let has_same_speed = self.members.get(&broker.id).is_some_and(|member| member.is_slow == *is_slow);
         let mut heartbeats = known.unwrap_or_default();

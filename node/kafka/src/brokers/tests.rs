@@ -68,7 +68,7 @@ fn the_nodes_of_the_replicas_lead_equally_many_partitions() {
 }
 
 #[test]
-fn a_slow_broker_leads_nothing_unless_an_older_gateway_would_disagree() {
+fn a_slow_broker_leads_nothing() {
     let led_by_third =
         |view: View| (0..30).filter(|index| view.assign("t", *index, replicas()).leader == broker(3).id).count();
     let mut roster = Roster::default();
@@ -79,8 +79,6 @@ fn a_slow_broker_leads_nothing_unless_an_older_gateway_would_disagree() {
     assert!(roster.view(&broker(1)).epoch > epoch);
     assert_eq!(led_by_third(roster.view(&broker(1))), 0);
 
-    roster.apply(&Announcement::parse(b"up localhost 2 500 2 node:2").unwrap());
-    assert_eq!(led_by_third(roster.view(&broker(1))), 10);
     assert_eq!(led_by_third(beat(&mut roster, &[2])), 0);
     assert_eq!(led_by_third(beat(&mut roster, &[3])), 10);
 }
@@ -113,10 +111,11 @@ fn a_late_report_of_a_death_spares_the_restarted_broker() {
 }
 
 #[test]
-fn there_is_no_epoch_beside_an_older_gateway_and_a_higher_one_afterwards() {
+fn stored_announcements_of_each_length_keep_their_epochs() {
     let mut roster = Roster::default();
-    let before = beat(&mut roster, &[1]).epoch;
-    roster.apply(&Announcement::parse(b"up localhost 2").unwrap());
-    assert_eq!(beat(&mut roster, &[1]).epoch, None);
-    assert!(beat(&mut roster, &[2]).epoch > before);
+    for (text, epoch) in [("up localhost 2 500 2 node:2", 500), ("down localhost 2 600 2 node:2 slow", 600)] {
+        roster.remember(&Announcement::parse(text.as_bytes()).unwrap());
+        assert_eq!(roster.epoch, epoch);
+    }
+    assert_eq!(Announcement::parse(b"up localhost 2"), None);
 }

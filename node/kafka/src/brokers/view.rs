@@ -46,7 +46,7 @@ pub(crate) struct View {
     /// Ordered by id, and never empty.
     pub all: Vec<Broker>,
     pub own: Broker,
-    /// The leader epoch of all partitions; `None` while a gateway of an older release is among the brokers.
+    /// The leader epoch of all partitions; `None` if this gateway knows of no broker but itself.
     pub epoch: Option<i32>,
     /// The id of each node's last known broker, by the node's address.
     pub(super) ids: BTreeMap<String, i32>,
@@ -75,9 +75,7 @@ impl View {
     pub fn assign(&self, topic: &str, index: u32, mut replicas: Vec<Replica>) -> Assignment {
         let only = |leader| Assignment { leader, replicas: vec![leader], in_sync: vec![leader], offline: Vec::new() };
         if self.epoch.is_none() {
-            // The choice of the older gateways.
-            let turn = hash(&[topic.as_bytes()]) / 2 + u64::from(index);
-            return only(self.all[(turn % self.all.len() as u64) as usize].id);
+            return only(self.own.id);
         }
         let any = || {
             let rank = |id: &i32| hash(&[&id.to_le_bytes(), &index.to_le_bytes(), topic.as_bytes()]);

@@ -42,8 +42,6 @@ pub(crate) struct Target {
     pub topic: String,
     pub index: i32,
     pub is_compacted: bool,
-    /// Whether the batch gets a [state tag](super::state_tag).
-    pub keeps_state: bool,
     pub transaction: Option<Membership>,
     pub partition: Rc<Partition>,
     pub appender: Rc<Appender>,

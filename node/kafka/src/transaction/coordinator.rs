@@ -175,16 +175,11 @@ impl Session {
     }
 
     /// The checks that need no stored state. A caller without roles must not cause reads of the log.
-    pub async fn admit_id(&self, id: &str) -> Result<()> {
+    pub fn admit_id(&self, id: &str) -> Result<()> {
         if !(1..=MAX_ID_BYTES).contains(&id.len()) {
             return Err(refusal(format_args!("give a transactional.id of 1 to {MAX_ID_BYTES} bytes")));
         }
-        self.authorize_id(Right::Append, id, "")?;
-        match self.gateway.finalization.is_done(&self.gateway.client).await {
-            Some(true) => Ok(()),
-            Some(false) => Err(refusal("transactions need a finalized cluster: run `flexlog cluster finalize`")),
-            None => Err(Code::COORDINATOR_NOT_AVAILABLE.because("the node does not answer: see `flexlog status`")),
-        }
+        self.authorize_id(Right::Append, id, "")
     }
 
     /// Checks that this transaction is open and has what `is_added` looks for, and returns its count.
@@ -248,7 +243,7 @@ impl Session {
         id: &str,
         next: impl Fn(Option<Transaction>) -> Result<Transaction>,
     ) -> Result<Transaction> {
-        self.admit_id(id).await?;
+        self.admit_id(id)?;
         loop {
             let transaction = self.update(id, &next).await?;
             if transaction.outcome_to_apply().is_none() {
@@ -277,7 +272,7 @@ impl Session {
     }
 
     pub async fn end_transaction(&self, id: &str, producer: Producer, outcome: Outcome) -> Result<()> {
-        self.admit_id(id).await?;
+        self.admit_id(id)?;
         let unseen = RefCell::new(None);
         let is_refused = self.refused_producer.take() == Some(producer);
         let end = |stored: Option<Transaction>| {

@@ -296,23 +296,8 @@ fn an_id_belongs_to_its_first_principal_and_its_transaction_ends_without_rights(
 }
 
 #[test]
-fn transactions_are_refused_before_finalizing_and_beyond_their_limits() {
-    use flexlog_tree_config::operations::{Layout, create_cluster};
-
-    // The metadata as earlier releases create it.
-    let folder = memory_folder();
-    let metadata = flexlog_tree_config::Embedded::open(folder.path().join("data/metadata")).unwrap();
-    let (cluster, layout) = (flexlog_protocol::ClusterId(uuid::Uuid::from_u128(1)), Layout::single(1, 1));
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-    runtime.block_on(create_cluster(&metadata, cluster, &layout)).unwrap();
-    drop(metadata);
-    let up = Up::start_in(folder, free_addresses(1).remove(0));
-    let found = up.connect().call(3, &FindCoordinatorRequest::default().with_key(s("id")).with_key_type(1));
-    assert!(found.error_message.unwrap().contains("flexlog cluster finalize"));
-    assert_eq!(Producer::init(up.connect(), "id", 1000).err(), Some(ID_AUTHORIZATION_FAILED));
-    assert!(!up.server.run(&["colors"]).contains("kafka.groups"));
-
-    up.server.run(&["cluster", "finalize", "--yes"]);
+fn transactions_are_refused_beyond_their_limits() {
+    let up = Up::start_in(memory_folder(), free_addresses(1).remove(0));
     let invalid_timeout = Some(50);
     assert_eq!(Producer::init(up.connect(), "id", HOUR_MS + 1).err(), invalid_timeout);
     assert_eq!(up.server.run(&["transaction", "list", "--all", "--json"]), "");
