@@ -15,8 +15,6 @@ use crate::ids::{Color, Epoch, SeqNum, ShardId, Token};
 use crate::peer::Range;
 use crate::record::Tag;
 
-/// The format version of a store once a command has been written to it.
-pub const STORE_VERSION: u32 = 8;
 /// The longest that a shard numbers nothing for a [`Command::Hold`], in microseconds.
 pub const HOLD_MICROS: u64 = 250_000;
 /// The idle time after which an unread snapshot is released, in microseconds.

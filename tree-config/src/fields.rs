@@ -1,5 +1,4 @@
-//! Record fields that exist once a cluster is [prepared](crate::operations::prepare) for changes. They are stored in
-//! [`More`].
+//! The optional fields of records, which are stored in [`More`].
 
 use flexlog_protocol::{Color, Epoch, Labels, ReplicaId, ShardId};
 use serde::de::DeserializeOwned;
@@ -117,7 +116,6 @@ fields! {
         /// Its standbys' addresses, once a change of shape has set them.
         standbys, with_standbys: Option<Vec<String>>;
         /// The addresses of the standbys that changes of shape have removed, oldest first.
-        #[doc(hidden)]
         removed_standbys, with_removed_standbys: Vec<String>;
         /// Its holder must serve in this epoch or a later one, and record that.
         wanted_epoch, with_wanted_epoch: Epoch;
@@ -133,14 +131,11 @@ fields! {
         /// In the root's record: a copy of [`ClusterRecord::next_replica`] that is never newer than the replicas of a
         /// tree, because the root is read first.
         next_replica, with_next_replica: ReplicaId;
-        /// In the root's record: whether the cluster compresses its SSD files, and cannot be rolled back.
-        #[doc(hidden)]
+        /// In the root's record: whether the cluster has at least level 1.
         is_finalized, with_finalized: bool;
-        /// In the root's record: the level of the newest program that has finalized the cluster; 0 before level 2.
-        #[doc(hidden)]
+        /// In the root's record: the cluster's [level](crate::level), or 0 if that is below 2.
         finalized_level, with_finalized_level: u32;
         /// In the root's record: the latest recovery from the loss of most voters.
-        #[doc(hidden)]
         recovery, with_recovery: Recovery;
         /// The nodes that may hold it, if it leads no shard.
         hosts, with_hosts: Vec<String>;
@@ -153,7 +148,6 @@ fields! {
         /// The replica that is retired once this one is in the view.
         replaces, with_replaces: Option<ReplicaId>;
         /// Whether its store may know more than the metadata, because it was not opened since a recovery.
-        #[doc(hidden)]
         may_be_ahead, with_may_be_ahead: bool;
     }
     ShardRecord {
@@ -172,7 +166,6 @@ fields! {
         /// The random number of the last change of its labels, by which a retry is recognized.
         label_change, with_label_change: Option<u64>;
         /// In the first color of a Kafka topic: what remains to be done to the others.
-        #[doc(hidden)]
         unfinished, with_unfinished: Option<Unfinished>;
     }
 }

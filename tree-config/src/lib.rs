@@ -1,5 +1,7 @@
 //! The topology of a FlexLog cluster, its metadata, and the stores that keep the metadata.
 //!
+//! This crate is internal: anything in it may change in any release.
+//!
 //! The metadata is the small, rarely changed state that all nodes must agree on: the cluster and its counters, the
 //! positions of the ordering tree and their holders, shards and their views, replicas and the identity of their stores,
 //! colors and their shards, and the access policy ([`access`]). The run-time state of a color is never kept here.
@@ -10,6 +12,7 @@
 //! | the interface of a metadata store | [`transaction`], [`metadata`]; [`monotonic`] detects a store that lost data |
 //! | the check of a replica's store | [`identity`] |
 //! | changes to the cluster | [`operations`] |
+//! | the gate for new formats | [`level`] |
 //! | the topology file | [`topology`], [`plan`] |
 //! | clusters of `flexlog serve` | [`nodes`], [`placement`] |
 //! | the implementations of the store | [`stores`] |
@@ -19,11 +22,10 @@
 pub mod access;
 #[cfg(test)]
 pub mod conformance;
-#[doc(hidden)]
-pub mod features;
 pub mod fields;
 pub mod identity;
 pub mod key;
+pub mod level;
 pub mod metadata;
 pub mod monotonic;
 pub mod name;
@@ -36,7 +38,6 @@ pub mod stores;
 pub mod topology;
 pub mod transaction;
 
-pub use flexlog_text::{amount, encoding as text, spelling as nearest};
 pub use identity::IdentityRefusal;
 pub use key::{Key, Kind, Value};
 pub use metadata::{Change, Changes, CommitError, Event, Metadata, Page, ReadError, Revision, Versioned, Watch};
@@ -55,11 +56,3 @@ pub use stores::raft;
 pub use stores::served;
 pub use topology::{Topology, TopologyError};
 pub use transaction::{Transaction, TransactionError};
-
-/// Another path to [`stores::journal`] and `stores::raft`.
-#[cfg(feature = "embedded")]
-pub mod embedded {
-    pub use crate::stores::journal::{Embedded, OpenError};
-    #[cfg(feature = "raft")]
-    pub use crate::stores::raft;
-}

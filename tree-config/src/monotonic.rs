@@ -16,7 +16,6 @@ use parking_lot::Mutex;
 
 use crate::key::{Key, Kind, Value};
 use crate::metadata::{Changes, CommitError, Event, Metadata, Page, ReadError, Revision, Versioned, Watch};
-use crate::record::ACCESS_FORMAT;
 use crate::transaction::Transaction;
 
 /// Wraps a metadata store, and refuses to answer while that store lacks data that it has returned before.
@@ -51,12 +50,8 @@ fn lacks(known: &Value, found: &Value) -> Option<String> {
         (Value::Access(known), Value::Access(found)) if found.version < known.version => {
             Some(format!("it has version {} of the rights, but had {} before", found.version, known.version))
         }
-        (Value::Cluster(known), Value::Cluster(found))
-            if known.format >= ACCESS_FORMAT && found.format < known.format =>
-        {
-            let what =
-                if known.format == ACCESS_FORMAT { "rights were turned on" } else { "its first backup or change" };
-            Some(format!("it is from before {what}"))
+        (Value::Cluster(known), Value::Cluster(found)) if found.format < known.format => {
+            Some("it is from before an upgrade".to_owned())
         }
         (Value::Shard(known), Value::Shard(found))
             if found.view.number < known.view.number
@@ -81,7 +76,6 @@ impl Monotonic {
     }
 
     /// Wraps another client of the same store. Each refuses a store that lacks what the other has seen.
-    #[doc(hidden)]
     #[must_use]
     pub fn beside(&self, store: Arc<dyn Metadata>) -> Self {
         Self { store, ..self.clone() }

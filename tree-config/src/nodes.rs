@@ -7,10 +7,8 @@
 mod convert;
 pub(crate) mod draft;
 mod operations;
-#[doc(hidden)]
 pub mod recover;
 mod reset;
-#[doc(hidden)]
 pub mod vitals;
 
 use flexlog_protocol::{ClusterId, Position, ReplicaId, ShardId, address, zone};
@@ -33,7 +31,8 @@ pub const MAX_REPLICAS: u32 = 7;
 /// The longest name or address of a node, in bytes. A server's address adds a slash and the server's name.
 pub const MAX_NODE_BYTES: usize = MAX_ADDRESS_BYTES - 1 - MAX_POSITION_NAME_BYTES;
 
-pub(crate) const ROOT: Position = Position(0);
+/// The root of the tree.
+pub const ROOT: Position = Position(0);
 
 /// One `flexlog serve` process, as the metadata records it.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -61,7 +60,6 @@ impl Node {
     }
 
     /// The number of shards that it adds to the cluster. More would share fewer syncs, and leave no cores to the ports.
-    #[doc(hidden)]
     #[must_use]
     pub fn shards(&self) -> u32 {
         self.share().min(4)
@@ -186,7 +184,6 @@ pub struct NodeState {
     #[serde(default)]
     pub has_metadata: bool,
     /// The ids of its metadata's recoveries, oldest first; `None` without metadata, and from an earlier release.
-    #[doc(hidden)]
     #[serde(default)]
     pub recoveries: Option<Vec<u64>>,
     /// The version of its program.
@@ -202,15 +199,12 @@ pub struct NodeState {
     #[serde(default)]
     pub lost: Vec<ReplicaId>,
     /// The nodes that did not answer its latest question; `None` if it does not ask.
-    #[doc(hidden)]
     #[serde(default)]
     pub unanswered: Option<Vec<String>>,
     /// Why one of its replicas is outside its view, and does not copy.
-    #[doc(hidden)]
     #[serde(default)]
     pub hindrance: Option<String>,
     /// Its measurements; empty from an earlier release.
-    #[doc(hidden)]
     #[serde(default)]
     pub vitals: vitals::Vitals,
 }

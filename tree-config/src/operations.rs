@@ -19,7 +19,6 @@ mod replace;
 mod reservation;
 mod reshape;
 mod restore;
-#[doc(hidden)]
 pub mod topics;
 mod transfer;
 mod tree;
@@ -38,9 +37,7 @@ pub use self::adopt::{adopt, adopt_as, agree};
 pub use self::create::{
     Deletions, create_color, is_created_since_forgetting, try_create_color, try_create_color_with_labels,
 };
-pub use self::delete::{
-    allow_forgetting, delete_color, deleted_colors, end_forwarding, forget_colors, forgettable, tombstones,
-};
+pub use self::delete::{delete_color, deleted_colors, end_forwarding, forget_colors, forgettable, tombstones};
 pub use self::file_revision::{check_file_revision, record_file_revision};
 pub use self::finalize::finalize;
 pub use self::grow::{add_shard, remove_shard};
@@ -60,12 +57,11 @@ pub use self::reshape::{
 pub use self::restore::{FilledColor, MAX_RESTORES, NewRestore, UnnamedColor, try_begin_restores, try_finish_restores};
 pub use self::transfer::{
     MAX_MOVES, MAX_REASON_CHARS, abandon_transfer, begin_move, claim_transfer, fail_transfer, finish_transfer, locate,
-    name_lost_transfer, note_served, prepare, set_balance, want_epoch,
+    name_lost_transfer, note_served, set_balance, want_epoch,
 };
 pub use self::tree::{Tree, tree};
 pub use self::view::{ViewChange, change_view};
 pub use self::voters::set_voters;
-#[doc(hidden)]
 pub use self::{
     create::NewColors,
     delete::{DeletedColors, forget_listed, forgettable_among},
@@ -456,7 +452,6 @@ pub async fn retentions(store: &dyn Metadata) -> Result<Vec<ColorRecord>, Operat
 ///
 /// # Errors
 /// Read errors.
-#[doc(hidden)]
 pub async fn with_any_label(store: &dyn Metadata, names: &[&str]) -> Result<Vec<ColorRecord>, OperationError> {
     let has_label = |record: &ColorRecord| record.labels().keys().any(|name| names.contains(&name.as_str()));
     list(store, Kind::Color, |record: &ColorRecord| !record.is_tombstone() && has_label(record)).await

@@ -37,14 +37,12 @@ use std::collections::BTreeMap;
 use flexlog_protocol::Time;
 
 pub use self::action::{Action, apply};
-#[doc(hidden)]
 pub use self::basis::Basis;
 use self::disturbances::Disturbances;
 use self::liveness::{History, Liveness};
 use self::load::Load;
 use self::pacing::Pacing;
 pub use self::report::{Domain, Risk, Stopped, Wait, next_actions, risks, waiting};
-#[doc(hidden)]
 pub use self::slowness::Slowness;
 use self::survey::Survey;
 use crate::fields::Stage;
@@ -101,7 +99,6 @@ impl Planner {
 
     /// A voter that should lead the metadata instead of the node `own`, as of the last plan. Every view change and
     /// handover waits for that leader, so it must not be slow.
-    #[doc(hidden)]
     #[must_use]
     pub fn faster_voter<'a>(&self, own: &str, seen: &'a Observations) -> Option<&'a String> {
         let ours = self.disturbances.faults_of(own).filter(|faults| faults.is_slow)?;

@@ -169,7 +169,6 @@ pub fn voter_removals(current: &[Voter], wanted: &[Voter]) -> Vec<String> {
 }
 
 /// Whether the steps towards `topology` remove a copy of records, or a vote of one of the current `voters`.
-#[doc(hidden)]
 #[must_use]
 pub fn removes_data_or_vote(steps: &[Step], voters: &[Voter], topology: &Topology) -> bool {
     let mut of_shards = steps.to_vec();

@@ -20,24 +20,14 @@ use crate::name::ColorName;
 ///
 /// A field that older releases can safely ignore needs no new version: see [`More`].
 pub const FORMATS: Versions = Versions::new(3, 3);
-/// The format version that this release writes.
+/// The version in a journal's first line, and in etcd's key `format`.
 pub const FORMAT_VERSION: u32 = FORMATS.newest;
-/// The format version of a single-process cluster with several shards. The records are the same, but an older release
-/// would serve only the first shard, and show the colors of the others as empty.
-pub const SHARDED_FORMAT: u32 = 4;
-/// The format version of a cluster that has ever enabled access control, which an older release would not enforce.
-pub const ACCESS_FORMAT: u32 = 5;
 /// The version in the journal of a voter, which holds Raft's log. The records in it are of [`FORMAT_VERSION`].
 pub const VOTER_FORMAT: u32 = 6;
-/// The version in the record of a cluster that is [prepared](crate::operations::prepare) for backups, moves and changes
-/// of shape. An earlier program would understand neither the [fields](crate::fields) that it may have, nor its shard
-/// logs.
-pub const CHANGES_FORMAT: u32 = 7;
-/// The version in the record of a cluster that [forgets](crate::operations::forget_colors) deleted colors. An earlier
-/// program would take the metadata for an older copy, and reuse the numbers of those colors.
-pub const FORGETTING_FORMAT: u32 = 8;
-/// The version in the record of a cluster of [nodes](crate::nodes). It includes what the lower versions mean. An
-/// earlier program would understand neither the addresses of its servers nor its placement.
+/// The version in a cluster's record. An older record is [raised](crate::operations::finalize) to it, and needs no other
+/// change.
+pub const CLUSTER_FORMAT: u32 = 8;
+/// The version in the record of a cluster of [nodes](crate::nodes), which also marks the cluster as one.
 pub const NODES_FORMAT: u32 = 9;
 /// The versions that a cluster's record may name.
 const CLUSTER_FORMATS: Versions = Versions::new(FORMATS.oldest, NODES_FORMAT);
@@ -59,7 +49,7 @@ pub type More = BTreeMap<String, serde_json::Value>;
 pub struct ClusterRecord {
     /// The cluster id.
     pub id: ClusterId,
-    /// The format version, from [`FORMAT_VERSION`] to [`NODES_FORMAT`].
+    /// [`CLUSTER_FORMAT`] or [`NODES_FORMAT`]; lower until a start has migrated the cluster.
     pub format: u32,
     /// The epoch for the next claim of any position.
     pub next_epoch: Epoch,
@@ -303,7 +293,7 @@ impl ClusterRecord {
     pub fn new(id: ClusterId) -> Self {
         Self {
             id,
-            format: FORMAT_VERSION,
+            format: CLUSTER_FORMAT,
             next_epoch: Epoch(1),
             next_color: Color(1),
             next_replica: ReplicaId(1),

@@ -58,7 +58,7 @@ impl Log {
     }
 
     /// Sets or removes the [lifetime](Log::key_lifetime) of the color's idempotency keys, also of existing ones. It is
-    /// rounded up to whole seconds, and applies once the cluster is finalized.
+    /// rounded up to whole seconds.
     ///
     /// # Errors
     /// As [`Log::replace_labels`], since it is stored as a label.

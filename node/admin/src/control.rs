@@ -119,18 +119,12 @@ pub enum Control {
     },
 
     // Upgrades.
-    /// Replies whether the cluster is finalized to level 1, as far as the process knows.
-    IsFinalized,
-    /// Likewise for level 2.
-    IsFullyFinalized,
-    /// Likewise for level 3.
-    AllowsRemoval,
-    /// Likewise for level 4.
+    /// Replies with the [`Levels`](crate::upgrade::Levels), as far as the process knows.
+    Levels,
+    /// Replies whether the cluster has level 4. It is the previous release's form of `Levels`.
     HasLevel4,
     /// Finalizes the cluster, unless a process runs an older program. Replies with the processes that did not answer.
     Finalize,
-    /// Replies with `true`. A program that cannot forget deleted colors does not know it.
-    CanForget,
 
     // The state of one server.
     /// Replies with the texts of the problems that fail `status --check`, and that no field of the status shows.
@@ -219,13 +213,7 @@ impl Control {
     #[must_use]
     pub fn access(&self) -> (Right, &'static str) {
         match self {
-            Self::List
-            | Self::IsFinalized
-            | Self::IsFullyFinalized
-            | Self::AllowsRemoval
-            | Self::HasLevel4
-            | Self::Alarms
-            | Self::TagLimit => (Right::AnyRole, "status"),
+            Self::List | Self::Levels | Self::HasLevel4 | Self::Alarms | Self::TagLimit => (Right::AnyRole, "status"),
             // These cannot be undone, so they are not aggregated with others.
             Self::Finalize => (Right::Admin, "finalize"),
             Self::Recovery(RecoveryOperation::Execute(_)) => (Right::Admin, "recover"),
@@ -265,7 +253,6 @@ impl Control {
             | Self::Configure(_)
             | Self::Recovery(_)
             | Self::Includes { .. }
-            | Self::CanForget
             | Self::Stores
             | Self::Orphans
             | Self::DeleteOrphan(..)

@@ -67,8 +67,8 @@ pub struct Ready {
     pub shards: u32,
 }
 
-/// Finalizes the upgraded cluster of `client`, like `flexlog cluster finalize`: it compresses its SSD files from now
-/// on, and earlier releases no longer open its folder. This cannot be undone. A new cluster is already finalized.
+/// Finalizes the upgraded cluster of `client`, like `flexlog cluster finalize`: it uses the newest formats from now on,
+/// and cannot be rolled back to a release that lacks them. A new cluster is already finalized.
 ///
 /// # Errors
 /// The client lacks the role `admin` on all colors, or the metadata cannot be written.

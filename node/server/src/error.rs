@@ -64,7 +64,7 @@ pub enum StartError {
     Segment(u64),
     /// The metadata cannot be opened.
     #[error(transparent)]
-    Metadata(#[from] flexlog_tree_config::embedded::OpenError),
+    Metadata(#[from] flexlog_tree_config::stores::journal::OpenError),
     /// Replicas hold records, but the metadata is missing.
     #[error(
         "{} is missing, but {} has records, which only the metadata can name. Nothing was changed: put the newest \

@@ -48,6 +48,7 @@ pub mod links;
 mod logging;
 mod metadata_host;
 pub mod metrics;
+mod migrate;
 mod mirror;
 #[cfg(feature = "raft")]
 #[doc(hidden)]

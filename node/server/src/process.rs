@@ -41,6 +41,7 @@ use crate::error::{StartError, not_listening};
 use crate::links::Peer;
 use crate::logging;
 use crate::metadata_host::MetadataHost;
+use crate::migrate::migrate_cluster;
 use crate::options::{Options as Settings, SsdPlace};
 use crate::rollback::{Rollback, is_missing};
 use crate::server::{self, Candidacy, Dialer, Mode, Opened, Peers, Server, bounds_of};
@@ -337,6 +338,10 @@ impl<'a> Process<'a> {
         let metadata = self.own_metadata().await?;
         let cluster = retry(async || self.join(&*metadata, stored).await).await?;
         self.cluster.get_or_init(|| cluster);
+        let sequencers = self.topology.sequencers().iter();
+        let standbys = sequencers.map(|sequencer| (sequencer.name.clone(), sequencer.standbys.clone())).collect();
+        let dialer = Dialer::new(self.transport.clone(), self.key(), cluster);
+        migrate_cluster(&*metadata, &dialer, &self.address, Some(&standbys)).await?;
         let access = self.access(&*metadata).await?;
         let (revision, tree) = read_tree(&*metadata).await?;
         self.follow_voters(&*metadata).await?;
@@ -360,8 +365,6 @@ impl<'a> Process<'a> {
         let local = access.mirror.store(shard);
         let bounds = bounds_of(&*local, shard).await?;
         let deleted = operations::tombstones(&*local).await?;
-        let sequencers = self.topology.sequencers().iter();
-        let standbys = sequencers.map(|sequencer| (sequencer.name.clone(), sequencer.standbys.clone())).collect();
         let transport = self.transport.clone();
         let links = links(&tree, vec![here], transport.clone(), self.key(), cluster);
         let dialer = Dialer::new(transport, access.key.clone(), cluster);
@@ -456,11 +459,7 @@ impl<'a> Process<'a> {
             _ => false,
         };
         let is_own = |name: &str| name == self.name && !lacks_store;
-        let new_id = ClusterId(Uuid::new_v4());
-        let cluster = operations::adopt_as(metadata, new_id, self.topology, is_own).await?;
-        if cluster.id == new_id {
-            preflight::finalize_new_cluster(metadata).await;
-        }
+        let cluster = operations::adopt_as(metadata, ClusterId(Uuid::new_v4()), self.topology, is_own).await?;
         // Later revisions are recorded by the commands that apply them.
         if cluster.file_revision().is_none() && !cluster.is_reshaped() && self.topology.revision().is_some() {
             operations::record_file_revision(metadata, self.topology).await?;

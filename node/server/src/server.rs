@@ -55,7 +55,6 @@ mod status;
 mod throttle;
 mod tombstones;
 mod topics;
-mod versions;
 mod views;
 
 use std::cell::Cell;
@@ -90,7 +89,8 @@ pub(crate) use self::deletion::DeletionQueue;
 #[cfg(feature = "raft")]
 pub(crate) use self::dialer::Dialer;
 use self::driver::Driver;
-use self::finalizer::Finalizer;
+#[cfg(feature = "raft")]
+pub(crate) use self::finalizer::processes;
 use self::finder::Finder;
 use self::follow::Follower;
 pub(crate) use self::follow::{address_of, revision};
@@ -118,7 +118,6 @@ pub(crate) use self::siblings::Siblings;
 use self::status::StatusReporter;
 pub(crate) use self::throttle::Throttle;
 use self::topics::Topics;
-use self::versions::Versions;
 use crate::access::Access;
 use crate::access::caller::Credential;
 use crate::admission::Ticket;
@@ -180,8 +179,6 @@ pub(crate) struct Server {
     retention: Rc<RetentionTask>,
     rebalancer: Rc<Rebalancer>,
     deleter: Rc<Deleter>,
-    versions: Rc<Versions>,
-    finalizer: Rc<Finalizer>,
     monitor: Rc<Monitor>,
     orphans: Rc<OrphanFinder>,
     reporter: Rc<StatusReporter>,
@@ -235,9 +232,7 @@ impl Server {
             let holder = holder.as_ref();
             let retention = Rc::new(RetentionTask::new(enforcer, &driver, &catalog, &mode, &lifecycle));
             let deleter = Rc::new(Deleter::new(&access.deletions, &driver, &catalog, &mode, &retention));
-            let versions = Rc::new(Versions::new(&catalog, &mode));
-            let creator = Rc::new(Creator::new(&catalog, &mode, holder, &versions));
-            let finalizer = Rc::new(Finalizer::new(&driver, &catalog, &mode));
+            let creator = Rc::new(Creator::new(&catalog, &mode, holder));
 
             // Rights and reports.
             let rights = Rc::new(Rights::new(&name, &access, &driver, &catalog, &mode, &connections));
@@ -270,20 +265,17 @@ impl Server {
             let control = ControlHandler {
                 name: name.clone(),
                 transfers: Transfers::new(&name, &catalog, &mode, &creator, &deleter),
-                topics: Topics::new(&catalog, &creator, &deleter, &retention, &versions),
+                topics: Topics::new(&catalog, &creator, &deleter, &retention),
                 driver: Rc::clone(&driver),
                 catalog: Rc::clone(&catalog),
                 mode: Rc::clone(&mode),
                 holder: holder.cloned(),
                 rebalancer: Rc::clone(&rebalancer),
                 retention: Rc::clone(&retention),
-                versions: Rc::clone(&versions),
-                finalizer: Rc::clone(&finalizer),
                 monitor: Rc::clone(&monitor),
                 orphans: Rc::clone(&orphans),
             };
-            let requests =
-                MetadataRequests::new(control, &catalog, &creator, &deleter, &retention, &versions, &reporter);
+            let requests = MetadataRequests::new(control, &catalog, &creator, &deleter, &retention, &reporter);
             let auxiliary = Auxiliary::new(aux_bytes);
             let dispatcher =
                 Dispatcher::new(auxiliary, requests, &driver, &catalog, &mode, holder, &rights, &retention);
@@ -301,8 +293,6 @@ impl Server {
                 retention,
                 rebalancer,
                 deleter,
-                versions,
-                finalizer,
                 monitor,
                 orphans,
                 reporter,
@@ -321,13 +311,12 @@ impl Server {
     }
 
     fn start_tasks(self: &Rc<Self>, options: &Options, metadata: Arc<dyn Metadata>, listener: Option<Listener>) {
-        let Self { driver, catalog, mode, lifecycle, retention, rebalancer, deleter, versions, .. } = &**self;
+        let Self { driver, catalog, mode, lifecycle, retention, rebalancer, deleter, .. } = &**self;
         let holder = self.holder.as_ref();
         let connect = || -> NodeConnector {
             let server = Rc::clone(self);
             Box::new(move || server.node_connector())
         };
-        spawn_local(Rc::clone(&self.finalizer).follow());
         self.monitor.start();
         self.rights.start(&metadata, &connect());
         if mode.maintains_access() && !mode.is_single_process() {
@@ -367,7 +356,7 @@ impl Server {
         let serve = Self::serve_callback(Rc::downgrade(self));
         let decisions = Decisions::new(serve, &self.identity, self.access(), catalog, mode);
         spawn_local(SweepTask::new(decisions, driver, catalog, mode).run(Rc::clone(lifecycle)));
-        let forgetter = Forgetter::new(connect(), driver, catalog, mode, holder, deleter, versions);
+        let forgetter = Forgetter::new(connect(), driver, catalog, mode, holder, deleter);
         spawn_local(forgetter.run(Rc::clone(lifecycle)));
     }
 

@@ -12,6 +12,7 @@ use std::thread;
 use flexlog_protocol::api::ReplicaStatus;
 use flexlog_protocol::disk;
 use flexlog_protocol::disk::space::{Space, is_full, lacks_descriptor};
+use flexlog_protocol::journal::JOURNAL_CHUNK_BYTES;
 use flexlog_protocol::media::{Recovered, StoreError, StoreIdentity};
 use flexlog_protocol::transfer::Phase;
 use flexlog_protocol::{ClusterId, Color, ReplicaId, ShardId, StoreId, View, limits};
@@ -164,7 +165,8 @@ impl<'a> Sources<'a> {
     }
 }
 
-/// Opens and recovers the stores of the local replicas, and returns them by shard.
+/// Opens and recovers the stores of the local replicas, and returns them by shard. That raises their versions, so the
+/// metadata must be [migrated](crate::migrate) first.
 ///
 /// # Errors
 /// [`StartError`], except for damage to a single store, which goes into [`Stores::damaged`]. If the metadata is
@@ -261,9 +263,6 @@ pub(crate) async fn open(
     }
     for (index, replica, path, (StoreIdentity { id, opened }, nonce), core, mut store) in opened {
         operations::finish_open(metadata, replica, id, opened.saturating_sub(1), nonce).await?;
-        if options.rebuild_metadata && store.is_compressing() {
-            operations::finalize(metadata).await?;
-        }
         if options.high_mark.is_none() && is_on_disk(path) {
             store.move_above(DISK_HIGH_MARK_BYTES);
         }
@@ -275,6 +274,7 @@ pub(crate) async fn open(
         let member = Member::new(replica, core, store, path.display().to_string(), opened).with_damage(damage);
         let member = member.with_recorder(Some(commit_file::recorder(path)));
         let mut member = member.with_free_bytes(|folder| free_bytes(Path::new(folder)));
+        member.enable_tag_journal(JOURNAL_CHUNK_BYTES);
         if let Some(warning) = ssd_warning(options, replica, path) {
             member.add_warning(warning);
         }

@@ -65,7 +65,7 @@ pub(crate) enum ClusterCommand {
     GiveUp(give_up::GiveUpArgs),
     /// Delete the archived objects that no replica owns, such as those of a wiped node.
     PruneArchive(prune_archive::PruneArchiveArgs),
-    /// Finish an upgrade: turn on new formats, such as compressed SSD files. The cluster can no longer be rolled back.
+    /// Finish an upgrade: turn on the new release's formats. The cluster can then not be rolled back.
     Finalize(finalize::FinalizeArgs),
 }
 

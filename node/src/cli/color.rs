@@ -11,13 +11,11 @@ use std::collections::BTreeMap;
 use std::num::NonZeroU32;
 
 use clap::{Args, Subcommand};
-use flexlog_admin::Cluster;
-use flexlog_client::{Client, ColorError, ColorSpec};
+use flexlog_client::{ColorError, ColorSpec};
 use flexlog_protocol::api::{BoundChange, ColorInfo, Retention, RetentionChange};
 use flexlog_protocol::labels::{change_key_lifetime, has_key_lifetime, key_lifetime};
 use flexlog_protocol::zone;
 use flexlog_protocol::{Compaction, Labels, SeqNum, Tag};
-use flexlog_tree_config::features::Feature;
 use serde_json::{Value, json};
 
 use self::compaction::CompactionArgs;
@@ -87,11 +85,6 @@ fn parse_key_lifetime(text: &str) -> Result<BoundChange, String> {
     amount::age(text)
 }
 
-/// Whether the cluster is known to need an upgrade or finalizing before it can release tags.
-pub(super) async fn needs_finalizing(client: &Client) -> bool {
-    matches!(Cluster::new(client.clone(), Client::builder()).is_finalized_for(Feature::TagRelease).await, Ok(false))
-}
-
 impl Bounds {
     fn check(&self, color: &str) -> Result<(), Stop> {
         match flexlog_http::colors::retention_hazard(color, self.change()) {
@@ -99,14 +92,6 @@ impl Bounds {
                 Err(Stop::Failed(format!("{why}: leave its size to the workers, or add --force")))
             }
             _ => Ok(()),
-        }
-    }
-
-    async fn warn_of_inactive_lifetime(&self, client: &Client) {
-        if matches!(self.key_lifetime, Some(BoundChange::Set(_))) && needs_finalizing(client).await {
-            note(
-                "warning: the key lifetime is not in force yet: upgrade all nodes, and run `flexlog cluster finalize`",
-            );
         }
     }
 
@@ -203,7 +188,6 @@ async fn create(args: CreateArgs) -> Result<(), Stop> {
     args.bounds.check(&args.color)?;
     args.bounds.say_minutes(&args.color);
     let client = args.common.connect().await?;
-    args.bounds.warn_of_inactive_lifetime(&client).await;
     let change = args.bounds.change();
     let lifetime = args.bounds.key_lifetime.unwrap_or_default();
     // Accept an existing color with the same settings, so that a script may run twice. Changing the settings could trim
@@ -258,7 +242,6 @@ async fn set(args: SetArgs) -> Result<(), Stop> {
     let info = suggest::if_missing(&client, &args.color, changed).await?;
     client.log(&info)?.change_key_lifetime(args.bounds.key_lifetime.unwrap_or_default()).await?;
     args.compaction.apply(&client.log(&info)?).await?;
-    args.bounds.warn_of_inactive_lifetime(&client).await;
     print(&args.common, &info, &client.labels_of(&info.name, info.color).await?)
 }
 

@@ -10,7 +10,6 @@ use flexlog_protocol::api::SpentTags;
 use flexlog_protocol::{SeqNum, Tag};
 use serde_json::json;
 
-use super::color::needs_finalizing;
 use super::source::Source;
 use super::{Common, Stop, count, suggest, tags};
 
@@ -50,15 +49,7 @@ pub(crate) async fn run(args: ForgetArgs) -> Result<(), Stop> {
         true if args.keep_records => {
             return Err(Stop::Usage("--keep-records needs tags: name them, or pass --file".to_owned()));
         }
-        false if args.keep_records => {
-            if needs_finalizing(&client).await {
-                return Err(Stop::Failed(format!(
-                    "cannot release tags of color '{}' yet: upgrade all nodes, and run `flexlog cluster finalize`",
-                    args.color
-                )));
-            }
-            release(&log, named).await?
-        }
+        false if args.keep_records => release(&log, named).await?,
         true => spent(&log).await?,
         false => named_tags(&log, named, args.records).await?,
     };

@@ -5,8 +5,8 @@ use std::num::NonZeroU64;
 
 use clap::{Args, Subcommand};
 use flexlog_server::access::audit::roles_text;
+use flexlog_text::amount;
 use flexlog_tree_config::access::{Change, Limit, Role, Subject};
-use flexlog_tree_config::amount;
 use serde_json::json;
 
 use super::amount::of_bytes;

@@ -102,12 +102,12 @@ pub(crate) async fn as_json(
     Ok(json::of(&Report::new(processes, nodes, is_finalized, Vec::new())))
 }
 
-/// Whether the cluster is finalized; `None` if the process has no cluster, runs an older program or does not answer.
+/// Whether the cluster is finalized; `None` if the process has no cluster or does not answer.
 async fn is_finalized(client: &Client, asked: &Status) -> Option<bool> {
     if waiting(asked).is_some() {
         return None;
     }
-    Cluster::new(client.clone(), Client::builder()).is_finalized().await.ok()?
+    Cluster::new(client.clone(), Client::builder()).is_finalized().await.ok()
 }
 
 /// Asks a process that has answered for what its status lacks. An older program may refuse these questions.

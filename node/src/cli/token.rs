@@ -6,8 +6,8 @@ use std::path::PathBuf;
 use clap::{Args, Subcommand};
 use flexlog_server::access::{secret, unix_now};
 use flexlog_server::rollback::is_missing;
+use flexlog_text::amount;
 use flexlog_tree_config::access::{Change, TokenRecord, token_id};
-use flexlog_tree_config::amount;
 use jiff::Timestamp;
 use serde_json::json;
 

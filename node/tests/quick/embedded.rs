@@ -134,7 +134,6 @@ async fn an_invalid_command_from_within_the_process_does_not_reach_the_leader() 
     let folder = on_tmpfs();
     let cluster = Embedded::builder(folder.path()).start().unwrap();
     let client = flexlog_client::Client::builder().connect_with(cluster.ready().connector.clone()).await.unwrap();
-    client.operate(serde_json::to_vec(&flexlog_admin::operation::Operation::Prepare).unwrap().into()).await.unwrap();
     let shard = client.find_shards().await.unwrap()[0];
     // The color would continue in an epoch that it has used.
     let end = SeqNum::new(Epoch(2), 0);

@@ -20,6 +20,7 @@ mod kafka;
 mod labels;
 mod links;
 mod manual;
+mod migration;
 mod perf;
 mod removal;
 mod rights;

@@ -9,7 +9,7 @@ use quick_cache::{DefaultHashBuilder, OptionsBuilder, Weighter};
 
 use super::block::Block;
 use super::rows::{Key, Row};
-use super::tags::TagParts;
+use super::v1::TagParts;
 
 /// The cache of tag directories gets this fraction of the index cache's size, in addition to it.
 const TAGS_SHARE: u64 = 4;

@@ -19,8 +19,8 @@ use super::error::SsdError;
 use super::format::Format;
 use super::postings::tag_hash;
 use super::read::{self, Budget, Cursor, Direction, Selection, merge};
-use super::tags::Part;
 use super::tier::{TagLookup, Tier};
+use super::v1::Part;
 pub(super) use upcoming::Upcoming;
 
 /// The state of one read.

@@ -129,8 +129,6 @@ pub(crate) struct Kind {
     pub(crate) full_stores: bool,
     /// Stores postpone their checkpoints, so that they recover long logs.
     pub(crate) rare_checkpoints: bool,
-    /// Decides when each store starts to compress, with two bits for each.
-    pub(crate) compression: u64,
     /// The number of events before the faults end.
     pub(crate) events: u64,
     /// The weight of scrubs among the actions; 0 for none before the end of the run.
@@ -169,7 +167,6 @@ impl Kind {
         let members = config.members as u32;
         let fixed = !config.views || !is_serve && !config.nodes && of("fixed").one_in(6);
         let min_view = if is_serve { 2 } else { of("min view").pick(&[1, 2, 2, 3]).min(members) };
-        let compresses = is_default || needs(Bug::needs_removals) || config.bug == Some(Bug::JournalLosesLasts);
         let has_short_epochs = !is_serve && !config.nodes && of("short epochs").one_in(3);
         let is_patient = !is_serve && of("raised timeout").one_in(5);
         let clones = needs_clones || is_plain && of("clones").one_in(3);
@@ -212,33 +209,12 @@ impl Kind {
             many_files,
             full_stores,
             rare_checkpoints: is_free && of("checkpoints").one_in(3),
-            compression: if compresses {
-                u64::MAX
-            } else if is_plain || many_files {
-                of("compression").draw()
-            } else {
-                0
-            },
             events: config.events.saturating_mul(3),
             // A longer run has the same number of faults, so that it makes more progress between them.
             fault_every: of("interval").pick(&[150, 400, 800, 1500]) * (config.events / 3000).max(1),
             scrubs: if rots(&faults) { of("scrubs").pick(&[0, 0, 1, 2]) } else { 0 },
             faults,
         }
-    }
-
-    /// Whether a replica's store is told to compress, after it was opened `opened` times.
-    pub(crate) fn compresses(&self, at: usize, opened: u64) -> bool {
-        match self.compression.rotate_right(2 * at as u32) % 4 {
-            0 => false,
-            1 => opened >= 2,
-            _ => true,
-        }
-    }
-
-    /// Whether all stores compress from the start, as in a new cluster.
-    pub(crate) fn always_compresses(&self) -> bool {
-        self.compression == u64::MAX
     }
 }
 

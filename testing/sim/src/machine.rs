@@ -181,8 +181,6 @@ pub(crate) struct Machine {
     pub(crate) staged_limit: u64,
     /// Whether its process is of a version with the fast path.
     pub(crate) has_fast_path: bool,
-    /// Whether its store compresses, and may have a tag journal, from the next opening on.
-    pub(crate) compresses: bool,
 }
 
 impl Machine {
@@ -214,7 +212,6 @@ impl Machine {
             options,
             staged_limit,
             has_fast_path: false,
-            compresses: false,
         }
     }
 
@@ -385,10 +382,7 @@ impl Machine {
                     return Err(OpenFailure::Store("an older image was taken for the replica's store".to_owned()));
                 }
                 let opened = advanced.identity().opened;
-                let (mut store, recovered) = advanced.finish().map_err(store)?;
-                if self.compresses {
-                    store.enable_compression().map_err(|error| OpenFailure::Store(error.to_string()))?;
-                }
+                let (store, recovered) = advanced.finish().map_err(store)?;
                 self.opened = opened;
                 if self.image.as_ref().is_none_or(|(n, _)| opened > n + 2) {
                     self.image = Some((opened, (self.media.copy(), self.ssd.as_ref().map(SimFolder::copy))));
@@ -421,9 +415,7 @@ impl Machine {
         }
         let damage = store.store.damaged().into_iter().map(Damage::from).collect();
         let mut member = flexlog_engine::Member::new(id, replica, store, format!("store {}", self.member), self.opened);
-        if self.compresses {
-            member.enable_tag_journal(crate::store::JOURNAL_CHUNK_BYTES);
-        }
+        member.enable_tag_journal(crate::store::JOURNAL_CHUNK_BYTES);
         let engine = Engine::new(vec![member.with_damage(damage).with_recorder(recorder)], position);
         self.process = Process::Up(Box::new(Member {
             engine: if self.has_fast_path { engine.with_fast_path() } else { engine },

@@ -27,7 +27,7 @@ impl World {
         Some(Input::Request { from: CONN, request: self.draw_removal(at, color, 1)? })
     }
 
-    /// A request for a third of a color's records that a member has settled, if the cluster is finalized.
+    /// A request for a third of a color's records that a member has settled, if there are any.
     pub(crate) fn draw_removal(&mut self, at: usize, color: Color, id: u64) -> Option<Request> {
         let mut chosen = self.removable(at, color)?;
         chosen.retain(|_| self.chooser.one_in(3));
@@ -66,9 +66,8 @@ impl World {
     /// The records of a color that a member has settled, if the cluster can remove them.
     fn removable(&self, at: usize, color: Color) -> Option<Vec<SeqNum>> {
         let shard = self.history.home(at);
-        let is_finalized = self.kind.always_compresses();
         let is_wanted = self.config.bug.is_none_or(Bug::needs_removals);
-        if !is_finalized || !is_wanted || self.history.phase(shard, color) != Phase::Open {
+        if !is_wanted || self.history.phase(shard, color) != Phase::Open {
             return None;
         }
         let truth = self.history.colors.get(&color)?;

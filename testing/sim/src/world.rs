@@ -588,7 +588,6 @@ impl World {
         let believing = self.is_bug(Bug::OlderImage);
         let machine = &mut self.machines[at];
         let candidate = machine.candidate;
-        machine.compresses |= self.kind.compresses(at, machine.opened);
         match machine.open_step(&mut self.metadata, nonce, believing) {
             Ok(None) => Ok(()),
             Ok(Some((store, recovered))) => {

@@ -114,7 +114,6 @@ pub async fn try_create_color_with_labels(
 
 /// Colors to be created in one transaction, on condition that the cluster's record is unchanged. Every creation, move
 /// and deletion changes that, so all reads may come from a copy that has reached its version.
-#[doc(hidden)]
 pub struct NewColors {
     version: Revision,
     cluster: ClusterRecord,
@@ -122,6 +121,7 @@ pub struct NewColors {
 }
 
 impl NewColors {
+    /// An empty batch, which commits only on this version of the cluster's record.
     #[must_use]
     pub fn after(version: Revision, cluster: ClusterRecord) -> Self {
         Self { version, cluster, records: Vec::new() }

@@ -13,7 +13,7 @@ use super::{OperationError, find, find_color, list, read, try_commit, update};
 use crate::key::{Key, Kind};
 use crate::metadata::{CommitError, Metadata, Revision};
 use crate::name::ColorName;
-use crate::record::{ClusterRecord, ColorRecord, FORGETTING_FORMAT};
+use crate::record::{ClusterRecord, ColorRecord};
 use crate::transaction::{MAX_OPERATIONS, Transaction};
 
 /// The number of moves through which an idle client can still follow a color.
@@ -40,7 +40,6 @@ pub async fn delete_color(store: &dyn Metadata, color: Color) -> Result<Vec<Colo
 
 /// Colors to be deleted in one transaction, under the same condition as [`NewColors`](super::NewColors). So a color of
 /// cursors that is created meanwhile causes a conflict.
-#[doc(hidden)]
 pub struct DeletedColors {
     version: Revision,
     cluster: ClusterRecord,
@@ -49,6 +48,7 @@ pub struct DeletedColors {
 }
 
 impl DeletedColors {
+    /// An empty batch, which commits only on this version of the cluster's record.
     #[must_use]
     pub fn after(version: Revision, cluster: ClusterRecord) -> Self {
         Self { version, cluster, tombstones: BTreeMap::new() }
@@ -129,7 +129,6 @@ pub async fn forgettable(store: &dyn Metadata) -> Result<Vec<ColorRecord>, Opera
 }
 
 /// Like [`forgettable`], given all tombstones.
-#[doc(hidden)]
 pub async fn forgettable_among(
     store: &dyn Metadata,
     all: Vec<ColorRecord>,
@@ -168,16 +167,6 @@ pub async fn end_forwarding(
     Ok(ended)
 }
 
-/// Bars programs that cannot forget colors from the cluster. All of its processes must be updated.
-///
-/// # Errors
-/// A read or the commit failed.
-pub async fn allow_forgetting(store: &dyn Metadata) -> Result<(), OperationError> {
-    let marked =
-        |cluster: ClusterRecord| Ok(ClusterRecord { format: cluster.format.max(FORGETTING_FORMAT), ..cluster });
-    update(store, Key::Cluster, marked).await.map(drop)
-}
-
 /// Removes the tombstones of colors that their shards have forgotten. Returns an upper bound of their epochs, which
 /// replaces them as [`ClusterRecord::forgotten_epoch`]. Safe to repeat after a commit in doubt.
 ///
@@ -188,7 +177,6 @@ pub async fn forget_colors(store: &dyn Metadata, colors: &[Color]) -> Result<Epo
 }
 
 /// Like [`forget_colors`], but reads the tombstones from a `copy` that follows the store.
-#[doc(hidden)]
 pub async fn forget_listed(
     store: &dyn Metadata,
     copy: &dyn Metadata,

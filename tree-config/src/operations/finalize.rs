@@ -1,26 +1,19 @@
-//! Finalizing a cluster, which ends the rollback to releases without compressed SSD files.
-//!
-//! The mark is in the root's record, so every server has it with its tree. It needs no format of its own: an older
-//! program preserves it, and is refused by each store that has begun to compress.
+//! Raises a cluster's [level](crate::level). That is in the root's record, so every server has it with its tree.
 
-use super::{OperationError, prepare, update};
-use crate::features::LEVEL;
+use super::{OperationError, update};
 use crate::key::Key;
 use crate::metadata::Metadata;
 use crate::nodes::ROOT;
-use crate::record::PositionRecord;
+use crate::record::{CLUSTER_FORMAT, ClusterRecord, PositionRecord};
 
-/// Marks the cluster as finalized, and returns the root's record. Idempotent.
+/// Raises the cluster to at least [`CLUSTER_FORMAT`] and `level`, and returns the root's record. It writes nothing that
+/// is there already, so it is safe to repeat.
 ///
 /// # Errors
 /// [`OperationError::Missing`] without a cluster; read and commit errors.
-#[doc(hidden)]
-pub async fn finalize(store: &dyn Metadata) -> Result<PositionRecord, OperationError> {
-    // The first release must meet a newer format before a field that it cannot parse.
-    prepare(store).await?;
-    let mark = |root: PositionRecord| {
-        let level = root.finalized_level().max(LEVEL);
-        Ok(root.with_finalized(true).with_finalized_level(level))
-    };
-    update(store, Key::Position(ROOT), mark).await
+pub async fn finalize(store: &dyn Metadata, level: u32) -> Result<PositionRecord, OperationError> {
+    // The format has its own commit: a program that cannot parse the level would drop a last line with both as torn.
+    let raised = |cluster: ClusterRecord| Ok(ClusterRecord { format: cluster.format.max(CLUSTER_FORMAT), ..cluster });
+    update(store, Key::Cluster, raised).await?;
+    update(store, Key::Position(ROOT), |root: PositionRecord| Ok(root.raised_to(level))).await
 }

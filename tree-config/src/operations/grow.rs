@@ -9,7 +9,7 @@ use flexlog_protocol::{Position, ReplicaId, ShardId};
 use super::{OperationError, read, tree};
 use crate::key::Key;
 use crate::metadata::Metadata;
-use crate::record::{ClusterRecord, FORMAT_VERSION, PositionRecord, ReplicaRecord, SHARDED_FORMAT, ShardRecord};
+use crate::record::{ClusterRecord, PositionRecord, ReplicaRecord, ShardRecord};
 use crate::transaction::Transaction;
 
 fn leaf_of(shard: ShardId) -> Position {
@@ -37,7 +37,7 @@ pub async fn add_shard(
         transaction = transaction.put(Key::Replica(*member), ReplicaRecord::new(*member, shard, Vec::new()));
     }
     transaction.conditions = transaction.puts.iter().map(|(key, _)| (key.clone(), None)).collect();
-    let cluster = ClusterRecord { next_replica, format: cluster.format.max(SHARDED_FORMAT), ..cluster };
+    let cluster = ClusterRecord { next_replica, ..cluster };
     store.commit(transaction.replace(Key::Cluster, version, cluster)).await?;
     Ok(())
 }
@@ -50,10 +50,6 @@ pub async fn remove_shard(store: &dyn Metadata, shard: ShardId) -> Result<(), Op
     let tree = tree(store).await?;
     let replicas = tree.replicas_of(shard).map(|record| Key::Replica(record.replica));
     let deletes = replicas.chain([Key::Shard(shard), Key::Position(leaf_of(shard))]).collect();
-    let (version, cluster): (_, ClusterRecord) = read(store, &Key::Cluster).await?;
-    let format =
-        if tree.shards.len() <= 2 && cluster.format == SHARDED_FORMAT { FORMAT_VERSION } else { cluster.format };
-    let transaction = Transaction { deletes, ..Transaction::new() };
-    store.commit(transaction.replace(Key::Cluster, version, ClusterRecord { format, ..cluster })).await?;
+    store.commit(Transaction { deletes, ..Transaction::new() }).await?;
     Ok(())
 }

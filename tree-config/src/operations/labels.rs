@@ -14,12 +14,15 @@ use crate::record::ColorRecord;
 use crate::transaction::Transaction;
 
 /// The arguments of [`replace_labels`].
-#[doc(hidden)]
 #[derive(Clone, Debug)]
 pub struct LabelChange {
+    /// The color.
     pub color: Color,
+    /// A random number, by which a retry is recognized.
     pub change: u64,
+    /// The labels that the color must have.
     pub expected: Labels,
+    /// Its new labels.
     pub labels: Labels,
 }
 
@@ -38,7 +41,6 @@ fn replaced(mut record: ColorRecord, change: u64, expected: &Labels, labels: &La
 ///
 /// # Errors
 /// Read and commit errors.
-#[doc(hidden)]
 pub async fn try_replace_all_labels(
     store: &dyn Metadata,
     changes: &[LabelChange],

@@ -6,6 +6,7 @@ use flexlog_protocol::{ClusterId, Position, ReplicaId, ShardId};
 
 use super::{OperationError, Tree, tree};
 use crate::key::{Key, Value};
+use crate::level::LEVEL;
 use crate::metadata::{CommitError, Metadata};
 use crate::record::{ClusterRecord, PositionRecord, ReplicaRecord, ShardRecord};
 use crate::transaction::{MAX_OPERATIONS, Transaction};
@@ -83,7 +84,7 @@ impl Layout {
     }
 }
 
-/// Creates a cluster with this layout. The cluster does not exist until all its records are written.
+/// Creates a cluster with this layout, at [`LEVEL`]. The cluster does not exist until all its records are written.
 ///
 /// # Errors
 /// [`OperationError::Layout`] for an inconsistent layout, and [`OperationError::BeingCreated`] if another process took
@@ -110,6 +111,10 @@ pub(crate) async fn create_with_record(
         .map(ReplicaId)
         .ok_or_else(|| OperationError::Layout(format!("replica {highest}: the id is too large")))?;
     let cluster = ClusterRecord { next_replica, ..cluster };
+    let mut layout = layout.clone();
+    for root in layout.positions.iter_mut().filter(|record| record.parent.is_none()) {
+        *root = root.clone().raised_to(LEVEL);
+    }
     let records = layout.records();
 
     // Most layouts fit into one transaction. Every creation writes the root first, so if the root is absent, no earlier

@@ -28,8 +28,9 @@ pub const BATCH: usize = (MAX_OPERATIONS - 1) / 2;
 pub enum Unfinished {
     /// They need the topic's settings. Those from this index on are new; any other that is missing awaits a restore.
     Change {
+        /// The index of the first new partition.
         new_from: u32,
-        /// Version 0.1.2 ignores it, and passes on all settings.
+        /// The settings that the partitions keep.
         #[serde(default, skip_serializing_if = "Unchanged::is_none")]
         unchanged: Unchanged,
     },
@@ -76,7 +77,6 @@ impl ColorRecord {
     }
 
     /// The definition of the topic whose first color this is.
-    #[doc(hidden)]
     #[must_use]
     pub fn definition(&self) -> Definition {
         Definition { labels: self.labels(), retention: self.retention }
@@ -129,7 +129,9 @@ pub async fn try_create(
 /// One version of a topic's first color. Its methods commit only while that is current, and fail with read and commit
 /// errors.
 pub struct First {
+    /// The version that was read.
     pub version: Revision,
+    /// The color's record.
     pub record: ColorRecord,
 }
 

@@ -10,7 +10,7 @@ use crate::fields::{Balance, Transfer};
 use crate::key::Key;
 use crate::metadata::Metadata;
 use crate::name::ColorName;
-use crate::record::{CHANGES_FORMAT, ClusterRecord, ColorRecord, PositionRecord};
+use crate::record::{ClusterRecord, ColorRecord, PositionRecord};
 use crate::transaction::Transaction;
 
 /// The most concurrent moves.
@@ -18,15 +18,6 @@ pub const MAX_MOVES: usize = 64;
 pub(super) const CANCELLED: &str = "it was cancelled, or restarted by another process";
 /// The length at which a failure's reason is truncated, in characters.
 pub const MAX_REASON_CHARS: usize = 400;
-
-/// Bars earlier programs from the cluster. All of its processes must be updated.
-///
-/// # Errors
-/// A read or the commit failed.
-pub async fn prepare(store: &dyn Metadata) -> Result<(), OperationError> {
-    let marked = |cluster: ClusterRecord| Ok(ClusterRecord { format: cluster.format.max(CHANGES_FORMAT), ..cluster });
-    update(store, Key::Cluster, marked).await.map(drop)
-}
 
 /// Sets the cluster's load balancing.
 ///

@@ -42,7 +42,6 @@ impl fmt::Display for Slowness {
 
 impl Observations {
     /// The slow nodes among those that answer, by name.
-    #[doc(hidden)]
     #[must_use]
     pub fn slow_nodes(&self, tree: &Tree) -> BTreeMap<String, Slowness> {
         let mut slow = BTreeMap::new();

@@ -196,19 +196,19 @@ pub(super) async fn find_coordinator(session: &Session, r: &mut Reader, w: &mut 
     let only_key = if r.version < 4 { Some(r.string()?) } else { None };
     let kind = r.since(1, Reader::i8)?.unwrap_or(0);
     let brokers = living_brokers(session).await;
-    let check = async |key: &str| match kind {
+    let check = |key: &str| match kind {
         0 => Ok(()),
         1 => session.admit_id(key),
         _ => Err(Code::INVALID_REQUEST.because("share groups are not supported: use a consumer group")),
     };
     w.throttle(1);
     if let Some(key) = only_key {
-        let outcome = check(&key).await;
+        let outcome = check(&key);
         w.code(&outcome).since(1, |w| w.message(&outcome));
         endpoint(w, outcome.is_ok().then(|| brokers.coordinator(&key)));
         return Ok(());
     }
-    let checked = each(r.values(Reader::string)?, async |key| (check(&key).await, key)).await;
+    let checked = each(r.values(Reader::string)?, async |key| (check(&key), key)).await;
     w.array(checked, |w, (outcome, key)| {
         let broker = outcome.is_ok().then(|| brokers.coordinator(&key));
         endpoint(w.string(&key), broker).code(&outcome).message(&outcome)

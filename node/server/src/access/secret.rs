@@ -12,7 +12,7 @@ use bytes::Bytes;
 use flexlog_protocol::access::MAX_TOKEN_SECRET_BYTES;
 use flexlog_protocol::disk::PendingFile;
 use flexlog_protocol::small_file;
-use flexlog_tree_config::text::read_secret;
+use flexlog_text::encoding::read_secret;
 use ring::digest::{SHA256, digest};
 use ring::rand::{SecureRandom as _, SystemRandom};
 

@@ -24,6 +24,7 @@ use crate::context::Context;
 use crate::error::StartError;
 use crate::full_disk::free_space_for_metadata;
 use crate::logging;
+use crate::migrate::migrate;
 use crate::options::{FIRST_SHARD, NODE_IDENTITY_FILE, Options, SsdPlace};
 use crate::rollback::{Rollback, is_missing};
 use crate::stores::{self, Damaged, LocalReplicas, Stores, is_cleaned, replica_folder};
@@ -58,6 +59,7 @@ pub(super) async fn open(options: &Options, context: &Context, rollback: &mut Ro
     }
     let tree = operations::tree(&*metadata).await?;
     check_counts(options, &tree)?;
+    migrate(&*metadata).await?;
     replace_lost(directory, &*metadata, &tree).await?;
     let known: Vec<ShardId> = tree.shards.iter().map(|record| record.shard).collect();
     let mut stores = open_stores(options, context, &*metadata, cluster, &known).await?;
@@ -123,7 +125,6 @@ async fn open_metadata(
     for shard in (2..=shards).map(ShardId) {
         add_shard(&*metadata, shard, replicas).await?;
     }
-    operations::finalize(&*metadata).await?;
     Ok((metadata, cluster))
 }
 

@@ -33,10 +33,8 @@ const LOCK_FILE: &str = "node.lock";
 const SPARE_FILE: &str = "node.json.new";
 /// The space that is allocated for the next identity.
 const IDENTITY_BYTES: u64 = 4096;
-/// The first format of the identity file.
-const FORMAT: u32 = 1;
-/// The same content, in a finalized cluster. An older program must not start there, since it cannot open the stores.
-const FINALIZED_FORMAT: u32 = 2;
+/// The format of the identity file. Format 1 has the same content.
+const FORMAT: u32 = 2;
 
 /// A node's identity, and the last known addresses of its cluster.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -87,9 +85,10 @@ impl Identity {
         }
     }
 
-    /// Makes older programs refuse the folder.
-    pub(super) fn finalize(&mut self) {
-        self.format = FINALIZED_FORMAT;
+    /// Records the node's cluster, which must be migrated. Programs that cannot run it then refuse the folder.
+    pub(super) fn join(&mut self, cluster: ClusterId) {
+        self.cluster = Some(cluster);
+        self.format = FORMAT;
     }
 
     /// Reads the identity in a folder; `None` if it has none.
@@ -111,9 +110,9 @@ impl Identity {
             read => read.map_err(|error| unreadable(error.to_string()))?,
         };
         let Header { format } = serde_json::from_slice(&bytes).map_err(|error| unreadable(error.to_string()))?;
-        if format > FINALIZED_FORMAT {
+        if format > FORMAT {
             return Err(StartError::Topology(format!(
-                "{} has format {format}, and this program reads only up to format {FINALIZED_FORMAT}. Nothing was \
+                "{} has format {format}, and this program reads only up to format {FORMAT}. Nothing was \
                  changed: start the newer program that wrote it",
                 file.display()
             )));

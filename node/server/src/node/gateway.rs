@@ -15,6 +15,7 @@ use crate::access::{Access, Setup};
 use crate::clustered::{links, read_tree, retry};
 use crate::error::StartError;
 use crate::metadata_host::MetadataHost;
+use crate::migrate::migrate_cluster;
 use crate::port_dialer::{LocalServers, PortDialer};
 use crate::server::{Dialer, Mode, Opened, Peers, Server};
 use crate::stores::Stores;
@@ -44,8 +45,10 @@ pub(super) async fn join(node: &Rc<LocalNode>) -> Result<Option<Ended>, StartErr
     }
     check_reachable(node, &known)?;
     check_nested_zone(node, &known).await?;
+    let dialer = Dialer::new(node.connector.transport.clone(), node.connector.key.clone(), cluster);
+    migrate_cluster(&*node.metadata, &dialer, &node.address, None).await?;
     retry(async || Ok(register(node).await?)).await?;
-    node.folder.update(|identity| identity.cluster = Some(cluster))?;
+    node.folder.update(|identity| identity.join(cluster))?;
     start(node).await?;
     Ok(None)
 }

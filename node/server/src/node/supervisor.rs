@@ -213,9 +213,6 @@ async fn tidy(node: Rc<LocalNode>) {
             identity.voters = node.voter.locator().voters();
             identity.nodes = nodes::nodes(&tree).into_iter().map(|record| record.address).collect();
             identity.record_hosts(&node.options.listen);
-            if tree.finalized_level() > 0 {
-                identity.finalize();
-            }
         });
         if let Err(error) = &updated
             && !has_warned

@@ -9,12 +9,11 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use flexlog_protocol::{ClusterId, disk};
-use flexlog_tree_config::embedded::OpenError;
 use flexlog_tree_config::nodes::{self, Node, Settings};
 use flexlog_tree_config::raft::{FoundError, Host, Locator, Role};
 use flexlog_tree_config::record::{ClusterRecord, Voter};
 use flexlog_tree_config::served::{Dispute, ServeError, ServingConnection};
-use flexlog_tree_config::stores::journal::State;
+use flexlog_tree_config::stores::journal::{OpenError, State};
 use flexlog_tree_config::{Embedded, operations};
 use parking_lot::Mutex;
 use tokio::sync::watch;
@@ -92,7 +91,6 @@ impl LocalVoter {
         let cluster = ClusterId(Uuid::new_v4());
         let store = Embedded::open(&staging)?;
         nodes::create_cluster(&store, cluster, &self.name, members, settings).await?;
-        operations::finalize(&store).await?;
         let record = operations::cluster(&store).await?;
         drop(store);
         // This fails if the leader of an existing cluster has given this node a copy meanwhile.

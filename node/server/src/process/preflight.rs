@@ -17,9 +17,7 @@ use tokio::time::timeout;
 
 use super::{Apply, Options, Process, StepError};
 use crate::access::exposure::is_loopback;
-use crate::clustered::retry;
 use crate::error::StartError;
-use crate::logging;
 
 /// A process that has not identified itself within this time is treated as down.
 const IDENTIFY_TIMEOUT: Duration = Duration::from_secs(2);
@@ -103,15 +101,6 @@ impl Process<'_> {
             ))),
             _ => Ok(()),
         }
-    }
-}
-
-/// Has a cluster that was just created compress. A root of the first release refuses that, which must not stop a start.
-pub(super) async fn finalize_new_cluster(metadata: &dyn Metadata) {
-    const TIMEOUT: Duration = Duration::from_secs(5);
-    let finalize = retry(async || Ok(operations::finalize(metadata).await?));
-    if !matches!(timeout(TIMEOUT, finalize).await, Ok(Ok(_))) {
-        logging::warn!("the new cluster does not compress its SSD files yet: run `flexlog cluster finalize`");
     }
 }
 

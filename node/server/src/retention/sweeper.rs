@@ -89,8 +89,7 @@ pub(crate) struct Sweeper {
     pub(crate) lifetimes: FxHashMap<Color, NonZeroU64>,
     pub(crate) compacted: FxHashSet<Color>,
     plans: u64,
-    /// Whether the cluster is finalized, and whether slots are short, as of the last plan.
-    may_release: bool,
+    /// Whether slots are short, as of the last plan.
     is_short: bool,
     unanswered: usize,
 }
@@ -109,7 +108,7 @@ impl Sweeper {
 
     /// Plans a scan of each color that was trimmed since its last one, or whose tags expire. `member` is `None` if
     /// another server sweeps.
-    pub(crate) fn plan(&mut self, member: Option<&Replica>, may_release: bool) {
+    pub(crate) fn plan(&mut self, member: Option<&Replica>) {
         let Some(member) = member else {
             *self = Self {
                 unanswered: self.unanswered,
@@ -122,12 +121,11 @@ impl Sweeper {
         let open = member.keyed_colors().filter(|color| member.phase(*color) == Phase::Open);
         self.plan_at(member.commit(), open.map(|color| (color, member.trim_point(color))));
 
-        self.may_release = may_release;
         self.is_short = member.tag_fill_percent() >= SHORT_PERCENT;
         let mut expiring = FxHashSet::default();
-        if may_release && self.is_short || self.plans.is_multiple_of(SCAN_ALL_EVERY) {
+        if self.is_short || self.plans.is_multiple_of(SCAN_ALL_EVERY) {
             expiring.extend(member.keyed_colors());
-        } else if may_release {
+        } else {
             expiring.extend(self.lifetimes.keys().copied());
         }
         self.plans += 1;
@@ -159,11 +157,9 @@ impl Sweeper {
     fn max_age(&self, color: Color, reason: Reason) -> Option<u64> {
         let of_pins = self.compacted.contains(&color).then_some(PRODUCER_IDLE_SECS);
         match reason {
-            Reason::ExpiredKey if self.may_release => {
-                self.lifetimes.get(&color).map(|seconds| seconds.get()).or(of_pins)
-            }
-            Reason::IdleProducer if self.may_release && self.is_short => Some(PRODUCER_IDLE_SECS),
-            Reason::IdleProducer if self.may_release => of_pins,
+            Reason::ExpiredKey => self.lifetimes.get(&color).map(|seconds| seconds.get()).or(of_pins),
+            Reason::IdleProducer if self.is_short => Some(PRODUCER_IDLE_SECS),
+            Reason::IdleProducer => of_pins,
             _ => None,
         }
     }
@@ -271,15 +267,14 @@ mod tests {
     }
 
     #[test]
-    fn producers_expire_only_while_slots_are_short_and_nothing_before_the_cluster_is_fully_finalized() {
-        let ages = |may_release, is_short, lifetime| {
-            let mut sweeper = Sweeper { may_release, is_short, ..Sweeper::default() };
+    fn producers_expire_only_while_slots_are_short() {
+        let ages = |is_short, lifetime| {
+            let mut sweeper = Sweeper { is_short, ..Sweeper::default() };
             sweeper.set_lifetime(Color(1), NonZeroU64::new(lifetime));
             [Reason::ExpiredKey, Reason::IdleProducer].map(|reason| sweeper.max_age(Color(1), reason))
         };
-        assert_eq!(ages(true, false, 5), [Some(5), None]);
-        assert_eq!(ages(true, true, 0), [None, Some(86_400)]);
-        assert_eq!(ages(false, true, 5), [None, None]);
+        assert_eq!(ages(false, 5), [Some(5), None]);
+        assert_eq!(ages(true, 0), [None, Some(86_400)]);
     }
 
     #[test]
@@ -298,7 +293,7 @@ mod tests {
 
     #[test]
     fn only_in_a_compacted_color_do_keys_and_producers_expire_by_default() {
-        let mut sweeper = Sweeper { may_release: true, ..Sweeper::default() };
+        let mut sweeper = Sweeper::default();
         sweeper.compacted.insert(Color(1));
         for reason in [Reason::ExpiredKey, Reason::IdleProducer] {
             assert_eq!([1, 2].map(|color| sweeper.max_age(Color(color), reason)), [Some(86_400), None]);

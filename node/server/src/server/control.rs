@@ -9,12 +9,13 @@ use flexlog_admin::node::{Founded, NodeList, SettingsChange};
 use flexlog_admin::operation::Balance;
 use flexlog_admin::orphans::NodeStores;
 use flexlog_admin::recovery::RecoveryOperation;
+use flexlog_admin::upgrade::Levels;
 use flexlog_engine::standby::Input;
 use flexlog_protocol::api::Failure;
 use flexlog_protocol::{Epoch, Lsn, ReplicaId};
 use flexlog_replica::Replica;
 use flexlog_replica::history::Term;
-use flexlog_tree_config::features::Feature;
+use flexlog_tree_config::level::LEVEL;
 use flexlog_tree_config::nodes::{NodeState, Settings};
 use flexlog_tree_config::{Metadata, operations};
 
@@ -23,7 +24,7 @@ use super::catalog::{Catalog, color_name};
 use super::decisions::pending_page;
 use super::driver::Driver;
 use super::fence::Fence;
-use super::finalizer::Finalizer;
+use super::finalizer::finalize;
 use super::lost_shards::give_up;
 use super::mode::Mode;
 use super::monitor::Monitor;
@@ -34,7 +35,6 @@ use super::rebalancer::Rebalancer;
 use super::reconcile::Roster;
 use super::retention::RetentionTask;
 use super::topics::Topics;
-use super::versions::Versions;
 
 /// The operations that concern a node rather than one of its servers.
 #[async_trait(?Send)]
@@ -61,8 +61,6 @@ pub(super) struct ControlHandler {
     pub(super) holder: Option<Rc<PositionHolder>>,
     pub(super) rebalancer: Rc<Rebalancer>,
     pub(super) retention: Rc<RetentionTask>,
-    pub(super) versions: Rc<Versions>,
-    pub(super) finalizer: Rc<Finalizer>,
     pub(super) monitor: Rc<Monitor>,
     pub(super) orphans: Rc<OrphanFinder>,
 }
@@ -71,18 +69,10 @@ impl ControlHandler {
     /// Executes an operation whose sender has the right to it. A change goes through `fence`, unless it names an id
     /// that is never reused, or only raises a value.
     pub(super) async fn execute(&self, fence: &Fence, control: Control) -> Result<Bytes, Failure> {
-        let Self { transfers, topics, catalog, mode, versions, .. } = self;
-        if let Control::Move { .. }
-        | Control::Restore { .. }
-        | Control::BeginRestores { .. }
-        | Control::Balance(_)
-        | Control::Renew { .. }
-        | Control::Reserve(..) = control
-        {
-            versions.require(Feature::ShardCommands).await?;
-        }
+        let Self { transfers, topics, catalog, mode, .. } = self;
         match control {
-            Control::Prepare => reply(versions.require(Feature::ShardCommands).await?),
+            // A start has migrated the cluster.
+            Control::Prepare => reply(()),
             Control::Move { name, target } => reply(transfers.begin_move(fence, &name, &target).await?),
             Control::Restore { name, target, run } => {
                 let mut begun = transfers.begin_restores(fence, &[ColorToRestore { name, target }], run).await?;
@@ -119,7 +109,7 @@ impl ControlHandler {
                 reply(())
             }
 
-            Control::GiveUp(shard) => reply(give_up(fence, mode, versions, shard).await?),
+            Control::GiveUp(shard) => reply(give_up(fence, mode, shard).await?),
             Control::GivenUp => reply(operations::given_up_shards(fence).await.map_err(failure)?),
             Control::Drained => reply(self.roster().map(Roster::drained).unwrap_or_default()),
             Control::ProbeHolder(position, epoch) => reply(witness::probe_holder(catalog, mode, position, epoch).await),
@@ -153,12 +143,9 @@ impl ControlHandler {
                 reply(self.node()?.includes(replica, Term { epoch, last: Lsn(lsn), leader }))
             }
 
-            Control::IsFinalized => reply(catalog.tree().finalized_level() >= 1),
-            Control::IsFullyFinalized => reply(catalog.tree().finalized_level() >= 2),
-            Control::AllowsRemoval => reply(catalog.tree().finalized_level() >= 3),
-            Control::HasLevel4 => reply(catalog.tree().finalized_level() >= 4),
-            Control::Finalize => reply(self.finalizer.finalize().await?),
-            Control::CanForget => reply(true),
+            Control::Levels => reply(Levels { cluster: catalog.tree().level(), program: LEVEL }),
+            Control::HasLevel4 => reply(true),
+            Control::Finalize => reply(finalize(catalog, mode).await?),
 
             Control::Alarms => reply(self.monitor.alarms()),
             Control::TagLimit => reply(self.driver.engine().replicas().map(Replica::max_tag_slots).min()),

@@ -15,7 +15,6 @@ use std::time::{Duration, Instant};
 use flexlog_protocol::api::{self, Failure, Retention, RetentionChange};
 use flexlog_protocol::topic::Definition;
 use flexlog_protocol::{Color, Epoch, Labels, Position};
-use flexlog_tree_config::features::Feature;
 use flexlog_tree_config::operations::topics::BATCH;
 use flexlog_tree_config::operations::{
     self, Deletions, NewColors, NewRestore, OperationError, Placement, Tree, UnnamedColor,
@@ -30,8 +29,6 @@ use super::operations::{failure, renew};
 use super::placement::Probes;
 use super::position::PositionHolder;
 use super::predecessor::check_deletions_are_known;
-use super::versions::Versions;
-use crate::logging;
 
 /// A creation that has waited this long is refused. Its client repeats it, unless that has given up.
 const MAX_WAIT: Duration = Duration::from_secs(5);
@@ -73,16 +70,10 @@ pub(super) struct Creator {
     catalog: Rc<Catalog>,
     mode: Rc<Mode>,
     holder: Option<Rc<PositionHolder>>,
-    versions: Rc<Versions>,
 }
 
 impl Creator {
-    pub(super) fn new(
-        catalog: &Rc<Catalog>,
-        mode: &Rc<Mode>,
-        holder: Option<&Rc<PositionHolder>>,
-        versions: &Rc<Versions>,
-    ) -> Self {
+    pub(super) fn new(catalog: &Rc<Catalog>, mode: &Rc<Mode>, holder: Option<&Rc<PositionHolder>>) -> Self {
         Self {
             probes: Probes::default(),
             deletion_bound: Cell::default(),
@@ -90,7 +81,6 @@ impl Creator {
             catalog: Rc::clone(catalog),
             mode: Rc::clone(mode),
             holder: holder.cloned(),
-            versions: Rc::clone(versions),
         }
     }
 
@@ -150,9 +140,7 @@ impl Creator {
                     Err(Failure::NoSuchColor(_)) => {}
                     found => return found.map(existing),
                 },
-                Some(Outcome::Needs(step)) => {
-                    self.prepare(step, &new.name, new.placement.owner, &mut new.passed).await?
-                }
+                Some(Outcome::Needs(step)) => self.prepare(step, new.placement.owner, &mut new.passed).await?,
                 Some(Outcome::Again) | None => {}
             }
         }
@@ -264,7 +252,7 @@ impl Creator {
                 }
                 Err(step) => {
                     drop(guard);
-                    self.prepare(step, &names[0], owner, &mut passed).await?;
+                    self.prepare(step, owner, &mut passed).await?;
                 }
             }
         }
@@ -291,8 +279,8 @@ impl Creator {
                     }
                     Err(Preparation::Check(colors)) => unchecked.extend(colors),
                     Err(Preparation::Pass(floor)) => {
-                        let highest = floors.entry(owner).or_insert((floor, name));
-                        *highest = (floor, name).max(*highest);
+                        let highest = floors.entry(owner).or_insert(floor);
+                        *highest = floor.max(*highest);
                     }
                 }
             }
@@ -305,8 +293,8 @@ impl Creator {
             }
             drop(guard);
             self.check_deletions(unchecked).await?;
-            for (owner, (floor, name)) in floors {
-                self.prepare(Preparation::Pass(floor), name, owner, passed.entry(owner).or_default()).await?;
+            for (owner, floor) in floors {
+                self.prepare(Preparation::Pass(floor), owner, passed.entry(owner).or_default()).await?;
             }
         }
     }
@@ -344,17 +332,11 @@ impl Creator {
         Ok(Ok(deletions))
     }
 
-    async fn prepare(
-        &self,
-        step: Preparation,
-        name: &ColorName,
-        owner: Position,
-        passed: &mut Epoch,
-    ) -> Result<(), Failure> {
+    async fn prepare(&self, step: Preparation, owner: Position, passed: &mut Epoch) -> Result<(), Failure> {
         match step {
             Preparation::Check(colors) => self.check_deletions(colors).await?,
             Preparation::Pass(floor) => {
-                self.pass_epoch(name, owner, floor).await?;
+                renew(&self.catalog, &self.mode, self.holder.as_ref(), owner, floor).await?;
                 *passed = floor;
             }
         }
@@ -395,18 +377,6 @@ impl Creator {
             renew(&self.catalog, &self.mode, self.holder.as_ref(), owner, bound.epoch()).await?;
         }
         Ok(())
-    }
-
-    async fn pass_epoch(&self, name: &ColorName, owner: Position, floor: Epoch) -> Result<(), Failure> {
-        match self.versions.require(Feature::ShardCommands).await {
-            // Creating a color must keep working during a rolling upgrade.
-            Err(Failure::Metadata(why)) => {
-                logging::warn!(%name, why, "a recreated color may reuse its name's numbers; restart its readers at 0.0");
-                Ok(())
-            }
-            Err(why) => Err(why),
-            Ok(()) => renew(&self.catalog, &self.mode, self.holder.as_ref(), owner, floor).await.map(drop),
-        }
     }
 }
 

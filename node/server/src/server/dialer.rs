@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use flexlog_admin::Cluster;
+use flexlog_client::Client;
 use flexlog_protocol::ClusterId;
 use flexlog_protocol::api::Role;
 use flexlog_protocol::net::{ClientConnection, ConnectError};
@@ -37,7 +39,13 @@ impl Dialer {
         NodeDialer::new(self.transport.clone(), self.key.clone())
     }
 
-    pub(super) async fn dial(&self, address: &str) -> Result<ClientConnection, ConnectError> {
+    /// A client for operations; `None` if the process is unreachable.
+    pub(super) async fn connect(&self, address: &str) -> Option<Cluster> {
+        let builder = Client::builder().dialer(self.for_client());
+        Some(Cluster::new(builder.clone().connect(address).await.ok()?, builder))
+    }
+
+    pub(crate) async fn dial(&self, address: &str) -> Result<ClientConnection, ConnectError> {
         self.transport.dial(address, &hello(self.cluster, Role::Client), &self.key).await
     }
 

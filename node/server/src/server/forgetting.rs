@@ -11,7 +11,6 @@ use std::time::Duration;
 use flexlog_admin::Cluster;
 use flexlog_admin::forget::forget_on;
 use flexlog_protocol::{Color, ShardId};
-use flexlog_tree_config::features::Feature;
 use flexlog_tree_config::{ColorRecord, operations};
 use futures::future::join_all;
 use tokio::time::sleep;
@@ -24,7 +23,6 @@ use super::lifecycle::Lifecycle;
 use super::mode::Mode;
 use super::operations::renew;
 use super::position::PositionHolder;
-use super::versions::Versions;
 use crate::logging;
 
 /// The default number of new tombstones that starts a batch. Each batch costs every position an epoch.
@@ -43,7 +41,6 @@ pub(super) struct Forgetter {
     mode: Rc<Mode>,
     holder: Option<Rc<PositionHolder>>,
     deleter: Rc<Deleter>,
-    versions: Rc<Versions>,
 }
 
 impl Forgetter {
@@ -54,7 +51,6 @@ impl Forgetter {
         mode: &Rc<Mode>,
         holder: Option<&Rc<PositionHolder>>,
         deleter: &Rc<Deleter>,
-        versions: &Rc<Versions>,
     ) -> Self {
         Self {
             connect,
@@ -63,7 +59,6 @@ impl Forgetter {
             mode: Rc::clone(mode),
             holder: holder.cloned(),
             deleter: Rc::clone(deleter),
-            versions: Rc::clone(versions),
         }
     }
 
@@ -112,7 +107,6 @@ impl Forgetter {
         let tombstones = operations::forgettable_among(metadata, all).await?;
         let (builder, connector) = (self.connect)();
         let cluster = Cluster::new(builder.clone().connect_with(connector).await?, builder);
-        self.versions.require(Feature::Forgetting).await?;
         for ended in operations::end_forwarding(metadata, &tombstones).await? {
             self.deleter.color_deleted(&ended);
         }

@@ -4,14 +4,12 @@ use flexlog_protocol::api::{Failure, RetentionChange};
 use flexlog_protocol::compaction::{Compaction, POLICY_LABEL};
 use flexlog_protocol::labels::{KEY_LIFETIME, LabelReply, LabelRequest, Labels, key_lifetime};
 use flexlog_tree_config::ColorRecord;
-use flexlog_tree_config::features::Feature;
 use flexlog_tree_config::operations::{self, LabelChange, OperationError};
 
 use super::catalog::{Catalog, color_name, metadata_failure};
 use super::creation::Creator;
 use super::fence::Fence;
 use super::finder::Query;
-use super::versions::Versions;
 
 /// The most colors that one request lists.
 const COLORS_PER_PAGE: usize = 1000;
@@ -25,7 +23,6 @@ fn reply(record: &ColorRecord) -> LabelReply {
 pub(super) async fn answer_labels(
     catalog: &Catalog,
     creator: &Creator,
-    versions: &Versions,
     fence: &Fence,
     request: LabelRequest,
     is_visible: impl Fn(&str) -> bool,
@@ -37,7 +34,7 @@ pub(super) async fn answer_labels(
             Ok(record.as_ref().map(reply).unwrap_or_default())
         }
         LabelRequest::Replace { color, change, expected, labels } => {
-            check_change(versions, &expected, &labels).await?;
+            check_change(&expected, &labels)?;
             match catalog.label_queue().replace(catalog, fence, LabelChange { color, change, expected, labels }).await {
                 Err(OperationError::Missing(_)) => Ok(LabelReply::default()),
                 Err(error) => Err(metadata_failure(error)),
@@ -45,7 +42,7 @@ pub(super) async fn answer_labels(
             }
         }
         LabelRequest::Create { name, placement, labels } => {
-            check_change(versions, &Labels::new(), &labels).await?;
+            check_change(&Labels::new(), &labels)?;
             let retention = RetentionChange::default();
             Ok(reply(&creator.find_or_create(fence, &name, Some(placement), &labels, retention).await?.0))
         }
@@ -79,15 +76,13 @@ fn check_key_lifetime(labels: &Labels) -> Result<(), Failure> {
     }
 }
 
-/// Checks that the labels which nodes act on are valid, and that the cluster supports them.
-pub(super) async fn check_change(versions: &Versions, before: &Labels, after: &Labels) -> Result<(), Failure> {
-    if after.get(POLICY_LABEL) != before.get(POLICY_LABEL) && Compaction::of(after)?.is_some() {
-        versions.require(Feature::Compaction).await?;
+/// Checks that the changed labels which nodes act on are valid.
+pub(super) fn check_change(before: &Labels, after: &Labels) -> Result<(), Failure> {
+    if after.get(POLICY_LABEL) != before.get(POLICY_LABEL) {
+        Compaction::of(after)?;
     }
     if after.get(KEY_LIFETIME) != before.get(KEY_LIFETIME) {
         check_key_lifetime(after)?;
     }
-    versions.require(Feature::Labels).await?;
-    // The first release cannot read a record with labels, and this excludes it.
-    versions.require(Feature::ShardCommands).await
+    Ok(())
 }

@@ -7,7 +7,6 @@ use std::time::Duration;
 use flexlog_protocol::api::Failure;
 use flexlog_protocol::{Color, ShardId};
 use flexlog_sequencer::Sequencer;
-use flexlog_tree_config::features::Feature;
 use flexlog_tree_config::nodes::{self, Node};
 use flexlog_tree_config::operations::{self, Tree};
 use futures::future::join_all;
@@ -20,7 +19,6 @@ use super::driver::Driver;
 use super::fence::Fence;
 use super::mode::Mode;
 use super::operations::failure;
-use super::versions::Versions;
 use crate::logging;
 
 /// Delay before a metadata read is retried.
@@ -71,7 +69,7 @@ async fn look_up_shards(driver: Rc<Driver>, catalog: Rc<Catalog>, colors: Vec<Co
 
 /// Deletes a shard's colors, and removes it or gives it empty replicas on nodes, unless this process can reach one of
 /// its replicas.
-pub(super) async fn give_up(fence: &Fence, mode: &Mode, versions: &Versions, shard: ShardId) -> Result<(), Failure> {
+pub(super) async fn give_up(fence: &Fence, mode: &Mode, shard: ShardId) -> Result<(), Failure> {
     let tree = operations::tree(fence).await.map_err(failure)?;
     let reaches = async |record| match mode.dialer() {
         Some(dialer) => dialer.reaches(record).await,
@@ -81,7 +79,6 @@ pub(super) async fn give_up(fence: &Fence, mode: &Mode, versions: &Versions, sha
     if let Some((record, _)) = tree.replicas_of(shard).zip(answers).find(|(_, answers)| *answers) {
         return Err(Failure::Metadata(flexlog_admin::lost::not_lost(shard, record.replica).to_string()));
     }
-    versions.require(Feature::ShardCommands).await?;
     if let Mode::Gateway { dialer, .. } | Mode::Hosted { dialer, .. } = mode {
         let reachable = reachable_nodes(dialer, &tree).await;
         nodes::reset_shard(fence, shard, &reachable).await.map_err(failure)?;

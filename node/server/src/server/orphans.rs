@@ -29,7 +29,6 @@ use super::driver::ticks;
 use super::mode::Mode;
 use super::operations::failure;
 use super::position::PositionHolder;
-use super::versions::connect;
 use crate::archive::Archives;
 use crate::logging;
 use crate::options::Options;
@@ -196,7 +195,7 @@ impl OrphanFinder {
 
     /// `None` unless this very node answers, with the same history of the metadata.
     async fn stores_of(&self, node: &Node, recovery: &Recovery) -> Option<NodeStores> {
-        let ask = async { connect(&self.mode, &node.address).await?.control(&Control::Stores).await.ok() };
+        let ask = async { self.mode.dialer()?.connect(&node.address).await?.control(&Control::Stores).await.ok() };
         let stores: NodeStores = timeout(NODE_TIMEOUT, ask).await.ok()??;
         let state = &stores.state;
         let is_expected = state.node.name == node.name

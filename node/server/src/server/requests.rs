@@ -15,7 +15,6 @@ use flexlog_protocol::limits::MAX_AUX_BYTES;
 use flexlog_protocol::transaction::producer_of_hold;
 use flexlog_protocol::{Color, Labels, SeqNum};
 use flexlog_replica::ConnId;
-use flexlog_tree_config::features::Feature;
 use tokio::sync::Semaphore;
 use tokio::task::spawn_local;
 
@@ -32,7 +31,6 @@ use super::outbox::Outbox;
 use super::position::PositionHolder;
 use super::retention::RetentionTask;
 use super::status::StatusReporter;
-use super::versions::{Versions, not_finalized};
 use crate::auxiliary::Auxiliary;
 
 /// The most metadata requests that one client may have in flight.
@@ -281,12 +279,6 @@ impl Dispatcher {
                 spent.tags.retain(|tag| producer_of_hold(tag.as_bytes()).is_none());
                 Answer::SpentTags { id, spent }
             }
-            Request::Remove { id, .. } if !self.catalog.tree().is_finalized_for(Feature::Compaction) => {
-                Answer::failed(id, not_finalized(Feature::Compaction))
-            }
-            Request::ReleaseTags { id, .. } if !self.catalog.tree().is_finalized_for(Feature::TagRelease) => {
-                Answer::failed(id, not_finalized(Feature::TagRelease))
-            }
             Request::Since { id, color, unix_secs } if engine.has_members() => {
                 Answer::Since { id, number: self.retention.enforcer().since(&engine, color, unix_secs) }
             }
@@ -369,7 +361,6 @@ pub(super) struct MetadataRequests {
     creator: Rc<Creator>,
     deleter: Rc<Deleter>,
     retention: Rc<RetentionTask>,
-    versions: Rc<Versions>,
     reporter: Rc<StatusReporter>,
 }
 
@@ -380,7 +371,6 @@ impl MetadataRequests {
         creator: &Rc<Creator>,
         deleter: &Rc<Deleter>,
         retention: &Rc<RetentionTask>,
-        versions: &Rc<Versions>,
         reporter: &Rc<StatusReporter>,
     ) -> Self {
         Self {
@@ -389,7 +379,6 @@ impl MetadataRequests {
             creator: Rc::clone(creator),
             deleter: Rc::clone(deleter),
             retention: Rc::clone(retention),
-            versions: Rc::clone(versions),
             reporter: Rc::clone(reporter),
         }
     }
@@ -443,7 +432,7 @@ impl MetadataRequests {
     ) -> Result<LabelReply, Failure> {
         let changes_policy = matches!(&request, LabelRequest::Replace { expected, labels, .. }
             if expected.get(POLICY_LABEL) != labels.get(POLICY_LABEL));
-        let reply = answer_labels(&self.catalog, &self.creator, &self.versions, fence, request, is_visible).await?;
+        let reply = answer_labels(&self.catalog, &self.creator, fence, request, is_visible).await?;
         // With several servers, each learns of a change from its metadata watch.
         self.retention.on_labels(&reply.colors);
         if changes_policy && let Some((color, _)) = reply.colors.first() {

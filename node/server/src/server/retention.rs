@@ -10,7 +10,6 @@ use flexlog_protocol::compaction::POLICY_LABEL;
 use flexlog_protocol::labels::{KEY_LIFETIME, key_lifetime};
 use flexlog_protocol::{Color, Labels, ReplicaId, ShardId};
 use flexlog_replica::Replica;
-use flexlog_tree_config::features::Feature;
 use flexlog_tree_config::operations::{self, OperationError, Tree};
 use flexlog_tree_config::{ColorRecord, Metadata};
 use tokio::sync::{Mutex, Notify};
@@ -134,8 +133,7 @@ impl RetentionTask {
                 _ = checks.tick() => self.enforce(|enforcer, engine| {
                     enforcer.check_active(engine);
                     let tree = self.catalog.tree();
-                    let may_release = tree.is_finalized_for(Feature::TagRelease);
-                    enforcer.sweeper.plan(first_member(engine, &self.mode, &tree), may_release);
+                    enforcer.sweeper.plan(first_member(engine, &self.mode, &tree));
                 }),
                 _ = sweeps.tick(), if !is_swept => self.enforce(Enforcer::sweep),
                 _ = reaps.tick(), if !is_reaped => self.enforce(|enforcer, engine| enforcer.reaper.reap(engine)),

@@ -12,7 +12,6 @@ use flexlog_protocol::api::Failure;
 use flexlog_protocol::compaction::POLICY_LABEL;
 use flexlog_protocol::topic::{Definition, Description, TopicPage, TopicRecord, is_partition, partitions};
 use flexlog_protocol::{Color, Labels, labels};
-use flexlog_tree_config::features::Feature;
 use flexlog_tree_config::operations::topics::{self, First, Unfinished};
 use flexlog_tree_config::{ColorName, ColorRecord, Revision, operations};
 use tokio::time::sleep;
@@ -27,7 +26,6 @@ use super::finder::Query;
 use super::labels::check_change;
 use super::operations::failure;
 use super::retention::RetentionTask;
-use super::versions::Versions;
 
 /// How long a lookup waits for an unfinished change. After that, the partitions that exist are served.
 const FINISH_TIMEOUT: Duration = Duration::from_secs(2);
@@ -45,7 +43,6 @@ pub(super) struct Topics {
     creator: Rc<Creator>,
     deleter: Rc<Deleter>,
     retention: Rc<RetentionTask>,
-    versions: Rc<Versions>,
 }
 
 impl Topics {
@@ -54,7 +51,6 @@ impl Topics {
         creator: &Rc<Creator>,
         deleter: &Rc<Deleter>,
         retention: &Rc<RetentionTask>,
-        versions: &Rc<Versions>,
     ) -> Self {
         Self {
             finisher: Rc::new(Finisher::new(catalog, creator, deleter, retention)),
@@ -63,7 +59,6 @@ impl Topics {
             creator: Rc::clone(creator),
             deleter: Rc::clone(deleter),
             retention: Rc::clone(retention),
-            versions: Rc::clone(versions),
         }
     }
 
@@ -155,7 +150,7 @@ impl Topics {
         definition: &Definition,
     ) -> Result<TopicRecord, Failure> {
         labels::check(&definition.labels)?;
-        check_change(&self.versions, &Labels::new(), &definition.labels).await?;
+        check_change(&Labels::new(), &definition.labels)?;
         let store = self.catalog.metadata();
         let placement = self.creator.place(name, &Default::default()).await?;
         loop {
@@ -181,7 +176,7 @@ impl Topics {
         definition: &Definition,
     ) -> Result<bool, Failure> {
         labels::check(&definition.labels)?;
-        check_change(&self.versions, &expected.definition.labels, &definition.labels).await?;
+        check_change(&expected.definition.labels, &definition.labels)?;
         let store = self.catalog.metadata();
         let new = partitions(&expected.definition.labels)..partitions(&definition.labels);
         while let Some(first) = First::read(store, expected.color).await.map_err(failure)? {
@@ -208,7 +203,6 @@ impl Topics {
     }
 
     pub(super) async fn delete(&self, color: Color) -> Result<(), Failure> {
-        self.versions.require(Feature::ShardCommands).await?;
         let store = self.catalog.metadata();
         while let Some(first) = First::read(store, color).await.map_err(failure)? {
             if first.try_delete(store).await.map_err(failure)? {

@@ -19,7 +19,7 @@ pub(crate) struct FinalizeArgs {
 pub(super) async fn run(args: FinalizeArgs) -> Result<(), Stop> {
     let cluster = args.common.operator().await?;
     let id = cluster.client().cluster();
-    if !args.yes && cluster.is_finalized().await? != Some(true) {
+    if !args.yes && !cluster.is_finalized().await? {
         let consequence = format!("earlier releases will never open the data of cluster {id} again");
         confirm_or(&consequence, "finalizing cannot be undone, so confirm with --yes").await?;
     }
@@ -27,7 +27,6 @@ pub(super) async fn run(args: FinalizeArgs) -> Result<(), Stop> {
     for process in &unchecked {
         note(&format!("{process} does not answer: upgrade it before it starts again"));
     }
-    note("upgrade function workers before they consume Kafka's transactions: older ones read aborted records too");
-    let line = format!("cluster {id} is finalized: its replicas compress their SSD files");
+    let line = format!("cluster {id} is finalized");
     args.common.output().result(&json!({ "finalized": true, "unchecked": unchecked }), [line])
 }

@@ -13,9 +13,9 @@ use flexlog_testkit::wait::{PATIENCE, eventually};
 use serde_json::{Value, json};
 
 /// The operations that change no metadata.
-const READS: &str = "list is-finalized is-fully-finalized allows-removal alarms tag-limit get-topic peek-topic \
+const READS: &str = "list levels alarms tag-limit get-topic peek-topic \
     list-topics describe-topic epoch survey await given-up drained probe-holder reservations describe introduce \
-    includes has-level4 can-forget ages pending-parts stores orphans delete-orphan";
+    includes has-level4 ages pending-parts stores orphans delete-orphan";
 /// Only released programs send the first two. The others are refused while the nodes run.
 const UNTESTED: &str = "drain take-over recovery give-up";
 const ID: u64 = 1;

@@ -257,9 +257,7 @@ impl Play<'_> {
     /// Turns the fast path off, for a script that holds reports or syncs which it omits.
     /// It must come before the first event.
     fn without_fast_path(&mut self) {
-        let kind = &mut self.world.kind;
-        kind.fast_path = false;
-        kind.compression = 0;
+        self.world.kind.fast_path = false;
     }
 
     /// Clients send nothing new, only what they wait for, until [`Play::release`].

@@ -199,7 +199,6 @@ impl<'a, 'w> Operator<'a, 'w> {
         if tombstones.len() < threshold {
             return Ok(());
         }
-        done(operations::allow_forgetting(&self.store))?;
         if !self.world().is_bug(Bug::ForgottenWhileForwarded) {
             done(operations::end_forwarding(&self.store, &tombstones))?;
             self.announce_tombstones()?;

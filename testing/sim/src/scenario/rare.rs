@@ -94,7 +94,6 @@ impl Play<'_> {
 }
 
 fn damage_across_the_stable_mark(play: &mut Play<'_>) -> Checked {
-    play.world.kind.compression = u64::MAX;
     // No removal takes the record away.
     play.world.kind.load.trims = 1 << 40;
     let workers = play.begin_wide()?;
@@ -161,7 +160,6 @@ fn view_grows_after_an_expiry(play: &mut Play<'_>) -> Checked {
 }
 
 fn repair_is_trimmed_by_its_tag(play: &mut Play<'_>) -> Checked {
-    play.world.kind.compression = 0;
     let worker = play.begin_quietly()?;
     let color = play.color(0);
     (0..3).for_each(|member| play.wants_checkpoint(member, false));

@@ -226,7 +226,6 @@ fn pulls_from_two_peers(play: &mut Play<'_>) -> Checked {
 }
 
 fn segment_outlives_its_file(play: &mut Play<'_>) -> Checked {
-    play.world.kind.compression = 0;
     let worker = play.begin_quietly()?;
     let color = play.color(1);
     // An append that waits for the root pins the first segment.

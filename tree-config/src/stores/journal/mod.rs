@@ -32,7 +32,6 @@ use parking_lot::{RwLock, RwLockReadGuard, RwLockWriteGuard};
 use tokio::sync::{mpsc, oneshot, watch};
 
 pub use error::OpenError;
-#[doc(hidden)]
 pub use {local_copy::LocalCopy, state::State};
 
 use crate::key::{Key, Kind};

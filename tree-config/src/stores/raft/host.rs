@@ -216,7 +216,6 @@ impl Host {
     }
 
     /// Whether its copy is [refused](Self::refused) because it has commits that the leader lacks.
-    #[doc(hidden)]
     #[must_use]
     pub fn is_outvoted(&self) -> bool {
         self.member().is_some_and(|member| member.storage.progress().borrow().is_outvoted)
@@ -362,7 +361,6 @@ impl Host {
     }
 
     /// The newest value of a key in its own copy, committed or not.
-    #[doc(hidden)]
     #[must_use]
     pub fn newest(&self, key: &Key) -> Option<Value> {
         match &*self.copy.borrow() {
@@ -373,7 +371,6 @@ impl Host {
     }
 
     /// Its committed records, unless it is out of contact with the leader, whose history may then be another.
-    #[doc(hidden)]
     #[must_use]
     pub fn state(&self) -> Option<crate::stores::journal::State> {
         match &*self.copy.borrow() {
@@ -386,7 +383,6 @@ impl Host {
     }
 
     /// The term, leader and index of its last log entry, committed or not. Raft elects the copy with the highest.
-    #[doc(hidden)]
     #[must_use]
     pub fn last_entry(&self) -> Option<(u64, u64, u64)> {
         let Copy::Member(member) = self.copy.borrow().clone() else { return None };

@@ -129,7 +129,6 @@ impl Locator {
     }
 
     /// Makes errors give the advice for a cluster of `flexlog serve` nodes.
-    #[doc(hidden)]
     #[must_use]
     pub fn of_nodes(self) -> Self {
         Self { is_of_nodes: true, ..self }

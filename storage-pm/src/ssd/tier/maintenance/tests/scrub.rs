@@ -110,7 +110,7 @@ fn a_damaged_block_index_makes_all_its_records_suspect() {
 
 #[test]
 fn a_block_that_was_repaired_before_a_restart_is_dropped() {
-    let mut log = Harness::new(1, SEGMENT, true);
+    let mut log = Harness::new(1, SEGMENT);
     log.add((0..30).map(|nth| (key(1, nth), Record::new("a line that repeats").unwrap())).collect());
     let block = locate(&log.folder, Color(1), key(1, 7).1).remove(0);
     flip(&log, &block.file, block.body.start);
