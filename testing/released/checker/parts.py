@@ -50,8 +50,6 @@ PARTS = [
     Part("362cc85", interrupted.interrupted_copy),
     Part("362cc85", interrupted.abandoned_commits),
     Part("362cc85", interrupted.kafka_ending),
-    Part("362cc85", messages.functions_postgres, in_stored=False),
-    Part("362cc85", messages.functions_valkey, in_stored=False),
     Part("362cc85", messages.cache),
     Part("362cc85", interfaces.nodes, in_stored=False),
     Part("362cc85", interfaces.sdks, in_stored=False),

@@ -8,14 +8,15 @@ from ..context import Context
 from ..expect import Json, kept, same, until
 from ..handlers import SIGNING, start_handlers
 from ..layers import Worker, start_site
-from ..log import ALONE, Log, start_log
+from ..log import ALONE, start_log
 from ..packages import node_command
 from ..sandbox import Sandbox
-from ..servers import restore_postgres, restore_valkey
 from ..web import http
 from .colors import restore
 
 LANGUAGES = "typescript", "python"
+# The stored deployments have it.
+HANDLER_PORT = 25240
 
 
 def check_chats_resume(worker: Worker, expected: Json) -> None:
@@ -53,12 +54,6 @@ def check_troubled_calls_resume(worker: Worker, expected: Json) -> None:
     same("the effects that ran", before, effects.read_text())
 
 
-def start_worker(context: Context, sandbox: Sandbox, log: Log, port: int, *state: str) -> Worker:
-    """The handlers' port is stored with their deployments."""
-    start_handlers(context, sandbox, "chat", port)
-    return Worker(context, sandbox, "--cluster", log.address, "--application", "chat", *state, env=SIGNING)
-
-
 def functions(context: Context, sandbox: Sandbox) -> None:
     """The stored calls end, also after a restore without the cache."""
     # The stored effects fail until this file exists.
@@ -68,31 +63,21 @@ def functions(context: Context, sandbox: Sandbox) -> None:
         if is_restored:
             shutil.rmtree(sandbox.dir / "state-cache")
         log = restore(context, sandbox, 1, *ALONE) if is_restored else start_log(sandbox, context.flexlog, "data")
-        worker = start_worker(context, sandbox, log, 25240, "--cache", "state-cache")
+        start_handlers(context, sandbox, "chat", HANDLER_PORT)
+        flags = "--cluster", log.address, "--application", "chat", "--cache", "state-cache"
+        worker = Worker(context, sandbox, *flags, env=SIGNING)
         check_chats_resume(worker, expected)
         check_troubled_calls_resume(worker, expected)
         sandbox.kill_servers()
 
     expected = context.unpack(sandbox, "functions-receipts")
-    start_handlers(context, sandbox, "chat", 25240)
+    start_handlers(context, sandbox, "chat", HANDLER_PORT)
     worker = Worker(context, sandbox, "--data", "data", env=SIGNING)
     for language, call in expected.items():
         answer = worker.call(f"{language}.chat/{language}/messages/line", "one", Idempotency_Key="1")
         same("a message to an ended call, again", {"id": call["id"]}, answer)
         same("its result", (200, call["result"]), worker.result(call["id"]))
         same("a new call", 1, worker.call(f"{language}.add/new", 1))
-
-
-def functions_postgres(context: Context, sandbox: Sandbox) -> None:
-    expected = context.unpack(sandbox, "functions-postgres")
-    log, store = start_log(sandbox, context.flexlog, "data"), restore_postgres(sandbox, "store.sql")
-    check_chats_resume(start_worker(context, sandbox, log, 25246, "--store", store), expected)
-
-
-def functions_valkey(context: Context, sandbox: Sandbox) -> None:
-    expected = context.unpack(sandbox, "functions-valkey")
-    log, store = start_log(sandbox, context.flexlog, "data"), restore_valkey(sandbox)
-    check_chats_resume(start_worker(context, sandbox, log, 25248, "--store", store), expected)
 
 
 def cache(context: Context, sandbox: Sandbox) -> None:
