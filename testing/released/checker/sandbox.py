@@ -56,10 +56,13 @@ class Server:
             text = self.output.read_text(errors="replace")
             match = re.search(pattern + r".*\n", text, re.M)
             if has_exited and not match:
-                raise Broken(f"{self.name} does not start: {text.strip()[-400:]}")
+                raise Broken(f"{self.name} does not start")
             return match
 
-        return until(f"{self.name} prints {pattern}", search)[1]
+        try:
+            return until(f"{self.name} prints {pattern}", search)[1]
+        except Broken as error:
+            raise Broken(f"{error}: {self.output.read_text(errors='replace').strip()[-400:]}") from None
 
     def http_url(self) -> str:
         return "http://" + self.wait_for(r"^http (\S+)")
