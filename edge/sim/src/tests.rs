@@ -51,38 +51,38 @@ macro_rules! found_by_seed {
 }
 
 found_by_seed! {
-    torn_read: Bug::TornRead, 831, "N6";
+    torn_read: Bug::TornRead, 839, "N6";
     read_then_write: Bug::ReadThenWrite, 0, "N4";
-    unread_key: Bug::UnreadKey, 0, "N6";
-    recreated_key: Bug::RebornKey, 8, "N1";
-    stale_cache_entry: Bug::NeverHealed, 0, "stale cache";
-    guessed_version: Bug::GuessedVersion, 11, "N1";
-    deposed_reader: Bug::DeposedReader, 1366, "N1";
-    late_done: Bug::LateDone, 0, "N2";
-    changed_input: Bug::MovedInput, 25, "N6";
-    unlocked_write: Bug::OtherKey, 1, "N1";
-    write_skew: Bug::WriteSkew, 6, "N1";
-    queued_twice: Bug::TwiceInList, 2, "N2";
-    late_copy: Bug::LateCopy, 111, "N3";
-    forgotten_commit: Bug::ForgottenName, 0, "N2";
-    refused_twice: Bug::RefusedTwice, 342, "N3";
-    retry_runs_again: Bug::RetryRunsAgain, 10, "N2";
-    unlocked_intents: Bug::EarlyService, 0, "N4";
+    unread_key: Bug::UnreadKey, 29, "N6";
+    recreated_key: Bug::RebornKey, 17, "N1";
+    stale_cache_entry: Bug::NeverHealed, 1, "stale cache";
+    guessed_version: Bug::GuessedVersion, 30, "N1";
+    deposed_reader: Bug::DeposedReader, 1733, "N1";
+    late_done: Bug::LateDone, 3, "N2";
+    changed_input: Bug::MovedInput, 34, "N6";
+    unlocked_write: Bug::OtherKey, 6, "N1";
+    write_skew: Bug::WriteSkew, 18, "N1";
+    queued_twice: Bug::TwiceInList, 4, "N2";
+    late_copy: Bug::LateCopy, 183, "N3";
+    forgotten_commit: Bug::ForgottenName, 3, "N2";
+    refused_twice: Bug::RefusedTwice, 673, "N3";
+    retry_runs_again: Bug::RetryRunsAgain, 12, "N2";
+    unlocked_intents: Bug::EarlyService, 18, "N4";
     repeated_batch: Bug::SecondIntent, 1, "N1";
-    trimmed_input: Bug::TrimmedInput, 2158, "N3";
+    trimmed_input: Bug::TrimmedInput, 2234, "N3";
     early_trim: Bug::EarlyTrim, 0, "N7";
-    gap: Bug::Gap, 54, "N2";
+    gap: Bug::Gap, 87, "N2";
     moved_version: Bug::MovedVersion, 4, "N1";
-    two_homes: Bug::TwoHomes, 11, "N7";
-    finish_overflows_stack: Bug::SlowFinish, 27, "N6";
-    new_code: Bug::NewCode, 348, "N6";
-    full_domain: Bug::FullDomain, 85, "N6";
-    phantom: Planted::Phantom, 1, "N1";
-    unlocked_range: Planted::UnlockedRange, 0, "N1";
-    expired_read: Planted::ExpiredRead, 2, "N1";
-    alarm_twice: Planted::AlarmTwice, 4, "N9";
+    two_homes: Bug::TwoHomes, 16, "N7";
+    finish_overflows_stack: Bug::SlowFinish, 38, "N6";
+    new_code: Bug::NewCode, 459, "N6";
+    full_domain: Bug::FullDomain, 111, "N6";
+    phantom: Planted::Phantom, 9, "N1";
+    unlocked_range: Planted::UnlockedRange, 4, "N1";
+    expired_read: Planted::ExpiredRead, 9, "N1";
+    alarm_twice: Planted::AlarmTwice, 8, "N9";
     reencoded_retry: Planted::ReencodedRetry, 33, "N2";
-    other_caller: Planted::OtherCaller, 0, "N11";
+    other_caller: Planted::OtherCaller, 1, "N11";
 }
 
 #[test]
@@ -104,7 +104,7 @@ fn same_bytes() {
         setup.primary.intent_timeout = Duration::from_millis(1);
         setup.work = 2;
     };
-    assert_bug_is_found(Bug::SameBytes, 3, "N7", adjust, |world| {
+    assert_bug_is_found(Bug::SameBytes, 4, "N7", adjust, |world| {
         world.read_all(0)?;
         world.call_function(0, RequestContent::new(None), Program::declaring_a_write());
         world.wait(1000, |world| !world.checker.has_no_intents())?;
