@@ -114,8 +114,8 @@ fn run_workload(seed: u64, skips_sync: bool, holes: bool) -> Findings {
         for (color, next) in next.iter_mut().enumerate() {
             let to = *next + 1 + (draw.draw() % 6) as u32;
             for at in *next..to {
-                let len = if draw.draw().is_multiple_of(5) { 5000 } else { 200 };
-                let payload = vec![(at as u8).max(1); len];
+                let len = if draw.draw().is_multiple_of(5) { 20_000 } else { 200 };
+                let payload = noise(draw.draw(), len);
                 model.insert((Color(color as u64), n(at)), record(payload, &[b"tag"]));
             }
             *next = to;

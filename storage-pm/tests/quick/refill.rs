@@ -235,9 +235,10 @@ fn damage_lost_chunks_and_a_full_disk_leave_their_ranges_missing() {
         learner.pass(&donor, &wanted);
         let in_area = learner.check(&records);
         assert!(in_area < after_losses);
+        let needed = learner.folder.used();
 
         let mut learner = Node::new();
-        learner.folder.set_limit(donor.folder.used() / 4 * 3);
+        learner.folder.set_limit(needed / 4 * 3);
         learner.pass(&donor, &wanted);
         assert!(learner.check(&records) > in_area);
         learner.folder.set_limit(1 << 30);

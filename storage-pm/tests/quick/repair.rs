@@ -9,7 +9,7 @@ use flexlog_protocol::media::{LogStore, Query, ReadError, StoreError};
 use flexlog_protocol::{Append, Assign, Body, Color, Lsn, Record, SeqNum, Tag, Time};
 use flexlog_storage_pm::device::{SimDevice, SimMedia, SplitMix};
 use flexlog_storage_pm::inspect::{Depth, SegmentState, examine};
-use flexlog_storage_pm::ssd::{Folder, SimFolder};
+use flexlog_storage_pm::ssd::{Folder, SimFolder, locate};
 use flexlog_storage_pm::{Options, ReplicaStore};
 use proptest::prelude::*;
 
@@ -17,6 +17,13 @@ const COLORS: [u64; 2] = [1, 2];
 
 fn small() -> Options {
     Options { high_mark: 40, ..options(4096, 12) }
+}
+
+/// Damages the body of the block that holds a record.
+fn damage_block(folder: &SimFolder, color: Color, number: SeqNum) {
+    let block = locate(folder, color, number).remove(0);
+    let byte = folder.contents(&block.file).unwrap()[block.body.start];
+    assert!(folder.damage(&block.file, block.body.start, &[!byte]));
 }
 
 /// A store that suffers bit rot, with a model of its records. Every write is made durable at once.
@@ -406,10 +413,7 @@ fn a_scrub_finds_damage_in_a_file_whose_record_is_cached() {
     let first = Query::new(Color(1), n(0)..n(1));
     let mut found = Vec::new();
     store.read_through(first, &mut found).unwrap();
-    for name in folder.list().unwrap() {
-        let at = folder.contents(&name).unwrap().windows(3000).position(|window| window == [7; 3000]);
-        at.into_iter().for_each(|at| assert!(folder.damage(&name, at, &[9])));
-    }
+    damage_block(&folder, Color(1), n(0));
     store.read_through(first, &mut found).expect("the cache has it");
     let error = store.scrub(first, &mut found).and_then(|reading| reading.wait(&mut found)).unwrap_err();
     assert!(matches!(error, ReadError::Damaged { number, .. } if number == n(0)), "{error}");
@@ -452,8 +456,7 @@ fn a_record_whose_repair_is_lost_after_its_neighbours_moved_is_damaged_again() {
         let short = world.media.copy();
         world.repair_all();
         world.work();
-        let files: Vec<u8> = world.files().iter().flat_map(|name| world.folder.contents(name).unwrap()).collect();
-        let is_moved = |counter: u8| files.windows(700).any(|window| window == [counter + 1; 700]);
+        let is_moved = |counter| !locate(&world.folder, color, n(counter)).is_empty();
         assert!(is_moved(2) && !is_moved(3));
 
         world.media = short;
@@ -621,8 +624,7 @@ fn repair_outlasts(end: FileEnd) -> bool {
     let first_file = "0000000001.ssd".to_owned();
     if end != FileEnd::Trimmed {
         move_everything(&mut world);
-        let at = world.folder.contents(&first_file).unwrap().windows(700).position(|window| window == [200; 700]);
-        world.folder.damage(&first_file, at.unwrap(), b"X");
+        damage_block(&world.folder, color, n(0));
     }
     damage_record(&world, 199);
     assert!(world.store.repair(color, n(0), &record).unwrap());

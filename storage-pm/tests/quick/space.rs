@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use crate::common::{OWNER, STORE, append, open, open_tiered, options, read_all, token};
 use crate::each_device::{assign, entry, fence_and_wait, n};
+use crate::ssd_common::noise;
 use flexlog_protocol::media::{AreaReader, Device, FenceId, LogStore, ReadError, Room, StoreError};
 use flexlog_protocol::{Body, Color, Incarnation, Lsn, Position, Record, Time};
 use flexlog_storage_pm::device::{SimDevice, SimMedia};
@@ -290,7 +291,7 @@ fn a_damaged_record_is_reported_and_does_not_block_the_smallest_area() {
 fn append_and_repair(age: u32) -> u32 {
     let (media, folder) = (SimMedia::new(4 << 20), SimFolder::new());
     let mut member = Member::new(open_tiered(&media, &folder, options(SEGMENT, 4)).unwrap().0);
-    let staged = |nth: u32| append(u64::from(nth) + 1, 1, &[vec![nth as u8; 1000]]);
+    let staged = |nth: u32| append(u64::from(nth) + 1, 1, &[noise(nth.into(), 1000)]);
     let mut repairs = 0;
     member.store.stage(&staged(0)).unwrap();
     for nth in 0..100 {
@@ -502,6 +503,11 @@ fn a_trim_recorded_only_in_a_checkpoint_is_reclaimed_once_that_is_durable() {
     let mut member = Member::new(open_tiered(&media, &folder, options).unwrap().0);
     for _ in 0..200 {
         member.append(1000).unwrap();
+        member.run_until_idle();
+    }
+    // Merges free space too, so they must have ended.
+    for pause in 1..100 {
+        member.now = Time(pause << 30);
         member.run_until_idle();
     }
     let used = folder.used();

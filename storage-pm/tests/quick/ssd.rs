@@ -161,7 +161,7 @@ proptest! {
 fn trim_punches_blocks_of_a_file_that_stays() {
     let folder = SimFolder::new();
     let tier = open(&folder).unwrap();
-    let records: Model = (0..4000).map(|at| ((Color(1), n(at)), record(vec![at as u8; 1000], &[]))).collect();
+    let records: Model = (0..4000).map(|at| ((Color(1), n(at)), record(noise(at.into(), 1000), &[]))).collect();
     add(&tier, &records, 1).unwrap();
     let used = folder.used();
     let reclaimed = tier.trim(&|_| Some(n(1999))).unwrap();
@@ -187,11 +187,11 @@ fn without_holes_whole_files_are_still_removed() {
     let folder = SimFolder::new();
     folder.without_holes();
     let tier = open(&folder).unwrap();
-    add(&tier, &run(1, 0, 5000), 1).unwrap();
+    let first = add(&tier, &run(1, 0, 5000), 1).unwrap();
     add(&tier, &run(2, 0, 10), 2).unwrap();
     assert_eq!(tier.trim(&|color| (color == Color(1)).then_some(n(4000))).unwrap().bytes, 0);
     let reclaimed = tier.trim(&|color| (color == Color(1)).then_some(n(4999))).unwrap();
-    assert!(reclaimed.files == 1 && reclaimed.bytes > 5000 * 30);
+    assert_eq!((reclaimed.files, reclaimed.bytes), (1, first.bytes));
     assert_eq!((tier.highest(Color(1)), tier.highest(Color(2))), (None, Some(n(9))));
     assert_eq!(folder.list().unwrap(), ["0000000002.ssd", "manifest", "spare"]);
 }
@@ -200,8 +200,8 @@ fn without_holes_whole_files_are_still_removed() {
 fn a_full_disk_refuses_files_until_a_trim_frees_space() {
     let folder = SimFolder::new();
     let tier = open(&folder).unwrap();
-    let payload = vec![7; 10_000];
-    let part = |color| -> Model { (0..30).map(|at| ((Color(color), n(at)), record(payload.clone(), &[]))).collect() };
+    let part =
+        |color| -> Model { (0..30).map(|at| ((Color(color), n(at)), record(noise(at.into(), 10_000), &[]))).collect() };
     add(&tier, &part(1), 1).unwrap();
     add(&tier, &part(2), 2).unwrap();
     // No page is free.
@@ -303,8 +303,8 @@ fn a_failed_read_names_the_record_and_the_next_one_succeeds() {
     let folder = SimFolder::new();
     let tier = open(&folder).unwrap();
     add(&tier, &run(1, 5, 10), 1).unwrap();
-    // The first read is that of the block index.
-    folder.fail_read(2);
+    // The first reads are those of the directory and of a page.
+    folder.fail_read(3);
     match read_one(&tier, 1, n(7)).unwrap_err() {
         SsdError::Io { file, offset, color, number, .. } => {
             assert!(file.ends_with("/0000000001.ssd"));
@@ -358,6 +358,8 @@ fn a_folder_that_contradicts_its_manifest_is_refused_unchanged() {
     assert!(folder.list().unwrap().is_empty(), "opening changes nothing");
     let tier = open(&folder).unwrap();
     add(&tier, &run(1, 0, 300), 1).unwrap();
+    // The first file has format 1, of which an opening also reads the header.
+    let tier = downgraded(&folder);
     add(&tier, &run(1, 300, 600), 2).unwrap();
     let refused = |change: &dyn Fn(&SimFolder)| -> Refusal {
         let image = folder.copy();
@@ -372,7 +374,7 @@ fn a_folder_that_contradicts_its_manifest_is_refused_unchanged() {
         assert_eq!(before, after, "it was changed: {error}");
         error
     };
-    let second = "0000000002.ssd";
+    let (first, second) = ("0000000001.ssd", "0000000002.ssd");
     let len = folder.contents(second).unwrap().len();
     assert!(matches!(refused(&|image| image.remove("manifest").unwrap()), Refusal::NoManifest { .. }));
     assert!(
@@ -380,12 +382,12 @@ fn a_folder_that_contradicts_its_manifest_is_refused_unchanged() {
     );
     let short = refused(&|image| assert!(image.truncate(second, len - 1)));
     assert!(matches!(short, Refusal::Length { found, wanted, .. } if found + 1 == wanted && wanted == len as u64));
-    let swapped = |image: &SimFolder| image.put(second, &image.contents("0000000001.ssd").unwrap());
+    let swapped = |image: &SimFolder| image.put(second, &image.contents(first).unwrap());
     assert!(matches!(refused(&swapped), Refusal::Damaged { .. } | Refusal::Length { .. }));
-    assert!(matches!(refused(&|image| assert!(image.damage(second, 0, b"\x7fELF"))), Refusal::Foreign { .. }));
-    for (name, at) in [("manifest", 8), (second, 8), (second, len - 192)] {
+    assert!(matches!(refused(&|image| assert!(image.damage(first, 0, b"\x7fELF"))), Refusal::Foreign { .. }));
+    for (name, at) in [("manifest", 8), (first, 8), (second, len - 192)] {
         // The version is under a checksum too. `inspect.rs` tests another version with a valid checksum.
-        let bad = refused(&|image| assert!(image.damage(name, at, &2u32.to_le_bytes())));
+        let bad = refused(&|image| assert!(image.damage(name, at, &3u32.to_le_bytes())));
         assert!(matches!(&bad, Refusal::Damaged { file, .. } if file.ends_with(name)), "{bad}");
     }
     let other = Tier::open(Arc::new(folder.copy()), StoreId(Uuid::from_u128(4)), CACHE).unwrap_err();

@@ -143,7 +143,9 @@ fn archived(models: &[Model]) -> (SimFolder, SimArchive, Tier) {
 }
 
 fn large(color: u64, numbers: Range<u32>, len: usize) -> Model {
-    numbers.map(|at| ((Color(color), n(at)), record(vec![at as u8 | 1; len], &[&[at as u8 % 3]]))).collect()
+    numbers
+        .map(|at| ((Color(color), n(at)), record(noise(color << 32 | u64::from(at), len), &[&[at as u8 % 3]])))
+        .collect()
 }
 
 /// Checks that a crash image has every `needed` record, and that archiver rounds leave nothing stale.
@@ -193,7 +195,7 @@ fn run_workload(bug: Option<Bug>) -> Vec<Result<(), String>> {
     };
     folder.on_step(Box::new(crash.clone()));
     archive.on_change(Some(Arc::new(crash)));
-    let tier = open_archived(&folder, &archive, 25_000).unwrap();
+    let tier = open_archived(&folder, &archive, 50_000).unwrap();
     match bug {
         Some(Bug::ArchivedUnread) => archive.state().sent = Some(BTreeMap::new()),
         Some(Bug::ManifestBeforeStub) => folder.ignore_syncs_of(".stub"),
@@ -201,7 +203,7 @@ fn run_workload(bug: Option<Bug>) -> Vec<Result<(), String>> {
     }
     let mut archiver = tier.archiver().unwrap();
     for round in 0..4 {
-        let model = large(1, 3 * round..3 * round + 3, 7000);
+        let model = large(1, 3 * round..3 * round + 3, 14_000);
         add(&tier, &model, round.into()).unwrap();
         needed.lock().unwrap().extend(model);
         archive.state().corrupt_puts = u32::from(round == 1);
@@ -218,7 +220,7 @@ fn run_workload(bug: Option<Bug>) -> Vec<Result<(), String>> {
     assert_eq!(archive.names(), [""; 0], "all that was archived is trimmed");
 
     let kept = run(2, 0, 3);
-    add(&tier, &large(3, 0..6, 7000).into_iter().chain(kept.clone()).collect(), 4).unwrap();
+    add(&tier, &large(3, 0..6, 14_000).into_iter().chain(kept.clone()).collect(), 4).unwrap();
     needed.lock().unwrap().extend(kept);
     assert!(archiver.round());
     if bug == Some(Bug::ManifestBeforeCompacted) {
@@ -302,7 +304,7 @@ fn a_final_trim_is_needed_until_the_last_object_of_its_color_is_rewritten() {
 #[test]
 fn compaction_does_not_hide_damage() {
     let file = |color| large(color, 0..1, 100).into_iter().chain(large(color + 2, 0..9, 5000)).collect();
-    // Damage the header of the live record, and then its payload.
+    // Damage the head of the live record's block, and then its payload.
     for at in [90, 150] {
         let (_, archive, tier) = archived(&[file(1), file(2)]);
         archive.state().objects.get_mut(FIRST).unwrap()[at] ^= 1;
@@ -414,16 +416,17 @@ fn an_unreadable_file_blocks_no_other_and_a_full_disk_is_not_final() {
     assert_eq!(archive.names().len(), 2);
 }
 
-/// `WRITE_GOLDEN=1` regenerates the golden files.
 #[test]
 fn the_manifest_has_version_2_only_while_a_file_is_archived_and_a_bad_stub_is_refused() {
-    let (folder, archive, tier) = archived(&[run(1, 0, 5)]);
+    let (folder, archive) = (SimFolder::new(), SimArchive::default());
+    add(&open(&folder).unwrap(), &run(1, 0, 5), 1).unwrap();
+    // The golden stub is that of a file of format 1.
+    downgraded(&folder);
+    let tier = open_archived(&folder, &archive, 0).unwrap();
+    assert!(tier.archiver().unwrap().round());
     for (name, golden) in [("manifest", "v2.manifest"), ("0000000001.stub", "v2.stub")] {
         let bytes = folder.contents(name).unwrap();
         let golden = format!("{}/tests/golden/{golden}", env!("CARGO_MANIFEST_DIR"));
-        if std::env::var_os("WRITE_GOLDEN").is_some() {
-            std::fs::write(&golden, &bytes).unwrap();
-        }
         assert!(bytes == std::fs::read(golden).unwrap(), "{name}");
     }
     let stub = folder.contents("0000000001.stub").unwrap();

@@ -648,8 +648,8 @@ fn a_full_ssd_is_retried_only_while_records_need_to_move() {
 /// A file that cannot be read back is discarded. Its records stay in the area, and the move is retried after a delay.
 #[test]
 fn a_move_that_cannot_read_back_its_file_is_abandoned_and_retried() {
-    // The move makes three reads: the header, the footer, and the indexes.
-    for nth in 1..=3 {
+    // The move makes two reads: the footer, and the table of runs.
+    for nth in 1..=2 {
         let (media, folder) = (SimMedia::new(1 << 20), SimFolder::new());
         let options = Options { high_mark: 30, ..options(4096, 12) };
         let (mut store, _) = open_tiered(&media, &folder, options).unwrap();

@@ -2,7 +2,7 @@
 
 use crate::common::{World, open_tiered, options, read_all, read_all_tagged, token};
 use crate::each_device::{assign, entry, fence_and_wait, n, with_each_device};
-use crate::ssd_common::{Model, add, open, record};
+use crate::ssd_common::{Model, add, downgraded, open, record};
 use flexlog_protocol::media::{LogStore, Query, ReadError, Reading};
 use flexlog_protocol::{Append, Assign, Body, Color, Condition, Epoch, Lsn, Marks, Note, Record, SeqNum, Tag, Time};
 use flexlog_storage_pm::Options;
@@ -298,7 +298,7 @@ proptest! {
 
 /// A damaged tag index falls back to a scan, and damage to a record without the tag does not matter.
 #[test]
-fn damage_in_a_file_affects_only_reads_of_its_tags() {
+fn damage_in_a_file_of_format_1_affects_only_reads_of_its_tags() {
     let folder = SimFolder::new();
     let tier = open(&folder).unwrap();
     let records: Model = (0..40)
@@ -307,6 +307,7 @@ fn damage_in_a_file_affects_only_reads_of_its_tags() {
         })
         .collect();
     let file = add(&tier, &records, 1).unwrap();
+    downgraded(&folder);
     let name = format!("{:010}.ssd", file.id);
     let bytes = folder.contents(&name).unwrap();
     let find = |text: &[u8]| bytes.windows(text.len()).position(|window| window == text).unwrap();

@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use flexlog_protocol::media::Query;
 use flexlog_protocol::{Color, Epoch, Lsn, Record, SeqNum, StoreId, Tag};
+use flexlog_storage_pm::device::SplitMix;
 use flexlog_storage_pm::ssd::{FileMeta, Folder, Moved, SimFolder, SsdError, Tier};
 use uuid::Uuid;
 
@@ -28,6 +29,17 @@ pub fn n(counter: u32) -> SeqNum {
 pub fn record(payload: impl Into<Vec<u8>>, tags: &[&[u8]]) -> Record {
     let tags = tags.iter().map(|tag| Tag::new(tag.to_vec()).unwrap()).collect();
     Record::with_tags(payload.into(), tags).unwrap()
+}
+
+/// Bytes that do not compress, so that a test knows their size and place in a file.
+pub fn noise(seed: u64, len: usize) -> Vec<u8> {
+    let mut draw = SplitMix(seed);
+    let mut bytes = Vec::with_capacity(len + 8);
+    while bytes.len() < len {
+        bytes.extend_from_slice(&draw.draw().to_le_bytes());
+    }
+    bytes.truncate(len);
+    bytes
 }
 
 /// The form in which records come from the log.
