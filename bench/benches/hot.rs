@@ -14,7 +14,7 @@ use flexlog_protocol::api::{Answer, AppendRequest, Request};
 use flexlog_protocol::checksum::crc32c;
 use flexlog_protocol::media::{LogStore, Query, Recovered};
 use flexlog_protocol::peer::{Child, LeaderEnvelope, NodeMessage, SealReport, Staged, ToLeader, ToMember};
-use flexlog_protocol::wire::{self, Capabilities, Message};
+use flexlog_protocol::wire::{self, Message};
 use flexlog_protocol::{
     Append, Assign, Body, ClusterId, Color, Entry, Epoch, Incarnation, Lsn, Position, Record, ReplicaId, SeqNum,
     SessionId, ShardId, StoreId, Time, Token, View, ViewNumber, limits,

@@ -13,7 +13,6 @@ mod epoch;
 mod error;
 mod format;
 #[cfg(any(flexlog_fuzz, clippy))]
-#[doc(hidden)]
 pub mod fuzz;
 mod keep;
 mod lost;

@@ -15,7 +15,6 @@ use tokio::time::timeout;
 
 use crate::Error;
 use crate::control::Control;
-use crate::operation::Operation;
 
 /// Timeout for connecting to a process that may be down, and again for its status.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -61,42 +60,24 @@ impl Cluster {
         timeout(PROBE_TIMEOUT, self.probe(address).await?.client.status()).await.ok()?.ok()
     }
 
+
+
     /// Executes an operation at a node, and returns its reply.
     ///
     /// # Errors
-    /// Those of the operation; [`Error::Outdated`].
-    pub async fn operate<T: DeserializeOwned>(&self, operation: &Operation) -> Result<T, Error> {
-        self.send(operation).await
-    }
-
-    /// Like [`Cluster::operate`], for any operation.
-    ///
-    /// # Errors
-    /// Those of the operation; [`Error::Outdated`].
-    #[doc(hidden)]
+    /// Those of the operation; [`Error::Unexpected`].
     pub async fn control<T: DeserializeOwned>(&self, operation: &Control) -> Result<T, Error> {
-        match (self.send(operation).await, operation.fallback()) {
-            (Err(Error::Failed(Failure::Unsupported(_))), Some(older)) => self.send(&older).await,
-            (reply, _) => reply,
-        }
+        let reply = self.client.operate(operation.encode()).await?;
+        serde_json::from_slice(&reply).map_err(|_| Error::Unexpected(self.client.address()))
     }
 
-    pub(crate) async fn send<T: DeserializeOwned>(&self, operation: &(impl Serialize + Sync)) -> Result<T, Error> {
-        let outdated = || Error::Outdated(self.client.address());
-        let request = serde_json::to_vec(operation).map_err(|error| Error::Impossible(error.to_string()))?;
-        match self.client.operate(request.into()).await.map_err(Error::from) {
-            Ok(reply) => serde_json::from_slice(&reply).map_err(|_| outdated()),
-            Err(error) => Err(error),
-        }
-    }
-
-    /// Like [`Cluster::send`]; `None` if the node is of a release that lacks the operation.
-    pub(crate) async fn send_if_supported<T: DeserializeOwned>(
+    /// Like [`Cluster::control`]; `None` if the node lacks the operation.
+    pub(crate) async fn control_if_supported<T: DeserializeOwned>(
         &self,
-        operation: &(impl Serialize + Sync),
+        operation: &Control,
     ) -> Result<Option<T>, Error> {
-        match self.send(operation).await {
-            Err(Error::Outdated(_) | Error::Failed(Failure::Unsupported(_))) => Ok(None),
+        match self.control(operation).await {
+            Err(Error::Failed(Failure::Unsupported(_))) => Ok(None),
             reply => reply.map(Some),
         }
     }
@@ -109,7 +90,7 @@ impl Cluster {
         let mut all = self.reservations().await?;
         all.retain(is_selected);
         for reservation in &all {
-            self.send::<()>(&Control::Release(reservation.clone())).await?;
+            self.control::<()>(&Control::Release(reservation.clone())).await?;
         }
         Ok(())
     }
@@ -118,16 +99,15 @@ impl Cluster {
     ///
     /// # Errors
     /// Those of the operation.
-    #[doc(hidden)]
     pub async fn reservations(&self) -> Result<Vec<Reservation>, Error> {
-        self.send(&Control::Reservations).await
+        self.control(&Control::Reservations).await
     }
 
     /// Sends a command to a shard. Returns whether it was accepted.
     pub(crate) async fn try_command(&self, shard: ShardId, command: Command) -> Result<bool, Error> {
         match self.client.ask_shard(shard, Ask::Command(command)).await? {
             Answer::Noted { commit, .. } => Ok(commit),
-            _ => Err(Error::Outdated(self.client.address())),
+            _ => Err(Error::Unexpected(self.client.address())),
         }
     }
 
@@ -159,9 +139,9 @@ impl Cluster {
     pub async fn renew(&self, position: Position, mut above: Epoch, after: Option<Position>) -> Result<Epoch, Error> {
         // Read only once, or a retry would exceed the claim that the first attempt caused.
         if let Some(after) = after {
-            above = above.max(self.operate(&Operation::Epoch(after)).await?);
+            above = above.max(self.control(&Control::Epoch(after)).await?);
         }
-        self.operate(&Operation::Renew { position, above }).await
+        self.control(&Control::Renew { position, above }).await
     }
 }
 

@@ -119,7 +119,7 @@ pub async fn estimate(cluster: &Cluster, tree: &TreeInfo) -> u64 {
 /// The colors cannot be listed, or the caller is not an admin of all.
 pub async fn compare(cluster: &Cluster, tree: &TreeInfo, events: Events<'_>) -> Result<Report, Error> {
     // Only an admin may ask this. For others, the list would omit colors without saying so.
-    cluster.send_if_supported::<serde::de::IgnoredAny>(&Control::Survey).await?;
+    cluster.control::<serde::de::IgnoredAny>(&Control::Survey).await?;
     let mut shards: Vec<_> = tree.shards.iter().map(|place| ShardComparison::new(cluster, place, events)).collect();
     let mut colors = 0;
     let mut after = None;

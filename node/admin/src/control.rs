@@ -3,9 +3,6 @@
 //! An operation travels as JSON, `"name"` or `{"name": arguments}`, and so does its reply. A server decodes it once.
 //! A new one is a variant of [`Control`], for which the compiler then demands a right, an audit name and a handler.
 //! Its largest instance must fit into [`MAX_OPERATION_BYTES`](flexlog_protocol::limits::MAX_OPERATION_BYTES).
-//!
-//! The public enums in [`operation`](crate::operation) and [`node`](crate::node) encode some of the same operations.
-//! They describe those variants, and never grow.
 
 mod decode;
 #[cfg(test)]
@@ -31,12 +28,15 @@ use crate::recovery::RecoveryOperation;
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Control {
-    // Moves, restores and drains: see `Operation`.
+    // Moves, restores and drains.
+    /// Makes a node of 0.1.3 accept commands to shards. Others always do.
     Prepare,
+    /// Starts a move. Replies with the [`Transfer`], or `null` if the color is already at the target.
     Move {
         name: String,
         target: Target,
     },
+    /// Sent by commands of 0.1.3: like `BeginRestores` for one color. Replies with the [`Transfer`].
     Restore {
         name: String,
         target: Target,
@@ -44,42 +44,50 @@ pub enum Control {
         #[serde(default, skip_serializing_if = "Option::is_none")]
         run: Option<u64>,
     },
+    /// Configures load balancing.
     Balance(Balance),
+    /// Replies with the epoch of a position's last claim.
     Epoch(Position),
+    /// Waits until a position serves in a later epoch than `above`. Replies with that epoch.
     Renew {
         position: Position,
         above: Epoch,
     },
+    /// Replies with a [`Survey`](crate::operation::Survey).
     Survey,
+    /// Starts another attempt at the transfer into this color. Replies with the [`Transfer`], unless it has ended.
     Claim(Color),
+    /// Gives a new color its name.
     Finish {
         to: Color,
         attempt: u64,
     },
+    /// Aborts a transfer. Replies with the [`Transfer`], unless it has ended.
     Fail {
         to: Color,
         attempt: u64,
         why: String,
     },
+    /// Deletes the target of a restore or of an aborted move.
     Abandon(Color),
+    /// Waits briefly for a move to end. Replies with its [`Outcome`](crate::operation::Outcome).
     Await(Transfer),
-    Drain {
-        replica: ReplicaId,
-        is_drained: bool,
-    },
-    TakeOver,
-    /// Like `Drain`. If the basis is outdated, it does nothing and replies with a reason.
+    /// To the holder of a position: keep a replica out of its shard's view until it restarts, or take it in again. If
+    /// the basis is outdated, it does nothing and replies with a reason.
     DrainFrom {
         basis: Basis,
         replica: ReplicaId,
         is_drained: bool,
     },
-    /// Likewise for `TakeOver`.
+    /// To a standby: claim the position now. It treats the basis like `DrainFrom`.
     TakeOverFrom(Basis),
 
-    // Shards: see `ShardOperation`.
+    // Shards.
+    /// Deletes the colors of a shard and removes it. Refused if the node can reach one of its replicas.
     GiveUp(ShardId),
+    /// Replies with the ids of the shards that were given up.
     GivenUp,
+    /// To the holder of a position. Replies with the ids of its drained replicas.
     Drained,
     /// From a standby that cannot reach the holder of a position in this epoch. Replies whether the server can.
     ProbeHolder(Position, Epoch),
@@ -91,7 +99,7 @@ pub enum Control {
     Reservations,
     /// Removes a reservation.
     Release(Reservation),
-    /// Like `Restore` for a batch, in one transaction. Replies with an
+    /// Creates the unnamed colors of a restore in one transaction. Replies with an
     /// [`UnnamedColor`](flexlog_tree_config::operations::UnnamedColor) for each.
     BeginRestores {
         run: u64,
@@ -100,13 +108,20 @@ pub enum Control {
     /// Gives a batch of restored colors their names, labels and retentions, in one transaction.
     FinishRestores(Vec<FilledColor>),
 
-    // Nodes: see `NodeOperation`.
+    // Nodes. One without a cluster answers only the first three.
+    /// Replies with the node's [`NodeState`](flexlog_tree_config::nodes::NodeState).
     Describe,
+    /// Creates a cluster of the node's peers, unless it or one of them has one. Replies with [`Founded`](crate::node::Founded).
     Init(Settings),
+    /// Tells an empty node the address of a member of the cluster that lists it, in case its peers are gone.
     Introduce(String),
+    /// Replies with a [`NodeList`](crate::node::NodeList). Like the status, it needs only some role.
     List,
+    /// Starts removing the node of this name.
     Remove(String),
+    /// Cancels the removal of the node of this name.
     Keep(String),
+    /// Changes the cluster's settings. Replies with the new [`Settings`].
     Configure(SettingsChange),
     /// A step of `flexlog cluster recover`.
     Recovery(RecoveryOperation),
@@ -232,8 +247,6 @@ impl Control {
             | Self::Fail { .. }
             | Self::Abandon(_)
             | Self::Await(_)
-            | Self::Drain { .. }
-            | Self::TakeOver
             | Self::DrainFrom { .. }
             | Self::TakeOverFrom(_)
             | Self::GiveUp(_)
@@ -288,15 +301,6 @@ impl Control {
         Some(detail.chars().take(MAX_CHARS).collect())
     }
 
-    /// The operation to send instead to a server that does not support this one.
-    #[must_use]
-    pub fn fallback(&self) -> Option<Self> {
-        match *self {
-            Self::DrainFrom { replica, is_drained, .. } => Some(Self::Drain { replica, is_drained }),
-            Self::TakeOverFrom(_) => Some(Self::TakeOver),
-            _ => None,
-        }
-    }
 
     /// Whether nodes poll one another with it. Such connections do not count as clients.
     #[must_use]

@@ -10,8 +10,8 @@ use flexlog_protocol::{Color, ShardId};
 use futures::future::try_join_all;
 use tokio::time::{sleep, timeout};
 
+use crate::control::Control;
 use crate::cluster::shards_of;
-use crate::operation::Operation;
 use crate::snapshot::Snapshot;
 use crate::{Cluster, Error};
 
@@ -68,7 +68,7 @@ impl Cut {
         names: Option<&[String]>,
         wait: Option<Duration>,
     ) -> Result<(Self, Gaps), Error> {
-        cluster.operate::<()>(&Operation::Prepare).await?;
+        cluster.control::<()>(&Control::Prepare).await?;
         let (mut deciders, mut tries) = (BTreeSet::new(), 1..);
         loop {
             let error = match Self::try_take(cluster, names, &deciders, wait).await {
@@ -95,7 +95,7 @@ impl Cut {
         // Colors can be created, moved or deleted at any time, so only the images show a name's id at the cut.
         let before = list(cluster, names).await?;
         let all = cluster.client().find_shards().await.map_err(Error::from)?;
-        let served = cluster.operate::<crate::operation::Survey>(&Operation::Survey).await?.shards;
+        let served = cluster.control::<crate::operation::Survey>(&Control::Survey).await?.shards;
         let mut shards: BTreeSet<ShardId> = before.iter().flat_map(shards_of).collect();
         shards.extend(more.iter().copied().chain(served.iter().filter(|_| names.is_none()).map(|(shard, _)| *shard)));
         let mut gaps = Gaps::default();

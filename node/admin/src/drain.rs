@@ -12,7 +12,7 @@ use futures::future::join_all;
 use tokio::time::{sleep, timeout};
 
 use crate::control::Control;
-use crate::operation::{Operation, ShardOperation, Survey};
+use crate::operation::{Survey};
 use crate::{Cluster, Error};
 
 /// Timeout and polling interval for a view change or a takeover.
@@ -83,12 +83,12 @@ pub async fn set_drained(cluster: &Cluster, replica: ReplicaId, is_drained: bool
     Err(Error::Late(format!("the leader or the view of replica {replica} keeps changing: see `flexlog status`")))
 }
 
-/// The names of the drained replicas. A holder that is unreachable or of an earlier release reports none.
+/// The names of the drained replicas. A holder that is unreachable reports none.
 async fn drained_processes(cluster: &Cluster) -> Result<Vec<String>, Error> {
     let mut requests = Vec::new();
     for position in tree(cluster).await?.positions {
         requests.push(async move {
-            cluster.probe(&position.holder).await?.send::<Vec<ReplicaId>>(&ShardOperation::Drained).await.ok()
+            cluster.probe(&position.holder).await?.control::<Vec<ReplicaId>>(&Control::Drained).await.ok()
         });
     }
     Ok(join_all(requests).await.into_iter().flatten().flatten().map(Topology::replica_name).collect())
@@ -100,11 +100,7 @@ async fn drained_processes(cluster: &Cluster) -> Result<Vec<String>, Error> {
 /// # Errors
 /// [`Error::Impossible`], which names the unavailable voters; those of the requests.
 pub async fn check_majority(cluster: &Cluster, process: &str) -> Result<(), Error> {
-    let mut voters = match cluster.operate::<Survey>(&Operation::Survey).await {
-        // That release has no voters.
-        Err(Error::Outdated(_)) => return Ok(()),
-        survey => survey?.voters,
-    };
+    let mut voters = cluster.control::<Survey>(&Control::Survey).await?.voters;
     let total = voters.len();
     voters.retain(|voter| voter.name != process);
     if total < 3 || voters.len() == total {

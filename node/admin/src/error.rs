@@ -11,9 +11,9 @@ pub enum Error {
     /// A node does not answer.
     #[error(transparent)]
     NoAnswer(NoAnswer),
-    /// The node at this address does not know the request.
-    #[error("the node at {0} runs an earlier release: update all processes first")]
-    Outdated(String),
+    /// An answer does not fit its request.
+    #[error("the node at {0} gave an unexpected answer: use the command of its release, which `flexlog status` shows")]
+    Unexpected(String),
     /// A process cannot be reached.
     #[error(transparent)]
     Connect(#[from] ConnectError),
@@ -53,7 +53,7 @@ impl From<StatusError> for Error {
         match error {
             StatusError::Failed { why, .. } => Self::Failed(why),
             StatusError::NoAnswer { source } => Self::NoAnswer(source),
-            StatusError::Unexpected { address } => Self::Outdated(address),
+            StatusError::Unexpected { address } => Self::Unexpected(address),
             stopped @ StatusError::Stopped { .. } => Self::Impossible(stopped.to_string()),
         }
     }
@@ -72,7 +72,7 @@ impl Error {
             // An append of an earlier attempt arrived first.
             Self::Append(AppendError::Refused { why: Conflict, .. }) => true,
             Self::Append(error) => error.is_retryable() || error.is_outcome_unknown(),
-            Self::Outdated(_) | Self::Impossible(_) => false,
+            Self::Unexpected(_) | Self::Impossible(_) => false,
         }
     }
 }

@@ -18,22 +18,20 @@ pub fn lobby_of(addresses: &str) -> String {
 }
 
 impl Cluster {
-    /// The alarms of the connected process; none if it runs an older program.
+    /// The alarms of the connected process.
     ///
     /// # Errors
     /// Those of the operation.
-    #[doc(hidden)]
     pub async fn alarms(&self) -> Result<Vec<String>, Error> {
-        Ok(self.send_if_supported(&Control::Alarms).await?.unwrap_or_default())
+        self.control(&Control::Alarms).await
     }
 
-    /// The tag slots of the connected process; `None` if it has no replica, or runs an older program.
+    /// The tag slots of the connected process; `None` if it has no replica.
     ///
     /// # Errors
     /// Those of the operation.
-    #[doc(hidden)]
     pub async fn tag_limit(&self) -> Result<Option<u64>, Error> {
-        Ok(self.send_if_supported::<Option<u64>>(&Control::TagLimit).await?.flatten())
+        self.control(&Control::TagLimit).await
     }
 }
 
@@ -71,7 +69,6 @@ pub fn once_per_node(warnings: &[(&str, &str)]) -> Vec<(usize, String)> {
 }
 
 /// Whether a warning is a leader's about a slow replica, which a list of nodes shows at that replica's node.
-#[doc(hidden)]
 #[must_use]
 pub fn is_about_slow_replica(text: &str) -> bool {
     text.starts_with("replica ") && text.contains(" is slow, and appends to shard ")

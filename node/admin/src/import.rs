@@ -19,8 +19,9 @@ use futures::future::try_join_all;
 
 pub(crate) use self::removals::epoch_extents;
 use self::slots::Slots;
+use crate::control::Control;
 use crate::cluster::shards_of;
-use crate::operation::{Operation, Transfer};
+use crate::operation::{Transfer};
 use crate::snapshot::{Records, Snapshot};
 use crate::{Cluster, Error};
 
@@ -281,7 +282,7 @@ impl Import {
         let above = self.parts.iter().map(|part| part.end.epoch()).fold(last_epoch(source), Epoch::max);
         let next = self.renew(above, Some(source.color.owner())).await?;
         self.open(source, next).await?;
-        self.cluster.operate(&Operation::Finish { to: self.info.color, attempt: self.attempt }).await
+        self.cluster.control(&Control::Finish { to: self.info.color, attempt: self.attempt }).await
     }
 
     /// Copies the tags and the trim point of `source`, and opens the color. All records must have been pushed. Its

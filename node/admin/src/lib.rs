@@ -1,8 +1,10 @@
 //! Administration of a running cluster. It works as a client, without access to the cluster's files or metadata store.
 //!
+//! This crate is internal: any release may change it.
+//!
 //! | module | what it does |
 //! |---|---|
-//! | [`cluster`] | a connection to a cluster, and the [`operation`]s that its nodes execute |
+//! | [`cluster`] | a connection to a cluster, and the [operations](control) that its nodes execute |
 //! | [`snapshot`], [`cut`] | read colors as of one moment |
 //! | [`import`] | writes a color with given numbers |
 //! | [`backup`] | keeps cuts in a folder or a bucket, and restores them |
@@ -10,38 +12,32 @@
 //! | [`drain`] | frees a process of its duties before it stops |
 //! | [`lost`] | detects a shard that has lost all replicas, and gives it up |
 
+#![allow(missing_docs, reason = "the crate is internal")]
+
 pub mod backup;
 pub mod balance;
 pub mod cluster;
-#[doc(hidden)]
 pub mod compare;
-#[doc(hidden)]
 pub mod control;
 pub mod cut;
 pub mod drain;
 mod error;
 pub mod forget;
-#[doc(hidden)]
 pub mod health;
 pub mod import;
 pub mod lost;
 pub mod mover;
 pub mod node;
 pub mod operation;
-#[doc(hidden)]
 pub mod orphans;
 mod ranges;
-#[doc(hidden)]
 pub mod recovery;
-#[doc(hidden)]
 pub mod similar;
 pub mod snapshot;
 mod space;
 pub mod steward;
-#[doc(hidden)]
 pub mod upgrade;
 
 pub use cluster::Cluster;
 pub use error::Error;
-#[doc(hidden)]
 pub use space::spare_bytes;

@@ -10,8 +10,8 @@ use futures::future::join_all;
 use futures::stream::FuturesUnordered;
 use tokio::time::sleep;
 
+use crate::control::Control;
 use crate::node::has_nodes;
-use crate::operation::ShardOperation;
 use crate::{Cluster, Error, drain};
 
 /// The interval between the checks of [`watch`], and between the attempts of [`give_up`].
@@ -118,7 +118,7 @@ pub async fn give_up(cluster: &Cluster, shard: ShardId) -> Result<(), Error> {
     let before = times().await?;
     let begun = Instant::now();
     loop {
-        match cluster.send(&ShardOperation::GiveUp(shard)).await {
+        match cluster.control(&Control::GiveUp(shard)).await {
             Err(error) if error.is_transient() && begun.elapsed() < RETRY_FOR => sleep(INTERVAL).await,
             // A request that was resent after it had succeeded finds the shard's new replicas.
             Err(Error::Failed(_)) if times().await? > before && has_nodes(&drain::tree(cluster).await?) => {
@@ -129,10 +129,10 @@ pub async fn give_up(cluster: &Cluster, shard: ShardId) -> Result<(), Error> {
     }
 }
 
-/// The shards that were given up, even partly, once for each time. A node of an earlier release reports none.
+/// The shards that were given up, even partly, once for each time.
 ///
 /// # Errors
 /// Those of the operation.
 pub async fn given_up(cluster: &Cluster) -> Result<Vec<ShardId>, Error> {
-    Ok(cluster.send_if_supported(&ShardOperation::GivenUp).await?.unwrap_or_default())
+    cluster.control(&Control::GivenUp).await
 }

@@ -12,9 +12,10 @@ use flexlog_protocol::{Color, Epoch, Note, SeqNum, ShardId, Token};
 use flexlog_tree_config::operations::MAX_REASON_CHARS;
 use tokio::time::{sleep, timeout};
 
+use crate::control::Control;
 use crate::cluster::shards_of;
 use crate::import::Import;
-use crate::operation::{Operation, Outcome, Survey, Target, Transfer};
+use crate::operation::{Outcome, Survey, Target, Transfer};
 use crate::snapshot::Snapshot;
 use crate::space::{RECORD_OVERHEAD, Space};
 use crate::{Cluster, Error, lost};
@@ -44,7 +45,7 @@ pub async fn request(cluster: &Cluster, name: &str, target: Target) -> Result<Op
     {
         return Err(error);
     }
-    cluster.operate(&Operation::Move { name: name.to_owned(), target }).await
+    cluster.control(&Control::Move { name: name.to_owned(), target }).await
 }
 
 /// Waits until a move has ended. Tolerates outages of the cluster of up to a minute.
@@ -56,7 +57,7 @@ pub async fn wait(cluster: &Cluster, transfer: &Transfer) -> Result<(), Error> {
     let begun = Instant::now();
     let mut heard = begun;
     loop {
-        match cluster.operate(&Operation::Await(transfer.clone())).await {
+        match cluster.control(&Control::Await(transfer.clone())).await {
             Ok(Outcome::Moved) => return Ok(()),
             Ok(Outcome::Failed(why)) => {
                 return Err(Error::Impossible(format!("'{}' was not moved: {why}", transfer.name)));
@@ -85,7 +86,7 @@ pub(crate) async fn carry_out(cluster: &Cluster, to: Color) -> Result<(), Error>
     let mut progress = Instant::now();
     let mut copied = SeqNum::MIN;
     let transfer = loop {
-        let Some(transfer) = cluster.operate::<Option<Transfer>>(&Operation::Claim(to)).await? else { return Ok(()) };
+        let Some(transfer) = cluster.control::<Option<Transfer>>(&Control::Claim(to)).await? else { return Ok(()) };
         if transfer.failure.is_some() {
             break transfer;
         }
@@ -101,12 +102,12 @@ pub(crate) async fn carry_out(cluster: &Cluster, to: Color) -> Result<(), Error>
         }
         tracing::warn!(color = %transfer.name, %error, "an attempt to move a color has failed");
         if attempt.has_closed || !error.is_transient() || progress.elapsed() > GIVE_UP_AFTER {
-            let fail = Operation::Fail {
+            let fail = Control::Fail {
                 to,
                 attempt: transfer.attempt,
                 why: error.to_string().chars().take(MAX_REASON_CHARS).collect(),
             };
-            match cluster.operate::<Option<Transfer>>(&fail).await? {
+            match cluster.control::<Option<Transfer>>(&fail).await? {
                 Some(transfer) if transfer.failure.is_some() => break transfer,
                 // The move has completed after all, or another process has taken it over.
                 _ => return Ok(()),
@@ -123,7 +124,7 @@ pub(crate) async fn carry_out(cluster: &Cluster, to: Color) -> Result<(), Error>
         }
         return Err(error);
     }
-    cluster.operate(&Operation::Abandon(to)).await
+    cluster.control(&Control::Abandon(to)).await
 }
 
 /// Resolves once the move into `to` is aborted.
@@ -137,7 +138,7 @@ async fn cancelled(cluster: &Cluster, to: Color) {
 }
 
 async fn is_aborted(cluster: &Cluster, to: Color) -> bool {
-    let survey = cluster.operate::<Survey>(&Operation::Survey).await;
+    let survey = cluster.control::<Survey>(&Control::Survey).await;
     survey.is_ok_and(|survey| survey.transfers.iter().any(|it| it.to == to && it.failure.is_some()))
 }
 

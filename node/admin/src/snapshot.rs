@@ -70,7 +70,7 @@ impl Snapshot {
         let images = try_join_all(shards.iter().map(|shard| snapshot.fetch_image(*shard))).await?;
         let is_large = images.iter().map(Bytes::len).sum::<usize>() > INLINE_BYTES;
         let decoded = if is_large { off_thread(move || decode(images)).await? } else { decode(images) };
-        let (images, packed) = decoded.ok_or_else(|| Error::Outdated(cluster.client().address()))?;
+        let (images, packed) = decoded.ok_or_else(|| Error::Unexpected(cluster.client().address()))?;
         snapshot.packed = packed;
         snapshot.images.extend(shards.iter().copied().zip(images));
         Ok(snapshot)
@@ -274,7 +274,7 @@ impl Part<'_> {
                 return Ok(Some(numbers));
             }
             Answer::Lost { why, .. } => return Err(Error::Failed(Failure::Unreadable(why))),
-            _ => return Err(Error::Outdated(client.address())),
+            _ => return Err(Error::Unexpected(client.address())),
         };
         let mut holes = self.packed.probe();
         for (number, record) in records.to_records() {

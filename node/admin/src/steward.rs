@@ -6,8 +6,9 @@ use futures::future::LocalBoxFuture;
 use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
 
+use crate::control::Control;
 use crate::balance::{self, Sample};
-use crate::operation::{Operation, Survey};
+use crate::operation::{Survey};
 use crate::{Cluster, Error, lost, mover};
 
 /// Delay after a failed round.
@@ -42,7 +43,7 @@ async fn run_rounds(cluster: &Cluster, changed: &Notify) {
 
 /// Returns the delay until the next round; `None` if no work is left.
 async fn round(cluster: &Cluster, sample: &mut Option<Sample>) -> Result<Option<Duration>, Error> {
-    let mut survey: Survey = cluster.operate(&Operation::Survey).await?;
+    let mut survey: Survey = cluster.control(&Control::Survey).await?;
     let mut outcomes = Vec::new();
     for transfer in survey.transfers.iter().filter(|transfer| transfer.from.is_some()) {
         *sample = None;

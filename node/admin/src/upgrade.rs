@@ -21,7 +21,7 @@ impl Cluster {
     /// # Errors
     /// The process does not answer, or denies the question.
     pub async fn levels(&self) -> Result<Levels, Error> {
-        match self.send_if_supported(&Control::Levels).await {
+        match self.control_if_supported(&Control::Levels).await {
             Ok(Some(levels)) => return Ok(levels),
             // The previous release lacks the operation, and denies unknown ones to all but admins.
             Ok(None) => {}

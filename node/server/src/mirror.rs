@@ -35,7 +35,7 @@ const SHARE_EVERY: Duration = Duration::from_millis(250);
 const VOTER_TIMEOUT: Duration = Duration::from_secs(2);
 const VOTER_POLL: Duration = Duration::from_millis(10);
 /// The cluster's record is listed last, since its version covers every color that was removed during the listing. The
-/// access policy is left out, because the first release does not know its kind.
+/// access policy is left out, because it is followed separately.
 const KINDS: [Kind; 6] = [Kind::Color, Kind::ColorName, Kind::Position, Kind::Shard, Kind::Replica, Kind::Cluster];
 
 type Host<'a> = Option<&'a dyn MetadataHost>;

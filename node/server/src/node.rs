@@ -41,8 +41,9 @@ use std::rc::Rc;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use flexlog_admin::control::Control;
 use flexlog_admin::Cluster;
-use flexlog_admin::node::{NodeList, NodeOperation};
+use flexlog_admin::node::{NodeList};
 use flexlog_client::{Client, ClientBuilder, ConnectError, Dialer as _};
 use flexlog_protocol::ClusterId;
 use flexlog_protocol::api::Hello;
@@ -414,7 +415,7 @@ impl LocalNode {
         peers
     }
 
-    /// The answer to [`NodeOperation::Describe`].
+    /// The answer to [`Control::Describe`].
     fn state(&self) -> NodeState {
         let mut record = self.record();
         let tree = self.tree();
@@ -470,7 +471,7 @@ impl LocalNode {
     async fn describe(&self, address: &str) -> Result<NodeState, String> {
         let ask = async {
             let node = self.connect_to(address).await?;
-            node.operate_node(&NodeOperation::Describe).await.map_err(|error| error.to_string())
+            node.control(&Control::Describe).await.map_err(|error| error.to_string())
         };
         let silence = if self.connector.transport.is_quic() {
             "it did not answer in time: if it runs, check that it has --transport quic, and that its UDP port is open"

@@ -4,8 +4,9 @@ use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use clap::{Args, Subcommand};
+use flexlog_admin::control::Control;
 use flexlog_admin::Cluster;
-use flexlog_admin::node::{NodeList, NodeOperation};
+use flexlog_admin::node::{NodeList};
 use flexlog_service::connect::CONNECT_TIMEOUT;
 use serde_json::json;
 use tokio::time::sleep;
@@ -115,7 +116,7 @@ async fn remove(args: &RemoveArgs) -> Result<(), Stop> {
     }
     if args.cancel {
         for name in &names {
-            cluster.operate_node::<()>(&NodeOperation::Keep((*name).to_owned())).await?;
+            cluster.control::<()>(&Control::Keep((*name).to_owned())).await?;
         }
     } else if !names.is_empty() {
         let cluster = begin_removal(cluster, &list, &names, args.yes).await?;
@@ -152,7 +153,7 @@ async fn begin_removal(
     let other = if addresses.is_empty() { None } else { cluster.at(&addresses.join(",")).await.ok() };
     let cluster = other.unwrap_or(cluster);
     for node in leaving {
-        if let Err(error) = cluster.operate_node::<()>(&NodeOperation::Remove(node.name.clone())).await {
+        if let Err(error) = cluster.control::<()>(&Control::Remove(node.name.clone())).await {
             // The request is refused if it was resent after the removal had finished.
             let is_gone = matches!(cluster.nodes().await, Ok(Some(now)) if !now.stale && now.find(&node.name).is_err());
             if !is_gone {

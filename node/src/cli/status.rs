@@ -110,7 +110,7 @@ async fn is_finalized(client: &Client, asked: &Status) -> Option<bool> {
     Cluster::new(client.clone(), Client::builder()).is_finalized().await.ok()
 }
 
-/// Asks a process that has answered for what its status lacks. An older program may refuse these questions.
+/// Asks a process that has answered for what its status lacks.
 async fn add_details(process: &mut Process, client: &Client) {
     let Some(status) = process.status().filter(|status| waiting(status).is_none()) else { return };
     let cluster = Cluster::new(client.clone(), Client::builder());

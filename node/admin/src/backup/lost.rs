@@ -11,9 +11,10 @@ use serde::{Deserialize, Serialize};
 use super::Error;
 use super::base::Base;
 use super::manifest::{Chunk, Entry};
+use crate::control::Control;
 use crate::Cluster;
 use crate::cut::{Cut, Gaps};
-use crate::operation::{Operation, Survey};
+use crate::operation::{Survey};
 use crate::ranges::Ranges;
 
 /// What a manifest records about lost shards.
@@ -59,7 +60,7 @@ impl LostColor {
 pub(super) async fn find(cluster: &Cluster, base: &Base, cut: &Cut, gaps: &Gaps) -> Result<Losses, Error> {
     let shards = cluster.client().find_shards().await.map_err(crate::Error::from)?;
     let mut given_up = crate::lost::given_up(cluster).await?;
-    let active = cluster.operate::<Survey>(&Operation::Survey).await?.shards;
+    let active = cluster.control::<Survey>(&Control::Survey).await?.shards;
     let times = |all: &[ShardId], shard: &ShardId| all.iter().filter(|other| *other == shard).count();
     // A color may have moved since its backup, so any that has vanished may have been on a newly given-up shard.
     let has_new_loss = given_up.iter().any(|shard| times(&given_up, shard) > times(&base.lost.given_up, shard));

@@ -2,12 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use serde::de::DeserializeOwned;
-
 use super::decode::{name_of, variant_names};
 use super::*;
-use crate::node::NodeOperation;
-use crate::operation::{Operation, ShardOperation};
 
 fn golden_rows() -> impl Iterator<Item = [&'static str; 3]> {
     include_str!("golden.tsv").lines().map(|line| Vec::from_iter(line.split('\t')).try_into().unwrap())
@@ -27,18 +23,6 @@ fn every_operation_keeps_its_bytes_right_and_audit_name() {
     assert!(unpinned.is_empty(), "add rows for {unpinned:?} to golden.tsv");
 }
 
-#[test]
-fn the_public_enums_encode_the_same_bytes() {
-    fn check<T: Serialize + DeserializeOwned>() -> usize {
-        for name in variant_names::<T>() {
-            let [.., json] = golden_rows().find(|[.., json]| name_of(json.as_bytes()).unwrap() == *name).unwrap();
-            assert_eq!(serde_json::to_string(&serde_json::from_str::<T>(json).unwrap()).unwrap(), json);
-        }
-        variant_names::<T>().len()
-    }
-    let sizes = [check::<Operation>(), check::<ShardOperation>(), check::<NodeOperation>()];
-    assert_eq!(sizes, [14, 3, 7], "a new operation is a variant of `Control` alone");
-}
 
 #[test]
 fn malformed_and_unknown_operations_are_told_apart() {

@@ -11,7 +11,7 @@ use flexlog_tree_config::placement::{self, Observations};
 use flexlog_tree_config::record::Voter;
 use serde::{Deserialize, Serialize};
 
-use super::NodeOperation;
+use crate::control::Control;
 use super::load::Load;
 use crate::{Cluster, Error};
 
@@ -21,7 +21,7 @@ pub fn has_nodes(tree: &TreeInfo) -> bool {
     tree.positions.iter().any(|position| !split(&position.address).1.is_empty())
 }
 
-/// The reply to [`NodeOperation::List`].
+/// The reply to [`Control::List`].
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 #[non_exhaustive]
@@ -41,8 +41,7 @@ pub struct NodeList {
     /// If the metadata has too few voters: which are missing, and what to do.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub outage: Option<String>,
-    /// Recent latencies and rates; `None` from an earlier release.
-    #[doc(hidden)]
+    /// Recent latencies and rates; `None` if the node does not answer.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub load: Option<Load>,
 }
@@ -155,7 +154,6 @@ impl NodeList {
     }
 
     /// The list of a node that waits for the metadata, and so knows only the voters.
-    #[doc(hidden)]
     #[must_use]
     pub fn of_voters(voters: &[Voter], answers: &BTreeMap<String, Result<NodeState, String>>) -> Self {
         let mut nodes = Vec::new();
@@ -173,7 +171,6 @@ impl NodeList {
     }
 
     /// Names the missing voters and the next step, unless most of them answer and have their copies.
-    #[doc(hidden)]
     #[must_use]
     pub fn outage_of(voters: &[Voter], answers: &BTreeMap<String, Result<NodeState, String>>) -> Option<String> {
         let mut missing = Vec::new();
@@ -232,6 +229,6 @@ impl Cluster {
     /// # Errors
     /// Those of the operation.
     pub async fn nodes(&self) -> Result<Option<NodeList>, Error> {
-        self.send_if_supported(&NodeOperation::List).await
+        self.control_if_supported(&Control::List).await
     }
 }

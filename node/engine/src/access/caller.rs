@@ -208,7 +208,7 @@ impl Caller {
         if &*self.principal == ANYONE {
             return Refusal::new(
                 AccessRefusal::Unauthenticated,
-                "this cluster checks rights: give a token (--token, FLEXLOG_TOKEN; older programs cannot)",
+                "this cluster checks rights: give a token (--token, FLEXLOG_TOKEN)",
             );
         }
         let principal = &self.principal;

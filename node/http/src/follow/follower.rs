@@ -210,7 +210,7 @@ impl Follower {
             if self.large_bytes() == 0 {
                 let read = with_lease(&mut self.lease, output, || self.source.log.read(number)).await;
                 let Ok(ReadOutcome::Record(record)) = read else { return None };
-                // A replica of an older release has the record without its time.
+                // A replica may have stored the record without its time.
                 self.large = Some(Some(LargeEvent::new(number, &record)).filter(|again| again.length == length)?);
             }
             if self.await_space(output).await {

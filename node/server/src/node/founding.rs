@@ -5,7 +5,8 @@
 
 use std::rc::Rc;
 
-use flexlog_admin::node::{Founded, NodeOperation};
+use flexlog_admin::control::Control;
+use flexlog_admin::node::{Founded};
 use flexlog_admin::{Cluster, Error};
 use flexlog_protocol::api::{Failure, Status};
 use flexlog_tree_config::access::AccessMode;
@@ -19,7 +20,7 @@ use super::{DESCRIBE_TIMEOUT, LocalNode, folder};
 use crate::error::StartError;
 use crate::logging;
 
-/// Executes [`NodeOperation::Init`]. Fails with [`Failure::NotReady`] if a later attempt may succeed.
+/// Executes [`Control::Init`]. Fails with [`Failure::NotReady`] if a later attempt may succeed.
 pub(super) async fn init(node: &Rc<LocalNode>, settings: Settings) -> Result<Founded, Failure> {
     // A task of its own, because a client that disconnects must not interrupt it between two steps.
     let founded = spawn_local(find_or_create(Rc::clone(node), settings)).await;
@@ -132,7 +133,7 @@ fn agreeing_peers(node: &LocalNode, answers: Answers) -> Result<Vec<(String, Nod
 async fn forward(node: &LocalNode, founder: &str, settings: Settings) -> Result<Founded, Failure> {
     let unreachable = |why: String| Failure::NotReady(format!("{founder}, which creates the cluster: {why}"));
     let cluster = node.connect_to(founder).await.map_err(unreachable)?;
-    cluster.operate_node(&NodeOperation::Init(settings)).await.map_err(|error| match error {
+    cluster.control(&Control::Init(settings)).await.map_err(|error| match error {
         Error::Failed(failure) => failure,
         other => unreachable(other.to_string()),
     })

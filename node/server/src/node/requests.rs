@@ -87,7 +87,6 @@ impl Channel {
         };
         let mut batch = vec![Request::Operation { id: 1, json: operation.encode() }];
         connection.sender.send(&mut batch).await.map_err(|error| error.to_string())?;
-        let mut fallback = operation.fallback();
         let mut answers = Vec::new();
         while connection.receiver.recv(&mut answers).await.map_err(|error| error.to_string())? {
             for answer in answers.drain(..) {
@@ -96,13 +95,7 @@ impl Channel {
                         self.connection = Some(connection);
                         return Ok(reply);
                     }
-                    Answer::Failed { why, .. } => {
-                        let (Failure::Unsupported(_), Some(older)) = (&why, fallback.take()) else {
-                            return Err(why.to_string());
-                        };
-                        let mut batch = vec![Request::Operation { id: 1, json: older.encode() }];
-                        connection.sender.send(&mut batch).await.map_err(|error| error.to_string())?;
-                    }
+                    Answer::Failed { why, .. } => return Err(why.to_string()),
                     Answer::Closing { reason } => return Err(reason),
                     _ => {}
                 }

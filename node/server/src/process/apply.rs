@@ -5,8 +5,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use flexlog_admin::control::Control;
 use flexlog_admin::node::has_nodes;
-use flexlog_admin::operation::{Operation, Survey, Target};
+use flexlog_admin::operation::{Survey, Target};
 use flexlog_admin::{Cluster, drain, lost, mover};
 use flexlog_client::Client;
 use flexlog_protocol::{Epoch, Position, ReplicaId, ShardId};
@@ -75,7 +76,7 @@ impl<'a> Apply<'a> {
         }
         // Ask the cluster: the file may name future voters, and the root may be at another address.
         let locator = process.locator();
-        locator.learn(cluster.operate::<Survey>(&Operation::Survey).await?.voters);
+        locator.learn(cluster.control::<Survey>(&Control::Survey).await?.voters);
         process.cluster.get_or_init(|| cluster.client().cluster());
         let metadata = process.remote_metadata(&locator).await?;
         process.check_exposure(&*metadata).await?;
@@ -102,7 +103,7 @@ impl<'a> Apply<'a> {
     /// being removed get no new colors.
     pub async fn begin(&self) -> Result<(), StepError> {
         let metadata = &*self.metadata;
-        self.cluster.operate::<()>(&Operation::Prepare).await?;
+        self.cluster.control::<()>(&Control::Prepare).await?;
         operations::allow_other_files(metadata).await?;
         // Record the standbys in the metadata; otherwise each process would take them from its own version of the file.
         for known in drain::tree(&self.cluster).await?.positions {
@@ -306,7 +307,7 @@ impl<'a> Apply<'a> {
             operations::set_shard_stage(metadata, other.shard, Stage::Leaving).await?;
         }
         let tree = self.tree().await?;
-        let in_flight = self.cluster.operate::<Survey>(&Operation::Survey).await?.transfers;
+        let in_flight = self.cluster.control::<Survey>(&Control::Survey).await?.transfers;
         for color in operations::colors_on(metadata, shard).await? {
             let name = color.name.as_str();
             lost::require(&self.cluster, &color.shards).await?;

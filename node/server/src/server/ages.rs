@@ -25,7 +25,7 @@ use crate::logging;
 use crate::retention::Age;
 
 const CHECK_EVERY: Duration = Duration::from_secs(1);
-/// The delay before a member that is unreachable, or of an earlier release, is asked again.
+/// The delay before a member that is unreachable is asked again.
 const RETRY_AFTER: Duration = Duration::from_secs(5);
 /// The most colors in one reply.
 const PAGE_COLORS: usize = 64;

@@ -99,10 +99,10 @@ impl ControlHandler {
             Control::DrainFrom { basis, .. } | Control::TakeOverFrom(basis) if !basis.is_current(&catalog.tree()) => {
                 reply("its leader or view has changed meanwhile")
             }
-            Control::Drain { replica, is_drained } | Control::DrainFrom { replica, is_drained, .. } => {
+            Control::DrainFrom { replica, is_drained, .. } => {
                 reply(self.drain(replica, is_drained)?)
             }
-            Control::TakeOver | Control::TakeOverFrom(_) => {
+            Control::TakeOverFrom(_) => {
                 if let Some(holder) = &self.holder {
                     holder.drive_standby(Input::TakeOver);
                 }

@@ -181,7 +181,7 @@ impl OrphanFinder {
         for (Node { name, .. }, answer) in nodes.iter().zip(answers) {
             let Some(NodeStores { running, idle, .. }) = answer else {
                 obstacle = Some(format!(
-                    "node '{name}' does not answer or runs an older program, and may keep a copy that needs them. \
+                    "node '{name}' does not answer, and may keep a copy that needs them. \
                      Start or upgrade it, or run `flexlog node remove {name}`"
                 ));
                 continue;

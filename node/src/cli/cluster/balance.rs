@@ -3,7 +3,8 @@
 use std::time::Duration;
 
 use clap::{Args, ValueEnum};
-use flexlog_admin::operation::{Balance, Operation, Survey};
+use flexlog_admin::control::Control;
+use flexlog_admin::operation::{Balance, Survey};
 use serde_json::json;
 
 use crate::cli::{Common, Stop, amount};
@@ -23,7 +24,7 @@ pub(crate) struct BalanceArgs {
 
 #[derive(Clone, Copy, PartialEq, Eq, ValueEnum)]
 enum What {
-    /// Colors across shards. Clients of earlier releases must look up a moved color again.
+    /// Colors across shards.
     Colors,
     /// Sequencer leaders across the hosts of their standbys.
     Leaders,
@@ -39,9 +40,9 @@ pub(super) async fn run(args: BalanceArgs) -> Result<(), Stop> {
         let has = |part| what == part || what == What::All;
         let every_secs = if what == What::Off { 0 } else { args.every.as_secs().max(1) };
         let balance = Balance { colors: has(What::Colors), leaders: has(What::Leaders), every_secs };
-        cluster.operate::<()>(&Operation::Balance(balance)).await?;
+        cluster.control::<()>(&Control::Balance(balance)).await?;
     }
-    let Balance { colors, leaders, every_secs } = cluster.operate::<Survey>(&Operation::Survey).await?.balance;
+    let Balance { colors, leaders, every_secs } = cluster.control::<Survey>(&Control::Survey).await?.balance;
     let line = match (colors, leaders) {
         (false, false) => "nothing is spread by load".to_owned(),
         (true, false) => format!("colors are spread by their load over {every_secs} s"),

@@ -3,7 +3,8 @@
 use std::time::Duration;
 
 use clap::Args;
-use flexlog_admin::node::{Founded, NodeOperation};
+use flexlog_admin::control::Control;
+use flexlog_admin::node::{Founded};
 use flexlog_admin::{Cluster, Error};
 use flexlog_client::{ClientBuilder, ConnectError, Failure};
 use flexlog_protocol::ClusterId;
@@ -118,14 +119,14 @@ async fn request(args: &InitArgs, builder: &ClientBuilder, is_in_doubt: &mut boo
     let cluster = client.cluster();
     let address = client.address();
     let sent = Instant::now();
-    let reply = Cluster::new(client, builder.clone()).operate_node(&NodeOperation::Init(args.settings())).await;
+    let reply = Cluster::new(client, builder.clone()).control(&Control::Init(args.settings())).await;
     *is_in_doubt |= cluster == ClusterId::default() && sent.elapsed() >= IN_DOUBT_AFTER;
     match reply {
         // The handshake shows that there is a cluster, even to a caller who has no role in it.
         Err(Error::Failed(why)) if why.access_refusal().is_some() && cluster != ClusterId::default() => {
             Ok(Founded::existing(cluster, None))
         }
-        Err(Error::Outdated(_) | Error::Failed(Failure::Unsupported(_))) => Err(Error::Impossible(format!(
+        Err(Error::Failed(Failure::Unsupported(_))) => Err(Error::Impossible(format!(
             "{address} belongs to a cluster of `flexlog up` or of a topology file, which needs no init: give --cluster \
              the address of a `flexlog serve`"
         ))),

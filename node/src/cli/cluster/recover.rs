@@ -222,8 +222,8 @@ async fn request<T: DeserializeOwned>(
     let addresses = format!("{address},{}", lobby_of(address));
     let client = builder.clone().connect(&addresses).await?;
     match Cluster::new(client, builder.clone()).control(&Control::Recovery(operation)).await {
-        Err(Error::Outdated(_) | Error::Failed(Failure::Unsupported(_))) => Err(Error::Impossible(format!(
-            "{address} is not a `flexlog serve` node, or runs an earlier release: update it, or see \"When most \
+        Err(Error::Failed(Failure::Unsupported(_))) => Err(Error::Impossible(format!(
+            "{address} is not a `flexlog serve` node: see \"When most \
              voters are lost\" in docs/operate/recovery.md"
         ))),
         reply => reply,

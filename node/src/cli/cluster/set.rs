@@ -3,7 +3,8 @@
 use std::time::Duration;
 
 use clap::Args;
-use flexlog_admin::node::{NodeOperation, SettingsChange};
+use flexlog_admin::control::Control;
+use flexlog_admin::node::{SettingsChange};
 use flexlog_tree_config::nodes::{MAX_REPLICAS, MAX_SHARDS, Settings};
 use serde_json::json;
 
@@ -39,7 +40,7 @@ pub(super) async fn run(args: SetArgs) -> Result<(), Stop> {
     change.replicas = args.replicas;
     change.shards = args.shards;
     change.replace_after_secs = args.replace_after.map(|time| time.as_secs());
-    let settings: Settings = cluster.operate_node(&NodeOperation::Configure(change)).await?;
+    let settings: Settings = cluster.control(&Control::Configure(change)).await?;
     let shards = settings.shards.map_or_else(|| "by the nodes' cores".to_owned(), |shards| shards.to_string());
     let replace_after = settings.replace_after_secs.try_into().map(amount::of_seconds).unwrap_or_default();
     let lines = [

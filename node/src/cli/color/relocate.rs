@@ -1,7 +1,8 @@
 //! `flexlog color move`.
 
 use clap::Args;
-use flexlog_admin::operation::{Operation, Survey, Target, Transfer};
+use flexlog_admin::control::Control;
+use flexlog_admin::operation::{Survey, Target, Transfer};
 use flexlog_admin::{Cluster, mover};
 use flexlog_protocol::ShardId;
 use flexlog_protocol::api::Failure;
@@ -58,14 +59,14 @@ pub(super) async fn run(args: MoveArgs) -> Result<(), Stop> {
 }
 
 async fn cancel(cluster: &Cluster, color: &str) -> Result<(), Stop> {
-    let transfers = cluster.operate::<Survey>(&Operation::Survey).await?.transfers;
+    let transfers = cluster.control::<Survey>(&Control::Survey).await?.transfers;
     let found = transfers.iter().find(|transfer| composed(transfer.name.as_str()) == composed(color));
     let Some(transfer) = found.filter(|transfer| transfer.from.is_some()) else {
         return cancel_restore(cluster, color, &transfers, found).await;
     };
     let fail =
-        Operation::Fail { to: transfer.to, attempt: u64::MAX, why: "an operator has cancelled the move".to_owned() };
-    cluster.operate::<Option<Transfer>>(&fail).await?;
+        Control::Fail { to: transfer.to, attempt: u64::MAX, why: "an operator has cancelled the move".to_owned() };
+    cluster.control::<Option<Transfer>>(&fail).await?;
     match mover::wait(cluster, transfer).await {
         Ok(()) => Err(Stop::Failed(format!(
             "the move of color '{color}' has already finished: undo it with `flexlog color move`"
@@ -94,7 +95,7 @@ async fn cancel_restore(
         let is_same_run =
             found.is_some_and(|found| found == transfer || found.run.is_some() && found.run == transfer.run);
         if is_same_run || is_in(&meant) && !is_in(&others) {
-            cluster.operate::<()>(&Operation::Abandon(transfer.to)).await?;
+            cluster.control::<()>(&Control::Abandon(transfer.to)).await?;
         }
     }
     Ok(cluster.release_names(is_meant).await?)

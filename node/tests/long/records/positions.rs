@@ -2,7 +2,7 @@
 
 use flexlog_admin::Cluster;
 use flexlog_admin::import::Import;
-use flexlog_admin::operation::{Operation, Target, Transfer};
+use flexlog_admin::operation::{Target, Transfer};
 use flexlog_client::{NextOutcome, ReadError, SubscribeError};
 use flexlog_protocol::transfer::ColorImage;
 use flexlog_testkit::process::Process;
@@ -105,8 +105,8 @@ async fn an_append_waits_for_the_restore_of_its_color() {
     let server = start(folder.path(), "1");
     let client = connect(&server.address).await;
     let cluster = Cluster::new(client.clone(), Client::builder());
-    let restore = Operation::Restore { name: "c".to_owned(), target: Target::default() };
-    let transfer: Transfer = cluster.operate(&restore).await.unwrap();
+    let restore = Control::Restore { name: "c".to_owned(), target: Target::default(), run: None };
+    let transfer: Transfer = cluster.control(&restore).await.unwrap();
     let refused = server.fails(&["append", "c", "--timeout", "1s"], b"early\n", 1);
     assert!(refused.contains("being restored"), "{refused}");
 
@@ -115,8 +115,8 @@ async fn an_append_waits_for_the_restore_of_its_color() {
     import.push(vec![(restored, Record::new("restored").unwrap())]).await.unwrap();
     let next = cluster.renew(transfer.to.owner(), restored.epoch(), None).await.unwrap();
     import.open(&ColorImage::default(), next).await.unwrap();
-    let finish = Operation::Finish { to: transfer.to, attempt: transfer.attempt };
-    let (log, finished) = tokio::join!(client.color("c"), cluster.operate::<()>(&finish));
+    let finish = Control::Finish { to: transfer.to, attempt: transfer.attempt };
+    let (log, finished) = tokio::join!(client.color("c"), cluster.control::<()>(&finish));
     finished.unwrap();
     let log = log.unwrap();
     resume(&log, restored.above()).await;

@@ -33,15 +33,9 @@ pub(super) async fn watch_link(holder: Rc<PositionHolder>) {
             && found == previous
         {
             logging::warn!(successor, "cannot reach the parent sequencer, so a standby takes over: check the network");
-            let ask = |operation: Control| {
-                let request = Request::Operation { id: 1, json: operation.encode() };
-                timeout(DIAL_TIMEOUT, witness::exchange(dialer, successor, request))
-            };
             let basis = Basis { position: holder.candidacy.position, epoch: held.unwrap_or_default(), view: None };
-            let mut answer = ask(Control::TakeOverFrom(basis)).await;
-            if matches!(answer, Ok(Some(Answer::Failed { why: Failure::Unsupported(_), .. }))) {
-                answer = ask(Control::TakeOver).await;
-            }
+            let request = Request::Operation { id: 1, json: Control::TakeOverFrom(basis).encode() };
+            let answer = timeout(DIAL_TIMEOUT, witness::exchange(dialer, successor, request)).await;
             if matches!(answer, Ok(Some(Answer::Aux { .. }))) {
                 handed_over = held;
             }

@@ -16,7 +16,7 @@ use crate::server::mode::Mode;
 /// How long a witness waits for the holder. The standby waits twice as long for the witness.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Whether the holder answers any of the witnesses. One of an earlier release refuses the question.
+/// Whether the holder answers any of the witnesses.
 pub(super) async fn any_reaches(dialer: &Dialer, witnesses: &[String], position: Position, epoch: Epoch) -> bool {
     let request = Request::Operation { id: 1, json: Control::ProbeHolder(position, epoch).encode() };
     let mut answers = FuturesUnordered::new();
