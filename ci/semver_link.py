@@ -26,7 +26,7 @@ PUBLIC = (
     "flexlog_http::serve",
     "flexlog_storage_pm::device::DeviceKind",
 )
-# What has changed on purpose since the release. Each has a step in docs/operate/upgrade.md.
+# What has changed on purpose since the release. Each has a step in CHANGELOG.md.
 BREAKS = (
     "flexlog_client::transport",
     "flexlog_server::embedded::Embedded::start",
