@@ -9,7 +9,6 @@ use flexlog_protocol::transfer::{Ask, Command, Phase, PhaseChange};
 use flexlog_protocol::{Color, Epoch, Position, ShardId};
 use flexlog_tree_config::operations::Reservation;
 use futures::future::try_join_all;
-use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::time::timeout;
 

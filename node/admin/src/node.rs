@@ -4,8 +4,6 @@ mod list;
 pub mod load;
 
 use flexlog_protocol::ClusterId;
-use flexlog_tree_config::nodes::Settings;
-use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 pub use self::list::{NodeInfo, NodeList, has_nodes};

@@ -1,6 +1,6 @@
 //! The arguments and replies of the [operations](crate::control) on colors and shards.
 
-use flexlog_protocol::{Color, Epoch, Position, ReplicaId, ShardId};
+use flexlog_protocol::{Position, ShardId};
 pub use flexlog_tree_config::fields::{Balance, Transfer};
 use flexlog_tree_config::record::Voter;
 use serde::{Deserialize, Serialize};

@@ -7,7 +7,7 @@ use std::rc::Rc;
 
 use flexlog_admin::control::Control;
 use flexlog_client::{ClientConnection, Connect, ConnectError, Dialer as _};
-use flexlog_protocol::api::{Answer, Failure, Hello, Request};
+use flexlog_protocol::api::{Answer, Hello, Request};
 use flexlog_tree_config::nodes::NodeState;
 use flexlog_tree_config::operations::Tree;
 use flexlog_tree_config::placement::{Action, Basis};

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use flexlog_admin::control::Control;
 use flexlog_protocol::Epoch;
-use flexlog_protocol::api::{Answer, Failure, Request};
+use flexlog_protocol::api::{Answer, Request};
 use flexlog_tree_config::placement::Basis;
 use tokio::time::{sleep, timeout};
 
