@@ -10,14 +10,10 @@ use crate::tree::SourceFile;
 const MACRO: &str = "planted_bug";
 /// Folders without product code.
 const NOT_PRODUCT: &[&str] = &["testing/", "ci/", "bench/", "cache/sim/", "edge/sim/"];
-/// Files that keep the released names of former switches, and the names that each may use.
-const ALIASES: &[(&str, &[&str])] =
-    &[("cache/core/src/mistake.rs", CORE_ALIASES), ("edge/core/src/mistake.rs", CORE_ALIASES)];
-const CORE_ALIASES: &[&str] = &["Bug", "Mistake", "mistake", "flexlog_planted", "plant", "planted"];
 /// Files whose tests change something other than a rule: a device that fails, and a polling interval.
 const TEST_HOOKS: &[&str] = &["tree-config/src/stores/journal/file.rs", "protocol/src/net/tls/renewal.rs"];
-/// The features that turn switches on. Only the macro may test them.
-const FEATURES: &[&str] = &["\"mistakes\"", "\"planted-bugs\""];
+/// The feature that turns switches on. Only the macro may test it.
+const FEATURE: &str = "\"planted-bugs\"";
 /// Code that behaves differently in tests, whatever it is called.
 const TEST_CONDITIONS: &[&[&str]] = &[
     &["#", "[", "cfg", "(", "test", ")", "]", "if"],
@@ -58,7 +54,6 @@ fn test_modules(path: &str, code: &[Token]) -> Vec<String> {
 }
 
 fn check_file(file: &SourceFile, code: &[Token], findings: &mut Vec<Finding>) {
-    let aliases = ALIASES.iter().find(|(path, _)| *path == file.path).map_or(&[][..], |(_, names)| names);
     let mut at = 0;
     while let Some(token) = code.get(at) {
         let rest = &code[at..];
@@ -74,14 +69,12 @@ fn check_file(file: &SourceFile, code: &[Token], findings: &mut Vec<Finding>) {
             at = end;
         } else if starts_with(rest, &["use", "flexlog_planted", "::", MACRO, ";"]) {
             at += 5;
-        } else if starts_with(rest, &["mod", "planted", ";"]) || starts_with(rest, &["mod", "mistake", ";"]) {
+        } else if starts_with(rest, &["mod", "planted", ";"]) {
             at += 3;
         } else {
             let line = || file.text.lines().nth(token.line - 1).unwrap_or_default();
-            let is_named = names_a_switch(&token.text) && !aliases.contains(&token.text.as_str());
-            let is_feature = token.text == "feature"
-                && aliases.is_empty()
-                && FEATURES.iter().any(|feature| line().contains(feature));
+            let is_named = names_a_switch(&token.text);
+            let is_feature = token.text == "feature" && line().contains(FEATURE);
             let is_hook = TEST_CONDITIONS.iter().any(|condition| starts_with(rest, condition))
                 && !TEST_HOOKS.contains(&file.path.as_str());
             let is_switch = is_named || is_feature || is_hook;
@@ -138,7 +131,7 @@ mod tests {
             "if flexlog_planted::is_planted(1) {}",
             "if self.bug == Some(1) {}",
             "tier.change(PlantedBug::Gap);",
-            "#[cfg(feature = \"mistakes\")] skip();",
+            "#[cfg(feature = \"planted-bugs\")] skip();",
             "#[cfg(test)] let upto = MAX;",
             "#[cfg(test)] if SKIP.get() {}",
             "#[cfg(not(test))] sync();",
