@@ -1,17 +1,12 @@
-//! Which leaders of a run are of 0.1.3, and which members anchor the fast path.
+//! The engine of a position's own process, and the members that anchor its fast path.
 
-use flexlog_protocol::{Incarnation, ReplicaId};
+use flexlog_protocol::ReplicaId;
 
 use crate::machine::replica_id;
 use crate::store::Engine;
 use crate::world::World;
 
 impl World {
-    /// Whether a leader has its members compare times. During an upgrade, half of them are of 0.1.3 and do not.
-    pub(crate) fn compares_times(&self, leader: Incarnation) -> bool {
-        !self.kind.is_upgrading || leader.uuid.as_u128().is_multiple_of(2)
-    }
-
     /// The engine of a position's own process. Its anchors are remote and fail on their own, which a server's cannot.
     pub(crate) fn position_engine(&mut self, place: usize) -> (Engine, Vec<ReplicaId>) {
         let engine = Engine::new(Vec::new(), Some(self.position_config(place)));

@@ -77,7 +77,7 @@ impl Load {
 pub(crate) struct Kind {
     /// Always set, except for some scripts and planted bugs, which need the reports and syncs that it omits.
     pub(crate) fast_path: bool,
-    /// Some leaders are of 0.1.3, in a cluster that was not finalized.
+    /// The leaders are of 0.1.3, from before the cluster was finalized, so members compare no times.
     pub(crate) is_upgrading: bool,
     /// The layout of `serve`: each shard has three replicas and its own leaf, whose candidates share their processes.
     pub(crate) is_serve: bool,

@@ -197,7 +197,9 @@ impl World {
     }
 
     fn hears_leader(&mut self, at: usize, mut of: LeaderEnvelope<ToMember>) -> Checked {
-        let compares_times = self.compares_times(of.leader);
+        if self.kind.is_upgrading && of.message == ToMember::CompareTimes {
+            return Ok(());
+        }
         let Some(member) = self.machines[at].up_mut() else { return Ok(()) };
         let leader = of.leader;
         let heeded = if matches!(of.message, ToMember::Seal) {
@@ -221,7 +223,6 @@ impl World {
         }
         match of.message {
             ToMember::Notice(Notice::Report(_)) => member.buffers_for = Some(leader),
-            ToMember::CompareTimes if !compares_times => return Ok(()),
             ToMember::Notice(Notice::Digests(_)) if self.config.bug == Some(Bug::DigestsDropped) => return Ok(()),
             _ => {}
         }
@@ -476,7 +477,7 @@ impl World {
             sealing != Some(of.leader) && report.last.0 >= of.leader.epoch
         };
         let may_buffer = self.member(at).is_some_and(|member| member.buffers_for == Some(of.leader));
-        let stamped = self.compares_times(of.leader) && !self.is_bug(Bug::CompareTimesDropped);
+        let stamped = !self.kind.is_upgrading && !self.is_bug(Bug::CompareTimesDropped);
         match &of.message {
             ToLeader::Sealed(report) if says_so(report) => {}
             ToLeader::Sealed(report) => {
