@@ -84,7 +84,7 @@ const RULES: &[Rule] = &[
     Rule { member: "console", may_use: &["protocol", "text", "objects", "client", "admin", "service"], runtime: Runtime::Yes },
     Rule { member: "http", may_use: &["protocol", "tree-config", "client", "service"], runtime: Runtime::Yes },
     Rule { member: "kafka", may_use: &["protocol", "client", "admin", "service"], runtime: Runtime::Yes },
-    Rule { member: "server", may_use: &["protocol", "tree-config", "storage-pm", "objects", "sequencer", "replica", "engine", "client", "admin", "http", "kafka", "service"], runtime: Runtime::Yes },
+    Rule { member: "server", may_use: &["protocol", "text", "tree-config", "storage-pm", "objects", "sequencer", "replica", "engine", "client", "admin", "http", "kafka", "service"], runtime: Runtime::Yes },
     Rule { member: "node", may_use: ALL, runtime: Runtime::Yes },
     Rule { member: "functions", may_use: &["protocol", "text", "client", "server", "node", "service"], runtime: Runtime::Yes },
     Rule { member: "cache", may_use: &["cache-core", "protocol", "client", "server", "service"], runtime: Runtime::Yes },
@@ -104,7 +104,7 @@ const RULES: &[Rule] = &[
     Rule { member: "planted", may_use: &[], runtime: Runtime::Never },
     Rule { member: "testkit", may_use: &["protocol", "storage-pm", "objects", "client", "history"], runtime: Runtime::Features(&["async", "cluster"]) },
     Rule { member: "model", may_use: &[], runtime: Runtime::Never },
-    Rule { member: "bench", may_use: &["protocol", "storage-pm", "sequencer", "replica", "client", "node", "functions", "cache", "testkit"], runtime: Runtime::Yes },
+    Rule { member: "bench", may_use: &["protocol", "storage-pm", "sequencer", "replica", "client", "server", "node", "functions", "cache", "testkit"], runtime: Runtime::Yes },
     Rule { member: "ci", may_use: &[], runtime: Runtime::Yes },
 ];
 

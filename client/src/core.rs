@@ -721,7 +721,8 @@ impl<A, C, S: Clone> Core<A, C, S> {
             self.subscriptions.streams.next_deadline(),
             self.routing.next_deadline(),
             self.detector.check_at.filter(|_| waits),
-            self.moves.is_due.then(Time::default),
+            // A tick delivers the refusal of an oversized request.
+            (self.moves.is_due || self.has_call_outcomes()).then(Time::default),
         ];
         sessions.chain(others.into_iter().flatten()).min()
     }

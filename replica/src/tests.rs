@@ -137,7 +137,10 @@ impl Harness {
                 Output::Fetch(fetch) | Output::Scan(fetch) => self.fetches.push(fetch),
                 // This store has no summaries, no journal and no files.
                 Output::Summarize { fallback, .. } => self.fetches.push(*fallback),
-                Output::Journal(_) | Output::Remove { .. } | Output::StartRefill { .. } | Output::Refill { .. } => {}
+                Output::Journal(_) | Output::Remove { .. } | Output::Refill { .. } => {}
+                Output::StartRefill { copy, ranges, .. } => {
+                    rest.extend(self.step(Input::Refilled { copy, missing: ranges }));
+                }
                 Output::TrimTag { color, tag, upto } => {
                     self.tag_trims.insert((color, tag), upto);
                     self.discard_removed();
@@ -404,6 +407,14 @@ fn appended(session: SessionId, seq: u64, first: SeqNum, settled: bool) -> Outpu
     answer(Answer::Appended(Appended { members: vec![ME], view: view(1), settled, runs: vec![run], voids: vec![] }))
 }
 
+fn shared(session: SessionId, seq: u64, why: AppendRefusal) -> Output {
+    answer(Answer::SessionShared { token: Token { shard: SHARD, session, seq }, member: ME, why })
+}
+
+fn not_stored(session: SessionId, seq: u64) -> Output {
+    answer(Answer::NotStored { token: Token { shard: SHARD, session, seq }, member: ME })
+}
+
 fn refused(session: SessionId, seq: u64, why: AppendRefusal) -> Output {
     let token = Token { shard: SHARD, session, seq };
     answer(Answer::AppendRefused { token, member: ME, why })
@@ -474,7 +485,7 @@ fn reusing_a_token_for_different_records_is_a_conflict() {
     let (mut harness, session) = Harness::serving();
     harness.append(session, 1, "a");
     let close = LeaderEnvelope { leader: leader(1), message: ToLeader::CloseSession { session } };
-    let expected = [refused(session, 1, AppendRefusal::Conflict), Output::ToLeader(close)];
+    let expected = [shared(session, 1, AppendRefusal::Conflict), Output::ToLeader(close)];
     assert_eq!(harness.append(session, 1, "b"), expected);
     harness.sync();
     harness.commit(assign(session, 1, n(1, 0)));
@@ -487,9 +498,9 @@ fn appends_outside_the_window_or_the_session_are_refused() {
     let full = harness.append(session, TOKEN_WINDOW + 1, "a");
     assert_eq!(full, [refused(session, TOKEN_WINDOW + 1, AppendRefusal::WindowFull)]);
     harness.append_with(session, 5, 5, &["a"]);
-    assert_eq!(harness.append(session, 4, "a"), [refused(session, 4, AppendRefusal::TooOld)]);
+    assert_eq!(harness.append(session, 4, "a"), [shared(session, 4, AppendRefusal::TooOld)]);
     let other = SessionId { epoch: Epoch(1), lsn: Lsn(1) };
-    assert_eq!(harness.append(other, 1, "a"), [refused(other, 1, AppendRefusal::SessionExpired)]);
+    assert_eq!(harness.append(other, 1, "a"), [not_stored(other, 1)]);
 }
 
 #[test]
@@ -506,7 +517,7 @@ fn a_stale_replica_does_not_report_a_newer_session_as_expired() {
     harness.sync();
     harness.seal(2);
     harness.commit(Body::NewView(view(1)));
-    assert_eq!(harness.append(lost, 1, "a"), [refused(lost, 1, AppendRefusal::SessionExpired)], "its epoch has ended");
+    assert_eq!(harness.append(lost, 1, "a"), [not_stored(lost, 1)], "its epoch has ended");
 }
 
 #[test]
@@ -713,9 +724,9 @@ fn closing_a_session_drops_its_staged_appends() {
     harness.append(session, 2, "b");
     harness.sync();
     let dropped = Token { shard: SHARD, session, seq: 2 };
-    let refusal = refused(session, 2, AppendRefusal::SessionExpired);
+    let refusal = not_stored(session, 2);
     assert_eq!(harness.commit(Body::CloseSession(session)), [refusal, Output::DropStaged(vec![dropped])]);
-    assert_eq!(harness.append(session, 3, "c"), [refused(session, 3, AppendRefusal::SessionExpired)]);
+    assert_eq!(harness.append(session, 3, "c"), [not_stored(session, 3)]);
     assert_eq!(harness.read(n(1, 0)), [record(n(1, 0), "a")]);
 }
 

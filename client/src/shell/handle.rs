@@ -361,7 +361,6 @@ impl Handle {
         let (waiter, answer) = oneshot::channel();
         self.begin(|state| {
             state.core.call(deadline, to, waiter, request);
-            // A tick delivers the refusal of an oversized request.
             let due = if state.core.has_call_outcomes() { Time::default() } else { deadline };
             self.shared.tick_by(state, due);
         });

@@ -59,8 +59,6 @@ impl Cluster {
         timeout(PROBE_TIMEOUT, self.probe(address).await?.client.status()).await.ok()?.ok()
     }
 
-
-
     /// Executes an operation at a node, and returns its reply.
     ///
     /// # Errors

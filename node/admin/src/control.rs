@@ -32,10 +32,7 @@ pub enum Control {
     /// Makes a node of 0.1.3 accept commands to shards. Others always do.
     Prepare,
     /// Starts a move. Replies with the [`Transfer`], or `null` if the color is already at the target.
-    Move {
-        name: String,
-        target: Target,
-    },
+    Move { name: String, target: Target },
     /// Sent by commands of 0.1.3: like `BeginRestores` for one color. Replies with the [`Transfer`].
     Restore {
         name: String,
@@ -49,36 +46,22 @@ pub enum Control {
     /// Replies with the epoch of a position's last claim.
     Epoch(Position),
     /// Waits until a position serves in a later epoch than `above`. Replies with that epoch.
-    Renew {
-        position: Position,
-        above: Epoch,
-    },
+    Renew { position: Position, above: Epoch },
     /// Replies with a [`Survey`](crate::operation::Survey).
     Survey,
     /// Starts another attempt at the transfer into this color. Replies with the [`Transfer`], unless it has ended.
     Claim(Color),
     /// Gives a new color its name.
-    Finish {
-        to: Color,
-        attempt: u64,
-    },
+    Finish { to: Color, attempt: u64 },
     /// Aborts a transfer. Replies with the [`Transfer`], unless it has ended.
-    Fail {
-        to: Color,
-        attempt: u64,
-        why: String,
-    },
+    Fail { to: Color, attempt: u64, why: String },
     /// Deletes the target of a restore or of an aborted move.
     Abandon(Color),
     /// Waits briefly for a move to end. Replies with its [`Outcome`](crate::operation::Outcome).
     Await(Transfer),
     /// To the holder of a position: keep a replica out of its shard's view until it restarts, or take it in again. If
     /// the basis is outdated, it does nothing and replies with a reason.
-    DrainFrom {
-        basis: Basis,
-        replica: ReplicaId,
-        is_drained: bool,
-    },
+    DrainFrom { basis: Basis, replica: ReplicaId, is_drained: bool },
     /// To a standby: claim the position now. It treats the basis like `DrainFrom`.
     TakeOverFrom(Basis),
 
@@ -101,10 +84,7 @@ pub enum Control {
     Release(Reservation),
     /// Creates the unnamed colors of a restore in one transaction. Replies with an
     /// [`UnnamedColor`](flexlog_tree_config::operations::UnnamedColor) for each.
-    BeginRestores {
-        run: u64,
-        colors: Vec<ColorToRestore>,
-    },
+    BeginRestores { run: u64, colors: Vec<ColorToRestore> },
     /// Gives a batch of restored colors their names, labels and retentions, in one transaction.
     FinishRestores(Vec<FilledColor>),
 
@@ -126,12 +106,7 @@ pub enum Control {
     /// A step of `flexlog cluster recover`.
     Recovery(RecoveryOperation),
     /// Replies whether a replica of the node has committed this entry, or with `null` if it cannot tell yet.
-    Includes {
-        replica: ReplicaId,
-        epoch: Epoch,
-        lsn: u64,
-        leader: u64,
-    },
+    Includes { replica: ReplicaId, epoch: Epoch, lsn: u64, leader: u64 },
 
     // Upgrades.
     /// Replies with the [`Levels`](crate::upgrade::Levels), as far as the process knows.
@@ -147,15 +122,10 @@ pub enum Control {
     /// Replies with the number of tag slots, if the server has a replica.
     TagLimit,
     /// Replies with the retention samples of the next colors, and with none after the last color.
-    Ages {
-        after: Option<Color>,
-    },
+    Ages { after: Option<Color> },
     /// Replies with the next pending parts of atomic appends at a member of the shard, and with none after the last.
     /// Each is the bytes of its decision's token, and its color.
-    PendingParts {
-        shard: ShardId,
-        after: Option<([u8; 24], Color)>,
-    },
+    PendingParts { shard: ShardId, after: Option<([u8; 24], Color)> },
 
     // The archive.
     /// Replies with a node's [`NodeStores`](crate::orphans::NodeStores).
@@ -171,21 +141,13 @@ pub enum Control {
     /// Like `GetTopic`, but while the metadata is late the node's copy answers at once.
     PeekTopic(String),
     /// Replies with a [`TopicPage`](flexlog_protocol::topic::TopicPage).
-    ListTopics {
-        after: Option<String>,
-    },
+    ListTopics { after: Option<String> },
     /// Replies with a [`Description`](flexlog_protocol::topic::Description).
     DescribeTopic(TopicRecord),
     /// Replies with the [`TopicRecord`] of this name, which may be another creator's.
-    CreateTopic {
-        name: String,
-        definition: Definition,
-    },
+    CreateTopic { name: String, definition: Definition },
     /// A compare-and-set. Replies whether the topic has the new definition.
-    ChangeTopic {
-        expected: TopicRecord,
-        definition: Definition,
-    },
+    ChangeTopic { expected: TopicRecord, definition: Definition },
     /// Deletes the topic with this first color.
     DeleteTopic(Color),
 }
@@ -300,7 +262,6 @@ impl Control {
         };
         Some(detail.chars().take(MAX_CHARS).collect())
     }
-
 
     /// Whether nodes poll one another with it. Such connections do not count as clients.
     #[must_use]

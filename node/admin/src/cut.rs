@@ -10,8 +10,8 @@ use flexlog_protocol::{Color, ShardId};
 use futures::future::try_join_all;
 use tokio::time::{sleep, timeout};
 
-use crate::control::Control;
 use crate::cluster::shards_of;
+use crate::control::Control;
 use crate::snapshot::Snapshot;
 use crate::{Cluster, Error};
 

@@ -12,7 +12,7 @@ use futures::future::join_all;
 use tokio::time::{sleep, timeout};
 
 use crate::control::Control;
-use crate::operation::{Survey};
+use crate::operation::Survey;
 use crate::{Cluster, Error};
 
 /// Timeout and polling interval for a view change or a takeover.

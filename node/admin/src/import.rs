@@ -19,9 +19,9 @@ use futures::future::try_join_all;
 
 pub(crate) use self::removals::epoch_extents;
 use self::slots::Slots;
-use crate::control::Control;
 use crate::cluster::shards_of;
-use crate::operation::{Transfer};
+use crate::control::Control;
+use crate::operation::Transfer;
 use crate::snapshot::{Records, Snapshot};
 use crate::{Cluster, Error};
 

@@ -12,8 +12,8 @@ use flexlog_protocol::{Color, Epoch, Note, SeqNum, ShardId, Token};
 use flexlog_tree_config::operations::MAX_REASON_CHARS;
 use tokio::time::{sleep, timeout};
 
-use crate::control::Control;
 use crate::cluster::shards_of;
+use crate::control::Control;
 use crate::import::Import;
 use crate::operation::{Outcome, Survey, Target, Transfer};
 use crate::snapshot::Snapshot;

@@ -8,8 +8,6 @@ use serde::{Deserialize, Serialize};
 
 pub use self::list::{NodeInfo, NodeList, has_nodes};
 
-
-
 /// New values for some of the [`Settings`]. `None` keeps the current one.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[non_exhaustive]
@@ -47,4 +45,3 @@ impl Founded {
         Self { cluster, is_new: false, awaited }
     }
 }
-

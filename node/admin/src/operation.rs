@@ -16,8 +16,6 @@ pub struct Target {
     pub shards: Vec<ShardId>,
 }
 
-
-
 /// The cluster's transfers, balancing settings, active shards and voters.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct Survey {

@@ -6,9 +6,9 @@ use futures::future::LocalBoxFuture;
 use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
 
-use crate::control::Control;
 use crate::balance::{self, Sample};
-use crate::operation::{Survey};
+use crate::control::Control;
+use crate::operation::Survey;
 use crate::{Cluster, Error, lost, mover};
 
 /// Delay after a failed round.

@@ -41,9 +41,9 @@ use std::rc::Rc;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use flexlog_admin::control::Control;
 use flexlog_admin::Cluster;
-use flexlog_admin::node::{NodeList};
+use flexlog_admin::control::Control;
+use flexlog_admin::node::NodeList;
 use flexlog_client::{Client, ClientBuilder, ConnectError, Dialer as _};
 use flexlog_protocol::ClusterId;
 use flexlog_protocol::api::Hello;

@@ -4,9 +4,9 @@ use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use clap::{Args, Subcommand};
-use flexlog_admin::control::Control;
 use flexlog_admin::Cluster;
-use flexlog_admin::node::{NodeList};
+use flexlog_admin::control::Control;
+use flexlog_admin::node::NodeList;
 use flexlog_service::connect::CONNECT_TIMEOUT;
 use serde_json::json;
 use tokio::time::sleep;

@@ -45,7 +45,7 @@ async fn up_raises_each_earlier_format_and_level() {
     let folder = memory_folder();
     let metadata = folder.path().join("metadata");
     let server = Server::start(folder.path());
-    server.run(&["append", "orders", "first"]);
+    assert!(server.run_with(&["append", "orders"], b"first\n").status.success());
     server.terminate();
     assert_eq!(versions(&metadata).await, (CLUSTER_FORMAT, LEVEL));
 

@@ -18,8 +18,9 @@ pub struct Hello {
     /// from the dialer: NAME of the address HOST:PORT/NAME, or empty
     #[prost(string, optional, tag = "6")]
     pub server: ::core::option::Option<::prost::alloc::string::String>,
-    /// A sum of the flags in docs/internals/compatibility.md. The dialer names its own, and the node
-    /// answers with those that both have. Unknown bits are ignored.
+    /// The dialer names its flags, and the node answers with those that both have. All of 0x033111df are required.
+    /// 0x20000 means that appends can be compressed, and 0x4000000 that `Request.operation` is understood. Unknown bits
+    /// are ignored.
     #[prost(uint64, tag = "7")]
     pub capabilities: u64,
 }
@@ -226,7 +227,7 @@ pub struct Since {
     #[prost(uint64, tag = "2")]
     pub unix_secs: u64,
 }
-/// Needs the capability 4. Finds the first record whose own time is at or after a time. Answered by `record`, by
+/// Finds the first record whose own time is at or after a time. Answered by `record`, by
 /// `nothing_before` if none matches, or by `not_yet` if the request must be repeated with that number as `upto`.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SeekTime {
@@ -239,7 +240,7 @@ pub struct SeekTime {
     #[prost(fixed64, tag = "3")]
     pub upto: u64,
 }
-/// Needs the capability 1048576. Turns up to 2048 ascending ranges of settled numbers into holes. Answered by `noted`.
+/// Turns up to 2048 ascending ranges of settled numbers into holes. Answered by `noted`.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Remove {
     #[prost(uint64, tag = "1")]
@@ -260,7 +261,7 @@ pub struct RemovedExtents {
     #[prost(fixed64, repeated, tag = "3")]
     pub tag_trimmed: ::prost::alloc::vec::Vec<u64>,
 }
-/// Needs the capability 2^24. Answers `producer_state`, which names the tag of a Kafka producer.
+/// Answers `producer_state`, which names the tag of a Kafka producer.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ProducerState {
     /// The state tag of its last record; empty without one.
@@ -269,7 +270,7 @@ pub struct ProducerState {
     #[prost(fixed64, tag = "2")]
     pub last: u64,
 }
-/// Needs the capability 2^25. Asks up to where Kafka's transactions have ended. Answered by `stable`.
+/// Asks up to where Kafka's transactions have ended. Answered by `stable`.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct StableAsk {
     #[prost(uint64, tag = "1")]
@@ -300,7 +301,7 @@ pub struct Stable {
     #[prost(fixed64, repeated, tag = "5")]
     pub holes: ::prost::alloc::vec::Vec<u64>,
 }
-/// With the capability 2097152, answers a read of a snapshot: no member has an intact copy of the next records.
+/// Answers a read of a snapshot: no member has an intact copy of the next records.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Lost {
     #[prost(fixed64, tag = "1")]
@@ -311,7 +312,7 @@ pub struct Lost {
     #[prost(string, tag = "3")]
     pub why: ::prost::alloc::string::String,
 }
-/// Needs the capability 64. Frees the slots of those tags that have no number above `upto`. Answered by `noted`.
+/// Frees the slots of those tags that have no number above `upto`. Answered by `noted`.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ReleaseTags {
     #[prost(uint64, tag = "1")]
@@ -322,7 +323,7 @@ pub struct ReleaseTags {
     #[prost(fixed64, tag = "3")]
     pub upto: u64,
 }
-/// Needs the capability 64. Answered by `noted`, with whether the tag has a slot.
+/// Answered by `noted`, with whether the tag has a slot.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct TagSlot {
     #[prost(uint64, tag = "1")]
@@ -494,7 +495,7 @@ pub struct Answer {
     /// 0 for appends and Closing
     #[prost(uint64, tag = "1")]
     pub id: u64,
-    /// With the capability for it: the cause of `failed`, of `closing`, and of a notice about refused appends.
+    /// The cause of `failed`, of `closing`, and of a notice about refused appends.
     #[prost(enumeration = "FailureCode", tag = "24")]
     pub code: i32,
     #[prost(
@@ -706,7 +707,7 @@ pub struct Delivered {
     #[prost(fixed64, tag = "2")]
     pub upto: u64,
 }
-/// With the capability 4096, a node may send this instead of `Delivered`.
+/// A node may send this instead of `Delivered`.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct DeliveredBlock {
     /// For each record: its number u64, its length u32 and its `full_crc` u32 (`crc` without attributes); little-endian.
@@ -784,31 +785,6 @@ pub struct PayloadFilter {
     pub subscription: u64,
     #[prost(bytes = "bytes", repeated, tag = "2")]
     pub tags: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
-}
-/// Set at the number 2^64 - 3, with the id 0: each member on the node may report when it has persisted these appends.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct StagedQuery {
-    #[prost(uint32, tag = "1")]
-    pub shard: u32,
-    #[prost(message, optional, tag = "2")]
-    pub session: ::core::option::Option<Session>,
-    #[prost(uint64, repeated, tag = "3")]
-    pub seqs: ::prost::alloc::vec::Vec<u64>,
-}
-/// The value of an Aux answer with the id 2^64 - 1, sent only after a StagedQuery: these members have persisted the appends.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct StagedReport {
-    #[prost(uint32, tag = "1")]
-    pub shard: u32,
-    #[prost(message, optional, tag = "2")]
-    pub session: ::core::option::Option<Session>,
-    #[prost(uint64, repeated, tag = "3")]
-    pub seqs: ::prost::alloc::vec::Vec<u64>,
-    #[prost(uint32, repeated, tag = "4")]
-    pub members: ::prost::alloc::vec::Vec<u32>,
-    /// the newest view that the members know
-    #[prost(message, optional, tag = "5")]
-    pub view: ::core::option::Option<View>,
 }
 /// Set at the number 2^64 - 4: requests the color's statistics. The value of the answer is a StatsReport.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1619,13 +1595,11 @@ pub mod leader_to_member {
         Learn(super::Learn),
         #[prost(message, tag = "13")]
         Refused(super::Command),
-        /// only with the capability for offers and notices
         #[prost(message, tag = "14")]
         Notice(super::Notice),
         /// before a seal: digests include the times of records
         #[prost(message, tag = "15")]
         CompareTimes(super::Nothing),
-        /// only with the capability 64
         #[prost(message, tag = "20")]
         ReleaseOutcome(super::ReleaseOutcome),
     }
@@ -1787,13 +1761,10 @@ pub mod member_to_leader {
         Command(super::Command),
         #[prost(message, tag = "16")]
         Placed(super::Placed),
-        /// only with the capability for offers and notices
         #[prost(message, tag = "17")]
         Offer(super::Offer),
-        /// only with the capability 64
         #[prost(message, tag = "24")]
         Release(super::Release),
-        /// only with the capability 1048576
         #[prost(message, tag = "60")]
         Remove(super::Remove),
     }
@@ -1971,7 +1942,6 @@ pub struct CannotCopy {
     #[prost(bool, tag = "3")]
     pub damaged: bool,
 }
-/// Needs the capability REFILL.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Refill {
     #[prost(uint64, tag = "1")]

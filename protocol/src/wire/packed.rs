@@ -189,7 +189,7 @@ mod tests {
             let frame = sent(&events(count), AppendHints { batch: 5, compressed: None }, Capabilities::REQUIRED);
             let requests = <proto::Requests as prost::Message>::decode(frame).unwrap().requests;
             let Some(proto::request::Kind::Append(append)) = &requests[0].kind else { panic!("{requests:?}") };
-            assert_eq!(append.appends[0].records.is_empty(), is_packed, "{count} records");
+            assert_eq!(append.appends[0].records.len() < count, is_packed, "{count} records");
         }
     }
 

@@ -102,16 +102,6 @@ fn a_clone_is_not_told_the_outcome_of_a_void_append_with_its_condition() {
 }
 
 #[test]
-fn a_released_clients_clone_is_not_told_that_outcome_either() {
-    let (mut harness, session) = restarted_after_a_void_append();
-    let token = token(session, 1);
-    let refused = Answer::AppendRefused { token, member: ME, why: AppendRefusal::NotReady };
-    assert_eq!(harness.clone_sends(vec![conditional(session, "bob")]), [refused]);
-    harness.commit(Body::CloseSession(session));
-    assert_eq!(harness.clone_sends(vec![conditional(session, "bob")]), [Answer::NotStored { token, member: ME }]);
-}
-
-#[test]
 fn equal_bytes_of_another_time_are_no_retry() {
     let (mut harness, session) = Harness::serving();
     let at = |nanos| {

@@ -244,7 +244,8 @@ fn a_pulled_append_includes_its_condition() {
     let original = conflicting_appends(session)[1].clone();
     let mut asked = harness.step(peer(PeerMessage::Pull { token: token(session, 2) }));
     asked.extend(harness.fetch());
-    assert_eq!(asked, [Output::ToPeer { to: OTHER, message: PeerMessage::Pulled(Arc::new(original.clone())) }]);
+    let sent = [PeerMessage::Predecessor { token: token(session, 1) }, PeerMessage::Pulled(Arc::new(original.clone()))];
+    assert_eq!(asked, sent.map(|message| Output::ToPeer { to: OTHER, message }));
     // It is copied by its numbers if its client abandoned it before it was settled.
     let low = AppendRequest { low: 4, ..request_of(&tagged(session, 4, None, &[])) };
     harness.step(Input::Append { from: CLIENT, request: Arc::new(low) });

@@ -133,11 +133,7 @@ fn other_records_under_a_numbered_token_are_replaced() {
 
     let records = vec![(n(1, 0), Record::new("numbered").unwrap())];
     let message = PeerMessage::Copied { copy, color: COLOR, records, covered: n(1, 1), condition: None };
-    assert!(harness.step(Input::Peer { from: ANCHOR, message }).contains(&refused(
-        session,
-        1,
-        AppendRefusal::Conflict
-    )));
+    assert!(harness.step(Input::Peer { from: ANCHOR, message }).contains(&shared(session, 1, AppendRefusal::Conflict)));
     harness.flush(Room::Enough);
     harness.sync();
     harness.commit_all();

@@ -65,7 +65,7 @@ fn an_append_overtaken_by_a_numbered_one_is_too_old() {
     let (mut harness, session) = Harness::serving();
     // Another member has the first append, which never reached this one.
     harness.settle(session, 2, "b", n(1, 0));
-    assert_eq!(harness.append(session, 1, "a"), [refused(session, 1, AppendRefusal::TooOld)]);
+    assert_eq!(harness.append(session, 1, "a"), [shared(session, 1, AppendRefusal::TooOld)]);
     assert_eq!(harness.append_blue(session, 1, "a"), [], "an append to another color is not overtaken");
 }
 

@@ -123,7 +123,7 @@ fn a_checkpoint_holds_nothing_above_commit() {
 }
 
 #[test]
-fn an_old_clients_retry_of_a_trimmed_append_ends_with_its_session() {
+fn a_retry_of_a_trimmed_append_ends_with_its_session() {
     let (mut harness, session) = Harness::serving();
     harness.settle(session, 1, "a", n(1, 0));
     harness.commit(Body::Trim { color: COLOR, upto: n(1, 0) });
@@ -132,8 +132,7 @@ fn an_old_clients_retry_of_a_trimmed_append_ends_with_its_session() {
     harness.commit(Body::NewView(view(1)));
     harness.records.clear();
     harness.append(session, 1, "a");
-    let close = to_leader(2, ToLeader::CloseSession { session });
-    assert_eq!(harness.fetch(), [close, refused(session, 1, AppendRefusal::NotReady)]);
+    assert_eq!(harness.fetch(), [shared(session, 1, AppendRefusal::TooOld)]);
     harness.commit(Body::CloseSession(session));
     harness.append(session, 1, "a");
     assert_eq!(harness.fetch(), [refused(session, 1, AppendRefusal::SessionExpired)]);

@@ -51,7 +51,10 @@ pub(super) async fn large_trees(fixture: &mut dyn Fixture) {
     assert!(losers.clone().count() == 2 && losers.clone().all(|error| lost.contains(error)), "{created:?}");
     fixture.reopen().await;
     let store = fixture.store();
-    let written = Tree { positions: layout.positions, shards: layout.shards, replicas: layout.replicas };
+    let mut written = Tree { positions: layout.positions, shards: layout.shards, replicas: layout.replicas };
+    // The root of a new cluster says that it is finalized.
+    let mark = serde_json::json!({ "finalized_level": 4, "is_finalized": true });
+    written.positions[0].more = serde_json::from_value(mark).unwrap();
     assert_eq!(operations::tree(store).await.unwrap(), written);
     let cluster = operations::cluster(store).await.unwrap().unwrap();
     assert_eq!(cluster.next_replica, ReplicaId(141));

@@ -11,10 +11,10 @@ use serde::{Deserialize, Serialize};
 use super::Error;
 use super::base::Base;
 use super::manifest::{Chunk, Entry};
-use crate::control::Control;
 use crate::Cluster;
+use crate::control::Control;
 use crate::cut::{Cut, Gaps};
-use crate::operation::{Survey};
+use crate::operation::Survey;
 use crate::ranges::Ranges;
 
 /// What a manifest records about lost shards.

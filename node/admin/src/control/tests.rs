@@ -23,7 +23,6 @@ fn every_operation_keeps_its_bytes_right_and_audit_name() {
     assert!(unpinned.is_empty(), "add rows for {unpinned:?} to golden.tsv");
 }
 
-
 #[test]
 fn malformed_and_unknown_operations_are_told_apart() {
     let refusal = |json: &str| Control::decode(json.as_bytes()).unwrap_err().to_string();

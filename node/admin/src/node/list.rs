@@ -11,8 +11,8 @@ use flexlog_tree_config::placement::{self, Observations};
 use flexlog_tree_config::record::Voter;
 use serde::{Deserialize, Serialize};
 
-use crate::control::Control;
 use super::load::Load;
+use crate::control::Control;
 use crate::{Cluster, Error};
 
 /// Whether a status is that of a cluster of `flexlog serve` nodes.

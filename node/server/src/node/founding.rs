@@ -6,7 +6,7 @@
 use std::rc::Rc;
 
 use flexlog_admin::control::Control;
-use flexlog_admin::node::{Founded};
+use flexlog_admin::node::Founded;
 use flexlog_admin::{Cluster, Error};
 use flexlog_protocol::api::{Failure, Status};
 use flexlog_tree_config::access::AccessMode;

@@ -99,9 +99,7 @@ impl ControlHandler {
             Control::DrainFrom { basis, .. } | Control::TakeOverFrom(basis) if !basis.is_current(&catalog.tree()) => {
                 reply("its leader or view has changed meanwhile")
             }
-            Control::DrainFrom { replica, is_drained, .. } => {
-                reply(self.drain(replica, is_drained)?)
-            }
+            Control::DrainFrom { replica, is_drained, .. } => reply(self.drain(replica, is_drained)?),
             Control::TakeOverFrom(_) => {
                 if let Some(holder) = &self.holder {
                     holder.drive_standby(Input::TakeOver);

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use clap::Args;
 use flexlog_admin::control::Control;
-use flexlog_admin::node::{Founded};
+use flexlog_admin::node::Founded;
 use flexlog_admin::{Cluster, Error};
 use flexlog_client::{ClientBuilder, ConnectError, Failure};
 use flexlog_protocol::ClusterId;

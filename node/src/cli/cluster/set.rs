@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use clap::Args;
 use flexlog_admin::control::Control;
-use flexlog_admin::node::{SettingsChange};
+use flexlog_admin::node::SettingsChange;
 use flexlog_tree_config::nodes::{MAX_REPLICAS, MAX_SHARDS, Settings};
 use serde_json::json;
 

@@ -34,7 +34,7 @@ async fn tags_are_limited_by_their_budget_and_survive_in_a_journal() {
     server.terminate();
     let mut inspect = Command::new(binary());
     inspect.args(["inspect", "--json"]).arg(&data);
-    assert!(flexlog_testkit::outcome(inspect, "").unwrap().contains(r#""version":12"#));
+    assert!(flexlog_testkit::outcome(inspect, "").unwrap().contains(r#""version":13"#));
 
     let server = up(&data, "127.0.0.1:0", &[]).unwrap();
     let user = User::at(&server.address, &[]);
