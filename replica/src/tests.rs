@@ -500,7 +500,7 @@ fn appends_outside_the_window_or_the_session_are_refused() {
     harness.append_with(session, 5, 5, &["a"]);
     assert_eq!(harness.append(session, 4, "a"), [shared(session, 4, AppendRefusal::TooOld)]);
     let other = SessionId { epoch: Epoch(1), lsn: Lsn(1) };
-    assert_eq!(harness.append(other, 1, "a"), [not_stored(other, 1)]);
+    assert_eq!(harness.append(other, 1, "a"), [refused(other, 1, AppendRefusal::SessionExpired)]);
 }
 
 #[test]

@@ -64,6 +64,7 @@ pub(crate) fn check_record(stored: Bytes) {
     }
 }
 
+/// The corpus of [`entry`].
 pub fn entry_seeds() -> Vec<Vec<u8>> {
     let mut seeds = Vec::new();
     let mut add = |kind, put: &dyn Fn(&mut Vec<u8>)| {
@@ -100,6 +101,7 @@ pub fn entry_seeds() -> Vec<Vec<u8>> {
     seeds
 }
 
+/// Reads the input as a checkpoint.
 pub fn checkpoint(input: &[u8]) -> Option<()> {
     let checkpoint = Checkpoint::decode(Bytes::copy_from_slice(input))?;
     let again = encoded(|into| checkpoint.put(into));
@@ -109,6 +111,7 @@ pub fn checkpoint(input: &[u8]) -> Option<()> {
     Some(())
 }
 
+/// The corpus of [`checkpoint`].
 pub fn checkpoint_seeds() -> Vec<Vec<u8>> {
     let address = LogAddress::new(2, 64);
     let checkpoint = Checkpoint {

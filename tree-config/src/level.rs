@@ -13,7 +13,7 @@ pub const BASE_LEVEL: u32 = 4;
 /// The highest level that this program supports.
 pub const LEVEL: u32 = 4;
 
-const _: () = assert!(LEVEL - BASE_LEVEL <= 1);
+const _: () = assert!(matches!(LEVEL - BASE_LEVEL, 0 | 1));
 
 impl PositionRecord {
     /// The level in the root's record. Level 1 has only the flag.

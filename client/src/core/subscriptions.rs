@@ -133,9 +133,7 @@ impl<S: Clone> Subscriptions<S> {
                 _ => subscription.unconsumed.push_back((id + part as u64, cost)),
             }
         }
-        out.extend(
-            merged.deliveries.into_iter().map(|delivery| (subscription.handle.clone(), Delivery::from(delivery))),
-        );
+        out.extend(merged.deliveries.into_iter().map(|delivery| (subscription.handle.clone(), delivery)));
         for (part, cost) in merged.dropped {
             self.streams.consumed(id + part as u64, cost, routing);
         }

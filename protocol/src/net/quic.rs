@@ -468,6 +468,12 @@ fn net_error(peer: &str, error: &ConnectionError) -> NetError {
     let peer = peer.to_owned();
     match error {
         ConnectionError::ApplicationClosed(close) if close.reason.is_empty() => NetError::Closed { peer },
+        // QUIC sends that close in this form during the handshake (RFC 9000, section 10.2.3).
+        ConnectionError::ConnectionClosed(close)
+            if close.error_code == quinn::TransportErrorCode::APPLICATION_ERROR =>
+        {
+            NetError::Closed { peer }
+        }
         ConnectionError::LocallyClosed | ConnectionError::Reset => NetError::Closed { peer },
         ConnectionError::TimedOut => {
             let reason = format!("nothing was received for {} s", IDLE_TIMEOUT.as_secs());

@@ -262,7 +262,7 @@ mod tests {
             id: 1,
             request: Box::new(LabelRequest::List { after: Some("a".repeat(bytes - 3)) }),
         };
-        let kinds: [(fn(usize) -> Request, usize); 4] =
+        let kinds: [(fn(_) -> _, _); 4] =
             [(operation, MAX_OPERATION_BYTES), (aux, MAX_AUX_BYTES), (command, MAX_AUX_BYTES), (labels, MAX_AUX_BYTES)];
         for (request, limit) in kinds {
             let (largest, oversized) = (request(limit), request(limit + 1));

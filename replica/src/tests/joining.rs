@@ -107,7 +107,7 @@ fn a_pin_ends_when_the_learner_joins_or_is_silent_and_yields_to_a_full_store() {
     let mut outputs = Vec::new();
     assert!(donor.replica.has_pinned_space());
     donor.replica.free_pinned_space(&mut outputs);
-    assert_eq!((outputs, donor.replica.has_pinned_space()), (vec![trim.into()], false));
+    assert_eq!((outputs, donor.replica.has_pinned_space()), (vec![trim], false));
 }
 
 #[test]

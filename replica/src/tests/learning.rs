@@ -73,7 +73,10 @@ fn a_fresh_replica_copies_the_settled_state_and_serves_once_it_is_in_the_view() 
     // It may have the only complete copy when the next leader needs a donor.
     let ask = PeerMessage::CopyFrom { copy: 1, behind: upto, runs: vec![] };
     let snapshot = learner.step(peer(ask));
-    assert!(matches!(&snapshot[..], [Output::ToPeer { message: PeerMessage::CopyState { .. }, .. }]), "{snapshot:?}");
+    assert!(
+        matches!(&snapshot[..], [_offer, Output::ToPeer { message: PeerMessage::CopyState { .. }, .. }]),
+        "{snapshot:?}"
+    );
 
     let not_ready = learner.read(n(1, 0));
     assert!(matches!(

@@ -173,7 +173,7 @@ fn many_trimmed_tags_are_looked_up_unless_reading_the_color_is_cheaper() {
             panic!("no tail was asked for")
         };
         let message = ToMember::Tail { ask, tail: n(1, size), after: Lsn(0) };
-        harness.replica.handle(harness.now, Input::Leader(LeaderEnvelope { leader, message }).into(), &mut outputs);
+        harness.replica.handle(harness.now, Input::Leader(LeaderEnvelope { leader, message }), &mut outputs);
         let [Output::Summarize { query, .. }] = &outputs[..] else { panic!("{outputs:?}") };
         let Wanted::Totals(hidden) = &query.wanted else { panic!("{query:?}") };
         assert_eq!((hidden.tags.len(), hidden.unlisted_upto.is_some()), (listed, listed < 100));

@@ -44,6 +44,7 @@ pub fn block(input: &[u8]) -> Option<()> {
     has_record.then_some(())
 }
 
+/// The corpus of [`block`].
 pub fn block_seeds() -> Vec<Vec<u8>> {
     let mut seeds = Vec::new();
     for bytes in file_seeds() {
@@ -67,6 +68,7 @@ fn open(bytes: &[u8]) -> Option<(SimFolder, Arc<SsdFile>)> {
     Some((folder, Arc::new(file)))
 }
 
+/// Reads the input as a file.
 pub fn file(input: &[u8]) -> Option<()> {
     let (folder, file) = open(input)?;
     let faults = file.verify(&|_| None);
@@ -102,6 +104,7 @@ fn write_file(records: &[(SeqNum, Record)]) -> Vec<u8> {
     folder.contents(&file_name(meta.id)).unwrap()
 }
 
+/// The corpus of [`file`].
 pub fn file_seeds() -> Vec<Vec<u8>> {
     let records = numbered_records();
     // These fill several blocks.
@@ -109,12 +112,14 @@ pub fn file_seeds() -> Vec<Vec<u8>> {
     vec![V1_FILE.to_vec(), write_file(&records), write_file(&records[..1]), write_file(&large)]
 }
 
+/// Reads the input as a manifest.
 pub fn manifest(input: &[u8]) -> Option<()> {
     let manifest = Manifest::decode(input, STORE, MANIFEST).ok()?;
     assert_eq!(Manifest::decode(&manifest.encode(), STORE, MANIFEST).unwrap(), manifest);
     Some(())
 }
 
+/// The corpus of [`manifest`].
 pub fn manifest_seeds() -> Vec<Vec<u8>> {
     let files = vec![meta(900, 6), FileMeta { id: 2, archived: true, ..meta(900, 6) }];
     vec![Manifest { store: STORE, next_id: 3, files }.encode()]

@@ -58,6 +58,7 @@ pub fn message(input: &[u8]) -> Option<()> {
     Some(())
 }
 
+/// The corpus of [`message`].
 pub fn message_seeds() -> Vec<Vec<u8>> {
     let name = Name::try_from("a/b").unwrap();
     let put = |table, key: &str, value: &str| Op::Put {
@@ -107,6 +108,7 @@ pub fn text(input: &[u8]) -> Option<()> {
     Some(())
 }
 
+/// The corpus of [`text`].
 pub fn text_seeds() -> Vec<Vec<u8>> {
     let typed: &[u8] = b"\x01\x01\x05\x02\x84\x05\x01\x01!\0";
     let deleted: &[u8] = b"\0\x01\x05\x01\x01\x01";

@@ -524,3 +524,13 @@ fn a_listener_that_was_restarted_resets_its_earlier_connections() {
         assert!(matches!(error, NetError::Closed { .. }), "{error}");
     });
 }
+
+#[test]
+fn a_close_during_the_handshake_is_no_failure() {
+    let is_closed = |error_code| {
+        let close = quinn::ConnectionClose { error_code, frame_type: None, reason: bytes::Bytes::new() };
+        matches!(net_error("h:1", &ConnectionError::ConnectionClosed(close)), NetError::Closed { .. })
+    };
+    assert!(is_closed(quinn::TransportErrorCode::APPLICATION_ERROR));
+    assert!(!is_closed(quinn::TransportErrorCode::PROTOCOL_VIOLATION));
+}
