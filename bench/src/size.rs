@@ -28,9 +28,6 @@ pub(crate) struct SizeArgs {
     /// Clients that are connected to every replica meanwhile. Each takes some file descriptors here: see `ulimit -n`.
     #[arg(long, default_value_t = 1000)]
     connections: usize,
-    /// Has no effect: nodes always replicate the metadata.
-    #[arg(long, hide = true)]
-    voters: bool,
     /// Where the areas and the metadata are.
     #[arg(long, default_value = "/dev/shm")]
     tmpfs: String,

@@ -103,7 +103,7 @@ export class Leftovers {
     const driver = this.#driver;
     try {
       if (signal.aborted) return;
-      if (driver.withUncommitted(() => driver.core.adopt(now(), savesOf(saves), true))) {
+      if (driver.withUncommitted(() => driver.core.adopt(now(), savesOf(saves)))) {
         driver.schedule();
         // Not interrupted by a pause: merging the part a second time could show its writes twice.
         await driver.until(() => driver.status.saved || this.#isStopped);

@@ -68,8 +68,8 @@ impl Core {
     }
 
     /// Merges another disk into this cache, and returns whether that was possible.
-    pub fn adopt(&mut self, now: f64, saves: Saves, with_queue: bool) -> Result<bool, CacheError> {
-        Ok(self.core.adopt(now as Millis, &saves.0, with_queue)?)
+    pub fn adopt(&mut self, now: f64, saves: Saves) -> Result<bool, CacheError> {
+        Ok(self.core.adopt(now as Millis, &saves.0)?)
     }
 
     /// The leader's state for a new follower.

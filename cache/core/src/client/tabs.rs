@@ -468,17 +468,14 @@ impl CacheCore {
     }
 
     /// Takes over the objects and transactions of another disk of the same user, which may be deleted once this cache
-    /// is saved. Without `with_queue` it only copies objects.
+    /// is saved.
     ///
     /// Returns `false`, with no effect, if only a site can merge the two.
     ///
     /// # Errors
     /// [`LoadError`].
-    pub fn adopt(&mut self, now: Millis, saves: &[impl AsRef<[u8]>], with_queue: bool) -> Result<bool, LoadError> {
-        let (mut other, _) = Journal::load(saves, true)?;
-        if !with_queue {
-            other.clear_queue();
-        }
+    pub fn adopt(&mut self, now: Millis, saves: &[impl AsRef<[u8]>]) -> Result<bool, LoadError> {
+        let (other, _) = Journal::load(saves, true)?;
         let (own, theirs) = (&self.state.point.vector, &other.point.vector);
         let is_ahead = !theirs.covers(own);
         let users = self.state.access.as_ref().zip(other.access.as_ref());

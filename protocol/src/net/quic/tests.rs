@@ -528,7 +528,7 @@ fn a_listener_that_was_restarted_resets_its_earlier_connections() {
 #[test]
 fn a_close_during_the_handshake_is_no_failure() {
     let is_closed = |error_code| {
-        let close = quinn::ConnectionClose { error_code, frame_type: None, reason: bytes::Bytes::new() };
+        let close = quinn::ConnectionClose { error_code, frame_type: None, reason: Bytes::new() };
         matches!(net_error("h:1", &ConnectionError::ConnectionClosed(close)), NetError::Closed { .. })
     };
     assert!(is_closed(quinn::TransportErrorCode::APPLICATION_ERROR));
