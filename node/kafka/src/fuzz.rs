@@ -78,6 +78,7 @@ fn header(key: Key, version: i16) -> Writer {
     writer
 }
 
+/// The corpus of [`requests`].
 pub fn request_seeds() -> Vec<Vec<u8>> {
     let mut produce = header(Key::Produce, 3);
     produce.nullable_string(None).i16(1).i32(0);
@@ -124,6 +125,7 @@ fn decode(mut bytes: Vec<u8>) -> Option<Vec<Record>> {
     Some(records)
 }
 
+/// Reads the input as a record batch.
 pub fn batch(input: &[u8]) -> Option<()> {
     let records = decode(input.to_vec())?;
     let again = Vec::from_iter(fetched(records.clone(), None).into_iter().flat_map(|batch| decode(batch).unwrap()));
@@ -132,6 +134,7 @@ pub fn batch(input: &[u8]) -> Option<()> {
     Some(())
 }
 
+/// The corpus of [`batch`].
 pub fn batch_seeds() -> Vec<Vec<u8>> {
     let mut seeds = fetched(records(), None);
     for codec in [Compression::Gzip, Compression::Snappy, Compression::Lz4, Compression::Zstd] {

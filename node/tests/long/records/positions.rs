@@ -1,6 +1,7 @@
 //! A reader that resumes at a saved position gets all later records or an error, whatever happened to the name.
 
 use flexlog_admin::Cluster;
+use flexlog_admin::control::Control;
 use flexlog_admin::import::Import;
 use flexlog_admin::operation::{Target, Transfer};
 use flexlog_client::{NextOutcome, ReadError, SubscribeError};
