@@ -18,7 +18,7 @@ export class Core {
     /**
      * Merges another disk into this cache, and returns whether that was possible.
      */
-    adopt(now: number, saves: Saves, with_queue: boolean): boolean;
+    adopt(now: number, saves: Saves): boolean;
     /**
      * Sets the register.
      */
@@ -277,7 +277,7 @@ export interface InitOutput {
     readonly __wbg_saves_free: (a: number, b: number) => void;
     readonly core_abort: (a: number) => void;
     readonly core_addUncommitted: (a: number, b: number, c: number, d: number, e: number) => [number, number];
-    readonly core_adopt: (a: number, b: number, c: number, d: number) => [number, number, number];
+    readonly core_adopt: (a: number, b: number, c: number) => [number, number, number];
     readonly core_assign: (a: number, b: number, c: number, d: number, e: number) => [number, number];
     readonly core_authorsMessage: (a: number) => [number, number];
     readonly core_awaitToken: (a: number, b: number, c: number) => void;

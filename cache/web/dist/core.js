@@ -48,15 +48,13 @@ export class Core {
      * Merges another disk into this cache, and returns whether that was possible.
      * @param {number} now
      * @param {Saves} saves
-     * @param {boolean} with_queue
      * @returns {boolean}
      */
-    adopt(now, saves, with_queue) {
+    adopt(now, saves) {
         const val2 = +now;
-        const val3 = +with_queue;
         _assertClass(saves, Saves);
         var ptr0 = saves.__destroy_into_raw();
-        const ret = wasm.core_adopt(this.__wbg_ptr, val2, ptr0, val3);
+        const ret = wasm.core_adopt(this.__wbg_ptr, val2, ptr0);
         if (ret[2]) {
             throw takeFromExternrefTable0(ret[1]);
         }
