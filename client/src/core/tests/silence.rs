@@ -114,6 +114,8 @@ fn no_node_is_pinged_while_no_request_waits() {
     let [Request::Status { id }] = sent.as_slice() else { panic!("{sent:?}") };
     bench.core.answer(bench.now, HOME, Answer::Hole { id: *id });
     assert_eq!(listen(&mut bench, HOME, 10), (vec![], vec![]));
+    assert_eq!(bench.core.next_deadline(), Some(Time::default()), "the outcome is still to be taken");
+    assert_eq!(bench.outcomes().calls.len(), 1);
     assert_eq!(bench.core.next_deadline(), None);
     // After a long idle time, the node still gets the full timeout.
     subscribe(&mut bench);
