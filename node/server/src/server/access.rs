@@ -387,6 +387,11 @@ impl Rights {
         caller.is_admin() && &*caller.principal != ANYONE
     }
 
+    /// Whether a client may learn the members of shards, which a status shows to every principal with a role.
+    pub(super) fn may_locate_shards(&self, client: &Client) -> bool {
+        !self.access.is_on() || !self.caller(client).roles.is_empty()
+    }
+
     /// Records one request that appends nothing in the audit log.
     fn audit(
         &self,

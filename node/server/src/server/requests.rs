@@ -7,7 +7,8 @@ use std::sync::Arc;
 
 use flexlog_admin::control::Control;
 use flexlog_protocol::api::{
-    Answer, AppendRefusal, AppendRequest, Failure, Placement, Request, RequestId, RetentionChange, SpentTags, Status,
+    Answer, AppendRefusal, AppendRequest, ColorInfo, Failure, Placement, Request, RequestId, Retention,
+    RetentionChange, SpentTags, Status,
 };
 use flexlog_protocol::compaction::POLICY_LABEL;
 use flexlog_protocol::labels::{LabelReply, LabelRequest};
@@ -47,6 +48,8 @@ pub(super) struct Client {
     metadata_permits: Arc<Semaphore>,
     /// Whether all its requests were pings; `None` before the first.
     only_pings: Cell<Option<bool>>,
+    /// Whether a gateway has told it where the shards are.
+    is_redirected: Cell<bool>,
 }
 
 impl Client {
@@ -58,6 +61,7 @@ impl Client {
             auth: ClientAuth::new(origin),
             metadata_permits: Arc::new(Semaphore::new(MAX_METADATA_REQUESTS)),
             only_pings: Cell::new(None),
+            is_redirected: Cell::new(false),
         }
     }
 
@@ -134,12 +138,14 @@ impl Dispatcher {
                 outbox.wait_for_space().await;
             }
             match request {
-                Request::Append(request) if self.knows_all(&request) => {
-                    self.dispatch(client, Request::Append(request));
-                }
                 Request::Append(request) => {
-                    self.driver.run();
-                    self.append_to_checked_colors(client, &request).await;
+                    self.redirect(client);
+                    if self.knows_all(&request) {
+                        self.dispatch(client, Request::Append(request));
+                    } else {
+                        self.driver.run();
+                        self.append_to_checked_colors(client, &request).await;
+                    }
                 }
                 Request::Lookup { id, name, create, retention } => {
                     self.spawn_metadata_request(client, id, MetadataRequest::Lookup { name, create, retention }).await;
@@ -200,6 +206,7 @@ impl Dispatcher {
                 | Request::Subscribe { .. }
                 | Request::Credit { .. }
                 | Request::Unsubscribe { .. } => {
+                    self.redirect(client);
                     if let Some((id, color)) = request.awaited().zip(request.color())
                         && !self.require_color(client, id, color).await
                     {
@@ -210,6 +217,25 @@ impl Dispatcher {
             }
         }
         self.driver.run();
+    }
+
+    /// Tells a client that takes this gateway for a shard where the shards are. Such a client knows the cluster from
+    /// before its conversion, when the shards had no addresses of their own, and so it never looks them up.
+    fn redirect(&self, client: &Client) {
+        if !self.mode.is_gateway() || client.is_redirected.get() || !self.rights.may_locate_shards(client) {
+            return;
+        }
+        client.is_redirected.set(true);
+        let ids: Vec<_> = self.catalog.tree().shards.iter().map(|record| record.shard).collect();
+        // Clients learn from any description of a color, and no request has the id 0.
+        let info = ColorInfo {
+            color: Color::default(),
+            name: String::new(),
+            shards: ids.into_iter().filter_map(|shard| self.catalog.shard_info(shard)).collect(),
+            owner: String::new(),
+            retention: Retention::default(),
+        };
+        client.outbox.send([Answer::Color { id: 0, info }]);
     }
 
     /// Executes a decoded operation, or answers why it could not be decoded.
