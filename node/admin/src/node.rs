@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 pub use self::list::{NodeInfo, NodeList, has_nodes};
 
-/// New values for some of the [`Settings`]. `None` keeps the current one.
+/// New values for some of the [`Settings`](flexlog_tree_config::nodes::Settings). `None` keeps the current one.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct SettingsChange {
