@@ -28,6 +28,9 @@ PUBLIC = (
 )
 # What has changed on purpose since the release. Each has a step in CHANGELOG.md.
 BREAKS = (
+    "flexlog_client::SpentTags::from_bytes",
+    "flexlog_client::SpentTags::request",
+    "flexlog_client::SpentTags::to_bytes",
     "flexlog_client::transport",
     "flexlog_server::embedded::Embedded::start",
 )
