@@ -78,6 +78,11 @@ pub(crate) fn restore_capacities() {
     PROBES.with_borrow_mut(|probes| probes.has_capacities = true);
 }
 
+/// Has members forget each session when it closes.
+pub(crate) fn forget_closed_sessions() {
+    PROBES.with_borrow_mut(|probes| probes.limits.insert(0, ("MAX_CLOSED", Some(0))));
+}
+
 /// Takes one of the marks that were reached and not taken yet.
 pub(crate) fn take_mark() -> Option<&'static str> {
     PROBES.with_borrow_mut(|probes| probes.reached.pop())

@@ -11,6 +11,7 @@ use crate::finale::JOIN_MICROS;
 use crate::invariants::Checked;
 use crate::kind::Kind;
 use crate::net::{Packet, Stream};
+use crate::probes::forget_closed_sessions;
 use crate::shape::Shape;
 use crate::transfers::cutter;
 use crate::world::Action;
@@ -145,6 +146,8 @@ fn view_grows_after_an_expiry(play: &mut Play<'_>) -> Checked {
     play.world.loses(2)?;
     play.world.go_on_without(&[2])?;
     play.add_application()?;
+    // A member that remembers the session would say that the append is not stored.
+    forget_closed_sessions();
     play.world.end_session()?;
     play.world.rest()?;
     (0..2).try_for_each(|_| play.world.wait(JOIN_MICROS))?;
