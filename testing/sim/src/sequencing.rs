@@ -131,10 +131,10 @@ impl World {
             return self.not_meant(at, NodeMessage::Up { to: me.position, message });
         }
         self.hide_later_epochs(me.epoch, &mut message.message);
-        if let ToParent::Sealed { colors, .. } = &mut message.message
+        if let ToParent::Sealed { missing, .. } = &mut message.message
             && self.is_bug(Bug::MissingShardNotNamed)
         {
-            colors.retain(|end| end.color != Color(0));
+            missing.clear();
         }
         self.at_sequencer(at, |engine| engine.remote(NodeMessage::Up { to: me.position, message }))
     }
