@@ -11,7 +11,7 @@ use crate::record::PositionRecord;
 /// The level to which a start migrates an older cluster. The previous release supports it.
 pub const BASE_LEVEL: u32 = 4;
 /// The highest level that this program supports.
-pub const LEVEL: u32 = 4;
+pub const LEVEL: u32 = 5;
 
 const _: () = assert!(matches!(LEVEL - BASE_LEVEL, 0 | 1));
 

@@ -58,6 +58,12 @@ async fn up_raises_each_earlier_format_and_level() {
         server.terminate();
         assert_eq!(versions(&metadata).await, CURRENT, "{earlier:?}");
     }
+
+    let server = Server::start(folder.path());
+    server.run(&["cluster", "finalize", "--yes"]);
+    assert_eq!(json_lines(&server.run(&["status", "--json"]))[0]["finalized"], true);
+    server.terminate();
+    assert_eq!(versions(&metadata).await, (CLUSTER_FORMAT, LEVEL));
 }
 
 #[tokio::test]

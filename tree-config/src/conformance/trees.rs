@@ -53,7 +53,7 @@ pub(super) async fn large_trees(fixture: &mut dyn Fixture) {
     let store = fixture.store();
     let mut written = Tree { positions: layout.positions, shards: layout.shards, replicas: layout.replicas };
     // The root of a new cluster says that it is finalized.
-    let mark = serde_json::json!({ "finalized_level": 4, "is_finalized": true });
+    let mark = serde_json::json!({ "finalized_level": crate::level::LEVEL, "is_finalized": true });
     written.positions[0].more = serde_json::from_value(mark).unwrap();
     assert_eq!(operations::tree(store).await.unwrap(), written);
     let cluster = operations::cluster(store).await.unwrap().unwrap();

@@ -195,6 +195,7 @@ def rolling(context: Context, sandbox: Sandbox) -> None:
     nodes.client = replace(nodes.client, program=current)
     load.check_colors(nodes.client)
     same("the replicas", {"equal": True}, nodes.client.json("cluster", "compare")[-1])
+    same("finalized before the command", False, nodes.client.json("status")[0]["finalized"])
     nodes.client.run("cluster", "finalize", "--yes")
     write_colors(nodes, list(colors.items())[COLORS // 2 :])
 
