@@ -37,6 +37,7 @@ pub mod conditions;
 #[cfg(feature = "disk")]
 pub mod disk;
 pub mod entry;
+pub mod exposure;
 pub mod fast_path;
 #[cfg(any(flexlog_fuzz, clippy))]
 pub mod fuzz;
