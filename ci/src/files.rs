@@ -88,7 +88,7 @@ fn is_long_unit_test(file: &SourceFile, line: usize) -> bool {
 }
 
 /// Whether all of the file is test code.
-fn is_test_file(path: &str) -> bool {
+pub(crate) fn is_test_file(path: &str) -> bool {
     path.split('/').any(|part| matches!(part, "tests" | "tests.rs" | "test.rs")) || path.ends_with("_tests.rs")
 }
 

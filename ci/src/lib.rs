@@ -3,9 +3,10 @@
 //! Rules that the compiler does not know, as functions over the root of a source tree: which crate may depend on which
 //! ([`manifests`]), what protocol cores may not touch ([`cores`]), and what no file may hold ([`files`]). Each answers
 //! with all that it found wrong. `tests/quick/dependencies.rs` runs them on this tree, and on small trees with a fault
-//! in each. [`links`] checks that links and cited paths exist.
+//! in each. [`links`] checks that links and cited paths exist, and [`creations`] that new files are private.
 
 pub mod cores;
+pub mod creations;
 pub mod files;
 pub mod links;
 pub mod manifests;

@@ -1,6 +1,7 @@
 //! Helpers for durable files and folders.
 #![allow(unsafe_code)]
 
+pub mod private;
 pub mod space;
 
 use std::fs::{self, File};
@@ -123,8 +124,8 @@ pub fn sync_folder(path: &Path) -> io::Result<()> {
     File::open(if path.as_os_str().is_empty() { Path::new(".") } else { path })?.sync_all()
 }
 
-/// Creates a folder and its missing ancestors, and makes its entry durable. An existing folder's entry is synced too,
-/// since its creator may have crashed before doing so.
+/// Creates a [private] folder and its missing ancestors, and makes its entry durable. An existing folder's entry is
+/// synced too, since its creator may have crashed before doing so.
 ///
 /// # Errors
 /// File system errors.
@@ -132,7 +133,7 @@ pub fn make_folder(path: &Path) -> io::Result<()> {
     let Some(parent) = path.parent() else { return Ok(()) };
     if !path.is_dir() {
         make_folder(parent)?;
-        match fs::create_dir(path) {
+        match private::create_folder(path) {
             Err(_) if path.is_dir() => {}
             made => made?,
         }
@@ -154,7 +155,7 @@ pub fn replace(path: &Path, bytes: &[u8]) -> io::Result<()> {
     pending.replace()
 }
 
-/// A file that has a temporary name until it is complete. Dropping it earlier deletes it.
+/// A [private] file that has a temporary name until it is complete. Dropping it earlier deletes it.
 ///
 /// It needs free space. A file that must stay writable on a full disk uses [`space::exchange`] instead.
 #[derive(Debug)]
@@ -174,20 +175,20 @@ impl PendingFile {
         let temporary = destination.with_added_extension("new");
         match fs::remove_file(&temporary) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
-            _ => Self::open(temporary, destination, 0o666),
+            _ => Self::open(temporary, destination),
         }
     }
 
-    /// For a folder that others write to. The temporary name is hidden and unique. The umask applies to `mode`.
+    /// For a folder that others write to. The temporary name is hidden and unique.
     ///
     /// # Errors
     /// The folder is missing or not writable.
-    pub fn unique(destination: &Path, mode: u32) -> io::Result<Self> {
-        Self::open(destination.with_file_name(format!(".{}.tmp", Uuid::new_v4())), destination, mode)
+    pub fn unique(destination: &Path) -> io::Result<Self> {
+        Self::open(destination.with_file_name(format!(".{}.tmp", Uuid::new_v4())), destination)
     }
 
-    fn open(temporary: PathBuf, destination: &Path, mode: u32) -> io::Result<Self> {
-        let file = File::options().write(true).create_new(true).mode(mode).open(&temporary)?;
+    fn open(temporary: PathBuf, destination: &Path) -> io::Result<Self> {
+        let file = private::options().create_new(true).open(&temporary)?;
         Ok(Self { file, temporary, destination: destination.to_owned(), is_renamed: false })
     }
 
@@ -271,7 +272,7 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("key");
         let [first, second] = ["first", "second"].map(|text| {
-            let pending = PendingFile::unique(&path, 0o600).unwrap();
+            let pending = PendingFile::unique(&path).unwrap();
             pending.file().write_all(text.as_bytes()).unwrap();
             pending
         });

@@ -9,7 +9,7 @@
 //! [`Mark::Intent`] the opening resumes under its own nonce. [`Mark::Opened`] has the nonce of the last opening, which
 //! the metadata may still lack; a new opening begins after that. The log is neither read nor written before `finish`.
 
-use std::fs::{File, OpenOptions};
+use std::fs::File;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -251,7 +251,7 @@ impl Drop for FolderLock {
 impl FolderLock {
     fn take(folder: &Path) -> Result<Self, OpenError> {
         let path = folder.join("lock");
-        let file = OpenOptions::new().read(true).write(true).create(true).truncate(false).open(&path);
+        let file = disk::private::open(&path);
         let file = file.map_err(|source| not_writable(&path, source))?;
         match flock(&file, FlockOperation::NonBlockingLockExclusive) {
             Ok(()) => Ok(Self { file }),

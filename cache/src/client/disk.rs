@@ -1,6 +1,6 @@
 //! A cache's file: the core's saves, in order, in a redb table.
 
-use std::fs::{self, OpenOptions};
+use std::fs::{DirBuilder, OpenOptions};
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
@@ -20,11 +20,15 @@ pub(super) struct Disk {
 }
 
 fn create(path: &Path) -> Result<Database, redb::Error> {
-    path.parent().into_iter().try_for_each(fs::create_dir_all)?;
-    let mut options = OpenOptions::new();
+    let (mut folders, mut options) = (DirBuilder::new(), OpenOptions::new());
     // It has the user's data, and the secrets of the runs.
     #[cfg(unix)]
     std::os::unix::fs::OpenOptionsExt::mode(&mut options, 0o600);
+    #[cfg(unix)]
+    std::os::unix::fs::DirBuilderExt::mode(&mut folders, 0o700);
+    if let Some(folder) = path.parent() {
+        folders.recursive(true).create(folder)?;
+    }
     options.append(true).create(true).open(path)?;
     Ok(Database::builder().set_cache_size(CACHE_BYTES).create(path)?)
 }

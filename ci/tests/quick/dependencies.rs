@@ -4,7 +4,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use flexlog_ci::files::{self, Allowed};
-use flexlog_ci::{Finding, cores, manifests, tree};
+use flexlog_ci::{Finding, cores, creations, manifests, tree};
 use tempfile::TempDir;
 
 /// The only files with `unsafe` code. Each is small, and says of each block why it is sound.
@@ -120,6 +120,11 @@ fn installed_programs_lack_the_test_clock_of_tokio() {
 #[test]
 fn protocol_cores_are_pure() {
     assert_none(cores::check(&tree::read(&root()).unwrap()));
+}
+
+#[test]
+fn programs_create_only_private_files() {
+    assert_none(creations::check(&tree::read(&root()).unwrap()));
 }
 
 #[test]

@@ -4,6 +4,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use flexlog_client::Client;
+use flexlog_protocol::disk::private;
 use flexlog_server::embedded::Embedded;
 
 use super::functions::Resources;
@@ -19,7 +20,11 @@ type Opened = (Client, Arc<dyn Store>, Resources);
 pub(super) async fn open(folder: PathBuf) -> Result<Opened, Box<dyn std::error::Error + Send + Sync>> {
     let builder = Embedded::builder(&folder).replicas(1).cache_bytes(CACHE_BYTES);
     let cluster = tokio::task::spawn_blocking(|| builder.start()).await??;
-    let store = Redb::open(&folder.join("functions.redb"))?;
+    let file = folder.join("functions.redb");
+    let store = Redb::open(&file)?;
+    if let Err(error) = private::tighten(&file) {
+        tracing::warn!("{error}");
+    }
     let client = Client::builder().connect_with(cluster.ready().connector.clone()).await?;
     Ok((client, Arc::new(store), Box::new(cluster)))
 }

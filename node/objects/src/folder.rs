@@ -6,7 +6,7 @@ use std::ops::Range;
 use std::os::unix::fs::FileExt;
 use std::path::PathBuf;
 
-use flexlog_protocol::disk::{self, PendingFile};
+use flexlog_protocol::disk::{self, PendingFile, private};
 
 use crate::error::{ErrorKind, Failure};
 use crate::{Backend, Listed};
@@ -24,8 +24,12 @@ impl Folder {
     /// Creates an object's folder, and a file in it that listings do not show.
     fn begin(&self, name: &str) -> Result<PendingFile, Failure> {
         let path = self.root.join(name);
+        if let Some((top, _)) = name.split_once('/') {
+            // Older objects may be open to other users. If another user owns them, the new one is private all the same.
+            let _ = private::tighten(&self.root.join(top));
+        }
         disk::make_folder(path.parent().unwrap_or(&self.root)).map_err(refused)?;
-        PendingFile::unique(&path, 0o666).map_err(refused)
+        PendingFile::unique(&path).map_err(refused)
     }
 
     /// An object's file and its length.

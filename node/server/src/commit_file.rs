@@ -5,6 +5,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
+use flexlog_protocol::disk::private;
 use flexlog_replica::history::{BYTES, History, Recorder};
 use flexlog_storage_pm::device::mmap::MappedFile;
 
@@ -38,7 +39,7 @@ pub(crate) fn sync(folder: &Path) {
 
 /// Replaces the file of a closed store.
 pub(crate) fn write(folder: &Path, history: &History) -> io::Result<()> {
-    fs::write(folder.join(NAME), history.encode())
+    private::write(&folder.join(NAME), &history.encode())
 }
 
 /// Opens or creates the file. A replica can serve without it, as it must on a full disk; later commits try again.

@@ -55,6 +55,7 @@ mod mirror;
 pub mod node;
 #[doc(hidden)]
 pub mod options;
+mod permissions;
 mod port_certificates;
 #[doc(hidden)]
 pub mod port_dialer;

@@ -313,6 +313,7 @@ impl<'a> Process<'a> {
     async fn open(&self, listener: Option<&Listener>, rollback: &mut Rollback) -> Result<Opened, StartError> {
         let folder = &self.settings.directory;
         rollback.create_folder(folder)?;
+        crate::permissions::tighten(folder);
         // A voter's copy is kept even if this start fails, because others may rely on its vote.
         if self.is_root() && self.topology.voters().is_empty() {
             rollback.add(Some(folder.join("metadata")).filter(|path| is_missing(path)));

@@ -8,7 +8,7 @@ use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use flexlog_protocol::disk;
+use flexlog_protocol::disk::{self, private};
 
 use crate::error::StartError;
 use crate::logging;
@@ -47,11 +47,11 @@ impl Rollback {
     /// Creates a folder and its missing ancestors.
     pub(crate) fn create_folder(&mut self, path: &Path) -> Result<(), StartError> {
         check_folder(path)?;
-        let result = match fs::create_dir(path) {
+        let result = match private::create_folder(path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => match path.parent() {
                 Some(parent) if !parent.as_os_str().is_empty() => {
                     self.create_folder(parent)?;
-                    fs::create_dir(path)
+                    private::create_folder(path)
                 }
                 _ => Err(error),
             },

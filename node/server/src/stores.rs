@@ -35,6 +35,7 @@ use crate::engine::Member;
 use crate::error::StartError;
 use crate::logging;
 use crate::options::{MIN_SEGMENT_BYTES, Options, SsdPlace};
+use crate::permissions;
 use crate::retention::file::ReadError as AgesError;
 use crate::rollback::check_folder;
 
@@ -443,8 +444,11 @@ async fn begin_opening(
         ..defaults
     };
     let mut closed = Closed::open_folder(path, options.device, owner, fresh, store_options)?;
+    // The area may be a link to another file system.
+    permissions::tighten(&path.join("area"));
     if let Some(ssd) = ssd_folder(options, owner.replica, path) {
         check_folder(&ssd)?;
+        permissions::tighten(&ssd);
         disk::make_folder(&ssd).map_err(|source| StartError::Folder { path: ssd.clone(), source })?;
         closed = closed.with_ssd(Arc::new(DirFolder::new(ssd)));
     }

@@ -9,6 +9,7 @@ use std::path::PathBuf;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use flexlog_engine::{Mark, Tracer};
+use flexlog_protocol::disk::private;
 
 use crate::logging;
 
@@ -43,7 +44,7 @@ impl Trace {
 impl Drop for Trace {
     fn drop(&mut self) {
         let text: String = self.marks.iter().map(|(mark, at)| format!("{} {at}\n", mark.name())).collect();
-        if let Err(error) = std::fs::write(&self.file, text) {
+        if let Err(error) = private::write(&self.file, text.as_bytes()) {
             logging::error!(
                 file = %self.file.display(), %error, "cannot write the append trace; check the folder in {VARIABLE}"
             );

@@ -1,11 +1,12 @@
 //! Shared parts of the file-backed devices: the area's file with its bounds, and a latch for final errors.
 
-use std::fs::{self, File, OpenOptions};
+use std::fs::{self, File};
 use std::io;
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use flexlog_protocol::disk::private;
 use flexlog_protocol::media::AreaReader;
 use rustix::fs::{SeekFrom, seek};
 
@@ -21,7 +22,7 @@ pub(crate) struct AreaFile {
 impl AreaFile {
     /// Opens or creates the file.
     pub(super) fn open(path: &Path) -> io::Result<Self> {
-        let file = OpenOptions::new().read(true).write(true).create(true).truncate(false).open(path)?;
+        let file = private::open(path)?;
         Ok(Self { path: path.to_owned(), len: file.metadata()?.len(), file: Arc::new(file) })
     }
 

@@ -155,7 +155,7 @@ impl Folder for DirFolder {
     }
 
     fn create(&self, name: &str) -> io::Result<Box<dyn Writing>> {
-        Ok(Box::new(File::create(self.path.join(name))?))
+        Ok(Box::new(disk::private::create(&self.path.join(name))?))
     }
 
     fn open(&self, name: &str) -> io::Result<Arc<dyn Reading>> {

@@ -67,10 +67,10 @@ pub(super) async fn export(primaries: &Primaries, domain: &str, file: &Path) -> 
     let failed = |error: io::Error| format!("cannot write {}: {error}. Choose another file", file.display());
     // A pipe or a device must not be replaced.
     if file.metadata().is_ok_and(|metadata| !metadata.is_file()) {
-        return export_to(primaries, domain, File::create(file).map_err(failed)?).await;
+        return export_to(primaries, domain, File::options().write(true).open(file).map_err(failed)?).await;
     }
     let file = &file.canonicalize().or_else(|_| std::path::absolute(file)).map_err(failed)?;
-    let pending = PendingFile::unique(file, 0o600).map_err(failed)?;
+    let pending = PendingFile::unique(file).map_err(failed)?;
     export_to(primaries, domain, pending.file()).await?;
     Ok(pending.replace().map_err(failed)?)
 }

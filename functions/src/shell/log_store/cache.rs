@@ -4,6 +4,7 @@ use std::fs;
 use std::path::Path;
 use std::sync::Arc;
 
+use flexlog_protocol::disk::{self, private};
 use parking_lot::Mutex;
 use redb::{Database, DatabaseError, Durability, ReadableDatabase, ReadableTable, TableDefinition};
 use serde::Serialize;
@@ -71,7 +72,14 @@ fn in_file<T>(path: &Path, work: impl FnOnce() -> Result<T, Failed>) -> Result<T
     })
 }
 
+/// Whether a name is that of a cache of any application and format: `HASH-vFORMAT-NTH.redb`.
+fn is_cache_file(name: &str) -> bool {
+    let parts = name.strip_suffix(".redb").and_then(|stem| stem.split_once("-v"));
+    parts.is_some_and(|(hash, _)| hash.len() == 16 && u64::from_str_radix(hash, 16).is_ok())
+}
+
 fn open_file(path: &Path) -> Result<Database, DatabaseError> {
+    private::open(path)?;
     Database::builder().set_cache_size(MEMORY_BYTES).create(path)
 }
 
@@ -86,7 +94,10 @@ impl Cache {
     pub fn open(folder: &Path, color: &str) -> Result<Self, Failed> {
         let unusable =
             |why: String| Failed(format!("cannot keep its cache in {}: {why}: name another folder", folder.display()));
-        fs::create_dir_all(folder).map_err(|error| unusable(error.to_string()))?;
+        disk::make_folder(folder).map_err(|error| unusable(error.to_string()))?;
+        if let Err(error) = private::tighten_entries(folder, is_cache_file) {
+            tracing::warn!("{error}");
+        }
         for nth in 0..MAX_FILES {
             let path = folder.join(format!("{:016x}-v{FORMAT}-{nth}.redb", hash(&[color]) as u64));
             let database = match open_file(&path) {

@@ -8,11 +8,12 @@ use std::collections::{BTreeMap, VecDeque};
 use std::fs::{self, File};
 use std::io::{self, BufRead as _, BufReader, Write as _};
 use std::mem;
-use std::os::unix::fs::{DirBuilderExt as _, FileExt as _};
+use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use flexlog_protocol::access::AccessRefusal;
+use flexlog_protocol::disk::{self, private};
 use flexlog_tree_config::access::{ADMIN, Change, NODE, Role, token_id};
 use jiff::Timestamp;
 use parking_lot::Mutex;
@@ -153,7 +154,7 @@ impl Audit {
     }
 
     pub(crate) fn create(&self) -> Result<(), String> {
-        let created = fs::DirBuilder::new().recursive(true).mode(0o700).create(&self.folder);
+        let created = disk::make_folder(&self.folder);
         created.map_err(|error| format!("cannot create the audit log folder {}: {error}", self.folder.display()))
     }
 
@@ -251,7 +252,7 @@ impl Audit {
                 fs::rename(self.file(kind, age - 1), self.file(kind, age))?;
             }
         }
-        let mut file = File::options().read(true).append(true).create(true).open(newest)?;
+        let mut file = private::options().read(true).append(true).open(newest)?;
         let mut last = *b"\n";
         let mut lines = Vec::new();
         if let Some(offset) = file.metadata()?.len().checked_sub(1) {

@@ -53,7 +53,7 @@ pub(crate) fn fingerprint(bytes: &[u8]) -> u64 {
 
 /// Atomically creates a file with a secret, readable only by its owner. Fails if the file exists.
 pub fn write_new(path: &Path, secret: &str) -> io::Result<()> {
-    let pending = PendingFile::unique(path, 0o600)?;
+    let pending = PendingFile::unique(path)?;
     writeln!(pending.file(), "{secret}")?;
     pending.create()
 }

@@ -5,7 +5,7 @@
 //! that a refused start adds none.
 
 use std::collections::BTreeMap;
-use std::fs::{self, File};
+use std::fs;
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -26,6 +26,7 @@ use crate::full_disk::free_space_for_metadata;
 use crate::logging;
 use crate::migrate::migrate;
 use crate::options::{FIRST_SHARD, NODE_IDENTITY_FILE, Options, SsdPlace};
+use crate::permissions;
 use crate::rollback::{Rollback, is_missing};
 use crate::stores::{self, Damaged, LocalReplicas, Stores, is_cleaned, replica_folder};
 
@@ -92,6 +93,7 @@ async fn open_metadata(
         refuse_records()?;
     }
     rollback.create_folder(directory)?;
+    permissions::tighten_data_folder(directory);
     free_space_for_metadata(directory);
     let new = [&folder, &journal].into_iter().find(|path| is_missing(path)).cloned();
     let metadata: Arc<dyn Metadata> = Arc::new(EmbeddedMetadata::open(&folder)?);
@@ -245,7 +247,7 @@ fn write_shard(folder: &Path, shard: ShardId) -> io::Result<()> {
         return Ok(());
     }
     disk::make_folder(folder)?;
-    let mut file = File::create(folder.join(SHARD_FILE))?;
+    let mut file = disk::private::create(&folder.join(SHARD_FILE))?;
     writeln!(file, "{shard}")?;
     file.sync_all()?;
     disk::sync_folder(folder)

@@ -7,7 +7,7 @@
 //! | convert the metadata, starting with its format | opens only with `--convert`, which repeats the steps |
 //! | write the node's identity | is a node's |
 
-use std::fs::{self, File};
+use std::fs;
 use std::path::{Path, PathBuf};
 
 use flexlog_protocol::{ClusterId, ShardId, disk};
@@ -166,7 +166,7 @@ fn copy_retention_files(storage: &Storage, record: &ReplicaRecord) -> Result<(),
     let targets = retention_files(&Storage::new(&folder), FIRST_SHARD);
     for (from, to) in retention_files(storage, record.shard).into_iter().zip(targets) {
         if !is_missing(&from) {
-            fs::copy(&from, &to).and_then(|_| File::open(&to)?.sync_all()).map_err(|error| unwritable(&to, &error))?;
+            fs::read(&from).and_then(|bytes| disk::replace(&to, &bytes)).map_err(|error| unwritable(&to, &error))?;
         }
     }
     disk::sync_folder(&folder).map_err(|error| unwritable(&folder, &error))

@@ -16,7 +16,7 @@ use std::io::{self, Write as _};
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
-use flexlog_protocol::disk::space;
+use flexlog_protocol::disk::{private, space};
 use flexlog_protocol::{ClusterId, ReplicaId, address, disk, net};
 use flexlog_tree_config::record::Voter;
 use serde::{Deserialize, Serialize};
@@ -140,7 +140,7 @@ impl Identity {
 }
 
 fn open_spare(folder: &Path) -> io::Result<File> {
-    File::options().read(true).write(true).create(true).truncate(false).open(folder.join(SPARE_FILE))
+    private::open(&folder.join(SPARE_FILE))
 }
 
 /// The error for a file in a node's folder that cannot be changed.
@@ -174,6 +174,7 @@ impl Folder {
             }
             _ => Identity::new(options.name.as_deref().unwrap_or(address), address),
         };
+        crate::permissions::tighten_data_folder(&path);
         free_space_for_metadata(&path);
         if stored.as_ref() != Some(&identity) {
             identity.write(&path)?;
@@ -225,7 +226,7 @@ pub(super) fn replicas_in(folder: &Path) -> Vec<ReplicaId> {
 /// Locks a node's folder; `None` if another process has it.
 fn try_lock(folder: &Path) -> Result<Option<File>, StartError> {
     let path = folder.join(LOCK_FILE);
-    let file = File::options().create(true).append(true).open(&path).map_err(|error| unwritable(&path, &error))?;
+    let file = private::open(&path).map_err(|error| unwritable(&path, &error))?;
     match file.try_lock() {
         Ok(()) => Ok(Some(file)),
         Err(TryLockError::WouldBlock) => Ok(None),

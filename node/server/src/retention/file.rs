@@ -16,11 +16,11 @@
 //! the first line that is torn or belongs to another file. Ignoring it is safe too.
 
 use std::collections::BTreeMap;
-use std::fs::{self, File};
+use std::fs;
 use std::io::{self, BufWriter, Write};
 use std::path::{Path, PathBuf};
 
-use flexlog_protocol::disk::{self, PendingFile};
+use flexlog_protocol::disk::{self, PendingFile, private};
 use flexlog_protocol::{ClusterId, Color, SeqNum, UnknownVersion, Versions};
 use serde::{Deserialize, Serialize};
 
@@ -197,7 +197,7 @@ pub(crate) fn read(path: &Path, cluster: ClusterId) -> Result<Option<Snapshot>, 
 pub(super) fn append(path: &Path, cluster: ClusterId, base: u64, changes: Snapshot) -> io::Result<()> {
     let mut line = serde_json::to_vec(&(base, Content::new(cluster, changes)))?;
     line.push(b'\n');
-    let mut journal = File::options().create(true).append(true).open(journal_file(path))?;
+    let mut journal = private::options().append(true).open(journal_file(path))?;
     journal.write_all(&line)?;
     journal.sync_data()?;
     disk::sync_folder(path.parent().unwrap_or(path))

@@ -3,10 +3,10 @@
 
 use std::fs;
 use std::io::{self, Write as _};
-use std::os::unix::fs::{DirBuilderExt as _, PermissionsExt as _};
+use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 
-use flexlog_protocol::disk::{self, PendingFile};
+use flexlog_protocol::disk::{self, PendingFile, private};
 use flexlog_protocol::small_file;
 use flexlog_server::rollback::check_folder;
 
@@ -30,7 +30,7 @@ impl Staging {
         let stage = folder.join(format!(".new-{}", std::process::id()));
         // Discard a staging folder left by a crash.
         let _ = fs::remove_dir_all(&stage);
-        let made = fs::create_dir_all(folder).and_then(|()| fs::DirBuilder::new().mode(0o700).create(&stage));
+        let made = disk::make_folder(folder).and_then(|()| private::create_folder(&stage));
         made.map_err(|error| cannot("write in", folder, &error))?;
         Ok(Self { folder: folder.to_owned(), stage, placed: Vec::new() })
     }
@@ -92,7 +92,8 @@ impl Drop for Staging {
 }
 
 fn write(path: &Path, bytes: &[u8], mode: u32) -> io::Result<()> {
-    let pending = PendingFile::unique(path, mode)?;
+    let pending = PendingFile::unique(path)?;
+    pending.file().set_permissions(fs::Permissions::from_mode(mode))?;
     pending.file().write_all(bytes)?;
     pending.replace()
 }

@@ -25,6 +25,7 @@ use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
 
 use flexlog_protocol::checksum::crc32c;
+use flexlog_protocol::disk::private;
 use flexlog_protocol::disk::space::{self, Space};
 use serde::{Deserialize, Serialize};
 
@@ -233,7 +234,7 @@ fn apply(state: &mut State, line: Line<Key, Value>) -> Result<(), String> {
 
 /// Opens a journal for writing, and keeps the space that it has.
 pub(super) fn open_or_create(path: &Path) -> io::Result<File> {
-    File::options().read(true).write(true).create(true).truncate(false).open(path)
+    private::open(path)
 }
 
 /// Durably ends a journal after `size` bytes.

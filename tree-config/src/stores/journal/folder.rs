@@ -43,12 +43,7 @@ impl Folder {
         // Create it durably, or a crash could lose the folder with all acknowledged commits.
         disk::make_folder(path).map_err(|e| OpenError::writing("create the folder", path, path, e))?;
         let file = path.join("lock");
-        let lock = OpenOptions::new()
-            .create(true)
-            .truncate(false)
-            .write(true)
-            .open(&file)
-            .map_err(|e| OpenError::writing("open", path, &file, e))?;
+        let lock = disk::private::open(&file).map_err(|e| OpenError::writing("open", path, &file, e))?;
         let opened = File::open(path.join(".")).map_err(|e| OpenError::io("open", path, e))?;
         match lock.try_lock() {
             Ok(()) => Ok(Self { path: path.to_owned(), lock, opened }),
